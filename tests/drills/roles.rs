@@ -34,6 +34,7 @@ const MATRIX: &str = "
     to   POST /v1/jobs/{job_id}/signal; POST /v1/job-numbers; POST /v1/store/dirs
     to   GET /v1/store/chunks/{chunk_id}; PUT /v1/store/chunks/{chunk_id}
     vtwo GET /v1/store
+    vto  GET /v1/jobs/{job_id}/dirs/{dir_id}; GET /v1/discovery/prometheus
     vwo  GET /v1/task-managers/{id}/allocations/{allocation_id}/dir
     vwo  GET /v1/task-managers/{id}/allocations/{allocation_id}/dir/{chunk_id}
     wo   PUT /v1/task-managers/{id}/results/{job_id}/chunks/{chunk_id}; POST /v1/task-managers/{id}/results/{job_id}

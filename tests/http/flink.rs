@@ -204,3 +204,17 @@ async fn a_failed_periodic_savepoint_counts_until_a_savepoint_succeeds() {
         assert_eq!(gauges(&api, ["savepoint_failing"]).await, [Some(expected)], "{key}");
     }
 }
+
+#[tokio::test]
+async fn a_failed_commit_counts_for_a_day() {
+    let (_cluster, api, _) = start().await;
+    let names = ["commit_lost", "commit_unconfirmed", "controller_failing"];
+    let now_ms = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
+    let [new, old] = [now_ms, now_ms - 86_500_000].map(|at| json!({"at": at, "sink": "out"}));
+
+    put(&api, "demo.controller", "state", json!({"lost_commit": new, "unconfirmed_commit": old})).await;
+    assert_eq!(gauges(&api, names).await, [Some(1.0), Some(0.0), Some(0.0)]);
+
+    put(&api, "demo.controller", "state", json!({"unconfirmed_commit": new, "problem": "no access"})).await;
+    assert_eq!(gauges(&api, names).await, [Some(0.0), Some(1.0), Some(1.0)]);
+}

@@ -169,6 +169,7 @@ impl From<Requirement> for RequirementSpec {
             on_disconnect: None,
             migrate: None,
             image: None,
+            dir_id: None,
         }
     }
 }

@@ -2,13 +2,19 @@
 //!
 //! Any client can write a record, so a malformed one counts as absent. Times are Unix milliseconds.
 
+use std::collections::BTreeMap;
+
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use uuid::Uuid;
 
+use super::work_files::StoredDir;
+
 /// The start of the keys of a controller's savepoints.
 pub const SAVEPOINT_PREFIX: &str = "savepoint.";
+/// A launch with private files sets it, so that an older agent or plug-in refuses that launch.
+pub const FILES_VARIABLE: &str = "SLOTKEEPER_FLINK_FILES";
 
 /// Whether `text` can name a cluster. It has no dot, so the ids that are built from it are unambiguous.
 pub fn is_cluster_name(text: &str) -> bool {
@@ -122,6 +128,12 @@ pub struct FlinkApplication {
     pub warning: Option<String>,
     /// When the controller starts the failed application again, in Unix milliseconds.
     pub restart_at: Option<u64>,
+    /// What the controller cannot do at present, such as deleting old state; one line for each.
+    pub problem: Option<String>,
+    /// The newest commit that a sink has given up. Its output is lost.
+    pub lost_commit: Option<FlinkFailedCommit>,
+    /// The newest commit that a sink has given up while it restored. It may have succeeded before.
+    pub unconfirmed_commit: Option<FlinkFailedCommit>,
     /// Says which keys of the file the controller knows. 0 for that of 0.3.0.
     #[serde(skip_serializing)]
     pub revision: u32,
@@ -131,6 +143,24 @@ pub struct FlinkApplication {
     pub savepoints: Vec<FlinkSavepoint>,
     /// Null until the autoscaler has run.
     pub scaling: Option<FlinkScaling>,
+}
+
+/// A commit that has failed without restarting the job.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct FlinkFailedCommit {
+    /// Its time in Unix milliseconds.
+    pub at: u64,
+    /// The name of the sink's operator.
+    pub sink: String,
+}
+
+/// One process, in the form of Prometheus's HTTP discovery.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct PrometheusTarget {
+    /// The host and port of its metrics.
+    pub targets: Vec<String>,
+    /// `application`, `role`, `queue` and `allocation`.
+    pub labels: BTreeMap<String, String>,
 }
 
 /// One version of an application.
@@ -318,9 +348,27 @@ fn json<T: DeserializeOwned>(value: Option<&str>) -> Option<T> {
 
 /// Whether `text` is only an HTTP scheme, a host and a port, and so is safe in a link or a header.
 fn is_web_address(text: &str) -> bool {
+    text.strip_prefix("http://").or_else(|| text.strip_prefix("https://")).is_some_and(is_host_and_port)
+}
+
+pub fn is_host_and_port(text: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-:[]".contains(&byte);
-    let host = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));
-    host.is_some_and(|host| (1..=260).contains(&host.len()) && host.bytes().all(is_allowed))
+    (1..=260).contains(&text.len()) && text.bytes().all(is_allowed)
+}
+
+/// The stored folder of the version, or of the request for one, that a record of `flink.*` holds.
+pub fn dir_in_record(key: &str, value: &str) -> Option<StoredDir> {
+    let pointer = match key {
+        "request" => "/specification/jobmanagers",
+        _ if key.starts_with("version.") => "/jobmanagers",
+        _ => return None,
+    };
+    let record: serde_json::Value = json(Some(value))?;
+    let requirement = record.pointer(pointer)?;
+
+    let mut arguments = requirement["launch"]["args"].as_array()?.iter();
+    let queue = arguments.find_map(|word| word.as_str()?.strip_prefix("slotkeeper.queue="))?;
+    Some(StoredDir { queue: queue.parse().ok()?, id: requirement["dir_id"].as_str()?.parse().ok()? })
 }
 
 /// A leader record is a session id and an address. The id's upper half is the term, which tells a dead

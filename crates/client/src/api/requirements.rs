@@ -75,6 +75,9 @@ pub struct RequirementSpec {
     /// The image in which the process runs, such as `python:3.12`. Its launcher must allow it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
+    /// A folder of the store, which each process finds in its working directory. It needs feature level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dir_id: Option<String>,
 }
 
 impl RequirementSpec {
@@ -90,6 +93,7 @@ impl RequirementSpec {
             strategy: None,
             launch: None,
             image: None,
+            dir_id: None,
             exclusive: false,
             migrate: None,
             max_duration: None,

@@ -11,15 +11,18 @@ use utoipa::ToSchema;
 
 use super::output::{LostOutput, Process};
 use super::units::DurationText;
+use crate::domain::{JobId, Name, QueueName};
 
 pub const CHUNK_BYTES_MAX: usize = 2 << 20;
 /// The content of the files of one folder.
-pub(crate) const DIR_BYTES_MAX: u64 = 512 << 20;
+pub const DIR_BYTES_MAX: u64 = 512 << 20;
 /// Its files, folders and links.
 pub const DIR_ENTRIES_MAX: usize = 100_000;
 /// Its stream, which also has their names and headers.
 pub const DIR_STREAM_BYTES_MAX: u64 = 768 << 20;
 pub const DIR_CHUNKS_MAX: usize = 4_096;
+/// An agent unpacks this part of a folder into the scratch directory, which no client can read.
+pub const PRIVATE_PART: &str = ".slotkeeper-private";
 pub const PACK_PROCESSES_MAX: usize = 1_000;
 /// The list of so many fits into the body of a request.
 pub const PACK_CHUNKS_MAX: usize = 36_000;
@@ -33,6 +36,15 @@ impl ContentId {
     pub fn of(bytes: &[u8]) -> Self {
         let digest = ring::digest::digest(&ring::digest::SHA256, bytes);
         Self(digest.as_ref().try_into().expect("a SHA-256 has 32 bytes"))
+    }
+
+    /// Replaces the second half by a checksum of the first half, the queue and the owner (ADR 43).
+    #[must_use]
+    pub fn bound_to(mut self, queue: &QueueName, owner: Option<&Name>) -> Self {
+        let (content, checksum) = self.0.split_at_mut(16);
+        let scope = format!("{} {queue} {}", hex::encode(content), owner.map_or("", Name::as_str));
+        checksum.copy_from_slice(&Self::of(scope.as_bytes()).0[..16]);
+        self
     }
 }
 
@@ -88,13 +100,33 @@ pub struct ChunkStatus {
     pub stored: bool,
 }
 
+/// Which work may start from a folder.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum DirAccess {
+    /// That of the queue.
+    Queue,
+    /// That of one person in the queue. The folder's id says nothing about its content.
+    Owner,
+}
+
 /// A folder to store.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewDir {
     /// The chunks of its tar stream, in order.
     #[schema(value_type = Vec<String>, min_items = 1, max_items = 4_096)]
     pub chunk_ids: Vec<ContentId>,
+    /// With it, requests can name the folder also while the store is away. It needs feature level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub access: Option<DirAccess>,
+    /// If this job runs, its owner owns the folder, in place of the caller.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub job_id: Option<JobId>,
+    /// Only returns the id. The chunks need not be stored.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
 }
 
 /// A folder in the store.
@@ -106,6 +138,19 @@ pub struct Dir {
     /// The chunks of its tar stream, in order.
     #[schema(value_type = Vec<String>)]
     pub chunk_ids: Vec<ContentId>,
+    /// The person who alone may use it. A token without a `user` stores for its whole queue.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub owner: Option<Name>,
+}
+
+/// One chunk of a folder's tar stream.
+#[derive(Serialize, ToSchema)]
+pub struct DirChunk {
+    /// Its bytes in hexadecimal.
+    pub content: String,
+    /// Whether it ends the stream.
+    pub is_last: bool,
 }
 
 /// A part of a stream.

@@ -60,13 +60,8 @@ impl Client {
         on_progress: &(dyn Fn(u64) + Sync),
     ) -> Result<Dir, ClientError> {
         let upload = |id: ContentId, bytes: Bytes| async move {
-            let target = for_queue(&["v1", "store", "chunks", &id.to_string()], queue)?;
             let count = bytes.len() as u64;
-            let status: ChunkStatus = self.call_store(Request::new(Method::Get, target.clone())).await?;
-            if !status.stored {
-                let put = Request { body: Some(bytes), ..Request::new(Method::Put, target) };
-                self.call_store::<ChunkStatus>(put).await?;
-            }
+            self.put_dir_chunk(id, bytes, queue).await?;
             on_progress(count);
             Ok(())
         };
@@ -80,8 +75,30 @@ impl Client {
         chunk_ids: Vec<ContentId>,
         queue: Option<&QueueName>,
     ) -> Result<Dir, ClientError> {
+        self.create_dir(&NewDir { chunk_ids, ..NewDir::default() }, queue).await
+    }
+
+    #[doc(hidden)] // Internal.
+    pub async fn create_dir(&self, dir: &NewDir, queue: Option<&QueueName>) -> Result<Dir, ClientError> {
         let request = Request::new(Method::Post, for_queue(&["v1", "store", "dirs"], queue)?);
-        self.call_store(request.with_body(&NewDir { chunk_ids })?).await
+        self.call_store(request.with_body(dir)?).await
+    }
+
+    /// Sends the chunk unless the queue has it.
+    #[doc(hidden)] // Internal.
+    pub async fn put_dir_chunk(
+        &self,
+        id: ContentId,
+        bytes: Bytes,
+        queue: Option<&QueueName>,
+    ) -> Result<(), ClientError> {
+        let target = for_queue(&["v1", "store", "chunks", &id.to_string()], queue)?;
+        let status: ChunkStatus = self.call_store(Request::new(Method::Get, target.clone())).await?;
+        if !status.stored {
+            let put = Request { body: Some(bytes), ..Request::new(Method::Put, target) };
+            self.call_store::<ChunkStatus>(put).await?;
+        }
+        Ok(())
     }
 
     /// Repeats the call while the store is away, for the client's deadline.

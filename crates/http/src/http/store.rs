@@ -10,7 +10,7 @@ use super::{App, AuthMode, BarrierFailure};
 use crate::api::overview::Alarm;
 use crate::api::work_files::StoredDir;
 use crate::clock::Clock;
-use crate::domain::{ClusterId, JobId, QueueName, Rejection};
+use crate::domain::{ClusterId, FeatureLevel, JobId, Name, QueueName, Rejection, State};
 use crate::replica::Replica;
 use crate::store::service::{Host, OpenStore, ServiceError, no_store};
 
@@ -36,11 +36,34 @@ pub(super) async fn named_dir(
     let queue = queue.ok_or_else(|| Refusal::from(&Rejection::UnknownJob(job.clone())))?;
 
     let dir = StoredDir { queue, id };
-    if !open(app)?.has_dir(&dir).await? {
-        let problem = format!("queue `{}` has no such folder; upload it", dir.queue);
+    if is_bound_to(&app.state(), &dir, job) {
+        return Ok(Some(dir));
+    }
+
+    if !open(app)?.has_unbound_dir(&dir).await? {
+        let problem = format!("queue `{}` has no such folder; upload it as the job's owner", dir.queue);
         return Err(Refusal::invalid("dir_id", problem));
     }
     Ok(Some(dir))
+}
+
+/// Whether the folder's id says that the job may use it. That needs no call to the store.
+pub(super) fn is_bound_to(state: &State, dir: &StoredDir, job: &JobId) -> bool {
+    [None, person_of(state, job)].iter().any(|owner| dir.id.bound_to(&dir.queue, owner.as_ref()) == dir.id)
+}
+
+/// The owner of a job, if that is a person. Colleagues can change any other job.
+pub(super) fn person_of(state: &State, job: &JobId) -> Option<Name> {
+    state.owner_of(job).filter(|owner| owner.is_user).map(|owner| owner.name)
+}
+
+/// An older leader would give a person's folder to the whole queue, and remove that of a requirement.
+pub(super) fn check_level_5(app: &App) -> Result<(), Refusal> {
+    let current = app.state().feature_level();
+    if current < FeatureLevel::FIVE {
+        return Err(Refusal::from(&Rejection::UpgradeNotFinalized { needed: FeatureLevel::FIVE, current }));
+    }
+    Ok(())
 }
 
 impl Host for App {

@@ -268,7 +268,12 @@ pub fn allocation(
 }
 
 /// A declaration of `job`.
-pub fn declaration(job: JobId, request: Declaration) -> Result<domain::PutRequirements, InvalidField> {
+/// `dirs` has the checked folder of each requirement.
+pub fn declaration(
+    job: JobId,
+    request: Declaration,
+    dirs: Vec<Option<StoredDir>>,
+) -> Result<domain::PutRequirements, InvalidField> {
     check_count("requirements", request.requirements.len(), limits::REQUIREMENTS_PER_JOB_MAX)?;
     let minimums: u64 =
         request.requirements.iter().map(|line| u64::from(line.min.min(limits::SLOTS_PER_REQUEST_MAX))).sum();
@@ -286,7 +291,8 @@ pub fn declaration(job: JobId, request: Declaration) -> Result<domain::PutRequir
             return Err(InvalidField::new(format!("requirements[{index}].name"), problem));
         }
     }
-    let lines = request.requirements.into_iter().enumerate().map(|(index, line)| requirement(index, line));
+    let lines = request.requirements.into_iter().zip(dirs).enumerate();
+    let lines = lines.map(|(index, (line, dir))| requirement(index, line, dir));
     Ok(domain::PutRequirements {
         job,
         job_master_id: request.job_master_id,
@@ -295,7 +301,11 @@ pub fn declaration(job: JobId, request: Declaration) -> Result<domain::PutRequir
     })
 }
 
-fn requirement(index: usize, line: RequirementSpec) -> Result<domain::Requirement, InvalidField> {
+fn requirement(
+    index: usize,
+    line: RequirementSpec,
+    dir: Option<StoredDir>,
+) -> Result<domain::Requirement, InvalidField> {
     let within = format!("requirements[{index}].");
     if line.desired > limits::DESIRED_SLOTS_MAX {
         let problem = format!("at most {}", limits::DESIRED_SLOTS_MAX);
@@ -312,9 +322,18 @@ fn requirement(index: usize, line: RequirementSpec) -> Result<domain::Requiremen
     let rules = rules(&within, line.constraints, line.prefer, line.strategy)?;
     let RequirementSpec { launch, exclusive, max_duration, devices, on_disconnect, migrate, image, .. } =
         line;
-    let work =
-        Terms { launch, exclusive, max_duration, devices, on_disconnect, migrate, image, ..Terms::default() }
-            .checked(&within)?;
+    let work = Terms {
+        launch,
+        exclusive,
+        max_duration,
+        devices,
+        on_disconnect,
+        migrate,
+        image,
+        work_files: WorkFiles { dir, ..WorkFiles::default() },
+        ..Terms::default()
+    }
+    .checked(&within)?;
     Ok(domain::Requirement { name: line.name, profile, min: line.min, desired: line.desired, rules, work })
 }
 

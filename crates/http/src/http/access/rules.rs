@@ -2,6 +2,7 @@
 
 use crate::api::ProblemCode;
 use crate::api::elections::Campaign;
+use crate::api::flink::FILES_VARIABLE;
 use crate::api::jobs::{JobSpec, PatchJob};
 use crate::api::plan::DryRun;
 use crate::api::task_managers::Registration;
@@ -145,13 +146,12 @@ fn sees_job(state: &State, actor: &Actor, job: JobId) -> Result<(), Refusal> {
 }
 
 /// A change can run a command as the job's user, or among its private variables.
-fn may_change(state: &State, actor: &Actor, job: &JobId) -> Result<(), Refusal> {
+pub(crate) fn may_change(state: &State, actor: &Actor, job: &JobId) -> Result<(), Refusal> {
     let is_running = || state.jobs().get(job).is_some_and(|job| job.is_running());
     match state.owner_of(job).filter(|owner| owner.is_user || state.has_private_env(job)) {
-        Some(owner) if is_running() && !actor.owns(state, job) => Err(forbidden(format!(
-            "job `{job}` belongs to `{}`; only its owner and operators change it",
-            owner.name
-        ))),
+        Some(owner) if actor.is_tenant() && is_running() && !actor.owns(state, job) => Err(forbidden(
+            format!("job `{job}` belongs to `{}`; only its owner and operators change it", owner.name),
+        )),
         _ => Ok(()),
     }
 }
@@ -176,6 +176,9 @@ fn election(state: &State, actor: &Actor, request: &Credentials<'_>) -> Result<V
     let name: ElectionName = parsed("name", request.subject)?;
     let is_campaign = request.route.ends_with("/campaign");
     let named = if is_campaign { queue_of_campaign(state, actor, parse_json(request.body)?)? } else { None };
+    if !request.is_read() {
+        may_change_flink_records(state, actor, &name)?;
+    }
     if actor.sees_election(state, &name) {
         return Ok(Verdict::Allowed);
     }
@@ -186,6 +189,23 @@ fn election(state: &State, actor: &Actor, request: &Credentials<'_>) -> Result<V
     let takes_name = is_campaign || (request.method == "DELETE" && request.route.ends_with("{name}"));
     let owner = named.or_else(|| actor.tenant().cloned()).filter(|_| takes_name);
     Ok(owner.map_or(Verdict::Allowed, |queue| Verdict::Claim(name, queue)))
+}
+
+/// Whoever writes the records of a Flink application can run a program as its owner, among her files.
+fn may_change_flink_records(state: &State, actor: &Actor, election: &ElectionName) -> Result<(), Refusal> {
+    let Some(rest) = election.as_str().strip_prefix("flink.") else { return Ok(()) };
+    let name = rest.strip_suffix(".controller").or(rest.strip_suffix(".inbox")).unwrap_or(rest);
+    let job =
+        |role| JobId::new(&format!("flink.{name}.{role}")).ok().filter(|job| actor.sees_job(state, job));
+    let Some(controller) = job("controller") else { return Ok(()) };
+
+    // With `--flink-token-file`, or after a takeover, its processes act for someone else.
+    let acts_for_owner =
+        job("jobmanagers").is_some_and(|job| state.owner_of(&job) == state.owner_of(&controller));
+    let lines = state.jobs().get(&controller).into_iter().flat_map(|job| job.requirements.values());
+    let mut launches = lines.filter_map(|line| line.requirement.work.as_ref()?.launch.as_ref());
+    let has_private_files = launches.any(|launch| launch.env.contains_key(FILES_VARIABLE));
+    if acts_for_owner || has_private_files { may_change(state, actor, &controller) } else { Ok(()) }
 }
 
 fn is_taken(state: &State, name: &ElectionName) -> bool {

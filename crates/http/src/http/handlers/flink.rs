@@ -4,6 +4,7 @@
 //! copy of the state, so that writes do not wait.
 
 pub(super) mod clusters;
+mod targets;
 
 use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
@@ -12,7 +13,7 @@ use axum::response::Redirect;
 use self::clusters::Cluster;
 use super::election_records::BYTES_PER_ITEM;
 use super::ui;
-use crate::api::flink::{FlinkStatus, is_cluster_name};
+use crate::api::flink::{FlinkStatus, PrometheusTarget, is_cluster_name};
 use crate::api::{Page, ProblemCode};
 use crate::http::App;
 use crate::http::access::Actor;
@@ -26,6 +27,7 @@ routes! {
     list_flink_clusters: Read, Listing;
     get_flink_cluster: Read, Listing;
     open_flink_web_ui: Read, Listing;
+    list_prometheus_targets: Read, Listing;
 }
 
 /// Lists Flink clusters.
@@ -62,6 +64,19 @@ pub(crate) async fn get_flink_cluster(
 ) -> Result<Answer<FlinkStatus>, Refusal> {
     query.finish()?;
     read(&app, &actor, &path)
+}
+
+/// The metric ports of the caller's Flink processes, for Prometheus's `http_sd_configs`.
+#[utoipa::path(get, path = "/v1/discovery/prometheus", tag = "Flink",
+    responses((status = 200, body = Vec<PrometheusTarget>)))]
+pub(crate) async fn list_prometheus_targets(
+    State(app): State<App>,
+    actor: Actor,
+    query: QueryParameters,
+) -> Result<Answer<Vec<PrometheusTarget>>, Refusal> {
+    query.finish()?;
+    let state = app.state().clone();
+    Ok(Answer::read(state.revision(), targets::all(&state, &actor)))
 }
 
 /// Redirects to the web UI and REST API of the leading JobManager.

@@ -14,6 +14,7 @@ use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParamete
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
+use crate::http::store;
 use crate::leader::Intent;
 
 routes! {
@@ -35,10 +36,21 @@ pub(crate) async fn put_requirements(
     JsonBody(request): JsonBody<Declaration>,
 ) -> Result<Answer<Requirements>, Refusal> {
     let job_id: JobId = path.get("job_id")?;
+    convert::check_count(
+        "requirements",
+        request.requirements.len(),
+        domain::limits::REQUIREMENTS_PER_JOB_MAX,
+    )?;
+    let mut dirs = Vec::new();
     for (index, line) in request.requirements.iter().enumerate() {
         app.check_strategy(&format!("requirements[{index}].strategy"), line.strategy.as_ref())?;
+        if line.dir_id.is_some() {
+            store::check_level_5(&app)?;
+        }
+        dirs.push(store::named_dir(&app, &job_id, line.dir_id.as_deref()).await?);
     }
-    let declaration = convert::declaration(job_id.clone(), request)?;
+
+    let declaration = convert::declaration(job_id.clone(), request, dirs)?;
     let lines = declaration.requirements.clone();
     for line in lines.iter() {
         super::launchers::check_launch(&app.state(), &job_id, line.work.as_deref())?;

@@ -6,10 +6,11 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 
 use crate::api::ProblemCode;
-use crate::api::store::{ChunkStatus, Dir, NewDir, Pack, StoreStatus};
+use crate::api::store::{ChunkStatus, Dir, DirAccess, DirChunk, NewDir, Pack, StoreStatus};
 use crate::api::work_files::StoredDir;
-use crate::domain::{AllocationId, QueueName, Rejection, TaskManagerId};
-use crate::http::access::Actor;
+use crate::domain::token::Access;
+use crate::domain::{AllocationId, JobId, Name, QueueName, Rejection, TaskManagerId};
+use crate::http::access::{Actor, rules};
 use crate::http::request::extract::{JsonBody, PathParameters, QueryParameters};
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
@@ -22,6 +23,7 @@ routes! {
     get_chunk_status: Read, Submit;
     put_chunk: Leader, Submit;
     put_dir: Leader, Submit;
+    get_chunk_of_job: Read, Job;
     get_dir_of_allocation: Read, Worker;
     get_chunk_of_allocation: Read, Worker;
     put_result_chunk: Leader, Worker;
@@ -104,17 +106,88 @@ pub(crate) async fn put_dir(
     JsonBody(request): JsonBody<NewDir>,
 ) -> Result<Answer<Dir>, Refusal> {
     let queue = queue_of(&app, &actor, query)?;
-    Ok(answer(&app, store::open(&app)?.put_dir(queue, request.chunk_ids).await?))
+    if request.access.is_some() {
+        store::check_level_5(&app)?;
+    }
+
+    let owner = owner_of(&app, &actor, &request)?;
+    Ok(answer(&app, store::open(&app)?.put_dir(queue, request, owner).await?))
 }
 
-fn dir_of(app: &App, path: &PathParameters, query: QueryParameters) -> Result<StoredDir, Refusal> {
+fn owner_of(app: &App, actor: &Actor, dir: &NewDir) -> Result<Option<Name>, Refusal> {
+    if dir.access != Some(DirAccess::Owner) {
+        return Ok(None);
+    }
+
+    let state = app.state();
+    let runs = |job: &JobId| state.jobs().get(job).is_some_and(|job| job.is_running());
+    if let Some(job) = dir.job_id.as_ref().filter(|job| runs(job) && actor.sees_job(&state, job)) {
+        rules::may_change(&state, actor, job)?;
+        return Ok(store::person_of(&state, job));
+    }
+    let own = actor.0.as_ref().and_then(|token| state.owner_behind(token));
+    Ok(own.filter(|owner| owner.is_user).map(|owner| owner.name))
+}
+
+/// A chunk of a folder with `access`, for those who could start the job's work from it.
+#[utoipa::path(get, path = "/v1/jobs/{job_id}/dirs/{dir_id}", tag = "Store", params(
+    ("job_id" = String, Path, description = "The job"),
+    ("dir_id" = String, Path, description = "The folder"),
+    ("chunk" = Option<u32>, Query, description = "The chunk's place in the stream, from 0")),
+    responses((status = 200, body = DirChunk)))]
+pub(crate) async fn get_chunk_of_job(
+    State(app): State<App>,
+    actor: Actor,
+    path: PathParameters,
+    mut query: QueryParameters,
+) -> Result<Answer<DirChunk>, Refusal> {
+    let index: usize = query.take("chunk")?.unwrap_or(0);
+    query.finish()?;
+    let dir = readable_dir(&app, &actor, &path)?;
+
+    let store = store::open(&app)?;
+    let ids = store.dir(&dir).await?.chunk_ids;
+    let id = ids.get(index).ok_or_else(|| Refusal::invalid("chunk", "the folder has fewer chunks"))?;
+    let content = hex::encode(store.dir_chunk(&dir, *id).await?);
+    Ok(answer(&app, DirChunk { content, is_last: index + 1 == ids.len() }))
+}
+
+fn readable_dir(app: &App, actor: &Actor, path: &PathParameters) -> Result<StoredDir, Refusal> {
+    let id: JobId = path.get("job_id")?;
+    let dir_id = path.get("dir_id")?;
+    let state = app.state();
+    let job = state.jobs().get(&id).filter(|job| job.is_running());
+    let job = job.ok_or_else(|| Refusal::from(&Rejection::UnknownJob(id.clone())))?;
+
+    let dir = StoredDir { queue: job.queue.clone(), id: dir_id };
+    if matches!(actor.access(), Access::Viewer) || !store::is_bound_to(&state, &dir, &id) {
+        return Err(Refusal::new(
+            ProblemCode::NotFound,
+            format!("job `{id}` has no such folder for this token"),
+        ));
+    }
+    rules::may_change(&state, actor, &id).map(|()| dir)
+}
+
+fn dir_of(
+    app: &App,
+    actor: &Actor,
+    path: &PathParameters,
+    query: QueryParameters,
+) -> Result<StoredDir, Refusal> {
     query.finish()?;
     let agent: TaskManagerId = path.get("id")?;
     let id = AllocationId(path.get("allocation_id")?);
     let state = app.state();
     let held = state.allocations().get(&id).filter(|held| held.task_manager == agent);
     let missing = || Refusal::new(ProblemCode::NotFound, format!("`{agent}` has no folder for `{id}`"));
-    held.and_then(|held| dirs::of_work(held.work.as_deref())).ok_or_else(missing)
+    let held = held.ok_or_else(missing)?;
+
+    // A folder with `access` may hold secrets.
+    let is_hidden = |dir: &StoredDir| {
+        matches!(actor.access(), Access::Viewer) && store::is_bound_to(&state, dir, &held.job)
+    };
+    dirs::of_work(held.work.as_deref()).filter(|dir| !is_hidden(dir)).ok_or_else(missing)
 }
 
 /// The folder of an allocation that this TaskManager is to start.
@@ -124,10 +197,11 @@ fn dir_of(app: &App, path: &PathParameters, query: QueryParameters) -> Result<St
     responses((status = 200, body = Dir)))]
 pub(crate) async fn get_dir_of_allocation(
     State(app): State<App>,
+    actor: Actor,
     path: PathParameters,
     query: QueryParameters,
 ) -> Result<Answer<Dir>, Refusal> {
-    let dir = dir_of(&app, &path, query)?;
+    let dir = dir_of(&app, &actor, &path, query)?;
     Ok(answer(&app, store::open(&app)?.dir(&dir).await?))
 }
 
@@ -139,10 +213,11 @@ pub(crate) async fn get_dir_of_allocation(
     responses((status = 200, content_type = "application/octet-stream", body = Vec<u8>, description = "The bytes")))]
 pub(crate) async fn get_chunk_of_allocation(
     State(app): State<App>,
+    actor: Actor,
     path: PathParameters,
     query: QueryParameters,
 ) -> Result<Response, Refusal> {
-    let dir = dir_of(&app, &path, query)?;
+    let dir = dir_of(&app, &actor, &path, query)?;
     let bytes = store::open(&app)?.dir_chunk(&dir, path.get("chunk_id")?).await?;
     let headers =
         [(header::CONTENT_TYPE, "application/octet-stream"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")];

@@ -7,11 +7,12 @@ use super::accounts::Payer;
 use super::{OpenStore, ServiceError, chunk_key};
 use crate::api::ProblemCode;
 use crate::api::launch_terms::LaunchTerms;
-use crate::api::store::{ContentId, DIR_CHUNKS_MAX, DIR_STREAM_BYTES_MAX, Dir};
+use crate::api::store::{ContentId, DIR_CHUNKS_MAX, DIR_STREAM_BYTES_MAX, Dir, DirAccess, NewDir};
 use crate::api::work_files::StoredDir;
-use crate::domain::{QueueName, WorkSpec};
+use crate::domain::{Name, QueueName, WorkSpec};
 
 const LOOKUPS_AT_ONCE: usize = 16;
+const SALT_KEY: &str = "salt";
 
 pub(super) fn prefix_of(queue: &QueueName) -> String {
     format!("queues/{queue}")
@@ -27,9 +28,11 @@ pub(crate) fn of_work(work: Option<&WorkSpec>) -> Option<StoredDir> {
 }
 
 impl OpenStore {
-    /// Whether the store has the folder. If so, no sweep removes it for a while.
-    pub(crate) async fn has_dir(&self, dir: &StoredDir) -> Result<bool, ServiceError> {
-        Ok(self.keep(&key_of(dir)).await?.is_some())
+    /// Whether the store has a folder without `access` under this id. If so, no sweep removes it for a while.
+    pub(crate) async fn has_unbound_dir(&self, dir: &StoredDir) -> Result<bool, ServiceError> {
+        let key = key_of(dir);
+        Ok(self.keep(&key).await?.is_some()
+            && self.get(&key).await?.is_some_and(|list| ContentId::of(&list) == dir.id))
     }
 
     pub(crate) async fn has_dir_chunk(&self, queue: &QueueName, id: ContentId) -> Result<bool, ServiceError> {
@@ -51,7 +54,8 @@ impl OpenStore {
     pub(crate) async fn put_dir(
         &self,
         queue: QueueName,
-        chunk_ids: Vec<ContentId>,
+        NewDir { chunk_ids, access, dry_run, .. }: NewDir,
+        owner: Option<Name>,
     ) -> Result<Dir, ServiceError> {
         if !(1..=DIR_CHUNKS_MAX).contains(&chunk_ids.len()) {
             return Err(ServiceError::invalid(
@@ -59,6 +63,22 @@ impl OpenStore {
                 format!("a folder has 1 to {DIR_CHUNKS_MAX} chunks"),
             ));
         }
+
+        let list = serde_json::to_vec(&chunk_ids).expect("ids are plain data");
+        let id = match access {
+            None => ContentId::of(&list),
+            Some(DirAccess::Queue) => ContentId::of(&list).bound_to(&queue, None),
+            Some(DirAccess::Owner) => {
+                // Colleagues see the id, and must not be able to test a guessed password against it.
+                let own = ContentId::of(&list).bound_to(&queue, owner.as_ref()).to_string();
+                let salted = [&self.salt().await?[..], own.as_bytes()].concat();
+                ContentId::of(&salted).bound_to(&queue, owner.as_ref())
+            }
+        };
+        if dry_run {
+            return Ok(Dir { dir_id: id, chunk_ids, owner });
+        }
+
         let prefix = &prefix_of(&queue);
         let size_of = |id| async move {
             let missing =
@@ -69,11 +89,23 @@ impl OpenStore {
         if sizes.try_collect::<Vec<u64>>().await?.iter().sum::<u64>() > DIR_STREAM_BYTES_MAX {
             return Err(ServiceError::invalid("chunk_ids", "a folder has at most 512 MiB of files"));
         }
-        let list = serde_json::to_vec(&chunk_ids).expect("ids are plain data");
-        let dir = StoredDir { queue, id: ContentId::of(&list) };
+
+        let dir = StoredDir { queue, id };
         self.protect(&key_of(&dir))?;
         self.put_once(&Payer { queue: dir.queue.clone(), job: None }, &key_of(&dir), list.into()).await?;
-        Ok(Dir { dir_id: dir.id, chunk_ids })
+        Ok(Dir { dir_id: id, chunk_ids, owner })
+    }
+
+    /// A secret of the store. If it is lost, equal content gets another id, and stored folders stay usable.
+    async fn salt(&self) -> Result<&Bytes, ServiceError> {
+        let read_or_create = || async {
+            if let Some(salt) = self.get(SALT_KEY).await? {
+                return Ok(salt);
+            }
+            let salt = Bytes::copy_from_slice(&rand::random::<[u8; 32]>());
+            self.service.note(true, self.service.store.put(SALT_KEY, salt.clone()).await).map(|()| salt)
+        };
+        self.session.salt.get_or_try_init(read_or_create).await
     }
 
     /// `None` if the folder under `key` is missing or damaged.
@@ -84,7 +116,11 @@ impl OpenStore {
     pub(crate) async fn dir(&self, dir: &StoredDir) -> Result<Dir, ServiceError> {
         let gone =
             || ServiceError::new(ProblemCode::OutputRemoved, "the store no longer has the job's folder");
-        Ok(Dir { dir_id: dir.id, chunk_ids: self.chunks_of(&key_of(dir)).await?.ok_or_else(gone)? })
+        Ok(Dir {
+            dir_id: dir.id,
+            chunk_ids: self.chunks_of(&key_of(dir)).await?.ok_or_else(gone)?,
+            owner: None,
+        })
     }
 
     pub(crate) async fn dir_chunk(&self, dir: &StoredDir, id: ContentId) -> Result<Bytes, ServiceError> {

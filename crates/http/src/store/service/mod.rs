@@ -62,6 +62,7 @@ pub struct StoreService {
 struct Session {
     number: SessionNumber,
     accounts: Mutex<Accounts>,
+    salt: tokio::sync::OnceCell<Bytes>,
     indexes: Cache<Arc<results::JobIndex>>,
     records: Cache<Arc<ProcessRecord>>,
     chunks: Cache<Bytes>,
@@ -118,6 +119,7 @@ impl StoreService {
             Arc::new(Session {
                 number,
                 accounts: Mutex::new(Accounts::new(host.clock().now())),
+                salt: tokio::sync::OnceCell::new(),
                 indexes: Cache::new(CACHED_PROCESSES, CACHED_ENTRIES_MAX),
                 records: Cache::new(CACHED_RECORD_BYTES, CACHED_ENTRIES_MAX),
                 chunks: Cache::new(CACHED_CHUNK_BYTES, CACHED_ENTRIES_MAX),

@@ -3,7 +3,7 @@
 //! - A job's results go when it is deleted, or when its batch has ended longer ago than the retention.
 //! - The results of a job that the leader has never seen go only by their age. It may be missing only from
 //!   the backup that the cluster was restored from.
-//! - A folder goes an hour after the last job that could start a task from it.
+//! - A folder goes an hour after the last job or Flink version that could start a process from it.
 //! - Nothing goes while another cluster uses the store, such as the original of a trial restore.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use super::accounts::JobUse;
 use super::{Host, OpenStore, ServiceError, StoreService, chunk_key, dirs, locked, results};
+use crate::api::flink;
 use crate::domain::{BatchPhase, Holdings, Job, QueueName, SessionNumber, State};
 use crate::store::Object;
 
@@ -115,11 +116,15 @@ fn needed_dirs(state: &State, retention_ms: u64) -> BTreeSet<String> {
     let of_batches = batches.map(|batch| &batch.spec.requirement.work);
     let others =
         state.allocations().values().filter(|held| held.batch_task().is_none()).map(|held| &held.work);
-    of_batches
-        .chain(others)
-        .filter_map(|work| dirs::of_work(work.as_deref()))
-        .map(|dir| dirs::key_of(&dir))
-        .collect()
+    let services = state.jobs().values().filter(|job| job.is_running() && job.batch.is_none());
+    let declared = services.flat_map(|job| job.requirements.values()).map(|line| &line.requirement.work);
+    let of_work = of_batches.chain(others).chain(declared).filter_map(|work| dirs::of_work(work.as_deref()));
+
+    let elections = state.elections().all().iter().filter(|(name, _)| name.as_str().starts_with("flink."));
+    let records = elections.flat_map(|(_, election)| election.records.iter());
+    let of_flink = records.filter_map(|(key, record)| flink::dir_in_record(key.as_str(), &record.value));
+
+    of_work.chain(of_flink).map(|dir| dirs::key_of(&dir)).collect()
 }
 
 fn add_to_job(jobs: &mut BTreeMap<String, JobUse>, found: Object) {

@@ -3,7 +3,7 @@
 //! A cluster has at most one series of each metric, so the limit of elections bounds their number. Only the
 //! leader reports them, because checkpoints would look overdue on a replica that lags.
 
-use crate::api::flink::{FlinkJob, FlinkState, FlinkStatus};
+use crate::api::flink::{FlinkFailedCommit, FlinkJob, FlinkState, FlinkStatus};
 use crate::domain::State;
 use crate::http::App;
 use crate::http::access::Actor;
@@ -12,11 +12,12 @@ use crate::telemetry::scrape::Scrape;
 
 /// A checkpoint is overdue after this many intervals.
 const INTERVALS_ALLOWED: f64 = 3.0;
+const DAY_MS: u64 = 86_400_000;
 
 /// A cluster's value at a time in Unix milliseconds, if the metric applies to it.
 type Measure = fn(&FlinkStatus, u64) -> Option<f64>;
 
-const GAUGES: [(&str, &str, Measure); 8] = [
+const GAUGES: [(&str, &str, Measure); 11] = [
     ("down", "1 while the cluster or application should run and does not", |status, _| {
         Some(f64::from(is_down(status)))
     }),
@@ -45,7 +46,24 @@ const GAUGES: [(&str, &str, Measure); 8] = [
         "1 if a periodic savepoint has failed, and no savepoint has succeeded since",
         |status, _| is_savepoint_failing(status).map(f64::from),
     ),
+    ("commit_lost", "1 for a day after a sink has given up a commit", |status, now_ms| {
+        Some(f64::from(is_recent(status.application.as_ref()?.lost_commit.as_ref(), now_ms)))
+    }),
+    (
+        "commit_unconfirmed",
+        "1 for a day after a restored sink could not repeat a commit",
+        |status, now_ms| {
+            Some(f64::from(is_recent(status.application.as_ref()?.unconfirmed_commit.as_ref(), now_ms)))
+        },
+    ),
+    ("controller_failing", "1 while the controller reports a problem", |status, _| {
+        Some(f64::from(status.application.as_ref()?.problem.is_some()))
+    }),
 ];
+
+fn is_recent(commit: Option<&FlinkFailedCommit>, now_ms: u64) -> bool {
+    commit.is_some_and(|commit| now_ms.saturating_sub(commit.at) < DAY_MS)
+}
 
 /// The text of the metrics. The records can be large, so a blocking thread parses them.
 pub(super) async fn encode(app: &App) -> String {
