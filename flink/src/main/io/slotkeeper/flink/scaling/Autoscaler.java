@@ -138,6 +138,9 @@ public final class Autoscaler {
         Duration pause = Duration.ofMillis(settings.periodMs()).dividedBy(reading == null ? 2 : 1);
         if (sinceReading.exceeds(pause) && !deployment.savepoints.isBusy()) {
             read(run, settings, "/jobs/" + job.path("id").asText());
+        } else if (reading != null && sinceReading.exceeds(pause.dividedBy(2))) {
+            FlinkRest rest = run.rest();
+            reading.sampleBacklogs(path -> rest.get("/jobs/" + job.path("id").asText() + path));
         } else if (sinceReading.exceeds(pause.minus(FETCH_AHEAD))) {
             run.rest().get("/jobmanager/metrics?get=numRunningJobs");
         }

@@ -41,6 +41,8 @@ final class JobMetrics {
     private final Map<String, JsonNode> counters = new HashMap<>();
     /** The subtasks of each vertex that has several. */
     private final Map<String, JsonNode> subtaskLists = new HashMap<>();
+    /** The lowest backlog of each source shortly before the next reading. */
+    private final Map<String, Double> lowestBacklogs = new HashMap<>();
     private final long readAtMs;
 
     JobMetrics(Reader job) throws IOException {
@@ -112,7 +114,27 @@ final class JobMetrics {
                 }
             }
         }
-        return job.get(path + "?agg=sum,avg,max&get=" + URLEncoder.encode(String.join(",", names), UTF_8));
+        return read(job, vertex.id, names);
+    }
+
+    private static JsonNode read(Reader job, String vertex, List<String> names) throws IOException {
+        String query = "?agg=sum,avg,max&get=" + URLEncoder.encode(String.join(",", names), UTF_8);
+        return job.get("/vertices/" + vertex + "/subtasks/metrics" + query);
+    }
+
+    /** Reads the sources' backlogs again. An answer from Flink's cache says nothing new. */
+    void sampleBacklogs(Reader job) throws IOException {
+        for (Vertex vertex : vertices) {
+            JsonNode first = counters.get(vertex.id);
+            if (first == null || !vertex.inputs.isEmpty()) {
+                continue;
+            }
+
+            JsonNode sample = read(job, vertex.id, first.findValuesAsText("id"));
+            if (!sample.equals(first)) {
+                lowestBacklogs.merge(vertex.id, value(sample, BACKLOG, "sum"), Math::min);
+            }
+        }
     }
 
     /** Whether Flink has answered from its cache, with the values of the earlier reading. */
@@ -134,6 +156,7 @@ final class JobMetrics {
                 measure(vertex, then, now, readAtMs - earlier.readAtMs);
                 double busiest = busiest(earlier.subtaskLists.get(vertex.id), subtaskLists.get(vertex.id));
                 vertex.busy = Math.max(vertex.busy, busiest);
+                vertex.discountBurst(earlier.lowestBacklogs.getOrDefault(vertex.id, Double.NaN));
             }
         }
     }

@@ -102,6 +102,19 @@ public final class Sizing {
         double backlog = Double.NaN;
         double backlogRate = Double.NaN;
 
+        /** A subtask beyond a source's partitions gets no record. The count may be incomplete, so it shrinks nothing. */
+        int usefulMax() {
+            return inputs.isEmpty() && parts > 0 ? Math.min(maxParallelism, Math.max(parts, bound)) : maxParallelism;
+        }
+
+        /** A transactional producer releases its records in bursts. A backlog that was just gone is one of them. */
+        void discountBurst(double lowestBacklog) {
+            if (lowestBacklog <= rate * BACKLOG_SECONDS_MIN && lowestBacklog < backlog) {
+                backlog = lowestBacklog;
+                backlogRate = Math.min(0, backlogRate);
+            }
+        }
+
         boolean hasGrowingBacklog() {
             return backlogRate > 0 && backlog > rate * BACKLOG_SECONDS_MIN;
         }
@@ -352,6 +365,8 @@ public final class Sizing {
             return "the job failed with more";
         } else if (choice.vertex.inputs.isEmpty() && choice.needed == choice.vertex.parts) {
             return "it has only " + choice.needed + " partitions";
+        } else if (choice.joined.stream().anyMatch(each -> each.vertex.inputs.isEmpty() && each.vertex.parts == most)) {
+            return "a forward edge joins it to a source with only " + most + " partitions; add `rebalance()` between them";
         } else if (most < ceiling(choice)) {
             return "one step grows it at most " + STEP_FACTOR_MAX + " times";
         }
@@ -360,7 +375,7 @@ public final class Sizing {
 
     private int ceiling(Choice choice) {
         return choice.isFixed(settings) ? choice.vertex.bound : choice.joined.stream()
-                .mapToInt(each -> Math.min(each.vertex.maxParallelism, each.vertex.most))
+                .mapToInt(each -> Math.min(each.vertex.usefulMax(), each.vertex.most))
                 .reduce(settings.max, Math::min);
     }
 

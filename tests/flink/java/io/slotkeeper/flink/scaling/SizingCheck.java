@@ -109,6 +109,13 @@ public final class SizingCheck {
         expect(1, source.run(1000, 50));
         expect(List.of(3), source.parallelism());
         expect("it has only 3 partitions", source.choice(0).obstacle);
+
+        ModelJob joined = pair();
+        joined.stages.get(0).parts = 2;
+        joined.stages.get(1).isForward = true;
+        joined.run(1000, 50);
+        expect(List.of(2, 2), joined.parallelism());
+        expect(true, joined.choice(1).obstacle.contains("rebalance()"));
     }
 
     private static void sourceWithoutBacklogMetricGrowsUnderBackPressure() {
@@ -254,6 +261,11 @@ public final class SizingCheck {
         Vertex source = later.vertices.get(0);
         expect(List.of(2, 100.0, 0.25, 1500.0, 50.0),
                 List.of(source.parts, source.rate, source.busy, source.backlog, source.backlogRate));
+        source.discountBurst(1000);
+        expect(true, source.isBehind());
+        source.discountBurst(0);
+        expect(false, source.hasGrowingBacklog());
+
         JobMetrics restarted = sourceAfter(10);
         restarted.measureSince(later);
         expect(Double.NaN, restarted.vertices.get(0).rate);
