@@ -97,6 +97,7 @@ async fn apply_refuses_a_bad_file_with_its_line_and_field_before_it_asks_a_serve
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("app.yaml");
     fs::write(folder.path().join("half.jar"), "PK").unwrap();
+    fs::File::create(folder.path().join("huge")).unwrap().set_len(513 << 20).unwrap();
     for (rest, cause) in [
         ("paralelism: 2", "line 3: `paralelism`: unknown field"),
         ("parallelism: 0", "line 3: `parallelism`: must be between 1 and 32768"),
@@ -104,10 +105,18 @@ async fn apply_refuses_a_bad_file_with_its_line_and_field_before_it_asks_a_serve
         ("flink_version: 2.3", "give the full version"),
         ("upgrade: latest", "line 3: `upgrade`: unknown variant"),
         ("sql: s3://b/a.sql", "line 3: `sql`: give only one of"),
-        ("jars: [half.jar]", "line 3: `jars[0]`: a local file is copied"),
+        ("files: [absent]", "line 3: `files[0]`: "),
+        ("files: [huge]", "at most 512 MiB"),
+        ("files: [half.jar, ./half.jar]", "has another `half.jar`"),
+        ("files: ['s3://b/key']", "give a path on this machine"),
+        ("files: [/dev/null]", "it is no file or folder"),
+        ("env_files:\n  KEY: absent", "line 4: `env_files.KEY`: "),
+        ("env_files: {SLOTKEEPER_TOKEN: half.jar}", "only the agent sets"),
+        ("env: {A: b}\nenv_files: {A: half.jar}", "`env` sets this variable too"),
+        ("image: Not An Image", "line 3: `image`: "),
+        ("image: flink\nflink_version: 2.3.0", "has its own version"),
         ("storage_dir: s\njars: [half.jar]", "is not a jar"),
         ("storage_dir: s\njars:\n- s3://b/c.jar\n- absent.jar", "line 6: `jars[1]`: "),
-        ("storage_dir: s3://b\njars: [half.jar]", "upload the file"),
         ("storage_dir: ~/flink", "line 3: `storage_dir`: "),
         ("savepoints:\n  keep: 0", "line 4: `savepoints.keep`: must be between"),
         ("autoscale:\n  mode: on\n  min: 4\n  max: 2", "line 6: `autoscale.max`: must be between 4"),

@@ -10,6 +10,7 @@ mod backup;
 mod certificates;
 mod damaged_disk;
 mod damaged_majority;
+mod flink_files;
 mod invited;
 mod lost_member;
 mod lost_quorum;

@@ -101,7 +101,7 @@ def test_a_tenant_upgrades_and_rolls_back_and_drains_move_it(sandbox: Sandbox, f
 
     step("an administrator creates it for the tenant, and the same file again changes nothing")
     fleet.cli("flink", "apply", app.file)
-    (copy,) = app.storage.glob("artifacts/*/*")
+    (copy,) = fleet.log_file(app.leader()).parent.glob(".slotkeeper/artifacts/*/*")
     assert copy.read_bytes() == flink.jobs.read_bytes()
     before = app.processes()
     assert app.apply()["changes"] == [] and app.processes() == before

@@ -2,7 +2,7 @@
 //!
 //! `plugin` builds the Java plug-in, whose sources are part of this program. `docs/flink.md` is the manual.
 
-mod plugin;
+pub(super) mod plugin;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,6 +11,8 @@ use std::{env, fs, io};
 
 pub use self::plugin::PluginBuild;
 use super::Launcher;
+pub use super::launch::read_env_file;
+use crate::api::flink::FILES_VARIABLE;
 use crate::api::ids::Name;
 use crate::api::resources::Profile;
 use crate::api::units::{CpuCores, MemorySize};
@@ -21,6 +23,7 @@ pub const LAUNCHER: &str = "flink";
 pub const VERSION_LABEL: &str = crate::api::launchers::FLINK_VERSION_LABEL;
 /// The label that holds an agent's id, by which the JobManagers of one cluster are kept apart.
 pub const AGENT_LABEL: &str = "flink.agent";
+pub(super) const PLUGIN_VARIABLE: &str = "SLOTKEEPER_FLINK_PLUGIN";
 
 /// The Flink releases that `flink/build` has sources for.
 const SUPPORTED: [&str; 5] = ["1.20", "2.0", "2.1", "2.2", "2.3"];
@@ -100,13 +103,8 @@ impl FlinkHome {
     /// # Errors
     /// If either is missing or has an unsupported version.
     pub fn open(path: &Path) -> Result<Self, FlinkError> {
-        let not_flink = || FlinkError::NotFlink(path.to_owned());
-        let files = fs::read_dir(path.join("lib")).map_err(|_| not_flink())?;
-        let mut versions = files.flatten().filter_map(|file| version_of_jar(file.file_name().to_str()?));
-        let version = versions.next().ok_or_else(not_flink)?;
-        if !SUPPORTED.iter().any(|release| version.starts_with(&format!("{release}."))) {
-            return Err(FlinkError::Version { home: path.to_owned(), version });
-        }
+        let files = fs::read_dir(path.join("lib")).into_iter().flatten().flatten();
+        let version = supported_version(path, files.filter_map(|file| file.file_name().into_string().ok()))?;
         check_java()?;
         Ok(Self { path: absolute(path)?, version })
     }
@@ -148,15 +146,20 @@ impl FlinkHome {
         let installed = self.path.join("lib").join(plugin::JAR);
         let jar =
             if installed.exists() { installed } else { plugin::cached(self, &absolute(cache)?, build)? };
-        let mut launcher = Launcher::new(["sh", "-c", include_str!("../../../flink/launch"), "flink-launch"]);
+
+        let mut launcher = base_launcher(host, servers);
+        if plugin::is_outdated(&jar) {
+            launcher.has_arguments_file = false;
+            launcher.env_allowed.clear();
+        }
+
         let inherited = INHERITED.iter().copied().filter_map(|name| Some((name, env::var(name).ok()?)));
-        let own = [
-            ("FLINK_HOME", self.path.display().to_string()),
-            ("SLOTKEEPER_FLINK_PLUGIN", jar.display().to_string()),
-            ("SLOTKEEPER_FLINK_HOST", host.to_owned()),
-            ("SLOTKEEPER_SERVERS", servers.join(",")),
-        ];
-        launcher.env = inherited.chain(own).map(|(name, value)| (name.to_owned(), value)).collect();
+        let own =
+            [("FLINK_HOME", self.path.display().to_string()), (PLUGIN_VARIABLE, jar.display().to_string())];
+        for (name, value) in inherited.chain(own) {
+            launcher.env.insert(name.to_owned(), value);
+            launcher.machine_variables.push(name.to_owned());
+        }
         Ok(launcher)
     }
 
@@ -164,6 +167,54 @@ impl FlinkHome {
     pub fn labels(&self, task_manager_id: &str) -> BTreeMap<Name, String> {
         [(name(VERSION_LABEL), self.version.clone()), (name(AGENT_LABEL), task_manager_id.to_owned())].into()
     }
+}
+
+fn base_launcher(host: &str, servers: &[String]) -> Launcher {
+    let mut launcher = Launcher::new(["sh", "-c", include_str!("../../../flink/launch"), "flink-launch"]);
+    launcher.env.insert("SLOTKEEPER_FLINK_HOST".to_owned(), host.to_owned());
+    launcher.env.insert("SLOTKEEPER_SERVERS".to_owned(), servers.join(","));
+    launcher.env_allowed.push(FILES_VARIABLE.to_owned());
+    launcher.has_arguments_file = true;
+    launcher
+}
+
+/// The launcher of an agent that has Flink only in images.
+pub fn launcher_for_images(host: &str, servers: &[String]) -> Launcher {
+    Launcher { images_only: true, ..base_launcher(host, servers) }
+}
+
+/// Completes a launcher with `flink = true` from that of the machine. Its own variables win. Blocks.
+pub fn complete(own: &mut Launcher, machine: &Launcher) -> Result<(), String> {
+    if own.images.is_empty() && machine.images_only {
+        return Err("`flink = true` needs `--flink-home`, or `images`".to_owned());
+    }
+    if !own.images.is_empty() && plugin::check_compiler().is_err() {
+        return Err(
+            "the agent compiles the Flink plug-in for each image; install a JDK, or set JAVA_HOME".to_owned()
+        );
+    }
+
+    own.command.clone_from(&machine.command);
+    own.images_only |= machine.images_only;
+    own.has_arguments_file = machine.has_arguments_file;
+    own.env_allowed.extend_from_slice(&machine.env_allowed);
+    own.machine_variables.clone_from(&machine.machine_variables);
+    own.machine_variables.retain(|name| !own.env.contains_key(name));
+    own.env = machine.env.clone().into_iter().chain(own.env.clone()).collect();
+    Ok(())
+}
+
+/// The version of the installation whose `lib/` has these files.
+pub(super) fn supported_version(
+    home: &Path,
+    mut files: impl Iterator<Item = String>,
+) -> Result<String, FlinkError> {
+    let version = files.find_map(|name| version_of_jar(&name));
+    let version = version.ok_or_else(|| FlinkError::NotFlink(home.to_owned()))?;
+    if !SUPPORTED.iter().any(|release| version.starts_with(&format!("{release}."))) {
+        return Err(FlinkError::Version { home: home.to_owned(), version });
+    }
+    Ok(version)
 }
 
 /// Whether `flink up` takes a launcher of this name for one of Flink: `flink`, or `flink-TEAM`.

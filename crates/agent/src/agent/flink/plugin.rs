@@ -15,11 +15,12 @@ use crate::logging::{error, info};
 /// The plug-in's file name in Flink's `lib/`.
 pub(super) const JAR: &str = "slotkeeper-flink.jar";
 
-/// Lists the build script and the classes of each package, as paths below `flink/` with their text.
+/// Lists the scripts and the classes of each package, as paths below `flink/` with their text.
 macro_rules! sources {
     ($($folder:literal $package:literal: $($class:literal)+;)+) => {
         &[
             sources!(@file "build"),
+            sources!(@file "launch"),
             $($(sources!(@file "src/", $folder, "/io/slotkeeper/flink/", $package, $class, ".java"),)+)+
         ]
     };
@@ -34,10 +35,13 @@ const SOURCES: &[(&str, &str)] = sources! {
     "main" "client/": "Api" "DeclaredJob" "Election" "FlinkRest" "Inbox" "Stopwatch" "Threads" "package-info";
     "main" "controller/": "ApplicationState" "Cleanup" "Controller" "ControllerMain" "Deployment" "Healing"
         "RestorePoint" "Rollout" "RunCheck" "RunView" "Savepoints" "Saving" "Snapshot" "Specification"
-        "StartGate" "StateChoice" "Storage" "Submission" "Trial" "package-info";
+        "OwnJob" "StartGate" "StateChoice" "Submission" "TransactionTimes" "Trial" "package-info";
+    "main" "storage/": "StateFiles" "Storage" "StorageProcess" "VersionFolder" "package-info";
+    "main" "metrics/": "CommitReporter" "FailedCommit" "PrometheusPort" "package-info";
     "main" "ha/": "Campaign" "CheckpointCounter" "CheckpointStore" "ClusterStore" "HandleStore" "LeaderWatch"
         "Leadership" "Repair" "package-info";
-    "main" "launch/": "Launch" "Options" "Preload" "Program" "ShellWords" "Variables" "package-info";
+    "main" "launch/": "Arguments" "Launch" "Options" "Preload" "PrivateFiles" "Program" "ShellWords"
+        "Variables" "package-info";
     "main" "resourcemanager/": "Evacuation" "JobReport" "Placement" "Spares" "StatusReporter" "WorkerDriver"
         "WorkerDriverFactory" "WorkerJob" "package-info";
     "main" "scaling/": "Autoscaler" "InitialSize" "JobMetrics" "ScalingRecord" "Sizing" "package-info";
@@ -67,11 +71,7 @@ pub enum PluginBuild {
 
 /// Returns the jar in `cache` for these sources and this Flink version, and builds it if it is missing.
 pub(super) fn cached(home: &FlinkHome, cache: &Path, when: PluginBuild) -> Result<PathBuf, FlinkError> {
-    let mut hasher = blake3::Hasher::new();
-    for (_, text) in SOURCES {
-        hasher.update(text.as_bytes());
-    }
-    let jar = cache.join(format!("slotkeeper-flink-{}-{:.16}.jar", home.version, hasher.finalize().to_hex()));
+    let jar = path_in(cache, &home.version);
     if jar.exists() {
         return Ok(jar);
     }
@@ -81,6 +81,43 @@ pub(super) fn cached(home: &FlinkHome, cache: &Path, when: PluginBuild) -> Resul
         PluginBuild::Background => build_in_background(home.path.clone(), jar.clone()),
     }
     Ok(jar)
+}
+
+/// As [`cached`], for a Flink that is not installed. `copy_jars` fills a folder with its jars.
+pub(in crate::agent) fn cached_for_jars(
+    cache: &Path,
+    name: &str,
+    copy_jars: impl FnOnce(&Path) -> io::Result<()>,
+) -> Result<PathBuf, FlinkError> {
+    let jar = path_in(cache, name);
+    if jar.exists() {
+        return Ok(jar);
+    }
+
+    static ONE_COPY: Mutex<()> = Mutex::new(());
+    let _guard = ONE_COPY.lock().unwrap_or_else(PoisonError::into_inner);
+    let home = cache.join("flink-of-image");
+    let _left_by_a_crash = fs::remove_dir_all(&home);
+    check_compiler()?;
+
+    let copied = copy_jars(&home.join("lib")).map_err(|error| FlinkError::Io { path: home.clone(), error });
+    let built = copied.and_then(|()| build_once(&home, &jar));
+    let _the_next_build_tries_again = fs::remove_dir_all(&home);
+    built.map(|()| jar)
+}
+
+fn path_in(cache: &Path, flink: &str) -> PathBuf {
+    let mut hasher = blake3::Hasher::new();
+    for (_, text) in SOURCES {
+        hasher.update(text.as_bytes());
+    }
+    cache.join(format!("slotkeeper-flink-{flink}-{:.16}.jar", hasher.finalize().to_hex()))
+}
+
+/// Whether an installed plug-in is of 0.4.0 or earlier. A jar lists its classes as plain text.
+pub(super) fn is_outdated(jar: &Path) -> bool {
+    const CLASS: &[u8] = b"io/slotkeeper/flink/launch/Arguments.class";
+    fs::read(jar).is_ok_and(|bytes| !bytes.windows(CLASS.len()).any(|window| window == CLASS))
 }
 
 /// Leaves the cause of a failure in `JAR.error`, which `flink/launch` prints.

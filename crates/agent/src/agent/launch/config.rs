@@ -34,6 +34,10 @@ pub struct Launcher {
     /// Whether `--flink-home` provides the command.
     #[doc(hidden)] // Internal.
     pub is_flink: bool,
+    /// Whether Flink's plug-in reads its options from a file.
+    pub(crate) has_arguments_file: bool,
+    /// The variables of `env` that describe this machine's Flink, and so do not hold in an image.
+    pub(crate) machine_variables: Vec<String>,
     /// The variables that a job may set: names, or prefixes that end in `*`.
     pub env_allowed: Vec<String>,
     /// Variables that every process gets. A job may replace those that `env_allowed` names.
@@ -77,6 +81,8 @@ impl Launcher {
             queues: Vec::new(),
             token: false,
             is_flink: false,
+            has_arguments_file: false,
+            machine_variables: Vec::new(),
             env_allowed: Vec::new(),
             env: BTreeMap::new(),
             stop_grace: Duration::from_secs(10),
@@ -160,9 +166,6 @@ impl Launcher {
         if self.images.is_empty() && (has_registry_keys || has_other_keys) {
             return Err("its keys for containers need `images`".to_owned());
         }
-        if self.is_flink && !self.images.is_empty() {
-            return Err("`flink = true` excludes `images`".to_owned());
-        }
         self.images.iter().try_for_each(|pattern| normalized_pattern(pattern).map(drop))?;
         self.mounts.iter().try_for_each(|mount| Mount::parse(mount).map(drop))?;
         super::images::Access::of(self, None).map(drop)
@@ -184,6 +187,13 @@ impl Launcher {
             no_containers: None,
             as_owner: self.as_owner,
         }
+    }
+
+    pub(super) fn variables(&self, has_image: bool) -> impl Iterator<Item = (String, String)> {
+        self.env
+            .clone()
+            .into_iter()
+            .filter(move |(name, _)| !(has_image && self.machine_variables.contains(name)))
     }
 
     /// The `PATH` of this launcher's processes.

@@ -18,11 +18,12 @@ use crate::client::Client;
 
 /// Beyond it the chunks go that were used longest ago, unless a start needs them.
 const BYTES_MAX: u64 = 2 << 30;
-const LISTS_MAX: usize = 64;
+const LISTS_MAX: usize = 1_024;
 const FETCHES_AT_ONCE: usize = 4;
+const LIST_SUFFIX: &str = ".list";
 
-/// The chunks of a folder, for one job. The servers decide for each job whether it may have the folder.
-type List = (String, ContentId, Arc<OnceCell<Vec<ContentId>>>);
+/// The chunks of a folder. The servers put a folder into a launch only if the job may have it.
+type List = (ContentId, Arc<OnceCell<Vec<ContentId>>>);
 
 pub(super) struct DirCache {
     path: PathBuf,
@@ -81,11 +82,22 @@ fn store(path: &Path, id: ContentId, bytes: &[u8]) -> io::Result<u64> {
     if ContentId::of(bytes) != id {
         return Err(io::Error::other(format!("chunk {id} has arrived damaged")));
     }
+    write(path, bytes).map(|()| bytes.len() as u64)
+}
+
+/// With the list, a process starts from the cache while the store is away.
+fn read_list(path: &Path) -> Option<List> {
+    let id = path.file_name()?.to_str()?.strip_suffix(LIST_SUFFIX)?.parse().ok()?;
+    let chunks: Vec<ContentId> = serde_json::from_slice(&fs::read(path).ok()?).ok()?;
+    Some((id, Arc::new(chunks.into())))
+}
+
+fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(path))?;
     // A cancelled start may still be writing the same chunk.
     let draft = path.with_extension(uuid::Uuid::new_v4().to_string());
     let written = fs::write(&draft, bytes).and_then(|()| fs::rename(&draft, path));
-    written.inspect_err(|_| drop(fs::remove_file(&draft))).map(|()| bytes.len() as u64)
+    written.inspect_err(|_| drop(fs::remove_file(&draft)))
 }
 
 async fn blocking<T: Send + 'static>(
@@ -100,6 +112,10 @@ impl DirCache {
     pub(super) fn open(path: PathBuf) -> Self {
         let mut state = State::default();
         for file in fs::read_dir(&path).into_iter().flatten().flatten() {
+            if let Some(list) = read_list(&file.path()) {
+                state.lists.push_back(list);
+                continue;
+            }
             let Some(id) = file.file_name().to_str().and_then(|name| name.parse().ok()) else {
                 let _a_draft = fs::remove_file(file.path());
                 continue;
@@ -121,10 +137,14 @@ impl DirCache {
     ) -> Result<Fetched, String> {
         let allocation = &work.allocation_id.to_string();
         let failed = |problem: String| format!("the job's folder cannot be fetched: {problem}");
-        let list = self.list_of(&work.job_id, id);
-        let ask =
-            || async { until_answered(|| client.dir_of(agent, allocation)).await.map(|dir| dir.chunk_ids) };
-        let ids = list.get_or_try_init(ask).await.map_err(|error| failed(error.to_string()))?;
+        let list = self.list_of(id);
+        let ask = || async {
+            let answer = until_answered(|| client.dir_of(agent, allocation)).await;
+            let ids = answer.map_err(|error| error.to_string())?.chunk_ids;
+            let path = self.list_path(id);
+            blocking(move || write(&path, &serde_json::to_vec(&ids)?).map(|()| ids)).await
+        };
+        let ids = list.get_or_try_init(ask).await.map_err(failed)?;
         let chunks = self.take(ids);
         let fetch = |chunk: Arc<Chunk>| async move {
             chunk.bytes.get_or_try_init(|| chunk.fetch(client, agent, allocation)).await.map(drop)
@@ -135,14 +155,18 @@ impl DirCache {
         Ok(Fetched(chunks))
     }
 
-    fn list_of(&self, job: &str, id: ContentId) -> Arc<OnceCell<Vec<ContentId>>> {
+    fn list_path(&self, id: ContentId) -> PathBuf {
+        self.path.join(format!("{id}{LIST_SUFFIX}"))
+    }
+
+    fn list_of(&self, id: ContentId) -> Arc<OnceCell<Vec<ContentId>>> {
         let lists = &mut locked(&self.state).lists;
-        let known =
-            lists.iter().position(|list| list.0 == job && list.1 == id).and_then(|at| lists.remove(at));
-        let list = Arc::clone(
-            &lists.push_front_mut(known.unwrap_or_else(|| (job.to_owned(), id, Arc::default()))).2,
-        );
-        lists.truncate(LISTS_MAX);
+        let known = lists.iter().position(|list| list.0 == id).and_then(|at| lists.remove(at));
+        let list = Arc::clone(&lists.push_front_mut(known.unwrap_or_else(|| (id, Arc::default()))).1);
+
+        for (old, _) in lists.drain(LISTS_MAX.min(lists.len())..) {
+            let _the_next_agent_tries_again = fs::remove_file(self.list_path(old));
+        }
         list
     }
 

@@ -7,6 +7,7 @@
 //! an earlier agent. `user` runs work as another user, and `secrets` reads its `env_files`.
 //! `gpus` restricts work to its own cards, and `inherited` keeps the agent's own settings from it.
 //! `images` pulls what a `container` runs, and `streams` serves `exec` and `port-forward`.
+//! `flink` adds what a process of Flink needs.
 
 mod account;
 mod adoption;
@@ -15,6 +16,7 @@ mod cgroup;
 mod config;
 mod container;
 mod dir_cache;
+mod flink;
 #[cfg(fuzzing)]
 pub mod fuzzing;
 mod gpus;
@@ -66,6 +68,7 @@ use self::owner::Identity;
 pub(super) use self::protocol::EndDetails;
 use self::protocol::{JobPaths, Request, boot_clock};
 pub(super) use self::results::Results;
+pub use self::secrets::value as read_env_file;
 pub use self::supervisor::Supervisor;
 pub(crate) use self::supervisor::warnings::signal_named;
 use self::table::{Progress, Table};
@@ -325,6 +328,7 @@ impl Launches {
         let image = Box::pin(self.image_of(work, &launch, &identity)).await.map_err(HookFailure)?;
         work.check_master_port().map_err(HookFailure)?;
         let mut plan = self.plan(work, &launch, &identity, image.as_ref()).map_err(HookFailure)?;
+        self.prepare_flink(&mut plan, &launch).await.map_err(HookFailure)?;
         plan.files
             .extend(self.inputs.of(work, &self.client, &self.task_manager_id).await.map_err(HookFailure)?);
         // The cache keeps the chunks while this lives.

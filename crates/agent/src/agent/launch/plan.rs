@@ -49,13 +49,14 @@ impl Launches {
         env.extend(work.thread_count());
         env.extend(work.rank_variables());
         env.extend(work.device_order());
-        env.extend(launcher.env.clone().into_iter().chain(variables));
+        env.extend(launcher.variables(image.is_some()).chain(variables));
         env.entry("SLOTKEEPER_SERVERS".to_owned()).and_modify(|list| self.client.update_server_list(list));
         env.extend(secrets::read(&launcher.env_files)?);
         env.extend(own.into_iter().map(|(name, value)| (name.to_owned(), value)));
         let denied_devices = self.gpus.restrict(work, &mut env);
 
-        let has_own_home = [&launcher.env, &launch.env].iter().any(|given| given.contains_key("HOME"));
+        let has_own_home = launch.env.contains_key("HOME")
+            || launcher.variables(image.is_some()).any(|(name, _)| name == "HOME");
         let (program, args) = match launch.args.split_first().filter(|_| launcher.any_command) {
             Some((program, args)) => (program.into(), args.to_vec()),
             None => (program.clone(), arguments::of(&launcher.command, launch)),

@@ -36,7 +36,7 @@ fn doubt(value: &str) -> Option<&'static str> {
 }
 
 /// The text without a byte order mark and without line ends at its end, which editors add.
-fn value(name: &str, path: &Path) -> io::Result<String> {
+pub fn value(name: &str, path: &Path) -> io::Result<String> {
     if !fs::metadata(path)?.is_file() {
         return Err(io::Error::other("it is not a regular file"));
     }

@@ -90,7 +90,10 @@ pub(super) fn offer(
         launchers.insert(name, launcher);
     }
     let mut launch = launch_config(verb, launchers, &registration.task_manager_id)?;
-    if let Some((home, launch)) = verb.flink_home.as_deref().zip(launch.as_mut()) {
+    let home = verb.flink_home.as_deref();
+    let runs_flink =
+        |launch: &LaunchConfig| home.is_some() || launch.launchers.values().any(|own| own.is_flink);
+    if let Some(launch) = launch.as_mut().filter(|launch| runs_flink(launch)) {
         // The id need not be a name that other machines can resolve.
         let address = verb.address.clone().or_else(|| Some(host_name()?.to_string()));
         let address =
@@ -105,17 +108,14 @@ pub(super) fn offer(
             launch,
         )?;
     }
-    for (name, launcher) in launch.iter_mut().flat_map(|launch| &mut launch.launchers) {
+    for launcher in launch.iter_mut().flat_map(|launch| launch.launchers.values_mut()) {
         launcher.user =
             launcher.user.take().or_else(|| verb.work_user.clone().filter(|_| !launcher.as_owner));
-        if launcher.is_flink && verb.flink_home.is_none() {
-            return Err(Failure::usage(format!("launcher `{name}`: `flink = true` needs `--flink-home`")));
-        }
         if launcher.token || launcher.is_flink {
             crate::cli::workload::launchers::name_cluster(launcher, context);
         }
     }
-    if let Some(launch) = launch.as_mut().filter(|_| verb.refresh_ca.is_some() && verb.flink_home.is_some()) {
+    if let Some(launch) = launch.as_mut().filter(|_| verb.refresh_ca.is_some()) {
         ca::name_copy(launch, context);
     }
     verb.cpu_overcommit.apply(&mut registration)?;
@@ -177,7 +177,7 @@ async fn serve(
         // Any number of small slots can be cut from a total profile.
         crate::agent::raise_open_files_for(registration.slots.unwrap_or(1024));
     }
-    let _refreshing = ca::refresh(verb.refresh_ca, verb.flink_home.as_ref().and(launch.as_ref()), context)?;
+    let _refreshing = ca::refresh(verb.refresh_ca, launch.as_ref(), context)?;
     let reload = Reload::new(verb, context, launch.is_some());
     let mut config = AgentConfig::new(registration);
     config.socket = verb.socket.clone();

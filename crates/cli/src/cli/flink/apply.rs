@@ -11,6 +11,7 @@ use super::progress::Wait;
 use super::resume::Start;
 use super::site::Site;
 use super::specification::{Change, Policy, Specification, Upgrade};
+use super::upload::Upload;
 use super::{artifact, get, lifecycle, options, up};
 use crate::api::flink::FlinkApplication;
 use crate::api::ids::QueueName;
@@ -57,7 +58,7 @@ pub(super) async fn run(apply: &Apply, context: &Context) -> Result<(), Failure>
     let controller = Controller::read(context, &name).await?;
     let application = controller.cluster.as_ref().and_then(Cluster::application);
     let current = controller.specification(application.map_or(0, |known| known.version)).await?;
-    let new = specify(&mut wanted, &controller).await?;
+    let (new, upload) = specify(&mut wanted, &controller, current.as_ref()).await?;
     let adopted = adopt(&controller, &new).await?;
     let mut changes = new.changes_since(current.as_ref().or(adopted.as_ref()));
     let is_same = changes.is_empty() && adopted.is_none() && apply.from.is_none() && !apply.fresh;
@@ -89,7 +90,7 @@ pub(super) async fn run(apply: &Apply, context: &Context) -> Result<(), Failure>
         warn_of_retry(&controller, &new).await?;
     }
     if !apply.dry_run {
-        wanted.artifacts.iter().try_for_each(|artifact| artifact.store())?;
+        upload.send(&wanted, &context.client).await?;
     }
     if apply.dry_run || is_done {
         let cluster = controller.cluster.as_ref();
@@ -175,7 +176,11 @@ async fn submit_once(
     Ok(earlier.id)
 }
 
-async fn specify(wanted: &mut Wanted, controller: &Controller<'_>) -> Result<Specification, Failure> {
+async fn specify(
+    wanted: &mut Wanted,
+    controller: &Controller<'_>,
+    current: Option<&Specification>,
+) -> Result<(Specification, Upload), Failure> {
     let client = &controller.context.client;
     if client.cluster().await?.feature_level < 3 {
         let failure = Failure::new(Exit::Refused, "`flink apply` needs feature level 3");
@@ -194,14 +199,17 @@ async fn specify(wanted: &mut Wanted, controller: &Controller<'_>) -> Result<Spe
         Exit::Usage => Failure { hint: failure.hint.as_deref().map(file::as_key), ..failure },
         _ => failure,
     })?;
+    let upload = Upload::plan(wanted, controller, &site.queue, current).await?;
+
     // The controller gives each run its own id.
     let start = Start { kept_id: Some(String::new()), restore: None };
-    let new = Specification {
+    let mut new = Specification {
         jobmanagers: up::jobmanagers(&wanted.up, &site, start),
         policy: wanted.policy.clone(),
     };
+    upload.add_to(&mut new.jobmanagers);
     check_size(wanted, &new)?;
-    Ok(new)
+    Ok((new, upload))
 }
 
 /// Blames the largest part.
@@ -251,12 +259,15 @@ async fn adopt(controller: &Controller<'_>, new: &Specification) -> Result<Optio
     jobmanagers.desired = old.desired;
     jobmanagers.constraints = old.constraints;
     jobmanagers.launch = old.launch;
+    jobmanagers.dir_id = None;
+    jobmanagers.image = None;
     Ok(Some(Specification { jobmanagers, policy: Policy::default() }))
 }
 
 fn warn(apply: &Apply, wanted: &Wanted, controller: &Controller<'_>, changes: &[Change]) {
     let printer = &controller.context.printer;
     up::warn_of_options(&wanted.up, controller.context);
+    warn_of_secrets(wanted, controller.context);
     if apply.fresh && wanted.policy.from_savepoint.is_some() {
         printer.talk("warning: with `--fresh`, `from_savepoint` has no effect");
     }
@@ -276,6 +287,22 @@ fn warn(apply: &Apply, wanted: &Wanted, controller: &Controller<'_>, changes: &[
         printer.talk(
             "warning: the application has state, which goes before `from_savepoint`; `--from` replaces it",
         );
+    }
+}
+
+fn warn_of_secrets(wanted: &Wanted, context: &Context) {
+    const ENDINGS: [&str; 6] =
+        ["password", "secret", "secret-key", "secret.key", "secret_access_key", "jaas.config"];
+    for (key, value) in wanted.up.options.iter().filter_map(|option| option.split_once('=')) {
+        let is_secret = ENDINGS.iter().any(|ending| key.to_lowercase().ends_with(ending));
+        // `env` gives each variable to both roles.
+        if is_secret && !value.contains("${env:") && !key.starts_with("containerized.taskmanager.") {
+            context.printer.talk(&format!(
+                "warning: other clients can read `{}`; put it into `env_files`, and write `${{env:NAME}}` \
+                 where an option needs it",
+                key.trim_start_matches("containerized.master.env.").escape_debug()
+            ));
+        }
     }
 }
 

@@ -12,19 +12,20 @@ use super::cluster::{Cluster, ClusterName, unless};
 use super::specification::Specification;
 use crate::agent::flink::{self, VERSION_LABEL};
 use crate::api::ProblemCode;
+use crate::api::allocations::EndedAllocation;
 use crate::api::constraints::{Constraint, LabelOperator};
 use crate::api::elections::{Campaign, PutRecord};
-use crate::api::ids::{QueueName, RequirementName};
+use crate::api::ids::{AllocationId, QueueName, RequirementName};
 use crate::api::jobs::PutJob;
 use crate::api::requirements::{Declaration, Migrate, RequirementSpec};
 use crate::api::units::{CpuCores, DurationText, MemorySize};
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::client::ClientError;
+use crate::client::{AllocationFilter, ClientError};
 
 /// `ApplicationState.REVISION` of the plug-in that knows all keys of the file.
-pub(super) const REVISION: u32 = 1;
+pub(super) const REVISION: u32 = 2;
 
 const REQUEST: &str = "request";
 const INBOX_LEASE: Duration = Duration::from_secs(60);
@@ -33,8 +34,10 @@ const DECLARATIONS_MAX: usize = 5;
 /// Together longer than the controller's lease.
 const HANDOVER_POLLS_MAX: usize = 150;
 const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The controller gets only these options, so that a bad version cannot keep it from starting.
-const OWN_OPTIONS: [&str; 6] = [
+/// The controller gets only these options, so that a bad version cannot keep it from starting. The variables
+/// are for a controller of 0.4.0, which reaches the storage itself.
+const OWN_OPTIONS: [&str; 7] = [
+    "slotkeeper.image",
     "slotkeeper.cluster",
     "slotkeeper.queue",
     "containerized.master.env.AWS_",
@@ -72,6 +75,8 @@ pub(super) struct Controller<'a> {
     pub(super) context: &'a Context,
     pub(super) name: &'a ClusterName,
     pub(super) cluster: Option<Cluster>,
+    /// The controller's newest failed start before this command.
+    pub(super) failed_before: Option<AllocationId>,
     /// The newest request, and the version of its record.
     newest: Option<(Request, u64)>,
 }
@@ -82,10 +87,19 @@ impl<'a> Controller<'a> {
         if context.idempotency_key.is_some() {
             return Err(Failure::usage("this command takes no `--idempotency-key`"));
         }
-        let mut own = Self { context, name, cluster: None, newest: None };
+        let mut own = Self { context, name, cluster: None, failed_before: None, newest: None };
         own.newest = own.record(&name.inbox(), REQUEST).await?;
         own.cluster = Cluster::read(&context.client, &context.servers, name).await?;
+        own.failed_before = own.failed_start().await?.map(|ended| ended.allocation_id);
         Ok(own)
+    }
+
+    /// The controller's last process, if that has failed by itself.
+    pub(super) async fn failed_start(&self) -> Result<Option<EndedAllocation>, ClientError> {
+        let newest = AllocationFilter { limit: Some(1), ..AllocationFilter::default() };
+        let page = self.context.client.ended_allocations(Some(&self.name.controller()), &newest).await;
+        let mut ended = unless(ProblemCode::UnknownJob, page)?.into_iter().flat_map(|page| page.items);
+        Ok(ended.find(|ended| ended.reason == "start_failed"))
     }
 
     /// The request that the controller has yet to complete.
@@ -179,6 +193,12 @@ impl<'a> Controller<'a> {
     /// Makes sure that the controller runs. An idle one may be clearing its requirement at the same time.
     pub(super) async fn declare(&self, site: &Specification) -> Result<(), Failure> {
         let (client, job) = (&self.context.client, self.name.controller());
+        // A new image may not start. The controller moves to it once its version is stable.
+        let running = self.cluster.as_ref().and_then(Cluster::application).filter(|known| !known.is_idle());
+        let stable = self.specification(running.map_or(0, |known| known.stable_version)).await?;
+        let site =
+            stable.as_ref().filter(|stable| stable.field("image") != site.field("image")).unwrap_or(site);
+
         let mut declared = Ok(());
         for _ in 0..DECLARATIONS_MAX {
             let version = client.job(&job).await?.requirements_version.next();
@@ -211,7 +231,10 @@ fn requirement(site: &Specification) -> RequirementSpec {
     // It is nearly idle, and a part of a core would leave the rest too small for a TaskManager.
     spec.profile = Some(flink::profile(CpuCores::default(), MEMORY));
     spec.desired = 1;
-    spec.constraints = vec![Constraint::Label { label, op: LabelOperator::Exists, values: Vec::new() }];
+    let has_flink = Constraint::Label { label, op: LabelOperator::Exists, values: Vec::new() };
+    spec.constraints = if spec.image.is_some() { Vec::new() } else { vec![has_flink] };
+    // It fetches the files of a version when it needs them, and so starts without the store.
+    spec.dir_id = None;
     spec.launch = launch;
     spec.migrate = Some(Migrate::new(1, DurationText { ms: 5000 }));
     spec

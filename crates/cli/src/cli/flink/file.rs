@@ -9,9 +9,11 @@ use serde::Deserialize;
 use super::artifact::{Artifact, Kind};
 use super::cluster::ClusterName;
 use super::options::{self, Up};
+use super::private_files::PrivateFiles;
 use super::specification::{Autoscale, Format, Mode, Policy, Upgrade, option_of};
 use super::tree::{BadOption, Tree};
 use crate::api::ids::{Name, QueueName};
+use crate::api::images::ImageName;
 use crate::api::units::{CpuCores, DurationText, MemorySize};
 use crate::cli::failure::Failure;
 use crate::cli::values::document;
@@ -24,7 +26,11 @@ const PARALLELISM: RangeInclusive<u32> = 1..=32_768;
 const SCHEDULER: &str = "jobmanager.scheduler";
 
 /// Flink options that would break an upgrade, each with what to use instead.
-const RESERVED: [(&str, &str); 9] = [
+const RESERVED: [(&str, &str); 13] = [
+    ("slotkeeper.application.dir", "`files`"),
+    ("slotkeeper.application.files", "`files`"),
+    ("slotkeeper.application.env-files", "`env_files`"),
+    ("slotkeeper.image", "`image`"),
     ("execution.state-recovery.path", "`from_savepoint`, or `--from`"),
     ("execution.savepoint.path", "`from_savepoint`, or `--from`"),
     ("execution.state-recovery.claim-mode", "`claim_mode`"),
@@ -47,6 +53,10 @@ struct File {
     class: Option<String>,
     args: Option<Vec<String>>,
     jars: Option<Vec<String>>,
+    files: Option<Vec<String>>,
+    #[serde(default, deserialize_with = "texts")]
+    env_files: BTreeMap<String, String>,
+    image: Option<String>,
     storage_dir: Option<String>,
     parallelism: Option<u32>,
     upgrade: Option<Upgrade>,
@@ -155,6 +165,7 @@ pub(super) struct Wanted {
     pub(super) suspended: Option<bool>,
     /// The local files, which the options name by their copies.
     pub(super) artifacts: Vec<Artifact>,
+    pub(super) private: PrivateFiles,
     pub(super) source: Source,
 }
 
@@ -194,11 +205,16 @@ pub(super) fn read(path: &Path, storage_dir: Option<&str>) -> Result<Wanted, Fai
     let top = Tree::Map(BTreeMap::from([("config".to_owned(), file.config)]));
     file.config = top.with_written_text(source.text()).take("config");
     let folder = path.parent().unwrap_or(Path::new("")).to_owned();
-    let mut reader = Reader { file: &file, folder, artifacts: Vec::new() };
+    let mut reader = Reader { file: &file, folder, artifacts: Vec::new(), private: PrivateFiles::default() };
     match reader.up().and_then(|up| Ok((up, reader.policy()?))) {
-        Ok((up, policy)) => {
-            Ok(Wanted { up, policy, suspended: file.suspended, artifacts: reader.artifacts, source })
-        }
+        Ok((up, policy)) => Ok(Wanted {
+            up,
+            policy,
+            suspended: file.suspended,
+            artifacts: reader.artifacts,
+            private: reader.private,
+            source,
+        }),
         Err(Invalid(field, problem)) => Err(source.invalid(&field, &problem)),
     }
 }
@@ -207,6 +223,7 @@ struct Reader<'a> {
     file: &'a File,
     folder: PathBuf,
     artifacts: Vec<Artifact>,
+    private: PrivateFiles,
 }
 
 impl Reader<'_> {
@@ -229,6 +246,14 @@ impl Reader<'_> {
             return Err(invalid("flink_version", "give the full version, such as 2.3.0"));
         }
         up.flink_version.clone_from(&file.flink_version);
+        if file.image.is_some() && file.flink_version.is_some() {
+            return Err(invalid(
+                "flink_version",
+                "the `image` has its own version of Flink; remove this key",
+            ));
+        }
+        let image = file.image.as_deref().map(ImageName::normalized).transpose();
+        up.image = image.map_err(|problem| invalid("image", problem))?;
         up.arguments = file.args.clone().unwrap_or_default();
         up.options = self.options()?.iter().map(|(key, value)| format!("{key}={value}")).collect();
         Ok(up)
@@ -237,6 +262,8 @@ impl Reader<'_> {
     fn options(&mut self) -> Result<BTreeMap<String, String>, Invalid> {
         let file = self.file;
         let mut fields = self.program()?;
+        self.read_private_files()?;
+        fields.extend(self.private.fields());
         let parallelism = within("parallelism", file.parallelism, PARALLELISM)?;
         fields.extend(parallelism.map(|count| ("parallelism", count.to_string())));
         fields
@@ -280,6 +307,25 @@ impl Reader<'_> {
             }
         }
         Ok(all)
+    }
+
+    fn read_private_files(&mut self) -> Result<(), Invalid> {
+        let file = self.file;
+        for (index, given) in file.files.iter().flatten().enumerate() {
+            let added = self.private.add(&self.folder, given);
+            added.map_err(|problem| invalid(&format!("files[{index}]"), problem))?;
+        }
+
+        for (name, given) in &file.env_files {
+            let field = format!("env_files.{name}");
+            if file.env.contains_key(name) {
+                return Err(invalid(&field, "`env` sets this variable too; keep one of them"));
+            }
+            self.private
+                .add_variable(name, &self.folder, given)
+                .map_err(|problem| invalid(&field, problem))?;
+        }
+        Ok(())
     }
 
     /// The values of the fields that say what runs.
@@ -337,12 +383,9 @@ impl Reader<'_> {
         if options::is_uri(given) {
             return Ok(given.to_owned());
         }
-        let no_storage =
-            "a local file is copied to the storage directory; give `storage_dir` or `--storage-dir`";
-        let storage = self.storage_dir()?.ok_or_else(|| invalid(field, no_storage))?;
-        let artifact = Artifact::plan(&self.folder.join(given), &storage, kind);
+        let artifact = Artifact::plan(field, &self.folder.join(given), self.storage_dir()?.as_deref(), kind);
         let artifact = artifact.map_err(|problem| invalid(field, problem))?;
-        let copy = artifact.copy.display().to_string();
+        let copy = format!("{}{}", super::upload::FOLDER, artifact.copy.display());
         self.artifacts.push(artifact);
         Ok(copy)
     }

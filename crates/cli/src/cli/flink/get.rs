@@ -1,7 +1,7 @@
 //! `slotkeeper flink get` and `history`.
 
 use super::cluster::{Cluster, ClusterName};
-use crate::api::flink::{FlinkSavepoint, FlinkScaling, FlinkVersion};
+use crate::api::flink::{FlinkFailedCommit, FlinkSavepoint, FlinkScaling, FlinkVersion};
 use crate::api::units::Timestamp;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
@@ -63,7 +63,19 @@ pub(super) fn summary(cluster: &Cluster, context: &Context) -> String {
     for line in notes.flat_map(|text| text.lines()) {
         details = details.with("last change", line);
     }
-    details = details.with_some("error", status.error.as_ref());
+    for line in application.and_then(|known| known.problem.as_deref()).unwrap_or_default().lines() {
+        details = details.with("problem", line);
+    }
+
+    let commit = |failed: &FlinkFailedCommit| format!("{} {}", time(failed.at), failed.sink);
+    details = details
+        .with_some("lost commit", application.and_then(|known| known.lost_commit.as_ref()).map(commit))
+        .with_some(
+            "unconfirmed commit",
+            application.and_then(|known| known.unconfirmed_commit.as_ref()).map(commit),
+        )
+        .with_some("error", status.error.as_ref());
+
     for job in &status.jobs {
         let exception = job.last_error.as_ref().zip(job.last_error_at);
         let first = job.first_error.as_ref().filter(|_| job.first_error != job.last_error);

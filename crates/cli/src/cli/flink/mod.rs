@@ -19,6 +19,7 @@ mod list;
 mod logs;
 mod offer;
 mod options;
+mod private_files;
 mod progress;
 mod resume;
 mod site;
@@ -26,6 +27,7 @@ mod specification;
 mod tree;
 mod unsupported;
 mod up;
+mod upload;
 
 pub(super) use self::offer::offer;
 use super::context::Context;

@@ -1,4 +1,4 @@
-//! `slotkeeper agent --flink-home`: what the option adds to an agent's registration and launchers.
+//! What `--flink-home` and `flink = true` add to an agent's registration and launchers.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use crate::cli::failure::Failure;
 use crate::client::read_token;
 
 pub(in crate::cli) fn offer(
-    (flink_home, token_file): (&Path, Option<&Path>),
+    (flink_home, token_file): (Option<&Path>, Option<&Path>),
     build: PluginBuild,
     address: &str,
     context: &Context,
@@ -22,9 +22,12 @@ pub(in crate::cli) fn offer(
             "`--flink-home` defines the launcher `{LAUNCHER}`, and so does the file"
         )));
     }
-    let home = FlinkHome::open(flink_home)?;
-    let mut launcher =
-        home.launcher_with(build, &launch.work_dir, flink::host_of(address), &context.servers)?;
+    let home = flink_home.map(FlinkHome::open).transpose()?;
+    let host = flink::host_of(address);
+    let mut launcher = match &home {
+        Some(home) => home.launcher_with(build, &launch.work_dir, host, &context.servers)?,
+        None => flink::launcher_for_images(host, &context.servers),
+    };
     if let Some(path) = token_file {
         read_token(path).map_err(|error| Failure::usage(error.to_string()))?;
         let path = std::path::absolute(path).map_err(|error| Failure::usage(error.to_string()))?;
@@ -32,7 +35,7 @@ pub(in crate::cli) fn offer(
     }
     // Beside the file's launchers, this one would let every queue run code as the agent's user.
     if !launch.launchers.values().any(|own| own.is_flink) {
-        let mut launcher = launcher.clone();
+        let mut launcher = crate::agent::Launcher::new(&launcher.command);
         launcher.is_flink = true;
         launch.launchers.insert(flink::name(LAUNCHER), launcher);
     }
@@ -42,12 +45,13 @@ pub(in crate::cli) fn offer(
                 "launcher `{name}`: with `flink = true` its name is `flink` or begins with `flink-`"
             )));
         }
-        own.command.clone_from(&launcher.command);
+        flink::complete(own, &launcher)
+            .map_err(|problem| Failure::usage(format!("launcher `{name}`: {problem}")))?;
         own.token |= context.client.credentials().token().is_some();
-        let common = launcher.env.clone().into_iter();
-        own.env = common.chain(own.env.clone()).collect();
     }
-    registration.labels.extend(home.labels(registration.task_manager_id.as_str()));
+    let id = registration.task_manager_id.as_str();
+    registration.labels.insert(flink::name(flink::AGENT_LABEL), id.to_owned());
+    registration.labels.extend(home.iter().flat_map(|home| home.labels(id)));
     if registration.total_profile.is_none() && registration.slot_profile.is_none() {
         let unknown = || Failure::usage("the size of this machine is not known; give `--total-profile`");
         registration.total_profile = Some(flink::machine_profile().ok_or_else(unknown)?);

@@ -90,6 +90,9 @@ pub(in crate::cli) struct Up {
     /// Arguments of the application
     #[arg(last = true, value_name = "ARGS", requires = "jar")]
     pub(super) arguments: Vec<String>,
+    /// Only the file of `flink apply` names one.
+    #[arg(skip)]
+    pub(super) image: Option<String>,
 }
 
 impl Up {
@@ -127,7 +130,8 @@ impl Up {
             ("slotkeeper.launcher", Some(site.launcher.to_string())),
             ("slotkeeper.priority", Some(self.priority.to_string())),
             ("slotkeeper.keep-for", Some(format!("{}ms", self.keep_for.ms))),
-            ("slotkeeper.flink-version", Some(site.version.clone())),
+            ("slotkeeper.flink-version", site.version.clone()),
+            ("slotkeeper.image", self.image.clone()),
             ("slotkeeper.application.jar", self.jar.clone()),
             ("slotkeeper.application.class", self.class.clone()),
             ("high-availability.cluster-id", Some(cluster_id.to_owned())),

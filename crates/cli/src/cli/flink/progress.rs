@@ -8,6 +8,7 @@ use super::controller::{Controller, REVISION};
 use super::up;
 use crate::api::flink::FlinkApplication;
 use crate::api::ids::AllocationId;
+use crate::api::images::UNUSABLE_IMAGE;
 use crate::api::units::DurationText;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
@@ -16,6 +17,8 @@ use crate::terminal::printable;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const OUTDATED: &str = "the controller's agent has the plug-in of 0.3.0, which ignores `flink restart` and \
                         the newer keys of the file; upgrade the agents, and repeat `flink install`";
+const WITHOUT_COMMIT_CHECK: &str = "the controller's agent has the plug-in of 0.4.0, which does not notice a \
+    lost commit; upgrade the agents, and repeat `flink install`";
 
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(super) struct Wait {
@@ -27,7 +30,8 @@ pub(super) struct Wait {
 /// What the command has reported already.
 #[derive(Default)]
 struct Seen {
-    failed: BTreeSet<AllocationId>,
+    /// The controller's newest failed start.
+    failed: Option<AllocationId>,
     warnings: BTreeSet<String>,
 }
 
@@ -72,7 +76,7 @@ impl Wait {
         if self.wait.ms == 0 {
             return Cluster::existing(context, name).await;
         }
-        let mut seen = Seen::default();
+        let mut seen = Seen { failed: controller.failed_before, ..Seen::default() };
         let cluster = self.until(controller, async || step(controller, id, &mut seen).await).await?;
         let Some(application) = cluster.application() else { return Ok(cluster) };
         let Some(error) = &application.error else { return Ok(cluster) };
@@ -97,8 +101,14 @@ async fn step(controller: &Controller<'_>, id: u64, seen: &mut Seen) -> Result<S
     let (client, name) = (&controller.context.client, controller.name);
     let cluster = Cluster::existing(controller.context, name).await?;
     let Some(application) = cluster.application().filter(|known| known.request >= id) else {
-        if let Some(ended) = up::failed_process(client, &name.controller(), &mut seen.failed).await? {
+        let failed = controller.failed_start().await?;
+        if let Some(ended) =
+            failed.filter(|ended| seen.failed.replace(ended.allocation_id) != Some(ended.allocation_id))
+        {
             let failure = up::start_failure("the controller", &ended);
+            if ended.reason_detail.as_ref().is_some_and(|detail| detail.contains(UNUSABLE_IMAGE)) {
+                return Err(failure.with_hint("correct `image`, and apply again"));
+            }
             controller.context.printer.talk(&format!(
                 "warning: {}: {}",
                 failure.message,
@@ -114,8 +124,9 @@ async fn step(controller: &Controller<'_>, id: u64, seen: &mut Seen) -> Result<S
     if application.request > id {
         return Err(Failure::new(Exit::Refused, format!("a later change of `{name}` has replaced this one")));
     }
-    let warnings = application.warning.iter().flat_map(|all| all.lines());
-    for warning in warnings.chain((application.revision < REVISION).then_some(OUTDATED)) {
+    let warnings = application.warning.iter().chain(&application.problem).flat_map(|all| all.lines());
+    let outdated = if application.revision == 0 { OUTDATED } else { WITHOUT_COMMIT_CHECK };
+    for warning in warnings.chain((application.revision < REVISION).then_some(outdated)) {
         if seen.warnings.insert(warning.to_owned()) {
             controller.context.printer.talk(&format!("warning: {}", printable(warning)));
         }

@@ -16,7 +16,8 @@ use crate::client::{Client, TaskManagerFilter};
 pub(super) struct Site {
     pub(super) queue: QueueName,
     pub(super) launcher: Name,
-    pub(super) version: String,
+    /// `None` with an image, which has its own.
+    pub(super) version: Option<String>,
 }
 
 impl Site {
@@ -31,9 +32,10 @@ impl Site {
             offers => Some(offers?),
         };
         let version = match (&up.flink_version, &offers) {
-            (Some(version), _) => version.clone(),
-            (None, Some(offers)) => only_version(&offers.flink_versions)?,
-            (None, None) => only_version(&versions_of_fleet(client).await?)?,
+            _ if up.image.is_some() => None,
+            (Some(version), _) => Some(version.clone()),
+            (None, Some(offers)) => Some(only_version(&offers.flink_versions)?),
+            (None, None) => Some(only_version(&versions_of_fleet(client).await?)?),
         };
         let launcher = up.launcher.clone().map_or_else(|| only_launcher(&offers.unwrap_or_default()), Ok)?;
         Ok(Self { queue, launcher, version })

@@ -10,7 +10,7 @@ use crate::api::units::DurationText;
 use crate::terminal::printable;
 
 /// The file's keys that are Flink options.
-const OPTIONS: [(&str, &str); 18] = [
+const OPTIONS: [(&str, &str); 22] = [
     ("name", "slotkeeper.cluster"),
     ("jar", "slotkeeper.application.jar"),
     ("python", "slotkeeper.application.python"),
@@ -18,6 +18,11 @@ const OPTIONS: [(&str, &str); 18] = [
     ("sql", "slotkeeper.application.sql"),
     ("class", "slotkeeper.application.class"),
     ("jars", "user.artifacts.artifact-list"),
+    ("files", "slotkeeper.application.files"),
+    ("env_files", "slotkeeper.application.env-files"),
+    // No key of the file. It changes with the content of any file of a version that has private ones.
+    ("upload", "slotkeeper.application.dir"),
+    ("image", "slotkeeper.image"),
     ("claim_mode", "slotkeeper.application.claim-mode"),
     ("parallelism", "parallelism.default"),
     ("storage_dir", "high-availability.storageDir"),
@@ -219,7 +224,9 @@ impl Specification {
         let fields: BTreeSet<_> = old.keys().chain(new.keys()).collect();
         let change = |field: &String| {
             let is_hidden = SENSITIVE.iter().any(|word| field.to_lowercase().contains(word));
-            let shown = |value: &String| if is_hidden { "******".to_owned() } else { value.clone() };
+            let shown = |value: &String| {
+                if is_hidden { "******".to_owned() } else { value.replace(super::upload::FOLDER, "store:") }
+            };
             Change { field: field.clone(), from: old.get(field).map(shown), to: new.get(field).map(shown) }
         };
         fields.into_iter().filter(|field| old.get(*field) != new.get(*field)).map(change).collect()

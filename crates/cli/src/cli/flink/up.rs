@@ -35,7 +35,10 @@ pub(super) async fn run(up: &Up, context: &Context) -> Result<(), Failure> {
     let site = Site::choose(up, &context.client).await?;
     let declare_with = async |start| declare(up, context, &site, start).await;
     match earlier {
-        Some(earlier) => resume::take_over(up, context, earlier, &site.version, declare_with).await?,
+        Some(earlier) => {
+            resume::take_over(up, context, earlier, site.version.as_deref().unwrap_or_default(), declare_with)
+                .await?
+        }
         None => declare_with(Start::default()).await?,
     }
     let cluster = wait_for_start(up, context).await?;
@@ -45,6 +48,7 @@ pub(super) async fn run(up: &Up, context: &Context) -> Result<(), Failure> {
 
 pub(super) fn warn_of_options(up: &Up, context: &Context) {
     let keys = up.options.iter().filter_map(|option| Some(option.split_once('=')?.0));
+    let keys = keys.filter(|key| !(up.image.is_some() && key.ends_with(".ENABLE_BUILT_IN_PLUGINS")));
     for warning in super::unsupported::warnings(keys) {
         context.printer.talk(&format!("warning: {warning}"));
     }
@@ -100,16 +104,18 @@ pub(super) fn jobmanagers(up: &Up, site: &Site, start: Start) -> RequirementSpec
     // A new id gives the cluster a new folder, so that it does not meet the files of an earlier one.
     let id = start.kept_id.unwrap_or_else(|| format!("{}-{:08x}", up.name, rand::random::<u32>()));
     let args = up.launch_arguments(site, &id, start.restore.as_ref());
-    let values = vec![site.version.clone()];
     let mut spec =
         RequirementSpec::new(RequirementName::new("jobmanagers").expect("the name is valid"), up.jobmanagers);
     spec.profile = Some(flink::profile(up.jobmanager_cpu, up.jobmanager_memory));
     // The cluster works without its standby.
     spec.min = 1;
-    spec.constraints = vec![
-        Constraint::Label { label: flink::name(VERSION_LABEL), op: LabelOperator::Equal, values },
-        Constraint::SpreadBy { spread_by: flink::name(AGENT_LABEL), max_per: 1 },
-    ];
+    spec.constraints.extend(site.version.clone().map(|version| Constraint::Label {
+        label: flink::name(VERSION_LABEL),
+        op: LabelOperator::Equal,
+        values: vec![version],
+    }));
+    spec.constraints.push(Constraint::SpreadBy { spread_by: flink::name(AGENT_LABEL), max_per: 1 });
+    spec.image.clone_from(&up.image);
     spec.launch = Some(Launch { launcher: site.launcher.clone(), args, env: BTreeMap::new() });
     // The leader ends a move itself, once the replacements are ready and its jobs have a checkpoint.
     spec.migrate = Some(Migrate::new(2, DurationText { ms: 86_400_000 }));
@@ -187,7 +193,7 @@ async fn progress(client: &Client, name: &ClusterName) -> Result<String, Failure
 }
 
 /// Returns a process in `seen` that has failed by itself, and puts the current ones in `seen`.
-pub(super) async fn failed_process(
+async fn failed_process(
     client: &Client,
     job: &str,
     seen: &mut BTreeSet<AllocationId>,

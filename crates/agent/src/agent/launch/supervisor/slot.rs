@@ -72,10 +72,9 @@ impl Slot {
             let name = file.path.display();
             file.create(&dir.0).map_err(|error| format!("the file `{name}` cannot be created: {error}"))?;
         }
-        let unpacked = super::unpack::unpack(&plan.dir_chunks, &dir.work());
+        let unpacked = super::unpack::unpack(&plan.dir_chunks, &dir.0);
         let unpacked = unpacked.map_err(|error| format!("the job's folder cannot be unpacked: {error}"))?;
         let Some(user) = &plan.user else { return Ok(()) };
-        let unpacked: Vec<_> = unpacked.iter().map(|path| Path::new("work").join(path)).collect();
         let files = plan.files.iter().map(|file| &file.path).chain(&unpacked).map(PathBuf::as_path);
         let of_container = of_container.as_deref().and_then(Path::file_name).map(Path::new);
         let handed = dir.hand_to(user, files.chain(of_container));

@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tar::EntryType;
 
 use crate::agent::launch::work_dir::UNPACKED_NANOSECONDS;
-use crate::api::store::DIR_ENTRIES_MAX;
+use crate::api::store::{DIR_ENTRIES_MAX, PRIVATE_PART};
 
 const BUFFER_BYTES: usize = 256 << 10;
 /// The most bytes between the contents of two files. The tar library reads long names into memory.
@@ -53,8 +53,8 @@ impl<R: Read> Read for Bounded<'_, R> {
     }
 }
 
-/// Returns the paths of its entries. The files that `work` has already take precedence.
-pub(super) fn unpack(chunks: &[PathBuf], work: &Path) -> io::Result<Vec<PathBuf>> {
+/// Returns the paths of its entries in the allocation's directory. Files that are there take precedence.
+pub(super) fn unpack(chunks: &[PathBuf], allocation: &Path) -> io::Result<Vec<PathBuf>> {
     if chunks.is_empty() {
         return Ok(Vec::new());
     }
@@ -77,15 +77,17 @@ pub(super) fn unpack(chunks: &[PathBuf], work: &Path) -> io::Result<Vec<PathBuf>
         if !directories.contains(parent) || path.file_name().is_none() {
             return Err(at(&"it is not in a directory of the folder"));
         }
-        let target = work.join(&path);
+
+        let placed = Path::new(if path.starts_with(PRIVATE_PART) { "scratch" } else { "work" }).join(&path);
+        let target = allocation.join(&placed);
         match create(&mut entry, &target, unpacked_at) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(at(&error)),
             _ => {}
         }
         if entry.header().entry_type().is_dir() && target.symlink_metadata()?.is_dir() {
-            directories.insert(path.clone());
+            directories.insert(path);
         }
-        paths.push(path);
+        paths.push(placed);
     }
     Ok(paths)
 }
@@ -133,7 +135,7 @@ mod tests {
         fs::write(&chunks[1], &bytes[700..]).unwrap();
         let _ = fs::remove_dir_all(base.join("work"));
         fs::create_dir(base.join("work")).unwrap();
-        unpack(&chunks, &base.join("work"))
+        unpack(&chunks, base)
     }
 
     #[test]
@@ -169,7 +171,7 @@ mod tests {
             (EntryType::Directory, "./d", ""),
             (EntryType::Regular, "./d/a", "1"),
         ];
-        assert_eq!(unpacked(base.path(), &entries).unwrap(), [Path::new("d"), Path::new("d/a")]);
+        assert_eq!(unpacked(base.path(), &entries).unwrap(), [Path::new("work/d"), Path::new("work/d/a")]);
         let mode = std::os::unix::fs::MetadataExt::mode(&base.path().join("work/d/a").metadata().unwrap());
         assert_eq!(mode & 0o7100, 0o100);
     }

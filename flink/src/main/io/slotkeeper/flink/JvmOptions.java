@@ -2,8 +2,11 @@ package io.slotkeeper.flink;
 
 import io.slotkeeper.flink.launch.JobManagerMemory;
 import io.slotkeeper.flink.launch.Launch;
+import io.slotkeeper.flink.launch.Options;
+import io.slotkeeper.flink.launch.PrivateFiles;
 import io.slotkeeper.flink.launch.ShellWords;
 import io.slotkeeper.flink.launch.Variables;
+import io.slotkeeper.flink.storage.StorageProcess;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -14,6 +17,7 @@ import java.util.regex.Pattern;
 import org.apache.flink.configuration.ConfigOption;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.configuration.CoreOptions;
+import org.apache.flink.configuration.SecurityOptions;
 import org.apache.flink.runtime.clusterframework.TaskExecutorProcessSpec;
 import org.apache.flink.runtime.clusterframework.TaskExecutorProcessUtils;
 import org.apache.flink.runtime.jobmanager.JobManagerProcessUtils;
@@ -40,7 +44,11 @@ public final class JvmOptions {
     /** Takes the same arguments as {@link Main}. */
     public static void main(String[] arguments) {
         try {
-            new JvmOptions(new Launch(arguments)).write();
+            Launch launch = Launch.ofThisProcess(arguments);
+            if (launch.configuration.contains(Options.PRIVATE_DIR)) {
+                new PrivateFiles(Launch.scratchDirectory()).link();
+            }
+            new JvmOptions(launch).write();
         } catch (Exception error) {
             Main.exitWith(error);
         }
@@ -60,9 +68,24 @@ public final class JvmOptions {
         if (release >= 18 && release < 24) {
             options.add("-Djava.security.manager=allow");
         }
-        options.addAll(launch.role == Launch.Role.CONTROLLER ? ofController() : ofFlink(memory()));
+        // Flink itself reads this option only on YARN and Kubernetes.
+        configuration.getOptional(SecurityOptions.KERBEROS_KRB5_PATH)
+                .map(Launch.workingDirectory()::resolve)
+                .filter(Files::isRegularFile)
+                .ifPresent(file -> options.add("-Djava.security.krb5.conf=" + file));
+        options.addAll(launch.runsFlink() ? ofFlink(memory()) : ofController());
         options.replaceAll(JvmOptions::quote);
-        Files.write(Launch.workingDirectory().resolve("jvm.options"), options);
+
+        Path file = Launch.workingDirectory().resolve("jvm.options");
+        if (configuration.contains(Options.PRIVATE_DIR)) {
+            // An option may have the value of a private variable.
+            Files.deleteIfExists(file);
+            Files.createSymbolicLink(file, scratch.resolve("jvm.options"));
+        }
+        Files.write(file, options);
+        if (launch.role == Launch.Role.CONTROLLER) {
+            StorageProcess.saveEnvironment();
+        }
         variables.write(scratch.resolve("jvm.env"));
     }
 

@@ -1,9 +1,14 @@
 package io.slotkeeper.flink;
 
 import io.slotkeeper.flink.controller.ControllerMain;
+import io.slotkeeper.flink.launch.Arguments;
 import io.slotkeeper.flink.launch.Launch;
+import io.slotkeeper.flink.launch.Options;
 import io.slotkeeper.flink.launch.Program;
+import io.slotkeeper.flink.metrics.CommitReporter;
+import io.slotkeeper.flink.metrics.PrometheusPort;
 import io.slotkeeper.flink.resourcemanager.WorkerDriverFactory;
+import io.slotkeeper.flink.storage.StorageProcess;
 import org.apache.flink.client.deployment.application.ApplicationClusterEntryPoint;
 import org.apache.flink.client.program.PackagedProgram;
 import org.apache.flink.configuration.Configuration;
@@ -28,12 +33,22 @@ public final class Main {
     /** Runs the process until it ends. */
     public static void main(String[] arguments) {
         Logger log = LoggerFactory.getLogger(Main.class);
-        EnvironmentInformation.logEnvironmentInfo(log, "Flink on Slotkeeper", arguments);
         SignalHandler.register(log);
         JvmShutdownSafeguard.installAsShutdownHook(log);
         try {
-            Launch launch = new Launch(arguments);
-            if (launch.role == Launch.Role.TASKMANAGER) {
+            Launch launch = Launch.ofThisProcess(arguments);
+            // Flink would log the JVM's options, which may have the value of a private variable.
+            if (launch.role != Launch.Role.STORAGE && !launch.configuration.contains(Options.PRIVATE_DIR)) {
+                EnvironmentInformation.logEnvironmentInfo(log, "Flink on Slotkeeper", Arguments.of(arguments));
+            }
+            if (launch.runsFlink()) {
+                PrometheusPort.publishOnceOpen(launch.configuration);
+            }
+
+            if (launch.role == Launch.Role.STORAGE) {
+                StorageProcess.serve(launch.configuration);
+            } else if (launch.role == Launch.Role.TASKMANAGER) {
+                CommitReporter.enable(launch.configuration);
                 TaskManagerRunner.runTaskManagerProcessSecurely(launch.configuration);
             } else if (launch.role == Launch.Role.CONTROLLER) {
                 ControllerMain.run(launch);

@@ -6,6 +6,7 @@ import org.apache.flink.runtime.jobgraph.JobGraph;
 import org.apache.flink.runtime.jobgraph.JobResourceRequirements;
 import org.apache.flink.runtime.jobgraph.JobType;
 import org.apache.flink.runtime.jobgraph.SavepointRestoreSettings;
+import org.apache.flink.util.InstantiationUtil;
 
 /** A job as a program submits it to Flink 1.20. */
 public final class Plan {
@@ -17,6 +18,17 @@ public final class Plan {
 
     public Configuration configuration() {
         return plan.getJobConfiguration();
+    }
+
+    public byte[] serialized() throws IOException {
+        return InstantiationUtil.serializeObject(plan);
+    }
+
+    /** 0 without periodic checkpoints. */
+    public long checkpointIntervalMs() {
+        return plan.isCheckpointingEnabled()
+                ? plan.getCheckpointingSettings().getCheckpointCoordinatorConfiguration().getCheckpointInterval()
+                : 0;
     }
 
     public boolean isBatch() {

@@ -22,6 +22,17 @@ public final class Plan {
         return plan.getJobConfiguration();
     }
 
+    public byte[] serialized() throws IOException {
+        return InstantiationUtil.serializeObject(plan);
+    }
+
+    /** 0 without periodic checkpoints. */
+    public long checkpointIntervalMs() {
+        return plan instanceof StreamGraph && plan.isCheckpointingEnabled()
+                ? ((StreamGraph) plan).getCheckpointConfig().getCheckpointInterval()
+                : 0;
+    }
+
     public boolean isBatch() {
         return plan.getJobType() == JobType.BATCH;
     }

@@ -3,7 +3,6 @@ package io.slotkeeper.flink.client;
 import io.slotkeeper.flink.ApiException;
 import io.slotkeeper.flink.launch.Options;
 import io.slotkeeper.flink.resourcemanager.WorkerJob;
-import java.util.ArrayList;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
@@ -58,9 +57,14 @@ public final class DeclaredJob {
     }
 
     public List<JsonNode> allocations() throws ApiException {
-        List<JsonNode> all = new ArrayList<>();
-        api.request("GET", path + "/allocations").sendUnless("unknown_job").path("items").forEach(all::add);
-        return all;
+        try {
+            return api.request("GET", path + "/allocations?limit=1000").list().items;
+        } catch (ApiException error) {
+            if (error.is("unknown_job")) {
+                return List.of();
+            }
+            throw error;
+        }
     }
 
     public void release(Set<String> allocationIds) throws ApiException {

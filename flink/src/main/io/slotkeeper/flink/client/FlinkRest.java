@@ -14,6 +14,8 @@ import java.util.Optional;
 import javax.net.ssl.HttpsURLConnection;
 import javax.net.ssl.SSLContext;
 import javax.net.ssl.SSLSocketFactory;
+import org.apache.flink.configuration.ConfigOption;
+import org.apache.flink.configuration.ConfigOptions;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.runtime.net.SSLUtils;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
@@ -23,12 +25,20 @@ import org.apache.flink.util.AbstractID;
 /** Blocking calls to the REST API of one JobManager. */
 public final class FlinkRest {
     private static final int TIMEOUT_MILLIS = 15_000;
+    /** Flink 2.3 has the first key, and earlier versions only the second. */
+    private static final ConfigOption<Boolean> VERIFY_HOST_NAME = ConfigOptions.key("security.ssl.rest.verify-hostname")
+            .booleanType().defaultValue(true).withFallbackKeys("security.ssl.verify-hostname");
+
+    /** After a stop, Flink answers only the question for its result. Any other call would wait for its timeout. */
+    private static volatile String lastStarted;
 
     private final String address;
     private final SSLSocketFactory sockets;
+    private final boolean verifiesHostName;
 
     public FlinkRest(Configuration configuration, String address) throws IOException {
         this.address = address;
+        verifiesHostName = configuration.get(VERIFY_HOST_NAME);
         try {
             SSLContext context = SSLUtils.createRestSSLContext(configuration, true);
             sockets = context == null ? null : context.getSocketFactory();
@@ -69,10 +79,14 @@ public final class FlinkRest {
     }
 
     private Optional<JsonNode> poll(String statusPath, String startPath, Object body) throws IOException {
+        boolean wasStarted = statusPath.equals(lastStarted);
         IOException refusal = null;
         try {
             // Flink ignores a repetition. It refuses one after a failure, whose cause the status has.
-            send("POST", startPath, body);
+            if (!wasStarted) {
+                send("POST", startPath, body);
+                lastStarted = statusPath;
+            }
         } catch (IOException error) {
             refusal = error;
         }
@@ -80,6 +94,11 @@ public final class FlinkRest {
         try {
             answer = get(statusPath);
         } catch (FileNotFoundException notStarted) {
+            if (wasStarted) {
+                // Another JobManager leads by now.
+                lastStarted = null;
+                return Optional.empty();
+            }
             throw refusal == null ? notStarted : refusal;
         }
         // The status is COMPLETED after a failure too, and the two kinds spell the cause differently.
@@ -102,6 +121,9 @@ public final class FlinkRest {
                 (HttpURLConnection) URI.create(address + path).toURL().openConnection(Proxy.NO_PROXY);
         if (sockets != null && connection instanceof HttpsURLConnection) {
             ((HttpsURLConnection) connection).setSSLSocketFactory(sockets);
+            if (!verifiesHostName) {
+                ((HttpsURLConnection) connection).setHostnameVerifier((host, session) -> true);
+            }
         }
         connection.setConnectTimeout(TIMEOUT_MILLIS);
         connection.setReadTimeout(TIMEOUT_MILLIS);

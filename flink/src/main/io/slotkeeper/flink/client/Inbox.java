@@ -29,6 +29,10 @@ public final class Inbox {
         election = new Election(configuration, ".inbox");
     }
 
+    public void put(String key, String value) throws ApiException {
+        election.put(term(), key, value, Api.TIME_LIMIT);
+    }
+
     public void delete(String key) throws ApiException {
         election.delete(term(), key, Api.TIME_LIMIT);
     }
@@ -57,7 +61,7 @@ public final class Inbox {
 
     /** Lets a spare TaskManager register. */
     public void admit(String allocationId) throws ApiException {
-        election.put(term(), MARK + allocationId, ADMITTED, Api.TIME_LIMIT);
+        put(MARK + allocationId, ADMITTED);
     }
 
     /** Blocks a spare TaskManager, because Flink ends one that registers before the leader expects it. */

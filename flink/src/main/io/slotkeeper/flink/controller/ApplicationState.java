@@ -1,5 +1,6 @@
 package io.slotkeeper.flink.controller;
 
+import io.slotkeeper.flink.metrics.FailedCommit;
 import io.slotkeeper.flink.resourcemanager.JobReport;
 import java.util.ArrayList;
 import java.util.Comparator;
@@ -16,12 +17,13 @@ public final class ApplicationState {
      * Rises when a controller learns keys of the file. {@code cli/flink/controller.rs} has the same
      * number.
      */
-    static final int REVISION = 1;
+    static final int REVISION = 2;
 
     private static final int HISTORY_MAX = 20;
-    /** These two keep the record below its limit of 64 KiB. */
+    /** These three keep the record below its limit of 64 KiB. */
     private static final int KEPT_MAX = 40;
     private static final int WARNING_CHARS_MAX = 3000;
+    private static final int OLD_FOLDERS_CHARS_MAX = 22_000;
 
     /** What the controller does. In the last three phases the application has no process. */
     enum Phase {
@@ -118,6 +120,10 @@ public final class ApplicationState {
     String error;
     /** One line for each. */
     String warning;
+    /** What the controller cannot do at present, one line for each; or null. */
+    String problem;
+    FailedCommit lostCommit;
+    FailedCommit unconfirmedCommit;
     /** The first of the failures since the application last ran well. */
     String firstFailure;
     /** The automatic starts since then, and the time of the next one or null. */
@@ -185,6 +191,15 @@ public final class ApplicationState {
             warning = "the job was started again after a failure: " + firstFailure;
         }
         firstFailure = null;
+    }
+
+    /** If there are too many, those of runs without a checkpoint are forgotten first. */
+    void addOldFolders(List<String> folders, boolean holdState) {
+        oldFolders.addAll(holdState ? oldFolders.size() : 0, folders);
+        while (String.join("\",\"", oldFolders).length() > OLD_FOLDERS_CHARS_MAX) {
+            oldFolders.remove(0);
+            warn("there were too many starts in a row, so the folders of some stay in the storage directory");
+        }
     }
 
     /** Begins the grace period of a restore point again. Null is left out. */

@@ -1,62 +1,161 @@
 package io.slotkeeper.flink.controller;
 
+import io.slotkeeper.flink.ApiException;
 import io.slotkeeper.flink.client.Stopwatch;
+import io.slotkeeper.flink.client.Threads;
+import io.slotkeeper.flink.storage.StateFiles;
+import io.slotkeeper.flink.storage.Storage;
 import java.io.IOException;
 import java.time.Duration;
+import java.util.Collections;
 import java.util.HashSet;
 import java.util.List;
-import java.util.Optional;
+import java.util.Objects;
 import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.stream.Collectors;
 
 /**
- * Deletes the folders of ended runs and the surplus savepoints.
+ * Deletes the folders of ended runs and the surplus savepoints. The controller never waits for it.
  *
  * <p>A folder goes only if two rounds in a row have found no restore point that is in it or refers to it.
  */
 final class Cleanup {
     private static final Duration INTERVAL_MAX = Duration.ofMinutes(1);
+    /** After a round that has found all folders in use. A round may start a JVM. */
+    private static final Duration IDLE_INTERVAL_MAX = Duration.ofMinutes(10);
+    /** A deletion that takes longer goes on in the next round. */
+    private static final Duration TIME_LIMIT = Duration.ofMinutes(5);
+    private static final String ACTIVITY = "delete old state";
 
     private final Deployment deployment;
     private final ApplicationState state;
-    private final Storage storage;
     private final Stopwatch sinceRound = new Stopwatch();
+    private Duration intervalMax = INTERVAL_MAX;
     private Set<String> unusedBefore = Set.of();
+    private Round round;
 
-    Cleanup(Deployment deployment, Storage storage) {
+    /** One search with its deletions, on a thread of its own. */
+    private final class Round {
+        private final Storage storage = new Storage(TIME_LIMIT);
+        private final Set<String> deleted = ConcurrentHashMap.newKeySet();
+        private final Thread thread;
+        private volatile boolean isCancelled;
+        /** Null until a search has found the newest checkpoint. */
+        private Set<String> unused;
+        private IOException failure;
+
+        private Round(RunView run, Set<String> candidates, Set<String> points) {
+            Set<String> confirmed = unusedBefore;
+            thread = Threads.create("cleanup", () -> {
+                try {
+                    unused = search(run, candidates, points);
+                    if (unused != null) {
+                        delete(run, unused.stream().filter(confirmed::contains).collect(Collectors.toList()));
+                    }
+                } catch (IOException error) {
+                    failure = error;
+                } finally {
+                    storage.close();
+                }
+            });
+        }
+
+        private Set<String> search(RunView run, Set<String> candidates, Set<String> points) throws IOException {
+            Set<String> locations = new HashSet<>(points);
+            locations.addAll(run.folders());
+            locations.addAll(candidates);
+            Set<String> left = storage.call(run, locations, () -> {
+                for (String point : points) {
+                    StateFiles.removeNeeded(candidates, point);
+                }
+                return candidates;
+            });
+
+            // Flink replaces the newest checkpoint at any time, so it comes last. A missing one proves nothing.
+            String newest = deployment.newestState().orElseThrow(() -> new IOException("there is no checkpoint"));
+            locations.add(newest);
+            return storage.call(run, locations, () -> StateFiles.removeNeeded(left, newest) ? left : null);
+        }
+
+        private void delete(RunView run, List<String> folders) throws IOException {
+            // A folder that always fails must not keep the others.
+            Collections.shuffle(folders);
+            for (String folder : folders) {
+                deployment.checkLease();
+                if (isCancelled) {
+                    return;
+                }
+                storage.call(run, List.of(folder), () -> {
+                    StateFiles.delete(folder);
+                    return null;
+                });
+                deleted.add(folder);
+            }
+        }
+    }
+
+    Cleanup(Deployment deployment) {
         this.deployment = deployment;
-        this.storage = storage;
         state = deployment.state;
     }
 
     /** {@code requested} is the path that a waiting request names, or null. */
-    void step(RunView run, String requested) throws IOException {
+    void step(RunView run, String requested) throws ApiException {
+        if (round != null && !round.thread.isAlive()) {
+            finishRound(run);
+        }
+
         Duration grace = Duration.ofMillis(run.specification.keepStateForMs);
-        if (!sinceRound.exceeds(grace.compareTo(INTERVAL_MAX) < 0 ? grace : INTERVAL_MAX)) {
+        boolean isDue = sinceRound.exceeds(grace.compareTo(intervalMax) < 0 ? grace : intervalMax);
+        if (round != null || !isDue || !deployment.hasOwnState()) {
             return;
         }
-        Optional<RestorePoint.Value> newest = RestorePoint.read(deployment.cluster);
-        if (newest.filter(point -> point.isOf(state.run)).isEmpty()) {
-            return;
-        }
+        sinceRound.reset();
         if (state.forgetKeptBefore(System.currentTimeMillis() - grace.toMillis())) {
             deployment.save();
         }
-        List<Savepoints.Entry> surplus = deployment.savepoints.surplus(run.specification.savepointsKept);
-        Set<String> unused = new HashSet<>(state.oldFolders);
-        surplus.forEach(entry -> unused.add(entry.folder));
-        storage.as(run.configuration);
-        // Flink replaces the newest checkpoint at any time, and a missing one proves nothing.
-        if (!storage.removeNeeded(unused, newest.get().path)) {
+
+        Set<String> candidates = new HashSet<>(state.oldFolders);
+        deployment.savepoints.surplus(run.specification.savepointsKept).forEach(entry -> candidates.add(entry.folder));
+        Set<String> points = otherPoints(run, requested);
+        points.forEach(point -> StateFiles.removeEnclosing(candidates, point));
+        if (candidates.isEmpty()) {
+            unusedBefore = Set.of();
+            deployment.report(ACTIVITY, null);
             return;
         }
-        for (String point : otherPoints(run, requested)) {
-            storage.removeNeeded(unused, point);
+
+        round = new Round(run, candidates, points);
+        round.thread.start();
+    }
+
+    /** Begins no further deletion, because the next run may start from any state. */
+    void cancel() {
+        if (round != null) {
+            round.isCancelled = true;
+            round.thread.interrupt();
+            round.storage.close();
         }
-        Set<String> due = new HashSet<>(unused);
-        due.retainAll(unusedBefore);
-        unusedBefore = unused;
-        sinceRound.reset();
-        delete(due, surplus);
+        intervalMax = INTERVAL_MAX;
+    }
+
+    private void finishRound(RunView run) throws ApiException {
+        for (Savepoints.Entry entry : deployment.savepoints.surplus(run.specification.savepointsKept)) {
+            if (round.deleted.contains(entry.folder)) {
+                deployment.savepoints.forget(entry);
+            }
+        }
+        if (state.oldFolders.removeAll(round.deleted)) {
+            deployment.save();
+        }
+
+        unusedBefore = Objects.requireNonNullElse(round.unused, unusedBefore);
+        if (!round.isCancelled) {
+            intervalMax = Set.of().equals(round.unused) ? IDLE_INTERVAL_MAX : INTERVAL_MAX;
+            deployment.report(ACTIVITY, round.failure);
+        }
+        round = null;
     }
 
     private Set<String> otherPoints(RunView run, String requested) {
@@ -68,24 +167,5 @@ final class Cleanup {
         points.add(requested);
         points.remove(null);
         return points;
-    }
-
-    private void delete(Set<String> due, List<Savepoints.Entry> surplus) throws IOException {
-        for (Savepoints.Entry entry : surplus) {
-            if (due.remove(entry.folder) && delete(entry.folder)) {
-                deployment.savepoints.forget(entry);
-            }
-        }
-        for (String folder : due) {
-            if (delete(folder)) {
-                state.oldFolders.remove(folder);
-                deployment.save();
-            }
-        }
-    }
-
-    private boolean delete(String folder) throws IOException {
-        deployment.checkLease();
-        return storage.delete(folder);
     }
 }

@@ -10,12 +10,12 @@ import io.slotkeeper.flink.controller.ApplicationState.Run;
 import io.slotkeeper.flink.ha.Leadership;
 import io.slotkeeper.flink.launch.Launch;
 import io.slotkeeper.flink.scaling.Autoscaler;
+import io.slotkeeper.flink.storage.Storage;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
-import org.apache.flink.util.function.ThrowingRunnable;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -32,6 +32,9 @@ final class Controller {
     private static final Duration INTERVAL = Duration.ofSeconds(1);
     private static final Duration UPKEEP_INTERVAL = Duration.ofSeconds(5);
     private static final Duration SWITCHING_INTERVAL = Duration.ofMillis(50);
+    /** It includes the start of a JVM on a busy machine. */
+    private static final Duration STORAGE_TIME_LIMIT = Duration.ofSeconds(90);
+    private static final String STEP = "go on";
 
     /** The inbox's record {@code request}. Without a specification it suspends the application. */
     private static final class Request {
@@ -55,7 +58,7 @@ final class Controller {
 
     private final Launch launch;
     private final Leadership leadership;
-    private final Storage storage;
+    private final Storage storage = new Storage(STORAGE_TIME_LIMIT);
     private final Stopwatch sinceUpkeep = new Stopwatch();
     private Deployment deployment;
     private ApplicationState state;
@@ -64,15 +67,14 @@ final class Controller {
     private Healing healing;
     private Cleanup cleanup;
     private Autoscaler autoscaler;
-    private String lastProblem;
 
-    Controller(Launch launch, Leadership leadership, Storage storage) {
+    Controller(Launch launch, Leadership leadership) {
         this.launch = launch;
         this.leadership = leadership;
-        this.storage = storage;
     }
 
     void run() {
+        Exception failure = null;
         while (leadership.lasts()) {
             try {
                 deployment = new Deployment(launch, leadership);
@@ -80,14 +82,22 @@ final class Controller {
                 choice = new StateChoice(deployment, storage);
                 healing = new Healing(deployment);
                 rollout = new Rollout(deployment, storage, choice, healing);
-                cleanup = new Cleanup(deployment, storage);
+                cleanup = new Cleanup(deployment);
                 autoscaler = new Autoscaler(deployment);
+                deployment.report(STEP, failure);
+
                 while (leadership.lasts()) {
-                    Threads.pause(step());
+                    Duration pause = step();
+                    deployment.report(STEP, null);
+                    Threads.pause(pause);
                 }
             } catch (Exception error) {
                 LOG.warn("The step failed, and is repeated.", error);
+                failure = error instanceof ApiException ? null : error;
                 Threads.pause(INTERVAL);
+            } finally {
+                storage.close();
+                Optional.ofNullable(cleanup).ifPresent(Cleanup::cancel);
             }
         }
     }
@@ -95,15 +105,23 @@ final class Controller {
     /** Returns the pause before the next step. */
     private Duration step() throws Exception {
         Phase before = state.phase;
+        if (before != Phase.RUNNING) {
+            cleanup.cancel();
+        }
         if (before == Phase.SAVING || before == Phase.SWITCHING) {
             rollout.step(before == Phase.SAVING
                     && newRequest().filter(later -> later.specification != null).isPresent());
             return state.phase == before ? SWITCHING_INTERVAL : Duration.ZERO;
         }
+
+        // A child process lasts for one step, or for one switch.
+        storage.close();
+        deployment.noteFailedCommits();
         Optional<Request> request = newRequest();
         boolean mustWait =
                 before == Phase.RUNNING && deployment.savepoints.holdsUpRequests(deployment.view(state.run));
         if (request.isPresent() && !mustWait) {
+            cleanup.cancel();
             accept(request.get());
             return Duration.ZERO;
         }
@@ -182,8 +200,8 @@ final class Controller {
         if (rollout.stopIfEnded() || rollout.stopIfStalled(run)) {
             return;
         }
-        deployment.savepoints.step(run, state.entry(state.version).at, storage);
-        attempt("scale the job", () -> autoscaler.step(run));
+        deployment.savepoints.step(run, state.entry(state.version).at);
+        scale(run);
         if (!sinceUpkeep.exceeds(UPKEEP_INTERVAL)) {
             return;
         }
@@ -192,7 +210,8 @@ final class Controller {
             deployment.keepOnly(state.run);
             healing.noteHealth(run);
             String requested = newRequest().map(request -> request.from).orElse(null);
-            attempt("delete old files", () -> cleanup.step(run, requested));
+            cleanup.step(run, requested);
+            OwnJob.followImage(launch.configuration, run);
         } else {
             state.warning = "the job of its JobManagers was deleted";
             state.endsAs = Phase.SUSPENDED;
@@ -200,17 +219,14 @@ final class Controller {
         }
     }
 
-    /** For work whose failure must not hold up the rest. */
-    private void attempt(String what, ThrowingRunnable<IOException> work) throws ApiException {
+    /** The autoscaler reports its own failures, which must not hold up the rest. */
+    private void scale(RunView run) throws ApiException {
         try {
-            work.run();
+            autoscaler.step(run);
         } catch (ApiException error) {
             throw error;
         } catch (IOException error) {
-            if (!error.toString().equals(lastProblem)) {
-                lastProblem = error.toString();
-                LOG.warn("Could not {}: {}", what, lastProblem);
-            }
+            LOG.debug("Could not scale the job.", error);
         }
     }
 

@@ -13,8 +13,6 @@ import java.util.concurrent.LinkedBlockingQueue;
 import org.apache.flink.runtime.leaderelection.LeaderElectionDriver;
 import org.apache.flink.runtime.leaderelection.LeaderInformation;
 import org.apache.flink.runtime.leaderelection.LeaderInformationRegister;
-import org.apache.flink.runtime.security.SecurityConfiguration;
-import org.apache.flink.runtime.security.SecurityUtils;
 
 /** The process that looks after one application of {@code flink apply}. It runs a {@link Controller} in each term. */
 public final class ControllerMain implements LeaderElectionDriver.Listener {
@@ -23,15 +21,13 @@ public final class ControllerMain implements LeaderElectionDriver.Listener {
     private ControllerMain() {}
 
     public static void run(Launch launch) throws Exception {
-        SecurityUtils.install(new SecurityConfiguration(launch.configuration));
         BlockingQueue<Leadership> won = new LinkedBlockingQueue<>();
         Election election = new Election(launch.configuration, DeclaredJob.CONTROLLER);
         Campaign campaign =
                 Campaign.start(election, LEASE, Duration.ZERO, new ControllerMain(), new Campaign.Gate() {}, won::add);
         Runtime.getRuntime().addShutdownHook(new Thread(campaign::close));
-        Storage storage = new Storage(launch.configuration);
         while (true) {
-            new Controller(launch, won.take(), storage).run();
+            new Controller(launch, won.take()).run();
         }
     }
 

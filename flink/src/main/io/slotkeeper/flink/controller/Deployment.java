@@ -7,9 +7,12 @@ import io.slotkeeper.flink.client.Election;
 import io.slotkeeper.flink.client.FlinkRest;
 import io.slotkeeper.flink.client.Inbox;
 import io.slotkeeper.flink.client.Stopwatch;
+import io.slotkeeper.flink.client.Threads;
 import io.slotkeeper.flink.ha.Leadership;
 import io.slotkeeper.flink.launch.Launch;
 import io.slotkeeper.flink.launch.Options;
+import io.slotkeeper.flink.metrics.FailedCommit;
+import io.slotkeeper.flink.resourcemanager.JobReport;
 import io.slotkeeper.flink.resourcemanager.WorkerJob;
 import java.time.Duration;
 import java.util.ArrayList;
@@ -20,6 +23,8 @@ import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.Set;
+import java.util.TreeSet;
+import java.util.concurrent.Callable;
 import java.util.stream.Collectors;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
@@ -79,10 +84,50 @@ public final class Deployment {
 
     void enter(ApplicationState.Phase phase) throws ApiException {
         state.phase = phase;
+        state.problem = null;
         save();
         inPhase.reset();
         views.values().removeIf(view -> view.stored != state.run && view.stored != state.next);
         LOG.info("Phase {}, version {}. {}", phase.word(), state.version, Objects.toString(state.error, ""));
+    }
+
+    /** Shows in {@code flink get} why an activity fails. Null says that it works again. */
+    void report(String activity, Exception failure) throws ApiException {
+        String prefix = "the controller cannot " + activity + ": ";
+        Set<String> lines = new TreeSet<>();
+        Objects.toString(state.problem, "").lines().filter(line -> !line.startsWith(prefix)).forEach(lines::add);
+        if (failure != null) {
+            lines.add(prefix + JobReport.rootCause(Objects.toString(failure.getMessage(), failure.toString())));
+        }
+
+        String problem = lines.isEmpty() ? null : String.join("\n", lines);
+        if (!Objects.equals(problem, state.problem)) {
+            LOG.info("Problems: {}", Objects.toString(problem, "none"));
+            state.problem = problem;
+            save();
+        }
+    }
+
+    /** Takes the TaskManagers' reports of failed commits into the state. */
+    void noteFailedCommits() throws ApiException {
+        for (JsonNode record : inbox.election.list("commit.")) {
+            FailedCommit failed = Election.parse(record, FailedCommit.class);
+            boolean isLost = record.path("key").asText().equals(FailedCommit.LOST);
+            FailedCommit known = isLost ? state.lostCommit : state.unconfirmedCommit;
+            if (known != null && known.at == failed.at) {
+                continue;
+            }
+
+            if (isLost) {
+                state.lostCommit = failed;
+                state.warn("output is lost: `" + failed.sink + "` has given up a commit; its TaskManager's log says why");
+            } else {
+                state.unconfirmedCommit = failed;
+                state.warn("`" + failed.sink + "` could not repeat a commit after an outage; "
+                        + "that output is lost unless it was committed before");
+            }
+            save();
+        }
     }
 
     Specification specification(int version) throws ApiException {
@@ -165,6 +210,27 @@ public final class Deployment {
         JsonNode answer = cluster.campaign(candidate, LOCK_LEASE, LOCK_WAIT, Api.TIME_LIMIT);
         checkLease();
         return Optional.of(answer.path("term").asLong()).filter(won -> candidate.equals(answer.path("leader").asText()));
+    }
+
+    /** Renews that lease during work that may wait for the storage. */
+    <T> T whileLocked(Callable<T> work) throws Exception {
+        Thread renewal = Threads.create("lock-renewal", () -> {
+            try {
+                while (Threads.pause(LOCK_LEASE.dividedBy(3))) {
+                    lockCluster();
+                }
+            } catch (ApiException error) {
+                LOG.info("Could not renew the cluster's lease: {}", error.getMessage());
+            }
+        });
+
+        renewal.start();
+        try {
+            return work.call();
+        } finally {
+            renewal.interrupt();
+            renewal.join();
+        }
     }
 
     /** Deletes all that Flink would prefer to the next run's program and restore point. */

@@ -21,6 +21,8 @@ public final class RestorePoint {
     static final class Value {
         String path;
         boolean claim;
+        /** When the checkpoint began, or 0 for any other state. */
+        long checkpointAt;
         /** The Flink cluster that wrote the record. */
         String clusterId;
 
@@ -50,12 +52,17 @@ public final class RestorePoint {
     }
 
     public void set(CompletedCheckpoint checkpoint) throws ApiException {
-        set(checkpoint.getExternalPointer(), checkpoint.shouldBeDiscardedOnSubsume());
+        set(checkpoint.getExternalPointer(), checkpoint.shouldBeDiscardedOnSubsume(), checkpoint.getTimestamp());
     }
 
     /** With {@code claim} the next job deletes the files once it has newer ones. */
     public void set(String path, boolean claim) throws ApiException {
-        election.putJson(term, KEY, Map.of("path", path, "claim", claim, "cluster_id", Objects.toString(clusterId, "")));
+        set(path, claim, 0);
+    }
+
+    private void set(String path, boolean claim, long checkpointAt) throws ApiException {
+        election.putJson(term, KEY, Map.of(
+                "path", path, "claim", claim, "cluster_id", Objects.toString(clusterId, ""), "checkpoint_at", checkpointAt));
     }
 
     /** Null leaves no record. */

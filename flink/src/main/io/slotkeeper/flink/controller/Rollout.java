@@ -8,6 +8,7 @@ import io.slotkeeper.flink.client.Threads;
 import io.slotkeeper.flink.controller.ApplicationState.Phase;
 import io.slotkeeper.flink.controller.ApplicationState.Run;
 import io.slotkeeper.flink.resourcemanager.JobReport;
+import io.slotkeeper.flink.storage.Storage;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.Optional;
@@ -21,7 +22,6 @@ import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.node.Miss
 final class Rollout {
     /** After this time without room for both runs, the old one stops first. */
     private static final Duration ROOM_WAIT = Duration.ofSeconds(10);
-    private static final int OLD_FOLDERS_MAX = 100;
 
     private final Deployment deployment;
     private final ApplicationState state;
@@ -193,8 +193,8 @@ final class Rollout {
         if (lock.isEmpty()) {
             return;
         }
-        Optional<String> newest =
-                choice.settle(lock.get(), state.run == null ? next : deployment.view(state.run));
+        RunView last = state.run == null ? next : deployment.view(state.run);
+        Optional<String> newest = deployment.whileLocked(() -> choice.settle(lock.get(), last));
         deployment.clearCluster(lock.get());
         deployment.cluster.resign(lock.get(), Api.TIME_LIMIT);
         if (state.run != null) {
@@ -219,8 +219,7 @@ final class Rollout {
         }
         state.keep(state.entry(state.run.version).from);
         state.keep(state.run.from);
-        state.oldFolders.addAll(deployment.view(state.run).folders());
-        state.oldFolders.subList(0, Math.max(0, state.oldFolders.size() - OLD_FOLDERS_MAX)).clear();
+        state.addOldFolders(deployment.view(state.run).folders(), deployment.hasOwnState());
         if (state.entry(state.run.version).outcome.equals("deploying")) {
             state.conclude(state.run.version, "superseded", null);
         }
@@ -278,6 +277,8 @@ final class Rollout {
         if (!result.path("status").asText().equals("SUCCEEDED")) {
             throw new Refusal(causeOf(result));
         }
+        trial.checkCommits();
+
         // A source also returns after it has swallowed an error. From this state, a rollback repeats nothing.
         if (state.replacesRunningState() && !hasStoppedWithSavepoint()
                 && choice.resumableState(run).isPresent()) {
@@ -416,7 +417,10 @@ final class Rollout {
         JsonNode status = deployment.cluster.read("status", JsonNode.class).orElse(MissingNode.getInstance());
         JsonNode job = status.path("jobs").path(0);
         String diagnostics = result.path("diagnostics").asText();
-        return JobReport.causeOf(job).filter(cause -> job.has("error")).orElse(
+
+        // After a failover, Flink fails the recovered job with these words if `main()` throws.
+        boolean hasOwnError = job.has("error") && !job.get("error").asText().contains("Job recovery is not needed");
+        return JobReport.causeOf(job).filter(cause -> hasOwnError).orElse(
                 diagnostics.isEmpty() ? "it ended as " + result.path("status").asText() : JobReport.rootCause(diagnostics));
     }
 

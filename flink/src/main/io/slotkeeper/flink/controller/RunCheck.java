@@ -8,8 +8,18 @@ import io.slotkeeper.flink.launch.Options;
 import io.slotkeeper.flink.resourcemanager.JobReport;
 import io.slotkeeper.flink.sql.SqlChange;
 import io.slotkeeper.flink.sql.SqlStatement;
+import io.slotkeeper.flink.storage.StateFiles;
+import io.slotkeeper.flink.storage.Storage;
+import io.slotkeeper.flink.storage.VersionFolder;
 import java.io.FileNotFoundException;
 import java.io.IOException;
+import java.nio.charset.StandardCharsets;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.List;
+import java.util.Objects;
+import org.apache.flink.configuration.CheckpointingOptions;
+import org.apache.flink.configuration.HighAvailabilityOptions;
 import org.apache.flink.runtime.clusterframework.TaskExecutorProcessUtils;
 import org.apache.flink.util.ExceptionUtils;
 
@@ -34,7 +44,17 @@ final class RunCheck {
             RunView view = deployment.view(next);
             // Throws if the memory options do not add up.
             TaskExecutorProcessUtils.processSpecFromConfig(view.configuration);
-            if (next.from != null && !storage.as(view.configuration).isRestorePoint(next.from)) {
+            // Another image may have a file system that the controller's image lacks.
+            boolean hasSameImage =
+                    Objects.equals(view.configuration.get(Options.IMAGE), deployment.configuration.get(Options.IMAGE));
+            if (!next.isAutomatic && !hasBeenStable(view.specification)) {
+                checkTimes(view);
+                if (hasSameImage) {
+                    checkAccess(view);
+                }
+            }
+
+            if (next.from != null && !storage.isRestorePoint(view, next.from)) {
                 throw new FileNotFoundException(next.from + " is no savepoint or checkpoint");
             }
             if (next.version != state.givenVersion) {
@@ -48,21 +68,69 @@ final class RunCheck {
         }
     }
 
+    /** Otherwise the first savepoint or clean-up would find a missing right, days later. */
+    private void checkAccess(RunView next) throws Refusal {
+        String checkpoints = next.configuration.get(CheckpointingOptions.CHECKPOINTS_DIRECTORY);
+        String top = next.configuration.get(HighAvailabilityOptions.HA_STORAGE_PATH);
+        for (String folder : List.of(top, checkpoints.substring(0, checkpoints.lastIndexOf('/')))) {
+            try {
+                storage.call(next, List.of(folder), () -> {
+                    StateFiles.probe(folder);
+                    return null;
+                });
+            } catch (IOException error) {
+                throw new Refusal("it cannot use " + folder + ": " + error.getMessage());
+            }
+        }
+    }
+
+    /** The new program has not run yet. Unless its file names a timeout, that of the running one counts. */
+    private void checkTimes(RunView next) throws ApiException {
+        String text = next.specification.jobmanagers.path("launch").toString();
+        try {
+            text += next.configuration.contains(Options.APPLICATION_SQL) ? sqlOf(next) : "";
+        } catch (IOException error) {
+            state.warn("the SQL file cannot be examined: " + error.getMessage());
+        }
+
+        long timeoutMs = TransactionTimes.timeoutInText(text);
+        if (timeoutMs == 0 && state.run == null) {
+            return;
+        }
+        timeoutMs = timeoutMs == 0 ? next.submission().transactionTimeoutMs : timeoutMs;
+
+        TransactionTimes.warnings(next, timeoutMs).forEach(state::warn);
+        if (next.options.containsKey(CheckpointingOptions.CHECKPOINTING_INTERVAL.key())) {
+            long intervalMs = next.configuration.get(CheckpointingOptions.CHECKPOINTING_INTERVAL).toMillis();
+            TransactionTimes.certainLoss(intervalMs, timeoutMs).ifPresent(state::warn);
+        }
+    }
+
+    private String sqlOf(RunView run) throws IOException {
+        String file = run.configuration.get(Options.APPLICATION_SQL);
+        if (file.startsWith(Launch.OWN_DIRECTORY)) {
+            Path folder = VersionFolder.of(run.configuration, run.specification.jobmanagers.path("dir_id").textValue());
+            byte[] content = Files.readAllBytes(folder.resolve(file.substring(Launch.OWN_DIRECTORY.length())));
+            return new String(content, StandardCharsets.UTF_8);
+        }
+
+        String location = file.replaceFirst("^local:", "file:");
+        return storage.call(run, List.of(location), () -> StateFiles.textOf(location, SqlStatement.FILE_BYTES_MAX));
+    }
+
     private void compareSql(RunView next) throws ApiException, Refusal {
         int writer = state.stableVersion == 0 ? state.version : state.stableVersion;
         String file = next.configuration.get(Options.APPLICATION_SQL);
         if (file == null || writer == 0 || deployment.newestState().isEmpty()) {
             return;
         }
-        Launch earlier = deployment.specification(writer).launch(next.stored);
+        RunView earlier = new RunView(next.stored, deployment.specification(writer));
         String oldFile = earlier.configuration.get(Options.APPLICATION_SQL);
         if (oldFile == null || oldFile.equals(file)) {
             return;
         }
         try {
-            storage.as(next.configuration);
-            String old = storage.textOf(oldFile, SqlStatement.FILE_BYTES_MAX);
-            SqlChange.compare(old, storage.textOf(file, SqlStatement.FILE_BYTES_MAX)).ifPresent(state::warn);
+            SqlChange.compare(sqlOf(earlier), sqlOf(next)).ifPresent(state::warn);
         } catch (IOException error) {
             state.warn("the SQL files cannot be compared, so a query that has moved may get the state of "
                     + "another: " + JobReport.rootCause(error.toString()));

@@ -10,9 +10,11 @@ import io.slotkeeper.flink.ha.ClusterStore;
 import io.slotkeeper.flink.ha.LeaderWatch;
 import io.slotkeeper.flink.launch.Launch;
 import io.slotkeeper.flink.launch.Options;
+import io.slotkeeper.flink.launch.PrivateFiles;
 import io.slotkeeper.flink.resourcemanager.JobReport;
 import io.slotkeeper.flink.resourcemanager.Spares;
 import io.slotkeeper.flink.resourcemanager.WorkerJob;
+import io.slotkeeper.flink.storage.VersionFolder;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.List;
@@ -25,6 +27,7 @@ import java.util.stream.Collectors;
 import org.apache.flink.configuration.CheckpointingOptions;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.configuration.HighAvailabilityOptions;
+import org.apache.flink.configuration.SecurityOptions;
 import org.apache.flink.configuration.StateBackendOptions;
 import org.apache.flink.runtime.highavailability.HighAvailabilityServicesUtils;
 import org.apache.flink.runtime.leaderelection.LeaderInformation;
@@ -40,6 +43,7 @@ public final class RunView {
     /** One exit or restart can be a machine's fault. */
     private static final int EXITS_MAX = 2;
     private static final int RESTARTS_MAX = 3;
+    private static final long REPORT_DELAY_MS_MAX = 3000;
     /** The servers explain a request only while it waits, and not until it is repeated. */
     private static final Duration BETWEEN_REQUESTS = Duration.ofSeconds(3);
 
@@ -47,7 +51,7 @@ public final class RunView {
     public final Specification specification;
     public final Configuration configuration;
     /** The options that the file gives. */
-    final Map<String, String> options;
+    public final Map<String, String> options;
     final Spares spares;
 
     private final WorkerJob workers;
@@ -60,6 +64,9 @@ public final class RunView {
     private int exits;
     private String firstExit;
     private long runningSince;
+    private long reportDelayMs;
+    /** Also known once the job has stopped. */
+    private String jobId;
 
     RunView(ApplicationState.Run stored, Specification specification) {
         this.stored = stored;
@@ -124,7 +131,12 @@ public final class RunView {
         if (leader == null || Campaign.termOf(leader.getLeaderSessionID()) != cluster.term()) {
             throw new IOException("no JobManager leads");
         }
-        return new FlinkRest(configuration, leader.getLeaderAddress());
+
+        Configuration complete = new Configuration(configuration);
+        if (SecurityOptions.isRestSSLEnabled(configuration)) {
+            new PrivateFiles(VersionFolder.of(configuration, configuration.get(Options.PRIVATE_DIR))).applyTo(complete);
+        }
+        return new FlinkRest(complete, leader.getLeaderAddress());
     }
 
     /** Asks Flink, because the plug-in of 0.2.0 reports no jobs. */
@@ -182,9 +194,8 @@ public final class RunView {
 
     private String jobId() throws IOException {
         JsonNode job = job();
-        return job.has("id")
-                ? job.get("id").asText()
-                : runningJobId().orElseThrow(() -> new IOException("the job does not run"));
+        jobId = job.path("id").asText(jobId);
+        return jobId != null ? jobId : runningJobId().orElseThrow(() -> new IOException("the job does not run"));
     }
 
     String savepointDirectory() {
@@ -208,14 +219,16 @@ public final class RunView {
                 + configuration.get(HighAvailabilityOptions.HA_CLUSTER_ID);
     }
 
-    /** Whether all tasks have run without a restart for {@code stable_after}. */
-    boolean isSteady(JsonNode job) {
+    /** Whether all tasks have run without a restart for so long. */
+    boolean isSteady(JsonNode job, long ms) {
         long since = job.path("running_since").asLong();
         if (since != runningSince) {
             runningSince = since;
             steady.reset();
+            // Consumers wait for the end of this time. The limit is for clocks that differ.
+            reportDelayMs = Math.max(0, Math.min(System.currentTimeMillis() - since, REPORT_DELAY_MS_MAX));
         }
-        return since != 0 && steady.exceeds(Duration.ofMillis(specification.stableAfterMs));
+        return since != 0 && steady.exceeds(Duration.ofMillis(ms - reportDelayMs));
     }
 
     static Optional<String> crashLoop(JsonNode job) {

@@ -6,6 +6,8 @@ import io.slotkeeper.flink.client.Election;
 import io.slotkeeper.flink.client.FlinkRest;
 import io.slotkeeper.flink.client.Inbox;
 import io.slotkeeper.flink.client.Stopwatch;
+import io.slotkeeper.flink.client.Threads;
+import io.slotkeeper.flink.storage.Storage;
 import java.io.IOException;
 import java.net.SocketException;
 import java.net.SocketTimeoutException;
@@ -16,6 +18,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
 import java.util.function.Predicate;
 import java.util.stream.Collectors;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
@@ -59,6 +62,7 @@ public final class Savepoints {
     private final long term;
     private final Inbox inbox;
     private final Map<String, Entry> entries = new HashMap<>();
+    private final Map<String, CompletableFuture<Entry>> searches = new HashMap<>();
     private final Stopwatch sinceAnswer = new Stopwatch();
 
     Savepoints(Election election, long term, Inbox inbox) throws ApiException {
@@ -88,6 +92,7 @@ public final class Savepoints {
     }
 
     void end(Entry entry, String path, String error) throws ApiException {
+        searches.remove(entry.id);
         entry.path = path;
         entry.error = error;
         election.putJson(term, PREFIX + entry.id, entry);
@@ -95,7 +100,7 @@ public final class Savepoints {
     }
 
     /** Takes the requested and the periodic savepoints of a run that has been stable since a time. */
-    void step(RunView run, long since, Storage storage) throws ApiException {
+    void step(RunView run, long since) throws ApiException {
         for (JsonNode request : inbox.election.list(PREFIX)) {
             String id = request.path("key").asText().substring(PREFIX.length());
             if (id.matches("\\p{XDigit}{32}") && !entries.containsKey(id)) {
@@ -110,12 +115,20 @@ public final class Savepoints {
         if (every > 0 && !isBusy() && System.currentTimeMillis() - last >= every && run.job().has("running_since")) {
             begin(FlinkRest.newTriggerId(), "periodic", run, null, run.savepointFormat(run.specification));
         }
-        poll(run, storage);
+        poll(run);
     }
 
     /** Asks Flink for the savepoints that are under way. */
-    void poll(RunView run, Storage storage) throws ApiException {
+    void poll(RunView run) throws ApiException {
         for (Entry entry : newestFirst(Entry::isUnderWay)) {
+            CompletableFuture<Entry> search = searches.get(entry.id);
+            if (search != null) {
+                if (search.isDone()) {
+                    end(entry, search.join().path, search.join().error);
+                }
+                continue;
+            }
+
             try {
                 Optional<String> path = run.pollSavepoint(entry, false);
                 sinceAnswer.reset();
@@ -128,8 +141,7 @@ public final class Savepoints {
                 boolean isUnanswered =
                         error instanceof SocketTimeoutException || error instanceof SocketException;
                 if (!isUnanswered || sinceAnswer.exceeds(ANSWER_WAIT)) {
-                    conclude(entry, storage.as(run.configuration),
-                            Objects.toString(error.getMessage(), error.toString()));
+                    beginSearch(entry, run, Objects.toString(error.getMessage(), error.toString()));
                 } else {
                     LOG.info("Savepoint {} may go on, but Flink gives no answer: {}", entry.id, error.toString());
                 }
@@ -137,15 +149,20 @@ public final class Savepoints {
         }
     }
 
-    /** The savepoint's own folder has the last word. */
-    private void conclude(Entry entry, Storage storage, String problem) throws ApiException {
-        Optional<String> path;
-        try {
-            path = storage.savepointIn(entry.folder);
-        } catch (IOException | IllegalArgumentException unreadable) {
-            path = Optional.empty();
-        }
-        end(entry, path.orElse(null), path.isPresent() ? null : problem);
+    /** The savepoint's own folder decides. The search is in the background, because the storage may be the fault. */
+    private void beginSearch(Entry entry, RunView run, String problem) {
+        searches.computeIfAbsent(entry.id, id -> CompletableFuture.supplyAsync(() -> {
+            Entry outcome = new Entry();
+            Storage storage = new Storage(ANSWER_WAIT);
+            try {
+                outcome.path = storage.savepointIn(run, entry.folder).orElse(null);
+            } catch (IOException unreadable) {
+                LOG.info("Could not look for savepoint {}: {}", entry.id, unreadable.getMessage());
+            }
+            storage.close();
+            outcome.error = outcome.path == null ? problem : null;
+            return outcome;
+        }, work -> Threads.create("savepoint-search", work).start()));
     }
 
     /** Whether a request should wait for a savepoint. One that takes too long may need the request's fix. */
@@ -162,10 +179,17 @@ public final class Savepoints {
         return entries.values().stream().anyMatch(Entry::isUnderWay);
     }
 
-    /** Looks for the savepoints that were under way when their run ended. */
-    void settle(Storage storage) throws IOException {
+    /** Looks for the savepoints that were under way when their run ended. {@code isFollowed} by another run. */
+    void settle(RunView run, Storage storage, boolean isFollowed) throws IOException {
         for (Entry entry : newestFirst(Entry::isUnderWay)) {
-            Optional<String> path = storage.savepointIn(entry.folder);
+            // Only a savepoint that stops the job commits output, so the next run need not wait for another.
+            boolean stopsJob = entry.kind.matches("upgrade|suspend");
+            if (!stopsJob && isFollowed) {
+                beginSearch(entry, run, "the JobManager ended first");
+                continue;
+            }
+
+            Optional<String> path = storage.savepointIn(run, entry.folder);
             end(entry, path.orElse(null), path.isPresent() ? null : "the JobManager ended first");
         }
     }

@@ -5,8 +5,10 @@ import io.slotkeeper.flink.Refusal;
 import io.slotkeeper.flink.client.FlinkRest;
 import io.slotkeeper.flink.client.Stopwatch;
 import io.slotkeeper.flink.controller.ApplicationState.Phase;
+import io.slotkeeper.flink.storage.StateFiles;
+import io.slotkeeper.flink.storage.Storage;
 import java.io.IOException;
-import java.time.Duration;
+import java.util.List;
 import java.util.Optional;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
 import org.slf4j.Logger;
@@ -36,7 +38,7 @@ final class Saving {
         RunView run = deployment.view(state.run);
         RunView next = state.next == null ? run : deployment.view(state.next);
         JsonNode job = run.job();
-        deployment.savepoints.poll(run, storage);
+        deployment.savepoints.poll(run);
         // Only a canonical savepoint can be read by another backend.
         boolean changesBackend = needsState() && !run.backend().equals(next.backend());
         if (state.next == null || next.specification.upgrade.equals("savepoint") || changesBackend) {
@@ -59,7 +61,7 @@ final class Saving {
     private void beginSavepoint(RunView run, String format) throws ApiException, Refusal {
         try {
             // After the stop, the job could not go on without this access.
-            storage.as(run.configuration).isRestorePoint(run.savepointDirectory());
+            storage.isRestorePoint(run, run.savepointDirectory());
         } catch (IOException | IllegalArgumentException error) {
             throw new Refusal(
                     "the controller cannot read " + run.savepointDirectory() + ": " + error.getMessage());
@@ -93,7 +95,7 @@ final class Saving {
             throw error;
         } catch (FlinkRest.OperationFailed error) {
             // The savepoint can be complete, and its output committed, although the stop has failed.
-            path = storage.as(run.configuration).savepointIn(entry.folder);
+            path = storage.savepointIn(run, entry.folder);
             if (path.isEmpty()) {
                 deployment.savepoints.end(entry, null, error.getMessage());
                 throw new Refusal("the savepoint failed: " + error.getMessage());
@@ -127,7 +129,7 @@ final class Saving {
             problem = String.valueOf(error.getMessage());
         }
         Optional<String> last = deployment.newestState();
-        if (needsState() && last.isPresent() && !Storage.isFile(last.get())) {
+        if (needsState() && last.isPresent() && !StateFiles.isFile(last.get())) {
             throw new Refusal("the job keeps its checkpoints in memory; use `upgrade: savepoint`");
         }
         if (needsState() && problem != null && last.isPresent()) {
@@ -151,9 +153,8 @@ final class Saving {
         long limitMs = state.next == null ? 0 : deployment.view(state.next).specification.checkpointMaxAgeMs;
         Optional<String> last = limitMs == 0 || !needsState() ? Optional.empty() : deployment.newestState();
         try {
-            return last.isPresent()
-                    && storage.as(run.configuration).ageOf(last.get())
-                            .compareTo(Duration.ofMillis(limitMs)) > 0;
+            String path = last.orElse(null);
+            return path != null && storage.call(run, List.of(path), () -> StateFiles.ageOf(path)).toMillis() > limitMs;
         } catch (IOException error) {
             LOG.info("The age of the last checkpoint is unknown: {}", error.toString());
             return true;

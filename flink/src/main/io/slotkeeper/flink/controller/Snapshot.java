@@ -1,5 +1,6 @@
 package io.slotkeeper.flink.controller;
 
+import io.slotkeeper.flink.storage.StateFiles;
 import java.io.BufferedInputStream;
 import java.io.DataInputStream;
 import java.io.IOException;
@@ -28,7 +29,7 @@ public final class Snapshot {
     }
 
     static Snapshot read(String location) throws IOException {
-        Path file = Storage.metadataOf(location);
+        Path file = StateFiles.metadataOf(location);
         if (file.getFileSystem().getFileStatus(file).getLen() > BYTES_MAX) {
             throw new IOException(file + " is too large to be examined");
         }

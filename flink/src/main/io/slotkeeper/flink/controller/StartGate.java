@@ -117,6 +117,7 @@ public final class StartGate implements Campaign.Gate {
         // A failover must not fail a version that has become stable meanwhile.
         boolean isStrict = entered.isStrict && !entered.hasCheckpoint;
         Submission submission = Submission.enforce(plan, order, usesChangelog, isStrict);
+        submission.checkTransactions(plan, isStrict);
         submission.sizeProblem = resize(plan).orElse(null);
         records.putJson(term, Submission.KEY, submission);
         if (submission.isRefused) {

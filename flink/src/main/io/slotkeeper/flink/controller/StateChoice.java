@@ -8,9 +8,14 @@ import io.slotkeeper.flink.controller.ApplicationState.Run;
 import io.slotkeeper.flink.controller.ApplicationState.Version;
 import io.slotkeeper.flink.ha.ClusterStore;
 import io.slotkeeper.flink.ha.Leadership;
+import io.slotkeeper.flink.storage.StateFiles;
+import io.slotkeeper.flink.storage.Storage;
 import java.io.IOException;
+import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
+import org.apache.flink.configuration.Configuration;
+import org.apache.flink.configuration.HighAvailabilityOptions;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -38,7 +43,7 @@ final class StateChoice {
         RestorePoint point =
                 new RestorePoint(deployment.cluster, lock, state.run == null ? null : state.run.id);
         if (deployment.savepoints.isBusy() && run != null) {
-            deployment.savepoints.settle(storage.as(run.configuration));
+            deployment.savepoints.settle(run, storage, state.next != null || state.restartAt != null);
         }
         Optional<Savepoints.Entry> savepoint = deployment.savepoints.get(state.trigger);
         if (savepoint.isPresent() && savepoint.get().path != null) {
@@ -48,11 +53,7 @@ final class StateChoice {
         } else if (state.next == null && state.endsAs == Phase.FINISHED) {
             point.replace(state.finalPath);
         } else if (run != null && (state.run == null || state.run.isAdopted) && !point.isUpToDate()) {
-            storage.as(run.configuration);
-            try (ClusterStore store = new ClusterStore(run.configuration)) {
-                store.during(new Leadership(lock, System.nanoTime(), Api.TIME_LIMIT))
-                        .pointAtNewestCheckpoint();
-            }
+            pointAtNewestCheckpoint(lock, run);
         }
         Optional<String> newest = deployment.newestState();
         newest.ifPresent(state::keep);
@@ -72,17 +73,33 @@ final class StateChoice {
         return newest;
     }
 
+    private void pointAtNewestCheckpoint(long lock, RunView run) throws IOException {
+        if (deployment.cluster.list("job.").isEmpty()) {
+            return;
+        }
+
+        Configuration configuration = run.configuration;
+        storage.call(run, List.of(configuration.get(HighAvailabilityOptions.HA_STORAGE_PATH)), () -> {
+            try (ClusterStore store = new ClusterStore(configuration)) {
+                store.during(new Leadership(lock, System.nanoTime(), Api.TIME_LIMIT)).pointAtNewestCheckpoint();
+            }
+            return null;
+        });
+    }
+
     /**
      * Whether the stable version can go on from a checkpoint of a failed one, whose sinks may have committed.
      */
     private boolean canContinue(String newest) throws ApiException {
         boolean hasOtherBackend = state.run != null
                 && !deployment.view(state.run).backend().equals(deployment.view(state.next).backend());
-        storage.as(deployment.view(state.next).configuration);
+        boolean isUnrelated = state.leftPath != null || hasOtherBackend;
+        String stable = state.stablePath;
         try {
             // With `claim_mode: claim`, Flink has deleted the earlier state.
-            if (storage.isRestorePoint(state.stablePath) && (state.leftPath != null || hasOtherBackend
-                    || !Snapshot.read(newest).continues(Snapshot.read(state.stablePath)))) {
+            Storage.Call<Boolean> mustReturn = () -> StateFiles.isRestorePoint(stable)
+                    && (isUnrelated || !Snapshot.read(newest).continues(Snapshot.read(stable)));
+            if (storage.call(deployment.view(state.next), List.of(stable, newest), mustReturn)) {
                 return false;
             }
             state.next.dropsUnknownState = true;
@@ -177,11 +194,12 @@ final class StateChoice {
             return newest.filter(path -> path.equals(state.run.from));
         }
         try {
-            storage.as(run.configuration);
-            return Snapshot.read(newest.orElseThrow()).hasInputPositions() ? newest : Optional.empty();
+            String path = newest.orElseThrow();
+            boolean canResume = storage.call(run, List.of(path), () -> Snapshot.read(path).hasInputPositions());
+            return canResume ? newest : Optional.empty();
         } catch (IOException error) {
             LOG.warn("Could not examine the last state, so it stays.", error);
-            return newest.filter(Storage::isFile);
+            return newest.filter(StateFiles::isFile);
         }
     }
 

@@ -34,7 +34,7 @@ public final class Submission {
             + "(dir|storage|interval|timeout|mode|incremental|unaligned\\.enabled)";
     private static final int VALUE_CHARS_MAX = 500;
 
-    /** How the job would have restored otherwise than ordered, or null. */
+    /** How the job would have restored otherwise than ordered, or would lose output; or null. */
     String difference;
     /**
      * Whether that has kept the job from starting. Otherwise the order has replaced the program's settings.
@@ -42,6 +42,8 @@ public final class Submission {
     boolean isRefused;
     /** Why the job starts without the autoscaler's parallelism, or null. */
     String sizeProblem;
+    /** Of its Kafka sinks, or 0. */
+    long transactionTimeoutMs;
     Map<String, String> options = new TreeMap<>();
 
     /** Compares a plan with the order, and makes it restore as ordered. */
@@ -69,6 +71,21 @@ public final class Submission {
         // ForSt reads the mode from here, to decide whether it may take over files.
         plan.configuration().setString(CLAIM_MODE, restore.getString(CLAIM_MODE, ""));
         return submission;
+    }
+
+    /** Refuses a new version whose transactions would all expire. */
+    void checkTransactions(Plan plan, boolean isStrict) {
+        try {
+            transactionTimeoutMs = plan.isBatch() ? 0 : TransactionTimes.timeoutInPlan(plan.serialized());
+        } catch (IOException error) {
+            LOG.info("Could not examine the sinks: {}", error.toString());
+        }
+
+        Optional<String> loss = TransactionTimes.certainLoss(plan.checkpointIntervalMs(), transactionTimeoutMs);
+        if (isStrict && !isRefused && loss.isPresent()) {
+            difference = loss.get();
+            isRefused = true;
+        }
     }
 
     private static String differenceOf(Plan plan, SavepointRestoreSettings order) {

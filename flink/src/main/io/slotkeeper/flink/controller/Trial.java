@@ -4,23 +4,27 @@ import io.slotkeeper.flink.ApiException;
 import io.slotkeeper.flink.Refusal;
 import io.slotkeeper.flink.client.FlinkRest;
 import io.slotkeeper.flink.client.Stopwatch;
+import io.slotkeeper.flink.metrics.FailedCommit;
+import io.slotkeeper.flink.metrics.PrometheusPort;
 import io.slotkeeper.flink.resourcemanager.JobReport;
+import io.slotkeeper.flink.storage.StateFiles;
 import java.io.IOException;
 import java.time.Duration;
+import java.util.HashMap;
+import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.Set;
+import org.apache.flink.configuration.CheckpointingOptions;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
-import org.slf4j.Logger;
-import org.slf4j.LoggerFactory;
 
 /**
  * The phase {@code STARTING}: a run shows that it has restored what was ordered, runs, and commits.
  *
- * <p>Sinks commit after a checkpoint has completed, and a failed commit restarts tasks. So the proof of a
- * commit is a second checkpoint without a restore since before the first.
+ * <p>Sinks commit after a checkpoint has completed, and most failed commits restart tasks. So the proof of a
+ * commit is a second checkpoint without a restore since before the first, and without a {@link FailedCommit}.
  */
 final class Trial {
-    private static final Logger LOG = LoggerFactory.getLogger(Trial.class);
     /** After this time without room, a new version whose job does not run is rolled back. */
     private static final Duration OUTAGE_WAIT = Duration.ofMinutes(1);
     /** The most time between the two checkpoints of a version that is stable already. */
@@ -41,6 +45,7 @@ final class Trial {
 
     /** Returns whether the run is stable, and throws if it has failed. */
     boolean step(RunView run) throws ApiException, Refusal {
+        checkCommits();
         JsonNode job = run.job();
         Optional<String> failure = run.repeatedExit().or(() -> RunView.crashLoop(job));
         if (failure.isPresent()) {
@@ -52,21 +57,43 @@ final class Trial {
         } else if (withoutRoom.exceeds(OUTAGE_WAIT)) {
             throw new Refusal("there is no room for it: " + shortage.path("detail").asText());
         }
-        if (run.isSteady(job) && (job.has("batch") || hasCommitted(run))) {
+
+        long stableAfterMs = run.specification.stableAfterMs;
+        long holdMs = TransactionTimes.holdMs(stableAfterMs, run.submission().transactionTimeoutMs);
+        if (run.isSteady(job, holdMs) && (job.has("batch") || hasCommitted(run))) {
             return true;
         }
+
         if (run.isOverdue(deployment.inPhase, commitWaitMs(run))) {
             String seen = JobReport.causeOf(job).orElse(
                     run.shortage().path("detail")
                             .asText("the job is " + job.path("state").asText("not submitted")));
-            throw new Refusal("it was not stable within `start_timeout`: " + seen);
+            throw new Refusal("it was not stable within `start_timeout`: " + seen
+                    + (state.problem == null ? "" : "; " + state.problem));
         }
         return false;
     }
 
+    void checkCommits() throws Refusal {
+        if (state.lostCommit != null && state.run.id.equals(state.lostCommit.clusterId)) {
+            throw new Refusal("`" + state.lostCommit.sink + "` has lost a commit, as when a transaction expires "
+                    + "before its checkpoint; `stable_after` delays the first one");
+        }
+    }
+
     void warnOfKeysWithoutEffect(RunView run) throws ApiException {
         Submission submission = run.submission();
-        submission.overridesOf(run.options).ifPresent(state::warn);
+        Map<String, String> given = new HashMap<>(run.options);
+        // The plug-in adds the run's own folder to this option.
+        given.replace(CheckpointingOptions.CHECKPOINTS_DIRECTORY.key(),
+                run.configuration.get(CheckpointingOptions.CHECKPOINTS_DIRECTORY));
+        submission.overridesOf(given).ifPresent(state::warn);
+        TransactionTimes.warnings(run, submission.transactionTimeoutMs).forEach(state::warn);
+
+        Set<String> processes = run.taskManagers();
+        processes.addAll(run.jobManagers());
+        PrometheusPort.problem(run.configuration, processes).ifPresent(state::warn);
+
         if (submission.difference != null) {
             state.warn("the job has restored as the file says, although " + submission.difference);
         }
@@ -106,7 +133,7 @@ final class Trial {
         } catch (ApiException error) {
             throw error;
         } catch (IOException error) {
-            LOG.info("No checkpoint yet: {}", error.getMessage());
+            deployment.report("get a checkpoint from Flink", error);
             trigger = null;
         }
         return false;
@@ -135,7 +162,7 @@ final class Trial {
         String ordered = state.run.from;
         boolean isSame = restored == null || ordered == null
                 ? Objects.equals(restored, ordered)
-                : Storage.isSamePoint(restored, ordered);
+                : StateFiles.isSamePoint(restored, ordered);
         if (!isSame && !deployment.hasOwnState()) {
             throw new Refusal("Flink has restored " + Objects.toString(restored, "no state") + " in place of "
                     + Objects.toString(ordered, "an empty start"));

@@ -2,6 +2,7 @@ package io.slotkeeper.flink.launch;
 
 import io.slotkeeper.flink.SlotkeeperHaServicesFactory;
 import io.slotkeeper.flink.controller.Submission;
+import java.io.IOException;
 import java.nio.file.Path;
 import java.util.Arrays;
 import java.util.List;
@@ -24,6 +25,8 @@ import org.apache.flink.configuration.TaskManagerOptions;
 public final class Launch {
     /** The start of the argument that tells the processes of one Flink cluster from those of the next. */
     public static final String CLUSTER_ID = HighAvailabilityOptions.HA_CLUSTER_ID.key() + "=";
+    /** How the options name the working directory, into which the agent unpacks an uploaded program. */
+    public static final String OWN_DIRECTORY = "/proc/self/cwd/";
 
     /** What the process is. The first three are JobManagers. */
     public enum Role {
@@ -32,7 +35,9 @@ public final class Launch {
         /** Of {@code flink apply}. The plug-in of 0.2.0, which would ignore the controller, refuses this word. */
         MANAGED,
         TASKMANAGER,
-        CONTROLLER;
+        CONTROLLER,
+        /** A child of the controller. */
+        STORAGE;
 
         public String word() {
             return name().toLowerCase(Locale.ROOT);
@@ -76,6 +81,24 @@ public final class Launch {
             configuration.removeConfig(TaskManagerOptions.TOTAL_PROCESS_MEMORY);
             configuration.removeConfig(TaskManagerOptions.TOTAL_FLINK_MEMORY);
         }
+    }
+
+    /** The launch of this process. Only its configuration gets secrets, because the options are passed on. */
+    public static Launch ofThisProcess(String[] commandLine) throws IOException {
+        Launch launch = new Launch(Arguments.of(commandLine));
+        new PrivateFiles(scratchDirectory()).applyTo(launch.configuration);
+
+        // Python runs in another directory.
+        String modules = launch.configuration.getString("python.files", "");
+        if (modules.contains(OWN_DIRECTORY)) {
+            launch.configuration.setString("python.files", modules.replace(OWN_DIRECTORY, workingDirectory() + "/"));
+        }
+        return launch;
+    }
+
+    /** Whether the process is a JobManager or a TaskManager. */
+    public boolean runsFlink() {
+        return role != Role.CONTROLLER && role != Role.STORAGE;
     }
 
     public static String allocationId() {

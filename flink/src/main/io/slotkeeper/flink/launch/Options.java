@@ -46,6 +46,10 @@ public final class Options {
             ConfigOptions.key("slotkeeper.application.sql").stringType().noDefaultValue();
     static final ConfigOption<String> APPLICATION_CLASS =
             ConfigOptions.key("slotkeeper.application.class").stringType().noDefaultValue();
+    /** The version's folder in the store, if that has private files. */
+    public static final ConfigOption<String> PRIVATE_DIR =
+            ConfigOptions.key("slotkeeper.application.dir").stringType().noDefaultValue();
+    public static final ConfigOption<String> IMAGE = ConfigOptions.key("slotkeeper.image").stringType().noDefaultValue();
     static final ConfigOption<String> CLAIM_MODE =
             ConfigOptions.key("slotkeeper.application.claim-mode").stringType().defaultValue("no_claim");
     /** Whether Slotkeeper started this process, in contrast to a standalone Flink that only uses the HA services. */

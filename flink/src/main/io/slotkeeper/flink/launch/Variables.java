@@ -18,6 +18,7 @@ public final class Variables {
     public static final String NAME = "[A-Za-z_][A-Za-z0-9_]*";
 
     private static final String RESERVED = "SLOTKEEPER_.*|CLASSPATH|CUDA_VISIBLE_DEVICES";
+    private static final String BUILT_IN_PLUGINS = "ENABLE_BUILT_IN_PLUGINS";
     private static final List<String> JVM_OPTIONS = List.of("JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS", "_JAVA_OPTIONS");
     /** The options that Flink's scripts read for a variable that is not set. */
     private static final Map<String, String> OPTIONS = Map.of(
@@ -29,13 +30,17 @@ public final class Variables {
 
     private final Map<String, String> added = new TreeMap<>();
     private final boolean isController;
+    private final boolean runsFlink;
 
     public Variables(Launch launch) throws IOException {
         Configuration configuration = launch.configuration;
         isController = launch.role == Launch.Role.CONTROLLER;
+        runsFlink = launch.runsFlink();
         added.putAll(given(configuration, launch.role == Launch.Role.TASKMANAGER
                 ? ResourceManagerOptions.CONTAINERIZED_TASK_MANAGER_ENV_PREFIX
                 : ResourceManagerOptions.CONTAINERIZED_MASTER_ENV_PREFIX));
+        added.putAll(new PrivateFiles(Launch.scratchDirectory()).variables);
+
         OPTIONS.forEach((name, key) -> setDefault(name, configuration.getString(key, "")));
         setDefault("FLINK_LOG_DIR", Launch.workingDirectory().toString());
         setDefault("FLINK_LOG_PREFIX", Launch.workingDirectory().resolve("flink").toString());
@@ -48,6 +53,26 @@ public final class Variables {
         findFolder("HBASE_CONF_DIR", get("HBASE_HOME"), "conf");
         findFolder("HBASE_CONF_DIR", "/etc/hbase", "conf");
         chooseJava(configuration.getString("env.java.home", ""));
+        if (configuration.contains(Options.IMAGE) && !isController && !get(BUILT_IN_PLUGINS).isBlank()) {
+            enableBuiltInPlugins();
+        }
+    }
+
+    /** Does what the entrypoint of Flink's official image does with this variable. */
+    private void enableBuiltInPlugins() throws IOException {
+        Path plugins = Files.createTempDirectory(Launch.scratchDirectory(), "plugins");
+        for (Path installed : PrivateFiles.list(Path.of(get("FLINK_PLUGINS_DIR")))) {
+            Files.createSymbolicLink(plugins.resolve(installed.getFileName()), installed);
+        }
+
+        for (String name : get(BUILT_IN_PLUGINS).strip().split("[;\\s]+")) {
+            Path jar = Path.of(get("FLINK_OPT_DIR"), name);
+            if (!Files.isRegularFile(jar)) {
+                refuse(BUILT_IN_PLUGINS + ": the image has no " + jar + ".");
+            }
+            Files.createSymbolicLink(Files.createTempDirectory(plugins, "built-in").resolve(jar.getFileName()), jar);
+        }
+        added.put("FLINK_PLUGINS_DIR", plugins.toString());
     }
 
     /** Empty if the variable is not set. */
@@ -64,10 +89,11 @@ public final class Variables {
     public void write(Path file) throws IOException {
         List<String> lines = new ArrayList<>();
         added.forEach((name, value) -> lines.add("export " + name + "=" + ShellWords.quote(value)));
-        if (isController) {
+        if (!runsFlink) {
             lines.add("unset " + String.join(" ", JVM_OPTIONS));
         }
         // A value from `config.yaml` may be a secret.
+        Files.deleteIfExists(file);
         Files.createFile(file, PosixFilePermissions.asFileAttribute(PosixFilePermissions.fromString("rw-------")));
         Files.write(file, lines);
     }

@@ -60,7 +60,7 @@ final class Placement {
 
     private List<Map<String, Object>> constraints(Set<String> blockedAgents) {
         Map<String, String> labels = new TreeMap<>(configuration.get(Options.LABELS));
-        labels.put("flink.version", configuration.get(Options.FLINK_VERSION));
+        configuration.getOptional(Options.FLINK_VERSION).ifPresent(version -> labels.put("flink.version", version));
         List<Map<String, Object>> constraints = new ArrayList<>();
         labels.forEach((label, value) -> constraints.add(Map.of("label", label, "op", "=", "values", List.of(value))));
         if (!blockedAgents.isEmpty()) {

@@ -24,6 +24,7 @@ import org.apache.flink.configuration.ConfigurationUtils;
 import org.apache.flink.configuration.HighAvailabilityOptions;
 import org.apache.flink.runtime.clusterframework.TaskExecutorProcessSpec;
 import org.apache.flink.runtime.clusterframework.TaskExecutorProcessUtils;
+import org.apache.flink.runtime.util.EnvironmentInformation;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
 
 /**
@@ -74,7 +75,7 @@ public final class WorkerJob {
                 "id", configuration.get(HighAvailabilityOptions.HA_CLUSTER_ID),
                 "mode", Options.isApplication(configuration) ? "application" : "session",
                 "reports_status", true,
-                "version", configuration.get(Options.FLINK_VERSION)));
+                "version", configuration.get(Options.FLINK_VERSION, EnvironmentInformation.getVersion())));
         api.request("PUT", path)
                 .body(Map.of(
                         "queue", configuration.get(Options.QUEUE),
@@ -138,11 +139,15 @@ public final class WorkerJob {
     }
 
     private JsonNode allocate(List<String> arguments, Map<String, Object> placement, Duration wait) throws ApiException {
+        Optional<String> files = configuration.getOptional(Options.PRIVATE_DIR);
+        Map<String, String> variables = files.isPresent() ? Map.of("SLOTKEEPER_FLINK_FILES", "1") : Map.of();
         Map<String, Object> body = new HashMap<>(Map.of(
                 "slots", 1,
                 "exclusive", configuration.get(Options.EXCLUSIVE),
-                "launch", Map.of("launcher", configuration.get(Options.LAUNCHER), "args", arguments),
+                "launch", Map.of("launcher", configuration.get(Options.LAUNCHER), "args", arguments, "env", variables),
                 "wait", Api.text(wait)));
+        files.ifPresent(dir -> body.put("dir_id", dir));
+        configuration.getOptional(Options.IMAGE).ifPresent(image -> body.put("image", image));
         body.putAll(placement);
         body.put("job_master_id", master);
         Map<String, Object> kept = new HashMap<>(body);

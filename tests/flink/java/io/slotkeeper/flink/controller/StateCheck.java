@@ -2,6 +2,7 @@ package io.slotkeeper.flink.controller;
 
 import io.slotkeeper.flink.Refusal;
 import io.slotkeeper.flink.sql.SqlChange;
+import io.slotkeeper.flink.storage.StateFiles;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -9,8 +10,10 @@ import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.Properties;
 import java.util.Set;
-import org.apache.flink.configuration.Configuration;
+import org.apache.flink.connector.base.DeliveryGuarantee;
+import org.apache.flink.util.InstantiationUtil;
 
 /** Checks the controller's rules on state without a cluster. The argument is a folder that it may write. */
 public final class StateCheck {
@@ -28,6 +31,8 @@ public final class StateCheck {
         metadataProtectsTheFoldersThatItNames(Path.of(arguments[0]));
         aRollbacksStateOutlastsManyRestartsAndEndsWithItsGrace();
         anErrorKeepsItsFirstCause();
+        failedStartsDoNotDisplaceAFolderWithState();
+        theShortestTransactionTimeoutIsFound();
         onlyAnotherValueCountsAsAnOverride();
         expect(List.of(5_000L, 10_000L, 300_000L),
                 List.of(Healing.delayMs(0), Healing.delayMs(1), Healing.delayMs(5000)));
@@ -75,10 +80,9 @@ public final class StateCheck {
                 point.resolve("_metadata"), "\0".repeat((1 << 16) - 10) + "file:/s/app-shared/job/shared/1");
         Set<String> folders =
                 new HashSet<>(Set.of("file:///s/app-own", "file:///s/app-shared", "file:///s/app-unused"));
-        Storage storage = new Storage(new Configuration());
-        expect(true, storage.removeNeeded(folders, point.toString()));
+        expect(true, StateFiles.removeNeeded(folders, point.toString()));
         expect(Set.of("file:///s/app-unused"), folders);
-        expect(false, storage.removeNeeded(folders, point + "0"));
+        expect(false, StateFiles.removeNeeded(folders, point + "0"));
     }
 
     private static void aRollbacksStateOutlastsManyRestartsAndEndsWithItsGrace() {
@@ -93,6 +97,31 @@ public final class StateCheck {
         expect(List.of(40, "/before"), List.of(state.kept.size(), first.rollbackFrom));
         state.forgetKeptBefore(1001);
         expect(Optional.empty(), Optional.ofNullable(first.rollbackFrom));
+    }
+
+    private static void failedStartsDoNotDisplaceAFolderWithState() {
+        ApplicationState state = new ApplicationState();
+        state.addOldFolders(List.of("s3://bucket/with-state"), true);
+        for (int restart = 0; restart < 2000; restart++) {
+            state.addOldFolders(List.of("s3://bucket/empty-" + restart), false);
+        }
+        expect(true, state.oldFolders.contains("s3://bucket/with-state") && state.oldFolders.size() < 2000);
+        expect(true, state.warning.contains("stay in the storage directory"));
+    }
+
+    private static void theShortestTransactionTimeoutIsFound() throws IOException {
+        // Java describes a class at its first use only.
+        for (Object earlier : List.of("", 1, 1L)) {
+            for (Object timeout : List.of("900000", 900_000)) {
+                Properties properties = new Properties();
+                properties.put("transaction.timeout.ms", timeout);
+                for (DeliveryGuarantee guarantee : DeliveryGuarantee.values()) {
+                    byte[] plan = InstantiationUtil.serializeObject(List.of(earlier, guarantee, properties));
+                    expect(guarantee == DeliveryGuarantee.EXACTLY_ONCE ? 900_000L : 0, TransactionTimes.timeoutInPlan(plan));
+                }
+            }
+        }
+        expect(70L, TransactionTimes.timeoutInText("'properties.transaction.timeout.ms' = '70' transaction.timeout.ms=80"));
     }
 
     private static void anErrorKeepsItsFirstCause() {
