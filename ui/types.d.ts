@@ -300,6 +300,8 @@ declare namespace Api {
     checkpoint_at: number | null;
   }
   interface FlinkApplication {
+    problem?: string | null;
+    lost_commit?: { at: number; sink: string } | null;
     phase: string;
     version: number;
     stable_version: number;

@@ -244,3 +244,27 @@ groups:
         annotations:
           summary: "The last periodic savepoint of the Flink cluster {{ $labels.flink_cluster }} of {{ $labels.job }} has failed."
           runbook_url: docs/monitoring.md#slotkeeperflinksavepointfailing
+
+      - alert: SlotkeeperFlinkCommitLost
+        expr: max by (job, flink_cluster) (slotkeeper_flink_commit_lost) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A sink of the Flink application {{ $labels.flink_cluster }} of {{ $labels.job }} has lost output."
+          runbook_url: docs/monitoring.md#slotkeeperflinkcommitlost
+
+      - alert: SlotkeeperFlinkCommitUnconfirmed
+        expr: max by (job, flink_cluster) (slotkeeper_flink_commit_unconfirmed) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A restored sink of the Flink application {{ $labels.flink_cluster }} of {{ $labels.job }} may have lost output."
+          runbook_url: docs/monitoring.md#slotkeeperflinkcommitunconfirmed
+
+      - alert: SlotkeeperFlinkControllerFailing
+        expr: max by (job, flink_cluster) (slotkeeper_flink_controller_failing) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The controller of the Flink application {{ $labels.flink_cluster }} of {{ $labels.job }} keeps failing."
+          runbook_url: docs/monitoring.md#slotkeeperflinkcontrollerfailing

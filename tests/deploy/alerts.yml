@@ -403,6 +403,39 @@ tests:
         eval_time: 6m
         exp_samples: [{labels: '{alertname="SlotkeeperFlinkSavepointFailing", severity="warning", job="slotkeeper", flink_cluster="bad"}', value: 1}]
 
+  - name: one Flink application reports commit_lost
+    interval: 1m
+    input_series:
+      - {series: 'slotkeeper_flink_commit_lost{job="slotkeeper", instance="a", flink_cluster="bad"}', values: '1x20'}
+      - {series: 'slotkeeper_flink_commit_lost{job="slotkeeper", instance="a", flink_cluster="good"}', values: '0x20'}
+      - *up
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 2m
+        exp_samples: [{labels: '{alertname="SlotkeeperFlinkCommitLost", severity="critical", job="slotkeeper", flink_cluster="bad"}', value: 1}]
+
+  - name: one Flink application reports commit_unconfirmed
+    interval: 1m
+    input_series:
+      - {series: 'slotkeeper_flink_commit_unconfirmed{job="slotkeeper", instance="a", flink_cluster="bad"}', values: '1x20'}
+      - {series: 'slotkeeper_flink_commit_unconfirmed{job="slotkeeper", instance="a", flink_cluster="good"}', values: '0x20'}
+      - *up
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 2m
+        exp_samples: [{labels: '{alertname="SlotkeeperFlinkCommitUnconfirmed", severity="warning", job="slotkeeper", flink_cluster="bad"}', value: 1}]
+
+  - name: one Flink application reports controller_failing
+    interval: 1m
+    input_series:
+      - {series: 'slotkeeper_flink_controller_failing{job="slotkeeper", instance="a", flink_cluster="bad"}', values: '1x20'}
+      - {series: 'slotkeeper_flink_controller_failing{job="slotkeeper", instance="a", flink_cluster="good"}', values: '0x20'}
+      - *up
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 16m
+        exp_samples: [{labels: '{alertname="SlotkeeperFlinkControllerFailing", severity="warning", job="slotkeeper", flink_cluster="bad"}', value: 1}]
+
   - name: polling the address of a suspended Flink application is no server error
     interval: 1m
     input_series:

@@ -91,6 +91,8 @@ function tiles(cluster) {
 /** @param {Api.FlinkStatus} cluster */
 function problemsCard({ application, error, jobs }) {
   const errors = [...new Set([application?.error, error, ...jobs.map((job) => job.error ?? job.first_error)])].filter(Boolean);
+  if (application?.problem) errors.push(application.problem);
+  if (application?.lost_commit) errors.push(`${application.lost_commit.sink} lost a commit at ${date(application.lost_commit.at)}.`);
   return (errors.length > 0 || application?.warning) && card("Problems",
     errors.map((text) => h("pre.notice.bad.wrap", {}, text)),
     application?.restart_at ? h("p.notice.warn", {}, `The application starts again at ${date(application.restart_at)}.`) : null,
