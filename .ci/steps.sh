@@ -247,6 +247,15 @@ step_images() {
   tests/containers/run
 }
 
+# Flink with real Kafka, S3, HDFS, Kerberos, Prometheus and images.
+step_streaming() {
+  if [ "$(id -u)" != 0 ] || ! command -v micromamba >/dev/null || ! chaos/doctor --need netns; then
+    not_done STREAMING "the tests of Flink with Kafka need root, network namespaces and micromamba"
+    return
+  fi
+  tests/streaming/run
+}
+
 # The store on a real S3 server.
 step_s3() {
   if [ "$(id -u)" != 0 ] || ! command -v micromamba >/dev/null || ! chaos/doctor --need netns; then

@@ -5,6 +5,7 @@ import functools
 import json
 import os
 import re
+import socket
 import subprocess
 import time
 
@@ -33,6 +34,20 @@ ADAPTIVE = {
     "jobmanager.adaptive-scheduler.executing.cooldown-after-rescaling": "1s",
     "jobmanager.adaptive-scheduler.submission.resource-stabilization-timeout": "2s",
 }
+# For a standalone Flink on ZooKeeper.
+TUNED = {"high-availability.zookeeper.client.session-timeout": "6s", "heartbeat.interval": "1s", "heartbeat.timeout": "5s"}
+
+
+def start_zookeeper(sandbox, class_path):
+    """Returns the options with which Flink uses it."""
+    (port,), file = free_ports(1), sandbox.folder / "zoo.cfg"
+    settings = {"tickTime": 2000, "dataDir": sandbox.folder / "zookeeper", "admin.enableServer": "false"}
+    settings |= {"clientPortAddress": "127.0.0.1", "clientPort": port}
+    file.write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
+    main_class = "org.apache.zookeeper.server.ZooKeeperServerMain"
+    sandbox.start("zookeeper", ["java", *CHEAP_JVM.split(), "-cp", class_path, main_class, file])
+    wait_for("ZooKeeper", lambda: socket.create_connection(("127.0.0.1", port))).close()
+    return {"high-availability.type": "zookeeper", "high-availability.zookeeper.quorum": f"127.0.0.1:{port}"}
 
 
 def patient_fleet(sandbox, flink, agents, is_secure=False, servers=3):
@@ -77,12 +92,12 @@ def fetch(version):
 class Flink:
     """A Flink installation in `folder` that has the plug-in, made of links to the downloaded one, and the test job."""
 
-    def __init__(self, version, folder):
+    def __init__(self, version, folder, jobs="tests/flink/java"):
         self.download, self.home, self.folder = fetch(version), folder / "flink", folder
         subprocess.run(["cp", "--recursive", "--symbolic-link", self.download, self.home], check=True)
         subprocess.run([PROGRAM, "flink", "install", self.home], check=True)
         self.version = next((self.home / "lib").glob("flink-dist-*.jar")).stem.removeprefix("flink-dist-")
-        self.jobs = self.build("tests/flink/java")
+        self.jobs = self.build(jobs)
 
     def build(self, sources):
         jar = self.folder / f"{sources.replace('/', '-')}.jar"
@@ -183,7 +198,10 @@ class Standalone:
         logging = [f"-Dlog.file={self.log_file(process)}", f"-Dlog4j.configurationFile={self.flink.home}/conf/log4j.properties"]
         java = self.flink.java(f"org.apache.flink.runtime.{main_class}", "-Xmx320m", *logging)
         arguments = ["--configDir", self.flink.home / "conf", *dashed({**self.options, **options})]
-        self.sandbox.start(f"{self.name}-{process}", [*java, *arguments])
+        self.launch(f"{self.name}-{process}", [*java, *arguments])
+
+    def launch(self, name, command):
+        self.sandbox.start(name, command)
 
     def log_file(self, process):
         return self.sandbox.folder / f"{self.name}-{process}-{self.starts[process]}.flink.log"

@@ -23,7 +23,7 @@ TOP = Path(__file__).resolve().parents[2]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", TOP / "target"))
 PROGRAM = os.environ.get("SLOTKEEPER_BIN", str(TARGET / "debug/slotkeeper"))
 # Long enough for several JVMs that start on a busy machine.
-PATIENCE_SECONDS = 240
+PATIENCE_SECONDS = 420
 
 
 def make_opener(*handlers):

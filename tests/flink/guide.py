@@ -38,7 +38,11 @@ def test_the_guide_prints_what_it_shows(sandbox, flink):
         "FLINK_HOME": flink.download,
         "SLOTKEEPER_SERVERS": ",".join(dev.servers),
     }
-    steps = list(steps_of((TOP / "docs/first-flink-application.md").read_text()))
+    follow("first-flink-application.md", top, variables)
+
+
+def follow(page, top, variables):
+    steps = list(steps_of((TOP / "docs" / page).read_text()))
     assert any("flink apply" in command for command, _ in steps)
     for command, shown in steps:
         step(command)

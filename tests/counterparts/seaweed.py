@@ -1,0 +1,41 @@
+"""A real S3 server, SeaweedFS, with one bucket. It takes its default ports, so it needs a network namespace."""
+
+import os
+import re
+import secrets
+import subprocess
+
+from fleet import Sandbox
+from hadoop import wait_for_daemon
+
+
+class Seaweed:
+    process_names = ("seaweed",)
+    endpoint = "http://127.0.0.1:8333"
+    key_id = "team"
+
+    def __init__(self, sandbox: Sandbox):
+        self.key = secrets.token_hex(12)
+        folder = sandbox.folder / "seaweed"
+        folder.mkdir()
+
+        keys = {"AWS_ACCESS_KEY_ID": self.key_id, "AWS_SECRET_ACCESS_KEY": self.key}
+        sizes = ["-master.volumeSizeLimitMB", 1024, "-volume.max", 64]
+        sandbox.start("seaweed", ["weed", "server", "-dir", folder, "-ip", "127.0.0.1", "-s3", *sizes], env=os.environ | keys)
+        wait_for_daemon(sandbox, "seaweed", self._takes_a_file)
+
+    def _takes_a_file(self) -> bool:
+        # A server that is starting may create the bucket, report a failure, and refuse the repetition.
+        self._call("", "-X", "PUT")
+        return self._call("/ready", "-X", "PUT", "--data", "ready").returncode == 0
+
+    def _call(self, path: str, *options: str) -> subprocess.CompletedProcess:
+        signature = ["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", f"{self.key_id}:{self.key}"]
+        command = ["curl", "--silent", "--fail", "--max-time", "60", "-H", "x-amz-content-sha256:UNSIGNED-PAYLOAD", *signature]
+        return subprocess.run([*command, *options, f"{self.endpoint}/bucket{path}"], capture_output=True, text=True, check=False)
+
+    def files(self, uri: str) -> list[str]:
+        """The keys of the files in a top folder of the bucket."""
+        listing = self._call(f"?list-type=2&prefix={uri.rpartition('/')[2]}")
+        assert "<IsTruncated>false" in listing.stdout, listing
+        return re.findall(r"<Key>([^<]*[^/<])</Key>", listing.stdout)
