@@ -117,6 +117,7 @@ class Hdfs:
 
     def __init__(self, sandbox: Sandbox, kdc: Kdc | None = None, settings: dict | None = None):
         self.sandbox, self.kdc = sandbox, kdc
+        self.identity = f"-Djava.security.krb5.conf={kdc.conf}" if kdc else f"-DHADOOP_USER_NAME={SUPERUSER}"
         rpc_port, web_port = free_ports(2)
         self.uri, self.web = f"hdfs://localhost:{rpc_port}", f"http://localhost:{web_port}"
         self.conf_dir = sandbox.folder / "hadoop-conf"
@@ -155,8 +156,7 @@ class Hdfs:
             (self.conf_dir / "webapps" / name).mkdir(parents=True)
 
     def _start(self, name: str, *words) -> subprocess.Popen:
-        identity = f"-Djava.security.krb5.conf={self.kdc.conf}" if self.kdc else f"-DHADOOP_USER_NAME={SUPERUSER}"
-        options = [*JVM_OPTIONS, identity, f"-Djava.io.tmpdir={self.sandbox.folder}"]
+        options = [*JVM_OPTIONS, self.identity, f"-Djava.io.tmpdir={self.sandbox.folder}"]
         return self.sandbox.start(name, ["java", *options, "-cp", f"{self.conf_dir}:{fetch('hadoop')}/*", *words])
 
     def _url(self, path: str, operation: str) -> str:
@@ -167,6 +167,9 @@ class Hdfs:
         http(self._url(f"/user/{user}", "MKDIRS"), "PUT", timeout=PATIENCE_SECONDS)
         change = urllib.request.Request(self._url(f"/user/{user}", f"SETOWNER&owner={user}"), method="PUT")
         make_opener().open(change, timeout=PATIENCE_SECONDS).close()
+
+    def make_public_folder(self, path: str) -> None:
+        http(self._url(path, "MKDIRS&permission=1777"), "PUT", timeout=PATIENCE_SECONDS)
 
     def files(self, path: str) -> list[str]:
         """The absolute paths of all files at or below a path or URI. A path that does not exist has none."""
