@@ -28,6 +28,8 @@ pub struct Bench {
     pub keys: Value,
     pub cluster: String,
     pub other_cluster: String,
+    /// Parts of the cause of the contract's failed worker.
+    pub failure_words: &'static [&'static str],
     folder: TempDir,
 }
 
@@ -38,7 +40,14 @@ impl Bench {
         let script = folder.path().join("worker.sh");
         fs::write(&script, WORKER).unwrap();
         let mark = || uuid::Uuid::new_v4().to_string();
-        Self { kind, keys: keys(folder.path(), &script), cluster: mark(), other_cluster: mark(), folder }
+        Self {
+            kind,
+            keys: keys(folder.path(), &script),
+            cluster: mark(),
+            other_cluster: mark(),
+            failure_words: &["exit code 3", "the disk is full"],
+            folder,
+        }
     }
 
     pub fn path(&self, name: &str) -> PathBuf {

@@ -82,7 +82,7 @@ pub async fn a_failed_worker_is_listed_with_its_cause_until_it_is_stopped(bench:
     let mut worker = bench.worker(1);
     worker.env.insert("FAIL".to_owned(), "the disk is full".to_owned());
     bench.run(&worker).await;
-    assert_mentions(bench.failure(&worker).await, &["exit code 3", "the disk is full"]);
+    assert_mentions(bench.failure(&worker).await, bench.failure_words);
 
     bench.provider().start(&bench.cluster, &worker).await.unwrap();
     assert!(matches!(bench.list().await[&worker.worker_id], InstanceState::Failed(_)));

@@ -1,4 +1,6 @@
-//! The provider `yarn` against the double. No test runs a real YARN.
+//! The provider `yarn` against the double. `tests/yarn/run services` runs it on a real YARN.
+
+use std::time::Duration;
 
 use axum::http::StatusCode;
 use serde_json::json;
@@ -15,10 +17,11 @@ async fn bench() -> (Bench, Shared) {
         yarn_double::lone_standby(StatusCode::OK).await,
         yarn_double::standby_of(active).await,
     ];
-    let bench = Bench::new(
+    let mut bench = Bench::new(
         "yarn",
         |_, script| json!({"urls": urls, "user": "flink", "command": format!("sh {}", script.display())}),
     );
+    bench.failure_words = &["FAILED", "yarn logs -applicationId application_1_0001"];
     (bench, cluster)
 }
 
@@ -52,7 +55,7 @@ async fn refusals_and_waits_are_reported_in_the_words_of_yarn() {
     worker.memory_bytes = 16 << 30;
     assert_mentions(
         provider.start(&bench.cluster, &worker).await.unwrap_err(),
-        &["500", "maximum container size"],
+        &["500", "max container memory size"],
     );
 
     worker.memory_bytes = 0;
@@ -91,6 +94,16 @@ async fn a_label_that_the_shell_would_expand_is_refused() {
         let error = bench.provider().start(&bench.cluster, &worker).await.unwrap_err();
         assert_mentions(error, &["SLOTKEEPER_LABELS", "would expand"]);
     }
+    assert!(cluster.lock().unwrap().services.is_empty());
+}
+
+#[tokio::test]
+async fn a_stop_ends_with_the_service_although_yarn_still_waits_for_zookeeper() {
+    let (bench, cluster) = bench().await;
+    bench.run(&bench.worker(1)).await;
+    cluster.lock().unwrap().zookeeper_is_down = true;
+
+    tokio::time::timeout(Duration::from_secs(60), bench.stop_all()).await.unwrap();
     assert!(cluster.lock().unwrap().services.is_empty());
 }
 

@@ -1,11 +1,11 @@
 //! A double of YARN's ResourceManager: its Services API and its list of applications.
 //!
-//! Routes, statuses and states follow Hadoop 3's source and documentation. Containers are local processes.
-//! The diagnostics of a failed service are made up; real YARN may say less.
+//! The answers for unknown, repeated, oversized, failed and deleted services are those of a real Hadoop
+//! 3.4.2. The others follow its source. Containers are local processes.
 
 use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt;
-use std::process::{Child, Command};
+use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 
 use axum::extract::{Path, Query, Request, State};
@@ -16,7 +16,6 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
-use tempfile::NamedTempFile;
 use tokio::net::TcpListener;
 
 type Parameters = Query<BTreeMap<String, String>>;
@@ -30,13 +29,13 @@ pub struct Cluster {
     applications: Vec<Application>,
     pub queue_is_full: bool,
     pub stops_fail: bool,
+    pub zookeeper_is_down: bool,
     pub service_reads: usize,
 }
 
 struct Application {
     report: Value,
     container: Option<Child>,
-    stderr: NamedTempFile,
 }
 
 impl Application {
@@ -53,9 +52,8 @@ impl Application {
     }
 
     fn report(&mut self) -> Value {
-        if let Some(status) = self.container.as_mut().and_then(|container| container.try_wait().unwrap()) {
-            let stderr = std::fs::read_to_string(self.stderr.path()).unwrap();
-            self.finish("FAILED", format!("exit code {}. {stderr}", status.code().unwrap()));
+        if self.container.as_mut().is_some_and(|container| container.try_wait().unwrap().is_some()) {
+            self.finish("FAILED", String::new());
         }
         self.report.clone()
     }
@@ -122,7 +120,10 @@ async fn create(
         return answer(500, &format!("Service name {name} is already taken."));
     }
     if memory > Some(8192) {
-        return answer(500, "The memory size is larger than the maximum container size (8192)");
+        return answer(
+            500,
+            "specified memory size is larger than configured max container memory size (8192)",
+        );
     }
     // The double has no restarts and runs one container.
     assert_eq!(
@@ -139,16 +140,15 @@ async fn create(
         "name": name, "user": query["user.name"], "applicationType": "yarn-service",
         "state": state, "finalStatus": "UNDEFINED", "diagnostics": diagnostics,
     });
-    let stderr = NamedTempFile::new().unwrap();
-    let container = (!cluster.queue_is_full).then(|| launch(component, &stderr));
-    cluster.applications.push(Application { report, container, stderr });
+    let container = (!cluster.queue_is_full).then(|| launch(component));
+    cluster.applications.push(Application { report, container });
     let accepted = json!({"uri": format!("/v1/services/{name}"), "state": "ACCEPTED"});
     cluster.services.insert(name, service);
     (StatusCode::ACCEPTED, Json(accepted)).into_response()
 }
 
 /// Like the NodeManager's script, it replaces YARN's markers and leaves the rest to the shell.
-fn launch(component: &Value, stderr: &NamedTempFile) -> Child {
+fn launch(component: &Value) -> Child {
     let variables = component["configuration"]["env"].as_object().unwrap().iter();
     let mut script = Vec::from_iter(
         variables.map(|(name, value)| format!("export {name}=\"{}\"", value.as_str().unwrap())),
@@ -156,7 +156,7 @@ fn launch(component: &Value, stderr: &NamedTempFile) -> Child {
     script.push(format!("exec {}", component["launch_command"].as_str().unwrap()));
     let script = script.join("\n").replace("{{", "$").replace("}}", "").replace("<CPS>", ":");
     let mut command = Command::new("sh");
-    command.args(["-c", &script]).env("NM_HOST", "node1").stderr(stderr.reopen().unwrap());
+    command.args(["-c", &script]).env("NM_HOST", "node1").stderr(Stdio::null());
     command.process_group(0).spawn().unwrap()
 }
 
@@ -170,17 +170,24 @@ async fn read(State(cluster): State<Shared>, Path(name): Path<String>) -> Respon
 }
 
 async fn delete(State(cluster): State<Shared>, Path(name): Path<String>) -> Response {
-    let mut cluster = cluster.lock().unwrap();
+    let response = destroy(&mut cluster.lock().unwrap(), &name);
+    if cluster.lock().unwrap().zookeeper_is_down {
+        std::future::pending::<()>().await;
+    }
+    response
+}
+
+fn destroy(cluster: &mut Cluster, name: &str) -> Response {
     if cluster.stops_fail {
         return answer(400, &format!("Failed to destroy service {name}, because it is still running."));
     }
-    if cluster.services.remove(&name).is_none() {
+    if cluster.services.remove(name).is_none() {
         return answer(400, &format!("Service {name} doesn't exist"));
     }
     for application in
         cluster.applications.iter_mut().filter(|application| application.report["name"] == name)
     {
-        application.finish("ENDED", String::new());
+        application.finish("ENDED", "Stopped by user flink (auth:SIMPLE)".to_owned());
     }
     answer(200, &format!("Successfully destroyed service {name}"))
 }

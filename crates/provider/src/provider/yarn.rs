@@ -1,13 +1,13 @@
 //! The provider `yarn`: one service of YARN's Services API for each worker.
 //!
-//! A plain application would need an ApplicationMaster of our own; a service gets one from YARN. The Services
-//! API has no list and no free tags, so the mark is a prefix of the name, and the list comes from the
-//! Applications API.
+//! The Services API has no list and no free tags, so the mark is a prefix of the name, and the list comes
+//! from the Applications API.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use reqwest::redirect::Policy;
@@ -24,6 +24,7 @@ const SYSTEM: &str = "YARN";
 const SERVICES: &str = "/app/v1/services";
 /// YARN needs an amount, and this is its smallest container by default.
 const DEFAULT_MEMORY_MIB: u64 = 1024;
+const DELETION_POLL: Duration = Duration::from_secs(5);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -82,6 +83,11 @@ impl Application {
     fn state(&self) -> InstanceState {
         let diagnostics = self.diagnostics.as_deref().unwrap_or_default();
         match self.state.as_str() {
+            // A service does not pass on why its container has ended.
+            "FINISHED" if diagnostics.trim().is_empty() => InstanceState::Failed(format!(
+                "the service ended as {}; `yarn logs -applicationId {}` has the cause",
+                self.final_status, self.id
+            )),
             "FINISHED" | "FAILED" | "KILLED" => {
                 InstanceState::Failed(with_output(&format!("{} {}", self.id, self.final_status), diagnostics))
             }
@@ -167,6 +173,16 @@ impl Yarn {
         }
     }
 
+    /// The caller limits the time.
+    async fn wait_until_deleted(&self, name: &str) {
+        loop {
+            tokio::time::sleep(DELETION_POLL).await;
+            if self.exists(name).await == Ok(false) {
+                return;
+            }
+        }
+    }
+
     fn service(&self, name: &str, worker: &WorkerSpec) -> Result<Value, ProviderError> {
         input::env(&worker.env)?;
         let defaults = [("SLOTKEEPER_ADDRESS", "$NM_HOST"), ("SLOTKEEPER_WORK_DIR", "$PWD/work")];
@@ -233,7 +249,14 @@ impl Provider for Yarn {
     async fn stop(&self, cluster: &str, worker_id: &str) -> Result<(), ProviderError> {
         input::labels(&[cluster, worker_id])?;
         let name = prefix(cluster) + worker_id;
-        let answer = self.call(Method::DELETE, &format!("{SERVICES}/{name}"), &[], None).await?;
+        let path = format!("{SERVICES}/{name}");
+
+        // Without ZooKeeper, YARN ends and deletes the service, and then waits for minutes before it answers.
+        let answer = tokio::select! {
+            answer = self.call(Method::DELETE, &path, &[], None) => answer?,
+            () = self.wait_until_deleted(&name) => return Ok(()),
+        };
+
         // YARN answers 400 both for an unknown service and for one that it could not stop.
         if answer.status.is_success() || !self.exists(&name).await? {
             Ok(())
