@@ -35,6 +35,7 @@ fn each_kind_takes_its_fewest_keys_and_refuses_an_unknown_one() {
         ("kubernetes", "image = 'a'"),
         ("kubernetes", "pod_template = 'DIR/pod'"),
         ("yarn", "urls = ['http://localhost']; user = 'a'"),
+        ("yarn-master", "name = 'a'; secret_file = 'DIR/secret'"),
         ("webhook", "url = 'http://localhost'; secret_file = 'DIR/secret'"),
     ] {
         assert_eq!(create(kind, keys), Ok(()), "{kind}");
@@ -67,6 +68,8 @@ fn a_bad_key_is_named_and_no_credential_is_shown() {
         ("kubernetes", "pod_template = 'DIR/odd-limits'", "resources.limits"),
         ("yarn", "urls = []; user = 'a'", "`urls`"),
         ("yarn", "urls = ['localhost:8088']; user = 'a'", "http://"),
+        ("yarn-master", "name = 'A'; secret_file = 'DIR/secret'", "`name`"),
+        ("yarn-master", "name = 'a'; secret_file = 'DIR/short'", "16 bytes"),
         ("webhook", &with_password, "password"),
         ("webhook", "url = 'http://localhost'; secret_file = 'DIR/short'", "16 bytes"),
         (

@@ -20,6 +20,9 @@ pub fn remove_members(krate: &mut Crate) {
         krate.index.extract_if(|_, item| is_internal(item)).map(|(id, _)| id).collect();
 
     for item in krate.index.values_mut() {
+        if let ItemEnum::Trait(inner) = &mut item.inner {
+            inner.items.retain(|id| !internal.contains(id));
+        }
         let ItemEnum::Struct(inner) = &mut item.inner else { continue };
         match &mut inner.kind {
             StructKind::Unit => {}

@@ -17,6 +17,7 @@ use crate::cli::capacity::defrag::Defrag;
 use crate::cli::capacity::pools::{Pools, Workers};
 use crate::cli::capacity::queues::Queues;
 use crate::cli::capacity::task_managers::TaskManagers;
+use crate::cli::capacity::yarn::Yarn;
 use crate::cli::cluster::backup::{Backup, Inspect};
 use crate::cli::cluster::finalize_upgrade::FinalizeUpgrade;
 use crate::cli::cluster::members::Members;
@@ -130,6 +131,9 @@ pub(super) enum Verb {
         #[command(subcommand)]
         verb: Workers,
     },
+    /// Start and stop the ApplicationMaster that runs the workers of pools on YARN
+    #[command(subcommand)]
+    Yarn(Yarn),
     /// Elect one process among several, and keep records that only it can write
     Elections {
         #[command(subcommand)]

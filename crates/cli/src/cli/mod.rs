@@ -160,6 +160,7 @@ async fn dispatch(verb: &Verb, context: &Context) -> Result<ExitCode, Failure> {
         Verb::Queues { verb } => capacity::queues::run(verb, context).await?,
         Verb::Pools { verb } => capacity::pools::run(verb, context).await?,
         Verb::Workers { verb } => capacity::pools::run_workers(verb, context).await?,
+        Verb::Yarn(verb) => capacity::yarn::run(verb, context)?,
         Verb::Elections { verb } => framework::elections::run(verb, context).await?,
         Verb::Settings { verb } => cluster::settings::run(verb, context).await?,
         Verb::Members { verb } => cluster::members::run(verb, context).await?,

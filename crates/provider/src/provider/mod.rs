@@ -13,6 +13,7 @@ mod process;
 mod web;
 mod webhook;
 mod yarn;
+mod yarn_master;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -117,6 +118,18 @@ pub enum InstanceState {
 #[error("{0}")]
 pub struct ProviderError(pub String);
 
+/// A provider's list, with the losses that the outside system has announced.
+#[derive(Debug, Default)]
+pub struct Inventory {
+    /// As [`Provider::list`] returns them.
+    pub workers: BTreeMap<String, InstanceState>,
+    /// The time until the outside system ends a worker, by the worker's id.
+    pub notices_ms: BTreeMap<String, u64>,
+}
+
+/// Reads a record, given the name of its election and its key.
+pub type ReadRecord<'a> = dyn Fn(&str, &str) -> Option<Arc<str>> + 'a;
+
 /// An outside system that runs workers. `cluster` is the mark of the calling cluster, a UUID.
 ///
 /// The caller limits the time of each call, and may drop it at any point.
@@ -143,6 +156,18 @@ pub trait Provider: Send + Sync {
     fn starts_slowly(&self) -> bool {
         false
     }
+
+    /// Finds an outside system that keeps its address in the cluster. The leader does this before each call.
+    #[doc(hidden)] // Internal.
+    fn locate(&self, _read: &ReadRecord<'_>) -> Result<(), ProviderError> {
+        Ok(())
+    }
+
+    /// The leader calls this in place of `list`.
+    #[doc(hidden)] // Internal.
+    async fn inventory(&self, cluster: &str) -> Result<Inventory, ProviderError> {
+        Ok(Inventory { workers: self.list(cluster).await?, ..Inventory::default() })
+    }
 }
 
 /// Makes a provider from the keys of its table in the configuration file. It makes no connection.
@@ -162,6 +187,7 @@ impl Default for Kinds {
         kinds.register("process", Arc::new(process::create));
         kinds.register("webhook", Arc::new(webhook::create));
         kinds.register("yarn", Arc::new(yarn::create));
+        kinds.register("yarn-master", Arc::new(yarn_master::create));
         kinds
     }
 }

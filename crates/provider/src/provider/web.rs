@@ -1,4 +1,4 @@
-//! The HTTP client of the providers `yarn` and `webhook`.
+//! The HTTP client of the providers `yarn`, `yarn-master` and `webhook`.
 
 use std::path::Path;
 use std::time::Duration;
@@ -51,8 +51,19 @@ pub(super) fn client(
         let place = if ca_file.is_some() { "`ca_file` has" } else { "`ca_file` is needed: the system has" };
         return Err(ProviderError(format!("{place} no PEM certificates")));
     }
-    let builder =
-        Client::builder().no_proxy().https_only(tls).redirect(redirects).connect_timeout(CONNECT_TIMEOUT);
+    client_trusting(roots, tls, redirects)
+}
+
+pub(super) fn client_trusting(
+    roots: Vec<CertificateDer<'static>>,
+    https_only: bool,
+    redirects: Policy,
+) -> Result<Client, ProviderError> {
+    let builder = Client::builder()
+        .no_proxy()
+        .https_only(https_only)
+        .redirect(redirects)
+        .connect_timeout(CONNECT_TIMEOUT);
     builder.tls_backend_preconfigured(http_client_config(roots).context("TLS")?).build().context("TLS")
 }
 

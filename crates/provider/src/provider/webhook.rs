@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::message::{Context, head};
-use super::{InstanceState, Provider, ProviderError, WorkerSpec, input, web};
+use super::{InstanceState, Inventory, Provider, ProviderError, WorkerSpec, input, web};
 
 const SYSTEM: &str = "the webhook";
 const SECRET_BYTES_MIN: usize = 16;
@@ -25,10 +25,12 @@ struct Keys {
     ca_file: Option<PathBuf>,
 }
 
-struct Webhook {
-    client: reqwest::Client,
-    url: reqwest::Url,
-    secret_file: PathBuf,
+pub(super) struct Webhook {
+    /// The receiver's name in errors.
+    pub(super) system: &'static str,
+    pub(super) client: reqwest::Client,
+    pub(super) url: reqwest::Url,
+    pub(super) secret_file: PathBuf,
 }
 
 #[derive(Deserialize)]
@@ -40,6 +42,7 @@ struct Listing {
 struct Listed {
     state: State,
     cause: Option<String>,
+    notice_ms: Option<u64>,
 }
 
 #[derive(Deserialize)]
@@ -56,10 +59,10 @@ pub(super) fn create(keys: toml::Table) -> Result<Arc<dyn Provider>, ProviderErr
     signing_key(&secret_file)?;
     // A redirect would hand a signed request to another host.
     let client = web::client(std::slice::from_ref(&url), ca_file.as_deref(), Policy::none())?;
-    Ok(Arc::new(Webhook { client, url, secret_file }))
+    Ok(Arc::new(Webhook { system: SYSTEM, client, url, secret_file }))
 }
 
-fn signing_key(path: &Path) -> Result<hmac::Key, ProviderError> {
+pub(super) fn signing_key(path: &Path) -> Result<hmac::Key, ProviderError> {
     let bytes = input::file("secret_file", path)?;
     let secret = bytes.trim_ascii();
     if secret.len() < SECRET_BYTES_MIN {
@@ -81,8 +84,8 @@ impl Webhook {
             .header("content-type", "application/json")
             .header("slotkeeper-timestamp", timestamp)
             .header("slotkeeper-signature", format!("sha256={signature}"));
-        let answer = web::send(SYSTEM, request.body(body)).await?;
-        if answer.status.is_success() { Ok(answer.body) } else { Err(answer.refusal(SYSTEM)) }
+        let answer = web::send(self.system, request.body(body)).await?;
+        if answer.status.is_success() { Ok(answer.body) } else { Err(answer.refusal(self.system)) }
     }
 }
 
@@ -99,18 +102,28 @@ impl Provider for Webhook {
     }
 
     async fn list(&self, cluster: &str) -> Result<BTreeMap<String, InstanceState>, ProviderError> {
+        Ok(self.inventory(cluster).await?.workers)
+    }
+
+    async fn inventory(&self, cluster: &str) -> Result<Inventory, ProviderError> {
         input::labels(&[cluster])?;
         let body = self.post(json!({"action": "list", "cluster": cluster})).await?;
-        let listing: Listing = serde_json::from_str(&body).context("the webhook's list is not valid")?;
-        let workers = listing.workers.into_iter().map(|(id, Listed { state, cause })| {
+        let listing: Listing =
+            serde_json::from_str(&body).context(format!("{}'s list is not valid", self.system))?;
+
+        let mut inventory = Inventory::default();
+        for (id, Listed { state, cause, notice_ms }) in listing.workers {
             let cause = head(cause.as_deref().unwrap_or("the webhook gave no cause"));
             let state = match state {
                 State::Alive => InstanceState::Alive,
                 State::Blocked => InstanceState::Blocked(cause),
                 State::Failed => InstanceState::Failed(cause),
             };
-            (id, state)
-        });
-        Ok(workers.collect())
+            if let Some(notice_ms) = notice_ms {
+                inventory.notices_ms.insert(id.clone(), notice_ms);
+            }
+            inventory.workers.insert(id, state);
+        }
+        Ok(inventory)
     }
 }

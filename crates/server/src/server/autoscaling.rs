@@ -18,7 +18,8 @@ use crate::api::tokens::Secret;
 use crate::autoscaler::{Action, Call, CallResult, Observed, Reconciler, Scaler};
 use crate::clock::Clock;
 use crate::domain::TokenCommand;
-use crate::domain::pool::Worker;
+use crate::domain::election::{ElectionName, RecordKey};
+use crate::domain::pool::{Worker, WorkerPhase};
 use crate::domain::token::{Access, Token};
 use crate::domain::{Command, LogicalTime, Name, Offer, PoolCommand, TaskManagerId, WorkerReport};
 use crate::http::ClusterView;
@@ -137,6 +138,9 @@ impl Autoscaling {
                 PoolCommand::Report(id, WorkerReport::Failed(cause)) => {
                     logging::warn!(worker = %id, ?cause, "a worker has failed")
                 }
+                PoolCommand::Notice { id, deadline_ms } => {
+                    logging::info!(worker = %id, deadline_ms, "a provider has announced the loss of a worker")
+                }
                 _ => {}
             }
             self.leader.hand_in(Submission::unkeyed(Intent::Command(Command::Pool(command))))
@@ -219,6 +223,23 @@ impl Autoscaling {
         Ok(())
     }
 
+    fn record(&self, election: &str, key: &str) -> Option<Arc<str>> {
+        let (election, key) = (election.parse::<ElectionName>().ok()?, key.parse::<RecordKey>().ok()?);
+        Some(self.replica.read().elections().get(&election)?.records.get(&key)?.value.clone())
+    }
+
+    /// A notice ends the phase `Running`, so a worker gets only one.
+    fn notices(&self, provider: &Name, notices_ms: &BTreeMap<String, u64>) -> Vec<PoolCommand> {
+        let state = self.replica.read();
+        let commands = notices_ms.iter().filter_map(|(id, &deadline_ms)| {
+            let id = TaskManagerId::new(id).ok()?;
+            let worker = state.pools().workers().get(&id)?;
+            let is_due = worker.provider == *provider && worker.phase == WorkerPhase::Running;
+            is_due.then_some(PoolCommand::Notice { id, deadline_ms })
+        });
+        commands.collect()
+    }
+
     async fn ask_provider(&self, call: &Call) -> Result<BTreeMap<String, Observed>, ProviderError> {
         let Configured { provider, servers } = self.providers.get(&call.provider).ok_or_else(|| {
             ProviderError(format!(
@@ -227,6 +248,8 @@ impl Autoscaling {
                 call.provider
             ))
         })?;
+        provider.locate(&|election, key| self.record(election, key))?;
+
         let mark = self.replica.read().pools().mark().map(|mark| mark.0.to_string()).unwrap_or_default();
         match &call.action {
             Action::Start(id) => {
@@ -245,12 +268,9 @@ impl Autoscaling {
                 logging::info!(provider = %call.provider, worker = ?id, "a worker was ended");
             }
             Action::List => {
-                return Ok(provider
-                    .list(&mark)
-                    .await?
-                    .into_iter()
-                    .map(|(id, state)| (id, observed(state)))
-                    .collect());
+                let inventory = provider.inventory(&mark).await?;
+                self.submit(self.notices(&call.provider, &inventory.notices_ms)).await;
+                return Ok(inventory.workers.into_iter().map(|(id, state)| (id, observed(state))).collect());
             }
         }
         Ok(BTreeMap::new())

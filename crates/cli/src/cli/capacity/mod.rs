@@ -5,3 +5,4 @@ pub(super) mod devices;
 pub(super) mod pools;
 pub(super) mod queues;
 pub(super) mod task_managers;
+pub(super) mod yarn;

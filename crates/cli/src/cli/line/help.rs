@@ -10,7 +10,7 @@ const GROUPS: [(&str, &[&str]); 10] = [
     ("Interactive", &["shell", "exec", "port-forward"]),
     ("Monitoring", &["status", "top", "events", "dashboard", "usage"]),
     ("Framework", &["alloc", "release", "allocations", "requirements", "elections"]),
-    ("Capacity", &["task-managers", "queues", "pools", "workers", "defrag"]),
+    ("Capacity", &["task-managers", "queues", "pools", "workers", "yarn", "defrag"]),
     ("Setup", &["dev", "server", "agent", "supervisor", "config", "tls"]),
     ("Access", &["login", "logout", "contexts", "invite", "invitations", "tokens"]),
     ("Maintenance", &["settings", "members", "transfer-leadership", "finalize-upgrade"]),
