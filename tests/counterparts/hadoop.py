@@ -6,6 +6,7 @@ Needs: Java 17, Maven, Debian's krb5-kdc and krb5-admin-server, and tests/flink 
 from __future__ import annotations
 
 import functools
+import itertools
 import socket
 import subprocess
 import urllib.error
@@ -14,7 +15,7 @@ import urllib.request
 from pathlib import Path
 from xml.sax.saxutils import escape
 
-from fleet import PATIENCE_SECONDS, Sandbox, free_ports, http, make_opener, wait_for
+from fleet import PATIENCE_SECONDS, Sandbox, http, make_opener, wait_for
 
 JVM_OPTIONS = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx512m", "--add-opens=java.base/java.lang=ALL-UNNAMED"]
 # The Hadoop user of every daemon, and so the superuser of HDFS.
@@ -25,6 +26,12 @@ log4j.appender.console.target=System.err
 log4j.appender.console.layout=org.apache.log4j.PatternLayout
 log4j.appender.console.layout.ConversionPattern=%d{ISO8601} %p %c{2}: %m%n
 """
+# Below the ports that Linux chooses itself, one of which may be taken by the time that a JVM has started.
+_ports = iter(range(20_000, 30_000))
+
+
+def take_ports(count: int) -> list[int]:
+    return list(itertools.islice(_ports, count))
 
 
 @functools.cache
@@ -63,7 +70,7 @@ class Kdc:
         self.folder = sandbox.folder / "kdc"
         self.folder.mkdir()
         self.conf = self.folder / "krb5.conf"
-        (port,) = free_ports(1)
+        (port,) = take_ports(1)
 
         # With the default `clockskew`, a ticket is accepted for five minutes after its end.
         self.conf.write_text(f"""[libdefaults]
@@ -118,7 +125,7 @@ class Hdfs:
     def __init__(self, sandbox: Sandbox, kdc: Kdc | None = None, settings: dict | None = None):
         self.sandbox, self.kdc = sandbox, kdc
         self.identity = f"-Djava.security.krb5.conf={kdc.conf}" if kdc else f"-DHADOOP_USER_NAME={SUPERUSER}"
-        rpc_port, web_port = free_ports(2)
+        rpc_port, web_port = take_ports(2)
         self.uri, self.web = f"hdfs://localhost:{rpc_port}", f"http://localhost:{web_port}"
         self.conf_dir = sandbox.folder / "hadoop-conf"
         self._configure(settings or {})
@@ -135,7 +142,7 @@ class Hdfs:
     def _configure(self, settings: dict) -> None:
         core = {"fs.defaultFS": self.uri, "hadoop.tmp.dir": self.sandbox.folder / "hadoop-data"}
         hdfs = {"dfs.replication": 1, "dfs.namenode.http-address": self.web.removeprefix("http://")}
-        for key, port in zip(("address", "http.address", "ipc.address"), free_ports(3)):
+        for key, port in zip(("address", "http.address", "ipc.address"), take_ports(3)):
             hdfs[f"dfs.datanode.{key}"] = f"localhost:{port}"
         hdfs["dfs.datanode.hostname"] = "localhost"
 

@@ -28,6 +28,15 @@ from_conda() {
 # Bash stays as process 1 to reap orphans, for which Nomad waits.
 exec_in_namespaces() { exec unshare --net --pid --fork --mount-proc --kill-child bash -c '"$@"; exit' bash "$@"; }
 
+# Exports TEST_PROGRAM, the test program `real-providers`. Builds it unless that is set.
+build_provider_tests() {
+  if [ -z "${TEST_PROGRAM:-}" ]; then
+    TEST_PROGRAM=$(tests/run --locked --test real-providers --no-run --message-format json-render-diagnostics |
+      jq -r 'select(.target.name == "real-providers").executable')
+  fi
+  export TEST_PROGRAM
+}
+
 # Writes a root file system with BusyBox to $tools/busybox.tar.
 make_root() {
   local root="$tools/busybox-root" applet

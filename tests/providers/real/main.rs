@@ -1,5 +1,5 @@
 //! The providers that need Docker, Kubernetes or Python. `tests/providers/run` sets these up and runs the
-//! tests.
+//! tests. `tests/yarn/run` does that for YARN.
 
 mod docker;
 mod kubernetes;
@@ -9,6 +9,7 @@ mod providers {
     pub mod contract;
 }
 mod webhook;
+mod yarn_master;
 
 use std::process::Command;
 

@@ -1,0 +1,41 @@
+"""The provider `yarn`, on a YARN with all that its Services API needs."""
+
+from clusters import step
+from deployment import USER, Deployment
+from fleet import wait_for
+from hadoop import Hdfs
+
+from yarn import Yarn
+
+
+def start_cluster(sandbox) -> Deployment:
+    yarn = Yarn(Hdfs(sandbox), settings={"yarn.webapp.api-service.enable": "true"}, jars="yarn-services")
+    yarn.start_zookeeper()
+    for path in ("/tmp", "/yarn-services"):
+        yarn.hdfs.make_public_folder(path)
+
+    providers = ""
+    for name, command in (("services", f"{sandbox.folder / USER}/slotkeeper agent --allow-commands"), ("broken", "false")):
+        providers += f'[providers.{name}]\nkind = "yarn"\nuser = "{USER}"\ncommand = "{command}"\n'
+        providers += f'urls = ["{yarn.webs[yarn.active()]}"]\n'
+    return Deployment(yarn, providers=providers)
+
+
+def test_a_refused_or_failed_service_shows_its_cause(cluster):
+    cluster.put_pool("huge", "--min", 1, "--max", 1, provider="services", profile="cpu=1,heap=9GiB")
+    cluster.wait_for_cause("huge", "larger than configured max container memory")
+    cluster.clear()
+
+    cluster.put_pool("broken", "--min", 1, "--max", 1, provider="broken")
+    cluster.wait_for_cause("broken", "yarn logs -applicationId application_")
+    cluster.clear()
+
+
+def test_a_service_runs_a_task_and_stops_without_zookeeper(cluster):
+    cluster.put_pool("pool", "--min", 1, "--max", 1, provider="services")
+    wait_for("the worker", lambda: cluster.workers("running"), interval=1)
+    assert cluster.fleet.run("run", "--", "echo", "hello").stdout == "hello\n"
+
+    step("YARN answers no DELETE without ZooKeeper")
+    cluster.sandbox.kill("zookeeper")
+    cluster.clear()
