@@ -10,7 +10,7 @@ declare -A SIMULATIONS=(
 )
 
 # The steps that use nothing of `build-tests`, so that their pass counts without it.
-SOURCE_ONLY=(format scripts lint-flink lint-webhook dependencies package verify-packages lint lint-more documentation)
+SOURCE_ONLY=(format scripts lint-flink lint-webhook lint-yarn dependencies package verify-packages lint lint-more documentation)
 
 # Runs a test command with the seed and the counts of this tier.
 seeded() { env SLOTKEEPER_FIRST_SEED="$CI_SEED" ${COUNTS[@]+"${COUNTS[@]}"} "$@"; }
@@ -125,6 +125,8 @@ step_scripts() {
 }
 
 step_lint-flink() { tests/flink/lint; }
+
+step_lint-yarn() { tests/yarn/lint; }
 
 step_lint-webhook() { tests/providers/lint; }
 
@@ -254,6 +256,15 @@ step_streaming() {
     return
   fi
   tests/streaming/run
+}
+
+# Pools on a real YARN, also with Kerberos.
+step_yarn() {
+  if [ "$(id -u)" != 0 ] || ! chaos/doctor --need netns; then
+    not_done YARN "the tests of YARN need root and network namespaces"
+    return
+  fi
+  tests/yarn/run
 }
 
 # The store on a real S3 server.
