@@ -191,7 +191,7 @@ fn election(state: &State, actor: &Actor, request: &Credentials<'_>) -> Result<V
     Ok(owner.map_or(Verdict::Allowed, |queue| Verdict::Claim(name, queue)))
 }
 
-/// Whoever writes the records of a Flink application can run a program as its owner, among her files.
+/// A tenant that writes a Flink application's records can run a program as its owner, among her files.
 fn may_change_flink_records(state: &State, actor: &Actor, election: &ElectionName) -> Result<(), Refusal> {
     let Some(rest) = election.as_str().strip_prefix("flink.") else { return Ok(()) };
     let name = rest.strip_suffix(".controller").or(rest.strip_suffix(".inbox")).unwrap_or(rest);

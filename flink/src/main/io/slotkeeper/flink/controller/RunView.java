@@ -43,7 +43,6 @@ public final class RunView {
     /** One exit or restart can be a machine's fault. */
     private static final int EXITS_MAX = 2;
     private static final int RESTARTS_MAX = 3;
-    private static final long REPORT_DELAY_MS_MAX = 3000;
     /** The servers explain a request only while it waits, and not until it is repeated. */
     private static final Duration BETWEEN_REQUESTS = Duration.ofSeconds(3);
 
@@ -64,7 +63,6 @@ public final class RunView {
     private int exits;
     private String firstExit;
     private long runningSince;
-    private long reportDelayMs;
     /** Also known once the job has stopped. */
     private String jobId;
 
@@ -225,10 +223,8 @@ public final class RunView {
         if (since != runningSince) {
             runningSince = since;
             steady.reset();
-            // Consumers wait for the end of this time. The limit is for clocks that differ.
-            reportDelayMs = Math.max(0, Math.min(System.currentTimeMillis() - since, REPORT_DELAY_MS_MAX));
         }
-        return since != 0 && steady.exceeds(Duration.ofMillis(ms - reportDelayMs));
+        return since != 0 && steady.exceeds(Duration.ofMillis(ms));
     }
 
     static Optional<String> crashLoop(JsonNode job) {
