@@ -81,6 +81,14 @@ impl YarnMaster {
         ProviderError(format!("{SYSTEM} `{}` does not run: {cause}", self.keys.name))
     }
 
+    /// An ApplicationMaster that has ended leaves its address behind.
+    fn with_hint(&self, ProviderError(cause): ProviderError) -> ProviderError {
+        if !cause.starts_with(&format!("{SYSTEM} did not answer")) {
+            return ProviderError(cause);
+        }
+        ProviderError(format!("{cause}; if it has ended, run `slotkeeper yarn start {}`", self.keys.name))
+    }
+
     fn webhook(&self) -> Result<Arc<Webhook>, ProviderError> {
         let located = self.located.lock().unwrap_or_else(PoisonError::into_inner);
         located.as_ref().map(|located| located.webhook.clone()).ok_or_else(|| self.absent(None))
@@ -103,7 +111,7 @@ impl Provider for YarnMaster {
     }
 
     async fn start(&self, cluster: &str, worker: &WorkerSpec) -> Result<(), ProviderError> {
-        self.webhook()?.start(cluster, &worker.with_any_gpus()).await
+        self.webhook()?.start(cluster, &worker.with_any_gpus()).await.map_err(|error| self.with_hint(error))
     }
 
     async fn stop(&self, cluster: &str, worker_id: &str) -> Result<(), ProviderError> {
@@ -115,6 +123,6 @@ impl Provider for YarnMaster {
     }
 
     async fn inventory(&self, cluster: &str) -> Result<Inventory, ProviderError> {
-        self.webhook()?.inventory(cluster).await
+        self.webhook()?.inventory(cluster).await.map_err(|error| self.with_hint(error))
     }
 }
