@@ -95,7 +95,8 @@ async fn without_a_store_a_program_goes_to_the_storage_directory_and_private_fil
         assert!(status == Some(2) && said.contains(cause), "{said}");
     }
 
-    let (status, said) = apply("storage_dir: s\nconfig: {s3.secret-key: hunter2}");
+    let (status, said) = apply("storage_dir: s\nconfig: {s3.secret-key: hunter2, a: '${env:TYPO}'}");
+    assert!(said.contains("`${env:TYPO}` stays as it is"), "{said}");
     assert!(status == Some(0) && said.contains("other clients can read `s3.secret-key`"), "{said}");
     let copy = said.lines().find_map(|line| line.strip_prefix("+ sql: ")).unwrap();
     assert_eq!(fs::read_to_string(copy).unwrap(), "-- empty");

@@ -96,13 +96,15 @@ def secured(sandbox: Sandbox, flink: Flink, agents: int, queue: dict, servers: i
 
 def test_a_tenant_upgrades_and_rolls_back_and_drains_move_it(sandbox: Sandbox, flink: Flink) -> None:
     fleet, tenant = secured(sandbox, flink, agents=1, queue={})
-    app = Sums(tenant, sandbox, flink, queue="team", config=INCREMENTAL)
+    (sandbox.folder / "key").write_text("secret")
+    app = Sums(tenant, sandbox, flink, queue="team", config=INCREMENTAL, env_files={"KEY": "key"})
     assert app.apply("--dry-run")["changes"] and not app.storage.exists() and app.listed() is None
 
     step("an administrator creates it for the tenant, and the same file again changes nothing")
     fleet.cli("flink", "apply", app.file)
     (copy,) = fleet.log_file(app.leader()).parent.glob(".slotkeeper/artifacts/*/*")
     assert copy.read_bytes() == flink.jobs.read_bytes()
+    assert [plan.parent.stat().st_mode & 0o777 for plan in app.storage.glob("*/plan.*")] == [0o700]
     before = app.processes()
     assert app.apply()["changes"] == [] and app.processes() == before
     assert "flink apply" in tenant.run("flink", "up", "app").stderr

@@ -21,7 +21,7 @@ REPORTER = {"metrics.reporter.prom.factory.class": "org.apache.flink.metrics.pro
 def start_prometheus(site: Site) -> str:
     token = site.create_token("prometheus", "--role", "viewer")
     discovery = {"url": f"https://{site.servers[0]}/v1/discovery/prometheus", "refresh_interval": "3s"}
-    discovery |= {"authorization": {"credentials_file": str(token)}, "tls_config": {"ca_file": str(site.ca)}}
+    discovery |= {"authorization": {"type": "Bearer", "credentials_file": str(token)}, "tls_config": {"ca_file": str(site.ca)}}
     file, address = site.sandbox.folder / "prometheus.yml", f"127.0.0.1:{free_ports(1)[0]}"
     file.write_text(
         json.dumps({"scrape_configs": [{"job_name": "flink", "scrape_interval": "5s", "http_sd_configs": [discovery]}]})

@@ -1,5 +1,6 @@
 //! `slotkeeper flink apply`: compares a file with the running version, and requests the upgrade.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
@@ -268,6 +269,7 @@ fn warn(apply: &Apply, wanted: &Wanted, controller: &Controller<'_>, changes: &[
     let printer = &controller.context.printer;
     up::warn_of_options(&wanted.up, controller.context);
     warn_of_secrets(wanted, controller.context);
+    warn_of_references(wanted, controller.context);
     if apply.fresh && wanted.policy.from_savepoint.is_some() {
         printer.talk("warning: with `--fresh`, `from_savepoint` has no effect");
     }
@@ -287,6 +289,22 @@ fn warn(apply: &Apply, wanted: &Wanted, controller: &Controller<'_>, changes: &[
         printer.talk(
             "warning: the application has state, which goes before `from_savepoint`; `--from` replaces it",
         );
+    }
+}
+
+/// A reference that stays as it is may be meant for the program, so it is not refused.
+fn warn_of_references(wanted: &Wanted, context: &Context) {
+    fn names_in(texts: &[String]) -> impl Iterator<Item = &str> {
+        let rests = texts.iter().flat_map(|text| text.split("${env:").skip(1));
+        rests.filter_map(|rest| Some(rest.split_once('}')?.0))
+    }
+
+    let unknown = names_in(&wanted.up.options).filter(|name| !wanted.private.variables.contains(*name));
+    for name in unknown.chain(names_in(&wanted.up.arguments)).collect::<BTreeSet<_>>() {
+        context.printer.talk(&format!(
+            "warning: `${{env:{}}}` stays as it is; only a name of `env_files` is filled in, and not in `args`",
+            name.escape_debug()
+        ));
     }
 }
 

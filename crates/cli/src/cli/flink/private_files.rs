@@ -22,7 +22,7 @@ pub(super) struct PrivateFiles {
     pub(super) entries: BTreeMap<PathBuf, Content>,
     pub(super) bytes: u64,
     names: BTreeSet<String>,
-    variables: BTreeSet<String>,
+    pub(super) variables: BTreeSet<String>,
 }
 
 fn local_path(folder: &Path, given: &str) -> Result<PathBuf, String> {
@@ -36,6 +36,10 @@ impl PrivateFiles {
     /// Adds a file or a folder under the last part of its path. The error is a sentence for the user.
     pub(super) fn add(&mut self, folder: &Path, given: &str) -> Result<(), String> {
         let source = local_path(folder, given)?;
+        if given.contains('*') && !source.exists() {
+            return Err("patterns are not expanded; list each file, or their folder".to_owned());
+        }
+
         let name = Path::new(given).file_name().ok_or("the path must end with a name")?.to_string_lossy();
         if TAKEN.iter().any(|start| name.starts_with(start)) || !self.names.insert(name.to_string()) {
             return Err(format!("the working directory has another `{name}`; rename it, or list its folder"));

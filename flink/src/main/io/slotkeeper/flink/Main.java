@@ -4,6 +4,7 @@ import io.slotkeeper.flink.controller.ControllerMain;
 import io.slotkeeper.flink.launch.Arguments;
 import io.slotkeeper.flink.launch.Launch;
 import io.slotkeeper.flink.launch.Options;
+import io.slotkeeper.flink.launch.PrivateFiles;
 import io.slotkeeper.flink.launch.Program;
 import io.slotkeeper.flink.metrics.CommitReporter;
 import io.slotkeeper.flink.metrics.PrometheusPort;
@@ -132,6 +133,8 @@ public final class Main {
 
         private static Application load(Launch launch) throws Exception {
             Configuration configuration = launch.configuration;
+            PrivateFiles.closeRecoveryFolder(configuration);
+
             // The jar may be on a file system that one of Flink's plug-ins provides.
             FileSystem.initialize(configuration, PluginUtils.createPluginManagerFromRootFolder(configuration));
             Program program = installSecurityContext(configuration).runSecured(() -> new Program(launch));

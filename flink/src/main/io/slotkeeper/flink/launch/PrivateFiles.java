@@ -1,8 +1,10 @@
 package io.slotkeeper.flink.launch;
 
 import java.io.IOException;
+import java.net.URI;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.nio.file.attribute.PosixFilePermissions;
 import java.util.List;
 import java.util.Map;
 import java.util.TreeMap;
@@ -11,6 +13,7 @@ import java.util.regex.Pattern;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
 import org.apache.flink.configuration.Configuration;
+import org.apache.flink.runtime.highavailability.HighAvailabilityServicesUtils;
 
 /** The {@code files} and {@code env_files} of a version. They are in a scratch directory, which no client can read. */
 public final class PrivateFiles {
@@ -56,6 +59,17 @@ public final class PrivateFiles {
             if (!value.equals(given)) {
                 configuration.setString(key, value);
             }
+        }
+    }
+
+    /** Flink stores a job's plan, with the secrets in its options and operators, in this run's folder. */
+    public static void closeRecoveryFolder(Configuration configuration) throws IOException {
+        URI folder = HighAvailabilityServicesUtils.getClusterHighAvailableStoragePath(configuration).toUri();
+        if (configuration.contains(Options.PRIVATE_DIR) && "file".equals(folder.getScheme())) {
+            Path path = Path.of(folder.getPath());
+            Files.createDirectories(path.getParent());
+            Files.createDirectories(
+                    path, PosixFilePermissions.asFileAttribute(PosixFilePermissions.fromString("rwx------")));
         }
     }
 
