@@ -15,7 +15,7 @@ use crate::api::ProblemCode;
 use crate::api::allocations::EndedAllocation;
 use crate::api::constraints::{Constraint, LabelOperator};
 use crate::api::elections::{Campaign, PutRecord};
-use crate::api::ids::{AllocationId, QueueName, RequirementName};
+use crate::api::ids::{QueueName, RequirementName};
 use crate::api::jobs::PutJob;
 use crate::api::requirements::{Declaration, Migrate, RequirementSpec};
 use crate::api::units::{CpuCores, DurationText, MemorySize};
@@ -75,8 +75,6 @@ pub(super) struct Controller<'a> {
     pub(super) context: &'a Context,
     pub(super) name: &'a ClusterName,
     pub(super) cluster: Option<Cluster>,
-    /// The controller's newest failed start before this command.
-    pub(super) failed_before: Option<AllocationId>,
     /// The newest request, and the version of its record.
     newest: Option<(Request, u64)>,
 }
@@ -87,10 +85,9 @@ impl<'a> Controller<'a> {
         if context.idempotency_key.is_some() {
             return Err(Failure::usage("this command takes no `--idempotency-key`"));
         }
-        let mut own = Self { context, name, cluster: None, failed_before: None, newest: None };
+        let mut own = Self { context, name, cluster: None, newest: None };
         own.newest = own.record(&name.inbox(), REQUEST).await?;
         own.cluster = Cluster::read(&context.client, &context.servers, name).await?;
-        own.failed_before = own.failed_start().await?.map(|ended| ended.allocation_id);
         Ok(own)
     }
 

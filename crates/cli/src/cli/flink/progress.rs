@@ -32,6 +32,7 @@ pub(super) struct Wait {
 struct Seen {
     /// The controller's newest failed start.
     failed: Option<AllocationId>,
+    failures: usize,
     warnings: BTreeSet<String>,
 }
 
@@ -76,7 +77,9 @@ impl Wait {
         if self.wait.ms == 0 {
             return Cluster::existing(context, name).await;
         }
-        let mut seen = Seen { failed: controller.failed_before, ..Seen::default() };
+        // The request stands, so a failure of this question must not end the command.
+        let failed = controller.failed_start().await.ok().flatten().map(|ended| ended.allocation_id);
+        let mut seen = Seen { failed, ..Seen::default() };
         let cluster = self.until(controller, async || step(controller, id, &mut seen).await).await?;
         let Some(application) = cluster.application() else { return Ok(cluster) };
         let Some(error) = &application.error else { return Ok(cluster) };
@@ -106,7 +109,10 @@ async fn step(controller: &Controller<'_>, id: u64, seen: &mut Seen) -> Result<S
             failed.filter(|ended| seen.failed.replace(ended.allocation_id) != Some(ended.allocation_id))
         {
             let failure = up::start_failure("the controller", &ended);
-            if ended.reason_detail.as_ref().is_some_and(|detail| detail.contains(UNUSABLE_IMAGE)) {
+            seen.failures += 1;
+            // The first may be of an earlier request, whose start was still under way.
+            let is_own = seen.failures > 1;
+            if is_own && ended.reason_detail.as_ref().is_some_and(|detail| detail.contains(UNUSABLE_IMAGE)) {
                 return Err(failure.with_hint("correct `image`, and apply again"));
             }
             controller.context.printer.talk(&format!(
