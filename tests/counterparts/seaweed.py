@@ -1,4 +1,4 @@
-"""A real S3 server, SeaweedFS, with one bucket. It takes its default ports, so it needs a network namespace."""
+"""A real S3 server, SeaweedFS, with one bucket. It needs a network namespace."""
 
 import os
 import re
@@ -11,7 +11,6 @@ from hadoop import wait_for_daemon
 
 class Seaweed:
     process_names = ("seaweed",)
-    endpoint = "http://127.0.0.1:8333"
     key_id = "team"
 
     def __init__(self, sandbox: Sandbox):
@@ -19,9 +18,14 @@ class Seaweed:
         folder = sandbox.folder / "seaweed"
         folder.mkdir()
 
+        # Its sockets in /tmp are named after its ports, so those must differ also between network namespaces.
+        first = 12_000 + 4 * secrets.randbelow(2000)
+        ports = [f"-{part}.port={first + index}" for index, part in enumerate(["s3", "master", "volume", "filer"])]
+        self.endpoint = f"http://127.0.0.1:{first}"
+
         keys = {"AWS_ACCESS_KEY_ID": self.key_id, "AWS_SECRET_ACCESS_KEY": self.key}
-        sizes = ["-master.volumeSizeLimitMB", 1024, "-volume.max", 64]
-        sandbox.start("seaweed", ["weed", "server", "-dir", folder, "-ip", "127.0.0.1", "-s3", *sizes], env=os.environ | keys)
+        options = [*ports, "-master.volumeSizeLimitMB", 1024, "-volume.max", 64]
+        sandbox.start("seaweed", ["weed", "server", "-dir", folder, "-ip", "127.0.0.1", "-s3", *options], env=os.environ | keys)
         wait_for_daemon(sandbox, "seaweed", self._takes_a_file)
 
     def _takes_a_file(self) -> bool:
