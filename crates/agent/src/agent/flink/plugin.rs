@@ -200,7 +200,7 @@ mod tests {
     #[test]
     fn every_source_file_of_every_supported_release_is_inside_the_program() {
         let top = Path::new(env!("CARGO_MANIFEST_DIR")).join("flink");
-        let mut on_disk = BTreeSet::from([top.join("build")]);
+        let mut on_disk = BTreeSet::from([top.join("build"), top.join("launch")]);
         let mut folders = vec![top.join("src")];
         while let Some(folder) = folders.pop() {
             for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {

@@ -14,8 +14,6 @@ import java.util.Optional;
 import javax.net.ssl.HttpsURLConnection;
 import javax.net.ssl.SSLContext;
 import javax.net.ssl.SSLSocketFactory;
-import org.apache.flink.configuration.ConfigOption;
-import org.apache.flink.configuration.ConfigOptions;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.runtime.net.SSLUtils;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
@@ -25,9 +23,6 @@ import org.apache.flink.util.AbstractID;
 /** Blocking calls to the REST API of one JobManager. */
 public final class FlinkRest {
     private static final int TIMEOUT_MILLIS = 15_000;
-    /** Flink 2.3 has the first key, and earlier versions only the second. */
-    private static final ConfigOption<Boolean> VERIFY_HOST_NAME = ConfigOptions.key("security.ssl.rest.verify-hostname")
-            .booleanType().defaultValue(true).withFallbackKeys("security.ssl.verify-hostname");
 
     /** After a stop, Flink answers only the question for its result. Any other call would wait for its timeout. */
     private static volatile String lastStarted;
@@ -38,7 +33,9 @@ public final class FlinkRest {
 
     public FlinkRest(Configuration configuration, String address) throws IOException {
         this.address = address;
-        verifiesHostName = configuration.get(VERIFY_HOST_NAME);
+        // Only Flink 2.3 has the key for REST.
+        String general = configuration.getString("security.ssl.verify-hostname", "true");
+        verifiesHostName = !configuration.getString("security.ssl.rest.verify-hostname", general).equalsIgnoreCase("false");
         try {
             SSLContext context = SSLUtils.createRestSSLContext(configuration, true);
             sockets = context == null ? null : context.getSocketFactory();
