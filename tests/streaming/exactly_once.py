@@ -89,15 +89,18 @@ class Walk:
         self.app.apply()
         for name in self.random.sample(self.STEPS, len(self.STEPS))[: int(os.environ.get("SLOTKEEPER_FLINK_STEPS", "9"))]:
             step(name)
+            unconfirmed = self.app.state()["unconfirmed_commit"]
             getattr(self, name)()
             self.app.traffic.wait_for_output()
+            # These cancel running tasks, and so can interrupt a commit.
+            if name not in ("restart_broker", "storage_outage", "kill_jobmanager"):
+                assert self.app.state()["unconfirmed_commit"] == unconfirmed
 
         step("the output is exact, and old state goes")
         self.app.traffic.check_exact()
         self.app.apply(keep_state_for="1s")
         self.app.wait_for_clean_up()
-        state = self.app.state()
-        assert not state["lost_commit"] and not state["unconfirmed_commit"], state
+        assert self.app.state()["lost_commit"] is None
 
 
 def test_exactly_once_on_2_with_s3(sandbox: Sandbox, systems: Systems) -> None:

@@ -35,7 +35,7 @@ const SOURCES: &[(&str, &str)] = sources! {
     "main" "client/": "Api" "DeclaredJob" "Election" "FlinkRest" "Inbox" "Stopwatch" "Threads" "package-info";
     "main" "controller/": "ApplicationState" "Cleanup" "Controller" "ControllerMain" "Deployment" "Healing"
         "RestorePoint" "Rollout" "RunCheck" "RunView" "Savepoints" "Saving" "Snapshot" "Specification"
-        "OwnJob" "StartGate" "StateChoice" "Submission" "TransactionTimes" "Trial" "package-info";
+        "Commits" "OwnJob" "StartGate" "StateChoice" "Submission" "TransactionTimes" "Trial" "package-info";
     "main" "storage/": "StateFiles" "Storage" "StorageProcess" "VersionFolder" "package-info";
     "main" "metrics/": "CommitReporter" "FailedCommit" "PrometheusPort" "package-info";
     "main" "ha/": "Campaign" "CheckpointCounter" "CheckpointStore" "ClusterStore" "HandleStore" "LeaderWatch"

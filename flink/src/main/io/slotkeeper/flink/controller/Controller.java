@@ -116,7 +116,7 @@ final class Controller {
 
         // A child process lasts for one step, or for one switch.
         storage.close();
-        deployment.noteFailedCommits();
+        deployment.commits.step();
         Optional<Request> request = newRequest();
         boolean mustWait =
                 before == Phase.RUNNING && deployment.savepoints.holdsUpRequests(deployment.view(state.run));

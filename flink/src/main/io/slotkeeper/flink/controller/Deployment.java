@@ -11,7 +11,6 @@ import io.slotkeeper.flink.client.Threads;
 import io.slotkeeper.flink.ha.Leadership;
 import io.slotkeeper.flink.launch.Launch;
 import io.slotkeeper.flink.launch.Options;
-import io.slotkeeper.flink.metrics.FailedCommit;
 import io.slotkeeper.flink.resourcemanager.JobReport;
 import io.slotkeeper.flink.resourcemanager.WorkerJob;
 import java.time.Duration;
@@ -50,6 +49,7 @@ public final class Deployment {
     final ApplicationState state;
     public final Savepoints savepoints;
     final DeclaredJob jobManagers;
+    final Commits commits = new Commits(this);
     final Stopwatch inPhase = new Stopwatch();
     public final long term;
 
@@ -104,28 +104,6 @@ public final class Deployment {
         if (!Objects.equals(problem, state.problem)) {
             LOG.info("Problems: {}", Objects.toString(problem, "none"));
             state.problem = problem;
-            save();
-        }
-    }
-
-    /** Takes the TaskManagers' reports of failed commits into the state. */
-    void noteFailedCommits() throws ApiException {
-        for (JsonNode record : inbox.election.list("commit.")) {
-            FailedCommit failed = Election.parse(record, FailedCommit.class);
-            boolean isLost = record.path("key").asText().equals(FailedCommit.LOST);
-            FailedCommit known = isLost ? state.lostCommit : state.unconfirmedCommit;
-            if (known != null && known.at == failed.at) {
-                continue;
-            }
-
-            if (isLost) {
-                state.lostCommit = failed;
-                state.warn("output is lost: `" + failed.sink + "` has given up a commit; its TaskManager's log says why");
-            } else {
-                state.unconfirmedCommit = failed;
-                state.warn("`" + failed.sink + "` could not repeat a commit after an outage; "
-                        + "that output is lost unless it was committed before");
-            }
             save();
         }
     }

@@ -277,6 +277,7 @@ final class Rollout {
         if (!result.path("status").asText().equals("SUCCEEDED")) {
             throw new Refusal(causeOf(result));
         }
+        deployment.commits.noteLost();
         trial.checkCommits();
 
         // A source also returns after it has swallowed an error. From this state, a rollback repeats nothing.

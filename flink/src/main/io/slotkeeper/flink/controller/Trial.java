@@ -60,7 +60,7 @@ final class Trial {
 
         long stableAfterMs = run.specification.stableAfterMs;
         long holdMs = TransactionTimes.holdMs(stableAfterMs, run.submission().transactionTimeoutMs);
-        if (run.isSteady(job, holdMs) && (job.has("batch") || hasCommitted(run))) {
+        if (run.isSteady(job, holdMs) && (job.has("batch") || hasCommitted(run)) && !deployment.commits.hasUndecided()) {
             return true;
         }
 

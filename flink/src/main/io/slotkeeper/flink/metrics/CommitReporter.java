@@ -63,7 +63,7 @@ public final class CommitReporter implements MetricReporterFactory, MetricReport
                 FailedCommit failed = new FailedCommit();
                 failed.at = System.currentTimeMillis();
                 failed.sink = JobReport.shorten(group.getAllVariables().getOrDefault("<operator_name>", ""), SINK_CHARS_MAX);
-                UNSENT.put(hasRestored ? FailedCommit.LOST : FailedCommit.UNCONFIRMED, failed);
+                UNSENT.put(hasRestored ? FailedCommit.WHILE_RUNNING : FailedCommit.AT_RESTORE, failed);
             }
             seen = count;
 
@@ -92,7 +92,8 @@ public final class CommitReporter implements MetricReporterFactory, MetricReport
             UNSENT.forEach((key, failed) -> {
                 try {
                     failed.clusterId = configuration.get(HighAvailabilityOptions.HA_CLUSTER_ID);
-                    if (key.equals(FailedCommit.LOST) || TransactionTimes.mayHaveExpired(new Election(configuration))) {
+                    if (key.equals(FailedCommit.WHILE_RUNNING)
+                            || TransactionTimes.mayHaveExpired(new Election(configuration))) {
                         inbox.put(key, Api.JSON.valueToTree(failed).toString());
                     }
                     UNSENT.remove(key, failed);

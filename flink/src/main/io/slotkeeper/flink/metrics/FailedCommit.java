@@ -1,11 +1,11 @@
 package io.slotkeeper.flink.metrics;
 
-/** A record of the inbox: the newest commit that a sink has given up without failing its task. */
+/** A record of the inbox: the newest commit that a sink has given up. */
 public final class FailedCommit {
-    /** The output of that transaction is lost. */
-    public static final String LOST = "commit.lost";
+    /** The controller finds out whether the task has gone on without that output. */
+    public static final String WHILE_RUNNING = "commit.running";
     /** A sink could not repeat a commit of its checkpoint, after an outage in which that may have expired. */
-    public static final String UNCONFIRMED = "commit.unconfirmed";
+    public static final String AT_RESTORE = "commit.restoring";
 
     public long at;
     public String sink;

@@ -26,7 +26,7 @@ import org.apache.flink.util.StringUtils;
 public final class VersionFolder {
     /** The running version, the next, and the last stable one. */
     private static final int KEPT_MAX = 3;
-    private static final Duration CHUNK_TIME_LIMIT = Duration.ofSeconds(15);
+    private static final Duration CHUNK_TIME_LIMIT = Duration.ofSeconds(30);
     /** The most recently used comes last. */
     private static final Set<String> KEPT = new LinkedHashSet<>();
 
