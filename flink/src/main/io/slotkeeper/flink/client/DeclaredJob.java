@@ -67,6 +67,11 @@ public final class DeclaredJob {
         }
     }
 
+    /** The allocation that has ended last, or a missing node. */
+    public JsonNode lastEnded() throws ApiException {
+        return api.request("GET", path + "/allocations?state=ended&limit=1").sendUnless("unknown_job").path("items").path(0);
+    }
+
     public void release(Set<String> allocationIds) throws ApiException {
         if (!allocationIds.isEmpty()) {
             api.request("POST", path + "/release").body(Map.of("allocation_ids", allocationIds)).send();

@@ -17,6 +17,7 @@ import io.slotkeeper.flink.resourcemanager.WorkerJob;
 import io.slotkeeper.flink.storage.VersionFolder;
 import java.io.IOException;
 import java.time.Duration;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
@@ -60,6 +61,7 @@ public final class RunView {
     private final Stopwatch sinceShortage = new Stopwatch();
     private JsonNode lastShortage = MissingNode.getInstance();
     private Set<String> seen = Set.of();
+    private final Set<String> counted = new HashSet<>();
     private int exits;
     private String firstExit;
     private long runningSince;
@@ -235,9 +237,22 @@ public final class RunView {
     /** Says why the run's processes keep exiting, if they do. It counts the exits between its calls. */
     Optional<String> repeatedExit() throws ApiException {
         Set<String> alive = jobManagers();
+        Set<String> ended = new HashSet<>(seen);
+        if (counted.isEmpty()) {
+            // This one belongs to an earlier run.
+            counted.add(WorkerJob.idOf(managers.lastEnded()));
+        } else if (alive.isEmpty()) {
+            // A start can fail between two calls, as with an unusable image.
+            JsonNode last = managers.lastEnded();
+            if (last.isObject() && !last.hasNonNull("exit")) {
+                ended.add(WorkerJob.idOf(last));
+            }
+        }
         alive.addAll(taskManagers());
-        for (String id : seen) {
-            Optional<String> failure = alive.contains(id) ? Optional.empty() : workers.failureOf(id);
+        ended.removeAll(alive);
+
+        for (String id : ended) {
+            Optional<String> failure = counted.add(id) ? workers.failureOf(id) : Optional.empty();
             if (failure.isPresent()) {
                 exits++;
                 firstExit = Objects.requireNonNullElse(firstExit, failure.get());
