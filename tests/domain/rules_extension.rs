@@ -33,6 +33,7 @@ pub fn examples() -> Vec<ExtendedCommand> {
         memory_peak_bytes: 1 << 20,
         cpu_ms: Some(1_500),
         left_processes: true,
+        results_stored: false,
     };
     let report = Command::Report {
         id: task_manager("tm"),

@@ -81,8 +81,8 @@ fn session(process: u32) -> TaskManagerSession {
     TaskManagerSession::new(&format!("process-{process}")).unwrap()
 }
 
-/// Every seventh process has ended because its supervisor was stopped.
-fn process_end((allocation, exit): &(AllocationId, Exit)) -> ProcessEnd {
+/// Every seventh process has ended because its supervisor was stopped. Every third lacks its results.
+fn process_end(state: &State, (allocation, exit): &(AllocationId, Exit)) -> ProcessEnd {
     ProcessEnd {
         cpu_ms: Some(10),
         allocation: *allocation,
@@ -92,6 +92,8 @@ fn process_end((allocation, exit): &(AllocationId, Exit)) -> ProcessEnd {
         out_of_memory: false,
         memory_peak_bytes: 1 << 20,
         left_processes: false,
+        results_stored: !allocation.0.as_u64_pair().1.is_multiple_of(3)
+            && market::requires_results(state, allocation),
     }
 }
 
@@ -301,7 +303,7 @@ impl Agent {
             let cause = FailureCause::StartFailed;
             let work = |allocation| FailedWork { allocation, cause, detail: "no disk".into() };
             let failed = failed.into_iter().map(work).collect();
-            let ends: Vec<_> = exited.iter().map(process_end).collect();
+            let ends: Vec<_> = exited.iter().map(|exit| process_end(state, exit)).collect();
             self.stopped.extend(ends.iter().filter(|end| end.stopped_by.is_some()).map(|end| end.allocation));
             let command = Command::Report { id: self.id.clone(), epoch, started, failed, exited };
             let request = if state.feature_level() >= FeatureLevel::FOUR {

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use slotkeeper::domain::{AllocationId, Launch};
 use slotkeeper::domain::{
     Command, Constraint, Device, DeviceDemand, FeatureLevel, JobId, LabelOperator, Labels, Name, Offer,
     PlacementRules, Requirement, ResourceProfile, State, TaskManagerId, WorkSpec,
@@ -94,7 +95,7 @@ pub fn add_devices(
         let has_image = state.feature_level() >= FeatureLevel::FOUR && state.revision().0.is_multiple_of(2);
         let env =
             has_image.then(|| (IMAGE_VARIABLE.to_owned(), "a.example/x:1".to_owned())).into_iter().collect();
-        let launch = Some(slotkeeper::domain::Launch { launcher: gpu(), args: Vec::new(), env });
+        let launch = Some(Launch { launcher: gpu(), args: Vec::new(), env });
         *work = Some(Arc::new(WorkSpec { devices, launch, ..work.as_deref().cloned().unwrap_or_default() }));
         rules.strategy =
             Some(draw.one_of(&["least_fragmentation", "best_fit", "least_utilization"]).parse().unwrap());
@@ -122,6 +123,14 @@ pub fn migrating(state: &State, version: u64) -> Option<Arc<WorkSpec>> {
 /// A gang of two, or six tasks of which two run at a time.
 pub fn batch(draw: &mut Draw, state: &State, job: &JobId) -> Command {
     let ((min, tasks), mut work) = (*draw.one_of(&[(2, 2), (0, 6)]), None);
+    let has_launcher = state.task_managers().values().any(|known| known.status.devices.is_some());
+    if has_launcher && state.feature_level() >= FeatureLevel::FIVE && state.revision().0.is_multiple_of(2) {
+        let env = [(Launch::REQUIRES_RESULTS.to_owned(), "1".to_owned())].into();
+        work = Some(Arc::new(WorkSpec {
+            launch: Some(Launch { launcher: gpu(), args: Vec::new(), env }),
+            ..WorkSpec::default()
+        }));
+    }
     add_keep_for(draw, state, &mut work);
     let requirement = Requirement {
         name: "tasks".parse().unwrap(),
@@ -133,4 +142,9 @@ pub fn batch(draw: &mut Draw, state: &State, job: &JobId) -> Command {
     };
     let action = BatchAction::Submit(Arc::new(BatchSpec { requirement, tasks, retries: 2 }));
     Command::Batch(BatchCommand { job: job.clone(), action })
+}
+
+pub fn requires_results(state: &State, id: &AllocationId) -> bool {
+    let launch = state.allocations().get(id).and_then(|held| held.work.as_ref()?.launch.as_ref());
+    launch.is_some_and(|launch| launch.env.contains_key(Launch::REQUIRES_RESULTS))
 }

@@ -258,9 +258,15 @@ impl Oracle {
 
     /// C6: a task whose success is in the log gets no further allocation.
     fn follow_tasks(&mut self, event: &Event, before: &State) {
+        // Invariant I32 says that such an attempt is no success.
+        let lacks_results = |id: &AllocationId, job: &JobId| {
+            let mut records = self.state.attempts_of(job).into_iter().flat_map(|own| own.records.values());
+            crate::market::requires_results(before, id)
+                && !records.any(|record| record.allocation == *id && record.results_stored)
+        };
         match event {
-            Event::AllocationEnded { id, reason: EndReason::Exited { exit, .. }, .. }
-                if exit.code == Some(0) =>
+            Event::AllocationEnded { id, job, reason: EndReason::Exited { exit, .. }, .. }
+                if exit.code == Some(0) && !lacks_results(id, job) =>
             {
                 let task = task_of(before, id).filter(|task| !self.is_cancelled(id, task, before));
                 self.succeeded.extend(task);

@@ -258,7 +258,7 @@ export function tasksCard({ batch, tasks, next }, job, route) {
     h("div.controls", {}, choice("status", query.get("status") ?? "", [["", "All"], ...options], { cursor: "" })),
     tasks.length === 0 ? empty(query.has("cursor") ? "No more tasks" : "No tasks", "None matches the filter.") : table([
       ["Task", (task) => taskLink(task.index, route)],
-      ["Status", (task) => badge(task.last_attempt?.pulling ? "pulling" : task.status)],
+      ["Status", (task) => badge(task.last_attempt?.pulling ? "pulling" : task.ended ? "ended" : task.status)],
       ["Attempt", (task) => number(task.last_attempt?.attempt ?? task.attempt)],
       ...newestAttemptColumns,
       ["Cause", ({ cause, last_attempt: last }) => (cause ? plain(cause) : last && causeOf(last)) || "–"],

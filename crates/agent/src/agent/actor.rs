@@ -141,6 +141,9 @@ impl Actor {
         self.runner.perform(effects);
         self.start_with_lease();
         if let Some(launches) = &self.runner.launches {
+            for id in self.state.slots.take_to_store() {
+                launches.results.store_required(id);
+            }
             launches.settle(|id| self.state.slots.may_be_wanted(id));
             if let Some(notices) = self.state.slots.notices() {
                 launches.pass_notices(notices, |id| self.state.slots.may_be_wanted(id));
@@ -182,6 +185,10 @@ impl Actor {
                 slots.start_finished(id, result)
             }
             Message::Ended { id, exit, details } => slots.ended(id, exit, details),
+            Message::Uploaded { id, outcome } => {
+                slots.uploaded(id, outcome);
+                Vec::new()
+            }
             Message::Expired { id } => slots.expired(id),
             Message::Displaced => self.displaced(),
             Message::StopFinished { id, result } => slots.stop_finished(id, result),
@@ -322,9 +329,9 @@ impl Actor {
         }
         // This machine may be about to go, with its disk.
         let may_upload = !is_over && !leaving.detaches && self.state.held;
-        if may_upload
-            && self.runner.launches.as_ref().is_some_and(|launches| launches.results.is_storing_last())
-        {
+        let is_storing =
+            || self.runner.launches.as_ref().is_some_and(|launches| launches.results.is_storing_last());
+        if may_upload && (is_storing() || self.state.slots.has_unreported_results()) {
             return;
         }
         self.talking.abort_all();
@@ -359,7 +366,11 @@ impl Actor {
         if leaving.step != LeavingStep::Gone {
             return None;
         }
-        let occupied = self.state.slots.unfinished();
+        let unstored = match &self.runner.launches {
+            Some(launches) if !leaving.detaches => launches.results.report_unstored(),
+            _ => 0,
+        };
+        let occupied = self.state.slots.unfinished() + unstored;
         Some(if occupied == 0 { leaving.end.clone() } else { AgentEnd::WorkRemains { slots: occupied } })
     }
 

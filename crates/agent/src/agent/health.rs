@@ -110,6 +110,20 @@ impl Monitor {
         self.run(registration.clone())
     }
 
+    /// The rule of a Flink launcher changes when its plug-in fails to compile.
+    fn update_rules(&self, registration: &watch::Sender<Registration>) {
+        let Some(launches) = self.launches.upgrade() else { return };
+        registration.send_if_modified(|registration| {
+            let rules = launches.launcher_rules();
+            // An older server has refused the rules, if there are none.
+            let is_news = !registration.launcher_rules.is_empty() && registration.launcher_rules != rules;
+            if is_news {
+                registration.launcher_rules = rules;
+            }
+            is_news
+        });
+    }
+
     async fn run(mut self, registration: watch::Sender<Registration>) {
         let interval =
             self.check.as_ref().map_or(OWN_CHECK_INTERVAL, |check| check.interval.min(OWN_CHECK_INTERVAL));
@@ -118,6 +132,7 @@ impl Monitor {
             tokio::time::sleep(PAUSE_MIN).await;
             let failure = tokio::time::timeout(interval.saturating_sub(PAUSE_MIN), self.failures.notified());
             let after_failure = failure.await.is_ok();
+            self.update_rules(&registration);
             let problem = self.problem(after_failure).await;
             let told = registration.borrow().problem.clone();
             let is_news = told.is_some() != problem.is_some() || told_at.elapsed() >= UPDATE_INTERVAL;

@@ -33,6 +33,8 @@ pub(super) enum Message {
     StartFinished { id: Uuid, result: Result<(), String> },
     /// A launched process has ended.
     Ended { id: Uuid, exit: Exit, details: EndDetails },
+    /// A try to upload the required results of a task has ended.
+    Uploaded { id: Uuid, outcome: UploadOutcome },
     /// A supervisor has killed a process at its deadline.
     Expired { id: Uuid },
     /// A stop came to an end.
@@ -43,6 +45,15 @@ pub(super) enum Message {
     Detach,
     /// The cluster knows that the agent has left, or could not be told.
     Deregistered,
+}
+
+#[derive(Debug)]
+pub(super) enum UploadOutcome {
+    Stored,
+    /// With the cause.
+    Missing(String),
+    /// The store is full or away, and the agent tries again.
+    Delayed,
 }
 
 /// Where the agent stands, for the tasks that talk to the cluster.

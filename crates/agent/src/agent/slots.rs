@@ -9,7 +9,7 @@
 //! - Abandoned work (failed, exited, or stopped by lease expiry or shutdown) is never restarted. It is
 //!   reported until the cluster withdraws it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -109,6 +109,10 @@ pub struct Slots {
     exited: BTreeMap<Uuid, Exit>,
     /// The ends of tasks that the cluster has not taken yet, desired or not.
     ends: BTreeMap<Uuid, ProcessEnd>,
+    /// Those of `ends` that wait for the upload of their required results.
+    storing: BTreeSet<Uuid>,
+    /// The uploads that the agent has yet to start.
+    to_store: Vec<Uuid>,
     /// Of desired work.
     notices: BTreeMap<Uuid, StopNotice>,
     /// What the cluster has taken of the reports under this registration.
@@ -329,7 +333,7 @@ impl Slots {
         }
         // Work reported as failed or stopped may run elsewhere at once, but a start that timed out may have
         // left processes running.
-        let occupying = self.occupying();
+        let occupying = self.unreportable();
         let is_new = |id: &Uuid| !self.acknowledged.failed.contains_key(id);
         let failed = self.given_up.iter().filter(|(id, _)| is_new(id) && !occupying.contains(id));
         let exited = self
@@ -344,6 +348,7 @@ impl Slots {
         // A short process has ended before its start is reported, and the cluster must learn of both.
         let started = running
             .chain(exited.keys())
+            .chain(&self.storing)
             .filter_map(|id| self.desired.get(id))
             .filter(|work| !work.confirmed && !self.acknowledged.started.contains(&work.allocation_id))
             .map(|work| work.allocation_id);
@@ -376,8 +381,7 @@ impl Slots {
         let failed = self.given_up.keys().filter(|id| !self.acknowledged.failed.contains_key(id));
         let exited = self.exited.keys().filter(|id| !self.acknowledged.exited.contains_key(id));
         let unreported = failed.chain(exited).chain(self.ends.keys());
-        let unreported: std::collections::BTreeSet<Uuid> =
-            unreported.filter(|id| !ids.contains(id)).copied().collect();
+        let unreported: BTreeSet<Uuid> = unreported.filter(|id| !ids.contains(id)).copied().collect();
         ids.extend(unreported);
         ids
     }

@@ -143,6 +143,9 @@ pub struct SlotRequest {
     /// The image in which the process runs, such as `python:3.12`. Its launcher must allow it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
+    /// Whether the command goes to the image's `ENTRYPOINT`, as in Docker.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub use_entrypoint: bool,
 }
 
 /// Whether the TaskManager has confirmed an allocation.
@@ -354,6 +357,7 @@ impl SlotRequest {
             dir_id: None,
             chdir: None,
             image: None,
+            use_entrypoint: false,
         }
     }
 }

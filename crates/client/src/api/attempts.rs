@@ -130,6 +130,9 @@ pub struct ProcessEnd {
     /// Whether it left processes behind that had to be killed.
     #[serde(default)]
     pub left_processes: bool,
+    /// Whether the store has its `required_results`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub results_stored: bool,
 }
 
 impl ProcessEnd {
@@ -144,6 +147,7 @@ impl ProcessEnd {
             memory_peak_bytes: 0,
             cpu_ms: None,
             left_processes: false,
+            results_stored: false,
         }
     }
 }

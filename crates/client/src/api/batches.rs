@@ -134,12 +134,18 @@ pub struct BatchRequest {
     /// Patterns of the files that the store keeps of each attempt.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub results: Vec<String>,
+    /// As `results`, but an attempt succeeds only once the store has a match of each.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub required_results: Vec<String>,
     /// The directory in which the processes start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chdir: Option<String>,
     /// The image in which the process runs, such as `python:3.12`. Its launcher must allow it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
+    /// Whether the command goes to the image's `ENTRYPOINT`, as in Docker.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub use_entrypoint: bool,
     /// The file to which standard output is appended. `%j` is the job and `%a` the task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stdout: Option<String>,
@@ -184,8 +190,10 @@ impl BatchRequest {
             max_failures: None,
             dir_id: None,
             results: Vec::new(),
+            required_results: Vec::new(),
             chdir: None,
             image: None,
+            use_entrypoint: false,
             stdout: None,
             stderr: None,
         }
@@ -259,6 +267,9 @@ pub struct BatchProgress {
     /// Why no task starts: `hold` or `dependency`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<String>,
+    /// Those of `waiting` that are members of a running gang, and have ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ended: Option<u32>,
 }
 
 /// The batch of a job.
@@ -319,6 +330,9 @@ pub struct Batch {
     /// The patterns of its results.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub results: Vec<String>,
+    /// Those of `results` that an attempt needs for its success.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub required_results: Vec<String>,
 }
 
 /// A machine that a batch keeps away from.
@@ -396,6 +410,9 @@ pub struct BatchTask {
     /// Its newest attempt, running or ended; missing before the first, and if its record was dropped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_attempt: Option<Attempt>,
+    /// Whether it is a member of a gang that has ended, and whose `status` waits for the other members.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ended: bool,
 }
 
 /// The part that an allocation has in a batch or a ranked request.

@@ -74,6 +74,7 @@ impl From<AllocationRequest> for SlotRequest {
             dir_id: None,
             chdir: None,
             image: None,
+            use_entrypoint: false,
         }
     }
 }
@@ -169,6 +170,7 @@ impl From<Requirement> for RequirementSpec {
             on_disconnect: None,
             migrate: None,
             image: None,
+            use_entrypoint: false,
             dir_id: None,
         }
     }

@@ -6,7 +6,7 @@ use super::launch::Launch;
 use super::stop::StopSignal;
 use super::units::DurationText;
 use super::work_files::WorkFiles;
-use crate::domain;
+use crate::domain::{self, FeatureLevel};
 
 /// No launcher of an agent before 0.4 allows a name with a colon, so such an agent refuses work that it would
 /// misread.
@@ -16,6 +16,8 @@ const IMAGE: &str = domain::Launch::IMAGE;
 /// No release lets a job set a name with `=`.
 const USER: &str = "slotkeeper:as=owner";
 const FILES: &str = "slotkeeper:files";
+const ENTRYPOINT: &str = "slotkeeper:entrypoint";
+const REQUIRES_RESULTS: &str = domain::Launch::REQUIRES_RESULTS;
 const STOP_GRACE: &str = domain::Launch::STOP_GRACE_MS;
 const STOP_SIGNAL: &str = "SLOTKEEPER_STOP_SIGNAL";
 const WANTS_TOKEN: &str = "SLOTKEEPER_WANTS_TOKEN";
@@ -61,14 +63,25 @@ impl<'a> LaunchTerms<&'a Variables> {
         self.0.contains_key(WANTS_TOKEN)
     }
 
-    /// Whether a lower feature level would misjudge the work.
-    pub(crate) fn needs_level_4(&self) -> bool {
-        [STOP_GRACE, STOP_SIGNAL, FILES, IMAGE].iter().any(|name| self.0.contains_key(*name))
+    pub fn uses_entrypoint(&self) -> bool {
+        self.0.contains_key(ENTRYPOINT)
+    }
+
+    /// A lower feature level would misjudge the work.
+    pub(crate) fn needed_level(&self) -> FeatureLevel {
+        let has_any = |names: &[&str]| names.iter().any(|name| self.0.contains_key(*name));
+        if has_any(&[ENTRYPOINT, REQUIRES_RESULTS]) {
+            FeatureLevel::FIVE
+        } else if has_any(&[STOP_GRACE, STOP_SIGNAL, FILES, IMAGE]) {
+            FeatureLevel::FOUR
+        } else {
+            FeatureLevel::ONE
+        }
     }
 
     /// Whether it has a variable that only servers may set.
     pub(crate) fn has_reserved_variable(&self) -> bool {
-        self.0.keys().any(|name| name.starts_with(RESERVED_PREFIX) && name != IMAGE)
+        self.0.keys().any(|name| name.starts_with(RESERVED_PREFIX) && name != IMAGE && name != ENTRYPOINT)
     }
 }
 
@@ -80,12 +93,22 @@ impl LaunchTerms<&mut Variables> {
         }
     }
 
+    /// `false` changes nothing.
+    pub fn use_entrypoint(self, is_used: bool) {
+        if is_used {
+            self.0.insert(ENTRYPOINT.to_owned(), "1".to_owned());
+        }
+    }
+
     pub(crate) fn set_user(self, user: &str) {
         self.0.insert(USER.to_owned(), user.to_owned());
     }
 
     pub(crate) fn set_files(self, files: &WorkFiles) {
         self.0.insert(FILES.to_owned(), serde_json::to_string(files).expect("paths are plain data"));
+        if !files.required.is_empty() {
+            self.0.insert(REQUIRES_RESULTS.to_owned(), "1".to_owned());
+        }
     }
 
     pub(crate) fn set_stop_grace(self, grace: DurationText) {
@@ -104,12 +127,13 @@ impl LaunchTerms<&mut Variables> {
     pub(crate) fn take_files(self) -> Result<WorkFiles, UnreadableFiles> {
         let files = LaunchTerms(&*self.0).files()?;
         self.0.remove(FILES);
+        self.0.remove(REQUIRES_RESULTS);
         Ok(files)
     }
 
     /// Removes the terms that the launched process does not get.
     pub fn remove_reserved(self) {
-        for name in [FILES, IMAGE, USER] {
+        for name in [FILES, IMAGE, USER, ENTRYPOINT, REQUIRES_RESULTS] {
             self.0.remove(name);
         }
     }
@@ -117,7 +141,7 @@ impl LaunchTerms<&mut Variables> {
 
 /// Whether every launcher takes the variable, whatever its `env_allowed` says.
 pub(super) fn is_always_allowed(variable: &str) -> bool {
-    [STOP_GRACE, STOP_SIGNAL, FILES, IMAGE, USER].contains(&variable)
+    [STOP_GRACE, STOP_SIGNAL, FILES, IMAGE, USER, ENTRYPOINT, REQUIRES_RESULTS].contains(&variable)
 }
 
 pub fn is_token_request(variable: &str) -> bool {
@@ -134,6 +158,11 @@ impl Launch {
     pub fn terms_mut(&mut self) -> LaunchTerms<&mut Variables> {
         LaunchTerms(&mut self.env)
     }
+}
+
+/// Whether an allocation, as the API shows it, succeeds only with its results in the store.
+pub fn requires_results(allocation: &serde_json::Value) -> bool {
+    allocation["launch"]["env"].get(REQUIRES_RESULTS).is_some()
 }
 
 #[cfg(test)]

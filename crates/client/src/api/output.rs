@@ -75,6 +75,9 @@ pub struct Process {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[doc(hidden)] // Internal.
     pub result_problem: Option<String>,
+    /// What may not be as its owner meant it, such as a skipped `ENTRYPOINT`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// The processes of a job, by fencing token.
@@ -199,6 +202,9 @@ pub struct FileListing {
     #[serde(default, skip_serializing_if = "is_default")]
     #[doc(hidden)] // Internal.
     pub only_results: bool,
+    /// Whether files of the task could not be stored, or copied out of its container.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub incomplete: bool,
     /// The bytes of a file of 1 byte to 64 KiB, as base64. They save a second request.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(serialize_with = "to_base64", deserialize_with = "from_base64")]

@@ -117,6 +117,7 @@ impl DryRun {
             dir_id: None,
             chdir: None,
             image: None,
+            use_entrypoint: false,
         };
         (self.job_id, request)
     }

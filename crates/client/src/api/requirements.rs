@@ -75,6 +75,9 @@ pub struct RequirementSpec {
     /// The image in which the process runs, such as `python:3.12`. Its launcher must allow it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
+    /// Whether the command goes to the image's `ENTRYPOINT`, as in Docker.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub use_entrypoint: bool,
     /// A folder of the store, which each process finds in its working directory. It needs feature level 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dir_id: Option<String>,
@@ -93,6 +96,7 @@ impl RequirementSpec {
             strategy: None,
             launch: None,
             image: None,
+            use_entrypoint: false,
             dir_id: None,
             exclusive: false,
             migrate: None,

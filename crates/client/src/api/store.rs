@@ -91,6 +91,9 @@ pub struct StoreStatus {
     pub retention: DurationText,
     /// Whether its last call has succeeded.
     pub available: bool,
+    /// Whether it has refused an upload in the last minute.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub full: bool,
 }
 
 /// Whether a queue has a chunk.
@@ -153,6 +156,11 @@ pub struct DirChunk {
     pub is_last: bool,
 }
 
+/// The permission bits of an entry of a folder, and the seconds and nanoseconds of its time.
+///
+/// A JSON list of them may follow the end of the tar stream. So a new time changes no chunk with content.
+pub type EntryAttributes = (u32, i64, i64);
+
 /// A part of a stream.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Span {
@@ -178,6 +186,9 @@ pub struct ProcessRecord {
     pub stderr: StoredLog,
     /// By their paths in the working directory.
     pub files: BTreeMap<String, StoredResult>,
+    /// Whether matching files are missing.
+    #[serde(default)]
+    pub is_incomplete: bool,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]

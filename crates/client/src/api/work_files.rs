@@ -20,6 +20,9 @@ pub struct WorkFiles {
     pub dir: Option<StoredDir>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub results: Vec<String>,
+    /// Those of `results` that an attempt needs for its success.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub required: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub chdir: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -41,10 +44,6 @@ impl WorkFiles {
         self.chdir.is_some() || self.stdout.is_some() || self.stderr.is_some()
     }
 
-    pub fn uses_work_dir(&self, has_upload: bool) -> bool {
-        has_upload || self.dir.is_some() || !self.results.is_empty()
-    }
-
     /// Patterns for the files of `stdout` and `stderr` that are in the working directory.
     pub fn own_output_files(&self, job: &str, task: u32) -> Vec<String> {
         let start = Path::new(self.chdir.as_deref().unwrap_or_default());
@@ -54,7 +53,7 @@ impl WorkFiles {
         paths.map(|path| globset::escape(&path)).collect()
     }
 
-    pub fn check(&self, has_upload: bool) -> Result<(), BadOption> {
+    pub fn check(&self, has_upload: bool, has_image: bool) -> Result<(), BadOption> {
         if self.results.len() > RESULT_PATTERNS_MAX {
             return Err(("results", format!("at most {RESULT_PATTERNS_MAX} patterns")));
         }
@@ -65,19 +64,27 @@ impl WorkFiles {
                 return Err((field, format!("it has 1 to {PATH_BYTES_MAX} bytes, and no control character")));
             }
             let checked = match field {
+                "results" if has_image => ResultPattern::parse(&in_work_dir(path)).map(drop),
                 "results" => ResultPattern::parse(path).map(drop),
                 "chdir" => Ok(()),
                 _ => output_path(path, "", 0).map(drop),
             };
             checked.map_err(|problem| (field, problem))?;
         }
-        if self.uses_work_dir(has_upload) && self.chdir.as_deref().is_some_and(|path| !is_inside(path)) {
+
+        let uses_work_dir = has_upload || self.dir.is_some() || !(self.results.is_empty() || has_image);
+        if uses_work_dir && self.chdir.as_deref().is_some_and(|path| !is_inside(path)) {
             let problem =
                 "uploads and results are in the task's own directory, so it must be a folder in that";
             return Err(("chdir", problem.to_owned()));
         }
         Ok(())
     }
+}
+
+/// Where the working directory has a result. Those with an absolute path in a container are copied there.
+pub fn in_work_dir(path: &str) -> String {
+    if path.starts_with('/') { format!("rootfs{path}") } else { path.to_owned() }
 }
 
 fn is_inside(path: &str) -> bool {
@@ -133,7 +140,7 @@ mod tests {
     fn results_and_their_directory_stay_inside_the_working_directory() {
         let check = |result: &str, chdir: Option<&str>| {
             let chdir = chdir.map(str::to_owned);
-            WorkFiles { results: vec![result.to_owned()], chdir, ..WorkFiles::default() }.check(false)
+            WorkFiles { results: vec![result.to_owned()], chdir, ..WorkFiles::default() }.check(false, false)
         };
         assert_eq!(check("./out/**/*.{pt,csv}", Some("src")), Ok(()));
         for refused in ["/etc/passwd", "a/../../b", "", "[a", "a\n"] {

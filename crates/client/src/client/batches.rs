@@ -70,7 +70,8 @@ impl Client {
     /// See [`ClientError`].
     pub async fn retry_batch(&self, job_id: &str, task: Option<u32>) -> Result<Batch, ClientError> {
         let target = Target::new(&["v1", "jobs", job_id, "batch", "retry"])?;
-        self.call(Request::new(Method::Post, target).with_body(&Retry { task })?).await
+        self.call(Request::new(Method::Post, target).with_body(&Retry { task })?.waiting(ANSWER_TIMEOUT))
+            .await
     }
 
     /// Stops one task. The others go on.

@@ -1,6 +1,8 @@
 //! Lists a local folder without what its ignore files name, and writes it as a tar stream.
 //!
-//! The stream has no times and no owners, so equal content gives equal bytes.
+//! The archive has no times and no owners, so equal content gives equal chunks. The times follow it.
+
+mod rules;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
@@ -11,8 +13,9 @@ use std::time::{Duration, SystemTime};
 
 use tar::{EntryType, Header};
 
+use self::rules::Rules;
 use super::chunks::ChunkWriter;
-use crate::api::store::{DIR_BYTES_MAX, DIR_ENTRIES_MAX};
+use crate::api::store::{DIR_BYTES_MAX, DIR_ENTRIES_MAX, EntryAttributes};
 
 const IGNORE_FILE: &str = ".slotkeeperignore";
 /// A chunk ends after one in so many files, chosen by its name. So a changed file moves no later boundary.
@@ -35,21 +38,12 @@ pub struct LocalDir {
     pub entries: Vec<Entry>,
     /// Sockets, pipes and devices.
     pub skipped: Vec<PathBuf>,
+    /// What ignore files name. A directory stands for all its entries.
+    pub ignored: Vec<PathBuf>,
 }
 
 fn at(path: &Path, error: impl std::fmt::Display) -> io::Error {
     io::Error::other(format!("`{}`: {error}", path.display()))
-}
-
-/// The library stops at the first line that is not UTF-8, and reports nothing.
-fn check_ignore_files(directory: &Path) -> io::Result<()> {
-    let is_text = |bytes: Vec<u8>| !bytes.contains(&0) && str::from_utf8(&bytes).is_ok();
-    for path in [".gitignore", IGNORE_FILE].map(|name| directory.join(name)) {
-        if path.is_file() && !is_text(fs::read(&path).map_err(|error| at(&path, error))?) {
-            return Err(at(&path, "it is not UTF-8, so it would not keep its files from being sent"));
-        }
-    }
-    Ok(())
 }
 
 impl Entry {
@@ -81,35 +75,37 @@ impl LocalDir {
         if !top.is_dir() {
             return Err(at(folder, "it is not a folder"));
         }
-        // As for git, the files above the folder count only within a repository.
-        let levels_up = top.ancestors().position(|above| above.join(".git").exists());
-        let is_in_repository = levels_up.is_some();
-        top.ancestors().skip(1).take(levels_up.unwrap_or(0)).try_for_each(check_ignore_files)?;
-        let mut walk = ignore::WalkBuilder::new(&top);
-        walk.standard_filters(false).git_ignore(true).add_custom_ignore_filename(IGNORE_FILE);
-        walk.parents(is_in_repository).require_git(is_in_repository).sort_by_file_path(Path::cmp);
-        let mut dir = Self { top, entries: Vec::new(), skipped: Vec::new() };
-        for found in walk.filter_entry(|found| found.file_name() != ".git").build() {
-            let found = found.map_err(io::Error::other)?;
-            // A line that is not understood may be the one that names a secret.
-            if let Some(error) = found.error() {
-                return Err(io::Error::other(error.to_string()));
-            }
-            let path = found.path().strip_prefix(&dir.top).unwrap_or(found.path()).to_owned();
-            let metadata = found.metadata().map_err(io::Error::other)?;
-            if metadata.is_dir() {
-                check_ignore_files(found.path())?;
-            }
-            if !(metadata.is_file() || metadata.is_dir() || metadata.is_symlink()) {
-                dir.skipped.push(path);
-            } else if found.depth() > 0 {
-                dir.entries.push(Entry { path, metadata });
-            }
-            if dir.entries.len() > DIR_ENTRIES_MAX {
+
+        let rules = Rules::above(&top)?;
+        let mut dir =
+            Self { top: top.clone(), entries: Vec::new(), skipped: Vec::new(), ignored: Vec::new() };
+        dir.add_entries(&top, rules)?;
+        dir.check_size().map_err(|problem| at(folder, problem)).map(|()| dir)
+    }
+
+    fn add_entries(&mut self, directory: &Path, mut rules: Rules) -> io::Result<()> {
+        rules.enter(directory)?;
+        let listed = fs::read_dir(directory).and_then(|all| all.map(|entry| Ok(entry?.path())).collect());
+        let mut sources: Vec<PathBuf> = listed.map_err(|error| at(directory, error))?;
+        sources.sort();
+
+        for source in sources.iter().filter(|source| !source.ends_with(".git")) {
+            let path = source.strip_prefix(&self.top).unwrap_or(source).to_owned();
+            let metadata = source.symlink_metadata().map_err(|error| at(source, error))?;
+            if self.entries.len() > DIR_ENTRIES_MAX {
                 break;
+            } else if rules.leaves_out(source, metadata.is_dir()) {
+                self.ignored.push(path);
+            } else if metadata.is_dir() {
+                self.entries.push(Entry { path, metadata });
+                self.add_entries(source, rules.for_child(source))?;
+            } else if metadata.is_file() || metadata.is_symlink() {
+                self.entries.push(Entry { path, metadata });
+            } else {
+                self.skipped.push(path);
             }
         }
-        dir.check_size().map_err(|problem| at(folder, problem)).map(|()| dir)
+        Ok(())
     }
 
     pub fn bytes(&self) -> u64 {
@@ -142,7 +138,8 @@ impl LocalDir {
             hasher
                 .update(path.as_os_str().as_encoded_bytes())
                 .update(&[0])
-                .update(&found.mode().to_le_bytes());
+                .update(&found.mode().to_le_bytes())
+                .update(&found.mtime().to_le_bytes());
             // A directory also changes with its ignored entries.
             if !found.is_dir() {
                 let times = [found.ctime(), found.ctime_nsec(), found.mtime(), found.mtime_nsec()];
@@ -168,7 +165,13 @@ impl LocalDir {
                 archive.get_mut().cut()?;
             }
         }
-        archive.finish()
+
+        let stream = archive.into_inner()?;
+        stream.cut()?;
+        let found = self.entries.iter().map(|entry| &entry.metadata);
+        let attributes: Vec<EntryAttributes> =
+            found.map(|found| (found.mode() & 0o777, found.mtime(), found.mtime_nsec())).collect();
+        Ok(serde_json::to_writer(stream, &attributes)?)
     }
 }
 
@@ -237,6 +240,29 @@ mod tests {
         fs::write(top.path().join(".git/config"), "").unwrap();
         assert_eq!(files(&job), [".gitignore", ".slotkeeperignore", "needed.csv"]);
         assert!(files(top.path()).iter().all(|path| !path.starts_with(".git/")));
+    }
+
+    #[test]
+    fn a_repository_sends_what_git_lists_and_names_the_rest() {
+        let top = folder(&[
+            (".gitignore", "data/\n"),
+            ("mine", "/*.pem\n"),
+            (".env", ""),
+            ("a.pem", ""),
+            ("b/c.pem", ""),
+            ("data/kept", ""),
+            ("data/raw", ""),
+        ]);
+        let script = "git init -q; echo .env >.git/info/exclude; git config core.excludesFile mine; \
+                      git add -f data/kept; git add .; git ls-files";
+        let git =
+            std::process::Command::new("sh").args(["-ec", script]).current_dir(top.path()).output().unwrap();
+
+        assert_eq!(files(top.path()), str::from_utf8(&git.stdout).unwrap().lines().collect::<Vec<_>>());
+        assert_eq!(
+            LocalDir::list(top.path()).unwrap().ignored,
+            [".env", "a.pem", "data/raw"].map(PathBuf::from)
+        );
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Client calls for the store, and the agent's side of them.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use super::error::ClientError;
 use super::request::{Method, Request, Target};
 use crate::api::ProblemCode;
 use crate::api::ids::QueueName;
-use crate::api::store::{ChunkStatus, ContentId, Dir, NewDir, Pack, StoreStatus};
+use crate::api::store::{CHUNK_BYTES_MAX, ChunkStatus, ContentId, Dir, NewDir, Pack, StoreStatus};
 
 /// What a server may wait for its store.
 const STORE_WAIT: Duration = Duration::from_secs(12);
@@ -38,7 +39,39 @@ impl Client {
         }
     }
 
-    /// Stores a folder without `.git` and what its `.gitignore` and `.slotkeeperignore` files name. Returns
+    /// Fails as an upload of so many bytes would. `payer` is `job` or `queue`, with its name.
+    #[doc(hidden)] // Internal.
+    pub async fn check_store_room(&self, bytes: u64, payer: (&str, Option<&str>)) -> Result<(), ClientError> {
+        let target =
+            Target::new(&["v1", "store"])?.query("bytes", &bytes.to_string()).query_if(payer.0, payer.1);
+        match self.call::<StoreStatus>(Request::new(Method::Get, target)).await {
+            // A server of release 0.4 refuses only the upload.
+            Err(error) if error.code() == Some(ProblemCode::InvalidRequest) => Ok(()),
+            answer => answer.map(drop),
+        }
+    }
+
+    /// Refuses a folder whose new chunks do not fit. Only a store that may be too full costs a second reading.
+    async fn check_room_for(&self, dir: Arc<LocalDir>, queue: Option<&QueueName>) -> Result<(), ClientError> {
+        let payer = ("queue", queue.map(QueueName::as_str));
+        if dir.bytes() <= CHUNK_BYTES_MAX as u64 || self.check_store_room(dir.bytes(), payer).await.is_ok() {
+            return Ok(());
+        }
+
+        let ((), chunks) = upload_stream(move |stream| dir.write(stream), |_, _| async { Ok(()) }).await?;
+        let mut missing = BTreeMap::new();
+        let mut start = 0;
+        for (id, end) in chunks {
+            let target = for_queue(&["v1", "store", "chunks", &id.to_string()], queue)?;
+            if !self.call_store::<ChunkStatus>(Request::new(Method::Get, target)).await?.stored {
+                missing.insert(id, end - start);
+            }
+            start = end;
+        }
+        self.check_store_room(missing.values().sum(), payer).await
+    }
+
+    /// Stores a folder without `.git`, what git ignores, and what its `.slotkeeperignore` files name. Returns
     /// the `dir_id`, which a batch or a request in `queue` must name within an hour.
     ///
     /// # Errors
@@ -59,6 +92,8 @@ impl Client {
         queue: Option<&QueueName>,
         on_progress: &(dyn Fn(u64) + Sync),
     ) -> Result<Dir, ClientError> {
+        self.check_room_for(Arc::clone(&dir), queue).await?;
+
         let upload = |id: ContentId, bytes: Bytes| async move {
             let count = bytes.len() as u64;
             self.put_dir_chunk(id, bytes, queue).await?;

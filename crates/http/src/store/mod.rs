@@ -181,8 +181,16 @@ impl Store {
 
     pub(crate) async fn size_of(&self, key: &str) -> Result<Option<u64>, StoreError> {
         let (this, key) = (self.clone(), self.key(key));
-        let head =
-            async move { this.unless_missing(this.objects.head(&key).await.map(|found| found.size)).await };
+        let head = async move {
+            let found = match this.objects.head(&key).await {
+                // The answer to HEAD has no body that could name the cause, such as an expired token.
+                Err(object_store::Error::Generic { .. }) => {
+                    this.objects.get(&key).await.map(|read| read.meta)
+                }
+                found => found,
+            };
+            this.unless_missing(found.map(|found| found.size)).await
+        };
         self.call(CALL_TIMEOUT, head.boxed()).await
     }
 

@@ -123,7 +123,7 @@ pub const INPUT_BYTES_TOTAL_MAX: u64 = 256 << 20;
 /// How long an upload stays that no work needs, in milliseconds.
 pub(crate) const UPLOAD_RETENTION_MS: u64 = 600_000;
 /// How long a batch that has not succeeded keeps its upload for a retry, in milliseconds: 3 days.
-pub(crate) const RETRY_INPUTS_RETENTION_MS: u64 = 3 * 86_400_000;
+pub const RETRY_INPUTS_RETENTION_MS: u64 = 3 * 86_400_000;
 
 /// Bytes of an image's name or digest. Beyond it: `invalid_request`.
 pub const IMAGE_BYTES_MAX: usize = 512;

@@ -9,7 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use super::apply::shape::{check_length, check_room, invalid};
 use super::state::{DEFAULT_QUEUE, State};
-use super::{FeatureLevel, Queue, QueueConfig, QueueLoad, QueueName, Rejection, Resource, Usage, limits};
+use super::{
+    FeatureLevel, Job, JobId, Queue, QueueConfig, QueueLoad, QueueName, Rejection, Resource, Usage, WorkSpec,
+    limits,
+};
 
 type Queues = BTreeMap<QueueName, Queue>;
 
@@ -38,6 +41,8 @@ fn path<'a>(
 pub struct Lineage<'a> {
     queues: &'a Queues,
     pub(crate) leaf: &'a QueueName,
+    /// Whether it is that of launched work whose owner is no person.
+    pub(crate) lacks_person: bool,
 }
 
 impl<'a> Lineage<'a> {
@@ -50,7 +55,14 @@ impl<'a> Lineage<'a> {
 impl State {
     #[doc(hidden)] // Internal.
     pub fn lineage<'a>(&'a self, leaf: &'a QueueName) -> Lineage<'a> {
-        Lineage { queues: &self.queues, leaf }
+        Lineage { queues: &self.queues, leaf, lacks_person: false }
+    }
+
+    pub(crate) fn lineage_of<'a>(&'a self, id: &JobId, job: &'a Job, work: Option<&WorkSpec>) -> Lineage<'a> {
+        let is_launched = work.is_some_and(|work| work.launch.is_some());
+        let lacks_person =
+            is_launched && !self.extension.jobs.get(id).is_some_and(|details| details.is_owned_by_user);
+        Lineage { lacks_person, ..self.lineage(&job.queue) }
     }
 
     /// The queue `name` and its ancestors, upwards.

@@ -6,15 +6,12 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use crate::domain::capacity::EquivalenceClass;
-use crate::domain::capacity::{Availability, Capacity};
+use crate::domain::capacity::{Availability, Capacity, EquivalenceClass};
 use crate::domain::devices::WHOLE_DEVICE;
 use crate::domain::{
-    AllocationId, Constraint, Labels, Name, PlacementRules, ResourceProfile, State, TaskManagerId,
-};
-use crate::domain::{
-    Charging, CowSet, DeviceDemand, Job, JobId, Lineage, Placement, RefusalReason, RequirementState,
-    Resource, Usage, WorkSpec, check,
+    AllocationId, Charging, Constraint, CowSet, DeviceDemand, Job, JobId, Labels, Lineage, Name, Placement,
+    PlacementRules, RefusalReason, RequirementState, Resource, ResourceProfile, State, TaskManagerId, Usage,
+    WorkSpec, check,
 };
 
 /// Equal slots that one job wants: a request, or one of its requirements.
@@ -58,7 +55,7 @@ impl<'a> Part<'a> {
         let (charging, held) = (Charging::of(state, job.1, profile, work), Some(&job.1.allocations));
         Self {
             job: job.0,
-            queue: state.lineage(&job.1.queue),
+            queue: state.lineage_of(job.0, job.1, work),
             profile,
             rules,
             work,

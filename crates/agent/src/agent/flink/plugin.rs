@@ -10,6 +10,7 @@ use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 
 use super::{FlinkError, FlinkHome, jdk_program};
+use crate::agent::launch::Launcher;
 use crate::logging::{error, info};
 
 /// The plug-in's file name in Flink's `lib/`.
@@ -120,6 +121,12 @@ pub(super) fn is_outdated(jar: &Path) -> bool {
     fs::read(jar).is_ok_and(|bytes| !bytes.windows(CLASS.len()).any(|window| window == CLASS))
 }
 
+/// Whether the launcher needs a plug-in that did not compile.
+pub(in crate::agent) fn has_failed(launcher: &Launcher) -> bool {
+    let jar = launcher.env.get(super::PLUGIN_VARIABLE).map(Path::new);
+    jar.is_some_and(|jar| !jar.exists() && jar.with_extension("jar.error").exists())
+}
+
 /// Leaves the cause of a failure in `JAR.error`, which `flink/launch` prints.
 fn build_in_background(home: PathBuf, jar: PathBuf) {
     let report = jar.with_extension("jar.error");
@@ -128,7 +135,7 @@ fn build_in_background(home: PathBuf, jar: PathBuf) {
     info!("building the Flink plug-in; new Flink processes wait for it");
     std::thread::spawn(move || {
         let Err(problem) = build_once(&home, &jar) else { return };
-        error!(%problem, "no new Flink process can start on this agent");
+        error!(%problem, "this agent takes no new Flink process");
         let draft = draft_of(&report);
         // The log has the cause, and the script's wait is bounded.
         let _ = fs::write(&draft, format!("{problem}\n")).and_then(|()| publish(&draft, &report));

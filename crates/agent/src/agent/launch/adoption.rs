@@ -18,6 +18,7 @@ use crate::api::attempts::StoppedBy;
 use crate::api::batches::Task;
 use crate::api::ids::{AllocationId, TaskManagerSession};
 use crate::api::launch::Exit;
+use crate::api::launch_terms::requires_results;
 use crate::api::task_managers::Resumes;
 use crate::logging::{info, warn};
 
@@ -29,6 +30,7 @@ const SESSIONS_MAX: usize = 16;
 pub(in crate::agent) struct Exited {
     pub(in crate::agent) id: Uuid,
     pub(in crate::agent) task: Option<Task>,
+    pub(in crate::agent) requires_results: bool,
     pub(in crate::agent) exit: Exit,
     pub(in crate::agent) details: EndDetails,
 }
@@ -68,19 +70,34 @@ impl Adopted {
             if processes > 0 {
                 warn!(processes, dir = %dir.0.display(), "killed processes that an earlier agent left running");
             }
-            let task =
-                dir.allocation().and_then(|allocation| Task::deserialize(allocation.get("task")?).ok());
+            let allocation = dir.allocation().unwrap_or_default();
+            let task = Task::deserialize(&allocation["task"]).ok();
+            let requires_results = requires_results(&allocation);
             let is_of_batch = task.as_ref().is_some_and(|task| task.batch);
             match dir.end()? {
-                Some((End::Exited(exit), details)) => adopted.exited.push(Exited { id, task, exit, details }),
+                Some((End::Exited(exit), details)) => {
+                    adopted.exited.push(Exited { id, task, requires_results, exit, details })
+                }
                 // Without a report, the cluster would count it as a crash of this machine.
                 Some((End::Stopped(exit), details)) if is_of_batch => {
-                    adopted.exited.push(Exited { id, task, exit, details: details.stopped() });
+                    adopted.exited.push(Exited {
+                        id,
+                        task,
+                        requires_results,
+                        exit,
+                        details: details.stopped(),
+                    });
                 }
                 Some((End::Expired, _)) => adopted.expired.push(id),
                 None if is_of_batch => {
                     let details = EndDetails { stopped_by: Some(StoppedBy::Crash), ..EndDetails::default() };
-                    adopted.crashed.push(Exited { id, task, exit: Exit::default(), details });
+                    adopted.crashed.push(Exited {
+                        id,
+                        task,
+                        requires_results,
+                        exit: Exit::default(),
+                        details,
+                    });
                     ended.push(id);
                 }
                 Some((End::NotStarted(_) | End::Stopped(_), _)) | None => ended.push(id),

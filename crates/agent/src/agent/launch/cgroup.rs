@@ -304,6 +304,20 @@ impl Cgroup {
             .or_else(|error| if error.kind() == io::ErrorKind::InvalidInput { Ok(()) } else { Err(error) })
     }
 
+    pub(super) fn v2_dir(&self) -> Option<&Path> {
+        self.is_v2.then_some(&self.memory)
+    }
+
+    /// In v1: the files in which programs in a container look for its limits, each with the slot's value.
+    pub(super) fn v1_limits(&self) -> impl Iterator<Item = (PathBuf, Vec<u8>)> {
+        let files =
+            [("memory", &self.memory, "memory.limit_in_bytes"), ("cpu", &self.cpu, "cpu.cfs_quota_us")];
+        files.into_iter().filter_map(|(controller, dir, name)| {
+            let top = Path::new("/sys/fs/cgroup").join(controller).join(name).canonicalize().ok()?;
+            Some((top, fs::read(dir.join(name)).ok()?))
+        })
+    }
+
     /// Returns whether the limit is set.
     pub(super) fn limit_pids(&self, count: u32) -> bool {
         self.is_v2 && fs::write(self.memory.join("pids.max"), count.to_string()).is_ok()

@@ -62,6 +62,8 @@ pub struct Launcher {
     pub images: Vec<String>,
     /// Whether it refuses work without an image.
     pub images_only: bool,
+    /// Whether commands go to the image's `ENTRYPOINT`, as in Docker.
+    pub use_entrypoint: bool,
     /// What its containers see of the machine, each as `SOURCE[:DESTINATION][:ro]`.
     pub mounts: Vec<String>,
     /// Its logins, as `docker login` stores them.
@@ -95,6 +97,7 @@ impl Launcher {
             exec: false,
             images: Vec::new(),
             images_only: false,
+            use_entrypoint: false,
             mounts: Vec::new(),
             registry_auth_file: None,
             registry_ca_file: None,
@@ -161,8 +164,10 @@ impl Launcher {
 
     fn check_images(&self) -> Result<(), String> {
         let has_registry_keys = self.registry_auth_file.is_some() || self.registry_ca_file.is_some();
-        let has_other_keys =
-            self.images_only || !self.mounts.is_empty() || !self.insecure_registries.is_empty();
+        let has_other_keys = self.images_only
+            || self.use_entrypoint
+            || !self.mounts.is_empty()
+            || !self.insecure_registries.is_empty();
         if self.images.is_empty() && (has_registry_keys || has_other_keys) {
             return Err("its keys for containers need `images`".to_owned());
         }

@@ -28,6 +28,8 @@ mod kernel;
 mod link;
 mod log_files;
 mod meter;
+#[cfg(target_os = "linux")]
+mod namespace_filter;
 mod owner;
 mod plan;
 mod protocol;
@@ -160,14 +162,14 @@ impl Launches {
         let unusable = |error| LaunchSetupError::WorkDir { path: config.work_dir.clone(), error };
         let work_dir = WorkDir::create(&config.work_dir).map_err(unusable)?;
         let lock = work_dir.lock().map_err(unusable)?;
-        let table = Table::new(work_dir.clone(), messages);
+        let table = Table::new(work_dir.clone(), messages.clone());
         let mut launches = Self {
             launchers: Mutex::new(launchers),
             task_manager_id: registration.task_manager_id.to_string(),
             session_id: registration.session_id.clone(),
             client,
             hooks,
-            results: Results::open(&config, &work_dir).map_err(unusable)?,
+            results: Results::open(&config, &work_dir, messages).map_err(unusable)?,
             dir_cache: dir_cache::DirCache::open(work_dir.cache()),
             images: images::Images::open(work_dir.images(), config.image_cache_bytes),
             runtime: Err("the first launcher with `images` needs a restart of the agent".to_owned()),
@@ -222,7 +224,10 @@ impl Launches {
     fn rule_of(&self, launcher: &Launcher) -> LauncherRule {
         let cause = self.runtime.as_ref().err().filter(|_| !launcher.images.is_empty());
         let no_containers = cause.map(|cause| cause[..cause.floor_char_boundary(CAUSE_BYTES_MAX)].to_owned());
-        LauncherRule { no_containers, ..launcher.rule() }
+        let mut rule = LauncherRule { no_containers, ..launcher.rule() };
+        // An image gets a plug-in of its own.
+        rule.images.is_required |= super::flink::plugin::has_failed(launcher);
+        rule
     }
 
     fn adopt(&self) -> io::Result<Adopted> {
@@ -346,11 +351,12 @@ impl Launches {
         {
             return Err(HookFailure(OLD_SUPERVISOR.to_owned()));
         }
+        let warning = plan.warning.clone();
         let mut progress = self
             .table
             .start(plan, launch.launcher)
             .ok_or_else(|| HookFailure("the supervisor has ended".to_owned()))?;
-        self.results.starting(work);
+        self.results.starting(work, warning);
         match progress.wait_for(|progress| !matches!(progress, Progress::Starting)).await.as_deref() {
             Ok(Progress::NotStarted(problem)) => Err(HookFailure(problem.clone())),
             Ok(_) => Ok(()),

@@ -1,9 +1,10 @@
 //! Turns an allocation and its launcher into the plan of one process.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
+use super::container::start::Start;
 use super::container::{ContainerPlan, Mount, cdi};
 use super::gpus::{VISIBLE_GPUS, gpus_of};
 use super::images::{Defaults, Image};
@@ -68,6 +69,8 @@ impl Launches {
             args,
             dir_chunks: Vec::new(),
             paths: job_paths(work, &files)?,
+            results: files.results.clone(),
+            warning: None,
             container: None,
             env,
             files: Vec::new(),
@@ -89,15 +92,38 @@ impl Launches {
             output_files_kept: self.config.output_files_kept,
         };
         if let Some(image) = image {
-            choose_start(&mut plan, launcher, &image.defaults, uses_work_dir(work, &files))?;
-            let sets_home = variables_of(&image.defaults).any(|(name, _)| name == "HOME");
-            let home_of =
-                (!has_own_home && !sets_home).then(|| image.defaults.user.clone().unwrap_or_default());
-            let container =
-                ContainerPlan { layers: image.layers(), home_of, ..self.plan_mounts(work, launcher)? };
-            plan.container = Some(self.with_devices(container, work, &mut plan.env)?);
+            let has_upload = files.dir.is_some() || work.task().is_some_and(|task| task.files_id.is_some());
+            let start = Start {
+                launcher,
+                image: &image.defaults,
+                has_upload,
+                uses_entrypoint: launcher.use_entrypoint || terms.uses_entrypoint(),
+            };
+            self.add_container(&mut plan, work, image, &start, has_own_home)?;
         }
         Ok(plan)
+    }
+
+    fn add_container(
+        &self,
+        plan: &mut Plan,
+        work: &Work,
+        image: &Image,
+        start: &Start<'_>,
+        has_own_home: bool,
+    ) -> Result<(), String> {
+        let code = start.apply(plan).map_err(|error| format!("{UNUSABLE_IMAGE}{error}"))?;
+        let sets_home = variables_of(&image.defaults).any(|(name, _)| name == "HOME");
+        let home_of = (!has_own_home && !sets_home).then(|| image.defaults.user.clone().unwrap_or_default());
+
+        let container = ContainerPlan {
+            layers: image.layers(),
+            home_of,
+            code,
+            ..self.plan_mounts(work, start.launcher)?
+        };
+        plan.container = Some(self.with_devices(container, work, &mut plan.env)?);
+        Ok(())
     }
 
     /// The slot's directories keep their paths, so the variables that name them hold.
@@ -142,56 +168,6 @@ fn text(path: PathBuf) -> Result<String, String> {
 fn variables_of(image: &Defaults) -> impl Iterator<Item = (String, String)> {
     let pairs = image.env.iter().flatten().filter_map(|variable| variable.split_once('='));
     pairs.map(|(name, value)| (name.to_owned(), value.to_owned()))
-}
-
-/// A launcher's program is looked up in the image. Without a program, the image's own command runs; then this
-/// returns the directory that the image names for it.
-fn choose_command(plan: &mut Plan, launcher: &Launcher, image: &Defaults) -> Result<Option<PathBuf>, String> {
-    if let Some(program) = launcher.command.first() {
-        plan.program = program.into();
-        return Ok(None);
-    }
-    let first = plan.program.to_string_lossy().into_owned();
-    let mut words = image.entrypoint.clone().unwrap_or_default();
-    if first.is_empty() {
-        words.extend(image.cmd.iter().flatten().cloned());
-    } else if first.starts_with('-') && !words.is_empty() {
-        words.push(first);
-        words.append(&mut plan.args);
-    } else {
-        return Ok(None);
-    }
-    let (program, args) =
-        words.split_first().ok_or(format!("{UNUSABLE_IMAGE}neither it nor the job names a command"))?;
-    plan.program = program.into();
-    plan.args = args.to_vec();
-    Ok(image.working_dir.as_ref().filter(|dir| !dir.is_empty()).map(|dir| Path::new("/").join(dir)))
-}
-
-fn uses_work_dir(work: &Work, files: &WorkFiles) -> bool {
-    let has_upload = work.task().is_some_and(|task| task.files_id.is_some());
-    files.uses_work_dir(has_upload)
-}
-
-/// In the image's own directory, a command would miss the job's uploads, and its results would be lost.
-fn choose_start(
-    plan: &mut Plan,
-    launcher: &Launcher,
-    image: &Defaults,
-    uses_work_dir: bool,
-) -> Result<(), String> {
-    let own_dir = choose_command(plan, launcher, image)?;
-    let Some(dir) = own_dir.filter(|_| plan.paths.chdir.is_none()) else { return Ok(()) };
-    if uses_work_dir {
-        return Err(format!(
-            "{UNUSABLE_IMAGE}its own command runs in `{}`, but uploads and results are in the task's own \
-             directory; name the command after `--`, and it runs there",
-            dir.display()
-        ));
-    }
-    plan.paths.chdir = Some(dir);
-    plan.paths.creates_chdir = true;
-    Ok(())
 }
 
 /// Checks the launch, and returns the variables that it gives the process. `own` are those of the agent.

@@ -116,6 +116,12 @@ pub(super) struct Plan {
     pub(super) dir_chunks: Vec<PathBuf>,
     #[serde(default)]
     pub(super) paths: JobPaths,
+    /// The patterns of its results.
+    #[serde(default)]
+    pub(super) results: Vec<String>,
+    /// The first line of its standard error.
+    #[serde(default)]
+    pub(super) warning: Option<String>,
     #[serde(default)]
     pub(super) container: Option<ContainerPlan>,
     #[serde(default)]

@@ -17,6 +17,8 @@
 //! ALLOCATION/work/        the working directory
 //! ALLOCATION/too-large    says why `work` was removed
 //! ALLOCATION/stored       the store has its output and results; it names any result that is missing
+//! ALLOCATION/uploaded     the files of the upload that match a pattern of the results
+//! ALLOCATION/export-problems  what could not be copied out of its container
 //! ALLOCATION/scratch/     removed when the processes have ended
 //! ALLOCATION/container/   the runtime's files and the container's own changes; removed like `scratch`
 //! ```
@@ -43,10 +45,6 @@ use super::user::{User, owned_bytes, remove_owned};
 use crate::api::ids::TaskManagerSession;
 use crate::files::remove_tree;
 
-/// The fraction of the time of each file from a job's folder. A write replaces it, which tells a result
-/// from an old file of the same name.
-pub(super) const UNPACKED_NANOSECONDS: u32 = 1;
-
 const OPEN: &str = "open";
 const RUNNING: &str = "running";
 const EXIT: &str = "exit";
@@ -64,6 +62,11 @@ struct Versioned<T> {
     version: u32,
     #[serde(flatten)]
     record: T,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Note<T> {
+    note: T,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -275,6 +278,14 @@ impl AllocationDir {
         self.0.join(if stderr { "stderr.log" } else { "stdout.log" })
     }
 
+    pub(super) fn write_note(&self, name: &str, note: &impl Serialize) -> io::Result<()> {
+        write(&self.0.join(name), &Note { note }).map(drop)
+    }
+
+    pub(super) fn read_note<T: DeserializeOwned>(&self, name: &str) -> Option<T> {
+        Some(read::<Note<T>>(&self.0.join(name)).ok()??.note)
+    }
+
     /// The allocation as the API showed it at the start.
     pub(super) fn allocation(&self) -> Option<serde_json::Value> {
         [ENDED, OPEN].iter().find_map(|name| Some(read::<Opened>(&self.0.join(name)).ok()??.allocation))
@@ -303,7 +314,8 @@ impl AllocationDir {
             parts.map(|part| self.0.join(part)).chain([self.work(), self.scratch()]).collect();
         // Children first, because a directory is closed to this process afterwards.
         for path in paths.iter().rev() {
-            if !path.is_symlink() {
+            // The closed directory protects the uploads, which keep their modes.
+            if !path.is_symlink() && !path.parent().is_some_and(|parent| parent.starts_with(self.work())) {
                 change_mode(path, |mode| mode & 0o700)?;
             }
             std::os::unix::fs::lchown(path, Some(user.uid), Some(user.gid))?;

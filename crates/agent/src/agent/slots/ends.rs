@@ -4,11 +4,13 @@ use uuid::Uuid;
 
 use super::{Effect, Phase, Slots};
 use crate::agent::launch::{EndDetails, Exited};
+use crate::agent::message::UploadOutcome;
 use crate::agent::report::{GivenUp, Report};
 use crate::agent::work::StopReason;
 use crate::api::attempts::{ProcessEnd, StoppedBy};
 use crate::api::ids::AllocationId;
 use crate::api::launch::Exit;
+use crate::api::launch_terms::requires_results;
 use crate::api::task_managers::FailureCause;
 
 /// Ends in one report, which keeps it below the size limit of a request.
@@ -23,15 +25,16 @@ impl Slots {
             return Vec::new();
         };
         let task = phase.work().and_then(|work| work.task());
+        let requires_results = phase.work().is_some_and(|work| requires_results(&work.document));
         let reason = if let Phase::Stopping { reason, .. } = phase { Some(*reason) } else { None };
-        self.note_end(Exited { id, task, exit, details }, reason);
+        self.note_end(Exited { id, task, requires_results, exit, details }, reason);
         self.stop_ended(id, StopReason::Withdrawn).into_iter().collect()
     }
 
     /// `reason` is that of a stop which this agent had begun. The work then ends for that reason.
     pub(super) fn note_end(
         &mut self,
-        Exited { id, task, exit, details }: Exited,
+        Exited { id, task, requires_results, exit, details }: Exited,
         reason: Option<StopReason>,
     ) {
         let stopped_by = match (details.stopped_by, reason) {
@@ -55,6 +58,10 @@ impl Slots {
             end.left_processes = details.left_processes;
             self.ends.insert(id, end);
         }
+        if requires_results && stopped_by.is_none() && exit.code == Some(0) {
+            self.storing.insert(id);
+            self.to_store.push(id);
+        }
         match reason {
             Some(_) => {}
             None if would_mislead => {
@@ -64,12 +71,56 @@ impl Slots {
         }
     }
 
+    pub(in crate::agent) fn take_to_store(&mut self) -> Vec<Uuid> {
+        std::mem::take(&mut self.to_store)
+    }
+
+    pub(in crate::agent) fn uploaded(&mut self, id: Uuid, outcome: UploadOutcome) {
+        if !self.storing.contains(&id) {
+            return;
+        }
+
+        match outcome {
+            UploadOutcome::Stored => {
+                if let Some(end) = self.ends.get_mut(&id) {
+                    end.results_stored = true;
+                }
+            }
+            UploadOutcome::Missing(problem) => {
+                if let Some(exit) = self.exited.get_mut(&id) {
+                    exit.stderr_tail += &format!("\nslotkeeper: a required result is missing: {problem}\n");
+                }
+            }
+            // Without a report, the deregistration interrupts the task.
+            UploadOutcome::Delayed if self.leaving => {
+                self.exited.remove(&id);
+                self.ends.remove(&id);
+            }
+            UploadOutcome::Delayed if self.may_be_wanted(id) => return,
+            UploadOutcome::Delayed => {}
+        }
+        self.storing.remove(&id);
+    }
+
+    /// Whether the cluster has yet to learn that a task has its required results.
+    pub(in crate::agent) fn has_unreported_results(&self) -> bool {
+        self.registration.is_some()
+            && (!self.storing.is_empty() || self.ends.values().any(|end| end.results_stored))
+    }
+
+    /// The work whose end the cluster must not learn yet.
+    pub(super) fn unreportable(&self) -> Vec<Uuid> {
+        let mut ids = self.occupying();
+        ids.extend(&self.storing);
+        ids
+    }
+
     /// The ends that go with `report`. An end never arrives before the exit that it completes.
     pub(in crate::agent) fn ends_beside(&self, report: &Report) -> Vec<ProcessEnd> {
         if self.ends.is_empty() || self.registration.is_none() {
             return Vec::new();
         }
-        let occupying = self.occupying();
+        let occupying = self.unreportable();
         let awaits_exit = |id: &Uuid| {
             self.exited.contains_key(id)
                 && !self.acknowledged.exited.contains_key(id)

@@ -68,6 +68,8 @@ struct LauncherKeys {
     #[serde(default)]
     images_only: bool,
     #[serde(default)]
+    use_entrypoint: bool,
+    #[serde(default)]
     mounts: Vec<String>,
     registry_auth_file: Option<std::path::PathBuf>,
     registry_ca_file: Option<std::path::PathBuf>,
@@ -288,6 +290,7 @@ fn launcher(mut keys: LauncherKeys) -> Result<Launcher, String> {
     launcher.as_owner = keys.as_owner;
     launcher.exec = keys.exec;
     launcher.images = keys.images;
+    launcher.use_entrypoint = keys.use_entrypoint;
     launcher.images_only = keys.images_only;
     launcher.mounts = keys.mounts;
     launcher.registry_auth_file = keys.registry_auth_file.map(values::path).transpose()?;

@@ -258,7 +258,7 @@ fn ended(end: AgentEnd) -> Result<(), Failure> {
         AgentEnd::Refused(problem) => Err(ClientError::Refused(problem).into()),
         AgentEnd::WorkRemains { slots } => Err(Failure::new(
             Exit::Unavailable,
-            format!("the work of {slots} slots could not be stopped and may still run"),
+            format!("the work of {slots} slots could not be stopped and may still run, or its results are not in the store"),
         )
         .with_hint("the log names the allocations and what their stop commands said")),
         AgentEnd::Abandoned => Err(Failure::new(Exit::Bug, "the agent ended without being asked to")),

@@ -8,8 +8,7 @@ use std::time::SystemTime;
 
 use indicatif::HumanBytes;
 
-use super::doubts;
-use super::input_files;
+use super::{doubts, input_files};
 use crate::api::batches::{INPUT_BYTES_MAX, INPUT_FILES_MAX, InputFile};
 use crate::api::ids::QueueName;
 use crate::api::launch::Launch;
@@ -21,7 +20,7 @@ use crate::client::dir::LocalDir;
 use crate::terminal::printable;
 
 /// A warning names so many paths, and counts the others.
-const NAMED_MAX: usize = 3;
+const NAMED_MAX: usize = 8;
 
 /// Returns the `dir_id`. Without a store it adds the folder to `files`.
 pub(in crate::cli) async fn send(
@@ -78,20 +77,43 @@ fn add_as_files(dir: &LocalDir, files: &mut Vec<InputFile>) -> Result<(), Failur
             files.push(InputFile::new(entry.path.join(".keep").display().to_string(), []));
         }
     }
+
+    // The agent gives the files their times in this order, which is what `make` compares.
+    files.sort_by_cached_key(|file| {
+        dir.top.join(&file.path).metadata().and_then(|found| found.modified()).ok()
+    });
     Ok(())
+}
+
+fn named(paths: &[&Path]) -> String {
+    let named: Vec<_> = paths.iter().take(NAMED_MAX).map(|path| format!("`{}`", path.display())).collect();
+    let more = paths.len().checked_sub(NAMED_MAX + 1).map(|more| format!(" and {} more", more + 1));
+    printable(&(named.join(", ") + &more.unwrap_or_default()))
+}
+
+/// The words of a command that could be relative paths, and are not among `files`.
+fn paths_in<'a>(launch: &'a Launch, files: &'a [InputFile]) -> impl Iterator<Item = &'a Path> {
+    let words = launch.args.iter().flat_map(|argument| argument.split([' ', '\t', '\n', '=', ';']));
+    let words =
+        words.map(|word| word.trim_start_matches("./")).filter(|word| !word.is_empty()).map(Path::new);
+    let plain = words.filter(|word| word.components().all(|part| matches!(part, Component::Normal(_))));
+    plain.filter(|word| !files.iter().any(|file| Path::new(&file.path).starts_with(word)))
+}
+
+/// For a job without `--dir`.
+pub(in crate::cli) fn hint_if_forgotten(launch: &Launch, files: &[InputFile], printer: Printer) {
+    if let Some(path) = paths_in(launch, files).find(|word| word.is_file()) {
+        printer.talk(&format!(
+            "hint: the task does not get your {}; `--dir .` sends this folder",
+            named(&[path])
+        ));
+    }
 }
 
 fn warn(dir: &LocalDir, (launch, files): (&Launch, &[InputFile]), has_store: bool, printer: Printer) {
     let tell = |what: &str, paths: Vec<&Path>| {
-        let named: Vec<_> =
-            paths.iter().take(NAMED_MAX).map(|path| format!("`{}`", path.display())).collect();
-        let more = paths.len().checked_sub(NAMED_MAX + 1).map(|more| format!(" and {} more", more + 1));
-        if !named.is_empty() {
-            printer.talk(&printable(&format!(
-                "warning: {what}: {}{}",
-                named.join(", "),
-                more.unwrap_or_default()
-            )));
+        if !paths.is_empty() {
+            printer.talk(&format!("warning: {what}: {}", named(&paths)));
         }
     };
     tell("`--dir` leaves out sockets, pipes and devices", dir.skipped.iter().map(PathBuf::as_path).collect());
@@ -117,37 +139,21 @@ fn warn(dir: &LocalDir, (launch, files): (&Launch, &[InputFile]), has_store: boo
         "an ignore file keeps the targets of these links from being sent",
         links.filter(is_broken).collect(),
     );
-    let tracked = tracked_and_ignored(&dir.top);
-    let left_out = tracked.iter().map(PathBuf::as_path).filter(|path| !sent.contains(path));
-    tell("git tracks files that `.gitignore` keeps from being sent", left_out.collect());
-    let words = launch.args.iter().flat_map(|argument| argument.split([' ', '\t', '\n', '=']));
-    let words = words.map(|word| Path::new(word.trim_start_matches("./")));
-    let is_plain = |word: &&Path| word.components().all(|part| matches!(part, Component::Normal(_)));
-    let (sent, ignored): (Vec<_>, Vec<_>) =
-        (words.filter(is_plain).filter(|word| dir.top.join(word).is_file()))
-            .filter(|word| !files.iter().any(|file| Path::new(&file.path) == *word))
-            .partition(|word| {
-                dir.entries
-                    .iter()
-                    .any(|entry| word.ancestors().any(|part| part == entry.path && !entry.metadata.is_dir()))
-            });
+
+    if !dir.ignored.is_empty() {
+        let ignored: Vec<_> = dir.ignored.iter().map(PathBuf::as_path).collect();
+        printer.talk(&format!("note: `--dir` leaves out what is ignored: {}", named(&ignored)));
+    }
+    let (ignored, sent): (Vec<_>, Vec<_>) = paths_in(launch, files)
+        .filter(|word| dir.top.join(word).exists())
+        .partition(|word| dir.ignored.iter().any(|ignored| word.starts_with(ignored)));
     tell("the command names what an ignore file keeps from being sent", ignored);
-    let small = sent
-        .into_iter()
-        .filter(|path| dir.top.join(path).metadata().is_ok_and(|found| found.len() < 1 << 20));
+    let small = sent.into_iter().filter(|path| {
+        dir.top.join(path).metadata().is_ok_and(|found| found.is_file() && found.len() < 1 << 20)
+    });
     let scripts =
         small.filter_map(|path| Some(InputFile::new(path.to_str()?, fs::read(dir.top.join(path)).ok()?)));
     doubts::warn_of_files(launch, &scripts.collect::<Vec<_>>(), printer);
-}
-
-/// Empty without git or a repository.
-fn tracked_and_ignored(top: &Path) -> Vec<PathBuf> {
-    let mut git = std::process::Command::new("git");
-    git.args(["-c", "core.fsmonitor=false", "ls-files", "-z", "--cached", "--ignored"]);
-    git.arg("--exclude-per-directory=.gitignore").current_dir(top);
-    let listed = git.output().map(|output| output.stdout).unwrap_or_default();
-    let listed = String::from_utf8_lossy(&listed);
-    listed.split_terminator('\0').map(PathBuf::from).filter(|path| top.join(path).exists()).collect()
 }
 
 /// The chunks of a folder's last upload, so that an unchanged folder is not read again.

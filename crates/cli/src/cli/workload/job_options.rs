@@ -34,7 +34,7 @@ pub(in crate::cli) struct JobOptions {
     /// Time limit, for example `2h` or `1:30:00`; a plain number is minutes
     #[arg(long, value_name = "TIME", value_parser = TimeLimit::parse)]
     pub(in crate::cli) time: Option<TimeLimit>,
-    /// Start in a copy of this folder, without `.git` and what `.gitignore` or `.slotkeeperignore` names; up
+    /// Start in a copy of this folder, without `.git` and what git or `.slotkeeperignore` ignores; up
     /// to 512 MiB
     #[arg(long, value_name = "FOLDER")]
     pub(in crate::cli) dir: Option<PathBuf>,
@@ -68,6 +68,8 @@ impl JobOptions {
         super::doubts::warn(&launch, &files, context.printer);
         if let Some(folder) = &self.dir {
             request.dir_id = super::input_dir::send(folder, (&launch, &mut files), queue, context).await?;
+        } else if self.chdir.is_none() {
+            super::input_dir::hint_if_forgotten(&launch, &files, context.printer);
         }
         request.chdir.clone_from(&self.chdir);
         request.launch = Some(launch);

@@ -22,6 +22,9 @@ pub(in crate::cli) struct LaunchOptions {
     /// Run the process in a container of this image, such as `python:3.12`; the launcher must allow it
     #[arg(long, value_name = "IMAGE", value_parser = ImageName::normalized)]
     image: Option<String>,
+    /// Pass the command to the image's ENTRYPOINT, as `docker run` does
+    #[arg(long, requires = "image")]
+    use_entrypoint: bool,
     /// Set a variable that the launcher allows; may be repeated
     #[arg(long, value_name = "NAME=VALUE", value_parser = variable)]
     env: Vec<(String, String)>,
@@ -83,6 +86,7 @@ impl LaunchOptions {
     pub(in crate::cli) fn env(&self) -> Result<BTreeMap<String, String>, Failure> {
         let mut env = BTreeMap::new();
         LaunchTerms(&mut env).add_image(self.image.clone());
+        LaunchTerms(&mut env).use_entrypoint(self.use_entrypoint);
         for (name, value) in &self.env {
             if env.insert(name.clone(), value.clone()).is_some() {
                 return Err(Failure::usage(format!("`--env {name}` is given twice")));

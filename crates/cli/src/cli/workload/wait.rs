@@ -11,7 +11,6 @@ use serde_json::json;
 use super::jobs::selection::{self, Selection};
 use crate::api::ProblemCode;
 use crate::api::allocations::{AllocationDetails, AllocationState};
-use crate::api::batches::Batch;
 use crate::api::events::Event;
 use crate::api::jobs::JobState;
 use crate::api::units::DurationText;
@@ -114,7 +113,7 @@ impl Check {
 #[derive(serde::Serialize)]
 #[serde(untagged)]
 enum Met {
-    Batch(Box<Batch>),
+    Batch(Box<super::batch::wait::Ended>),
     Other(serde_json::Value),
 }
 

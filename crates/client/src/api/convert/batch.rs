@@ -1,8 +1,7 @@
 //! Converts a batch with its short options. `apply` checks its counts and its dependencies.
 
-use super::InvalidField;
 use super::terms::Terms;
-use super::{rules, wanted};
+use super::{InvalidField, rules, wanted};
 use crate::api::batches::BatchRequest;
 use crate::api::job_options::{SlotOptions, SlotTerms};
 use crate::api::work_files::{StoredDir, WorkFiles};
@@ -20,7 +19,9 @@ pub fn convert(
     let terms = SlotTerms { profile: &mut profile, devices: &mut devices, max_duration: &mut max_duration };
     let added = SlotOptions { cpus, mem, gpus, time }.add_to(terms, counts_gpus);
     added.map_err(|(field, problem)| InvalidField::new(field, problem))?;
-    let BatchRequest { results, chdir, stdout, stderr, .. } = request;
+    let BatchRequest { mut results, required_results: required, chdir, stdout, stderr, .. } = request;
+    results.retain(|pattern| !required.contains(pattern));
+    results.extend_from_slice(&required);
     let terms = Terms {
         launch: Some(request.launch),
         exclusive: request.exclusive,
@@ -31,7 +32,8 @@ pub fn convert(
         stop_grace: request.stop_grace,
         signal: request.signal,
         image: request.image,
-        work_files: WorkFiles { dir, results, chdir, stdout, stderr },
+        use_entrypoint: request.use_entrypoint,
+        work_files: WorkFiles { dir, results, required, chdir, stdout, stderr },
         ..Terms::default()
     };
     let work = terms.checked("")?;

@@ -20,17 +20,15 @@ use crate::api::batches::InputFile;
 use crate::api::constraints::{Constraint, LabelOperator};
 use crate::api::requirements::{Declaration, RequirementSpec};
 use crate::api::resources::{Ceiling, Profile};
-use crate::api::settings::SettingsChange;
-use crate::api::settings::{PreemptionMode, ReclaimMode};
+use crate::api::settings::{PreemptionMode, ReclaimMode, SettingsChange};
 use crate::api::task_managers::{Registration, Resumes};
 use crate::api::units::INTEGER_MAX;
 use crate::api::work_files::{StoredDir, WorkFiles};
 use crate::api::{Problem, ProblemCode};
 use crate::domain;
-use crate::domain::limits;
-use crate::domain::{Capabilities, FeatureLevel, Preemption, SchedulingPatch};
 use crate::domain::{
-    Command, JobId, Name, Offer, PlacementRules, ResourceLimit, ResourceProfile, SettingsPatch, StrategyName,
+    Capabilities, Command, FeatureLevel, JobId, Name, Offer, PlacementRules, Preemption, ResourceLimit,
+    ResourceProfile, SchedulingPatch, SettingsPatch, StrategyName, limits,
 };
 use crate::scheduler;
 
@@ -261,6 +259,7 @@ pub fn allocation(
             signal: request.signal,
             files_id: request.files_id,
             image: request.image,
+            use_entrypoint: request.use_entrypoint,
             work_files: WorkFiles { dir, chdir: request.chdir, ..WorkFiles::default() },
         }
         .checked("")?,
@@ -320,8 +319,17 @@ fn requirement(
     }
     let profile = wanted(&format!("{within}profile"), line.profile.as_ref())?;
     let rules = rules(&within, line.constraints, line.prefer, line.strategy)?;
-    let RequirementSpec { launch, exclusive, max_duration, devices, on_disconnect, migrate, image, .. } =
-        line;
+    let RequirementSpec {
+        launch,
+        exclusive,
+        max_duration,
+        devices,
+        on_disconnect,
+        migrate,
+        image,
+        use_entrypoint,
+        ..
+    } = line;
     let work = Terms {
         launch,
         exclusive,
@@ -330,6 +338,7 @@ fn requirement(
         on_disconnect,
         migrate,
         image,
+        use_entrypoint,
         work_files: WorkFiles { dir, ..WorkFiles::default() },
         ..Terms::default()
     }
@@ -436,6 +445,7 @@ pub fn process_end(end: ProcessEnd) -> domain::ProcessEnd {
         memory_peak_bytes: end.memory_peak_bytes,
         cpu_ms: end.cpu_ms,
         left_processes: end.left_processes,
+        results_stored: end.results_stored,
     }
 }
 

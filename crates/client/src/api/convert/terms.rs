@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use super::InvalidField;
-use super::check_count;
-use super::devices;
+use super::{InvalidField, check_count, devices};
 use crate::api::devices::DeviceRequest;
 use crate::api::images::ImageName;
 use crate::api::launch::{Launch, OnDisconnect};
@@ -20,9 +18,9 @@ const STOP_GRACE_MAX_MS: u64 = 86_400_000;
 /// Refuses a grace, a signal, paths or an image at a level that would misjudge such work.
 pub fn check_level(work: Option<&WorkSpec>, current: FeatureLevel) -> Result<(), Rejection> {
     let launch = work.and_then(|work| work.launch.as_ref());
-    let has_terms = launch.is_some_and(|launch| LaunchTerms(&launch.env).needs_level_4());
-    if has_terms && current < FeatureLevel::FOUR {
-        return Err(Rejection::UpgradeNotFinalized { needed: FeatureLevel::FOUR, current });
+    let needed = launch.map_or(FeatureLevel::ONE, |launch| LaunchTerms(&launch.env).needed_level());
+    if current < needed {
+        return Err(Rejection::UpgradeNotFinalized { needed, current });
     }
     Ok(())
 }
@@ -42,6 +40,7 @@ pub(super) struct Terms {
     pub(super) signal: Option<StopSignal>,
     pub(super) work_files: WorkFiles,
     pub(super) image: Option<String>,
+    pub(super) use_entrypoint: bool,
 }
 
 impl Terms {
@@ -78,8 +77,9 @@ impl Terms {
         if self.work_files == WorkFiles::default() {
             return Ok(());
         }
+        let has_image = self.launch.as_ref().is_some_and(|launch| launch.terms().image().is_some());
         self.work_files
-            .check(self.files_id.is_some())
+            .check(self.files_id.is_some(), has_image)
             .map_err(|(field, problem)| InvalidField::new(field, problem))?;
         let Some(launch) = &mut self.launch else {
             return Err(InvalidField::new("launch", "only a launched process has a working directory"));
@@ -92,19 +92,20 @@ impl Terms {
     fn add_image_variable(&mut self, within: &str) -> Result<(), InvalidField> {
         let refuse = |problem: &str| InvalidField::new(format!("{within}image"), problem);
         let Some(image) = self.image.as_deref().or_else(|| self.launch.as_ref()?.terms().image()) else {
-            return Ok(());
+            return if self.use_entrypoint { Err(refuse("`use_entrypoint` needs one")) } else { Ok(()) };
         };
         let image = ImageName::normalized(image).map_err(|problem| refuse(&problem))?;
         let launch = self.launch.as_mut().ok_or_else(|| refuse("only a launched process has an image"))?;
         launch.terms_mut().add_image(Some(image));
+        launch.terms_mut().use_entrypoint(self.use_entrypoint);
         Ok(())
     }
 
     /// `within` is the path of their object.
     pub(super) fn checked(mut self, within: &str) -> Result<Option<Arc<WorkSpec>>, InvalidField> {
         self.add_stop_variables()?;
-        self.add_files_variable(within)?;
         self.add_image_variable(within)?;
+        self.add_files_variable(within)?;
         let launch = self.launch.map(|launch| checked_launch(within, launch)).transpose()?;
         // A requirement is granted again when its allocation ends, so a shorter time would fill the log.
         if self.max_duration.is_some_and(|duration| duration.ms < 100) {

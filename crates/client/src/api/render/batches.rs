@@ -37,6 +37,7 @@ pub fn progress(batch: &BatchJob) -> BatchProgress {
         failed: batch.failed,
         cancelled: cancelled + batch.controls.cancelled,
         waits_for: waits_for(batch).map(str::to_owned),
+        ended: (batch.is_gang_running() && running < batch.spec.tasks).then(|| batch.spec.tasks - running),
     }
 }
 
@@ -132,6 +133,7 @@ pub fn batch(state: &State, id: &JobId, batch: &BatchJob) -> Batch {
         blocked_by: directly_blocked_by(batch),
         max_failures: batch.controls.options.max_failures,
         results: files.results,
+        required_results: files.required,
     }
 }
 
@@ -158,6 +160,7 @@ pub fn batch_task(state: &State, batch: &BatchJob, index: u32) -> BatchTask {
         allocation_id,
         task_manager_id: allocation_id
             .and_then(|id| Some(state.allocations().get(&id)?.task_manager.clone())),
+        ended: batch.is_gang_running() && allocation_id.is_none(),
         cause: batch.cause_of(index).map(str::to_owned),
         last_attempt: allocation_id.and_then(|id| super::attempts::running(state, id)),
     }

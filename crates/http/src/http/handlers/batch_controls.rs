@@ -12,7 +12,7 @@ use crate::api::batch_controls::{BatchPatch, Retry, SignalRequest, Signalled};
 use crate::api::batches::Batch;
 use crate::api::relay::{Finding, Question, Topic};
 use crate::api::stop::signal_name;
-use crate::domain::{BatchControl, ExtendedCommand, JobId, RequestKey};
+use crate::domain::{BatchControl, ExtendedCommand, FeatureLevel, JobId, RequestKey};
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::relay::job::JobWork;
@@ -58,15 +58,23 @@ pub(crate) async fn patch_batch(
 }
 
 /// Runs the failed and cancelled tasks again, each with all its retries. Without any, nothing changes.
+///
+/// A succeeded task runs again only if neither the store nor an agent has its `results`.
 #[utoipa::path(post, path = "/v1/jobs/{job_id}/batch/retry", tag = "Batches", request_body = Retry,
     params(("job_id" = String, Path, description = "The job")), responses((status = 200, body = Batch)))]
 pub(crate) async fn retry_batch(
     State(app): State<App>,
     path: PathParameters,
     Key(key): Key,
+    actor: Actor,
     JsonBody(retry): JsonBody<Retry>,
 ) -> Result<Answer<Batch>, Refusal> {
-    control(&app, key, &path, BatchControl::Retry(retry.task)).await
+    let job: JobId = path.get("job_id")?;
+    let lost = super::output::lost_results(&app, &actor, &job, retry.task).await?;
+    if lost.is_empty() || app.state().feature_level() < FeatureLevel::FIVE {
+        return control(&app, key, &path, BatchControl::Retry(retry.task)).await;
+    }
+    write(&app, key, &job.clone(), ExtendedCommand::RetryLost { job, task: retry.task, lost }.into()).await
 }
 
 /// Cancels one task. A task that has ended keeps its status.

@@ -7,12 +7,9 @@ use axum::extract::State;
 use super::launchers;
 use crate::api::attempts::Attempt;
 use crate::api::batches::{Batch, BatchRequest, BatchStatus, BatchTask};
-use crate::api::convert::batch;
-use crate::api::convert::terms;
-use crate::api::render;
-use crate::api::render::attempts;
-use crate::api::render::batches;
-use crate::api::{Page, ProblemCode};
+use crate::api::convert::{batch, terms};
+use crate::api::render::{attempts, batches};
+use crate::api::{Page, ProblemCode, render};
 use crate::domain::{
     self, BatchAction, BatchCommand, BatchJob, BatchOptions, BatchSpec, Command, ExtendedCommand, JobId,
     Operation, Rejection, RequestKey,
@@ -49,6 +46,9 @@ pub(crate) async fn put_batch(
     let id: JobId = path.get("job_id")?;
     app.check_strategy("strategy", request.strategy.as_ref())?;
     let dir = store::named_dir(&app, &id, request.dir_id.as_deref()).await?;
+    if !request.required_results.is_empty() {
+        store::open(&app)?;
+    }
     let counts_gpus = request.gpus.is_some() && launchers::counts_gpus(&app.state());
     let (spec, options) = batch::convert(request, dir, counts_gpus)?;
     check(&app.state(), &actor, &id, &spec, &options)?;

@@ -1,7 +1,7 @@
 //! The processes of a job, their logs and their files. Each answer is one bounded piece from an agent, or
 //! else from the store.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::extract::State;
@@ -17,6 +17,7 @@ use crate::api::output::{
 };
 use crate::api::relay::{Finding, Question, Topic};
 use crate::api::units::DurationText;
+use crate::api::work_files::in_work_dir;
 use crate::domain::{AllocationId, JobId, Rejection, TaskManagerId};
 use crate::http::access::Actor;
 use crate::http::relay::job::{self, JobWork};
@@ -49,6 +50,44 @@ pub(crate) async fn list_processes(
     let (task, after) = (query.take::<u32>("task")?, query.take::<u64>("after")?.unwrap_or(0));
     query.finish()?;
     let permit = relay::permit(&app, &actor)?;
+    Ok(json(&processes(&app, job_id, task, after, &permit).await?, permit))
+}
+
+/// The succeeded attempts whose results neither the store nor an agent has. A machine that is merely slow
+/// to answer has lost nothing.
+pub(super) async fn lost_results(
+    app: &App,
+    actor: &Actor,
+    job: &JobId,
+    task: Option<u32>,
+) -> Result<BTreeSet<AllocationId>, Refusal> {
+    let mut lost = JobWork::of(&app.state(), job)?.succeeded_with_results(task);
+    let mut next = Some(0);
+    while let Some(after) = next
+        && !lost.is_empty()
+    {
+        let page = processes(app, job.clone(), task, after, &relay::permit(app, actor)?).await?;
+        for kept in page.items.iter().filter(|process| !process.removed && !process.work_removed) {
+            lost.remove(&kept.allocation_id);
+        }
+        lost.retain(|_, agent| !(page.unreachable.contains(agent) && job::is_present(&app.state(), agent)));
+
+        if page.store_unreachable && !lost.is_empty() {
+            let problem = "the store does not answer, so it is not known which results are lost";
+            return Err(Refusal::new(ProblemCode::StoreUnavailable, problem));
+        }
+        next = page.next_after;
+    }
+    Ok(lost.into_keys().collect())
+}
+
+async fn processes(
+    app: &App,
+    job_id: JobId,
+    task: Option<u32>,
+    after: u64,
+    permit: &Arc<Permit>,
+) -> Result<Processes, Refusal> {
     let mut page = Processes::default();
     let (holders, ended, after) = {
         let state = app.state();
@@ -62,7 +101,7 @@ pub(crate) async fn list_processes(
     let question = Question { job_id, after, topic: Topic::Processes { task } };
     let mut answers = FuturesUnordered::new();
     for agent in holders.iter().cloned() {
-        let asked = ask(app.clone(), agent.clone(), question.clone(), Arc::clone(&permit));
+        let asked = ask(app.clone(), agent.clone(), question.clone(), Arc::clone(permit));
         answers.push(async move { (agent, asked.await) });
     }
     while let Some((agent, answer)) = answers.next().await {
@@ -78,7 +117,7 @@ pub(crate) async fn list_processes(
         }
     }
     page.unreachable.sort();
-    add_stored(&app, &question, task, &mut page).await?;
+    add_stored(app, &question, task, &mut page).await?;
     page.next_after = page.items.get(PROCESSES_PER_PAGE - 1).map(|last| last.fencing_token);
     let is_absent = |(token, agent): &&(u64, TaskManagerId)| {
         task.is_none()
@@ -98,8 +137,7 @@ pub(crate) async fn list_processes(
     if page.unreachable.iter().any(|agent| job::is_present(&state, agent)) {
         page.complete_up_to = after;
     }
-    drop(state);
-    Ok(json(&page, permit))
+    Ok(page)
 }
 
 /// Adds the processes that only the store has. An agent whose attempts are all stored is not missed.
@@ -172,7 +210,7 @@ pub(crate) async fn list_process_files(
     path: PathParameters,
     mut query: QueryParameters,
 ) -> Result<Response, Refusal> {
-    let (file, cursor) = (file_path(&mut query)?, query.take("cursor")?);
+    let (file, cursor) = (file_path(&app, &path, &mut query)?, query.take("cursor")?);
     read(&app, &actor, &path, query, |id| Topic::Files { id, path: file, cursor }).await
 }
 
@@ -191,13 +229,17 @@ pub(crate) async fn get_process_file(
     path: PathParameters,
     mut query: QueryParameters,
 ) -> Result<Response, Refusal> {
-    let file = file_path(&mut query)?;
+    let file = file_path(&app, &path, &mut query)?;
     let (offset, version) = (query.take("offset")?.unwrap_or(0), query.take("version")?);
     read(&app, &actor, &path, query, |id| Topic::Content { id, path: file, offset, version }).await
 }
 
-fn file_path(query: &mut QueryParameters) -> Result<String, Refusal> {
-    let path: String = query.take("path")?.unwrap_or_default();
+fn file_path(app: &App, route: &PathParameters, query: &mut QueryParameters) -> Result<String, Refusal> {
+    let mut path: String = query.take("path")?.unwrap_or_default();
+    if path.starts_with('/') && !app.state().job_details(&route.get("job_id")?).images.is_empty() {
+        path = in_work_dir(&path);
+    }
+
     if path.len() > PATH_BYTES_MAX || path.starts_with('/') || path.contains('\0') {
         let rule = format!(
             "it is relative to the working directory, and has at most {PATH_BYTES_MAX} bytes and no NUL"

@@ -45,13 +45,33 @@ fn queue_of(app: &App, actor: &Actor, mut query: QueryParameters) -> Result<Queu
     Ok(queue)
 }
 
+fn payer_of(app: &App, actor: &Actor, mut query: QueryParameters) -> Result<QueueName, Refusal> {
+    let Some(id) = query.take::<JobId>("job")? else { return queue_of(app, actor, query) };
+    query.finish()?;
+
+    let state = app.state();
+    match state.jobs().get(&id) {
+        Some(job) if job.is_running() && actor.sees_queue(&state, &job.queue) => Ok(job.queue.clone()),
+        _ => Err(Refusal::from(&Rejection::UnknownJob(id))),
+    }
+}
+
 /// Whether the cluster has a store, and how full it is.
-#[utoipa::path(get, path = "/v1/store", tag = "Store", responses((status = 200, body = StoreStatus)))]
+#[utoipa::path(get, path = "/v1/store", tag = "Store", params(
+        ("bytes" = Option<u64>, Query, description = "Refuses as an upload of this size would be refused"),
+        ("job" = Option<String>, Query, description = "The job of that upload"),
+        ("queue" = Option<String>, Query, description = "Or its queue; the default is that of a new job")),
+    responses((status = 200, body = StoreStatus)))]
 pub(crate) async fn get_store(
     State(app): State<App>,
-    query: QueryParameters,
+    actor: Actor,
+    mut query: QueryParameters,
 ) -> Result<Answer<StoreStatus>, Refusal> {
-    query.finish()?;
+    match query.take("bytes")? {
+        Some(bytes) => store::open(&app)?.check_room(&payer_of(&app, &actor, query)?, bytes)?,
+        None => query.finish()?,
+    }
+
     match store::open(&app) {
         Err(refusal) if refusal.code() == ProblemCode::NoStore => Ok(answer(&app, StoreStatus::default())),
         opened => Ok(answer(&app, opened?.status())),
@@ -95,7 +115,7 @@ pub(crate) async fn put_chunk(
 /// Makes a folder of stored chunks. A batch or a request of that queue must name it within an hour.
 ///
 /// The chunks are a tar stream of files, directories and symbolic links. Each directory comes before its
-/// entries.
+/// entries. A JSON list with `[MODE, SECONDS, NANOSECONDS]` for each entry may follow its two closing blocks.
 #[utoipa::path(post, path = "/v1/store/dirs", tag = "Store", request_body = NewDir,
     params(("queue" = Option<String>, Query, description = "The queue of the job; the default is that of a new job")),
     responses((status = 200, body = Dir)))]

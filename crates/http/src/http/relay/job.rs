@@ -1,13 +1,13 @@
 //! What the replicated state says about the launched work of one job.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::api::launch_terms::LaunchTerms;
 use crate::api::{Problem, ProblemCode};
 use crate::domain::allocation::{Allocation, AllocationPhase, EndedAllocation};
 use crate::domain::job::{Job, JobEnd, JobPhase};
 use crate::domain::{
-    AllocationId, AttemptCause, BatchPhase, JobId, Rejection, State, TaskManagerId, WorkSpec,
+    AllocationId, AttemptCause, AttemptOutcome, BatchPhase, JobId, Rejection, State, TaskManagerId, WorkSpec,
 };
 use crate::http::response::error::Refusal;
 
@@ -95,6 +95,18 @@ impl<'a> JobWork<'a> {
         let ended =
             meant.filter(|record| !is_stored(record.allocation)).filter_map(|record| own.machine_of(record));
         ended.cloned().chain(self.launched(task).into_iter().map(|(_, agent)| agent)).collect()
+    }
+
+    /// The succeeded attempts of one task or of all, with their machines, if the batch names results.
+    pub(crate) fn succeeded_with_results(&self, task: Option<u32>) -> BTreeMap<AllocationId, TaskManagerId> {
+        let Some(own) = self.state.attempts_of(self.id) else { return BTreeMap::new() };
+        if !self.job.is_running() || !self.names_results() {
+            return BTreeMap::new();
+        }
+
+        let succeeded = own.records.values().filter(|record| record.outcome == AttemptOutcome::Succeeded);
+        let meant = succeeded.filter(|record| task.is_none_or(|task| record.task == task));
+        meant.filter_map(|record| Some((record.allocation, own.machine_of(record)?.clone()))).collect()
     }
 
     /// Whether its batch names the files that matter.

@@ -3,6 +3,7 @@
 //! A leader counts its own writes, and each sweep replaces the counts by what it has listed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::MutexGuard;
 use std::time::{Duration, Instant};
 
 use super::{OpenStore, ServiceError, unavailable};
@@ -127,14 +128,22 @@ impl OpenStore {
         Ok(())
     }
 
-    pub(super) fn charge(&self, payer: &Payer, bytes: u64) -> Result<(), ServiceError> {
-        let Payer { queue, job } = payer;
+    /// Fails as a write of so many bytes would.
+    pub(crate) fn check_room(&self, queue: &QueueName, bytes: u64) -> Result<(), ServiceError> {
+        self.accounts_with_room(queue, bytes).map(drop)
+    }
+
+    fn accounts_with_room(
+        &self,
+        queue: &QueueName,
+        bytes: u64,
+    ) -> Result<MutexGuard<'_, Accounts>, ServiceError> {
         let host = &self.host;
         let limit = self.service.size_bytes;
         let now = host.clock().now();
         let state = host.replica().read();
         let mut accounts = self.accounts();
-        let total = accounts.total + bytes;
+        let total = accounts.total.saturating_add(bytes);
         let refused = |detail: String| {
             Err(ServiceError::new(
                 ProblemCode::LimitReached,
@@ -143,19 +152,26 @@ impl OpenStore {
         };
         if total > limit {
             accounts.refused_at = Some(now);
-            return refused(format!("the store is full, with its {limit} bytes"));
+            return refused(format!(
+                "the store is full, with its {limit} bytes, and has no room for {bytes}"
+            ));
         }
         let held = || accounts.by_queue.iter().chain([(queue, bytes)]);
         if host.enforces_shares() && !state.is_within_share(queue, limit, total, held()) {
             host.note_used_share(WHAT, queue);
             return refused(format!("queue `{queue}` has used up its share of the {limit} {WHAT}"));
         }
-        accounts.total = total;
+        Ok(accounts)
+    }
+
+    pub(super) fn charge(&self, Payer { queue, job }: &Payer, bytes: u64) -> Result<(), ServiceError> {
+        let mut accounts = self.accounts_with_room(queue, bytes)?;
+        accounts.total += bytes;
         accounts.by_queue.add(queue, bytes);
         if let Some(folder) = job {
             let job = accounts.jobs.entry(folder.clone()).or_default();
             job.bytes += bytes;
-            job.written_ms = host.clock().wall_ms();
+            job.written_ms = self.host.clock().wall_ms();
             job.queue = Some(queue.clone());
         }
         Ok(())

@@ -191,6 +191,7 @@ impl OpenStore {
         let mut status = StoreStatus::default();
         status.configured = true;
         status.used_bytes = self.accounts().total();
+        status.full = self.accounts().is_full(self.host.clock().now());
         status.size_bytes = self.service.size_bytes;
         status.retention = self.service.retention.into();
         status.available = self.service.problem().is_none();

@@ -60,7 +60,7 @@ impl OpenStore {
                     listing.content = content;
                     Finding::Files(listing)
                 }
-                None => directory(&record.files, path, cursor.as_deref()),
+                None => directory(&record, path, cursor.as_deref()),
             },
             Topic::Content { path, offset, version, .. } => match record.files.get(&normalized(path)) {
                 Some(file) if version.is_none_or(|wanted| wanted == file.version) => Finding::Content {
@@ -100,10 +100,10 @@ fn entry(path: &str, file: Option<&StoredResult>) -> FileEntry {
     }
 }
 
-fn directory(files: &BTreeMap<String, StoredResult>, path: &str, cursor: Option<&str>) -> Finding {
+fn directory(record: &ProcessRecord, path: &str, cursor: Option<&str>) -> Finding {
     let mut prefix = normalized(path);
     prefix.extend((!prefix.is_empty()).then_some('/'));
-    let later = files.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
+    let later = record.files.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
     let mut children = BTreeMap::new();
     for (inner, file) in later.map_while(|(path, file)| Some((path.strip_prefix(&prefix)?, file))) {
         let (name, file) = inner.split_once('/').map_or((inner, Some(file)), |(name, _)| (name, None));
@@ -121,6 +121,7 @@ fn directory(files: &BTreeMap<String, StoredResult>, path: &str, cursor: Option<
     listing.items = items;
     listing.next_cursor = next_cursor;
     listing.only_results = true;
+    listing.incomplete = record.is_incomplete;
     Finding::Files(listing)
 }
 

@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 use super::accounts::JobUse;
 use super::{Host, OpenStore, ServiceError, StoreService, chunk_key, dirs, locked, results};
 use crate::api::flink;
-use crate::domain::{BatchPhase, Holdings, Job, QueueName, SessionNumber, State};
+use crate::api::launch_terms::LaunchTerms;
+use crate::domain::{BatchJob, BatchPhase, Holdings, Job, QueueName, SessionNumber, State, limits};
 use crate::store::Object;
 
 /// Released log filters name this target.
@@ -111,8 +112,7 @@ fn is_retained(state: &State, job: &Job, retention_ms: u64) -> bool {
 /// The keys of the folders from which a task may still start.
 fn needed_dirs(state: &State, retention_ms: u64) -> BTreeSet<String> {
     let jobs = state.jobs().values().filter(|job| is_retained(state, job, retention_ms));
-    let batches =
-        jobs.filter_map(|job| job.batch.as_ref()).filter(|batch| batch.phase() != BatchPhase::Succeeded);
+    let batches = jobs.filter_map(|job| job.batch.as_ref()).filter(|batch| may_run_again(state, batch));
     let of_batches = batches.map(|batch| &batch.spec.requirement.work);
     let others =
         state.allocations().values().filter(|held| held.batch_task().is_none()).map(|held| &held.work);
@@ -171,8 +171,11 @@ impl OpenStore {
             let is_unneeded = |(prefix, used): &(String, JobUse)| {
                 let is_old = wall_ms >= used.written_ms.saturating_add(retention_ms);
                 match job_of(state, prefix) {
-                    // The state's time stands still in an idle cluster, so the age of the files decides.
-                    Some(job) => !job.is_running() || (is_old && has_ended(job)),
+                    // The state's time stands still in an idle cluster, so the wall clock decides.
+                    Some(job) => {
+                        !job.is_running()
+                            || (is_old && has_ended_before(job, wall_ms.saturating_sub(retention_ms)))
+                    }
                     None => used.queue.is_some() || is_old,
                 }
             };
@@ -272,6 +275,14 @@ impl OpenStore {
     }
 }
 
-fn has_ended(job: &Job) -> bool {
-    job.batch.as_ref().is_none_or(|batch| batch.ended_at.is_some())
+fn has_ended_before(job: &Job, wall_ms: u64) -> bool {
+    job.batch.as_ref().is_none_or(|batch| batch.ended_at.is_some_and(|at| at.0 <= wall_ms))
+}
+
+/// A task that has succeeded runs again only if its results were lost.
+fn may_run_again(state: &State, batch: &BatchJob) -> bool {
+    let launch = batch.spec.requirement.work.as_ref().and_then(|work| work.launch.as_ref());
+    let files = || launch.and_then(|launch| LaunchTerms(&launch.env).files().ok()).unwrap_or_default();
+    let is_recent = batch.ended_at.is_none_or(|at| state.now() < at.after(limits::RETRY_INPUTS_RETENTION_MS));
+    batch.phase() != BatchPhase::Succeeded || (is_recent && files().results.len() > files().required.len())
 }

@@ -1,8 +1,11 @@
 //! Judges and records the end of each attempt of a batch. Every end of an allocation comes through here.
 //!
 //! - An attempt has succeeded only if its process exited with status 0 before anything told it to stop.
+//! - If its batch requires results, the store must have them too.
 //! - An end that the cluster, an operator or the machine caused uses up no retry. `model/attempt.rs` bounds
 //!   such ends.
+
+use std::sync::Arc;
 
 use super::Transaction;
 use super::shape::{check_length, invalid};
@@ -10,8 +13,8 @@ use crate::domain::model::attempt::history::ATTEMPT_RECORDS_MAX;
 use crate::domain::model::batch::results::AttemptSummary;
 use crate::domain::{
     Allocation, AllocationId, AttemptCause, AttemptOutcome, AttemptRecord, AttemptResult, Command, Condition,
-    EndReason, EndedAttempt, FeatureLevel, JobId, LogicalTime, ProcessEnd, ProcessExit, Rejection, Reply,
-    StopNotice, StoppedBy, TaskManagerId, Verdict, limits,
+    EndReason, EndedAttempt, Exit, FeatureLevel, JobId, LogicalTime, ProcessEnd, ProcessExit, Rejection,
+    Reply, StopNotice, StoppedBy, TaskManagerId, Verdict, WorkSpec, limits,
 };
 
 /// How many of a job's newest records are searched for one that a late report completes.
@@ -24,6 +27,14 @@ pub(super) struct TaskEnd<'a> {
     pub(super) cause: Option<(&'a EndReason, AttemptCause)>,
     /// Until when the process may still run.
     pub(super) may_run_until: Option<LogicalTime>,
+    /// What its agent has reported.
+    pub(super) process: Option<&'a ProcessEnd>,
+}
+
+impl TaskEnd<'_> {
+    fn has_results(&self) -> bool {
+        self.process.is_some_and(|process| process.results_stored)
+    }
 }
 
 impl Transaction<'_> {
@@ -52,7 +63,7 @@ impl Transaction<'_> {
             verdict: is_judged.then(|| self.judge(allocation, reason, end)),
         };
         let job = &allocation.job;
-        self.record_attempt(allocation, &ended);
+        self.record_attempt(allocation, &ended, end.has_results());
         if is_judged && ended.result() == Some(AttemptResult::Succeeded) {
             self.note_success_on(&allocation.task_manager, job);
         }
@@ -65,7 +76,16 @@ impl Transaction<'_> {
 
     fn judge(&self, allocation: &Allocation, reason: &EndReason, end: TaskEnd<'_>) -> Verdict {
         let (job, machine) = (&allocation.job, &allocation.task_manager);
+        let lacks_results = WorkSpec::requires_results(allocation.work.as_deref()) && !end.has_results();
+        // The time limit has passed while the results waited for the store.
+        let is_store_late = lacks_results
+            && *reason == EndReason::MaxDuration
+            && end.process.is_some_and(ProcessEnd::has_finished);
+
         let cause = match end.cause {
+            _ if lacks_results && AttemptResult::of(reason) == Some(AttemptResult::Succeeded) => {
+                AttemptCause::ResultMissing
+            }
             Some((of_reason, cause)) if of_reason == reason => cause,
             // An operator has removed a lost TaskManager.
             _ if *reason == EndReason::TaskManagerLeft && allocation.unreachable_until().is_some() => {
@@ -74,6 +94,7 @@ impl Transaction<'_> {
             _ => AttemptCause::of(reason),
         };
         let is_suspect = match reason {
+            _ if is_store_late => false,
             EndReason::Exited { exit, .. } => exit.code != Some(0) && !exit.out_of_memory,
             EndReason::MaxDuration | EndReason::StartFailed(_) => !reason.has_unusable_image(),
             _ => false,
@@ -100,14 +121,14 @@ impl Transaction<'_> {
         let ran_for_ms = self.state.now.0.saturating_sub(allocation.granted_at.0);
         Verdict {
             cause,
-            is_excused,
+            is_excused: is_excused || is_store_late,
             suspect: is_suspect.then(|| machine.clone()),
             interruption_points: cause
                 .interruption_points(ran_for_ms, returns_as == Some(Condition::Drained)),
         }
     }
 
-    fn record_attempt(&mut self, allocation: &Allocation, ended: &EndedAttempt) {
+    fn record_attempt(&mut self, allocation: &Allocation, ended: &EndedAttempt, results_stored: bool) {
         let Some(verdict) = &ended.verdict else { return };
         let is_cancelled =
             self.batch_of(&allocation.job).is_some_and(|batch| batch.is_cancelling(ended.index));
@@ -129,6 +150,7 @@ impl Transaction<'_> {
             },
             out_of_memory: exit.is_some_and(|exit| exit.out_of_memory),
             left_processes: false,
+            results_stored,
         };
         self.state.extension.attempts.add(&allocation.job, &ended.task_manager, record, ATTEMPT_RECORDS_MAX);
     }
@@ -167,14 +189,17 @@ impl Transaction<'_> {
         // First, because the released members of the report have only the nearest reason.
         for end in ends {
             if let Some((reason, cause)) = self.reason_of_stop(id, end) {
-                let task_end = TaskEnd { cause: Some((&reason, cause)), may_run_until: None };
+                let task_end = TaskEnd { cause: Some((&reason, cause)), ..TaskEnd::default() };
                 self.end_stopped_with(end.allocation, reason.clone(), task_end);
+            } else if end.results_stored && end.has_finished() {
+                self.end_with_results(id, end);
             }
         }
         let reply = self.execute(command)?;
         for end in ends {
             if self.held_by(id, end.allocation).is_some_and(|held| held.stopping().is_some()) {
-                self.end_stopped(end.allocation, EndReason::NotHeld);
+                let task_end = TaskEnd { process: Some(end), ..TaskEnd::default() };
+                self.end_stopped_with(end.allocation, EndReason::NotHeld, task_end);
             }
             self.complete_record(id, end);
         }
@@ -184,6 +209,17 @@ impl Transaction<'_> {
             }
         }
         Ok(reply)
+    }
+
+    /// The task has succeeded, also if its time limit has passed during the upload.
+    fn end_with_results(&mut self, machine: &TaskManagerId, end: &ProcessEnd) {
+        let Some(held) = self.held_by(machine, end.allocation) else { return };
+        let exit = Arc::new(Exit { code: Some(0), ..Exit::default() });
+        let reason = EndReason::Exited { exit, requirement: held.requirement.clone() };
+
+        self.activate(machine, end.allocation);
+        let task_end = TaskEnd { process: Some(end), ..TaskEnd::default() };
+        self.end_allocations_with([end.allocation], &reason, task_end);
     }
 
     fn held_by(&self, machine: &TaskManagerId, id: AllocationId) -> Option<&Allocation> {

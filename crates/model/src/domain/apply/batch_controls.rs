@@ -3,15 +3,15 @@
 //! A batch that waits for another has no demand, so the scheduler does not see it. The command that ends the
 //! other batch also gives it its demand, so no fail-over can come between the two.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Transaction;
 use super::shape::{check_length, check_requirement, invalid};
 use crate::domain::model::batch::controls::Controls;
 use crate::domain::{
-    BatchControl, BatchJob, BatchOptions, BatchPhase, BatchSpec, Dependency, EndReason, JobId, KnownEnd,
-    Rejection, Reply, Requirement, limits,
+    AllocationId, AttemptCause, AttemptOutcome, BatchControl, BatchJob, BatchOptions, BatchPhase, BatchSpec,
+    Dependency, EndReason, JobId, KnownEnd, Rejection, Reply, Requirement, limits,
 };
 
 impl Transaction<'_> {
@@ -107,7 +107,45 @@ impl Transaction<'_> {
         Ok(Reply::Done)
     }
 
-    fn retry(&mut self, id: &JobId, index: Option<u32>) -> Result<(), Rejection> {
+    pub(super) fn retry_lost(
+        &mut self,
+        id: &JobId,
+        task: Option<u32>,
+        lost: &BTreeSet<AllocationId>,
+    ) -> Result<Reply, Rejection> {
+        let batch = self.job_of(id, None)?.batch.as_deref();
+        let Some(batch) = batch.filter(|batch| task.is_none() || !batch.is_gang()) else {
+            return self.control_batch(id, BatchControl::Retry(task));
+        };
+        self.check_retry(id)?;
+
+        let records = self.state.attempts_of(id).into_iter().flat_map(|own| own.records.iter());
+        let succeeded: Vec<_> = records
+            .filter(|(_, record)| {
+                let is_meant = task.is_none_or(|task| task == record.task);
+                is_meant
+                    && record.outcome == AttemptOutcome::Succeeded
+                    && batch.phase_of(record.task) == BatchPhase::Succeeded
+            })
+            .map(|(number, record)| (*number, batch.unit_of(record.task), record.allocation))
+            .collect();
+        let units: BTreeSet<u32> =
+            succeeded.iter().filter(|(.., id)| lost.contains(id)).map(|(_, unit, _)| *unit).collect();
+
+        for (number, ..) in succeeded.iter().filter(|(_, unit, _)| units.contains(unit)) {
+            let own = self.state.extension.attempts.of_job_mut(id);
+            if let Some(record) = own.and_then(|own| own.records.get_mut(number)) {
+                record.outcome = AttemptOutcome::Interrupted;
+                record.cause = AttemptCause::ResultLost;
+            }
+        }
+        for unit in units {
+            self.change_batch(id, |batch| batch.withdraw_success(unit));
+        }
+        self.control_batch(id, BatchControl::Retry(task))
+    }
+
+    fn check_retry(&self, id: &JobId) -> Result<(), Rejection> {
         let job = self.job_of(id, None)?;
         let batch = job.batch.as_deref().expect("the job has a batch");
         if let Some(Dependency { job: other, .. }) = batch.impossible_dependency() {
@@ -117,6 +155,13 @@ impl Transaction<'_> {
         if super::inputs::check_uploaded(job, batch.spec.requirement.work.as_deref()).is_err() {
             return Err(invalid("job_id", "the cluster no longer has its input files; submit a new job"));
         }
+        Ok(())
+    }
+
+    fn retry(&mut self, id: &JobId, index: Option<u32>) -> Result<(), Rejection> {
+        self.check_retry(id)?;
+        let batch = self.batch_of(id).expect("the job has a batch");
+
         // Failures from before level 4 have no record.
         let failures = batch.failed_attempts.iter().map(|ended| (ended.index, ended.attempt));
         let records = self.state.attempts_of(id).into_iter().flat_map(|own| own.records.values());

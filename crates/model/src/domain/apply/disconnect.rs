@@ -12,9 +12,9 @@ use super::registration::Registration;
 use crate::domain::capacity::Availability;
 use crate::domain::devices::position_of;
 use crate::domain::{
-    Allocation, AllocationId, AllocationPhase, DeviceRoom, EndReason, Event, Job, Lingering, LogicalTime,
-    Offer, OnDisconnect, Rejection, ResourceProfile, State, Stopping, TakenSlots, TaskManager, TaskManagerId,
-    WorkSpec,
+    Allocation, AllocationId, AllocationPhase, DeviceRoom, EndReason, Event, FeatureLevel, Job, Lingering,
+    LogicalTime, Offer, OnDisconnect, Rejection, ResourceProfile, State, Stopping, TakenSlots, TaskManager,
+    TaskManagerId, WorkSpec,
 };
 
 /// The time for a TaskManager to notice its deadline and kill the work.
@@ -96,7 +96,11 @@ impl Transaction<'_> {
     /// Ends an allocation by the cluster's own decision: at once, or when its work has stopped.
     pub(super) fn evict(&mut self, id: AllocationId, reason: EndReason) {
         let allocation = self.allocation(id);
-        if allocation.sole_copy_kept_for_ms().is_none() {
+        // If this member's machine is dead, that has made the others fail. So the verdict waits for it.
+        let awaits_machine = matches!(reason, EndReason::GangStopped(_))
+            && self.state.feature_level() >= FeatureLevel::FIVE
+            && allocation.work.as_ref().is_some_and(|work| work.launch.is_some());
+        if allocation.sole_copy_kept_for_ms().is_none() && !awaits_machine {
             return self.end_allocation(id, reason);
         }
         if allocation.stopping().is_some() {

@@ -21,6 +21,7 @@ impl Transaction<'_> {
             }
             ExtendedCommand::SubmitBatch { .. } => Err(invalid("command", "only a batch has options")),
             ExtendedCommand::ControlBatch { job, control } => self.control_batch(job, *control),
+            ExtendedCommand::RetryLost { job, task, lost } => self.retry_lost(job, *task, lost),
             ExtendedCommand::NextJobNumber => Ok(ExtendedReply::JobNumber(self.next_job_number()).into()),
             ExtendedCommand::Report { command, ends } => self.report_with_ends(command, ends),
             ExtendedCommand::PinImage { allocation, digest } => {

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Transaction;
-use crate::domain::RefusalReason;
 use crate::domain::model::machine_health::{BLAMES_MIN, Blame};
 use crate::domain::{
-    BatchJob, Condition, JobId, LogicalTime, MachineHealth, QueueName, TaskManager, TaskManagerId, WorkSpec,
+    BatchJob, Condition, JobId, LogicalTime, MachineHealth, QueueName, RefusalReason, TaskManager,
+    TaskManagerId, WorkSpec,
 };
 
 const QUARANTINE_MS: u64 = 3_600_000;
@@ -47,7 +47,7 @@ impl Transaction<'_> {
             };
             let empty = entry.shape.emptied();
             let has_launcher = empty.allows(id, work) != Err(RefusalReason::NoLauncher);
-            if has_launcher && empty.serves(self.state.lineage(&job.queue), work).is_ok() {
+            if has_launcher && empty.serves(self.state.lineage_of(id, job, work), work).is_ok() {
                 let by_devices = WorkSpec::devices_of(work)
                     .map_or(u32::MAX, |demand| empty.devices().slots_possible(demand));
                 missing =

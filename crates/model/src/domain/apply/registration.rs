@@ -159,8 +159,13 @@ impl Transaction<'_> {
         let (mut capabilities, worker) = (given.clone(), self.state.pools().workers().get(id));
         capabilities.kept_for.pool = worker.map(|worker| worker.template.queues.clone()).unwrap_or_default();
         let rules = registration.launchers.iter().flat_map(|rules| rules.iter());
-        let with_images = rules.filter_map(|(name, rule)| Some((name.clone(), rule.usable_images()?)));
+        let with_images =
+            rules.clone().filter_map(|(name, rule)| Some((name.clone(), rule.usable_images()?)));
         capabilities.kept_for.images = with_images.collect();
+        if self.state.feature_level() >= FeatureLevel::FIVE {
+            capabilities.kept_for.for_people =
+                rules.filter(|(_, rule)| rule.as_owner).map(|(name, _)| name.clone()).collect();
+        }
         Ok(capabilities)
     }
 

@@ -11,11 +11,10 @@ use crate::codec::FeatureLevel;
 use crate::domain::allocation::{AllocationPhase, EndReason, FailureCause};
 use crate::domain::event::Event;
 use crate::domain::ids::{AllocationId, Epoch, LogicalTime, TaskManagerId};
-use crate::domain::limits;
 use crate::domain::model::cordons::KeptCordon;
 use crate::domain::outcome::{Rejection, Reply};
 use crate::domain::task_manager::{Condition, TaskManager};
-use crate::domain::{Exit, Health, MachineHealth};
+use crate::domain::{Exit, Health, MachineHealth, limits};
 
 impl Transaction<'_> {
     /// An operator removes a TaskManager. Its tasks start again when an agent that still answers has stopped
@@ -37,7 +36,11 @@ impl Transaction<'_> {
         may_run_until: Option<LogicalTime>,
     ) -> Result<Reply, Rejection> {
         let held: Vec<_> = self.task_manager(id)?.slots.allocations().copied().collect();
-        self.end_allocations_with(held, &EndReason::TaskManagerLeft, TaskEnd { cause: None, may_run_until });
+        self.end_allocations_with(
+            held,
+            &EndReason::TaskManagerLeft,
+            TaskEnd { may_run_until, ..TaskEnd::default() },
+        );
         self.forget_task_manager(id);
         Ok(Reply::Done)
     }
@@ -225,7 +228,7 @@ impl Transaction<'_> {
         held.map(|held| held.phase)
     }
 
-    fn activate(&mut self, task_manager: &TaskManagerId, id: AllocationId) -> bool {
+    pub(super) fn activate(&mut self, task_manager: &TaskManagerId, id: AllocationId) -> bool {
         let held = self.state.allocations.get_mut(&id).filter(|held| held.task_manager == *task_manager);
         let Some(allocation) = held else { return false };
         if allocation.phase == AllocationPhase::Pending {

@@ -1,9 +1,11 @@
 //! The commands beyond the released `Command`. Variants may only be appended.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::codec::level_5;
 use crate::domain::{
     AllocationId, BatchControl, BatchOptions, Command, CredentialCommand, JobId, LauncherRules, Name,
     ProcessEnd, Reply,
@@ -67,6 +69,16 @@ pub enum ExtendedCommand {
         /// 0 is off.
         usage_half_life_ms: u64,
     },
+    /// A retry that also runs the tasks whose results were lost.
+    RetryLost {
+        /// The job.
+        #[serde(with = "level_5::variant")]
+        job: JobId,
+        /// The one task, or all.
+        task: Option<u32>,
+        /// The succeeded attempts that neither the store nor an agent has.
+        lost: BTreeSet<AllocationId>,
+    },
 }
 
 impl ExtendedCommand {
@@ -78,9 +90,11 @@ impl ExtendedCommand {
             | Self::Report { command, .. }
             | Self::ChangeSettings { command, .. }
             | Self::SubmitBatch { command, .. } => Some(command),
-            Self::ControlBatch { .. } | Self::NextJobNumber | Self::PinImage { .. } | Self::Credential(_) => {
-                None
-            }
+            Self::ControlBatch { .. }
+            | Self::RetryLost { .. }
+            | Self::NextJobNumber
+            | Self::PinImage { .. }
+            | Self::Credential(_) => None,
         }
     }
 }

@@ -5,6 +5,7 @@ use crate::domain::model::attempt::history::ATTEMPT_RECORDS_MAX;
 use crate::domain::model::batch::count;
 use crate::domain::{
     AttemptCause, AttemptOutcome, BatchJob, BatchPhase, DependencyState, Job, JobId, ProcessExit, State,
+    WorkSpec,
 };
 
 pub(super) fn tasks_finish_once(previous: &State, state: &Checked<'_>) -> Finding {
@@ -16,7 +17,7 @@ pub(super) fn tasks_finish_once(previous: &State, state: &Checked<'_>) -> Findin
         let was_retried = earlier.controls.reopenings < batch.controls.reopenings;
         let may_be_open = |index: &u32| match earlier.phase_of(*index) {
             BatchPhase::Waiting | BatchPhase::Running => true,
-            BatchPhase::Succeeded => false,
+            BatchPhase::Succeeded => was_retried && has_lost_results(state, id, batch, *index),
             BatchPhase::Failed => was_retried,
             BatchPhase::Cancelled => was_retried || earlier.open.contains_key(index),
         };
@@ -25,6 +26,13 @@ pub(super) fn tasks_finish_once(previous: &State, state: &Checked<'_>) -> Findin
         })?;
     }
     Ok(())
+}
+
+fn has_lost_results(state: &State, id: &JobId, batch: &BatchJob, unit: u32) -> bool {
+    state.attempts_of(id).is_some_and(|own| {
+        let mut lost = own.records.values().filter(|record| record.cause == AttemptCause::ResultLost);
+        own.dropped > 0 || lost.any(|record| batch.unit_of(record.task) == unit)
+    })
 }
 
 fn earlier_batch<'a>(previous: &'a State, id: &JobId, job: &Job) -> Option<&'a BatchJob> {
@@ -103,7 +111,9 @@ pub(super) fn records_agree_with_their_batches(state: &Checked<'_>) -> Finding {
             let is_own_exit = (record.cause, record.exit) == (AttemptCause::Exited, ProcessExit::Code(0));
             // A member of a gang waits for the others.
             let is_done = batch.is_gang() || batch.phase_of(record.task) == BatchPhase::Succeeded;
-            require(is_own_exit && is_done, || {
+            let has_results =
+                record.results_stored || !WorkSpec::requires_results(batch.spec.requirement.work.as_deref());
+            require(is_own_exit && is_done && has_results, || {
                 format!("task {} of job {id} has a false success", record.task)
             })?;
         }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::{Checked, Finding, require};
 use crate::codec::FeatureLevel;
 use crate::collections::cow_set::CowSet;
+use crate::domain::EndReason;
 use crate::domain::indexes::Indexes;
 use crate::domain::task_manager::Condition;
 
@@ -59,7 +60,12 @@ pub(super) fn nothing_on_the_lost(state: &Checked<'_>) -> Finding {
 
 pub(super) fn only_sole_copies_linger(state: &Checked<'_>) -> Finding {
     for (id, allocation) in state.each(&state.allocations) {
-        require(allocation.lingering.is_none() || allocation.sole_copy_kept_for_ms().is_some(), || {
+        let is_stopped_with_gang = allocation.unreachable_until().is_none()
+            && allocation
+                .stopping()
+                .is_some_and(|stopping| matches!(stopping.reason, EndReason::GangStopped(_)));
+        let may_linger = allocation.sole_copy_kept_for_ms().is_some() || is_stopped_with_gang;
+        require(allocation.lingering.is_none() || may_linger, || {
             format!("allocation {id} waits for work that may be replaced at once")
         })?;
     }

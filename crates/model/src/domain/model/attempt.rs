@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::allocation::{EndReason, RevocationCause};
 use super::ids::{AllocationId, LogicalTime, TaskManagerId};
+use crate::codec::level_5;
 
 /// A task fails when its interruptions have this many points. So it survives 4 crashes, 19 stops by its
 /// machines, 99 failures of bad machines, or 999 stops by the cluster.
@@ -37,6 +38,10 @@ pub enum AttemptCause {
     SlotStuck,
     SupervisorStopped,
     SupervisorLost,
+    /// The process has exited with status 0, and the store lacks a required result.
+    ResultMissing,
+    /// The attempt had succeeded. Its results were lost, and its owner runs the task again.
+    ResultLost,
 }
 
 impl AttemptCause {
@@ -81,6 +86,8 @@ impl AttemptCause {
             Self::SlotStuck => "slot_stuck",
             Self::SupervisorStopped => "supervisor_stopped",
             Self::SupervisorLost => "supervisor_lost",
+            Self::ResultMissing => "result_missing",
+            Self::ResultLost => "result_lost",
         }
     }
 
@@ -171,6 +178,16 @@ pub struct ProcessEnd {
     pub cpu_ms: Option<u64>,
     /// Whether it left processes behind that had to be killed.
     pub left_processes: bool,
+    /// Whether the store has its required results.
+    #[serde(with = "level_5")]
+    pub results_stored: bool,
+}
+
+impl ProcessEnd {
+    /// Whether it has exited with status 0 before anything told it to stop.
+    pub(crate) fn has_finished(&self) -> bool {
+        self.stopped_by.is_none() && self.code == Some(0)
+    }
 }
 
 /// Why a running task is going to be stopped.

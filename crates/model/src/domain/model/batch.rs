@@ -140,8 +140,11 @@ pub struct EndedAttempt {
 impl EndedAttempt {
     /// `None` for a member that was only stopped with its gang.
     pub fn result(&self) -> Option<AttemptResult> {
-        let is_excused = self.verdict.as_ref().is_some_and(|verdict| verdict.is_excused);
-        if is_excused { Some(AttemptResult::Interrupted) } else { AttemptResult::of(&self.reason) }
+        match &self.verdict {
+            Some(verdict) if verdict.is_excused => Some(AttemptResult::Interrupted),
+            Some(verdict) if verdict.cause == AttemptCause::ResultMissing => Some(AttemptResult::Failed),
+            _ => AttemptResult::of(&self.reason),
+        }
     }
 
     /// The name of the cause, if the reason has only the nearest.
@@ -263,6 +266,11 @@ impl BatchJob {
         } else {
             BatchPhase::Waiting
         }
+    }
+
+    /// Whether it is a gang with an attempt under way. A member without a slot has then ended.
+    pub fn is_gang_running(&self) -> bool {
+        self.is_gang() && self.ended_at.is_none() && !self.running.is_empty()
     }
 
     /// Why a task has failed for good.

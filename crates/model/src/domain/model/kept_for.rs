@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::ids::{Name, QueueName};
-use crate::codec::level_4;
+use crate::codec::{level_4, level_5};
 use crate::domain::{ImageRule, Lineage};
 
 /// The queues that may use a TaskManager. A job must pass each set, and an empty set admits every job.
@@ -21,6 +21,9 @@ pub struct KeptFor {
     /// The images of each launcher that has a rule for them. `apply` sets it.
     #[serde(with = "level_4")]
     pub images: BTreeMap<Name, ImageRule>,
+    /// The launchers that run work as its owner, who must be a person. `apply` sets it.
+    #[serde(with = "level_5")]
+    pub(crate) for_people: BTreeSet<Name>,
 }
 
 impl KeptFor {
@@ -29,6 +32,7 @@ impl KeptFor {
             |kept: &BTreeSet<QueueName>| kept.is_empty() || queue.names().any(|name| kept.contains(name));
         admits(&self.machine)
             && admits(&self.pool)
+            && !(queue.lacks_person && launcher.is_some_and(|name| self.for_people.contains(name)))
             && launcher.and_then(|name| self.launchers.get(name)).is_none_or(admits)
     }
 

@@ -45,6 +45,11 @@ impl WorkSpec {
     pub fn image(&self) -> Option<&str> {
         self.launch.as_ref()?.image()
     }
+
+    pub(crate) fn requires_results(work: Option<&Self>) -> bool {
+        let launch = work.and_then(|work| work.launch.as_ref());
+        launch.is_some_and(|launch| launch.env.contains_key(Launch::REQUIRES_RESULTS))
+    }
 }
 
 /// A process, named by a launcher that the agent's configuration defines.
@@ -68,6 +73,10 @@ impl Launch {
     /// The variable with the full name of the image. No earlier agent allows a name with a colon.
     #[doc(hidden)] // Internal.
     pub const IMAGE: &'static str = "slotkeeper:image";
+    /// The variable of a task that succeeds only with its results in the store.
+    #[doc(hidden)] // Internal.
+    pub const REQUIRES_RESULTS: &'static str = "slotkeeper:requires-results";
+
     /// Begins the cause of a failed start whose image the registry does not have or give.
     #[doc(hidden)] // Internal.
     pub const UNUSABLE_IMAGE: &'static str = "unusable image: ";

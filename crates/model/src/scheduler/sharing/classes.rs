@@ -21,6 +21,8 @@ pub(super) struct ClassKey {
     /// The slots of each part.
     pub(super) sizes: Vec<(Option<ResourceProfile>, DeviceDemand)>,
     pub(super) launcher: Option<Name>,
+    pub(super) image: Option<String>,
+    pub(super) lacks_person: bool,
     pub(super) strategy: Option<StrategyName>,
     /// Whether the jobs hold slots, so that `running_jobs_max` does not apply.
     pub(super) is_running: bool,

@@ -176,6 +176,8 @@ impl Scheduler {
             leaf,
             sizes: parts.iter().map(size).collect(),
             launcher: part.launcher().cloned(),
+            image: part.work.and_then(|work| work.image()).map(str::to_owned),
+            lacks_person: part.queue.lacks_person,
             strategy: part.rules.strategy.clone(),
             is_running: job.usage.slots > 0,
             only: is_special.then_some(ticket),

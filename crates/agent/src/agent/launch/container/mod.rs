@@ -7,6 +7,7 @@ mod accounts;
 pub(super) mod cdi;
 pub(super) mod runtime;
 mod specification;
+pub(super) mod start;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -27,6 +28,7 @@ pub(super) struct ContainerPlan {
     pub(super) hooks: serde_json::Map<String, serde_json::Value>,
     /// The image's user, if the work is to get that user's home directory.
     pub(super) home_of: Option<String>,
+    pub(super) code: Option<start::Code>,
 }
 
 /// A file or directory of the machine that a container sees.
@@ -69,10 +71,14 @@ impl Mount {
 
 /// A container that processes can enter. It ends with this handle and its last process.
 pub(super) struct Container {
-    /// Of users, mounts and IPC.
+    /// Of users, mounts and IPC, and perhaps a nested one of users.
     pub(super) namespaces: Vec<File>,
     pub(super) root: RootDir,
     pub(super) home: Option<PathBuf>,
+    /// The image's `WORKDIR`, if the command names a file in it.
+    pub(super) code_dir: Option<PathBuf>,
+    /// Whether `/sys/fs/cgroup` is the slot's cgroup, so that its processes need a namespace of cgroups.
+    pub(super) has_cgroup_namespace: bool,
     /// Shared locks, which keep the layers in the cache.
     _layers: Vec<File>,
 }

@@ -6,12 +6,14 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use rustix::process::Pid;
 
+use super::super::cgroup::Cgroup;
 use super::specification::Specification;
-use super::{Container, ContainerPlan, accounts};
+use super::{Container, ContainerPlan, Mount, accounts};
 use crate::agent::launch::images::LAYER_TREE;
 use crate::agent::launch::kernel::ProcessHandle;
 use crate::agent::launch::root_dir::RootDir;
@@ -20,11 +22,15 @@ use crate::agent::launch::user::{User, as_user, remove_owned};
 const TIMEOUT: Duration = Duration::from_secs(60);
 const LOG: &str = "log";
 const PID: &str = "pid";
+/// The id of the process that holds the nested user namespace.
+const NESTED_PID: &str = "nested-pid";
 /// Mounts the layers, and runs the runtime. crun refuses a machine that has controllers in both versions of
 /// cgroups, even where it is to use none, so it does not get to see version 2 there.
+/// With ids as its second argument, it also leaves a process in a nested user namespace that has them.
 const SCRIPT: &str = r#"mount -n -t overlay -o "$1" overlay root || exit
 [ ! -d /sys/fs/cgroup/unified ] || mount -n -t tmpfs tmpfs /sys/fs/cgroup/unified
-shift; exec "$@""#;
+[ -z "$2" ] || unshare $2 sh -c 'sleep 60 & echo $! >nested-pid' || exit
+shift 2; exec "$@""#;
 
 /// One container that is to be set up.
 pub(in crate::agent::launch) struct Setup<'a> {
@@ -36,6 +42,7 @@ pub(in crate::agent::launch) struct Setup<'a> {
     /// The home directory, unless the image has one.
     pub(in crate::agent::launch) home: &'a Path,
     pub(in crate::agent::launch) memory_bytes: u64,
+    pub(in crate::agent::launch) cgroup: Option<&'a Cgroup>,
     /// Makes a command run in `dir`, as the user and in the slot's cgroup.
     pub(in crate::agent::launch) confine: &'a dyn Fn(&mut Command) -> io::Result<()>,
 }
@@ -64,6 +71,7 @@ pub(in crate::agent::launch) fn find(runtimes: &[PathBuf], dir: &Path) -> Result
             user_name: "",
             home: dir,
             memory_bytes: 0,
+            cgroup: None,
             confine: &confine,
         };
         let tried = fs::create_dir(dir).and_then(|()| setup.create().map(drop));
@@ -85,20 +93,61 @@ impl Setup<'_> {
         self.plan.runtime.file_name().is_some_and(|name| name.to_string_lossy().contains("crun"))
     }
 
-    /// runc needs a mapping for root, and the namespace has only one user.
+    /// runc and the hooks of devices need the id 0, and its capabilities. The work then gets its own ids from a
+    /// nested user namespace.
+    fn needs_root(&self) -> bool {
+        !self.is_crun() || !self.plan.hooks.is_empty()
+    }
+
+    /// The cgroup that the container sees as the top one, in v2.
+    fn top_cgroup(&self) -> Option<&Path> {
+        // The systemd unit of release 0.4 forbids this namespace.
+        static IS_ALLOWED: LazyLock<bool> = LazyLock::new(|| {
+            Command::new("unshare")
+                .args(["--user", "--cgroup", "true"])
+                .output()
+                .is_ok_and(|tried| tried.status.success())
+        });
+        let dir = self.cgroup?.v2_dir()?;
+        IS_ALLOWED.then_some(dir)
+    }
+
+    /// Shows the slot's limits at the top of `/sys/fs/cgroup`. In v1 they are copies, because a second mount of
+    /// a controller would mislead a JVM.
+    fn limit_mounts(&self) -> io::Result<Vec<Mount>> {
+        if let Some(dir) = self.top_cgroup() {
+            return Ok(vec![Mount {
+                source: dir.to_owned(),
+                destination: "/sys/fs/cgroup".into(),
+                is_read_only: true,
+            }]);
+        }
+
+        let limits: Vec<_> = self.cgroup.into_iter().flat_map(Cgroup::v1_limits).collect();
+        let dir = self.dir;
+        let copy = |(destination, value): (PathBuf, Vec<u8>)| {
+            let source = dir.join(destination.file_name().unwrap_or_default());
+            fs::write(&source, value).map(|()| Mount { source, destination, is_read_only: false })
+        };
+        as_user(self.user, || limits.into_iter().map(copy).collect())
+    }
+
     fn ids(&self) -> (u32, u32) {
         let own = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
-        if self.is_crun() { self.user.map_or(own, |user| (user.uid, user.gid)) } else { (0, 0) }
+        self.user.map_or(own, |user| (user.uid, user.gid))
     }
 
     /// After a failure, a process of the runtime may be left in the slot.
     pub(in crate::agent::launch) fn create(&self) -> io::Result<Container> {
         let lock = |layer: &PathBuf| File::open(layer).and_then(|entry| entry.lock_shared().map(|()| entry));
         let layers = self.plan.layers.iter().map(lock).collect::<io::Result<_>>()?;
+        let (uid, gid) = self.ids();
+        let is_nested = self.needs_root();
         let specification = Specification {
             plan: self.plan,
             is_crun: self.is_crun(),
-            ids: self.ids(),
+            ids: (!is_nested).then_some((uid, gid)),
+            limits: self.limit_mounts()?,
             shared_memory_bytes: self.memory_bytes,
         };
         let Self { plan, dir, user, user_name, home, .. } = *self;
@@ -108,24 +157,32 @@ impl Setup<'_> {
         let mut create = Command::new("unshare");
         create
             .args(["--user", "--map-root-user", "--mount", "sh", "-c", SCRIPT, "sh", &overlay])
+            .arg(if is_nested { format!("--map-user={uid} --map-group={gid}") } else { String::new() })
             .arg(&plan.runtime);
         create.args(self.options()).args(["create", "--no-new-keyring", "--pid-file", PID, &id]);
-        let taken = self.run(create).and_then(|()| as_user(user, || take_over(dir)));
+        let taken = self.run(create).and_then(|()| as_user(user, || take_over(dir, is_nested)));
         if !self.is_crun() {
             let mut delete = Command::new(&plan.runtime);
             delete.args(self.options()).args(["delete", "--force", &id]);
             let _only_an_empty_cgroup_stays = self.run(delete);
         }
         let (namespaces, root) = taken?;
-        let home = as_user(user, || {
+        let (home, code_dir) = as_user(user, || {
             let of_image = plan.home_of.as_ref().and_then(|user| accounts::home_of(&root, user));
-            let name = if specification.ids.0 == 0 { "root" } else { user_name };
-            accounts::add(&root, name, specification.ids, of_image.as_deref().unwrap_or(home));
+            let name = if uid == 0 { "root" } else { user_name };
+            accounts::add(&root, name, (uid, gid), of_image.as_deref().unwrap_or(home));
             // An image from scratch has none.
             let _hidden_by_a_file = root.create_dir_all(Path::new("tmp"));
-            Ok(of_image)
+            Ok((of_image, plan.code.as_ref().and_then(|code| code.dir_in(&root))))
         })?;
-        Ok(Container { namespaces, root, home, _layers: layers })
+        Ok(Container {
+            namespaces,
+            root,
+            home,
+            code_dir,
+            has_cgroup_namespace: self.top_cgroup().is_some(),
+            _layers: layers,
+        })
     }
 
     /// The slot's cgroup has the limits, so the runtime is to manage none.
@@ -173,17 +230,29 @@ fn write_bundle(dir: &Path, specification: &Specification<'_>) -> io::Result<Str
     Ok(format!("userxattr,volatile,lowerdir={lower}empty,upperdir=upper,workdir=work"))
 }
 
-/// Opens the namespaces and the root of the runtime's process, which waits for a start, and ends it.
-fn take_over(dir: &Path) -> io::Result<(Vec<File>, RootDir)> {
+/// Opens the namespaces and the root of the runtime's process, which waits for a start.
+fn take_over(dir: &Path, is_nested: bool) -> io::Result<(Vec<File>, RootDir)> {
+    let mut namespaces = open_and_end(&dir.join(PID), &["root", "ns/user", "ns/mnt", "ns/ipc"])?;
+    let root = RootDir(namespaces.remove(0));
+    if is_nested {
+        namespaces.extend(open_and_end(&dir.join(NESTED_PID), &["ns/user"])?);
+    }
+    Ok((namespaces, root))
+}
+
+/// Opens files in `/proc` of the process that `pid_file` names, and ends it.
+fn open_and_end(pid_file: &Path, names: &[&str]) -> io::Result<Vec<File>> {
     let pid =
-        fs::read_to_string(dir.join(PID))?.trim().parse().ok().filter(|pid| *pid > 0).and_then(Pid::from_raw);
+        fs::read_to_string(pid_file)?.trim().parse().ok().filter(|pid| *pid > 0).and_then(Pid::from_raw);
     let pid = pid.ok_or_else(|| io::Error::other("the runtime has named no process"))?;
     let process = ProcessHandle::open(pid)?;
+
     // This fails for a process of another user, which therefore is never killed here.
-    let open = |name: &str| File::open(format!("/proc/{}/{name}", pid.as_raw_pid()));
-    let namespaces = ["ns/user", "ns/mnt", "ns/ipc"].into_iter().map(open).collect::<io::Result<_>>()?;
-    let root = RootDir(open("root")?);
+    let files = names
+        .iter()
+        .map(|name| File::open(format!("/proc/{}/{name}", pid.as_raw_pid())))
+        .collect::<io::Result<_>>()?;
     process.kill()?;
     process.wait(TIMEOUT)?;
-    Ok((namespaces, root))
+    Ok(files)
 }

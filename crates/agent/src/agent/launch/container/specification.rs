@@ -15,8 +15,9 @@ const NETWORK_FILES: [&str; 2] = ["/etc/hosts", "/etc/resolv.conf"];
 pub(super) struct Specification<'a> {
     pub(super) plan: &'a ContainerPlan,
     pub(super) is_crun: bool,
-    /// The ids that the work sees as its own.
-    pub(super) ids: (u32, u32),
+    /// The ids that the work sees as its own, if the runtime is to make its user namespace.
+    pub(super) ids: Option<(u32, u32)>,
+    pub(super) limits: Vec<Mount>,
     /// 0 leaves the kernel's default, which is half of the machine's memory.
     pub(super) shared_memory_bytes: u64,
 }
@@ -43,8 +44,11 @@ impl Specification<'_> {
             new("tmpfs", "/dev/shm", &["nosuid", "nodev", "mode=1777", &size]),
         ];
         let network = NETWORK_FILES.iter().filter(|path| Path::new(path).exists());
-        let mut given: Vec<_> =
-            network.map(|path| Mount::at_same_path(path, true)).chain(self.plan.mounts.clone()).collect();
+        let mut given: Vec<_> = network
+            .map(|path| Mount::at_same_path(path, true))
+            .chain(self.plan.mounts.clone())
+            .chain(self.limits.clone())
+            .collect();
         // A mount hides the earlier ones below it.
         given.sort_by_key(|mount| mount.destination.components().count());
         mounts.extend(given.iter().map(|mount| self.bind(mount)));
@@ -53,9 +57,9 @@ impl Specification<'_> {
 
     /// The runtime runs as root of a user namespace that has only the work's user.
     pub(super) fn to_json(&self) -> Value {
-        let (uid, gid) = self.ids;
+        let (uid, gid) = self.ids.unwrap_or((0, 0));
         let mapping = |id: u32| json!([{"containerID": id, "hostID": 0, "size": 1}]);
-        json!({
+        let mut specification = json!({
             "ociVersion": "1.0.2",
             "root": {"path": "root"},
             // It never runs. The runtime only checks that the program exists.
@@ -63,13 +67,19 @@ impl Specification<'_> {
             "mounts": self.mounts(),
             "hooks": self.plan.hooks,
             "linux": {
-                "namespaces": [{"type": "user"}, {"type": "mount"}, {"type": "ipc"}],
-                "uidMappings": mapping(uid),
-                "gidMappings": mapping(gid),
+                "namespaces": [{"type": "mount"}, {"type": "ipc"}],
                 "maskedPaths": MASKED,
                 "readonlyPaths": READ_ONLY,
             },
-        })
+        });
+
+        if self.ids.is_some() {
+            let linux = &mut specification["linux"];
+            linux["namespaces"] = json!([{"type": "user"}, {"type": "mount"}, {"type": "ipc"}]);
+            linux["uidMappings"] = mapping(uid);
+            linux["gidMappings"] = mapping(gid);
+        }
+        specification
     }
 }
 

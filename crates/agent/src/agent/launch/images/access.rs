@@ -32,6 +32,8 @@ struct Login {
     auth: String,
     username: String,
     password: String,
+    /// Azure's registry takes it as the password.
+    identitytoken: String,
 }
 
 impl Login {
@@ -41,7 +43,11 @@ impl Login {
         }
         let text =
             String::from_utf8(base64::engine::general_purpose::STANDARD.decode(&self.auth).ok()?).ok()?;
-        text.split_once(':').map(|(user, password)| (user.to_owned(), password.to_owned()))
+        let (user, password) = text.split_once(':')?;
+        Some((
+            user.to_owned(),
+            if password.is_empty() { self.identitytoken.clone() } else { password.to_owned() },
+        ))
     }
 }
 
@@ -61,7 +67,11 @@ fn login(path: &Path, image: Option<&ImageName>) -> Result<Option<(String, Strin
     let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
     let file: AuthFile = serde_json::from_slice(text)
         .map_err(|error| format!("line {}: it is not the JSON that `docker login` writes", error.line()))?;
-    let logins = file.auths.iter().filter_map(|(key, login)| Some((scope(key), login.pair()?)));
+
+    // Of several keys for a registry the shortest wins. Docker's browser login adds longer ones for other tokens.
+    let mut entries: Vec<_> = file.auths.iter().collect();
+    entries.sort_by_key(|(key, _)| std::cmp::Reverse(key.len()));
+    let logins = entries.into_iter().filter_map(|(key, login)| Some((scope(key), login.pair()?)));
     let logins: BTreeMap<_, _> = logins.collect();
     if logins.is_empty() {
         return Err("it has no password in `auths`; credential helpers are not supported".to_owned());

@@ -179,23 +179,57 @@ impl Pull<'_> {
         .await
     }
 
+    /// Resumes after a cut connection, and after an outage.
     async fn download(&self, blob: &Blob, mut draft: Draft, shown: &Progress) -> Result<Draft, PullError> {
-        let mut chunks = self.repository().await?.read(blob).await?;
         let bytes = blob.bytes;
-        let (file, draft) = blocking(move || {
+        let path = draft.path.join(CONTENT);
+        let draft = blocking(move || {
             draft.reserve(bytes)?;
-            Ok((create_private(&draft.path.join(CONTENT))?, draft))
+            create_private(&draft.path.join(CONTENT)).map(|_| draft)
         })
         .await?;
-        let mut file = tokio::io::BufWriter::with_capacity(WRITE_BYTES, tokio::fs::File::from_std(file));
-        let mut arrived = 0;
-        while let Some(chunk) = chunks.try_next().await? {
-            file.write_all(&chunk).await?;
-            arrived += chunk.len() as u64;
-            shown.set(arrived);
+
+        loop {
+            match super::through_outages(self, || self.download_more(blob, &path, shown)).await {
+                Ok(true) => return Ok(draft),
+                Ok(false) => {}
+                // The caller must not wait as long again.
+                Err(away @ PullError::Away(_)) => return Err(PullError::Local(away.to_string())),
+                Err(error) => return Err(error),
+            }
         }
+    }
+
+    /// Appends what one connection gives. Returns whether the file is whole, unless nothing new has arrived.
+    async fn download_more(&self, blob: &Blob, path: &Path, shown: &Progress) -> Result<bool, PullError> {
+        let file = tokio::fs::File::options().append(true).open(path).await?;
+        let before = file.metadata().await?.len();
+        // A registry refuses an empty range.
+        let offset = before.min(blob.bytes.saturating_sub(1));
+        let (start, mut chunks) = self.repository().await?.read(blob, offset).await?;
+        file.set_len(start).await?;
+
+        let mut file = tokio::io::BufWriter::with_capacity(WRITE_BYTES, file);
+        let mut arrived = start;
+        let copied = async {
+            while let Some(chunk) = chunks.try_next().await? {
+                file.write_all(&chunk).await?;
+                arrived += chunk.len() as u64;
+                shown.set(arrived);
+            }
+            Ok(())
+        }
+        .await;
         file.flush().await?;
-        Ok(draft)
+
+        match copied {
+            Err(PullError::Away(_)) if start > 0 && arrived > before => Ok(false),
+            Ok(()) if start > 0 => {
+                let (wanted, file) = (blob.clone(), File::open(path)?);
+                if blocking(move || wanted.matches(file)).await? { Ok(true) } else { Err(blob.damaged()) }
+            }
+            copied => copied.map(|()| true),
+        }
     }
 }
 

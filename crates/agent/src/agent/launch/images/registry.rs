@@ -3,14 +3,16 @@
 //! The library verifies each manifest and each blob against its digest.
 
 use std::error::Error;
-use std::io;
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader};
 use std::time::Duration;
 
 use futures::{Stream, TryStreamExt as _};
-use oci_client::client::{Certificate, CertificateEncoding, ClientConfig, ClientProtocol};
+use oci_client::client::{BlobResponse, Certificate, CertificateEncoding, ClientConfig, ClientProtocol};
 use oci_client::errors::{DigestError, OciDistributionError, OciErrorCode};
 use oci_client::secrets::RegistryAuth;
 use oci_client::{Client, Reference, RegistryOperation};
+use ring::digest;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde::{Deserialize, Serialize};
@@ -55,6 +57,27 @@ pub(super) struct Description {
 pub(super) struct Blob {
     pub(super) digest: String,
     pub(super) bytes: u64,
+}
+
+impl Blob {
+    pub(super) fn damaged(&self) -> PullError {
+        PullError::Refused(format!("the blob {} does not match its digest or size", self.digest))
+    }
+
+    /// Whether `file` has its digest. Blocks.
+    pub(super) fn matches(&self, file: File) -> io::Result<bool> {
+        let mut hasher = digest::Context::new(if self.digest.starts_with("sha512") {
+            &digest::SHA512
+        } else {
+            &digest::SHA256
+        });
+        let mut reader = BufReader::with_capacity(1 << 20, file);
+        while !reader.fill_buf()?.is_empty() {
+            hasher.update(reader.buffer());
+            reader.consume(reader.buffer().len());
+        }
+        Ok(self.digest.ends_with(&hex::encode(hasher.finish())))
+    }
 }
 
 /// What an image says of its process. Builders write null for what is not set.
@@ -264,7 +287,7 @@ impl Repository {
                 "it has more than {LAYERS_MAX} layers, or 4 MiB of configuration"
             )));
         }
-        let bytes = self.read(&config).await?.map_ok(|chunk| chunk.to_vec()).try_concat().await?;
+        let bytes = self.read(&config, 0).await?.1.map_ok(|chunk| chunk.to_vec()).try_concat().await?;
         let Configuration { architecture: built_for, os, config } =
             serde_json::from_slice(&bytes).map_err(|_| {
                 PullError::Refused(format!("it is no container image, but `{}`", manifest.config.media_type))
@@ -281,31 +304,51 @@ impl Repository {
 
     /// Fails unless the registry would give this launcher the blob. Any manifest can name a private layer.
     pub(super) async fn check_right_to(&self, blob: &Blob) -> Result<(), PullError> {
-        let exists = self.client.blob_exists(&self.reference, &blob.digest).await?;
-        exists
-            .then_some(())
-            .ok_or_else(|| PullError::Refused(format!("the repository lacks its layer {}", blob.digest)))
+        if self.client.blob_exists(&self.reference, &blob.digest).await.is_ok_and(|exists| exists) {
+            return Ok(());
+        }
+
+        // Some registries refuse HEAD for a blob that they serve.
+        match self.read(blob, 0).await {
+            Err(PullError::Refused(_)) => {
+                Err(PullError::Refused(format!("the repository lacks its layer {}", blob.digest)))
+            }
+            answer => answer.map(drop),
+        }
     }
 
-    /// The stream fails at its end if the digest differs. It follows no URL of a manifest.
+    /// Also returns where the stream starts: at `offset`, or at 0 if the registry cannot resume. A stream from 0
+    /// fails at its end if the digest differs. It follows no URL of a manifest.
     pub(super) async fn read(
         &self,
         blob: &Blob,
-    ) -> Result<impl Stream<Item = Result<bytes::Bytes, PullError>> + Unpin + use<>, PullError> {
-        let stream = self.client.pull_blob_stream(&self.reference, blob.digest.as_str()).await?;
-        let damaged =
-            PullError::Refused(format!("the blob {} does not match its digest or size", blob.digest));
-        let mut left = blob.bytes;
-        Ok(futures::StreamExt::map(stream, move |chunk| match chunk {
-            Ok(chunk) => {
-                left = left.checked_sub(chunk.len() as u64).ok_or_else(|| damaged.clone())?;
-                Ok(chunk)
+        offset: u64,
+    ) -> Result<(u64, impl Stream<Item = Result<bytes::Bytes, PullError>> + Unpin + use<>), PullError> {
+        let digest = blob.digest.as_str();
+        let (start, stream) = if offset == 0 {
+            (0, self.client.pull_blob_stream(&self.reference, digest).await?)
+        } else {
+            match self.client.pull_blob_stream_partial(&self.reference, digest, offset, None).await? {
+                BlobResponse::Full(stream) => (0, stream),
+                BlobResponse::Partial(stream) => (offset, stream),
             }
-            Err(error) if error.get_ref().is_some_and(|inner| inner.is::<DigestError>()) => {
-                Err(damaged.clone())
-            }
-            Err(error) => Err(PullError::Away(innermost(&error))),
-        }))
+        };
+
+        let damaged = blob.damaged();
+        let mut left = blob.bytes - start;
+        Ok((
+            start,
+            futures::StreamExt::map(stream, move |chunk| match chunk {
+                Ok(chunk) => {
+                    left = left.checked_sub(chunk.len() as u64).ok_or_else(|| damaged.clone())?;
+                    Ok(chunk)
+                }
+                Err(error) if error.get_ref().is_some_and(|inner| inner.is::<DigestError>()) => {
+                    Err(damaged.clone())
+                }
+                Err(error) => Err(PullError::Away(innermost(&error))),
+            }),
+        ))
     }
 }
 

@@ -77,14 +77,22 @@ impl ProcessHandle {
     }
 }
 
-/// Enters the namespaces of users, mounts and IPC, in this order, and gives up the capabilities that this
-/// brings. Only makes system calls.
-pub(super) fn enter_namespaces(namespaces: &[File]) -> io::Result<()> {
+/// Enters the namespaces of a `Container`, and gives up the capabilities that this brings.
+/// Only makes system calls.
+pub(super) fn enter_namespaces(namespaces: &[File], with_cgroup: bool) -> io::Result<()> {
     // systemd's `RestrictNamespaces=` refuses a call that does not name the type.
-    let types =
-        [LinkNameSpaceType::User, LinkNameSpaceType::Mount, LinkNameSpaceType::InterProcessCommunication];
+    let types = [
+        LinkNameSpaceType::User,
+        LinkNameSpaceType::Mount,
+        LinkNameSpaceType::InterProcessCommunication,
+        LinkNameSpaceType::User,
+    ];
     for (namespace, kind) in namespaces.iter().zip(types) {
         rustix::thread::move_into_link_name_space(namespace.as_fd(), Some(kind))?;
+    }
+    if with_cgroup {
+        // SAFETY: this flag does not concern the table of open files.
+        unsafe { rustix::thread::unshare_unsafe(rustix::thread::UnshareFlags::NEWCGROUP) }?;
     }
     drop_capabilities()?;
     Ok(rustix::thread::set_no_new_privs(true)?)

@@ -53,6 +53,6 @@ impl ProcessHandle {
     }
 }
 
-pub(super) fn enter_namespaces(_: &[File]) -> io::Result<()> {
+pub(super) fn enter_namespaces(_: &[File], _: bool) -> io::Result<()> {
     unsupported()
 }

@@ -116,7 +116,7 @@ pub(super) fn list(top: &Path, path: &str, cursor: Option<&str>) -> io::Result<F
 }
 
 /// Opening a socket gives `NXIO`.
-fn is_no_file(error: &io::Error) -> bool {
+pub(super) fn is_no_file(error: &io::Error) -> bool {
     use rustix::io::Errno;
     matches!(Errno::from_io_error(error), Some(Errno::NOENT | Errno::NXIO))
 }

@@ -2,12 +2,16 @@
 //!
 //! `catalog` finds work by job and task, `files` reads its working directory, and `retention` removes it.
 //! `disk` says when the space is short. `upload` first sends it to the store, in the format of `pack`.
+//! `survey` chooses the results with a `search`, after `export` has copied those of a container.
 
 mod catalog;
 mod disk;
+pub(super) mod export;
 mod files;
 mod pack;
 mod retention;
+mod search;
+pub(super) mod survey;
 mod upload;
 
 use std::io;
@@ -26,9 +30,10 @@ use super::config::LaunchConfig;
 use super::user::as_owner;
 use super::work_dir::WorkDir;
 use super::{locked, log_files};
+use crate::agent::message::Message;
 use crate::agent::work::Work;
 use crate::api::ids::JobId;
-use crate::api::output::Process;
+use crate::api::output::{FileKind, Process};
 use crate::api::relay::{DeletedWork, Finding, Question, Topic};
 use crate::logging::warn;
 
@@ -48,11 +53,16 @@ pub(in crate::agent) struct Results {
     uploads: Arc<Uploads>,
     chores: mpsc::Sender<Chore>,
     is_loaded: watch::Receiver<bool>,
+    messages: tokio::sync::mpsc::Sender<Message>,
 }
 
 impl Results {
     /// Reads the directories of earlier agents in the background, because there can be very many.
-    pub(super) fn open(config: &LaunchConfig, work_dir: &WorkDir) -> io::Result<Self> {
+    pub(super) fn open(
+        config: &LaunchConfig,
+        work_dir: &WorkDir,
+        messages: tokio::sync::mpsc::Sender<Message>,
+    ) -> io::Result<Self> {
         let ((chores, inbox), (loaded, is_loaded)) = (mpsc::channel(), watch::channel(false));
         let catalog = Arc::new(Mutex::new(Catalog::default()));
         let disk = Arc::new(Disk::new(work_dir.0.clone(), config.min_free_disk_bytes));
@@ -69,7 +79,8 @@ impl Results {
             loaded.send_replace(true);
             retention.run(&inbox);
         })?;
-        let results = Self { work_dir: work_dir.clone(), catalog, disk, uploads, chores, is_loaded };
+        let results =
+            Self { work_dir: work_dir.clone(), catalog, disk, uploads, chores, is_loaded, messages };
         if let Some(cause) = results.unfit_cause() {
             warn!("{cause}");
         }
@@ -94,8 +105,9 @@ impl Results {
         }
     }
 
-    pub(super) fn starting(&self, work: &Work) {
-        if let Some(entry) = Entry::of(&work.document, true) {
+    pub(super) fn starting(&self, work: &Work, warning: Option<String>) {
+        if let Some(mut entry) = Entry::of(&work.document, true) {
+            entry.process.warnings.extend(warning);
             locked(&self.catalog).insert(entry);
         }
     }
@@ -173,7 +185,9 @@ impl Results {
             }
             _ if dir.too_large().exists() => Ok(Finding::OverBudget),
             Topic::Files { path, cursor, .. } if work.exists() => {
-                let listing = as_owner(&work, || files::list(&work, path, cursor.as_deref()))?;
+                let mut listing = as_owner(&work, || files::list(&work, path, cursor.as_deref()))?;
+                listing.incomplete =
+                    listing.file.kind == FileKind::Directory && !export::problems(&dir).is_empty();
                 // A directory that is being removed must not pass for a smaller one.
                 let is_kept = locked(&self.catalog).get(id).is_some_and(|entry| !entry.process.removed);
                 let is_whole = is_kept && !dir.too_large().exists();

@@ -37,8 +37,8 @@ pub(super) enum Chore {
     Keep(Uuid),
     /// It waits for a store that exists.
     Pending(Uuid),
-    /// The store has these, each with its missing result.
-    Stored(Vec<(Uuid, Option<String>)>),
+    /// The store has it. The text names a missing result.
+    Stored(Uuid, Option<String>),
     /// It no longer waits for the store.
     Retain(Uuid),
     Remove(DeletedWork),
@@ -91,11 +91,11 @@ impl Retention {
             match chores.recv_timeout(DISK_CHECK_INTERVAL) {
                 Ok(Chore::Keep(id)) => self.keep(id),
                 Ok(Chore::Pending(id)) => self.mark_pending(id),
-                Ok(Chore::Stored(stored)) => stored.into_iter().for_each(|(id, problem)| {
+                Ok(Chore::Stored(id, problem)) => {
                     // Without the file, the next agent uploads the task again.
                     let _ = fs::write(self.work_dir.of(id).stored(), problem.as_deref().unwrap_or_default());
                     self.mark_stored(id, problem);
-                }),
+                }
                 Ok(Chore::Retain(id)) if locked(&self.catalog).get(id).is_some() => self.retain(id),
                 // Its job was deleted meanwhile.
                 Ok(Chore::Retain(id)) => self.remove(&self.work_dir.of(id).0),
@@ -118,10 +118,10 @@ impl Retention {
         self.remove(&dir.scratch());
         self.remove(&dir.container());
         let task = locked(&self.catalog).get(id).filter(Entry::is_of_batch);
-        if let Some(task) = task.filter(|task| !task.process.removed) {
+        if task.is_some_and(|task| !task.process.removed) {
             if let Ok(problem) = fs::read_to_string(dir.stored()) {
                 self.mark_stored(id, Some(problem).filter(|problem| !problem.is_empty()));
-            } else if let Some(has_store) = self.uploads.add(task.job_id, id) {
+            } else if let Some(has_store) = self.uploads.add(id) {
                 if has_store {
                     self.mark_pending(id);
                 }

@@ -2,21 +2,24 @@
 //!
 //! The retention gets a task only afterwards, so nothing is removed while the store is slow, full or away.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::Mutex;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use uuid::Uuid;
 
+use super::pack::Packed;
 use super::retention::Chore;
+use super::survey::Survey;
 use super::{Results, pack};
 use crate::agent::launch::locked;
+use crate::agent::message::{Message, UploadOutcome};
 use crate::api::ProblemCode;
 use crate::api::ids::{JobId, TaskManagerId};
 use crate::api::store::{PACK_PROCESSES_MAX, Pack};
-use crate::client::chunks::upload_stream;
+use crate::client::chunks::{ChunkWriter, upload_stream};
 use crate::client::{Client, ClientError};
 use crate::logging::{info, warn};
 
@@ -25,44 +28,94 @@ const GATHER_PAUSE: Duration = Duration::from_millis(200);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// After it the agent asks again whether there is a store.
 const NO_STORE_LASTS: Duration = Duration::from_secs(10);
+/// A larger task gets a pack of its own, beside the uploads of the others.
+const PACK_BYTES: u64 = 32 << 20;
+/// Before a larger pack, the agent asks whether the store has room.
+const UNANNOUNCED_BYTES_MAX: u64 = 64 << 10;
 
 #[derive(Default)]
 pub(super) struct Uploads {
     state: Mutex<State>,
     added: Notify,
+    surveyed: Notify,
 }
 
 #[derive(Default)]
 struct State {
     /// A task stays here until the store has it.
-    waiting: BTreeMap<JobId, VecDeque<Uuid>>,
+    waiting: BTreeMap<Uuid, Waiting>,
     has_store: bool,
     no_store_until: Option<Instant>,
-    is_failing: bool,
     /// The next agent then finds the tasks as they are.
     is_leaving: bool,
 }
 
+#[derive(Default)]
+struct Waiting {
+    survey: Option<(JobId, Survey)>,
+    /// Whether the agent reports its end only after the upload.
+    is_required: bool,
+    /// Whether the retention waits for it.
+    is_settled: bool,
+    /// Set after a failure.
+    retry_at: Option<Instant>,
+}
+
+/// Tasks of one job with their sizes, the smallest first.
+type Group = Vec<(u64, Uuid)>;
+
+impl State {
+    fn is_failing(&self) -> bool {
+        self.waiting.values().any(|task| task.retry_at.is_some())
+    }
+}
+
 impl Uploads {
     /// Takes a task, unless there is no store. Returns whether the store is known to exist.
-    pub(super) fn add(&self, job: JobId, id: Uuid) -> Option<bool> {
+    pub(super) fn add(&self, id: Uuid) -> Option<bool> {
         let mut state = locked(&self.state);
         if state.no_store_until.is_some_and(|until| Instant::now() < until) {
             return None;
         }
-        state.waiting.entry(job).or_default().push_back(id);
+        state.waiting.entry(id).or_default().is_settled = true;
         self.added.notify_one();
         Some(state.has_store)
     }
 
     pub(super) fn are_under_way(&self) -> bool {
-        let state = locked(&self.state);
-        !state.waiting.is_empty() && !state.is_failing
+        locked(&self.state).waiting.values().any(|task| task.retry_at.is_none())
     }
 
-    fn count(&self) -> usize {
-        locked(&self.state).waiting.values().map(VecDeque::len).sum()
+    fn ids(&self, is_meant: impl Fn(&Waiting) -> bool) -> Vec<Uuid> {
+        locked(&self.state).waiting.iter().filter(|(_, task)| is_meant(task)).map(|(id, _)| *id).collect()
     }
+
+    /// The next pack of each job, of the large tasks or of the others.
+    fn due(&self, is_large: bool) -> BTreeMap<JobId, Group> {
+        let now = Instant::now();
+        let mut groups = BTreeMap::<JobId, Group>::new();
+        for (id, task) in &locked(&self.state).waiting {
+            if let Some((job, survey)) = &task.survey
+                && (survey.bytes > PACK_BYTES) == is_large
+                && task.retry_at.is_none_or(|at| at <= now)
+            {
+                groups.entry(job.clone()).or_default().push((survey.bytes, *id));
+            }
+        }
+
+        for group in groups.values_mut() {
+            group.sort_unstable();
+            group.truncate(PACK_PROCESSES_MAX);
+            while group.len() > 1 && bytes_of(group) > PACK_BYTES {
+                group.truncate(group.len() / 2);
+            }
+        }
+        groups
+    }
+}
+
+fn bytes_of(group: &Group) -> u64 {
+    group.iter().map(|(bytes, _)| bytes).sum()
 }
 
 impl Results {
@@ -70,111 +123,261 @@ impl Results {
     pub(super) fn unstored(&self) -> u32 {
         // In this order, because a task enters the queue before it ceases to run.
         let running = locked(&self.catalog).running_tasks().count();
-        u32::try_from(running + self.uploads.count()).unwrap_or(u32::MAX)
+        u32::try_from(running + locked(&self.uploads.state).waiting.len()).unwrap_or(u32::MAX)
+    }
+
+    /// For an agent that ends: logs and returns the number of tasks that only this machine has.
+    pub(in crate::agent) fn report_unstored(&self) -> usize {
+        let state = locked(&self.uploads.state);
+        let tasks = if state.has_store { state.waiting.len() } else { 0 };
+        if tasks > 0 {
+            warn!(tasks, "results are not in the store; the next agent with this `work_dir` uploads them");
+        }
+        tasks
+    }
+
+    /// Uploads a task whose allocation still lives, and answers with `Message::Uploaded`.
+    pub(in crate::agent) fn store_required(&self, id: Uuid) {
+        locked(&self.uploads.state).waiting.entry(id).or_default().is_required = true;
+        self.uploads.added.notify_one();
     }
 
     /// For an agent whose work has stopped: whether to wait for uploads, which also take that work.
     pub(in crate::agent) fn is_storing_last(&self) -> bool {
         if !std::mem::replace(&mut locked(&self.uploads.state).is_leaving, true) {
-            locked(&self.uploads.state).is_failing = false;
+            for task in locked(&self.uploads.state).waiting.values_mut() {
+                task.retry_at = None;
+            }
             let tasks: Vec<_> = locked(&self.catalog).running_tasks().cloned().collect();
-            tasks.into_iter().for_each(|task| _ = self.uploads.add(task.job_id.clone(), task.id()));
+            for task in tasks.iter().filter(|task| !task.process.stored) {
+                self.uploads.add(task.id());
+            }
         }
-        self.uploads.count() > 0 && !locked(&self.uploads.state).is_failing
+        self.uploads.are_under_way()
     }
 
-    /// Runs for as long as the agent does. The jobs take turns, so one that is over its share holds up no
-    /// other.
-    pub(in crate::agent) async fn upload(self, client: Client, agent: TaskManagerId) {
+    /// Runs for as long as the agent does.
+    pub(in crate::agent) async fn upload(mut self, client: Client, agent: TaskManagerId) {
+        let _ = self.is_loaded.wait_for(|is_loaded| *is_loaded).await.is_ok();
+        let uploader = Uploader { uploads: Arc::clone(&self.uploads), results: self, client, agent };
+        tokio::join!(uploader.upload_small(), uploader.upload_large());
+    }
+}
+
+struct Uploader {
+    results: Results,
+    uploads: Arc<Uploads>,
+    client: Client,
+    agent: TaskManagerId,
+}
+
+impl Uploader {
+    async fn upload_small(&self) {
         loop {
-            if self.uploads.count() == 0 {
-                self.uploads.added.notified().await;
+            if self.has_work().await {
+                self.survey_new().await;
             }
-            let mut failure = self.ask_for_store(&client).await.err();
+            if !self.upload_due(false).await {
+                let _ = tokio::time::timeout(RETRY_PAUSE, self.uploads.added.notified()).await;
+            }
+        }
+    }
+
+    async fn upload_large(&self) {
+        loop {
+            if !self.upload_due(true).await {
+                let _ = tokio::time::timeout(RETRY_PAUSE, self.uploads.surveyed.notified()).await;
+            }
+        }
+    }
+
+    /// Whether there are new tasks, and a store for them.
+    async fn has_work(&self) -> bool {
+        let new = self.uploads.ids(|task| task.survey.is_none());
+        if new.is_empty() || locked(&self.uploads.state).has_store {
+            return !new.is_empty();
+        }
+
+        match self.client.store().await {
+            Ok(store) => self.note_store(store.configured).await,
+            Err(error) => self.delay(&new, &error).await,
+        }
+        locked(&self.uploads.state).has_store
+    }
+
+    async fn note_store(&self, has_store: bool) {
+        locked(&self.uploads.state).has_store = has_store;
+        locked(&self.uploads.state).no_store_until = (!has_store).then(|| Instant::now() + NO_STORE_LASTS);
+        if has_store {
+            for id in self.uploads.ids(|task| task.is_settled) {
+                let _ = self.results.chores.send(Chore::Pending(id));
+            }
+        } else {
+            self.give_up(&self.uploads.ids(|_| true), "the cluster has no store").await;
+        }
+    }
+
+    async fn survey_new(&self) {
+        // A required result keeps a slot busy, and so does not wait.
+        if self.uploads.ids(|task| task.is_required && task.survey.is_none()).is_empty() {
             tokio::time::sleep(GATHER_PAUSE).await;
-            let jobs: Vec<_> =
-                locked(&self.uploads.state).waiting.keys().filter(|_| failure.is_none()).cloned().collect();
-            for job in jobs {
-                failure = self.upload_some(&client, &agent, &job).await.err().or(failure);
-            }
-            let was_failing =
-                std::mem::replace(&mut locked(&self.uploads.state).is_failing, failure.is_some());
-            match &failure {
-                Some(error) if !was_failing => warn!(%error, "results wait on this machine for the store"),
-                None if was_failing => info!("the store takes results again"),
-                _ => {}
-            }
-            if failure.is_some() {
-                tokio::time::sleep(RETRY_PAUSE).await;
-            }
         }
-    }
 
-    async fn ask_for_store(&self, client: &Client) -> Result<(), ClientError> {
-        if !locked(&self.uploads.state).has_store {
-            self.note_store(client.store().await?.configured);
-        }
-        Ok(())
-    }
-
-    fn note_store(&self, has_store: bool) {
-        let mut state = locked(&self.uploads.state);
-        state.has_store = has_store;
-        state.no_store_until = (!has_store).then(|| Instant::now() + NO_STORE_LASTS);
-        let tasks = state.waiting.values().flatten().filter(|_| !state.is_leaving).copied();
-        tasks.for_each(|id| {
-            _ = self.chores.send(if has_store { Chore::Pending(id) } else { Chore::Retain(id) })
+        let new = self.uploads.ids(|task| task.survey.is_none());
+        let results = self.results.clone();
+        let surveying = tokio::task::spawn_blocking(move || {
+            let mut unknown = Vec::new();
+            for id in new {
+                let Some(entry) = locked(&results.catalog).get(id) else {
+                    unknown.push(id);
+                    continue;
+                };
+                let survey = Some((entry.job_id, Survey::of(&results.work_dir.of(id))));
+                locked(&results.uploads.state).waiting.entry(id).and_modify(|task| task.survey = survey);
+            }
+            unknown
         });
-        if !has_store {
-            state.waiting.clear();
+        self.give_up(&surveying.await.unwrap_or_default(), "the agent no longer has the task").await;
+        self.uploads.surveyed.notify_one();
+    }
+
+    /// Returns whether it has stored anything. The jobs take turns, so one that is over its share holds up no
+    /// other.
+    async fn upload_due(&self, is_large: bool) -> bool {
+        let mut has_stored = false;
+        for (job, mut group) in self.uploads.due(is_large) {
+            let uploaded = self.upload_group(&job, &mut group).await;
+            let ids: Vec<_> = group.iter().map(|(_, id)| *id).collect();
+            match uploaded.map_err(|error| (error.code(), error)) {
+                Ok(()) => has_stored = true,
+                Err((Some(ProblemCode::OutputRemoved | ProblemCode::UnknownJob), _)) => {
+                    self.give_up(&ids, "the job is deleted").await
+                }
+                Err((Some(ProblemCode::NoStore), _)) => self.note_store(false).await,
+                Err((_, error)) => {
+                    // The job's other tasks are larger, and would fare no better.
+                    let waiting = self.uploads.ids(|task| {
+                        task.survey.as_ref().is_some_and(|(own, survey)| {
+                            *own == job
+                                && survey.bytes >= group[0].0
+                                && (survey.bytes > PACK_BYTES) == is_large
+                        })
+                    });
+                    self.delay(&waiting, &error).await;
+                }
+            }
+        }
+        has_stored
+    }
+
+    /// Leaves the largest tasks out of `group` until the store has room for it.
+    async fn make_fit(&self, job: &JobId, group: &mut Group) -> Result<(), ClientError> {
+        while bytes_of(group) > UNANNOUNCED_BYTES_MAX {
+            match self.client.check_store_room(bytes_of(group), ("job", Some(job.as_str()))).await {
+                Err(error) if error.code() == Some(ProblemCode::LimitReached) => {
+                    if group.len() == 1 {
+                        self.fail_oversized().await?;
+                        return Err(error);
+                    }
+                    group.truncate(group.len() / 2);
+                }
+                answer => return answer,
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails the tasks whose required results can never fit. Their files go on waiting on this machine.
+    async fn fail_oversized(&self) -> Result<(), ClientError> {
+        let required_above = |bytes| {
+            self.uploads.ids(|task| {
+                task.is_required && task.survey.as_ref().is_some_and(|(_, survey)| survey.bytes > bytes)
+            })
+        };
+        if required_above(0).is_empty() {
+            return Ok(());
+        }
+
+        for id in required_above(self.client.store().await?.size_bytes) {
+            locked(&self.uploads.state).waiting.entry(id).and_modify(|task| task.is_required = false);
+            self.tell(id, UploadOutcome::Missing("the results are larger than `store_size`".to_owned()))
+                .await;
+        }
+        Ok(())
+    }
+
+    async fn upload_group(&self, job: &JobId, group: &mut Group) -> Result<(), ClientError> {
+        self.make_fit(job, group).await?;
+
+        let mut tasks = Vec::new();
+        for (_, id) in group.iter() {
+            let entry = locked(&self.results.catalog).get(*id);
+            let survey = locked(&self.uploads.state).waiting.get(id).and_then(|task| task.survey.clone());
+            match entry.zip(survey) {
+                Some((entry, (_, survey))) => {
+                    tasks.push((entry.process, self.results.work_dir.of(*id), survey))
+                }
+                None => self.give_up(&[*id], "the job is deleted").await,
+            }
+        }
+
+        let source = (self.agent.as_str(), job.as_str());
+        let write = |stream: &mut ChunkWriter| {
+            tasks
+                .into_iter()
+                .map(|(process, dir, survey)| pack::write(stream, process, &dir, survey))
+                .collect()
+        };
+        let (packed, chunks): (Vec<Packed>, _) =
+            upload_stream(write, |id, bytes| self.client.put_result_chunk(source, id, bytes)).await?;
+        let processes = packed.iter().map(|packed| (packed.process.clone(), packed.record)).collect();
+        self.client.put_pack(source, &Pack { chunks, processes }).await?;
+
+        for Packed { process, failure, .. } in packed {
+            let id = process.allocation_id.0;
+            locked(&self.results.catalog).change(id, |own| own.warnings = process.warnings);
+            let _ = self.results.chores.send(Chore::Stored(id, process.result_problem));
+            self.finish(id, failure.map_or(UploadOutcome::Stored, UploadOutcome::Missing)).await;
+        }
+        Ok(())
+    }
+
+    async fn delay(&self, ids: &[Uuid], error: &ClientError) {
+        if !locked(&self.uploads.state).is_failing() {
+            warn!(%error, "results wait on this machine for the store");
+        }
+        for id in ids {
+            let is_required = locked(&self.uploads.state).waiting.get_mut(id).is_some_and(|task| {
+                task.retry_at = Some(Instant::now() + RETRY_PAUSE);
+                task.is_required
+            });
+            if is_required {
+                self.tell(*id, UploadOutcome::Delayed).await;
+            }
         }
     }
 
-    async fn upload_some(
-        &self,
-        client: &Client,
-        agent: &TaskManagerId,
-        job: &JobId,
-    ) -> Result<(), ClientError> {
-        let waiting = locked(&self.uploads.state)
-            .waiting
-            .get(job)
-            .map(|all| all.iter().take(PACK_PROCESSES_MAX).copied().collect::<Vec<_>>());
-        let mut ids = waiting.unwrap_or_default();
-        let known = ids
-            .iter()
-            .filter_map(|id| Some((locked(&self.catalog).get(*id)?.process, self.work_dir.of(*id))));
-        let processes: Vec<_> = known.collect();
-        let source = (agent.as_str(), job.as_str());
-        let stored = async {
-            let upload = |id, bytes| client.put_result_chunk(source, id, bytes);
-            let (processes, chunks) = upload_stream(|stream| pack::write(stream, processes), upload).await?;
-            let pack = Pack { chunks, processes };
-            client.put_pack(source, &pack).await.map(|()| pack.processes)
-        };
-        match stored.await {
-            Ok(processes) => {
-                let last = processes
-                    .last()
-                    .and_then(|(last, _)| ids.iter().rposition(|id| *id == last.allocation_id.0));
-                ids.truncate(last.map_or(ids.len(), |last| last + 1));
-                let notes = processes
-                    .into_iter()
-                    .map(|(process, _)| (process.allocation_id.0, process.result_problem));
-                let _ = self.chores.send(Chore::Stored(notes.collect()));
-            }
-            // The job is deleted, or the cluster does not know it.
-            Err(error) if error.code() == Some(ProblemCode::OutputRemoved) => {}
-            Err(error) if error.code() == Some(ProblemCode::NoStore) => {
-                self.note_store(false);
-                return Ok(());
-            }
-            Err(error) => return Err(error),
+    async fn give_up(&self, ids: &[Uuid], cause: &str) {
+        for id in ids {
+            self.finish(*id, UploadOutcome::Missing(cause.to_owned())).await;
         }
-        let mut state = locked(&self.uploads.state);
-        ids.iter().filter(|_| !state.is_leaving).for_each(|id| _ = self.chores.send(Chore::Retain(*id)));
-        state.waiting.get_mut(job).into_iter().for_each(|all| drop(all.drain(..ids.len())));
-        state.waiting.retain(|_, all| !all.is_empty());
-        Ok(())
+    }
+
+    async fn finish(&self, id: Uuid, outcome: UploadOutcome) {
+        let Some(task) = locked(&self.uploads.state).waiting.remove(&id) else { return };
+        if task.retry_at.is_some() && !locked(&self.uploads.state).is_failing() {
+            info!("the store takes results again");
+        }
+        if task.is_settled && !locked(&self.uploads.state).is_leaving {
+            let _ = self.results.chores.send(Chore::Retain(id));
+        }
+        if task.is_required {
+            self.tell(id, outcome).await;
+        }
+    }
+
+    async fn tell(&self, id: Uuid, outcome: UploadOutcome) {
+        // A closed channel means that the agent has ended.
+        let _ = self.results.messages.send(Message::Uploaded { id, outcome }).await;
     }
 }

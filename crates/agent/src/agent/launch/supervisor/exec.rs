@@ -52,8 +52,8 @@ struct State {
 }
 
 impl Commands {
-    pub(super) fn open(&self, slot: Slot) {
-        locked(&self.0).slot = Some(Arc::new(slot));
+    pub(super) fn open(&self, slot: Arc<Slot>) {
+        locked(&self.0).slot = Some(slot);
     }
 
     /// Ends the commands, and waits for that. With `is_in_grace`, those that outlast a stop go on.

@@ -8,13 +8,16 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::OFlags;
 
+use super::output::Destination;
 use super::slot::Slot;
 use crate::agent::launch::root_dir::RootDir;
 use crate::agent::launch::user::as_user;
 
+const LINKS_MAX: usize = 40;
+
 /// Checks where the process starts, and returns the files that the job names for its standard output and
 /// standard error.
-pub(super) fn open(slot: &Slot) -> Result<[Option<File>; 2], String> {
+pub(super) fn open(slot: &Slot) -> Result<[Destination; 2], String> {
     let root = slot.container.as_ref().map(|container| &container.root);
     let failed = |option: &str, path: &Path, error: io::Error| {
         let place = if root.is_some() { " in the container" } else { "" };
@@ -31,19 +34,46 @@ pub(super) fn open(slot: &Slot) -> Result<[Option<File>; 2], String> {
         as_user(slot.user(), enter).map_err(|error| failed("chdir", chdir, error))?;
     }
     let stream = |stderr: bool, named: &Option<PathBuf>| {
-        let Some(path) = named.as_ref().map(|path| start.join(path)) else { return Ok(None) };
+        let Some(path) = named.as_ref().map(|path| start.join(path)) else { return Ok(Destination::Log) };
         let option = if stderr { "stderr" } else { "stdout" };
-        let file =
-            as_user(slot.user(), || append_to(root, &path)).map_err(|error| failed(option, &path, error))?;
+        let open = || match stream_named(&path, root.is_none())? {
+            Some(names_stderr) if names_stderr == stderr => Ok(Destination::Log),
+            Some(_) => Ok(Destination::OtherStream),
+            None => append_to(root, &path).map(Destination::File),
+        };
+        let destination = as_user(slot.user(), open).map_err(|error| failed(option, &path, error))?;
+        if matches!(destination, Destination::Log) {
+            return Ok(destination);
+        }
+
         // Otherwise `logs` would show nothing, as for a silent process.
         let note = format!("slotkeeper: {option} goes to {}\n", path.display());
         let log =
             File::options().write(true).create(true).truncate(true).mode(0o640).open(slot.dir.log(stderr));
         log.and_then(|mut log| io::Write::write_all(&mut log, note.as_bytes()))
             .map_err(|error| error.to_string())?;
-        Ok::<_, String>(Some(file))
+        Ok::<_, String>(destination)
     };
     Ok([stream(false, &paths.stdout)?, stream(true, &paths.stderr)?])
+}
+
+/// Whether a path such as `/dev/stdout` names standard error. Opening it would reach the supervisor's stream.
+fn stream_named(path: &Path, follows_links: bool) -> io::Result<Option<bool>> {
+    let target_of = |link: &PathBuf| Some(link.parent()?.join(fs::read_link(link).ok()?));
+    let steps = if follows_links { LINKS_MAX } else { 1 };
+    for path in std::iter::successors(Some(path.to_owned()), target_of).take(steps) {
+        let is_any_of = |names: [&str; 3]| names.iter().any(|name| path.starts_with(name));
+        if is_any_of(["/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"]) {
+            return Ok(Some(false));
+        }
+        if is_any_of(["/dev/stderr", "/dev/fd/2", "/proc/self/fd/2"]) {
+            return Ok(Some(true));
+        }
+        if is_any_of(["/dev/stdin", "/dev/fd", "/proc"]) {
+            return Err(io::Error::other("the task has no such stream"));
+        }
+    }
+    Ok(None)
 }
 
 /// It appends, because other tasks and earlier attempts may have the same file.

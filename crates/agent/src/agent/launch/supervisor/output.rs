@@ -20,14 +20,44 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The ends at which the supervisor reads standard output and standard error, unless they go to files.
 pub(super) type Pipes = [Option<PipeReader>; 2];
 
+/// Where standard output or standard error goes.
+pub(super) enum Destination {
+    Log,
+    File(File),
+    /// Where the other one goes.
+    OtherStream,
+}
+
 /// Also returns the standard input, output and error of the process.
-pub(super) fn open_pipes([stdout, stderr]: [Option<File>; 2]) -> io::Result<(Pipes, [OwnedFd; 3])> {
-    let open = |named: Option<File>| match named {
-        Some(file) => Ok((None, file.into())),
-        None => io::pipe().map(|(reader, writer)| (Some(reader), writer.into())),
+pub(super) fn open_pipes(
+    [stdout, stderr]: [Destination; 2],
+    plan: &Plan,
+) -> io::Result<(Pipes, [OwnedFd; 3])> {
+    let open = |destination| -> io::Result<(_, Option<OwnedFd>)> {
+        match destination {
+            Destination::OtherStream => Ok((None, None)),
+            Destination::File(file) => Ok((None, Some(file.into()))),
+            Destination::Log => {
+                let (reader, writer) = io::pipe()?;
+                if let Some(user) = &plan.user {
+                    // Only the owner of a pipe can open it again, as `/dev/stdout`.
+                    std::os::unix::fs::fchown(&writer, Some(user.uid), Some(user.gid))?;
+                }
+                Ok((Some(reader), Some(writer.into())))
+            }
+        }
     };
     let (from_stdout, stdout) = open(stdout)?;
     let (from_stderr, stderr) = open(stderr)?;
+
+    let (stdout, stderr) = match (stdout, stderr) {
+        (Some(stdout), Some(stderr)) => (stdout, stderr),
+        (Some(both), None) | (None, Some(both)) => (both.try_clone()?, both),
+        (None, None) => return Err(io::Error::other("`stdout` and `stderr` name each other")),
+    };
+    if let Some(warning) = &plan.warning {
+        rustix::io::write(&stderr, format!("slotkeeper: warning: {warning}\n").as_bytes())?;
+    }
     Ok(([from_stdout, from_stderr], [File::open("/dev/null")?.into(), stdout, stderr]))
 }
 

@@ -10,6 +10,7 @@ use std::sync::mpsc::{Receiver, Sender};
 
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions};
 
+use super::super::results::export::export;
 use super::Supervisor;
 use super::exec::Commands;
 use super::output::{Output, Pipes, open_pipes};
@@ -93,7 +94,7 @@ impl Job {
             ending_signal: None,
         };
         if watched.is_ok() {
-            self.commands.open(slot);
+            self.commands.open(Arc::clone(&slot));
             self.supervisor.notify(Notice::Started { id: self.plan.id, cgroup: self.cgroup.clone() });
         }
         let may_have_processes = watched.is_err() || watch.run();
@@ -112,6 +113,7 @@ impl Job {
         let cpu_time = self.cgroup.as_ref().and_then(Cgroup::cpu_time);
         let cpu_time = cpu_time.max(reaped.map(|reaped| reaped.cpu_time));
         details.cpu_ms = cpu_time.and_then(|time| u64::try_from(time.as_millis()).ok());
+        self.export_results(&slot);
         let output = watched.map_err(|error| format!("the process cannot be supervised: {error}"))?;
         let mut exit = self.exit(status, ending_signal, output.finish());
         if details.left_processes && exit.code == Some(0) {
@@ -123,6 +125,15 @@ impl Job {
             None => End::Exited(exit),
         };
         Ok((end, details))
+    }
+
+    fn export_results(&self, slot: &Slot) {
+        if let Some(container) = &slot.container
+            && self.plan.is_task
+            && let Err(error) = export(&self.dir, &container.root, &slot.start(), &self.plan.results)
+        {
+            self.warn(format!("its files cannot be copied out of its container: {error}"));
+        }
     }
 
     /// The kernel's peak of a process includes the supervisor's, from the moment before its program ran.
@@ -156,12 +167,12 @@ impl Job {
         Exit { code, signal, out_of_memory, stderr_tail }
     }
 
-    fn spawn(&self, record: &Processes) -> Result<(Slot, Pid, Pipes), String> {
+    fn spawn(&self, record: &Processes) -> Result<(Arc<Slot>, Pid, Pipes), String> {
         let (slot, entries) = Slot::prepare(Arc::clone(&self.plan), self.dir.clone(), record)?;
-        let opened = open_pipes(super::job_paths::open(&slot)?);
+        let opened = open_pipes(super::job_paths::open(&slot)?, &self.plan);
         let (pipes, stdio) = opened.map_err(|error| format!("no pipe for the process: {error}"))?;
         let pid = slot.spawn_first(stdio, &entries)?;
-        Ok((slot, pid, pipes))
+        Ok((Arc::new(slot), pid, pipes))
     }
 }
 

@@ -14,6 +14,10 @@ use std::sync::Arc;
 
 use rustix::process::{Pid, Signal};
 
+#[cfg(target_os = "linux")]
+use super::super::namespace_filter;
+use super::super::results::survey;
+use super::unpack;
 use crate::agent::launch::account::is_usable_home;
 use crate::agent::launch::cgroup::{self, Cgroup};
 use crate::agent::launch::container::runtime::Setup;
@@ -48,6 +52,12 @@ impl Slot {
         let mut slot = Self { plan, dir, cgroup: record.cgroup.clone(), container: None };
         slot.create_files(record)?;
         let plan = &slot.plan;
+        let has_upload = !(plan.files.is_empty() && plan.dir_chunks.is_empty());
+        if has_upload && !plan.results.is_empty() {
+            survey::list_uploaded(&slot.dir, &plan.results)
+                .map_err(|error| format!("the uploaded files cannot be listed: {error}"))?;
+        }
+
         let entries = slot.cgroup.as_ref().map(|cgroup| cgroup.create(&plan.profile, &plan.denied_devices));
         let entries =
             entries.transpose().map_err(|error| format!("the cgroup cannot be created: {error}"))?;
@@ -68,11 +78,16 @@ impl Slot {
         let of_container = plan.container.as_ref().map(|_| dir.container());
         let created = created.and_then(|()| of_container.iter().try_for_each(fs::create_dir));
         created.map_err(|error| format!("`{}` cannot be created: {error}", dir.0.display()))?;
+
+        let mut time = unpack::just_now();
         for file in &plan.files {
             let name = file.path.display();
-            file.create(&dir.0).map_err(|error| format!("the file `{name}` cannot be created: {error}"))?;
+            // Clients send the oldest file first, and `make` compares the times.
+            time.tv_nsec += 100_000;
+            let created = file.create(&dir.0).and_then(|()| unpack::set_time(&dir.0.join(&file.path), time));
+            created.map_err(|error| format!("the file `{name}` cannot be created: {error}"))?;
         }
-        let unpacked = super::unpack::unpack(&plan.dir_chunks, &dir.0);
+        let unpacked = unpack::unpack(&plan.dir_chunks, &dir.0);
         let unpacked = unpacked.map_err(|error| format!("the job's folder cannot be unpacked: {error}"))?;
         let Some(user) = &plan.user else { return Ok(()) };
         let files = plan.files.iter().map(|file| &file.path).chain(&unpacked).map(PathBuf::as_path);
@@ -91,6 +106,7 @@ impl Slot {
             user_name: variable("USER"),
             home: Path::new(variable("HOME")),
             memory_bytes: cgroup::memory_bytes(&plan.profile),
+            cgroup: self.cgroup.as_ref(),
             confine: &|command| self.confine(command, entries, &dir.container()),
         };
         setup.create().map_err(|error| {
@@ -111,7 +127,11 @@ impl Slot {
 
     /// The directory in which processes start.
     pub(super) fn start(&self) -> PathBuf {
-        self.plan.paths.chdir.iter().fold(self.dir.work(), |work, chdir| work.join(chdir))
+        let of_image = self.container.as_ref().and_then(|container| container.code_dir.as_ref());
+        match self.plan.paths.chdir.as_ref().or(of_image) {
+            Some(dir) => self.dir.work().join(dir),
+            None => self.dir.work(),
+        }
     }
 
     fn variables(&self) -> BTreeMap<&OsStr, &OsStr> {
@@ -190,7 +210,8 @@ impl Slot {
             }
             _ => "",
         };
-        format!("`{}` did not start: {error}{hint}", program.display())
+        let warning = self.plan.warning.as_ref().map(|warning| format!("; {warning}")).unwrap_or_default();
+        format!("`{}` did not start: {error}{hint}{warning}", program.display())
     }
 
     fn confine(&self, command: &mut Command, entries: &[File], start: &Path) -> io::Result<()> {
@@ -209,6 +230,12 @@ impl Slot {
             self.container.as_ref().map(|container| copies(&container.namespaces)).transpose()?;
         let start = CString::new(start.as_os_str().as_encoded_bytes())?;
         let become_user = self.user().map(user::becoming);
+        let has_own_cgroup_view =
+            self.container.as_ref().is_some_and(|container| container.has_cgroup_namespace);
+        // The runtime starts before the container exists, and its hooks need the namespaces.
+        #[cfg(target_os = "linux")]
+        let is_filtered =
+            namespace_filter::is_wanted() && self.plan.container.is_some() == self.container.is_some();
         let supervisor = rustix::process::getpid();
         let has_oom_protection = inherited::has_oom_protection();
         Ok(Box::new(move || {
@@ -220,7 +247,13 @@ impl Slot {
                 rustix::io::write(entry, b"0")?;
             }
             become_user.as_ref().map_or_else(user::withhold_capabilities, |step| step())?;
-            namespaces.as_deref().map_or(Ok(()), kernel::enter_namespaces)?;
+            if let Some(namespaces) = &namespaces {
+                kernel::enter_namespaces(namespaces, has_own_cgroup_view)?;
+            }
+            #[cfg(target_os = "linux")]
+            if is_filtered {
+                namespace_filter::install()?;
+            }
             // A killed supervisor cannot stop the work at its deadline. The kernel sends this signal when the
             // spawning thread ends, which otherwise outlives the process. A change of user clears it.
             #[cfg(target_os = "linux")]

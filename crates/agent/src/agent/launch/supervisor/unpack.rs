@@ -6,15 +6,15 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Component, Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use rustix::fs::{AtFlags, CWD, Timespec, Timestamps};
 use tar::EntryType;
 
-use crate::agent::launch::work_dir::UNPACKED_NANOSECONDS;
-use crate::api::store::{DIR_ENTRIES_MAX, PRIVATE_PART};
+use crate::api::store::{DIR_ENTRIES_MAX, EntryAttributes, PRIVATE_PART};
 
+const ATTRIBUTES_BYTES_MAX: u64 = 64 * DIR_ENTRIES_MAX as u64;
 const BUFFER_BYTES: usize = 256 << 10;
 /// The most bytes between the contents of two files. The tar library reads long names into memory.
 pub(in crate::agent::launch) const HEADERS_BYTES_MAX: u64 = 64 << 10;
@@ -62,8 +62,8 @@ pub(super) fn unpack(chunks: &[PathBuf], allocation: &Path) -> io::Result<Vec<Pa
     let stream = BufReader::with_capacity(BUFFER_BYTES, Chunks { paths: chunks.iter(), file: None });
     let mut archive = tar::Archive::new(Bounded(stream, &left));
     let mut directories = BTreeSet::from([PathBuf::new()]);
-    let seconds = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-    let unpacked_at = UNIX_EPOCH + Duration::new(seconds, UNPACKED_NANOSECONDS);
+    let began = just_now();
+    let mut created = Vec::new();
     let mut paths = Vec::new();
     for (number, entry) in archive.entries()?.enumerate() {
         let mut entry = entry?;
@@ -80,19 +80,61 @@ pub(super) fn unpack(chunks: &[PathBuf], allocation: &Path) -> io::Result<Vec<Pa
 
         let placed = Path::new(if path.starts_with(PRIVATE_PART) { "scratch" } else { "work" }).join(&path);
         let target = allocation.join(&placed);
-        match create(&mut entry, &target, unpacked_at) {
+        match create(&mut entry, &target) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(at(&error)),
-            _ => {}
+            Err(_) => {}
+            Ok(()) => created.push((number, target.clone(), entry.header().entry_type())),
         }
         if entry.header().entry_type().is_dir() && target.symlink_metadata()?.is_dir() {
             directories.insert(path);
         }
         paths.push(placed);
     }
+
+    left.set(ATTRIBUTES_BYTES_MAX);
+    let attributes = read_attributes(archive.into_inner())?;
+    for (number, target, kind) in created {
+        if let Some(attributes) = attributes.get(number) {
+            set_attributes(&target, kind, *attributes)?;
+        } else {
+            set_time(&target, began)?;
+        }
+    }
     Ok(paths)
 }
 
-fn create(entry: &mut tar::Entry<'_, impl Read>, target: &Path, unpacked_at: SystemTime) -> io::Result<()> {
+/// A client of release 0.4 sends none.
+fn read_attributes(mut rest: impl Read) -> io::Result<Vec<EntryAttributes>> {
+    let mut bytes = Vec::new();
+    rest.read_to_end(&mut bytes)?;
+    let Some(start) = bytes.iter().position(|byte| *byte != 0) else { return Ok(Vec::new()) };
+    Ok(serde_json::from_slice(&bytes[start..])?)
+}
+
+fn set_attributes(
+    target: &Path,
+    kind: EntryType,
+    (mode, seconds, nanoseconds): EntryAttributes,
+) -> io::Result<()> {
+    if !kind.is_symlink() {
+        // The agent reads and removes the files as their owner.
+        let needed = if kind.is_dir() { 0o700 } else { 0o400 };
+        fs::set_permissions(target, fs::Permissions::from_mode(mode & 0o777 | needed))?;
+    }
+    set_time(target, Timespec { tv_sec: seconds, tv_nsec: nanoseconds })
+}
+
+pub(super) fn set_time(path: &Path, time: Timespec) -> io::Result<()> {
+    let times = Timestamps { last_access: time, last_modification: time };
+    Ok(rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
+}
+
+/// A whole second before any write of the task.
+pub(super) fn just_now() -> Timespec {
+    Timespec { tv_sec: rustix::time::clock_gettime(rustix::time::ClockId::Realtime).tv_sec - 1, tv_nsec: 0 }
+}
+
+fn create(entry: &mut tar::Entry<'_, impl Read>, target: &Path) -> io::Result<()> {
     match entry.header().entry_type() {
         EntryType::Directory => fs::create_dir(target),
         EntryType::Symlink => std::os::unix::fs::symlink(entry.link_name()?.unwrap_or_default(), target),
@@ -101,7 +143,7 @@ fn create(entry: &mut tar::Entry<'_, impl Read>, target: &Path, unpacked_at: Sys
             let file = File::options().write(true).create_new(true).mode(mode).open(target)?;
             let mut file = io::BufWriter::with_capacity(BUFFER_BYTES, file);
             let is_whole = io::copy(entry, &mut file)? == entry.size();
-            file.into_inner()?.set_modified(unpacked_at)?;
+            file.into_inner()?;
             if is_whole { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
         }
         _ => Err(io::Error::other("it is no file, directory or symbolic link")),

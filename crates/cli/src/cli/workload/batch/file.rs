@@ -36,6 +36,8 @@ struct File {
     launch: Option<crate::api::Object<LaunchKeys>>,
     command: Option<Vec<String>>,
     image: Option<String>,
+    #[serde(default)]
+    use_entrypoint: bool,
     env: Option<Variables>,
     #[serde(default = "crate::api::batches::one")]
     tasks: u32,
@@ -68,6 +70,8 @@ struct File {
     max_failures: Option<u32>,
     #[serde(alias = "result")]
     results: Option<Vec<String>>,
+    #[serde(alias = "require_result")]
+    required_results: Option<Vec<String>>,
     chdir: Option<String>,
     stdout: Option<String>,
     stderr: Option<String>,
@@ -146,6 +150,7 @@ pub(super) fn read(path: &Path) -> Result<Submission, Failure> {
     request.time = file.time;
     request.array = file.array;
     request.hold = file.hold;
+    request.use_entrypoint = file.use_entrypoint;
     request.max_failures = file.max_failures;
     request.chdir = file.chdir;
     request.stdout = file.stdout;
@@ -153,6 +158,7 @@ pub(super) fn read(path: &Path) -> Result<Submission, Failure> {
     request.after = file.after.unwrap_or_default();
     request.after_any = file.after_any.unwrap_or_default();
     request.after_failure = file.after_failure.unwrap_or_default();
+    request.required_results = file.required_results.unwrap_or_default();
     request.results = file.results.unwrap_or_default();
     Ok(Submission {
         id: file.name,

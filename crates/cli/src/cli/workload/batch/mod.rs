@@ -28,7 +28,14 @@ async fn warn_if_never_fits(id: &str, context: &Context) {
 /// `16 of 20 tasks succeeded, 4 running`.
 fn counts(progress: &BatchProgress) -> String {
     let BatchProgress { tasks, waiting, running, succeeded, failed, cancelled, .. } = *progress;
-    let others = [(failed, "failed"), (cancelled, "cancelled"), (running, "running"), (waiting, "waiting")];
+    let ended = progress.ended.unwrap_or(0);
+    let others = [
+        (failed, "failed"),
+        (cancelled, "cancelled"),
+        (ended, "ended"),
+        (running, "running"),
+        (waiting.saturating_sub(ended), "waiting"),
+    ];
     let others =
         others.iter().filter(|(count, _)| *count > 0).map(|(count, word)| format!(", {count} {word}"));
     format!("{succeeded} of {tasks} tasks succeeded{}", others.collect::<String>())

@@ -16,11 +16,10 @@ use crate::cli::failure::Failure;
 use crate::cli::framework::alloc::Rules;
 use crate::cli::values;
 use crate::cli::values::source::Source;
-use crate::cli::workload::input_dir;
-use crate::cli::workload::input_files;
 use crate::cli::workload::job_options::{Command, JobOptions, LAUNCHER_HELP};
 use crate::cli::workload::launch_options::{LaunchOptions, StopOptions};
 use crate::cli::workload::new_job::NewJob;
+use crate::cli::workload::{input_dir, input_files};
 use crate::client::ClientError;
 
 pub(in crate::cli) const KEEP_FOR: DurationText = DurationText { ms: 600_000 };
@@ -74,7 +73,11 @@ pub(in crate::cli) struct Submit {
     new_job: NewJob,
     #[command(flatten)]
     options: JobOptions,
-    /// Keep these files of each task in the store, for example `model.pt` or `'out/*.csv'`; may be repeated
+    /// A task succeeds only once the store has these files, for example `model.pt` or `'out/*.csv'`; may be
+    /// repeated
+    #[arg(long = "require-result", value_name = "GLOB")]
+    required_results: Vec<String>,
+    /// Keep these files of each task in the store, if it writes them; may be repeated
     #[arg(long = "result", value_name = "GLOB")]
     results: Vec<String>,
     /// Append standard output to this file of the machine; `%j` is the job, and `%a` the task
@@ -143,6 +146,7 @@ impl Submit {
         replace(&mut request.stdout, &self.stdout);
         replace(&mut request.stderr, &self.stderr);
         request.results.extend_from_slice(&self.results);
+        request.required_results.extend_from_slice(&self.required_results);
         request.after.extend_from_slice(&self.after);
         request.after_any.extend_from_slice(&self.after_any);
         request.after_failure.extend_from_slice(&self.after_failure);
@@ -188,6 +192,8 @@ pub(in crate::cli) async fn run(submit: &Submit, context: &Context) -> Result<()
     if let Some(folder) = &dir {
         request.dir_id =
             input_dir::send(folder, (&request.launch, &mut files), queue.as_ref(), context).await?;
+    } else if request.chdir.is_none() {
+        input_dir::hint_if_forgotten(&request.launch, &files, context.printer);
     }
     let (id, is_new) = match &named {
         Some(id) => (id.clone(), job.create(id, None, context).await?),

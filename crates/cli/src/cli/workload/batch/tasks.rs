@@ -67,7 +67,8 @@ fn cell(value: Option<impl ToString>) -> String {
 
 fn task_cells(task: &BatchTask) -> Vec<String> {
     if let Some(attempt) = &task.last_attempt {
-        return cells(attempt, task.status.as_str(), task.cause.as_deref());
+        let status = if task.ended { "ended" } else { task.status.as_str() };
+        return cells(attempt, status, task.cause.as_deref());
     }
     let mut cells = vec![
         task.index.to_string(),

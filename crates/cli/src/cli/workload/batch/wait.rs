@@ -10,15 +10,26 @@ use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::cli::output::allocations::stderr_text;
 use crate::cli::output::printer::progress_bar;
+use crate::cli::workload::logs::gaps::{self, ResultReport};
 
+const STORE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const FAILURES_SHOWN: usize = 5;
+
+/// What programs get.
+#[derive(serde::Serialize)]
+pub(in crate::cli) struct Ended {
+    #[serde(flatten)]
+    batch: Batch,
+    #[serde(flatten)]
+    report: ResultReport,
+}
 
 /// Returns a batch that has succeeded, with its summary. With `is_alone`, programs also get any other.
 pub(in crate::cli) async fn run(
     id: &str,
     (began, is_alone): (Instant, bool),
     context: &Context,
-) -> Result<(Batch, String), Failure> {
+) -> Result<(Ended, String), Failure> {
     let first = context.client.batch(id).await?;
     if first.progress.waits_for.as_deref() == Some("hold") {
         context.printer.talk(&format!("note: {}", summary(&first)));
@@ -52,6 +63,7 @@ pub(in crate::cli) async fn run(
     let with_image = first.launch.as_ref().and_then(|launch| launch.terms().image()).map(|_| id);
     let tell = |line: &str| bar.suspend(|| context.printer.talk(&format!("note: {line}")));
     let ended = crate::cli::workload::pulls::beside(with_image, context, tell, ended);
+    let ended = beside_store(&first, context, tell, ended);
     let ended = match context.timeout {
         Some(limit) if !first.progress.status.is_final() => {
             let left = Duration::from_millis(limit.ms).saturating_sub(began.elapsed());
@@ -64,22 +76,54 @@ pub(in crate::cli) async fn run(
         Failure::new(Exit::Refused, format!("after {limit}, {last}"))
             .with_hint(format!("`slotkeeper jobs describe {id}` shows what runs and what waits"))
     })??;
+    report(batch, is_alone, context).await
+}
+
+/// Runs `wait`, and meanwhile says once that required results cannot be stored.
+async fn beside_store<T>(
+    batch: &Batch,
+    context: &Context,
+    tell: impl Fn(&str),
+    wait: impl Future<Output = T>,
+) -> T {
+    if batch.required_results.is_empty() {
+        return wait.await;
+    }
+
+    let watch = async {
+        while !context.client.store().await.is_ok_and(|store| store.full || !store.available) {
+            tokio::time::sleep(STORE_CHECK_INTERVAL).await;
+        }
+        tell("the store is full or away, and a task keeps its slot until its results are stored");
+        std::future::pending().await
+    };
+    tokio::select! {
+        done = wait => done,
+        never = watch => never,
+    }
+}
+
+async fn report(batch: Batch, is_alone: bool, context: &Context) -> Result<(Ended, String), Failure> {
+    let id = &batch.job_id;
     if let Some(text) = super::left_processes_text(&batch) {
         context.printer.talk(&format!("warning: {text}; see `slotkeeper jobs tasks {id}`"));
     }
-    for gap in crate::cli::workload::logs::gaps::of_results(&batch, context).await {
-        context.printer.talk(&format!("warning: {gap}"));
+    let report = gaps::of_results(&batch, context).await;
+    for line in report.lines() {
+        context.printer.talk(&line);
     }
+
     let sentence = summary(&batch);
-    if batch.progress.status == BatchStatus::Succeeded {
-        return Ok((batch, sentence));
+    let ended = Ended { batch, report };
+    if ended.batch.progress.status == BatchStatus::Succeeded {
+        return Ok((ended, sentence));
     }
     if is_alone && !context.printer.is_for_people() {
-        context.printer.done(&batch, &sentence);
+        context.printer.done(&ended, &sentence);
     }
-    match super::blocked_text(&batch) {
+    match super::blocked_text(&ended.batch) {
         Some(text) => Err(Failure::new(Exit::Refused, text)),
-        None => Err(failure(&batch, context).await),
+        None => Err(failure(&ended.batch, context).await),
     }
 }
 

@@ -65,6 +65,8 @@ impl Copier<'_> {
         }
         let (mut open, mut files, mut bytes) = (vec![(path.to_owned(), local, top)], 0, 0);
         let mut small = Vec::new();
+        let mut missing =
+            listing.incomplete.then_some("some files were unreadable, or beyond the limits for results");
         while let Some((path, local, entry)) = open.pop() {
             match entry.kind {
                 FileKind::File if entry.size < FILE_PIECE_BYTES => small.push((path, local, entry)),
@@ -84,12 +86,17 @@ impl Copier<'_> {
                         "warning: skipped {path:?}: a link, a special file, or a name that is not UTF-8"
                     );
                     self.progress.suspend(|| self.context.printer.talk(&warning));
+                    missing = Some("links or special files were skipped; `tar` in the job keeps them");
                 }
             }
         }
         let copies = small.iter().map(|(path, local, entry)| self.file(path, local, entry, None));
         let sizes: Vec<u64> =
             futures::stream::iter(copies).buffer_unordered(SMALL_FILES).try_collect().await?;
+
+        if let Some(cause) = missing {
+            return Err(Failure::new(Exit::Refused, format!("the copy is not complete: {cause}")));
+        }
         Ok((files + sizes.len() as u64, bytes + sizes.iter().sum::<u64>()))
     }
 

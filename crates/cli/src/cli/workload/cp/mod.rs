@@ -65,8 +65,8 @@ pub(in crate::cli) async fn run(verb: &Cp, context: &Context) -> Result<(), Fail
             "warning: a machine no longer has the directory, so only the files of `--result` are copied",
         );
         if let Ok(batch) = context.client.batch(&verb.source.0).await {
-            for gap in super::logs::gaps::of_results(&batch, context).await {
-                context.printer.talk(&format!("warning: {gap}"));
+            for line in super::logs::gaps::of_results(&batch, context).await.lines() {
+                context.printer.talk(&line);
             }
         }
     }

@@ -42,8 +42,9 @@ pub(super) async fn run(get: &Get, context: &Context) -> Result<(), Failure> {
     let batch = match job.batch {
         Some(_) => {
             let batch = context.client.batch(&get.id).await?;
-            missing_results = crate::cli::workload::logs::gaps::of_results(&batch, context).await;
-            let gaps: String = missing_results.iter().map(|gap| format!("warning: {gap}\n")).collect();
+            let report = crate::cli::workload::logs::gaps::of_results(&batch, context).await;
+            let gaps: String = report.lines().map(|line| line + "\n").collect();
+            missing_results = report.missing_results;
             format!("\n{}{gaps}", crate::cli::workload::batch::details(&batch))
         }
         None => String::new(),

@@ -128,20 +128,36 @@ fn of_run(last: &Process, listed: &Processes) -> Option<String> {
         .then(|| format!("no agent has the output of {} of the last `run`: {cause}", named(&absent)))
 }
 
+/// Sentences on the tasks that have ended.
+#[derive(Default, serde::Serialize)]
+pub(in crate::cli) struct ResultReport {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(in crate::cli) missing_results: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
+}
+
+impl ResultReport {
+    pub(in crate::cli) fn lines(&self) -> impl Iterator<Item = String> {
+        self.missing_results.iter().chain(&self.warnings).map(|sentence| format!("warning: {sentence}"))
+    }
+}
+
 /// What is gone of the output and the results of the tasks that have ended, for `wait` and `jobs get`.
-pub(in crate::cli) async fn of_results(batch: &Batch, context: &Context) -> Vec<String> {
+pub(in crate::cli) async fn of_results(batch: &Batch, context: &Context) -> ResultReport {
     if batch.progress.succeeded + batch.progress.failed == 0 {
-        return Vec::new();
+        return ResultReport::default();
     }
     let cause = match tokio::time::timeout(LOOK_TIMEOUT, look_at_results(batch, context)).await {
-        Ok(Ok(sentences)) => return sentences,
+        Ok(Ok(report)) => return report,
         Ok(Err(error)) => error.to_string(),
         Err(_) => format!("the agents did not answer within {LOOK_TIMEOUT:?}"),
     };
-    vec![format!("it is not known whether results are gone: {cause}")]
+    let missing_results = vec![format!("it is not known whether results are gone: {cause}")];
+    ResultReport { missing_results, warnings: Vec::new() }
 }
 
-async fn look_at_results(batch: &Batch, context: &Context) -> Result<Vec<String>, ClientError> {
+async fn look_at_results(batch: &Batch, context: &Context) -> Result<ResultReport, ClientError> {
     let list = || context.client.processes(batch.job_id.as_str(), None, 0);
     let began = std::time::Instant::now();
     let mut listed = list().await?;
@@ -158,7 +174,11 @@ async fn look_at_results(batch: &Batch, context: &Context) -> Result<Vec<String>
     let mut gaps = out_of_reach(batch, &listed, context).await?;
     gaps.0.remove(&Gap::NotYet);
     let mut problems = BTreeMap::<&str, Vec<u32>>::new();
+    let mut warnings = BTreeMap::<&str, Vec<u32>>::new();
     for (task, process) in by_task(&listed) {
+        for warning in &process.warnings {
+            warnings.entry(warning).or_default().push(task);
+        }
         // A task that has failed is expected to lack its results.
         let has_failed = last_failure(batch, task) >= attempt(process);
         if let Some(problem) = process.result_problem.as_deref().filter(|_| !has_failed) {
@@ -175,7 +195,14 @@ async fn look_at_results(batch: &Batch, context: &Context) -> Result<Vec<String>
     let problems = problems.iter().take(RANGES_MAX);
     let problems = problems
         .map(|(problem, tasks)| format!("a result of {} is missing: {}", named(tasks), printable(problem)));
-    Ok(gaps.sentences(&listed).into_iter().chain(problems).collect())
+    let warnings = warnings
+        .iter()
+        .take(RANGES_MAX)
+        .map(|(text, tasks)| format!("{}: {}", named(tasks), printable(text)));
+    Ok(ResultReport {
+        missing_results: gaps.sentences(&listed).into_iter().chain(problems).collect(),
+        warnings: warnings.collect(),
+    })
 }
 
 /// The tasks whose newest attempt no agent has listed.

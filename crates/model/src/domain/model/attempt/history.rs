@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::codec::level_5;
 use crate::collections::cow_map::CowMap;
 use crate::collections::cow_set::CowSet;
 use crate::domain::{AllocationId, AttemptCause, JobId, LogicalTime, State, TaskManagerId};
@@ -53,6 +54,9 @@ pub struct AttemptRecord {
     pub outcome: AttemptOutcome,
     pub out_of_memory: bool,
     pub left_processes: bool,
+    /// Whether the store had its required results at its end.
+    #[serde(with = "level_5")]
+    pub results_stored: bool,
 }
 
 const _: () = assert!(size_of::<(u64, AttemptRecord)>() <= 64, "a record takes at most 64 bytes");
@@ -176,6 +180,7 @@ mod tests {
             outcome: AttemptOutcome::Interrupted,
             out_of_memory: true,
             left_processes: true,
+            results_stored: false,
         }
     }
 

@@ -190,6 +190,12 @@ impl BatchJob {
         }
     }
 
+    /// Turns a succeeded task or gang into a failed one, so that a retry runs it.
+    pub(in crate::domain) fn withdraw_success(&mut self, unit: u32) {
+        self.succeeded -= self.unit_size();
+        self.close(unit, unit + self.unit_size() - 1, Some("its results were lost".into()));
+    }
+
     /// Whether a retry of one task, or of all, would change anything.
     pub(crate) fn can_retry(&self, index: Option<u32>) -> bool {
         let is_stopping_any = || self.running.keys().any(|index| self.is_cancelling(*index));

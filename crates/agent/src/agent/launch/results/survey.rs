@@ -1,0 +1,156 @@
+//! Chooses the results of an ended task, and says what is missing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, Metadata};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use super::super::user::as_owner;
+use super::super::work_dir::AllocationDir;
+use super::search::{FILES_MAX, search};
+use super::{export, files};
+use crate::api::launch_terms::LaunchTerms;
+use crate::api::work_files::{WorkFiles, in_work_dir};
+
+/// The results of one attempt. Further files stay on the machine.
+const BYTES_MAX: u64 = 32 << 30;
+const UPLOADED: &str = "uploaded";
+
+/// Changes when a file is written, replaced, renamed or linked. No program can set it.
+type Stamp = (u64, u64, i64, i64);
+
+fn stamp_of(found: &Metadata) -> Stamp {
+    (found.ino(), files::version_of(found), found.ctime(), found.ctime_nsec())
+}
+
+/// Lists the uploaded files that would pass for results, before the task starts. Blocks.
+pub(in crate::agent::launch) fn list_uploaded(dir: &AllocationDir, patterns: &[String]) -> io::Result<()> {
+    let work = dir.work();
+    let uploaded: BTreeSet<(String, Stamp)> = as_owner(&work, || {
+        let found = patterns
+            .iter()
+            .flat_map(|text| search(&|path| files::open(&work, path), &in_work_dir(text)).files);
+        Ok(found.map(|(path, found)| (path, stamp_of(&found))).collect())
+    })?;
+
+    if uploaded.is_empty() { Ok(()) } else { dir.write_note(UPLOADED, &uploaded) }
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Survey {
+    /// Each with whether it is required.
+    pub(super) files: BTreeMap<String, bool>,
+    /// Of `files` and the logs.
+    pub(super) bytes: u64,
+    pub(super) problems: Vec<String>,
+    /// Those of `problems` that concern a required result.
+    pub(super) failures: Vec<String>,
+    pub(super) warnings: Vec<String>,
+    pub(super) is_incomplete: bool,
+}
+
+impl Survey {
+    /// Blocks.
+    pub(super) fn of(dir: &AllocationDir) -> Self {
+        let mut survey = Self::default();
+        if let Err(error) = survey.add_results(dir) {
+            survey.note_left_out(error.to_string(), true);
+        }
+
+        let entries = fs::read_dir(&dir.0).into_iter().flatten().flatten();
+        let logs = entries.filter(|entry| entry.file_name().as_encoded_bytes().starts_with(b"std"));
+        survey.bytes += logs.flat_map(|log| log.metadata()).map(|found| found.len()).sum::<u64>();
+        survey
+    }
+
+    fn add_results(&mut self, dir: &AllocationDir) -> io::Result<()> {
+        let allocation = dir.allocation().ok_or_else(|| io::Error::other("the task's directory is gone"))?;
+        let env = serde_json::from_value(allocation["launch"]["env"].clone()).unwrap_or_default();
+        let files = LaunchTerms(&env).files().map_err(io::Error::other)?;
+        let task = serde_json::from_value(allocation["task"]["index"].clone()).unwrap_or(0);
+        let outputs = files.own_output_files(allocation["job_id"].as_str().unwrap_or_default(), task);
+        let WorkFiles { mut results, required, .. } = files;
+        results.extend(outputs);
+        if results.is_empty() {
+            return Ok(());
+        }
+
+        if LaunchTerms(&env).image().is_some() {
+            for problem in export::problems(dir) {
+                self.note_left_out(problem, true);
+            }
+        }
+        let uploaded = dir.read_note(UPLOADED).unwrap_or_default();
+        let work = dir.work();
+        // The limits must not go to optional results first.
+        results.sort_by_key(|pattern| !required.contains(pattern));
+        as_owner(&work, || {
+            for pattern in &results {
+                self.add_matches(&work, pattern, required.contains(pattern), &uploaded);
+            }
+            Ok(())
+        })
+    }
+
+    fn add_matches(
+        &mut self,
+        work: &Path,
+        pattern: &str,
+        is_required: bool,
+        uploaded: &BTreeSet<(String, Stamp)>,
+    ) {
+        let found = search(&|path| files::open(work, path), &in_work_dir(pattern));
+        for error in found.errors {
+            self.note_left_out(error, is_required);
+        }
+        for skipped in found.skipped {
+            self.note_left_out(skipped, is_required && found.files.is_empty());
+        }
+
+        let unchanged: Vec<_> = found
+            .files
+            .iter()
+            .filter(|(path, found)| uploaded.contains(&(path.to_string(), stamp_of(found))))
+            .collect();
+        let as_old = |path: &str| format!("`{path}` came with `--dir`, and the task has not written it");
+        if found.files.is_empty() {
+            return self.note_absent(format!("no file matches `{pattern}`"), is_required);
+        }
+        if unchanged.len() == found.files.len() {
+            return self.note_absent(as_old(pattern), is_required);
+        }
+        self.warnings
+            .extend(unchanged.iter().filter(|(_, found)| found.len() > 0).map(|(path, _)| as_old(path)));
+
+        for (path, found) in found.files {
+            if self.files.contains_key(&path) {
+                continue;
+            }
+            if self.files.len() == FILES_MAX || found.len() > BYTES_MAX - self.bytes {
+                self.note_left_out(
+                    format!("the store takes at most {FILES_MAX} files of a task, with 32 GiB"),
+                    is_required,
+                );
+                continue;
+            }
+            self.bytes += found.len();
+            self.files.insert(path, is_required);
+        }
+    }
+
+    fn note_absent(&mut self, problem: String, is_required: bool) {
+        if is_required {
+            self.failures.push(problem.clone());
+        }
+        self.problems.insert(0, problem);
+    }
+
+    pub(super) fn note_left_out(&mut self, problem: String, is_required: bool) {
+        if is_required {
+            self.failures.push(problem.clone());
+        }
+        self.problems.push(problem);
+        self.is_incomplete = true;
+    }
+}
