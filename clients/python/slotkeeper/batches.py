@@ -68,6 +68,8 @@ class OptionalBatchMembers(TypedDict, total=False):
     blocked_by: Dependency
     max_failures: int
     results: list[str]
+    required_results: list[str]
+    ended: int
     avoided: list[dict[str, Any]]
     unreachable: list[dict[str, Any]]
     attempts_with_left_processes: int
@@ -89,6 +91,7 @@ class Batch(OptionalBatchMembers):
 
 class OptionalTaskMembers(TypedDict, total=False):
     last_attempt: Attempt
+    ended: bool
 
 
 class Task(OptionalTaskMembers):

@@ -197,7 +197,9 @@ class Client(Output, Store):
         hold: bool = False,
         max_failures: int | None = None,
         results: str | Iterable[str] | None = None,
+        required_results: str | Iterable[str] | None = None,
         image: str | None = None,
+        use_entrypoint: bool = False,
         chdir: str | Path | None = None,
         stdout: str | Path | None = None,
         stderr: str | Path | None = None,
@@ -211,7 +213,8 @@ class Client(Output, Store):
         With an `image` it runs in a container, and without a command the image's own runs.
         The options are those of `slotkeeper submit`, such as `mem="8G"`, `time="1:30:00"` and `array="0-99%4"`.
         With `private_env`, only the job's owner and operators see the values of `env`.
-        `dir` is sent without `.git` and what its `.gitignore` and `.slotkeeperignore` files name.
+        `dir` is sent without `.git`, what git ignores, and what its `.slotkeeperignore` files name.
+        A task succeeds only once the store has a match of each of its `required_results`.
         `stop_grace` is the time between SIGTERM and SIGKILL, such as "2m". `signal`, such as "USR1@90s", goes to the
         first process so long before the time limit, and at the notice of a preemption or drain.
         `members` are those of the request, such as `tasks`, `parallel`, `retries`, `gang` and `profile`.
@@ -231,7 +234,8 @@ class Client(Output, Store):
             **given(cpus=cpus, mem=mem, gpus=gpus, time=time, array=array, hold=hold or None, max_failures=max_failures),
             **given(after=texts(after), after_any=texts(after_any), after_failure=texts(after_failure), results=texts(results)),
             **given(chdir=path_text(chdir), stdout=path_text(stdout), stderr=path_text(stderr)),
-            **given(stop_grace=stop_grace, signal=signal, image=image),
+            **given(stop_grace=stop_grace, signal=signal, image=image, use_entrypoint=use_entrypoint or None),
+            **given(required_results=texts(required_results)),
             **members,
         }
         options = given(queue=queue, priority=priority, name=name)

@@ -1,10 +1,12 @@
 """Lists a local folder without what its ignore files name, and writes it as a tar stream.
 
-The stream has no times and no owners, so equal content gives equal bytes.
+The archive has no times and no owners, so equal content gives equal chunks. The times follow it.
 """
 
 from __future__ import annotations
 
+import json
+import logging
 import os
 import stat
 import tarfile
@@ -16,7 +18,7 @@ from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
 from .batches import INPUT_BYTES_MAX, INPUT_FILES_MAX, add_inputs, walk
-from .ignore import IGNORE_FILE, Rules
+from .ignore import IGNORE_FILE, Rules, global_rules
 from .results import named
 
 DIR_BYTES_MAX, DIR_ENTRIES_MAX = 512 << 20, 100_000
@@ -42,14 +44,18 @@ class Folder:
             raise NotADirectoryError(f"`dir`: {os.fspath(folder)!r} is not a folder")
         self._top = Path(folder).resolve()
         self._skipped: list[str] = []
+        self._ignored: list[str] = []
+        self._times_ns: dict[str, int] = {}
         # As for git, the files above the folder count only within a repository.
         self._is_in_repository = any((above / ".git").exists() for above in (self._top, *self._top.parents))
-        rules = Rules()
+        rules = Rules(global_rules(self._top))
         for above in reversed(self._top.parents) if self._is_in_repository else ():
             rules = rules.enter(above, is_in_repository=True)
         self.entries = list(islice(self._list("", rules), DIR_ENTRIES_MAX + 1))
         self._size = sum(entry.size for entry in self.entries)
         self._check_size()
+        if self._ignored:
+            logging.getLogger("slotkeeper").warning("`dir` leaves out what is ignored: %s", named(self._ignored))
 
     def _list(self, prefix: str, rules: Rules) -> Iterator[Entry]:
         directory = self._top / prefix
@@ -57,14 +63,18 @@ class Folder:
         for name in sorted(os.listdir(directory)):
             source = directory / name
             found = source.lstat()
-            if name == ".git" or rules.ignores(source, stat.S_ISDIR(found.st_mode)):
+            if name == ".git":
+                continue
+            if rules.ignores(source, stat.S_ISDIR(found.st_mode)):
+                self._ignored.append(prefix + name)
                 continue
             if stat.S_IFMT(found.st_mode) not in (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK):
                 self._skipped.append(prefix + name)
                 continue
+            self._times_ns[prefix + name] = found.st_mtime_ns
             yield Entry(prefix + name, found.st_mode, found.st_size if stat.S_ISREG(found.st_mode) else 0)
             if stat.S_ISDIR(found.st_mode):
-                yield from self._list(f"{prefix}{name}/", rules)
+                yield from self._list(f"{prefix}{name}/", rules.for_child(source))
 
     def _check_size(self) -> None:
         if not self.entries:
@@ -100,6 +110,8 @@ class Folder:
         parents = {entry.path.rpartition("/")[0] for entry in self.entries}
         leaves = [entry for entry in self.entries if entry.path not in taken and entry.path not in parents]
         files = [path for path, mode, _ in leaves if not stat.S_ISDIR(mode)]
+        # The agent gives the files their times in this order, which is what `make` compares.
+        files.sort(key=lambda path: self._times_ns[path])
         add_inputs(inputs, (found for path in files for found in walk(self._top / path, PurePosixPath(path))))
         inputs += ({"path": f"{path}/.keep", "content": ""} for path, mode, _ in leaves if stat.S_ISDIR(mode))
 
@@ -118,6 +130,9 @@ class Folder:
                 yield from cut(buffer, 1)
         buffer += bytes(2 * tarfile.BLOCKSIZE)
         yield from cut(buffer, 1)
+
+        attributes = [(entry.mode & 0o777, *divmod(self._times_ns[entry.path], 10**9)) for entry in self.entries]
+        yield from cut(bytearray(json.dumps(attributes).encode()), 1)
 
     def _pieces(self, entry: Entry) -> Iterator[bytes]:
         source = self._top / entry.path

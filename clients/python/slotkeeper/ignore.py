@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import re
-from dataclasses import dataclass
+import subprocess
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 IGNORE_FILE = ".slotkeeperignore"
@@ -42,22 +44,60 @@ class Rules:
 
     gits: tuple[Rule, ...] = ()
     ours: tuple[Rule, ...] = ()
+    # The files that git tracks although a rule names them, and their directories.
+    tracked: frozenset[Path] = frozenset()
+    # Whether git ignores the directory, apart from `tracked`.
+    is_ignored: bool = False
 
     def enter(self, directory: Path, is_in_repository: bool) -> Rules:
-        # The `.gitignore` files of one repository do not reach into another.
-        inherited = () if is_in_repository and (directory / ".git").exists() else self.gits
-        return Rules(inherited + read(directory / ".gitignore"), self.ours + read(directory / IGNORE_FILE))
+        rules = self._enter_repository(directory, is_in_repository) if (directory / ".git").exists() else self
+        return replace(rules, gits=rules.gits + read(directory / ".gitignore"), ours=rules.ours + read(directory / IGNORE_FILE))
+
+    def _enter_repository(self, root: Path, is_in_repository: bool) -> Rules:
+        # The rules of one repository do not reach into another.
+        inherited = () if is_in_repository else self.gits
+        exclude = root / (git(root, "rev-parse", "--git-path", "info/exclude") or ".git/info/exclude")
+        files = git(root, "ls-files", "-z", "--cached", "--ignored", "--exclude-standard").split("\0")
+        tracked = frozenset(root / part for file in files for part in (Path(file), *Path(file).parents))
+        return Rules(inherited + global_rules(root) + read(exclude, root), self.ours, tracked)
 
     def ignores(self, path: Path, is_directory: bool) -> bool:
-        """The last line that matches decides, and ours come after git's."""
-        text = path.as_posix()
-        for rule in reversed(self.gits + self.ours):
-            if (is_directory or not rule.only_directories) and rule.pattern.fullmatch(text):
-                return rule.ignores
-        return False
+        """Our files take precedence over git's."""
+        own = last_match(self.ours, path, is_directory)
+        if own is not None:
+            return own
+        return self._git_ignores(path, is_directory) and path not in self.tracked
+
+    def for_child(self, directory: Path) -> Rules:
+        return replace(self, is_ignored=last_match(self.ours, directory, True) is None and self._git_ignores(directory, True))
+
+    def _git_ignores(self, path: Path, is_directory: bool) -> bool:
+        return self.is_ignored or bool(last_match(self.gits, path, is_directory))
 
 
-def read(file: Path) -> tuple[Rule, ...]:
+def last_match(rules: tuple[Rule, ...], path: Path, is_directory: bool) -> bool | None:
+    text = path.as_posix()
+    for rule in reversed(rules):
+        if (is_directory or not rule.only_directories) and rule.pattern.fullmatch(text):
+            return rule.ignores
+    return None
+
+
+def git(directory: Path, *words: str) -> str:
+    """What git prints. That is nothing if it is missing or fails."""
+    try:
+        done = subprocess.run(["git", "-c", "core.fsmonitor=false", *words], cwd=directory, capture_output=True, check=False)
+    except OSError:
+        return ""
+    return os.fsdecode(done.stdout).rstrip("\n")
+
+
+def global_rules(root: Path) -> tuple[Rule, ...]:
+    default = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")) / "git/ignore"
+    return read(root / (git(root, "config", "--path", "core.excludesFile") or default), root)
+
+
+def read(file: Path, root: Path | None = None) -> tuple[Rule, ...]:
     """Refuses a line that it does not understand, because that may be the one that names a secret."""
     if not file.is_file():
         return ()
@@ -65,7 +105,7 @@ def read(file: Path) -> tuple[Rule, ...]:
     for number, line in enumerate(re.split("\r?\n", file.read_bytes().decode("utf-8-sig", "surrogateescape")), 1):
         try:
             if line.strip() and not line.startswith("#"):
-                rules.append(parse(line if line.endswith("\\ ") else line.rstrip(), file.parent))
+                rules.append(parse(line if line.endswith("\\ ") else line.rstrip(), root or file.parent))
         except (ValueError, re.error) as error:
             raise ValueError(f"{file}, line {number}: {error}") from error
     return tuple(rules)
