@@ -1,6 +1,7 @@
 """Debian's `docker-registry`, set up as public registries are: with a token service, and with blobs on another server."""
 
 import base64
+import contextlib
 import http.server
 import json
 import ssl
@@ -21,11 +22,16 @@ def encoded(data):
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         status, body = self.server.answer(urllib.parse.urlsplit(self.path), self.headers["Authorization"])
+        if self.server.hub.is_unreliable and self.command == "HEAD":
+            status = 401
+        elif wanted := self.headers["Range"]:
+            status, body = 206, body[int(wanted.removeprefix("bytes=").split("-")[0]) :]
         self.send_response(status)
         self.send_header("Content-Length", len(body))
         self.end_headers()
         if self.command == "GET":
-            self.wfile.write(body)
+            with contextlib.suppress(OSError):
+                self.wfile.write(body[:200_000] if self.server.hub.is_unreliable else body)
 
     def do_HEAD(self):
         self.do_GET()
@@ -39,6 +45,8 @@ class Hub(Registry):
 
     def __init__(self, sandbox):
         self.outage = {"tokens": None, "blobs": None}
+        # Whether it refuses HEAD for blobs, and cuts each long download.
+        self.is_unreliable = False
         super().__init__(sandbox, is_private=True, name="hub")
 
     def secure(self, config):
@@ -56,6 +64,7 @@ class Hub(Registry):
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         tls.load_cert_chain(self.folder / "server.pem", self.folder / "server-key.pem")
         server.socket, server.answer = tls.wrap_socket(server.socket, server_side=True), answer
+        server.hub = self
         threading.Thread(target=server.serve_forever, daemon=True).start()
         return f"https://127.0.0.1:{server.server_port}"
 

@@ -30,12 +30,14 @@ def test_a_container_has_its_image_and_all_that_a_process_has(lab):
         assert done.stdout == "/app default\n", done.stderr
         assert lab.prints("echo $A $B $SECRET; cat ~/cached", *on, "--env", "B=job") == "image job canary\nmodel"
         identity = lab.prints("id -u; whoami >/dev/null; test -s $SLOTKEEPER_TOKEN_FILE; touch /out/file /bin/new", *on)
-        assert identity == {"crun": WORK_USER.split(":")[0], "runc": "0"}[runtime]
+        assert identity == WORK_USER.split(":")[0]
         written = (lab.folder / "out/file").stat()
         assert f"{written.st_uid}:{written.st_gid}" == WORK_USER
         closed = f"test ! -e /bin/new; test ! -e {lab.folder}/secret; if touch /data/x; then exit 1; fi"
         assert lab.prints(f"{closed}; grep CapEff /proc/self/status", *on).endswith("0" * 16)
         assert [lab.attempt(script, *on).returncode for script in ("exit 42", "kill -SEGV $$")] == [42, 139]
+        limit = "cd /sys/fs/cgroup; cat memory.max || cat memory/memory.limit_in_bytes"
+        assert lab.prints(limit, *on, "--mem", "64M") == str(64 << 20)
         assert "65536" in lab.prints("df -k /dev/shm", *on, "--mem", "64M")
         lab.refuses("out of memory", *on, "--mem", "64M", script="dd if=/dev/zero of=/dev/null bs=200M count=1")
         lab.submit(
@@ -55,10 +57,9 @@ def test_an_images_own_command_takes_options_and_loses_no_result(lab):
     settings = {"Entrypoint": ["sh", "-c", "echo $PWD $*", "sh"], "Cmd": ["default"], "WorkingDir": "/in/no/layer"}
     image = lab.registry.push("team/tool:1", [lab.base], **settings)
     assert lab.user.run("run", "--image", image, "--", "--epochs", 3).stdout == "/in/no/layer --epochs 3\n"
-    for job, option in enumerate((["--result", "model"], ["--file", lab.registry.ca])):
-        lab.user.cli("submit", f"job-{job}", "--image", image, *option)
-        done = lab.user.run("wait", "job", f"job-{job}")
-        assert done.returncode == 1 and "runs in `/in/no/layer`" in done.stderr, done.stderr
+    lab.user.cli("submit", "job", "--image", image, "--file", lab.registry.ca)
+    done = lab.user.run("wait", "job", "job")
+    assert done.returncode == 1 and "runs in `/in/no/layer`" in done.stderr, done.stderr
     first, again = (lab.user.run("run", "named", "--image", image).stderr for _ in range(2))
     assert "keeps" not in first and f"keeps `{image}` at {lab.registry.pushed['digest']}" in again, (first, again)
     assert "output_removed" not in lab.attempt("true", image=image + "1").stderr
@@ -109,6 +110,18 @@ def test_a_registry_with_a_token_service_and_redirects_serves_images_and_may_be_
         hub.outage[server] = None
         lab.wait(job)
         assert len(lab.attempts(job)) == 1
+
+
+def test_a_pull_needs_no_head_resumes_and_takes_the_right_login(lab):
+    lab.registry = hub = Hub(lab.sandbox)
+    image = hub.push("team/private:1", [lab.base])
+    keys = {"": PASSWORD, "access-token": "other", "refresh-token": "other"}
+    logins = {f"https://{hub.host}/v1/{key}": {"username": "team", "password": secret} for key, secret in keys.items()}
+    hub.auth_file.write_text(json.dumps({"auths": logins}))
+    hub.is_unreliable = True
+
+    lab.agent()
+    assert lab.prints("echo whole", image=image) == "whole"
 
 
 def test_all_retries_get_one_digest_although_the_tag_and_the_leader_change(lab):

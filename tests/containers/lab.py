@@ -6,6 +6,7 @@ import json
 import os
 import pty
 import select
+import shutil
 import struct
 import subprocess
 import termios
@@ -15,6 +16,8 @@ from fleet import PATIENCE_SECONDS, Fleet, Slotkeeper, wait_for
 from registry import Registry, base_layer
 
 WORK_USER = "61001:61002"
+AGENT_ID = 61000
+PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 
 
 def toml(value):
@@ -28,7 +31,8 @@ class Lab:
     def __init__(self, sandbox):
         self.sandbox, self.folder = sandbox, sandbox.folder
         self.folder.chmod(0o755)
-        self.fleet = Fleet(sandbox, is_secure=True, server_options=["--audit-log", self.folder / "audit.log"])
+        options = ["--audit-log", self.folder / "audit.log", "--store", self.folder / "store", "--store-size", "32MiB"]
+        self.fleet = Fleet(sandbox, is_secure=True, server_options=options)
         self.fleet.api("/v1/settings", "PATCH", {"heartbeat_timeout": "2m"})
         self.registry = Registry(sandbox, is_private=True)
         self.base = base_layer()
@@ -38,7 +42,8 @@ class Lab:
 
     def tenant(self, name, queue="team"):
         client = Slotkeeper(self.fleet.servers)
-        client.use_credentials(self.fleet.ca, self.fleet.create_token(name, "--role", "tenant", "--queue", queue))
+        token = self.fleet.create_token(name, "--role", "tenant", "--queue", queue, "--user", name)
+        client.use_credentials(self.fleet.ca, token)
         return client
 
     def launcher(self, **keys):
@@ -47,16 +52,28 @@ class Lab:
         own |= {"registry_auth_file": self.registry.auth_file, "registry_ca_file": self.registry.ca}
         return {key: value for key, value in (own | keys).items() if value is not None}
 
-    def agent(self, name="agent", launchers=None, **keys):
+    def agent(self, name="agent", launchers=None, is_packaged=False, **keys):
         keys = {"id": name, "servers": self.fleet.servers, "work_dir": self.folder / name, "on_exit": "keep"} | keys
         keys = {"address": "127.0.0.1", "slots": 4, "total_profile": "cpu=4,heap=8GiB", "tls_ca": self.fleet.ca} | keys
         keys["token_file"] = self.fleet.create_token(name, "--role", "worker", "--task-manager", name)
         keys["launchers"] = launchers or {"box": self.launcher()}
         file = self.folder / f"{name}.toml"
         file.write_text("".join(f"{key} = {toml(value)}\n" for key, value in keys.items()))
-        agent = self.sandbox.start(name, [self.fleet.program, "agent", "--config", file])
+        command = self.as_packaged(keys["work_dir"]) if is_packaged else [self.fleet.program]
+        agent = self.sandbox.start(name, [*command, "agent", "--config", file])
         wait_for(name, lambda: agent.poll() is not None or name in self.fleet.epochs())
         assert agent.poll() is None, (self.folder / f"{name}.log").read_text()
+
+    def as_packaged(self, work_dir):
+        """The program with the user, capabilities and umask of the systemd units."""
+        work_dir.mkdir(mode=0o751)
+        for path in (work_dir, self.fleet.secrets, self.fleet.ca, self.registry.ca):
+            os.chown(path, AGENT_ID, AGENT_ID)
+        program = shutil.copy(self.fleet.program, f"{work_dir}.program")
+        rights = [f"--{kind}-caps=+chown,+kill,+setgid,+setuid" for kind in ("inh", "ambient")]
+        user = [f"--reuid={AGENT_ID}", f"--regid={AGENT_ID}", "--clear-groups", "--no-new-privs"]
+        variables = ["env", "-i", "--default-signal", f"PATH={PATH}", "RESTRICT_WORK_NAMESPACES=1"]
+        return ["setpriv", *user, *rights, *variables, "sh", "-c", 'umask 027; exec "$@"', "sh", program]
 
     def attempt(self, script, *options, image=None):
         return self.user.run("run", "--image", image or self.image, *options, "--", "sh", "-ec", script)

@@ -4,13 +4,15 @@ import sys
 import time
 import traceback
 
+import differential
 import images
+import results
 import streams
 from fleet import Sandbox
 from lab import Lab
 
 parts = sys.argv[1:] or [""]
-names = vars(images) | vars(streams)
+names = vars(differential) | vars(results) | vars(images) | vars(streams)
 tests = [test for name, test in names.items() if name.startswith("test_") and any(part in name for part in parts)]
 failures = 0
 for test in tests:

@@ -43,12 +43,34 @@ it_sees_only_its_own_gpu() {
     run 'echo $CUDA_VISIBLE_DEVICES /dev/nvidia*' --gpus 1 | grep -x '0 /dev/nvidia1'
 }
 
+it_sees_its_own_limits() { run 'cd /sys/fs/cgroup; echo $(cat memory.max cpu.max /proc/self/cgroup)' | grep -x '67108864 50000 100000 0::/'; }
+
+# The library is a stand-in. So is the last hook, for versions of NVIDIA's that mount /proc.
+nvidias_own_hooks_run() {
+  local specification
+  install nvidia-cdi-hook /usr/bin/ || return
+  specification=$(jq '.containerEdits = {
+    mounts: [{hostPath: "/usr/lib/x86_64-linux-gnu/libz.so.1", containerPath: "/usr/lib/driver/libcuda.so.570.1", options: ["ro"]}],
+    hooks: [
+      "nvidia-cdi-hook create-symlinks --link libcuda.so.570.1::/usr/lib/driver/libcuda.so",
+      "nvidia-cdi-hook enable-cuda-compat --host-driver-version=570.1",
+      "nvidia-cdi-hook update-ldcache --folder /usr/lib/driver",
+      "nvidia-cdi-hook disable-device-node-modification",
+      "unshare --mount --uts --ipc --pid --net --fork --mount-proc /bin/true"
+    ] | map(split(" ") | {hookName: "createContainer", path: "/usr/bin/\(.[0])", args: .})}' /etc/cdi/nvidia.json)
+  echo "$specification" >/etc/cdi/nvidia.json
+  run 'test -s /usr/lib/driver/libcuda.so; grep -q /usr/lib/driver /etc/ld.so.cache' --gpus 1
+}
+
+the_work_gains_no_rights_by_them() {
+  run "test \$(id -u) = $(id -u slotkeeper-work)"'; grep -E "^CapEff:\s0+$" /proc/self/status; test ! -w /proc/sys/kernel/hostname
+    unshare -U true; for kind in -n -p -u; do if unshare -U $kind true; then exit 1; fi; done' --gpus 1
+}
+
 a_command_enters_its_cgroup_with_a_terminal_also_after_a_restart_of_the_agent() {
-  local cgroup
-  cgroup=$(<"/proc/$(pgrep -fx 'sleep 6666')/cgroup")
   systemctl restart slotkeeper-agent && await 120 slotkeeper exec holder -- true &&
-    slotkeeper exec holder -t -- sh -c 'tty; cat /proc/self/cgroup; setsid sleep 777 &' >printed </dev/null || return
-  grep /dev/pts/0 printed && grep -F "$cgroup/exec-" printed && ! pgrep -fx 'sleep 777'
+    slotkeeper exec holder -t -- sh -c 'tty; grep -Hx $$ /sys/fs/cgroup/*/cgroup.procs; setsid sleep 777 &' >printed </dev/null || return
+  grep /dev/pts/0 printed && grep -F /sys/fs/cgroup/exec- printed && ! pgrep -fx 'sleep 777'
 }
 
 has_nothing_left() { ! pgrep -u slotkeeper-work && ! compgen -G '/var/lib/slotkeeper-agent/*/container'; }
@@ -58,7 +80,10 @@ a_cancel_leaves_no_process_and_no_container() { slotkeeper jobs cancel holder --
 check without_the_drop_in_the_agent_says_why_it_runs_no_container
 check with_it_a_container_runs_as_the_works_user_without_capabilities
 check the_memory_limit_holds_in_it_and_is_the_size_of_shared_memory
+check it_sees_its_own_limits
 check it_sees_only_its_own_gpu
+check nvidias_own_hooks_run
+check the_work_gains_no_rights_by_them
 check a_command_enters_its_cgroup_with_a_terminal_also_after_a_restart_of_the_agent
 check a_cancel_leaves_no_process_and_no_container
 exit "$wrong"

@@ -1,0 +1,127 @@
+"""The tests of results, and of tasks whose machine is lost."""
+
+import contextlib
+import json
+import os
+
+from fleet import wait_for
+
+
+def submit(lab, job, script, *options):
+    lab.user.cli("submit", job, *options, "--", "sh", "-ec", script)
+
+
+def ends(lab, job):
+    return [(attempt["outcome"], attempt["cause"]) for attempt in lab.attempts(job)]
+
+
+def fetched(lab, source):
+    lab.user.cli("cp", source, lab.folder / "copy")
+    return (lab.folder / "copy").read_text()
+
+
+def lose(lab, agent):
+    lab.sandbox.kill(agent)
+    lab.fleet.cli("task-managers", "remove", agent, "--yes")
+
+
+@contextlib.contextmanager
+def store_away(lab):
+    (lab.folder / "store").rename(lab.folder / "away")
+    yield
+    (lab.folder / "away").rename(lab.folder / "store")
+
+
+def wait_for_exits(lab, count):
+    wait_for("the exits", lambda: len(list(lab.folder.glob("agent/*/exit"))) >= count)
+    wait_for("a failed upload", lambda: "results wait on this machine" in (lab.folder / "agent.log").read_text())
+
+
+def test_a_required_result_must_be_new_and_whole(lab):
+    lab.agent()
+    (lab.folder / "project/out").mkdir(parents=True)
+    (lab.folder / "project/out/model").write_text("old")
+    cases = [
+        ("true", "missing", 1, "no file matches `missing`"),
+        ("true", "out", 1, "came with `--dir`"),
+        ("echo x >out/log", "out", 0, "`out/model` came with `--dir`"),
+        ("printf old >out/model", "out", 0, ""),
+        ("gzip out/model", "out/*.gz", 0, ""),
+        ("touch out/a out/b; chmod 0 out/b", "out", 1, "`out/b` cannot be read"),
+        ("truncate -s 40M large", "large", 1, "`store_size`"),
+        ("mv out new; ln -s new latest", "latest/model", 0, ""),
+    ]
+    for job, (script, pattern, status, text) in enumerate(cases):
+        submit(lab, job, script, "--dir", lab.folder / "project", "--require-result", pattern)
+        done = lab.user.run("wait", "job", job)
+        assert done.returncode == status and text in done.stderr, (script, done.stderr)
+    assert ends(lab, 0) == [("failed", "result_missing")]
+
+    (lab.folder / "project/large").write_bytes(os.urandom(40 << 20))
+    assert "the store is full" in lab.user.run("submit", "--dir", lab.folder / "project", "--", "true").stderr
+    assert lab.user.api("/v1/store")["used_bytes"] < 1 << 20
+
+    submit(lab, "optional", "mkfifo pipe; echo merged >&2", "--result", "model", "--stderr", "/dev/stdout")
+    assert "no file matches" in lab.user.cli("wait", "job", "optional")["missing_results"][0]
+    assert lab.user.run("logs", "optional").stdout == "merged\n"
+    assert lab.user.run("cp", "optional:.", lab.folder / "partial").returncode == 1
+
+
+def test_success_waits_for_the_store_through_a_new_leader_and_a_new_agent(lab):
+    lab.agent()
+    with store_away(lab):
+        submit(lab, "train", "echo $SLOTKEEPER_ATTEMPT >model", "--require-result", "model")
+        submit(lab, "brief", "touch model", "--require-result", "model", "--time", "5s")
+        submit(lab, "next", "true", "--after", "train")
+        wait_for_exits(lab, 2)
+        wait_for("the time limit", lambda: ends(lab, "brief")[0] == ("interrupted", "max_duration"))
+
+        lab.sandbox.kill(f"server-{lab.fleet.leader()}")
+        lab.fleet.restart_agent("agent")
+        assert (ends(lab, "train"), ends(lab, "next")) == ([("running", None)], [])
+
+    lab.wait("brief")
+    lab.wait("next")
+    lose(lab, "agent")
+    assert fetched(lab, "train:model") == "1\n"
+
+
+def test_a_task_whose_result_is_lost_runs_again(lab):
+    lab.agent()
+    with store_away(lab):
+        submit(lab, "required", "echo $SLOTKEEPER_ATTEMPT >model", "--require-result", "model")
+        submit(lab, "optional", "echo $SLOTKEEPER_ATTEMPT >model", "--result", "model")
+        lab.wait("optional")
+        wait_for_exits(lab, 2)
+        assert "never runs again" in lab.user.run("jobs", "retry", "optional", "--task", 0).stderr
+        lose(lab, "agent")
+
+    lab.agent("spare")
+    wait_for("the store", lambda: lab.user.run("jobs", "retry", "optional").returncode == 0)
+    for job in ("required", "optional"):
+        lab.wait(job)
+        assert [outcome for outcome, _ in ends(lab, job)] == ["interrupted", "succeeded"]
+        assert fetched(lab, f"{job}:model") == "2\n"
+
+
+def test_a_gang_is_judged_only_when_its_silent_machine_is_lost(lab):
+    for name in ("a", "b"):
+        lab.agent(name, slots=1)
+    script = f"[ $SLOTKEEPER_ATTEMPT = 1 ] || exit 0; until [ -e {lab.folder}/off ]; do sleep 0.1; done; exit 1"
+    submit(lab, "gang", script, "--gang", "--tasks", 2, "--keep-for", "10m", "--replace")
+    wait_for("both ranks", lambda: len(list(lab.folder.glob("?/*/running"))) == 2)
+    lab.sandbox.kill("a")
+    (lab.folder / "off").touch()
+
+    wait_for("the end of the other rank", lambda: " ended " in lab.user.run("jobs", "tasks", "gang").stdout)
+    lose(lab, "a")
+    lab.agent("spare")
+    lab.wait("gang")
+
+
+def test_a_job_without_a_person_gets_no_machine_that_runs_work_as_its_owner(lab):
+    lab.agent("personal", {"box": {"any_command": True, "as_owner": True}})
+    lab.agent("shared", slots=1)
+    lab.fleet.cli("submit", "job", "--queue", "team", "--tasks", 4, "--", "true")
+    lab.wait("job")
+    assert "personal" not in json.dumps(lab.attempts("job"))
