@@ -235,3 +235,8 @@ pub mod usage {
         JobUsage, SlotSize, SlotUsage, UsageGroup, UsageReport, UsageTaken,
     };
 }
+
+/// A new job with its work, in one request.
+pub mod submission {
+    pub use slotkeeper_client::api::submission::{Submission, Submitted};
+}

@@ -159,7 +159,11 @@ fn of_level_4() -> Vec<Example> {
     use slotkeeper::testing::{AwaitedEnd, Operation};
 
     let mut examples = Vec::new();
-    add(&mut examples, "ExtendedCommand", rules_extension::examples());
+    add(
+        &mut examples,
+        "ExtendedCommand",
+        [rules_extension::examples(), super::rules_history::examples()].concat(),
+    );
     add(&mut examples, "Operation", vec![Operation::from(rules_extension::examples().remove(0))]);
     add(&mut examples, "CredentialCommand", rules_credentials::examples());
     add(&mut examples, "BatchControl", vec![Hold, Resume, Retry(None), CancelTask(3), SetParallel(4)]);

@@ -27,6 +27,7 @@ mod rules_expiry;
 mod rules_extension;
 mod rules_feature_level;
 mod rules_health;
+mod rules_history;
 mod rules_idempotency;
 mod rules_job_details;
 mod rules_jobs;

@@ -31,7 +31,7 @@ const MATRIX: &str = "
     vto  GET /v1/jobs/{job_id}/batch; GET /v1/jobs/{job_id}/batch/tasks; GET /v1/jobs/{job_id}/batch/attempts
     to   PUT /v1/jobs/{job_id}/batch; DELETE /v1/jobs/{job_id}/batch; POST /v1/jobs/{job_id}/inputs
     to   PATCH /v1/jobs/{job_id}/batch; POST /v1/jobs/{job_id}/batch/retry; DELETE /v1/jobs/{job_id}/batch/tasks/{task}
-    to   POST /v1/jobs/{job_id}/signal; POST /v1/job-numbers; POST /v1/store/dirs
+    to   POST /v1/jobs/{job_id}/signal; POST /v1/job-numbers; POST /v1/jobs; POST /v1/store/dirs
     to   GET /v1/store/chunks/{chunk_id}; PUT /v1/store/chunks/{chunk_id}
     vtwo GET /v1/store
     vto  GET /v1/jobs/{job_id}/dirs/{dir_id}; GET /v1/discovery/prometheus

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use slotkeeper::domain::LogicalTime;
+use slotkeeper::domain::{Command, FeatureLevel, LogicalTime};
 use slotkeeper::leader::Intent;
 
 use super::rig::{Rig, eventually, keyed, put_job};
@@ -57,7 +57,7 @@ async fn a_wall_clock_that_is_set_forward_makes_nobody_forget_a_key() {
 }
 
 #[tokio::test]
-async fn time_goes_on_at_three_to_five_quarters_whatever_the_wall_clock_shows() {
+async fn below_level_5_time_goes_on_at_three_to_five_quarters_whatever_the_wall_clock_shows() {
     let rig = Rig::manual().await;
     rig.clock.set_wall_ms(START_MS - HOUR_MS);
     rig.clock.advance(Duration::from_secs(1));
@@ -83,4 +83,19 @@ async fn the_time_is_recorded_also_while_nothing_is_decided() {
     let (passed, rounds) = (began.elapsed(), rig.rounds().len());
     assert!(passed <= QUIET, "60 s of the state's clock took {passed:?}");
     assert!(rounds <= 4, "{rounds} rounds only to record the time");
+}
+
+#[tokio::test(start_paused = true)]
+async fn from_level_5_on_a_wall_clock_that_is_set_changes_dates_and_no_duration() {
+    for wall_ms in [START_MS + 10_000 * HOUR_MS, START_MS - HOUR_MS] {
+        let rig = Rig::manual().await;
+        let confirmed_in = rig.replica.read().session();
+        rig.submit(Command::RaiseFeatureLevel { level: FeatureLevel::NEWEST, confirmed_in }).await;
+        rig.clock.advance(Duration::from_secs(1));
+        rig.clock.set_wall_ms(wall_ms);
+
+        rig.until("the date is corrected", |state| state.dates().of(state.now()) == wall_ms).await;
+        assert_eq!(now_ms(&rig), 1_000);
+        assert_eq!(rig.replica.read().dates().of(LogicalTime(START_MS)), START_MS);
+    }
 }

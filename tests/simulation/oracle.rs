@@ -6,8 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use slotkeeper::domain::{
-    AllocationId, Applied, ChainHash, Command, Condition, EndReason, Event, FencingToken, Grant,
-    IdempotencyKey, JobId, LogicalTime, Outcome, Rejection, Reply, Revision, State, StateHash, TaskManagerId,
+    AllocationId, Applied, ChainHash, Command, Condition, EndReason, Event, FeatureLevel, FencingToken,
+    Grant, IdempotencyKey, JobId, LogicalTime, Outcome, Rejection, Reply, Revision, State, StateHash,
+    TaskManagerId,
 };
 use slotkeeper::replica::Replica;
 use slotkeeper::testing::{self, BatchControl, BatchPhase, ExtendedCommand, Operation, Round};
@@ -41,6 +42,8 @@ pub struct Oracle {
     fates: Vec<Fate>,
     /// The state's clock after the first record.
     began_at: Option<LogicalTime>,
+    /// The real time that has passed below level 5.
+    slewed_ms: u64,
     /// The tasks outside gangs whose exit with status 0 is in the log, and was not after a cancellation.
     succeeded: BTreeSet<(JobId, u32)>,
     /// The allocations whose task a user has cancelled.
@@ -62,6 +65,7 @@ impl Oracle {
             told: Revision(0),
             fates: Vec::new(),
             began_at: None,
+            slewed_ms: 0,
             succeeded: BTreeSet::new(),
             cancelled: BTreeSet::new(),
             rules: Rules::default(),
@@ -105,6 +109,9 @@ impl Oracle {
             record.round().into_iter().flat_map(|round| &round.steps).map(|step| &step.operation);
         self.starts.follow(operations.zip(&applied.outcomes), &applied.events, &self.state);
         (0..std::mem::take(&mut self.starts.late_starts)).for_each(|_| tally::saw(Effect::LateStart));
+        (self.state.dates() != previous.dates()).then(|| tally::saw(Effect::CorrectedDate));
+        (self.state.history().jobs.len() > previous.history().jobs.len())
+            .then(|| tally::saw(Effect::PackedJob));
         self.check_sharing(&previous, record.round(), &applied);
         for event in &applied.events {
             self.happened(event, &previous);
@@ -162,10 +169,16 @@ impl Oracle {
         std::mem::take(&mut self.rules.seen).into_keys().for_each(|case| tally::saw(Effect::Sharing(case)));
     }
 
-    /// The state's clock may not have gone faster than 5/4 of real time, which begins at zero.
-    pub fn check_time(&self, now_ms: u64) {
+    /// The state's clock is no faster than real time, which begins at zero. Below level 5 it may gain a quarter.
+    pub fn check_time(&mut self, now_ms: u64) {
+        if self.state.feature_level() < FeatureLevel::FIVE {
+            self.slewed_ms = now_ms;
+        }
         let gone_ms = self.began_at.map_or(0, |began_at| self.state.now().0 - began_at.0);
-        assert!(gone_ms <= now_ms + now_ms / 4, "the state's clock went on by {gone_ms} ms in {now_ms} ms");
+        assert!(
+            gone_ms <= now_ms + self.slewed_ms / 4,
+            "the state's clock went on by {gone_ms} ms in {now_ms} ms"
+        );
     }
 
     fn answered(&mut self, key: Option<&IdempotencyKey>, outcome: &Outcome) {

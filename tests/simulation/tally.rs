@@ -24,6 +24,10 @@ pub enum Effect {
     FullDisk,
     /// A server resumed from a pause.
     Pause,
+    /// A leader noted that its wall clock shows another date.
+    CorrectedDate,
+    /// An ended batch left the working state.
+    PackedJob,
     /// The wall clock of a running server was set.
     ClockJump,
     /// The end of a log was cut off.

@@ -99,7 +99,7 @@ pub fn requirements(draw: &mut Draw) -> Vec<Requirement> {
     }
 }
 
-/// Sets `usage_half_life`, or invites, admits or renews a person or a worker.
+/// Sets `history_memory` or `usage_half_life`, or invites, admits or renews a person or a worker.
 pub fn extended_change(draw: &mut Draw) -> slotkeeper::testing::ExtendedCommand {
     use slotkeeper::domain::token::{Access, TokenHash};
     use slotkeeper::domain::{LogicalTime, Name, TaskManagerId};
@@ -110,7 +110,15 @@ pub fn extended_change(draw: &mut Draw) -> slotkeeper::testing::ExtendedCommand 
     let new = NewToken { hash: TokenHash::of(&[draw.byte() % 8]), at: LogicalTime(0), life_ms: 1_000 };
     let id = TaskManagerId::new("invited").unwrap();
     ExtendedCommand::Credential(match draw.index(6) {
-        0..=2 => {
+        0 => {
+            return ExtendedCommand::ChangeAllSettings {
+                command: Command::ChangeSettings(SettingsPatch::default()),
+                usage_half_life_ms: None,
+                job_retention_ms: None,
+                history_memory_bytes: Some(0),
+            };
+        }
+        1 | 2 => {
             let command = Command::ChangeSettings(SettingsPatch::default());
             return ExtendedCommand::ChangeSettings {
                 command,

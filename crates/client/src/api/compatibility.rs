@@ -347,6 +347,8 @@ impl From<PatchSettings> for SettingsChange {
             preemption_slots_max: None,
             reclaim: None,
             usage_half_life: None,
+            job_retention: None,
+            history_memory: None,
             reservation_delay: None,
             reservation_timeout: None,
             strategy_parameters: None,

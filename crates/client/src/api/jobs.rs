@@ -174,11 +174,15 @@ pub struct JobView {
     /// A text for people, which need not be unique.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
+    /// `finished`, the status of its batch, or `running`. `state` stays `running` after a batch's end.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub status: Option<String>,
 }
 
 view_of!(JobView, job: Job, [
     ("owner", String, "The user of the token that created it, or else that token's name."),
     ("name", String, "A text for people, which need not be unique."),
+    ("status", String, "`finished`, the status of its batch, or `running`. `state` stays `running` after a batch's end."),
 ]);
 
 impl Job {

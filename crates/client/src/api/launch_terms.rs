@@ -15,7 +15,7 @@ pub(crate) const RESERVED_PREFIX: &str = domain::Launch::RESERVED_PREFIX;
 const IMAGE: &str = domain::Launch::IMAGE;
 /// No release lets a job set a name with `=`.
 const USER: &str = "slotkeeper:as=owner";
-const FILES: &str = "slotkeeper:files";
+const FILES: &str = domain::Launch::FILES;
 const ENTRYPOINT: &str = "slotkeeper:entrypoint";
 const REQUIRES_RESULTS: &str = domain::Launch::REQUIRES_RESULTS;
 const STOP_GRACE: &str = domain::Launch::STOP_GRACE_MS;
@@ -100,7 +100,7 @@ impl LaunchTerms<&mut Variables> {
         }
     }
 
-    pub(crate) fn set_user(self, user: &str) {
+    pub fn set_user(self, user: &str) {
         self.0.insert(USER.to_owned(), user.to_owned());
     }
 

@@ -65,17 +65,21 @@ pub struct OverviewView {
     /// Those of `batches_ended` that have failed.
     #[serde(default)]
     pub batches_failed: u64,
+    /// `jobs` without `batches_ended`.
+    #[serde(default)]
+    pub jobs_active: u64,
 }
 
 view_of!(OverviewView, overview: Overview, [
     ("batches_ended", Integer, "Those of `jobs` whose batch has ended."),
     ("batches_failed", Integer, "Those of `batches_ended` that have failed."),
+    ("jobs_active", Integer, "`jobs` without `batches_ended`."),
 ]);
 
 impl OverviewView {
     #[doc(hidden)] // Internal.
     pub fn new(overview: Overview) -> Self {
-        Self { overview, batches_ended: 0, batches_failed: 0 }
+        Self { overview, batches_ended: 0, batches_failed: 0, jobs_active: 0 }
     }
 
     /// The jobs that hold or may get slots.

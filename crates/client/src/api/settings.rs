@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 
-use super::units::DurationText;
-use crate::domain::ids::Name;
-use crate::domain::ids::{Revision, StrategyName};
+use super::units::{DurationText, MemorySize};
+use crate::domain::ids::{Name, Revision, StrategyName};
 
 /// The values of all settings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -98,10 +97,16 @@ pub struct SettingValuesView {
     pub values: SettingValues,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub usage_half_life: Option<DurationText>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job_retention: Option<DurationText>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history_memory: Option<MemorySize>,
 }
 
 super::view::view_of!(SettingValuesView, values: SettingValues, [
     ("usage_half_life", String, "After this time, past use counts half in the order of queues and owners; `0s` is off."),
+    ("job_retention", String, "How long an ended batch can be looked up."),
+    ("history_memory", String, "What ended batches may take in a server. Beyond it, the oldest move to the store."),
 ]);
 
 /// All settings, with their defaults and ranges.
@@ -202,6 +207,14 @@ pub struct SettingsChange {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub usage_half_life: Option<DurationText>,
+    /// How long an ended batch can be looked up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub job_retention: Option<DurationText>,
+    /// What ended batches may take in a server. Beyond it, the oldest move to the store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub history_memory: Option<MemorySize>,
 }
 
 /// Tells a member that is null from one that is missing.

@@ -13,6 +13,7 @@ use crate::api::batches::{
 };
 use crate::api::ids::JobId;
 use crate::api::relay::ANSWER_TIMEOUT;
+use crate::api::submission::{Submission, Submitted};
 
 const POLL_PAUSE_MIN: Duration = Duration::from_millis(4);
 const POLL_PAUSE_MAX: Duration = Duration::from_millis(500);
@@ -28,6 +29,14 @@ impl Client {
     /// See [`ClientError`]; `batch_conflict` if the job has another one.
     pub async fn submit_batch(&self, job_id: &str, batch: &BatchRequest) -> Result<Batch, ClientError> {
         self.call(Request::new(Method::Put, batch_of(job_id)?).with_body(batch)?).await
+    }
+
+    /// Creates a job with its input files and its batch, in one write. It needs feature level 5.
+    ///
+    /// # Errors
+    /// See [`ClientError`]; `batch_conflict` if a job has the id.
+    pub async fn submit_job(&self, submission: &Submission) -> Result<Submitted, ClientError> {
+        self.call(Request::new(Method::Post, Target::new(&["v1", "jobs"])?).with_body(submission)?).await
     }
 
     /// The batch of a job.
@@ -154,12 +163,17 @@ impl Client {
 
     #[doc(hidden)] // Internal.
     pub async fn has_task_succeeded(&self, job_id: &str, index: u32) -> Result<bool, ClientError> {
+        Ok(self.batch_task(job_id, index).await?.is_some_and(|task| task.status == BatchStatus::Succeeded))
+    }
+
+    #[doc(hidden)] // Internal.
+    pub async fn batch_task(&self, job_id: &str, index: u32) -> Result<Option<BatchTask>, ClientError> {
         let before = index.checked_sub(1).map(|before| before.to_string());
         let target = Target::new(&["v1", "jobs", job_id, "batch", "tasks"])?
             .query("limit", "1")
             .query_if("cursor", before.as_deref());
         let page: Page<BatchTask> = self.call(Request::new(Method::Get, target)).await?;
-        Ok(page.items.iter().any(|task| task.status == BatchStatus::Succeeded))
+        Ok(page.items.into_iter().find(|task| task.index == index))
     }
 
     /// Stores input files. Returns the `files_id`, which a batch or a request must name within 10 minutes.

@@ -4,9 +4,8 @@ use super::call::Client;
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
 use crate::api::Page;
-use crate::api::jobs::PatchJob;
 use crate::api::jobs::{
-    Job, JobDeleted, JobHeartbeat, JobHeartbeatAnswer, JobSpec, JobState, JobView, PutJob,
+    Job, JobDeleted, JobHeartbeat, JobHeartbeatAnswer, JobSpec, JobState, JobView, PatchJob, PutJob,
 };
 
 /// Which jobs to list, and which page of them.
@@ -59,6 +58,19 @@ impl Client {
     /// See [`ClientError`].
     pub async fn jobs(&self, filter: &JobFilter) -> Result<Page<Job>, ClientError> {
         self.call(Self::list_jobs(filter)?).await
+    }
+
+    /// With any parameters of `GET /v1/jobs`.
+    #[doc(hidden)] // Internal.
+    pub async fn jobs_matching(
+        &self,
+        parameters: &[(&str, Option<String>)],
+    ) -> Result<Vec<JobView>, ClientError> {
+        let target = Target::new(&["v1", "jobs"])?.query("limit", "1000");
+        self.pages_of(
+            parameters.iter().fold(target, |target, (name, value)| target.query_if(name, value.as_deref())),
+        )
+        .await
     }
 
     fn list_jobs(filter: &JobFilter) -> Result<Request, ClientError> {

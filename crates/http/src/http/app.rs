@@ -173,10 +173,10 @@ impl App {
         self.last_leader_id() == Some(self.node_id())
     }
 
-    /// The applied state under a read lock; never held across an await.
+    /// The applied state under a read lock; never held across an await. See `history` for old jobs.
     #[doc(hidden)] // Internal.
     pub fn state(&self) -> impl Deref<Target = State> + '_ {
-        self.services.replica.read()
+        super::history::view(self.services.replica.read())
     }
 
     /// Refuses a strategy that this release does not know.

@@ -13,6 +13,7 @@ mod app;
 mod cluster_view;
 mod fast_path;
 mod handlers;
+pub(crate) mod history;
 mod middleware;
 mod openapi;
 mod options;

@@ -10,7 +10,7 @@ use super::{App, AuthMode, BarrierFailure};
 use crate::api::overview::Alarm;
 use crate::api::work_files::StoredDir;
 use crate::clock::Clock;
-use crate::domain::{ClusterId, FeatureLevel, JobId, Name, QueueName, Rejection, State};
+use crate::domain::{ClusterId, FeatureLevel, Job, JobId, Name, QueueName, Rejection, State};
 use crate::replica::Replica;
 use crate::store::service::{Host, OpenStore, ServiceError, no_store};
 
@@ -31,25 +31,38 @@ pub(super) async fn named_dir(
     id: Option<&str>,
 ) -> Result<Option<StoredDir>, Refusal> {
     let Some(id) = id else { return Ok(None) };
-    let id = id.parse().map_err(|problem: &str| Refusal::invalid("dir_id", problem))?;
     let queue = app.state().jobs().get(job).map(|job| job.queue.clone());
     let queue = queue.ok_or_else(|| Refusal::from(&Rejection::UnknownJob(job.clone())))?;
+    let person = person_of(&app.state(), job);
+    dir_in(app, queue, person.as_ref(), id).await.map(Some)
+}
 
-    let dir = StoredDir { queue, id };
-    if is_bound_to(&app.state(), &dir, job) {
-        return Ok(Some(dir));
+/// As [`named_dir`], for a job that need not exist yet.
+pub(super) async fn dir_in(
+    app: &App,
+    queue: QueueName,
+    person: Option<&Name>,
+    id: &str,
+) -> Result<StoredDir, Refusal> {
+    let dir =
+        StoredDir { queue, id: id.parse().map_err(|problem: &str| Refusal::invalid("dir_id", problem))? };
+    if is_bound_to_owner(&dir, person) {
+        return Ok(dir);
     }
-
     if !open(app)?.has_unbound_dir(&dir).await? {
         let problem = format!("queue `{}` has no such folder; upload it as the job's owner", dir.queue);
         return Err(Refusal::invalid("dir_id", problem));
     }
-    Ok(Some(dir))
+    Ok(dir)
 }
 
 /// Whether the folder's id says that the job may use it. That needs no call to the store.
 pub(super) fn is_bound_to(state: &State, dir: &StoredDir, job: &JobId) -> bool {
-    [None, person_of(state, job)].iter().any(|owner| dir.id.bound_to(&dir.queue, owner.as_ref()) == dir.id)
+    is_bound_to_owner(dir, person_of(state, job).as_ref())
+}
+
+fn is_bound_to_owner(dir: &StoredDir, person: Option<&Name>) -> bool {
+    [None, person].into_iter().any(|owner| dir.id.bound_to(&dir.queue, owner) == dir.id)
 }
 
 /// The owner of a job, if that is a person. Colleagues can change any other job.
@@ -69,6 +82,10 @@ pub(super) fn check_level_5(app: &App) -> Result<(), Refusal> {
 impl Host for App {
     fn replica(&self) -> &Replica {
         &self.services.replica
+    }
+
+    fn job(&self, id: &JobId) -> Option<Arc<Job>> {
+        self.state().jobs().get(id).cloned()
     }
 
     fn clock(&self) -> &dyn Clock {

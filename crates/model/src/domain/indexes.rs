@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use super::allocation::EndedAllocation;
 use super::capacity::Capacity;
+use super::history::Counts;
 use super::ids::{AllocationId, JobId, LogicalTime, RequirementName, Revision, TaskManagerId};
 use super::job::{Job, JobPhase, RequirementState};
 use super::state::State;
@@ -81,6 +82,10 @@ pub struct Indexes {
     pub(super) input_users: CowMap<super::FilesId, BTreeMap<QueueName, u32>>,
     /// For each job, the batches that have not started and depend on it.
     pub(super) dependents: CowMap<JobId, CowSet<JobId>>,
+    /// The ended batches in the working state.
+    pub(super) ended_batches: Counts,
+    /// Those of them that may move to the history, by their ends.
+    pub(super) packable: CowSet<(LogicalTime, JobId)>,
     /// The master addresses in use.
     pub(super) masters: CowSet<(super::Endpoint, AllocationId)>,
     /// The queues with a lending limit.
@@ -189,7 +194,21 @@ impl Indexes {
         let flapping = self.flapping.first().map(|(until, _)| *until);
         let job = self.job_timers.first().map(|(at, _)| *at);
         let quarantine = state.extension.quarantines.iter().next().map(|(until, _)| *until);
-        [drain, lost, finished, confirm, deadline, flapping, job, quarantine].into_iter().flatten().min()
+        [
+            drain,
+            lost,
+            finished,
+            confirm,
+            deadline,
+            flapping,
+            job,
+            quarantine,
+            state.packs_at(),
+            state.history().expires_at(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// The oldest grant that is not confirmed, and when its time is up, if the settings limit that.
@@ -259,6 +278,10 @@ impl Indexes {
 
     /// Lists the batch and the uploads of a job.
     pub(super) fn add_work_of(&mut self, id: &JobId, job: &Job) {
+        if let Some(batch) = job.ended_batch() {
+            self.ended_batches.add(&Counts::one_in(&job.queue, Some(batch.phase())));
+            self.packable.extend(job.packable_since().map(|at| (at, id.clone())));
+        }
         self.job_timers.extend(job.due_at().map(|at| (at, id.clone())));
         for (files, upload) in &job.uploads {
             if !upload.is_shared() || self.count_input_user(*files, &job.queue, true) == 1 {
@@ -273,6 +296,12 @@ impl Indexes {
     }
 
     pub(super) fn remove_work_of(&mut self, id: &JobId, job: &Job) {
+        if let Some(batch) = job.ended_batch() {
+            self.ended_batches.subtract(&Counts::one_in(&job.queue, Some(batch.phase())));
+        }
+        if let Some(at) = job.packable_since() {
+            self.packable.remove(&(at, id.clone()));
+        }
         if let Some(at) = job.due_at() {
             self.job_timers.remove(&(at, id.clone()));
         }

@@ -15,6 +15,7 @@ mod devices;
 mod elections;
 mod extension;
 mod growth;
+mod history;
 mod membership;
 mod pools;
 mod sharing;
@@ -277,6 +278,12 @@ const LATER_INVARIANTS: &[Invariant] = &[
         name: "accounts are the charges",
         description: "Each owner's account in a queue is charged what that owner's jobs hold there. The record of use is within its limit.",
         check: Check::State(usage::accounts_are_the_charges),
+    },
+    Invariant {
+        number: 36,
+        name: "a job is in one place",
+        description: "A job is in the working state, packed in memory or in the store, and is counted once. Corrections of the date are in order.",
+        check: Check::State(history::a_job_is_in_one_place),
     },
 ];
 

@@ -64,6 +64,7 @@ pub use constraint::{Constraint, LabelOperator, Labels, PlacementRules, Preferen
 pub use devices::{Device, DeviceDemand, DeviceRoom, DeviceShare};
 pub use event::Event;
 pub use extension::command::{ExtendedCommand, ExtendedReply, JobDetailsPatch};
+pub use extension::command::{HistoryCommand, JobSubmission};
 pub use extension::record::{LogRecord, Operation, Round, Step};
 pub(crate) use forecast::Forecast;
 pub use ids::{
@@ -95,8 +96,10 @@ pub use model::batch::{
 };
 pub use model::cordons::{KeptCordon, KeptCordons};
 pub use model::credentials::{Acceptor, CredentialCommand, Invitation, Invitee, NewToken, Unaccepted};
+pub use model::dates::Dates;
 pub(crate) use model::disconnect::{Lingering, Stopping};
 pub use model::disconnect::{OnDisconnect, Resumption};
+pub use model::history;
 pub use model::job_details::JobDetails;
 pub use model::kept_for::KeptFor;
 pub use model::launchers::{ImageRule, LauncherRule, LauncherRules, is_variable_name};

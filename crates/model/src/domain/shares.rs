@@ -67,10 +67,14 @@ impl State {
         self.indexes.input_bytes.iter()
     }
 
-    /// The running and the finished jobs of each queue.
+    /// The jobs of each queue that count against the limit. From level 5 on, ended ones do not.
     #[doc(hidden)] // Internal.
     pub fn jobs_by_queue(&self) -> impl Iterator<Item = (&QueueName, u64)> {
-        let running = self.queues.iter().map(|(name, queue)| (name, queue.jobs));
-        running.chain(self.indexes.finished_by_queue.iter())
+        let counts_ended = self.feature_level() < super::FeatureLevel::FIVE;
+        let running = self
+            .queues
+            .iter()
+            .map(move |(name, queue)| (name, if counts_ended { queue.jobs } else { self.active_jobs(name) }));
+        running.chain(counts_ended.then(|| self.indexes.finished_by_queue.iter()).into_iter().flatten())
     }
 }

@@ -1,6 +1,6 @@
 //! The part of `slotkeeper::testing` that is in the state machine.
 
-pub use super::extension::command::{ExtendedCommand, JobDetailsPatch};
+pub use super::extension::command::{ExtendedCommand, HistoryCommand, JobDetailsPatch, JobSubmission};
 pub use super::extension::record::{LogRecord, Operation, Round, Step};
 pub use super::log::token::AllocationToken;
 pub use super::model::attempt::{ProcessEnd, StoppedBy};
@@ -9,6 +9,7 @@ pub use super::model::batch::controls::{AwaitedEnd, BatchControl, BatchOptions, 
 pub use super::model::batch::{BatchAction, BatchCommand, BatchJob, BatchPhase, BatchSpec};
 pub use super::model::credentials::{Acceptor, CredentialCommand, Invitation, Invitee, NewToken};
 pub use super::model::disconnect::{Lingering, OnDisconnect, Resumption, Stopping};
+pub use super::model::history::SegmentFile;
 pub use super::model::job_details::JobDetails;
 pub use super::model::kept_for::KeptFor;
 pub use super::model::launchers::{ImageRule, LauncherRule};

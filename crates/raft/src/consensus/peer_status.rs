@@ -2,7 +2,7 @@
 //!
 //! Hashing takes a full pass over the state, so it runs in the background and is throttled while the state
 //! changes. The next pass waits for a multiple of the last one's cost; meanwhile the report has the previous
-//! hash with its revision. For an idle state the current hash is always computed.
+//! hash with its revision. An idle state gets its current hash, unless it is large.
 
 use std::io;
 use std::pin::pin;
@@ -22,6 +22,8 @@ use crate::replica::Replica;
 const HASH_WITHIN: Duration = Duration::from_millis(300);
 /// Pause between hash passes, as a multiple of the last pass's CPU time: 1% of one CPU.
 const REST_PER_PASS: u32 = 100;
+/// With a longer pause left, the state is too large to hash for each health check.
+const LARGE_STATE_REST: Duration = Duration::from_secs(15);
 /// A state unchanged for this long is idle, so hashing delays no writes.
 const QUIET_AFTER: Duration = Duration::from_millis(50);
 
@@ -67,6 +69,9 @@ impl PeerStatus {
             return Some(last);
         }
         let rests_until = *self.rests_until.lock().unwrap_or_else(PoisonError::into_inner);
+        if rests_until.is_some_and(|until| Instant::now() + LARGE_STATE_REST < until) {
+            return Some(last);
+        }
         let is_too_soon =
             rests_until.is_some_and(|until| Instant::now() < until) || self.replica.is_hashing();
         (is_too_soon && timeout(QUIET_AFTER, revision.changed()).await.is_ok()).then_some(last)

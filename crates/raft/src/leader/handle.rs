@@ -17,8 +17,7 @@ use super::context::{LeaderDeps, LeaderOptions, Shared};
 use super::fault::LeaderFault;
 use super::intent::{AllocationRequest, Request, Submission, SubmitError, WAIT_MAX_MS};
 use super::internal_queue::InternalQueue;
-use super::liveness::{Heartbeat, HeartbeatAnswer};
-use super::liveness::{health, reconcile};
+use super::liveness::{Heartbeat, HeartbeatAnswer, health, reconcile};
 use super::round::inbox::{Inbox, InboxReceivers};
 use super::round::submission::{PlanQuestion, Queued, RETRY_AFTER_MS, Work, reply_to};
 use super::round::supervisor::Supervisor;
@@ -157,7 +156,7 @@ impl Leader {
         }
         let (key, session) = (key?, self.shared.session().ok()?);
         let state = self.shared.deps.replica.read();
-        let has_room = state.idempotency().may_take_a_key(session.clock.stamp(state.now()), state.settings());
+        let has_room = state.idempotency().may_take_a_key(session.clock.stamp_for(&state), state.settings());
         (!has_room && state.replay(key).is_none()).then(|| Outcome {
             result: Arc::new(Err(Rejection::IdempotencyTableFull)),
             revision: state.revision(),
@@ -199,6 +198,12 @@ impl Leader {
     #[doc(hidden)] // Internal.
     pub async fn explain_job_at_once(&self, job: JobId) -> Option<crate::scheduler::Explanation> {
         self.ask_at_once(|answer| Work::Explain(job, answer)).await.ok()?.ok()
+    }
+
+    /// Whether a job would fit the empty fleet. `None` if this node cannot tell.
+    #[doc(hidden)] // Internal.
+    pub async fn could_fit(&self, job: JobId) -> Option<bool> {
+        self.ask_at_once(|answer| Work::CouldFit(job, answer)).await.ok()
     }
 
     /// Puts a question to the round loop, behind a read barrier.

@@ -4,7 +4,7 @@
 //! any node. An intent never enters the log; planning turns it into a command first.
 
 use super::log::LeaderAddress;
-use crate::domain::{Command, Operation, PutRequirements, RequestKey};
+use crate::domain::{Command, ExtendedCommand, Operation, PutRequirements, RequestKey};
 
 /// Something that a caller wants to be done, once.
 #[derive(Debug, Clone)]
@@ -78,7 +78,8 @@ impl Request {
     /// As [`Intent::asks_for_more`].
     pub fn asks_for_more(&self) -> bool {
         let is_demand = |command| matches!(command, &Command::PutRequirements(_)) || asks_for_more(command);
-        matches!(self, Self::Allocate(_)) || self.command().is_some_and(is_demand)
+        let is_submission = matches!(self, Self::Apply(Operation::Extended(command)) if matches!(**command, ExtendedCommand::SubmitJob(_)));
+        is_submission || matches!(self, Self::Allocate(_)) || self.command().is_some_and(is_demand)
     }
 
     /// Whether it only ends things, so that it is served also where the disk is full.

@@ -1,7 +1,7 @@
-//! Slewed logical clock that timestamps the leader's records.
+//! Logical clock that timestamps the leader's records.
 //!
-//! - Between any two stamps of a session, logical time runs at 3/4 to 5/4 of the monotonic clock's rate.
-//!   Within those bounds it slews towards the wall clock.
+//! - From feature level 5 on, it runs at the rate of the monotonic clock, and the state notes the date apart.
+//! - Below that level it slews towards the wall clock, at 3/4 to 5/4 of that rate.
 //! - Each stamp is bounded relative to the previous one, not to the start of the session. Otherwise,
 //!   correcting a wall clock that was wrong for an hour would make time jump, or stall for as long.
 //! - Stamps never decrease, because all callers share one reading.
@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::clock::Clock;
-use crate::domain::{LogicalTime, Revision, limits};
+use crate::domain::{Dates, FeatureLevel, LogicalTime, Revision, State, limits};
 use crate::replica::Replica;
 
 /// The clock of one leadership session.
@@ -46,26 +46,32 @@ impl StateClock {
         Self { clock, last: Mutex::new(last) }
     }
 
+    pub(crate) fn stamp_for(&self, state: &State) -> LogicalTime {
+        self.stamp(state.now(), state.feature_level() < FeatureLevel::FIVE)
+    }
+
     /// The stamp for a round on a state at `recorded`. Never more than one step of `apply` beyond that: the
     /// rest would not be taken, and the next rounds would make up for it at once.
-    pub(crate) fn stamp(&self, recorded: LogicalTime) -> LogicalTime {
+    fn stamp(&self, recorded: LogicalTime, slews: bool) -> LogicalTime {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         // Read under the lock, so that readings follow each other as the stamps do.
         let at = self.clock.now();
         let elapsed = at.saturating_duration_since(last.at);
+        let slew = if slews { elapsed / 4 } else { Duration::ZERO };
         let acceptable = Duration::from_millis(recorded.after(limits::TIME_STEP_MAX_MS).0);
-        let most = (last.since_epoch + elapsed + elapsed / 4).min(acceptable).max(last.since_epoch);
-        let least = (last.since_epoch + elapsed - elapsed / 4).min(most);
+        let most = (last.since_epoch + elapsed + slew).min(acceptable).max(last.since_epoch);
+        let least = (last.since_epoch + elapsed - slew).min(most);
         let wall = Duration::from_millis(self.clock.wall_ms());
         *last = Reading { at, since_epoch: wall.clamp(least, most) };
         LogicalTime(u64::try_from(last.since_epoch.as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// How far the wall clock is ahead of `stamp`, in seconds.
-    pub(crate) fn offset_seconds(&self, stamp: LogicalTime) -> f64 {
+    /// How far the wall clock is ahead of the date of `stamp`, in seconds.
+    pub(crate) fn offset_seconds(&self, stamp: LogicalTime, dates: &Dates) -> f64 {
+        let date_ms = dates.of(stamp);
         let wall_ms = self.clock.wall_ms();
-        let ahead = Duration::from_millis(wall_ms.saturating_sub(stamp.0));
-        let behind = Duration::from_millis(stamp.0.saturating_sub(wall_ms));
+        let ahead = Duration::from_millis(wall_ms.saturating_sub(date_ms));
+        let behind = Duration::from_millis(date_ms.saturating_sub(wall_ms));
         ahead.as_secs_f64() - behind.as_secs_f64()
     }
 }
@@ -85,17 +91,14 @@ impl LastApplied {
         }
     }
 
-    /// The stamp that begins a session on the state of `revision`, whose time is `recorded`. That time was
+    /// The stamp that begins a session on `state`. Its time was
     /// stamped before this node applied it, so the clock's rate stays within its upper bound across leaders.
-    pub(crate) fn stamp(
-        &self,
-        clock: Arc<dyn Clock>,
-        revision: Revision,
-        recorded: LogicalTime,
-    ) -> LogicalTime {
+    pub(crate) fn stamp(&self, clock: Arc<dyn Clock>, state: &State) -> LogicalTime {
         match *self.0.lock().unwrap_or_else(PoisonError::into_inner) {
-            Some((seen, at)) if seen == revision => StateClock::since(clock, recorded, at).stamp(recorded),
-            _ => recorded,
+            Some((seen, at)) if seen == state.revision() => {
+                StateClock::since(clock, state.now(), at).stamp_for(state)
+            }
+            _ => state.now(),
         }
     }
 }
@@ -127,7 +130,7 @@ mod tests {
         fn run(&mut self, steps: u32, step: Duration) -> u64 {
             for _ in 0..steps {
                 self.clock.advance(step);
-                let stamp = self.state.stamp(self.recorded);
+                let stamp = self.state.stamp(self.recorded, true);
                 assert!(stamp >= self.recorded, "time fell");
                 self.recorded = stamp;
             }
@@ -175,7 +178,9 @@ mod tests {
     #[test]
     fn the_offset_has_a_sign() {
         let rig = Rig::new(START_MS - 1_500);
-        assert!((rig.state.offset_seconds(LogicalTime(START_MS)) + 1.5).abs() < 1e-9);
-        assert!((rig.state.offset_seconds(LogicalTime(START_MS - 3_000)) - 1.5).abs() < 1e-9);
+        assert!((rig.state.offset_seconds(LogicalTime(START_MS), &Dates::default()) + 1.5).abs() < 1e-9);
+        assert!(
+            (rig.state.offset_seconds(LogicalTime(START_MS - 3_000), &Dates::default()) - 1.5).abs() < 1e-9
+        );
     }
 }

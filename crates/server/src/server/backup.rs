@@ -90,13 +90,13 @@ fn contents(replica: &Replica) -> Contents {
     Contents {
         cluster_id: state.cluster().map(|id| id.to_string()),
         revision: state.revision().0,
-        written_at: Timestamp { unix_ms: state.now().0 },
+        written_at: Timestamp { unix_ms: state.dates().of(state.now()) },
         feature_level: state.feature_level().0,
         restore_epoch: state.restore_epoch(),
         last_fencing_token: state.counters().fencing_token.0,
         counts: BTreeMap::from([
             ("task_managers", state.task_managers().len()),
-            ("jobs", state.jobs().len()),
+            ("jobs", state.jobs().len() + state.history().jobs.len()),
             ("allocations", state.allocations().len()),
             ("queues", state.queues().len()),
             ("pools", state.pools().all().len()),

@@ -20,6 +20,8 @@ const LOOKS_BETWEEN_HAND_OVERS: u32 = 30;
 
 /// Measures until it is dropped.
 pub(super) async fn run(data_dir: DataDir, consensus: Consensus, leader: Leader) {
+    warn_of_copy_on_write(&data_dir);
+
     let mut before = SpaceState::Ok;
     let mut looks_to_rest = 0;
     loop {
@@ -43,6 +45,27 @@ pub(super) async fn run(data_dir: DataDir, consensus: Consensus, leader: Leader)
                 looks_to_rest = LOOKS_BETWEEN_HAND_OVERS;
             }
         }
+    }
+}
+
+fn warn_of_copy_on_write(data_dir: &DataDir) {
+    #[cfg(target_os = "linux")]
+    let found = rustix::fs::statfs(data_dir.path()).ok().and_then(|found| match found.f_type as u32 {
+        0x9123_683e => Some("Btrfs"),
+        0x2fc1_2fc1 => Some("ZFS"),
+        0xca45_1a4e => Some("bcachefs"),
+        _ => None,
+    });
+    #[cfg(not(target_os = "linux"))]
+    let found = cfg!(target_os = "macos").then_some("APFS");
+
+    if let Some(file_system) = found {
+        logging::warn!(
+            file_system,
+            data_dir = %data_dir.path().display(),
+            "on a copy-on-write file system, writes are slower, and a nearly full disk can stop this server \
+             without warning; use ext4 or XFS, or see \"Disks\" in docs/operations.md"
+        );
     }
 }
 

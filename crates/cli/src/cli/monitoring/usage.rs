@@ -1,8 +1,8 @@
 //! `slotkeeper usage`: what queues and owners have held and waited for.
 
 use crate::api::ids::{Name, QueueName};
+use crate::api::moment::Moment;
 use crate::api::past_use::PastUseRow;
-use crate::api::units::DurationText;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::Table;
@@ -10,9 +10,9 @@ use crate::cli::output::table::Table;
 /// Show the core-hours, GPU-hours and waits of past days, deleted jobs included
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Usage {
-    /// From the start of the UTC day that was this long ago
-    #[arg(long, value_name = "DURATION", value_parser = DurationText::parse, default_value = "7d")]
-    since: DurationText,
+    /// From the start of the UTC day of this date, or that was this long ago
+    #[arg(long, value_name = "WHEN", default_value = "7d")]
+    since: Moment,
     /// What a row stands for
     #[arg(long, value_enum, default_value_t = By::Queue)]
     by: By,

@@ -1,12 +1,14 @@
 //! Creates the job of `alloc`, `run` and `submit`.
 
 use crate::api::ProblemCode;
+use crate::api::batches::{BatchRequest, InputFile};
 use crate::api::ids::{JobId, JobMasterId, QueueName};
 use crate::api::jobs::{JobSpec, JobState};
+use crate::api::submission::{Submission, Submitted};
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::client::Client;
+use crate::client::{Client, ClientError};
 
 /// What a job is created with.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -38,6 +40,33 @@ impl NewJob {
             None => None,
         };
         job.map(|job| job.queue)
+    }
+
+    /// Creates the job with its work in one write. `None` if the id is in use, or the cluster is of an earlier
+    /// release.
+    pub(in crate::cli) async fn submit(
+        &self,
+        id: Option<&JobId>,
+        work: Option<&(BatchRequest, Vec<InputFile>)>,
+        context: &Context,
+    ) -> Result<Option<Submitted>, ClientError> {
+        let mut submission = Submission::default();
+        submission.job_id = id.cloned();
+        submission.queue.clone_from(&self.queue);
+        submission.priority = self.priority.unwrap_or(0);
+        submission.name.clone_from(&self.name);
+        submission.private_env = self.private_env;
+        if let Some((batch, files)) = work {
+            submission.batch = Some(batch.clone());
+            submission.files.clone_from(files);
+        }
+
+        let needs_steps =
+            [ProblemCode::BatchConflict, ProblemCode::MethodNotAllowed, ProblemCode::UpgradeNotFinalized];
+        match context.client.submit_job(&submission).await {
+            Err(error) if error.code().is_some_and(|code| needs_steps.contains(&code)) => Ok(None),
+            answer => answer.map(Some),
+        }
     }
 
     /// Creates the job under the cluster's next number.
@@ -107,8 +136,8 @@ impl NewJob {
     }
 }
 
-/// The last request uses `--idempotency-key`, so each earlier `step` gets a key that is derived from it.
-fn keyed_client(step: &str, context: &Context) -> Client {
+/// One request uses `--idempotency-key`, so each other `step` gets a key that is derived from it.
+pub(super) fn keyed_client(step: &str, context: &Context) -> Client {
     match &context.idempotency_key {
         Some(key) => {
             context.client.with_idempotency_key(&format!("{}-{step}", key.get(..120).unwrap_or(key)))

@@ -102,9 +102,16 @@ pub(in crate::cli) async fn run(run: &Run, context: &Context) -> Result<ExitCode
     if super::streams::terminal::has_unread_input() {
         context.printer.talk("warning: the command gets no standard input; send data with `--file`");
     }
+
+    // From here on, Ctrl-C leaves no job behind.
+    let signals = StopSignals::listen()
+        .map_err(|error| Failure::new(Exit::Unavailable, format!("signals cannot be received: {error}")))?;
     let Some(job) = &run.job else {
-        let job = run.new_job.create_numbered(context).await?;
-        let status = run_in(&job, run, (request, files), context).await;
+        let job = match run.new_job.submit(None, None, context).await? {
+            Some(submitted) => submitted.job_id,
+            None => run.new_job.create_numbered(context).await?,
+        };
+        let status = run_in(&job, run, (request, files), signals, context).await;
         // The user has not seen the number, and would not delete the job.
         let _ = context.client.delete_job(job.as_str()).await;
         return status;
@@ -113,20 +120,19 @@ pub(in crate::cli) async fn run(run: &Run, context: &Context) -> Result<ExitCode
     if let Some(image) = request.launch.as_ref().and_then(|launch| launch.terms().image()) {
         super::pulls::note_resolved(job.as_str(), Some(image), context).await;
     }
-    run_in(job, run, (request, files), context).await
+    run_in(job, run, (request, files), signals, context).await
 }
 
 async fn run_in(
     job: &JobId,
     run: &Run,
     (mut request, files): (SlotRequest, Vec<InputFile>),
+    mut signals: StopSignals,
     context: &Context,
 ) -> Result<ExitCode, Failure> {
     if !files.is_empty() {
         request.files_id = Some(context.client.upload_inputs(job.as_str(), files.clone()).await?);
     }
-    let mut signals = StopSignals::listen()
-        .map_err(|error| Failure::new(Exit::Unavailable, format!("signals cannot be received: {error}")))?;
     let mut signal = std::pin::pin!(futures::future::maybe_done(signals.next()));
     let is_stopped = || futures::FutureExt::now_or_never(signal.as_mut()).is_some();
     let with_image = request.launch.as_ref().and_then(|launch| launch.terms().image()).map(|_| job.as_str());

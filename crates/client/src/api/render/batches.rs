@@ -7,6 +7,8 @@ use crate::api::batch_controls::BatchDependency;
 use crate::api::batches::{
     AvoidedMachine, Batch, BatchProgress, BatchStatus, BatchTask, FailedAttempt, Task, UnreachableMachine,
 };
+use crate::api::listings::ListedBatch;
+use crate::api::resources::Profile;
 use crate::api::units::DurationText;
 use crate::domain::{
     AttemptResult, AwaitedEnd, BatchJob, BatchPhase, Dependency, DependencyState, EndedAttempt, Grant, JobId,
@@ -122,7 +124,7 @@ pub fn batch(state: &State, id: &JobId, batch: &BatchJob) -> Batch {
         launch,
         submitted_at: timestamp(batch.submitted_at),
         ended_at: batch.ended_at.map(timestamp),
-        expires_at: batch.expires_at.map(timestamp),
+        expires_at: state.kept_until(batch).map(timestamp),
         failures: batch.failed_attempts.iter().map(|ended| failed_attempt(ended)).collect(),
         avoided: avoided.collect(),
         unreachable: unreachable.collect(),
@@ -178,5 +180,43 @@ pub(super) fn task(grant: &Grant) -> Option<Task> {
         files_id: grant.work.as_ref().and_then(|work| work.files).map(|id| hex::encode(id.0)),
         max_duration: grant.work.as_ref().and_then(|work| work.max_duration_ms).map(|ms| DurationText { ms }),
         notice: None,
+    })
+}
+
+/// A batch with at most `tasks_max` tasks comes with them.
+pub fn listed(state: &State, id: &JobId, tasks_max: u32) -> Option<ListedBatch> {
+    let job = state.jobs().get(id)?;
+    let batch = job.batch.as_deref()?;
+    let details = state.job_details(id);
+    let progress = progress(batch);
+    let mut tasks = Vec::new();
+    if progress.waiting < progress.tasks && progress.tasks <= tasks_max {
+        tasks.extend(batch.tasks_from(0).map(|index| batch_task(state, batch, index)));
+        super::attempts::add_newest(state, id, &mut tasks);
+    }
+    let requirement = &batch.spec.requirement;
+    let work = requirement.work.as_deref();
+    let profile = requirement.profile.as_ref().map(Profile::from).unwrap_or_default();
+    Some(ListedBatch {
+        job_id: id.clone(),
+        name: details.name.map(|name| name.to_string()),
+        owner: details.owner.map(|owner| owner.to_string()),
+        queue: job.queue.clone(),
+        priority: job.priority,
+        progress,
+        parallel: batch.parallel(),
+        gang: batch.is_gang(),
+        array: batch.controls.options.array.as_ref().map(array_text),
+        dependencies: batch.dependencies().map(dependency).collect(),
+        args: work
+            .and_then(|work| work.launch.as_ref())
+            .map(|launch| launch.args.clone())
+            .unwrap_or_default(),
+        cpu_millis: profile.cpu_cores.millis,
+        memory_bytes: profile.task_heap_memory.bytes,
+        max_duration: work.and_then(|work| work.max_duration_ms).map(|ms| DurationText { ms }),
+        submitted_at: timestamp(batch.submitted_at),
+        ended_at: batch.ended_at.map(timestamp),
+        tasks,
     })
 }

@@ -11,25 +11,31 @@ use crate::api::constraints::{Constraint, LabelOperator};
 use crate::api::devices::{DeviceAmount, DeviceRequest, DeviceShare, DeviceStatus};
 use crate::api::jobs::{Job, JobEndReason, JobState, JobView};
 use crate::api::launch::{Exit, Launch, OnDisconnect};
-use crate::api::queues::{Queue, QueueState};
-use crate::api::queues::{QueueOrdering, ResourceSeconds};
+use crate::api::queues::{Queue, QueueOrdering, QueueState, ResourceSeconds};
 use crate::api::reasons::RefusalReasonCount;
 use crate::api::resources::{Ceiling, Profile, Used};
-use crate::api::settings::PreemptionMode;
-use crate::api::settings::ReclaimMode;
-use crate::api::settings::{SettingValues, Settings};
+use crate::api::settings::{PreemptionMode, ReclaimMode, SettingValues, Settings};
 use crate::api::stop::StopNotice;
 use crate::api::task_managers::TaskManagerState;
 use crate::api::units::{DurationText, Timestamp};
 use crate::domain;
 use crate::domain::{
-    AllocationPhase, Condition, EndReason, Grant, JobEnd, JobId, JobPhase, JobSummary, LogicalTime,
-    QueueName, QueuePhase,
+    AllocationPhase, Condition, EndReason, Grant, JobEnd, JobId, JobOrdering, JobPhase, JobSummary,
+    LogicalTime, Preemption, QueueName, QueuePhase, Resource, RevocationCause, WorkSpec,
 };
-use crate::domain::{JobOrdering, Preemption, Resource, RevocationCause, WorkSpec};
 
 /// A time of the state.
 pub fn timestamp(time: LogicalTime) -> Timestamp {
+    Timestamp { unix_ms: DATES.try_with(|dates| dates.of(time)).unwrap_or(time.0) }
+}
+
+tokio::task_local! {
+    /// The dates of the state that is being rendered. Released functions have no parameter for them.
+    pub static DATES: domain::Dates;
+}
+
+/// For a time that was read from a wall clock, such as a token's end.
+pub fn wall_timestamp(time: LogicalTime) -> Timestamp {
     Timestamp { unix_ms: time.0 }
 }
 
@@ -108,7 +114,7 @@ pub fn allocations(grants: &[Grant]) -> Vec<Allocation> {
 }
 
 /// Names the user that owns a job to a launcher with `as_owner`.
-pub fn add_user(state: &domain::State, job: &JobId, launch: &mut Launch) {
+fn add_user(state: &domain::State, job: &JobId, launch: &mut Launch) {
     if let Some(user) = state.owner_of(job).filter(|owner| owner.is_user) {
         launch.terms_mut().set_user(user.name.as_str());
     }
@@ -116,7 +122,7 @@ pub fn add_user(state: &domain::State, job: &JobId, launch: &mut Launch) {
 
 /// What a TaskManager should hold, with the notices of its tasks.
 pub fn assignments(state: &domain::State, grants: &[Grant]) -> Vec<Allocation> {
-    let mut shown = allocations(grants);
+    let mut shown = DATES.sync_scope(state.dates().clone(), || allocations(grants));
     if state.feature_level() < domain::FeatureLevel::FOUR {
         return shown;
     }
@@ -271,11 +277,22 @@ pub fn job_view(state: &domain::State, id: &JobId, record: &domain::Job) -> JobV
 pub fn written_job(state: &domain::State, id: &JobId, summary: &JobSummary) -> JobView {
     let is_present = state.jobs().get(id).is_some_and(|present| present.created_at == summary.created_at);
     let details = if is_present { state.job_details(id) } else { domain::JobDetails::default() };
-    with_details(job(id, summary), details)
+    // The answer to a write has no batch, which decides the status.
+    JobView { status: None, ..with_details(job(id, summary), details) }
 }
 
 fn with_details(job: Job, domain::JobDetails { owner, name, .. }: domain::JobDetails) -> JobView {
-    JobView { job, owner: owner.map(|owner| owner.to_string()), name: name.as_deref().map(str::to_owned) }
+    let status = match &job.batch {
+        _ if job.state == JobState::Finished => "finished",
+        Some(batch) => batch.status.as_str(),
+        None => "running",
+    };
+    JobView {
+        job,
+        status: Some(status.to_owned()),
+        owner: owner.map(|owner| owner.to_string()),
+        name: name.as_deref().map(str::to_owned),
+    }
 }
 
 pub(crate) fn queue_state(phase: QueuePhase) -> QueueState {

@@ -1,6 +1,6 @@
 //! Tokens as answers show them.
 
-use super::timestamp;
+use super::wall_timestamp;
 use crate::api::tokens::{Role, TokenDetails};
 use crate::domain::token::{Access, Token};
 use crate::domain::{self, LogicalTime, Name};
@@ -27,8 +27,8 @@ pub fn details(state: &domain::State, token: &Token) -> TokenDetails {
         role: role_of(&token.access),
         queues,
         task_manager_id,
-        created_at: timestamp(token.created_at),
-        expires_at: token.expires_at.map(timestamp),
+        created_at: wall_timestamp(token.created_at),
+        expires_at: token.expires_at.map(wall_timestamp),
         rate_limit: token.rate_limit,
         user: state.user_of(token).map(Name::to_string),
     }
@@ -42,7 +42,7 @@ pub fn anonymous() -> TokenDetails {
         role: Role::Admin,
         queues: Vec::new(),
         task_manager_id: None,
-        created_at: timestamp(LogicalTime::default()),
+        created_at: wall_timestamp(LogicalTime::default()),
         expires_at: None,
         rate_limit: None,
         user: None,

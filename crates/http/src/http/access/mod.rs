@@ -195,14 +195,15 @@ impl Actor {
     }
 
     pub(crate) fn sees_job(&self, state: &State, job: &JobId) -> bool {
-        !self.is_tenant() || state.jobs().get(job).is_some_and(|job| self.sees_queue(state, &job.queue))
+        !self.is_tenant() || state.origin_of(job).is_some_and(|(queue, _)| self.sees_queue(state, queue))
     }
 
     /// Whether it sees what happened to a job at `time`. Before the job was created, its id may have been
     /// another tenant's.
     pub(crate) fn sees_past_of(&self, state: &State, job: &JobId, time: LogicalTime) -> bool {
         !self.is_tenant()
-            || (self.sees_job(state, job) && state.jobs().get(job).is_some_and(|job| job.created_at <= time))
+            || (self.sees_job(state, job)
+                && state.origin_of(job).is_some_and(|(_, created_at)| created_at <= time))
     }
 
     /// The queue of a job that names none: a tenant's only queue, or else `default`.

@@ -165,11 +165,23 @@ fn put_job(state: &State, actor: &Actor, request: &Credentials<'_>) -> Result<Ve
         parse_json::<PatchJob>(request.body)?.queue
     };
     may_use(state, actor, queue.as_ref())?;
-    match state.jobs().contains_key(&id) {
-        false => Ok(Verdict::NewJob(queue.unwrap_or_else(|| actor.default_queue()))),
-        true if actor.sees_job(state, &id) => may_change(state, actor, &id).map(|()| Verdict::Allowed),
-        true => Err(forbidden(format!("the job id `{id}` is taken; choose another"))),
+    let is_new = is_new_id(state, actor, &id)?;
+    Ok(if is_new {
+        Verdict::NewJob(queue.unwrap_or_else(|| actor.default_queue()))
+    } else {
+        Verdict::Allowed
+    })
+}
+
+/// Refuses the id of a job that the actor may not change.
+pub(crate) fn is_new_id(state: &State, actor: &Actor, id: &JobId) -> Result<bool, Refusal> {
+    if !state.jobs().contains_key(id) {
+        return Ok(true);
     }
+    if !actor.sees_job(state, id) {
+        return Err(forbidden(format!("the job id `{id}` is taken; choose another")));
+    }
+    may_change(state, actor, id).map(|()| false)
 }
 
 fn election(state: &State, actor: &Actor, request: &Credentials<'_>) -> Result<Verdict, Refusal> {
@@ -233,7 +245,7 @@ fn queue_of_campaign(state: &State, actor: &Actor, campaign: Campaign) -> Result
     Ok(campaign.queue.or_else(|| job.map(|job| job.queue.clone())))
 }
 
-fn may_use(state: &State, actor: &Actor, queue: Option<&QueueName>) -> Result<(), Refusal> {
+pub(crate) fn may_use(state: &State, actor: &Actor, queue: Option<&QueueName>) -> Result<(), Refusal> {
     match queue.filter(|queue| !actor.sees_queue(state, queue)) {
         Some(queue) => {
             Err(forbidden(format!("this token may not use the queue `{queue}`; name one of its queues")))

@@ -11,7 +11,7 @@ use super::Actor;
 use crate::api::overview::Alarm;
 use crate::api::{Problem, ProblemCode};
 use crate::domain::election::{ELECTIONS_MAX, ElectionName, RecordKey, TOTAL_BYTES_MAX, record_bytes};
-use crate::domain::{FeatureLevel, FilesId, Holdings, Job, JobId, QueueName, RequestKey, State, limits};
+use crate::domain::{FeatureLevel, FilesId, Holdings, QueueName, RequestKey, State, limits};
 use crate::http::App;
 use crate::http::response::error::Refusal;
 use crate::logging;
@@ -149,9 +149,10 @@ impl SharedLimit {
     }
 }
 
-pub(super) fn take_job(app: &App, queue: &QueueName) -> Result<Taken, Refusal> {
+pub(crate) fn take_job(app: &App, queue: &QueueName) -> Result<Taken, Refusal> {
     let (limit, state) = (SharedLimit { what: "jobs", max: limits::JOBS_MAX }, app.state());
-    limit.store(app, &state, queue, 1, state.jobs().len(), state.jobs_by_queue())
+    let counted = state.jobs_by_queue().map(|(_, jobs)| jobs as usize).sum();
+    limit.store(app, &state, queue, 1, counted, state.jobs_by_queue())
 }
 
 pub(super) fn take_election(app: &App, queue: &QueueName) -> Result<Taken, Refusal> {
@@ -193,17 +194,17 @@ pub(crate) fn take_record(
 pub(crate) fn take_upload(
     app: &App,
     actor: &Actor,
-    job: &JobId,
+    queue: &QueueName,
     id: FilesId,
     bytes: usize,
 ) -> Result<Option<Taken>, Refusal> {
     let (max, state) = (limits::INPUT_BYTES_TOTAL_MAX as usize, app.state());
-    let is_new = |job: &Job| !job.uploads.contains_key(&id) && !state.has_input_files(&job.queue, id);
-    let job = state.jobs().get(job).filter(|job| actor.is_tenant() && is_new(job));
+    if !actor.is_tenant() || state.has_input_files(queue, id) {
+        return Ok(None);
+    }
     let stored = state.input_bytes_by_queue().map(|(_, bytes)| bytes as usize).sum();
     let limit = SharedLimit { what: "bytes of input files", max };
-    job.map(|job| limit.store(app, &state, &job.queue, bytes, stored, state.input_bytes_by_queue()))
-        .transpose()
+    limit.store(app, &state, queue, bytes, stored, state.input_bytes_by_queue()).map(Some)
 }
 
 /// Marks the key of a tenant, whose share the leader then checks. Only the leader knows what an answer costs.

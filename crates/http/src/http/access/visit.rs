@@ -3,22 +3,23 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
-use axum::response::{IntoResponse as _, Response};
+use axum::response::{IntoResponse, Response};
 use tokio::sync::{Mutex, MutexGuard};
 
 use super::audit::Entry;
 use super::rules::{self, Rule, Verdict, forbidden};
 use super::shares::{self, Taken};
 use super::{Actor, AuthMode};
+use crate::api::render::DATES;
 use crate::api::render::tokens::role_of;
 use crate::api::{Problem, ProblemCode};
 use crate::domain::token::{Access, TokenHash};
-use crate::domain::{Command, TokenCommand};
-use crate::http::App;
+use crate::domain::{Command, JobId, TokenCommand};
 use crate::http::middleware::consistency::has_recovered;
 use crate::http::request::trace::TraceId;
 use crate::http::response::error::Refusal;
 use crate::http::response::{REVISION, Undecided};
+use crate::http::{App, history};
 use crate::leader::Intent;
 
 /// How often an open read checks its token, and how long a follower waits for a token that it does not know.
@@ -242,6 +243,35 @@ fn within_rate(app: &App, actor: &Actor) -> Result<(), Refusal> {
 
 /// Has `serve` answer a request of the router, if the request is allowed.
 pub(crate) async fn guarded<Serving: Future<Output = Response>>(
+    app: &App,
+    request: &Credentials<'_>,
+    serve: impl FnOnce(Actor) -> Serving,
+) -> Response {
+    let job =
+        matches!(request.rule, Rule::Job | Rule::PutJob).then(|| JobId::new(request.subject).ok()).flatten();
+    let serve = async |actor| {
+        if let Some(job) = &job
+            && !request.is_read()
+            && let Err(refusal) = history::unpack(app, job).await
+        {
+            return refusal.into_response();
+        }
+        serve(actor).await
+    };
+    let dates = app.state().dates().clone();
+    let serving = std::pin::pin!(DATES.scope(dates, admit_and_serve(app, request, serve)));
+
+    // An unknown caller must not make the server read the store.
+    let is_known = || app.security.auth != AuthMode::Required || authenticate(app, request).is_ok();
+    match &job {
+        Some(job) if is_known() => {
+            history::with_job(app, job, serving).await.unwrap_or_else(IntoResponse::into_response)
+        }
+        _ => serving.await,
+    }
+}
+
+async fn admit_and_serve<Serving: Future<Output = Response>>(
     app: &App,
     request: &Credentials<'_>,
     serve: impl FnOnce(Actor) -> Serving,

@@ -15,15 +15,12 @@ use super::queue::Answering;
 use super::request::{Request, Target};
 use crate::api::allocations::{Release, SlotRequest};
 use crate::api::task_managers::Heartbeat;
-use crate::domain::TaskManagerId;
+use crate::domain::{JobId, TaskManagerId};
 use crate::http::access::rules::Rule;
 use crate::http::access::{Actor, Credentials, Denied, Visit, shares};
-use crate::http::handlers::heartbeats;
-use crate::http::handlers::job_allocations;
-use crate::http::middleware::dispatch;
-use crate::http::middleware::panics;
-use crate::http::request::extract::QueryParameters;
-use crate::http::request::extract::{JsonBody, Key, PathParameters, parse_json};
+use crate::http::handlers::{heartbeats, job_allocations};
+use crate::http::middleware::{dispatch, panics};
+use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters, parse_json};
 use crate::http::request::idempotency;
 use crate::http::request::trace::{self, TraceId};
 use crate::http::response::Rendered;
@@ -189,6 +186,9 @@ impl Call {
     fn may_begin(&self, app: &App, target: Target<'_>, is_alone: bool) -> Result<(), Behind> {
         let slots = match (self, target) {
             (Self::Allocate(_, request), _) if request.wait.ms > 0 => return Err(Behind::Other),
+            // Only the router corrects a deadline's date, and reads a job from the history.
+            (Self::Allocate(_, request), _) if request.max_duration.is_some() => return Err(Behind::Other),
+            (_, Target::Allocate { job }) if is_in_history(app, job) => return Err(Behind::Other),
             _ if is_alone => return Ok(()),
             (Self::Allocate(_, request), _) => request.slots as usize,
             (_, Target::Heartbeat { task_manager }) => slots_held_by(app, task_manager),
@@ -229,4 +229,10 @@ async fn handle(app: &App, call: Result<(Call, Key), Refusal>) -> Result<Rendere
 fn slots_held_by(app: &App, task_manager: &str) -> usize {
     let Ok(id) = task_manager.parse::<TaskManagerId>() else { return 0 };
     app.state().task_managers().get(&id).map_or(0, |known| known.slots.len())
+}
+
+fn is_in_history(app: &App, job: &str) -> bool {
+    let state = app.services.replica.read();
+    let is_old = |id: JobId| !state.jobs().contains_key(&id) && state.history().has(&id);
+    !state.history().counts.by_queue.is_empty() && job.parse().is_ok_and(is_old)
 }

@@ -34,7 +34,13 @@ pub(super) fn of_state(app: &App) -> Vec<Alarm> {
     }
     let paused = || Alarm { code: "pools_paused".to_owned(), detail: super::pools::PAUSED.to_owned() };
     let are_paused = app.state().pools().are_paused();
-    are_paused.then(paused).into_iter().chain(token_alarm(app)).chain(health_alarms(app)).collect()
+    are_paused
+        .then(paused)
+        .into_iter()
+        .chain(token_alarm(app))
+        .chain(health_alarms(app))
+        .chain(super::limits::alarms(app))
+        .collect()
 }
 
 /// Each server raises it for itself, because each has its own ports and `--auth`.
@@ -84,7 +90,7 @@ fn token_alarm(app: &App) -> Option<Alarm> {
     }
     let ends: BTreeSet<_> =
         ending.values().flatten().filter_map(|token| Some((token.expires_at?, token.hash.id()))).collect();
-    let first = crate::api::render::timestamp(ends.first()?.0);
+    let first = crate::api::render::wall_timestamp(ends.first()?.0);
     let detail = format!(
         "tokens that end soon and have no successor: {}, the first at {first}; see `slotkeeper tokens list`",
         ends.len()

@@ -8,11 +8,9 @@ use std::str::FromStr;
 use axum::extract::State;
 use uuid::Uuid;
 
-use crate::api::Page;
 use crate::api::allocations::AllocationDetails;
-use crate::api::render;
-use crate::domain::{self, AllocationId, QueueName, Rejection, TaskManagerId};
-use crate::domain::{AllocationPhase, JobId};
+use crate::api::{Page, render};
+use crate::domain::{self, AllocationId, AllocationPhase, JobId, QueueName, Rejection, TaskManagerId};
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::request::extract::{PathParameters, QueryParameters};
@@ -105,7 +103,7 @@ impl Filter {
             _ => all.len(),
         };
         Some(page.fill(all[..end].iter().rev().map(|ended| (ended.id, ended)), |_, ended| {
-            let queue = || state.jobs().get(&ended.job).map(|job| &job.queue);
+            let queue = || state.origin_of(&ended.job).map(|(queue, _)| queue);
             let passes = job.is_none_or(|job| *job == ended.job)
                 && self.actor.sees_past_of(state, &ended.job, ended.ended_at)
                 && self.task_manager.as_ref().is_none_or(|wanted| *wanted == ended.task_manager)

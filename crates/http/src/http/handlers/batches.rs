@@ -9,10 +9,11 @@ use crate::api::attempts::Attempt;
 use crate::api::batches::{Batch, BatchRequest, BatchStatus, BatchTask};
 use crate::api::convert::{batch, terms};
 use crate::api::render::{attempts, batches};
+use crate::api::work_files::StoredDir;
 use crate::api::{Page, ProblemCode, render};
 use crate::domain::{
     self, BatchAction, BatchCommand, BatchJob, BatchOptions, BatchSpec, Command, ExtendedCommand, JobId,
-    Operation, Rejection, RequestKey,
+    Name, Operation, QueueName, Rejection, RequestKey,
 };
 use crate::http::access::Actor;
 use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
@@ -20,7 +21,7 @@ use crate::http::request::pagination::PageOf;
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
-use crate::http::{App, store};
+use crate::http::{App, history, store};
 use crate::leader::Request;
 
 routes! {
@@ -44,14 +45,15 @@ pub(crate) async fn put_batch(
     JsonBody(request): JsonBody<BatchRequest>,
 ) -> Result<Answer<Batch>, Refusal> {
     let id: JobId = path.get("job_id")?;
-    app.check_strategy("strategy", request.strategy.as_ref())?;
     let dir = store::named_dir(&app, &id, request.dir_id.as_deref()).await?;
-    if !request.required_results.is_empty() {
-        store::open(&app)?;
+    let (spec, options) = convert(&app, request, dir)?;
+    // A repeated submission gets the answer of the first.
+    let queue = app.state().jobs().get(&id).filter(|job| job.batch.is_none()).map(|job| job.queue.clone());
+    if let Some(queue) = queue {
+        let person = store::person_of(&app.state(), &id);
+        check(&app, &actor, (&queue, person.as_ref()), &spec, &options).await?;
     }
-    let counts_gpus = request.gpus.is_some() && launchers::counts_gpus(&app.state());
-    let (spec, options) = batch::convert(request, dir, counts_gpus)?;
-    check(&app.state(), &actor, &id, &spec, &options)?;
+
     let command = Command::Batch(BatchCommand { job: id.clone(), action: BatchAction::Submit(spec.into()) });
     let operation = if options == BatchOptions::default() {
         Operation::Released(command)
@@ -61,22 +63,41 @@ pub(crate) async fn put_batch(
     write(&app, key, &id, operation).await
 }
 
-fn check(
-    state: &domain::State,
+pub(super) fn convert(
+    app: &App,
+    request: BatchRequest,
+    dir: Option<StoredDir>,
+) -> Result<(BatchSpec, BatchOptions), Refusal> {
+    app.check_strategy("strategy", request.strategy.as_ref())?;
+    if !request.required_results.is_empty() {
+        store::open(app)?;
+    }
+
+    let counts_gpus = request.gpus.is_some() && launchers::counts_gpus(&app.state());
+    let (spec, options) = batch::convert(request, dir, counts_gpus)?;
+    terms::check_level(spec.requirement.work.as_deref(), app.state().feature_level())
+        .map_err(|rejection| Refusal::from(&rejection))?;
+    Ok((spec, options))
+}
+
+/// Also returns the jobs that the batch depends on to the working state.
+pub(super) async fn check(
+    app: &App,
     actor: &Actor,
-    id: &JobId,
+    (queue, person): (&QueueName, Option<&Name>),
     spec: &BatchSpec,
     options: &BatchOptions,
 ) -> Result<(), Refusal> {
-    let work = spec.requirement.work.as_deref();
-    terms::check_level(work, state.feature_level()).map_err(|rejection| Refusal::from(&rejection))?;
-    // A repeated submission gets the answer of the first.
-    let Some(job) = state.jobs().get(id).filter(|job| job.batch.is_none()) else { return Ok(()) };
-    if let Some(hidden) = options.after.iter().find(|dependency| !actor.sees_job(state, &dependency.job)) {
-        return Err(Refusal::from(&Rejection::UnknownJob(hidden.job.clone())));
+    for dependency in &options.after {
+        let job = &dependency.job;
+        if !history::with_job(app, job, async { actor.sees_job(&app.state(), job) }).await? {
+            return Err(Refusal::from(&Rejection::UnknownJob(job.clone())));
+        }
+        history::unpack(app, job).await?;
     }
-    let refusal =
-        render::launch(work).and_then(|launch| launchers::refusal_by_all(state, id, &job.queue, launch));
+
+    let refusal = render::launch(spec.requirement.work.as_deref())
+        .and_then(|launch| launchers::refusal_by_all(&app.state(), person, queue, launch));
     refusal.map_or(Ok(()), |problem| {
         Err(Refusal::invalid("launch", format!("no agent can start it: {problem}")))
     })
@@ -151,7 +172,14 @@ pub(crate) async fn list_batch_tasks(
     let id = path.get("job_id")?;
     let batch = batch_of(&state, &id)?;
     let first = if let (Bound::Excluded(last), _) = page.range() { last.saturating_add(1) } else { 0 };
-    let mut body = page.fill(batch.tasks_from(first).map(|index| (index, ())), |index, ()| {
+    let candidates: Box<dyn Iterator<Item = u32>> = match wanted {
+        Some(BatchStatus::Running) => Box::new(batch.running.range(first..).map(|(index, _)| *index)),
+        Some(BatchStatus::Waiting) if !batch.is_gang() => Box::new(
+            batch.open.range(first..).map(|(index, _)| *index).chain(batch.tasks_from(first.max(batch.next))),
+        ),
+        _ => Box::new(batch.tasks_from(first)),
+    };
+    let mut body = page.fill(candidates.map(|index| (index, ())), |index, ()| {
         let is_wanted = wanted.is_none_or(|wanted| batches::status(batch.phase_of(*index)) == wanted);
         is_wanted.then(|| (batches::batch_task(&state, batch, *index), 0))
     });

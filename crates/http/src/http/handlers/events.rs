@@ -22,12 +22,10 @@ use crate::api::events::{
     EVENT_STREAM_MEDIA_TYPE, Event, EventId, EventStart, KEEP_ALIVE_MS, PROGRESS_PREFIX,
 };
 use crate::api::problem::PROBLEM_MEDIA_TYPE;
-use crate::api::render;
 use crate::api::units::Timestamp;
-use crate::api::{Problem, ProblemCode};
-use crate::domain::Event as Change;
+use crate::api::{Problem, ProblemCode, render};
 use crate::domain::token::Access;
-use crate::domain::{JobId, LogicalTime, Revision};
+use crate::domain::{Event as Change, JobId, LogicalTime, Revision};
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::access::shares::{SharedLimit, Taken};
@@ -295,10 +293,13 @@ impl Stream {
     /// Renders the events of `page` that the stream sends, and moves past the page.
     fn render(&mut self, page: &EventPage) -> String {
         let mut chunk = String::new();
+        let dates = self.app.state().dates().clone();
         for block in &page.blocks {
             let unseen = block.events().filter(|(offset, _)| self.offset < *offset && *offset <= self.until);
             for (offset, recorded) in unseen {
-                self.render_event(&mut chunk, id_of(offset), render::timestamp(block.time), recorded);
+                render::DATES.sync_scope(dates.clone(), || {
+                    self.render_event(&mut chunk, id_of(offset), render::timestamp(block.time), recorded)
+                });
             }
         }
         if page.next > self.offset {

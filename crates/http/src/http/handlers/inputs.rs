@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use axum::extract::State;
 
-use crate::api::ProblemCode;
 use crate::api::batches::{FilesUploaded, InputFiles, StoredFile, StoredFiles};
-use crate::api::convert;
+use crate::api::{ProblemCode, convert};
 use crate::domain::{self, AllocationId, BatchAction, BatchCommand, Command, FilesId, TaskManagerId};
 use crate::http::App;
 use crate::http::access::{Actor, shares};
@@ -36,7 +35,15 @@ pub(crate) async fn upload_inputs(
     let files: Arc<[_]> = request.files.into_iter().map(convert::input_file).collect();
     domain::apply::check_files(&files).map_err(|rejection| Refusal::from(&rejection))?;
     let (job, id) = (path.get("job_id")?, FilesId::of(&files));
-    let _share = shares::take_upload(&app, &actor, &job, id, domain::Upload::bytes_of(&files))?;
+    let payer = app
+        .state()
+        .jobs()
+        .get(&job)
+        .filter(|job| !job.uploads.contains_key(&id))
+        .map(|job| job.queue.clone());
+    let _share = payer
+        .map(|queue| shares::take_upload(&app, &actor, &queue, id, domain::Upload::bytes_of(&files)))
+        .transpose()?;
     let command = BatchCommand { job, action: BatchAction::Upload(files) };
     let written = app.submit(key, Intent::Command(Command::Batch(command))).await?;
     Ok(Answer::written(written.revision, written.replayed, FilesUploaded { files_id: hex::encode(id.0) }))

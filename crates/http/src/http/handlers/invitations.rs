@@ -11,10 +11,9 @@ use crate::api::invitations::{
     AcceptInvitation, CreateInvitation, INVITATION_TTL, InvitationAccepted, InvitationCreated,
     InvitationDetails, InvitationKind, InvitationLine, RenewToken,
 };
-use crate::api::render;
 use crate::api::render::tokens::role_of;
 use crate::api::tokens::{CreateToken, Role, Secret, TokenDetails};
-use crate::api::{Page, ProblemCode};
+use crate::api::{Page, ProblemCode, render};
 use crate::domain::token::{Access, TokenId};
 use crate::domain::{
     Acceptor, CredentialCommand, ExtendedCommand, Invitation, Invitee, LogicalTime, Name, NewToken, Revision,
@@ -252,7 +251,7 @@ fn shown(invitation: &Invitation, now: LogicalTime) -> InvitationDetails {
         queues,
         status: status.to_owned(),
         uses: invitation.uses,
-        created_at: render::timestamp(invitation.created_at),
-        expires_at: render::timestamp(invitation.expires_at),
+        created_at: render::wall_timestamp(invitation.created_at),
+        expires_at: render::wall_timestamp(invitation.expires_at),
     }
 }

@@ -4,19 +4,19 @@ use std::sync::Arc;
 
 use axum::extract::State;
 
-use crate::api::Page;
 use crate::api::batch_controls::JobNumber;
-use crate::api::jobs::PatchJob;
-use crate::api::jobs::{JobDeleted, JobHeartbeat, JobHeartbeatAnswer, JobSpec, JobState, JobView};
-use crate::api::render;
+use crate::api::batches::BatchStatus;
+use crate::api::jobs::{JobDeleted, JobHeartbeat, JobHeartbeatAnswer, JobSpec, JobState, JobView, PatchJob};
 use crate::api::units::DurationText;
+use crate::api::{Page, render};
 use crate::domain::apply::check_job_name;
-use crate::domain::{Command, JobId, Name, QueueName, Rejection, Reply};
 use crate::domain::{
-    ExtendedCommand, ExtendedReply, FeatureLevel, JobDetailsPatch, JobPatch, JobWrite, Operation, RequestKey,
+    Command, ExtendedCommand, ExtendedReply, FeatureLevel, JobDetailsPatch, JobId, JobPatch, JobWrite, Name,
+    Operation, QueueName, Rejection, Reply, RequestKey,
 };
 use crate::http::App;
-use crate::http::access::Actor;
+use crate::http::access::{Actor, rules};
+use crate::http::history::listing::{self, JobFilter};
 use crate::http::request::extract::{JsonBody, Key, Nothing, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
 use crate::http::response::Answer;
@@ -62,7 +62,10 @@ pub(crate) async fn put_job(
             return Err(Refusal::invalid("private_env", "only the job's owner hides its variables"));
         }
     }
+    // `POST /v1/jobs` can take the id at any time.
+    let must_be_new = actor.is_tenant() && rules::is_new_id(&app.state(), &actor, &id)?;
     let details = JobDetailsPatch {
+        must_be_new: must_be_new && app.state().feature_level() >= FeatureLevel::FIVE,
         is_owned_by_user: owner.as_ref().is_some_and(|owner| owner.is_user),
         owner: owner.map(|owner| owner.name),
         hides_env: private_env,
@@ -168,6 +171,10 @@ async fn write(
         ("owner" = Option<String>, Query, description = "Only of this owner"),
         ("state" = Option<JobState>, Query, description = "Only in this state"),
         ("ended" = Option<bool>, Query, description = "Only those that have finished or whose batch has ended, or only the others"),
+        ("status" = Option<BatchStatus>, Query, description = "Only with a batch of this status"),
+        ("job_name" = Option<String>, Query, description = "Only with this name"),
+        ("since" = Option<String>, Query, description = "Without those that ended before this date, or longer ago than this duration"),
+        ("before" = Option<String>, Query, description = "Only those that ended before this date, or longer ago than this duration"),
         ("limit" = Option<u32>, Query, description = "Items of a page, 1 to 1000, default 100"),
         ("cursor" = Option<String>, Query, description = "`next_cursor` of the page before")),
     responses((status = 200, body = Page<JobView>)))]
@@ -176,7 +183,7 @@ pub(crate) async fn list_jobs(
     actor: Actor,
     mut query: QueryParameters,
 ) -> Result<Answer<Page<JobView>>, Refusal> {
-    let page = PageOf::<JobId>::take(&mut query)?;
+    let page = PageOf::take(&mut query)?;
     let queue = query.take::<QueueName>("queue")?;
     let wanted = query.take_with("state", |text| match text {
         "running" => Ok(JobState::Running),
@@ -184,19 +191,28 @@ pub(crate) async fn list_jobs(
         _ => Err("it is running or finished".to_owned()),
     })?;
     let ended = query.take::<bool>("ended")?;
-    let owner = take_owner(&mut query)?;
+    let status = query.take_with("status", BatchStatus::parse)?;
+    let filter = JobFilter {
+        queue,
+        owner: take_owner(&mut query)?,
+        name: query.take("job_name")?,
+        status,
+        since_ms: listing::take_date(&app, &mut query, "since")?,
+        before_ms: listing::take_date(&app, &mut query, "before")?,
+        has_history: ended != Some(false)
+            && wanted != Some(JobState::Finished)
+            && status.is_none_or(BatchStatus::is_final),
+        ..JobFilter::default()
+    };
     query.finish()?;
-    let state = app.state();
-    let visible = state.jobs().range(page.range()).filter(|(_, job)| actor.sees_queue(&state, &job.queue));
-    let body = page.fill(visible, |id, job| {
-        let in_queue = queue.as_ref().is_none_or(|queue| job.queue == *queue);
+
+    listing::list(&app, &actor, &page, &filter, |state, id, job| {
         let in_state = wanted.is_none_or(|wanted| render::job_state(job.phase) == wanted);
         let has_ended = !job.is_running() || job.batch.as_ref().is_some_and(|batch| batch.ended_at.is_some());
-        let is_owned = owner.is_none() || state.owner_of(id).map(|own| own.name) == owner;
-        (in_queue && in_state && is_owned && ended.is_none_or(|ended| ended == has_ended))
-            .then(|| (render::job_view(&state, id, job), 0))
-    });
-    Ok(Answer::read(state.revision(), body))
+        (in_state && ended.is_none_or(|ended| ended == has_ended))
+            .then(|| (render::job_view(state, id, job), 0))
+    })
+    .await
 }
 
 /// One job.

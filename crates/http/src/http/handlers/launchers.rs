@@ -143,11 +143,13 @@ fn rules<'a>(
 /// Why every agent with this launcher would refuse a task. `None` also if none has it yet.
 pub(super) fn refusal_by_all(
     state: &domain::State,
-    job: &JobId,
+    person: Option<&Name>,
     queue: &QueueName,
     mut launch: Launch,
 ) -> Option<String> {
-    render::add_user(state, job, &mut launch);
+    if let Some(person) = person {
+        launch.terms_mut().set_user(person.as_str());
+    }
     if let Some(variable) = AGENT_VARIABLES.iter().find(|name| launch.env.contains_key(**name)) {
         return Some(format!("the variable `{variable}` is set by the agent"));
     }
@@ -183,7 +185,8 @@ pub(super) fn check_launch(
         Some(rule) if rule.as_owner => "launch",
         _ => return Ok(()),
     };
-    let refusal = refusal_by_all(state, id, &job.queue, launch);
+    let refusal =
+        refusal_by_all(state, crate::http::store::person_of(state, id).as_ref(), &job.queue, launch);
     refusal
         .map_or(Ok(()), |problem| Err(Refusal::invalid(field, format!("no agent can start it: {problem}"))))
 }

@@ -1,23 +1,21 @@
 //! `/v1/batches` and `/v1/machines`: what a listing of jobs or of machines needs, in few requests.
 
 use std::collections::BTreeSet;
-use std::ops::RangeBounds as _;
 
 use axum::extract::State;
 
-use crate::api::Page;
 use crate::api::convert::check_count;
 use crate::api::devices::{DeviceAmount, DeviceStatus};
 use crate::api::job_options::GPU;
 use crate::api::listings::{JOB_IDS_MAX, ListedBatch, Machine, Machines};
-use crate::api::render;
-use crate::api::render::attempts;
 use crate::api::render::batches;
 use crate::api::resources::Profile;
-use crate::api::units::DurationText;
-use crate::domain::{self, BatchJob, Device, JobId, KeptFor, LauncherRules, Name, Offer, QueueName};
+use crate::api::{Page, render};
+use crate::domain::history::Record;
+use crate::domain::{Device, JobId, KeptFor, LauncherRules, Name, Offer, QueueName};
 use crate::http::App;
 use crate::http::access::Actor;
+use crate::http::history::listing::{self, JobFilter};
 use crate::http::request::extract::QueryParameters;
 use crate::http::request::pagination::PageOf;
 use crate::http::response::Answer;
@@ -29,14 +27,12 @@ routes! {
     list_machines: Read, Listing;
 }
 
-const LISTED_TASKS_MAX: u32 = 100;
-
 /// Lists the jobs that have a batch, by default those whose tasks have not all ended and stopped.
 #[utoipa::path(get, path = "/v1/batches", tag = "Batches", params(
         ("job_ids" = Option<Vec<String>>, Query, description = "Only these jobs; may be repeated"),
         ("job_name" = Option<String>, Query, description = "Only with this name"),
         ("owner" = Option<String>, Query, description = "Only of this owner"),
-        ("since" = Option<String>, Query, description = "Also those that have ended at most this long ago"),
+        ("since" = Option<String>, Query, description = "Also those that have ended since this date, or at most this long ago"),
         ("limit" = Option<u32>, Query, description = "Items of a page, 1 to 1000, default 100"),
         ("cursor" = Option<String>, Query, description = "`next_cursor` of the page before")),
     responses((status = 200, body = Page<ListedBatch>)))]
@@ -45,70 +41,27 @@ pub(crate) async fn list_batches(
     actor: Actor,
     mut query: QueryParameters,
 ) -> Result<Answer<Page<ListedBatch>>, Refusal> {
-    let page = PageOf::<JobId>::take(&mut query)?;
+    let page = PageOf::take(&mut query)?;
     let ids: Result<BTreeSet<_>, _> = query.take_all("job_ids").iter().map(|id| JobId::new(id)).collect();
     let ids = ids.map_err(|error| Refusal::invalid("job_ids", error.to_string()))?;
     check_count("job_ids", ids.len(), JOB_IDS_MAX)?;
-    let name = query.take::<String>("job_name")?;
-    let owner = super::jobs::take_owner(&mut query)?;
-    let since = query.take_with("since", DurationText::parse)?;
+    let since_ms = listing::take_date(&app, &mut query, "since")?;
+    let filter = JobFilter {
+        ids,
+        name: query.take("job_name")?,
+        owner: super::jobs::take_owner(&mut query)?,
+        since_ms: since_ms.or(Some(u64::MAX)),
+        has_history: since_ms.is_some(),
+        ..JobFilter::default()
+    };
     query.finish()?;
-    let state = app.state();
-    let named =
-        ids.iter().filter(|id| page.range().contains(*id)).filter_map(|id| Some((id, state.jobs().get(id)?)));
-    let all = ids.is_empty().then(|| state.jobs().range(page.range())).into_iter().flatten();
-    let visible = named.chain(all).filter(|(_, job)| actor.sees_queue(&state, &job.queue));
-    let body = page.fill(visible, |id, job| {
-        let is_recent = |end: domain::LogicalTime| {
-            since.is_some_and(|since| state.now().0.saturating_sub(end.0) <= since.ms)
-        };
-        let batch = job
-            .batch
-            .as_deref()
-            .filter(|batch| !batch.running.is_empty() || batch.ended_at.is_none_or(is_recent))?;
-        let details = state.job_details(id);
-        let has_name = name.is_none() || name.as_deref() == details.name.as_deref();
-        let listed = (has_name && (owner.is_none() || owner == details.owner))
-            .then(|| listed(&state, id, job, batch))?;
+
+    listing::list(&app, &actor, &page, &filter, |state, id, _| {
+        let listed = batches::listed(state, id, Record::LISTED_TASKS_MAX)?;
         let weight = listed.tasks.len() + listed.args.iter().map(String::len).sum::<usize>() / 256;
         Some((listed, weight))
-    });
-    Ok(Answer::read(state.revision(), body))
-}
-
-fn listed(state: &domain::State, id: &JobId, job: &domain::Job, batch: &BatchJob) -> ListedBatch {
-    let details = state.job_details(id);
-    let progress = batches::progress(batch);
-    let mut tasks = Vec::new();
-    if progress.waiting < progress.tasks && progress.tasks <= LISTED_TASKS_MAX {
-        tasks.extend(batch.tasks_from(0).map(|index| batches::batch_task(state, batch, index)));
-        attempts::add_newest(state, id, &mut tasks);
-    }
-    let requirement = &batch.spec.requirement;
-    let work = requirement.work.as_deref();
-    let profile = requirement.profile.as_ref().map(Profile::from).unwrap_or_default();
-    ListedBatch {
-        job_id: id.clone(),
-        name: details.name.map(|name| name.to_string()),
-        owner: details.owner.map(|owner| owner.to_string()),
-        queue: job.queue.clone(),
-        priority: job.priority,
-        progress,
-        parallel: batch.parallel(),
-        gang: batch.is_gang(),
-        array: batch.controls.options.array.as_ref().map(batches::array_text),
-        dependencies: batch.dependencies().map(batches::dependency).collect(),
-        args: work
-            .and_then(|work| work.launch.as_ref())
-            .map(|launch| launch.args.clone())
-            .unwrap_or_default(),
-        cpu_millis: profile.cpu_cores.millis,
-        memory_bytes: profile.task_heap_memory.bytes,
-        max_duration: work.and_then(|work| work.max_duration_ms).map(|ms| DurationText { ms }),
-        submitted_at: render::timestamp(batch.submitted_at),
-        ended_at: batch.ended_at.map(render::timestamp),
-        tasks,
-    }
+    })
+    .await
 }
 
 /// The machines and pools on which the caller's queues may run any command.

@@ -38,9 +38,14 @@ pub(crate) async fn get_metrics(State(app): State<App>) -> Response {
 
 fn set_state_figures(app: &App) {
     app.services.metrics.rounds.queued.set(signed(app.services.leader.queued() as u64));
-    let (counts, keys, counted) = {
+    let (counts, ended, keys, counted) = {
         let state = app.state();
-        (overview(&state), state.idempotency().len(), state.idempotency().counted())
+        (
+            overview(&state),
+            state.ended_batches().total(),
+            state.idempotency().len(),
+            state.idempotency().counted(),
+        )
     };
     let figures = &app.services.metrics.state;
     figures.revision.set(signed(counts.revision.0));
@@ -57,7 +62,7 @@ fn set_state_figures(app: &App) {
     figures.slots_total.set(signed(counts.slots_total));
     figures.slots_free.set(signed(counts.slots_free));
     figures.allocations.set(signed(counts.slots_allocated));
-    figures.jobs_running.set(signed(counts.jobs));
+    figures.jobs_running.set(signed(counts.jobs - ended));
     figures.slots_pending.set(signed(counts.pending_slots));
     figures.idempotency_keys.set(signed(keys as u64));
     figures.idempotency_keys_counted.set(signed(counted));

@@ -21,6 +21,7 @@ pub mod invitations;
 pub(crate) mod job_allocations;
 pub mod jobs;
 pub(crate) mod launchers;
+mod limits;
 pub(crate) mod listings;
 pub(crate) mod long_polls;
 pub(crate) mod members;
@@ -36,6 +37,7 @@ pub(crate) mod requirements;
 pub(crate) mod settings;
 pub mod store;
 pub mod streams;
+mod submission;
 pub mod task_managers;
 pub mod tokens;
 pub(crate) mod ui;
@@ -68,6 +70,7 @@ pub(super) fn routes() -> impl Iterator<Item = Route> {
         jobs::routes(),
         launchers::routes(),
         listings::routes(),
+        submission::routes(),
         members::routes(),
         metrics::routes(),
         output::routes(),

@@ -26,10 +26,10 @@ pub(crate) async fn get_overview(
     alarms.extend(app.alarms_of_members.borrow().iter().cloned());
     let state = app.state();
     let mut body = OverviewView::new(Overview { alarms, ..overview(&state) });
-    for batch in state.jobs().values().filter(|job| job.is_running()).filter_map(|job| job.batch.as_ref()) {
-        body.batches_ended += u64::from(batch.ended_at.is_some());
-        body.batches_failed += u64::from(batch.phase() == domain::BatchPhase::Failed);
-    }
+    let ended = state.ended_batches();
+    body.batches_ended = ended.total();
+    body.batches_failed = ended.failed;
+    body.jobs_active = body.overview.jobs - ended.total();
     Ok(Answer::read(state.revision(), body))
 }
 
@@ -85,8 +85,8 @@ fn member_alarms(app: &App) -> Vec<Alarm> {
     members.filter(|member| unreachable.contains(&member.node_id)).map(alarm).collect()
 }
 
-/// Counts over `state`, without alarms, which are not part of it. Costs a pass over its jobs and none over
-/// its TaskManagers: applying waits meanwhile.
+/// Counts over `state`, without alarms, which are not part of it. It passes over no jobs and no
+/// TaskManagers, because applying waits meanwhile.
 pub(crate) fn overview(state: &domain::State) -> Overview {
     let capacity = state.indexes().capacity();
     let living = [
@@ -102,7 +102,7 @@ pub(crate) fn overview(state: &domain::State) -> Overview {
     let active = healthy + unhealthy;
     let (total, lost) =
         (capacity.task_managers().into(), capacity.totals(Availability::Lost).task_managers.into());
-    let jobs = count(state.jobs().values().filter(|job| job.is_running()).count());
+    let jobs = state.queues().values().map(|queue| queue.jobs).sum();
     let pending = state.indexes().pending();
     Overview {
         task_managers: TaskManagerCounts { total, active, cordoned, draining, drained, lost },
@@ -110,7 +110,7 @@ pub(crate) fn overview(state: &domain::State) -> Overview {
         slots_free: living.iter().map(|totals| totals.slots_free).sum(),
         slots_allocated: count(state.allocations().len()),
         jobs,
-        jobs_finished: count(state.jobs().len()) - jobs,
+        jobs_finished: count(state.jobs().len()) + state.history().counts.total() - jobs,
         pending_requirements: count(pending.len()),
         pending_slots: pending.iter().filter_map(|line| pending_slots(state, line)).sum(),
         queues: count(state.queues().len()),

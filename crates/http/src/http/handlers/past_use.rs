@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use axum::extract::State;
 
+use crate::api::moment::Moment;
 use crate::api::past_use::{PastUse, PastUseRow};
 use crate::api::render;
 use crate::api::units::DurationText;
-use crate::domain::{DAY_MS, DayUse, FeatureLevel, LogicalTime, Name, QueueName, Rejection, limits};
+use crate::domain::{DAY_MS, DayUse, FeatureLevel, LogicalTime, Name, QueueName, Rejection};
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::request::extract::QueryParameters;
@@ -24,7 +25,7 @@ const HOUR_MS: f64 = 3_600_000.0;
 
 /// What queues and owners have held and waited for, also in jobs that are deleted.
 #[utoipa::path(get, path = "/v1/usage", tag = "Queues", params(
-        ("since" = Option<String>, Query, description = "From the start of the UTC day that was this long ago; default 7d"),
+        ("since" = Option<String>, Query, description = "From the start of the UTC day of this date, or that was this long ago; default 7d"),
         ("by" = Option<String>, Query, description = "`queue`, `owner` or `day`; default `queue`"),
         ("queue" = Option<String>, Query, description = "Only in this queue and those below it"),
         ("owner" = Option<String>, Query, description = "Only of this owner")),
@@ -34,7 +35,7 @@ pub(crate) async fn get_past_use(
     actor: Actor,
     mut query: QueryParameters,
 ) -> Result<Answer<PastUse>, Refusal> {
-    let since_ms = query.take_with("since", DurationText::parse)?.map_or(SINCE_DEFAULT_MS, |since| since.ms);
+    let since = query.take("since")?.unwrap_or(Moment::Ago(DurationText { ms: SINCE_DEFAULT_MS }));
     let by = query.take_with("by", |text| {
         ["queue", "owner", "day"]
             .into_iter()
@@ -54,22 +55,20 @@ pub(crate) async fn get_past_use(
                 current,
             }));
         }
-        // The state's clock stands still between two writes.
-        let latest = state.now().after(limits::TIME_STEP_MAX_MS);
-        let until = LogicalTime(app.services.clock.wall_ms()).clamp(state.now(), latest);
+        let until = state.time_at(app.services.clock.wall_ms());
         let is_wanted = |queue: &QueueName| {
             actor.sees_queue(&state, queue)
                 && top.as_ref().is_none_or(|top| state.is_within_queue(queue, top))
         };
         let queues: BTreeMap<_, _> =
             state.queues().keys().map(|queue| (queue.clone(), is_wanted(queue))).collect();
-        (state.revision(), until, state.use_by_day(until), queues)
+        (state.revision(), LogicalTime(state.dates().of(until)), state.use_by_day(until), queues)
     };
     let is_wanted = |queue: &QueueName| {
         let is_wanted_if_deleted = || actor.names_queue(queue) && top.as_ref().is_none_or(|top| top == queue);
         queues.get(queue).copied().unwrap_or_else(is_wanted_if_deleted)
     };
-    let first_day = until.0.saturating_sub(since_ms) / DAY_MS;
+    let first_day = since.unix_ms(until.0) / DAY_MS;
     let mut sums = BTreeMap::<(u64, &str), DayUse>::new();
     for ((day, (queue, own)), used) in days.rows.iter().rev().take_while(|((day, _), _)| *day >= first_day) {
         if is_wanted(queue) && (owner.is_none() || *own == owner) {
@@ -85,8 +84,8 @@ pub(crate) async fn get_past_use(
         .iter()
         .map(|((day, name), used)| row(if by == "day" { date(*day) } else { (*name).to_owned() }, used));
     let body = PastUse {
-        since: render::timestamp(LogicalTime(first_day * DAY_MS)),
-        until: render::timestamp(until),
+        since: render::wall_timestamp(LogicalTime(first_day * DAY_MS)),
+        until: render::wall_timestamp(until),
         by: by.to_owned(),
         is_complete: first_day >= days.first_whole_day,
         rows: rows.collect(),
@@ -95,7 +94,11 @@ pub(crate) async fn get_past_use(
 }
 
 fn date(day: u64) -> String {
-    render::timestamp(LogicalTime(day * DAY_MS)).to_string().chars().take_while(|part| *part != 'T').collect()
+    render::wall_timestamp(LogicalTime(day * DAY_MS))
+        .to_string()
+        .chars()
+        .take_while(|part| *part != 'T')
+        .collect()
 }
 
 fn row(key: String, used: &DayUse) -> PastUseRow {

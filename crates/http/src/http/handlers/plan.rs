@@ -2,14 +2,12 @@
 
 use axum::extract::State;
 
-use crate::api::convert;
 use crate::api::explain::{JobExplanation, MissingSlots};
 use crate::api::plan::{CandidateScore, DryRun, Plan, PlanDecision, PlannedSlot};
-use crate::api::render;
 use crate::api::resources::Profile;
+use crate::api::{convert, render};
 use crate::domain::check::effective_profile;
-use crate::domain::{JobId, Rejection};
-use crate::domain::{Placement, ResourceProfile, State as DomainState};
+use crate::domain::{JobId, Placement, Rejection, ResourceProfile, State as DomainState};
 use crate::http::App;
 use crate::http::request::extract::{JsonBody, PathParameters, QueryParameters};
 use crate::http::response::Answer;
@@ -68,12 +66,10 @@ pub(crate) async fn explain_job(
 ) -> Result<Answer<JobExplanation>, Refusal> {
     query.finish()?;
     let job_id: JobId = path.get("job_id")?;
-    let found = app
-        .services
-        .leader
-        .explain_job(job_id.clone())
-        .await?
-        .map_err(|rejection| Refusal::from(&rejection))?;
+    let found = match app.services.leader.explain_job(job_id.clone()).await? {
+        Err(_) if app.state().history().has(&job_id) => Default::default(),
+        found => found.map_err(|rejection| Refusal::from(&rejection))?,
+    };
     let is_disk_full = app.services.leader.alarms().contains(&crate::leader::Alarm::DiskFull);
     let disk = if is_disk_full { "; the leader's disk is full, so ended work keeps its slots" } else { "" };
     let mut causes: Vec<_> = found

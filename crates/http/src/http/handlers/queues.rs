@@ -2,14 +2,12 @@
 
 use axum::extract::State;
 
-use crate::api::Page;
 use crate::api::convert::queues::{config, limit, ordering, phase, queue_change};
 use crate::api::queues::{ChangeQueues, PatchQueue, Queue, QueueDeleted, QueueSpec, QueuesChanged};
-use crate::api::render;
 use crate::api::resources::Ceiling;
+use crate::api::{Page, render};
 use crate::domain::{
-    self, Command, LogicalTime, QueueChange, QueueName, QueuePatch, QueuePolicy, Rejection, Reply,
-    RequestKey, limits,
+    self, Command, LogicalTime, QueueChange, QueueName, QueuePatch, QueuePolicy, Rejection, Reply, RequestKey,
 };
 use crate::http::App;
 use crate::http::access::Actor;
@@ -177,9 +175,7 @@ pub(crate) async fn delete_queue(
 }
 
 fn shown(app: &App, state: &domain::State, name: &QueueName, queue: &domain::Queue) -> Queue {
-    // The state's clock stands still between records, for up to one step.
-    let now = LogicalTime(app.services.clock.wall_ms())
-        .clamp(state.now(), state.now().after(limits::TIME_STEP_MAX_MS));
+    let now = state.time_at(app.services.clock.wall_ms());
     render::queue(name, queue, state.queue_load(name).pending_slots, now)
 }
 

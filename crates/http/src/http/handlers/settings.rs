@@ -2,11 +2,11 @@
 
 use axum::extract::State;
 
-use crate::api::convert;
-use crate::api::render;
 use crate::api::settings::{SettingValuesView, SettingsChange, SettingsView};
-use crate::api::units::DurationText;
+use crate::api::units::{DurationText, MemorySize};
+use crate::api::{convert, render};
 use crate::domain::apply::check_half_life;
+use crate::domain::history::HistorySettings;
 use crate::domain::{
     self, Command, ExtendedCommand, HALF_LIFE_RANGE, Operation, Rejection, Reply, RequestKey, SettingsPatch,
 };
@@ -30,7 +30,13 @@ pub(crate) async fn get_settings(
 ) -> Result<Answer<SettingsView>, Refusal> {
     query.finish()?;
     let state = app.state();
-    let body = view(&app, state.settings(), state.setting_changes(), state.usage_half_life_ms());
+    let body = view(
+        &app,
+        state.settings(),
+        state.setting_changes(),
+        state.usage_half_life_ms(),
+        state.history().settings,
+    );
     Ok(Answer::read(state.revision(), body))
 }
 
@@ -39,18 +45,28 @@ fn view(
     settings: &domain::Settings,
     changes: &domain::SettingChanges,
     half_life_ms: u64,
+    history: HistorySettings,
 ) -> SettingsView {
     const NAME: &str = "usage_half_life";
     let mut settings = render::settings(settings, changes, app.services.leader.strategies().names());
     settings.ranges.insert(NAME.to_owned(), HALF_LIFE_RANGE.to_owned());
     settings.changed_in_revisions.insert(NAME.to_owned(), changes.revision_of(NAME));
-    let with_half_life =
-        |values, ms| SettingValuesView { values, usage_half_life: Some(DurationText { ms }) };
+    for (name, range) in HistorySettings::RANGES {
+        settings.ranges.insert(name.to_owned(), range.to_owned());
+        settings.changed_in_revisions.insert(name.to_owned(), changes.revision_of(name));
+    }
+
+    let completed = |values, ms, history: HistorySettings| SettingValuesView {
+        values,
+        usage_half_life: Some(DurationText { ms }),
+        job_retention: Some(DurationText { ms: history.retention_ms }),
+        history_memory: Some(MemorySize { bytes: history.memory_bytes }),
+    };
     SettingsView {
-        values: with_half_life(settings.values, half_life_ms),
+        values: completed(settings.values, half_life_ms, history),
         changed_in_revision: settings.changed_in_revision,
         changed_in_revisions: settings.changed_in_revisions,
-        defaults: with_half_life(settings.defaults, 0),
+        defaults: completed(settings.defaults, 0, HistorySettings::default()),
         ranges: settings.ranges,
     }
 }
@@ -66,6 +82,8 @@ pub(crate) async fn patch_settings(
     app.check_strategy("strategy", request.strategy.as_ref())?;
     let half_life_ms = request.usage_half_life.map(|half_life| half_life.ms);
     half_life_ms.map_or(Ok(()), check_half_life).map_err(|rejection| Refusal::from(&rejection))?;
+    let job_retention_ms = request.job_retention.map(|retention| retention.ms);
+    let history_memory_bytes = request.history_memory.map(|memory| memory.bytes);
     let patch = convert::settings_patch(request);
     // A new leader may not have applied the latest settings yet.
     app.services.cluster.read_barrier().await?;
@@ -73,7 +91,17 @@ pub(crate) async fn patch_settings(
     let command = Command::ChangeSettings(patch);
     // The output of `settings get` can be put back at any feature level.
     let can_change = app.state().feature_level() >= domain::FeatureLevel::FOUR;
+    let history = app.state().history().settings;
+    let changes_history = job_retention_ms.is_some_and(|ms| ms != history.retention_ms)
+        || history_memory_bytes.is_some_and(|bytes| bytes != history.memory_bytes);
     let operation = match half_life_ms.filter(|ms| can_change || *ms > 0) {
+        usage_half_life_ms if changes_history => ExtendedCommand::ChangeAllSettings {
+            command,
+            usage_half_life_ms,
+            job_retention_ms,
+            history_memory_bytes,
+        }
+        .into(),
         Some(usage_half_life_ms) => ExtendedCommand::ChangeSettings { command, usage_half_life_ms }.into(),
         None => Operation::Released(command),
     };
@@ -81,8 +109,14 @@ pub(crate) async fn patch_settings(
     let Reply::SettingsChanged { settings, changes } = &written.reply else {
         return Err(crate::http::app::unexpected(&written.reply));
     };
-    let body =
-        view(&app, settings, changes, half_life_ms.unwrap_or_else(|| app.state().usage_half_life_ms()));
+    let state = app.state();
+    let body = view(
+        &app,
+        settings,
+        changes,
+        half_life_ms.unwrap_or(state.usage_half_life_ms()),
+        state.history().settings,
+    );
     Ok(Answer::written(written.revision, written.replayed, body))
 }
 

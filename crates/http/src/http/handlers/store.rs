@@ -15,7 +15,7 @@ use crate::http::request::extract::{JsonBody, PathParameters, QueryParameters};
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
-use crate::http::{App, store};
+use crate::http::{App, history, store};
 use crate::store::service::dirs;
 
 routes! {
@@ -45,13 +45,12 @@ fn queue_of(app: &App, actor: &Actor, mut query: QueryParameters) -> Result<Queu
     Ok(queue)
 }
 
-fn payer_of(app: &App, actor: &Actor, mut query: QueryParameters) -> Result<QueueName, Refusal> {
+async fn payer_of(app: &App, actor: &Actor, mut query: QueryParameters) -> Result<QueueName, Refusal> {
     let Some(id) = query.take::<JobId>("job")? else { return queue_of(app, actor, query) };
     query.finish()?;
 
-    let state = app.state();
-    match state.jobs().get(&id) {
-        Some(job) if job.is_running() && actor.sees_queue(&state, &job.queue) => Ok(job.queue.clone()),
+    match history::with_job(app, &id, async { app.state().jobs().get(&id).cloned() }).await? {
+        Some(job) if job.is_running() && actor.sees_queue(&app.state(), &job.queue) => Ok(job.queue.clone()),
         _ => Err(Refusal::from(&Rejection::UnknownJob(id))),
     }
 }
@@ -68,7 +67,7 @@ pub(crate) async fn get_store(
     mut query: QueryParameters,
 ) -> Result<Answer<StoreStatus>, Refusal> {
     match query.take("bytes")? {
-        Some(bytes) => store::open(&app)?.check_room(&payer_of(&app, &actor, query)?, bytes)?,
+        Some(bytes) => store::open(&app)?.check_room(&payer_of(&app, &actor, query).await?, bytes)?,
         None => query.finish()?,
     }
 
@@ -257,7 +256,12 @@ pub(crate) async fn put_result_chunk(
     body: Bytes,
 ) -> Result<(), Refusal> {
     let source = (&path.get("id")?, &path.get("job_id")?);
-    Ok(store::open(&app)?.put_result_chunk(source, path.get("chunk_id")?, body).await?)
+    Ok(history::with_job(
+        &app,
+        source.1,
+        store::open(&app)?.put_result_chunk(source, path.get("chunk_id")?, body),
+    )
+    .await??)
 }
 
 /// An agent stores the index of those chunks. Readers then find its processes.
@@ -270,5 +274,6 @@ pub(crate) async fn put_pack(
     path: PathParameters,
     JsonBody(pack): JsonBody<Pack>,
 ) -> Result<(), Refusal> {
-    Ok(store::open(&app)?.put_pack(&path.get("id")?, &path.get("job_id")?, pack).await?)
+    let job = path.get("job_id")?;
+    Ok(history::with_job(&app, &job, store::open(&app)?.put_pack(&path.get("id")?, &job, pack)).await??)
 }

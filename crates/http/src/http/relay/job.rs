@@ -185,6 +185,9 @@ impl<'a> JobWork<'a> {
 pub(crate) fn deleted_up_to(state: &State, id: &JobId) -> u64 {
     match JobWork::of(state, id) {
         Ok(work) if !work.is_deleted() => work.job.earlier_tokens.map_or(0, |token| token.0),
+        Err(_) if state.history().has(id) => {
+            state.history().jobs.get(id).map_or(0, |job| job.summary.earlier_tokens)
+        }
         _ => state.counters().fencing_token.0,
     }
 }

@@ -11,8 +11,7 @@ use axum::response::{IntoResponse, Response};
 use super::{AnswerFacts, Rendered};
 use crate::api::convert::InvalidField;
 use crate::api::problem::{LeaderHint, PROBLEM_MEDIA_TYPE};
-use crate::api::render;
-use crate::api::{Problem, ProblemCode};
+use crate::api::{Problem, ProblemCode, render};
 use crate::domain::{ElectionRejection, Rejection, Revision, TokenRejection};
 use crate::http::cluster_view::{BarrierFailure, MembershipFailure};
 use crate::leader::{HeartbeatError, LeaderAddress, SubmitError};
@@ -261,9 +260,17 @@ impl From<&Rejection> for Refusal {
 /// What to add to the refusal at the limit of `what`.
 pub(crate) fn way_out(what: &str) -> &'static str {
     match what {
-        "bytes of input files" => {
-            "; the files of a batch are freed within 10 minutes after its end, so try again then"
+        "bytes of input files" => "; wait for jobs to end or delete some, or send their files with `--dir`",
+        "jobs" => "; wait for jobs to end or delete some, or submit many tasks as one array",
+        "TaskManagers" => "; remove some with `task-managers remove`",
+        "queues" => "; delete some with `queues delete`",
+        "elections" | "bytes of records" => "; delete unused elections with `elections delete`",
+        "tokens" => "; revoke some with `tokens revoke`",
+        "bytes of history" => {
+            "; give the servers a working `store`, raise `history_memory`, or lower `job_retention`"
         }
+        "bytes of the store" => "; delete jobs, as with `jobs delete --before 7d`, or raise `store_size`",
+        "pools" => "; delete some with `pools delete`",
         _ => "",
     }
 }

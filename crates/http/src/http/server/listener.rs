@@ -27,10 +27,9 @@ use super::connection_limits::{Admitted, ConnectionLimiter};
 use super::socket::{self, Socket};
 use super::write_tracking::Answer;
 use crate::http::access::{AuditLog, Security};
-use crate::http::fast_path;
 use crate::http::middleware::head_limits::{FORWARDING_BYTES, FORWARDING_HEADERS};
 use crate::http::options::HttpOptions;
-use crate::http::{App, JobFiles, Services, router};
+use crate::http::{App, JobFiles, Services, fast_path, router};
 use crate::logging;
 use crate::store::service;
 
@@ -74,6 +73,7 @@ async fn serve_until_stopped(
     let mut upkeep = JoinSet::new();
     upkeep.spawn(server.app.long_polls.clone().follow(server.app.services.replica.clone()).boxed());
     upkeep.spawn(crate::http::handlers::alarms::exchange(server.app.clone()).boxed());
+    upkeep.spawn(crate::http::history::upkeep::run(server.app.clone()).boxed());
     if let Some(store) = &server.app.store {
         let host = Arc::new(server.app.clone());
         upkeep.spawn(service::upkeep::check(Arc::clone(store), host.clone()).boxed());

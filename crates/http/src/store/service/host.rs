@@ -1,16 +1,21 @@
 //! What the store's service needs from its server, and the errors that it returns.
 
+use std::sync::Arc;
+
 use futures::future::BoxFuture;
 
 use crate::api::convert::InvalidField;
 use crate::api::{Problem, ProblemCode};
 use crate::clock::Clock;
-use crate::domain::{ClusterId, QueueName};
+use crate::domain::{ClusterId, Job, JobId, QueueName};
 use crate::replica::Replica;
 
 /// The server that runs the service.
 pub trait Host: Send + Sync {
     fn replica(&self) -> &Replica;
+    /// The job of the present request, also if it is in the history.
+    fn job(&self, id: &JobId) -> Option<Arc<Job>>;
+
     fn clock(&self) -> &dyn Clock;
     fn member_count(&self) -> usize;
     fn cluster_and_term(&self) -> (Option<ClusterId>, u64);

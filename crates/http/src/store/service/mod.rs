@@ -6,10 +6,11 @@
 //! queues/QUEUE/dirs/ID               a folder: the list of its chunks
 //! jobs/JOB@CREATED-TOKEN/chunks/ID   the chunks of one job's packs
 //! jobs/JOB@CREATED-TOKEN/packs/ID    the index of a pack
+//! history/NUMBER_CLUSTER_ID.jsonl.gz ended batches
 //! ```
 //!
-//! Nothing of it is in the replicated state. `accounts` counts what it holds, `dirs` and `results` write and
-//! read it, and `upkeep` checks it and removes what is no longer needed.
+//! Only the history is listed in the replicated state. `accounts` counts the rest, `dirs` and `results`
+//! write and read it, and `upkeep` checks it and removes what is no longer needed.
 
 mod accounts;
 mod cache;
@@ -17,6 +18,7 @@ pub(crate) mod dirs;
 mod host;
 pub(crate) mod reading;
 pub(crate) mod results;
+pub(crate) mod segments;
 pub(crate) mod upkeep;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -37,6 +39,7 @@ use crate::store::{Store, StoreError};
 const LOG_TARGET: &str = "slotkeeper::http::store";
 const CACHED_CHUNK_BYTES: u64 = 32 << 20;
 const CACHED_RECORD_BYTES: u64 = 8 << 20;
+const CACHED_HISTORY_BYTES: u64 = 48 << 20;
 const CACHED_PROCESSES: u64 = 300_000;
 const CACHED_ENTRIES_MAX: u64 = 1_024;
 const PROBLEM_CHARS_MAX: usize = 400;
@@ -56,6 +59,7 @@ pub struct StoreService {
     /// When this server last found the term of another cluster in the store.
     other_cluster_at: Mutex<Option<std::time::Instant>>,
     session: Mutex<Option<Arc<Session>>>,
+    segments: Cache<Arc<segments::Records>>,
 }
 
 /// What a leader knows of the store. Other leaders write to it too, so a new leader reads it again.
@@ -92,6 +96,7 @@ impl StoreService {
             is_not_shared: Mutex::default(),
             other_cluster_at: Mutex::default(),
             session: Mutex::default(),
+            segments: Cache::new(CACHED_HISTORY_BYTES, CACHED_ENTRIES_MAX),
         }
     }
 

@@ -13,7 +13,7 @@ use super::{OpenStore, ServiceError, locked, unavailable};
 use crate::api::ProblemCode;
 use crate::api::output::{PROCESSES_PER_PAGE, Process};
 use crate::api::store::{ContentId, PACK_CHUNKS_MAX, PACK_PROCESSES_MAX, Pack, Span};
-use crate::domain::{AllocationId, Job, JobId, TaskManagerId};
+use crate::domain::{AllocationId, Job, JobId, LogicalTime, TaskManagerId};
 
 const READS_AT_ONCE: usize = 16;
 /// How long a request waits for a job's index. The reading goes on, for a later request.
@@ -21,7 +21,11 @@ const INDEX_WAIT: Duration = Duration::from_secs(3);
 
 /// A later job with the same id has another folder.
 pub(super) fn prefix_of(id: &JobId, job: &Job) -> String {
-    format!("jobs/{id}@{}-{}", job.created_at.0, job.earlier_tokens.map_or(0, |token| token.0))
+    prefix_from(id, job.created_at, job.earlier_tokens.map_or(0, |token| token.0))
+}
+
+pub(super) fn prefix_from(id: &JobId, created_at: LogicalTime, earlier_tokens: u64) -> String {
+    format!("jobs/{id}@{}-{earlier_tokens}", created_at.0)
 }
 
 /// The id in the name of a job's folder.
@@ -89,8 +93,8 @@ impl OpenStore {
         agent: &TaskManagerId,
         id: &JobId,
     ) -> Result<(Payer, String, std::ops::RangeInclusive<u64>), ServiceError> {
-        let state = self.host.replica().read();
-        let job = state.jobs().get(id).filter(|job| job.is_running());
+        let job = self.host.job(id);
+        let job = job.as_ref().filter(|job| job.is_running());
         let newest = job.and_then(|job| job.batch.as_ref()?.task_managers.get(agent));
         let gone =
             || ServiceError::new(ProblemCode::OutputRemoved, format!("job `{id}` has no tasks on `{agent}`"));
@@ -139,8 +143,7 @@ impl OpenStore {
     /// The folder of a job with a batch, and its index.
     pub(crate) async fn index(&self, id: &JobId) -> Result<Option<(String, Arc<JobIndex>)>, ServiceError> {
         let has_results = |job: &&Arc<Job>| job.is_running() && job.batch.is_some();
-        let prefix =
-            self.host.replica().read().jobs().get(id).filter(has_results).map(|job| prefix_of(id, job));
+        let prefix = self.host.job(id).as_ref().filter(has_results).map(|job| prefix_of(id, job));
         let Some(prefix) = prefix else { return Ok(None) };
         let indexes = &self.session.indexes;
         let index = indexes.get(&prefix).unwrap_or_else(|| indexes.insert(prefix.clone(), Arc::default(), 0));

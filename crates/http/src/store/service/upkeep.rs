@@ -14,7 +14,9 @@ use super::accounts::JobUse;
 use super::{Host, OpenStore, ServiceError, StoreService, chunk_key, dirs, locked, results};
 use crate::api::flink;
 use crate::api::launch_terms::LaunchTerms;
-use crate::domain::{BatchJob, BatchPhase, Holdings, Job, QueueName, SessionNumber, State, limits};
+use crate::api::work_files::WorkFiles;
+use crate::domain::history::Summary;
+use crate::domain::{BatchPhase, Holdings, LogicalTime, QueueName, SessionNumber, State, limits};
 use crate::store::Object;
 
 /// Released log filters name this target.
@@ -69,7 +71,7 @@ async fn check_once(host: &dyn Host, service: &StoreService) -> Result<bool, Ser
 }
 
 impl StoreService {
-    fn has_other_cluster(&self, host: &dyn Host) -> bool {
+    pub(super) fn has_other_cluster(&self, host: &dyn Host) -> bool {
         locked(&self.other_cluster_at).is_some_and(|at| host.clock().now() < at + OTHER_CLUSTER_PAUSE)
     }
 }
@@ -98,33 +100,79 @@ pub(crate) async fn clean(service: Arc<StoreService>, host: Arc<dyn Host>) {
     }
 }
 
-fn job_of<'a>(state: &'a State, prefix: &str) -> Option<&'a Job> {
-    let id = results::job_in(prefix)?;
-    state.jobs().get(&id).map(|job| &**job).filter(|job| results::prefix_of(&id, job) == prefix)
+/// What the state knows of the job of a folder in the store.
+struct KnownJob {
+    /// `None` for a job in a segment with several queues.
+    queue: Option<QueueName>,
+    is_deleted: bool,
+    /// At or after the end of its batch.
+    ended_by: Option<LogicalTime>,
 }
 
-/// Whether the store keeps anything for the job.
-fn is_retained(state: &State, job: &Job, retention_ms: u64) -> bool {
-    let ended_at = job.batch.as_ref().and_then(|batch| batch.ended_at);
-    job.is_running() && ended_at.is_none_or(|at| state.now() < at.after(retention_ms))
+fn job_of(state: &State, prefix: &str) -> Option<KnownJob> {
+    let id = results::job_in(prefix)?;
+    if let Some(job) = state.jobs().get(&id) {
+        let ended_by = job.batch.as_ref().map_or(Some(job.created_at), |batch| batch.ended_at);
+        let known = KnownJob { queue: Some(job.queue.clone()), is_deleted: !job.is_running(), ended_by };
+        return (results::prefix_of(&id, job) == prefix).then_some(known);
+    }
+    if let Some(job) = state.history().jobs.get(&id).map(|job| &job.summary) {
+        let known =
+            KnownJob { queue: Some(job.queue.clone()), is_deleted: false, ended_by: Some(job.ended_at) };
+        return (results::prefix_from(&id, job.created_at, job.earlier_tokens) == prefix).then_some(known);
+    }
+
+    let segment = state.history().segment_of(&id)?;
+    let queues = &segment.counts.by_queue;
+    let queue = if queues.len() == 1 { queues.keys().next().cloned() } else { None };
+    Some(KnownJob { queue, is_deleted: false, ended_by: Some(segment.ends.1) })
+}
+
+/// The folder of a batch, and until when a task may start from it. A task that has succeeded runs again only
+/// if its results were lost.
+fn dir_of_batch(
+    files: &WorkFiles,
+    has_succeeded: bool,
+    ended_at: Option<LogicalTime>,
+    retention_ms: u64,
+) -> Option<(String, LogicalTime)> {
+    let kept_ms = match has_succeeded {
+        false => retention_ms,
+        true if files.results.len() > files.required.len() => {
+            retention_ms.min(limits::RETRY_INPUTS_RETENTION_MS)
+        }
+        true => return None,
+    };
+    Some((dirs::key_of(files.dir.as_ref()?), ended_at.map_or(LogicalTime(u64::MAX), |at| at.after(kept_ms))))
+}
+
+pub(super) fn dir_of_packed(job: &Summary, retention_ms: u64) -> Option<(String, LogicalTime)> {
+    let files = serde_json::from_str(job.files.as_ref()?).ok()?;
+    dir_of_batch(&files, job.end.phase == Some(BatchPhase::Succeeded), Some(job.ended_at), retention_ms)
 }
 
 /// The keys of the folders from which a task may still start.
 fn needed_dirs(state: &State, retention_ms: u64) -> BTreeSet<String> {
-    let jobs = state.jobs().values().filter(|job| is_retained(state, job, retention_ms));
-    let batches = jobs.filter_map(|job| job.batch.as_ref()).filter(|batch| may_run_again(state, batch));
-    let of_batches = batches.map(|batch| &batch.spec.requirement.work);
+    let batches = state.jobs().values().filter(|job| job.is_running()).filter_map(|job| {
+        let batch = job.batch.as_ref()?;
+        let files = LaunchTerms(&batch.spec.requirement.work.as_ref()?.launch.as_ref()?.env).files().ok()?;
+        dir_of_batch(&files, batch.phase() == BatchPhase::Succeeded, batch.ended_at, retention_ms)
+    });
+    let packed = state.history().jobs.values().filter_map(|job| dir_of_packed(&job.summary, retention_ms));
+    let stored = state.history().segments.values().flat_map(|segment| segment.file.dirs.clone());
+    let of_batches = batches.chain(packed).chain(stored).filter(|(_, until)| state.now() < *until);
+
     let others =
         state.allocations().values().filter(|held| held.batch_task().is_none()).map(|held| &held.work);
     let services = state.jobs().values().filter(|job| job.is_running() && job.batch.is_none());
     let declared = services.flat_map(|job| job.requirements.values()).map(|line| &line.requirement.work);
-    let of_work = of_batches.chain(others).chain(declared).filter_map(|work| dirs::of_work(work.as_deref()));
+    let of_work = others.chain(declared).filter_map(|work| dirs::of_work(work.as_deref()));
 
     let elections = state.elections().all().iter().filter(|(name, _)| name.as_str().starts_with("flink."));
     let records = elections.flat_map(|(_, election)| election.records.iter());
     let of_flink = records.filter_map(|(key, record)| flink::dir_in_record(key.as_str(), &record.value));
 
-    of_work.chain(of_flink).map(|dir| dirs::key_of(&dir)).collect()
+    of_work.chain(of_flink).map(|dir| dirs::key_of(&dir)).chain(of_batches.map(|(key, _)| key)).collect()
 }
 
 fn add_to_job(jobs: &mut BTreeMap<String, JobUse>, found: Object) {
@@ -147,7 +195,7 @@ fn queue_and_kind(key: &str) -> Option<(QueueName, &str)> {
 }
 
 impl OpenStore {
-    fn retention_ms(&self) -> u64 {
+    pub(super) fn retention_ms(&self) -> u64 {
         u64::try_from(self.service.retention.as_millis()).unwrap_or(u64::MAX)
     }
 
@@ -171,10 +219,13 @@ impl OpenStore {
             let is_unneeded = |(prefix, used): &(String, JobUse)| {
                 let is_old = wall_ms >= used.written_ms.saturating_add(retention_ms);
                 match job_of(state, prefix) {
-                    // The state's time stands still in an idle cluster, so the wall clock decides.
+                    // The state's time decides too, so that a wrong wall clock removes nothing.
                     Some(job) => {
-                        !job.is_running()
-                            || (is_old && has_ended_before(job, wall_ms.saturating_sub(retention_ms)))
+                        job.is_deleted
+                            || (is_old
+                                && job
+                                    .ended_by
+                                    .is_some_and(|end| end.after(retention_ms) <= state.time_at(wall_ms)))
                     }
                     None => used.queue.is_some() || is_old,
                 }
@@ -199,7 +250,7 @@ impl OpenStore {
         Ok(())
     }
 
-    async fn remove(&self, keys: &[String]) -> Result<(), ServiceError> {
+    pub(super) async fn remove(&self, keys: &[String]) -> Result<(), ServiceError> {
         if keys.is_empty() {
             return Ok(());
         }
@@ -246,7 +297,7 @@ impl OpenStore {
         let retention_ms = self.retention_ms();
         let search = move |state: &State| {
             jobs.iter_mut()
-                .for_each(|(prefix, used)| used.queue = job_of(state, prefix).map(|job| job.queue.clone()));
+                .for_each(|(prefix, used)| used.queue = job_of(state, prefix).and_then(|job| job.queue));
             (jobs, needed_dirs(state, retention_ms))
         };
         let Some((jobs, mut needed)) = self.search(search).await else { return Ok(()) };
@@ -271,18 +322,6 @@ impl OpenStore {
             queue_and_kind(key).iter().for_each(|(queue, _)| by_queue.add(queue, *bytes));
         }
         self.accounts().recount(by_queue, jobs, began_ms);
-        Ok(())
+        self.sweep_segments().await
     }
-}
-
-fn has_ended_before(job: &Job, wall_ms: u64) -> bool {
-    job.batch.as_ref().is_none_or(|batch| batch.ended_at.is_some_and(|at| at.0 <= wall_ms))
-}
-
-/// A task that has succeeded runs again only if its results were lost.
-fn may_run_again(state: &State, batch: &BatchJob) -> bool {
-    let launch = batch.spec.requirement.work.as_ref().and_then(|work| work.launch.as_ref());
-    let files = || launch.and_then(|launch| LaunchTerms(&launch.env).files().ok()).unwrap_or_default();
-    let is_recent = batch.ended_at.is_none_or(|at| state.now() < at.after(limits::RETRY_INPUTS_RETENTION_MS));
-    batch.phase() != BatchPhase::Succeeded || (is_recent && files().results.len() > files().required.len())
 }

@@ -36,7 +36,7 @@ impl Transaction<'_> {
         Ok(Reply::Done)
     }
 
-    fn submit_batch(
+    pub(super) fn submit_batch(
         &mut self,
         id: &JobId,
         spec: &Arc<BatchSpec>,
@@ -136,6 +136,7 @@ impl Transaction<'_> {
             Some(batch) if is_due(batch.faults.review_at) => {
                 self.change_batch(&id, |batch| batch.faults.review_at = None);
             }
+            Some(batch) if is_due(batch.controls.stays_until) => self.end_hold(&id),
             Some(batch) if is_due(batch.expires_at) && is_idle => self.finish_job(&id, JobEnd::Deleted),
             // The job has other work, so it stays for another period.
             Some(batch) if is_due(batch.expires_at) => self.change_batch(&id, |batch| batch.end(now)),

@@ -28,6 +28,7 @@ impl Transaction<'_> {
             || self.expire_hold_back()
             || self.expire_job_timer()
             || self.expire_quarantine()
+            || self.expire_history()
     }
 
     fn expire_drain(&mut self) -> bool {

@@ -22,6 +22,24 @@ impl Transaction<'_> {
             ExtendedCommand::SubmitBatch { .. } => Err(invalid("command", "only a batch has options")),
             ExtendedCommand::ControlBatch { job, control } => self.control_batch(job, *control),
             ExtendedCommand::RetryLost { job, task, lost } => self.retry_lost(job, *task, lost),
+            ExtendedCommand::SubmitJob(submission) => self.submit_job(submission),
+            ExtendedCommand::History(command) => self.history_command(command),
+            ExtendedCommand::ChangeAllSettings {
+                command,
+                usage_half_life_ms,
+                job_retention_ms,
+                history_memory_bytes,
+            } => self.change_history_settings(
+                command,
+                *usage_half_life_ms,
+                *job_retention_ms,
+                *history_memory_bytes,
+            ),
+            ExtendedCommand::CorrectDate { from, offset_ms } => {
+                self.state.extension.usage.correct_date(self.state.now, *offset_ms);
+                self.state.extension.dates.correct(*from, *offset_ms);
+                Ok(Reply::Done)
+            }
             ExtendedCommand::NextJobNumber => Ok(ExtendedReply::JobNumber(self.next_job_number()).into()),
             ExtendedCommand::Report { command, ends } => self.report_with_ends(command, ends),
             ExtendedCommand::PinImage { allocation, digest } => {

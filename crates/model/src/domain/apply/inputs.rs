@@ -86,6 +86,9 @@ impl Transaction<'_> {
 
     fn may_start_tasks(&self, batch: &BatchJob) -> bool {
         let Some(ended_at) = batch.ended_at else { return true };
+        if self.state.feature_level() >= FeatureLevel::FIVE {
+            return batch.may_run_again();
+        }
         self.state.feature_level() >= FeatureLevel::FOUR
             && batch.phase() != BatchPhase::Succeeded
             && self.state.now < ended_at.after(limits::RETRY_INPUTS_RETENTION_MS)

@@ -42,6 +42,9 @@ impl Transaction<'_> {
         if let Some(Some(name)) = &patch.name {
             check_job_name(name)?;
         }
+        if patch.must_be_new && self.state.jobs.contains_key(id) {
+            return Err(invalid("job_id", "another job has just taken it"));
+        }
         let reply = self.execute(command)?;
         let mut details = self.state.job_details(id);
         if matches!(reply, Reply::JobPut { created: true, .. }) {
@@ -64,7 +67,9 @@ impl Transaction<'_> {
         loop {
             self.state.extension.last_job_number += 1;
             let number = self.state.extension.last_job_number;
-            if JobId::new(&number.to_string()).is_ok_and(|id| !self.state.jobs.contains_key(&id)) {
+            if JobId::new(&number.to_string())
+                .is_ok_and(|id| !self.state.jobs.contains_key(&id) && !self.state.history().has(&id))
+            {
                 return number;
             }
         }

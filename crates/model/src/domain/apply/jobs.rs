@@ -9,13 +9,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Transaction;
-use super::shape::{check_room, invalid};
+use super::shape::invalid;
 use crate::collections::cow_set::CowSet;
 use crate::domain::allocation::EndReason;
 use crate::domain::event::Event;
 use crate::domain::ids::{Epoch, JobId, JobMasterId, QueueName};
 use crate::domain::job::{Job, JobEnd, JobPhase};
-use crate::domain::limits;
 use crate::domain::outcome::{Rejection, Reply};
 use crate::domain::queue::Queue;
 use crate::domain::resources::Usage;
@@ -57,7 +56,10 @@ impl Transaction<'_> {
         }
         let created = !known.as_ref().is_some_and(|known| known.is_running());
         match &known {
-            None => check_room("jobs", self.state.jobs.len(), limits::JOBS_MAX)?,
+            None if self.state.history().has(id) => {
+                return Err(invalid("job_id", "the job has just moved to the store; try again"));
+            }
+            None => self.make_room_for_job()?,
             Some(known) if known.queue != *put.queue && known.usage.slots > 0 => {
                 return Err(Rejection::JobHoldsSlots(id.clone()));
             }
@@ -204,7 +206,7 @@ impl Transaction<'_> {
         Ok(job)
     }
 
-    fn count_job(&mut self, queue: &QueueName, change: impl FnOnce(u64) -> Option<u64>) {
+    pub(super) fn count_job(&mut self, queue: &QueueName, change: impl FnOnce(u64) -> Option<u64>) {
         let queue: &mut Queue = self.state.queues.get_mut(queue).expect("a running job's queue exists");
         queue.jobs = change(queue.jobs).expect("running jobs are counted in and out once");
     }

@@ -19,6 +19,7 @@ mod elections;
 mod expiry;
 mod extension;
 mod health;
+mod history;
 mod inputs;
 mod job_details;
 mod jobs;
@@ -36,6 +37,7 @@ mod sessions;
 mod settings;
 pub(super) mod shape;
 mod slots;
+mod submission;
 mod task_managers;
 mod tokens;
 mod usage;
@@ -53,11 +55,10 @@ use super::event::Event;
 use super::hash::ValueHasher;
 use super::idempotency::{Keeping, KeyDigest, Remembered};
 use super::ids::{JobId, LogicalTime, Revision, SessionNumber};
-use super::limits;
 use super::outcome::{Applied, ChainHash, Outcome, Rejection, Reply};
 use super::queue::QueueConfig;
 use super::state::State;
-use super::{LogRecord, Operation, Round, Step};
+use super::{LogRecord, Operation, Round, Step, limits};
 use crate::codec::{FeatureLevel, at_level};
 
 /// A round between `State::begin_round` and `State::end_round`.
@@ -235,10 +236,10 @@ impl State {
             changed_batches: BTreeSet::new(),
             changed_notices: BTreeSet::new(),
         };
-        let result = match operation {
+        let result = transaction.unpack_named(operation).and_then(|()| match operation {
             Operation::Released(command) => transaction.execute(command),
             Operation::Extended(command) => transaction.execute_extended(command),
-        };
+        });
         transaction.settle_batches();
         transaction.settle_notices();
         result

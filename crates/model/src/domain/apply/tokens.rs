@@ -10,8 +10,8 @@ use crate::domain::token::{
     ALLOCATION_TOKEN_PREFIX, Access, OWNED_ELECTIONS_MAX, TOKEN_QUEUES_MAX, TOKENS_MAX, Token, TokenId,
 };
 use crate::domain::{
-    AllocationId, AllocationToken, Event, Name, QueueName, Rejection, Reply, TaskManagerId, TokenCommand,
-    TokenEvent, TokenRejection,
+    AllocationId, AllocationToken, Event, LogicalTime, Name, QueueName, Rejection, Reply, TaskManagerId,
+    TokenCommand, TokenEvent, TokenRejection,
 };
 
 impl Transaction<'_> {
@@ -92,7 +92,7 @@ impl Transaction<'_> {
             name: Name::new(&format!("{ALLOCATION_TOKEN_PREFIX}{allocation}"))
                 .expect("the form is a valid name"),
             access: Access::Tenant([self.job_of(&slot.job, None)?.queue.clone()].into()),
-            created_at: state.now,
+            created_at: LogicalTime(state.dates().of(state.now)),
             expires_at: None,
             rate_limit: None,
         };

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::level_5;
+use crate::domain::history::{Record, SegmentFile};
 use crate::domain::{
-    AllocationId, BatchControl, BatchOptions, Command, CredentialCommand, JobId, LauncherRules, Name,
-    ProcessEnd, Reply,
+    AllocationId, BatchControl, BatchOptions, BatchSpec, Command, CredentialCommand, InputFile, JobId,
+    LauncherRules, LogicalTime, Name, ProcessEnd, QueueName, Reply, Revision,
 };
 
 /// A command of feature level 4 or later.
@@ -79,6 +80,53 @@ pub enum ExtendedCommand {
         /// The succeeded attempts that neither the store nor an agent has.
         lost: BTreeSet<AllocationId>,
     },
+    /// Creates a job with its work.
+    SubmitJob(#[serde(with = "level_5::variant")] JobSubmission),
+    /// Moves jobs of the history.
+    History(#[serde(with = "level_5::variant")] HistoryCommand),
+    /// Changes the settings, and those that `Command` lacks. `None` leaves one as it is.
+    ChangeAllSettings {
+        /// A `ChangeSettings`.
+        #[serde(with = "level_5::variant")]
+        command: Command,
+        /// 0 is off.
+        usage_half_life_ms: Option<u64>,
+        /// How long an ended batch stays.
+        job_retention_ms: Option<u64>,
+        /// What ended batches may take.
+        history_memory_bytes: Option<u64>,
+    },
+    /// Notes how far the leader's wall clock is ahead of the state's. No deadline changes.
+    CorrectDate {
+        /// The first time with this offset.
+        #[serde(with = "level_5::variant")]
+        from: LogicalTime,
+        /// Negative if it is behind.
+        offset_ms: i64,
+    },
+}
+
+/// See [`ExtendedCommand::SubmitJob`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct JobSubmission {
+    /// `None` takes the next number.
+    pub id: Option<JobId>,
+    pub queue: QueueName,
+    pub priority: i32,
+    pub details: JobDetailsPatch,
+    pub files: Arc<[InputFile]>,
+    pub batch: Option<(Arc<BatchSpec>, Arc<BatchOptions>)>,
+}
+
+/// See [`ExtendedCommand::History`]. Append only.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum HistoryCommand {
+    /// Returns a job to the working state. One in the store comes with the number of its segment.
+    Unpack { job: JobId, stored: Option<(u64, Record)> },
+    /// The store has these jobs, as they were packed in these revisions.
+    Store { file: SegmentFile, jobs: Vec<(JobId, Revision)> },
+    /// Frees memory in a cluster without a store.
+    Drop,
 }
 
 impl ExtendedCommand {
@@ -89,9 +137,13 @@ impl ExtendedCommand {
             | Self::Register { command, .. }
             | Self::Report { command, .. }
             | Self::ChangeSettings { command, .. }
+            | Self::ChangeAllSettings { command, .. }
             | Self::SubmitBatch { command, .. } => Some(command),
             Self::ControlBatch { .. }
             | Self::RetryLost { .. }
+            | Self::SubmitJob(_)
+            | Self::History(_)
+            | Self::CorrectDate { .. }
             | Self::NextJobNumber
             | Self::PinImage { .. }
             | Self::Credential(_) => None,
@@ -110,6 +162,9 @@ pub struct JobDetailsPatch {
     pub hides_env: bool,
     /// The name, or its removal.
     pub name: Option<Option<Arc<str>>>,
+    /// Whether the caller's rights were checked for an id that no job had.
+    #[serde(with = "level_5")]
+    pub must_be_new: bool,
 }
 
 /// An answer that the released `Reply` has no variant for. It is stored and hashed as a `Reply` of the same

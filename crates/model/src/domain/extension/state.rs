@@ -5,14 +5,16 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::codec::level_5;
 use crate::collections::cow_map::CowMap;
 use crate::collections::cow_set::CowSet;
+use crate::domain::history::History;
 use crate::domain::model::attempt::history::AttemptHistory;
 use crate::domain::model::credentials::Credentials;
 use crate::domain::model::machine_health::MachineHealth;
 use crate::domain::model::usage::Ledger;
 use crate::domain::{
-    FilesId, InputFile, JobDetails, JobId, LauncherRules, LogicalTime, PoolName, TaskManagerId,
+    Dates, FilesId, InputFile, JobDetails, JobId, LauncherRules, LogicalTime, PoolName, TaskManagerId,
 };
 
 /// The parts of the state that feature level 4 added. Below it, all have their defaults.
@@ -32,6 +34,10 @@ pub(in crate::domain) struct Extension {
     pub(in crate::domain) last_job_number: u64,
     pub(in crate::domain) credentials: Credentials,
     pub(in crate::domain) usage: Ledger,
+    #[serde(with = "level_5")]
+    pub(in crate::domain) history: History,
+    #[serde(with = "level_5")]
+    pub(in crate::domain) dates: Dates,
 }
 
 impl Extension {

@@ -75,7 +75,7 @@ pub(super) fn usage_is_the_sum(state: &Checked<'_>) -> Finding {
         require(sum == queue.used, || {
             format!("queue {name} is charged {:?}, its jobs hold {sum:?}", queue.used)
         })?;
-        let jobs = running.remove(name).unwrap_or_default();
+        let jobs = running.remove(name).unwrap_or_default() + state.history().counts.of(name);
         require(jobs == queue.jobs, || format!("queue {name} counts {} jobs, {jobs} run", queue.jobs))?;
     }
     require(running.is_empty() && by_queue.is_empty(), || {

@@ -45,7 +45,8 @@ fn earlier_batch<'a>(previous: &'a State, id: &JobId, job: &Job) -> Option<&'a B
 pub(super) fn batches_wait_for_their_conditions(state: &Checked<'_>) -> Finding {
     for (id, job) in state.each(&state.jobs) {
         let Some(batch) = &job.batch else { continue };
-        for other in batch.followed_jobs() {
+        // The end of a job in the history changes only after it is unpacked.
+        for other in batch.followed_jobs().filter(|other| !state.history().has(other)) {
             let awaited = state.jobs.get(other).and_then(|other| other.batch.as_ref());
             let end = awaited.map(|awaited| awaited.end_for_dependents());
             let mut known = batch.dependencies().filter(|(dependency, _)| dependency.job == *other);

@@ -135,7 +135,21 @@ impl Job {
     pub(in crate::domain) fn due_at(&self) -> Option<LogicalTime> {
         let batch = self.batch.as_ref().and_then(|batch| batch.expires_at.or(batch.retries_at()));
         let review = self.batch.as_ref().and_then(|batch| batch.faults.review_at);
-        self.uploads.values().map(|upload| upload.kept_until).chain(batch).chain(review).min()
+        let hold = self.batch.as_ref().and_then(|batch| batch.controls.stays_until);
+        self.uploads.values().map(|upload| upload.kept_until).chain(batch).chain(review).chain(hold).min()
+    }
+
+    /// Its batch, if that has ended and the job is not deleted.
+    pub(in crate::domain) fn ended_batch(&self) -> Option<&BatchJob> {
+        self.batch.as_deref().filter(|batch| batch.expires_at.is_some())
+    }
+
+    /// The end of its batch, if nothing keeps that in the working state.
+    pub(in crate::domain) fn packable_since(&self) -> Option<LogicalTime> {
+        let batch = self.ended_batch()?;
+        let stays =
+            !batch.running.is_empty() || batch.controls.stays_until.is_some() || self.lease_ms.is_some();
+        if stays { None } else { batch.ended_at }
     }
 
     pub(crate) fn is_gang_batch(&self) -> bool {

@@ -5,6 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::codec::level_5;
 use crate::collections::cow_map::CowMap;
 use crate::domain::{Device, JobId, LogicalTime, Name, QueueName, Resource, State, Usage};
 
@@ -102,11 +103,18 @@ pub struct Days {
     pub rows: CowMap<(u64, Payer), DayUse>,
     /// Earlier days have lost rows.
     pub first_whole_day: u64,
+    /// How far the date is ahead of the state's time.
+    #[serde(with = "level_5")]
+    offset_ms: i64,
 }
 
 impl Days {
+    fn date_of(&self, time: LogicalTime) -> u64 {
+        time.0.saturating_add_signed(self.offset_ms)
+    }
+
     pub(in crate::domain) fn add(&mut self, payer: &Payer, at: LogicalTime, used: &DayUse) {
-        let key = (at.0 / DAY_MS, payer.clone());
+        let key = (self.date_of(at) / DAY_MS, payer.clone());
         if let Some(row) = self.rows.get_mut(&key) {
             return row.add(used);
         }
@@ -131,7 +139,7 @@ pub(in crate::domain) struct Account {
 impl Account {
     fn count_until(&mut self, until: LogicalTime, payer: &Payer, days: &mut Days) {
         while self.used.slots > 0 && self.since < until {
-            let end = until.min(self.since.after(DAY_MS - self.since.0 % DAY_MS));
+            let end = until.min(self.since.after(DAY_MS - days.date_of(self.since) % DAY_MS));
             let held = Amounts::of_usage(&self.used).times(end.0 - self.since.0);
             days.add(payer, self.since, &DayUse { held, ..DayUse::default() });
             self.past = self.past.plus(held);
@@ -172,6 +180,15 @@ impl Ledger {
         if account.used == Usage::default() && self.accounts.len() > ACCOUNTS_MAX {
             self.accounts.remove(&payer);
         }
+    }
+
+    /// Use up to `now` keeps its days.
+    pub(in crate::domain) fn correct_date(&mut self, now: LogicalTime, offset_ms: i64) {
+        let holding = self.accounts.iter().filter(|(_, account)| account.used.slots > 0);
+        for payer in holding.map(|(payer, _)| payer.clone()).collect::<Vec<_>>() {
+            self.charge(payer, now, |used| Some(used.clone()));
+        }
+        self.days.offset_ms = offset_ms;
     }
 
     /// Takes the steps of the decay that lie between two readings of the state's clock.

@@ -73,6 +73,10 @@ impl Launch {
     /// The variable with the full name of the image. No earlier agent allows a name with a colon.
     #[doc(hidden)] // Internal.
     pub const IMAGE: &'static str = "slotkeeper:image";
+    /// The variable with the folder, the results and the paths of the work, as JSON.
+    #[doc(hidden)] // Internal.
+    pub const FILES: &'static str = "slotkeeper:files";
+
     /// The variable of a task that succeeds only with its results in the store.
     #[doc(hidden)] // Internal.
     pub const REQUIRES_RESULTS: &'static str = "slotkeeper:requires-results";

@@ -219,6 +219,9 @@ impl Scheduler {
 
     /// The demand may be of the same size as before, and yet fit now.
     fn follow_batch(&mut self, state: &State, id: &JobId) {
+        if !state.has_open_batch(id) {
+            self.restarts.forget(id);
+        }
         self.follow_requirements(state, id, true);
         self.claim_for_restart(state, id);
     }

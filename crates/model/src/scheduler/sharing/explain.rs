@@ -124,6 +124,15 @@ fn describe_avoided(job: &Job, now: LogicalTime) -> Option<String> {
 }
 
 impl Scheduler {
+    /// Whether all that a job waits for would fit the empty fleet. It looks at no other job.
+    #[doc(hidden)] // Internal.
+    pub fn could_fit(&mut self, state: &State, now: LogicalTime, id: &JobId) -> bool {
+        let Some(job) = state.jobs().get(id) else { return false };
+        self.build_empty_fleet(state);
+        let inputs = Inputs { state, blocklist: &Blocklist::default(), now };
+        self.backlog.of_job(id).all(|demand| self.is_feasible(inputs, demand, job))
+    }
+
     /// Explains one job.
     ///
     /// # Errors

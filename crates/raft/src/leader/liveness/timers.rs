@@ -9,7 +9,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::domain::{Command, limits};
+use crate::domain::{Command, ExtendedCommand, FeatureLevel, limits};
+use crate::leader::Request;
 use crate::leader::context::Shared;
 use crate::leader::internal_queue::InternalQueue;
 use crate::leader::session::Session;
@@ -23,6 +24,9 @@ const SLEEP_MAX: Duration = Duration::from_secs(10);
 /// The shortest time between two looks at a state that changes all the time.
 const LOOK_SPACING: Duration = Duration::from_millis(50);
 
+/// How far dates may be from the leader's wall clock.
+const DATE_ERROR_MAX_MS: u64 = 500;
+
 /// Submits expiries until the session ends.
 pub async fn run(shared: Arc<Shared>, session: Arc<Session>, internal_queue: InternalQueue) {
     tokio::select! {
@@ -35,6 +39,10 @@ async fn expire(shared: &Shared, session: &Session, internal_queue: &InternalQue
     let mut revisions = shared.deps.replica.watch();
     loop {
         revisions.mark_unchanged();
+        if let Some(correction) = date_correction(shared, session) {
+            // After a failure the next turn tries again.
+            let _ = internal_queue.submit_request(Request::Apply(correction.into())).await;
+        }
         match until_due(shared, session) {
             Duration::ZERO => {
                 // A refusal or a lost session is answered by trying again, or by the end of the session.
@@ -55,11 +63,23 @@ async fn expire(shared: &Shared, session: &Session, internal_queue: &InternalQue
 /// How long until something is due or the time has to be recorded, if the state's clock runs at the rate of
 /// real time.
 fn until_due(shared: &Shared, session: &Session) -> Duration {
-    let (due_at, recorded) = {
+    let (due_at, recorded, now) = {
         let state = shared.deps.replica.read();
-        (state.due_at(), state.now())
+        (state.due_at(), state.now(), session.clock.stamp_for(&state))
     };
     let next_record = recorded.after(RECORDED_EVERY_MS);
     let due_at = due_at.map_or(next_record, |due_at| due_at.min(next_record));
-    Duration::from_millis(due_at.0.saturating_sub(session.clock.stamp(recorded).0))
+    Duration::from_millis(due_at.0.saturating_sub(now.0))
+}
+
+/// After an outage, a restore or a step of the wall clock, the state's time has another date.
+fn date_correction(shared: &Shared, session: &Session) -> Option<ExtendedCommand> {
+    let state = shared.deps.replica.read();
+    if state.feature_level() < FeatureLevel::FIVE {
+        return None;
+    }
+
+    let offset_ms = shared.deps.clock.wall_ms().checked_signed_diff(session.clock.stamp_for(&state).0)?;
+    let is_off = offset_ms.abs_diff(state.dates().offset_ms()) > DATE_ERROR_MAX_MS;
+    is_off.then(|| ExtendedCommand::CorrectDate { from: state.now().after(1), offset_ms })
 }

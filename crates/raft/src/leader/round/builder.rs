@@ -16,8 +16,7 @@ use crate::domain::{
     Command, JobId, LogicalTime, Outcome, Rejection, Reply, RequestKey, Step, TaskManager, TaskManagerId,
 };
 use crate::leader::context::Shared;
-use crate::leader::intent::AllocationRequest;
-use crate::leader::intent::{Request, SubmitError, WAIT_MAX_MS};
+use crate::leader::intent::{AllocationRequest, Request, SubmitError, WAIT_MAX_MS};
 use crate::leader::liveness;
 
 use crate::background;
@@ -72,7 +71,7 @@ impl BatchBuilder {
     /// When a wait, a block or a timer of the scheduler ends.
     fn next_date(&self) -> Option<Instant> {
         let timer = self.scheduler.wake_at().map(|at| {
-            let stamp = self.session.clock.stamp(self.speculation.state().now());
+            let stamp = self.session.clock.stamp_for(self.speculation.state());
             // A state that is ahead of the stamp has reached its own time.
             let reached = stamp.max(self.speculation.state().now());
             (self.shared.deps.clock.now(), Duration::from_millis(at.0.saturating_sub(reached.0)))
@@ -129,8 +128,13 @@ impl BatchBuilder {
     /// The time of a round that begins now.
     fn stamp(&self) -> LogicalTime {
         let clock = &self.session.clock;
-        let stamp = clock.stamp(self.speculation.state().now());
-        self.shared.deps.metrics.rounds.clock_offset_seconds.set(clock.offset_seconds(stamp));
+        let stamp = clock.stamp_for(self.speculation.state());
+        self.shared
+            .deps
+            .metrics
+            .rounds
+            .clock_offset_seconds
+            .set(clock.offset_seconds(stamp, self.speculation.state().dates()));
         stamp
     }
 
@@ -172,6 +176,11 @@ impl BatchBuilder {
                 let (failures, state) = (self.session.start_failures(), self.speculation.state());
                 let outlook = self.scheduler.outlook(state, failures.avoidance(), draft.time(state));
                 let _ = answer.send(Ok(Box::new(outlook)));
+                Ok(())
+            }
+            Work::CouldFit(job, answer) => {
+                let state = self.speculation.state();
+                let _ = answer.send(Ok(self.scheduler.could_fit(state, draft.time(state), &job)));
                 Ok(())
             }
             Work::Explain(job, answer) => {

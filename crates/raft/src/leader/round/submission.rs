@@ -141,6 +141,8 @@ pub(crate) enum Work {
     Plan(PlanQuestion),
     Outlook(oneshot::Sender<Result<Box<crate::scheduler::Outlook>, SubmitError>>),
     Explain(JobId, oneshot::Sender<Result<Result<Explanation, Rejection>, SubmitError>>),
+    /// Whether a job would fit the empty fleet.
+    CouldFit(JobId, oneshot::Sender<Result<bool, SubmitError>>),
 }
 
 impl Work {
@@ -153,6 +155,9 @@ impl Work {
                 let _ = answer.send(Err(error));
             }
             Self::Explain(_, answer) => {
+                let _ = answer.send(Err(error));
+            }
+            Self::CouldFit(_, answer) => {
                 let _ = answer.send(Err(error));
             }
             Self::Plan(question) => {

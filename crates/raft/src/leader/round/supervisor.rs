@@ -20,9 +20,7 @@ use crate::leader::elections::leases::{self as election_leases, ElectionLeases};
 use crate::leader::fault::LeaderFault;
 use crate::leader::intent::SubmitError;
 use crate::leader::internal_queue::InternalQueue;
-use crate::leader::liveness::LeaseTracker;
-use crate::leader::liveness::failure_detector;
-use crate::leader::liveness::timers;
+use crate::leader::liveness::{LeaseTracker, failure_detector, timers};
 use crate::leader::log::Leadership;
 use crate::leader::read_index::Barriers;
 use crate::leader::session::{Session, SessionEnd};
@@ -199,10 +197,7 @@ async fn beginning_time(shared: &Shared, last_applied: &LastApplied) -> Result<L
     let replica = &shared.deps.replica;
     let recorded = || {
         let state = replica.read();
-        state
-            .cluster()
-            .is_some()
-            .then(|| last_applied.stamp(shared.deps.clock.clone(), state.revision(), state.now()))
+        state.cluster().is_some().then(|| last_applied.stamp(shared.deps.clock.clone(), &state))
     };
     if let Some(now) = recorded() {
         return Ok(now);

@@ -136,7 +136,12 @@ impl StartFailures {
                     self.forget_task_manager(id);
                 }
                 Event::JobFinished { id, .. } => self.forget_job(id),
-                Event::BatchChanged { job, .. } => self.follow_batch(job, state),
+                Event::BatchChanged { job, .. } => {
+                    self.follow_batch(job, state);
+                    if !state.has_open_batch(job) {
+                        self.first_failures.remove(job);
+                    }
+                }
                 _ => {}
             }
         }

@@ -32,6 +32,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(60);
 /// Running work fills the disk too, so the free space is also read between two ends.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
+const JOURNAL_TASKS_MAX: usize = 100_000;
+
 pub(super) enum Chore {
     /// The cluster has ended this allocation.
     Keep(Uuid),
@@ -57,6 +59,8 @@ pub(super) struct Retention {
     counted: BTreeSet<u64>,
     bytes: u64,
     not_removed: Vec<PathBuf>,
+    /// The removals since the journal was last written whole.
+    journaled: usize,
 }
 
 impl Retention {
@@ -69,7 +73,19 @@ impl Retention {
     ) -> Self {
         let (count_max, bytes_max) = (config.ended_kept, config.ended_kept_bytes);
         let (kept, counted, not_removed) = Default::default();
-        Self { work_dir, catalog, disk, uploads, count_max, bytes_max, kept, counted, bytes: 0, not_removed }
+        Self {
+            work_dir,
+            catalog,
+            disk,
+            uploads,
+            count_max,
+            bytes_max,
+            kept,
+            counted,
+            bytes: 0,
+            not_removed,
+            journaled: 0,
+        }
     }
 
     /// Fills the catalog with what earlier agents have left.
@@ -215,6 +231,10 @@ impl Retention {
         if let Some(Err(error)) = task.map(|task| append(&self.work_dir.journal(), &[task])) {
             warn!(%error, "the removal of a task's results cannot be recorded");
         }
+        self.journaled += 1;
+        if self.journaled >= JOURNAL_TASKS_MAX / 10 {
+            self.rewrite_journal();
+        }
     }
 
     fn remove_deleted(&mut self, deleted: &DeletedWork) {
@@ -231,11 +251,23 @@ impl Retention {
             self.evict(key);
         }
         if tasks.values().any(|is_in_journal| *is_in_journal) {
-            let (journal, left) = (self.work_dir.journal(), locked(&self.catalog).removed());
-            let draft = journal.with_extension("new");
-            // After a failure the next agent learns again that the job is deleted.
-            let _ = append(&draft, &left).and_then(|()| fs::rename(draft, journal));
+            self.rewrite_journal();
         }
+    }
+
+    /// Keeps the newest of the removed tasks.
+    fn rewrite_journal(&mut self) {
+        let mut left = locked(&self.catalog).removed();
+        left.sort_by_key(|task| task.process.fencing_token);
+        for old in left.drain(..left.len().saturating_sub(JOURNAL_TASKS_MAX)) {
+            locked(&self.catalog).remove(old.id());
+        }
+        self.journaled = 0;
+
+        let journal = self.work_dir.journal();
+        let draft = journal.with_extension("new");
+        // After a failure the next agent learns again that the job is deleted.
+        let _ = append(&draft, &left).and_then(|()| fs::rename(draft, journal));
     }
 
     fn remove(&mut self, path: &Path) {

@@ -6,6 +6,7 @@ use super::super::getopt::Given;
 use super::super::refused;
 use crate::api::attempts::{Attempt, AttemptOutcome};
 use crate::api::batches::{BatchStatus, BatchTask};
+use crate::api::ids::Name;
 use crate::api::job_options::TaskIndexes;
 use crate::api::listings::{JOB_IDS_MAX, ListedBatch};
 use crate::cli::context::Context;
@@ -17,8 +18,9 @@ use crate::terminal::printable;
 
 /// How long `squeue` and `scontrol` know a job after its end.
 pub(in crate::cli::slurm) const ENDED_SECONDS: u64 = 300;
+const SINGLE_TASKS_MAX: usize = 20;
 /// Longer than the cluster keeps any job.
-pub(in crate::cli::slurm) const ALWAYS_SECONDS: u64 = 3650 * 86_400;
+pub(in crate::cli::slurm) const ALWAYS_SECONDS: u64 = 7_300 * 86_400;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::cli::slurm) enum State {
@@ -243,6 +245,14 @@ impl Selection {
         if let [name] = &self.names[..] {
             common.push(("job_name", name.clone()));
         }
+        // Without tokens, a job names its user only in its command.
+        if let [owner] = &owners[..]
+            && self.ended_seconds.is_some()
+            && Name::new(owner).is_ok()
+            && !context.client.whoami().await?.token_id.is_empty()
+        {
+            common.push(("owner", owner.clone()));
+        }
         let mut ids: Vec<_> = self.ids.iter().map(|id| ("job_ids", id.job.clone())).collect();
         ids.sort();
         ids.dedup();
@@ -250,7 +260,8 @@ impl Selection {
         for some in ids.chunks(JOB_IDS_MAX) {
             all.extend(context.client.all_batches(&[&common, some].concat()).await?);
         }
-        all.sort_by_cached_key(|listed| listed.job_id.as_str().parse::<u64>().ok());
+        all.sort_by_cached_key(|listed| (listed.job_id.as_str().parse::<u64>().ok(), listed.job_id.clone()));
+        all.dedup_by(|left, right| left.job_id == right.job_id);
         let admits = |wanted: &[String], own: &str| wanted.is_empty() || wanted.iter().any(|one| one == own);
         let jobs =
             all.into_iter().map(|listed| Job { description: Description::of_command(&listed.args), listed });
@@ -262,6 +273,30 @@ impl Selection {
         Ok(jobs.filter(is_wanted).map(Rc::new).collect())
     }
 
+    /// At least the tasks that the selection is about. Of a large array it fetches few others.
+    async fn tasks_of(&self, job: &Job, context: &Context) -> Result<Vec<BatchTask>, Failure> {
+        let (id, client) = (job.listed.job_id.as_str(), &context.client);
+        let named: Option<Vec<_>> =
+            self.ids.iter().filter(|name| name.job == id).map(|name| name.tasks.as_ref()).collect();
+        let named: Vec<u32> = named.into_iter().flatten().flatten().copied().collect();
+
+        let mut tasks = Vec::new();
+        if job.is_array() && (1..=SINGLE_TASKS_MAX).contains(&named.len()) {
+            for index in named {
+                tasks.extend(client.batch_task(id, index).await?);
+            }
+        } else if job.is_array() && self.ended_seconds.is_none() && job.listed.ended_at.is_none() {
+            // In this order, because a task may start between the two calls.
+            let waiting = client.all_batch_tasks(id, Some(BatchStatus::Waiting)).await?;
+            tasks = [client.all_batch_tasks(id, Some(BatchStatus::Running)).await?, waiting].concat();
+        } else {
+            tasks = client.all_batch_tasks(id, None).await?;
+        }
+        tasks.sort_by_key(|task| task.index);
+        tasks.dedup_by_key(|task| task.index);
+        Ok(tasks)
+    }
+
     pub(in crate::cli::slurm) async fn rows(&self, context: &Context) -> Result<Vec<Row>, Failure> {
         let mut rows = Vec::new();
         for job in self.jobs(context).await? {
@@ -270,7 +305,7 @@ impl Selection {
                 self.ids.is_empty()
                     || named.clone().any(|id| id.tasks.as_ref().is_none_or(|own| own.contains(&task)))
             };
-            rows.extend(rows_of(&job, is_wanted, context).await?);
+            rows.extend(rows_of(&job, self, is_wanted, context).await?);
         }
         rows.retain(|row| {
             self.machines.is_empty() || row.machines.iter().any(|own| self.machines.contains(own))
@@ -281,10 +316,11 @@ impl Selection {
 
 async fn rows_of(
     job: &Rc<Job>,
+    selection: &Selection,
     is_wanted: impl Fn(u32) -> bool,
     context: &Context,
 ) -> Result<Vec<Row>, Failure> {
-    let ListedBatch { job_id, progress, array, tasks, .. } = &job.listed;
+    let ListedBatch { progress, array, tasks, .. } = &job.listed;
     if progress.waiting == progress.tasks {
         let named = array.as_ref().and_then(|array| TaskIndexes::parse(array).ok());
         let mut all: Vec<_> =
@@ -292,11 +328,7 @@ async fn rows_of(
         all.retain(|task| is_wanted(*task));
         return Ok(if all.is_empty() { Vec::new() } else { vec![Row::unstarted(job, all, State::Pending)] });
     }
-    let mut tasks = if tasks.is_empty() {
-        context.client.all_batch_tasks(job_id.as_str(), None).await?
-    } else {
-        tasks.clone()
-    };
+    let mut tasks = if tasks.is_empty() { selection.tasks_of(job, context).await? } else { tasks.clone() };
     if !job.is_array() {
         return Ok(vec![Row::of(job, &tasks, progress.status)]);
     }

@@ -20,11 +20,13 @@ use crate::api::job_options::{Memory, TaskIndexes, TimeLimit};
 use crate::api::launch::{Launch, OnDisconnect};
 use crate::api::launchers::{COMMAND_AGENT_LABEL, LAUNCH_BYTES_MAX};
 use crate::api::stop::StopSignal;
+use crate::api::submission::Submitted;
 use crate::api::units::{CpuCores, DurationText};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::workload::batch::submit::{KEEP_FOR, send};
 use crate::cli::workload::new_job::NewJob;
+use crate::client::ClientError;
 use crate::slurm::description::{Description, PACKED_VARIABLES, Variables, Warning};
 use crate::slurm::text;
 use crate::slurm::text::JobName;
@@ -89,21 +91,32 @@ async fn submit(
     add_dependencies(given, &job, &mut request, context).await?;
     given.warn_of_ignored();
 
-    let id = job.create_numbered(context).await?;
-    let batch =
-        send(id.as_str(), true, (request, files), context).await.map_err(|error| match error.code() {
-            Some(ProblemCode::UnknownJob) => refused(format!("Job dependency problem: {error}")),
-            Some(_) => error.into(),
-            None => {
-                Failure::from(error).with_hint(format!("`squeue -j {id}` shows whether it was submitted"))
-            }
-        })?;
-    // An empty fleet may only be starting, and the scheduler has no opinion on a job that is kept waiting.
+    let Submitted { job_id: id, could_fit, .. } = send_job(&job, (request, files), context).await?;
+    // An empty fleet may only be starting.
     let has_machines = offers.items.iter().any(|offer| offer.task_managers > 0) || offers.pools > 0;
-    if has_machines && batch.progress.waits_for.is_none() {
+    if has_machines && could_fit != Some(true) {
         refuse_if_never_fits(id.as_str(), context).await?;
     }
     Ok(id)
+}
+
+async fn send_job(
+    job: &NewJob,
+    work: (BatchRequest, Vec<InputFile>),
+    context: &Context,
+) -> Result<Submitted, Failure> {
+    let failure = |error: ClientError| match error.code() {
+        Some(ProblemCode::UnknownJob) => refused(format!("Job dependency problem: {error}")),
+        Some(_) => error.into(),
+        None => Failure::from(error).with_hint("`sacct` shows whether it was submitted"),
+    };
+    if let Some(submitted) = job.submit(None, Some(&work), context).await.map_err(failure)? {
+        return Ok(submitted);
+    }
+
+    let id = job.create_numbered(context).await?;
+    send(id.as_str(), true, work, context).await.map_err(failure)?;
+    Ok(Submitted::new(id, None, None))
 }
 
 async fn refuse_if_never_fits(id: &str, context: &Context) -> Result<(), Failure> {

@@ -6,9 +6,11 @@ use super::summary;
 use crate::api::batches::{Batch, BatchRequest, InputFile};
 use crate::api::ids::{JobId, Name};
 use crate::api::job_options::TaskIndexes;
+use crate::api::jobs::{Job, JobState};
 use crate::api::launch::{Launch, OnDisconnect};
 use crate::api::launchers::COMMAND_LAUNCHER;
 use crate::api::resources::Profile;
+use crate::api::submission::Submitted;
 use crate::api::units::DurationText;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
@@ -18,7 +20,7 @@ use crate::cli::values;
 use crate::cli::values::source::Source;
 use crate::cli::workload::job_options::{Command, JobOptions, LAUNCHER_HELP};
 use crate::cli::workload::launch_options::{LaunchOptions, StopOptions};
-use crate::cli::workload::new_job::NewJob;
+use crate::cli::workload::new_job::{NewJob, keyed_client};
 use crate::cli::workload::{input_dir, input_files};
 use crate::client::ClientError;
 
@@ -195,7 +197,48 @@ pub(in crate::cli) async fn run(submit: &Submit, context: &Context) -> Result<()
     } else if request.chdir.is_none() {
         input_dir::hint_if_forgotten(&request.launch, &files, context.printer);
     }
-    let (id, is_new) = match &named {
+
+    let work = (request, files);
+    // A job that exists has its own queue, and takes only the batch.
+    let submitted = if exists(named.as_ref(), context).await {
+        Ok(None)
+    } else {
+        job.submit(named.as_ref(), Some(&work), context).await
+    };
+    let (batch, could_fit) = match submitted.map_err(|error| source.failure(error, Failure::from))? {
+        Some(Submitted { batch: Some(batch), could_fit, .. }) => (batch, could_fit),
+        Some(Submitted { job_id, .. }) => (context.client.batch(job_id.as_str()).await?, None),
+        None => (submit_in_steps(named.as_ref(), &job, work, &source, context).await?, None),
+    };
+
+    let id = batch.job_id.as_str();
+    if named.is_none() && context.printer.is_for_people() {
+        context.printer.line(&id, |id| (*id).to_owned());
+    }
+    context.printer.done(&batch, &format!("job {id} is submitted; `slotkeeper wait job {id}` waits for it"));
+    if could_fit != Some(true) {
+        super::warn_if_never_fits(id, context).await;
+    }
+    warn(&batch, &job, context).await;
+    Ok(())
+}
+
+async fn exists(id: Option<&JobId>, context: &Context) -> bool {
+    let Some(id) = id else { return false };
+    // With a key, the job may be that of the first try, whose answer the cluster repeats.
+    let may_be_own = |job: &Job| context.idempotency_key.is_some() && job.batch.is_some();
+    context.client.job(id.as_str()).await.is_ok_and(|job| job.state == JobState::Running && !may_be_own(&job))
+}
+
+/// For a job that exists, or a cluster of an earlier release.
+async fn submit_in_steps(
+    named: Option<&JobId>,
+    job: &NewJob,
+    work: (BatchRequest, Vec<InputFile>),
+    source: &Source,
+    context: &Context,
+) -> Result<Batch, Failure> {
+    let (id, is_new) = match named {
         Some(id) => (id.clone(), job.create(id, None, context).await?),
         None => (job.create_numbered(context).await?, true),
     };
@@ -214,7 +257,7 @@ pub(in crate::cli) async fn run(submit: &Submit, context: &Context) -> Result<()
             Failure::new(Exit::Refused, format!("the id is in use; {}", summary(&earlier))).with_hint(hint)
         );
     }
-    let batch = send(id, is_new, (request, files), context).await.map_err(|error| {
+    send(id, is_new, work, context).await.map_err(|error| {
         let is_unknown = named.is_none() && matches!(error, ClientError::OutcomeUnknown { .. });
         let failure = source.failure(error, Failure::from);
         if is_unknown {
@@ -222,13 +265,7 @@ pub(in crate::cli) async fn run(submit: &Submit, context: &Context) -> Result<()
         } else {
             failure
         }
-    })?;
-    if named.is_none() && context.printer.is_for_people() {
-        context.printer.line(&id, |id| (*id).to_owned());
-    }
-    context.printer.done(&batch, &format!("job {id} is submitted; `slotkeeper wait job {id}` waits for it"));
-    warn(&batch, &job, context).await;
-    Ok(())
+    })
 }
 
 pub(in crate::cli) async fn send(
@@ -242,7 +279,7 @@ pub(in crate::cli) async fn send(
         if !files.is_empty() {
             request.files_id = Some(client.upload_inputs(id, files).await?);
         }
-        client.submit_batch(id, &request).await
+        keyed_client("batch", context).submit_batch(id, &request).await
     };
     let submitted = submitted.await;
     // An empty job would keep its queue and priority from the corrected command.
@@ -263,11 +300,7 @@ async fn warn(batch: &Batch, job: &NewJob, context: &Context) {
     if let Some(text) = super::blocked_text(batch) {
         context.printer.talk(&format!("warning: {text}"));
     }
-    let (store, offers, ()) = tokio::join!(
-        context.client.store(),
-        context.client.launchers(job.queue.as_ref()),
-        super::warn_if_never_fits(batch.job_id.as_str(), context)
-    );
+    let (store, offers) = tokio::join!(context.client.store(), context.client.launchers(job.queue.as_ref()));
     // The scheduler has no opinion on a batch that does not ask for slots yet.
     if let (Ok(offers), Some(launch), Some(_)) = (&offers, &batch.launch, &batch.progress.waits_for)
         && offers.pools == 0

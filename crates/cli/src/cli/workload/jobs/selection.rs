@@ -1,7 +1,9 @@
 //! The jobs that one command acts on: by their ids, or by a filter.
 
+use crate::api::ProblemCode;
 use crate::api::batches::BatchStatus;
 use crate::api::jobs::{JobState, JobView};
+use crate::api::moment::Moment;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::client::JobFilter;
@@ -25,6 +27,12 @@ pub(in crate::cli) struct Filter {
     /// Only your own jobs
     #[arg(long, conflicts_with = "owner")]
     mine: bool,
+    /// Leave out jobs that ended before this: a duration such as `7d`, or a date in UTC such as `2026-01-31`
+    #[arg(long, value_name = "WHEN")]
+    since: Option<Moment>,
+    /// Only jobs that ended before this duration or date
+    #[arg(long, value_name = "WHEN")]
+    before: Option<Moment>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -38,16 +46,21 @@ enum State {
 }
 
 impl State {
-    fn includes(self, job: &JobView) -> bool {
-        let status = match self {
-            Self::Running => return job.is_active(),
-            Self::Finished => return !job.is_active(),
+    fn status(self) -> Option<BatchStatus> {
+        Some(match self {
+            Self::Running | Self::Finished => return None,
             Self::Waiting => BatchStatus::Waiting,
             Self::Succeeded => BatchStatus::Succeeded,
             Self::Failed => BatchStatus::Failed,
             Self::Cancelled => BatchStatus::Cancelled,
-        };
-        job.batch.as_ref().is_some_and(|batch| batch.status == status)
+        })
+    }
+
+    fn includes(self, job: &JobView) -> bool {
+        match self.status() {
+            Some(status) => job.batch.as_ref().is_some_and(|batch| batch.status == status),
+            None => job.is_active() == (self == Self::Running),
+        }
     }
 }
 
@@ -56,14 +69,36 @@ impl Filter {
         let state = self.state.filter(|state| *state != State::Finished).map(|_| JobState::Running);
         let filter = JobFilter { queue: self.queue.clone(), state, ..JobFilter::default() };
         let owner = if self.mine { Some(own_name(context).await?) } else { self.owner.clone() };
-        let mut jobs = context.client.all_job_views(filter).await?;
+        let parameters = [
+            ("queue", self.queue.clone()),
+            ("state", state.map(|_| "running".to_owned())),
+            (
+                "ended",
+                self.state.map(|state| (!matches!(state, State::Running | State::Waiting)).to_string()),
+            ),
+            ("status", self.state.and_then(State::status).map(|status| status.as_str().to_owned())),
+            ("owner", owner.clone()),
+            ("job_name", self.name.clone()),
+            ("since", self.since.map(|since| since.to_string())),
+            ("before", self.before.map(|before| before.to_string())),
+        ];
+
+        let has_dates = self.since.is_some() || self.before.is_some();
+        let mut jobs = match context.client.jobs_matching(&parameters).await {
+            // An older server has fewer filters.
+            Err(error) if error.code() == Some(ProblemCode::InvalidRequest) && !has_dates => {
+                context.client.all_job_views(filter).await?
+            }
+            answer => answer?,
+        };
         jobs.retain(|job| {
             self.state.is_none_or(|state| state.includes(job))
                 && (self.name.is_none() || self.name == job.name)
                 && (owner.is_none() || owner == job.owner)
         });
         // Job 9 comes before job 10.
-        jobs.sort_by_key(|job| job.job_id.as_str().parse::<u64>().ok());
+        jobs.sort_by_cached_key(|job| (job.job_id.as_str().parse::<u64>().ok(), job.job_id.clone()));
+        jobs.dedup_by(|left, right| left.job_id == right.job_id);
         Ok(jobs)
     }
 }

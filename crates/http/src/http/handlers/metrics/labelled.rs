@@ -34,11 +34,36 @@ pub(super) fn of(app: &App) -> Scrape {
         (labels, f64::from(!unreachable.contains(&member.node_id)))
     });
     scrape.gauges("slotkeeper_member_up", "On the leader: 1 if the member answers", members);
+    add_limits(&mut scrape, app);
     let state = app.state();
     add_queues(&mut scrape, &state);
     add_pools(&mut scrape, &state);
     add_flink_names(&mut scrape, &state);
     scrape
+}
+
+fn add_limits(scrape: &mut Scrape, app: &App) {
+    let tables = crate::http::handlers::limits::tables(app);
+    let labels = |what: &str| vec![("table", what.to_lowercase().replace(' ', "_"))];
+    scrape.gauges(
+        "slotkeeper_limit_used",
+        "Entries or bytes in a bounded table",
+        tables.iter().map(|table| (labels(table.what), table.used as f64)),
+    );
+    scrape.gauges(
+        "slotkeeper_limit_max",
+        "The bound of that table",
+        tables.iter().map(|table| (labels(table.what), table.max as f64)),
+    );
+
+    let state = app.state();
+    let stored = state.history().counts.total() - state.history().jobs.len() as u64;
+    let places = [("memory", state.ended_batches().total() - stored), ("store", stored)];
+    scrape.gauges(
+        "slotkeeper_batches_ended",
+        "Ended batches that can be looked up",
+        places.map(|(place, count)| (vec![("place", place.to_owned())], count as f64)),
+    );
 }
 
 fn add_queues(scrape: &mut Scrape, state: &State) {
@@ -50,7 +75,11 @@ fn add_queues(scrape: &mut Scrape, state: &State) {
             .collect()
     };
     scrape.gauges("slotkeeper_queue_slots", "Slots that the queue holds", each(&|_, queue| queue.used.slots));
-    scrape.gauges("slotkeeper_queue_jobs", "Running jobs of the queue", each(&|_, queue| queue.jobs));
+    scrape.gauges(
+        "slotkeeper_queue_jobs",
+        "Running jobs of the queue",
+        each(&|name, _| state.active_jobs(name)),
+    );
     let pending = each(&|name, _| state.queue_load(name).pending_slots);
     scrape.gauges("slotkeeper_queue_slots_pending", "Slots that the queue's requirements lack", pending);
     let by_resource = |amounts: &dyn Fn(&Queue) -> BTreeMap<Resource, u64>| {
@@ -112,7 +141,7 @@ fn add_flink_names(scrape: &mut Scrape, state: &State) {
         ("numPendingTaskManagers", "Workers that have not registered yet", starting as u64),
         ("taskSlotsTotal", "Slots of TaskManagers that are not lost", counts.slots_total),
         ("taskSlotsAvailable", "Free slots", counts.slots_free),
-        ("numRunningJobs", "Running jobs", counts.jobs),
+        ("numRunningJobs", "Running jobs", counts.jobs - state.ended_batches().total()),
     ] {
         scrape.gauge(&format!("flink_jobmanager_{name}"), help, count as f64);
     }

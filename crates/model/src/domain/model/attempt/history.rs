@@ -146,6 +146,19 @@ impl AttemptHistory {
         self.by_job.get_mut(job).map(Arc::make_mut)
     }
 
+    /// Undoes [`Self::remove_job`].
+    pub(in crate::domain) fn insert_job(&mut self, job: &JobId, own: JobAttempts) {
+        if own == JobAttempts::default() {
+            return;
+        }
+        self.count += own.records.len() as u64;
+        self.oldest.extend(own.oldest().map(|number| (number, job.clone())));
+        self.by_job.insert(job.clone(), Arc::new(own));
+        while self.count > ATTEMPT_RECORDS_MAX {
+            self.drop_oldest();
+        }
+    }
+
     pub(in crate::domain) fn remove_job(&mut self, job: &JobId) {
         let Some(own) = self.by_job.remove(job) else { return };
         self.count -= u64::try_from(own.records.len()).unwrap_or(u64::MAX);

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::array::TaskArray;
 use super::{BatchJob, BatchPhase, FailedRange, OpenTask};
-use crate::domain::{JobId, LogicalTime};
+use crate::codec::level_5;
+use crate::domain::{JobId, Launch, LogicalTime};
 
 /// What a job submits beside its `BatchSpec`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,6 +104,9 @@ pub struct Controls {
     pub cancelled: u32,
     /// How often a retry has opened tasks again.
     pub(crate) reopenings: u32,
+    /// Until when it stays in the working state, also if it has ended.
+    #[serde(with = "level_5")]
+    pub(crate) stays_until: Option<LogicalTime>,
 }
 
 impl BatchJob {
@@ -188,6 +192,13 @@ impl BatchJob {
         if self.unfinished() == 0 {
             self.end(now);
         }
+    }
+
+    /// Whether a retry may need its input files: it has not succeeded, or has results that can be lost.
+    pub(crate) fn may_run_again(&self) -> bool {
+        let launch = self.spec.requirement.work.as_ref().and_then(|work| work.launch.as_ref());
+        let files = launch.and_then(|launch| launch.env.get(Launch::FILES));
+        self.phase() != BatchPhase::Succeeded || files.is_some_and(|json| json.contains(r#""results":"#))
     }
 
     /// Turns a succeeded task or gang into a failed one, so that a retry runs it.

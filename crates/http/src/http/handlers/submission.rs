@@ -1,0 +1,95 @@
+//! `POST /v1/jobs`: a job with its number, its input files and its batch, in one write.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+
+use crate::api::submission::{Submission, Submitted};
+use crate::api::{convert, render};
+use crate::domain::{
+    self, ExtendedCommand, ExtendedReply, FilesId, JobDetailsPatch, JobId, JobSubmission, Upload,
+};
+use crate::http::access::{Actor, rules, shares};
+use crate::http::request::extract::{JsonBody, Key};
+use crate::http::response::Answer;
+use crate::http::response::error::Refusal;
+use crate::http::routes::routes;
+use crate::http::{App, history, store};
+use crate::leader::Request;
+
+routes! {
+    submit_job: Leader, Submit;
+}
+
+/// Creates a job with its input files and its batch: all of it, or nothing. It needs feature level 5.
+///
+/// The body may have 2 MiB. If a job that is not deleted has the id: 409 `batch_conflict`.
+#[utoipa::path(post, path = "/v1/jobs", tag = "Batches", request_body = Submission,
+    responses((status = 201, body = Submitted)))]
+pub(crate) async fn submit_job(
+    State(app): State<App>,
+    actor: Actor,
+    Key(key): Key,
+    JsonBody(request): JsonBody<Submission>,
+) -> Result<Answer<Submitted>, Refusal> {
+    store::check_level_5(&app)?;
+    let submission = checked(&app, &actor, request).await?;
+    let JobSubmission { id, queue, files, .. } = &submission;
+    let named = id.clone();
+    let _job = actor.is_tenant().then(|| shares::take_job(&app, queue)).transpose()?;
+    let _files = (!files.is_empty())
+        .then(|| shares::take_upload(&app, &actor, queue, FilesId::of(files), Upload::bytes_of(files)))
+        .transpose()?;
+
+    let written =
+        app.submit_request(key, Request::Apply(ExtendedCommand::SubmitJob(submission).into())).await?;
+    let numbered = || JobId::new(&ExtendedReply::job_number(&written.reply)?.to_string()).ok();
+    let id = named.or_else(numbered).ok_or_else(|| crate::http::app::unexpected(&written.reply))?;
+
+    let could_fit = app.services.leader.could_fit(id.clone()).await;
+    let batch = history::with_job(&app, &id, async {
+        let state = app.state();
+        // After a replay, the id may be another tenant's.
+        let job = state.jobs().get(&id).filter(|job| actor.sees_queue(&state, &job.queue))?;
+        let mut batch = render::batches::batch(&state, &id, job.batch.as_ref()?);
+        actor.hide_private(&state, &id, batch.launch.as_mut());
+        Some(batch)
+    })
+    .await?;
+    Ok(Answer::written(written.revision, written.replayed, Submitted::new(id, batch, could_fit))
+        .created(true))
+}
+
+async fn checked(app: &App, actor: &Actor, request: Submission) -> Result<JobSubmission, Refusal> {
+    let Submission { job_id: id, queue, priority, name, private_env, files, batch, .. } = request;
+    let queue = queue.unwrap_or_else(|| actor.default_queue());
+    let must_be_new = id.as_ref().map_or(Ok(true), |id| rules::is_new_id(&app.state(), actor, id))?;
+    rules::may_use(&app.state(), actor, Some(&queue))?;
+
+    let owner = actor.0.as_ref().and_then(|token| app.state().owner_behind(token));
+    let person = owner.as_ref().filter(|owner| owner.is_user).map(|owner| owner.name.clone());
+    let details = JobDetailsPatch {
+        is_owned_by_user: person.is_some(),
+        owner: owner.map(|owner| owner.name),
+        hides_env: private_env,
+        name: name.map(|name| Some(name.into())),
+        must_be_new,
+    };
+    let files: Arc<[_]> = files.into_iter().map(convert::input_file).collect();
+    let mut submission = JobSubmission { id, queue, priority, details, files, batch: None };
+    let Some(mut batch) = batch else { return Ok(submission) };
+
+    let JobSubmission { queue, files, .. } = &submission;
+    if !files.is_empty() {
+        domain::apply::check_files(files).map_err(|rejection| Refusal::from(&rejection))?;
+        batch.files_id = Some(hex::encode(FilesId::of(files).0));
+    }
+    let dir = match &batch.dir_id {
+        Some(dir) => Some(store::dir_in(app, queue.clone(), person.as_ref(), dir).await?),
+        None => None,
+    };
+    let (spec, options) = super::batches::convert(app, batch, dir)?;
+    super::batches::check(app, actor, (queue, person.as_ref()), &spec, &options).await?;
+    submission.batch = Some((spec.into(), options.into()));
+    Ok(submission)
+}

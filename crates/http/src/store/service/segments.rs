@@ -1,0 +1,167 @@
+//! The files of the history: gzipped JSON Lines, with one job a line (`docs/history.md`).
+//!
+//! People and their tools read the named members. The servers read `record` alone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, BufRead as _, BufReader, BufWriter, Write as _};
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::read::GzDecoder;
+use flate2::write::GzEncoder;
+use serde::{Deserialize, Serialize};
+
+use super::{OpenStore, ServiceError, StoreService, id_of, unavailable};
+use crate::api::attempts::Attempt;
+use crate::api::listings::ListedBatch;
+use crate::api::render::{self, DATES};
+use crate::api::store::ContentId;
+use crate::codec;
+use crate::domain::history::{PackedJob, Record, SegmentFile};
+use crate::domain::{FilesId, JobId, State};
+
+const FOLDER: &str = "history";
+const SUFFIX: &str = ".jsonl.gz";
+
+/// The jobs of one file.
+pub(crate) type Records = BTreeMap<JobId, Record>;
+
+/// A job, and those of its variables and input files that no earlier line has.
+type Encoded = (JobId, Arc<PackedJob>, Vec<(FilesId, Bytes)>);
+
+#[derive(Serialize)]
+struct Line {
+    #[serde(flatten)]
+    batch: ListedBatch,
+    attempts: Vec<Attempt>,
+    record: String,
+}
+
+#[derive(Deserialize)]
+struct RecordOfLine<'a> {
+    record: &'a str,
+}
+
+/// Blocks.
+fn encode(mut state: State, records: &[Record]) -> io::Result<Vec<u8>> {
+    let mut file = BufWriter::new(GzEncoder::new(Vec::new(), Compression::new(3)));
+    let mut written = BTreeSet::new();
+    for record in records {
+        let shared = record
+            .shared()
+            .filter(|(hash, _)| written.insert(*hash))
+            .map(|(hash, bytes)| (hash, bytes.clone()));
+        let encoded: Encoded = (record.id.clone(), Arc::clone(&record.job), shared.collect());
+
+        state.show_record(record, false);
+        let batch = render::batches::listed(&state, &record.id, 0).ok_or(io::ErrorKind::InvalidData)?;
+        let own = state.attempts_of(&record.id).ok_or(io::ErrorKind::InvalidData)?;
+        let attempts =
+            own.records.values().filter_map(|attempt| render::attempts::ended(own, attempt)).collect();
+        let record = STANDARD.encode(codec::encode(&encoded).map_err(io::Error::other)?);
+        serde_json::to_writer(&mut file, &Line { batch, attempts, record })?;
+        file.write_all(b"\n")?;
+    }
+    file.into_inner()?.finish()
+}
+
+/// Also returns the memory that the jobs take. Blocks.
+fn decode(file: &[u8]) -> Option<(Records, u64)> {
+    let mut records = Records::new();
+    let mut shared = BTreeMap::new();
+    let mut bytes = 0;
+    for line in BufReader::new(GzDecoder::new(file)).lines() {
+        let encoded =
+            STANDARD.decode(serde_json::from_str::<RecordOfLine<'_>>(&line.ok()?).ok()?.record).ok()?;
+        let (id, job, own): Encoded = codec::decode(&encoded, encoded.len()).ok()?;
+        bytes += job.bytes() + own.iter().map(|(_, bytes)| bytes.len() as u64).sum::<u64>();
+        shared.extend(own);
+        records.insert(id.clone(), Record::with_shared(id, job, |hash| shared.get(hash).cloned())?);
+    }
+    Some((records, bytes))
+}
+
+/// The number and the cluster in a key.
+fn origin_of(key: &str) -> Option<(u64, &str)> {
+    let mut parts = key.strip_prefix(FOLDER)?.strip_prefix('/')?.strip_suffix(SUFFIX)?.split('_');
+    Some((parts.next()?.parse().ok()?, parts.next()?))
+}
+
+fn cluster_of(state: &State) -> String {
+    state.cluster().map(|id| id.to_string()).unwrap_or_default()
+}
+
+impl StoreService {
+    /// Any server may read, because a file never changes.
+    pub(crate) async fn read_segment(&self, key: &str) -> Result<Arc<Records>, ServiceError> {
+        if let Some(records) = self.segments.get(key) {
+            return Ok(records);
+        }
+
+        let lost =
+            || unavailable(&format!("`{key}` is missing or damaged; put it back, or lower `job_retention`"));
+        let file = self.note(false, self.store.get(key).await)?.ok_or_else(lost)?;
+        if !id_of(&file).await.is_some_and(|hash| key.contains(&hash.to_string())) {
+            return Err(lost());
+        }
+        let (records, bytes) =
+            tokio::task::spawn_blocking(move || decode(&file)).await.ok().flatten().ok_or_else(lost)?;
+        Ok(self.segments.insert(key.to_owned(), Arc::new(records), bytes))
+    }
+}
+
+impl OpenStore {
+    /// The history counts against no size, because a full store must not fill the servers' memory.
+    pub(crate) async fn write_segment(
+        &self,
+        state: State,
+        records: Vec<Record>,
+    ) -> Result<SegmentFile, ServiceError> {
+        let number = state.history().next_segment;
+        let cluster = cluster_of(&state);
+        let dirs = records
+            .iter()
+            .filter_map(|record| super::upkeep::dir_of_packed(&record.job.summary, self.retention_ms()));
+        let mut dirs: Vec<_> = dirs.filter(|(_, until)| *until > state.now()).collect();
+        // The latest end of each folder wins.
+        dirs.sort();
+
+        let encoding = tokio::task::spawn_blocking(move || {
+            DATES.sync_scope(state.dates().clone(), || encode(state, &records))
+        });
+        let file = encoding
+            .await
+            .unwrap_or_else(|error| Err(error.into()))
+            .map_err(|error| unavailable(&error.to_string()))?;
+        let key = format!("{FOLDER}/{number:010}_{cluster}_{}{SUFFIX}", ContentId::of(&file));
+        self.service.note(true, self.service.store.put(&key, file.into()).await)?;
+        Ok(SegmentFile { number, key: key.into(), dirs: dirs.into_iter().collect() })
+    }
+
+    /// Removes expired files, and those whose leader has ended before it could enter them. No clock decides.
+    pub(super) async fn sweep_segments(&self) -> Result<(), ServiceError> {
+        if self.service.has_other_cluster(self.host.as_ref()) {
+            return Ok(());
+        }
+        let keys = self.service.store.list(FOLDER, Vec::new(), |all, found| all.push(found.key)).await;
+        let keys = self.service.note(false, keys)?;
+
+        let state = self.host.replica().read().without_indexes();
+        let files: Vec<_> = state.history().segments.values().map(|segment| &segment.file).collect();
+        let needed: BTreeSet<&str> = files.iter().map(|file| &*file.key).collect();
+        let next = state.history().next_segment;
+        let oldest = files.iter().map(|file| file.number).min().unwrap_or(next);
+        let own = cluster_of(&state);
+        // The cluster that this one was restored from may have written jobs that the backup lacks.
+        let is_past = |(number, cluster)| number < if cluster == own { next } else { oldest };
+        let unneeded: Vec<_> = keys
+            .iter()
+            .filter(|key| !needed.contains(key.as_str()) && origin_of(key).is_some_and(is_past))
+            .cloned()
+            .collect();
+        self.remove(&unneeded).await
+    }
+}

@@ -1,0 +1,296 @@
+//! Moves ended batches between the working state, the history and the store.
+//!
+//! A queue counts its job in all three places. No move has an event, because no answer changes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::Transaction;
+use super::shape::{check_room, invalid};
+use crate::domain::history::{BULK_BYTES_MAX, Counts, HistorySettings, Record, Segment, SegmentFile};
+use crate::domain::{
+    BatchPhase, Command, Event, ExtendedCommand, FeatureLevel, HistoryCommand, JobDetails, JobEnd, JobId,
+    KnownEnd, LogicalTime, Operation, Rejection, Reply, Revision, SettingError, limits,
+};
+
+/// How long an unpacked job stays in the working state. It outlasts the longest wait of a request.
+const HOLD_MS: u64 = 120_000;
+
+/// The jobs that an operation reads or changes, of those that can have an ended batch.
+fn named_jobs(operation: &Operation) -> Vec<&JobId> {
+    let own = match operation.released() {
+        Some(Command::PutJob { id, .. } | Command::DeleteJob { id } | Command::WriteJob { id, .. }) => {
+            Some(id)
+        }
+        Some(Command::Batch(command)) => Some(&command.job),
+        _ => None,
+    };
+    let Operation::Extended(command) = operation else { return own.into_iter().collect() };
+
+    let (own, options) = match &**command {
+        ExtendedCommand::ControlBatch { job, .. } | ExtendedCommand::RetryLost { job, .. } => {
+            (Some(job), None)
+        }
+        ExtendedCommand::SubmitBatch { options, .. } => (own, Some(options)),
+        ExtendedCommand::SubmitJob(submission) => {
+            (None, submission.batch.as_ref().map(|(_, options)| options))
+        }
+        _ => (own, None),
+    };
+    let awaited = options.into_iter().flat_map(|options| &options.after).map(|dependency| &dependency.job);
+    own.into_iter().chain(awaited).collect()
+}
+
+impl Transaction<'_> {
+    /// A job can be packed between a server's look at it and its command.
+    pub(super) fn unpack_named(&mut self, operation: &Operation) -> Result<(), Rejection> {
+        if self.state.history().jobs.is_empty() {
+            return Ok(());
+        }
+        named_jobs(operation).into_iter().try_for_each(|id| self.unpack(id, None))
+    }
+
+    pub(super) fn history_command(&mut self, command: &HistoryCommand) -> Result<Reply, Rejection> {
+        match command {
+            HistoryCommand::Unpack { job, stored } => self.unpack(job, stored.as_ref())?,
+            HistoryCommand::Store { file, jobs } => self.store_segment(file, jobs)?,
+            HistoryCommand::Drop => self.drop_oldest(),
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Does one step that is due; `false` if there is none.
+    pub(super) fn expire_history(&mut self) -> bool {
+        let now = self.state.now;
+        if self.state.packs_at().is_some_and(|at| at <= now) {
+            return self.pack_oldest();
+        }
+
+        let history = &mut self.state.extension.history;
+        let Some(expires_at) = history.expires_at().filter(|at| *at <= now) else { return false };
+        let is_due = |end: LogicalTime| end.after(history.settings.retention_ms) == expires_at;
+        let due = history.by_end.iter().next().filter(|(end, _)| is_due(*end)).cloned();
+        let oldest_segment = history.segments.keys().next().copied();
+        if let Some((_, id)) = due {
+            self.forget_packed(&id);
+        } else if let Some(segment) = oldest_segment.and_then(|key| history.segments.remove(&key)) {
+            history.counts.subtract(&segment.counts);
+            let awaited =
+                self.state.indexes.dependents.keys().filter(|id| segment.has(id)).cloned().collect();
+            self.note_forgotten(&segment.counts, awaited);
+        }
+        true
+    }
+
+    /// From level 5 on, ended jobs give way to a new one.
+    pub(super) fn make_room_for_job(&mut self) -> Result<(), Rejection> {
+        while self.state.jobs.len() >= limits::JOBS_MAX && self.state.feature_level() >= FeatureLevel::FIVE {
+            if !self.pack_oldest() {
+                let Some((_, id)) = self.state.indexes.finished.first().cloned() else { break };
+                self.forget_job(&id);
+            }
+        }
+        check_room("jobs", self.state.jobs.len(), limits::JOBS_MAX)
+    }
+
+    fn pack_oldest(&mut self) -> bool {
+        let Some((_, id)) = self.state.indexes.packable.iter().next().cloned() else { return false };
+        // An unsettled batch has yet to tell its dependents.
+        let is_idle = self.state.jobs.get(&id).is_some_and(|job| job.allocations.is_empty())
+            && !self.changed_batches.contains(&id);
+        let record = if is_idle { Record::pack(self.state, &id, self.revision) } else { None };
+        let Some(record) = record else {
+            self.hold(&id);
+            return true;
+        };
+
+        let job = self.state.jobs.remove(&id).expect("it was just packed");
+        self.state.indexes.remove_job(&id, &job);
+        self.state.extension.remove_job(&id);
+        self.drop_unused_inputs(job.uploads.keys().copied().collect());
+        self.state.extension.history.insert(record);
+        true
+    }
+
+    fn hold(&mut self, id: &JobId) {
+        let now = self.state.now;
+        self.change_work_of(id, |job| {
+            let batch = Arc::make_mut(job.batch.as_mut().expect("the job has a batch"));
+            batch.controls.stays_until = Some(now.after(HOLD_MS));
+            batch.end(now);
+        });
+    }
+
+    pub(super) fn end_hold(&mut self, id: &JobId) {
+        self.change_work_of(id, |job| {
+            Arc::make_mut(job.batch.as_mut().expect("the job has a batch")).controls.stays_until = None
+        });
+    }
+
+    /// Changes nothing if the job is not where the command expects it.
+    fn unpack(&mut self, id: &JobId, stored: Option<&(u64, Record)>) -> Result<(), Rejection> {
+        let history = self.state.history();
+        let stored = stored.and_then(|(number, record)| {
+            let segment = history.segment_of(id).filter(|segment| segment.file.number == *number)?;
+            Some(((segment.ends.1, *number), record))
+        });
+        if stored.is_none() && !history.jobs.contains_key(id) {
+            return Ok(());
+        }
+        self.make_room_for_job()?;
+
+        let history = &mut self.state.extension.history;
+        let record = match stored {
+            Some((key, record)) => {
+                Arc::make_mut(history.segments.get_mut(&key).expect("it was just found"))
+                    .remove(id, &record.job.summary);
+                history.counts.subtract(&Counts::one(&record.job.summary));
+                record.clone()
+            }
+            None => history.remove(id).expect("it was just found"),
+        };
+        self.insert_unpacked(&record);
+        Ok(())
+    }
+
+    fn insert_unpacked(&mut self, record: &Record) {
+        let id = &record.id;
+        let mut unpacked = record.unpack(false);
+        let batch = Arc::make_mut(unpacked.job.batch.as_mut().expect("only a batch is packed"));
+        // It has not followed the jobs that it depends on.
+        let followed: BTreeMap<_, _> =
+            batch.dependencies().map(|(dependency, known)| (dependency.job.clone(), known)).collect();
+        for other in batch.followed_jobs().cloned().collect::<Vec<_>>() {
+            batch.learn_end(&other, self.present_end(&other, followed[&other]), self.state.now);
+        }
+
+        self.state.indexes.add_job(id, &unpacked.job);
+        self.state.jobs.insert(id.clone(), Arc::new(unpacked.job));
+        if unpacked.details != JobDetails::default() {
+            self.state.extension.jobs.insert(id.clone(), Arc::new(unpacked.details));
+        }
+        self.state.extension.attempts.insert_job(id, unpacked.attempts);
+        if let Some(files) = record.input_files() {
+            // Without room for them, only a retry is refused.
+            let _ = self.upload(id, &files);
+        }
+        self.hold(id);
+        self.tell_dependents(id);
+    }
+
+    fn present_end(&self, id: &JobId, known: KnownEnd) -> KnownEnd {
+        let history = self.state.history();
+        match (self.batch_of(id), history.jobs.get(id)) {
+            (Some(batch), _) => batch.end_for_dependents(),
+            (_, Some(packed)) => packed.summary.end,
+            // For a job in the store, a retry of that job brings its end.
+            _ => KnownEnd { phase: known.phase.or(Some(BatchPhase::Cancelled)), is_final: !history.has(id) },
+        }
+    }
+
+    /// A job that has changed since the leader read it stays where it is.
+    fn store_segment(&mut self, file: &SegmentFile, jobs: &[(JobId, Revision)]) -> Result<(), Rejection> {
+        let history = &mut self.state.extension.history;
+        if file.number != history.next_segment {
+            return Err(invalid("number", "another segment has it"));
+        }
+        history.next_segment += 1;
+
+        let mut moved = BTreeMap::new();
+        for (id, packed_in) in jobs {
+            if history.jobs.get(id).is_some_and(|job| job.packed_in == *packed_in) {
+                moved.extend(history.remove(id).map(|record| (record.id, record.job)));
+            }
+        }
+        if let Some(segment) = Segment::of(file.clone(), &moved) {
+            history.counts.add(&segment.counts);
+            history.segments.insert((segment.ends.1, file.number), Arc::new(segment));
+        }
+        Ok(())
+    }
+
+    fn drop_oldest(&mut self) {
+        let history = self.state.history();
+        let has_bulk = |id: &&JobId| {
+            history.jobs.get(id).is_some_and(|job| job.inputs.is_some() || !job.attempts.is_empty())
+        };
+        let drops_jobs = history.jobs.len() > limits::JOBS_MAX;
+        let oldest = history.by_end.iter().map(|(_, id)| id).filter(|id| drops_jobs || has_bulk(id));
+
+        for id in oldest.take(limits::EXPIRED_PER_COMMAND_MAX).cloned().collect::<Vec<_>>() {
+            let history = &mut self.state.extension.history;
+            if !history.must_drop() {
+                return;
+            }
+            history.dropped_at = Some(self.state.now);
+            if history.jobs.len() > limits::JOBS_MAX {
+                self.forget_packed(&id);
+            } else if history.bulk_bytes > BULK_BYTES_MAX
+                && let Some(record) = history.remove(&id)
+            {
+                history.insert(record.without_bulk());
+            }
+        }
+    }
+
+    fn forget_packed(&mut self, id: &JobId) {
+        let Some(record) = self.state.extension.history.remove(id) else { return };
+        self.note_forgotten(&Counts::one(&record.job.summary), vec![id.clone()]);
+        self.events.push(Event::JobFinished { id: id.clone(), reason: JobEnd::Deleted });
+        self.events.push(Event::JobForgotten { id: id.clone() });
+    }
+
+    /// `awaited` has those of the jobs for which batches may wait. No retry can change their ends any more.
+    fn note_forgotten(&mut self, counts: &Counts, awaited: Vec<JobId>) {
+        for (queue, count) in &counts.by_queue {
+            self.count_job(queue, |jobs| jobs.checked_sub(*count));
+        }
+
+        let now = self.state.now;
+        for id in awaited {
+            let dependents = self.state.indexes.dependents.get(&id).cloned().unwrap_or_default();
+            for dependent in dependents.iter() {
+                self.change_batch(dependent, |batch| {
+                    let known = batch.dependencies().find(|(dependency, _)| dependency.job == id);
+                    batch.learn_end(
+                        &id,
+                        KnownEnd { phase: known.and_then(|(_, known)| known.phase), is_final: true },
+                        now,
+                    );
+                });
+            }
+        }
+    }
+
+    pub(super) fn change_history_settings(
+        &mut self,
+        command: &Command,
+        half_life_ms: Option<u64>,
+        retention_ms: Option<u64>,
+        memory_bytes: Option<u64>,
+    ) -> Result<Reply, Rejection> {
+        let before = self.state.history().settings;
+        let after = HistorySettings {
+            retention_ms: retention_ms.unwrap_or(before.retention_ms),
+            memory_bytes: memory_bytes.unwrap_or(before.memory_bytes),
+        };
+        if let Some((setting, range)) = after.out_of_range() {
+            return Err(Rejection::InvalidSetting(SettingError {
+                setting: setting.to_owned(),
+                range: range.to_owned(),
+            }));
+        }
+        self.change_settings_with(command, half_life_ms.unwrap_or(self.state.usage_half_life_ms()))?;
+
+        self.state.extension.history.settings = after;
+        let changes = [after.retention_ms != before.retention_ms, after.memory_bytes != before.memory_bytes];
+        for ((name, _), has_changed) in HistorySettings::RANGES.into_iter().zip(changes) {
+            if has_changed {
+                self.state.setting_changes.note(name, self.revision);
+                self.state.settings.changed_in = self.revision;
+                self.events.push(Event::SettingsChanged);
+            }
+        }
+        self.change_settings(&Default::default())
+    }
+}

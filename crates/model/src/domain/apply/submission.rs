@@ -1,0 +1,71 @@
+//! Creates a job with its number, its input files and its batch: all of it, or nothing.
+
+use super::Transaction;
+use crate::domain::{Command, ExtendedReply, JobEnd, JobId, JobSubmission, Rejection, Reply};
+
+impl Transaction<'_> {
+    pub(super) fn submit_job(&mut self, submission: &JobSubmission) -> Result<Reply, Rejection> {
+        if let Some(id) = &submission.id
+            && (self.state.jobs.contains_key(id) || self.state.history().has(id))
+        {
+            // Only a caller who has seen the deleted job may take its id.
+            if submission.details.must_be_new || self.state.jobs.get(id).is_none_or(|job| job.is_running()) {
+                return Err(Rejection::BatchConflict(id.clone()));
+            }
+        }
+        self.make_room_for_job()?;
+
+        let last_number = self.state.extension.last_job_number;
+        let (id, reply) = match &submission.id {
+            Some(id) => (id.clone(), Reply::Done),
+            None => {
+                let number = self.next_job_number();
+                (
+                    JobId::new(&number.to_string()).expect("a number is a valid id"),
+                    ExtendedReply::JobNumber(number).into(),
+                )
+            }
+        };
+        self.create_or_undo(&id, submission)
+            .inspect_err(|_| self.state.extension.last_job_number = last_number)?;
+        Ok(reply)
+    }
+
+    fn create_or_undo(&mut self, id: &JobId, submission: &JobSubmission) -> Result<(), Rejection> {
+        let events = self.events.len();
+        let epoch = self.state.counters.epoch;
+        let deleted = self.state.jobs.get(id).cloned();
+        let details = self.state.extension.jobs.get(id).cloned();
+        let attempts = self.state.attempts_of(id).cloned();
+
+        let JobSubmission { queue, priority, .. } = submission;
+        let put = Command::PutJob {
+            id: id.clone(),
+            queue: queue.clone(),
+            priority: *priority,
+            job_master_id: None,
+            lease_ms: None,
+        };
+        self.write_job_with_details(&put, &submission.details)?;
+        let Err(rejection) = self.add_work(id, submission) else { return Ok(()) };
+
+        self.finish_job(id, JobEnd::Deleted);
+        self.forget_job(id);
+        if let Some(job) = deleted {
+            self.state.indexes.add_job(id, &job);
+            self.state.jobs.insert(id.clone(), job);
+            self.state.extension.jobs.extend(details.map(|details| (id.clone(), details)));
+            self.state.extension.attempts.insert_job(id, attempts.unwrap_or_default());
+        }
+        self.state.counters.epoch = epoch;
+        self.events.truncate(events);
+        Err(rejection)
+    }
+
+    fn add_work(&mut self, id: &JobId, submission: &JobSubmission) -> Result<(), Rejection> {
+        if !submission.files.is_empty() {
+            self.upload(id, &submission.files)?;
+        }
+        submission.batch.as_ref().map_or(Ok(()), |(spec, options)| self.submit_batch(id, spec, options))
+    }
+}
