@@ -162,6 +162,8 @@ step_deploy() {
 # The shares that no test fills. It asserts no time.
 step_shares() { benches/tenants --seconds 1 records elections; }
 
+step_ageing() { benches/ageing --jobs 20000 --history-memory 4MiB; }
+
 step_host() { tests/host/run; }
 
 step_dashboard() { tests/ui/run "${DASHBOARD_TESTS[@]}"; }

@@ -1,0 +1,167 @@
+"""The tests of ended batches in memory and in the store, and of full tables."""
+
+import json
+import os
+import re
+import subprocess
+
+from fleet import TOP, Fleet, Sandbox, Slotkeeper, wait_for
+from results import fetched, store_away, submit
+
+
+def used(fleet, what):
+    table = what.lower().replace(" ", "_")
+    with fleet.opener.open(f"https://{fleet.servers[fleet.leader()]}/metrics") as answer:
+        return float(re.search(rf'^slotkeeper_limit_used{{table="{table}"}} (\S+)', answer.read().decode(), re.M)[1])
+
+
+def alarms(fleet):
+    return " ".join(alarm["detail"] for alarm in fleet.api("/v1/overview")["alarms"] if alarm["code"] == "limit_near")
+
+
+def prints(client, *words):
+    done = client.run(*words)
+    assert done.returncode == 0, (words, done.stderr)
+    return done.stdout
+
+
+def pack(fleet):
+    fleet.api("/v1/settings", "PATCH", {"history_memory": "200KiB"})
+    wait_for("the packing", lambda: used(fleet, "jobs") == 0, 60)
+
+
+def move_to_store(fleet):
+    packed = used(fleet, "bytes of history")
+    fleet.api("/v1/settings", "PATCH", {"history_memory": "1KiB"})
+    wait_for("the file", lambda: used(fleet, "bytes of history") < min(packed, 1600), 60)
+
+
+def replace_leader(fleet):
+    leader = fleet.leader()
+    fleet.sandbox.kill(f"server-{leader}")
+    fleet.restart_server(leader)
+
+
+def answers(client):
+    """All that a user can ask about the jobs 1 to 3."""
+    parts = ["", "/batch", "/batch/tasks", "/batch/attempts", "/images", "/requirements"]
+    paths = ["batches", "batches?ended=true&limit=10", "jobs", *(f"jobs/{job}{part}" for job in "123" for part in parts)]
+    found = {path: client.api(f"/v1/{path}") | {"revision": None} for path in paths}
+    commands = ["slurm sacct -P", "slurm sacct -P -j 2", "slurm squeue", "logs 1", "--output csv jobs list --state failed"]
+    return found | {words: prints(client, *words.split()) for words in commands}
+
+
+def end_three_jobs(lab):
+    lab.agent()
+    (lab.folder / "project").mkdir()
+    (lab.folder / "project/data").write_text("sent ")
+    (lab.folder / "input").write_text("along")
+    submit(lab, "1", "echo hello; printf made >out", "--require-result", "out", "--env", "LONG=" + "x" * 2000)
+    files = ["--dir", lab.folder / "project", "--file", lab.folder / "input"]
+    submit(lab, "2", f"test -e {lab.folder}/mended; cat data input", *files)
+    submit(lab, "3", "true", "--hold")
+    lab.user.api("/v1/jobs/3/batch", "DELETE")
+    lab.wait("1")
+    assert lab.user.run("wait", "job", "2").returncode != 0
+
+
+def test_history_gives_the_same_answers_from_memory_and_from_the_store(lab):
+    end_three_jobs(lab)
+    expected = answers(lab.user)
+    for step in (pack, move_to_store, replace_leader):
+        step(lab.fleet)
+        for question, answer in answers(lab.user).items():
+            assert answer == expected[question], (step.__name__, question, answer, expected[question])
+        assert fetched(lab, "1:out") == "made"
+        assert lab.user.cli("jobs", "list", "--state", "running") == []
+
+    lab.fleet.api("/v1/queues/other", "PUT", {})
+    stranger, colleague = lab.tenant("stranger", "other"), lab.tenant("colleague")
+    assert stranger.api("/v1/batches")["items"] == []
+    for words in (["jobs", "delete", "1"], ["jobs", "retry", "2"], ["submit", "1", "--", "true"]):
+        assert stranger.run(*words).returncode != 0 and colleague.run(*words).returncode != 0, words
+
+    query = re.search(r"```sql\n(.*?)```", (TOP / "docs/history.md").read_text(), re.S)[1]
+    folder = next(lab.folder.glob("store/**/history")).parent
+    rows = json.loads(subprocess.check_output(["duckdb", "-json", "-c", query], cwd=folder))
+    assert {tuple(row.values()) for row in rows} == {("team", state, 1) for state in ("succeeded", "failed", "cancelled")}, rows
+
+    (lab.folder / "mended").touch()
+    submit(lab, "4", "echo next", "--after", "1")
+    lab.user.cli("jobs", "retry", "2")
+    assert "next" in lab.wait("4") and "sent along" in lab.wait("2")
+    lab.user.cli("jobs", "delete", "3")
+    assert lab.user.api("/v1/jobs/3")["state"] == "finished"
+
+
+def test_history_in_a_store_that_is_away_gives_errors_and_blocks_no_work(lab):
+    end_three_jobs(lab)
+    pack(lab.fleet)
+    move_to_store(lab.fleet)
+    with store_away(lab):
+        replace_leader(lab.fleet)
+        for words in ("jobs list", "jobs get 1", "slurm sacct", "slurm sacct -j 1"):
+            done = lab.user.run(*words.split())
+            assert done.returncode != 0 and "store" in done.stderr, (words, done)
+        submit(lab, "4", "true")
+        lab.wait("4")
+        prints(lab.user, "slurm", "squeue")
+    wait_for("the store", lambda: lab.user.run("jobs", "list").returncode == 0)
+    assert len(lab.user.cli("jobs", "list")) == 4
+
+
+def test_history_of_the_last_release_converts_while_it_serves(lab):
+    for index in range(3):
+        lab.sandbox.stop(f"server-{index}")
+    with Sandbox() as sandbox:
+        options = ["--store", sandbox.folder / "store"]
+        fleet = Fleet(sandbox, is_secure=True, server_options=options, program=os.environ["UPGRADE_FROM_BIN"])
+        for job in range(30):
+            fleet.cli("submit", job, "--hold", "--env", "LONG=" + "x" * 2000, "--", "true")
+            fleet.api(f"/v1/jobs/{job}/batch", "DELETE")
+        earlier_client = Slotkeeper(fleet.servers, fleet.program)
+        earlier_client.options = fleet.options
+
+        def ask():
+            return [prints(earlier_client, *words.split()) for words in ("slurm sacct -P", "--output csv jobs list")]
+
+        expected = ask()
+        fleet.program = lab.fleet.program
+        for index in range(3):
+            fleet.restart_server(index)
+        wait_for("the upgrade", lambda: fleet.run("finalize-upgrade").returncode == 0, 60)
+        for step in (pack, move_to_store):
+            step(fleet)
+            assert ask() == expected, step.__name__
+
+
+def test_history_and_other_tables_warn_and_their_remedies_free_room(lab):
+    fleet = lab.fleet
+    fleet.api("/v1/elections/old/campaign", "POST", {"candidate": "a", "lease": "1s"})
+    fleet.api("/v1/task-managers", "POST", {"task_manager_id": "old", "session_id": "a", "address": "127.0.0.1", "slots": 1})
+    fleet.api("/v1/queues/old", "PUT", {})
+    token = fleet.api("/v1/tokens", "POST", {"name": "old", "role": "viewer"})["token_id"]
+    (lab.folder / "input").write_text("x" * 9000)
+    submit(lab, "old", "true", "--hold", "--file", lab.folder / "input")
+    remedies = {
+        "TaskManagers": "task-managers remove old",
+        "queues": "queues delete old",
+        "tokens": f"tokens revoke {token}",
+        "bytes of input files": "jobs delete old",
+        "jobs": "jobs delete other",
+        "elections": "elections delete old",
+    }
+    submit(lab, "other", "true", "--hold")
+    for what, words in remedies.items():
+        before = used(fleet, what)
+        prints(fleet, *words.split())
+        assert used(fleet, what) < before, what
+
+    with store_away(lab):
+        submit(lab, "ended", "true", "--hold", "--env", "LONG=" + "x" * 2000)
+        fleet.api("/v1/jobs/ended/batch", "DELETE")
+        for remedy in ({"history_memory": "1MiB"}, {"job_retention": "1s"}):
+            fleet.api("/v1/settings", "PATCH", {"history_memory": "1KiB"})
+            assert next(iter(remedy)) in wait_for("the alarm", lambda: alarms(fleet), 90)
+            fleet.api("/v1/settings", "PATCH", remedy)
+            wait_for("the end of the alarm", lambda: not alarms(fleet), 30)
