@@ -84,12 +84,50 @@ def test_a_refused_submission_leaves_no_running_job(cluster):
     assert running() == before
 
 
+def test_a_refused_submission_leaves_not_even_a_deleted_job(cluster):
+    before = [job["job_id"] for job in cluster.items("/v1/jobs")]
+    for job in (None, "refused"):
+        with pytest.raises(Refused, match="absent"):
+            cluster.submit(job, command=["true"], files=[__file__], after="absent")
+    assert [job["job_id"] for job in cluster.items("/v1/jobs")] == before
+
+
+@pytest.mark.parametrize("code", [None, "method_not_allowed", "upgrade_not_finalized"])
+def test_a_submission_is_one_write_unless_the_cluster_is_older(cluster, monkeypatch, code):
+    request, writes = cluster.request, []
+
+    def recording(method, path, *more):
+        if code and path == "/v1/jobs":
+            raise Refused({"code": code})
+        if method != "GET":
+            writes.append(path.rpartition("/")[2])
+        return request(method, path, *more)
+
+    monkeypatch.setattr(cluster, "request", recording)
+    job = shell(cluster, "test -s test_jobs.py", job_id=f"writes-{code}", files=[__file__], priority=2)
+    assert writes == ([job, "inputs", "batch"] if code else ["jobs"])
+    assert (status(cluster, job), cluster.job(job)["priority"]) == ("succeeded", 2)
+
+
+def test_a_job_that_appears_during_a_submission_keeps_its_options(cluster, monkeypatch):
+    request = cluster.request
+
+    def racing(method, path, *more):
+        if path == "/v1/jobs":
+            cluster.put_job("raced", priority=7)
+        return request(method, path, *more)
+
+    monkeypatch.setattr(cluster, "request", racing)
+    job = shell(cluster, "true", job_id="raced")
+    assert (status(cluster, job), cluster.job(job)["priority"]) == ("succeeded", 7)
+
+
 def test_a_submission_without_an_answer_is_repeated_under_its_number(cluster, monkeypatch):
     request = cluster.request
 
     def losing(method, path, *more, **options):
         answer = request(method, path, *more, **options)
-        if path.endswith("/batch"):
+        if (method, path) == ("POST", "/v1/jobs"):
             raise Unavailable("the answer is lost", None)
         return answer
 

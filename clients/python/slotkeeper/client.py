@@ -27,6 +27,7 @@ UPLOAD_WAIT = 10.0
 class JobDetails(TypedDict, total=False):
     owner: str
     name: str
+    status: str
     job_master_id: str | None
     lease_ms: int | None
 
@@ -253,16 +254,35 @@ class Client(Output, Store):
                 folder.add_to(inputs)
             if results and not has_store:
                 warnings.warn("the servers have no option `store`, so the results stay on the machines", stacklevel=2)
+
+            # The number comes first, so that `Unavailable` can name the job and a repeated call cannot run it twice.
             if job_id is None:
                 job_id = self._free_number()
+            new_job = given(**options, private_env=private_env or None)
             if not running:
-                self.request("PUT", job_path(job_id), given(**options, private_env=private_env or None))
+                if batch := self._submit_new(job_id, {**new_job, "files": inputs, "batch": body}):
+                    return batch
+                if running := self._running_job(job_id):
+                    check_options(running, options)
+
+            if not running:
+                self.request("PUT", job_path(job_id), new_job)
             elif private_env:
                 self._hide_env(running)
             return self._put_batch(job_id, body, inputs, is_new=not running)
         except Unavailable as error:
             error.job_id = job_id
             raise
+
+    def _submit_new(self, job_id: str, submission: Mapping[str, object]) -> Batch | None:
+        """Creates the job with its work in one write. None if the id is in use, or the cluster is of an earlier release."""
+        try:
+            answer = self.request("POST", "/v1/jobs", {"job_id": job_id, **submission})
+        except Refused as refusal:
+            if refusal.code not in ("batch_conflict", "method_not_allowed", "upgrade_not_finalized"):
+                raise
+            return None
+        return cast(Batch, answer["batch"] or self.batch(job_id))
 
     def _running_job(self, job_id: str) -> Job | None:
         try:
