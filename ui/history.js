@@ -19,7 +19,7 @@ export const status = {
  * The job of an ended batch stays `running` in the API, for its output.
  * @param {Api.Overview} overview
  */
-export const currentJobs = ({ jobs, batches_ended: ended = 0 }) => jobs - ended;
+export const currentJobs = ({ jobs_active: active, jobs, batches_ended: ended = 0 }) => active ?? jobs - ended;
 
 /** @type {{time: number, totals: Map<string, number>} | null} */
 let previous = null;

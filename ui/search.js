@@ -5,6 +5,7 @@ import { byId, h, render } from "./dom.js";
 import { href } from "./route.js";
 
 const RESULTS_MAX = 8;
+const TYPING_MS = 150;
 const UUID = /^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/;
 
 /** @typedef {{kind: string, name: string, target: string}} Result */
@@ -18,16 +19,17 @@ const SOURCES = [
 ];
 
 const dialog = /** @type {HTMLDialogElement} */ (byId("search"));
-let state = { known: /** @type {Result[]} */ ([]), text: "", selected: 0 };
+/** `job` is the last text that was found as the id of a job. */
+let state = { known: /** @type {Result[]} */ ([]), job: "", text: "", selected: 0 };
 
 export function openSearch() {
-  const opened = { known: /** @type {Result[]} */ ([]), text: "", selected: 0 };
+  const opened = { known: /** @type {Result[]} */ ([]), job: "", text: "", selected: 0 };
   state = opened;
   show();
   dialog.showModal();
-  // One page of each list. In a larger cluster, the last two results lead to filters that cover everything.
+  // One page of each list. In a larger cluster, the last two results lead to filters that cover the rest.
   for (const [kind, target, member, linkTo] of SOURCES) {
-    read(target, { limit: "1000" }).then((page) => {
+    read(target, kind === "Job" ? { limit: "1000", ended: "false" } : { limit: "1000" }).then((page) => {
       for (const item of page.items) opened.known.push({ kind, name: item[member], target: linkTo(item[member]) });
       show();
     }, () => null);
@@ -39,6 +41,8 @@ function results() {
   const text = state.text.trim();
   const wanted = text.toLowerCase();
   const found = state.known.filter(({ name }) => name.toLowerCase().includes(wanted));
+  const { job } = state;
+  if (job && job === text && !found.some(({ kind, name }) => kind === "Job" && name === job)) found.push({ kind: "Job", name: job, target: href("jobs", job) });
   const best = wanted ? found.sort((a, b) => a.name.length - b.name.length) : found;
   const filters = ["fleet", "jobs"].map((section) =>
     ({ kind: `Filter ${section}`, name: text, target: href(section, "", { q: text, show: section === "jobs" ? "all" : "" }) }));
@@ -50,9 +54,22 @@ async function oninput({ target }) {
   Object.assign(state, { text: target.value, selected: 0 });
   show();
   const id = state.text.trim();
+  if (id) setTimeout(() => findJob(id), TYPING_MS);
   if (!UUID.test(id) || state.known.some(({ name }) => name === id)) return;
   const allocation = await read(path`/v1/allocations/${id}`).catch(() => null);
   if (allocation) state.known.push({ kind: "Allocation", name: id, target: href("jobs", allocation.job_id, { q: id }) });
+  show();
+}
+
+/**
+ * Ended jobs are too many to list, so only a whole id finds one.
+ * @param {string} id
+ */
+async function findJob(id) {
+  if (id !== state.text.trim()) return;
+  const job = await read(path`/v1/jobs/${id}`).catch(() => null);
+  if (job?.job_id !== state.text.trim()) return;
+  state.job = id;
   show();
 }
 

@@ -67,6 +67,8 @@ declare namespace Api {
     /** A leader of release 0.3 has neither count. */
     batches_ended?: number;
     batches_failed?: number;
+    /** A leader of release 0.4 lacks it. */
+    jobs_active?: number;
     pending_requirements: number;
     pending_slots: number;
     queues: number;
@@ -139,6 +141,7 @@ declare namespace Api {
     queue: string;
     priority: number;
     state: string;
+    status: string;
     end_reason?: string;
     slots_allocated: number;
     slots_pending: number;
@@ -194,7 +197,7 @@ declare namespace Api {
     interrupted: boolean;
     ended_at: string;
   }
-  interface Task { index: number; status: string; attempt: number | null; cause: string | null; last_attempt?: Attempt }
+  interface Task { index: number; status: string; attempt: number | null; cause: string | null; last_attempt?: Attempt; ended?: boolean }
   interface TaskOfProcess { index: number; attempt: number; batch: boolean }
   interface Process {
     allocation_id: string;

@@ -171,6 +171,25 @@ def test_a_batch_is_current_until_it_ends_and_failed_ones_are_counted(page: Page
         expect(names).to_have_text(["good"])
 
 
+def test_no_view_lists_all_history_and_the_search_finds_an_ended_job(page: Page, cluster: DevCluster) -> None:
+    for job in ("old", "open"):
+        cluster.submit(job, "sh", ["true"])
+    cluster.cancel("old")
+    lists = []
+    page.on("request", lambda request: "/v1/jobs?" in request.url and lists.append(request.url))
+
+    main = visit(page, cluster.servers[0], "jobs?show=all&since=2999-01-01")
+    expect(main.locator("td:first-child")).to_have_text(["open"])
+    page.get_by_role("button", name="Week").click()
+    expect(row(page, "old")).to_contain_text("cancelled")
+
+    expect(visit(page, cluster.servers[0], "fleet?colour=queue")).to_contain_text("No TaskManagers")
+    page.keyboard.press("/")
+    page.get_by_role("combobox").fill("old")
+    expect(page.get_by_role("option").first).to_have_text("oldJob")
+    assert lists and all("ended=false" in url or "since=" in url for url in lists), lists
+
+
 def test_a_job_that_never_fits_is_told_from_one_that_waits(page: Page, cluster: DevCluster) -> None:
     cluster.register("tm-1", 2)
     cluster.put_job("holder")

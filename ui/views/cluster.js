@@ -21,7 +21,8 @@ export const cluster = {
   showsStatus: true,
   load: async () => {
     const identity = await identify();
-    return identity?.role === "tenant" ? { name: ownerOf(identity), jobs: await list("/v1/jobs", { state: "running" }) } : read("/v1/cluster");
+    if (identity?.role !== "tenant") return read("/v1/cluster");
+    return { name: ownerOf(identity), jobs: await list("/v1/jobs", { state: "running", since: "1d" }) };
   },
   render: (data) => [
     "jobs" in data ? forTenant(data.name, data.jobs) : forOperator(data),
@@ -46,7 +47,7 @@ function forOperator({ cluster_id: id, leader_id: leader, term, feature_level: l
 
 /**
  * @param {string} name the owner of the token's jobs
- * @param {Api.Job[]} jobs those of the tenant's queues that have not been deleted
+ * @param {Api.Job[]} jobs those of the tenant's queues that are current, or whose batch has ended in the last day
  */
 function forTenant(name, jobs) {
   /** @param {(job: Api.Job) => number} amount */
@@ -57,10 +58,11 @@ function forTenant(name, jobs) {
     h("div.tiles", {},
       tile("Slots held", sum((job) => job.slots_allocated), note, href("queues")),
       tile("Current jobs", sum(({ batch }) => Number(!batch || ["waiting", "running"].includes(batch.status))), note, href("jobs")),
-      tile("Failed batches", sum(({ batch }) => Number(batch?.status === "failed")), note, href("jobs", "", { show: "failed" })),
+      tile("Failed batches", sum(({ batch }) => Number(batch?.status === "failed")), "in the last day", href("jobs", "", { show: "failed" })),
       tile("Missing slots", sum((job) => job.slots_pending), note, href("jobs", "", { show: "waiting" }))),
     card(["My newest jobs", h("a", { href: href("jobs", "", { owner: name, show: "all" }) }, "All my jobs")],
-      own.length === 0 ? empty("No jobs", "Submit one with ", h("code", {}, "slotkeeper submit"), ".") : table(jobColumns(), own.slice(0, OWN_JOBS_MAX))),
+      own.length === 0 ? empty("No jobs in the last day", "Submit one with ", h("code", {}, "slotkeeper submit"), ".")
+        : table(jobColumns(), own.slice(0, OWN_JOBS_MAX))),
     h("div.charts", {}, utilisation()),
   ];
 }

@@ -47,7 +47,7 @@ export const fleet = {
 
 async function queuesByJob() {
   /** @type {Api.Job[]} */
-  const jobs = await list("/v1/jobs", { state: "running" });
+  const jobs = await list("/v1/jobs", { ended: "false" });
   return new Map(jobs.map((job) => [job.job_id, job.queue]));
 }
 

@@ -12,7 +12,15 @@ import { progressBar } from "./batch.js";
 const EXPLAINED_MAX = 10;
 
 /** @type {Map<string, Record<string, string>>} the API's filter for each value of `show`; the others show current jobs */
-const FILTERS = new Map().set("failed", { ended: "true", state: "running" }).set("finished", { ended: "true" }).set("all", {});
+const FILTERS = new Map().set("failed", { status: "failed", state: "running" }).set("finished", { ended: "true" }).set("all", {});
+
+/** @type {[string, string][]} the values of `since`: how far back a list of ended jobs goes */
+const PERIODS = [["1h", "Last hour"], ["1d", "Day"], ["7d", "Week"], ["30d", "Month"]];
+/** A list with ended jobs asks for no further page once it has so many. */
+const LOADED_MAX = 20000;
+
+/** @param {URLSearchParams} query */
+const periodOf = (query) => query.get("since") || "1d";
 
 /** @type {ReturnType<typeof rarely<Set<string>>>} */
 const explained = rarely();
@@ -20,22 +28,26 @@ const explained = rarely();
 /** @type {View<Api.Job[]>} */
 export const jobs = {
   pollMs: 10000,
-  reloadsOn: ["show", "owner"],
+  reloadsOn: ["show", "owner", "since"],
   load: ({ query }, onPartial) => {
-    const [state, owner] = [FILTERS.get(query.get("show") ?? "") ?? { ended: "false" }, query.get("owner")];
-    return list("/v1/jobs", owner ? { ...state, owner } : state, onPartial);
+    const [withEnded, owner] = [FILTERS.get(query.get("show") ?? ""), query.get("owner")];
+    /** @type {Record<string, string>} */
+    const wanted = withEnded ? { ...withEnded, since: periodOf(query) } : { ended: "false" };
+    return list("/v1/jobs", owner ? { ...wanted, owner } : wanted, (first) => onPartial(first) && (!withEnded || first.length < LOADED_MAX));
   },
   render: (all, route) => {
     const [show, matches] = [route.query.get("show") ?? "", matcher(route)];
     const [owner, me] = [route.query.get("owner") ?? "", session.identity && ownerOf(session.identity)];
     const found = all.filter((job) => matches(searchText(job)) && (!owner || job.owner === owner) && (show !== "waiting" || isWaiting(job))
-      && (show !== "failed" || job.batch?.status === "failed"));
+      && (show !== "failed" || job.status === "failed"));
     found.sort((a, b) => b.slots_pending - a.slots_pending || b.slots_allocated - a.slots_allocated || created(b) - created(a));
     const unfit = explained(`${show} ${owner} ${all.some(isWaiting)}`, () => neverFitting(all));
     const advice = all.length > 0 || show || owner ? "None matches the filter." : ["Create one with ", h("code", {}, "slotkeeper jobs put NAME"), "."];
     const widen = show !== "all" && [" ", h("a", { href: href("jobs", "", { q: route.query.get("q") ?? "", owner, show: "all" }) }, "Show ended jobs too")];
+    const cut = FILTERS.has(show) && all.length >= LOADED_MAX && ` · only the first ${number(all.length)} are loaded; choose a shorter period`;
     return [
-      heading("Jobs", [count(found.length, "job"), owner && ` of ${owner}`], filter(route, "Filter by id, name, owner, queue or batch status"),
+      heading("Jobs", [count(found.length, "job"), owner && ` of ${owner}`, cut], filter(route, "Filter by id, name, owner, queue or batch status"),
+        FILTERS.has(show) && choice("since", periodOf(route.query), PERIODS, { rows: "" }),
         me && choice("owner", owner, [["", "Everyone's"], [me, "Mine"]], { rows: "" }),
         choice("show", show, [["", "Current"], ["waiting", "Waiting"], ["failed", "Failed"], ["finished", "Ended"], ["all", "All"]])),
       card(null, found.length === 0 ? empty("No jobs", advice, widen) : table(jobColumns(unfit), found, rowLimit(route))),
@@ -83,7 +95,7 @@ export const jobDetails = ({ name, owner }) => [name, owner && `by ${owner}`].fi
 export function jobBadge(job, isUnfit) {
   if (isUnfit && job.slots_pending > 0 && job.slots_allocated === 0) return badge("never_fits");
   if (job.batch?.waits_for) return badge(job.batch.waits_for === "hold" ? "held" : "waits_for_job");
-  return badge(job.end_reason ?? job.batch?.status ?? (job.slots_pending > 0 ? "waiting" : job.state));
+  return badge(job.end_reason ?? (!job.batch && job.slots_pending > 0 ? "waiting" : job.status));
 }
 
 /** @type {(unfit?: Set<string>) => Column<Api.Job>[]} */
