@@ -4,6 +4,7 @@ import os
 import re
 import secrets
 import subprocess
+from urllib.parse import quote
 
 from fleet import Sandbox
 from hadoop import wait_for_daemon
@@ -40,6 +41,12 @@ class Seaweed:
 
     def files(self, uri: str) -> list[str]:
         """The keys of the files in a top folder of the bucket."""
-        listing = self._call(f"?list-type=2&prefix={uri.rpartition('/')[2]}")
+        keys, after = [], ""
+        for _ in range(1000):
+            listing = self._call(f"?{after}list-type=2&prefix={uri.rpartition('/')[2]}")
+            keys += re.findall(r"<Key>([^<]*[^/<])</Key>", listing.stdout)
+            if not (token := re.search(r"<NextContinuationToken>([^<]+)", listing.stdout)):
+                break
+            after = f"continuation-token={quote(token[1], safe='')}&"
         assert "<IsTruncated>false" in listing.stdout, listing
-        return re.findall(r"<Key>([^<]*[^/<])</Key>", listing.stdout)
+        return keys
