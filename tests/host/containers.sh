@@ -12,7 +12,7 @@ insmod modules/overlay.ko || exit
 
 BOX=(--launcher box --image 127.0.0.1:15000/base:1 --cpus 0.5 --mem 64M)
 
-run() { slotkeeper run "${BOX[@]}" "${@:2}" -- sh -ec "$1" 2>&1; }
+run() { timeout 120 slotkeeper run "${BOX[@]}" "${@:2}" -- sh -ec "$1" 2>&1; }
 
 restart_all() { systemctl daemon-reload && systemctl restart slotkeeper-{supervisor,agent}; }
 

@@ -8,7 +8,7 @@
 # agent_has JQ_CONDITION
 agent_has() { slotkeeper task-managers get worker-1 --output json | jq --exit-status "$1"; }
 
-show_logs() { journalctl --output cat --lines 5 --unit slotkeeper-agent; }
+show_logs() { journalctl --output cat --lines 15 --unit slotkeeper-agent --unit slotkeeper-supervisor; }
 
 export SLOTKEEPER_SERVERS=https://127.0.0.1:7400 SLOTKEEPER_TIMEOUT=60s
 set -e
