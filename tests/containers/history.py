@@ -27,7 +27,7 @@ def prints(client, *words):
 
 def pack(fleet):
     fleet.api("/v1/settings", "PATCH", {"history_memory": "200KiB"})
-    wait_for("the packing", lambda: used(fleet, "jobs") == 0, 60)
+    wait_for("the packing", lambda: used(fleet, "bytes of history") > 0, 60)
 
 
 def move_to_store(fleet):
@@ -45,7 +45,7 @@ def replace_leader(fleet):
 def answers(client):
     """All that a user can ask about the jobs 1 to 3."""
     parts = ["", "/batch", "/batch/tasks", "/batch/attempts", "/images", "/requirements"]
-    paths = ["batches", "batches?ended=true&limit=10", "jobs", *(f"jobs/{job}{part}" for job in "123" for part in parts)]
+    paths = ["batches", "batches?since=1h", "jobs", *(f"jobs/{job}{part}" for job in "123" for part in parts)]
     found = {path: client.api(f"/v1/{path}") | {"revision": None} for path in paths}
     commands = ["slurm sacct -P", "slurm sacct -P -j 2", "slurm squeue", "logs 1", "--output csv jobs list --state failed"]
     return found | {words: prints(client, *words.split()) for words in commands}
@@ -71,7 +71,11 @@ def test_history_gives_the_same_answers_from_memory_and_from_the_store(lab):
     for step in (pack, move_to_store, replace_leader):
         step(lab.fleet)
         for question, answer in answers(lab.user).items():
-            assert answer == expected[question], (step.__name__, question, answer, expected[question])
+            pair = [json.dumps(one) for one in (answer, expected[question])]
+            if step is replace_leader:
+                # A time without a leader does not count towards the retention.
+                pair = [re.sub(r'"expires_at": "[^"]+"', "", one) for one in pair]
+            assert pair[0] == pair[1], (step.__name__, question, *pair)
         assert fetched(lab, "1:out") == "made"
         assert lab.user.cli("jobs", "list", "--state", "running") == []
 
@@ -106,6 +110,7 @@ def test_history_in_a_store_that_is_away_gives_errors_and_blocks_no_work(lab):
         submit(lab, "4", "true")
         lab.wait("4")
         prints(lab.user, "slurm", "squeue")
+        assert not list(lab.folder.glob("store/history/*")), "the returning mount would hide it"
     wait_for("the store", lambda: lab.user.run("jobs", "list").returncode == 0)
     assert len(lab.user.cli("jobs", "list")) == 4
 
@@ -117,7 +122,7 @@ def test_history_of_the_last_release_converts_while_it_serves(lab):
         options = ["--store", sandbox.folder / "store"]
         fleet = Fleet(sandbox, is_secure=True, server_options=options, program=os.environ["UPGRADE_FROM_BIN"])
         for job in range(30):
-            fleet.cli("submit", job, "--hold", "--env", "LONG=" + "x" * 2000, "--", "true")
+            fleet.cli("submit", job, "--launcher", "box", "--hold", "--env", "LONG=" + "x" * 2000, "--", "true")
             fleet.api(f"/v1/jobs/{job}/batch", "DELETE")
         earlier_client = Slotkeeper(fleet.servers, fleet.program)
         earlier_client.options = fleet.options
@@ -136,6 +141,7 @@ def test_history_of_the_last_release_converts_while_it_serves(lab):
 
 
 def test_history_and_other_tables_warn_and_their_remedies_free_room(lab):
+    lab.agent()
     fleet = lab.fleet
     fleet.api("/v1/elections/old/campaign", "POST", {"candidate": "a", "lease": "1s"})
     fleet.api("/v1/task-managers", "POST", {"task_manager_id": "old", "session_id": "a", "address": "127.0.0.1", "slots": 1})

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import shutil
 
 from fleet import wait_for
 
@@ -29,6 +30,8 @@ def lose(lab, agent):
 def store_away(lab):
     (lab.folder / "store").rename(lab.folder / "away")
     yield
+    # A server that starts makes the folder anew.
+    shutil.rmtree(lab.folder / "store", ignore_errors=True)
     (lab.folder / "away").rename(lab.folder / "store")
 
 

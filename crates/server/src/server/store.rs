@@ -18,7 +18,8 @@ use crate::store::service::StoreService;
 pub(super) const KEYS: [&str; 3] = ["store", "store_size", "store_retention"];
 const SIZE_DEFAULT: u64 = 100 << 30;
 /// As long as the job of an ended batch stays.
-const RETENTION_MAX: Duration = Duration::from_millis(crate::domain::limits::BATCH_RETENTION_MS);
+const RETENTION_MAX: Duration = Duration::from_millis(crate::api::units::DURATION_MS_MAX);
+const RETENTION: Duration = Duration::from_millis(crate::domain::limits::BATCH_RETENTION_MS);
 const RETENTION_MIN: Duration = Duration::from_secs(1);
 /// The default of `free_space_floor` is at least this.
 const FLOOR_BYTES: u64 = 512 << 20;
@@ -35,7 +36,7 @@ pub struct StoreOptions {
     /// How much the store may hold [default: 100GiB]
     #[arg(long, env = "SLOTKEEPER_STORE_SIZE", value_name = "SIZE")]
     store_size: Option<ByteSizeText>,
-    /// How long the store keeps the results of an ended batch, up to 30d [default: 30d]
+    /// How long the store keeps the results of an ended batch [default: 30d]
     #[arg(long, env = "SLOTKEEPER_STORE_RETENTION", value_name = "DURATION")]
     store_retention: Option<DurationText>,
     /// Whether a lone server has a store without the option.
@@ -66,12 +67,12 @@ impl StoreOptions {
     }
 
     pub(super) fn retention(&self) -> Duration {
-        self.store_retention.map_or(RETENTION_MAX, |retention| retention.0)
+        self.store_retention.map_or(RETENTION, |retention| retention.0)
     }
 
     fn checked_store(&self, location: Option<&Path>) -> Result<Option<Store>, ConfigError> {
         if !(RETENTION_MIN..=RETENTION_MAX).contains(&self.retention()) {
-            let problem = "it is 1s to 30d, after which the cluster deletes the job".to_owned();
+            let problem = "it is 1s to 3650d".to_owned();
             return Err(ConfigError::Option { option: "--store-retention", problem });
         }
         let store = location.filter(|location| *location != Path::new("off")).map(Store::new).transpose();

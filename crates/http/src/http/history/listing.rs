@@ -128,6 +128,7 @@ impl JobFilter {
         };
         found.retain(|segment| {
             segment.file.number >= first
+                && (self.status != Some(BatchStatus::Failed) || segment.counts.failed > 0)
                 && segment.counts.by_queue.keys().any(is_wanted)
                 && self.owner.as_ref().is_none_or(|owner| segment.owners.contains(owner))
                 && self.before_ms.is_none_or(|before| state.dates().of(segment.ends.0) < before)

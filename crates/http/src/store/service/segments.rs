@@ -94,6 +94,10 @@ fn cluster_of(state: &State) -> String {
     state.cluster().map(|id| id.to_string()).unwrap_or_default()
 }
 
+fn lost(key: &str) -> ServiceError {
+    unavailable(&format!("`{key}` is missing or damaged; put it back, or lower `job_retention`"))
+}
+
 impl StoreService {
     /// Any server may read, because a file never changes.
     pub(crate) async fn read_segment(&self, key: &str) -> Result<Arc<Records>, ServiceError> {
@@ -101,8 +105,7 @@ impl StoreService {
             return Ok(records);
         }
 
-        let lost =
-            || unavailable(&format!("`{key}` is missing or damaged; put it back, or lower `job_retention`"));
+        let lost = || lost(key);
         let file = self.note(false, self.store.get(key).await)?.ok_or_else(lost)?;
         if !id_of(&file).await.is_some_and(|hash| key.contains(&hash.to_string())) {
             return Err(lost());
@@ -120,6 +123,13 @@ impl OpenStore {
         state: State,
         records: Vec<Record>,
     ) -> Result<SegmentFile, ServiceError> {
+        // A server that starts without its mount makes an empty store, which the mount would hide again.
+        let newest =
+            state.history().segments.values().next_back().map(|segment| Arc::clone(&segment.file.key));
+        if let Some(key) = newest {
+            self.service.note(false, self.service.store.size_of(&key).await)?.ok_or_else(|| lost(&key))?;
+        }
+
         let number = state.history().next_segment;
         let cluster = cluster_of(&state);
         let dirs = records

@@ -80,6 +80,13 @@ fn date_correction(shared: &Shared, session: &Session) -> Option<ExtendedCommand
     }
 
     let offset_ms = shared.deps.clock.wall_ms().checked_signed_diff(session.clock.stamp_for(&state).0)?;
-    let is_off = offset_ms.abs_diff(state.dates().offset_ms()) > DATE_ERROR_MAX_MS;
+    let step_ms = offset_ms.saturating_sub(state.dates().offset_ms());
+    if step_ms.unsigned_abs() > limits::TIME_STEP_MAX_MS {
+        crate::logging::warn!(
+            step_ms,
+            "the date jumps; unless the cluster was down, check this server's clock"
+        );
+    }
+    let is_off = step_ms.unsigned_abs() > DATE_ERROR_MAX_MS;
     is_off.then(|| ExtendedCommand::CorrectDate { from: state.now().after(1), offset_ms })
 }
