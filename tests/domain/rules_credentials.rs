@@ -52,6 +52,15 @@ pub fn examples() -> Vec<CredentialCommand> {
     commands.push(CredentialCommand::CreateToken(crate::tokens::token(1, Access::Viewer), alice));
     commands.push(CredentialCommand::RevokeInvitation(hash("secret").id()));
     commands.push(renew("key", "token"));
+    let bob = Name::of_person("bob@example.org").unwrap();
+    let patch = PersonPatch {
+        queues: Some(vec![queue("lab")]),
+        unix_user: Some(bob.clone()),
+        is_disabled: Some(true),
+        cancels_jobs: true,
+    };
+    commands.push(CredentialCommand::ChangePerson(bob.clone(), patch));
+    commands.push(CredentialCommand::ClaimElection("vote".parse().unwrap(), queue("lab"), bob));
     commands
 }
 

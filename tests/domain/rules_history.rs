@@ -171,7 +171,7 @@ fn history_ends_with_its_retention_whatever_the_date() {
     let follower = packing();
     follower.apply(settings(Some(180_000), None)).unwrap();
     ["packed", "stored"].into_iter().for_each(|id| follower.add_cancelled(id));
-    let packed_in = follower.0.read().history().jobs[&job("stored")].packed_in;
+    let packed_in = follower.0.read().history().jobs.get(&job("stored")).unwrap().packed_in;
     follower.apply(store(0, vec![(job("stored"), packed_in)])).unwrap();
 
     follower

@@ -7,59 +7,10 @@ use serde_json::{Value, json};
 
 use super::secured::{ADMIN, Secured, eventually};
 
-/// For each route, the roles that may use it beside admin: viewer, tenant, worker, operator; `*` needs no
-/// token.
-const MATRIX: &str = "
-    *    GET /livez; GET /readyz; GET /errors/{code}; POST /v1/tokens/bootstrap
-    vtwo GET /; GET /openapi.json; GET /v1/cluster; GET /v1/overview; GET /v1/settings; GET /v1/whoami
-    -    GET /v1/tokens; POST /v1/tokens; DELETE /v1/tokens/{token_id}; GET /v1/backup; POST /v1/cluster/finalize-upgrade
-    -    POST /v1/cluster/members; DELETE /v1/cluster/members/{id}; POST /v1/cluster/members/{id}/promote
-    vo   GET /metrics; GET /overview; GET /taskmanagers; GET /taskmanagers/{id}; GET /v1/cordons; GET /v1/task-managers
-    vtwo GET /v1/cluster/authorities
-    vtwo GET /v1/cluster/servers; DELETE /v1/whoami
-    *    POST /v1/invitations/{invitation_id}/accept; POST /v1/task-managers/{id}/token
-    -    GET /v1/invitations; POST /v1/invitations; DELETE /v1/invitations/{invitation_id}
-    vto  GET /v1/usage
-    o    POST /v1/cluster/resume-pools
-    vo   GET /v1/pools; GET /v1/pools/{name}; GET /v1/workers
-    o    PUT /v1/pools/{name}; DELETE /v1/pools/{name}; DELETE /v1/workers/{worker_id}; PATCH /v1/settings
-    o    PATCH /v1/queues; PUT /v1/queues/{name}; PATCH /v1/queues/{name}; DELETE /v1/queues/{name}
-    o    POST /v1/task-managers/{id}/cordon; POST /v1/task-managers/{id}/uncordon; POST /v1/task-managers/{id}/drain
-    o    POST /v1/cluster/transfer-leadership; POST /v1/defrag/plan; POST /v1/defrag/moves
-    vwo  GET /v1/task-managers/{id}; GET /v1/task-managers/{id}/allocations
-    vwo  GET /v1/task-managers/{id}/allocations/{allocation_id}/inputs
-    vto  GET /v1/jobs/{job_id}/batch; GET /v1/jobs/{job_id}/batch/tasks; GET /v1/jobs/{job_id}/batch/attempts
-    to   PUT /v1/jobs/{job_id}/batch; DELETE /v1/jobs/{job_id}/batch; POST /v1/jobs/{job_id}/inputs
-    to   PATCH /v1/jobs/{job_id}/batch; POST /v1/jobs/{job_id}/batch/retry; DELETE /v1/jobs/{job_id}/batch/tasks/{task}
-    to   POST /v1/jobs/{job_id}/signal; POST /v1/job-numbers; POST /v1/jobs; POST /v1/store/dirs
-    to   GET /v1/store/chunks/{chunk_id}; PUT /v1/store/chunks/{chunk_id}
-    vtwo GET /v1/store
-    vto  GET /v1/jobs/{job_id}/dirs/{dir_id}; GET /v1/discovery/prometheus
-    vwo  GET /v1/task-managers/{id}/allocations/{allocation_id}/dir
-    vwo  GET /v1/task-managers/{id}/allocations/{allocation_id}/dir/{chunk_id}
-    wo   PUT /v1/task-managers/{id}/results/{job_id}/chunks/{chunk_id}; POST /v1/task-managers/{id}/results/{job_id}
-    wo   POST /v1/task-managers; DELETE /v1/task-managers/{id}; POST /v1/task-managers/{id}/heartbeat
-    wo   POST /v1/task-managers/{id}/confirm; PUT /v1/task-managers/{id}/stuck-slots; POST /v1/task-managers/{id}/notice
-    wo   POST /v1/task-managers/{id}/usage; POST /v1/task-managers/{id}/allocation-tokens
-    vto  GET /v1/launchers; GET /v1/flink; GET /v1/flink/{name}; GET /flink/{name}/{rest}
-    vto  GET /v1/jobs/{job_id}/images; GET /v1/batches; GET /v1/machines
-    to   POST /v1/jobs/{job_id}/exec; POST /v1/jobs/{job_id}/port-forward
-    wo   POST /v1/task-managers/{id}/pulls/{allocation_id}; POST /v1/task-managers/{id}/streams/{stream_id}
-    vwo  GET /v1/task-managers/{id}/questions
-    wo   POST /v1/task-managers/{id}/answers/{number}; POST /v1/task-managers/{id}/kept-jobs
-    vto  GET /v1/jobs/{job_id}/processes; GET /v1/jobs/{job_id}/processes/{allocation_id}/logs
-    vto  GET /v1/jobs/{job_id}/processes/{allocation_id}/files; GET /v1/jobs/{job_id}/processes/{allocation_id}/content
-    vto  GET /v1/allocations; GET /v1/allocations/{id}; GET /v1/events; GET /v1/queues; GET /v1/queues/{name}; POST /v1/plan
-    vto  GET /v1/jobs; GET /v1/jobs/{job_id}; GET /v1/jobs/{job_id}/allocations; GET /v1/jobs/{job_id}/explain
-    vto  GET /v1/jobs/{job_id}/requirements; GET /v1/jobs/{job_id}/usage; GET /v1/elections; GET /v1/elections/{name}
-    vto  GET /v1/elections/{name}/records; GET /v1/elections/{name}/records/{key}
-    to   PUT /v1/jobs/{job_id}; PATCH /v1/jobs/{job_id}; DELETE /v1/jobs/{job_id}; POST /v1/jobs/{job_id}/heartbeat
-    to   POST /v1/jobs/{job_id}/allocations; POST /v1/jobs/{job_id}/release; DELETE /v1/jobs/{job_id}/allocations/{allocation_id}
-    to   PUT /v1/jobs/{job_id}/requirements; POST /v1/elections/{name}/campaign; POST /v1/elections/{name}/resign
-    to   DELETE /v1/elections/{name}; PUT /v1/elections/{name}/records/{key}; DELETE /v1/elections/{name}/records/{key}";
-
+/// Each route with the letters of its callers.
 fn matrix() -> Vec<(&'static str, &'static str)> {
-    let rows = MATRIX.lines().filter_map(|row| row.trim().split_once(' '));
+    let table = include_str!("../../docs/permissions.md").split("```").nth(1).unwrap();
+    let rows = table.lines().filter_map(|row| row.trim().split_once(' '));
     rows.flat_map(|(roles, routes)| routes.split(';').map(move |route| (route.trim(), roles))).collect()
 }
 

@@ -258,6 +258,7 @@ impl Client {
         if level >= FeatureLevel::FOUR && self.life.is_multiple_of(2) {
             let name = Some(Some(format!("life {}", self.life).into()));
             let details = JobDetailsPatch {
+                must_be_new: false,
                 owner: Name::new(&self.name).ok(),
                 name,
                 is_owned_by_user: self.life.is_multiple_of(4),

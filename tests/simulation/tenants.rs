@@ -99,17 +99,19 @@ pub fn requirements(draw: &mut Draw) -> Vec<Requirement> {
     }
 }
 
-/// Sets `history_memory` or `usage_half_life`, or invites, admits or renews a person or a worker.
+/// Sets `history_memory` or `usage_half_life`, or invites, admits, disables or renews a person or a worker.
 pub fn extended_change(draw: &mut Draw) -> slotkeeper::testing::ExtendedCommand {
     use slotkeeper::domain::token::{Access, TokenHash};
     use slotkeeper::domain::{LogicalTime, Name, TaskManagerId};
-    use slotkeeper::testing::{Acceptor, CredentialCommand, ExtendedCommand, Invitation, Invitee, NewToken};
+    use slotkeeper::testing::{
+        Acceptor, CredentialCommand, ExtendedCommand, Invitation, Invitee, NewToken, PersonPatch,
+    };
     let is_worker = draw.percent(60);
     let secret = TokenHash::of(&[u8::from(is_worker)]);
     let key = TokenHash::of(&[draw.byte() % 2]);
     let new = NewToken { hash: TokenHash::of(&[draw.byte() % 8]), at: LogicalTime(0), life_ms: 1_000 };
     let id = TaskManagerId::new("invited").unwrap();
-    ExtendedCommand::Credential(match draw.index(6) {
+    ExtendedCommand::Credential(match draw.index(7) {
         0 => {
             return ExtendedCommand::ChangeAllSettings {
                 command: Command::ChangeSettings(SettingsPatch::default()),
@@ -139,6 +141,10 @@ pub fn extended_change(draw: &mut Draw) -> slotkeeper::testing::ExtendedCommand 
             secret,
             if is_worker { Acceptor::Worker(id, key) } else { Acceptor::Person },
             new,
+        ),
+        5 => CredentialCommand::ChangePerson(
+            Name::new("person").unwrap(),
+            PersonPatch { is_disabled: Some(draw.percent(50)), ..Default::default() },
         ),
         _ => CredentialCommand::Renew(id, key, new),
     })

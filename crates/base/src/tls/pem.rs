@@ -79,6 +79,12 @@ impl Authorities {
         Self { roots, pem: "".into(), file: None, renewed: Arc::default(), pin: Some(fingerprint) }
     }
 
+    #[doc(hidden)] // Internal.
+    pub fn has_fingerprint(&self, wanted: [u8; 32]) -> bool {
+        certificates(&self.pem)
+            .is_ok_and(|all| all.iter().any(|one| super::pinned::fingerprint(one) == wanted))
+    }
+
     /// The certificates as PEM.
     pub fn pem(&self) -> &str {
         &self.pem

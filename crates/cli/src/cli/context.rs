@@ -65,6 +65,8 @@ pub(super) struct Context {
     pub(super) yes: bool,
     pub(super) idempotency_key: Option<String>,
     pub(super) servers: Vec<String>,
+    /// Those of `--servers` or SLOTKEEPER_SERVERS, as they were typed.
+    pub(super) named_servers: Vec<String>,
     /// How long a request may take over all its tries.
     pub(super) deadline: Duration,
     /// The deadline, if the user has set it.
@@ -78,7 +80,16 @@ impl Context {
     pub(super) fn of_person(options: GlobalOptions) -> Result<Self, Failure> {
         let saved = if options.servers.is_empty() { Contexts::current() } else { Ok(None) };
         let saved = saved.map_err(|error| Failure::usage(error.to_string()))?;
+        let named_ca = options.tls_ca.clone();
         let context = Self::new(options)?;
+        if named_ca
+            .zip(saved.as_ref())
+            .is_some_and(|(named, saved)| std::fs::read(named).ok() != std::fs::read(saved.ca_file()).ok())
+        {
+            context.printer.talk(
+                "warning: the context has its own CA; `--tls-ca` applies only together with `--servers`",
+            );
+        }
         match saved {
             Some(saved) => context.of_saved(saved, context.client.credentials().clone()),
             None => Ok(context),
@@ -101,6 +112,7 @@ impl Context {
     /// # Errors
     /// If a server's address is invalid.
     pub(super) fn new(mut options: GlobalOptions) -> Result<Self, Failure> {
+        let named_servers = options.servers.clone();
         if options.servers.is_empty() {
             options.servers.push(DEFAULT_SERVER.to_owned());
         }
@@ -124,6 +136,7 @@ impl Context {
             deadline,
             timeout: options.timeout,
             saved: None,
+            named_servers,
         })
     }
 

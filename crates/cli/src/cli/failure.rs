@@ -19,7 +19,19 @@ pub(super) struct Failure {
     pub(super) hint: Option<String>,
 }
 
+const OTHER_SERVERS: &str = "name other servers with `--servers` or SLOTKEEPER_SERVERS";
+
 impl Failure {
+    /// `--servers` would leave the context, with its CA and its token.
+    pub(super) fn in_context(self) -> Self {
+        if self.hint.as_deref() != Some(OTHER_SERVERS) {
+            return self;
+        }
+        self.with_hint(
+            "if the cluster has another address now, run `slotkeeper contexts set-servers HOST:PORT`",
+        )
+    }
+
     pub(super) fn new(exit: Exit, message: impl Into<String>) -> Self {
         Self { exit, message: message.into(), causes: Vec::new(), hint: None }
     }
@@ -96,7 +108,7 @@ fn unavailable_hint(last: &TryFailure) -> &'static str {
         TryFailure::Connect { problem, .. } if problem.contains("corrupt message") => {
             "this server may not use TLS; try `http://`"
         }
-        _ => "name other servers with `--servers` or SLOTKEEPER_SERVERS",
+        _ => OTHER_SERVERS,
     }
 }
 

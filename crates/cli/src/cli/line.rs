@@ -11,6 +11,7 @@ use crate::cli::access::invitations::login::{ContextsVerb, Login, Logout};
 use crate::cli::access::invitations::{Invitations, Invite};
 use crate::cli::access::tls::Tls;
 use crate::cli::access::tokens::Tokens;
+use crate::cli::access::users::Users;
 use crate::cli::agent::options::AgentVerb;
 use crate::cli::agent::supervisor::SupervisorVerb;
 use crate::cli::capacity::defrag::Defrag;
@@ -160,6 +161,9 @@ pub(super) enum Verb {
     /// List the clusters that you have logged in to, and choose one
     #[command(subcommand)]
     Contexts(ContextsVerb),
+    /// List, change and disable people
+    #[command(subcommand)]
+    Users(Users),
     /// Create, list and revoke access tokens
     #[command(subcommand)]
     Tokens(Tokens),

@@ -127,7 +127,7 @@ fn run(line: Line, extensions: Extensions) -> Result<ExitCode, Failure> {
         let context = if is_local { Context::new(line.global) } else { Context::of_person(line.global) }?;
         let Some(saved) = context.saved.clone() else { return dispatch(&line.verb, &context).await };
         tokio::spawn(saved.clone().follow(context.client.clone()).boxed());
-        let result = dispatch(&line.verb, &context).await;
+        let result = dispatch(&line.verb, &context).await.map_err(Failure::in_context);
         if result.as_ref().err().is_none_or(|failure| failure.exit == Exit::Refused) {
             // The next command can learn them too.
             let _ = saved.follow_once(&context.client).await;
@@ -167,6 +167,7 @@ async fn dispatch(verb: &Verb, context: &Context) -> Result<ExitCode, Failure> {
         Verb::TransferLeadership(transfer) => cluster::transfer_leadership::run(transfer, context).await?,
         Verb::FinalizeUpgrade(_) => cluster::finalize_upgrade::run(context).await?,
         Verb::Agent(agent) => return agent::run(agent, context).await,
+        Verb::Users(verb) => access::users::run(verb, context).await?,
         Verb::Tokens(verb) => access::tokens::run(verb, context).await?,
         Verb::Invite(verb) => access::invitations::invite(verb, context).await?,
         Verb::Invitations(verb) => access::invitations::run(verb, context).await?,

@@ -43,6 +43,7 @@ pub struct CreateInvitation {
     /// For a user: the `user` of the token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
+    #[serde(deserialize_with = "super::users::optional_name")]
     pub user: Option<Name>,
     /// For a user: the role of the token; by default `tenant`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

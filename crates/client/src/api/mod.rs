@@ -56,6 +56,7 @@ pub mod tokens;
 mod tolerant;
 pub mod units;
 pub mod usage;
+pub mod users;
 mod view;
 pub mod work_files;
 

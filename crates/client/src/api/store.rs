@@ -144,6 +144,7 @@ pub struct Dir {
     /// The person who alone may use it. A token without a `user` stores for its whole queue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
+    #[serde(deserialize_with = "super::users::optional_name")]
     pub owner: Option<Name>,
 }
 

@@ -15,7 +15,7 @@ pub struct Submission {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub job_id: Option<JobId>,
-    /// The default is the only queue of a tenant, or else `default`.
+    /// The default is the first queue of a tenant, or else `default`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub queue: Option<QueueName>,

@@ -133,6 +133,7 @@ pub struct CreateToken {
     /// The person who owns the jobs that it creates, and as whom a launcher with `as_owner` runs them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
+    #[serde(deserialize_with = "super::users::optional_name")]
     pub user: Option<Name>,
     /// The token's text, made by the caller from at least 128 random bits. With it, a retry is safe. By
     /// default the server makes one.
@@ -212,6 +213,10 @@ pub struct TokenDetails {
     /// The person who owns the jobs that it creates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
+    /// The queue of a tenant's jobs that name none, unless that is `default`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub default_queue: Option<QueueName>,
 }
 
 /// A new token. No later answer has its text.

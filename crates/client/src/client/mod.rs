@@ -54,6 +54,7 @@ mod tests;
 mod tokens;
 mod tunnel;
 mod usage;
+mod users;
 
 pub use allocations::AllocationFilter;
 pub use backup::BackupStream;

@@ -47,9 +47,36 @@ impl SavedCluster {
 
     pub fn save(&self, accepted: &InvitationAccepted, token: &Secret) -> io::Result<()> {
         write_private(&self.ca_file(), &accepted.ca_pem)?;
-        self.save_servers(&accepted.servers)?;
+        if !self.is_fixed() {
+            self.save_servers(&accepted.servers)?;
+        }
         // Last, because it says that the folder is whole.
         write_private(&self.token_file(), token.expose())
+    }
+
+    /// Whether `servers` names a tunnel or a load balancer, and so does not follow the members.
+    pub fn is_fixed(&self) -> bool {
+        self.0.join("fixed").exists()
+    }
+
+    /// The file `fixed` keeps the earlier addresses, in case the new ones are wrong.
+    pub fn fix(&self, servers: &[String]) -> io::Result<()> {
+        write_private(&self.0.join("fixed"), &self.servers().unwrap_or_default().join("\n"))?;
+        self.save_servers(servers)
+    }
+
+    pub fn unfix(&self) -> io::Result<()> {
+        if self.is_fixed() { fs::rename(self.0.join("fixed"), self.0.join("servers")) } else { Ok(()) }
+    }
+
+    pub fn set_servers(&self, servers: &[String], is_fixed: bool) -> io::Result<()> {
+        self.unfix()?;
+        if is_fixed { self.fix(servers) } else { self.save_servers(servers) }
+    }
+
+    /// Whether an invitation names another CA than the stored one.
+    pub fn is_other_cluster(&self, fingerprint: [u8; 32]) -> bool {
+        Authorities::from_file(&self.ca_file()).is_ok_and(|own| !own.has_fingerprint(fingerprint))
     }
 
     fn save_servers(&self, servers: &[String]) -> io::Result<()> {
@@ -89,6 +116,9 @@ impl SavedCluster {
         let request = Request::new(Method::Get, Target::new(&["v1", "cluster", "servers"])?);
         let reader = client.with_deadline(FOLLOW_DEADLINE);
         let ClusterServers { servers } = reader.with_stale_reads().call(request.clone()).await?;
+        if self.is_fixed() {
+            return Ok(());
+        }
         let servers = if self.servers().is_ok_and(|known| known == servers) {
             servers
         } else {

@@ -33,7 +33,7 @@ pub(super) async fn named_dir(
     let Some(id) = id else { return Ok(None) };
     let queue = app.state().jobs().get(job).map(|job| job.queue.clone());
     let queue = queue.ok_or_else(|| Refusal::from(&Rejection::UnknownJob(job.clone())))?;
-    let person = person_of(&app.state(), job);
+    let person = app.state().person_of(job);
     dir_in(app, queue, person.as_ref(), id).await.map(Some)
 }
 
@@ -58,16 +58,11 @@ pub(super) async fn dir_in(
 
 /// Whether the folder's id says that the job may use it. That needs no call to the store.
 pub(super) fn is_bound_to(state: &State, dir: &StoredDir, job: &JobId) -> bool {
-    is_bound_to_owner(dir, person_of(state, job).as_ref())
+    is_bound_to_owner(dir, state.person_of(job).as_ref())
 }
 
 fn is_bound_to_owner(dir: &StoredDir, person: Option<&Name>) -> bool {
     [None, person].into_iter().any(|owner| dir.id.bound_to(&dir.queue, owner) == dir.id)
-}
-
-/// The owner of a job, if that is a person. Colleagues can change any other job.
-pub(super) fn person_of(state: &State, job: &JobId) -> Option<Name> {
-    state.owner_of(job).filter(|owner| owner.is_user).map(|owner| owner.name)
 }
 
 /// An older leader would give a person's folder to the whole queue, and remove that of a requirement.

@@ -129,3 +129,7 @@ pub const RETRY_INPUTS_RETENTION_MS: u64 = 3 * 86_400_000;
 pub const IMAGE_BYTES_MAX: usize = 512;
 /// The digests that a job keeps of images that none of its slots uses. Beyond it they are forgotten.
 pub(crate) const UNUSED_IMAGES_MAX: usize = 16;
+
+pub(crate) fn to_u64(length: usize) -> u64 {
+    u64::try_from(length).unwrap_or(u64::MAX)
+}

@@ -95,7 +95,7 @@ pub use model::batch::{
     AttemptResult, BatchAction, BatchCommand, BatchJob, BatchPhase, BatchSpec, EndedAttempt,
 };
 pub use model::cordons::{KeptCordon, KeptCordons};
-pub use model::credentials::{Acceptor, CredentialCommand, Invitation, Invitee, NewToken, Unaccepted};
+pub use model::credentials::{Acceptor, CredentialCommand, Invitation, Invitee, NewToken, Owner, Unaccepted};
 pub use model::dates::Dates;
 pub(crate) use model::disconnect::{Lingering, Stopping};
 pub use model::disconnect::{OnDisconnect, Resumption};
@@ -106,6 +106,7 @@ pub use model::launchers::{ImageRule, LauncherRule, LauncherRules, is_variable_n
 pub use model::machine_health::MachineHealth;
 pub use model::moves::{Migrate, Moves};
 pub(crate) use model::moves::{MoveCommand, MoveStep, SlotMove};
+pub use model::people;
 pub use model::resource_kind::{Resource, ResourceSum};
 pub use model::scheduling_settings::Reclaim;
 pub use model::scheduling_settings::{Preemption, SchedulingPatch, SchedulingSettings};

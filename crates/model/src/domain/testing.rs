@@ -14,6 +14,7 @@ pub use super::model::job_details::JobDetails;
 pub use super::model::kept_for::KeptFor;
 pub use super::model::launchers::{ImageRule, LauncherRule};
 pub use super::model::moves::{Migrate, MoveCommand, MoveStep};
+pub use super::model::people::PersonPatch;
 pub use super::model::scheduling_settings::Reclaim;
 pub use super::model::task::{Endpoint, FilesId, InputFile, Task};
 pub use super::model::usage::Amounts;

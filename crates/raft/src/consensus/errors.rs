@@ -172,7 +172,7 @@ pub enum StartError {
     /// The directory is older than what its node has acknowledged.
     #[error(
         "the data directory of node {node_id} was found to be older than what the node had acknowledged, and takes no part any \
-         more; replace the node (--join and --replace {node_id}, with an empty directory)"
+         more; replace the node (an invitation or --join and --replace {node_id}, with an empty directory)"
     )]
     Outdated {
         /// The member's id.
@@ -180,7 +180,7 @@ pub enum StartError {
     },
     /// The node's applied records have diverged from its cluster's.
     #[error(
-        "node {node_id} was found to have applied other records than its cluster, and takes no part any more; replace it (--join and \
+        "node {node_id} was found to have applied other records than its cluster, and takes no part any more; replace it (an invitation or --join and \
          --replace {node_id}, with an empty directory), or recover from its directory if the others are the damaged ones"
     )]
     Differing {
@@ -204,7 +204,7 @@ pub enum StartError {
     /// A listed peer is already a member of a cluster.
     #[error(
         "{peer} already belongs to cluster {cluster_id}: this node's empty directory can not come back under an \
-         old id; start it with --join HOST:PORT (the API of a member) and --replace with the id that it had"
+         old id; start it with an invitation or --join HOST:PORT (the API of a member) and --replace with the id that it had"
     )]
     ClusterExists {
         /// The peer that said so.
@@ -353,7 +353,7 @@ pub enum StopReason {
     /// Its data directory lacks acknowledged entries, because an old copy was restored.
     #[error(
         "the log ends at {last_index}, but this node had acknowledged entries up to {acknowledged_index}: its data directory is an \
-         older copy. Replace the node (--join and --replace, with an empty directory)"
+         older copy. Replace the node (an invitation or --join and --replace, with an empty directory)"
     )]
     Outdated {
         /// The last entry of the log; 0 also for none.
@@ -364,7 +364,7 @@ pub enum StopReason {
     /// A recovery has superseded its cluster.
     #[error(
         "a new cluster, {cluster_id}, was begun in place of this one by `slotkeeper recover`, and answers at {peer_addr}: no server of the old one may \
-         serve beside it, so this one stops permanently. {WAY_BACK}. Otherwise start this one with --join and an empty directory, to have it in the new cluster"
+         serve beside it, so this one stops permanently. {WAY_BACK}. Otherwise start this one with an invitation or --join and an empty directory, to have it in the new cluster"
     )]
     Succeeded {
         /// The id of the new cluster.

@@ -24,6 +24,7 @@ impl Submission {
 
 /// What is wanted.
 #[derive(Debug, Clone)]
+#[expect(clippy::large_enum_variant, reason = "a box would cost every write an allocation")]
 pub enum Intent {
     /// A command that needs no planning.
     Command(Command),
@@ -49,6 +50,7 @@ fn asks_for_more(command: &Command) -> bool {
 
 /// Like [`Intent`], with the commands of any level.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "a box would cost every write an allocation")]
 pub enum Request {
     /// An operation that needs no planning.
     Apply(Operation),

@@ -136,18 +136,18 @@ impl Quarantine {
         match self.damage {
             Damage::ForeignFile => {
                 "put the file of this very directory back, or replace the node: start a server with an empty directory, \
-                 --join ANY_MEMBER and --replace ID_OF_THIS_NODE"
+                 an invitation or --join ANY_MEMBER and --replace ID_OF_THIS_NODE"
             }
             Damage::IdentityMissing | Damage::IdentityDamaged | Damage::IdentityStale => {
                 "put the identity file of this very directory back, or replace the node: start a server with an empty \
-                 directory, --join ANY_MEMBER and --replace ID_OF_THIS_NODE"
+                 directory, an invitation or --join ANY_MEMBER and --replace ID_OF_THIS_NODE"
             }
             Damage::EngineUnopenable => {
                 "keep this directory and delete nothing in it; replace the node: start a server with an empty directory, \
-                 --join ANY_MEMBER and --replace ID_OF_THIS_NODE"
+                 an invitation or --join ANY_MEMBER and --replace ID_OF_THIS_NODE"
             }
             _ => {
-                "replace the node: start a server with an empty directory, --join ANY_MEMBER and --replace \
+                "replace the node: start a server with an empty directory, an invitation or --join ANY_MEMBER and --replace \
                  ID_OF_THIS_NODE; if a majority is affected, use the recovery command"
             }
         }

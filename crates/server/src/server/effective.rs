@@ -51,6 +51,7 @@ pub fn configuration(options: ServerOptions, mut extensions: Extensions) -> Resu
         "store_retention": duration(extensions.store.retention()),
         "init": invitations.init.then_some(true),
         "invite_file": invitations.invite_file,
+        "tls_name": (!invitations.tls_name.is_empty()).then_some(&invitations.tls_name),
         "credential_ttl": invitations.credential_ttl.map(|ttl| duration(ttl.0)),
         "providers": Some(Vec::from_iter(extensions.providers.keys())).filter(|names| !names.is_empty()),
     });

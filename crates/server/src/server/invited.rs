@@ -29,7 +29,8 @@ use crate::logging;
 use crate::replica::Replica;
 
 /// The keys of [`InvitationOptions`] in the configuration file.
-pub(super) const KEYS: [&str; 3] = ["init", "invite_file", "credential_ttl"];
+pub(super) const KEYS: [&str; 4] = ["init", "invite_file", "credential_ttl", "tls_name"];
+const TLS_NAMES_MAX: usize = 100;
 const CREDENTIAL_TTLS: std::ops::RangeInclusive<Duration> =
     Duration::from_secs(4)..=Duration::from_secs(3_650 * 86_400);
 const ACCEPT_DEADLINE: Duration = Duration::from_secs(30);
@@ -53,6 +54,9 @@ pub struct InvitationOptions {
     /// [default: 90d]
     #[arg(long, env = "SLOTKEEPER_CREDENTIAL_TTL", value_name = "DURATION")]
     pub(super) credential_ttl: Option<DurationText>,
+    /// Further host in the certificate that the cluster issues, as of a load balancer; repeatable
+    #[arg(long, env = "SLOTKEEPER_TLS_NAME", value_name = "HOST", value_delimiter = ',', num_args = 1..)]
+    pub(super) tls_name: Vec<String>,
     /// Set once the server is known to sign its own certificates.
     #[arg(skip)]
     #[serde(skip)]
@@ -87,6 +91,23 @@ pub(super) fn unusable_invitation(problem: &str) -> ConfigError {
     )
 }
 
+fn is_host(name: &str) -> bool {
+    let is_label = |label: &str| {
+        (1..=63).contains(&label.len())
+            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    };
+    name.parse::<std::net::IpAddr>().is_ok()
+        || name.strip_prefix("*.").unwrap_or(name).split('.').all(is_label)
+}
+
+fn other_cluster(data_dir: &Path) -> ServerError {
+    let problem = format!(
+        "is of another cluster than {}; to stay there, leave it out; to join, use an empty data directory",
+        data_dir.display()
+    );
+    refused("the invitation", problem).into()
+}
+
 fn is_loopback(address: &str) -> bool {
     let host = host_and_port(address).map_or("", |(host, _)| host).trim_matches(['[', ']']);
     host.parse::<std::net::IpAddr>().map_or(host == "localhost", |address| address.is_loopback())
@@ -105,7 +126,11 @@ impl InvitationOptions {
             return Err(refused("--credential-ttl", "it is 4s to 3650d"));
         }
         let invite_file = self.invite_file.or(file.invite_file);
-        Ok(Self { init: self.init || file.init, invite_file, credential_ttl, ..self })
+        let tls_name = if self.tls_name.is_empty() { file.tls_name } else { self.tls_name };
+        if tls_name.len() > TLS_NAMES_MAX || !tls_name.iter().all(|name| is_host(name)) {
+            return Err(refused("--tls-name", "takes up to 100 host names or IP addresses, without ports"));
+        }
+        Ok(Self { tls_name, init: self.init || file.init, invite_file, credential_ttl, ..self })
     }
 
     /// Checks the other options. An invitation stands for `--join`, which `--replace` needs.
@@ -165,6 +190,9 @@ impl InvitationOptions {
                 }
                 accepted => accepted?,
             },
+            Some(Ok(line)) if ca.0.is_other_cluster(line.fingerprint) => {
+                return Err(other_cluster(&config.data_dir));
+            }
             Some(Ok(_)) if !ca.exists() && !ca.is_needed() => {
                 return Err(refused(
                     "the invitation",

@@ -83,10 +83,11 @@ pub(super) struct Issuer {
 }
 
 impl Issuer {
-    pub(super) fn new(ca: OwnCa, config: &ServerConfig, life: Duration) -> Self {
+    pub(super) fn new(ca: OwnCa, config: &ServerConfig, names: &[String], life: Duration) -> Self {
         let advertised = [&config.api.advertise, &config.peer.advertise].into_iter();
         let advertised = advertised.filter_map(|address| Some(host_and_port(address).ok()?.0));
         let mut hosts: Vec<_> = advertised.chain(LOOPBACK).map(str::to_owned).collect();
+        hosts.extend_from_slice(names);
         hosts.dedup();
         Self { ca, hosts, life }
     }

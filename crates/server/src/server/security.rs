@@ -173,7 +173,12 @@ impl SecurityOptions {
         wall_ms: u64,
     ) -> Result<(Arc<Security>, Option<Issuer>), ConfigError> {
         let ttl = invitations.credential_ttl.map_or(CREDENTIAL_TTL, |ttl| ttl.0);
-        let issuer = invitations.ca.clone().map(|ca| Issuer::new(ca, config, ttl));
+        let issuer = invitations.ca.clone().map(|ca| Issuer::new(ca, config, &invitations.tls_name, ttl));
+        if issuer.is_none() && !invitations.tls_name.is_empty() {
+            return Err(refused("--tls-name")(
+                "needs a cluster from --init; otherwise put the name into the certificate of --tls-cert",
+            ));
+        }
         // The last certificate may have ended, or name an earlier address. If it cannot be replaced, it may still do.
         let issued = issuer.as_ref().map_or(Ok(()), Issuer::issue).map_err(refused("TLS"));
         let mut security = self.load(config).map_err(|error| issued.err().unwrap_or(error))?;

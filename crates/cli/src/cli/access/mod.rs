@@ -1,5 +1,6 @@
-//! The commands for invitations, tokens and certificates.
+//! The commands for people, invitations, tokens and certificates.
 
 pub(super) mod invitations;
 pub(super) mod tls;
 pub(super) mod tokens;
+pub(super) mod users;

@@ -33,7 +33,7 @@ pub(in crate::cli) enum Tokens {
         #[arg(long, value_name = "COUNT")]
         rate_limit: Option<u32>,
         /// The person who owns its jobs; a launcher with `as_owner` runs them as this Unix user
-        #[arg(long, value_name = "NAME", value_parser = Name::new)]
+        #[arg(long, value_name = "NAME", value_parser = Name::of_person)]
         user: Option<Name>,
     },
     /// List tokens, without their texts
@@ -90,7 +90,11 @@ pub(in crate::cli) async fn run(verb: &Tokens, context: &Context) -> Result<(), 
             let id = id.parse::<Secret>().map_or_else(|_| id.clone(), |secret| secret.token_id());
             let id = crate::cli::prefix::token(&id, context).await?;
             context.confirm(&format!("Revoke token {id}?"))?;
+            let known = client.all_tokens().await?.into_iter().find(|token| token.token_id == id);
             printer.done(&client.revoke_token(&id).await?, &format!("token {id} is revoked"));
+            if let Some(user) = known.and_then(|token| token.user) {
+                super::users::warn_of_remaining_access(&user, context).await;
+            }
         }
         Tokens::Whoami => printer.data(&client.whoami().await?, |token| table(std::slice::from_ref(token))),
     }

@@ -38,7 +38,7 @@ pub(in crate::cli) struct Up {
     /// of the agents' Flink]
     #[arg(long, value_name = "DIR", value_parser = location)]
     pub(super) storage_dir: Option<String>,
-    /// Queue that the cluster's processes are charged to [default: a tenant's only queue, or else `default`]
+    /// Queue that the cluster's processes are charged to [default: a tenant's first queue, or else `default`]
     #[arg(long)]
     pub(super) queue: Option<QueueName>,
     /// Launcher of the cluster's processes [default: `flink`, or else the only `flink-*` that the queue may

@@ -47,7 +47,9 @@ async fn default_queue(client: &Client) -> Result<QueueName, Failure> {
     if client.credentials().token().is_none() {
         return Ok(default);
     }
-    match client.whoami().await?.queues.as_slice() {
+    let token = client.whoami().await?;
+    match token.queues.as_slice() {
+        _ if let Some(own) = token.default_queue => Ok(own),
         [only] => Ok(only.clone()),
         own if own.is_empty() || own.contains(&default) => Ok(default),
         _ => Err(Failure::usage("this token has several queues").with_hint("choose one with `--queue`")),

@@ -12,7 +12,7 @@ const GROUPS: [(&str, &[&str]); 10] = [
     ("Framework", &["alloc", "release", "allocations", "requirements", "elections"]),
     ("Capacity", &["task-managers", "queues", "pools", "workers", "yarn", "defrag"]),
     ("Setup", &["dev", "server", "agent", "supervisor", "config", "tls"]),
-    ("Access", &["login", "logout", "contexts", "invite", "invitations", "tokens"]),
+    ("Access", &["login", "logout", "contexts", "invite", "invitations", "users", "tokens"]),
     ("Maintenance", &["settings", "members", "transfer-leadership", "finalize-upgrade"]),
     ("Backup and recovery", &["backup", "inspect", "restore", "recover"]),
     ("Other", &["sim", "autoscale", "bench", "completion", "help"]),

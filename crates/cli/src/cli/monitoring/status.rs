@@ -11,7 +11,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::api::cluster::{Cluster, Member, Readiness};
-use crate::api::overview::OverviewView;
+use crate::api::overview::{Alarm, OverviewView};
 use crate::cli::cluster::members::list::members_table;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
@@ -175,9 +175,34 @@ fn upgrade_notice(cluster: &Cluster) -> String {
     }
 }
 
+/// Names an alarm once, also if several servers raise it.
 fn alarms(overview: &OverviewView) -> String {
-    let lines = overview.alarms.iter().map(|alarm| format!("\nALARM {}: {}\n", alarm.code, alarm.detail));
+    let mut groups: Vec<(&Alarm, Vec<&str>)> = Vec::new();
+    for alarm in &overview.alarms {
+        let (node, detail) = node_and_detail(alarm);
+        match groups
+            .iter_mut()
+            .find(|(first, _)| first.code == alarm.code && node_and_detail(first).1 == detail)
+        {
+            Some((_, others)) => others.extend(node),
+            None => groups.push((alarm, Vec::new())),
+        }
+    }
+
+    let lines = groups.iter().map(|(alarm, others)| {
+        let also =
+            if others.is_empty() { String::new() } else { format!(" (also on node {})", others.join(", ")) };
+        format!("\nALARM {}: {}{also}\n", alarm.code, alarm.detail)
+    });
     lines.collect()
+}
+
+/// The leader begins the alarm of another server with `node ID: `.
+fn node_and_detail(alarm: &Alarm) -> (Option<&str>, &str) {
+    match alarm.detail.strip_prefix("node ").and_then(|rest| rest.split_once(": ")) {
+        Some((node, detail)) if node.parse::<u64>().is_ok() => (Some(node), detail),
+        _ => (None, &alarm.detail),
+    }
 }
 
 fn counts(overview: &OverviewView) -> Table {

@@ -20,7 +20,7 @@ pub(in crate::cli) struct Usage {
     #[arg(long)]
     queue: Option<QueueName>,
     /// Only this owner
-    #[arg(long, value_parser = Name::new)]
+    #[arg(long, value_parser = Name::of_person)]
     owner: Option<Name>,
 }
 

@@ -13,7 +13,7 @@ use crate::client::{Client, ClientError};
 /// What a job is created with.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(in crate::cli) struct NewJob {
-    /// Queue of the job [default: the only queue of a tenant, or else `default`]
+    /// Queue of the job [default: the first queue of a tenant, or else `default`]
     #[arg(long, value_name = "QUEUE")]
     pub(in crate::cli) queue: Option<QueueName>,
     /// Priority of the job; higher goes first [default: 0]

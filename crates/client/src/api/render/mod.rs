@@ -115,8 +115,9 @@ pub fn allocations(grants: &[Grant]) -> Vec<Allocation> {
 
 /// Names the user that owns a job to a launcher with `as_owner`.
 fn add_user(state: &domain::State, job: &JobId, launch: &mut Launch) {
-    if let Some(user) = state.owner_of(job).filter(|owner| owner.is_user) {
-        launch.terms_mut().set_user(user.name.as_str());
+    if let Some(name) = state.person_of(job) {
+        let account = state.people().get(&name).and_then(|person| person.unix_user.as_ref());
+        launch.terms_mut().set_user(account.unwrap_or(&name).as_str());
     }
 }
 

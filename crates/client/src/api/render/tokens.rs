@@ -31,6 +31,7 @@ pub fn details(state: &domain::State, token: &Token) -> TokenDetails {
         expires_at: token.expires_at.map(wall_timestamp),
         rate_limit: token.rate_limit,
         user: state.user_of(token).map(Name::to_string),
+        default_queue: state.default_queue_of(token),
     }
 }
 
@@ -46,5 +47,6 @@ pub fn anonymous() -> TokenDetails {
         expires_at: None,
         rate_limit: None,
         user: None,
+        default_queue: None,
     }
 }

@@ -19,9 +19,9 @@ use super::visit::bearer;
 use super::{Actor, Credentials};
 use crate::api::render::tokens::role_of;
 use crate::api::units::Timestamp;
-use crate::domain::JobId;
 use crate::domain::election::{ElectionName, Term};
 use crate::domain::token::TokenHash;
+use crate::domain::{JobId, Name};
 use crate::http::App;
 use crate::http::request::trace::TraceId;
 use crate::telemetry::Counter;
@@ -59,6 +59,8 @@ pub(super) struct Entry {
     presented: Option<TokenHash>,
     /// Whether a 404 hides the job of another tenant.
     hides_job: bool,
+    /// The person who acts, or whose work does.
+    pub(super) user: Option<Name>,
     status: Option<u16>,
     revision: Option<u64>,
 }
@@ -70,7 +72,8 @@ impl Entry {
             return None;
         }
         // A token that is given in the place of its id must not be written down.
-        let takes_id = request.rule == Rule::Tokens || request.route.starts_with("/v1/invitations/");
+        let takes_id =
+            request.route.starts_with("/v1/tokens/") || request.route.starts_with("/v1/invitations/");
         let may_hold_token = takes_id && request.subject.len() > 16;
         let path = if may_hold_token || request.route == "none" { request.route } else { request.path };
         let election = (request.route == CAMPAIGN).then(|| request.subject.parse::<ElectionName>().ok());
@@ -82,6 +85,7 @@ impl Entry {
             campaign: election.flatten().map(|name| (name.clone(), app.state().elections().term(&name))),
             presented: None,
             hides_job: false,
+            user: invited_person(app, request),
             status: None,
             revision: None,
         })
@@ -107,11 +111,21 @@ impl Entry {
     }
 }
 
+/// A login has no token yet.
+fn invited_person(app: &App, request: &Credentials<'_>) -> Option<Name> {
+    if !request.route.ends_with("/accept") {
+        return None;
+    }
+    Some(app.state().invitations().get(&request.subject.parse().ok()?)?.person()?.0.clone())
+}
+
 #[derive(Serialize)]
 struct Line<'a> {
     time: Timestamp,
     node_id: u64,
     actor: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    user: Option<&'a str>,
     token_id: Option<&'a str>,
     role: Option<&'static str>,
     method: &'static str,
@@ -187,6 +201,7 @@ impl AuditLog {
             time: Timestamp { unix_ms: app.services.clock.wall_ms() },
             node_id: app.node_id(),
             actor: token.map_or("anonymous", |token| token.name.as_str()),
+            user: entry.user.as_ref().map(Name::as_str),
             token_id: token_id.as_deref(),
             role: token.map(|token| role_of(&token.access).as_str()),
             method: entry.method,

@@ -4,6 +4,7 @@
 //! the router and the fast path go through [`Visit::admit`]. `rules` says what each role may do.
 
 mod audit;
+pub(crate) mod ownership;
 mod rate_limit;
 pub(crate) mod rules;
 pub(crate) mod shares;
@@ -146,9 +147,23 @@ impl Actor {
         Some(Self(Some(token)))
     }
 
-    /// Whether its token still works.
+    /// Whether its token still works, with all its queues.
     pub(crate) fn is_valid(&self, app: &App) -> bool {
-        self.0.as_ref().is_none_or(|token| Self::with_token(app, &token.hash).is_some())
+        let has_its_rights = |present: Self| match (self.access(), present.access()) {
+            (Access::Tenant(earlier), Access::Tenant(present)) => earlier.is_subset(present),
+            _ => true,
+        };
+        self.0.as_ref().is_none_or(|token| Self::with_token(app, &token.hash).is_some_and(has_its_rights))
+    }
+
+    pub(crate) fn person(&self, state: &State) -> Option<Name> {
+        state.person_behind(self.0.as_ref()?)
+    }
+
+    /// The queue of a job that names none.
+    pub(crate) fn default_queue(&self, state: &State) -> QueueName {
+        let own = self.0.as_ref().and_then(|token| state.default_queue_of(token));
+        own.unwrap_or_else(|| QueueName::new(DEFAULT_QUEUE).expect("the default queue has a valid name"))
     }
 
     pub(crate) fn access(&self) -> &Access {
@@ -204,14 +219,6 @@ impl Actor {
         !self.is_tenant()
             || (self.sees_job(state, job)
                 && state.origin_of(job).is_some_and(|(_, created_at)| created_at <= time))
-    }
-
-    /// The queue of a job that names none: a tenant's only queue, or else `default`.
-    pub(crate) fn default_queue(&self) -> QueueName {
-        match self.access() {
-            Access::Tenant(own) if let (Some(only), 1) = (own.first(), own.len()) => only.clone(),
-            _ => QueueName::new(DEFAULT_QUEUE).expect("the default queue has a valid name"),
-        }
     }
 
     pub(crate) fn sees_election(&self, state: &State, name: &ElectionName) -> bool {

@@ -1,8 +1,8 @@
 //! Authorization. Every route declares one rule, and what a rule does not allow is denied.
 
+use super::ownership::{may_change, may_change_election, may_join_application};
 use crate::api::ProblemCode;
 use crate::api::elections::Campaign;
-use crate::api::flink::FILES_VARIABLE;
 use crate::api::jobs::{JobSpec, PatchJob};
 use crate::api::plan::DryRun;
 use crate::api::task_managers::Registration;
@@ -46,6 +46,8 @@ pub(crate) enum Rule {
     Election,
     /// As `Fleet`, and the worker that is the subject.
     Worker,
+    /// As `Worker`, without viewers: the answer has what people type.
+    WorkerOnly,
     /// Operators, and the worker that the body names.
     Register,
 }
@@ -71,6 +73,7 @@ impl Rule {
             (Self::Admin | Self::Tokens, _) => false,
             (_, Role::Operator) => true,
             (Self::Submit, role) => role == Role::Tenant,
+            (Self::WorkerOnly, role) => role == Role::Worker,
             (_, Role::Viewer) => is_read || self == Self::Plan,
             (_, Role::Worker) => matches!(self, Self::Worker | Self::Register),
             (Self::Listing | Self::Queue | Self::Allocation, Role::Tenant) => is_read,
@@ -90,7 +93,7 @@ pub(super) fn check_subject(
 ) -> Result<Verdict, Refusal> {
     let subject = request.subject;
     match (actor.access(), request.rule) {
-        (Access::Worker(own), Rule::Worker) => is_own(own, subject)?,
+        (Access::Worker(own), Rule::Worker | Rule::WorkerOnly) => is_own(own, subject)?,
         (Access::Worker(own), Rule::Register) => {
             is_own(own, parse_json::<Registration>(request.body)?.task_manager_id.as_str())?;
         }
@@ -145,21 +148,10 @@ fn sees_job(state: &State, actor: &Actor, job: JobId) -> Result<(), Refusal> {
     require(actor.sees_job(state, &job), Rejection::UnknownJob(job))
 }
 
-/// A change can run a command as the job's user, or among its private variables.
-pub(crate) fn may_change(state: &State, actor: &Actor, job: &JobId) -> Result<(), Refusal> {
-    let is_running = || state.jobs().get(job).is_some_and(|job| job.is_running());
-    match state.owner_of(job).filter(|owner| owner.is_user || state.has_private_env(job)) {
-        Some(owner) if actor.is_tenant() && is_running() && !actor.owns(state, job) => Err(forbidden(
-            format!("job `{job}` belongs to `{}`; only its owner and operators change it", owner.name),
-        )),
-        _ => Ok(()),
-    }
-}
-
 fn put_job(state: &State, actor: &Actor, request: &Credentials<'_>) -> Result<Verdict, Refusal> {
     let id: JobId = parsed("job_id", request.subject)?;
     let queue = if request.method == "PUT" {
-        parse_json::<JobSpec>(request.body)?.queue.or_else(|| Some(actor.default_queue()))
+        parse_json::<JobSpec>(request.body)?.queue.or_else(|| Some(actor.default_queue(state)))
     } else {
         sees_job(state, actor, id.clone())?;
         parse_json::<PatchJob>(request.body)?.queue
@@ -167,7 +159,7 @@ fn put_job(state: &State, actor: &Actor, request: &Credentials<'_>) -> Result<Ve
     may_use(state, actor, queue.as_ref())?;
     let is_new = is_new_id(state, actor, &id)?;
     Ok(if is_new {
-        Verdict::NewJob(queue.unwrap_or_else(|| actor.default_queue()))
+        Verdict::NewJob(queue.unwrap_or_else(|| actor.default_queue(state)))
     } else {
         Verdict::Allowed
     })
@@ -175,6 +167,7 @@ fn put_job(state: &State, actor: &Actor, request: &Credentials<'_>) -> Result<Ve
 
 /// Refuses the id of a job that the actor may not change.
 pub(crate) fn is_new_id(state: &State, actor: &Actor, id: &JobId) -> Result<bool, Refusal> {
+    may_join_application(state, actor, id)?;
     if !state.jobs().contains_key(id) {
         return Ok(true);
     }
@@ -188,36 +181,20 @@ fn election(state: &State, actor: &Actor, request: &Credentials<'_>) -> Result<V
     let name: ElectionName = parsed("name", request.subject)?;
     let is_campaign = request.route.ends_with("/campaign");
     let named = if is_campaign { queue_of_campaign(state, actor, parse_json(request.body)?)? } else { None };
-    if !request.is_read() {
-        may_change_flink_records(state, actor, &name)?;
+    let is_hidden = is_taken(state, &name) && !actor.sees_election(state, &name);
+    if !request.is_read() && !is_hidden {
+        may_change_election(state, actor, &name)?;
     }
     if actor.sees_election(state, &name) {
         return Ok(Verdict::Allowed);
     }
-    if is_taken(state, &name) {
+    if is_hidden {
         return Err(forbidden(format!("the election name `{name}` is taken; choose another")));
     }
     // The other requests need a term, so they change nothing in an election that does not exist.
     let takes_name = is_campaign || (request.method == "DELETE" && request.route.ends_with("{name}"));
     let owner = named.or_else(|| actor.tenant().cloned()).filter(|_| takes_name);
     Ok(owner.map_or(Verdict::Allowed, |queue| Verdict::Claim(name, queue)))
-}
-
-/// A tenant that writes a Flink application's records can run a program as its owner, among her files.
-fn may_change_flink_records(state: &State, actor: &Actor, election: &ElectionName) -> Result<(), Refusal> {
-    let Some(rest) = election.as_str().strip_prefix("flink.") else { return Ok(()) };
-    let name = rest.strip_suffix(".controller").or(rest.strip_suffix(".inbox")).unwrap_or(rest);
-    let job =
-        |role| JobId::new(&format!("flink.{name}.{role}")).ok().filter(|job| actor.sees_job(state, job));
-    let Some(controller) = job("controller") else { return Ok(()) };
-
-    // With `--flink-token-file`, or after a takeover, its processes act for someone else.
-    let acts_for_owner =
-        job("jobmanagers").is_some_and(|job| state.owner_of(&job) == state.owner_of(&controller));
-    let lines = state.jobs().get(&controller).into_iter().flat_map(|job| job.requirements.values());
-    let mut launches = lines.filter_map(|line| line.requirement.work.as_ref()?.launch.as_ref());
-    let has_private_files = launches.any(|launch| launch.env.contains_key(FILES_VARIABLE));
-    if acts_for_owner || has_private_files { may_change(state, actor, &controller) } else { Ok(()) }
 }
 
 fn is_taken(state: &State, name: &ElectionName) -> bool {

@@ -13,14 +13,17 @@ use super::{Actor, AuthMode};
 use crate::api::render::DATES;
 use crate::api::render::tokens::role_of;
 use crate::api::{Problem, ProblemCode};
+use crate::domain::election::ElectionName;
 use crate::domain::token::{Access, TokenHash};
-use crate::domain::{Command, JobId, TokenCommand};
+use crate::domain::{
+    Command, CredentialCommand, ExtendedCommand, FeatureLevel, JobId, Operation, QueueName, TokenCommand,
+};
 use crate::http::middleware::consistency::has_recovered;
 use crate::http::request::trace::TraceId;
 use crate::http::response::error::Refusal;
 use crate::http::response::{REVISION, Undecided};
 use crate::http::{App, history};
-use crate::leader::Intent;
+use crate::leader::Request;
 
 /// How often an open read checks its token, and how long a follower waits for a token that it does not know.
 const RECHECK_AFTER: Duration = Duration::from_millis(250);
@@ -119,6 +122,10 @@ impl<'a> Visit<'a> {
             Some(actor) => actor,
             None => {
                 let actor = self.actor.insert(authenticate(self.app, request)?);
+                // The request may end the token.
+                if let Some(entry) = &mut self.entry {
+                    entry.user = actor.person(&self.app.state());
+                }
                 within_rate(self.app, actor).map_err(Denied::Refused)?;
                 actor
             }
@@ -154,8 +161,8 @@ impl<'a> Visit<'a> {
             // A deletion gives the name back at once.
             let _share =
                 (request.method != "DELETE").then(|| shares::take_election(app, queue)).transpose()?;
-            let claim = TokenCommand::ClaimElection(name.clone(), [queue.clone()].into());
-            app.submit(None, Intent::Command(Command::Token(claim))).await?;
+            let claim = self.claim(name.clone(), queue.clone());
+            app.submit_request(None, Request::Apply(claim)).await?;
             verdict = self.decide(request);
         }
         match verdict {
@@ -168,6 +175,17 @@ impl<'a> Visit<'a> {
             Ok(Verdict::Claim(..)) | Err(Denied::NotYet) => {
                 Err(Refusal::no_leader("the election changed meanwhile"))
             }
+        }
+    }
+
+    /// An operator who names a queue gives the election to that queue alone.
+    fn claim(&self, name: ElectionName, queue: QueueName) -> Operation {
+        let state = self.app.state();
+        match self.actor.as_ref().filter(|actor| actor.is_tenant()).and_then(|actor| actor.person(&state)) {
+            Some(person) if state.feature_level() >= FeatureLevel::FIVE => {
+                ExtendedCommand::Credential(CredentialCommand::ClaimElection(name, queue, person)).into()
+            }
+            _ => Operation::Released(Command::Token(TokenCommand::ClaimElection(name, [queue].into()))),
         }
     }
 

@@ -50,7 +50,7 @@ pub(crate) async fn put_batch(
     // A repeated submission gets the answer of the first.
     let queue = app.state().jobs().get(&id).filter(|job| job.batch.is_none()).map(|job| job.queue.clone());
     if let Some(queue) = queue {
-        let person = store::person_of(&app.state(), &id);
+        let person = app.state().person_of(&id);
         check(&app, &actor, (&queue, person.as_ref()), &spec, &options).await?;
     }
 

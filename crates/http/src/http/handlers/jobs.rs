@@ -71,7 +71,7 @@ pub(crate) async fn put_job(
         hides_env: private_env,
         name: name.map(|name| name.map(Arc::from)),
     };
-    let queue = queue.unwrap_or_else(|| actor.default_queue());
+    let queue = queue.unwrap_or_else(|| actor.default_queue(&app.state()));
     let command = match fence(query)? {
         None => Command::PutJob { id: id.clone(), queue, priority, job_master_id, lease_ms },
         master => {
@@ -132,7 +132,7 @@ pub(super) fn fence(mut query: QueryParameters) -> Result<Option<crate::domain::
 }
 
 pub(super) fn take_owner(query: &mut QueryParameters) -> Result<Option<Name>, Refusal> {
-    query.take_with("owner", |text| Name::new(text).map_err(|error| error.to_string()))
+    query.take_with("owner", |text| Name::of_person(text).map_err(|error| error.to_string()))
 }
 
 fn lease_ms(lease: Option<DurationText>) -> Result<Option<u64>, Refusal> {

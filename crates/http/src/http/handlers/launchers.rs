@@ -51,8 +51,10 @@ pub(crate) async fn list_launchers(
     match named {
         Some(named) if queues.is_empty() => Err(Refusal::from(&Rejection::UnknownQueue(named))),
         _ => {
-            let body =
-                LauncherOffers { default_queue: Some(actor.default_queue()), ..offers(&state, &queues) };
+            let body = LauncherOffers {
+                default_queue: Some(actor.default_queue(&state)),
+                ..offers(&state, &queues)
+            };
             Ok(Answer::read(state.revision(), body))
         }
     }
@@ -185,8 +187,7 @@ pub(super) fn check_launch(
         Some(rule) if rule.as_owner => "launch",
         _ => return Ok(()),
     };
-    let refusal =
-        refusal_by_all(state, crate::http::store::person_of(state, id).as_ref(), &job.queue, launch);
+    let refusal = refusal_by_all(state, state.person_of(id).as_ref(), &job.queue, launch);
     refusal
         .map_or(Ok(()), |problem| Err(Refusal::invalid(field, format!("no agent can start it: {problem}"))))
 }

@@ -2,6 +2,7 @@
 
 use crate::api::overview::Alarm;
 use crate::domain::election::{ELECTIONS_MAX, TOTAL_BYTES_MAX};
+use crate::domain::people::PEOPLE_MAX;
 use crate::domain::pool::POOLS_MAX;
 use crate::domain::token::TOKENS_MAX;
 use crate::domain::{QueueName, State, limits};
@@ -9,6 +10,8 @@ use crate::http::response::error::way_out;
 use crate::http::{App, store};
 
 const HISTORY: &str = "bytes of history";
+/// What may wait for the store beyond `history_memory`, without an alarm.
+const FILES_IN_FLIGHT_BYTES: u64 = 32 << 20;
 const DROP_ALARM_LASTS_MS: u64 = 86_400_000;
 
 pub(super) struct Table {
@@ -52,6 +55,7 @@ pub(super) fn tables(app: &App) -> Vec<Table> {
         table("elections", state.elections().all().len(), ELECTIONS_MAX),
         table("bytes of records", state.elections().bytes(), TOTAL_BYTES_MAX),
         table("tokens", state.tokens().all().len(), TOKENS_MAX),
+        table("people", state.people().len(), PEOPLE_MAX),
         table("node ids", state.minted_nodes().len(), limits::MINTED_NODES_MAX),
         Table {
             what: HISTORY,
@@ -77,8 +81,11 @@ pub(super) fn alarms(app: &App) -> Vec<Alarm> {
 
     for Table { what, used, max, near_share } in tables(app) {
         // The packed jobs give way as long as the store takes them.
-        let fixed =
-            if what == HISTORY && has_store { used.saturating_sub(history.packed_bytes) } else { used };
+        let fixed = if what == HISTORY && has_store && used < max + FILES_IN_FLIGHT_BYTES {
+            used.saturating_sub(history.packed_bytes)
+        } else {
+            used
+        };
         if fixed > near(max) || near_share.is_some() {
             let share = near_share
                 .map(|queue| format!(", and queue `{queue}` is near its share"))

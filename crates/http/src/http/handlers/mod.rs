@@ -43,6 +43,7 @@ pub mod tokens;
 pub(crate) mod ui;
 pub(crate) mod upgrade;
 pub(crate) mod usage;
+pub mod users;
 
 use super::routes::Route;
 
@@ -86,6 +87,7 @@ pub(super) fn routes() -> impl Iterator<Item = Route> {
         streams::routes(),
         task_managers::routes(),
         tokens::routes(),
+        users::routes(),
         upgrade::routes(),
         usage::routes(),
     ]

@@ -17,7 +17,7 @@ use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
 
 routes! {
-    get_questions: Read, Worker;
+    get_questions: Read, WorkerOnly;
     answer_question: Leader, Worker;
     check_kept_jobs: Leader, Worker;
 }

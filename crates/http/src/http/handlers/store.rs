@@ -10,7 +10,7 @@ use crate::api::store::{ChunkStatus, Dir, DirAccess, DirChunk, NewDir, Pack, Sto
 use crate::api::work_files::StoredDir;
 use crate::domain::token::Access;
 use crate::domain::{AllocationId, JobId, Name, QueueName, Rejection, TaskManagerId};
-use crate::http::access::{Actor, rules};
+use crate::http::access::{Actor, ownership};
 use crate::http::request::extract::{JsonBody, PathParameters, QueryParameters};
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
@@ -36,7 +36,7 @@ fn answer<T>(app: &App, body: T) -> Answer<T> {
 
 /// The queue that the caller's job is going to have.
 fn queue_of(app: &App, actor: &Actor, mut query: QueryParameters) -> Result<QueueName, Refusal> {
-    let queue = query.take("queue")?.unwrap_or_else(|| actor.default_queue());
+    let queue = query.take("queue")?.unwrap_or_else(|| actor.default_queue(&app.state()));
     query.finish()?;
     let state = app.state();
     if !state.queues().contains_key(&queue) || !actor.sees_queue(&state, &queue) {
@@ -141,11 +141,10 @@ fn owner_of(app: &App, actor: &Actor, dir: &NewDir) -> Result<Option<Name>, Refu
     let state = app.state();
     let runs = |job: &JobId| state.jobs().get(job).is_some_and(|job| job.is_running());
     if let Some(job) = dir.job_id.as_ref().filter(|job| runs(job) && actor.sees_job(&state, job)) {
-        rules::may_change(&state, actor, job)?;
-        return Ok(store::person_of(&state, job));
+        ownership::may_change(&state, actor, job)?;
+        return Ok(state.person_of(job));
     }
-    let own = actor.0.as_ref().and_then(|token| state.owner_behind(token));
-    Ok(own.filter(|owner| owner.is_user).map(|owner| owner.name))
+    Ok(actor.person(&state))
 }
 
 /// A chunk of a folder with `access`, for those who could start the job's work from it.
@@ -185,7 +184,7 @@ fn readable_dir(app: &App, actor: &Actor, path: &PathParameters) -> Result<Store
             format!("job `{id}` has no such folder for this token"),
         ));
     }
-    rules::may_change(&state, actor, &id).map(|()| dir)
+    ownership::may_change(&state, actor, &id).map(|()| dir)
 }
 
 fn dir_of(

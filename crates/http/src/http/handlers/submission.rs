@@ -62,7 +62,7 @@ pub(crate) async fn submit_job(
 
 async fn checked(app: &App, actor: &Actor, request: Submission) -> Result<JobSubmission, Refusal> {
     let Submission { job_id: id, queue, priority, name, private_env, files, batch, .. } = request;
-    let queue = queue.unwrap_or_else(|| actor.default_queue());
+    let queue = queue.unwrap_or_else(|| actor.default_queue(&app.state()));
     let must_be_new = id.as_ref().map_or(Ok(true), |id| rules::is_new_id(&app.state(), actor, id))?;
     rules::may_use(&app.state(), actor, Some(&queue))?;
 

@@ -63,10 +63,12 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         "args" | "env" if owner == "Launch" => {
             Rule::Bounded(r"^[^\x00]*$".to_owned(), limits::LAUNCH_BYTES_MAX)
         }
-        "queues" if owner.contains("Token") || owner.contains("Invitation") => Rule::Name(""),
+        "queues" if ["Token", "Invitation", "User"].iter().any(|part| owner.contains(part)) => Rule::Name(""),
         "queues" | "launcher_queues" if matches!(owner, "RegisterTaskManager" | "PoolSpec") => Rule::Name(""),
         "name" if owner == "CreateToken" => Rule::Key,
-        "user" | "owner" => Rule::Key,
+        "user" | "owner" | "unix_user" => {
+            Rule::Bounded(patterns::key().replace(":-]", ":@-]"), limits::NAME_BYTES_MAX)
+        }
         "by" => Rule::OneOf(&["queue", "owner", "day"]),
         "secret" => Rule::Bounded("^[0-9a-fA-F]{32,}$".to_owned(), 256),
         "token" | "renewal_key" => Rule::Bounded("^[!-~]{32,}$".to_owned(), 256),

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use super::Transaction;
-use super::shape::{check_room, invalid};
+use super::shape::{check_length, check_room, invalid};
 use crate::domain::model::credentials::{INVITATIONS_MAX, InvitedWorker, MACHINE_TOKENS_MAX};
-use crate::domain::token::{Access, Token, TokenHash, TokenId};
+use crate::domain::token::{Access, TOKEN_QUEUES_MAX, Token, TokenHash, TokenId};
 use crate::domain::{
-    Acceptor, CredentialCommand, Invitation, Invitee, Name, NewToken, Rejection, Reply, TaskManagerId,
-    Unaccepted,
+    Acceptor, CredentialCommand, FeatureLevel, Invitation, Name, NewToken, Rejection, Reply,
+    TaskManagerId, Unaccepted,
 };
 
 fn refused(cause: Unaccepted) -> Rejection {
@@ -19,6 +19,10 @@ impl Transaction<'_> {
     pub(super) fn credential_command(&mut self, command: &CredentialCommand) -> Result<Reply, Rejection> {
         match command {
             CredentialCommand::CreateToken(token, user) => drop(self.create_token_of(token, Some(user))?),
+            CredentialCommand::ChangePerson(name, patch) => self.change_person(name, patch)?,
+            CredentialCommand::ClaimElection(name, queue, person) => {
+                self.claim_election_for(name, queue, person)?
+            }
             CredentialCommand::Invite(invitation) => self.invite(invitation)?,
             CredentialCommand::RevokeInvitation(id) => {
                 let known = self.state.extension.credentials.invitations.get_mut(id);
@@ -41,12 +45,21 @@ impl Transaction<'_> {
         if !is_new && self.state.user_of(token) != user {
             return Err(invalid("token", "another token has this text"));
         }
+        user.map_or(Ok(()), |user| self.check_person(user))?;
         self.create_token(token)?;
+        if let Some(user) = user.filter(|user| !self.state.people().contains_key(*user)) {
+            self.note_person(user, &token.access);
+        }
         self.state.extension.credentials.users.extend(user.map(|user| (token.hash.id(), user.clone())));
         Ok(is_new)
     }
 
     fn invite(&mut self, invitation: &Arc<Invitation>) -> Result<(), Rejection> {
+        if let Some((name, access)) = invitation.person() {
+            self.check_person(name)?;
+            check_length("queues", self.person_with(name, access).queues.len(), TOKEN_QUEUES_MAX)?;
+        }
+
         let all = &mut self.state.extension.credentials.invitations;
         if let Some(known) = all.get(&invitation.hash.id()) {
             let is_same = (known.hash, &known.invitee) == (invitation.hash, &invitation.invitee);
@@ -60,15 +73,19 @@ impl Transaction<'_> {
         }
         check_room("invitations", all.len(), INVITATIONS_MAX)?;
         all.insert(invitation.hash.id(), Arc::clone(invitation));
+
+        if let Some((name, access)) = invitation.person() {
+            self.note_person(name, access);
+            if matches!(access, Access::Tenant(_)) {
+                self.update_logins(name);
+            }
+        }
         Ok(())
     }
 
     fn accept(&mut self, hash: &TokenHash, acceptor: &Acceptor, new: NewToken) -> Result<(), Rejection> {
         let token = self.state.invited_token(hash, acceptor, new).map_err(refused)?;
-        let user = self.state.invitation(hash).and_then(|invitation| match &invitation.invitee {
-            Invitee::Person { name, is_user: true, .. } => Some(name.clone()),
-            _ => None,
-        });
+        let user = self.state.invitation(hash).and_then(Invitation::person).map(|(name, _)| name.clone());
         if !self.create_token_of(&token.into(), user.as_ref())? {
             return Ok(());
         }
@@ -103,13 +120,23 @@ impl Transaction<'_> {
         }
     }
 
-    /// A revoked worker must not get another token with its key.
+    /// A revoked worker must not get another token with its key, or act with the tokens of its work.
     pub(super) fn end_credentials_of(&mut self, token: &Token) {
         self.state.extension.credentials.users.remove(&token.hash.id());
         if let Access::Worker(id) = &token.access
             && self.state.is_renewed(token)
         {
             self.remove_invited_worker(id);
+            if self.state.feature_level() >= FeatureLevel::FIVE {
+                let held: Vec<_> = self
+                    .state
+                    .task_managers
+                    .get(id)
+                    .into_iter()
+                    .flat_map(|own| own.slots.allocations().copied())
+                    .collect();
+                held.into_iter().for_each(|allocation| self.remove_allocation_token(allocation));
+            }
         }
     }
 }

@@ -214,7 +214,7 @@ impl Transaction<'_> {
         let has_bulk = |id: &&JobId| {
             history.jobs.get(id).is_some_and(|job| job.inputs.is_some() || !job.attempts.is_empty())
         };
-        let drops_jobs = history.jobs.len() > limits::JOBS_MAX;
+        let drops_jobs = history.has_too_many_jobs();
         let oldest = history.by_end.iter().map(|(_, id)| id).filter(|id| drops_jobs || has_bulk(id));
 
         for id in oldest.take(limits::EXPIRED_PER_COMMAND_MAX).cloned().collect::<Vec<_>>() {
@@ -223,7 +223,7 @@ impl Transaction<'_> {
                 return;
             }
             history.dropped_at = Some(self.state.now);
-            if history.jobs.len() > limits::JOBS_MAX {
+            if history.has_too_many_jobs() {
                 self.forget_packed(&id);
             } else if history.bulk_bytes > BULK_BYTES_MAX
                 && let Some(record) = history.remove(&id)

@@ -42,6 +42,10 @@ impl Transaction<'_> {
         if let Some(Some(name)) = &patch.name {
             check_job_name(name)?;
         }
+        // Her request may have been on its way when she was disabled.
+        if let (Some(owner), true) = (&patch.owner, patch.is_owned_by_user) {
+            self.check_enabled(owner)?;
+        }
         if patch.must_be_new && self.state.jobs.contains_key(id) {
             return Err(invalid("job_id", "another job has just taken it"));
         }

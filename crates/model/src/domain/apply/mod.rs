@@ -26,6 +26,7 @@ mod jobs;
 mod machines;
 mod moves;
 mod notices;
+mod people;
 mod placing;
 mod pools;
 mod queues;

@@ -59,7 +59,11 @@ impl State {
 impl Transaction<'_> {
     pub(super) fn raise_feature_level(&mut self, level: FeatureLevel) -> Result<Reply, Rejection> {
         if is_supported_raise(self.state.feature_level(), level) {
+            let gets_people = self.state.feature_level() < FeatureLevel::FIVE && level >= FeatureLevel::FIVE;
             self.state.level_2.feature_level = level;
+            if gets_people {
+                self.create_people();
+            }
             let now = self.state.now;
             self.state.queues.values_mut().for_each(|queue| queue.meter.advance(&queue.used, now));
             self.open_accounts();

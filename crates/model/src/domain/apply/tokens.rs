@@ -80,6 +80,7 @@ impl Transaction<'_> {
         if slot.work.as_ref().is_none_or(|work| work.launch.is_none()) {
             return Err(invalid("allocation_id", "only launched work gets a token"));
         }
+        state.person_of(&slot.job).map_or(Ok(()), |person| self.check_enabled(&person))?;
         let (id, tokens) = (hash.id(), state.tokens());
         if tokens.of_allocations.get(allocation) == Some(&id) {
             return Ok(());
@@ -113,6 +114,7 @@ impl Transaction<'_> {
 
     /// Frees the name of an election that is about to be deleted.
     pub(super) fn disown_election(&mut self, name: &ElectionName) {
+        self.state.extension.credentials.election_people.remove(name);
         let is_charged = self.state.feature_level() >= crate::domain::FeatureLevel::THREE
             && self.state.elections().get(name).is_some();
         let tokens = &mut self.state.level_2.tokens;
@@ -134,7 +136,11 @@ impl Transaction<'_> {
         true
     }
 
-    fn claim_election(&mut self, name: &ElectionName, queues: &BTreeSet<QueueName>) -> Result<(), Rejection> {
+    pub(super) fn claim_election(
+        &mut self,
+        name: &ElectionName,
+        queues: &BTreeSet<QueueName>,
+    ) -> Result<(), Rejection> {
         check_length("queues", queues.len(), TOKEN_QUEUES_MAX)?;
         let exists = self.state.elections().get(name).is_some_and(|election| !election.is_deleted);
         let owners = &mut self.state.level_2.tokens.election_owners;

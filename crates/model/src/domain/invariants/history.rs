@@ -2,6 +2,7 @@
 
 use super::{Checked, Finding, require};
 use crate::domain::history::{Counts, Fingerprint};
+use crate::domain::limits::to_u64;
 use crate::domain::model::dates::CORRECTIONS_MAX;
 
 pub(super) fn a_job_is_in_one_place(state: &Checked<'_>) -> Finding {
@@ -20,11 +21,12 @@ pub(super) fn a_job_is_in_one_place(state: &Checked<'_>) -> Finding {
     }
     for segment in state.each(history.segments.values()) {
         let listed = segment.fingerprints.len() / size_of::<Fingerprint>();
-        require(listed as u64 == segment.counts.total(), || format!("{} is miscounted", segment.file.key))?;
+        require(to_u64(listed) == segment.counts.total(), || format!("{} is miscounted", segment.file.key))?;
         counts.add(&segment.counts);
     }
 
-    let users: usize = history.shared.values().map(|(users, _)| *users as usize).sum();
+    let users: usize =
+        history.shared.values().map(|(users, _)| usize::try_from(*users).unwrap_or(usize::MAX)).sum();
     let is_counted = counts == history.counts && users == uses && history.jobs.len() == history.by_end.len();
     require(is_counted, || "the history is miscounted".to_owned())?;
     let corrections = &state.dates().0;

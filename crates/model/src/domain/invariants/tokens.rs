@@ -1,9 +1,9 @@
 //! The invariants of tokens and invitations.
 
 use super::{Checked, Finding, require};
-use crate::domain::Invitee;
 use crate::domain::model::credentials::{INVITATIONS_MAX, MACHINE_TOKENS_MAX};
 use crate::domain::token::{Access, OWNED_ELECTIONS_MAX, TOKENS_MAX};
+use crate::domain::{FeatureLevel, Invitee};
 
 pub(super) fn tokens_are_consistent(state: &Checked<'_>) -> Finding {
     let tokens = state.tokens();
@@ -42,7 +42,19 @@ pub(super) fn rights_end_with_their_subjects(state: &Checked<'_>) -> Finding {
 pub(super) fn credentials_agree_with_their_tokens(state: &Checked<'_>) -> Finding {
     let credentials = &state.extension.credentials;
     let tokens = state.tokens().all();
-    for (id, _) in state.each(&credentials.users) {
+    for (name, _) in state.each(&credentials.election_people) {
+        require(state.tokens().owner_of(name).is_some(), || format!("election {name} has left its owner"))?;
+    }
+    for (id, token) in state.each(&state.tokens().of_work) {
+        let is_disabled = state.person_behind(token).is_some_and(|name| state.is_disabled(&name));
+        require(!is_disabled, || format!("token {id} acts for a disabled person"))?;
+    }
+    for (id, user) in state.each(&credentials.users) {
+        let is_enabled = state
+            .people()
+            .get(user)
+            .map_or(state.feature_level() < FeatureLevel::FIVE, |person| !person.is_disabled);
+        require(is_enabled, || format!("the user of token {id} is unknown or disabled"))?;
         require(tokens.contains_key(id), || format!("token {id} has left its user"))?;
     }
     for (id, worker) in state.each(&credentials.workers) {

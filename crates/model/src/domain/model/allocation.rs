@@ -243,8 +243,10 @@ impl EndReason {
     /// Whether the agent has refused what the job asked for. Released agents say so only in words.
     #[doc(hidden)] // Internal.
     pub fn is_fault_of_job(&self) -> bool {
+        let causes =
+            ["the variable `", "`stop_grace_max`", "runs work as its owner, but", super::people::IS_DISABLED];
         self.has_unusable_image()
-            || matches!(self, Self::StartFailed(detail) if detail.contains("the variable `") || detail.contains("`stop_grace_max`"))
+            || matches!(self, Self::StartFailed(detail) if causes.iter().any(|cause| detail.contains(cause)))
     }
 
     pub(crate) fn has_unusable_image(&self) -> bool {

@@ -5,9 +5,12 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::codec::level_5;
 use crate::collections::cow_map::CowMap;
+use crate::domain::election::ElectionName;
+use crate::domain::people::{Person, PersonPatch};
 use crate::domain::token::{ALLOCATION_TOKEN_PREFIX, Access, Token, TokenHash, TokenId};
-use crate::domain::{AllocationId, JobId, LogicalTime, Name, State, TaskManagerId};
+use crate::domain::{AllocationId, JobId, LogicalTime, Name, QueueName, State, TaskManagerId};
 
 /// Invitations that the state holds. Ended ones stay until a new one needs the room.
 pub(crate) const INVITATIONS_MAX: usize = 10_000;
@@ -111,6 +114,10 @@ pub enum CredentialCommand {
     Accept(TokenHash, Acceptor, NewToken),
     /// Gives a token to the worker whose key has this hash.
     Renew(TaskManagerId, TokenHash, NewToken),
+    /// Changes a person, and her tokens, invitations and jobs with her.
+    ChangePerson(#[serde(with = "level_5::variant")] Name, PersonPatch),
+    /// Gives a free election name to a queue and a person.
+    ClaimElection(#[serde(with = "level_5::variant")] ElectionName, QueueName, Name),
 }
 
 /// Why an invitation or a key gives no token.
@@ -149,6 +156,10 @@ pub(in crate::domain) struct Credentials {
     pub(in crate::domain) invitations: CowMap<TokenId, Arc<Invitation>>,
     pub(in crate::domain) workers: CowMap<TaskManagerId, InvitedWorker>,
     pub(in crate::domain) users: CowMap<TokenId, Name>,
+    #[serde(with = "level_5")]
+    pub(in crate::domain) people: CowMap<Name, Arc<Person>>,
+    #[serde(with = "level_5")]
+    pub(in crate::domain) election_people: CowMap<ElectionName, Name>,
 }
 
 /// The owner of a job.
@@ -203,6 +214,11 @@ impl State {
                 new.token(name.clone(), Access::Admin, Some(JOIN_TOKEN_MS))
             }
             (Invitee::Worker, Acceptor::Worker(id, _)) => new.of_worker(id),
+            (Invitee::Person { name, is_user: true, access: Access::Tenant(_) }, Acceptor::Person)
+                if let Some(person) = self.people().get(name) =>
+            {
+                new.token(name.clone(), Access::Tenant(person.queues.iter().cloned().collect()), None)
+            }
             (Invitee::Person { name, access, .. }, Acceptor::Person) => {
                 new.token(name.clone(), access.clone(), None)
             }

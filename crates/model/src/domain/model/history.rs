@@ -11,6 +11,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use self::packing::{PackedJob, Record, Summary};
+use crate::domain::limits::to_u64;
 use crate::domain::{
     BatchJob, BatchPhase, CowMap, CowSet, FeatureLevel, FilesId, JobId, LogicalTime, Name, QueueName, State,
     limits,
@@ -23,6 +24,7 @@ const RECENT_MS: u64 = 600_000;
 const BYTES_PER_RECENT: u64 = 256 << 10;
 /// Without a store, so many bytes of input files and attempts stay. Release 0.4 had no room for more.
 pub(in crate::domain) const BULK_BYTES_MAX: u64 = 384 << 20;
+const MEMORY_BYTES_MAX: u64 = 2 << 30;
 
 /// The settings `job_retention` and `history_memory`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,10 +39,10 @@ impl HistorySettings {
 
     /// The setting that is out of its range.
     pub fn out_of_range(self) -> Option<(&'static str, &'static str)> {
-        if !(1_000..=3_653 * 86_400_000).contains(&self.retention_ms) {
+        if !(1_000..=3_650 * 86_400_000).contains(&self.retention_ms) {
             return Some(Self::RANGES[0]);
         }
-        (self.memory_bytes > 2 << 30).then_some(Self::RANGES[1])
+        (self.memory_bytes > MEMORY_BYTES_MAX).then_some(Self::RANGES[1])
     }
 }
 
@@ -200,13 +202,18 @@ impl History {
 
     /// What counts against `history_memory`.
     pub fn bytes(&self) -> u64 {
-        self.packed_bytes + self.segments.values().map(|segment| segment.bytes() as u64).sum::<u64>()
+        self.packed_bytes + self.segments.values().map(|segment| to_u64(segment.bytes())).sum::<u64>()
     }
 
     /// Whether a cluster without a store must drop something.
     pub fn must_drop(&self) -> bool {
         self.packed_bytes > self.settings.memory_bytes
-            && (self.jobs.len() > limits::JOBS_MAX || self.bulk_bytes > BULK_BYTES_MAX)
+            && (self.has_too_many_jobs() || self.bulk_bytes > BULK_BYTES_MAX)
+    }
+
+    /// Jobs whose variables all differ reach the second bound first.
+    pub(in crate::domain) fn has_too_many_jobs(&self) -> bool {
+        self.jobs.len() > limits::JOBS_MAX || self.packed_bytes > MEMORY_BYTES_MAX
     }
 
     /// A job in memory, with what it shares.
@@ -225,7 +232,7 @@ impl History {
         }
 
         self.packed_bytes += record.job.bytes();
-        self.bulk_bytes += record.job.attempts.len() as u64;
+        self.bulk_bytes += to_u64(record.job.attempts.len());
         self.counts.add(&Counts::one(&record.job.summary));
         self.by_end.insert((record.job.summary.ended_at, record.id.clone()));
         self.jobs.insert(record.id, record.job);
@@ -243,7 +250,7 @@ impl History {
         }
 
         self.packed_bytes -= record.job.bytes();
-        self.bulk_bytes -= record.job.attempts.len() as u64;
+        self.bulk_bytes -= to_u64(record.job.attempts.len());
         self.counts.subtract(&Counts::one(&record.job.summary));
         self.by_end.remove(&(record.job.summary.ended_at, id.clone()));
         self.jobs.remove(id);
@@ -251,9 +258,9 @@ impl History {
     }
 
     fn count_shared(&mut self, job: &PackedJob, hash: FilesId, bytes: &Bytes, change: fn(u64, u64) -> u64) {
-        self.packed_bytes = change(self.packed_bytes, bytes.len() as u64 + 128);
+        self.packed_bytes = change(self.packed_bytes, to_u64(bytes.len()) + 128);
         if job.inputs == Some(hash) {
-            self.bulk_bytes = change(self.bulk_bytes, bytes.len() as u64);
+            self.bulk_bytes = change(self.bulk_bytes, to_u64(bytes.len()));
         }
     }
 
@@ -271,6 +278,21 @@ impl State {
         &self.extension.history
     }
 
+    /// The entries of each table that evicts by itself.
+    #[doc(hidden)] // Internal.
+    pub fn evicting_tables(&self) -> [(&'static str, u64); 8] {
+        [
+            ("attempts", self.extension.attempts.count),
+            ("cordons", to_u64(self.kept_cordons().by_id().len())),
+            ("date_corrections", to_u64(self.dates().0.len())),
+            ("deleted_jobs", to_u64(self.indexes.finished.len())),
+            ("ended_allocations", to_u64(self.ended.len())),
+            ("history_files", to_u64(self.history().segments.len())),
+            ("invitations", to_u64(self.invitations().len())),
+            ("usage_rows", to_u64(self.extension.usage.days.rows.len())),
+        ]
+    }
+
     /// When the oldest ended batch leaves the working state.
     pub(in crate::domain) fn packs_at(&self) -> Option<LogicalTime> {
         let (ended_at, _) = self.indexes.packable.iter().next()?;
@@ -280,7 +302,7 @@ impl State {
 
         let settings = self.history().settings;
         let are_many =
-            self.indexes.packable.len() as u64 > RECENT_MAX.min(settings.memory_bytes / BYTES_PER_RECENT);
+            to_u64(self.indexes.packable.len()) > RECENT_MAX.min(settings.memory_bytes / BYTES_PER_RECENT);
         let input_bytes: u64 = self.input_bytes_by_queue().map(|(_, bytes)| bytes).sum();
         let is_urgent = are_many || input_bytes > limits::INPUT_BYTES_TOTAL_MAX / 4;
         Some(ended_at.after(if is_urgent { 0 } else { RECENT_MS.min(settings.retention_ms) }))

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use uuid::Uuid;
 
-use crate::codec::level_2;
+use crate::codec::{level_2, level_5};
 use crate::domain::limits;
 
 /// Why a text is not a name.
@@ -54,6 +54,8 @@ enum Alphabet {
     WithColon,
     /// For keys with a prefix, as in Kubernetes.
     WithColonAndSlash,
+    /// For people, from feature level 5 on.
+    WithAt,
 }
 
 impl Alphabet {
@@ -61,7 +63,8 @@ impl Alphabet {
         byte.is_ascii_alphanumeric()
             | matches!(byte, b'.' | b'_' | b'-')
             | ((byte == b':') & (self >= Self::WithColon))
-            | ((byte == b'/') & (self == Self::WithColonAndSlash))
+            | ((byte == b'/') & (self >= Self::WithColonAndSlash))
+            | ((byte == b'@') & (self == Self::WithAt))
     }
 }
 
@@ -103,6 +106,12 @@ impl Name {
         Self::checked(text, Alphabet::WithColonAndSlash)
     }
 
+    /// The name of a person, which may also have `@`.
+    #[doc(hidden)] // Internal.
+    pub fn of_person(text: &str) -> Result<Self, NameError> {
+        Self::checked(text, Alphabet::WithAt)
+    }
+
     fn checked(text: &str, alphabet: Alphabet) -> Result<Self, NameError> {
         let name = Self::stored(text, alphabet)?;
         let is_cut = |part: &[u8]| matches!(part, b"" | b"." | b"..");
@@ -131,6 +140,9 @@ impl Name {
         let is_stored = !deserializer.is_human_readable();
         let Text(text) = Text::deserialize(deserializer)?;
         let name = match is_stored {
+            true if alphabet == Alphabet::WithColonAndSlash && level_5::is_in_use() => {
+                Self::stored(&text, Alphabet::WithAt)
+            }
             true if level_2::is_in_use() => Self::stored(&text, alphabet),
             true => Self::stored(&text, Alphabet::Plain),
             false => Self::checked(&text, alphabet),
@@ -139,9 +151,9 @@ impl Name {
     }
 
     fn write<S: Serializer>(&self, serializer: S, alphabet: Alphabet) -> Result<S::Ok, S::Error> {
-        let is_new = |found: bool, byte: u8| found | matches!(byte, b':' | b'/');
+        let is_new = |found: bool, byte: u8| found | matches!(byte, b':' | b'/' | b'@');
         if alphabet != Alphabet::Plain && self.0.bytes().fold(false, is_new) {
-            level_2::note_needed();
+            if self.0.contains('@') { level_5::note_needed() } else { level_2::note_needed() }
         }
         serializer.serialize_str(&self.0)
     }

@@ -20,6 +20,7 @@ pub(super) mod kept_for;
 pub(super) mod launchers;
 pub(super) mod machine_health;
 pub mod moves;
+pub mod people;
 pub mod pool;
 pub mod queue;
 pub mod resource_kind;

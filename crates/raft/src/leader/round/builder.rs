@@ -328,7 +328,13 @@ impl BatchBuilder {
             self.shared.alarms.note_duplicate_id(id, self.shared.deps.clock.now());
         }
         if let Err(Rejection::TaskManagerIdInUse(_) | Rejection::WorkMayStillRun(_)) = &*outcome.result {
-            self.session.leases.held().replaced.insert(id.clone(), self.shared.deps.clock.now());
+            let now = self.shared.deps.clock.now();
+            let last_try = self.session.leases.held().replaced.insert(id.clone(), now);
+            // A heartbeat between two tries shows that the registered agent lives too.
+            let silence = self.session.leases.silent_for(id, now);
+            if last_try.zip(silence).is_some_and(|(tried, silence)| tried + silence < now) {
+                self.shared.alarms.note_duplicate_id(id, now);
+            }
         }
         let Ok(Reply::TaskManagerRegistered { epoch, .. }) = &*outcome.result else { return };
         let state = self.speculation.state();

@@ -91,7 +91,13 @@ mod tests {
     fn it_follows_the_specification_and_mounts_parents_first() {
         let mounts = vec![Mount::at_same_path("/data/job/work", false), Mount::at_same_path("/data", true)];
         let plan = ContainerPlan { mounts, ..ContainerPlan::default() };
-        let own = Specification { plan: &plan, is_crun: true, ids: (7, 8), shared_memory_bytes: 1 << 30 };
+        let own = Specification {
+            plan: &plan,
+            is_crun: true,
+            ids: Some((7, 8)),
+            limits: Vec::new(),
+            shared_memory_bytes: 1 << 30,
+        };
         let read: oci_spec::runtime::Spec = serde_json::from_value(own.to_json()).unwrap();
         let mounts = read.mounts().as_ref().unwrap();
         let place =

@@ -20,6 +20,8 @@ use crate::client::saved::stored_secret;
 use crate::server::{given_invitation, text_file};
 
 /// Accept a user's invitation, and store the cluster as the current context
+///
+/// With `--servers`, the context keeps that address: a tunnel or a load balancer.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Login {
     /// File with the invitation [default: the text of SLOTKEEPER_INVITE, or else standard input]
@@ -45,6 +47,15 @@ pub(in crate::cli) struct Logout {
 pub(in crate::cli) enum ContextsVerb {
     /// List the clusters that you have logged in to
     List,
+    /// Give the current context other addresses, as after a restore; it keeps its CA and token
+    SetServers {
+        /// The addresses
+        #[arg(value_name = "HOST:PORT", required = true, value_delimiter = ',', value_parser = super::secured_address)]
+        addresses: Vec<String>,
+        /// Keep them, for a tunnel or a load balancer [default: follow the cluster's members]
+        #[arg(long)]
+        fixed: bool,
+    },
     /// Make a context the current one; SLOTKEEPER_CONTEXT does so for one command
     Use {
         /// The context
@@ -67,6 +78,11 @@ fn contexts() -> Result<Contexts, Failure> {
 fn listed(all: &Contexts, name: String) -> Listed {
     let servers = all.named(&name).servers().unwrap_or_default();
     Listed { current: all.current_name().as_ref() == Some(&name), name, servers }
+}
+
+fn current_name(all: &Contexts) -> Result<String, Failure> {
+    let name = all.current_name().and_then(|name| context_name(&name).ok());
+    name.ok_or_else(|| Failure::new(Exit::Refused, "there is no current context"))
 }
 
 fn check_exists(all: &Contexts, name: &str) -> Result<(), Failure> {
@@ -112,7 +128,15 @@ pub(in crate::cli) async fn login(verb: &Login, context: &Context) -> Result<(),
     let file = verb.invite_file.as_deref();
     let given = given_invitation(file, InvitationKind::User)
         .filter(|_| file.is_none_or(|file| file.as_os_str() != "-"));
-    let line = given.unwrap_or_else(|| from_input(context)).map_err(Failure::usage)?;
+    let mut line = given.unwrap_or_else(|| from_input(context)).map_err(Failure::usage)?;
+    // The variable may be left from another cluster, so it only gives a warning.
+    let is_variable =
+        std::env::var("SLOTKEEPER_SERVERS").is_ok_and(|value| value == context.named_servers.join(","));
+    let is_fixed = !context.named_servers.is_empty() && !is_variable;
+    if is_fixed {
+        line.servers = super::named_addresses(context)?;
+    }
+
     let all = contexts()?;
     if let Some(name) = verb.name.as_ref().filter(|name| all.named(name).exists()) {
         let hint = format!("choose another name, or run `slotkeeper logout {name}`");
@@ -128,10 +152,11 @@ pub(in crate::cli) async fn login(verb: &Login, context: &Context) -> Result<(),
     })?;
     let person = &accepted.details.name;
     let cluster = hex::encode(&line.fingerprint[..4]);
-    let default = context_name(&format!("{person}-{cluster}")).unwrap_or(cluster);
+    let default = context_name(&format!("{person}-{cluster}").replace('@', "-")).unwrap_or(cluster);
     // A second token of the same person may have fewer rights than the first.
     let mut free = std::iter::once(default.clone()).chain((2..).map(|number| format!("{default}-{number}")));
     let name = verb.name.clone().or_else(|| free.find(|name| !all.named(name).exists())).unwrap_or(default);
+    all.named(&name).set_servers(&line.servers, is_fixed).map_err(unwritable)?;
     all.named(&name).save(&accepted, &token).and_then(|()| all.choose(&name)).map_err(unwritable)?;
     std::fs::remove_file(&pending).map_err(unwritable)?;
     let sentence =
@@ -143,8 +168,7 @@ pub(in crate::cli) async fn login(verb: &Login, context: &Context) -> Result<(),
 
 pub(in crate::cli) async fn logout(verb: &Logout, context: &Context) -> Result<(), Failure> {
     let all = contexts()?;
-    let name = verb.name.clone().or_else(|| context_name(&all.current_name()?).ok());
-    let name = name.ok_or_else(|| Failure::new(Exit::Refused, "there is no current context"))?;
+    let name = verb.name.clone().map_or_else(|| current_name(&all), Ok)?;
     check_exists(&all, &name)?;
     match context.of_saved(all.named(&name), Credentials::default()) {
         Ok(own) => revoke(&own).await?,
@@ -192,6 +216,15 @@ pub(in crate::cli) fn run(verb: &ContextsVerb, context: &Context) -> Result<(), 
                 }
                 table.render()
             });
+        }
+        ContextsVerb::SetServers { addresses, fixed } => {
+            let name = current_name(&all)?;
+            check_exists(&all, &name)?;
+            all.named(&name).set_servers(addresses, *fixed).map_err(unwritable)?;
+            context.printer.done(
+                &listed(&all, name.clone()),
+                &format!("the context `{name}` uses {}", addresses.join(",")),
+            );
         }
         ContextsVerb::Use { name } => {
             check_exists(&all, name)?;

@@ -35,9 +35,9 @@ enum Invitee {
     /// For one `slotkeeper login`
     User {
         /// The owner of the person's jobs; with `as_owner`, also the Unix user
-        #[arg(value_parser = Name::new)]
+        #[arg(value_parser = Name::of_person)]
         name: Name,
-        /// A queue, with the queues below it; repeatable. A missing one is created
+        /// A queue, with the queues below it; repeatable. It joins her other queues, and is created if missing
         #[arg(long = "queue", value_name = "QUEUE", value_delimiter = ',', required_unless_present = "role")]
         queues: Vec<QueueName>,
         /// viewer, tenant, operator or admin [default: tenant]
@@ -111,6 +111,11 @@ pub(in crate::cli) async fn run(verb: &Invitations, context: &Context) -> Result
             let id = id_of(id, &all)?;
             let revoked = context.client.revoke_invitation(&id).await?;
             context.printer.done(&revoked, &format!("invitation {id} is revoked"));
+            if let (Some(name), false) = (&revoked.name, revoked.queues.is_empty()) {
+                context.printer.talk(&format!(
+                    "`{name}` keeps its queues; `slotkeeper users set {name} --queue QUEUE` changes them"
+                ));
+            }
         }
     }
     Ok(())
@@ -159,7 +164,8 @@ fn not_accepted(error: ConnectError, refused: Exit) -> Failure {
         }
         ConnectError::Cluster(ClientError::Refused(problem)) => Failure::new(refused, problem.detail),
         ConnectError::Cluster(error) => Failure::from(error).with_hint(
-            "the servers that the invitation names must be running, and this machine's clock must be right",
+            "the servers that the invitation names must be running, and this machine's clock must be right; \
+             `--servers` names a tunnel or a load balancer, whose host the servers need as `--tls-name`",
         ),
         other => Failure::usage(other.to_string()),
     }
@@ -167,4 +173,19 @@ fn not_accepted(error: ConnectError, refused: Exit) -> Failure {
 
 fn unwritable(error: std::io::Error) -> Failure {
     Failure::new(Exit::Unavailable, error.to_string())
+}
+
+/// An address as a context stores it.
+fn secured_address(text: &str) -> Result<String, &'static str> {
+    let address = text.trim().trim_start_matches("https://").trim_end_matches('/');
+    let has_port =
+        address.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
+    let is_valid = has_port && !address.contains(['/', ' ']);
+    is_valid
+        .then(|| address.to_owned())
+        .ok_or("a server of a cluster with invitations is HOST:PORT or https://HOST:PORT")
+}
+
+fn named_addresses(context: &Context) -> Result<Vec<String>, Failure> {
+    context.named_servers.iter().map(|server| secured_address(server).map_err(Failure::usage)).collect()
 }

@@ -63,17 +63,38 @@ impl InvitedWorker {
             let line = invitation.unwrap_or_else(|| Err("the invitation is missing".to_owned()));
             return self.accept(&line.map_err(Failure::usage)?, context).await;
         }
-        let obstacle = match self.renew(&self.context(context)?.client.with_deadline(START_DEADLINE)).await {
-            Ok(pause) => return Ok(pause),
-            Err(obstacle) => obstacle,
-        };
+        // The key replaces a token that is lost.
+        stored_secret(&self.saved.token_file()).map_err(unwritable)?;
+        self.saved.unfix().map_err(unwritable)?;
+        if let Some(fixed) = fixed_servers(&self.saved.servers().unwrap_or_default(), context)? {
+            self.saved.fix(&fixed).map_err(unwritable)?;
+        }
+
         let is_new = |line: &InvitationLine| {
             let (path, text) = self.joined_with(line);
             std::fs::read_to_string(path).ok() != Some(text)
         };
+        let invitation = invitation.and_then(Result::ok).filter(is_new);
+        let is_foreign =
+            invitation.as_ref().is_some_and(|line| self.saved.is_other_cluster(line.fingerprint));
+        let obstacle = match self.renew(&self.context(context)?.client.with_deadline(START_DEADLINE)).await {
+            Ok(_) if is_foreign => {
+                let hint = format!(
+                    "to stay, leave it out; to move, drain this worker and remove {}",
+                    self.saved.0.display()
+                );
+                return Err(Failure::usage(
+                    "the invitation is of another cluster than the one that this worker has joined",
+                )
+                .with_hint(hint));
+            }
+            Ok(pause) => return Ok(pause),
+            Err(obstacle) => obstacle,
+        };
+
         let accepted = match invitation {
-            Some(Ok(line)) if is_new(&line) => Some(self.accept(&line, context).await),
-            _ => None,
+            Some(line) => Some(self.accept(&line, context).await),
+            None => None,
         };
         match (accepted, obstacle) {
             (Some(Ok(pause)), _) => Ok(pause),
@@ -88,6 +109,11 @@ impl InvitedWorker {
     }
 
     async fn accept(&self, line: &InvitationLine, context: &Context) -> Result<Duration, Failure> {
+        let fixed = fixed_servers(&line.servers, context)?;
+        let line = &InvitationLine {
+            servers: fixed.clone().unwrap_or_else(|| line.servers.clone()),
+            ..line.clone()
+        };
         let token = Secret::generate();
         let request = AcceptInvitation {
             task_manager_id: Some(self.id.clone()),
@@ -99,7 +125,9 @@ impl InvitedWorker {
             .await
             .map_err(|error| not_accepted(error, Exit::Usage))?;
         let (path, text) = self.joined_with(line);
+        self.saved.unfix().map_err(unwritable)?;
         self.saved.save(&accepted, &token).and_then(|()| write_private(&path, &text)).map_err(unwritable)?;
+        fixed.map_or(Ok(()), |fixed| self.saved.fix(&fixed)).map_err(unwritable)?;
         info!("this worker has joined; its next start needs no invitation");
         Ok(pause_for(&accepted.details))
     }
@@ -161,4 +189,11 @@ fn pause_for(token: &TokenDetails) -> Duration {
     let life_ms =
         token.expires_at.map_or(u64::MAX, |end| end.unix_ms.saturating_sub(token.created_at.unix_ms));
     Duration::from_millis(life_ms) / RENEW_AFTER_ONE_IN
+}
+
+/// The addresses of `--servers`, unless they name one of `members`: such a worker follows the others too.
+fn fixed_servers(members: &[String], context: &Context) -> Result<Option<Vec<String>>, Failure> {
+    let named = super::named_addresses(context)?;
+    let follows = named.is_empty() || named.iter().any(|address| members.contains(address));
+    Ok((!follows).then_some(named))
 }

@@ -19,8 +19,8 @@ use crate::terminal::printable;
 /// How long `squeue` and `scontrol` know a job after its end.
 pub(in crate::cli::slurm) const ENDED_SECONDS: u64 = 300;
 const SINGLE_TASKS_MAX: usize = 20;
-/// Longer than the cluster keeps any job.
-pub(in crate::cli::slurm) const ALWAYS_SECONDS: u64 = 7_300 * 86_400;
+/// The longest that the cluster keeps a job.
+pub(in crate::cli::slurm) const ALWAYS_SECONDS: u64 = 3650 * 86_400;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::cli::slurm) enum State {
@@ -248,7 +248,7 @@ impl Selection {
         // Without tokens, a job names its user only in its command.
         if let [owner] = &owners[..]
             && self.ended_seconds.is_some()
-            && Name::new(owner).is_ok()
+            && Name::of_person(owner).is_ok()
             && !context.client.whoami().await?.token_id.is_empty()
         {
             common.push(("owner", owner.clone()));

@@ -50,6 +50,12 @@ fn add_limits(scrape: &mut Scrape, app: &App) {
         "Entries or bytes in a bounded table",
         tables.iter().map(|table| (labels(table.what), table.used as f64)),
     );
+    let evicting = app.state().evicting_tables();
+    scrape.gauges(
+        "slotkeeper_table_entries",
+        "Entries in a table that evicts by itself",
+        evicting.into_iter().map(|(what, count)| (labels(what), count as f64)),
+    );
     scrape.gauges(
         "slotkeeper_limit_max",
         "The bound of that table",

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::codec::level_5;
 use crate::collections::cow_map::CowMap;
 use crate::collections::cow_set::CowSet;
+use crate::domain::limits::to_u64;
 use crate::domain::{AllocationId, AttemptCause, JobId, LogicalTime, State, TaskManagerId};
 
 /// The most records that the cluster keeps. Beyond it, the oldest are dropped.
@@ -151,7 +152,7 @@ impl AttemptHistory {
         if own == JobAttempts::default() {
             return;
         }
-        self.count += own.records.len() as u64;
+        self.count += to_u64(own.records.len());
         self.oldest.extend(own.oldest().map(|number| (number, job.clone())));
         self.by_job.insert(job.clone(), Arc::new(own));
         while self.count > ATTEMPT_RECORDS_MAX {

@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, at_level};
+use crate::domain::limits::to_u64;
 use crate::domain::{
     BatchJob, FeatureLevel, FilesId, InputFile, Job, JobAttempts, JobDetails, JobId, KnownEnd, Launch,
     LogicalTime, Name, QueueName, Revision, State,
@@ -49,7 +50,7 @@ impl PackedJob {
     pub fn bytes(&self) -> u64 {
         let texts: usize =
             [&self.summary.name, &self.summary.files].into_iter().flatten().map(|text| text.len()).sum();
-        (OVERHEAD_BYTES + texts + self.core.len() + self.attempts.len()) as u64
+        to_u64(OVERHEAD_BYTES + texts + self.core.len() + self.attempts.len())
     }
 
     fn decode<T: DeserializeOwned>(&self, bytes: &[u8]) -> T {
@@ -120,7 +121,7 @@ impl Record {
 
         let variables = encode(level, &variables);
         let attempts = state.attempts_of(id);
-        let count = attempts.map_or(0, |own| own.dropped + own.records.len() as u64);
+        let count = attempts.map_or(0, |own| own.dropped + to_u64(own.records.len()));
         let packed = PackedJob {
             summary,
             packed_in,

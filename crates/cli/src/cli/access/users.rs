@@ -1,0 +1,141 @@
+//! `slotkeeper users`: lists, changes and disables people.
+
+use crate::api::ids::{Name, QueueName};
+use crate::api::users::{PatchUser, User, UserDetails};
+use crate::cli::context::Context;
+use crate::cli::failure::Failure;
+use crate::cli::output::table::Table;
+
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct Named {
+    /// The person
+    #[arg(value_parser = Name::of_person)]
+    name: Name,
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub(in crate::cli) enum Users {
+    /// List people
+    List,
+    /// Show a person with her tokens, jobs and applications
+    Get(Named),
+    /// Change the queues or the Unix account of a person
+    Set {
+        #[command(flatten)]
+        person: Named,
+        /// All her queues, the default one first; repeatable. Her logins get them, and her other tokens lose all others
+        #[arg(
+            long = "queue",
+            value_name = "QUEUE",
+            value_delimiter = ',',
+            required_unless_present = "unix_user"
+        )]
+        queues: Option<Vec<QueueName>>,
+        /// The account under which a launcher with `as_owner` runs her work
+        #[arg(long, value_name = "USER", value_parser = Name::of_person)]
+        unix_user: Option<Name>,
+    },
+    /// End a person's tokens, invitations and streams, and the tokens of her work
+    Disable {
+        #[command(flatten)]
+        person: Named,
+        /// Also cancel her batches, and stop her other jobs and applications
+        #[arg(long)]
+        cancel_jobs: bool,
+    },
+    /// Let a disabled person be invited again
+    Enable(Named),
+}
+
+pub(in crate::cli) async fn run(verb: &Users, context: &Context) -> Result<(), Failure> {
+    let Context { client, printer, .. } = context;
+    let mut patch = PatchUser::default();
+    let Named { name } = match verb {
+        Users::List => {
+            printer.list(&client.all_users().await?, table);
+            return Ok(());
+        }
+        Users::Get(person) => {
+            printer.data(&client.user(person.name.as_str()).await?, described);
+            return Ok(());
+        }
+        Users::Set { person, queues, unix_user } => {
+            patch.queues.clone_from(queues);
+            patch.unix_user.clone_from(unix_user);
+            person
+        }
+        Users::Disable { person, cancel_jobs } => {
+            context.confirm(&format!(
+                "End all tokens of `{}`? Her Flink applications cannot run without them.",
+                person.name
+            ))?;
+            patch.disabled = Some(true);
+            patch.cancel_jobs = *cancel_jobs;
+            person
+        }
+        Users::Enable(person) => {
+            patch.disabled = Some(false);
+            person
+        }
+    };
+
+    let changed = client.patch_user(name.as_str(), &patch).await?;
+    printer.data(&changed, described);
+    match patch.disabled {
+        Some(true) if changed.jobs_active == 0 => {}
+        Some(true) if patch.cancel_jobs => printer.talk("these jobs are cancelled"),
+        Some(true) => printer.talk(&format!(
+            "these jobs go on, without tokens; `slotkeeper users disable {name} --cancel-jobs` ends them"
+        )),
+        Some(false) if changed.tokens.is_empty() => {
+            printer.talk("she needs a new invitation from `slotkeeper invite user`")
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// For the revocation of one of her tokens.
+pub(super) async fn warn_of_remaining_access(name: &str, context: &Context) {
+    let remaining = match context.client.user(name).await {
+        Ok(user) => acting_for(&user),
+        Err(error) => format!("any other tokens and jobs, which cannot be listed: {error}\n"),
+    };
+    if !remaining.is_empty() {
+        context.printer.talk(&format!(
+            "warning: these still act for `{name}`, until `slotkeeper users disable {name}`:"
+        ));
+        remaining.lines().for_each(|line| context.printer.talk(&format!("  {line}")));
+    }
+}
+
+fn line(what: &str, items: &[String]) -> String {
+    if items.is_empty() { String::new() } else { format!("{what}: {}\n", items.join(", ")) }
+}
+
+fn acting_for(user: &UserDetails) -> String {
+    [
+        line("tokens", &user.tokens),
+        line("invitations", &user.invitations),
+        line(&format!("jobs ({})", user.jobs_active), &user.jobs),
+        line("Flink applications", &user.applications),
+    ]
+    .concat()
+}
+
+fn described(user: &UserDetails) -> String {
+    [table(std::slice::from_ref(&user.user)), acting_for(user), line("elections", &user.elections)].concat()
+}
+
+fn table(users: &[User]) -> String {
+    let mut table = Table::new(&["NAME", "STATE", "QUEUES", "UNIX USER"]);
+    for user in users {
+        table.row([
+            user.name.as_str(),
+            if user.disabled { "disabled" } else { "enabled" },
+            &user.queues.join(","),
+            &user.unix_user,
+        ]);
+    }
+    table.render()
+}

@@ -1,0 +1,20 @@
+//! Client calls for people.
+
+use super::request::{Method, Request, Target};
+use super::{Client, ClientError};
+use crate::api::users::{PatchUser, User, UserDetails};
+
+#[doc(hidden)] // Internal.
+impl Client {
+    pub async fn all_users(&self) -> Result<Vec<User>, ClientError> {
+        self.all_pages("users", None).await
+    }
+
+    pub async fn user(&self, name: &str) -> Result<UserDetails, ClientError> {
+        self.call(Request::new(Method::Get, Target::new(&["v1", "users", name])?)).await
+    }
+
+    pub async fn patch_user(&self, name: &str, patch: &PatchUser) -> Result<UserDetails, ClientError> {
+        self.call(Request::new(Method::Patch, Target::new(&["v1", "users", name])?).with_body(patch)?).await
+    }
+}

@@ -1,0 +1,56 @@
+//! The rule of ownership: among tenants, only a person and her work change what is hers.
+//!
+//! It covers jobs with their stored files, and elections with their records. A change of any of them can run a
+//! program as her.
+
+use std::fmt::Arguments;
+
+use super::Actor;
+use super::rules::forbidden;
+use crate::domain::election::ElectionName;
+use crate::domain::people::Application;
+use crate::domain::{JobId, Owner, State};
+use crate::http::response::error::Refusal;
+
+fn check(state: &State, actor: &Actor, owner: Option<Owner>, object: Arguments<'_>) -> Result<(), Refusal> {
+    let (Some(owner), Some(token), true) = (owner, &actor.0, actor.is_tenant()) else { return Ok(()) };
+    if state.owner_behind(token).as_ref() == Some(&owner) {
+        return Ok(());
+    }
+    Err(forbidden(format!("{object} belongs to `{}`; only its owner and operators change it", owner.name)))
+}
+
+/// Private variables protect a job also if its owner is no person.
+fn protecting_owner(state: &State, job: &JobId) -> Option<Owner> {
+    let is_running = || state.jobs().get(job).is_some_and(|job| job.is_running());
+    state.owner_of(job).filter(|owner| (owner.is_user || state.has_private_env(job)) && is_running())
+}
+
+pub(crate) fn may_change(state: &State, actor: &Actor, job: &JobId) -> Result<(), Refusal> {
+    check(state, actor, protecting_owner(state, job), format_args!("job `{job}`"))
+}
+
+/// While a Flink cluster runs, its elections follow its jobs, which an operator may have made.
+pub(super) fn may_change_election(state: &State, actor: &Actor, name: &ElectionName) -> Result<(), Refusal> {
+    let mut jobs = state.jobs_of_election(name);
+    jobs.retain(|job| actor.sees_job(state, job));
+    let may_be_its_process = |job| {
+        actor.owns(state, job) || (actor.person(state).is_none() && state.has_process_without_token(job))
+    };
+    if jobs.iter().any(may_be_its_process) {
+        return Ok(());
+    }
+
+    let creator =
+        || state.election_people().get(name).map(|person| Owner { name: person.clone(), is_user: true });
+    let owner = jobs.iter().find_map(|job| protecting_owner(state, job)).or_else(creator);
+    check(state, actor, owner, format_args!("election `{name}`"))
+}
+
+/// A job of a Flink cluster opens that cluster's elections to its owner.
+pub(super) fn may_join_application(state: &State, actor: &Actor, job: &JobId) -> Result<(), Refusal> {
+    let elections = Application::of_job(job).into_iter().flat_map(Application::elections);
+    elections
+        .filter(|name| actor.sees_election(state, name))
+        .try_for_each(|name| may_change_election(state, actor, &name))
+}
