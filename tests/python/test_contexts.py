@@ -221,6 +221,15 @@ def test_a_client_learns_the_members_after_a_success_and_saves_a_change(root, se
     assert sorted(os.listdir(file.parent)) == ["ca.pem", "servers", "token"]
 
 
+def test_a_fixed_context_learns_no_members(root, serve):
+    tunnel = serve()
+    folder, tunnel.members = login(root, tunnel), (200, {"servers": [serve().address]})
+    (folder / "fixed").touch()
+    client = Client()
+    assert [answerer(client), answerer(client)] == [tunnel.address] * 2
+    assert (folder / "servers").read_text() == f"{tunnel.address}\n"
+
+
 BAD_LISTS = [[], None, "127.0.0.1:1", [1], ["http://127.0.0.1:1"], ["127.0.0.1:1\n127.0.0.1:2"]]
 
 

@@ -35,6 +35,10 @@ class Context:
             raise ValueError(f"{self._servers_file} must hold one HOST:PORT on each line")
         return servers
 
+    def is_fixed(self) -> bool:
+        """Whether the servers name a tunnel or a load balancer, and so do not follow the members."""
+        return os.path.exists(self._folder / "fixed")
+
     def save_servers(self, servers: Sequence[str]) -> None:
         """Replaces the file in one step if it differs. A folder that cannot be written stays as it is."""
         with suppress(ValueError):

@@ -237,6 +237,9 @@ class Transport:
     def _learn_servers(self, context: Context, server: tuple[str, str, int], authorization: dict[str, str]) -> None:
         """Asks the server that has just answered for the members. A failure changes nothing."""
         self._learn_at = time.monotonic() + LEARN_PAUSE
+        if context.is_fixed():
+            return
+
         try:
             with closing(self._connection(*server, LEARN_TIMEOUT)) as connection:
                 answer = try_once(connection, "GET", "/v1/cluster/servers?consistency=stale", None, authorization)
