@@ -192,6 +192,8 @@ wrong_options_are_refused() {
     refused 'not a folder' on server-3 slotkeeper-setup worker --shared /missing &&
     refused 'cannot see' on server-3 slotkeeper-setup worker --shared /tmp &&
     refused 'without a port' on server-3 slotkeeper-setup worker --address 10.0.0.3:7400 &&
+    refused 'slotkeeper invite server' on server-3 slotkeeper-setup server --join 10.0.0.1:7400 &&
+    refused 'joined already' on server-3 slotkeeper-setup server --replace 1 &&
     refused 'cannot write' on server-3 slotkeeper-setup server --store /srv
 }
 
@@ -224,6 +226,32 @@ a_second_init_replaces_an_invitation_that_was_lost() {
     on worker-2 slotkeeper login <printed && on worker-2 slotkeeper members list | grep worker-2:7400
 }
 
+# By now worker-2 also leads a cluster of its own.
+a_foreign_invitation_fails_and_the_machine_stays_in_its_cluster() {
+  on worker-2 slotkeeper invite server >foreign && refused 'another cluster' on server-2 slotkeeper-setup server <foreign &&
+    await 120 is_ready server-2 && on server-2 grep /srv/store /etc/slotkeeper/server/server.toml || return
+  on worker-2 slotkeeper invite worker >foreign && refused 'another cluster' on worker-1 "${AS_OWNER[@]}" <foreign &&
+    as alice slotkeeper run --on worker-1 -- true
+}
+
+a_worker_reaches_a_server_under_a_further_name() {
+  on server-1 slotkeeper-setup server --store /srv/store --tls-name front && on server-3 sh -c 'echo 10.0.0.1 front >>/etc/hosts' &&
+    on server-3 slotkeeper-setup worker --servers front:7400 &&
+    [[ $(on server-3 cat /var/lib/slotkeeper-agent/credentials/servers) == front:7400 ]]
+}
+
+a_server_moves_and_is_replaced_with_options_for_one_start() {
+  local old setup=(on server-2 slotkeeper-setup server --store /srv/store --address 10.0.0.12)
+  on server-2 ip address add 10.0.0.12/24 dev eth0 && refused 'add --moved' "${setup[@]}" && "${setup[@]}" --moved &&
+    await 120 holds 'any(.members[]; .api_addr == "10.0.0.12:7400")' members list || return
+
+  old=$(holds '.members[] | select(.api_addr == "10.0.0.12:7400") | .node_id' members list)
+  on server-2 sh -c 'systemctl stop slotkeeper-server && rm -r /var/lib/slotkeeper' &&
+    grep /server/ invitations | "${setup[@]}" --replace "$old" &&
+    holds "[.members[] | .role == \"voter\" and .node_id != $old] == [true, true, true]" members list &&
+    ! on server-2 systemctl cat slotkeeper-server | grep -E 'SLOTKEEPER_(MOVED|REPLACE)'
+}
+
 exec 3>&1
 set -e
 trap 'echo "failed: $BASH_COMMAND"; cat await.log; journalctl --output cat --lines 20' EXIT
@@ -252,4 +280,7 @@ check a_bad_invitation_fails_with_the_programs_message
 check after_that_an_invitation_pasted_into_a_terminal_works
 check init_on_a_member_founds_no_second_cluster
 check a_second_init_replaces_an_invitation_that_was_lost
+check a_foreign_invitation_fails_and_the_machine_stays_in_its_cluster
+check a_worker_reaches_a_server_under_a_further_name
+check a_server_moves_and_is_replaced_with_options_for_one_start
 exit "$wrong"
