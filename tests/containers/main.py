@@ -1,18 +1,21 @@
 """Runs the tests whose names contain one of the arguments, each on a cluster of its own. `run` prepares the machine."""
 
+import inspect
 import sys
 import time
 import traceback
 
 import differential
+import history
 import images
+import people
 import results
 import streams
 from fleet import Sandbox
 from lab import Lab
 
 parts = sys.argv[1:] or [""]
-names = vars(differential) | vars(results) | vars(images) | vars(streams)
+names = vars(differential) | vars(results) | vars(history) | vars(people) | vars(images) | vars(streams)
 tests = [test for name, test in names.items() if name.startswith("test_") and any(part in name for part in parts)]
 failures = 0
 for test in tests:
@@ -20,7 +23,8 @@ for test in tests:
     start = time.monotonic()
     try:
         with Sandbox() as sandbox:
-            test(Lab(sandbox))
+            # A test that takes a `sandbox` starts its own servers.
+            test(sandbox if "sandbox" in inspect.signature(test).parameters else Lab(sandbox))
         print(f"  passed in {time.monotonic() - start:.0f} s", flush=True)
     except Exception:
         traceback.print_exc()

@@ -1,0 +1,630 @@
+"""The tests of people, of docs/permissions.md, and of invited clusters behind HAProxy."""
+
+import contextlib
+import functools
+import hashlib
+import http.client
+import io
+import json
+import os
+import re
+import shutil
+import signal
+import ssl
+import subprocess
+import sys
+import tarfile
+import time
+from pathlib import Path
+
+from fleet import PROGRAM, TOP, Fleet, Sandbox, Slotkeeper, free_ports, wait_for
+from history import prints, replace_leader
+from lab import toml
+
+COMMANDS = {"any_command": True, "token": True}
+FLINK_STAND_IN = {"command": ["/bin/sh", "-c", "sleep 600"], "env_allowed": ["*"], "token": True}
+AGENT = {
+    "launchers": {"box": COMMANDS, "flink": FLINK_STAND_IN},
+    "labels": {"flink.version": "2.3.0"},
+    "slots": 8,
+    "total_profile": "cpu=16,heap=32GiB",
+}
+CAMPAIGN = {"candidate": "a", "lease": "1h"}
+
+
+def soon(what, condition):
+    return wait_for(what, condition, 60)
+
+
+def refused(cause, done):
+    assert done.returncode != 0 and cause in done.stderr, (done.args, done.returncode, done.stderr)
+
+
+def with_token(fleet, file):
+    client = Slotkeeper(fleet.servers, fleet.program)
+    client.use_credentials(fleet.ca, file)
+    client.ca, client.token = fleet.ca, file.read_text().strip()
+    return client
+
+
+def holder(fleet, name, role):
+    return with_token(fleet, fleet.create_token(name, "--role", *role.split()))
+
+
+def person(fleet, name, queue="team"):
+    return holder(fleet, name, f"tenant --queue {queue} --user {name}")
+
+
+def work_of(fleet, job):
+    """A client with a copy of the token of the job's process."""
+    soon(f"the start of {job}", lambda: any(slot["state"] == "active" for slot in fleet.allocations(job).values()))
+    pid = fleet.pid_of(next(iter(fleet.allocations(job).values())))
+    file = re.search("SLOTKEEPER_TOKEN_FILE=([^\0]+)", Path(f"/proc/{pid}/environ").read_text())[1]
+    return with_token(fleet, Path(shutil.copy(file, fleet.sandbox.folder / f"{job}.token")))
+
+
+@functools.cache
+def connection_to(server, ca):
+    """All callers share it, as behind a proxy. A handshake for each request would take minutes."""
+    return http.client.HTTPSConnection(server, timeout=60, context=ssl.create_default_context(cafile=ca))
+
+
+def call(client, line, body=None, server=0):
+    """The status and the text of the answer to `METHOD PATH`."""
+    method, path = line.split()
+    is_raw = isinstance(body, bytes)
+    data = body if is_raw or body is None else json.dumps(body).encode()
+    headers = {"Content-Type": "application/octet-stream" if is_raw else "application/json"}
+    headers |= dict(client.opener.addheaders)
+
+    connection = connection_to(client.servers[server], client.ca)
+    try:
+        connection.request(method, path, data, headers)
+        answer = connection.getresponse()
+    except (ConnectionError, ssl.SSLError):
+        # A server may close a connection between two requests.
+        connection.close()
+        connection.request(method, path, data, headers)
+        answer = connection.getresponse()
+    return answer.status, answer.read().decode(errors="replace")
+
+
+def apply_application(client, folder):
+    (folder / "state").mkdir(exist_ok=True)
+    (folder / "state/query.sql").write_text("SELECT 1;")
+    (folder / "app.yaml").write_text(f"name: app\nsql: ./state/query.sql\nstorage_dir: {folder}/state\n")
+    prints(client, "flink", "apply", folder / "app.yaml", "--wait", "0s")
+
+
+def publish_state(client):
+    """As a real controller does. Without this record the API knows no such application."""
+    election = "/v1/elections/flink.app.controller"
+    term = client.api(f"{election}/campaign", "POST", CAMPAIGN)["term"]
+    client.api(f"{election}/records/state", "PUT", {"term": term, "value": '{"version": 1}'})
+
+
+def permissions():
+    """The letters of each route."""
+    rows = [row.split(maxsplit=1) for row in (TOP / "docs/permissions.md").read_text().split("```")[1].splitlines() if " " in row]
+    pairs = [(route.strip(), letters) for letters, routes in rows for route in routes.split(";")]
+    assert len(dict(pairs)) == len(pairs), "a route is listed twice"
+    return dict(pairs)
+
+
+# The letters of those who may see each planted text; `a` is an admin.
+SECRETS = dict.fromkeys(["planted-variable", "planted-command", "planted-folder"], "twoa")
+SECRETS |= dict.fromkeys(["planted-argument", "planted-log", "planted-file", "planted-record"], "twoavc")
+# The walk has no pool and no JobManager.
+READS_WITHOUT_OBJECT = ["GET /v1/pools/{name}", "GET /flink/{name}/{rest}"]
+# Each of these ends something that the routes before it need.
+LAST_WRITES = [
+    "DELETE /v1/elections/{name}/records/{key}",
+    "POST /v1/elections/{name}/resign",
+    "DELETE /v1/elections/{name}",
+    "DELETE /v1/jobs/{job_id}/allocations/{allocation_id}",
+    "POST /v1/jobs/{job_id}/release",
+    "DELETE /v1/jobs/{job_id}/batch/tasks/{task}",
+    "DELETE /v1/jobs/{job_id}/batch",
+    "DELETE /v1/jobs/{job_id}",
+    "DELETE /v1/task-managers/{id}",
+    "DELETE /v1/whoami",
+]
+
+
+class Walk:
+    """Alice's running job with its folder, her election and her application, and every kind of caller."""
+
+    def __init__(self, lab):
+        self.lab, self.fleet, self.table = lab, lab.fleet, permissions()
+        self.wrong, self.seen = [], set()
+        lab.agent(**AGENT)
+        self.alice = person(self.fleet, "alice")
+        self.store_folder()
+        self.start_work()
+        self.callers = self.create_callers()
+        self.secrets = SECRETS | {client.token: "" for _, client in self.callers.values()}
+
+        self.term = self.alice.api("/v1/elections/vote/campaign", "POST", CAMPAIGN)["term"]
+        self.alice.api("/v1/elections/vote/records/key", "PUT", {"term": self.term, "value": "planted-record"})
+        self.revision = self.fleet.api("/v1/overview")["revision"]
+
+    def store_folder(self):
+        source, stream = self.lab.folder / "private", io.BytesIO()
+        source.mkdir()
+        (source / "key").write_text("planted-folder")
+        with tarfile.open(fileobj=stream, mode="w", format=tarfile.GNU_FORMAT) as archive:
+            archive.add(source, ".slotkeeper-private")
+            size = archive.offset + 2 * tarfile.BLOCKSIZE
+
+        self.chunk = stream.getvalue()[:size]
+        self.chunk_id = hashlib.sha256(self.chunk).hexdigest()
+        soon("the store", lambda: call(self.alice, f"PUT /v1/store/chunks/{self.chunk_id}", self.chunk)[0] == 200)
+        self.dir_id = self.alice.api("/v1/store/dirs", "POST", {"chunk_ids": [self.chunk_id], "access": "owner"})["dir_id"]
+
+    def start_work(self):
+        script = "printf planted-%s file >out; printf 'planted-%s\\n' log; sleep 600"
+        launch = {"launcher": "box", "args": ["sh", "-c", script, "planted-argument"], "env": {"KEY": "planted-variable"}}
+        self.alice.api("/v1/jobs/hers", "PUT", {"private_env": True})
+        self.files = [{"path": "input", "content": "AAAA"}]
+        files_id = self.alice.api("/v1/jobs/hers/inputs", "POST", {"files": self.files})["files_id"]
+        self.batch = {"launch": launch, "dir_id": self.dir_id, "files_id": files_id}
+        self.alice.api("/v1/jobs/hers/batch", "PUT", self.batch)
+        self.allocation = next(iter(soon("her slot", lambda: self.fleet.allocations("hers"))))
+        apply_application(self.alice, self.lab.folder)
+        publish_state(self.alice)
+
+    def create_callers(self):
+        fleet = self.fleet
+        fleet.api("/v1/queues/other", "PUT", {})
+        bob, disabled, nobody = (person(fleet, name) for name in ("bob", "disabled", "nobody"))
+        nobody.opener.addheaders = []
+        fleet.cli("users", "disable", "disabled")
+        bob.cli("submit", "his", "--", "sleep", "600")
+        return {
+            "nobody": ("?", nobody),
+            "disabled": ("?", disabled),
+            "owner": ("t", self.alice),
+            "owner's work": ("t", work_of(fleet, "flink.app.controller")),
+            "colleague": ("c", bob),
+            "colleague's work": ("c", work_of(fleet, "his")),
+            "token without a user": ("c", holder(fleet, "shared", "tenant --queue team")),
+            "stranger": ("s", person(fleet, "carol", "other")),
+            "viewer": ("v", holder(fleet, "viewer", "viewer")),
+            "worker": ("w", with_token(fleet, fleet.secrets / "agent.token")),
+            "other worker": ("x", holder(fleet, "second", "worker --task-manager second")),
+            "operator": ("o", holder(fleet, "operator", "operator")),
+            "admin": ("a", holder(fleet, "root", "admin")),
+        }
+
+    def line(self, route):
+        """A parameter is told by the segment before it."""
+        values = {"jobs": "hers", "results": "hers", "elections": "vote", "records": "key", "flink": "app", "queues": "team"}
+        values |= {"task-managers": "agent", "taskmanagers": "agent", "users": "alice", "errors": "forbidden", "tasks": "0"}
+        values |= {"dirs": self.dir_id, "dir": self.chunk_id, "chunks": self.chunk_id}
+        values |= dict.fromkeys(["allocations", "processes", "pulls"], self.allocation)
+        line = re.sub(r"{\w+}", lambda found: values.get(route[: found.start()].split("/")[-2], "99"), route)
+
+        queries = {
+            "/content$": "task_manager_id=agent&path=out",
+            "/(logs|files)$": "task_manager_id=agent",
+            "/events$": f"after=0&until={self.revision}",
+            "/store/": "queue=team",
+            "DELETE .*/records/": f"term={self.term}",
+        }
+        return line + "".join(f"?{query}" for pattern, query in queries.items() if re.search(pattern, route))
+
+    def body(self, route):
+        """Valid for a tenant's routes. No handler takes the default, so the fleet stays as it is."""
+        if route.startswith(("GET", "DELETE")):
+            return None
+        bodies = {
+            "/v1/jobs": {"job_id": "hers"},
+            "/v1/job-numbers": None,
+            "/v1/plan": {"job_id": "hers", "slots": 1},
+            "/v1/task-managers": {"task_manager_id": "agent", "session_id": "s", "address": "127.0.0.1", "slots": 1},
+            "/store/chunks/{chunk_id}": self.chunk,
+            "/store/dirs": {"chunk_ids": [self.chunk_id]},
+            "/jobs/{job_id}": {"priority": -1},
+            "PUT /v1/jobs/{job_id}/batch": self.batch,
+            "PATCH /v1/jobs/{job_id}/batch": {"parallel": 1},
+            "{job_id}/heartbeat": {"job_master_id": "a"},
+            "/allocations": {"slots": 1},
+            "/release": {"allocation_ids": [self.allocation]},
+            "/requirements": {"version": 9, "requirements": []},
+            "/retry": {},
+            "/inputs": {"files": self.files},
+            "/signal": {"signal": "CONT"},
+            "/exec": {"command": ["true"]},
+            "/port-forward": {"port": 1},
+            "/campaign": CAMPAIGN,
+            "/resign": {"term": self.term},
+            "/records/{key}": {"term": self.term, "value": "changed"},
+        }
+        return next((body for end, body in bodies.items() if route.endswith(end)), {"unknown": 1})
+
+    def admits(self, route, letter):
+        letters = self.table[route]
+        if letter == "v" and "p" in letters:
+            return False
+        return letters == "*" or letter in letters + "a"
+
+    def is_right(self, route, name, status):
+        letter = self.callers[name][0]
+        if not self.admits(route, letter):
+            return status == 401 if letter == "?" else status in (403, 404)
+        if route.startswith("GET") and route not in READS_WITHOUT_OBJECT:
+            return status == 200
+        if route == "DELETE /v1/whoami" and name.endswith("work"):
+            # The work has ended with its worker.
+            return status == 401
+        # The owner goes first. She shows that the others' 404 was no missing object.
+        is_missed = status == 404 and name == "owner" and "t" in self.table[route]
+        return status not in (401, 403, 500) and not is_missed
+
+    def visit(self, route, server, *, admitted):
+        for name, (letter, client) in self.callers.items():
+            if self.admits(route, letter) != admitted:
+                continue
+            status, text = call(client, self.line(route), self.body(route), server)
+            if not self.is_right(route, name, status):
+                self.wrong.append(f"{route} as {name}: {status} {text[:300]}")
+
+            shown = {secret for secret in self.secrets if secret in text or secret.encode().hex() in text}
+            self.wrong += [f"{route} shows {secret} to {name}" for secret in shown if letter not in self.secrets[secret]]
+            if letter != "a":
+                self.seen |= shown
+
+    @contextlib.contextmanager
+    def unanswered_exec(self):
+        """The leader has the command only until the agent answers."""
+        agent = self.lab.sandbox.processes["agent"]
+        agent.send_signal(signal.SIGSTOP)
+        self.lab.sandbox.start("exec", self.alice.command("exec", "hers", "--", "sh", "-c", "sleep 600", "planted-command"))
+        soon("the question", lambda: "planted-command" in str(self.fleet.api("/v1/task-managers/agent/questions")))
+        yield
+        agent.send_signal(signal.SIGCONT)
+
+    def her_objects(self):
+        paths = ["jobs/hers", "jobs/hers/allocations", "elections/vote/records"]
+        return [self.fleet.api(f"/v1/{path}") | {"revision": None} for path in paths]
+
+
+def test_people_get_from_every_route_what_the_table_says(lab):
+    paths = lab.fleet.api("/openapi.json")["paths"]
+    routes = {f"{method.upper()} {path}" for path, methods in paths.items() for method in methods}
+    assert routes == set(permissions()), routes ^ set(permissions())
+
+    walk, leader = Walk(lab), lab.fleet.leader()
+    with walk.unanswered_exec():
+        for admitted in (True, False):
+            walk.visit("GET /v1/task-managers/{id}/questions", leader, admitted=admitted)
+
+    before, reads = walk.her_objects(), {route for route in routes if route.startswith("GET")}
+    for route in sorted(routes):
+        walk.visit(route, leader, admitted=False)
+    for route in sorted(reads):
+        walk.visit(route, (leader + 1) % 3, admitted=True)
+    assert walk.her_objects() == before, "\n".join(walk.wrong)
+
+    for route in sorted(routes - reads - set(LAST_WRITES)) + LAST_WRITES:
+        walk.visit(route, leader, admitted=True)
+    assert not walk.wrong, "\n".join(dict.fromkeys(walk.wrong))
+    assert walk.seen == set(SECRETS), walk.seen ^ set(SECRETS)
+    audit = (lab.folder / "audit.log").read_text()
+    assert not [secret for secret in walk.secrets if secret in audit]
+
+
+def write_record(client, election):
+    """The status of a write in the election's present term."""
+    term = client.api(f"/v1/elections/{election}")["term"]
+    return call(client, f"PUT /v1/elections/{election}/records/note", {"term": term, "value": "x"})[0]
+
+
+def test_people_own_their_elections_and_those_of_their_applications(lab):
+    fleet = lab.fleet
+    lab.agent(**AGENT)
+    alice, bob, shared = person(fleet, "alice"), person(fleet, "bob"), holder(fleet, "shared", "tenant --queue team")
+    apply_application(alice, lab.folder)
+    work = work_of(fleet, "flink.app.controller")
+    publish_state(work)
+    for client, election in ((work, "vote"), (shared, "common")):
+        client.api(f"/v1/elections/{election}/campaign", "POST", CAMPAIGN)
+
+    replace_leader(fleet)
+    for election in ("flink.app.controller", "vote"):
+        assert [write_record(client, election) for client in (alice, work, fleet, bob, shared)] == [200, 200, 200, 403, 403]
+    assert [write_record(bob, election) for election in ("common", "flink.app.inbox")] == [200, 403]
+    assert call(bob, "POST /v1/elections/flink.app/campaign", CAMPAIGN)[0] == 403
+
+    # Her records outlast her jobs, and a job of the same name must not open them.
+    alice.cli("jobs", "delete", "flink.app.controller")
+    for words in ("flink down app", "elections delete flink.app.inbox", "jobs put flink.app.jobmanagers"):
+        refused("belongs to `alice`", bob.run(*words.split()))
+
+    alice.cli("elections", "delete", "vote")
+    bob.api("/v1/elections/vote/campaign", "POST", CAMPAIGN)
+    assert [write_record(client, "vote") for client in (alice, bob)] == [403, 200]
+
+
+def test_people_come_from_the_upgrade_and_keep_their_applications(sandbox):
+    fleet = Fleet(sandbox, is_secure=True, program=os.environ["UPGRADE_FROM_BIN"])
+    fleet.api("/v1/settings", "PATCH", {"heartbeat_timeout": "2m"})
+    for queue in ("team", "other"):
+        fleet.api(f"/v1/queues/{queue}", "PUT", {})
+    second, alice, bob = person(fleet, "alice", "other"), person(fleet, "alice"), person(fleet, "bob")
+    worker = holder(fleet, "agent", "worker --task-manager agent")
+    sandbox.start("agent", worker.command(*agent_words(sandbox.folder, "agent", AGENT)))
+    soon("the agent", fleet.epochs)
+    apply_application(alice, sandbox.folder)
+    work = work_of(fleet, "flink.app.controller")
+    work.api("/v1/elections/flink.app.controller/campaign", "POST", CAMPAIGN)
+    assert write_record(bob, "flink.app.controller") == 200
+    processes = sandbox.launched()
+
+    fleet.program = PROGRAM
+    for index in range(3):
+        fleet.restart_server(index)
+    refused("finalize-upgrade", fleet.run("users", "list"))
+    soon("the upgrade", lambda: fleet.run("finalize-upgrade").returncode == 0)
+
+    people = {user["name"]: sorted(user["queues"]) for user in fleet.cli("users", "list")}
+    assert people == {"alice": ["other", "team"], "bob": ["team"]}
+    assert [client.api("/v1/whoami")["queues"] for client in (alice, second)] == [["team"], ["other"]]
+    hers = fleet.cli("users", "get", "alice")
+    assert hers["applications"] == ["app"] and {"flink.app.controller", "flink.app.inbox"} <= set(hers["elections"]), hers
+    work.api("/v1/elections/flink.app.controller/campaign", "POST", CAMPAIGN)
+    assert [write_record(client, "flink.app.controller") for client in (work, bob)] == [200, 403]
+    assert sandbox.launched() == processes
+
+
+def agent_words(folder, name, keys):
+    keys = {"id": name, "address": "127.0.0.1", "work_dir": folder / name, "on_exit": "keep"} | keys
+    file = folder / f"{name}.toml"
+    file.write_text("".join(f"{key} = {toml(value)}\n" for key, value in keys.items()))
+    return ["agent", "--config", file]
+
+
+class Laptop(Slotkeeper):
+    """A client that has only its contexts."""
+
+    def __init__(self, home):
+        super().__init__([])
+        self.home, self.env = home, ["env", f"XDG_CONFIG_HOME={home}"]
+
+    def command(self, *arguments):
+        return [*self.env, "SLOTKEEPER_TIMEOUT=30s", self.program, "--yes", *map(str, arguments)]
+
+    def context_file(self, name):
+        root = self.home / "slotkeeper"
+        return root / "contexts" / (root / "current").read_text().strip() / name
+
+
+class Invited(Fleet):
+    """A cluster from `server --init`, and its admin."""
+
+    def __init__(self, sandbox, servers=3, server_options=()):
+        ports = [f"127.0.0.1:{port}" for port in free_ports(2 * servers)]
+        Slotkeeper.__init__(self, ports[:servers])
+        self.sandbox, self.peers, self.server_options = sandbox, ports[servers:], server_options
+        self.folder = self.secrets = sandbox.folder
+        self.folder.chmod(0o755)
+
+        self.start_server(0, "--init")
+        soon("the first invitation", (self.folder / "server-0/admin.invite").exists)
+        admin = self.login("admin", self.folder / "server-0/admin.invite")
+        self.ca = admin.context_file("ca.pem")
+        self.use_credentials(self.ca, admin.context_file("token"))
+        self.api("/v1/settings", "PATCH", {"heartbeat_timeout": "2m"})
+
+        for index in range(1, servers):
+            self.start_server(index, "--invite-file", self.invite("server"))
+        soon("the votes", lambda: self.voters() == servers)
+
+    def voters(self):
+        return sum(member["role"] == "voter" for member in self.api("/v1/cluster")["members"])
+
+    def start_server(self, index, *options):
+        name = f"server-{index}"
+        own = ["--data-dir", self.folder / name, "--api-addr", self.servers[index], "--peer-addr", self.peers[index]]
+        return self.sandbox.start(name, [PROGRAM, "server", *own, *self.server_options, *options])
+
+    def worker(self, name, *options, prefix=(), **keys):
+        return self.sandbox.start(name, [*prefix, PROGRAM, *agent_words(self.folder, name, AGENT | keys), *options])
+
+    def invite(self, *words):
+        file = self.folder / f"{time.monotonic_ns()}.invite"
+        file.write_text(prints(self, "invite", *words))
+        return file
+
+    def login(self, name, invitation, *options):
+        laptop = Laptop(self.folder / f"home-{name}")
+        prints(laptop, *options, "login", "--invite-file", invitation)
+        return laptop
+
+    def log(self, name):
+        return (self.folder / f"{name}.log").read_text()
+
+    def open_streams(self, client, job):
+        """An `exec` of `cat`, and `logs --follow` of a job that prints `first`."""
+        command = client.command("exec", job, "-i", "--", "sh", "-c", "echo first; cat")
+        shell = self.sandbox.start("exec", command, stdin=subprocess.PIPE, bufsize=0)
+        follow = self.sandbox.start("follow", client.command("logs", job, "--follow"))
+        soon("the streams", lambda: "first" in self.log("exec") and "first" in self.log("follow"))
+        return shell, follow
+
+
+def test_people_have_one_login_for_their_queues_and_a_unix_account(sandbox):
+    fleet, name = Invited(sandbox, servers=1), "alice@example.org"
+    alice = fleet.login("alice", fleet.invite("user", name, "--queue", "team"))
+    script = holder(fleet, "script", f"tenant --queue team --user {name}")
+    fleet.invite("user", name, "--queue", "extra")
+    alice.cli("jobs", "put", "usual")
+    alice.cli("jobs", "put", "named", "--queue", "extra")
+    assert {job["job_id"]: job["queue"] for job in alice.cli("jobs", "list", "--mine")} == {"usual": "team", "named": "extra"}
+    assert script.api("/v1/whoami")["queues"] == ["team"]
+
+    fleet.cli("users", "set", name, "--queue", "extra")
+    assert [job["job_id"] for job in alice.cli("jobs", "list")] == ["named"]
+    assert call(script, "GET /v1/whoami")[0] == 401
+    refused("missing", fleet.run("users", "set", name, "--queue", "missing"))
+    refused("no person", fleet.run("users", "disable", "alice"))
+
+    # Only this agent sees the account.
+    accounts = sandbox.folder / "passwd"
+    accounts.write_text(Path("/etc/passwd").read_text() + "asmith:x:42001:42001::/tmp:/bin/sh\n")
+    prefix = ["unshare", "--mount", "sh", "-c", 'mount --bind "$0" /etc/passwd && exec "$@"', accounts]
+    launchers = {"box": {"any_command": True, "as_owner": True}}
+    fleet.worker("worker", "--invite-file", fleet.invite("worker"), prefix=prefix, launchers=launchers)
+    soon("the worker", fleet.epochs)
+    for _ in range(8):
+        refused(name, alice.run("run", "--", "true"))
+
+    fleet.cli("users", "set", name, "--unix-user", "asmith")
+    start = time.monotonic()
+    assert prints(alice, "run", "--", "id", "-un") == "asmith\n"
+    assert time.monotonic() - start < 15, "eight faults of a worker block it for 30 s"
+
+    fleet.restart_server(0)
+    assert fleet.cli("users", "list") == [{"name": name, "queues": ["extra"], "unix_user": "asmith", "disabled": False}]
+
+
+def test_people_who_are_disabled_lose_all_that_acts_for_them(sandbox):
+    fleet = Invited(sandbox, server_options=["--audit-log", sandbox.folder / "audit.log"])
+    fleet.worker("worker", "--invite-file", fleet.invite("worker"))
+    used, unused = (fleet.invite("user", "alice", "--queue", "team") for _ in range(2))
+    alice, bob = fleet.login("alice", used), person(fleet, "bob")
+    soon("the worker", fleet.epochs)
+    for client, job in ((alice, "hers"), (bob, "his")):
+        client.cli("submit", job, "--", "sh", "-c", "echo first; sleep 600")
+    apply_application(alice, sandbox.folder)
+    work = work_of(fleet, "hers")
+    work.cli("submit", "successor", "--hold", "--", "true")
+
+    spare = holder(fleet, "spare", "viewer --user alice")
+    warning = fleet.run("tokens", "revoke", spare.api("/v1/whoami")["token_id"]).stderr
+    assert all(part in warning for part in ("users disable alice", "invitations", "successor", "applications: app")), warning
+    actors = {
+        line["actor"].split("-")[0] for line in map(json.loads, fleet.log("audit").splitlines()) if line.get("user") == "alice"
+    }
+    assert actors == {"anonymous", "alice", "allocation"}, actors
+
+    streams = fleet.open_streams(alice, "hers")
+    left = fleet.cli("users", "disable", "alice")
+    assert {"hers", "successor"} <= set(left["jobs"]) and left["applications"] == ["app"], left
+    assert all(stream.wait(20) != 0 for stream in streams)
+
+    def check_shut_out():
+        assert [call(work, "PUT /v1/jobs/more", {}, server)[0] for server in range(3)] == [401] * 3
+        refused("token", alice.run("jobs", "list"))
+        refused("revoked", alice.run("login", "--invite-file", unused))
+
+    replace_leader(fleet)
+    check_shut_out()
+    refused("disabled", fleet.run("invite", "user", "alice", "--queue", "team"))
+    refused("disabled", fleet.run("tokens", "create", "new", "--role", "viewer", "--user", "alice"))
+    fleet.api("/v1/jobs/successor/batch", "PATCH", {"hold": False})
+    soon("the refusal of its token", lambda: fleet.api("/v1/jobs/successor/batch")["status"] == "failed")
+    assert "`alice` is disabled" in fleet.log("worker")
+
+    fleet.cli("users", "enable", "alice")
+    check_shut_out()
+    prints(fleet.login("alice", fleet.invite("user", "alice", "--queue", "team")), "exec", "hers", "--", "true")
+
+    fleet.cli("users", "disable", "alice", "--cancel-jobs")
+    soon("the end of her processes", lambda: set(sandbox.launched()) == set(fleet.allocations("his")))
+    assert fleet.api("/v1/jobs/hers/batch")["status"] == "cancelled"
+    assert call(work_of(fleet, "his"), "PUT /v1/jobs/more", {})[0] == 201
+
+
+def start_haproxy(fleet, address):
+    """With the manual's configuration. Returns its idle timeout in seconds."""
+    text = re.search("```haproxy\n(.*?)```", (TOP / "docs/security.md").read_text(), re.S)[1]
+    text = text.replace("bind :7400", f"bind {address}").replace("/etc/haproxy/slotkeeper-ca.pem", str(fleet.ca))
+    for number, server in enumerate(fleet.servers, 1):
+        text = text.replace(f"10.0.0.{number}:7400", server)
+    (fleet.folder / "haproxy.cfg").write_text(text)
+    fleet.sandbox.start("haproxy", ["haproxy", "-db", "-n", 200, "-f", fleet.folder / "haproxy.cfg"])
+    return int(re.search(r"timeout client (\d+)s", text)[1])
+
+
+def test_people_and_agents_work_through_haproxy(sandbox):
+    fleet, port = Invited(sandbox, server_options=["--tls-name", "127.0.0.9"]), free_ports(1)[0]
+    front, unnamed = f"127.0.0.9:{port}", f"127.0.0.8:{port}"
+    idle_timeout = start_haproxy(fleet, f"{front},{unnamed}")
+    invitation = fleet.invite("user", "alice", "--queue", "team")
+    early = Laptop(sandbox.folder / "early")
+    refused("--tls-name", early.run("--servers", unnamed, "--timeout", "2s", "login", "--invite-file", invitation))
+    alice = fleet.login("alice", invitation, "--servers", front)
+    agent = fleet.worker("worker", "--invite-file", fleet.invite("worker"), servers=[front])
+    epochs = soon("the worker", fleet.epochs)
+
+    alice.cli("submit", "hers", "--", "sh", "-c", "mkfifo pipe; echo first; cat pipe; sleep 3")
+    shell, follow = fleet.open_streams(alice, "hers")
+    time.sleep(idle_timeout + 5)
+    shell.stdin.write(b"awake\n")
+    soon("the echo", lambda: "awake" in fleet.log("exec"))
+    sockets = subprocess.check_output(["ss", "-Htnp"], text=True).splitlines()
+    for process in (agent, shell, follow):
+        assert {line.split()[4] for line in sockets if f"pid={process.pid}," in line} == {front}, process.args
+
+    sandbox.kill(f"server-{fleet.leader()}")
+    assert shell.wait(60) == 3
+    prints(alice, "exec", "hers", "--", "sh", "-c", "echo second >pipe")
+    assert follow.wait(60) == 0 and re.findall("^(first|second)$", fleet.log("follow"), re.M) == ["first", "second"]
+    assert fleet.epochs() == epochs
+
+    script = "import slotkeeper; slotkeeper.Client().request('GET', '/v1/jobs/hers')"
+    subprocess.run([*alice.env, f"PYTHONPATH={TOP}/clients/python", sys.executable, "-Bc", script], check=True, timeout=60)
+    for file in (alice.context_file("servers"), sandbox.folder / "worker/credentials/servers"):
+        assert file.read_text().split() == [front], file
+
+    sandbox.stop("haproxy")
+    refused("contexts set-servers", alice.run("--timeout", "1s", "jobs", "list"))
+    alice.cli("contexts", "set-servers", fleet.servers[fleet.leader()])
+    alice.cli("jobs", "list")
+    assert set(alice.context_file("servers").read_text().split()) == set(fleet.servers)
+
+
+def test_people_are_told_of_foreign_invitations_and_clones(sandbox):
+    with Sandbox() as second:
+        fleet, mistake = Invited(sandbox, servers=1), Invited(second, servers=1)
+        credentials = second.folder / "worker/credentials"
+        mistake.worker("worker", "--invite-file", mistake.invite("worker"))
+        soon("the worker", mistake.epochs)
+        second.stop("worker")
+        assert mistake.worker("worker", "--invite-file", fleet.invite("worker")).wait(60) == 2
+        assert "another cluster" in mistake.log("worker") and f"remove {credentials}" in mistake.log("worker")
+
+        # Neither a wrong address at one start nor a lost token takes it out of its cluster.
+        mistake.worker("worker", "--servers", f"127.0.0.1:{free_ports(1)[0]}")
+        soon("the failure", lambda: "not renewed yet" in mistake.log("worker"))
+        second.kill("worker")
+        (credentials / "token").write_text("")
+        mistake.worker("worker")
+        soon("the worker's return", lambda: call(with_token(mistake, credentials / "token"), "GET /v1/whoami")[0] == 200)
+
+        second.stop("worker")
+        shutil.rmtree(credentials)
+        mistake.worker("worker", "--invite-file", fleet.invite("worker"))
+        soon("the worker's move", fleet.epochs)
+
+        second.stop("server-0")
+        assert mistake.start_server(0, "--invite-file", fleet.invite("server")).wait(60) == 2
+        assert "another cluster" in mistake.log("server-0") and "empty data directory" in mistake.log("server-0")
+        shutil.rmtree(second.folder / "server-0")
+        mistake.start_server(0, "--invite-file", fleet.invite("server"))
+        soon("the server's move", lambda: fleet.voters() == 2)
+
+        fleet.cli("submit", "busy", "--keep-for", "10m", "--", "sleep", "600")
+        prints(fleet, "exec", "busy", "--", "true")
+        shutil.copytree(credentials, second.folder / "clone/credentials")
+        mistake.worker("clone", id="worker")
+        soon("the alarm", lambda: "ALARM duplicate_task_manager_id" in fleet.run("status").stdout)
+
+
+def test_people_read_an_alarm_of_all_servers_once(lab):
+    (lab.fleet.secrets / "server-key.pem").unlink()
+    code = "security_file_unusable"
+    soon("the alarms", lambda: [alarm["code"] for alarm in lab.fleet.api("/v1/overview")["alarms"]].count(code) == 3)
+    status = lab.fleet.run("status").stdout
+    assert status.count(code) == 1 and re.search(r"also on node \d, \d", status), status
