@@ -55,6 +55,29 @@ export async function identify() {
  */
 export const ownerOf = ({ user, name }) => user ?? name;
 
+/** A caller without a token is an admin. A token has no role until the server has named it. */
+const role = () => (session.token ? session.identity?.role ?? "" : "admin");
+
+export const mayOperate = () => ["admin", "operator"].includes(role());
+
+/**
+ * Whether the token may read a section's list, by the table in `docs/permissions.md`.
+ * @param {string} section
+ */
+export function mayOpen(section) {
+  if (["fleet", "pools"].includes(section)) return mayOperate() || role() === "viewer";
+  return section === "cluster" || role() !== "worker";
+}
+
+/**
+ * Among tenants, only its owner changes a person's job. Any owner counts as a person unless the server says otherwise.
+ * @param {Api.Job} job
+ */
+export function mayChange({ owner, owner_only: isOwnerOnly = owner !== undefined }) {
+  if (session.identity?.role !== "tenant") return mayOperate();
+  return !isOwnerOnly || owner === ownerOf(session.identity);
+}
+
 /** The reload also drops everything that the page has read. */
 export function signOut() {
   sessionStorage.removeItem(TOKEN_KEY);

@@ -1,6 +1,6 @@
 // The frame of the dashboard: navigation, keys, and when the current view is loaded again.
 
-import { hasStatus, identify, messageOf, session, signIn, signOut, sleep } from "./api.js";
+import { hasStatus, identify, mayOpen, messageOf, session, signIn, signOut, sleep } from "./api.js";
 import { byId, h, render } from "./dom.js";
 import { downloadNotice } from "./download.js";
 import { otherReplicas, watchReplica } from "./failover.js";
@@ -92,6 +92,7 @@ async function load(loading) {
     return loading === page;
   };
   try {
+    await identify();
     loading.data = await loading.view.load(currentRoute(), onPartial);
     loading.error = undefined;
     const loadMs = performance.now() - began;
@@ -187,14 +188,14 @@ function sidebar() {
   // The counts cover the whole cluster, of which a tenant's views show only a part.
   const overview = session.identity?.role === "tenant" ? null : status.overview;
   const counts = new Map([["fleet", overview?.task_managers.total], ["queues", overview?.queues], ["jobs", overview && currentJobs(overview)]]);
-  const links = SECTIONS.map(({ name, title, icon }, index) =>
-    h("a", { href: href(name), "aria-current": name === currentRoute().section && "page", "aria-keyshortcuts": index + 1, title: `Key ${index + 1}` },
+  const links = SECTIONS.map(({ name, title, icon }, index) => mayOpen(name)
+    && h("a", { href: href(name), "aria-current": name === currentRoute().section && "page", "aria-keyshortcuts": index + 1, title: `Key ${index + 1}` },
       h("svg", { viewBox: "0 0 16 16", "aria-hidden": "true" }, h("path", { d: icon })),
       title,
       typeof counts.get(name) === "number" && h("small", {}, number(counts.get(name)))));
   const tone = { connecting: "", live: "good", no_leader: "warn", unreachable: "bad" }[contact];
   return [
-    h("button.find", { onclick: openSearch }, "Search", h("kbd", {}, "/")),
+    mayOpen("jobs") && h("button.find", { onclick: openSearch }, "Search", h("kbd", {}, "/")),
     h("nav", {}, links),
     session.token !== "" && h("div", { id: "identity" },
       h("span", {}, h("b", {}, session.identity?.name), h("small", {}, session.identity?.role)),
@@ -236,8 +237,8 @@ function onKey(event) {
     return;
   }
   const section = SECTIONS[Number(event.key) - 1];
-  if (section) location.hash = href(section.name);
-  else if (event.key === "/") openSearch();
+  if (section && mayOpen(section.name)) location.hash = href(section.name);
+  else if (event.key === "/" && mayOpen("jobs")) openSearch();
   else if (event.key === "f") byId("main").querySelector("input")?.focus();
   else if (event.key === "t") switchTheme();
   else return;

@@ -3,26 +3,29 @@
 import { h } from "./dom.js";
 import { clock, short } from "./format.js";
 
-const SPAN_MIN_MS = 30000;
-/** Samples further apart than this, as after a hidden tab, are not joined. */
-const GAP_MS = 30000;
+/** Samples further apart than this, as after a hidden tab, are not joined. The view of a large fleet rests for a minute. */
+const GAP_MS = 90000;
 
 /**
+ * @template {string} Key
  * @param {string} title
  * @param {string} unit
- * @param {Sample[]} samples
- * @param {[keyof Sample, string][]} series keys and labels; the first is filled
+ * @param {Record<Key | "time", number>[]} samples
+ * @param {[Key, string][]} series keys and labels; the first is filled
  * @param {number} [topFixed] the upper end of the axis; higher values are drawn there, and the legend has their size
  */
 export function chart(title, unit, samples, series, topFixed) {
   const end = samples[samples.length - 1]?.time ?? Date.now();
-  const span = Math.max(SPAN_MIN_MS, end - (samples[0]?.time ?? end));
+  const span = end - (samples.find((sample) => series.some(([key]) => Number.isFinite(sample[key])))?.time ?? end);
   const measured = series.map(([key, label], index) => ({ key, label, index, values: samples.map((sample) => sample[key]).filter(Number.isFinite) }));
   const shown = measured.filter(({ values }) => values.length > 0);
   const top = topFixed ?? roundUp(Math.max(2, ...shown.flatMap(({ values }) => values)));
   const lines = shown.map(({ key, index }) => {
-    const runs = unbrokenRuns(samples, key).map((run) =>
-      run.map((sample) => [100 - (100 * (end - sample.time)) / span, Math.max(0, 100 - (100 * sample[key]) / top)]));
+    const runs = unbrokenRuns(samples, key).map((run) => run.flatMap((sample) => {
+      const y = Math.max(0, 100 - (100 * sample[key]) / top);
+      // Until the second sample, both ends of the axis are the same moment.
+      return span === 0 ? [[0, y], [100, y]] : [[100 - (100 * (end - sample.time)) / span, y]];
+    }));
     // The repeated first point makes a lone sample a dot.
     const line = runs.map((run) => `M${run[0]}L${run.join("L")}`).join("");
     const area = runs.map((run) => `M${run[0][0]},100L${run.join("L")}V100Z`).join("");
@@ -33,7 +36,7 @@ export function chart(title, unit, samples, series, topFixed) {
   const rules = [0, 50, 100].map((y) => h("line", { x1: 0, x2: 100, y1: y, y2: y }));
   return h("section.card.chart", {},
     h("h2", {}, title, h("small", {}, unit)),
-    h("ul.legend", {}, legend),
+    h("ul.legend", {}, shown.length > 0 ? legend : h("li", {}, "Not measured yet")),
     h("div.plot", {},
       h("div.y", {}, [top, top / 2, 0].map((value) => h("span", {}, short(value)))),
       h("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", role: "img", "aria-label": `${title} over time` }, rules, lines),
@@ -57,11 +60,11 @@ export function dayChart(title, days, text) {
 }
 
 /**
- * @param {Sample[]} samples
- * @param {keyof Sample} key
+ * @param {Record<string, number>[]} samples
+ * @param {string} key
  */
 function unbrokenRuns(samples, key) {
-  /** @type {Sample[][]} */
+  /** @type {Record<string, number>[][]} */
   const runs = [];
   samples.forEach((sample, index) => {
     if (!Number.isFinite(sample[key])) return;

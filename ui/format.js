@@ -47,6 +47,15 @@ export const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? "
 /** @param {string} name a name of the API, such as `no_free_slot` */
 export const words = (name) => name.replaceAll("_", " ");
 
+/** @param {string} word */
+const quoted = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
+
+/**
+ * A launcher and its arguments, quoted so that a shell reads the same words.
+ * @param {{launcher: string, args?: string[]}} launch
+ */
+export const commandText = ({ launcher, args = [] }) => [launcher, ...args].map(quoted).join(" ");
+
 /** @param {number} value */
 export function bytes(value) {
   const power = Math.min(5, Math.floor(Math.log2(Math.max(1, value)) / 10));

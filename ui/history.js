@@ -1,6 +1,6 @@
-// Samples the cluster's counts and this replica's metrics. The servers keep no history, so the plots begin when the page opens.
+// Samples the cluster's counts, its capacity and this replica's metrics. The servers keep no samples, so these begin when the page opens.
 
-import { ApiError, hasStatus, send } from "./api.js";
+import { ApiError, hasStatus, list, mayOpen, read, send } from "./api.js";
 
 const KEPT_MS = 10 * 60 * 1000;
 
@@ -13,6 +13,8 @@ export const status = {
   node: "",
   /** @type {Sample[]} oldest first */
   samples: [],
+  /** @type {Record<Resource | "time", number>[]} the percentages that jobs hold, oldest first */
+  utilisation: [],
 };
 
 /**
@@ -64,6 +66,61 @@ async function sampleMetrics(time) {
     mayReadMetrics = false;
     return null;
   }
+}
+
+/**
+ * Adds up the machines that the token sees, and extends `status.utilisation`.
+ * @param {() => boolean} isWanted false ends the listing of a large fleet
+ * @returns {Promise<Capacity | null>} null if it is no longer wanted
+ */
+export async function sampleCapacity(isWanted) {
+  const seesFleet = mayOpen("fleet");
+  /** @type {(Api.TaskManager & Api.Machine)[]} */
+  const listed = seesFleet ? await list("/v1/task-managers", {}, isWanted) : (await read("/v1/machines")).items;
+  if (!isWanted()) return null;
+
+  const machines = listed.filter(({ state }) => !["lost", "pool"].includes(state)).map(seesFleet ? capacityOfTaskManager : capacityOfMachine);
+  const [cores, memory, gpus] = [sumOf(machines, "cores"), sumOf(machines, "memory"), sumOf(machines, "gpus")];
+
+  const newest = { time: Date.now(), cores: percentHeld(cores), memory: percentHeld(memory), gpus: percentHeld(gpus) };
+  status.utilisation = [...status.utilisation.filter((old) => old.time > newest.time - KEPT_MS), newest];
+  return { cores, memory, gpus };
+}
+
+/** @param {Supply} supply */
+const percentHeld = ({ held, total }) => (100 * held) / total;
+
+/** @type {(machines: Capacity[], resource: Resource) => Supply} */
+const sumOf = (machines, resource) => machines.map((machine) => machine[resource]).reduce(
+  (sum, { total, held, free }) => ({ total: sum.total + total, held: sum.held + held, free: sum.free + free }), { total: 0, held: 0, free: 0 });
+
+/** @type {(takesWork: boolean, total?: number, rest?: number) => Supply} `rest` is what no job holds */
+const supply = (takesWork, total = 0, rest = 0) => ({ total, held: total - rest, free: takesWork ? rest : 0 });
+
+/** @param {Api.TaskManager} taskManager */
+function capacityOfTaskManager({ state, health, exclusive_to: holder, total_profile: total, free_profile: rest, devices = [] }) {
+  const takesWork = state === "active" && health !== "unhealthy" && !holder;
+  // A machine has its GPUs as an amount in its profile, or as devices.
+  const cards = devices.filter(({ kind }) => kind === "gpu");
+  return {
+    cores: supply(takesWork, total.cpu_cores, rest.cpu_cores),
+    memory: supply(takesWork, total.task_heap_memory, rest.task_heap_memory),
+    gpus: cards.length > 0 ? supply(takesWork, cards.length, cards.reduce((sum, { free }) => sum + free, 0))
+      : supply(takesWork, total.extended_resources?.gpu, rest.extended_resources?.gpu),
+  };
+}
+
+/**
+ * A machine with fixed slots is listed with the size of one slot, but with the free amounts of all.
+ * @param {Api.Machine} machine
+ */
+function capacityOfMachine({ state, cpus, cpus_free: cpusFree, memory_bytes: memory, memory_free_bytes: memoryFree = NaN, gpus, gpus_free: gpusFree }) {
+  const takesWork = state === "active";
+  return {
+    cores: supply(takesWork, cpus, Math.min(cpus, cpusFree)),
+    memory: supply(takesWork, memory, Math.min(memory, memoryFree)),
+    gpus: supply(takesWork, gpus, Math.min(gpus, gpusFree)),
+  };
 }
 
 async function readOwnOverview() {

@@ -1,6 +1,6 @@
 // The search dialog: goes to a job, TaskManager, queue, pool or allocation by name.
 
-import { path, read } from "./api.js";
+import { mayOpen, path, read } from "./api.js";
 import { byId, h, render } from "./dom.js";
 import { href } from "./route.js";
 
@@ -10,12 +10,12 @@ const UUID = /^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/;
 
 /** @typedef {{kind: string, name: string, target: string}} Result */
 
-/** @type {[string, string, string, (name: string) => string][]} the kind, its list, the member with the name, and the link */
+/** @type {[string, string, string, string, (name: string) => string][]} the kind, its section, its list, the member with the name, and the link */
 const SOURCES = [
-  ["Job", "/v1/jobs", "job_id", (name) => href("jobs", name)],
-  ["TaskManager", "/v1/task-managers", "task_manager_id", (name) => href("fleet", name)],
-  ["Queue", "/v1/queues", "name", (name) => href("queues", "", { q: name })],
-  ["Pool", "/v1/pools", "name", (name) => href("pools", "", { q: name })],
+  ["Job", "jobs", "/v1/jobs", "job_id", (name) => href("jobs", name)],
+  ["TaskManager", "fleet", "/v1/task-managers", "task_manager_id", (name) => href("fleet", name)],
+  ["Queue", "queues", "/v1/queues", "name", (name) => href("queues", "", { q: name })],
+  ["Pool", "pools", "/v1/pools", "name", (name) => href("pools", "", { q: name })],
 ];
 
 const dialog = /** @type {HTMLDialogElement} */ (byId("search"));
@@ -28,7 +28,8 @@ export function openSearch() {
   show();
   dialog.showModal();
   // One page of each list. In a larger cluster, the last two results lead to filters that cover the rest.
-  for (const [kind, target, member, linkTo] of SOURCES) {
+  for (const [kind, section, target, member, linkTo] of SOURCES) {
+    if (!mayOpen(section)) continue;
     read(target, kind === "Job" ? { limit: "1000", ended: "false" } : { limit: "1000" }).then((page) => {
       for (const item of page.items) opened.known.push({ kind, name: item[member], target: linkTo(item[member]) });
       show();
@@ -44,7 +45,7 @@ function results() {
   const { job } = state;
   if (job && job === text && !found.some(({ kind, name }) => kind === "Job" && name === job)) found.push({ kind: "Job", name: job, target: href("jobs", job) });
   const best = wanted ? found.sort((a, b) => a.name.length - b.name.length) : found;
-  const filters = ["fleet", "jobs"].map((section) =>
+  const filters = ["fleet", "jobs"].filter(mayOpen).map((section) =>
     ({ kind: `Filter ${section}`, name: text, target: href(section, "", { q: text, show: section === "jobs" ? "all" : "" }) }));
   return [...best.slice(0, RESULTS_MAX), ...(text ? filters : [])];
 }
@@ -96,7 +97,8 @@ function show() {
   render(dialog,
     h("input", {
       role: "combobox", "aria-label": "Search", "aria-controls": "results", "aria-expanded": "true", "aria-activedescendant": `result-${state.selected}`,
-      placeholder: "Job, TaskManager, queue, pool or allocation id", maxlength: 256, value: state.text, oninput, onkeydown,
+      placeholder: mayOpen("fleet") ? "Job, TaskManager, queue, pool or allocation id" : "Job, queue or allocation id",
+      maxlength: 256, value: state.text, oninput, onkeydown,
     }),
     h("div", { id: "results", role: "listbox" }, options),
     h("footer", {}, h("kbd", {}, "↑↓"), " choose ", h("kbd", {}, "Enter"), " open ", h("kbd", {}, "Esc"), " close"));

@@ -44,6 +44,11 @@ interface Page {
 
 type Sample = Record<"time" | "changes" | "requests" | "read" | "commit" | "sync" | "allocated" | "pending", number>;
 
+type Resource = "cores" | "memory" | "gpus";
+/** `free` omits the machines that take no work. An amount that the server does not tell is NaN. */
+interface Supply { total: number; held: number; free: number }
+type Capacity = Record<Resource, Supply>;
+
 interface Action {
   verb: string;
   subject: string;
@@ -57,7 +62,7 @@ interface Action {
 declare namespace Api {
   interface Problem { code: string; detail: string; retryable?: boolean; retry_after_ms?: number }
   interface Identity { name: string; role: string; user?: string }
-  interface Amounts { slots?: number; cpu_cores?: number; extended_resources?: Record<string, number> }
+  interface Amounts { slots?: number; cpu_cores?: number; task_heap_memory?: number; extended_resources?: Record<string, number> }
   interface Overview {
     task_managers: Record<string, number>;
     slots_total: number;
@@ -134,10 +139,12 @@ declare namespace Api {
     enforces_limits?: boolean;
     exclusive_to?: string;
   }
+  interface Machine extends Record<"cpus" | "cpus_free" | "memory_bytes" | "gpus" | "gpus_free", number> { state: string; memory_free_bytes?: number }
   interface Job {
     job_id: string;
     name?: string;
     owner?: string;
+    owner_only?: boolean;
     queue: string;
     priority: number;
     state: string;

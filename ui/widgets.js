@@ -1,5 +1,6 @@
 // The parts that several views share.
 
+import { mayOpen } from "./api.js";
 import { Painter, spans } from "./colours.js";
 import { h } from "./dom.js";
 import { number, plain, words } from "./format.js";
@@ -43,11 +44,11 @@ export const endDetail = (detail, exit) => [detail && plain(detail), exit?.stder
 export const warning = (...text) => h("p.notice.warn", {}, text);
 
 /**
- * A link to an object.
+ * A link to an object, or only its name if the token may not open it.
  * @param {string} section
  * @param {string} id
  */
-export const link = (section, id) => h("a", { href: href(section, id) }, id);
+export const link = (section, id) => (mayOpen(section) ? h("a", { href: href(section, id) }, id) : id);
 
 /**
  * A link to the output of one process.

@@ -202,7 +202,7 @@ def test_a_job_that_never_fits_is_told_from_one_that_waits(page: Page, cluster: 
     page.get_by_role("link", name="large").click()
     expect(main.locator("h1 .badge")).to_have_text("never fits")
     page.keyboard.press("1")
-    plot = main.locator(".chart").filter(has_text="Utilisation")
+    plot = main.locator(".chart").filter(has_text="% of all slots")
     expect(plot.get_by_role("listitem")).to_have_text(["Held100", "Missing1.6K"])
     expect(plot.locator(".y span")).to_have_text(["100", "50", "0"])
     expect(plot.locator(".line.c1")).to_have_attribute("d", re.compile(r",0$"))

@@ -176,9 +176,11 @@ def test_markup_in_free_text_stays_text(page, cluster):
     publish_flink_address(cluster, "javascript:alert(1)")
 
     expect(visit(page, server, "pools")).to_contain_text(tags)
+    # A command has the markup's own quote escaped.
+    pattern = re.escape(MARKUP.lstrip("\"'")).replace("/", r"\/")
     for view, times in [("fleet", 1), ("fleet/tm-1", 4), (f"jobs/{job}", 3), ("events?q=script", 2)]:
         main = visit(page, server, view)
-        expect(main).to_contain_text(re.compile(".*".join([re.escape(MARKUP).replace("/", r"\/")] * times), re.S))
+        expect(main).to_contain_text(re.compile(".*".join([pattern] * times), re.S))
         expect(main.locator("img, script, a:not([href^='#'])")).to_have_count(0)
     expect(visit(page, server, f"fleet?q={quote(MARKUP)}").get_by_role("searchbox")).to_have_value(MARKUP)
     expect(visit(page, server, f"jobs/{quote(MARKUP, safe='')}")).to_contain_text("could not be loaded")
@@ -305,7 +307,7 @@ def test_a_tenant_signs_in_and_sees_only_its_own_until_its_token_is_revoked(page
         page.goto(f"https://{admin.server}/ui/#/queues")
         expect(main.locator(".branch")).to_have_text(["team"])
 
-        page.keyboard.press("2")
+        page.goto(f"https://{admin.server}/ui/#/fleet")
         expect(main).to_contain_text("Your role may not read this view")
         page.keyboard.press("6")
         admin.put_job("later", queue="team")

@@ -60,7 +60,8 @@ def test_a_tenant_finds_its_own_jobs(page: Page, tmp_path: Path) -> None:
 def test_a_tenant_holds_limits_cancels_retries_and_deletes(page: Page, tmp_path: Path) -> None:
     with secure_cluster(tmp_path) as admin, shell_agent(admin, tmp_path):
         token, script = admin.tenant("team")["token"], f"[ -e {tmp_path}/go ] || exec sleep 600"
-        admin.submit("job", "sh", [script], queue="team", array="5,7,9", parallel=1)
+        owner = Client(admin.server, token=token, tls_ca=admin.ca)
+        owner.submit("job", "sh", [script], queue="team", array="5,7,9", parallel=1)
         main = sign_in(page, admin, token, "jobs/job")
         top, tasks = main.locator(".heading"), card(page, "Tasks").locator("tbody tr")
         states = tasks.locator(".badge")
@@ -96,15 +97,14 @@ def test_a_tenant_holds_limits_cancels_retries_and_deletes(page: Page, tmp_path:
         assert admin.request("GET", "/v1/jobs/job")["state"] == "finished"
 
 
-def test_a_viewer_is_told_that_it_may_not_cancel(page: Page, tmp_path: Path) -> None:
-    with secure_cluster(tmp_path) as admin:
-        admin.submit("job", "sh")
-        token = admin.request("POST", "/v1/tokens", {"name": "reader", "role": "viewer"})["token"]
-        sign_in(page, admin, token, "jobs/job").locator(".heading").get_by_role("button", name="Cancel").click()
-        page.locator("#confirm").get_by_role("button", name="Cancel").click()
-        expect(page.get_by_role("alert")).to_contain_text("viewer")
-        expect(page.get_by_role("alert")).not_to_contain_text("may or may not")
-        assert admin.batch("job")["status"] == "waiting"
+def test_a_refused_write_shows_its_reason(page: Page, cluster: DevCluster) -> None:
+    cluster.submit("job", "sh")
+    visit(page, cluster.servers[0], "jobs/job").locator(".heading").get_by_role("button", name="Hold").click()
+    cluster.request("DELETE", "/v1/jobs/job")
+
+    page.locator("#confirm").get_by_role("button", name="Hold").click()
+    expect(page.get_by_role("alert")).to_contain_text("job")
+    expect(page.get_by_role("alert")).not_to_contain_text("may or may not")
 
 
 def test_a_job_names_the_jobs_that_it_waits_for(page: Page, cluster: DevCluster) -> None:

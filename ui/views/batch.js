@@ -1,9 +1,9 @@
 // The parts of a job's view that show its batch: progress, gaps, attempts and tasks.
 
 import { taskAction } from "../actions.js";
-import { list, messageOf, path, rarely, read, send } from "../api.js";
+import { list, mayChange, messageOf, path, rarely, read, send } from "../api.js";
 import { h } from "../dom.js";
-import { bytes, count, date, duration, number, plain, words } from "../format.js";
+import { bytes, commandText, count, date, duration, number, plain, words } from "../format.js";
 import { href } from "../route.js";
 import { badge, card, choice, empty, endDetail, facts, link, logLink, outputLinks, percent, rowLimit, table, warning } from "../widgets.js";
 import { estimate, lengthOf, loadTimeline } from "./timeline.js";
@@ -160,7 +160,7 @@ export function progressCard({ batch, timeline }, job) {
     h("ul.legend.progress", {}, STATUSES.map((status) => batch[status] > 0
       && h("li", {}, h("i.swatch", { class: status }), h("b", {}, number(batch[status])), ` ${status}`))),
     facts([
-      ["Process", launch && h("pre", {}, [launch.launcher, ...(launch.args ?? [])].join(" "))],
+      ["Process", launch && h("pre", {}, commandText(launch))],
       ["Indexes", batch.array],
       ["Starts once", batch.dependencies?.map(dependencyLine)],
       ["At a time", batch.parallel < batch.tasks && `at most ${number(batch.parallel)}`],
@@ -264,7 +264,7 @@ export function tasksCard({ batch, tasks, next }, job, route) {
       ["Cause", ({ cause, last_attempt: last }) => (cause ? plain(cause) : last && causeOf(last)) || "–"],
       ["Output", (task) => outputLinks(id, { task: String(task.index) }), "action"],
       // The tasks of a gang stop and start together.
-      ["", (task) => job.state === "running" && !batch.gang && taskAction(id, task), "action"],
+      ["", (task) => job.state === "running" && !batch.gang && mayChange(job) && taskAction(id, task), "action"],
     ], tasks),
     (query.has("cursor") || next) && h("p.more", {}, query.has("cursor") && pageLink("First page", ""), next && pageLink("Next page", next)));
 }

@@ -1,7 +1,7 @@
 // One job: its batch, what it holds and uses, why the rest is missing, and what ended.
 
 import { batchActions } from "../actions.js";
-import { list, path, read, readFromLeader } from "../api.js";
+import { list, mayChange, path, read, readFromLeader } from "../api.js";
 import { h } from "../dom.js";
 import { flinkCluster, webUiButton } from "../flink.js";
 import { bytes, count, date, number, profileText, words } from "../format.js";
@@ -61,7 +61,7 @@ export const job = {
         filter(route, "Filter by TaskManager or allocation id"),
         h("a.button", { href: href("logs", shown.job_id) }, "Logs"),
         h("a.button", { href: href("files", shown.job_id) }, "Files"),
-        batch && batchActions(shown, batch.batch),
+        batch && mayChange(shown) && batchActions(shown, batch.batch),
         cluster && [h("a.button", { href: href("flink", cluster.name) }, "Flink cluster"), webUiButton(cluster)]),
       tiles(shown, explanation?.missing ?? shown.slots_pending),
       batch && [progressCard(batch, shown), timelineCard(batch.batch, batch.timeline, route), attemptsCard(batch, route)],
@@ -71,7 +71,8 @@ export const job = {
       requirements.length > 0 && card("Requirements", table(requirementColumns, requirements)),
       card(["Allocations", isCut && h("small", {}, `Only the first ${number(held.length)} are loaded`)],
         heldFound.length === 0 ? empty("No allocations", held.length > 0 ? "None matches the filter." : "The job holds no slots.")
-          : table([["TaskManager", (allocation) => link("fleet", allocation.task_manager_id)], ...allocationColumns], heldFound, rowLimit(route, 20))),
+          : table([["TaskManager", (allocation) => link("fleet", allocation.task_manager_id)], ...allocationColumns(mayChange(shown))],
+            heldFound, rowLimit(route, 20))),
       endedFound.length > 0 && card("Recently ended", table(endedColumns, endedFound)),
     ];
   },

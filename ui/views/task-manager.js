@@ -1,9 +1,9 @@
 // One TaskManager: its slots, resources and labels, with cordon and drain.
 
 import { releaseAction, taskManagerActions } from "../actions.js";
-import { path, readFromLeader } from "../api.js";
+import { mayOperate, path, readFromLeader } from "../api.js";
 import { h } from "../dom.js";
-import { amount, amounts, count, date, duration, number, profileText, resourceName } from "../format.js";
+import { amount, amounts, commandText, count, date, duration, number, profileText, resourceName } from "../format.js";
 import { assignColours, colourOf, slotGrid } from "../grid.js";
 import { href } from "../route.js";
 import { badge, card, chips, empty, facts, heading, link, logLink, meter, rowLimit, sentence, table } from "../widgets.js";
@@ -19,7 +19,7 @@ export const taskManager = {
     return [
       heading([id, badge(state), health !== "healthy" && badge(health)],
         [h("a", { href: href("fleet") }, "Fleet"), ` · ${number(allocations.length)} of ${count(machine.slots_total, "slot")} held`],
-        taskManagerActions(machine)),
+        mayOperate() && taskManagerActions(machine)),
       problem && h("p.notice.bad", {}, h("strong", {}, "Problem"), sentence(problem)),
       h("div.columns", {},
         card("Use", slotGrid(machine, (allocation) => allocation.job_id), resources(machine), deviceUse(machine)),
@@ -28,7 +28,7 @@ export const taskManager = {
         table([["Slot", (slot) => slot.slot_index], ["Why the work could not be stopped", (slot) => slot.detail]], stuck)),
       card("Allocations", allocations.length === 0 ? empty("No allocations", "No job holds a slot here.") : table([
         ["Job", (allocation) => [h("i.swatch", { class: colourOf(allocation.job_id) }), link("jobs", allocation.job_id)]],
-        ...allocationColumns,
+        ...allocationColumns(mayOperate()),
       ], allocations, rowLimit(route))),
     ];
   },
@@ -50,17 +50,19 @@ function allocationState({ state, unreachable, stopping, revoke_at: end }) {
 }
 
 /** @type {Column<Api.Allocation>[]} */
-export const allocationColumns = [
+const readOnlyColumns = [
   ["Slot", (allocation) => allocation.slot_index, "number"],
   ["State", allocationState],
   ["Requirement", (allocation) => allocation.requirement ?? "–"],
   ["Resources", ({ profile, devices = [] }) => [profileText(profile),
     ...devices.map(({ kind, id, share }) => ` · ${share < 1 ? `${percent(share)} of ` : ""}${kind} ${id}`)]],
-  ["Process", ({ launch }) => (launch ? h("code", {}, [launch.launcher, ...(launch.args ?? [])].join(" ")) : "–")],
+  ["Process", ({ launch }) => (launch ? h("code.command", {}, commandText(launch)) : "–")],
   ["Token", (allocation) => h("span", { title: `Allocation ${allocation.allocation_id}` }, allocation.fencing_token), "number"],
   ["Output", (allocation) => allocation.launch && logLink(allocation.job_id, allocation, allocation.task?.batch ? allocation.task.index : undefined)],
-  ["Action", releaseAction, "action"],
 ];
+
+/** @type {(mayRelease: boolean) => Column<Api.Allocation>[]} */
+export const allocationColumns = (mayRelease) => (mayRelease ? [...readOnlyColumns, ["Action", releaseAction, "action"]] : readOnlyColumns);
 
 /** @param {Api.TaskManager} machine */
 function resources(machine) {

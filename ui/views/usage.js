@@ -37,9 +37,7 @@ export const usage = {
         "The cluster records use from feature level 4 on. An administrator raises the level with ", h("code", {}, "slotkeeper finalize-upgrade"), "."))];
     }
     const { days, listed, queues, owners } = answers;
-    // Jobs without a profile have no cores, so the plot would be empty.
-    const hasOnlySlots = queues.rows.length > 0 && queues.rows.every((row) => row.core_hours === 0);
-    const [measure, title] = chosen(MEASURES, route.query.get("measure") ?? (hasOnlySlots ? "slot_hours" : null));
+    const [measure, title] = chosen(MEASURES, route.query.get("measure") ?? defaultMeasure(queues));
     const total = days.rows.reduce((sum, row) => sum + row[measure], 0);
     return [
       heading("Usage", `${dayOf(days.since)} to ${dayOf(days.until)}, in UTC`,
@@ -56,6 +54,23 @@ export const usage = {
     ];
   },
 };
+
+/**
+ * The plot of past use on the first page.
+ * @param {Api.Usage} days
+ */
+export function pastUseCard(days) {
+  const [measure, title] = chosen(MEASURES, defaultMeasure(days));
+  return h("section.card.chart", {},
+    h("h2", {}, `${title} by day`, h("a", { href: href("usage") }, "All past use")),
+    days.rows.length === 0 ? empty("No use", "No job has held a slot in the last week.") : dayChart(title, everyDay(days, measure), hours));
+}
+
+/**
+ * Jobs without a profile have no cores, so a plot of core-hours would be empty.
+ * @param {Api.Usage} answer
+ */
+const defaultMeasure = ({ rows }) => (rows.length > 0 && rows.every((row) => row.core_hours === 0) ? "slot_hours" : "core_hours");
 
 /**
  * The option that the address names, or else the first.

@@ -177,11 +177,15 @@ pub struct JobView {
     /// `finished`, the status of its batch, or `running`. `state` stays `running` after a batch's end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<String>,
+    /// Whether, among tenants, only its owner changes it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner_only: Option<bool>,
 }
 
 view_of!(JobView, job: Job, [
     ("owner", String, "The user of the token that created it, or else that token's name."),
     ("name", String, "A text for people, which need not be unique."),
+    ("owner_only", Boolean, "Whether, among tenants, only its owner changes it."),
     ("status", String, "`finished`, the status of its batch, or `running`. `state` stays `running` after a batch's end."),
 ]);
 

@@ -26,6 +26,9 @@ pub struct Machine {
     pub cpus_free: u32,
     /// The memory for processes.
     pub memory_bytes: u64,
+    /// What of it no slot has.
+    #[serde(default)]
+    pub memory_free_bytes: u64,
     /// Its GPUs.
     pub gpus: u32,
     /// Those of which no slot has a part.

@@ -282,7 +282,8 @@ pub fn written_job(state: &domain::State, id: &JobId, summary: &JobSummary) -> J
     JobView { status: None, ..with_details(job(id, summary), details) }
 }
 
-fn with_details(job: Job, domain::JobDetails { owner, name, .. }: domain::JobDetails) -> JobView {
+fn with_details(job: Job, details: domain::JobDetails) -> JobView {
+    let domain::JobDetails { owner, name, is_owned_by_user, has_private_env, .. } = details;
     let status = match &job.batch {
         _ if job.state == JobState::Finished => "finished",
         Some(batch) => batch.status.as_str(),
@@ -291,6 +292,7 @@ fn with_details(job: Job, domain::JobDetails { owner, name, .. }: domain::JobDet
     JobView {
         job,
         status: Some(status.to_owned()),
+        owner_only: owner.is_some().then_some(is_owned_by_user || has_private_env),
         owner: owner.map(|owner| owner.to_string()),
         name: name.as_deref().map(str::to_owned),
     }

@@ -105,6 +105,7 @@ pub(crate) async fn list_machines(
             state,
             count: 1,
             cpus_free,
+            memory_free_bytes: free.task_heap_memory.bytes,
             gpus_free,
             queues,
             ..sized(&known.offer, known.status.devices())
