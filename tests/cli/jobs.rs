@@ -22,8 +22,14 @@ const DETAILS: [&str; 10] = [
 #[tokio::test]
 async fn list_shows_every_page() {
     let server = crate::scripted_server::ScriptedServer::start(|asked| match asked.query.as_str() {
-        "queue=batch&state=running" => Reply::ok(json!({"items": [job()], "next_cursor": "wordcount"})),
-        "queue=batch&state=running&cursor=wordcount" => Reply::ok(page(job())),
+        "limit=1000&queue=batch&state=running&ended=false" => {
+            Reply::ok(json!({"items": [job()], "next_cursor": "wordcount"}))
+        }
+        "limit=1000&queue=batch&state=running&ended=false&cursor=wordcount" => {
+            let mut next = job();
+            next["job_id"] = json!("wordindex");
+            Reply::ok(page(next))
+        }
         other => panic!("asked for {other}"),
     })
     .await;
@@ -34,7 +40,7 @@ async fn list_shows_every_page() {
         .assert_out(&[
             "JOB        STATE    QUEUE    PRIORITY  SLOTS  PENDING  CREATED",
             "wordcount  running  default  5         1      4        2026-01-01T00:00:00.000Z",
-            "wordcount  running  default  5         1      4        2026-01-01T00:00:00.000Z",
+            "wordindex  running  default  5         1      4        2026-01-01T00:00:00.000Z",
         ]);
 }
 

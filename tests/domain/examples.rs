@@ -173,7 +173,7 @@ fn of_level_4() -> Vec<Example> {
         "StoppedBy",
         vec![Cluster, TimeLimit, Notice, Agent, Lease, Supervisor, SupervisorLoss, Crash],
     );
-    examples.iter_mut().for_each(|example| example.level = FeatureLevel::FOUR);
+    examples.iter_mut().for_each(|example| example.level = example.level.max(FeatureLevel::FOUR));
     examples
 }
 

@@ -126,7 +126,9 @@ impl Log for LoopbackLog {
         let (applying, applied) = oneshot::channel();
         let is_held = {
             let mut inner = self.inner.lock().unwrap();
-            inner.proposed.push(replica::open(&payload).unwrap());
+            slotkeeper::testing::open_record(&payload).unwrap();
+            // The released type cannot hold an extended command.
+            inner.proposed.extend(replica::open(&payload).ok());
             inner.pending.push_back((payload, applying));
             inner.is_held
         };

@@ -125,7 +125,7 @@ fn cp_copies_files_and_directories_and_nothing_outside_the_working_directory() {
                   ln -s $OUT d/out; ln -s ../.. d/up; ln -s . d/self; ln -s loop loop; mkfifo d/pipe; \
                   echo '#!/bin/sh' > d/run; chmod +x d/run; cd many; touch $(seq 501)";
     finished(&site, script);
-    assert_fails(&site, "cp job:d copy", 0, "skipped \"d/out\"");
+    assert_fails(&site, "cp job:d copy", 1, "skipped \"d/out\"");
     assert_eq!(fs::read_dir(site.path("copy")).unwrap().count(), 5);
     assert!(Command::new(site.path("copy/run")).status().unwrap().success());
     printed(cli(&site, "cp job:d/self/../d/near copy/empty"));

@@ -29,10 +29,10 @@ fn equal_content_is_stored_once_and_results_outlive_their_machine() {
     site.prints(submit);
     let chunks = site.objects("/queues/");
     site.prints(&format!("touch p/small; {submit}"));
-    assert_eq!(site.objects("/queues/"), chunks);
+    assert_eq!(site.objects("/queues/"), chunks + 2, "only the times and the list of chunks are new");
     // The same size and the same second do not hide a change.
     site.prints(&format!("echo new >p/small; {submit}"));
-    assert!(site.objects("/queues/") <= chunks + 3, "the large file is stored again");
+    assert!(site.objects("/queues/") <= chunks + 2 + 4, "the large file is stored again");
     agent.signal(rustix::process::Signal::TERM);
     assert_eq!(agent.status(), Some(0));
     fs::remove_dir_all(site.path("work-w")).unwrap();
@@ -107,13 +107,13 @@ fn an_old_file_is_no_result_and_each_missing_result_is_named() {
     let site = site(&[]);
     let mut agent = site.commands_agent("w");
     let (status, _, said) = site.shell(
-        "mkdir p; cd p; echo old | tee old.pt >new.pt; echo '*.yaml' >.gitignore; touch a.yaml; ln -s a.yaml link
+        "mkdir p; cd p; echo old | tee old.pt >new.pt; echo '*.yaml' >.gitignore; touch a.yaml; ln -s b.yaml link; touch b.yaml
          git init -q; git add -f a.yaml
          sk wait job $(sk submit --dir . --result old.pt --result new.pt --result typo --stdout 'log[%j].out' \
-             -- sh -c 'echo new | tee new.pt')",
+             -- sh -c 'test -e a.yaml && echo new | tee new.pt')",
     );
     assert_eq!(status, Some(0), "{said}");
-    for warning in ["`old.pt` came with", "no file matches `typo`", "git tracks files", "these links"] {
+    for warning in ["`old.pt` came with", "no file matches `typo`", "these links"] {
         assert!(said.contains(warning), "{warning}: {said}");
     }
     agent.signal(rustix::process::Signal::TERM);

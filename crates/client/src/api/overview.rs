@@ -66,8 +66,8 @@ pub struct OverviewView {
     #[serde(default)]
     pub batches_failed: u64,
     /// `jobs` without `batches_ended`.
-    #[serde(default)]
-    pub jobs_active: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub jobs_active: Option<u64>,
 }
 
 view_of!(OverviewView, overview: Overview, [
@@ -79,7 +79,7 @@ view_of!(OverviewView, overview: Overview, [
 impl OverviewView {
     #[doc(hidden)] // Internal.
     pub fn new(overview: Overview) -> Self {
-        Self { overview, batches_ended: 0, batches_failed: 0, jobs_active: 0 }
+        Self { overview, batches_ended: 0, batches_failed: 0, jobs_active: None }
     }
 
     /// The jobs that hold or may get slots.

@@ -27,6 +27,7 @@ pub struct Submission {
     /// Whether only its owner and operators see the values of its variables.
     pub private_env: bool,
     /// The input files of the batch.
+    #[schema(max_items = 1_000)]
     pub files: Vec<InputFile>,
     /// Its work.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -42,8 +43,8 @@ pub struct Submitted {
     pub job_id: JobId,
     /// Its batch, if it has one.
     pub batch: Option<Batch>,
-    /// Whether the batch would fit the empty fleet. If not, the job's explanation says why. Null if the leader
-    /// has changed meanwhile.
+    /// Whether the batch would fit the empty fleet. If not, the job's explanation says why. Null if the
+    /// leader has changed meanwhile.
     pub could_fit: Option<bool>,
 }
 

@@ -51,7 +51,8 @@ impl Client {
         }
     }
 
-    /// Refuses a folder whose new chunks do not fit. Only a store that may be too full costs a second reading.
+    /// Refuses a folder whose new chunks do not fit. Only a store that may be too full costs a second
+    /// reading.
     async fn check_room_for(&self, dir: Arc<LocalDir>, queue: Option<&QueueName>) -> Result<(), ClientError> {
         let payer = ("queue", queue.map(QueueName::as_str));
         if dir.bytes() <= CHUNK_BYTES_MAX as u64 || self.check_store_room(dir.bytes(), payer).await.is_ok() {

@@ -228,7 +228,7 @@ const LATER_INVARIANTS: &[Invariant] = &[
     Invariant {
         number: 27,
         name: "only sole copies linger",
-        description: "An allocation is unreachable or stopping only if it has `keep_for` without `replace`.",
+        description: "An allocation is unreachable or stopping only if it has `keep_for` without `replace`, or is stopping with its gang.",
         check: Check::State(membership::only_sole_copies_linger),
     },
     Invariant {
@@ -240,7 +240,7 @@ const LATER_INVARIANTS: &[Invariant] = &[
     Invariant {
         number: 29,
         name: "tasks finish once",
-        description: "A task of a batch has at most one allocation, and none once it has succeeded. Only a retry opens a failed or cancelled task again. The members of a gang are of one attempt.",
+        description: "A task of a batch has at most one allocation, and none once it has succeeded. Only a retry opens a task again, and a succeeded one only if its results were lost. The members of a gang are of one attempt.",
         check: Check::Step(batches::tasks_finish_once),
     },
     Invariant {
@@ -258,7 +258,7 @@ const LATER_INVARIANTS: &[Invariant] = &[
     Invariant {
         number: 32,
         name: "records agree with their batches",
-        description: "Only a batch has records of attempts, within the cluster's budget. A succeeded attempt has exited by itself with status 0, and its task never runs again.",
+        description: "Only a batch has records of attempts, within the cluster's budget. A succeeded attempt has exited by itself with status 0, the store had its required results, and its task is done.",
         check: Check::State(batches::records_agree_with_their_batches),
     },
     Invariant {
@@ -270,7 +270,7 @@ const LATER_INVARIANTS: &[Invariant] = &[
     Invariant {
         number: 34,
         name: "credentials agree with their tokens",
-        description: "A user ends with its token, and a worker's key with any of its revoked tokens. A person's invitation is used at most once.",
+        description: "A user ends with its token, and a worker's key with any of its revoked tokens. A person's invitation is used at most once. No token acts for a disabled person.",
         check: Check::State(tokens::credentials_agree_with_their_tokens),
     },
     Invariant {

@@ -22,8 +22,8 @@ use crate::replica::Replica;
 const HASH_WITHIN: Duration = Duration::from_millis(300);
 /// Pause between hash passes, as a multiple of the last pass's CPU time: 1% of one CPU.
 const REST_PER_PASS: u32 = 100;
-/// With a longer pause left, the state is too large to hash for each health check.
-const LARGE_STATE_REST: Duration = Duration::from_secs(15);
+/// With more ended batches, the state is too large to hash for each health check.
+const LARGE_HISTORY_JOBS: u64 = 10_000;
 /// A state unchanged for this long is idle, so hashing delays no writes.
 const QUIET_AFTER: Duration = Duration::from_millis(50);
 
@@ -69,7 +69,8 @@ impl PeerStatus {
             return Some(last);
         }
         let rests_until = *self.rests_until.lock().unwrap_or_else(PoisonError::into_inner);
-        if rests_until.is_some_and(|until| Instant::now() + LARGE_STATE_REST < until) {
+        let is_large = self.replica.read().history().counts.total() > LARGE_HISTORY_JOBS;
+        if is_large && rests_until.is_some_and(|until| Instant::now() < until) {
             return Some(last);
         }
         let is_too_soon =

@@ -1,7 +1,8 @@
 //! A seccomp filter that denies the work the namespaces which only the set-up of containers needs.
 //!
-//! systemd's `RestrictNamespaces=` holds for a whole unit, and NVIDIA's hook runs in the same unit as the work.
-//! That unit allows only the machine's native system calls, so the filter need not check the architecture.
+//! systemd's `RestrictNamespaces=` holds for a whole unit, and NVIDIA's hook runs in the same unit as the
+//! work. That unit allows only the machine's native system calls, so the filter need not check the
+//! architecture.
 
 use std::io;
 

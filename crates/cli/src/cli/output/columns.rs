@@ -16,7 +16,7 @@ const FIRST: [&str; 7] =
     ["allocation_id", "worker_id", "token_id", "node_id", "name", "job_id", "task_manager_id"];
 
 /// These columns of a job come last, so that scripts find the others where release 0.3 has them.
-const LAST_OF_JOB: [&str; 2] = ["owner", "name"];
+const LAST_OF_JOB: [&str; 4] = ["owner", "name", "status", "owner_only"];
 
 /// The rows of an answer.
 pub(in crate::cli) struct Columns {

@@ -1,7 +1,7 @@
 //! The rule of ownership: among tenants, only a person and her work change what is hers.
 //!
-//! It covers jobs with their stored files, and elections with their records. A change of any of them can run a
-//! program as her.
+//! It covers jobs with their stored files, and elections with their records. A change of any of them can run
+//! a program as her.
 
 use std::fmt::Arguments;
 

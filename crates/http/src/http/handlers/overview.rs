@@ -29,7 +29,7 @@ pub(crate) async fn get_overview(
     let ended = state.ended_batches();
     body.batches_ended = ended.total();
     body.batches_failed = ended.failed;
-    body.jobs_active = body.overview.jobs - ended.total();
+    body.jobs_active = Some(body.overview.jobs - ended.total());
     Ok(Answer::read(state.revision(), body))
 }
 

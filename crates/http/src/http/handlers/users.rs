@@ -65,7 +65,8 @@ pub(crate) async fn get_user(
     Ok(Answer::read(app.state().revision(), body))
 }
 
-/// Changes, disables or enables a person, in one write. With `cancel_jobs`, the answer names what was cancelled.
+/// Changes, disables or enables a person, in one write. With `cancel_jobs`, the answer names what was
+/// cancelled.
 #[utoipa::path(patch, path = "/v1/users/{user}", tag = "Tokens", request_body = PatchUser,
     params(("user" = String, Path, description = "The person")), responses((status = 200, body = UserDetails)))]
 pub(crate) async fn patch_user(

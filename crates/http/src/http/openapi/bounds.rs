@@ -52,7 +52,7 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         "delete" if owner == "ChangeQueues" => Rule::Name(""),
         "name" if in_path("/v1/pools") || owner.contains("Pool") => Rule::Name(""),
         "name" if owner.contains("/flink/") => Rule::Bounded("^[A-Za-z0-9_-]+$".to_owned(), 64),
-        "name" if matches!(owner, "PutJob" | "PatchJob") => {
+        "name" if matches!(owner, "PutJob" | "PatchJob" | "Submission") => {
             Rule::Bounded(r"^[^\x00-\x1f\x7f-\x9f]+$".to_owned(), limits::JOB_NAME_BYTES_MAX)
         }
         "launcher" | "launchers" | "provider" => Rule::Key,
@@ -97,7 +97,7 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         _ if ["_timeout", "_grace", "_retention", "_delay"].iter().any(|end| member.ends_with(end)) => {
             Rule::Duration
         }
-        "since" if in_path("/v1/usage") || in_path("/v1/batches") => Rule::Duration,
+        "since" | "before" if in_path("/v1/") => Rule::Text(64),
         "job_name" => Rule::Text(256),
         "job" if in_path("/v1/events") => Rule::Pattern(patterns::list(&patterns::name(""))),
         "kind" if in_path("/v1/events") => Rule::Pattern(patterns::list(&KINDS.join("|"))),
@@ -121,7 +121,7 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
 /// As [`rule`], for the options of launched work and of its streams.
 fn rule_of_work(owner: &str, member: &str) -> Option<Rule> {
     Some(match member {
-        "results" | "chdir" | "stdout" | "stderr" if owner.ends_with("Request") => {
+        "results" | "required_results" | "chdir" | "stdout" | "stderr" if owner.ends_with("Request") => {
             Rule::Bounded(r"^[^\x00-\x1f\x7f-\x9f]+$".to_owned(), crate::api::output::PATH_BYTES_MAX)
         }
         "image" | "digest" => Rule::Text(crate::api::images::IMAGE_BYTES_MAX),
@@ -131,7 +131,8 @@ fn rule_of_work(owner: &str, member: &str) -> Option<Rule> {
         }
         "term" if owner == "Terminal" => Rule::Text(crate::api::streams::TERM_BYTES_MAX),
         "array" if owner == "BatchRequest" => Rule::Text(crate::api::job_options::ARRAY_BYTES_MAX),
-        "mem" => Rule::Pattern(patterns::memory()),
+        "job" if owner.starts_with("/v1/store") => Rule::Name(""),
+        "mem" | "history_memory" => Rule::Pattern(patterns::memory()),
         "time" if owner == "BatchRequest" => Rule::Text(64),
         _ => return None,
     })
@@ -163,7 +164,9 @@ fn items_max(owner: &str, member: &str) -> Option<usize> {
         "stop_graces" => limits::LAUNCHERS_MAX,
         "requirements" => limits::REQUIREMENTS_PER_JOB_MAX,
         "allocation_ids" | "held" | "failed" | "exited" | "ends" => limits::ALLOCATIONS_PER_REQUEST_MAX,
-        "queues" if matches!(owner, "CreateToken" | "CreateInvitation") => token::TOKEN_QUEUES_MAX,
+        "queues" if matches!(owner, "CreateToken" | "CreateInvitation" | "PatchUser") => {
+            token::TOKEN_QUEUES_MAX
+        }
         "devices"
             if matches!(owner, "AllocationRequest" | "PlanRequest" | "Requirement" | "BatchRequest") =>
         {
@@ -175,7 +178,7 @@ fn items_max(owner: &str, member: &str) -> Option<usize> {
         }
         "launchers" => limits::LAUNCHERS_MAX,
         "after" | "after_any" | "after_failure" => limits::DEPENDENCIES_MAX,
-        "results" => crate::api::work_files::RESULT_PATTERNS_MAX,
+        "results" | "required_results" => crate::api::work_files::RESULT_PATTERNS_MAX,
         "args" | "env" if owner == "Launch" => limits::LAUNCH_ITEMS_MAX,
         "put" | "delete" if owner == "ChangeQueues" => limits::QUEUES_MAX,
         "slots" if owner == "StuckSlots" => limits::SLOTS_PER_TASK_MANAGER_MAX as usize,

@@ -368,6 +368,6 @@ mod tests {
     #[test]
     fn a_full_store_of_input_files_says_when_it_has_room_again() {
         let full = Rejection::LimitReached { what: "bytes of input files".to_owned(), limit: 1 };
-        assert!(Refusal::from(&full).detail().contains("within 10 minutes"));
+        assert!(Refusal::from(&full).detail().contains("wait for jobs to end"));
     }
 }

@@ -1,6 +1,7 @@
 //! Keeps the records of people, and their tokens in step with them.
 //!
-//! A *login* is a tenant's token that has the name of its user. It follows her queues; her other tokens only lose some.
+//! A *login* is a tenant's token that has the name of its user. It follows her queues; her other tokens only
+//! lose some.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,6 +1,7 @@
 //! Ended batches outside the working state (ADR 46).
 //!
-//! A job is in exactly one place: in `State::jobs`, packed in [`History::jobs`], or in a [`Segment`] of the store.
+//! A job is in exactly one place: in `State::jobs`, packed in [`History::jobs`], or in a [`Segment`] of the
+//! store.
 
 mod packing;
 

@@ -93,8 +93,8 @@ impl Setup<'_> {
         self.plan.runtime.file_name().is_some_and(|name| name.to_string_lossy().contains("crun"))
     }
 
-    /// runc and the hooks of devices need the id 0, and its capabilities. The work then gets its own ids from a
-    /// nested user namespace.
+    /// runc and the hooks of devices need the id 0, and its capabilities. The work then gets its own ids from
+    /// a nested user namespace.
     fn needs_root(&self) -> bool {
         !self.is_crun() || !self.plan.hooks.is_empty()
     }
@@ -112,8 +112,8 @@ impl Setup<'_> {
         IS_ALLOWED.then_some(dir)
     }
 
-    /// Shows the slot's limits at the top of `/sys/fs/cgroup`. In v1 they are copies, because a second mount of
-    /// a controller would mislead a JVM.
+    /// Shows the slot's limits at the top of `/sys/fs/cgroup`. In v1 they are copies, because a second mount
+    /// of a controller would mislead a JVM.
     fn limit_mounts(&self) -> io::Result<Vec<Mount>> {
         if let Some(dir) = self.top_cgroup() {
             return Ok(vec![Mount {

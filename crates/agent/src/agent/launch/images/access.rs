@@ -68,7 +68,8 @@ fn login(path: &Path, image: Option<&ImageName>) -> Result<Option<(String, Strin
     let file: AuthFile = serde_json::from_slice(text)
         .map_err(|error| format!("line {}: it is not the JSON that `docker login` writes", error.line()))?;
 
-    // Of several keys for a registry the shortest wins. Docker's browser login adds longer ones for other tokens.
+    // Of several keys for a registry the shortest wins. Docker's browser login adds longer ones for other
+    // tokens.
     let mut entries: Vec<_> = file.auths.iter().collect();
     entries.sort_by_key(|(key, _)| std::cmp::Reverse(key.len()));
     let logins = entries.into_iter().filter_map(|(key, login)| Some((scope(key), login.pair()?)));

@@ -317,8 +317,8 @@ impl Repository {
         }
     }
 
-    /// Also returns where the stream starts: at `offset`, or at 0 if the registry cannot resume. A stream from 0
-    /// fails at its end if the digest differs. It follows no URL of a manifest.
+    /// Also returns where the stream starts: at `offset`, or at 0 if the registry cannot resume. A stream
+    /// from 0 fails at its end if the digest differs. It follows no URL of a manifest.
     pub(super) async fn read(
         &self,
         blob: &Blob,

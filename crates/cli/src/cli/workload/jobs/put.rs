@@ -60,6 +60,8 @@ impl PutBack for JobFile {
     const REPORTED: &[&str] = &[
         "job_id",
         "owner",
+        "owner_only",
+        "status",
         "state",
         "end_reason",
         "finished_at",
