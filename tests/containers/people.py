@@ -1,5 +1,6 @@
 """The tests of people, of docs/permissions.md, and of invited clusters behind HAProxy."""
 
+import base64
 import contextlib
 import functools
 import hashlib
@@ -269,6 +270,8 @@ class Walk:
             if not self.is_right(route, name, status):
                 self.wrong.append(f"{route} as {name}: {status} {text[:300]}")
 
+            for encoded in re.findall(r'"((?:[A-Za-z0-9+/]{4}){3,})[A-Za-z0-9+/=]*"', text):
+                text += str(base64.b64decode(encoded))
             shown = {secret for secret in self.secrets if secret in text or secret.encode().hex() in text}
             self.wrong += [f"{route} shows {secret} to {name}" for secret in shown if letter not in self.secrets[secret]]
             if letter != "a":
@@ -335,6 +338,8 @@ def test_people_own_their_elections_and_those_of_their_applications(lab):
         assert [write_record(client, election) for client in (alice, work, fleet, bob, shared)] == [200, 200, 200, 403, 403]
     assert [write_record(bob, election) for election in ("common", "flink.app.inbox")] == [200, 403]
     assert call(bob, "POST /v1/elections/flink.app/campaign", CAMPAIGN)[0] == 403
+
+    work.api("/v1/elections/flink.app/campaign", "POST", CAMPAIGN)
 
     # Her records outlast her jobs, and a job of the same name must not open them.
     alice.cli("jobs", "delete", "flink.app.controller")

@@ -69,8 +69,13 @@ the_work_gains_no_rights_by_them() {
 
 a_command_enters_its_cgroup_with_a_terminal_also_after_a_restart_of_the_agent() {
   systemctl restart slotkeeper-agent && await 120 slotkeeper exec holder -- true &&
-    slotkeeper exec holder -t -- sh -c 'tty; grep -Hx $$ /sys/fs/cgroup/*/cgroup.procs; setsid sleep 777 &' >printed </dev/null || return
-  grep /dev/pts/0 printed && grep -F /sys/fs/cgroup/exec- printed && ! pgrep -fx 'sleep 777'
+    slotkeeper exec holder -t -- sh -c 'tty; setsid sleep 777 &' >printed </dev/null || return
+  grep /dev/pts/0 printed && ! pgrep -fx 'sleep 777' || return
+
+  # Only the host sees the whole path of a cgroup.
+  slotkeeper exec holder -- sleep 888 </dev/null >/dev/null 2>&1 &
+  await 120 pgrep -fx 'sleep 888' &&
+    grep -F "$(cat "/proc/$(pgrep -fx 'sleep 6666')/cgroup")/exec-" "/proc/$(pgrep -fx 'sleep 888')/cgroup"
 }
 
 has_nothing_left() { ! pgrep -u slotkeeper-work && ! compgen -G '/var/lib/slotkeeper-agent/*/container'; }
