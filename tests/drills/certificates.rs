@@ -29,7 +29,10 @@ async fn status_warns_of_a_followers_ca_a_deleted_token_file_and_a_token_without
     eventually("the CA's end is shown", async || status().contains("ALARM certificate_expires")).await;
     fs::remove_file(files.join("admin.token")).unwrap();
     eventually("all members miss the file", async || {
-        status().matches("ALARM security_file_unusable").count() == 3
+        let status = status();
+        let others = status.split_once("(also on node ").and_then(|(_, rest)| rest.split_once(')'));
+        status.matches("ALARM security_file_unusable").count() == 1
+            && others.is_some_and(|(nodes, _)| nodes.contains(", "))
     })
     .await;
 

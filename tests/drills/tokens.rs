@@ -88,7 +88,7 @@ async fn a_job_keeps_the_name_of_its_token_and_its_own_name_across_a_failover() 
         (&json!("alice"), &json!("nightly"), &json!(3))
     );
     let csv = secured.run(&token, "jobs list -o csv");
-    assert!(csv.starts_with("job_id,") && csv.contains(",alice,nightly,running,"), "{csv}");
+    assert!(csv.starts_with("job_id,") && csv.contains(",alice,nightly,,"), "{csv}");
     let table = secured.run(&token, "jobs list");
     assert!(table.contains("OWNER  NAME\n") && table.ends_with("alice  nightly"), "{table}");
 

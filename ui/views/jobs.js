@@ -95,7 +95,7 @@ export const jobDetails = ({ name, owner }) => [name, owner && `by ${owner}`].fi
 export function jobBadge(job, isUnfit) {
   if (isUnfit && job.slots_pending > 0 && job.slots_allocated === 0) return badge("never_fits");
   if (job.batch?.waits_for) return badge(job.batch.waits_for === "hold" ? "held" : "waits_for_job");
-  return badge(job.end_reason ?? (!job.batch && job.slots_pending > 0 ? "waiting" : job.status));
+  return badge(job.end_reason ?? (!job.batch && job.slots_pending > 0 ? "waiting" : job.status ?? job.state));
 }
 
 /** @type {(unfit?: Set<string>) => Column<Api.Job>[]} */

@@ -174,7 +174,7 @@ pub struct JobView {
     /// A text for people, which need not be unique.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// `finished`, the status of its batch, or `running`. `state` stays `running` after a batch's end.
+    /// With a batch: its status, or `finished`. `state` stays `running` after a batch's end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<String>,
     /// Whether, among tenants, only its owner changes it.
@@ -186,7 +186,7 @@ view_of!(JobView, job: Job, [
     ("owner", String, "The user of the token that created it, or else that token's name."),
     ("name", String, "A text for people, which need not be unique."),
     ("owner_only", Boolean, "Whether, among tenants, only its owner changes it."),
-    ("status", String, "`finished`, the status of its batch, or `running`. `state` stays `running` after a batch's end."),
+    ("status", String, "With a batch: its status, or `finished`. `state` stays `running` after a batch's end."),
 ]);
 
 impl Job {

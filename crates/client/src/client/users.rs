@@ -4,16 +4,18 @@ use super::request::{Method, Request, Target};
 use super::{Client, ClientError};
 use crate::api::users::{PatchUser, User, UserDetails};
 
-#[doc(hidden)] // Internal.
 impl Client {
+    #[doc(hidden)] // Internal.
     pub async fn all_users(&self) -> Result<Vec<User>, ClientError> {
         self.all_pages("users", None).await
     }
 
+    #[doc(hidden)] // Internal.
     pub async fn user(&self, name: &str) -> Result<UserDetails, ClientError> {
         self.call(Request::new(Method::Get, Target::new(&["v1", "users", name])?)).await
     }
 
+    #[doc(hidden)] // Internal.
     pub async fn patch_user(&self, name: &str, patch: &PatchUser) -> Result<UserDetails, ClientError> {
         self.call(Request::new(Method::Patch, Target::new(&["v1", "users", name])?).with_body(patch)?).await
     }

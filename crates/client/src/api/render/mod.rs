@@ -278,20 +278,16 @@ pub fn job_view(state: &domain::State, id: &JobId, record: &domain::Job) -> JobV
 pub fn written_job(state: &domain::State, id: &JobId, summary: &JobSummary) -> JobView {
     let is_present = state.jobs().get(id).is_some_and(|present| present.created_at == summary.created_at);
     let details = if is_present { state.job_details(id) } else { domain::JobDetails::default() };
-    // The answer to a write has no batch, which decides the status.
-    JobView { status: None, ..with_details(job(id, summary), details) }
+    with_details(job(id, summary), details)
 }
 
 fn with_details(job: Job, details: domain::JobDetails) -> JobView {
     let domain::JobDetails { owner, name, is_owned_by_user, has_private_env, .. } = details;
-    let status = match &job.batch {
-        _ if job.state == JobState::Finished => "finished",
-        Some(batch) => batch.status.as_str(),
-        None => "running",
-    };
+    let is_deleted = job.state == JobState::Finished;
+    let status = job.batch.as_ref().map(|batch| if is_deleted { "finished" } else { batch.status.as_str() });
     JobView {
         job,
-        status: Some(status.to_owned()),
+        status: status.map(str::to_owned),
         owner_only: owner.is_some().then_some(is_owned_by_user || has_private_env),
         owner: owner.map(|owner| owner.to_string()),
         name: name.as_deref().map(str::to_owned),

@@ -7,8 +7,8 @@ use super::shape::{check_length, check_room, invalid};
 use crate::domain::model::credentials::{INVITATIONS_MAX, InvitedWorker, MACHINE_TOKENS_MAX};
 use crate::domain::token::{Access, TOKEN_QUEUES_MAX, Token, TokenHash, TokenId};
 use crate::domain::{
-    Acceptor, CredentialCommand, FeatureLevel, Invitation, Name, NewToken, Rejection, Reply,
-    TaskManagerId, Unaccepted,
+    Acceptor, CredentialCommand, FeatureLevel, Invitation, Name, NewToken, Rejection, Reply, TaskManagerId,
+    Unaccepted,
 };
 
 fn refused(cause: Unaccepted) -> Rejection {
