@@ -139,7 +139,8 @@ async fn a_tenant_in_a_nested_queue_follows_the_tutorial() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tenant_in_a_nested_queue_follows_the_batch_chapter() {
     const CHAPTER: &str = include_str!("../../docs/batch.md");
-    let mut secured = Secured::start().await;
+    let store = tempfile::tempdir().unwrap();
+    let mut secured = Secured::start_with(&["--store", store.path().to_str().unwrap()]).await;
     let ([red, blue], home) = (teams(&secured), tempfile::tempdir().unwrap());
     let config = "total_profile = 'cpu=4,heap=4GiB'\n[launchers.command]\nany_command = true";
     let _agent = agent(&secured, "tm", config).await;
