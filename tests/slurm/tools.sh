@@ -33,5 +33,17 @@ install_clients() {
   (from_conda accelerate training --no-pyc pytorch-cpu=2.14 lightning=2.6 accelerate=1.13)
 }
 
+install_workflow_clients() {
+  local root=$tools/slurm-workflows
+  (from_conda Rscript slurm-workflows --no-pyc python=3.11 pip r-base=4.4 r-batchtools=0.9.18)
+  [ -x "$root/bin/toil" ] || "$root/bin/python" -m pip install --quiet --root-user-action ignore \
+    toil==9.6.0 batchspawner==1.3.0 jupyterhub==6.1.1 jupyter-server==2.21.1
+  install_missing java:default-jre-headless mvn:maven
+  [ ! -d "$root/nextflow" ] || return 0
+  mvn --batch-mode --quiet --file tests/slurm/workflows/pom.xml -DoutputDirectory="$root/nextflow.partial" \
+    org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies
+  mv "$root/nextflow.partial" "$root/nextflow"
+}
+
 # Becomes a command in namespaces whose only network is the lab's.
 exec_in_lab() { exec_in_namespaces unshare --uts --ipc "$@"; }
