@@ -1,4 +1,4 @@
-"""A login machine and two nodes in network namespaces, with Slotkeeper or real Slurm on them.
+"""A login machine and its nodes in network namespaces, with Slotkeeper or real Slurm on them.
 
 It changes the mounts, the network and the host name, so it runs only in the namespaces of `exec_in_lab`.
 """
@@ -13,16 +13,24 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
+from typing import NamedTuple
 
 from slotkeeper import Client
 
 TOOLS = Path(os.environ["SLURM_TEST_TOOLS"])
 LOGIN = "10.77.0.1"
-NODES = {"node1": "10.77.0.11", "node2": "10.77.0.12"}
 USERS = {"alice": 2001, "bob": 2002}
-CPUS = 8
 # Both clusters count from here, so that ids have one width and a test can find them in any text.
 FIRST_JOB = 700
+
+
+class Node(NamedTuple):
+    cpus: int = 8
+    gibibytes: int = 16
+    gpus: int = 2
+
+
+NODES = {"node1": Node(), "node2": Node()}
 
 
 def sh(line):
@@ -38,8 +46,10 @@ def until(what, condition, seconds=120):
 
 
 class Lab(ExitStack):
-    def __init__(self):
+    def __init__(self, nodes=NODES):
         super().__init__()
+        self.nodes = nodes
+        addresses = {name: f"10.77.0.{number}" for number, name in enumerate(nodes, 11)}
         assert [name for _, name in socket.if_nameindex()] == ["lo"], "start this with tests/slurm/run"
         self.folder = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="slurm-", ignore_cleanup_errors=True)))
         self.folder.chmod(0o755)
@@ -48,12 +58,12 @@ class Lab(ExitStack):
             mount -t overlay none -o lowerdir={TOOLS}/slurm/usr:/usr /usr; mount -t tmpfs none /run
             rm -f /etc/hosts /etc/resolv.conf; ldconfig -X -i 2>/dev/null; hostname login
             ip link set lo up; ip link add br0 type bridge; ip address add {LOGIN}/24 dev br0; ip link set br0 up""")
-        hosts = {"localhost": "127.0.0.1", "login": LOGIN, **NODES}
+        hosts = {"localhost": "127.0.0.1", "login": LOGIN, **addresses}
         Path("/etc/hosts").write_text("".join(f"{address} {name}\n" for name, address in hosts.items()))
         for user, number in USERS.items():
             sh(f"""echo {user}:x:{number}:{number}::{self.folder}/{user}:/bin/bash >>/etc/passwd
                 echo {user}:x:{number}: >>/etc/group; install -d -o {user} -g {user} {self.folder}/{user}""")
-        self.holders = {name: self.add_node(name, address) for name, address in NODES.items()}
+        self.holders = {name: self.add_node(name, address) for name, address in addresses.items()}
 
     def add_node(self, name, address):
         holder = self.start(name, ["unshare", "--net", "--uts", "sleep", "infinity"]).pid
@@ -127,11 +137,11 @@ class Slotkeeper(Cluster):
         until("three voters", lambda: self.admin("members", "list").count("voter") == 3)
         self.admin("settings", "set", "heartbeat_timeout=60s", "keep_for=10m")
         self.agents = {}
-        for node in NODES:
+        for node in lab.nodes:
             self.start_agent(node)
         for user in USERS:
             self.output(f"echo {self.admin('invite', 'user', user, '--queue', 'main')} | slotkeeper login", user=user)
-        until("both nodes", lambda: self.output("sinfo -h -o %D") == "2")
+        until("all nodes", lambda: self.output("sinfo -h -o %D") == str(len(lab.nodes)))
         os.environ["XDG_CONFIG_HOME"] = str(lab.folder / "admin/.config")
         with ThreadPoolExecutor(8) as threads:
             list(threads.map(lambda _: Client().request("POST", "/v1/job-numbers"), range(FIRST_JOB - 1)))
@@ -148,7 +158,9 @@ class Slotkeeper(Cluster):
         self.servers[number] = self.lab.start(f"server-{number}", [*command, *addresses, *options], **variables)
 
     def start_agent(self, node):
-        size = ["--total-profile", f"cpu={CPUS},heap=16GiB", "--device", "gpu=0,1", "--work-dir", self.lab.folder / node]
+        cpus, gibibytes, gpus = self.lab.nodes[node]
+        devices = ["--device", "gpu=" + ",".join(map(str, range(gpus)))] if gpus else []
+        size = ["--total-profile", f"cpu={cpus},heap={gibibytes}GiB", *devices, "--work-dir", self.lab.folder / node]
         command = [self.program, "agent", "--allow-commands", "--as-owner", *size]
         self.agents[node] = self.lab.start(f"agent-{node}", command, node, SLOTKEEPER_INVITE=self.admin("invite", "worker"))
 
@@ -166,19 +178,23 @@ class Slurm(Cluster):
     def __init__(self, lab):
         super().__init__(lab)
         state = lab.folder / "slurm"
-        sh(f"""mkdir -p {state} /etc/slurm /run/munge; cd {state}; mknod gpu0 c 1 3; mknod gpu1 c 1 5
+        sh(f"""mkdir -p {state} /etc/slurm /run/munge; cd {state}; for n in $(seq 0 15); do mknod gpu$n c 240 $n; done
             umask 077; head -c 128 /dev/urandom >key
             printf '%s\\n' DbdHost=login SlurmUser=root StorageType=accounting_storage/mysql StorageHost=127.0.0.1 \\
               StorageUser=root >/etc/slurm/slurmdbd.conf""")
-        Path("/etc/slurm/gres.conf").write_text(f"Name=gpu File={state}/gpu[0-1]\n")
+        gpus = [f"NodeName={name} Name=gpu File={state}/gpu[0-{own.gpus - 1}]\n" for name, own in lab.nodes.items() if own.gpus]
+        Path("/etc/slurm/gres.conf").write_text("".join(gpus))
         Path("/etc/slurm/cgroup.conf").write_text("CgroupPlugin=cgroup/v1\n")
         settings = f"""ClusterName=lab SlurmctldHost=login SlurmUser=root StateSaveLocation={state} FirstJobId={FIRST_JOB}
             SlurmdSpoolDir={state}/%n SlurmdPidFile=/run/%n.pid ProctrackType=proctrack/linuxproc MailProg=/bin/true
             SelectType=select/cons_tres SelectTypeParameters=CR_CPU_Memory DefMemPerCPU=64 GresTypes=gpu MaxJobCount=50000
             SlurmdParameters=config_overrides SchedulerParameters=batch_sched_delay=0,sched_min_interval=0 MessageTimeout=60
             AccountingStorageType=accounting_storage/slurmdbd AccountingStorageHost=login AccountingStoreFlags=job_comment"""
-        nodes = f"NodeName=node[1-2] CPUs={CPUS} RealMemory=16384 Gres=gpu:2"
-        lines = [*settings.split(), nodes, "PartitionName=main Nodes=ALL Default=YES", ""]
+        nodes = [
+            f"NodeName={name} Sockets=1 CoresPerSocket={cpus} RealMemory={gibibytes * 1024} Gres=gpu:{gpus}"
+            for name, (cpus, gibibytes, gpus) in lab.nodes.items()
+        ]
+        lines = [*settings.split(), *nodes, "PartitionName=main Nodes=ALL Default=YES", ""]
         Path("/etc/slurm/slurm.conf").write_text("\n".join(lines))
 
         def works(line):
@@ -192,6 +208,6 @@ class Slurm(Cluster):
         lab.start("slurmdbd", ["slurmdbd", "-D"])
         until("slurmdbd", works("sacctmgr -i add cluster lab"))
         lab.start("slurmctld", ["slurmctld", "-D"])
-        for node in NODES:
+        for node in lab.nodes:
             lab.start(f"slurmd-{node}", ["slurmd", "-D"], node)
-        until("Slurm's nodes", lambda: self.run("sinfo -h -o %D%t").stdout.strip() == "2idle")
+        until("Slurm's nodes", lambda: self.run("sinfo -h -o %D%t").stdout.strip() == f"{len(lab.nodes)}idle")
