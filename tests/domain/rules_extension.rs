@@ -34,6 +34,7 @@ pub fn examples() -> Vec<ExtendedCommand> {
         cpu_ms: Some(1_500),
         left_processes: true,
         results_stored: false,
+        termination_message: None,
     };
     let report = Command::Report {
         id: task_manager("tm"),

@@ -92,6 +92,7 @@ fn process_end(state: &State, (allocation, exit): &(AllocationId, Exit)) -> Proc
         out_of_memory: false,
         memory_peak_bytes: 1 << 20,
         left_processes: false,
+        termination_message: (state.feature_level() >= FeatureLevel::FIVE).then(|| "steps".into()),
         results_stored: !allocation.0.as_u64_pair().1.is_multiple_of(3)
             && market::requires_results(state, allocation),
     }

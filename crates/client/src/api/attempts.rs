@@ -6,6 +6,7 @@ use utoipa::ToSchema;
 use super::ids::{AllocationId, TaskManagerId};
 use super::tolerant::{self, Fallback};
 use super::units::Timestamp;
+pub use crate::domain::limits::TERMINATION_MESSAGE_BYTES_MAX;
 
 /// One attempt of a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -45,6 +46,10 @@ pub struct Attempt {
     /// Whether it still waits for its image. Its time limit has not started then.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pulling: bool,
+    /// What its process has left for this record, such as the steps of a Slurm job. Empty if the cluster had
+    /// no room for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub termination_message: Option<String>,
 }
 
 /// What an attempt means for its task.
@@ -133,6 +138,10 @@ pub struct ProcessEnd {
     /// Whether the store has its `required_results`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub results_stored: bool,
+    /// A text of at most 8 KiB for the record of its attempt. It is kept from feature level 5 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(max_length = 8192)]
+    pub termination_message: Option<String>,
 }
 
 impl ProcessEnd {
@@ -148,6 +157,7 @@ impl ProcessEnd {
             cpu_ms: None,
             left_processes: false,
             results_stored: false,
+            termination_message: None,
         }
     }
 }

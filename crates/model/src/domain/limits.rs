@@ -71,6 +71,8 @@ pub const LAUNCH_BYTES_MAX: usize = 64 << 10;
 pub const LAUNCH_BYTES_TOTAL_MAX: usize = 16 << 20;
 /// Bytes of standard error that are kept with an exit. Beyond it the start is cut.
 pub const STDERR_TAIL_BYTES_MAX: usize = 2048;
+/// Bytes of the termination message of one attempt.
+pub const TERMINATION_MESSAGE_BYTES_MAX: usize = 8 << 10;
 /// Displaced sessions that a TaskManager remembers. Beyond it the oldest is forgotten.
 pub const DISPLACED_SESSIONS_MAX: usize = 4;
 /// Levels of the queue tree. Beyond it: `invalid_request`.

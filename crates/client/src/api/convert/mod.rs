@@ -446,6 +446,7 @@ pub fn process_end(end: ProcessEnd) -> domain::ProcessEnd {
         cpu_ms: end.cpu_ms,
         left_processes: end.left_processes,
         results_stored: end.results_stored,
+        termination_message: end.termination_message.map(Into::into),
     }
 }
 

@@ -30,6 +30,7 @@ pub fn ended(own: &JobAttempts, record: &AttemptRecord) -> Option<Attempt> {
         memory_peak_bytes: (record.memory_peak_kib > 0).then(|| u64::from(record.memory_peak_kib) * 1024),
         left_processes: record.left_processes,
         pulling: false,
+        termination_message: own.messages.get(&record.allocation).map(ToString::to_string),
     })
 }
 
@@ -51,6 +52,7 @@ pub(super) fn running(state: &State, id: AllocationId) -> Option<Attempt> {
         memory_peak_bytes: None,
         left_processes: false,
         pulling: allocation.is_pulling(),
+        termination_message: None,
     })
 }
 

@@ -150,17 +150,18 @@ pub(crate) async fn confirm_allocations(
         exited: request.exited.into_iter().map(exit).collect(),
     };
     convert::check_count("ends", request.ends.len(), limits::ALLOCATIONS_PER_REQUEST_MAX)?;
-    let is_level_4 = || app.state().feature_level() >= FeatureLevel::FOUR;
-    if !request.ends.is_empty() && !is_level_4() {
+    if !request.ends.is_empty() && app.state().feature_level() < FeatureLevel::FIVE {
         // A new leader may not have applied the level yet.
         app.services.leader.caught_up().await?;
     }
-    let operation = if !request.ends.is_empty() && is_level_4() {
-        ExtendedCommand::Report {
-            command,
-            ends: request.ends.into_iter().map(convert::process_end).collect(),
+
+    let level = app.state().feature_level();
+    let operation = if !request.ends.is_empty() && level >= FeatureLevel::FOUR {
+        let mut ends: Vec<_> = request.ends.into_iter().map(convert::process_end).collect();
+        if level < FeatureLevel::FIVE {
+            ends.iter_mut().for_each(|end| end.termination_message = None);
         }
-        .into()
+        ExtendedCommand::Report { command, ends }.into()
     } else {
         Operation::Released(command)
     };

@@ -181,6 +181,9 @@ impl Transaction<'_> {
         let named = started.len() + failed.len() + exited.len();
         check_length("allocation_ids", named, limits::ALLOCATIONS_PER_REQUEST_MAX)?;
         check_length("ends", ends.len(), limits::ALLOCATIONS_PER_REQUEST_MAX)?;
+        for text in ends.iter().filter_map(|end| end.termination_message.as_ref()) {
+            check_length("termination_message", text.len(), limits::TERMINATION_MESSAGE_BYTES_MAX)?;
+        }
         self.living(id, *epoch)?;
         let measure = |end: &ProcessEnd| {
             Some((end.allocation, self.cpu_use(self.held_by(id, end.allocation)?, end.cpu_ms?)?))
@@ -262,6 +265,9 @@ impl Transaction<'_> {
         if end.left_processes && !record.left_processes {
             record.left_processes = true;
             own.with_left_processes = own.with_left_processes.saturating_add(1);
+        }
+        if let Some(text) = &end.termination_message {
+            self.state.extension.attempts.add_message(&job, end.allocation, text);
         }
     }
 }

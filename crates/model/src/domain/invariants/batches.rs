@@ -1,6 +1,7 @@
 //! The invariants of batches.
 
 use super::{Checked, Finding, require};
+use crate::domain::limits::to_u64;
 use crate::domain::model::attempt::history::ATTEMPT_RECORDS_MAX;
 use crate::domain::model::batch::count;
 use crate::domain::{
@@ -98,10 +99,17 @@ fn holds_its_tasks(state: &State, job: &Job, batch: &BatchJob) -> bool {
 pub(super) fn records_agree_with_their_batches(state: &Checked<'_>) -> Finding {
     let history = &state.extension.attempts;
     let mut count = 0;
+    let mut message_bytes = 0;
     for (id, own) in state.each(&history.by_job) {
         let batch = state.jobs.get(id).and_then(|job| job.batch.as_ref());
         let batch = batch.ok_or_else(|| format!("job {id} has left its attempts"))?;
         count += u64::try_from(own.records.len()).unwrap_or(u64::MAX);
+        let own_bytes: u64 = own.messages.values().map(|text| to_u64(text.len())).sum();
+        require(own_bytes == own.message_bytes && own.messages.len() <= own.records.len(), || {
+            format!("the termination messages of job {id} are miscounted")
+        })?;
+        message_bytes += own_bytes;
+
         let oldest = own.records.keys().next();
         require(oldest.is_none_or(|number| history.oldest.contains(&(*number, id.clone()))), || {
             format!("the oldest attempt of job {id} is not listed")
@@ -119,7 +127,8 @@ pub(super) fn records_agree_with_their_batches(state: &Checked<'_>) -> Finding {
             })?;
         }
     }
-    require(count == history.count && count <= ATTEMPT_RECORDS_MAX, || {
-        format!("{count} attempts are miscounted")
-    })
+    require(
+        count == history.count && message_bytes == history.message_bytes && count <= ATTEMPT_RECORDS_MAX,
+        || format!("{count} attempts are miscounted"),
+    )
 }

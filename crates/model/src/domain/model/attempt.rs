@@ -2,6 +2,8 @@
 
 pub(in crate::domain) mod history;
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
 use super::allocation::{EndReason, RevocationCause};
@@ -181,6 +183,9 @@ pub struct ProcessEnd {
     /// Whether the store has its required results.
     #[serde(with = "level_5")]
     pub results_stored: bool,
+    /// What the process has left for the record of its attempt.
+    #[serde(with = "level_5")]
+    pub termination_message: Option<Arc<str>>,
 }
 
 impl ProcessEnd {

@@ -281,7 +281,7 @@ impl State {
 
     /// The entries of each table that evicts by itself.
     #[doc(hidden)] // Internal.
-    pub fn evicting_tables(&self) -> [(&'static str, u64); 8] {
+    pub fn evicting_tables(&self) -> [(&'static str, u64); 9] {
         [
             ("attempts", self.extension.attempts.count),
             ("cordons", to_u64(self.kept_cordons().by_id().len())),
@@ -290,6 +290,7 @@ impl State {
             ("ended_allocations", to_u64(self.ended.len())),
             ("history_files", to_u64(self.history().segments.len())),
             ("invitations", to_u64(self.invitations().len())),
+            ("termination_message_bytes", self.extension.attempts.message_bytes),
             ("usage_rows", to_u64(self.extension.usage.days.rows.len())),
         ]
     }

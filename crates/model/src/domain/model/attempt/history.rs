@@ -12,6 +12,9 @@ use crate::domain::{AllocationId, AttemptCause, JobId, LogicalTime, State, TaskM
 
 /// The most records that the cluster keeps. Beyond it, the oldest are dropped.
 pub(crate) const ATTEMPT_RECORDS_MAX: u64 = 2_000_000;
+/// The most bytes of termination messages in the working state, and of one job.
+pub(crate) const MESSAGE_BYTES_MAX: u64 = 64 << 20;
+const JOB_MESSAGE_BYTES_MAX: u64 = 4 << 20;
 
 /// What an ended attempt means for its task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,6 +77,11 @@ pub struct JobAttempts {
     pub dropped: u64,
     /// Attempts that left processes behind, which had to be killed.
     pub with_left_processes: u32,
+    /// The termination messages of `records`. A message that exceeded the budget is empty.
+    #[serde(with = "level_5")]
+    pub messages: CowMap<AllocationId, Arc<str>>,
+    #[serde(with = "level_5")]
+    pub(in crate::domain) message_bytes: u64,
 }
 
 impl JobAttempts {
@@ -104,6 +112,8 @@ pub(crate) struct AttemptHistory {
     pub(in crate::domain) oldest: CowSet<(u64, JobId)>,
     pub(in crate::domain) count: u64,
     last_number: u64,
+    #[serde(with = "level_5")]
+    pub(in crate::domain) message_bytes: u64,
 }
 
 impl AttemptHistory {
@@ -131,11 +141,34 @@ impl AttemptHistory {
         }
     }
 
+    /// Keeps the first message of a recorded attempt.
+    pub(in crate::domain) fn add_message(&mut self, job: &JobId, allocation: AllocationId, text: &Arc<str>) {
+        let Some(own) = self.by_job.get_mut(job).map(Arc::make_mut) else { return };
+        if own.messages.contains_key(&allocation) {
+            return;
+        }
+
+        let bytes = to_u64(text.len());
+        if own.message_bytes + bytes > JOB_MESSAGE_BYTES_MAX || self.message_bytes + bytes > MESSAGE_BYTES_MAX
+        {
+            own.messages.insert(allocation, Arc::default());
+            return;
+        }
+        own.messages.insert(allocation, Arc::clone(text));
+        own.message_bytes += bytes;
+        self.message_bytes += bytes;
+    }
+
     fn drop_oldest(&mut self) {
         let Some((number, job)) = self.oldest.iter().next().cloned() else { return };
         self.oldest.remove(&(number, job.clone()));
         let own = Arc::make_mut(self.by_job.get_mut(&job).expect("a listed job has records"));
-        own.records.remove(&number);
+        if let Some(record) = own.records.remove(&number)
+            && let Some(message) = own.messages.remove(&record.allocation)
+        {
+            own.message_bytes -= to_u64(message.len());
+            self.message_bytes -= to_u64(message.len());
+        }
         own.dropped += 1;
         self.count -= 1;
         if let Some(next) = own.oldest() {
@@ -153,6 +186,7 @@ impl AttemptHistory {
             return;
         }
         self.count += to_u64(own.records.len());
+        self.message_bytes += own.message_bytes;
         self.oldest.extend(own.oldest().map(|number| (number, job.clone())));
         self.by_job.insert(job.clone(), Arc::new(own));
         while self.count > ATTEMPT_RECORDS_MAX {
@@ -163,6 +197,7 @@ impl AttemptHistory {
     pub(in crate::domain) fn remove_job(&mut self, job: &JobId) {
         let Some(own) = self.by_job.remove(job) else { return };
         self.count -= u64::try_from(own.records.len()).unwrap_or(u64::MAX);
+        self.message_bytes -= own.message_bytes;
         if let Some(oldest) = own.oldest() {
             self.oldest.remove(&(oldest, job.clone()));
         }
@@ -215,6 +250,27 @@ mod tests {
         history.remove_job(&first);
         history.add(&second, &machine, record(3), 3);
         assert_eq!(kept(&history, &second), (vec![1, 2, 3], 1));
+    }
+
+    #[test]
+    fn a_message_beyond_the_budget_is_marked_and_a_dropped_record_frees_its_bytes() {
+        let job = JobId::new("job").unwrap();
+        let text: Arc<str> = "x".repeat(3 << 20).into();
+        let mut history = AttemptHistory::default();
+        for number in 0..3 {
+            let allocation = AllocationId(uuid::Uuid::from_u128(number));
+            history.add(
+                &job,
+                &TaskManagerId::new("a").unwrap(),
+                AttemptRecord { allocation, ..record(0) },
+                2,
+            );
+            history.add_message(&job, allocation, &text);
+            history.add_message(&job, allocation, &text);
+        }
+
+        let kept = history.by_job.get(&job).unwrap().messages.values().map(|text| text.len());
+        assert_eq!((kept.collect::<Vec<_>>(), history.message_bytes), (vec![0, 3 << 20], 3 << 20));
     }
 
     #[test]
