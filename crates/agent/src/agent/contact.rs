@@ -290,9 +290,12 @@ impl Contact {
             return Ok(());
         }
         match client.report_status(self.id(), &position.report.request(epoch, &position.ends)).await {
-            // A server of release 0.3 takes the rest, which says the same less exactly.
+            // An older server takes the rest, which says the same less exactly.
             Err(ClientError::Refused(problem)) if is_refused_as_new(&problem) => {
-                client.report_status(self.id(), &position.report.request(epoch, &[])).await.map(drop)
+                let is_of_release_4 = problem.to_string().contains("termination_message");
+                let mut ends = if is_of_release_4 { position.ends.clone() } else { Vec::new() };
+                ends.iter_mut().for_each(|end| end.termination_message = None);
+                client.report_status(self.id(), &position.report.request(epoch, &ends)).await.map(drop)
             }
             answer => answer.map(drop),
         }
@@ -312,9 +315,18 @@ impl Contact {
 fn is_refused_as_new(problem: &Problem) -> bool {
     let text = problem.to_string();
     text.contains("unknown")
-        && ["host", "enforces_limits", "resumes", "stop_graces", "problem", "ends", "launcher_rules"]
-            .iter()
-            .any(|member| text.contains(member))
+        && [
+            "host",
+            "enforces_limits",
+            "resumes",
+            "stop_graces",
+            "problem",
+            "ends",
+            "launcher_rules",
+            "termination_message",
+        ]
+        .iter()
+        .any(|member| text.contains(member))
 }
 
 /// Whether the registration had any.

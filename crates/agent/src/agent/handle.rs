@@ -20,9 +20,11 @@ use super::message::{Message, Position};
 use super::runner::Runner;
 use super::socket::ViewSocket;
 use super::view::AgentView;
+use super::work::GPU;
 use crate::api::Problem;
 use crate::api::devices::Device;
 use crate::api::ids::{Name, QueueName};
+use crate::api::launchers::COMMAND_SIZE_LABEL;
 use crate::api::launchers::{COMMAND_AGENT_LABEL, LABELS_MAX};
 use crate::api::task_managers::Registration;
 
@@ -263,10 +265,26 @@ fn offer_launchers(registration: &mut Registration, launches: &Launches) {
     registration.launcher_rules = launches.launcher_rules();
     registration.enforces_limits = (!registration.launchers.is_empty()).then_some(launches.enforces_limits);
     launches.gpus.report(registration);
-    let runs_commands = registration.launcher_rules.values().any(|rule| rule.any_command);
-    if runs_commands && registration.labels.len() < LABELS_MAX {
-        let label = Name::new(COMMAND_AGENT_LABEL).expect("the name is valid");
-        registration.labels.entry(label).or_insert_with(|| registration.task_manager_id.to_string());
+    if registration.launcher_rules.values().any(|rule| rule.any_command) {
+        add_command_labels(registration);
+    }
+}
+
+fn add_command_labels(registration: &mut Registration) {
+    let profile =
+        registration.total_profile.clone().or(registration.slot_profile.clone()).unwrap_or_default();
+    let counted = profile.extended_resources.iter().find(|(name, _)| name.as_str() == GPU);
+    let devices = registration.devices.iter().filter(|device| device.kind.as_str() == GPU);
+    let gpus = counted.map_or(devices.count() as u64, |(_, count)| *count);
+
+    let labels = [
+        (COMMAND_AGENT_LABEL, registration.task_manager_id.to_string()),
+        (COMMAND_SIZE_LABEL, format!("{}c{gpus}g", profile.cpu_cores.millis / 1000)),
+    ];
+    for (name, value) in labels {
+        if registration.labels.len() < LABELS_MAX {
+            registration.labels.entry(Name::new(name).expect("the name is valid")).or_insert(value);
+        }
     }
 }
 

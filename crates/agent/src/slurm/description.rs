@@ -10,7 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
-use super::{node_folder, refused, variable};
+use super::{node_folder, refused, threads, variable};
 use crate::slurm::SlurmError;
 
 pub const PACKED_VARIABLES: &str = "SLOTKEEPER_SLURM_VARIABLES";
@@ -51,6 +51,18 @@ pub struct Description {
     pub warning: Option<Warning>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub comment: Option<String>,
+    /// For each node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mebibytes: Option<u64>,
+    /// The GPUs of a step on each node, if the job has asked for fewer than its whole machines have.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub step_gpus: Option<u32>,
+    /// Whether the script starts with the variables of a login shell.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub logs_in: bool,
+    /// Options that only the queries need.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub options: BTreeMap<String, String>,
 }
 
 /// The option `--signal`.
@@ -86,10 +98,24 @@ impl Description {
 #[serde(try_from = "String", into = "String")]
 pub struct Variables(pub BTreeMap<OsString, OsString>);
 
+/// Splits the value of `--export` at the commas outside quotes.
+pub fn export_items(option: Option<&str>) -> Vec<&str> {
+    let mut quote = None;
+    let is_separator = |letter| {
+        if quote == Some(letter) {
+            quote = None;
+        } else if quote.is_none() && matches!(letter, '"' | '\'') {
+            quote = Some(letter);
+        }
+        letter == ',' && quote.is_none()
+    };
+    option.unwrap_or("ALL").split(is_separator).filter(|item| !item.is_empty()).collect()
+}
+
 impl Variables {
     /// Those of this process that `--export` names. A token, and all that belongs to this slot, stays here.
     pub fn exported(option: Option<&str>) -> Result<Self, SlurmError> {
-        let items: Vec<_> = option.unwrap_or("ALL").split(',').filter(|item| !item.is_empty()).collect();
+        let items = export_items(option);
         let has = |word: &str| items.iter().any(|item| item.eq_ignore_ascii_case(word));
         if has("NONE") && items.len() > 1 {
             return Err(refused("--export=NONE takes no further variables"));
@@ -100,6 +126,9 @@ impl Variables {
                 && !name.as_bytes().starts_with(b"SLOTKEEPER_")
         };
         let mut variables = Self(std::env::vars_os().filter(|(name, _)| is_wanted(name)).collect());
+        if threads::is_automatic() {
+            variables.remove(threads::THREADS);
+        }
         if let (Some(own), Some(path)) = (node_folder(), variable("PATH"))
             && variables.get("PATH").is_some()
         {

@@ -3,12 +3,15 @@
 //! `node` is the first process of each slot. It runs the script and schedules its steps. The commands reach
 //! it through `link`, with the messages of `protocol`. `description` is what `sbatch` tells it.
 
+pub mod accounting;
 pub mod description;
 pub mod hostlist;
+pub mod limits;
 pub mod link;
 pub mod node;
 pub mod protocol;
 pub mod text;
+pub mod threads;
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -2,10 +2,13 @@
 //!
 //! A job can outlive an upgrade, so a variant keeps its name and its meaning.
 
+use std::num::NonZeroU32;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
+use super::accounting::Steps;
 use super::description::Variables;
 use super::hostlist;
 use crate::api::batches::{BatchStatus, BatchTask};
@@ -16,7 +19,7 @@ pub enum Message {
     /// To the first node, from `srun` or `salloc`: the job ends with this link. The answer is `Job`.
     Own,
     Job(Variables),
-    /// Ends the node with this status. The answer is `Done`.
+    /// Ends the node with this status. The answer is `Done`. After `Reserved`, it ends only that step.
     Finish(Status),
     /// To the first node: keeps CPUs and GPUs for as long as the link lasts. The answer is `Reserved`.
     Reserve(StepRequest),
@@ -47,6 +50,11 @@ pub enum Message {
     },
     Done,
     Refused(String),
+    /// To the first node: Slotkeeper cannot run a step, so the job must fail. The answer is `Done`.
+    Unsupported(String),
+    /// To the first node. The answer is `Steps`.
+    ListSteps,
+    Steps(Steps),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,6 +75,14 @@ pub enum Status {
 
 impl Status {
     pub const SUCCESS: Self = Self::Code(0);
+
+    /// As `sacct` shows it.
+    pub fn code_and_signal(self) -> (i32, i32) {
+        match self {
+            Self::Code(code) => (code.into(), 0),
+            Self::Signal(signal) => (0, signal),
+        }
+    }
 
     /// As a shell gives it.
     pub fn code(self) -> u8 {
@@ -120,6 +136,42 @@ pub struct StepRequest {
     pub overlaps: bool,
     /// Whether it may have more tasks than CPUs.
     pub overcommits: bool,
+    pub name: String,
+    pub memory: Option<Memory>,
+    pub gpu_binding: Option<GpuBinding>,
+    /// With `--exact`, its tasks may use only their own CPUs; with `--whole`, all of their nodes.
+    pub is_exact: Option<bool>,
+}
+
+/// In MiB.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Memory {
+    Node(u64),
+    Cpu(u64),
+    Gpu(u64),
+}
+
+impl Memory {
+    pub fn on_node(self, cpus: u32, gpus: u32) -> u64 {
+        match self {
+            Self::Node(all) => all,
+            Self::Cpu(each) => each.saturating_mul(cpus.into()),
+            Self::Gpu(each) => each.saturating_mul(gpus.into()),
+        }
+    }
+}
+
+/// Which of a step's GPUs on a node each task sees.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum GpuBinding {
+    All,
+    /// So many tasks share each GPU.
+    Single(NonZeroU32),
+    PerTask(u32),
+    /// The place of each task's GPU. The list repeats.
+    Map(Vec<u32>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -163,6 +215,8 @@ pub struct Machine {
 pub struct Part {
     pub machine: Machine,
     pub cpus: u32,
+    #[serde(default)]
+    pub mebibytes: u64,
     pub tasks: Vec<Task>,
 }
 
@@ -171,6 +225,9 @@ pub struct Task {
     pub rank: u32,
     /// Places among the GPUs of the slot. Without them it sees all.
     pub(crate) gpus: Option<Vec<u32>>,
+    /// The CPUs that it may use.
+    #[serde(default)]
+    pub(crate) threads: Option<u32>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -1,11 +1,14 @@
 //! JSON types for the machines that run a queue's commands, and for the list of batches.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::batch_controls::BatchDependency;
 use super::batches::{BatchProgress, BatchTask};
-use super::ids::{JobId, QueueName};
+use super::constraints::Constraint;
+use super::ids::{JobId, Name, QueueName};
 use super::units::{DurationText, Timestamp};
 
 /// The most jobs that one request for a list of batches names.
@@ -36,6 +39,24 @@ pub struct Machine {
     /// Those of the caller's queues that may use it.
     #[schema(value_type = Vec<String>)]
     pub queues: Vec<QueueName>,
+    /// The labels by which a job can choose it.
+    #[serde(default)]
+    #[schema(value_type = BTreeMap<String, String>)]
+    pub labels: BTreeMap<Name, String>,
+}
+
+impl Machine {
+    pub fn is_pool(&self) -> bool {
+        self.state == "pool"
+    }
+
+    pub fn is_active(&self) -> bool {
+        self.state == "active"
+    }
+
+    pub fn satisfies(&self, constraint: &Constraint) -> bool {
+        super::convert::constraint(constraint.clone()).admits_labels(&self.labels)
+    }
 }
 
 /// The machines of the caller's queues.

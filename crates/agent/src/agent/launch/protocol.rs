@@ -206,7 +206,7 @@ pub(super) enum End {
 }
 
 /// What a supervisor of release 0.3 does not say of an [`End`].
-#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::agent) struct EndDetails {
     /// Of [`End::Stopped`]. A supervisor says `Cluster` for every stop that its agent asks for.
@@ -214,6 +214,7 @@ pub(in crate::agent) struct EndDetails {
     pub(in crate::agent) memory_peak_bytes: u64,
     pub(in crate::agent) cpu_ms: Option<u64>,
     pub(in crate::agent) left_processes: bool,
+    pub(in crate::agent) termination_message: Option<String>,
 }
 
 impl EndDetails {

@@ -15,6 +15,7 @@ use crate::api::task_managers::FailureCause;
 
 /// Ends in one report, which keeps it below the size limit of a request.
 const ENDS_MAX: usize = 1_024;
+const MESSAGE_BYTES_MAX: usize = 128 << 10;
 
 impl Slots {
     /// A launched process has ended, by itself or after something told it to stop.
@@ -56,6 +57,7 @@ impl Slots {
             end.memory_peak_bytes = details.memory_peak_bytes;
             end.cpu_ms = details.cpu_ms;
             end.left_processes = details.left_processes;
+            end.termination_message = details.termination_message;
             self.ends.insert(id, end);
         }
         if requires_results && stopped_by.is_none() && exit.code == Some(0) {
@@ -127,7 +129,14 @@ impl Slots {
                 && !report.exited.contains_key(id)
         };
         let ready = self.ends.iter().filter(|(id, _)| !occupying.contains(id) && !awaits_exit(id));
-        ready.map(|(_, end)| end.clone()).take(ENDS_MAX).collect()
+
+        let mut message_bytes = 0;
+        let has_room = |end: &&ProcessEnd| {
+            let Some(message) = &end.termination_message else { return true };
+            message_bytes += message.len();
+            message_bytes <= MESSAGE_BYTES_MAX
+        };
+        ready.map(|(_, end)| end).filter(has_room).take(ENDS_MAX).cloned().collect()
     }
 
     pub(in crate::agent) fn forget_ends(&mut self, ends: &[ProcessEnd]) {

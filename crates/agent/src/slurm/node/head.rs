@@ -1,27 +1,30 @@
 //! What only the first node of a job does: it knows the machines, runs the script, and places the steps.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::{self, BufRead as _};
+use std::io;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use rustix::process::Signal;
 use tokio::sync::Notify;
 
-use super::super::description::{SCRIPT_FILE, Variables};
+use super::super::accounting::{STEPS_FILE, StepRecord, Steps};
+use super::super::description::Variables;
 use super::super::link::Link;
-use super::super::protocol::{Machine, Message, Part, Step, StepRequest, spread};
+use super::super::protocol::{Machine, Message, Part, Status, Step, StepRequest, spread};
 use super::super::{hostlist, text, variable};
-use super::Node;
 use super::layout::{Room, Shape};
+use super::{Node, script};
 use crate::agent::VISIBLE_GPUS;
 use crate::api::allocations::Allocation;
 use crate::slurm::SlurmError;
 use crate::terminal::printable;
 
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(3);
+const STEP_NAME_LETTERS_MAX: usize = 64;
 
 pub(super) struct Head {
     pub(super) machines: Vec<Machine>,
@@ -31,6 +34,9 @@ pub(super) struct Head {
     steps: RefCell<BTreeMap<u32, Vec<Part>>>,
     next_step: Cell<u32>,
     step_ended: Notify,
+    pub(super) record: RefCell<Steps>,
+    /// Why Slotkeeper could not run a step.
+    pub(super) unsupported: OnceCell<String>,
 }
 
 async fn resolves(name: &str) -> bool {
@@ -71,6 +77,11 @@ impl Head {
             job.set("SLURM_ARRAY_TASK_ID", node.slot);
         }
         let hosts: Vec<_> = machines.iter().map(|machine| machine.host.clone()).collect();
+        // Without a number of tasks, Slurm tells how many fit. `mpirun` starts as many.
+        let tasks_per_node = match job.get("SLURM_NTASKS") {
+            Some(_) => spread(size.tasks, size.nodes),
+            None => vec![size.cpus_per_node / size.cpus_per_task.max(1); machines.len()],
+        };
         let values = [
             (
                 &["SLURM_JOB_ID", "SLURM_JOBID"][..],
@@ -78,7 +89,7 @@ impl Head {
             ),
             (&["SLURM_JOB_NODELIST", "SLURM_NODELIST"], hostlist::compress(&hosts)),
             (&["SLURM_JOB_NUM_NODES", "SLURM_NNODES"], size.nodes.to_string()),
-            (&["SLURM_TASKS_PER_NODE"], hostlist::repeated(&spread(size.tasks, size.nodes))),
+            (&["SLURM_TASKS_PER_NODE"], hostlist::repeated(&tasks_per_node)),
             (&["SLURM_JOB_CPUS_PER_NODE"], hostlist::repeated(&vec![size.cpus_per_node; machines.len()])),
             (&["SLURM_LAUNCH_NODE_IPADDR", "SLURM_SRUN_COMM_HOST"], hosts[0].clone()),
             (&["SLURM_CLUSTER_NAME"], "slotkeeper".to_owned()),
@@ -96,7 +107,15 @@ impl Head {
         for (names, value) in values.iter().filter(|(_, value)| !value.is_empty()) {
             names.iter().for_each(|name| job.set(name, value));
         }
-        Self { machines, job, steps: RefCell::default(), next_step: Cell::new(0), step_ended: Notify::new() }
+        Self {
+            machines,
+            job,
+            steps: RefCell::default(),
+            next_step: Cell::new(0),
+            step_ended: Notify::new(),
+            record: RefCell::default(),
+            unsupported: OnceCell::new(),
+        }
     }
 
     /// Keeps room for a step until the link ends.
@@ -120,10 +139,39 @@ impl Head {
         if !request.overlaps {
             self.steps.borrow_mut().insert(id, parts.clone());
         }
+        self.record_start(id, request, &parts);
+        self.store_record(node);
         link.send(Message::Reserved(Step { id, parts, job: self.job.clone() })).await;
-        link.incoming.recv().await;
+
+        let status = match link.incoming.recv().await {
+            Some(Message::Finish(status)) => status,
+            _ => Status::Signal(Signal::KILL.as_raw()),
+        };
+        self.record.borrow_mut().end(id, status, text::now());
+        self.store_record(node);
         self.steps.borrow_mut().remove(&id);
         self.step_ended.notify_waiters();
+    }
+
+    fn record_start(&self, id: u32, request: &StepRequest, parts: &[Part]) {
+        let hosts: Vec<_> = parts.iter().map(|part| part.machine.id.clone()).collect();
+        let tasks = parts.iter().flat_map(|part| &part.tasks);
+        self.record.borrow_mut().records.push(StepRecord {
+            id,
+            name: request.name.chars().take(STEP_NAME_LETTERS_MAX).collect(),
+            hosts: hostlist::compress(&hosts),
+            tasks: tasks.clone().count().try_into().unwrap_or(u32::MAX),
+            cpus: tasks.filter_map(|task| task.threads).fold(0, u32::saturating_add),
+            start: text::now(),
+            end: None,
+        });
+    }
+
+    fn store_record(&self, node: &Node) {
+        let draft = node.folder.join(STEPS_FILE);
+        // After a failed write the file is cut short, which `sacct` reports.
+        let _ = std::fs::write(&draft, self.record.borrow_mut().bounded_text());
+        let _ = std::fs::rename(draft, node.folder.with_file_name(STEPS_FILE));
     }
 
     fn rooms(&self, node: &Node, overlaps: bool) -> Vec<Room> {
@@ -148,14 +196,15 @@ impl Head {
         arguments: &[String],
     ) -> Result<(tokio::process::Child, File), SlurmError> {
         let description = &node.description;
-        let mut variables = submitted.clone();
+        let mut variables = node.login.clone();
+        variables.extend(submitted);
         variables.extend(&self.job);
         ["SLURM_PROCID", "SLURM_LOCALID", "SLURM_NODEID", "SLURM_GTIDS"]
             .iter()
             .for_each(|name| variables.set(name, 0));
         variables.set("ENVIRONMENT", "BATCH");
         variables.set("SLURM_TASK_PID", std::process::id());
-        let variables = node.completed(&variables);
+        let variables = node.completed(&variables, description.cpus_per_node);
         let path_of =
             |pattern: &String| Path::new(&description.chdir).join(file_name(pattern, &variables, None));
         // Otherwise its output would create the folder.
@@ -170,16 +219,17 @@ impl Head {
             let stdin = description.stdin.as_ref().map(path_of);
             let stdin =
                 stdin.map(|path| File::open(&path).map_err(|error| named(&path, &error))).transpose()?;
-            let script = node.folder.join(SCRIPT_FILE);
-            let (program, option) = interpreter(&script)?;
-            let mut command = tokio::process::Command::new(&program);
-            command.args(option).arg(script).args(arguments).current_dir(&description.chdir).process_group(0);
-            command.env_clear().envs(&variables.0).env("PWD", &description.chdir);
+            let mut command = script::command(&node.folder, variables.clone())?;
+            command
+                .args(arguments)
+                .current_dir(&description.chdir)
+                .env("PWD", &description.chdir)
+                .process_group(0);
             command
                 .stdin(stdin.map_or_else(Stdio::null, Stdio::from))
                 .stdout(stdout)
                 .stderr(stderr.try_clone()?);
-            command.spawn().map_err(|error| named(Path::new(&program), &error))
+            command.spawn().map_err(|error| named(Path::new(command.as_std().get_program()), &error))
         };
         let child = start().inspect_err(|error: &io::Error| {
             let _the_log_has_it_too =
@@ -191,17 +241,6 @@ impl Head {
 
 fn named(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("`{}`: {error}", printable(&path.to_string_lossy())))
-}
-
-/// The program of the first line, and its one option. The work directory may not allow executing a file.
-fn interpreter(script: &Path) -> io::Result<(String, Option<String>)> {
-    let mut line = Vec::new();
-    io::BufReader::new(File::open(script)?).read_until(b'\n', &mut line)?;
-    let line = String::from_utf8_lossy(&line);
-    let line = line.trim_start_matches("#!").trim();
-    let (program, option) =
-        line.split_once([' ', '\t']).map_or((line, None), |(program, rest)| (program, Some(rest)));
-    Ok((program.to_owned(), option.map(|option| option.trim().to_owned())))
 }
 
 /// Always in append mode, so that two streams, or two tasks, can share a file.

@@ -1,22 +1,30 @@
-//! Places the steps of a job on its CPUs and GPUs. A step that does not fit beside the others waits.
+//! Places the steps of a job on its CPUs, memory and GPUs. A step that does not fit beside the others waits.
+
+use std::ops::Range;
 
 use super::super::description::Description;
-use super::super::protocol::{Gpus, Machine, Part, StepRequest, Task, spread};
+use super::super::protocol::{GpuBinding, Gpus, Machine, Part, StepRequest, Task, spread};
 
 /// What the running steps leave free on one machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Room {
     cpus: u32,
+    mebibytes: u64,
     gpus: Vec<u32>,
 }
 
 impl Room {
     pub(super) fn whole(job: &Description) -> Self {
-        Self { cpus: job.cpus_per_node, gpus: (0..job.gpus_per_node).collect() }
+        Self {
+            cpus: job.cpus_per_node,
+            mebibytes: job.mebibytes.unwrap_or(u64::MAX),
+            gpus: (0..job.gpus_per_node).collect(),
+        }
     }
 
     pub(super) fn take(&mut self, part: &Part) {
         self.cpus = self.cpus.saturating_sub(part.cpus);
+        self.mebibytes = self.mebibytes.saturating_sub(part.mebibytes);
         self.gpus.retain(|gpu| {
             !part.tasks.iter().flat_map(|task| task.gpus.iter().flatten()).any(|own| own == gpu)
         });
@@ -28,6 +36,8 @@ pub(super) struct Shape<'a> {
     request: &'a StepRequest,
     counts: Vec<u32>,
     cpus_per_task: u32,
+    threads: u32,
+    gpus: Option<Gpus>,
     /// Places among the job's machines, the required ones first.
     candidates: Vec<usize>,
     required: usize,
@@ -78,46 +88,104 @@ impl<'a> Shape<'a> {
         if most.saturating_mul(cpus_per_task) > job.cpus_per_node && !request.overcommits {
             return Err("More processors requested than permitted".to_owned());
         }
-        if request.gpus.is_some_and(|gpus| gpus.on_node(nodes, most) > job.gpus_per_node) {
-            return Err(format!(
-                "it needs more GPUs than the {} that the job has on a node",
-                job.gpus_per_node
-            ));
-        }
         if required > nodes as usize {
             // Any of the named machines will do.
             candidates.truncate(std::mem::take(&mut required));
         }
-        Ok(Self { request, counts: spread(tasks, nodes), cpus_per_task, candidates, required })
+
+        let is_exact = request.is_exact.unwrap_or(request.cpus_per_task.is_some() || cpus_per_task > 1);
+        let threads = if is_exact { cpus_per_task } else { (job.cpus_per_node / most).max(1) };
+        let binds = request.gpu_binding.as_ref().is_some_and(|binding| *binding != GpuBinding::All);
+        let of_job = job.step_gpus.or(binds.then_some(job.gpus_per_node));
+        let gpus = request.gpus.or(of_job.map(Gpus::PerNode));
+
+        let shape = Self {
+            request,
+            counts: spread(tasks, nodes),
+            cpus_per_task,
+            threads,
+            gpus,
+            candidates,
+            required,
+        };
+        shape.excess(job).map_or(Ok(shape), Err)
+    }
+
+    /// What the step needs beyond its job's memory and GPUs.
+    fn excess(&self, job: &Description) -> Option<String> {
+        let gpus = self.gpus_for(self.counts[0]).unwrap_or(0);
+        if gpus > job.gpus_per_node {
+            return Some(format!(
+                "it needs more GPUs than the {} that the job has on a node",
+                job.gpus_per_node
+            ));
+        }
+        if job.mebibytes.is_some_and(|granted| self.mebibytes_for(self.counts[0]) > granted) {
+            return Some("Memory required by task is not available".to_owned());
+        }
+
+        let lacks_gpu = |count: &u32| {
+            let gpus = self.gpus_for(*count).unwrap_or(0);
+            gpus > 0 && (0..*count).any(|local| self.bound_gpus(local, gpus).end > gpus)
+        };
+        self.counts
+            .iter()
+            .any(lacks_gpu)
+            .then(|| "--gpu-bind names a GPU that the step does not have".to_owned())
+    }
+
+    fn gpus_for(&self, tasks: u32) -> Option<u32> {
+        Some(self.gpus?.on_node(u32::try_from(self.counts.len()).ok()?, tasks))
+    }
+
+    fn mebibytes_for(&self, tasks: u32) -> u64 {
+        let cpus = tasks.saturating_mul(self.cpus_per_task);
+        self.request.memory.map_or(0, |memory| memory.on_node(cpus, self.gpus_for(tasks).unwrap_or(0)))
+    }
+
+    /// Which of the step's `gpus` on a node the task at `local` sees.
+    fn bound_gpus(&self, local: u32, gpus: u32) -> Range<u32> {
+        let (first, count) = match (&self.request.gpu_binding, &self.gpus) {
+            _ if gpus == 0 => (0, 0),
+            (Some(GpuBinding::Single(sharing)), _) => (local / *sharing % gpus, 1),
+            (Some(GpuBinding::Map(places)), _) => {
+                (*places.iter().cycle().nth(local as usize).unwrap_or(&0), 1)
+            }
+            (Some(GpuBinding::PerTask(each)), _) | (None, Some(Gpus::PerTask(each))) => {
+                (local.saturating_mul(*each), *each)
+            }
+            _ => (0, gpus),
+        };
+        first..first.saturating_add(count)
     }
 
     /// `None` if it must wait.
     pub(super) fn place(&self, machines: &[Machine], rooms: &[Room]) -> Option<Vec<Part>> {
         let nodes = u32::try_from(self.counts.len()).ok()?;
-        let gpus_for = |tasks| self.request.gpus.map(|gpus| gpus.on_node(nodes, tasks) as usize);
-        let cpus_for = |tasks: u32| if self.request.overcommits { 0 } else { tasks * self.cpus_per_task };
         let mut candidates = self.candidates.iter().enumerate();
         let mut parts = Vec::new();
         let mut first_rank = 0;
         for (node, &count) in (0..).zip(&self.counts) {
-            let fits =
-                |room: &Room| room.cpus >= cpus_for(count) && room.gpus.len() >= gpus_for(count).unwrap_or(0);
+            let cpus = if self.request.overcommits { 0 } else { count * self.cpus_per_task };
+            let mebibytes = self.mebibytes_for(count);
+            let gpus = self.gpus_for(count);
+            let fits = |room: &Room| {
+                room.cpus >= cpus
+                    && room.mebibytes >= mebibytes
+                    && room.gpus.len() >= gpus.unwrap_or(0) as usize
+            };
             let (_, &place) =
                 candidates.find(|(order, place)| *order < self.required || fits(&rooms[**place]))?;
             let room = Some(&rooms[place]).filter(|room| fits(room))?;
-            let task = |local: u32| {
-                let rank = if self.request.is_cyclic { local * nodes + node } else { first_rank + local };
-                let own = match self.request.gpus {
-                    Some(Gpus::PerTask(each)) => Some((local * each) as usize..((local + 1) * each) as usize),
-                    _ => gpus_for(count).map(|all| 0..all),
-                };
-                Task { rank, gpus: own.map(|own| room.gpus[own].to_vec()) }
+
+            let task = |local: u32| Task {
+                rank: if self.request.is_cyclic { local * nodes + node } else { first_rank + local },
+                gpus: gpus
+                    .map(|all| self.bound_gpus(local, all).map(|own| room.gpus[own as usize]).collect()),
+                threads: Some(self.threads),
             };
-            parts.push(Part {
-                machine: machines[place].clone(),
-                cpus: cpus_for(count),
-                tasks: (0..count).map(task).collect(),
-            });
+            let tasks = (0..count).map(task).collect();
+            parts.push(Part { machine: machines[place].clone(), cpus, mebibytes, tasks });
             first_rank += count;
         }
         Some(parts)

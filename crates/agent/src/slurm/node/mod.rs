@@ -3,6 +3,7 @@
 
 pub mod head;
 mod layout;
+mod script;
 pub mod signals;
 pub mod tasks;
 
@@ -10,7 +11,7 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Write as _};
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -27,7 +28,7 @@ use self::signals::Signals;
 use super::description::{Description, PACKED_VARIABLES, SCRIPT_FILE, Variables};
 use super::link::{self, Link};
 use super::protocol::{Machine, Message, Scope, Status, machines_of};
-use super::{Host, link_commands, node_folder, refused, text, variable};
+use super::{Host, link_commands, node_folder, refused, text, threads, variable};
 use crate::agent::{VISIBLE_GPUS, until_answered};
 use crate::api::attempts::AttemptOutcome;
 use crate::api::launch_terms::is_token_request;
@@ -40,7 +41,6 @@ pub const STOPPING_FILE: &str = "stopping";
 /// What a gang gives its members. Here a member is a machine, and no rank.
 const RANK_VARIABLES: [&str; 7] =
     ["RANK", "NODE_RANK", "LOCAL_RANK", "WORLD_SIZE", "MASTER_ADDR", "MASTER_PORT", "PL_TRAINER_NUM_NODES"];
-const THREADS: &str = "OMP_NUM_THREADS";
 
 struct Node {
     description: Description,
@@ -50,6 +50,8 @@ struct Node {
     folder: PathBuf,
     /// The variables of the slot.
     own: Variables,
+    /// The variables of a login shell, for a script that does not inherit the submitter's.
+    login: Variables,
     head: OnceCell<Head>,
     script: Cell<Option<Pid>>,
     /// The process group of each task, by step and rank.
@@ -93,6 +95,13 @@ pub async fn run(arguments: &[String], cluster: &impl Host) -> Result<ExitCode, 
         node.steps.wait().await;
     }
     node.signal_steps(None, Signal::KILL.as_raw());
+    if let Some(problem) = head.and_then(|head| head.unsupported.get())
+        && status == Status::SUCCESS
+        && node.description.script.is_some()
+    {
+        return Err(refused(format!("a step did not run: {problem}")));
+    }
+
     // After a failure, the cluster stops the other members of the gang.
     if let Some(head) = head.filter(|_| status == Status::SUCCESS && !node.is_stopping.get()) {
         let finish = async |machine: &Machine| {
@@ -124,6 +133,7 @@ impl Node {
         if description.script.is_some() {
             // Others in the queue can read the working directory.
             std::fs::rename(SCRIPT_FILE, folder.join(SCRIPT_FILE))?;
+            std::fs::set_permissions(folder.join(SCRIPT_FILE), std::fs::Permissions::from_mode(0o700))?;
         }
         link_commands(&folder.join("bin"))?;
         std::os::unix::fs::symlink(std::env::current_exe()?, folder.join("program"))?;
@@ -135,11 +145,8 @@ impl Node {
         own.retain(|name| {
             !RANK_VARIABLES.contains(&name) && name != PACKED_VARIABLES && !is_token_request(name)
         });
-        if number(THREADS) == Some(description.cpus_per_node.into()) {
-            own.set(
-                THREADS,
-                (description.cpus_per_node / description.tasks.div_ceil(description.nodes)).max(1),
-            );
+        if threads::is_automatic() {
+            own.remove(threads::THREADS);
         }
         let small = |name| number(name).and_then(|number| u32::try_from(number).ok()).unwrap_or(0);
         Ok(Self {
@@ -149,6 +156,7 @@ impl Node {
             restarts: small("SLOTKEEPER_ATTEMPT").saturating_sub(1),
             folder,
             own,
+            login: Variables::default(),
             head: OnceCell::new(),
             script: Cell::new(None),
             groups: RefCell::default(),
@@ -182,18 +190,22 @@ impl Node {
         self.own.set(FIRST_SLOT, first);
         if first == self.slot {
             head::find_hosts(&mut machines, &slots).await;
+            if self.description.logs_in {
+                self.login = script::login_variables(&self.folder, &self.own).await?;
+            }
             self.head = Head::new(self, machines, submitted).into();
         }
         Ok(())
     }
 
     /// The variables of a script or a task: `given`, with those that depend on this machine and its slot.
-    fn completed(&self, given: &Variables) -> Variables {
+    fn completed(&self, given: &Variables, cpus: u32) -> Variables {
         let mut variables = self.own.clone();
         variables.extend(given);
         let mut fixed = self.own.clone();
         fixed.retain(|name| name.starts_with("SLOTKEEPER_") || name == VISIBLE_GPUS);
         variables.extend(&fixed);
+        threads::set_default(&mut variables, cpus);
         variables.set("SLURMD_NODENAME", self.own.get("SLOTKEEPER_TASK_MANAGER_ID").unwrap_or_default());
         variables.set("SLURM_CPUS_ON_NODE", self.description.cpus_per_node);
         if self.description.gpus_per_node > 0 {
@@ -228,6 +240,16 @@ impl Node {
                     Some(Message::Finish(status)) => self.finish(status, link).await,
                     _ => drop(self.finished.send(Status::Signal(Signal::HUP.as_raw()))),
                 }
+            }
+            (Some(Message::Unsupported(problem)), Some(head)) => {
+                head.unsupported.get_or_init(|| problem);
+                link.send(Message::Done).await;
+                link.close().await;
+            }
+            (Some(Message::ListSteps), Some(head)) => {
+                let steps = head.record.borrow().clone();
+                link.send(Message::Steps(steps)).await;
+                link.close().await;
             }
             (Some(Message::Finish(status)), _) => self.finish(status, link).await,
             (Some(Message::SignalJob { signal, scope }), _) => {

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::os::unix::process::CommandExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::super::link::Link;
 use super::super::protocol::{Data, Launch, Message, Status};
-use super::super::{node_folder, refused};
+use super::super::{limits, node_folder, refused};
 use super::Node;
 use crate::agent::VISIBLE_GPUS;
 use crate::slurm::SlurmError;
@@ -28,7 +28,7 @@ const LEFT_BEHIND_GRACE: Duration = Duration::from_secs(1);
 fn command_of(launch: &Launch, local: usize) -> io::Result<Command> {
     let task = &launch.tasks[local];
     let (program, arguments) = launch.command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
-    let mut command = Command::new(program);
+    let mut command = Command::new(find_program(program, launch));
     command.args(arguments).current_dir(&launch.chdir).env_clear().envs(&launch.variables.0);
     command
         .env("PWD", &launch.chdir)
@@ -43,7 +43,18 @@ fn command_of(launch: &Launch, local: usize) -> io::Result<Command> {
         let own = own.map_or(visible.to_owned(), |own| own.collect::<Vec<_>>().join(","));
         command.env(VISIBLE_GPUS, &own).env("SLURM_STEP_GPUS", &own);
     }
+    limits::apply(&launch.variables, &mut command);
     Ok(command)
+}
+
+/// As in Slurm, a name that is not on the path means a file in the working directory.
+fn find_program(name: &str, launch: &Launch) -> PathBuf {
+    let folder = Path::new(&launch.chdir);
+    let mut path = std::env::split_paths(launch.variables.get("PATH").unwrap_or_default());
+    let is_only_here = !name.contains('/')
+        && folder.join(name).is_file()
+        && !path.any(|entry| folder.join(entry).join(name).is_file());
+    if is_only_here { folder.join(name) } else { name.into() }
 }
 
 fn terminal_file(step: &str) -> io::Result<PathBuf> {
@@ -63,7 +74,9 @@ pub fn become_terminal_task(arguments: &[String]) -> SlurmError {
 }
 
 pub(super) async fn run(node: &Node, mut launch: Launch, mut link: Link) {
-    launch.variables = node.completed(&launch.variables);
+    let threads =
+        launch.tasks.first().and_then(|task| task.threads).unwrap_or(node.description.cpus_per_task);
+    launch.variables = node.completed(&launch.variables, threads);
     let is_on_terminal = |rank| launch.has_terminal && rank == 0;
     if launch.tasks.iter().any(|task| is_on_terminal(task.rank)) {
         let store = || std::fs::write(terminal_file(&launch.step.to_string())?, serde_json::to_vec(&launch)?);

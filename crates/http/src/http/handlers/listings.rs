@@ -58,7 +58,10 @@ pub(crate) async fn list_batches(
 
     listing::list(&app, &actor, &page, &filter, |state, id, _| {
         let listed = batches::listed(state, id, Record::LISTED_TASKS_MAX)?;
-        let weight = listed.tasks.len() + listed.args.iter().map(String::len).sum::<usize>() / 256;
+        let messages =
+            listed.tasks.iter().filter_map(|task| task.last_attempt.as_ref()?.termination_message.as_ref());
+        let weight =
+            listed.tasks.len() + listed.args.iter().chain(messages).map(String::len).sum::<usize>() / 256;
         Some((listed, weight))
     })
     .await
@@ -107,6 +110,7 @@ pub(crate) async fn list_machines(
             cpus_free,
             memory_free_bytes: free.task_heap_memory.bytes,
             gpus_free,
+            labels: known.labels.iter().map(|(name, value)| (name.clone(), value.clone())).collect(),
             queues,
             ..sized(&known.offer, known.status.devices())
         })
@@ -115,7 +119,14 @@ pub(crate) async fn list_machines(
         let template = &pool.config.template;
         let queues = admitted(&pool.kept_for(template), state.launchers_of_pool(name));
         let size = sized(&template.offer, &template.devices);
-        Machine { name: name.to_string(), state: "pool".to_owned(), count: pool.config.max, queues, ..size }
+        Machine {
+            name: name.to_string(),
+            state: "pool".to_owned(),
+            count: pool.config.max,
+            queues,
+            labels: template.labels.clone(),
+            ..size
+        }
     });
     let items = of_machines.chain(of_pools).filter(|machine| !machine.queues.is_empty()).collect();
     Ok(Answer::read(state.revision(), Machines { queues, items }))

@@ -2,12 +2,14 @@
 //!
 //! The process is reaped last. Until then its id, which is also the id of its session, cannot be reused.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Read as _};
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender};
 
+use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions};
 
 use super::super::results::export::export;
@@ -19,11 +21,15 @@ use super::watch::Watch;
 use crate::agent::launch::cgroup::Cgroup;
 use crate::agent::launch::protocol::{End, EndDetails, Notice, Plan};
 use crate::agent::launch::tree::{KILL_TIMEOUT, Tree};
+use crate::agent::launch::user::as_user;
 use crate::agent::launch::user::remove_owned;
 use crate::agent::launch::work_dir::{AllocationDir, Processes, boot_id};
+use crate::api::attempts::TERMINATION_MESSAGE_BYTES_MAX;
 use crate::api::attempts::{LEFT_PROCESSES, StoppedBy};
 use crate::api::launch::Exit;
 use crate::api::stop::StopNotice;
+use crate::slurm::accounting::STEPS_FILE;
+use crate::slurm::description::PACKED_VARIABLES;
 
 const STDERR_WITHHELD: &str = "slotkeeper: this launcher has secrets; see `slotkeeper logs --stderr`\n";
 
@@ -57,7 +63,7 @@ impl Job {
             self.warn(format!("its cgroup cannot be removed: {error}"));
         }
         // On a full disk the scratch files may be what stands in the way. The agent removes them too.
-        let record = || self.dir.mark_exited(end.clone(), details);
+        let record = || self.dir.mark_exited(end.clone(), details.clone());
         if let Err(error) = record().or_else(|_| remove_owned(&self.dir.scratch()).and_then(|()| record())) {
             self.warn(format!("its end cannot be recorded: {error}"));
         }
@@ -113,6 +119,7 @@ impl Job {
         let cpu_time = self.cgroup.as_ref().and_then(Cgroup::cpu_time);
         let cpu_time = cpu_time.max(reaped.map(|reaped| reaped.cpu_time));
         details.cpu_ms = cpu_time.and_then(|time| u64::try_from(time.as_millis()).ok());
+        details.termination_message = self.termination_message();
         self.export_results(&slot);
         let output = watched.map_err(|error| format!("the process cannot be supervised: {error}"))?;
         let mut exit = self.exit(status, ending_signal, output.finish());
@@ -125,6 +132,21 @@ impl Job {
             None => End::Exited(exit),
         };
         Ok((end, details))
+    }
+
+    /// The first node of a Slurm job leaves its steps in a file, so that they outlast a kill.
+    fn termination_message(&self) -> Option<String> {
+        if !self.plan.env.contains_key(PACKED_VARIABLES) || self.plan.container.is_some() {
+            return None;
+        }
+
+        let read = || {
+            let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+            let file =
+                File::from(rustix::fs::open(self.dir.scratch().join(STEPS_FILE), flags, Mode::empty())?);
+            io::read_to_string(file.take(TERMINATION_MESSAGE_BYTES_MAX as u64))
+        };
+        as_user(self.plan.user.as_ref(), read).ok()
     }
 
     fn export_results(&self, slot: &Slot) {
