@@ -2,12 +2,15 @@
 //! replacing earlier ones, also across directives, variables and the command line.
 
 use std::collections::BTreeSet;
+use std::io::IsTerminal as _;
 use std::str::FromStr;
 
 use super::say;
 use crate::cli::failure::Failure;
 use crate::slurm::variable;
 use crate::terminal::printable;
+
+const UNSUPPORTED: &str = "Slotkeeper does not support";
 
 /// The options of a command. Each text lists words such as `time,t=`: the name, a letter, and `=` for a value
 /// or `?` for an optional one. Further names follow `/`.
@@ -166,7 +169,7 @@ impl Given {
     ) -> Result<(), Failure> {
         let name = known.name();
         if known.support == Support::Refused {
-            return Err(unsupported(&format!("--{name}")));
+            return Err(unsupported(&format!("--{name}{}", substitute_for(name))));
         }
         let value = match value {
             Some(_) if !known.takes_value => {
@@ -178,6 +181,13 @@ impl Given {
                 .as_str(),
             value => value.unwrap_or_default(),
         };
+        if name == "clusters"
+            && !value.split(',').any(|cluster| ["slotkeeper", "all", "-1"].contains(&cluster))
+        {
+            return Err(super::refused(format!("--clusters: there is no cluster '{}'", printable(value)))
+                .with_hint("leave it out; `slotkeeper contexts use` chooses the cluster"));
+        }
+
         // Snakemake and Open MPI pass these on every call, and they ask for what happens anyway.
         let is_quiet = name == "cpu-bind" && matches!(value, "q" | "quiet" | "no" | "none");
         if known.support == Support::Ignored && !is_quiet {
@@ -194,8 +204,9 @@ impl Given {
         Self { words: later.words, ..self }
     }
 
+    /// Warns only on a terminal, because some clients read the job's id from both streams together.
     pub(super) fn warn_of_ignored(&self) {
-        if !self.ignored.is_empty() {
+        if !self.ignored.is_empty() && std::io::stderr().is_terminal() {
             let names: Vec<_> = self.ignored.iter().map(|name| format!("--{name}")).collect();
             say(&format!("warning: Slotkeeper ignores {}", names.join(", ")));
         }
@@ -203,6 +214,11 @@ impl Given {
 
     pub(super) fn has(&self, name: &str) -> bool {
         self.get(name).is_some()
+    }
+
+    /// Whether a list is given, and has no item.
+    pub(super) fn is_empty(&self, name: &str) -> bool {
+        self.get(name).is_some_and(|list| list.chars().all(|letter| letter == ',' || letter.is_whitespace()))
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&str> {
@@ -242,6 +258,18 @@ impl Given {
     }
 }
 
+fn substitute_for(option: &str) -> &'static str {
+    match option {
+        "multi-prog" => "; run a script that chooses its program by $SLURM_PROCID",
+        "bcast" => "; put the program on the shared file system",
+        "prolog" | "epilog" | "task-prolog" | "task-epilog" => "; call it from the script, or from a wrapper",
+        "het-group" => "; start one step for each group, with --nodelist",
+        "core-spec" | "thread-spec" => "; give --exclusive",
+        "gpus-per-socket" => "; give --gpus-per-node",
+        _ => "",
+    }
+}
+
 pub(super) fn count(text: &str) -> Option<u32> {
     text.parse().ok().filter(|count| (1..=1_000_000).contains(count))
 }
@@ -250,9 +278,12 @@ pub(super) fn invalid(name: &str, value: &str) -> Failure {
     Failure::usage(format!("invalid value \"{}\" for --{name}", printable(value)))
 }
 
+pub(super) fn is_unsupported(failure: &Failure) -> bool {
+    failure.message.starts_with(UNSUPPORTED)
+}
+
 pub(super) fn unsupported(what: &str) -> Failure {
-    super::refused(format!("Slotkeeper does not support {}", printable(what)))
-        .with_hint("docs/slurm.md lists what works")
+    super::refused(format!("{UNSUPPORTED} {}", printable(what))).with_hint("docs/slurm.md lists what works")
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 mod output;
 mod relay;
+pub(super) mod request;
 pub(super) mod variables;
 
 use std::process::ExitCode;
@@ -11,11 +12,11 @@ use futures::future::try_join_all;
 use rustix::process::Signal;
 
 use self::relay::Relay;
-use super::getopt::{Given, count, unsupported};
+use super::getopt::{Given, is_unsupported};
 use super::query::jobs::first_slot;
 use super::submit::interactive::OwnedJob;
 use super::submit::options::SRUN;
-use super::submit::{size, working_directory};
+use super::submit::working_directory;
 use super::{Cluster, refused, say};
 use crate::api::streams::ExecRequest;
 use crate::cli::failure::Failure;
@@ -24,9 +25,9 @@ use crate::cli::workload::streams::terminal;
 use crate::slurm::link::{Link, slot_command};
 use crate::slurm::node::FIRST_SLOT;
 use crate::slurm::node::signals::Signals;
-use crate::slurm::protocol::{Gpus, Launch, Message, Status, Step, StepRequest};
+use crate::slurm::protocol::{Launch, Message, Status, Step, StepRequest};
 use crate::slurm::text::JobName;
-use crate::slurm::variable;
+use crate::slurm::{node_folder, variable};
 
 const SILENT_WAIT: Duration = Duration::from_secs(20);
 /// The options that variables such as `SLURM_LABELIO` set.
@@ -34,76 +35,63 @@ const VARIABLES: &str = "LABELIO=label UNBUFFEREDIO=unbuffered KILL_BAD_EXIT=kil
     overcommit distribution open-mode partition TIMELIMIT=time";
 
 pub(super) async fn run(arguments: &[String], cluster: &Cluster) -> Result<ExitCode, Failure> {
+    let outcome = run_in_job(arguments, cluster).await;
+    if let Err(failure) = &outcome
+        && is_unsupported(failure)
+        && let Some(id) = node_folder().and(variable("SLURM_JOB_ID"))
+        && fail_job(&id, failure.message.clone(), cluster).await.is_ok()
+    {
+        say("error: this step cannot run, so the job is going to fail");
+    }
+    outcome
+}
+
+async fn run_in_job(arguments: &[String], cluster: &Cluster) -> Result<ExitCode, Failure> {
     let of_variables =
         SRUN.parse_variables("SLURM", VARIABLES)?.then(SRUN.parse_variables("SRUN", "cpus-per-task")?);
     let given = of_variables.then(SRUN.parse(arguments)?);
     let program = given.words.first().ok_or_else(|| refused("no command is given"))?;
-    if given.words.iter().any(|word| word == ":") {
-        return Err(unsupported("heterogeneous steps (`:`)"));
-    }
-    variables::check_mpi(&given)?;
     let mut signals = Signals::listen()?;
     let Some(id) = given.get("jobid").map(str::to_owned).or_else(|| variable("SLURM_JOB_ID")) else {
-        request(&given, |_| None)?;
+        let wanted = request::of(&given, |_| None)?;
+        request::check(&given, wanted.tasks.or(wanted.nodes.max(wanted.tasks_per_node)).or(Some(1)))?;
         let name = program.rsplit('/').next().unwrap_or(program);
         let job = OwnedJob::start(&given, name, &mut signals, cluster).await?;
         let of_job = |name: &str| job.variables.get(name).map(str::to_owned);
         let status = async {
-            let request = request(&given, of_job)?;
+            let mut request = request::of(&given, of_job)?;
+            // Here `--exclusive` is for the job.
+            request.is_exact = given.last_of(&["exact", "whole"]).map(|(name, _)| name == "exact");
             run_step(&given, request, (&job.id, job.slot), false, &mut signals, cluster).await
         };
         let status = status.await;
         job.finish(*status.as_ref().unwrap_or(&Status::Code(1)), cluster.context()?).await;
         return Ok(status?.code().into());
     };
-    let name = JobName::parse(&id).ok_or_else(|| refused(format!("Invalid job id {id}")))?;
-    let is_here = variable("SLOTKEEPER_JOB_ID").as_ref() == Some(&name.job);
-    let slot = match name
-        .only_task()
-        .or(variable(FIRST_SLOT).filter(|_| is_here).and_then(|slot| slot.parse().ok()))
-    {
-        Some(slot) => slot,
-        None => first_slot(&name.job, cluster.context()?).await?,
-    };
+    let (job, slot) = first_node(&id, cluster).await?;
     given.warn_of_ignored();
-    let request = request(&given, variable)?;
-    let status = run_step(&given, request, (&name.job, slot), true, &mut signals, cluster).await?;
+    let request = request::of(&given, variable)?;
+    let status = run_step(&given, request, (&job, slot), true, &mut signals, cluster).await?;
     Ok(status.code().into())
 }
 
-/// The options, and for those that are missing the variables of the job.
-fn request(given: &Given, of_job: impl Fn(&str) -> Option<String>) -> Result<StepRequest, Failure> {
-    let inherited = |name: &str| count(of_job(name)?.rsplit(':').next()?);
-    let nodes = size::nodes(given)?;
-    let required = size::hosts(given, "nodelist")?;
-    let per_node = given.count("ntasks-per-node")?;
-    let tasks = given.count("ntasks")?;
-    // With fewer machines than the job, its tasks for each machine say more than its total.
-    let is_narrowed = nodes.is_some() || !required.is_empty();
-    let per_node = per_node.or(inherited("SLURM_NTASKS_PER_NODE").filter(|_| is_narrowed && tasks.is_none()));
-    let gpus =
-        size::gpus(given)?.map(|(gpus, _)| gpus).or(inherited("SLURM_GPUS_PER_TASK").map(Gpus::PerTask));
-    let is_cyclic = match given.get("distribution").and_then(|text| text.split([':', ',']).next()) {
-        None | Some("block" | "*") => false,
-        Some("cyclic") => true,
-        Some(other) => return Err(unsupported(&format!("--distribution={other}"))),
+/// The batch behind a job id, and the slot of its first node.
+async fn first_node(id: &str, cluster: &Cluster) -> Result<(String, u32), Failure> {
+    let name = JobName::parse(id).ok_or_else(|| refused(format!("Invalid job id {id}")))?;
+    let is_here = variable("SLOTKEEPER_JOB_ID").as_ref() == Some(&name.job);
+    let slot = match (name.only_task(), variable(FIRST_SLOT).and_then(|slot| slot.parse().ok())) {
+        (Some(task), _) => task,
+        (None, Some(slot)) if is_here => slot,
+        _ => first_slot(&name.job, cluster.context()?).await?,
     };
-    Ok(StepRequest {
-        nodes,
-        tasks: tasks.or(inherited("SLURM_NTASKS").filter(|_| per_node.is_none())),
-        tasks_per_node: per_node,
-        cpus_per_task: given.count("cpus-per-task")?,
-        gpus,
-        required,
-        excluded: size::hosts(given, "exclude")?,
-        relative: given.number("relative")?.unwrap_or(0),
-        is_cyclic,
-        // A step within a step would wait for its own parent.
-        overlaps: given.has("overlap")
-            || given.has("external-launcher")
-            || variable("SLURM_STEP_ID").is_some(),
-        overcommits: given.has("overcommit"),
-    })
+    Ok((name.job, slot))
+}
+
+/// The script works on Slurm, so it may not look at the status of `srun`. The node then fails the job.
+async fn fail_job(id: &str, problem: String, cluster: &Cluster) -> Result<(), Failure> {
+    let (job, slot) = first_node(id, cluster).await?;
+    Link::open(cluster, &job, slot, Message::Unsupported(problem)).await?.answer().await?;
+    Ok(())
 }
 
 /// `has_own_limit`: `--time` is for the step, and not for a job that this `srun` has submitted.
@@ -128,6 +116,7 @@ async fn run_step(
     };
     let Message::Reserved(step) = answer else { return Err(refused("the job's node is of another release")) };
     let status = start_tasks(given, &step, job, has_own_limit, signals, cluster).await;
+    reservation.send(Message::Finish(*status.as_ref().unwrap_or(&Status::Code(1)))).await;
     let _the_node_frees_it_later = tokio::time::timeout(relay::CLOSE_WAIT, reservation.close()).await;
     status
 }
@@ -140,6 +129,9 @@ async fn start_tasks(
     signals: &mut Signals,
     cluster: &Cluster,
 ) -> Result<Status, Failure> {
+    let tasks: usize = step.parts.iter().map(|part| part.tasks.len()).sum();
+    request::check(given, tasks.try_into().ok())?;
+
     let of_step = variables::of_step(given, step)?;
     let mut relay = Relay::new(given, step, &of_step, has_own_limit)?;
     let chdir = working_directory(given)?;

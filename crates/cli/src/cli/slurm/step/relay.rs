@@ -11,10 +11,11 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::super::getopt::Given;
+use super::super::getopt::{Given, unsupported};
 use super::super::submit::working_directory;
 use super::super::{refused, say};
 use super::output::Output;
+use super::variables::MPI_ADVICE;
 use crate::cli::failure::Failure;
 use crate::slurm::description::Variables;
 use crate::slurm::link::Link;
@@ -43,6 +44,10 @@ pub(super) struct Relay<'a> {
     /// When the tasks get SIGTERM, or SIGKILL if they have had that.
     stop_at: Option<Instant>,
     is_stopping: bool,
+    /// The status of a task that exits with 0 after `srun` has told it to stop.
+    stopped_by: Option<Signal>,
+    /// Whether a task has printed the error of `MPI_Init`.
+    has_tried_mpi: bool,
     /// Why the step has failed, whatever the tasks return.
     problem: Option<Failure>,
 }
@@ -91,6 +96,8 @@ impl<'a> Relay<'a> {
             wait: seconds(given.number::<u32>("wait")?.map(u64::from)),
             stop_at: limit.and_then(|limit| Instant::now().checked_add(limit)),
             is_stopping: false,
+            stopped_by: None,
+            has_tried_mpi: false,
             problem: None,
         })
     }
@@ -119,15 +126,31 @@ impl<'a> Relay<'a> {
                         self.send(Message::Signal(Signal::KILL.as_raw())).await;
                         return Ok(Status::Signal(signal.as_raw()));
                     }
-                    self.is_stopping |= signal == Signal::INT;
-                    if signal != Signal::TERM || !is_job_stopping().await {
-                        self.send(Message::Signal(signal.as_raw())).await;
-                    }
+                    self.pass_signal(signal).await;
                 }
                 () = stop_time, if self.stop_at.is_some() => self.stop("the time for its tasks is over").await,
             }
         }
+
+        if self.has_tried_mpi && self.worst() != Status::SUCCESS {
+            return Err(unsupported("starting MPI ranks with srun; start the program with mpirun"));
+        }
         self.problem.take().map_or_else(|| Ok(self.worst()), Err)
+    }
+
+    async fn pass_signal(&mut self, signal: Signal) {
+        if is_stop(signal) {
+            self.is_stopping = true;
+            // Slurm answers SIGTERM with SIGKILL. Here the tasks first get the time to save.
+            self.stopped_by.get_or_insert(if signal == Signal::TERM { Signal::KILL } else { signal });
+        }
+        if signal == Signal::TERM {
+            if is_job_stopping().await {
+                return;
+            }
+            self.stop_at = Some(Instant::now() + KILL_WAIT);
+        }
+        self.send(Message::Signal(signal.as_raw())).await;
     }
 
     fn worst(&self) -> Status {
@@ -145,6 +168,7 @@ impl<'a> Relay<'a> {
         if !has_asked {
             say(&format!("error: step {} is stopped: {cause}", self.step.id));
         }
+        self.stopped_by.get_or_insert(Signal::TERM);
         self.stop_at = (!has_asked).then(|| Instant::now() + KILL_WAIT);
         self.send(Message::Signal(if has_asked { Signal::KILL } else { Signal::TERM }.as_raw())).await;
     }
@@ -168,6 +192,11 @@ impl<'a> Relay<'a> {
     }
 
     async fn write(&mut self, task: u32, is_stderr: bool, bytes: &[u8]) {
+        if is_stderr && !self.has_tried_mpi {
+            let text = String::from_utf8_lossy(bytes);
+            // A task that prints its variables has `=` before it.
+            self.has_tried_mpi = text.match_indices(MPI_ADVICE).any(|(at, _)| !text[..at].ends_with('='));
+        }
         if let Err(error) = self.output.write(task, is_stderr, bytes).await {
             self.fail(refused(format!("the output cannot be written: {error}"))).await;
         }
@@ -204,8 +233,11 @@ impl<'a> Relay<'a> {
 
     async fn note_end(&mut self, machine: &str, task: u32, status: Status) {
         // A task that `srun` has stopped has not done its work.
-        let was_stopped = self.is_stopping && self.stop_at.is_some() && status == Status::SUCCESS;
-        self.ended.insert(task, if was_stopped { Status::Signal(Signal::TERM.as_raw()) } else { status });
+        let recorded = match self.stopped_by {
+            Some(signal) if status == Status::SUCCESS => Status::Signal(signal.as_raw()),
+            _ => status,
+        };
+        self.ended.insert(task, recorded);
         match status {
             Status::SUCCESS => {}
             _ if self.problem.is_some() => {}

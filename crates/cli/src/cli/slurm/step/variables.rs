@@ -1,15 +1,15 @@
 //! The variables of a step's tasks.
 
-use super::super::getopt::{Given, unsupported};
+use super::super::getopt::Given;
 use crate::cli::failure::Failure;
 use crate::slurm::description::Variables;
 use crate::slurm::protocol::{Part, Step};
-use crate::slurm::{hostlist, variable};
+use crate::slurm::{hostlist, limits, variable};
 
 /// Without a process manager interface, each task of an MPI program would be rank 0 of 1, and succeed. With
 /// these, `MPI_Init` of Open MPI and of MPICH fails, and prints the value.
 const MPI_GUARDS: [&str; 2] = ["OMPI_MCA_pml", "PMI_PORT"];
-const MPI_ADVICE: &str = "srun_of_Slotkeeper_cannot_start_MPI_ranks__use_mpirun";
+pub(super) const MPI_ADVICE: &str = "srun_of_Slotkeeper_cannot_start_MPI_ranks__use_mpirun";
 /// They start the ranks themselves.
 const MPI_LAUNCHERS: [&str; 6] =
     ["orted", "prted", "hydra_pmi_proxy", "hydra_bstrap_proxy", "mpirun", "mpiexec"];
@@ -22,20 +22,13 @@ pub(in crate::cli::slurm) fn allow_mpi(variables: &mut Variables) {
     }
 }
 
-pub(super) fn check_mpi(given: &Given) -> Result<(), Failure> {
-    match given.get("mpi").map(str::to_owned).or_else(|| variable("SLURM_MPI_TYPE")) {
-        Some(kind) if kind != "none" => {
-            Err(unsupported(&format!("--mpi={kind}; start an MPI program with mpirun")))
-        }
-        _ => Ok(()),
-    }
-}
-
 /// Those that are the same for all tasks.
 pub(super) fn of_step(given: &Given, step: &Step) -> Result<Variables, Failure> {
     let export = given.get("export").map(str::to_owned).or_else(|| variable("SLURM_EXPORT_ENV"));
     let mut variables = step.job.clone();
     variables.extend(&Variables::exported(export.as_deref())?);
+    limits::export(given.get("propagate"), &mut variables)?;
+
     let hosts: Vec<_> = step.parts.iter().map(|part| part.machine.host.clone()).collect();
     let counts: Vec<_> =
         step.parts.iter().map(|part| part.tasks.len().try_into().unwrap_or(u32::MAX)).collect();
@@ -49,6 +42,13 @@ pub(super) fn of_step(given: &Given, step: &Step) -> Result<Variables, Failure> 
     ];
     for (names, value) in &values {
         names.iter().for_each(|name| variables.set(name, value));
+    }
+    if given.has("preserve-env") {
+        let mut of_job = step.job.clone();
+        of_job.retain(|name| {
+            ["SLURM_NNODES", "SLURM_NTASKS", "SLURM_NPROCS", "SLURM_TASKS_PER_NODE"].contains(&name)
+        });
+        variables.extend(&of_job);
     }
     for (option, name) in
         [("cpus-per-task", "SLURM_CPUS_PER_TASK"), ("ntasks-per-node", "SLURM_NTASKS_PER_NODE")]

@@ -1,13 +1,15 @@
 //! Turns the options of a job into a batch, and submits it.
 
+pub(super) mod demand;
 pub(super) mod interactive;
 pub(super) mod options;
 pub(super) mod sbatch;
-pub(super) mod size;
+mod size;
 
 use std::collections::BTreeMap;
 
-use self::size::{Size, UNAVAILABLE};
+use self::demand::Demand;
+use self::size::Size;
 use super::getopt::{Given, invalid, unsupported};
 use super::query::jobs::{Selection, Users};
 use super::refused;
@@ -19,17 +21,19 @@ use crate::api::ids::{JobId, Name, QueueName};
 use crate::api::job_options::{Memory, TaskIndexes, TimeLimit};
 use crate::api::launch::{Launch, OnDisconnect};
 use crate::api::launchers::{COMMAND_AGENT_LABEL, LAUNCH_BYTES_MAX};
+use crate::api::listings::Machine;
 use crate::api::stop::StopSignal;
 use crate::api::submission::Submitted;
 use crate::api::units::{CpuCores, DurationText};
 use crate::cli::context::Context;
+use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::cli::workload::batch::submit::{KEEP_FOR, send};
 use crate::cli::workload::new_job::NewJob;
 use crate::client::ClientError;
-use crate::slurm::description::{Description, PACKED_VARIABLES, Variables, Warning};
-use crate::slurm::text;
+use crate::slurm::description::{Description, PACKED_VARIABLES, Variables, Warning, export_items};
 use crate::slurm::text::JobName;
+use crate::slurm::{hostlist, limits, node_folder, text};
 use crate::terminal::printable;
 
 /// What the supervisor sends a node at the notice of a preemption or a drain. The node times the warning
@@ -41,11 +45,17 @@ const OF_THE_PARENT: [&str; 8] = [
     "SLURM_STEP",
     "SLURM_JOB",
     "SLURM_MEM_",
-    "SLURM_GPUS",
+    "SLURM_GPU",
     "SLURM_NTASKS",
     "SLURM_CPUS_",
     "SLURM_RESTART",
 ];
+
+/// The options that only the queries need.
+const SHOWN_OPTIONS: [&str; 8] =
+    ["account", "qos", "wckey", "constraint", "nodelist", "exclude", "nice", "ntasks-per-node"];
+/// Slurm's default time between SIGTERM and SIGKILL.
+const STOP_GRACE: DurationText = DurationText { ms: 30_000 };
 
 /// What `sbatch` adds to the options.
 #[derive(Default)]
@@ -55,31 +65,60 @@ struct Script {
     files: Vec<InputFile>,
 }
 
-/// Returns the number of the job.
+/// Submits to the first partition that the user may use and in which the job fits. Returns the job's number.
 async fn submit(
     given: &Given,
     default_name: &str,
-    script: Option<Script>,
+    script: Option<&Script>,
     context: &Context,
 ) -> Result<JobId, Failure> {
-    let client = &context.client;
     let job = new_job(given, default_name)?;
-    let offers = client.launchers(job.queue.as_ref()).await.map_err(|error| match error.code() {
-        Some(ProblemCode::UnknownQueue) => invalid_partition(given.get("partition").unwrap_or_default()),
+    let demand = Demand::of(given)?;
+    let partitions: Vec<_> = given.get("partition").into_iter().flat_map(hostlist::split).collect();
+    if partitions.len() <= 1 {
+        return submit_to(partitions.first().copied(), job, (given, &demand), script, context).await;
+    }
+
+    let mut refusals = Vec::new();
+    for partition in partitions {
+        match submit_to(Some(partition), job.clone(), (given, &demand), script, context).await {
+            Err(failure) if failure.exit == Exit::Refused => {
+                refusals.push(format!("{}: {}", printable(partition), failure.message));
+            }
+            outcome => return outcome,
+        }
+    }
+    Err(refused(format!("no partition takes the job; {}", refusals.join("; "))))
+}
+
+async fn submit_to(
+    partition: Option<&str>,
+    mut job: NewJob,
+    (given, demand): (&Given, &Demand),
+    script: Option<&Script>,
+    context: &Context,
+) -> Result<JobId, Failure> {
+    job.queue =
+        partition.map(|name| QueueName::new(name).map_err(|_| invalid_partition(name))).transpose()?;
+    let offers = context.client.launchers(job.queue.as_ref()).await.map_err(|error| match error.code() {
+        Some(ProblemCode::UnknownQueue) => invalid_partition(partition.unwrap_or_default()),
         _ => error.into(),
     })?;
     let queue = job.queue.as_ref().or(offers.default_queue.as_ref());
     let queue = queue.ok_or_else(|| refused("Slurm's commands need servers of release 0.4"))?;
-    let mut machines = if size::needs_machines(given) { client.machines().await?.items } else { Vec::new() };
-    machines.retain(|machine| machine.queues.contains(queue));
-    let size = Size::of(given, &machines)?;
-    let description = describe(given, &size, script.as_ref())?;
+    let launcher = offers.command_launcher().map_err(refused)?;
+
+    let constraints = constraints(given, demand)?;
+    let machines = async || machines_for(queue, &constraints, context).await;
+    let known = if size::needs_machines(given, demand)? { machines().await? } else { Vec::new() };
+    let size = Size::of(given, demand, &known)?;
+
     let mut variables = variables(given, &size, job.name.as_deref().unwrap_or_default(), script.is_some())?;
     variables.set("SLURM_JOB_PARTITION", queue);
-    let Script { arguments, files, .. } = script.unwrap_or_default();
+    let arguments = script.map(|script| script.arguments.clone()).unwrap_or_default();
     let mut launch = Launch {
-        launcher: offers.command_launcher().map_err(refused)?,
-        args: [description.command()?, arguments].concat(),
+        launcher,
+        args: [describe(given, &size, script)?.command()?, arguments].concat(),
         env: BTreeMap::from([(PACKED_VARIABLES.to_owned(), variables.into())]),
     };
     launch.terms_mut().request_token();
@@ -87,22 +126,50 @@ async fn submit(
         return Err(refused("your variables take more than 64 KiB when compressed")
             .with_hint("name some with --export"));
     }
-    let mut request = request(given, &size, launch)?;
+    let mut request = request(given, &size, launch, constraints.clone())?;
     add_dependencies(given, &job, &mut request, context).await?;
-    given.warn_of_ignored();
 
-    let Submitted { job_id: id, could_fit, .. } = send_job(&job, (request, files), context).await?;
-    // An empty fleet may only be starting.
+    let mut work = (request, script.map(|script| script.files.clone()).unwrap_or_default());
+    let Submitted { job_id: id, could_fit, .. } = match send_job(&job, &work, context).await {
+        Err(failure) if failure.message.contains("stop_grace_max") => {
+            work.0.stop_grace = None;
+            send_job(&job, &work, context).await?
+        }
+        sent => sent?,
+    };
+
+    // An empty fleet may only be starting, and a drained or lost machine may return.
     let has_machines = offers.items.iter().any(|offer| offer.task_managers > 0) || offers.pools > 0;
     if has_machines && could_fit != Some(true) {
-        refuse_if_never_fits(id.as_str(), context).await?;
+        let all = machines().await.unwrap_or_default();
+        let in_service = all.iter().filter(|machine| machine.is_active() || machine.is_pool());
+        let waits_for_machine = size.fits_on(&all) && !size.fits_on(in_service);
+        if !waits_for_machine {
+            refuse_if_never_fits(id.as_str(), given, context).await?;
+        }
     }
+    given.warn_of_ignored();
     Ok(id)
+}
+
+async fn machines_for(
+    queue: &QueueName,
+    constraints: &[Constraint],
+    context: &Context,
+) -> Result<Vec<Machine>, Failure> {
+    let mut machines = context.client.machines().await?.items;
+    // Servers of release 0.4 list no labels.
+    let has_labels = machines.iter().any(|machine| !machine.labels.is_empty());
+    machines.retain(|machine| {
+        machine.queues.contains(queue)
+            && (!has_labels || constraints.iter().all(|own| machine.satisfies(own)))
+    });
+    Ok(machines)
 }
 
 async fn send_job(
     job: &NewJob,
-    work: (BatchRequest, Vec<InputFile>),
+    work: &(BatchRequest, Vec<InputFile>),
     context: &Context,
 ) -> Result<Submitted, Failure> {
     let failure = |error: ClientError| match error.code() {
@@ -110,39 +177,49 @@ async fn send_job(
         Some(_) => error.into(),
         None => Failure::from(error).with_hint("`sacct` shows whether it was submitted"),
     };
-    if let Some(submitted) = job.submit(None, Some(&work), context).await.map_err(failure)? {
+    if let Some(submitted) = job.submit(None, Some(work), context).await.map_err(failure)? {
         return Ok(submitted);
     }
 
     let id = job.create_numbered(context).await?;
-    send(id.as_str(), true, work, context).await.map_err(failure)?;
+    send(id.as_str(), true, work.clone(), context).await.map_err(failure)?;
     Ok(Submitted::new(id, None, None))
 }
 
-async fn refuse_if_never_fits(id: &str, context: &Context) -> Result<(), Failure> {
+async fn refuse_if_never_fits(id: &str, given: &Given, context: &Context) -> Result<(), Failure> {
     let causes = context.client.explain_job(id).await.map(|explained| explained.causes).unwrap_or_default();
     let Some(cause) = causes.iter().find(|cause| cause.cause == "never_fits") else { return Ok(()) };
     context.client.delete_job(id).await?;
-    Err(refused(UNAVAILABLE).with_hint(printable(&cause.detail)))
+    Err(size::unavailable(given).with_hint(printable(&cause.detail)))
 }
 
 fn invalid_partition(name: &str) -> Failure {
-    refused(format!("invalid partition specified: {}", printable(name))).with_hint("`sinfo` lists them")
+    let hint = match node_folder() {
+        Some(_) => {
+            "a job's token is for its own queue; for another, `unset SLOTKEEPER_SERVERS SLOTKEEPER_TOKEN_FILE`"
+        }
+        None => "`sinfo` lists them",
+    };
+    refused(format!("invalid partition specified: {}", printable(name))).with_hint(hint)
 }
 
 fn new_job(given: &Given, default_name: &str) -> Result<NewJob, Failure> {
     if given.get("begin").is_some_and(|time| time != "now") {
         return Err(unsupported("--begin with another time than `now`"));
     }
-    let queue = match given.get("partition").filter(|name| !name.is_empty()) {
-        Some(several) if several.contains(',') => return Err(unsupported("several partitions for one job")),
-        name => name.map(|name| QueueName::new(name).map_err(|_| invalid_partition(name))).transpose()?,
-    };
+    if let Some(binding) = given.get("gpu-bind") {
+        demand::gpu_binding(binding)?;
+    }
+    let may_stay_pending = given.get("dependency").is_some_and(|list| list.contains("ok:"));
+    if may_stay_pending && given.get("kill-on-invalid-dep").is_some_and(|value| value != "no") {
+        return Err(unsupported("--kill-on-invalid-dep=yes; such a job stays pending until `scancel`"));
+    }
+
     let nice =
         given.read("nice", |text| if text.is_empty() { Some(100) } else { text.parse::<i32>().ok() })?;
     let priority = given.number("priority")?.or(nice.map(i32::saturating_neg));
     let name = Some(given.get("job-name").unwrap_or(default_name).to_owned());
-    Ok(NewJob { queue, priority, name, private_env: true })
+    Ok(NewJob { queue: None, priority, name, private_env: true })
 }
 
 pub(super) fn working_directory(given: &Given) -> Result<String, Failure> {
@@ -158,8 +235,10 @@ pub(super) fn appends(given: &Given) -> Result<bool, Failure> {
 }
 
 fn describe(given: &Given, size: &Size, script: Option<&Script>) -> Result<Description, Failure> {
-    let umask = rustix::process::umask(rustix::fs::Mode::RWXO);
-    rustix::process::umask(umask);
+    let umask = limits::umask();
+    let is_complete = |item: &&str| ["ALL", "NIL"].contains(&item.to_uppercase().as_str());
+    let lacks_variables = !export_items(given.get("export")).iter().any(is_complete);
+    let options = SHOWN_OPTIONS.iter().filter_map(|name| given.last_of(&[name]));
     let of_script = |name| given.get(name).filter(|_| script.is_some()).map(str::to_owned);
     let default_output = if given.has("array") { "slurm-%A_%a.out" } else { "slurm-%j.out" };
     Ok(Description {
@@ -180,6 +259,10 @@ fn describe(given: &Given, size: &Size, script: Option<&Script>) -> Result<Descr
         runs_once: script.is_none() || given.last_of(&["requeue", "no-requeue"]) == Some(("no-requeue", "")),
         warning: given.read("signal", warning)?,
         comment: given.get("comment").map(str::to_owned),
+        mebibytes: size.mebibytes,
+        step_gpus: size.step_gpus,
+        logs_in: script.is_some() && (lacks_variables || given.has("get-user-env")),
+        options: options.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
     })
 }
 
@@ -199,6 +282,7 @@ fn variables(given: &Given, size: &Size, name: &str, has_script: bool) -> Result
     variables
         .retain(|name| name != "SLURM_NPROCS" && !OF_THE_PARENT.iter().any(|start| name.starts_with(start)));
     super::step::variables::allow_mpi(&mut variables);
+    limits::export(given.get("propagate"), &mut variables)?;
     variables.set("SLURM_JOB_NAME", name);
     variables.set("SLURM_SUBMIT_DIR", std::env::current_dir()?.display());
     variables.set("SLURM_SUBMIT_HOST", text::host_name());
@@ -208,6 +292,12 @@ fn variables(given: &Given, size: &Size, name: &str, has_script: bool) -> Result
         "gpus",
         "gpus-per-node",
         "gpus-per-task",
+        "ntasks-per-gpu",
+        "gpu-bind",
+        "cpus-per-gpu",
+        "ntasks-per-core",
+        "ntasks-per-socket",
+        "threads-per-core",
         "distribution",
         "overcommit",
     ];
@@ -223,7 +313,7 @@ fn variables(given: &Given, size: &Size, name: &str, has_script: bool) -> Result
     if let Some(export) = given.get("export").filter(|_| has_script) {
         variables.set("SLURM_EXPORT_ENV", export);
     }
-    if given.has("ntasks") || given.has("ntasks-per-node") {
+    if size.names_tasks {
         variables.set("SLURM_NTASKS", size.tasks);
         variables.set("SLURM_NPROCS", size.tasks);
     }
@@ -248,10 +338,27 @@ fn array(given: &Given) -> Result<Option<TaskIndexes>, Failure> {
     parsed.transpose().map_err(|problem| refused(format!("Invalid job array specification: {problem}")))
 }
 
-fn request(given: &Given, size: &Size, launch: Launch) -> Result<BatchRequest, Failure> {
+fn request(
+    given: &Given,
+    size: &Size,
+    launch: Launch,
+    mut constraints: Vec<Constraint>,
+) -> Result<BatchRequest, Failure> {
     let array = array(given)?;
     if array.is_some() && size.nodes > 1 {
         return Err(unsupported("--array with several nodes; submit one job for each index"));
+    }
+    if (1..size.nodes as usize).contains(&demand::hosts(given, "nodelist")?.len()) {
+        return Err(unsupported("--nodelist with fewer names than --nodes"));
+    }
+    if size.nodes > 1 && given.get("no-kill") == Some("") {
+        return Err(unsupported("--no-kill with several nodes; a job that loses a node runs again"));
+    }
+
+    constraints.extend(size.constraint.clone());
+    if size.nodes > 1 {
+        let spread_by = Name::new(COMMAND_AGENT_LABEL).expect("the name is valid");
+        constraints.push(Constraint::SpreadBy { spread_by, max_per: 1 });
     }
     let seconds = given.read("time", text::time_limit)?.filter(|seconds| *seconds > 0);
     let memory = size.mebibytes.map(|mebibytes| Memory::parse(&format!("{mebibytes}MiB"))).transpose();
@@ -266,7 +373,8 @@ fn request(given: &Given, size: &Size, launch: Launch) -> Result<BatchRequest, F
     request.gpus = (size.gpus > 0).then_some(DeviceAmount { millis: u64::from(size.gpus) * 1000 });
     request.time = seconds.map(|seconds| TimeLimit(DurationText { ms: seconds * 1000 }));
     request.exclusive = size.is_exclusive;
-    request.constraints = constraints(given, size.nodes)?;
+    request.constraints = constraints;
+    request.stop_grace = Some(STOP_GRACE);
     request.hold = given.has("hold");
     request.signal = given.has("signal").then_some(notice);
     request.on_disconnect = Some(OnDisconnect::new(KEEP_FOR, false));
@@ -276,14 +384,9 @@ fn request(given: &Given, size: &Size, launch: Launch) -> Result<BatchRequest, F
 /// All that a submission does with its options, without a cluster.
 #[cfg(fuzzing)]
 pub(super) fn offline_request(given: &Given) -> Result<BatchRequest, Failure> {
-    let machine = crate::api::listings::Machine {
-        cpus: 8,
-        gpus: 2,
-        memory_bytes: 16 << 30,
-        count: 4,
-        ..Default::default()
-    };
-    let size = Size::of(given, &[machine])?;
+    let machine = Machine { cpus: 8, gpus: 2, memory_bytes: 16 << 30, count: 4, ..Default::default() };
+    let demand = Demand::of(given)?;
+    let size = Size::of(given, &demand, &[machine])?;
     new_job(given, "fuzz")?;
     variables(given, &size, "fuzz", true)?;
     let description = describe(given, &size, Some(&Script::default()))?;
@@ -294,27 +397,22 @@ pub(super) fn offline_request(given: &Given) -> Result<BatchRequest, Failure> {
         given,
         &size,
         Launch { launcher: Name::new("command").expect("the name is valid"), args, env: BTreeMap::new() },
+        constraints(given, &demand)?,
     )
 }
 
-fn constraints(given: &Given, nodes: u32) -> Result<Vec<Constraint>, Failure> {
+fn constraints(given: &Given, demand: &Demand) -> Result<Vec<Constraint>, Failure> {
     let key = |name: &str| Name::new(name).map_err(|_| invalid("constraint", name));
     let label =
         |name: &str, op, values| Ok::<_, Failure>(Constraint::Label { label: key(name)?, op, values });
     let mut constraints = Vec::new();
-    if nodes > 1 {
-        constraints.push(Constraint::SpreadBy { spread_by: key(COMMAND_AGENT_LABEL)?, max_per: 1 });
-    }
     for (option, op) in [("nodelist", LabelOperator::In), ("exclude", LabelOperator::NotIn)] {
-        let hosts = size::hosts(given, option)?;
-        if option == "nodelist" && (1..nodes as usize).contains(&hosts.len()) {
-            return Err(unsupported("--nodelist with fewer names than --nodes"));
-        }
+        let hosts = demand::hosts(given, option)?;
         if !hosts.is_empty() {
             constraints.push(label(COMMAND_AGENT_LABEL, op, hosts)?);
         }
     }
-    if let Some((_, Some(kind))) = size::gpus(given)? {
+    if let Some(kind) = demand.gpu_type.clone() {
         constraints.push(label("gpu.type", LabelOperator::Equal, vec![kind])?);
     }
     for feature in

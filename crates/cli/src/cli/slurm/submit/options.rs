@@ -1,6 +1,7 @@
 //! The options of `sbatch`, `srun` and `salloc`, and the `#SBATCH` lines of a script.
 
-use super::super::getopt::{Given, Grammar, unsupported};
+use super::super::getopt::{Given, Grammar, is_unsupported, unsupported};
+use super::super::step::request;
 use super::super::{refused, say};
 use crate::cli::failure::Failure;
 use crate::terminal::printable;
@@ -8,19 +9,22 @@ use crate::terminal::printable;
 const OF_A_JOB: &str = "job-name,J= partition,p= time,t= nodes,N= ntasks,n= ntasks-per-node/tasks-per-node= \
     cpus-per-task,c= cpus-per-gpu= mincpus= mem= mem-per-cpu= mem-per-gpu= gres= gpus,G= gpus-per-node= \
     gpus-per-task= exclusive? overcommit,O constraint,C= nodelist,w= exclude,x= dependency,d= hold,H nice? \
-    priority= begin,b= signal= chdir/workdir,D= comment= wckey= quiet,Q verbose,v";
+    priority= begin,b= signal= chdir/workdir,D= comment= wckey= quiet,Q verbose,v clusters/cluster,M= \
+    kill-on-invalid-dep= no-kill,k? propagate? get-user-env?";
 const OF_FILES: &str = "output,o= error,e= input,i= open-mode= export=";
-const IGNORED: &str = "account,A= qos,q= mail-type= mail-user= clusters/cluster,M= cpu-bind/cpu_bind= \
-    mem-bind= gpu-bind= gpu-freq= cpu-freq= gres-flags= hint= threads-per-core= ntasks-per-core= \
-    ntasks-per-socket= sockets-per-node= cores-per-socket= oversubscribe/share,s time-min= tmp= prefer= \
-    kill-on-invalid-dep= no-kill,k? switches= contiguous spread-job use-min-nodes network= profile= acctg-freq= \
-    propagate? wait-all-nodes= get-user-env? core-spec,S= thread-spec=";
-const REFUSED: &str = "deadline= licenses,L= reservation= ntasks-per-gpu= gpus-per-socket= \
-    extra-node-info,B= nodefile,F= bb= container= uid= gid= x11? reboot test-only";
+const OF_THE_LAYOUT: &str = "ntasks-per-gpu= gpu-bind= sockets-per-node= cores-per-socket= threads-per-core= \
+    spread-job use-min-nodes";
+const IGNORED: &str = "account,A= qos,q= mail-type= mail-user= cpu-bind/cpu_bind= mem-bind= gpu-freq= \
+    cpu-freq= gres-flags= hint= ntasks-per-core= ntasks-per-socket= oversubscribe/share,s time-min= tmp= \
+    prefer= switches= contiguous network= profile= acctg-freq= wait-all-nodes=";
+const REFUSED: &str = "deadline= licenses,L= reservation= gpus-per-socket= extra-node-info,B= nodefile,F= \
+    bb= container= uid= gid= x11? reboot test-only core-spec,S= thread-spec= mcs-label= power= delay-boot= \
+    bbf= cluster-constraint=";
 
 pub(in crate::cli::slurm) const SBATCH: Grammar = Grammar {
     supported: &[
         OF_A_JOB,
+        OF_THE_LAYOUT,
         OF_FILES,
         "array,a= wrap= parsable wait,W requeue no-requeue ignore-pbs distribution,m=",
     ],
@@ -30,7 +34,7 @@ pub(in crate::cli::slurm) const SBATCH: Grammar = Grammar {
 };
 
 pub(in crate::cli::slurm) const SALLOC: Grammar = Grammar {
-    supported: &[OF_A_JOB, "immediate,I? distribution,m="],
+    supported: &[OF_A_JOB, OF_THE_LAYOUT, "immediate,I? distribution,m="],
     ignored: &[IGNORED, "bell no-bell"],
     refused: &[REFUSED, "no-shell kill-command,K?"],
     ends_at_command: true,
@@ -39,18 +43,23 @@ pub(in crate::cli::slurm) const SALLOC: Grammar = Grammar {
 pub(in crate::cli::slurm) const SRUN: Grammar = Grammar {
     supported: &[
         OF_A_JOB,
+        OF_THE_LAYOUT,
         OF_FILES,
         "jobid= label,l unbuffered,u kill-on-bad-exit,K? wait,W= pty exact overlap external-launcher mpi= \
-         distribution,m= relative,r= immediate,I?",
+         distribution,m= relative,r= immediate,I? preserve-env,E whole",
     ],
-    ignored: &[IGNORED, "preserve-env,E whole disable-status,X quit-on-interrupt slurmd-debug= resv-ports?"],
-    refused: &[REFUSED, "multi-prog het-group= bcast? prolog= epilog= task-prolog= task-epilog="],
+    ignored: &[IGNORED, "disable-status,X quit-on-interrupt slurmd-debug= msg-timeout= threads,T="],
+    refused: &[
+        REFUSED,
+        "multi-prog het-group= bcast? prolog= epilog= task-prolog= task-epilog= resv-ports? compress? no-allocate,Z",
+    ],
     ends_at_command: true,
 };
 
 /// The options that variables such as `SBATCH_PARTITION` set.
 pub(super) const VARIABLES: &str = "job-name partition TIMELIMIT=time MEM_PER_NODE=mem mem-per-cpu gres gpus \
-    gpus-per-node gpus-per-task constraint exclusive signal account qos reservation";
+    gpus-per-node gpus-per-task constraint exclusive signal account qos reservation gpu-bind mem-per-gpu \
+    cpus-per-gpu threads-per-core distribution overcommit clusters";
 pub(super) const SBATCH_VARIABLES: &str =
     "ARRAY_INX=array output error input open-mode export no-requeue wait";
 
@@ -94,6 +103,24 @@ pub(in crate::cli::slurm) fn directives(script: &[u8], command_line: &Given) -> 
         Some(word) => Err(refused(format!("invalid directive in the batch script: {}", printable(word)))),
         None => Ok(given),
     }
+}
+
+/// The steps of a script that Slotkeeper could not run, as far as their lines show it.
+pub(super) fn unsupported_steps(script: &[u8]) -> Vec<Failure> {
+    let text = String::from_utf8_lossy(script).replace("\\\n", " ");
+    let commands = text.lines().filter(|line| line.contains("srun")).filter_map(words_of);
+    let mut failures = Vec::new();
+    for words in commands {
+        for arguments in words.split(|word| word.rsplit(['/', ';', '(', '`']).next() == Some("srun")).skip(1)
+        {
+            let checked = SRUN
+                .parse(arguments)
+                .and_then(|given| request::check(&given, given.count("ntasks").ok().flatten()));
+            failures.extend(checked.err().filter(is_unsupported));
+        }
+    }
+    failures.dedup();
+    failures
 }
 
 /// Splits as a shell does, without expansions. `None` if a quote is not closed.

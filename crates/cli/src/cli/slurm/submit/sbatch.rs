@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use super::super::getopt::unsupported;
 use super::super::query::jobs::{Selection, State};
 use super::super::{Cluster, refused, say, show};
-use super::options::{SBATCH, SBATCH_VARIABLES, VARIABLES, directives};
+use super::options::{SBATCH, SBATCH_VARIABLES, VARIABLES, directives, unsupported_steps};
 use super::{Script, submit};
 use crate::api::batches::{INPUT_BYTES_MAX, InputFile};
 use crate::cli::context::Context;
@@ -31,11 +31,15 @@ pub(in crate::cli::slurm) async fn run(arguments: &[String], cluster: &Cluster) 
     };
     let variables = SBATCH.parse_variables("SBATCH", &format!("{VARIABLES} {SBATCH_VARIABLES}"))?;
     let given = directives(&bytes, &command_line)?.then(variables).then(command_line.clone());
+    for step in unsupported_steps(&bytes) {
+        say(&format!("warning: a step of this script may fail the job: {}", step.message));
+    }
+
     let arguments = given.words.iter().skip(1).cloned().collect();
     let script = Script { path, arguments, files: vec![InputFile::new(SCRIPT_FILE, bytes)] };
 
     let context = cluster.context()?;
-    let id = submit(&given, name, Some(script), context).await?;
+    let id = submit(&given, name, Some(&script), context).await?;
     if given.has("parsable") {
         show(format!("{id}\n"));
     } else if !given.has("quiet") {

@@ -1,141 +1,218 @@
-//! Turns nodes, tasks and CPUs into equal slots, one on each machine.
+//! Turns the demand of a job into equal slots, one on each machine.
 
-use super::super::getopt::{Given, count, invalid, unsupported};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use super::super::getopt::Given;
 use super::super::{refused, say};
+use super::demand::{Demand, hosts};
+use crate::api::constraints::{Constraint, LabelOperator};
+use crate::api::ids::Name;
+use crate::api::launchers::COMMAND_SIZE_LABEL;
 use crate::api::listings::Machine;
 use crate::cli::failure::Failure;
-use crate::slurm::protocol::Gpus;
-use crate::slurm::{hostlist, text};
+use crate::slurm::protocol::Memory;
+use crate::terminal::printable;
 
-pub(super) const UNAVAILABLE: &str = "Requested node configuration is not available";
+const SIZE_OPTIONS: &str = "nodes ntasks ntasks-per-node ntasks-per-gpu cpus-per-task cpus-per-gpu mincpus \
+    mem mem-per-cpu mem-per-gpu gres gpus gpus-per-node gpus-per-task sockets-per-node cores-per-socket \
+    threads-per-core exclusive constraint nodelist exclude";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Size {
     pub(super) nodes: u32,
     pub(super) tasks: u32,
+    pub(super) names_tasks: bool,
     pub(super) cpus_per_task: u32,
-    /// These three are for each node.
+    /// These four are for each node.
     pub(super) cpus: u32,
     pub(super) mebibytes: Option<u64>,
     pub(super) gpus: u32,
+    pub(super) step_gpus: Option<u32>,
     pub(super) is_exclusive: bool,
+    /// Keeps the job off machines of other sizes.
+    pub(super) constraint: Option<Constraint>,
 }
 
-/// The least of `--nodes MIN-MAX`.
-pub(in crate::cli::slurm) fn nodes(given: &Given) -> Result<Option<u32>, Failure> {
-    given.read("nodes", |text| count(text.split('-').next()?))
+pub(super) fn unavailable(given: &Given) -> Failure {
+    let options = SIZE_OPTIONS.split(' ').filter_map(|name| given.last_of(&[name]));
+    let options: String =
+        options.map(|(name, value)| format!(" --{name}={value}").trim_end_matches('=').to_owned()).collect();
+    let named = if options.is_empty() { options } else { format!(" for{}", printable(&options)) };
+    refused(format!("Requested node configuration is not available{named}"))
 }
 
-pub(in crate::cli::slurm) fn hosts(given: &Given, name: &str) -> Result<Vec<String>, Failure> {
-    Ok(given.read(name, hostlist::expand)?.unwrap_or_default())
-}
-
-/// The GPUs, and their type if one is named.
-pub(in crate::cli::slurm) fn gpus(given: &Given) -> Result<Option<(Gpus, Option<String>)>, Failure> {
-    let of_task = given.last_of(&["gpus-per-task"]);
-    let Some((name, text)) = of_task.or(given.last_of(&["gres", "gpus", "gpus-per-node"])) else {
-        return Ok(None);
-    };
-    let amount = match text.strip_prefix("gres:").unwrap_or(text) {
-        _ if name != "gres" => text,
-        "none" => "0",
-        "gpu" => "1",
-        other => {
-            let of_gpu = other.strip_prefix("gpu:").filter(|rest| !rest.contains(','));
-            of_gpu.ok_or_else(|| unsupported(&format!("--gres={text}: only `gpu`")))?
-        }
-    };
-    let (kind, number) = match amount.split_once(':') {
-        Some((kind, number)) => (Some(kind), number),
-        None if name == "gres" && amount.parse::<u32>().is_err() => (Some(amount), "1"),
-        None => (None, amount),
-    };
-    let number = number.parse::<u16>().map_err(|_| invalid(name, text))?.into();
-    let gpus = match name {
-        "gpus" => Gpus::Total(number),
-        "gpus-per-task" => Gpus::PerTask(number),
-        _ => Gpus::PerNode(number),
-    };
-    Ok(Some((gpus, kind.map(str::to_owned))))
+fn takes_whole_machines(given: &Given) -> bool {
+    given.get("exclusive").is_some_and(|kind| !["user", "mcs"].contains(&kind))
 }
 
 /// Whether the size depends on the machines that there are.
-pub(super) fn needs_machines(given: &Given) -> bool {
-    let may_span = given.has("ntasks") || given.has("gpus");
-    given.has("exclusive") || (may_span && !given.has("nodes") && !given.has("ntasks-per-node"))
+pub(super) fn needs_machines(given: &Given, demand: &Demand) -> Result<bool, Failure> {
+    let nodes = node_range(given, demand)?;
+    Ok(takes_whole_machines(given) || demand.machine_cpus.is_some() || nodes.start() < nodes.end())
+}
+
+fn node_range(given: &Given, demand: &Demand) -> Result<RangeInclusive<u32>, Failure> {
+    let named = u32::try_from(hosts(given, "nodelist")?.len()).unwrap_or(u32::MAX);
+    let (least, most) = match &demand.nodes {
+        Some(nodes) => nodes.clone().into_inner(),
+        None if named > 0 => (named, named),
+        None => (1, demand.tasks.into_iter().chain(demand.total_gpus()).min().unwrap_or(1)),
+    };
+    let Some(tasks) = demand.tasks else { return Ok(least..=most) };
+
+    let needed = demand.tasks_per_node.map_or(1, |per_node| tasks.div_ceil(per_node));
+    if needed > most {
+        return Err(refused("--ntasks is more than the job's nodes times --ntasks-per-node"));
+    }
+    Ok(least.min(tasks).max(needed)..=most.min(tasks))
+}
+
+fn count<'a>(machines: impl IntoIterator<Item = &'a Machine>) -> u32 {
+    machines.into_iter().map(|machine| machine.count).fold(0, u32::saturating_add)
+}
+
+/// Admits the sizes of `chosen`, and no other of `all`.
+fn size_constraint(chosen: &[&Machine], all: &[Machine]) -> Option<Constraint> {
+    let label = Name::new(COMMAND_SIZE_LABEL).expect("the name is valid");
+    let wanted: BTreeSet<_> = chosen.iter().map(|machine| machine.labels.get(&label)).collect();
+
+    // A pool has no such label before its worker starts.
+    let (op, sizes) = if wanted.contains(&None) {
+        let present: BTreeSet<_> = all.iter().map(|machine| machine.labels.get(&label)).collect();
+        (LabelOperator::NotIn, &present - &wanted)
+    } else {
+        (LabelOperator::In, wanted)
+    };
+    let values: Vec<_> = sizes.into_iter().flatten().cloned().collect();
+    (!values.is_empty()).then_some(Constraint::Label { label, op, values })
 }
 
 impl Size {
-    pub(super) fn of(given: &Given, machines: &[Machine]) -> Result<Self, Failure> {
-        let tasks = given.count("ntasks")?;
-        let per_node = given.count("ntasks-per-node")?;
-        let named = u32::try_from(hosts(given, "nodelist")?.len()).ok().filter(|count| *count > 0);
-        let of_tasks = per_node.map(|per_node| tasks.unwrap_or(1).div_ceil(per_node));
-        let mut size = match nodes(given)?.or(named).or(of_tasks) {
-            Some(nodes) => Self::on(nodes, given)?,
-            None => Self::on_fewest(given, machines)?,
-        };
-        if per_node.is_some_and(|per_node| size.tasks.div_ceil(size.nodes) > per_node) {
-            return Err(refused("--ntasks is more than --nodes times --ntasks-per-node"));
+    /// `machines` are those that satisfy the job's constraints, if it `needs_machines`.
+    pub(super) fn of(given: &Given, demand: &Demand, machines: &[Machine]) -> Result<Self, Failure> {
+        let (least, most) = node_range(given, demand)?.into_inner();
+        if let Some(nodes) = demand.nodes.as_ref().filter(|nodes| *nodes.start() > least) {
+            say(&format!(
+                "warning: {least} tasks cannot use {} nodes, so the job gets {least}",
+                nodes.start()
+            ));
         }
-        if given.get("exclusive") == Some("") {
-            // A slot has only the CPUs that it asks for: here all of the smallest machine that fits.
-            let whole =
-                machines.iter().filter(|machine| size.fits(machine)).map(|machine| machine.cpus).min();
-            size.cpus = whole.unwrap_or(size.cpus);
-        }
-        Ok(size)
-    }
 
-    fn on_fewest(given: &Given, machines: &[Machine]) -> Result<Self, Failure> {
-        let total_gpus = gpus(given)?.map(|(gpus, _)| if let Gpus::Total(count) = gpus { count } else { 1 });
-        let most = given.count("ntasks")?.or(total_gpus).unwrap_or(1);
-        let present: u32 = machines.iter().map(|machine| machine.count).sum();
-        for nodes in 1..=most.min(present) {
-            let size = Self::on(nodes, given)?;
-            if machines.iter().filter(|machine| size.fits(machine)).map(|machine| machine.count).sum::<u32>()
-                >= nodes
-            {
+        // Of a range of nodes, Slurm gives as many as are free.
+        let has_range =
+            demand.nodes.is_some() && demand.total_gpus().is_none() && !given.has("use-min-nodes");
+        let counts = least..=most.min(count(machines));
+        if has_range || given.has("spread-job") {
+            for nodes in counts.clone().rev() {
+                let placed = Self::on(nodes, given, demand)?.placed(given, demand, machines);
+                if let Some(size) = placed.filter(|size| size.is_free_on(machines)) {
+                    return Ok(size);
+                }
+            }
+        }
+        for nodes in counts {
+            if let Some(size) = Self::on(nodes, given, demand)?.placed(given, demand, machines) {
                 return Ok(size);
             }
         }
-        Self::on(1, given)
+
+        if takes_whole_machines(given) || demand.machine_cpus > Some(1) {
+            return Err(
+                unavailable(given).with_hint("all nodes of a job have one size; `sinfo -Nl` lists the sizes")
+            );
+        }
+        // If it does not fit, the server says why.
+        Self::on(least, given, demand)
     }
 
-    fn on(mut nodes: u32, given: &Given) -> Result<Self, Failure> {
-        let per_node = given.count("ntasks-per-node")?.unwrap_or(1);
-        let tasks = given.count("ntasks")?.unwrap_or(nodes.saturating_mul(per_node));
-        if tasks < nodes {
-            say(&format!("warning: {tasks} tasks cannot use {nodes} nodes, so the job gets {tasks}"));
-            nodes = tasks;
-        }
+    fn on(nodes: u32, given: &Given, demand: &Demand) -> Result<Self, Failure> {
+        let tasks = demand.tasks.unwrap_or(nodes.saturating_mul(demand.tasks_per_node.unwrap_or(1)));
         let tasks_on_node = tasks.div_ceil(nodes);
+        let gpus = demand.gpus.iter().map(|gpus| gpus.on_node(nodes, tasks_on_node)).max().unwrap_or(0);
+
         let cpus_per_task = given.count("cpus-per-task")?.unwrap_or(1);
-        let gpus = gpus(given)?.map_or(0, |(gpus, _)| gpus.on_node(nodes, tasks_on_node));
         let sharing = if given.has("overcommit") { 1 } else { tasks_on_node };
         let for_gpus = given.count("cpus-per-gpu")?.unwrap_or(0).saturating_mul(gpus);
         let cpus =
             sharing.saturating_mul(cpus_per_task).max(for_gpus).max(given.count("mincpus")?.unwrap_or(0));
-        let mebibytes = match given.last_of(&["mem", "mem-per-cpu", "mem-per-gpu"]) {
-            None => None,
-            Some(("mem-per-gpu", _)) if gpus == 0 => return Err(refused("--mem-per-gpu needs a GPU")),
-            Some((name, _)) => {
-                let factor =
-                    [("mem-per-cpu", cpus), ("mem-per-gpu", gpus)].into_iter().find(|(own, _)| *own == name);
-                let factor = factor.map_or(1, |(_, factor)| factor);
-                given.read(name, text::memory)?.map(|each| each.saturating_mul(factor.into()))
+
+        if gpus == 0 && matches!(demand.memory, Some(Memory::Gpu(_))) {
+            return Err(refused("--mem-per-gpu needs a GPU"));
+        }
+        let mebibytes = demand.memory.map(|memory| memory.on_node(cpus, gpus));
+        Ok(Self {
+            nodes,
+            tasks,
+            names_tasks: demand.names_tasks(),
+            cpus_per_task,
+            cpus,
+            gpus,
+            // `--mem=0` is all the memory of the machine.
+            is_exclusive: given.has("exclusive") || mebibytes == Some(0),
+            mebibytes: mebibytes.filter(|mebibytes| *mebibytes > 0),
+            ..Self::default()
+        })
+    }
+
+    /// The size on `machines`. `None` if too few of them can hold it.
+    fn placed(mut self, given: &Given, demand: &Demand, machines: &[Machine]) -> Option<Self> {
+        let has_cores = |machine: &Machine| machine.cpus >= demand.machine_cpus.unwrap_or(0);
+        let fitting: Vec<_> =
+            machines.iter().filter(|machine| self.fits(machine) && has_cores(machine)).collect();
+        if !takes_whole_machines(given) {
+            if !machines.iter().all(has_cores) {
+                self.constraint = size_constraint(&fitting, machines);
             }
-        };
-        // `--mem=0` is all the memory of the machine.
-        let is_exclusive = given.has("exclusive") || mebibytes == Some(0);
-        let mebibytes = mebibytes.filter(|mebibytes| *mebibytes > 0);
-        Ok(Self { nodes, tasks, cpus_per_task, cpus, mebibytes, gpus, is_exclusive })
+            return (count(fitting) >= self.nodes).then_some(self);
+        }
+
+        // A slot has only what it asks for. So the job asks for all of one size of machine.
+        let mut by_size = BTreeMap::<_, Vec<_>>::new();
+        for machine in fitting {
+            by_size.entry((machine.gpus, machine.cpus)).or_default().push(machine);
+        }
+        let sizes = by_size.values().map(|equal| self.whole(demand, equal, machines));
+        let in_service = || machines.iter().filter(|machine| machine.is_active() || machine.is_pool());
+        sizes
+            .filter(|size| size.fits_on(machines))
+            .min_by_key(|size| (!size.is_free_on(machines), !size.fits_on(in_service())))
+    }
+
+    fn whole(&self, demand: &Demand, equal: &[&Machine], all: &[Machine]) -> Self {
+        let Machine { cpus, gpus, .. } = *equal[0];
+        let present = equal.iter().map(|machine| machine.memory_bytes >> 20).min().unwrap_or(0);
+        Self {
+            cpus,
+            gpus,
+            mebibytes: self
+                .mebibytes
+                .and(demand.memory)
+                .map(|memory| memory.on_node(cpus, gpus).min(present)),
+            step_gpus: (1..gpus).contains(&self.gpus).then_some(self.gpus),
+            constraint: size_constraint(equal, all),
+            ..self.clone()
+        }
     }
 
     fn fits(&self, machine: &Machine) -> bool {
         self.cpus <= machine.cpus
             && self.gpus <= machine.gpus
             && self.mebibytes.unwrap_or(0) <= machine.memory_bytes >> 20
+            && self.constraint.as_ref().is_none_or(|constraint| machine.satisfies(constraint))
+    }
+
+    pub(super) fn fits_on<'a>(&self, machines: impl IntoIterator<Item = &'a Machine>) -> bool {
+        count(machines.into_iter().filter(|machine| self.fits(machine))) >= self.nodes
+    }
+
+    fn is_free_on(&self, machines: &[Machine]) -> bool {
+        self.fits_on(machines.iter().filter(|machine| {
+            machine.is_active()
+                && self.cpus <= machine.cpus_free
+                && self.gpus <= machine.gpus_free
+                && self.mebibytes.unwrap_or(0) <= machine.memory_free_bytes >> 20
+        }))
     }
 }
 
@@ -148,7 +225,8 @@ mod tests {
         let machine =
             |cpus| Machine { cpus, gpus: 2, memory_bytes: 16 << 30, count: 2, ..Machine::default() };
         let given = SBATCH.parse(&line.split(' ').map(str::to_owned).collect::<Vec<_>>()).unwrap();
-        let size = Size::of(&given, &[machine(8), machine(4)]).map_err(|failure| failure.message)?;
+        let size = Demand::of(&given).and_then(|demand| Size::of(&given, &demand, &[machine(8), machine(4)]));
+        let size = size.map_err(|failure| failure.message)?;
         Ok((size.nodes, size.tasks, size.cpus, size.mebibytes, size.gpus))
     }
 
@@ -161,15 +239,24 @@ mod tests {
             ("-n6 --ntasks-per-node=2", (3, 6, 2, None, 0)),
             ("--gpus=4", (2, 2, 1, None, 2)),
             ("--gres=gpu:a100:2 --cpus-per-gpu=3", (1, 1, 6, None, 2)),
-            ("--exclusive", (1, 1, 4, None, 0)),
+            ("--exclusive", (1, 1, 4, None, 2)),
+            ("--exclusive -c5 --mem-per-cpu=100", (1, 1, 8, Some(800), 2)),
+            ("--gpus=4 --gpus-per-task=1", (2, 4, 2, None, 2)),
+            ("--gpus=3 --gpus-per-node=1", (3, 3, 1, None, 1)),
+            ("-N1-4 -n12", (2, 12, 6, None, 0)),
+            ("-N1 --sockets-per-node=1 --cores-per-socket=8", (1, 8, 8, None, 0)),
             ("--mem=1G --mem-per-cpu=2G -c2", (1, 1, 2, Some(4096), 0)),
             ("-N3 -n2", (2, 2, 1, None, 0)),
         ] {
             assert_eq!(size(line), Ok(expected), "{line}");
         }
-        for (line, said) in
-            [("-n5 -N2 --ntasks-per-node=2", "more than"), ("--gres=fpga:1", "only `gpu`"), ("-c0", "\"0\"")]
-        {
+        for (line, said) in [
+            ("-n5 -N2 --ntasks-per-node=2", "more than"),
+            ("--gres=gpu:h100:1 --gpus=a100:1", "another type"),
+            ("--gpus=3 --gpus-per-task=2", "no multiple"),
+            ("--gres=fpga:1", "only `gpu`"),
+            ("-c0", "\"0\""),
+        ] {
             assert!(size(line).unwrap_err().contains(said), "{line}");
         }
     }
