@@ -9,7 +9,7 @@ use super::getopt::{Grammar, unsupported};
 use super::query::fields::{Field, Style};
 use super::query::jobs::{ALWAYS_SECONDS, ENDED_SECONDS, Row, Selection, State, job_names};
 use super::query::sinfo::{node_records, partition_records};
-use super::{Cluster, SLURM_VERSION, refused, say, show};
+use super::{Cluster, SLURM_VERSION, UNKNOWN_JOB, refused, say, show};
 use crate::api::batch_controls::BatchPatch;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
@@ -35,10 +35,18 @@ pub(super) const SCONTROL: Grammar = Grammar {
     ends_at_command: false,
 };
 
+const FILTERS: [&str; 5] = ["user", "name", "partition", "nodelist", "state"];
+/// The filters that variables such as `SCANCEL_STATE` set.
+const SCANCEL_VARIABLES: [&str; 7] = ["user", "name", "partition", "state", "account", "qos", "wckey"];
 const CANCELS_AT_ONCE: usize = 64;
 /// The lines of `scontrol show job`.
 const JOB_LINES: [&[(&str, Field)]; 13] = [
-    &[("UserId", Field::User), ("Priority", Field::Priority)],
+    &[
+        ("UserId", Field::User),
+        ("Priority", Field::Priority),
+        ("Account", Field::Option("account", "(null)")),
+        ("QOS", Field::Option("qos", "(null)")),
+    ],
     &[("JobState", Field::State), ("Reason", Field::Reason), ("Dependency", Field::Dependency)],
     &[("Restarts", Field::Restarts), ("ExitCode", Field::Exit)],
     &[("RunTime", Field::Elapsed), ("TimeLimit", Field::Limit)],
@@ -88,17 +96,28 @@ fn ignore_sigterm_if_own_job_is_among(rows: &[Row]) -> Result<(), Failure> {
     Ok(())
 }
 
+/// An empty variable in a script must not select more jobs.
+fn check_no_filter_is_empty(given: &Given) -> Result<(), Failure> {
+    if given.words.iter().any(|word| ids_in(std::slice::from_ref(word)).is_empty()) {
+        return Err(refused("Invalid job id: it is empty"));
+    }
+    match FILTERS.iter().find(|name| given.is_empty(name)) {
+        Some(name) => Err(refused(format!("--{name} is empty, so nothing is cancelled"))),
+        None => Ok(()),
+    }
+}
+
 pub(super) async fn scancel(arguments: &[String], cluster: &Cluster) -> Result<ExitCode, Failure> {
-    let given = SCANCEL.parse(arguments)?;
+    let command_line = SCANCEL.parse(arguments)?;
+    let missing = SCANCEL_VARIABLES.into_iter().filter(|name| !command_line.has(name)).collect::<Vec<_>>();
+    let given = SCANCEL.parse_variables("SCANCEL", &missing.join(" "))?.then(command_line);
     if given.words.iter().any(|id| id.contains('.')) {
         return Err(unsupported("cancelling one step"));
     }
     let selection = Selection::of_options(&given, &ids_in(&given.words))?;
     let states = State::of_option(&given, "state")?;
-    // An empty variable in a script must not select every job.
-    let has_filter =
-        ["user", "name", "partition", "nodelist"].iter().any(|name| !given.list(name).is_empty());
-    if selection.ids.is_empty() && !has_filter && !given.has("me") && states.is_none() {
+    check_no_filter_is_empty(&given)?;
+    if selection.ids.is_empty() && given.last_of(&FILTERS).is_none() && !given.has("me") {
         return Err(refused("No job identification provided"));
     }
     let signal = given.read("signal", text::signal)?;
@@ -190,7 +209,7 @@ async fn named_rows(ids: &[String], ended_seconds: u64, context: &Context) -> Re
     let rows = if ids.is_empty() { Vec::new() } else { selection.rows(context).await? };
     let is_known = |id: &text::JobName| rows.iter().any(|row| row.job.listed.job_id.as_str() == id.job);
     if ids.is_empty() || !selection.ids.iter().all(is_known) {
-        return Err(refused("Invalid job id specified"));
+        return Err(refused(UNKNOWN_JOB));
     }
     Ok(rows)
 }
@@ -227,7 +246,11 @@ async fn show_entity(words: &[String], is_one_line: bool, cluster: &Cluster) -> 
         let list = list.ok_or_else(|| refused("host list is empty"))?;
         hostlist::expand(&list).ok_or_else(|| refused(format!("Invalid hostlist: {}", printable(&list))))
     };
-    let records = match entity.to_lowercase().trim_end_matches('s') {
+    let entity = entity.to_lowercase();
+    let abbreviated = ["job", "node", "partition", "config"]
+        .into_iter()
+        .find(|whole| !entity.is_empty() && whole.starts_with(&entity));
+    let records = match abbreviated.unwrap_or(entity.trim_end_matches('s')) {
         "hostname" => return Ok(hosts()?.iter().map(|host| format!("{host}\n")).collect()),
         "hostlist" => return Ok(hostlist::compress(&hosts()?) + "\n"),
         "hostlistsorted" => {

@@ -32,6 +32,7 @@ use crate::terminal::printable;
 const SLOT_COMMANDS: [&str; 3] = ["node", "connect", "terminal"];
 /// The release whose behaviour these commands follow. Tools choose their options by it.
 const SLURM_VERSION: &str = "22.05.8";
+const UNKNOWN_JOB: &str = "Invalid job id specified";
 
 /// The name that begins each message.
 static COMMAND: OnceLock<String> = OnceLock::new();
@@ -88,11 +89,27 @@ fn run_command(name: &str, arguments: Result<Vec<String>, Failure>, cluster: &Cl
     });
     outcome.unwrap_or_else(|failure| {
         let causes: String = failure.causes.iter().map(|cause| format!(": {cause}")).collect();
+        if let Some(line) = line_for_clients(name, &failure) {
+            printer().talk(&line);
+        }
         say(&format!("error: {}{causes}", failure.message));
         failure.hint.iter().for_each(|hint| say(&format!("hint: {hint}")));
         let is_submission = matches!(name, "sbatch" | "srun" | "salloc");
         ExitCode::from(if failure.exit == Exit::Usage && is_submission { 255 } else { 1 })
     })
+}
+
+/// By Slurm's first line, clients tell an outage from the end of a job.
+fn line_for_clients(command: &str, failure: &Failure) -> Option<String> {
+    let call = match command {
+        "squeue" | "scontrol" | "scancel" => "slurm_load_jobs error",
+        "sinfo" => "slurm_load_partitions",
+        _ => return None,
+    };
+    if failure.exit == Exit::Unavailable {
+        return Some(format!("{call}: Unable to contact slurm controller (connect failure)"));
+    }
+    (failure.message == UNKNOWN_JOB).then(|| format!("{call}: {UNKNOWN_JOB}"))
 }
 
 async fn dispatch(name: &str, arguments: &[String], cluster: &Cluster) -> Result<ExitCode, Failure> {

@@ -1,10 +1,14 @@
 //! The values that `squeue`, `sacct` and `scontrol` show of a row.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::path::Path;
+use std::process::Command;
 
 use super::jobs::{Row, State};
 use crate::slurm::description::{Description, Variables};
 use crate::slurm::node::head::file_name;
+use crate::slurm::protocol::Status;
 use crate::slurm::{hostlist, text};
 use crate::terminal::printable;
 
@@ -49,6 +53,20 @@ pub(in crate::cli::slurm) enum Field {
     WorkDir,
     Stdout,
     Stderr,
+    Stdin,
+    LimitMinutes,
+    Waited,
+    WaitedSeconds,
+    DerivedExit,
+    /// These two are wait statuses.
+    RawExit,
+    RawDerivedExit,
+    HasScript,
+    Requeues,
+    /// What `id` prints with this option for the job's user.
+    Identity(&'static str),
+    /// An option of the job, or a default.
+    Option(&'static str, &'static str),
     Fixed(&'static str),
 }
 
@@ -58,6 +76,32 @@ pub(in crate::cli::slurm) enum Style {
     Squeue,
     Sacct,
     Scontrol,
+}
+
+/// Asks once for each user. `N/A` if this machine does not know the user.
+fn identity(option: &'static str, user: &str) -> String {
+    thread_local!(static KNOWN: RefCell<BTreeMap<(&'static str, String), String>> = RefCell::default());
+    let ask = || match Command::new("id").args([option, "--", user]).output() {
+        Ok(output) if output.status.success() => printable(String::from_utf8_lossy(&output.stdout).trim()),
+        _ => "N/A".to_owned(),
+    };
+    KNOWN.with_borrow_mut(|known| known.entry((option, user.to_owned())).or_insert_with(ask).clone())
+}
+
+/// Converts a size such as `2G` for `--units` and `--noconvert`. Another text stays.
+pub(super) fn in_unit(size: String, unit: char) -> String {
+    let bytes_of = |unit| "KMGTP".find(unit).map(|power| 1024_u64 << (10 * power));
+    let bytes = || {
+        size.get(..size.len().checked_sub(1)?)?
+            .parse::<u64>()
+            .ok()?
+            .checked_mul(bytes_of(size.chars().last()?)?)
+    };
+    match bytes().zip(bytes_of(unit)) {
+        Some((bytes, each)) if bytes.is_multiple_of(each) => format!("{}{unit}", bytes / each),
+        Some((bytes, each)) => format!("{:.2}{unit}", bytes as f64 / each as f64),
+        None => size,
+    }
 }
 
 impl Row {
@@ -72,6 +116,29 @@ impl Row {
 
     fn elapsed(&self) -> u64 {
         self.start().map_or(0, |start| self.end().unwrap_or_else(text::now).saturating_sub(start))
+    }
+
+    fn waited(&self) -> u64 {
+        let until = self.start().or(self.end()).unwrap_or_else(text::now);
+        until.saturating_sub(self.job.listed.submitted_at.unix_ms / 1000)
+    }
+
+    fn status(&self, field: Field) -> String {
+        let (code, signal) = match field {
+            Field::Exit | Field::RawExit => self.exit(),
+            _ => match self.steps() {
+                Some(steps) => steps.worst.map_or((0, 0), Status::code_and_signal),
+                None => return String::new(),
+            },
+        };
+        match field {
+            Field::Exit | Field::DerivedExit => format!("{code}:{signal}"),
+            _ => (code << 8 | signal).to_string(),
+        }
+    }
+
+    fn option(&self, name: &str) -> Option<&str> {
+        self.job.description.as_ref()?.options.get(name).map(String::as_str)
     }
 
     fn limit(&self) -> Option<u64> {
@@ -174,6 +241,7 @@ impl Row {
             Field::End => date(self.end().or_else(expected_end)),
             Field::Elapsed => duration(self.elapsed()),
             Field::CpuTime => duration(self.elapsed() * self.cpus()),
+            Field::Waited => duration(self.waited()),
             Field::Left => limited(self.elapsed()),
             _ => limited(0),
         }
@@ -188,7 +256,11 @@ impl Row {
             Field::Comment => own.comment.clone(),
             Field::WorkDir => Some(own.chdir.clone()),
             Field::Stderr => Some(self.output_file(own, own.stderr.as_ref().unwrap_or(&own.stdout))),
-            _ => Some(self.output_file(own, &own.stdout)),
+            Field::Stdout => Some(self.output_file(own, &own.stdout)),
+            Field::Stdin => Some(self.output_file(own, own.stdin.as_deref().unwrap_or("/dev/null"))),
+            Field::HasScript => Some(u8::from(own.script.is_some()).to_string()),
+            Field::Requeues => Some(u8::from(!own.runs_once).to_string()),
+            _ => None,
         }
     }
 
@@ -222,7 +294,13 @@ impl Row {
             Field::NodeList | Field::NodesOrReason => hostlist::compress(&self.machines),
             Field::FirstNode => self.machines.first().map_or("n/a", String::as_str).to_owned(),
             Field::Dependency => or_null(self.dependency()),
-            Field::Exit => format!("{}:{}", self.exit().0, self.exit().1),
+            Field::Exit | Field::RawExit | Field::DerivedExit | Field::RawDerivedExit => self.status(field),
+            Field::LimitMinutes => {
+                self.limit().map_or("UNLIMITED".to_owned(), |limit| (limit / 60).to_string())
+            }
+            Field::WaitedSeconds => self.waited().to_string(),
+            Field::Identity(option) => identity(option, self.job.user()),
+            Field::Option(name, default) => printable(self.option(name).unwrap_or(default)),
             Field::Restarts => {
                 self.attempt.as_ref().map_or(0, |own| own.attempt.saturating_sub(1)).to_string()
             }
@@ -245,15 +323,10 @@ impl Row {
             | Field::Elapsed
             | Field::CpuTime
             | Field::Limit
+            | Field::Waited
             | Field::Left => self.time(field, style),
             Field::Fixed(text) => text.to_owned(),
-            Field::Tasks
-            | Field::CpusPerTask
-            | Field::Command
-            | Field::Comment
-            | Field::WorkDir
-            | Field::Stdout
-            | Field::Stderr => or_null(printable(&self.given(field).unwrap_or_default())),
+            _ => or_null(printable(&self.given(field).unwrap_or_default())),
         }
     }
 }

@@ -35,6 +35,15 @@ fn size(text: &str) -> (bool, Option<usize>, &str) {
 impl<F: Copy> Format<F> {
     pub(super) fn of(given: &Given, default: &str, entries: &[Entry<F>]) -> Result<Self, Failure> {
         match given.last_of(&["format", "Format"]) {
+            Some((_, all)) if all == "%all" || all.eq_ignore_ascii_case("all") => {
+                let letters = ('a'..='z')
+                    .chain('A'..='Z')
+                    .filter(|letter| entries.iter().any(|entry| entry.0 == *letter));
+                Self::of_letters(
+                    &letters.map(|letter| format!("%{letter}")).collect::<Vec<_>>().join("|"),
+                    entries,
+                )
+            }
             Some(("Format", names)) => Self::of_names(names, entries),
             other => Self::of_letters(other.map_or(default, |(_, letters)| letters), entries),
         }

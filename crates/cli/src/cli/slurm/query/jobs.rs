@@ -11,6 +11,7 @@ use crate::api::job_options::TaskIndexes;
 use crate::api::listings::{JOB_IDS_MAX, ListedBatch};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
+use crate::slurm::accounting::Steps;
 use crate::slurm::description::Description;
 use crate::slurm::protocol::machines_of;
 use crate::slurm::text::{self, JobName};
@@ -37,7 +38,8 @@ pub(in crate::cli::slurm) enum State {
 
 /// The states of Slurm that no job has here. A filter may name them.
 const OTHER_STATES: &str = "BF BOOT_FAIL CF CONFIGURING DL DEADLINE NF NODE_FAIL PR PREEMPTED RQ \
-    REQUEUED RH REQUEUE_HOLD RS RESIZING RV REVOKED S SUSPENDED SE SPECIAL_EXIT ST STOPPED";
+    REQUEUED RH REQUEUE_HOLD RS RESIZING RV REVOKED S SUSPENDED SE SPECIAL_EXIT ST STOPPED RD \
+    RESV_DEL_HOLD RF REQUEUE_FED SI SIGNALING SO STAGE_OUT";
 
 impl State {
     const ALL: [Self; 8] = [
@@ -98,6 +100,13 @@ impl Job {
         is_by_sbatch || self.listed.array.is_some() || (self.listed.progress.tasks > 1 && !self.listed.gang)
     }
 
+    pub(super) fn indexes(&self) -> Vec<u32> {
+        match self.listed.array.as_ref().and_then(|array| TaskIndexes::parse(array).ok()) {
+            Some(named) => named.indexes.into_iter().collect(),
+            None => (0..self.listed.progress.tasks).collect(),
+        }
+    }
+
     pub(super) fn user(&self) -> &str {
         self.listed
             .owner
@@ -116,6 +125,8 @@ pub(in crate::cli::slurm) struct Row {
     pub(in crate::cli::slurm) attempt: Option<Attempt>,
     pub(super) machines: Vec<String>,
     pub(super) has_processes: bool,
+    /// The attempt on the first machine, which has the record of the steps.
+    pub(super) first: Option<Attempt>,
 }
 
 pub(in crate::cli::slurm) async fn first_slot(job: &str, context: &Context) -> Result<u32, Failure> {
@@ -143,6 +154,7 @@ impl Row {
             (_, Some(own)) if own.cause.as_deref() == Some("max_duration") => State::Timeout,
             _ => State::Failed,
         };
+        let first = first().cloned();
         let machines = machines.into_iter().map(|machine| machine.id).collect();
         Self {
             job: Rc::clone(job),
@@ -150,12 +162,29 @@ impl Row {
             state,
             attempt,
             machines,
+            first,
             has_processes: attempts().any(|own| own.outcome == AttemptOutcome::Running),
         }
     }
 
     fn unstarted(job: &Rc<Job>, tasks: Vec<u32>, state: State) -> Self {
-        Self { job: Rc::clone(job), tasks, state, attempt: None, machines: Vec::new(), has_processes: false }
+        Self {
+            job: Rc::clone(job),
+            tasks,
+            state,
+            attempt: None,
+            machines: Vec::new(),
+            has_processes: false,
+            first: None,
+        }
+    }
+
+    /// The steps of an ended attempt. `None` if their record is lost.
+    pub(super) fn steps(&self) -> Option<Steps> {
+        match self.first.as_ref().and_then(|first| first.termination_message.as_ref()) {
+            Some(message) => serde_json::from_str(message).ok(),
+            None => Some(Steps::default()),
+        }
     }
 
     /// The status and the signal. A failure is never `0:0`.
@@ -208,6 +237,8 @@ pub(in crate::cli::slurm) struct Selection {
     pub(in crate::cli::slurm) machines: Vec<String>,
     /// Also the jobs that have ended at most so many seconds ago.
     pub(in crate::cli::slurm) ended_seconds: Option<u64>,
+    /// Whether a filter is empty. It matches no job, because scripts pass such lists on to `scancel`.
+    pub(in crate::cli::slurm) is_empty: bool,
 }
 
 pub(in crate::cli::slurm) fn job_names(ids: &[String]) -> Result<Vec<JobName>, Failure> {
@@ -230,15 +261,24 @@ impl Selection {
         Ok(Self {
             ids: job_names(ids)?,
             names: given.list("name"),
-            users: if given.has("me") { Users::own() } else { Users(given.list("user")) },
+            users: if given.last_of(&["me", "user"]) == Some(("me", "")) {
+                Users::own()
+            } else {
+                Users(given.list("user"))
+            },
             partitions: given.list("partition"),
-            machines: super::super::submit::size::hosts(given, "nodelist")?,
+            machines: super::super::submit::demand::hosts(given, "nodelist")?,
             ended_seconds: None,
+            is_empty: ["name", "user", "partition", "nodelist"].iter().any(|name| given.is_empty(name)),
         })
     }
 
     /// In the order of their numbers.
     pub(in crate::cli::slurm) async fn jobs(&self, context: &Context) -> Result<Vec<Rc<Job>>, Failure> {
+        if self.is_empty {
+            return Ok(Vec::new());
+        }
+
         let owners = self.users.owners(context).await?;
         let mut common: Vec<_> =
             self.ended_seconds.iter().map(|seconds| ("since", format!("{seconds}s"))).collect();
@@ -301,6 +341,11 @@ impl Selection {
         let mut rows = Vec::new();
         for job in self.jobs(context).await? {
             let named = self.ids.iter().filter(|id| id.job == job.listed.job_id.as_str());
+            let names_only_tasks = !self.ids.is_empty() && named.clone().all(|id| id.tasks.is_some());
+            if names_only_tasks && !job.is_array() {
+                continue;
+            }
+
             let is_wanted = |task: u32| {
                 self.ids.is_empty()
                     || named.clone().any(|id| id.tasks.as_ref().is_none_or(|own| own.contains(&task)))
@@ -320,11 +365,9 @@ async fn rows_of(
     is_wanted: impl Fn(u32) -> bool,
     context: &Context,
 ) -> Result<Vec<Row>, Failure> {
-    let ListedBatch { progress, array, tasks, .. } = &job.listed;
+    let ListedBatch { progress, tasks, .. } = &job.listed;
     if progress.waiting == progress.tasks {
-        let named = array.as_ref().and_then(|array| TaskIndexes::parse(array).ok());
-        let mut all: Vec<_> =
-            named.map_or_else(|| (0..progress.tasks).collect(), |named| named.indexes.into_iter().collect());
+        let mut all = job.indexes();
         all.retain(|task| is_wanted(*task));
         return Ok(if all.is_empty() { Vec::new() } else { vec![Row::unstarted(job, all, State::Pending)] });
     }

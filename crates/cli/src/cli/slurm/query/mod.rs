@@ -8,3 +8,4 @@ pub(super) mod jobs;
 pub(super) mod sacct;
 pub(super) mod sinfo;
 pub(super) mod squeue;
+mod steps;

@@ -1,21 +1,24 @@
-//! `sacct`. It shows jobs and their scripts; the cluster has no record of steps.
+//! `sacct`. It shows jobs, their scripts and their steps.
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use super::super::getopt::{Given, Grammar, invalid, unsupported};
 use super::super::{Cluster, show};
-use super::fields::{Field, Style};
+use super::fields::{Field, Style, in_unit};
 use super::jobs::{ALWAYS_SECONDS, Row, Selection, State, Users};
+use super::steps;
 use crate::cli::failure::Failure;
 use crate::slurm::text;
+use crate::slurm::text::JobName;
 
 pub(in crate::cli::slurm) const GRAMMAR: Grammar = Grammar {
     supported: &[
         "jobs,j= user/uid,u= allusers,a name= partition,r= state,s= nodelist,N= starttime,S= endtime,E= \
         allocations,X format/fields,o= brief,b noheader,n parsable,p parsable2,P delimiter= helpformat,e array \
-        clusters/cluster,M= allclusters,L local",
+        clusters/cluster,M= allclusters,L local units= noconvert",
     ],
-    ignored: &["units= noconvert duplicates,D"],
+    ignored: &["duplicates,D"],
     refused: &["accounts,A= qos,q= long,l truncate,T batch-script,B env-vars json yaml"],
     ends_at_command: false,
 };
@@ -23,7 +26,7 @@ pub(in crate::cli::slurm) const GRAMMAR: Grammar = Grammar {
 const DEFAULT: &str = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode";
 
 /// The title, the width (negative on the left), and the field. An abbreviation means its first match.
-const ENTRIES: [(&str, i32, Field); 44] = [
+const ENTRIES: [(&str, i32, Field); 51] = [
     ("Account", 10, Field::Fixed("")),
     ("AllocCPUS", 10, Field::Cpus),
     ("AllocNodes", 10, Field::Nodes),
@@ -34,13 +37,13 @@ const ENTRIES: [(&str, i32, Field); 44] = [
     ("Comment", 14, Field::Comment),
     ("CPUTime", 10, Field::CpuTime),
     ("CPUTimeRAW", 10, Field::CpuSeconds),
-    ("DerivedExitCode", 15, Field::Exit),
+    ("DerivedExitCode", 15, Field::DerivedExit),
     ("Elapsed", 10, Field::Elapsed),
     ("ElapsedRaw", 10, Field::ElapsedSeconds),
     ("Eligible", 19, Field::Submit),
     ("End", 19, Field::End),
     ("ExitCode", 8, Field::Exit),
-    ("Group", 9, Field::Fixed("")),
+    ("Group", 9, Field::Identity("-gn")),
     ("JobID", -12, Field::Id),
     ("JobIDRaw", -12, Field::RawId),
     ("JobName", 10, Field::Name),
@@ -68,17 +71,46 @@ const ENTRIES: [(&str, i32, Field); 44] = [
     ("User", 9, Field::User),
     ("UserCPU", 10, Field::Fixed("")),
     ("WorkDir", 20, Field::WorkDir),
+    ("Constraints", 19, Field::Option("constraint", "")),
+    ("GID", 6, Field::Identity("-g")),
+    ("UID", 6, Field::Identity("-u")),
+    ("Reserved", 10, Field::Waited),
+    ("Suspended", 10, Field::Fixed("00:00:00")),
+    ("TimelimitRaw", 10, Field::LimitMinutes),
+    ("WCKey", 10, Field::Option("wckey", "")),
 ];
+/// Further fields that are always empty, with their widths.
+const EMPTY: &str = "AdminComment:15 AssocID:7 AveCPUFreq:10 AveDiskRead:14 AveDiskWrite:14 AvePages:10 \
+    AveVMSize:10 BlockID:16 ConsumedEnergy:14 ConsumedEnergyRaw:17 Container:19 DBIndex:10 Flags:19 \
+    Layout:9 MaxDiskReadNode:15 MaxDiskReadTask:15 MaxDiskWriteNode:16 MaxDiskWriteTask:16 MaxPages:8 \
+    MaxPagesNode:12 MaxPagesTask:14 MaxRSSNode:10 MaxRSSTask:10 MaxVMSizeNode:14 MaxVMSizeTask:14 \
+    McsLabel:12 MinCPU:10 MinCPUNode:10 MinCPUTask:10 QOSRAW:6 ReqCPUFreq:10 ReqCPUFreqGov:13 \
+    ReqCPUFreqMax:13 ReqCPUFreqMin:13 Reservation:20 ReservationId:8 ResvCPU:10 ResvCPURAW:10 \
+    SubmitLine:20 SystemComment:15 SystemCPU:10 TRESUsageInAve:14 TRESUsageInMax:14 TRESUsageInMaxNode:18 \
+    TRESUsageInMaxTask:18 TRESUsageInMin:14 TRESUsageInMinNode:18 TRESUsageInMinTask:18 TRESUsageInTot:14 \
+    TRESUsageOutAve:15 TRESUsageOutMax:15 TRESUsageOutMaxNode:19 TRESUsageOutMaxTask:19 TRESUsageOutMin:15 \
+    TRESUsageOutMinNode:19 TRESUsageOutMinTask:19 TRESUsageOutTot:15 WCKeyID:10";
+
+fn entries() -> impl Iterator<Item = (&'static str, i32, Field)> {
+    let empty = EMPTY.split(' ').filter_map(|word| word.split_once(':'));
+    ENTRIES
+        .into_iter()
+        .chain(empty.map(|(title, width)| (title, width.parse().unwrap_or(0), Field::Fixed(""))))
+}
 
 fn columns(given: &Given) -> Result<Vec<(&'static str, i32, Field)>, Failure> {
     let default = if given.has("brief") { "JobID,State,ExitCode" } else { DEFAULT };
     let names = if given.has("format") { given.list("format").join(",") } else { default.to_owned() };
+    if names.eq_ignore_ascii_case("all") {
+        return Ok(entries().collect());
+    }
+
     let column = |item: &str| {
         let (name, width) =
             item.trim().split_once('%').map_or((item.trim(), None), |(name, width)| (name, Some(width)));
-        let begins = |entry: &&(&str, i32, Field)| entry.0.to_lowercase().starts_with(&name.to_lowercase());
-        let &(title, own_width, field) =
-            ENTRIES.iter().find(begins).ok_or_else(|| unsupported(&format!("the field {name}")))?;
+        let begins = |entry: &(&str, i32, Field)| entry.0.to_lowercase().starts_with(&name.to_lowercase());
+        let (title, own_width, field) =
+            entries().find(begins).ok_or_else(|| unsupported(&format!("the field {name}")))?;
         let width =
             width.map(|width| width.parse::<i16>().map_err(|_| invalid("format", item))).transpose()?;
         Ok((title, width.map_or(own_width, i32::from), field))
@@ -100,7 +132,17 @@ fn value(row: &Row, field: Field, is_script: bool) -> String {
             "CANCELLED".to_owned()
         }
         (
-            Field::Partition | Field::User | Field::Limit | Field::Memory | Field::WorkDir | Field::Comment,
+            Field::Partition
+            | Field::User
+            | Field::Limit
+            | Field::Memory
+            | Field::WorkDir
+            | Field::Comment
+            | Field::DerivedExit
+            | Field::LimitMinutes
+            | Field::Identity(_)
+            | Field::Option(..)
+            | Field::Waited,
             true,
         )
         | (Field::PeakMemory | Field::Tasks, false) => String::new(),
@@ -137,7 +179,7 @@ pub(in crate::cli::slurm) async fn run(arguments: &[String], cluster: &Cluster) 
     let variables = if command_line.has("format") { "" } else { "format" };
     let given = GRAMMAR.parse_variables("SACCT", variables)?.then(command_line);
     if given.has("helpformat") {
-        return Ok(show(ENTRIES.iter().map(|(title, ..)| format!("{title}\n")).collect()));
+        return Ok(show(entries().map(|(title, ..)| format!("{title}\n")).collect()));
     }
     if let Some(word) = given.words.first() {
         return Err(unsupported(&format!("the argument `{word}`; name jobs with -j")));
@@ -162,22 +204,59 @@ pub(in crate::cli::slurm) async fn run(arguments: &[String], cluster: &Cluster) 
             );
         }
     }
-    let only_scripts = given.list("jobs").iter().any(|id| id.ends_with(".batch"));
+
+    let unit = given.read("units", |unit| {
+        unit.to_uppercase().parse().ok().filter(|unit: &char| "KMGTP".contains(*unit))
+    })?;
+    let mut add_line = |value_of: &dyn Fn(Field) -> String| {
+        let cell = |field| match (field, unit) {
+            (Field::Memory | Field::PeakMemory, Some(unit)) => in_unit(value_of(field), unit),
+            (Field::Memory, None) if given.has("noconvert") => in_unit(value_of(field), 'M'),
+            _ => value_of(field),
+        };
+        text += &line(&given, columns.iter().map(|&(_, width, field)| (cell(field), width)));
+    };
+    let named = named_steps(&given);
     for row in &rows {
-        let has_script =
-            row.attempt.is_some() && row.job.description.as_ref().is_none_or(|own| own.script.is_some());
-        let kinds = [(false, !only_scripts), (true, has_script && !given.has("allocations"))];
-        for (is_script, _) in kinds.into_iter().filter(|(_, is_shown)| *is_shown) {
-            text +=
-                &line(&given, columns.iter().map(|&(_, width, field)| (value(row, field, is_script), width)));
+        let wanted = named.get(row.job.listed.job_id.as_str());
+        let shows =
+            |step: &str| wanted.is_none_or(|steps| steps.iter().any(|own| own.is_empty() || own == step));
+        if shows("") {
+            add_line(&|field| value(row, field, false));
+        }
+        if given.has("allocations") || row.attempt.is_none() {
+            continue;
+        }
+
+        if shows("batch") && row.job.description.as_ref().is_none_or(|own| own.script.is_some()) {
+            add_line(&|field| value(row, field, true));
+        }
+        let may_ask_node = rows.len() == 1 && wanted.is_some();
+        for step in
+            steps::of(row, may_ask_node, cluster).await.iter().filter(|step| shows(&step.id.to_string()))
+        {
+            add_line(&|field| steps::value(row, step, field));
         }
     }
     Ok(show(text))
 }
 
+/// For each job of `--jobs`, the steps after its dots. An empty one is the whole job.
+fn named_steps(given: &Given) -> BTreeMap<String, Vec<String>> {
+    let mut named = BTreeMap::<_, Vec<_>>::new();
+    for id in given.list("jobs") {
+        let (job, step) = id.split_once('.').unwrap_or((&id, ""));
+        if let Some(name) = JobName::parse(job) {
+            named.entry(name.job).or_default().push(step.to_owned());
+        }
+    }
+    named
+}
+
 async fn rows(given: &Given, cluster: &Cluster) -> Result<Vec<Row>, Failure> {
     let now = text::now();
-    let ids: Vec<_> = given.list("jobs").iter().map(|id| id.trim_end_matches(".batch").to_owned()).collect();
+    let ids: Vec<_> =
+        given.list("jobs").iter().map(|id| id.split('.').next().unwrap_or(id).to_owned()).collect();
     let since = given.read("starttime", |time| text::date(time, now))?;
     let since = since.or(text::date("today", now).filter(|_| ids.is_empty()));
     let until = given.read("endtime", |time| text::date(time, now))?.filter(|until| *until != now);

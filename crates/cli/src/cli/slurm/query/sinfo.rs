@@ -3,9 +3,10 @@
 use std::process::ExitCode;
 
 use super::super::getopt::{Given, Grammar};
-use super::super::submit::size::hosts;
-use super::super::{Cluster, refused, show};
+use super::super::submit::demand::hosts;
+use super::super::{Cluster, SLURM_VERSION, refused, show};
 use super::format::{Entry, Format};
+use crate::api::launchers::{COMMAND_AGENT_LABEL, COMMAND_SIZE_LABEL, GPUS_RESTRICTED_LABEL};
 use crate::api::listings::Machine;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
@@ -35,10 +36,14 @@ enum Field {
     Memory,
     Gpus,
     GpusUsed,
+    MemoryUsed,
+    BusyAndIdle,
+    Features,
+    Topology,
     Fixed(&'static str),
 }
 
-const ENTRIES: [Entry<Field>; 22] = [
+const ENTRIES: &[Entry<Field>] = &[
     ('P', "Partition", "PARTITION", Field::MarkedPartition),
     ('R', "PartitionName", "PARTITION", Field::Partition),
     ('D', "Nodes", "NODES", Field::Count),
@@ -58,9 +63,35 @@ const ENTRIES: [Entry<Field>; 22] = [
     ('a', "Available", "AVAIL", Field::Fixed("up")),
     ('l', "Time", "TIMELIMIT", Field::Fixed("infinite")),
     ('L', "DefaultTime", "DEFAULTTIME", Field::Fixed("n/a")),
-    ('f', "Features", "AVAIL_FEATURES", Field::Fixed("(null)")),
-    ('b', "features_act", "ACTIVE_FEATURES", Field::Fixed("(null)")),
+    ('f', "Features", "AVAIL_FEATURES", Field::Features),
+    ('b', "features_act", "ACTIVE_FEATURES", Field::Features),
     ('V', "Cluster", "CLUSTER", Field::Fixed("slotkeeper")),
+    ('o', "NodeAddr", "NODE_ADDR", Field::Host),
+    ('A', "NodeAI", "NODES(A/I)", Field::BusyAndIdle),
+    (' ', "AllocMem", "ALLOCMEM", Field::MemoryUsed),
+    (' ', "StateComplete", "STATECOMPLETE", Field::State),
+    ('v', "Version", "VERSION", Field::Fixed(SLURM_VERSION)),
+    ('z', "SocketCoreThread", "S:C:T", Field::Topology),
+    ('X', "Sockets", "SOCKETS", Field::Fixed("1")),
+    ('Y', "Cores", "CORES", Field::Cpus),
+    ('Z', "Threads", "THREADS", Field::Fixed("1")),
+    ('d', "Disk", "TMP_DISK", Field::Fixed("0")),
+    ('g', "Groups", "GROUPS", Field::Fixed("all")),
+    ('h', "OverSubscribe", "OVERSUBSCRIBE", Field::Fixed("NO")),
+    ('p', "PriorityTier", "PRIO_TIER", Field::Fixed("1")),
+    ('r', "Root", "ROOT", Field::Fixed("no")),
+    ('s', "Size", "JOB_SIZE", Field::Fixed("1-infinite")),
+    ('u', "User", "USER", Field::Fixed("Unknown")),
+    ('U', "UserLong", "USER", Field::Fixed("Unknown")),
+    ('w', "Weight", "WEIGHT", Field::Fixed("1")),
+    ('B', "MaxCPUsPerNode", "MAX_CPUS_PER_NODE", Field::Fixed("UNLIMITED")),
+    ('H', "TimeStamp", "TIMESTAMP", Field::Fixed("Unknown")),
+    ('I', "PriorityJobFactor", "PRIO_JOB_FACTOR", Field::Fixed("1")),
+    ('M', "PreemptMode", "PREEMPT_MODE", Field::Fixed("REQUEUE")),
+    ('S', "AllocNodes", "ALLOCNODES", Field::Fixed("all")),
+    (' ', "Comment", "COMMENT", Field::Fixed("(null)")),
+    (' ', "Extra", "EXTRA", Field::Fixed("(null)")),
+    (' ', "Port", "PORT", Field::Fixed("0")),
 ];
 
 /// The machines of one line.
@@ -84,14 +115,34 @@ fn state(machine: &Machine) -> (&'static str, &'static str) {
     }
 }
 
+/// The labels that `--constraint` can name, without those that every agent sets.
+fn features(machine: &Machine) -> String {
+    let automatic = [COMMAND_AGENT_LABEL, COMMAND_SIZE_LABEL, GPUS_RESTRICTED_LABEL];
+    let own = machine.labels.iter().filter(|(name, _)| !automatic.contains(&name.as_str()));
+    let features: Vec<_> = own.map(|(name, value)| format!("{name}={}", printable(value))).collect();
+    if features.is_empty() { "(null)".to_owned() } else { features.join(",") }
+}
+
+fn has_state(machine: &Machine, name: &str) -> bool {
+    let (short, long) = state(machine);
+    let implied: &[&str] = match short {
+        "drng" => &["drain"],
+        "mix" => &["alloc", "allocated"],
+        "down*" => &["no_respond"],
+        "idle~" => &["cloud", "powered_down"],
+        _ => &[],
+    };
+    [short, long, "all"].iter().chain(implied).any(|own| own.trim_end_matches(['*', '~']) == name)
+}
+
 impl Group {
     /// Allocated, idle, other and all, of what `amounts` gives as the whole and its free part.
     fn by_state(&self, amounts: impl Fn(&Machine) -> (u32, u32)) -> String {
         let mut sums = [0_u64; 4];
         for machine in &self.machines {
             let (whole, free) = amounts(machine);
-            let free = if machine.state == "pool" { whole } else { free.min(whole) };
-            let unused = if ["active", "pool"].contains(&machine.state.as_str()) { 1 } else { 2 };
+            let free = if machine.is_pool() { whole } else { free.min(whole) };
+            let unused = if machine.is_active() || machine.is_pool() { 1 } else { 2 };
             for (place, amount) in [(0, whole - free), (unused, free), (3, whole)] {
                 sums[place] += u64::from(amount) * u64::from(machine.count);
             }
@@ -120,9 +171,19 @@ impl Group {
                 .map_or("(null)".to_owned(), |own| format!("gpu:{}", own.gpus)),
             Field::GpusUsed => {
                 let used =
-                    first.filter(|own| own.state != "pool").map(|own| own.gpus.saturating_sub(own.gpus_free));
+                    first.filter(|own| !own.is_pool()).map(|own| own.gpus.saturating_sub(own.gpus_free));
                 format!("gpu:{}", used.unwrap_or(0))
             }
+            Field::MemoryUsed => of_first(|own| {
+                let used =
+                    if own.is_pool() { 0 } else { own.memory_bytes.saturating_sub(own.memory_free_bytes) };
+                (used >> 20).to_string()
+            }),
+            Field::BusyAndIdle => {
+                self.value(Field::CountsByState).split('/').take(2).collect::<Vec<_>>().join("/")
+            }
+            Field::Features => of_first(features),
+            Field::Topology => of_first(|machine| format!("1:{}:1", machine.cpus)),
             Field::Fixed(text) => text.to_owned(),
         }
     }
@@ -159,19 +220,20 @@ fn default_format(given: &Given) -> &'static str {
 
 pub(in crate::cli::slurm) async fn run(arguments: &[String], cluster: &Cluster) -> Result<ExitCode, Failure> {
     let given = GRAMMAR.parse_variables("SINFO", "format partition")?.then(GRAMMAR.parse(arguments)?);
-    let mut format = Format::of(&given, default_format(&given), &ENTRIES)?;
+    let mut format = Format::of(&given, default_format(&given), ENTRIES)?;
     let names = hosts(&given, "nodes")?;
     let states: Vec<_> = given.list("states").iter().map(|name| name.to_lowercase()).collect();
     let is_wanted = |machine: &&Machine| {
-        let has_state = |name: &String| {
-            <[&str; 2]>::from(state(machine)).iter().any(|own| own.trim_end_matches(['*', '~']) == name)
-        };
         (names.is_empty() || names.contains(&machine.name))
-            && (states.is_empty() || states.iter().any(has_state))
+            && (states.is_empty() || states.iter().any(|name| has_state(machine, name)))
     };
     // Machines share a line if they differ only in the fields that add up.
-    let is_summed =
-        |field| matches!(field, Field::Count | Field::CountsByState | Field::CpusByState | Field::NodeList);
+    let is_summed = |field| {
+        matches!(
+            field,
+            Field::Count | Field::BusyAndIdle | Field::CountsByState | Field::CpusByState | Field::NodeList
+        )
+    };
     let keys: Vec<_> = format
         .fields()
         .filter(|field| !is_summed(*field))
@@ -225,7 +287,15 @@ pub(in crate::cli::slurm) async fn partition_records(
     context: &Context,
 ) -> Result<Vec<Vec<String>>, Failure> {
     let record = |group: &Group| {
-        let cpus: u64 = group.machines.iter().map(|own| u64::from(own.cpus) * u64::from(own.count)).sum();
+        let sum = |amount: fn(&Machine) -> u64| {
+            group.machines.iter().map(|own| amount(own) * u64::from(own.count)).sum::<u64>()
+        };
+        let cpus = sum(|own| own.cpus.into());
+        let memory = text::memory_text(sum(|own| own.memory_bytes >> 20));
+        let gpus = match sum(|own| own.gpus.into()) {
+            0 => String::new(),
+            count => format!(",gres/gpu={count}"),
+        };
         vec![
             format!("PartitionName={}", group.partition),
             format!(
@@ -235,6 +305,9 @@ pub(in crate::cli::slurm) async fn partition_records(
             format!("Nodes={}", group.value(Field::NodeList)),
             format!("State=UP TotalCPUs={cpus} TotalNodes={}", group.value(Field::Count)),
             "DefMemPerNode=UNLIMITED MaxMemPerNode=UNLIMITED".to_owned(),
+            "AllowGroups=ALL AllowAccounts=ALL AllowQos=ALL QoS=N/A MinNodes=0 MaxCPUsPerNode=UNLIMITED"
+                .to_owned(),
+            format!("TRES=cpu={cpus},mem={memory},node={}{gpus}", group.value(Field::Count)),
         ]
     };
     let all = partitions(context).await?;
@@ -263,7 +336,7 @@ pub(in crate::cli::slurm) async fn node_records(
     };
     let all = context.client.machines().await?.items;
     let is_wanted =
-        |own: &&Machine| own.state != "pool" && names.as_ref().is_none_or(|names| names.contains(&own.name));
+        |own: &&Machine| !own.is_pool() && names.as_ref().is_none_or(|names| names.contains(&own.name));
     found(all.iter().filter(is_wanted).map(record).collect(), list)
 }
 
