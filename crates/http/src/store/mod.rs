@@ -6,8 +6,9 @@
 mod s3;
 pub mod service;
 
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +28,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(1800);
 /// The file by which a folder differs from an empty mount point.
 const MARKER: &str = "slotkeeper-store";
+/// The file in the data directory that names the folder which this server has used as its store.
+const KNOWN_FOLDER: &str = "store-path";
 
 /// Why a call has failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -53,8 +56,9 @@ pub struct Store {
     objects: Arc<dyn ObjectStore>,
     prefix: Key,
     folder: Option<PathBuf>,
-    /// The free space that a write must leave on the disk of the folder.
+    /// The free space that a write must leave if the folder is on `data_device`.
     kept_free_bytes: u64,
+    data_device: Option<u64>,
     calls: Arc<Semaphore>,
 }
 
@@ -69,6 +73,26 @@ fn without_parents(location: &Path) -> std::io::Result<std::path::PathBuf> {
             .collect()),
         None => Ok(path),
     }
+}
+
+/// A folder that `note` names is never created again, because a missing mount would become an empty store.
+fn create_once(folder: &Path, note: &Path) -> io::Result<()> {
+    if fs::read_to_string(note).is_ok_and(|known| Path::new(&known) == folder) {
+        return device_of_store(folder).map(drop);
+    }
+
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    File::options().append(true).create(true).open(folder.join(MARKER))?.sync_all()?;
+    crate::files::write_private(note, &folder.to_string_lossy())
+}
+
+/// Fails if the folder lacks its marker.
+fn device_of_store(folder: &Path) -> io::Result<u64> {
+    let marker = folder.join(MARKER);
+    marker.metadata().map(|found| found.dev()).map_err(|error| {
+        let way_out = "mount the folder again; if it is lost, create that file empty and restart the servers";
+        io::Error::other(format!("`{}`: {error}; {way_out}", marker.display()))
+    })
 }
 
 impl Store {
@@ -91,23 +115,25 @@ impl Store {
                 (Arc::new(files), prefix, Some(folder))
             }
         };
-        Ok(Self { objects, prefix, folder, kept_free_bytes: 0, calls: Arc::new(Semaphore::new(CALLS_MAX)) })
+        Ok(Self {
+            objects,
+            prefix,
+            folder,
+            kept_free_bytes: 0,
+            data_device: None,
+            calls: Arc::new(Semaphore::new(CALLS_MAX)),
+        })
     }
 
-    /// Creates the folder, once for each start of a server. On the disk of `data_dir`, writes then leave
-    /// `kept_free_bytes`, so that the store cannot stop the server.
+    /// Creates the folder, unless this server has used it before. On the disk of `data_dir`, writes then
+    /// leave `kept_free_bytes`, so that the store cannot stop the server.
     pub async fn prepare(&mut self, data_dir: &Path, kept_free_bytes: u64) -> Result<(), StoreError> {
         let Some(folder) = self.folder.clone() else { return Ok(()) };
-        let data_dir = data_dir.to_owned();
-        let create = move || {
-            std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
-            std::fs::File::options().append(true).create(true).open(folder.join(MARKER))?;
-            Ok(rustix::fs::stat(&folder)?.st_dev == rustix::fs::stat(&data_dir)?.st_dev)
-        };
-        if self.call(CALL_TIMEOUT, blocking(create).boxed()).await? {
-            self.kept_free_bytes = kept_free_bytes;
-        }
-        Ok(())
+        self.kept_free_bytes = kept_free_bytes;
+        self.data_device = data_dir.metadata().ok().map(|found| found.dev());
+
+        let note = data_dir.join(KNOWN_FOLDER);
+        self.call(CALL_TIMEOUT, blocking(move || create_once(&folder, &note)).boxed()).await
     }
 
     fn key(&self, key: &str) -> Key {
@@ -134,12 +160,13 @@ impl Store {
     async fn check_folder(&self, bytes: Option<u64>) -> Result<(), StoreError> {
         let Some(folder) = self.folder.clone() else { return Ok(()) };
         let kept = self.kept_free_bytes;
+        let data_device = self.data_device;
         blocking(move || {
-            let marker = folder.join(MARKER);
-            let space = rustix::fs::statvfs(&marker).map_err(|error| {
-                let way_out = "mount the folder again, or restart the server to create it";
-                io::Error::other(format!("`{}`: {error}; {way_out}", marker.display()))
-            })?;
+            if Some(device_of_store(&folder)?) != data_device {
+                return Ok(());
+            }
+
+            let space = rustix::fs::statvfs(&folder)?;
             let free = space.f_bavail.saturating_mul(space.f_frsize);
             if kept > 0 && bytes.is_some_and(|bytes| free < kept + bytes) {
                 let mebibytes = kept >> 20;
@@ -252,15 +279,33 @@ mod tests {
         store.put("a/b@1", Bytes::from("x")).await.unwrap();
         let keys = || store.list("a", Vec::new(), |all, found| all.push(found.key));
         assert_eq!((keys().await.unwrap(), store.get("a/c").await), (vec!["a/b@1".to_owned()], Ok(None)));
-        std::fs::rename(&folder, base.path().join("away")).unwrap();
+        fs::rename(&folder, base.path().join("away")).unwrap();
         assert!(store.get("a/b@1").await.is_err() && keys().await.is_err());
         assert!(store.put("a/c", Bytes::new()).await.is_err() && !folder.exists());
+    }
+
+    #[tokio::test]
+    async fn a_restart_without_the_mount_creates_no_store() {
+        let base = tempfile::tempdir().unwrap();
+        let folder = base.path().join("mount");
+        Store::new(&folder).unwrap().prepare(base.path(), 0).await.unwrap();
+        fs::remove_file(folder.join(MARKER)).unwrap();
+
+        let mut store = Store::new(&folder).unwrap();
+        assert!(store.prepare(base.path(), 0).await.unwrap_err().0.contains("create that file"));
+        assert!(store.put("a", Bytes::new()).await.is_err() && store.get("a").await.is_err());
+        assert_eq!(fs::read_dir(&folder).unwrap().count(), 0);
+
+        fs::write(folder.join(MARKER), "").unwrap();
+        store.put("a", Bytes::new()).await.unwrap();
+        store.prepare(base.path(), 0).await.unwrap();
+        Store::new(&base.path().join("another")).unwrap().prepare(base.path(), 0).await.unwrap();
     }
 
     #[test]
     fn a_folder_may_be_named_through_a_parent() {
         let base = tempfile::tempdir().unwrap();
-        std::fs::create_dir(base.path().join("a")).unwrap();
+        fs::create_dir(base.path().join("a")).unwrap();
         let store = Store::new(&base.path().join("a/../b/store")).unwrap();
         assert_eq!(store.folder, Some(base.path().canonicalize().unwrap().join("b/store")));
     }

@@ -91,7 +91,7 @@ impl StoreOptions {
         // Well above the floor, because the default floor grows with the server's data.
         let kept_free_bytes = config.free_space_floor_bytes.unwrap_or(FLOOR_BYTES).saturating_mul(4);
         if let Err(error) = store.prepare(&config.data_dir, kept_free_bytes).await {
-            logging::warn!(%error, "the store cannot be created");
+            logging::warn!(%error, "the store cannot be opened");
         }
         Ok(Some(Arc::new(StoreService::new(
             store,
