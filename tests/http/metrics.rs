@@ -98,3 +98,14 @@ fn the_totals_of_the_log_are_counters_and_keep_their_old_names() {
         assert!(text.contains(&format!("\nslotkeeper_{name} {value}\n")), "{name}: {text}");
     }
 }
+
+#[tokio::test]
+async fn the_kept_events_are_counted() {
+    let cluster = Cluster::single().await;
+    cluster.api(0).job("job").await;
+
+    let text = cluster.api(0).get("/metrics").await.expect(200).text;
+    let count =
+        text.lines().find_map(|line| line.strip_prefix("slotkeeper_table_entries{table=\"events\"} "));
+    assert!(count.unwrap().parse::<f64>().unwrap() >= 1.0, "{text}");
+}

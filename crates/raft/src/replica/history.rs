@@ -127,6 +127,10 @@ impl History {
         Self { blocks: VecDeque::new(), floor: EventOffset::end_of(revision), revision, events: 0, bytes: 0 }
     }
 
+    pub(super) fn event_count(&self) -> usize {
+        self.events
+    }
+
     pub(super) fn floor(&self) -> EventOffset {
         self.floor
     }

@@ -164,6 +164,12 @@ impl Replica {
         self.history().floor()
     }
 
+    /// The number of events that this replica keeps.
+    #[doc(hidden)] // Internal.
+    pub fn event_count(&self) -> usize {
+        self.history().event_count()
+    }
+
     /// The chain hash after `revision`, as long as it is remembered.
     pub fn chain_at(&self, revision: Revision) -> Option<ChainHash> {
         self.recent_mut().chain_at(revision)

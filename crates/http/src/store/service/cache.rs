@@ -40,6 +40,10 @@ impl<V: Clone> Cache<V> {
         value
     }
 
+    pub(super) fn weight(&self) -> u64 {
+        locked(&self.entries).iter().map(|entry| entry.2).sum()
+    }
+
     pub(super) fn remove(&self, key: &str) {
         locked(&self.entries).retain(|entry| entry.0 != key);
     }
@@ -58,5 +62,6 @@ mod tests {
         assert_eq!(cache.insert("a".to_owned(), "other", 4), "a");
         cache.insert("c".to_owned(), "c", 4);
         assert_eq!(["a", "b", "c"].map(|key| cache.get(key)), [Some("a"), None, Some("c")]);
+        assert_eq!(cache.weight(), 8);
     }
 }

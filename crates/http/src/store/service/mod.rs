@@ -159,6 +159,15 @@ impl StoreService {
         away.into_iter().chain(apart).chain(full).collect()
     }
 
+    /// The weights of the caches of history, chunks, records and processes.
+    pub(crate) fn cache_weights(&self) -> [u64; 4] {
+        let session = locked(&self.session).clone();
+        let [chunks, records, processes] = session.map_or([0; 3], |session| {
+            [session.chunks.weight(), session.records.weight(), session.indexes.weight()]
+        });
+        [self.segments.weight(), chunks, records, processes]
+    }
+
     /// Raises or ends the alarm.
     fn note<T>(&self, is_write: bool, result: Result<T, StoreError>) -> Result<T, ServiceError> {
         let problem = result.as_ref().err().map(|error| error.0.chars().take(PROBLEM_CHARS_MAX).collect());

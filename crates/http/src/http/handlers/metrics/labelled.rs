@@ -35,6 +35,7 @@ pub(super) fn of(app: &App) -> Scrape {
     });
     scrape.gauges("slotkeeper_member_up", "On the leader: 1 if the member answers", members);
     add_limits(&mut scrape, app);
+    add_store_caches(&mut scrape, app);
     let state = app.state();
     add_queues(&mut scrape, &state);
     add_pools(&mut scrape, &state);
@@ -51,10 +52,11 @@ fn add_limits(scrape: &mut Scrape, app: &App) {
         tables.iter().map(|table| (labels(table.what), table.used as f64)),
     );
     let evicting = app.state().evicting_tables();
+    let events = ("events", app.services.replica.event_count() as u64);
     scrape.gauges(
         "slotkeeper_table_entries",
         "Entries in a table that evicts by itself",
-        evicting.into_iter().map(|(what, count)| (labels(what), count as f64)),
+        evicting.into_iter().chain([events]).map(|(what, count)| (labels(what), count as f64)),
     );
     scrape.gauges(
         "slotkeeper_limit_max",
@@ -69,6 +71,16 @@ fn add_limits(scrape: &mut Scrape, app: &App) {
         "slotkeeper_batches_ended",
         "Ended batches that can be looked up",
         places.map(|(place, count)| (vec![("place", place.to_owned())], count as f64)),
+    );
+}
+
+fn add_store_caches(scrape: &mut Scrape, app: &App) {
+    let names = ["bytes_of_history", "bytes_of_chunks", "bytes_of_records", "processes"];
+    let weights = app.store.as_ref().map_or([0; 4], |store| store.cache_weights());
+    scrape.gauges(
+        "slotkeeper_store_cache_used",
+        "Entries or bytes that count against the bound of a cache of the store",
+        names.into_iter().zip(weights).map(|(name, used)| (vec![("cache", name.to_owned())], used as f64)),
     );
 }
 
