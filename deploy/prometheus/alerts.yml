@@ -129,11 +129,13 @@ groups:
           runbook_url: docs/monitoring.md#slotkeepermixedversions
 
       - alert: SlotkeeperClockOffset
-        expr: max by (job) (abs(slotkeeper_state_clock_offset_seconds)) > 5
+        expr: >-
+          max by (job) (abs(slotkeeper_time_seconds - timestamp(slotkeeper_time_seconds))) > 5
+          or max by (job) (abs(slotkeeper_state_clock_offset_seconds)) > 5
         for: 30m
         labels: {severity: info}
         annotations:
-          summary: "The clock of {{ $labels.job }} differs from its leader's by {{ $value | humanizeDuration }}."
+          summary: "A clock of {{ $labels.job }} is off by {{ $value | humanizeDuration }}."
           runbook_url: docs/monitoring.md#slotkeeperclockoffset
 
   - name: slotkeeper-fleet

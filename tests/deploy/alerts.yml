@@ -229,6 +229,18 @@ tests:
         eval_time: 31m
         exp_samples: [{labels: '{alertname="SlotkeeperClockOffset", severity="info", job="slotkeeper"}', value: 1}]
 
+  - name: a server's wall clock is an hour ahead, and the dates follow it
+    interval: 1m
+    input_series:
+      - {series: 'slotkeeper_state_clock_offset_seconds{job="slotkeeper", instance="a"}', values: '0x35'}
+      - {series: 'slotkeeper_time_seconds{job="slotkeeper", instance="a"}', values: '3600+60x35'}
+      - {series: 'slotkeeper_time_seconds{job="slotkeeper-2", instance="c"}', values: '2+60x35'}
+      - *up
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 31m
+        exp_samples: [{labels: '{alertname="SlotkeeperClockOffset", severity="info", job="slotkeeper"}', value: 1}]
+
   - name: many TaskManagers are silent
     interval: 1m
     input_series:

@@ -16,6 +16,8 @@ const RESOURCES_MAX: usize = 24;
 pub(super) fn of(app: &App) -> Scrape {
     let mut scrape = Scrape::default();
     scrape.add_process();
+    let wall_seconds = app.services.clock.wall_ms() as f64 / 1_000.0;
+    scrape.gauge("slotkeeper_time_seconds", "This server's wall clock since the Unix epoch", wall_seconds);
     // Some alarms always have a series, so that a graph tells a quiet server from a missing one.
     let quiet = ["member_unreachable", "no_authentication", "no_tls", "certificate_expires", KEY_ALARM]
         .map(|code| (code.to_owned(), 0.0));
