@@ -8,6 +8,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};
+use std::time::SystemTime;
 
 use super::{FlinkError, FlinkHome, jdk_program};
 use crate::agent::launch::Launcher;
@@ -15,6 +16,9 @@ use crate::logging::{error, info};
 
 /// The plug-in's file name in Flink's `lib/`.
 pub(super) const JAR: &str = "slotkeeper-flink.jar";
+/// Marks the file name of a plug-in that was built for an image.
+const OF_IMAGE: &str = "of-image-";
+const IMAGE_PLUGINS_MAX: usize = 64;
 
 /// Lists the scripts and the classes of each package, as paths below `flink/` with their text.
 macro_rules! sources {
@@ -90,8 +94,9 @@ pub(in crate::agent) fn cached_for_jars(
     name: &str,
     copy_jars: impl FnOnce(&Path) -> io::Result<()>,
 ) -> Result<PathBuf, FlinkError> {
-    let jar = path_in(cache, name);
-    if jar.exists() {
+    let jar = path_in(cache, &format!("{OF_IMAGE}{name}"));
+    if let Ok(file) = fs::File::open(&jar) {
+        let _only_the_order_suffers = file.set_modified(SystemTime::now());
         return Ok(jar);
     }
 
@@ -100,11 +105,29 @@ pub(in crate::agent) fn cached_for_jars(
     let home = cache.join("flink-of-image");
     let _left_by_a_crash = fs::remove_dir_all(&home);
     check_compiler()?;
+    keep_newest(cache, IMAGE_PLUGINS_MAX - 1);
 
     let copied = copy_jars(&home.join("lib")).map_err(|error| FlinkError::Io { path: home.clone(), error });
     let built = copied.and_then(|()| build_once(&home, &jar));
     let _the_next_build_tries_again = fs::remove_dir_all(&home);
     built.map(|()| jar)
+}
+
+/// The plug-ins in `cache` that were built for images.
+pub(in crate::agent) fn of_images(cache: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(cache).into_iter().flatten().flatten();
+    let plugins = entries.filter(|entry| entry.file_name().to_string_lossy().contains(OF_IMAGE));
+    plugins.map(|entry| entry.path()).filter(|path| path.is_file()).collect()
+}
+
+/// A running container keeps a removed jar through its mount.
+fn keep_newest(cache: &Path, count: usize) {
+    let mut jars = of_images(cache);
+    jars.sort_by_cached_key(|jar| jar.metadata().and_then(|found| found.modified()).ok());
+
+    for jar in jars.iter().rev().skip(count) {
+        let _the_next_build_tries_again = fs::remove_file(jar);
+    }
 }
 
 fn path_in(cache: &Path, flink: &str) -> PathBuf {
@@ -203,6 +226,19 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+
+    #[test]
+    fn the_plugin_of_the_image_that_was_used_longest_ago_goes() {
+        let cache = tempfile::tempdir().unwrap();
+        let jars = ["2.3.0", "of-image-a", "of-image-b"].map(|name| path_in(cache.path(), name));
+        for jar in &jars {
+            fs::File::create(jar).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        }
+
+        cached_for_jars(cache.path(), "a", |_| Ok(())).unwrap();
+        keep_newest(cache.path(), 1);
+        assert_eq!(jars.map(|jar| jar.exists()), [true, true, false]);
+    }
 
     #[test]
     fn every_source_file_of_every_supported_release_is_inside_the_program() {
