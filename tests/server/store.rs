@@ -65,6 +65,23 @@ fn a_store_that_is_away_fails_no_task_and_a_pool_keeps_its_worker_meanwhile() {
 }
 
 #[test]
+fn an_agent_measures_what_waits_for_the_store_and_what_it_keeps() {
+    let site = site(&[]);
+    let _agent = site.commands_agent("w");
+    let gauge = |name: &str| -> Option<u64> {
+        let series = format!("slotkeeper_agent_{name}{{task_manager=\"w\"}} ");
+        let text = site.read("work-w/metrics.prom");
+        text.lines().find_map(|line| line.strip_prefix(&series)?.parse().ok())
+    };
+
+    site.prints("mv data/store away; sk wait job $(sk submit -- echo said)");
+    until("the upload waits", || gauge("uploads_pending") == Some(1));
+
+    site.prints("mv away data/store");
+    until("the task is kept", || gauge("uploads_pending") == Some(0) && gauge("ended_kept_bytes") > Some(0));
+}
+
+#[test]
 fn a_full_store_keeps_results_on_the_machine_until_there_is_room() {
     let site = site(&["--store-size", "3MiB"]);
     let _agent = site.commands_agent("w");

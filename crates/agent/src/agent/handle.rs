@@ -222,6 +222,7 @@ impl AgentBuilder {
         talking.spawn(contact.clone().follow_assignments().boxed());
         if let Some(launches) = &launches {
             talking.spawn(contact.clone().send_usage(launches.meters()).boxed());
+            talking.spawn(Launches::keep_writing_metrics(Arc::downgrade(launches)).boxed());
             talking.spawn(
                 contact.clone().answer_questions(launches.results.clone(), Arc::downgrade(launches)).boxed(),
             );

@@ -185,6 +185,10 @@ impl DirCache {
         ids.iter().map(take).collect()
     }
 
+    pub(super) fn bytes(&self) -> u64 {
+        locked(&self.state).chunks.values().map(|(_, chunk)| chunk.size()).sum()
+    }
+
     /// Removes unused chunks until the others have at most `bytes_max`.
     pub(super) fn shrink_to(&self, bytes_max: u64) {
         let chunks = &mut locked(&self.state).chunks;
@@ -223,6 +227,7 @@ mod tests {
         let kept = || [a, b, c].map(|id| folder.path().join(id.to_string()).exists());
         cache.shrink_to(2);
         assert_eq!(kept(), [true, false, true]);
+        assert_eq!(cache.bytes(), 2);
         cache.shrink_to(0);
         assert_eq!(kept(), [true, false, false]);
         drop(needed);

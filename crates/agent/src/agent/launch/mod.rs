@@ -7,7 +7,7 @@
 //! an earlier agent. `user` runs work as another user, and `secrets` reads its `env_files`.
 //! `gpus` restricts work to its own cards, and `inherited` keeps the agent's own settings from it.
 //! `images` pulls what a `container` runs, and `streams` serves `exec` and `port-forward`.
-//! `flink` adds what a process of Flink needs.
+//! `flink` adds what a process of Flink needs, and `metrics` reports the sizes of what the agent keeps.
 
 mod account;
 mod adoption;
@@ -28,6 +28,7 @@ mod kernel;
 mod link;
 mod log_files;
 mod meter;
+mod metrics;
 #[cfg(target_os = "linux")]
 mod namespace_filter;
 mod owner;

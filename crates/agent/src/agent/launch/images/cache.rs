@@ -142,6 +142,11 @@ impl Cache {
         Ok(Found::Missing(Draft { cache: self, path, bytes: 0, is_kept: false, _turn: turn }))
     }
 
+    pub(super) fn bytes(&self) -> u64 {
+        let used = locked(&self.used);
+        used.by_entries + used.by_drafts
+    }
+
     /// Removes unused entries until all have at most `bytes_max`. Blocks.
     pub(super) fn shrink_to(&self, bytes_max: u64) {
         self.shrink(&mut locked(&self.used), bytes_max);
@@ -243,6 +248,7 @@ mod tests {
         assert!(make(&cache, "c", 7).await.is_err());
         assert_eq!(cache.paths().collect::<Vec<_>>(), [folder.path().join("a")]);
         make(&cache, "c", 6).await.unwrap();
+        assert_eq!(cache.bytes(), 10);
     }
 
     #[test]

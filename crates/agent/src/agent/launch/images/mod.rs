@@ -79,6 +79,11 @@ impl Images {
     }
 
     /// Blocks.
+    pub(super) fn cached_bytes(&self) -> u64 {
+        self.cache.bytes()
+    }
+
+    /// Blocks.
     pub(super) fn remove_unused(&self) {
         self.cache.shrink_to(0);
     }

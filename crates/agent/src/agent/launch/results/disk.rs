@@ -3,7 +3,7 @@
 use std::fs;
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use indicatif::HumanBytes;
 
@@ -18,6 +18,8 @@ pub(super) struct Disk {
     min_free_bytes: Option<u64>,
     /// Whether the retention has nothing left to remove.
     is_exhausted: AtomicBool,
+    /// The size of what the retention keeps.
+    kept_bytes: AtomicU64,
 }
 
 /// What is free, beside what should be.
@@ -45,7 +47,15 @@ impl Room {
 
 impl Disk {
     pub(super) fn new(work_dir: PathBuf, min_free_bytes: Option<u64>) -> Self {
-        Self { work_dir, min_free_bytes, is_exhausted: AtomicBool::new(false) }
+        Self { work_dir, min_free_bytes, is_exhausted: AtomicBool::new(false), kept_bytes: AtomicU64::new(0) }
+    }
+
+    pub(super) fn set_kept_bytes(&self, bytes: u64) {
+        self.kept_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(super) fn kept_bytes(&self) -> u64 {
+        self.kept_bytes.load(Ordering::Relaxed)
     }
 
     pub(super) fn set_exhausted(&self, is_exhausted: bool) {

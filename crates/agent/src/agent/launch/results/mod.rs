@@ -92,6 +92,10 @@ impl Results {
         self.disk.unfit_cause()
     }
 
+    pub(super) fn kept_bytes(&self) -> u64 {
+        self.disk.kept_bytes()
+    }
+
     pub(super) fn is_short_of_space(&self) -> bool {
         self.disk.room().is_short()
     }

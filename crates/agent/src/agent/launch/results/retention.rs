@@ -217,6 +217,7 @@ impl Retention {
             }
         }
         self.disk.set_exhausted(self.bytes == 0);
+        self.disk.set_kept_bytes(self.bytes);
     }
 
     fn evict(&mut self, key: u64) {

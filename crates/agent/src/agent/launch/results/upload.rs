@@ -126,6 +126,10 @@ impl Results {
         u32::try_from(running + locked(&self.uploads.state).waiting.len()).unwrap_or(u32::MAX)
     }
 
+    pub(in crate::agent) fn pending_uploads(&self) -> u64 {
+        locked(&self.uploads.state).waiting.len() as u64
+    }
+
     /// For an agent that ends: logs and returns the number of tasks that only this machine has.
     pub(in crate::agent) fn report_unstored(&self) -> usize {
         let state = locked(&self.uploads.state);
