@@ -109,6 +109,24 @@ def test_a_submission_is_one_write_unless_the_cluster_is_older(cluster, monkeypa
     assert (status(cluster, job), cluster.job(job)["priority"]) == ("succeeded", 2)
 
 
+@pytest.mark.parametrize("code", [None, "method_not_allowed"])
+def test_a_submission_with_a_key_gets_its_number_in_its_write_and_runs_once(cluster, monkeypatch, code):
+    request, writes = cluster.request, []
+
+    def recording(method, path, *more, **options):
+        if code and path == "/v1/jobs":
+            raise Refused({"code": code})
+        if method != "GET":
+            writes.append(path.rpartition("/")[2])
+        return request(method, path, *more, **options)
+
+    monkeypatch.setattr(cluster, "request", recording)
+    job = shell(cluster, "true", idempotency_key=f"once-{code}")
+    assert writes == (["job-numbers", job, "batch"] if code else ["jobs"])
+    assert status(cluster, job) == "succeeded"
+    assert shell(cluster, "true", idempotency_key=f"once-{code}") == job
+
+
 def test_a_job_that_appears_during_a_submission_keeps_its_options(cluster, monkeypatch):
     request = cluster.request
 

@@ -206,6 +206,7 @@ class Client(Output, Store):
         stderr: str | Path | None = None,
         stop_grace: str | None = None,
         signal: str | None = None,
+        idempotency_key: str | None = None,
         **members: object,
     ) -> Batch:
         """Stores a batch, and returns at once. Creates the job unless it is running; without `job_id` it gets a number.
@@ -220,12 +221,15 @@ class Client(Output, Store):
         first process so long before the time limit, and at the notice of a preemption or drain.
         `members` are those of the request, such as `tasks`, `parallel`, `retries`, `gang` and `profile`.
         An equal batch changes nothing, also after its end. So after `Unavailable`, repeat the call with the error's `job_id`.
+        With an `idempotency_key` in place of `job_id`, the job gets its number in the same write. Repeat that call unchanged.
         """
         if isinstance(args, str) or isinstance(command, str) or isinstance(files, (str, Path)):
             raise TypeError("`command`, `args` and `files` are lists")
         lacks_work = launcher is None and not command and image is None
         if lacks_work or (command and (args or launcher is not None)):
             raise TypeError("`submit` takes either `command=[...]`, or a `launcher` and perhaps `args`")
+        if idempotency_key is not None and (job_id is not None or not idempotency_key):
+            raise TypeError("`idempotency_key` must not be empty, and is for a job without `job_id`")
         inputs = read_inputs(files)
         folder = None if dir is None else Folder(dir)
         for doubt in folder.doubts() if folder else ():
@@ -255,12 +259,16 @@ class Client(Output, Store):
             if results and not has_store:
                 warnings.warn("the servers have no option `store`, so the results stay on the machines", stacklevel=2)
 
+            new_job = given(**options, private_env=private_env or None)
+            submission = {**new_job, "files": inputs, "batch": body}
+            if idempotency_key and (batch := self._submit_new(submission, idempotency_key)):
+                return batch
+
             # The number comes first, so that `Unavailable` can name the job and a repeated call cannot run it twice.
             if job_id is None:
-                job_id = self._free_number()
-            new_job = given(**options, private_env=private_env or None)
+                job_id = self._free_number(idempotency_key)
             if not running:
-                if batch := self._submit_new(job_id, {**new_job, "files": inputs, "batch": body}):
+                if batch := self._submit_new({"job_id": job_id, **submission}):
                     return batch
                 if running := self._running_job(job_id):
                     check_options(running, options)
@@ -274,15 +282,15 @@ class Client(Output, Store):
             error.job_id = job_id
             raise
 
-    def _submit_new(self, job_id: str, submission: Mapping[str, object]) -> Batch | None:
+    def _submit_new(self, submission: Mapping[str, object], key: str | None = None) -> Batch | None:
         """Creates the job with its work in one write. None if the id is in use, or the cluster is of an earlier release."""
         try:
-            answer = self.request("POST", "/v1/jobs", {"job_id": job_id, **submission})
+            answer = self.request("POST", "/v1/jobs", submission, **given(idempotency_key=key))
         except Refused as refusal:
             if refusal.code not in ("batch_conflict", "method_not_allowed", "upgrade_not_finalized"):
                 raise
             return None
-        return cast(Batch, answer["batch"] or self.batch(job_id))
+        return cast(Batch, answer["batch"] or self.batch(answer["job_id"]))
 
     def _running_job(self, job_id: str) -> Job | None:
         try:
@@ -299,7 +307,9 @@ class Client(Output, Store):
         kept = given(queue=job["queue"], priority=job["priority"], job_master_id=master, lease=lease_ms and f"{lease_ms}ms")
         self.request("PUT", f"{job_path(job['job_id'])}?{urlencode(given(job_master_id=master))}", {**kept, "private_env": True})
 
-    def _free_number(self) -> str:
+    def _free_number(self, key: str | None) -> str:
+        if key:
+            return cast(str, self.request("POST", "/v1/job-numbers", idempotency_key=f"{key[:120]}-number")["job_id"])
         while True:
             number: str = self.request("POST", "/v1/job-numbers")["job_id"]
             # Somebody may just have chosen it as an id.
