@@ -7,6 +7,7 @@ mod batches;
 mod conveniences;
 mod dev;
 mod dev_failover;
+mod empty_filters;
 mod endings;
 mod hosts;
 mod launchers;

@@ -16,7 +16,7 @@ use crate::domain::{
     Name, Operation, QueueName, Rejection, RequestKey,
 };
 use crate::http::access::Actor;
-use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
+use crate::http::request::extract::{JsonBody, Key, NoBody, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
@@ -110,6 +110,7 @@ pub(crate) async fn cancel_batch(
     State(app): State<App>,
     path: PathParameters,
     Key(key): Key,
+    _body: NoBody,
 ) -> Result<Answer<Batch>, Refusal> {
     let id: JobId = path.get("job_id")?;
     let command = Command::Batch(BatchCommand { job: id.clone(), action: BatchAction::Cancel });

@@ -11,7 +11,7 @@ use crate::domain::{ElectionAction, ElectionReply, Reply, Revision};
 use crate::http::App;
 use crate::http::access::{Actor, shares};
 use crate::http::app::{Written, unexpected};
-use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
+use crate::http::request::extract::{JsonBody, Key, NoBody, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
@@ -129,6 +129,7 @@ pub(crate) async fn delete_record(
     path: PathParameters,
     Key(request_key): Key,
     mut query: QueryParameters,
+    _body: NoBody,
 ) -> Result<Answer<RecordWritten>, Refusal> {
     let (name, key): (ElectionName, RecordKey) = (path.get("name")?, path.get("key")?);
     let term = query.take("term")?.map(Term);

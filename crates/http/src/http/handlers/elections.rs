@@ -15,7 +15,7 @@ use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::access::shares::{SharedLimit, Taken};
 use crate::http::app::{Written, unexpected};
-use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
+use crate::http::request::extract::{JsonBody, Key, NoBody, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
@@ -137,6 +137,7 @@ pub(crate) async fn delete_election(
     State(app): State<App>,
     path: PathParameters,
     Key(key): Key,
+    _body: NoBody,
 ) -> Result<Answer<ElectionDeleted>, Refusal> {
     let name: ElectionName = path.get("name")?;
     let written = submit(&app, key, &name, ElectionAction::Delete).await?;

@@ -17,7 +17,7 @@ use crate::domain::{
 use crate::http::App;
 use crate::http::access::{Actor, rules};
 use crate::http::history::listing::{self, JobFilter};
-use crate::http::request::extract::{JsonBody, Key, Nothing, PathParameters, QueryParameters};
+use crate::http::request::extract::{JsonBody, Key, NoBody, Nothing, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
@@ -240,6 +240,7 @@ pub(crate) async fn delete_job(
     path: PathParameters,
     query: QueryParameters,
     Key(key): Key,
+    _body: NoBody,
 ) -> Result<Answer<JobDeleted>, Refusal> {
     let id: JobId = path.get("job_id")?;
     let command = match fence(query)? {

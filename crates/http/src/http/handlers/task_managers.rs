@@ -17,7 +17,7 @@ use crate::domain::Health;
 use crate::domain::{self, Command, Condition, Epoch, Generation, Name, Rejection, Reply, TaskManagerId};
 use crate::http::App;
 use crate::http::access::Actor;
-use crate::http::request::extract::{JsonBody, Key, Nothing, PathParameters, QueryParameters};
+use crate::http::request::extract::{JsonBody, Key, NoBody, Nothing, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
@@ -281,6 +281,7 @@ pub(crate) async fn delete_task_manager(
     path: PathParameters,
     mut query: QueryParameters,
     Key(key): Key,
+    _body: NoBody,
 ) -> Result<Answer<TaskManagerChanged>, Refusal> {
     let id: TaskManagerId = path.get("id")?;
     let epoch = query.take::<u64>("epoch")?.map(Epoch);

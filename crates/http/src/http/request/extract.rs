@@ -26,10 +26,7 @@ impl<T: DeserializeOwned> FromRequest<crate::http::App> for JsonBody<T> {
     type Rejection = Refusal;
 
     async fn from_request(request: Request, state: &crate::http::App) -> Result<Self, Refusal> {
-        // The dispatcher has read the body under its limits already; this only takes it out.
-        let bytes = Bytes::from_request(request, state)
-            .await
-            .map_err(|_| Refusal::invalid("body", "it can not be read"))?;
+        let bytes = body_of(request, state).await?;
         parse_json(&bytes).map(Self)
     }
 }
@@ -38,6 +35,27 @@ impl<T: DeserializeOwned> FromRequest<crate::http::App> for JsonBody<T> {
 #[derive(Debug, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Nothing {}
+
+/// Refuses a body with members. A deletion that ignored `{"task": 1}` would end more than the caller meant.
+#[derive(Debug)]
+pub(crate) struct NoBody;
+
+impl FromRequest<crate::http::App> for NoBody {
+    type Rejection = Refusal;
+
+    async fn from_request(request: Request, state: &crate::http::App) -> Result<Self, Refusal> {
+        let bytes = body_of(request, state).await?;
+        if bytes.trim_ascii() != b"null" {
+            parse_json::<Nothing>(&bytes)?;
+        }
+        Ok(Self)
+    }
+}
+
+/// The dispatcher has read the body under its limits already; this only takes it out.
+async fn body_of(request: Request, state: &crate::http::App) -> Result<Bytes, Refusal> {
+    Bytes::from_request(request, state).await.map_err(|_| Refusal::invalid("body", "it can not be read"))
+}
 
 /// Reads `bytes` as JSON.
 pub(crate) fn parse_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Refusal> {
