@@ -50,8 +50,8 @@ async fn a_public_name_gets_the_public_certificate_whose_ca_has_a_sec1_key() {
     let public = secured.files.join("public");
     let folder = public.display();
     hands.run(&format!("slotkeeper tls ca --dir {folder}"));
-    // The SEC1 form of a P-384 key follows a header of 27 bytes in its PKCS#8 form.
-    let to_sec1 = "key=$(tail -n +2 ca-key.pem | head -n -1 | base64 -d | tail -c +28 | base64); \
+    // The SEC1 form of a P-256 key follows a header of 29 bytes in its PKCS#8 form.
+    let to_sec1 = "key=$(tail -n +2 ca-key.pem | head -n -1 | base64 -d | tail -c +30 | base64); \
                    printf '%s\\n' '-----BEGIN EC PRIVATE KEY-----' $key '-----END EC PRIVATE KEY-----' >ca-key.pem";
     assert!(Command::new("sh").args(["-c", to_sec1]).current_dir(&public).status().unwrap().success());
     hands.run(&format!("slotkeeper tls cert s --dir {folder} --host public.test"));

@@ -1,4 +1,4 @@
-//! Makes a CA and the certificates of servers. Keys are ECDSA P-384.
+//! Makes a CA and the certificates of servers. Keys are ECDSA P-256.
 
 use std::path::Path;
 
@@ -33,7 +33,7 @@ pub fn authority(cluster: &str, days: u16) -> Result<Issued, TlsError> {
     let mut params = params(Vec::new(), (cluster, "Slotkeeper CA"), Duration::days(days.into()))?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let key = KeyPair::generate()?;
+    let key = new_key()?;
     Ok(Issued { certificate: params.self_signed(&key)?.pem(), key: key.serialize_pem() })
 }
 
@@ -70,8 +70,14 @@ pub fn server_for(
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     params.use_authority_key_identifier_extension = true;
     params.is_ca = IsCa::ExplicitNoCa;
-    let (key, issuer) = (KeyPair::generate()?, Issuer::from_ca_cert_der(&der, signer)?);
+    let key = new_key()?;
+    let issuer = Issuer::from_ca_cert_der(&der, signer)?;
     Ok(Issued { certificate: params.signed_by(&key, &issuer)?.pem(), key: key.serialize_pem() })
+}
+
+/// Each command verifies two signatures, which takes many times longer with rcgen's default, P-384.
+fn new_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
 
 fn params(
@@ -88,4 +94,52 @@ fn params(
     // The clocks of other machines may be behind.
     (params.not_before, params.not_after) = (now - Duration::HOUR, now + life);
     Ok(params)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{ServerTls, TlsFiles, TlsMode};
+    use super::*;
+
+    fn load(folder: &Path, issued: &Issued) -> ServerTls {
+        let files = TlsFiles {
+            certificate: folder.join("server.pem"),
+            key: folder.join("server-key.pem"),
+            ca: folder.join("ca.pem"),
+            public: None,
+            addresses: ["host:1".to_owned(), "host:2".to_owned()],
+        };
+        std::fs::write(&files.certificate, &issued.certificate).unwrap();
+        std::fs::write(&files.key, &issued.key).unwrap();
+        ServerTls::load(files, TlsMode::Require).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_p384_ca_issues_a_p256_certificate_that_works_with_its_earlier_ones() {
+        let folder = tempfile::tempdir().unwrap();
+        let [ca, ca_key] = ["ca.pem", "ca-key.pem"].map(|name| folder.path().join(name));
+        let old_key = || KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap();
+        let mut ca_params = params(Vec::new(), ("c", "CA"), Duration::DAY).unwrap();
+        ca_params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        let signer = old_key();
+        std::fs::write(&ca, ca_params.self_signed(&signer).unwrap().pem()).unwrap();
+        std::fs::write(&ca_key, signer.serialize_pem()).unwrap();
+
+        let hosts = vec!["host".to_owned()];
+        let new = server("new", &hosts, 1, (ca.as_path(), ca_key.as_path())).unwrap();
+        assert_eq!(KeyPair::from_pem(&new.key).unwrap().algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+
+        let key = old_key();
+        let mut old = params(hosts, ("c", "old"), Duration::DAY).unwrap();
+        old.extended_key_usages =
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        let certificate = old.signed_by(&key, &Issuer::new(ca_params, signer)).unwrap().pem();
+        let old = Issued { certificate, key: key.serialize_pem() };
+
+        let [old, new] = [old, new].map(|issued| load(folder.path(), &issued));
+        for (from, to) in [(&old, &new), (&new, &old)] {
+            let (near, far) = tokio::io::duplex(1 << 16);
+            tokio::try_join!(from.connect_peer("host:2", near), to.accept_peer(far)).unwrap();
+        }
+    }
 }
