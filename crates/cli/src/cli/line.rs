@@ -2,6 +2,7 @@
 
 pub(super) mod arguments;
 pub(super) mod help;
+pub(super) mod short;
 pub(super) mod tips;
 
 use super::bench::BenchOptions;

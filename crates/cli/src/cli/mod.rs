@@ -53,12 +53,7 @@ pub fn main_with(extensions: impl Into<Extensions>) -> ExitCode {
     if let Some(status) = slurm::run_if_named() {
         return status;
     }
-    // Building the grammar takes a third of a short command's time, so it is built once.
-    let mut grammar = Line::command();
-    let parsed = grammar
-        .try_get_matches_from_mut(std::env::args_os())
-        .and_then(|matches| Line::from_arg_matches(&matches).map_err(|error| error.format(&mut grammar)));
-    let line = match parsed.map_err(line::help::with_groups).map_err(line::tips::with_tip) {
+    let line = match line::short::parse().map_or_else(parse_with_whole_grammar, Ok) {
         Ok(line) => line,
         Err(error) => {
             Printer::new(Output::Table).parsed(&error);
@@ -67,8 +62,6 @@ pub fn main_with(extensions: impl Into<Extensions>) -> ExitCode {
         }
     };
     let printer = Printer::new(line.global.output);
-    line::arguments::warn_of_misspelled_variables(&grammar, printer);
-    drop(grammar);
     // The message of the panic is on standard error already.
     let outcome = catch_unwind(AssertUnwindSafe(|| run(line, extensions.into()))).unwrap_or_else(|_| {
         Err(Failure::new(Exit::Bug, "this is a bug of slotkeeper; please report the message above"))
@@ -79,6 +72,27 @@ pub fn main_with(extensions: impl Into<Extensions>) -> ExitCode {
     });
     log::flush();
     exit
+}
+
+fn parse_with_whole_grammar() -> Result<Line, clap::Error> {
+    let mut grammar = Line::command();
+    let parsed = grammar
+        .try_get_matches_from_mut(std::env::args_os())
+        .and_then(|matches| Line::from_arg_matches(&matches).map_err(|error| error.format(&mut grammar)));
+    let line = parsed.map_err(line::help::with_groups).map_err(line::tips::with_tip)?;
+
+    line::arguments::warn_of_misspelled_variables(&grammar, Printer::new(line.global.output));
+    Ok(line)
+}
+
+fn runtime_for(verb: &Verb) -> tokio::runtime::Builder {
+    match verb {
+        // These commands mostly wait, and a thread for each core would only slow their start.
+        Verb::Run(_) | Verb::Submit(_) | Verb::Wait { .. } | Verb::Logs(_) => {
+            tokio::runtime::Builder::new_current_thread()
+        }
+        _ => tokio::runtime::Builder::new_multi_thread(),
+    }
 }
 
 fn run(line: Line, extensions: Extensions) -> Result<ExitCode, Failure> {
@@ -110,7 +124,7 @@ fn run(line: Line, extensions: Extensions) -> Result<ExitCode, Failure> {
         }
         verb => Line { verb, ..line },
     };
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(|error| {
+    let runtime = runtime_for(&line.verb).enable_all().build().map_err(|error| {
         Failure::new(Exit::Unavailable, format!("the threads can not be started: {error}"))
     })?;
     runtime.block_on(async {

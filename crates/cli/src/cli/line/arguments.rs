@@ -18,6 +18,8 @@ use crate::cli::values::is_one_edit_apart;
 use crate::server::values;
 
 const PREFIX: &str = "SLOTKEEPER_";
+/// Variables that the client reads, and that no flag stands for.
+const CLIENT_VARIABLES: [&str; 3] = ["SLOTKEEPER_TOKEN", "SLOTKEEPER_TLS_CA_PEM", "SLOTKEEPER_CONTEXT"];
 
 /// Warns of variables in the environment that were probably meant for this program.
 pub(in crate::cli) fn warn_of_misspelled_variables(grammar: &Command, printer: Printer) {
@@ -27,6 +29,15 @@ pub(in crate::cli) fn warn_of_misspelled_variables(grammar: &Command, printer: P
             printer.talk(&format!("warning: {name} is not read; did you mean {meant}?"));
         }
     }
+}
+
+/// Whether `grammar` is enough to tell that no variable in the environment is misspelled.
+pub(super) fn knows_all_variables(grammar: &Command) -> bool {
+    let known = variables(grammar);
+    let mut names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    names.all(|name| {
+        !name.starts_with(PREFIX) || known.contains(&name) || CLIENT_VARIABLES.contains(&name.as_str())
+    })
 }
 
 pub(super) fn with_rules(command: Command) -> Command {

@@ -120,6 +120,10 @@ impl Printer {
 
     /// Prints the output of a launched process as it is. A slow reader blocks no other task.
     pub(in crate::cli) async fn bytes(self, bytes: Vec<u8>, to_stderr: bool) -> io::Result<()> {
+        if bytes.is_empty() {
+            return Ok(());
+        }
+
         let write = move || match to_stderr {
             true => io::stderr().write_all(&bytes),
             false => io::stdout().write_all(&bytes).and_then(|()| io::stdout().flush()),
