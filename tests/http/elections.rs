@@ -16,7 +16,7 @@ use super::cluster::Cluster;
 const CAMPAIGN: &str = "/v1/elections/e/campaign";
 const RECORDS: &str = "/v1/elections/e/records";
 
-async fn start() -> (Cluster, Api) {
+pub(super) async fn start() -> (Cluster, Api) {
     let cluster = Cluster::start(2, HttpOptions::default()).await;
     cluster.finalize_upgrade().await;
     let api = cluster.api(1);
@@ -32,7 +32,7 @@ async fn put(api: &Api, key: &str, body: Value) -> Answered {
 }
 
 /// Sends a request, and returns when the leader has it as its `count`th open one.
-async fn pending(
+pub(super) async fn pending(
     cluster: &Cluster,
     count: usize,
     method: Method,

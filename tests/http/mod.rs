@@ -13,6 +13,7 @@ mod flink;
 mod forwarding;
 mod health;
 mod hostile_names;
+mod job_waits;
 mod key_sequences;
 mod limits;
 mod looking;

@@ -1,10 +1,9 @@
 //! Client calls for batches and input files.
 
-use std::time::Duration;
-
 use super::call::Client;
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
+use super::watch::Watch;
 use crate::api::Page;
 use crate::api::attempts::Attempt;
 use crate::api::batch_controls::{BatchPatch, JobNumber, Retry, SignalRequest, Signalled};
@@ -14,9 +13,6 @@ use crate::api::batches::{
 use crate::api::ids::JobId;
 use crate::api::relay::ANSWER_TIMEOUT;
 use crate::api::submission::{Submission, Submitted};
-
-const POLL_PAUSE_MIN: Duration = Duration::from_millis(4);
-const POLL_PAUSE_MAX: Duration = Duration::from_millis(500);
 
 fn batch_of(job_id: &str) -> Result<Target, ClientError> {
     Target::new(&["v1", "jobs", job_id, "batch"])
@@ -118,15 +114,14 @@ impl Client {
         job_id: &str,
         mut on_progress: impl FnMut(&Batch),
     ) -> Result<Batch, ClientError> {
-        let (began, mut batch) = (self.now(), self.batch(job_id).await?);
+        let mut batch = self.batch(job_id).await?;
+        let mut watch = Watch::new(self);
         loop {
             on_progress(&batch);
             if batch.progress.status.is_final() || batch.blocked_by.is_some() {
                 return Ok(batch);
             }
-            let waited = self.now().saturating_duration_since(began);
-            tokio::time::sleep((waited / 20).clamp(POLL_PAUSE_MIN, POLL_PAUSE_MAX)).await;
-            match self.batch(job_id).await {
+            match watch.read::<Batch>(batch_of(job_id)?).await {
                 Err(ClientError::Unavailable { .. }) => {}
                 answer => batch = answer?,
             }

@@ -55,6 +55,7 @@ mod tokens;
 mod tunnel;
 mod usage;
 mod users;
+pub mod watch;
 
 pub use allocations::AllocationFilter;
 pub use backup::BackupStream;

@@ -106,7 +106,8 @@ pub(crate) fn is_about_replicas(path: &str) -> bool {
 
 /// The longest time that a request may ask to wait; none if it names no wait.
 pub(crate) fn longest_wait(method: &Method, uri: &Uri, body: &[u8]) -> Duration {
-    let may_wait = uri.path().ends_with("/allocations") || uri.path().starts_with("/v1/elections/");
+    let may_wait = ["/allocations", "/batch"].iter().any(|end| uri.path().ends_with(end))
+        || ["/v1/elections/", "/v1/allocations/"].iter().any(|start| uri.path().starts_with(start));
     let waits_ms = match *method {
         // First, because other bodies can be large.
         _ if !may_wait => 0,
@@ -163,6 +164,8 @@ mod tests {
         assert_eq!(wait_ms(Method::POST, "/v1/jobs/a/allocations", r#"{"slots": 1}"#), 0);
         assert_eq!(wait_ms(Method::GET, "/v1/task-managers/a/allocations?generation=1&wait=5s", ""), 60_000);
         assert_eq!(wait_ms(Method::GET, "/v1/jobs/a/allocations", ""), 0);
+        assert_eq!(wait_ms(Method::GET, "/v1/jobs/a/batch?wait=5s", ""), 60_000);
+        assert_eq!(wait_ms(Method::GET, "/v1/allocations/a?wait=5s", ""), 60_000);
         assert_eq!(wait_ms(Method::PUT, "/v1/jobs/wait", r#"{"wait": 1}"#), 0);
     }
 }

@@ -21,6 +21,7 @@ use crate::cli::failure::Failure;
 use crate::cli::framework::alloc::Rules;
 use crate::cli::output::allocations::{end_reason, exit_text, reasons_text, stderr_text};
 use crate::cli::values;
+use crate::client::watch::Watch;
 use crate::client::{Client, ClientError};
 use crate::server::signals::StopSignals;
 use crate::terminal::status_of_process;
@@ -29,8 +30,7 @@ use crate::terminal::status_of_process;
 /// granted.
 const WAIT_STEP: Duration = Duration::from_secs(2);
 const UPLOAD_INTERVAL: Duration = Duration::from_secs(120);
-const POLL_PAUSE_MIN: Duration = Duration::from_millis(1);
-const POLL_PAUSE_MAX: Duration = Duration::from_millis(500);
+const OUTAGE_PAUSE: Duration = Duration::from_millis(500);
 
 /// Run a process on the cluster, wait for it, and exit with its status
 #[derive(Debug, clap::Args)]
@@ -222,7 +222,7 @@ pub(in crate::cli) async fn allocate(
                     client = client.with_idempotency_key(key);
                 }
                 context.printer.talk(&format!("still waiting: {error}"));
-                tokio::time::sleep(POLL_PAUSE_MAX).await;
+                tokio::time::sleep(OUTAGE_PAUSE).await;
                 continue;
             }
             Err(error) => return Err(error.into()),
@@ -279,16 +279,16 @@ async fn wait_for_ends(
     context: &Context,
 ) -> Result<Vec<EndedAllocation>, Failure> {
     let (mut open, mut ended) = (ids.to_vec(), Vec::new());
-    let (mut pause, mut is_outage, mut has_released) = (POLL_PAUSE_MIN, false, false);
+    let mut watch = Watch::new(&context.client);
+    let mut is_outage = false;
+    let mut has_released = false;
     while !open.is_empty() {
-        tokio::time::sleep(pause).await;
-        pause = (pause + pause / 4).min(POLL_PAUSE_MAX);
         if run.fail_fast && !has_released && ended.iter().any(|end| status(end) != 0) {
             // After an error the next turn tries again.
             has_released =
                 context.client.release(job.as_str(), &Release { allocation_ids: open.clone() }).await.is_ok();
         }
-        match newly_ended(job, &open, &context.client).await.map_err(Failure::from) {
+        match newly_ended(job, &open, &mut watch, &context.client).await.map_err(Failure::from) {
             Ok(found) => {
                 is_outage = false;
                 open.retain(|id| found.iter().all(|end| end.allocation_id != *id));
@@ -306,23 +306,33 @@ async fn wait_for_ends(
     Ok(ended)
 }
 
+/// Waits for the first of `open`. The end of another allocation of the job ends that wait too.
 async fn newly_ended(
     job: &JobId,
     open: &[AllocationId],
+    watch: &mut Watch<'_>,
     client: &Client,
 ) -> Result<Vec<EndedAllocation>, ClientError> {
+    let mut ended = Vec::new();
+    let Some((first, others)) = open.split_first() else { return Ok(ended) };
+    if let AllocationDetails::Ended(end) = watch.allocation(*first).await? {
+        ended.push(end);
+    }
+
     let mut living = BTreeSet::new();
-    if open.len() > 1 {
+    if others.len() > 1 {
         // One list saves a request for each living allocation. If the job has ended, all are asked for.
         let listed = client.all_allocations_of_job(job.as_str()).await.unwrap_or_default();
         living.extend(listed.iter().map(|allocation| allocation.allocation_id));
     }
-    let mut ended = Vec::new();
-    for id in open.iter().filter(|id| !living.contains(*id)) {
+    for id in others.iter().filter(|id| !living.contains(*id)) {
         if let AllocationDetails::Ended(end) = client.allocation(&id.to_string()).await? {
             ended.push(end);
         }
     }
+
+    // The first failure gives the exit status.
+    ended.sort_by_key(|end| end.ended_at.unix_ms);
     Ok(ended)
 }
 

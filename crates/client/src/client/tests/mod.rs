@@ -305,3 +305,20 @@ async fn the_readiness_of_a_server_is_asked_once() {
     assert!(client.readiness().await.unwrap().ready);
     assert_eq!(server.count("GET /readyz"), 2);
 }
+
+#[tokio::test]
+async fn a_watch_stops_asking_for_a_wait_that_the_server_does_not_know() {
+    let refusal = json!({
+        "type": "/errors/invalid_request", "title": "t", "status": 400, "detail": "no such parameter",
+        "code": "invalid_request", "retryable": false, "field": "wait",
+    });
+    let server = ScriptedServer::start(in_turn(vec![Reply::Json(400, refusal), Reply::ok(job())])).await;
+    let client = client(&[&server]);
+
+    let mut watch = super::watch::Watch::new(&client);
+    for _ in 0..2 {
+        watch.read::<Value>(super::request::Target::new(&["v1"]).unwrap()).await.unwrap();
+    }
+    let waits: Vec<bool> = server.asked().iter().map(|asked| asked.query.starts_with("wait=")).collect();
+    assert_eq!(waits, [true, false, false]);
+}

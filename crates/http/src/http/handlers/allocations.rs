@@ -8,6 +8,7 @@ use std::str::FromStr;
 use axum::extract::State;
 use uuid::Uuid;
 
+use super::job_waits;
 use crate::api::allocations::AllocationDetails;
 use crate::api::{Page, render};
 use crate::domain::{self, AllocationId, AllocationPhase, JobId, QueueName, Rejection, TaskManagerId};
@@ -176,7 +177,8 @@ pub(crate) async fn list_allocations(
 
 /// One allocation, alive or ended, as long as it is remembered.
 #[utoipa::path(get, path = "/v1/allocations/{id}", tag = "Allocations",
-    params(("id" = uuid::Uuid, Path, description = "The allocation")),
+    params(("id" = uuid::Uuid, Path, description = "The allocation"),
+        ("wait" = Option<String>, Query, description = "How long to wait for its end, at most `60s`; default `0s`")),
     responses((status = 200, body = AllocationDetails)))]
 pub(crate) async fn get_allocation(
     State(app): State<App>,
@@ -184,8 +186,10 @@ pub(crate) async fn get_allocation(
     path: PathParameters,
     query: QueryParameters,
 ) -> Result<Answer<AllocationDetails>, Refusal> {
-    query.finish()?;
+    let wait = job_waits::wait_of(query)?;
     let id = allocation_id(&path, "id")?;
+    job_waits::for_allocation(&app, &actor, id, wait).await;
+
     let state = app.state();
     let living = living(&state, &actor, id);
     let ended =

@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use axum::extract::State;
 
-use super::launchers;
+use super::{job_waits, launchers};
 use crate::api::attempts::Attempt;
 use crate::api::batches::{Batch, BatchRequest, BatchStatus, BatchTask};
 use crate::api::convert::{batch, terms};
@@ -138,15 +138,20 @@ fn batch_of<'a>(state: &'a domain::State, id: &JobId) -> Result<&'a BatchJob, Re
 
 /// The status of a job's batch, its counts and its latest failures.
 #[utoipa::path(get, path = "/v1/jobs/{job_id}/batch", tag = "Batches",
-    params(("job_id" = String, Path, description = "The job")), responses((status = 200, body = Batch)))]
+    params(("job_id" = String, Path, description = "The job"),
+        ("wait" = Option<String>, Query, description = "How long to wait for its end or progress, at most `60s`; default `0s`")),
+    responses((status = 200, body = Batch)))]
 pub(crate) async fn get_batch(
     State(app): State<App>,
     actor: Actor,
     path: PathParameters,
     query: QueryParameters,
 ) -> Result<Answer<Batch>, Refusal> {
-    query.finish()?;
-    let (id, state) = (path.get("job_id")?, app.state());
+    let wait = job_waits::wait_of(query)?;
+    let id: JobId = path.get("job_id")?;
+    job_waits::for_batch(&app, &actor, &id, wait).await;
+
+    let state = app.state();
     let batch = batch_of(&state, &id)?;
     let mut body = batches::batch(&state, &id, batch);
     body.blocked_by = batches::blocked_by(&state, batch);

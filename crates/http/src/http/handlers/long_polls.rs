@@ -1,4 +1,4 @@
-//! Long-poll registry, keyed by TaskManager or election.
+//! Long-poll registry, keyed by TaskManager, election, batch or allocation.
 //!
 //! An applied entry wakes only the polls of the topics that it touches, so idle polls cost nothing. A
 //! poll that registers before reading the state misses no change. Each woken poll checks the state
@@ -14,7 +14,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::futures::Notified;
 
 use crate::domain::election::ElectionName;
-use crate::domain::{Applied, Event, Revision, TaskManagerId};
+use crate::domain::{AllocationId, Applied, Event, JobId, Revision, TaskManagerId};
 use crate::replica::Replica;
 
 /// How often to check for revisions that arrived by snapshot, and so without a record.
@@ -25,6 +25,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) enum Topic {
     TaskManager(TaskManagerId),
     Election(ElectionName),
+    Batch(JobId),
+    Allocation(AllocationId),
 }
 
 /// The registry of waiting polls. Clones share it.
@@ -136,7 +138,7 @@ impl LongPolls {
         if waiting.is_empty() {
             return;
         }
-        for topic in record.events.iter().filter_map(touched) {
+        for topic in record.events.iter().flat_map(|event| [touched(event), touched_work(event)]).flatten() {
             if let Some(entry) = waiting.get(&topic) {
                 entry.notify.notify_waiters();
             }
@@ -162,6 +164,17 @@ fn touched(event: &Event) -> Option<Topic> {
         | Event::AllocationGranted { task_manager: id, .. }
         | Event::AllocationEnded { task_manager: id, .. } => Some(Topic::TaskManager(id.clone())),
         Event::Election(event) => Some(Topic::Election(event.name.clone())),
+        _ => None,
+    }
+}
+
+/// The batch or the allocation that an event may have ended.
+fn touched_work(event: &Event) -> Option<Topic> {
+    match event {
+        Event::BatchChanged { job, .. } | Event::JobFinished { id: job, .. } => {
+            Some(Topic::Batch(job.clone()))
+        }
+        Event::AllocationEnded { id, .. } => Some(Topic::Allocation(*id)),
         _ => None,
     }
 }
@@ -201,6 +214,19 @@ mod tests {
         assert!(asleep.as_mut().now_or_never().is_none());
         polls.wake(&removal("one", 5), Revision(2));
         assert!(asleep.now_or_never().is_some(), "a gap may have touched anybody");
+    }
+
+    #[test]
+    fn a_change_of_a_batch_wakes_its_polls() {
+        let polls = LongPolls::default();
+        let job = JobId::new("job").unwrap();
+        let poll = polls.register_for(Topic::Batch(job.clone()));
+        let mut woken = Box::pin(poll.touched());
+        woken.as_mut().enable();
+
+        let events = vec![Event::BatchChanged { job, phase: crate::domain::BatchPhase::Succeeded }];
+        polls.wake(&Applied { revision: Revision(2), events, ..Applied::default() }, Revision(1));
+        assert!(woken.now_or_never().is_some());
     }
 
     #[tokio::test(start_paused = true)]

@@ -19,6 +19,7 @@ pub(crate) mod index;
 pub(crate) mod inputs;
 pub mod invitations;
 pub(crate) mod job_allocations;
+mod job_waits;
 pub mod jobs;
 pub(crate) mod launchers;
 mod limits;
