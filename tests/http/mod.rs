@@ -26,6 +26,7 @@ mod resources;
 mod routes;
 mod servers;
 mod settings_reference;
+mod shared_connections;
 mod stopping;
 mod task_managers;
 mod ui;

@@ -13,11 +13,11 @@ pub mod start_rules;
 pub mod support;
 pub mod tokens;
 
-/// A builder of HTTP clients that trust only the CAs that the test adds.
+/// A builder of HTTP/1.1 clients that trust only the CAs that the test adds.
 pub fn http_client() -> reqwest::ClientBuilder {
     let _installed_already =
         std::sync::Arc::unwrap_or_clone(slotkeeper_base::tls::provider()).install_default();
-    reqwest::Client::builder().tls_certs_only([])
+    reqwest::Client::builder().http1_only().tls_certs_only([])
 }
 
 /// How many interleavings each test with shuttle tries: `SLOTKEEPER_SCHEDULES`, or 500.

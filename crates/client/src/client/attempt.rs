@@ -1,7 +1,7 @@
 //! HTTP transport: one attempt of a request against one server.
 //!
 //! Each attempt ends in one `Verdict`, which says whether the request may have been executed. `call` decides
-//! about retries. No other file of the client uses the HTTP library.
+//! about retries. Only this file and `connections` use the HTTP library.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use bytes::{Bytes, BytesMut};
 pub(super) use reqwest::Upgraded;
 use reqwest::header::{HeaderMap, HeaderName};
 
+use super::connections::{Connections, Settings};
 use super::credentials::Credentials;
 use super::error::Failure;
 use super::names::ServerNames;
@@ -69,7 +70,7 @@ pub(super) struct Trouble {
 /// The connections to all servers.
 #[derive(Debug, Clone)]
 pub(super) struct Transport {
-    http: reqwest::Client,
+    connections: Arc<Connections>,
     pub(super) credentials: Credentials,
 }
 
@@ -83,21 +84,13 @@ impl Transport {
             http_client_config(Vec::new()).expect("there is no certificate to refuse")
         };
 
-        let http = reqwest::Client::builder()
-            .dns_resolver(Arc::new(ServerNames::new(Arc::new(SystemResolver), servers)))
-            .tls_backend_preconfigured(tls)
-            .connect_timeout(connect_timeout)
-            .redirect(reqwest::redirect::Policy::none())
-            .retry(reqwest::retry::never())
-            .no_proxy()
-            .tcp_nodelay(true)
-            .build()
-            .expect("the client needs nothing that could be missing");
-        Self { http, credentials }
+        let names = Arc::new(ServerNames::new(Arc::new(SystemResolver), servers));
+        let connections = Arc::new(Connections::new(Settings { names, tls, connect_timeout }));
+        Self { connections, credentials }
     }
 
-    fn request(&self, server: &str, request: &Request) -> reqwest::RequestBuilder {
-        let builder = self.http.request(method_of(request.method), format!("{server}{}", request.target));
+    fn request(&self, http: &reqwest::Client, server: &str, request: &Request) -> reqwest::RequestBuilder {
+        let builder = http.request(method_of(request.method), format!("{server}{}", request.target));
         match self.credentials.token() {
             Some(token) => builder.bearer_auth(token.expose()),
             None => builder,
@@ -130,7 +123,10 @@ impl Transport {
         key: Option<&str>,
         timeout: Duration,
     ) -> Result<Exchanged, Trouble> {
-        let mut builder = self.request(server, request);
+        let began = tokio::time::Instant::now();
+        let mut place = self.connections.place_for(server, request, timeout).await;
+
+        let mut builder = self.request(place.http(), server, request);
         if let Some(key) = key {
             builder = builder.header(headers::IDEMPOTENCY_KEY, key);
         }
@@ -143,7 +139,12 @@ impl Transport {
             let body = read_body(response).await?;
             Ok::<_, ExchangeError>(Exchanged { status, headers, body })
         };
-        match tokio::time::timeout(timeout, exchange).await {
+
+        let outcome = tokio::time::timeout(timeout.saturating_sub(began.elapsed()), exchange).await;
+        if !matches!(outcome, Ok(Ok(_))) {
+            place.note_failure(server);
+        }
+        match outcome {
             Err(_elapsed) => Err(trouble(Failure::Timeout { server: server.to_owned() }, true)),
             Ok(Err(error)) => Err(network_trouble(server, &error)),
             Ok(Ok(exchanged)) => Ok(exchanged),
@@ -153,7 +154,8 @@ impl Transport {
     /// Sends `request`, and waits at most `timeout` for the upgrade of its connection. Judges other answers.
     async fn upgrade(&self, server: &str, request: &Request, timeout: Duration) -> Verdict {
         let open = async {
-            let builder = self.request(server, request).header("connection", "upgrade");
+            let builder =
+                self.request(&self.connections.unshared, server, request).header("connection", "upgrade");
             let builder =
                 builder.header("upgrade", STREAM_PROTOCOL).header("content-type", "application/json");
             let response = builder.body(request.body.clone().unwrap_or_default()).send().await?;
@@ -186,7 +188,7 @@ impl Transport {
         timeout: Duration,
     ) -> Result<Streaming, Verdict> {
         let open = async {
-            let response = self.request(server, request).send().await?;
+            let response = self.request(&self.connections.unshared, server, request).send().await?;
             let (status, headers) = (response.status().as_u16(), response.headers().clone());
             let media_type = headers.get("content-type").map_or(&[][..], |value| value.as_bytes());
             if status == 200 && media_type.starts_with(wanted_type.as_bytes()) {

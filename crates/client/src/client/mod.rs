@@ -18,6 +18,7 @@ pub mod chunks;
 mod cluster;
 mod compatibility;
 mod connect;
+mod connections;
 pub mod contexts;
 mod credentials;
 mod defrag;

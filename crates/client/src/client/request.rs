@@ -10,6 +10,9 @@ use serde::Serialize;
 
 use super::error::ClientError;
 
+/// A larger body would delay the other calls on a shared connection.
+const SHARED_BODY_BYTES_MAX: usize = 8 << 10;
+
 /// The method of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Method {
@@ -56,6 +59,12 @@ impl Request {
             repeatable: matches!(method, Method::Put | Method::Patch),
             upgrades: false,
         }
+    }
+
+    /// Whether this is a short read or a short write with a key. Heartbeats and uploads have no key.
+    pub(super) fn may_share_connection(&self) -> bool {
+        let is_small = self.body.as_ref().is_none_or(|body| body.len() <= SHARED_BODY_BYTES_MAX);
+        is_small && self.wait.is_zero() && (self.keyed || !self.method.writes())
     }
 
     /// Sets a JSON body.
@@ -143,6 +152,17 @@ fn encode_onto(text: &mut String, part: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn heartbeats_long_polls_and_uploads_share_no_connection() {
+        let request = |method| Request::new(method, Target::new(&["v1"]).unwrap());
+        assert!(request(Method::Get).may_share_connection() && request(Method::Post).may_share_connection());
+
+        let heartbeat = request(Method::Post).unkeyed();
+        let long_poll = request(Method::Get).waiting(Duration::from_secs(1));
+        let upload = request(Method::Put).with_body(&"x".repeat(SHARED_BODY_BYTES_MAX)).unwrap();
+        assert!(![heartbeat, long_poll, upload].iter().any(Request::may_share_connection));
+    }
 
     #[test]
     fn a_name_can_not_reach_another_path() {

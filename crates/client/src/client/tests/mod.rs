@@ -322,3 +322,13 @@ async fn a_watch_stops_asking_for_a_wait_that_the_server_does_not_know() {
     let waits: Vec<bool> = server.asked().iter().map(|asked| asked.query.starts_with("wait=")).collect();
     assert_eq!(waits, [true, false, false]);
 }
+
+#[tokio::test]
+async fn many_callers_reach_a_server_without_http2_and_each_write_arrives_once() {
+    let server = ScriptedServer::start(in_turn(vec![Reply::ok(job())])).await;
+    let client = client(&[&server]).with_limits(Duration::from_secs(60), Duration::from_secs(60));
+
+    let put = PutJob::default();
+    futures::future::try_join_all((0..32).map(|_| client.put_job("j", &put))).await.unwrap();
+    assert_eq!(server.count("PUT /v1/jobs/j"), 32);
+}
