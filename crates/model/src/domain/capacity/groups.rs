@@ -4,6 +4,7 @@
 //! - Insertion and removal cost O(log n), and no group is empty.
 //! - A member is stored in the form that a placement needs, which saves a second lookup.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -21,8 +22,9 @@ pub struct Groups(BTreeMap<Shared<EquivalenceClass>, Group>);
 /// TaskManagers of one shape.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Group {
-    /// Shared, so that a forecast copies only the groups that it changes.
-    members: Arc<BTreeMap<Shared<Labels>, Members>>,
+    /// Shared, so that a forecast copies only the groups that it changes. With a label for each host, a
+    /// group has an entry for each TaskManager, so the copy shares the entries too.
+    members: Arc<BTreeMap<Shared<Labels>, Arc<Members>>>,
     len: u32,
 }
 
@@ -56,7 +58,7 @@ impl Groups {
         let entry = self.0.entry(shape);
         let shape = entry.key().clone();
         let group = entry.or_default();
-        if Arc::make_mut(&mut group.members).entry(labels.clone()).or_default().insert(member, ()).is_none() {
+        if group.members_mut(labels.clone()).insert(member, ()).is_none() {
             group.len += 1;
         }
         shape
@@ -70,7 +72,7 @@ impl Groups {
         labels: &Shared<Labels>,
     ) {
         let group = self.0.entry(shape.clone()).or_default();
-        let members = Arc::make_mut(&mut group.members).entry(labels.clone()).or_default();
+        let members = group.members_mut(labels.clone());
         let before = members.len();
         members.extend(added.into_iter().map(|member| (member, ())));
         group.len += u32::try_from(members.len() - before).unwrap_or(u32::MAX);
@@ -89,12 +91,16 @@ impl Groups {
         labels: &Shared<Labels>,
     ) {
         let Some(group) = self.0.get_mut(shape) else { return };
-        let Some(members) = Arc::make_mut(&mut group.members).get_mut(labels) else { return };
+        let Entry::Occupied(mut entry) = Arc::make_mut(&mut group.members).entry(labels.clone()) else {
+            return;
+        };
+
+        let members = Arc::make_mut(entry.get_mut());
         for member in removed {
             group.len -= u32::from(members.remove(member).is_some());
         }
         if members.is_empty() {
-            Arc::make_mut(&mut group.members).remove(labels);
+            entry.remove();
         }
         if group.members.is_empty() {
             self.0.remove(shape);
@@ -111,7 +117,7 @@ impl Groups {
             return;
         }
         for (labels, members) in Arc::unwrap_or_clone(moved.members) {
-            Arc::make_mut(&mut group.members).entry(labels).or_default().append(members);
+            group.members_mut(labels).append(Arc::unwrap_or_clone(members));
         }
     }
 
@@ -156,6 +162,10 @@ impl Groups {
 }
 
 impl Group {
+    fn members_mut(&mut self, labels: Shared<Labels>) -> &mut Members {
+        Arc::make_mut(Arc::make_mut(&mut self.members).entry(labels).or_default())
+    }
+
     /// How many TaskManagers.
     pub fn len(&self) -> u32 {
         self.len
@@ -168,7 +178,7 @@ impl Group {
 
     /// Members by labels, in order.
     pub fn by_labels(&self) -> impl Iterator<Item = (&Shared<Labels>, &Members)> {
-        self.members.iter()
+        self.members.iter().map(|(labels, members)| (labels, &**members))
     }
 
     /// Whether a TaskManager with these labels is a member.
