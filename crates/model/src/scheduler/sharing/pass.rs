@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::binding::Binding;
 use super::demand::{Demand, Kind, Ticket, is_gang_revoked};
 use super::{Decision, Scheduler};
+use crate::domain::quota::LimitKind;
 use crate::domain::{
     Allocate, AllocationMode, Command, FeatureLevel, Fulfil, Job, LogicalTime, Placement, Queue, QueuePhase,
     RefusalCount, RefusalReason, Rejection, State,
@@ -78,6 +79,9 @@ impl Scheduler {
             return Some(Decision::Answer(*ticket, request.decided(Plan::default(), None)));
         }
         self.is_idle = false;
+        if let Some(answer) = self.grant_before_sweep(inputs) {
+            return Some(answer);
+        }
         while *looks > 0 {
             if let Some(decision) = self.begin_sweep(inputs).or_else(|| self.next_move(inputs)) {
                 return Some(decision);
@@ -111,6 +115,59 @@ impl Scheduler {
         None
     }
 
+    /// The whole grant of a request without a wait, if no ready or blocked demand could use its TaskManagers
+    /// or its quota. A sweep can take nothing from such a request, so the caller need not wait for it.
+    fn grant_before_sweep(&mut self, inputs: Inputs<'_>) -> Option<Decision> {
+        let Inputs { state, now, .. } = inputs;
+        let ticket = *self.requests.new_finals.first()?;
+        // A move adds demand, and a change of the fleet wakes infeasible demand.
+        let may_gain_rivals = self.moves.due.next().is_some_and(|at| at <= now)
+            || self.retries.changes.is_fleet
+            || self.retries.changes.is_all;
+        // Several requests may compete with each other, and could fill every round ahead of the sweep.
+        if !self.has_sweep(now) || may_gain_rivals || self.requests.finals.len() > 1 {
+            return None;
+        }
+
+        let demand = self.backlog.get(ticket)?.clone();
+        let Kind::Request(request) = &demand.kind else { return None };
+        let job = state.jobs().get(&demand.job)?;
+        let tree = &self.backlog.tree;
+        let top = tree.top(tree.find(&job.queue)?);
+        let has_blocked_relative = || self.backlog.blocked.by_leaf.keys().any(|leaf| tree.top(*leaf) == top);
+        if self.shares_quota_with_ready(state, job)
+            || (!state.headrooms(job).is_empty() && has_blocked_relative())
+        {
+            return None;
+        }
+
+        let binding = self.binding(inputs, &demand, job);
+        self.requests.free_indexes.update(state.indexes().capacity(), &request.rules.constraints);
+        let answer = self.answer(inputs, request, job, &binding);
+        let is_contested = |Placement { task_manager: id, .. }: &Placement| {
+            let mut rivals =
+                self.backlog.ready_affinities.keys().chain(self.backlog.blocked.by_affinity.keys());
+            let entry = state.indexes().capacity().seat(id);
+            entry.is_some_and(|entry| rivals.any(|rival| rival.admits(id, entry)))
+        };
+        // The sweep may end a claim, and so free the room that the request lacks.
+        let is_whole = u32::try_from(answer.placements.len()) == Ok(request.slots);
+        if !is_whole || answer.placements.iter().any(is_contested) {
+            return None;
+        }
+
+        let decision = Decision::Answer(ticket, answer);
+        self.note_decision(inputs, ticket, &decision);
+        Some(decision)
+    }
+
+    fn shares_quota_with_ready(&self, state: &State, job: &Job) -> bool {
+        state.headrooms(job).iter().any(|limit| {
+            limit.kind == LimitKind::Lending
+                || self.backlog.ready_queues.keys().any(|queue| state.is_within_queue(queue, limit.queue))
+        })
+    }
+
     /// The answer to a request without a wait, if no ready demand could use its TaskManagers or its quota.
     fn answer_at_once(&mut self, inputs: Inputs<'_>) -> Option<Decision> {
         let state = inputs.state;
@@ -120,10 +177,7 @@ impl Scheduler {
             let (Kind::Request(request), Some(job)) = (&demand.kind, state.jobs().get(&demand.job)) else {
                 continue;
             };
-            let shares_quota = state.headrooms(job).iter().any(|limit| {
-                limit.kind == crate::domain::quota::LimitKind::Lending
-                    || self.backlog.ready_queues.keys().any(|queue| state.is_within_queue(queue, limit.queue))
-            });
+            let shares_quota = self.shares_quota_with_ready(state, job);
             let binding = self.binding(inputs, &demand, job);
             self.requests.free_indexes.update(state.indexes().capacity(), &request.rules.constraints);
             let answer = self.answer(inputs, request, job, &binding);

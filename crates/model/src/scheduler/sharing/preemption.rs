@@ -107,6 +107,12 @@ impl Preemptions {
 }
 
 impl Scheduler {
+    /// Whether a sweep is due or under way, so that [`Scheduler::next`] may search for victims.
+    #[doc(hidden)] // Internal.
+    pub fn has_sweep(&self, now: LogicalTime) -> bool {
+        self.preemptions.is_sweeping || self.preemptions.sweep_at().is_some_and(|at| at <= now)
+    }
+
     /// Begins a sweep if one is due. First withdraws the notices that are no longer needed, one job for each
     /// call.
     pub(super) fn begin_sweep(&mut self, inputs: Inputs<'_>) -> Option<Decision> {

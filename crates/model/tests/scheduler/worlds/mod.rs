@@ -11,4 +11,5 @@ mod oracle;
 mod random;
 mod requests;
 mod shorthand;
+mod sweeps;
 mod world;
