@@ -43,7 +43,8 @@ impl BatchBuilder {
         for step in 0..STEPS_MAX {
             let step_began = self.shared.deps.clock.now();
             let is_over = !draft.takes_a_command() || (step >= 2 && step_began >= began + PASS_MAX);
-            if is_over || (turn.is_none() && !self.scheduler.has_final_requests()) {
+            let had_final_requests = self.scheduler.has_final_requests();
+            if is_over || (turn.is_none() && !had_final_requests) {
                 break;
             }
             let decision = {
@@ -52,38 +53,49 @@ impl BatchBuilder {
             };
             let now = self.shared.deps.clock.now();
             longest_step = longest_step.max(now.saturating_duration_since(step_began));
-            match decision {
-                Some(decision) => {
-                    if !self.take(draft, decision, has_decided) {
-                        break;
-                    }
-                    has_decided = true;
-                    fruitless_since = None;
-                    self.step(watchdog).await?;
-                }
-                None if self.scheduler.has_work() => {
-                    let is_used_up =
-                        now >= *fruitless_since.get_or_insert(step_began) + turn.unwrap_or_default();
-                    let has_new_caller = !has_callers && inbox.waiting() > 0;
-                    let gives_way = self.throttle.is_behind() && has_new_caller;
-                    if (is_used_up || gives_way) && !self.scheduler.has_final_requests() {
-                        self.throttle
-                            .note_unfinished(now, (has_callers || has_new_caller).then_some(longest_step));
-                        break;
-                    }
-                    tokio::task::yield_now().await;
-                    watchdog.look()?;
-                }
-                None => {
-                    self.throttle.note_finished();
-                    if !self.scheduler.is_paused() {
-                        self.limit_new_waits(draft);
-                    }
+
+            if let Some(decision) = decision {
+                let is_throttled = is_result_of_search(&decision);
+                if !self.take(draft, decision, has_decided) {
                     break;
                 }
+                has_decided = true;
+                self.step(watchdog).await?;
+                if had_final_requests && self.postpones_sweep(draft) {
+                    self.throttle.note_unfinished(now, None);
+                    break;
+                }
+                if !is_throttled {
+                    fruitless_since = None;
+                    continue;
+                }
+            } else if !self.scheduler.has_work() {
+                self.throttle.note_finished();
+                if !self.scheduler.is_paused() {
+                    self.limit_new_waits(draft);
+                }
+                break;
             }
+
+            let is_used_up = now >= *fruitless_since.get_or_insert(step_began) + turn.unwrap_or_default();
+            let has_new_caller = !has_callers && inbox.waiting() > 0;
+            let gives_way = self.throttle.is_behind() && has_new_caller;
+            if (is_used_up || gives_way) && !self.scheduler.has_final_requests() {
+                self.throttle.note_unfinished(now, (has_callers || has_new_caller).then_some(longest_step));
+                break;
+            }
+            tokio::task::yield_now().await;
+            watchdog.look()?;
         }
         Ok(())
+    }
+
+    /// Whether the round's answers go out before the sweep continues. A pass that is behind has waited for
+    /// its turn and keeps it, so callers cannot starve preemption.
+    fn postpones_sweep(&self, draft: &Draft) -> bool {
+        !self.throttle.is_behind()
+            && !self.scheduler.has_final_requests()
+            && self.scheduler.has_sweep(draft.time(self.speculation.state()))
     }
 
     /// Returns false if this round has no room for the decision.
@@ -191,6 +203,17 @@ impl BatchBuilder {
                 }
             }
         }
+    }
+}
+
+/// Whether a decision has cost a search for victims or a review of all notices. It answers no caller, so the
+/// throttle counts it as a try without a result.
+fn is_result_of_search(decision: &Decision) -> bool {
+    match decision {
+        Decision::Commands(_, commands) => {
+            matches!(commands.first(), Some(Command::Revoke { .. } | Command::WithdrawNotices(_)))
+        }
+        other => matches!(other, Decision::WouldPreempt(..)),
     }
 }
 
