@@ -1,6 +1,7 @@
 """Measures batch jobs, logs and results.
 
-  rate     --tasks of /bin/true on --slots, from `submit` to the end of `wait`; xargs and HyperQueue take turns with it
+  rate     --tasks of /bin/true on --slots, from `submit` to the end of `wait`; xargs and HyperQueue take turns with it,
+           and so does `secured`: Slotkeeper with TLS, a tenant's token and a work user, as in docs/first-cluster.md
   nomad    a batch of 300 such tasks with one server, beside Nomad's raw_exec with one server
   scale    ten times as many tasks against --tasks, each on a new cluster
   follow   from a printed line to the output of `logs --follow`
@@ -67,7 +68,7 @@ def batch_seconds(kind: type[Slotkeeper | Nomad], tasks: int, slots: int) -> flo
 
 
 def rate(options: Namespace) -> None:
-    systems = [short_tasks.slotkeeper, short_tasks.hyperqueue, short_tasks.xargs]
+    systems = [short_tasks.slotkeeper, short_tasks.secured, short_tasks.hyperqueue, short_tasks.xargs]
     rates: dict[str, list[float]] = {system.__name__: [] for system in systems}
     for _ in range(options.rounds):
         for system in systems:
@@ -75,10 +76,11 @@ def rate(options: Namespace) -> None:
             os.sync()
             rates[system.__name__].append(options.tasks / system(options.tasks, options.slots))
         systems.reverse()
-    ours = statistics.median(rates["slotkeeper"])
+    ours, secured = statistics.median(rates["slotkeeper"]), statistics.median(rates["secured"])
     for name, turns in rates.items():
         median, each = statistics.median(turns), ", ".join(f"{turn:.0f}" for turn in turns)
-        print(f"  {name}: {median:.0f} tasks a second ({each}); Slotkeeper has {ours / median:.2f} times that")
+        ratios = f"Slotkeeper has {ours / median:.2f} times that, and secured {secured / median:.2f}"
+        print(f"  {name}: {median:.0f} tasks a second ({each}); {ratios}")
 
 
 def nomad(options: Namespace) -> None:

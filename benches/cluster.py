@@ -88,13 +88,12 @@ class Cluster:
 
 
 @contextmanager
-def cluster(has_heartbeats: bool = False) -> Iterator[Cluster]:
-    """Starts three servers. Without `has_heartbeats`, silent TaskManagers stay registered for 30 minutes."""
+def empty_cluster() -> Iterator[Cluster]:
+    """The caller starts the servers, and they end with the block."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended early"))
     with tempfile.TemporaryDirectory(prefix="slotkeeper-bench-") as folder:
         started = Cluster(Path(folder))
         try:
-            started.start(has_heartbeats)
             yield started
         except SystemExit:
             for log in started.folder.glob("servers.log"):
@@ -102,6 +101,14 @@ def cluster(has_heartbeats: bool = False) -> Iterator[Cluster]:
             raise
         finally:
             started.stop()
+
+
+@contextmanager
+def cluster(has_heartbeats: bool = False) -> Iterator[Cluster]:
+    """Starts three servers. Without `has_heartbeats`, silent TaskManagers stay registered for 30 minutes."""
+    with empty_cluster() as servers:
+        servers.start(has_heartbeats)
+        yield servers
 
 
 def between(least: int, most: int) -> Callable[[str], int]:
