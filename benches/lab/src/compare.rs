@@ -16,12 +16,27 @@ use crate::slotkeeper::{CONNECTIONS_MAX, Slotkeeper};
 
 type Failed = Box<dyn Error>;
 
+/// The number of clients that gets a second row, with [`Calls::Client`].
+const CLIENT_CALLERS: usize = 256;
+
+/// How Slotkeeper is called.
+#[derive(Clone, Copy)]
+enum Calls {
+    /// By `slotkeeper bench`.
+    Pipelined,
+    /// Through one ordinary `Client`.
+    Client,
+}
+
 /// Options of the comparison.
 #[derive(Debug, clap::Args)]
 pub struct Compare {
     /// The program `slotkeeper`
     #[arg(long, value_name = "FILE")]
     slotkeeper: PathBuf,
+    /// The program `client-load`
+    #[arg(long, value_name = "FILE")]
+    client_load: PathBuf,
     /// Folder for the data of both systems
     #[arg(long, value_name = "DIR", default_value = ".")]
     folder: PathBuf,
@@ -38,7 +53,7 @@ pub struct Compare {
     /// Leader kills for each system
     #[arg(long, default_value_t = 30, default_value_if("secure", "true", "0"))]
     kills: usize,
-    /// Most connections that Slotkeeper's clients share; etcd's share up to 100
+    /// Most connections that Slotkeeper's pipelined clients share; etcd's share up to 100
     #[arg(long, default_value_t = CONNECTIONS_MAX)]
     connections: usize,
     /// Give both TLS and authentication; the defaults are then 256 clients, 3 turns of 2 s, and no kills
@@ -51,6 +66,7 @@ pub struct Compare {
 
 /// The turns of both systems for one number of clients.
 struct Row {
+    calls: Calls,
     clients: usize,
     slots: u32,
     theirs: Vec<Figures>,
@@ -104,7 +120,8 @@ impl Compare {
             load_average()
         );
         println!(
-            "{:>8} {:>5} | {:>9} {:>8} {:>8} {:>7} | {:>9} {:>8} {:>8} {:>7} | {:>7} {:>7} {:>7} | load",
+            "{:<9} {:>8} {:>5} | {:>9} {:>8} {:>8} {:>7} | {:>9} {:>8} {:>8} {:>7} | {:>7} {:>7} {:>7} | load",
+            "calls",
             "clients",
             "slots",
             "etcd/s",
@@ -121,7 +138,10 @@ impl Compare {
         );
         let batched = (!self.without_100_slots).then_some((64, 100));
         for (clients, slots) in self.clients.iter().map(|clients| (*clients, 1)).chain(batched) {
-            self.row(clients, slots, certificates.as_ref()).await?.print();
+            self.row(Calls::Pipelined, clients, slots, certificates.as_ref()).await?.print();
+            if (clients, slots) == (CLIENT_CALLERS, 1) {
+                self.row(Calls::Client, clients, slots, certificates.as_ref()).await?.print();
+            }
         }
         self.fail_overs(certificates.as_ref()).await?.print();
         Ok(())
@@ -129,6 +149,7 @@ impl Compare {
 
     async fn row(
         &self,
+        calls: Calls,
         clients: usize,
         slots: u32,
         certificates: Option<&Certificates>,
@@ -143,11 +164,14 @@ impl Compare {
         let (mut theirs, mut ours) = (Vec::new(), Vec::new());
         for _ in 0..self.rounds {
             theirs.push(etcd.load(clients, self.seconds).await?);
-            let mut figures = slotkeeper.load(&args, self.seconds).await?;
+            let mut figures = match calls {
+                Calls::Pipelined => slotkeeper.load(&args, self.seconds).await?,
+                Calls::Client => slotkeeper.client_load(&self.client_load, clients, self.seconds).await?,
+            };
             figures.per_second *= f64::from(slots);
             ours.push(figures);
         }
-        Ok(Row { clients, slots, theirs, ours, load: load_average() })
+        Ok(Row { calls, clients, slots, theirs, ours, load: load_average() })
     }
 
     async fn fail_overs(&self, certificates: Option<&Certificates>) -> Result<FailOvers, Failed> {
@@ -181,7 +205,12 @@ impl Row {
     }
 
     fn print(&self) {
-        print!("{:>8} {:>5} |", self.clients, self.slots);
+        let calls = match self.calls {
+            Calls::Pipelined => "pipelined",
+            Calls::Client => "Client",
+        };
+
+        print!("{calls:<9} {:>8} {:>5} |", self.clients, self.slots);
         for figures in [&self.theirs, &self.ours] {
             let of = |value: fn(&Figures) -> f64| median(figures.iter().map(value));
             print!(

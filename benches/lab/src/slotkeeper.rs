@@ -3,7 +3,7 @@
 //! They run with full durability, and only documented commands are used.
 
 use std::error::Error;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 use std::time::{Duration, Instant};
 
@@ -22,6 +22,9 @@ type Failed = Box<dyn Error>;
 /// Part of the progress line that `slotkeeper bench` prints in each measured second.
 const PROGRESS: &str = " requests/s, ";
 
+/// What `client-load` prints after its warm-up.
+const MEASURING: &str = "measuring";
+
 /// The number of pipelined connections that gives the best rate.
 pub const CONNECTIONS_MAX: usize = 32;
 
@@ -37,6 +40,8 @@ pub struct Slotkeeper {
     nodes: Vec<Node>,
     /// The options that commands need for TLS and a token.
     credentials: Vec<String>,
+    /// The same as variables, for `Client::connect`.
+    variables: Vec<(&'static str, String)>,
 }
 
 /// One server.
@@ -61,7 +66,8 @@ impl Slotkeeper {
         settings: &[&str],
         certificates: Option<&Certificates>,
     ) -> Result<Self, Failed> {
-        let mut cluster = Self { binary, folder, nodes: Vec::new(), credentials: Vec::new() };
+        let mut cluster =
+            Self { binary, folder, nodes: Vec::new(), credentials: Vec::new(), variables: Vec::new() };
         let security = certificates.map(|files| cluster.secure(files)).transpose()?.unwrap_or_default();
         for number in 0..3 {
             let mut node = cluster.node(number)?;
@@ -101,6 +107,8 @@ impl Slotkeeper {
         let path = self.folder.path().join(name).display().to_string();
         std::fs::write(&path, token)?;
         self.credentials = ["--tls-ca", &files.ca, "--token-file", &path].map(str::to_owned).to_vec();
+        self.variables =
+            vec![("SLOTKEEPER_TLS_CA", files.ca.clone()), ("SLOTKEEPER_TOKEN_FILE", path.clone())];
         Ok(path)
     }
 
@@ -264,10 +272,13 @@ impl Slotkeeper {
 
     /// Like [`Self::started_bench`], but returns after the first measured second.
     pub async fn counting_bench(&self, args: &[&str]) -> Result<Child, Failed> {
-        let mut started = self.started_bench(args)?;
+        Self::once_it_says(self.started_bench(args)?, PROGRESS).await
+    }
+
+    async fn once_it_says(mut started: Child, words: &str) -> Result<Child, Failed> {
         let said = started.stderr.take().ok_or("what it says goes nowhere")?;
         let (mut lines, mut said) = (BufReader::new(said), String::new());
-        while !said.contains(PROGRESS) {
+        while !said.contains(words) {
             if lines.read_line(&mut said).await? == 0 {
                 return Err(format!("the load ended early: {said}").into());
             }
@@ -276,10 +287,24 @@ impl Slotkeeper {
         Ok(started)
     }
 
-    /// Runs `slotkeeper bench` for `seconds`. Samples the servers' CPU time inside the measured window, to
-    /// leave out the registration of the fleet.
+    /// Runs `slotkeeper bench` for `seconds`.
     pub async fn load(&self, args: &[&str], seconds: f64) -> Result<Figures, Failed> {
-        let started = self.counting_bench(args).await?;
+        self.sampled(self.counting_bench(args).await?, seconds).await
+    }
+
+    /// Runs `program`, which is `client-load`, for `seconds`.
+    pub async fn client_load(&self, program: &Path, callers: usize, seconds: f64) -> Result<Figures, Failed> {
+        let mut command = Command::new(program);
+        command.args([self.servers(), callers.to_string(), seconds.to_string()]);
+        command.env_clear().envs(self.variables.clone());
+        let started = command.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
+
+        self.sampled(Self::once_it_says(started, MEASURING).await?, seconds).await
+    }
+
+    /// Waits for the figures of a load. Samples the servers' CPU time inside the measured window, to leave
+    /// out the registration of the fleet.
+    async fn sampled(&self, started: Child, seconds: f64) -> Result<Figures, Failed> {
         let (cpu, begun) = (self.cpu(), Instant::now());
         tokio::time::sleep(Duration::from_secs_f64((seconds - 1.5).max(0.4))).await;
         let (cpu, sampled) = (self.cpu().saturating_sub(cpu), begun.elapsed());
