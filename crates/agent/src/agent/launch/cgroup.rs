@@ -390,7 +390,9 @@ impl Cgroup {
 
     /// Removes the cgroup and those below it. One that does not exist is no error.
     pub(super) fn remove(&self) -> io::Result<()> {
-        let tops = self.directories().chain(&self.devices);
+        let remains =
+            |top: &&PathBuf| fs::remove_dir(top).is_err_and(|error| error.kind() != io::ErrorKind::NotFound);
+        let tops = self.directories().chain(&self.devices).filter(remains);
         let children_first = tops.flat_map(|top| subtree(top).into_iter().rev());
         let failures: Vec<io::Error> = children_first.filter_map(|dir| fs::remove_dir(dir).err()).collect();
         failures.into_iter().find(|error| error.kind() != io::ErrorKind::NotFound).map_or(Ok(()), Err)

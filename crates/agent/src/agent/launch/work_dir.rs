@@ -5,6 +5,7 @@
 //! agent.json              the sessions under which agents have used this directory
 //! removed.jsonl           the tasks of batches whose directories were removed for lack of space
 //! probe                   exists for a moment, to see whether the directory can be written
+//! metrics.prom            the sizes of what the agent keeps, for node_exporter
 //! cache/ID                the chunks of the folders of `--dir`
 //! images/NAME/            the layers and the descriptions of images
 //! streams/NAME            the socket for each command of `exec`, until its supervisor has connected
@@ -23,7 +24,8 @@
 //! ALLOCATION/container/   the runtime's files and the container's own changes; removed like `scratch`
 //! ```
 //!
-//! Each record is JSON with a `version`.
+//! Each record is JSON with a `version`. `open`, `running` and `user` begin as hard links to one record,
+//! because a new file costs more than a name. Agents of earlier releases read each as they always have.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
@@ -39,11 +41,12 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::cgroup::Cgroup;
+use super::log_files;
 use super::protocol::{End, EndDetails, VERSION};
 use super::tree::{Identity, Pauses, Tree};
-use super::user::{User, owned_bytes, remove_owned};
+use super::user::{self, User, owned_bytes, remove_owned};
 use crate::api::ids::TaskManagerSession;
-use crate::files::remove_tree;
+use crate::files::{remove_tree, tree_bytes};
 
 const OPEN: &str = "open";
 const RUNNING: &str = "running";
@@ -52,6 +55,8 @@ const ENDED: &str = "ended";
 const SESSIONS: &str = "agent.json";
 /// How long an agent that was just killed may take to release the lock.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+/// The blocks of an empty working directory and of `exit`.
+const UNUSED_BYTES: u64 = 8 << 10;
 /// The longest path of a Unix socket on any system.
 const SOCKET_PATH_BYTES_MAX: usize = 100;
 
@@ -69,7 +74,17 @@ struct Note<T> {
     note: T,
 }
 
-#[derive(Serialize, Deserialize)]
+/// The members of `open`, `running` and `user`.
+#[derive(Serialize)]
+struct Start<'a> {
+    allocation: &'a serde_json::Value,
+    #[serde(flatten)]
+    processes: &'a Processes,
+    #[serde(flatten)]
+    user: Option<&'a User>,
+}
+
+#[derive(Deserialize)]
 struct Opened {
     allocation: serde_json::Value,
 }
@@ -297,18 +312,32 @@ impl AllocationDir {
     }
 
     /// The record of the processes comes before any of them, so that an agent finds whatever follows it.
-    pub(super) fn create(&self, allocation: serde_json::Value, processes: &Processes) -> io::Result<()> {
+    pub(super) fn create(
+        &self,
+        allocation: &serde_json::Value,
+        processes: &Processes,
+        user: Option<&User>,
+    ) -> io::Result<()> {
         // A restored cluster can grant an allocation that has ended here.
-        self.remove()?;
+        if DirBuilder::new().mode(0o750).create(&self.0).is_err() {
+            self.remove()?;
+        }
         DirBuilder::new().recursive(true).mode(0o750).create(self.work())?;
         fs::create_dir(self.scratch())?;
-        write_first(&self.0.join(OPEN), &Opened { allocation })?;
-        write_first(&self.0.join(RUNNING), processes)
+
+        write_first(&self.0.join(OPEN), &Start { allocation, processes, user })?;
+        self.add_name(RUNNING)
+    }
+
+    /// Links a further name to the record of the start. Some file systems can only copy it.
+    fn add_name(&self, name: &str) -> io::Result<()> {
+        let record = self.0.join(OPEN);
+        fs::hard_link(&record, self.0.join(name)).or_else(|_| fs::copy(&record, self.0.join(name)).map(drop))
     }
 
     /// Gives `work`, `scratch` and `files` to `user` alone. No process of the work may have started.
     pub(super) fn hand_to<'a>(&self, user: &User, files: impl Iterator<Item = &'a Path>) -> io::Result<()> {
-        user.record_in(&self.0)?;
+        self.add_name(user::RECORD)?;
         let parts = files.flat_map(Path::ancestors).filter(|part| !part.as_os_str().is_empty());
         let paths: BTreeSet<_> =
             parts.map(|part| self.0.join(part)).chain([self.work(), self.scratch()]).collect();
@@ -334,7 +363,16 @@ impl AllocationDir {
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        fs::read_dir(&self.0).into_iter().flatten().flatten().map(|entry| owned_bytes(&entry.path())).sum()
+        let is_silent = |stderr| !log_files::has_output(&self.log(stderr));
+        if is_silent(false) && is_silent(true) && is_empty(&self.work()) {
+            return UNUSED_BYTES + tree_bytes(&self.0.join(ENDED));
+        }
+
+        let bytes_of = |entry: fs::DirEntry| match entry.file_type() {
+            Ok(kind) if kind.is_file() => tree_bytes(&entry.path()),
+            _ => owned_bytes(&entry.path()),
+        };
+        fs::read_dir(&self.0).into_iter().flatten().flatten().map(bytes_of).sum()
     }
 
     pub(super) fn remove(&self) -> io::Result<()> {
@@ -348,7 +386,7 @@ impl AllocationDir {
     }
 
     pub(super) fn mark_exited(&self, end: End, details: EndDetails) -> io::Result<()> {
-        write(&self.0.join(EXIT), &Exited { end, details })?;
+        write_first(&self.0.join(EXIT), &Exited { end, details })?;
         remove_if_present(&self.0.join(RUNNING))
     }
 
@@ -393,7 +431,34 @@ impl AllocationDir {
     }
 }
 
+fn is_empty(dir: &Path) -> bool {
+    let look = || Ok(fs::read_dir(dir)?.next().is_none());
+    look().or_else(|_: io::Error| user::as_owner(dir, look)).unwrap_or(false)
+}
+
 fn remove_if_present(path: &Path) -> io::Result<()> {
     fs::remove_file(path)
         .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_file_is_read_as_each_of_the_released_records() {
+        let folder = tempfile::tempdir().unwrap();
+        let dir = WorkDir::create(folder.path()).unwrap().of(Uuid::nil());
+        let user = serde_json::from_str(r#"{"uid": 7, "gid": 8, "groups": [9]}"#).unwrap();
+        let processes = Processes { boot_id: Some("boot".to_owned()), ..Processes::default() };
+        dir.create(&"earlier".into(), &processes, None).unwrap();
+        dir.create(&"slot".into(), &processes, Some(&user)).unwrap();
+        dir.add_name(user::RECORD).unwrap();
+
+        assert_eq!(dir.0.join(OPEN).metadata().unwrap().nlink(), 3);
+        assert_eq!(read::<Processes>(&dir.0.join(RUNNING)).unwrap().unwrap().boot_id, processes.boot_id);
+        assert_eq!(read::<User>(&dir.0.join(user::RECORD)).unwrap().unwrap().gid, 8);
+        dir.mark_running(&Processes::default()).unwrap();
+        assert_eq!(dir.allocation(), Some("slot".into()));
+    }
 }

@@ -74,7 +74,7 @@ impl Slot {
 
     fn create_files(&self, record: &Processes) -> Result<(), String> {
         let Self { plan, dir, .. } = self;
-        let created = dir.create(plan.allocation.clone(), record);
+        let created = dir.create(&plan.allocation, record, plan.user.as_ref());
         let of_container = plan.container.as_ref().map(|_| dir.container());
         let created = created.and_then(|()| of_container.iter().try_for_each(fs::create_dir));
         created.map_err(|error| format!("`{}` cannot be created: {error}", dir.0.display()))?;

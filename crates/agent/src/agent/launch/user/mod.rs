@@ -8,8 +8,8 @@
 mod rights;
 
 use std::fs;
-use std::io::{self, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::process::Command;
 
@@ -22,8 +22,8 @@ pub(in crate::agent) use self::rights::withhold_capabilities;
 pub(super) use self::rights::{becoming, peer_may_switch};
 use crate::files::{remove_tree, tree_bytes};
 
-/// The file in an allocation's directory that holds the work's user.
-const RECORD: &str = "user";
+/// The file in an allocation's directory that holds the work's user. The way to its files can need the groups.
+pub(super) const RECORD: &str = "user";
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct User {
@@ -62,12 +62,6 @@ impl User {
         let groups: Vec<u32> = groups.split(',').map(|group| group.parse().ok()).collect::<Option<_>>()?;
         let (gid, groups) = groups.split_first()?;
         Some(Self { uid: uid.parse().ok()?, gid: *gid, groups: groups.to_vec() })
-    }
-
-    /// Stores the groups in the directory of an allocation, because the way to its files can need them.
-    pub(super) fn record_in(&self, dir: &Path) -> io::Result<()> {
-        let mut file = fs::File::options().write(true).create_new(true).mode(0o640).open(dir.join(RECORD))?;
-        file.write_all(&serde_json::to_vec(self)?)
     }
 
     /// To the kernel, the highest id means "unchanged".
@@ -131,6 +125,11 @@ pub(super) fn is_closed_to(user: Option<&User>, path: &Path) -> bool {
 
 /// Removes a tree that may belong to the work's user.
 pub(super) fn remove_owned(top: &Path) -> io::Result<()> {
+    // Most are empty or missing, and need no change of user.
+    if fs::remove_dir(top).err().is_none_or(|error| error.kind() == io::ErrorKind::NotFound) {
+        return Ok(());
+    }
+
     // Another user can only empty it, because its parent is the agent's.
     as_owner(top, || remove_tree(top)).or_else(|_| fs::remove_dir(top)).or_else(|_| remove_tree(top))
 }
