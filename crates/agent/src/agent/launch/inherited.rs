@@ -72,10 +72,13 @@ pub(super) fn has_oom_protection() -> bool {
 
 /// The step of [`drop_oom_protection`]. Only makes system calls.
 pub(super) fn reset_oom_score() -> io::Result<()> {
-    // A thread that acts as another user gives the files in `/proc/self` to root for a moment.
-    #[cfg(target_os = "linux")]
-    rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::Dumpable)?;
-    let flags = OFlags::WRONLY | OFlags::CLOEXEC;
-    rustix::io::write(rustix::fs::open(c"/proc/self/oom_score_adj", flags, Mode::empty())?, b"0")?;
+    let open = || {
+        // A change of user in the same memory gives the files in `/proc/self` to root, also just after this.
+        #[cfg(target_os = "linux")]
+        rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::Dumpable)?;
+        rustix::fs::open(c"/proc/self/oom_score_adj", OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty())
+    };
+    let file = (0..100).find_map(|_| open().ok()).map_or_else(open, Ok)?;
+    rustix::io::write(file, b"0")?;
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! The Unix user of work whose launcher has `as_owner`.
 
 use super::account::Account;
-use super::user::{User, ids};
+use super::user::User;
 use super::{Launches, locked};
 use crate::api::launch::Launch;
 
@@ -20,12 +20,12 @@ pub(super) struct Identity {
 impl Identity {
     /// Blocks.
     fn of_person(name: &str) -> Result<Self, String> {
-        let uid = ids("-u", name)?[0];
-        if uid < UID_MIN || SERVICE_UIDS.contains(&uid) {
+        let (user, account) = User::of_name(name)?;
+        if user.uid < UID_MIN || SERVICE_UIDS.contains(&user.uid) {
             return Err(format!("the user `{name}` is root or a system account"));
         }
-        let user = User::find(name)?;
-        let account = Account::of(user.as_ref());
+        let user = user.unless_own(name)?;
+        let account = if user.is_some() { account } else { Account::of(None) };
         // `id` also takes a number.
         if account.name != name {
             return Err(format!("the user `{name}` is `{}` on this machine", account.name));

@@ -157,10 +157,13 @@ impl Slot {
         if self.may_share_memory() {
             let spawn = |enter: Step| {
                 let prepare = || enter().and_then(|()| inherited::reset_open_files());
-                // SAFETY: both steps only make system calls, and the user stays.
+                // SAFETY: both steps only make system calls, and the saved user id stays.
                 unsafe { super::vfork::spawn(program, args, &self.variables(), &stdio, &prepare) }
             };
-            let spawned = self.entering(entries, &self.start()).and_then(spawn);
+            let spawned = self.entering(entries, &self.start(), true).and_then(spawn);
+            if self.user().is_some() {
+                let _the_next_child_does_it = user::restore_dumpable(user::was_dumpable());
+            }
             return spawned.map_err(|error| self.start_failure(program, &error));
         }
         let [stdin, stdout, stderr] = stdio;
@@ -173,12 +176,11 @@ impl Slot {
     /// never may: the kernel would kill the supervisor with it, if the slot ran out of memory just then.
     #[cfg(target_os = "linux")]
     fn may_share_memory(&self) -> bool {
-        use rustix::process::{DumpableBehavior, dumpable_behavior};
         // This attribute belongs to the memory, and the child may set it.
-        let is_dumpable = dumpable_behavior() == Ok(DumpableBehavior::Dumpable);
+        let is_dumpable = user::was_dumpable();
         // The kernel kills no such child. It would refuse the program, with an error that hides the cause.
         let has_tiny_limit = (1..SHARED_MEMORY_LIMIT_MIN).contains(&cgroup::memory_bytes(&self.plan.profile));
-        is_dumpable && !has_tiny_limit && self.user().is_none() && self.container.is_none()
+        is_dumpable && !has_tiny_limit && self.container.is_none()
     }
 
     /// Starts `command` in the slot. With `has_terminal`, its standard input is its controlling terminal.
@@ -215,7 +217,7 @@ impl Slot {
     }
 
     fn confine(&self, command: &mut Command, entries: &[File], start: &Path) -> io::Result<()> {
-        let enter = self.entering(entries, start)?;
+        let enter = self.entering(entries, start, false)?;
         // SAFETY: the step only makes system calls.
         unsafe { command.pre_exec(enter) };
         Ok(())
@@ -223,13 +225,13 @@ impl Slot {
 
     /// Puts the process into its own session and its cgroups before it runs, so that no child of it can miss
     /// them. It enters `start` as the work's user, because that directory is closed to the supervisor.
-    fn entering(&self, entries: &[File], start: &Path) -> io::Result<Step> {
+    fn entering(&self, entries: &[File], start: &Path, shares_memory: bool) -> io::Result<Step> {
         let copies = |files: &[File]| files.iter().map(File::try_clone).collect::<io::Result<Vec<_>>>();
         let entries = copies(entries)?;
         let namespaces =
             self.container.as_ref().map(|container| copies(&container.namespaces)).transpose()?;
         let start = CString::new(start.as_os_str().as_encoded_bytes())?;
-        let become_user = self.user().map(user::becoming);
+        let become_user = self.user().map(|user| user::becoming(user, shares_memory));
         let has_own_cgroup_view =
             self.container.as_ref().is_some_and(|container| container.has_cgroup_namespace);
         // The runtime starts before the container exists, and its hooks need the namespaces.

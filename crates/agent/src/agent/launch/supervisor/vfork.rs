@@ -15,6 +15,19 @@ use std::sync::atomic::{AtomicI32, Ordering};
 use rustix::process::Pid;
 
 const STACK_BYTES: usize = 128 << 10;
+/// The signals whose default action writes the memory to a file.
+const DUMPING: [c_int; 10] = [
+    libc::SIGQUIT,
+    libc::SIGILL,
+    libc::SIGTRAP,
+    libc::SIGABRT,
+    libc::SIGBUS,
+    libc::SIGFPE,
+    libc::SIGSEGV,
+    libc::SIGXCPU,
+    libc::SIGXFSZ,
+    libc::SIGSYS,
+];
 
 /// What the child reads. It shares this memory, and the calling thread is suspended until its `exec`.
 struct Child<'a> {
@@ -31,7 +44,8 @@ struct Child<'a> {
 /// Starts `program` with exactly the variables `env`, after `prepare` has run in the child.
 ///
 /// # Safety
-/// `prepare` may only make system calls. It must not change the user, who could then reach this memory.
+/// `prepare` may only make system calls. If it changes the user, it must keep the saved user id, or that
+/// user could reach this memory.
 pub(super) unsafe fn spawn(
     program: &Path,
     args: &[String],
@@ -104,6 +118,12 @@ extern "C" fn run_child(child: *mut c_void) -> c_int {
     127
 }
 
+/// Handles `DUMPING` until `exec`. The work's user can send such a signal, and must not get this memory.
+extern "C" fn exit_without_dump(signal: c_int) {
+    // SAFETY: it only ends the child.
+    unsafe { libc::_exit(128 + signal) }
+}
+
 impl Child<'_> {
     fn set_up(&self) -> io::Result<()> {
         for (target, file) in (0..).zip(self.stdio) {
@@ -119,6 +139,12 @@ impl Child<'_> {
             for signal in 1..=libc::SIGRTMAX() {
                 let mut action = default;
                 libc::sigaction(signal, std::ptr::null(), &raw mut action);
+                if DUMPING.contains(&signal) && action.sa_sigaction != libc::SIG_IGN {
+                    action = default;
+                    action.sa_sigaction = exit_without_dump as *const () as libc::sighandler_t;
+                    libc::sigaction(signal, &raw const action, std::ptr::null_mut());
+                    continue;
+                }
                 // Rust's runtime ignores SIGPIPE, and other programs expect its default.
                 if signal == libc::SIGPIPE || ![libc::SIG_DFL, libc::SIG_IGN].contains(&action.sa_sigaction) {
                     libc::sigaction(signal, &raw const default, std::ptr::null_mut());
@@ -191,6 +217,16 @@ mod tests {
         output("sh", &["-c", "echo 'echo $#' >$0", script.to_str().unwrap()], "/bin", &|| Ok(())).unwrap();
         fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
         assert_eq!(output(script.to_str().unwrap(), &["a"; 50_000], "", &|| Ok(())).unwrap(), "50000\n");
+    }
+
+    #[test]
+    fn a_signal_before_the_program_dumps_no_core() {
+        let stdio = [(); 3].map(|()| File::open("/dev/null").unwrap().into());
+        let signal =
+            || Ok(rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::ABORT)?);
+        // SAFETY: the step only makes system calls.
+        let pid = unsafe { spawn(Path::new("/bin/true"), &[], &BTreeMap::new(), &stdio, &signal) }.unwrap();
+        assert_eq!(super::super::process::reap(pid).unwrap().status.code(), Some(128 + libc::SIGABRT));
     }
 
     #[test]

@@ -4,6 +4,8 @@
 //! agent's. The agent reads and removes the work's files as their owner, so the work cannot make it reach
 //! anything that the work itself cannot.
 
+#[cfg(all(target_os = "linux", target_env = "gnu", not(target_feature = "crt-static")))]
+mod name_service;
 #[cfg_attr(not(target_os = "linux"), path = "unsupported.rs")]
 mod rights;
 
@@ -16,10 +18,11 @@ use std::process::Command;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use serde::{Deserialize, Serialize};
 
-#[cfg(target_os = "linux")]
-pub(super) use self::rights::drop_capabilities;
 pub(in crate::agent) use self::rights::withhold_capabilities;
 pub(super) use self::rights::{becoming, peer_may_switch};
+#[cfg(target_os = "linux")]
+pub(super) use self::rights::{drop_capabilities, restore_dumpable, was_dumpable};
+use super::account::Account;
 use crate::files::{remove_tree, tree_bytes};
 
 /// The file in an allocation's directory that holds the work's user. The way to its files can need the groups.
@@ -42,18 +45,35 @@ impl User {
     pub(super) fn find(text: &str) -> Result<Option<Self>, String> {
         let user = match Self::of_numbers(text) {
             Some(user) => user,
-            None => Self { uid: ids("-u", text)?[0], gid: ids("-g", text)?[0], groups: ids("-G", text)? },
+            None => Self::of_name(text)?.0,
         };
-        if is_own(user.uid) {
+        user.unless_own(text)
+    }
+
+    /// Blocks.
+    pub(super) fn of_name(name: &str) -> Result<(Self, Account), String> {
+        #[cfg(all(target_os = "linux", target_env = "gnu", not(target_feature = "crt-static")))]
+        if let Some(found) = name_service::find(name) {
+            return Ok(found);
+        }
+
+        let user = Self { uid: ids("-u", name)?[0], gid: ids("-g", name)?[0], groups: ids("-G", name)? };
+        let account = Account::of(Some(&user));
+        Ok((user, account))
+    }
+
+    /// Checks that the agent may run work as this user, whom `text` names.
+    pub(super) fn unless_own(self, text: &str) -> Result<Option<Self>, String> {
+        if is_own(self.uid) {
             Ok(None)
-        } else if !user.is_ordinary() {
+        } else if !self.is_ordinary() {
             Err(format!("the user `{text}` is root, is in its group, or has a reserved id"))
         } else if !rights::may_switch() {
             Err(format!(
                 "to run work as `{text}`, the agent needs Linux, and root or CAP_SETUID and CAP_SETGID"
             ))
         } else {
-            Ok(Some(user))
+            Ok(Some(self))
         }
     }
 
@@ -71,7 +91,7 @@ impl User {
 }
 
 /// At least one id. Unlike a statically linked program, `id` also knows the users of a directory service.
-pub(super) fn ids(option: &str, name: &str) -> Result<Vec<u32>, String> {
+fn ids(option: &str, name: &str) -> Result<Vec<u32>, String> {
     let output = Command::new("id").args([option, "--", name]).output();
     let output =
         output.map_err(|error| format!("`id` does not run ({error}); give the user as `UID:GID`"))?;

@@ -49,34 +49,49 @@ pub(in crate::agent::launch) fn drop_capabilities() -> io::Result<()> {
 }
 
 /// A step between fork and exec that changes to `user` for good. It only makes system calls.
-pub(in crate::agent::launch) fn becoming(user: &User) -> impl Fn() -> io::Result<()> + use<> {
+///
+/// A child that `shares_memory` keeps its saved id, which `exec` replaces. Until then the kernel lets `user`
+/// neither trace it nor read that memory.
+pub(in crate::agent::launch) fn becoming(
+    user: &User,
+    shares_memory: bool,
+) -> impl Fn() -> io::Result<()> + use<> {
     let (uid, gid) = (Uid::from_raw(user.uid), Gid::from_raw(user.gid));
     let groups: Vec<Gid> = user.groups.iter().copied().map(Gid::from_raw).collect();
     move || {
         thread::set_thread_groups(&groups)?;
         thread::set_thread_res_gid(gid, gid, gid)?;
-        thread::set_thread_res_uid(uid, uid, uid)?;
+        thread::set_thread_res_uid(uid, uid, (!shares_memory).then_some(uid))?;
         // Only a change from root clears them by itself.
         drop_capabilities()?;
         Ok(thread::set_no_new_privs(true)?)
     }
 }
 
+/// Whether this process was dumpable before any change of user.
+pub(in crate::agent::launch) fn was_dumpable() -> bool {
+    static WAS_DUMPABLE: OnceLock<bool> = OnceLock::new();
+    *WAS_DUMPABLE.get_or_init(|| process::dumpable_behavior() == Ok(DumpableBehavior::Dumpable))
+}
+
+/// A change of user gives the files in `/proc/self` to root, and a starting process writes one.
+pub(in crate::agent::launch) fn restore_dumpable(was_dumpable: bool) -> io::Result<()> {
+    if was_dumpable {
+        process::set_dumpable_behavior(DumpableBehavior::Dumpable)?;
+    }
+    Ok(())
+}
+
 /// Runs `act` on a thread with the effective ids and the groups of `user`. The real ids stay, so that
 /// user cannot signal the thread.
 pub(super) fn acting_as<T: Send>(user: &User, act: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
-    static WAS_DUMPABLE: OnceLock<bool> = OnceLock::new();
-    let was_dumpable =
-        *WAS_DUMPABLE.get_or_init(|| process::dumpable_behavior() == Ok(DumpableBehavior::Dumpable));
+    let was_dumpable = was_dumpable();
     let switched = move || {
         thread::set_thread_groups(&user.groups.iter().copied().map(Gid::from_raw).collect::<Vec<_>>())?;
         thread::set_thread_res_gid(None::<Gid>, Gid::from_raw(user.gid), None::<Gid>)?;
         thread::set_thread_res_uid(None::<Uid>, Uid::from_raw(user.uid), None::<Uid>)?;
         drop_capabilities()?;
-        // The change has given the files in `/proc/self` to root, and a starting process writes one.
-        if was_dumpable {
-            process::set_dumpable_behavior(DumpableBehavior::Dumpable)?;
-        }
+        restore_dumpable(was_dumpable)?;
         act()
     };
     std::thread::scope(|scope| {

@@ -17,7 +17,7 @@ pub(in crate::agent) fn withhold_capabilities() -> io::Result<()> {
     Ok(())
 }
 
-pub(in crate::agent::launch) fn becoming(_: &User) -> impl Fn() -> io::Result<()> + use<> {
+pub(in crate::agent::launch) fn becoming(_: &User, _: bool) -> impl Fn() -> io::Result<()> + use<> {
     || Err(io::ErrorKind::Unsupported.into())
 }
 
