@@ -86,6 +86,10 @@ async fn answer(
                 None => Finding::Missing,
             }
         }
+        Topic::Token { id } => match launches.upgrade() {
+            Some(launches) => launches.store_deferred_token(id.0).await,
+            None => Finding::Missing,
+        },
         _ => results.answer(question).await,
     };
     if let Err(error) = client.answer_question(agent.as_str(), number, finding).await {

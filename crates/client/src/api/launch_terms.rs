@@ -21,6 +21,7 @@ const REQUIRES_RESULTS: &str = domain::Launch::REQUIRES_RESULTS;
 const STOP_GRACE: &str = domain::Launch::STOP_GRACE_MS;
 const STOP_SIGNAL: &str = "SLOTKEEPER_STOP_SIGNAL";
 const WANTS_TOKEN: &str = "SLOTKEEPER_WANTS_TOKEN";
+const ON_FIRST_USE: &str = "on-first-use";
 
 type Variables = BTreeMap<String, String>;
 
@@ -61,6 +62,11 @@ impl<'a> LaunchTerms<&'a Variables> {
     /// Whether a launcher with `any_command` should give the process a token and the agent's servers.
     pub fn wants_token(&self) -> bool {
         self.0.contains_key(WANTS_TOKEN)
+    }
+
+    /// Whether the cluster stores that token only at its first use. An agent of release 0.4 stores it at once.
+    pub fn defers_token(&self) -> bool {
+        self.0.get(WANTS_TOKEN).is_some_and(|value| value == ON_FIRST_USE)
     }
 
     pub fn uses_entrypoint(&self) -> bool {
@@ -117,6 +123,11 @@ impl LaunchTerms<&mut Variables> {
 
     pub(crate) fn set_stop_signal(self, signal: &StopSignal) {
         self.0.insert(STOP_SIGNAL.to_owned(), signal.to_string());
+    }
+
+    /// Needs feature level 5.
+    pub fn request_deferred_token(self) {
+        self.0.insert(WANTS_TOKEN.to_owned(), ON_FIRST_USE.to_owned());
     }
 
     pub fn request_token(self) {

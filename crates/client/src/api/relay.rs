@@ -62,6 +62,10 @@ pub enum Topic {
     },
     /// Counts the tasks of all jobs that the store does not have yet.
     Unstored,
+    /// Stores the deferred token of a slot in the cluster. The answer is a count.
+    Token {
+        id: AllocationId,
+    },
     /// A topic of a later release.
     #[serde(other)]
     Unknown,

@@ -27,6 +27,18 @@ impl Secret {
         Self(format!("sk_{}", hex::encode(rand::random::<[u8; 32]>())))
     }
 
+    /// A token that names its allocation, so that the leader can ask for it at its first use.
+    #[doc(hidden)] // Internal.
+    pub fn generate_deferred(allocation: uuid::Uuid) -> Self {
+        Self(format!("{}.{allocation}", Self::generate().0))
+    }
+
+    /// The allocation that a text of [`Self::generate_deferred`] names.
+    #[doc(hidden)] // Internal.
+    pub fn deferred_for(text: &[u8]) -> Option<uuid::Uuid> {
+        uuid::Uuid::try_parse_ascii(text.trim_ascii().last_chunk::<37>()?.strip_prefix(b".")?).ok()
+    }
+
     /// The text, for a header or for the token's owner.
     pub fn expose(&self) -> &str {
         &self.0

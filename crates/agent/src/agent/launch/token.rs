@@ -1,6 +1,9 @@
 //! The token of a launched process. The agent makes it, and the cluster stores its hash.
 
+use uuid::Uuid;
+
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::protocol::Plan;
@@ -10,11 +13,14 @@ use crate::agent::work::Work;
 use crate::api::ProblemCode;
 use crate::api::ids::Name;
 use crate::api::launch_terms::LaunchTerms;
+use crate::api::relay::Finding;
 use crate::api::tokens::{CreateAllocationToken, Secret};
 use crate::client::ClientError;
 use crate::logging::warn;
 
 const TOKEN_FILE: &str = "SLOTKEEPER_TOKEN_FILE";
+const FILE_NAME: &str = ".slotkeeper-token";
+const TOKEN_BYTES_MAX: usize = 256;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// An outage of the servers or the store is no failed start. The agent drops this future when it stops the
@@ -58,13 +64,16 @@ impl Launches {
         {
             return Ok(plan);
         }
+
+        let is_deferred = LaunchTerms(&plan.env).defers_token();
         let request = CreateAllocationToken {
             session_id: self.session_id.clone(),
             allocation_id: work.allocation_id,
-            token: Secret::generate(),
+            token: if is_deferred { Secret::generate_deferred(plan.id) } else { Secret::generate() },
         };
-        if let Err(error) =
-            until_answered(|| self.client.create_allocation_token(&self.task_manager_id, &request)).await
+        if !is_deferred
+            && let Err(error) =
+                until_answered(|| self.client.create_allocation_token(&self.task_manager_id, &request)).await
         {
             if !matches!(error.code(), Some(ProblemCode::NotFound | ProblemCode::UpgradeNotFinalized)) {
                 return Err(format!("the cluster gives the process no token: {error}"));
@@ -74,12 +83,33 @@ impl Launches {
         }
         // The scratch directory is removed when the process ends, so no kept result has the token.
         let dir = self.work_dir.of(plan.id);
-        let file = dir.scratch().join(".slotkeeper-token");
+        let file = dir.scratch().join(FILE_NAME);
         let path =
             file.strip_prefix(&dir.0).expect("the scratch directory is in the allocation's").to_owned();
         plan.files.push(StartFile { path, bytes: request.token.expose().into(), mode: 0o600 });
         plan.env.insert(TOKEN_FILE.to_owned(), file.display().to_string());
         Ok(plan)
+    }
+
+    /// Reads the token from the work's file, so that it also serves an adopted process.
+    pub(in crate::agent) async fn store_deferred_token(self: Arc<Self>, id: Uuid) -> Finding {
+        let dir = self.work_dir.of(id);
+        let client = self.client.clone();
+        let agent = self.task_manager_id.clone();
+        let session_id = self.session_id.clone();
+        // The agent's end must not wait for the calls below.
+        drop(self);
+
+        let text = tokio::task::spawn_blocking(move || dir.read_scratch(FILE_NAME, TOKEN_BYTES_MAX)).await;
+        let Some(token) = text.ok().flatten().and_then(|text| text.parse().ok()) else {
+            return Finding::Missing;
+        };
+        let request = CreateAllocationToken { session_id, allocation_id: id, token };
+        match client.create_allocation_token(&agent, &request).await {
+            Ok(_) => Finding::Count(1),
+            Err(ClientError::Refused(_)) => Finding::Missing,
+            Err(error) => Finding::Failed(error.to_string()),
+        }
     }
 
     /// A token that the operator has named, as with `--flink-token-file`, serves only the jobs that it sees.

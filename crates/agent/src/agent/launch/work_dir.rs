@@ -29,13 +29,14 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime};
 
+use rustix::fs::{Mode, OFlags};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -299,6 +300,16 @@ impl AllocationDir {
 
     pub(super) fn read_note<T: DeserializeOwned>(&self, name: &str) -> Option<T> {
         Some(read::<Note<T>>(&self.0.join(name)).ok()??.note)
+    }
+
+    /// The start of a file that the work can change, read with the work's rights. Blocks.
+    pub(super) fn read_scratch(&self, name: &str, bytes_max: usize) -> Option<String> {
+        let read = || {
+            let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+            let file = File::from(rustix::fs::open(self.scratch().join(name), flags, Mode::empty())?);
+            io::read_to_string(file.take(bytes_max as u64))
+        };
+        user::as_owner(&self.scratch(), read).ok()
     }
 
     /// The allocation as the API showed it at the start.

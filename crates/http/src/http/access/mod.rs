@@ -4,6 +4,7 @@
 //! the router and the fast path go through [`Visit::admit`]. `rules` says what each role may do.
 
 mod audit;
+mod deferred_token;
 pub(crate) mod ownership;
 mod rate_limit;
 pub(crate) mod rules;

@@ -9,14 +9,16 @@ use tokio::sync::{Mutex, MutexGuard};
 use super::audit::Entry;
 use super::rules::{self, Rule, Verdict, forbidden};
 use super::shares::{self, Taken};
-use super::{Actor, AuthMode};
+use super::{Actor, AuthMode, deferred_token};
 use crate::api::render::DATES;
 use crate::api::render::tokens::role_of;
+use crate::api::tokens::Secret;
 use crate::api::{Problem, ProblemCode};
 use crate::domain::election::ElectionName;
 use crate::domain::token::{Access, TokenHash};
 use crate::domain::{
-    Command, CredentialCommand, ExtendedCommand, FeatureLevel, JobId, Operation, QueueName, TokenCommand,
+    AllocationId, Command, CredentialCommand, ExtendedCommand, FeatureLevel, JobId, Operation, QueueName,
+    TokenCommand,
 };
 use crate::http::middleware::consistency::has_recovered;
 use crate::http::request::trace::TraceId;
@@ -265,6 +267,12 @@ pub(crate) async fn guarded<Serving: Future<Output = Response>>(
     request: &Credentials<'_>,
     serve: impl FnOnce(Actor) -> Serving,
 ) -> Response {
+    if let Some(allocation) = request.authorization.and_then(Secret::deferred_for)
+        && let Err(refusal) = Box::pin(deferred_token::fetch(app, AllocationId(allocation))).await
+    {
+        return refusal.into_response();
+    }
+
     let job =
         matches!(request.rule, Rule::Job | Rule::PutJob).then(|| JobId::new(request.subject).ok()).flatten();
     let serve = async |actor| {

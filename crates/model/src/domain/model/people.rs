@@ -75,6 +75,11 @@ impl Invitation {
 }
 
 impl State {
+    #[doc(hidden)] // Internal.
+    pub fn has_allocation_token(&self, id: crate::domain::AllocationId) -> bool {
+        self.tokens().of_allocations.contains_key(&id)
+    }
+
     /// Empty below feature level 5.
     #[doc(hidden)] // Internal.
     pub fn people(&self) -> &CowMap<Name, Arc<Person>> {

@@ -170,7 +170,9 @@ impl Results {
             }
             Topic::Log { id, .. } | Topic::Files { id, .. } | Topic::Content { id, .. } => id.0,
             Topic::Unstored => return Ok(Finding::Count(self.unstored())),
-            Topic::Signal { .. } | Topic::Stream { .. } => return Ok(Finding::Count(0)),
+            Topic::Signal { .. } | Topic::Token { .. } | Topic::Stream { .. } => {
+                return Ok(Finding::Count(0));
+            }
             Topic::Unknown => return Err(io::Error::other("the agent is too old for this request")),
         };
         let is_meant = |entry: &Entry| entry.job_id == *job_id && entry.process.fencing_token > *after;

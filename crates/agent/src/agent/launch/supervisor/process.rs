@@ -2,14 +2,12 @@
 //!
 //! The process is reaped last. Until then its id, which is also the id of its session, cannot be reused.
 
-use std::fs::File;
-use std::io::{self, Read as _};
+use std::io;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender};
 
-use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions};
 
 use super::super::results::export::export;
@@ -21,7 +19,6 @@ use super::watch::Watch;
 use crate::agent::launch::cgroup::Cgroup;
 use crate::agent::launch::protocol::{End, EndDetails, Notice, Plan};
 use crate::agent::launch::tree::{KILL_TIMEOUT, Tree};
-use crate::agent::launch::user::as_user;
 use crate::agent::launch::user::remove_owned;
 use crate::agent::launch::work_dir::{AllocationDir, Processes, boot_id};
 use crate::api::attempts::TERMINATION_MESSAGE_BYTES_MAX;
@@ -139,14 +136,7 @@ impl Job {
         if !self.plan.env.contains_key(PACKED_VARIABLES) || self.plan.container.is_some() {
             return None;
         }
-
-        let read = || {
-            let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-            let file =
-                File::from(rustix::fs::open(self.dir.scratch().join(STEPS_FILE), flags, Mode::empty())?);
-            io::read_to_string(file.take(TERMINATION_MESSAGE_BYTES_MAX as u64))
-        };
-        as_user(self.plan.user.as_ref(), read).ok()
+        self.dir.read_scratch(STEPS_FILE, TERMINATION_MESSAGE_BYTES_MAX)
     }
 
     fn export_results(&self, slot: &Slot) {

@@ -63,6 +63,8 @@ struct Script {
     path: String,
     arguments: Vec<String>,
     files: Vec<InputFile>,
+    /// Whether its text names a command that needs a token on a single node.
+    calls_cluster: bool,
 }
 
 /// Submits to the first partition that the user may use and in which the job fits. Returns the job's number.
@@ -115,17 +117,7 @@ async fn submit_to(
 
     let mut variables = variables(given, &size, job.name.as_deref().unwrap_or_default(), script.is_some())?;
     variables.set("SLURM_JOB_PARTITION", queue);
-    let arguments = script.map(|script| script.arguments.clone()).unwrap_or_default();
-    let mut launch = Launch {
-        launcher,
-        args: [describe(given, &size, script)?.command()?, arguments].concat(),
-        env: BTreeMap::from([(PACKED_VARIABLES.to_owned(), variables.into())]),
-    };
-    launch.terms_mut().request_token();
-    if launch.env.values().map(String::len).sum::<usize>() > LAUNCH_BYTES_MAX {
-        return Err(refused("your variables take more than 64 KiB when compressed")
-            .with_hint("name some with --export"));
-    }
+    let launch = launch(launcher, &describe(given, &size, script)?, variables, script)?;
     let mut request = request(given, &size, launch, constraints.clone())?;
     add_dependencies(given, &job, &mut request, context).await?;
 
@@ -150,6 +142,31 @@ async fn submit_to(
     }
     given.warn_of_ignored();
     Ok(id)
+}
+
+fn launch(
+    launcher: Name,
+    description: &Description,
+    variables: Variables,
+    script: Option<&Script>,
+) -> Result<Launch, Failure> {
+    let arguments = script.map(|script| script.arguments.clone()).unwrap_or_default();
+    let mut launch = Launch {
+        launcher,
+        args: [description.command()?, arguments].concat(),
+        env: BTreeMap::from([(PACKED_VARIABLES.to_owned(), variables.into())]),
+    };
+    if description.nodes == 1 && script.is_some_and(|script| !script.calls_cluster) {
+        launch.terms_mut().request_deferred_token();
+    } else {
+        launch.terms_mut().request_token();
+    }
+
+    if launch.env.values().map(String::len).sum::<usize>() > LAUNCH_BYTES_MAX {
+        return Err(refused("your variables take more than 64 KiB when compressed")
+            .with_hint("name some with --export"));
+    }
+    Ok(launch)
 }
 
 async fn machines_for(
@@ -181,8 +198,11 @@ async fn send_job(
         return Ok(submitted);
     }
 
+    // Earlier releases cannot defer a token.
+    let mut work = work.clone();
+    work.0.launch.terms_mut().request_token();
     let id = job.create_numbered(context).await?;
-    send(id.as_str(), true, work.clone(), context).await.map_err(failure)?;
+    send(id.as_str(), true, work, context).await.map_err(failure)?;
     Ok(Submitted::new(id, None, None))
 }
 

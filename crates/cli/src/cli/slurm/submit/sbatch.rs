@@ -12,6 +12,7 @@ use super::{Script, submit};
 use crate::api::batches::{INPUT_BYTES_MAX, InputFile};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
+use crate::slurm::COMMANDS;
 use crate::slurm::description::SCRIPT_FILE;
 use crate::terminal::printable;
 
@@ -36,7 +37,10 @@ pub(in crate::cli::slurm) async fn run(arguments: &[String], cluster: &Cluster) 
     }
 
     let arguments = given.words.iter().skip(1).cloned().collect();
-    let script = Script { path, arguments, files: vec![InputFile::new(SCRIPT_FILE, bytes)] };
+    let text = String::from_utf8_lossy(&bytes);
+    let calls_cluster =
+        COMMANDS.iter().chain(&["slotkeeper"]).any(|name| *name != "srun" && text.contains(name));
+    let script = Script { path, arguments, calls_cluster, files: vec![InputFile::new(SCRIPT_FILE, bytes)] };
 
     let context = cluster.context()?;
     let id = submit(&given, name, Some(&script), context).await?;
