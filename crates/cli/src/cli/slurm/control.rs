@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use rustix::process::Signal;
 use tokio::signal::unix::SignalKind;
 
-use super::getopt::{Grammar, unsupported};
+use super::getopt::{Given, Grammar, unsupported};
 use super::query::fields::{Field, Style};
 use super::query::jobs::{ALWAYS_SECONDS, ENDED_SECONDS, Row, Selection, State, job_names};
 use super::query::sinfo::{node_records, partition_records};

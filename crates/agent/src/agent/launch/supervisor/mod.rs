@@ -285,13 +285,17 @@ impl Supervisor {
 
     fn notify(&self, notice: Notice) {
         // The next agent finds what matters in `Hello` and on disk.
-        let _ = self.state().agent.as_ref().map(|agent| agent.send(notice));
+        if let Some(agent) = &self.state().agent {
+            let _ = agent.send(notice);
+        }
     }
 
     fn ended(&self, id: Uuid, end: End, details: EndDetails) {
         let mut state = self.state();
         state.processes.remove(&id);
-        let _ = state.agent.as_ref().map(|agent| agent.send(Notice::Ended { id, end, details }));
+        if let Some(agent) = &state.agent {
+            let _ = agent.send(Notice::Ended { id, end, details });
+        }
     }
 
     /// Touches no file, so that a hanging disk cannot delay it.
