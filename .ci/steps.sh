@@ -240,6 +240,7 @@ step_slurm() {
     return
   fi
   tests/slurm/run
+  tests/slurm/run sizes
 }
 
 # Images and streams on real runtimes, a real registry and real Jupyter.

@@ -39,6 +39,10 @@ def test_srun_never_runs_an_mpi_program_as_several_ranks_0_of_1(cluster, option)
     assert ended.returncode != 0 and "0 1 " not in ended.stdout and "mpirun" in ended.stderr, ended
 
 
+def test_a_job_whose_mpi_step_cannot_start_fails_whatever_its_script_returns(cluster):
+    assert cluster.run(f"""sbatch -W -N2 --wrap "srun python -c '{RANKS}'; date" """, tools="slurm-clients").returncode == 1
+
+
 def test_lightning_trains_on_both_nodes_through_a_change_of_the_leader(cluster):
     folder = cluster.new_folder()
     for name in ["common.py", "train_lightning.py"]:

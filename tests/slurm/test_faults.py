@@ -96,6 +96,9 @@ def test_a_teammate_sees_the_job_but_not_its_variables_and_cannot_touch_it(clust
         ("--dependency=aftercorr:1", "aftercorr"),
         ("--dependency=afterok:99999", "99999"),
         ("--array=0-1 -N2", "--array"),
+        ("--gres=gpu:h100:1 --gpus-per-task=1", "gpu.type"),
+        ("--gpus=3 --gpus-per-node=2", "--gpus-per-node"),
+        ("--dependency=afterok:1 --kill-on-invalid-dep=yes", "--kill-on-invalid-dep"),
         ("--nodes=3", "wants 3"),
         ("-C 'a|b'", "--constraint"),
         ("--gres=gpu:a100:1", "gpu.type"),
@@ -107,9 +110,79 @@ def test_an_option_that_would_change_the_result_is_refused_by_name_and_leaves_no
     assert not cluster.output("squeue -h -n refused")
 
 
-def test_harmless_options_get_one_warning(cluster):
-    ended = cluster.run("sbatch --mail-type=ALL --mail-user=a -A physics --wrap true")
-    assert (ended.returncode, ended.stderr) == (0, "sbatch: warning: Slotkeeper ignores --account, --mail-type, --mail-user\n")
+def test_harmless_options_get_one_warning_and_only_on_a_terminal(cluster):
+    line = "sbatch -Q --mail-type=ALL --mail-user=a -A physics --wrap true"
+    assert not cluster.output(f"{line} 2>&1")
+    warning = "sbatch: warning: Slotkeeper ignores --account, --mail-type, --mail-user"
+    assert cluster.output(f"script -qec '{line}' /dev/null") == warning
+
+
+@pytest.mark.parametrize(("step", "remedy"), [("--mpi=pmi2 true", "mpirun"), ("--multi-prog ranks", "SLURM_PROCID")])
+def test_a_step_that_cannot_run_is_announced_and_fails_its_job(cluster, step, remedy):
+    ended = cluster.run(f"sbatch -W --parsable -n2 --wrap 'srun {step}; date'")
+    assert ended.returncode == 1 and remedy in ended.stderr, ended
+    shown = cluster.output(f"scontrol show job {ended.stdout}")
+    assert "JobState=FAILED" in shown and remedy in shown
+
+
+def test_a_script_and_each_task_may_use_their_own_cpus(cluster):
+    script = "nproc; srun -n1 -c4 nproc; srun -n2 nproc; srun -n1 --exact nproc; sbatch -QW -c2 -o child --wrap nproc"
+    assert cluster.output(f"sbatch -QW -N1 -n6 -o out --wrap '{script}'; cat out child").split() == list("643312")
+
+
+def test_steps_are_recorded_within_a_bound_and_across_a_change_of_the_leader(cluster):
+    folder = cluster.new_folder()
+    script = "srun false; for n in $(seq 110); do srun true; done; touch on; sleep 600"
+    job = cluster.output(f"sbatch --parsable --wrap '{script}'", folder=folder)
+    until("the steps have run", (folder / "on").exists)
+    cluster.kill_leader()
+    cluster.output(f"scancel {job}")
+    until("its record has arrived", lambda: cluster.output(f"sacct -XnP -j {job} -o DerivedExitCode") == "1:0")
+
+    ended = cluster.run(f"sacct -nP -j {job} -o State")
+    steps = ended.stdout.split()[2:]
+    assert steps[0] == "FAILED" and f"{111 - len(steps)} further steps" in ended.stderr, ended
+
+
+def test_a_list_of_partitions_takes_the_first_that_is_permitted_and_large_enough(cluster):
+    cluster.admin("queues", "put", "closed")
+    cluster.admin("queues", "put", "small", "--maximum", "cpu=2")
+    cluster.admin("users", "set", "bob", "--queue", "main", "--queue", "small")
+    line = "srun -p missing,closed,small,main -c{} printenv SLURM_JOB_PARTITION"
+    assert [cluster.output(line.format(cpus), user="bob") for cpus in (2, 3)] == ["small", "main"]
+    assert "no partition takes the job" in cluster.run(line.format(99), user="bob").stderr
+
+
+def test_a_job_waits_for_its_drained_machine(cluster):
+    cluster.admin("task-managers", "drain", "node2", "--yes")
+    ended = cluster.run("sbatch -J patient -w node2 --wrap true")
+    cluster.admin("task-managers", "uncordon", "node2")
+    assert ended.returncode == 0, ended
+    until("it has run", lambda: state(cluster, "patient") == "COMPLETED")
+
+
+def test_a_deferred_token_works_with_another_leader_and_agent_and_a_forged_one_does_not(cluster):
+    folder = cluster.new_folder()
+    (folder / "inner").write_text("""
+        cp $SLOTKEEPER_TOKEN_FILE token; touch on; until [ -e go ]; do sleep 0.2; done
+        sed s/sk_/sk_0/ token >forged; SLOTKEEPER_TOKEN_FILE=forged squeue 2>refusal
+        squeue -h -j $SLURM_JOB_ID -o %T""")
+    job = cluster.spawn("sbatch -QW -w node1 -o out --wrap 'sh inner'", folder)
+    until("it runs", (folder / "on").exists)
+    assert "." in (folder / "token").read_text()
+    cluster.agents["node1"].kill()
+    cluster.start_agent("node1")
+    cluster.kill_leader()
+    (folder / "go").touch()
+
+    assert (job.wait(120), (folder / "out").read_text()) == (0, "RUNNING\n")
+    assert "token is unknown" in (folder / "refusal").read_text()
+    assert "token is unknown" in cluster.run("SLOTKEEPER_TOKEN_FILE=token squeue", folder=folder).stderr
+
+
+def test_work_has_no_id_or_capability_of_its_supervisor(cluster):
+    shown = cluster.output("slotkeeper run -- grep -E '^(Uid|Gid|CapPrm|NoNewPrivs)' /proc/self/status").split()
+    assert shown[:14] == ["Uid:", *["2001"] * 4, "Gid:", *["2001"] * 4, "CapPrm:", "0" * 16, "NoNewPrivs:", "1"]
 
 
 def test_a_script_that_cannot_open_its_output_fails_with_the_cause(cluster):
