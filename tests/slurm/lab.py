@@ -62,6 +62,7 @@ class Lab(ExitStack):
         Path("/etc/hosts").write_text("".join(f"{address} {name}\n" for name, address in hosts.items()))
         for user, number in USERS.items():
             sh(f"""echo {user}:x:{number}:{number}::{self.folder}/{user}:/bin/bash >>/etc/passwd
+                echo '{user}:*:20000::::::' >>/etc/shadow
                 echo {user}:x:{number}: >>/etc/group; install -d -o {user} -g {user} {self.folder}/{user}""")
         self.holders = {name: self.add_node(name, address) for name, address in addresses.items()}
 

@@ -98,3 +98,9 @@ def test_a_pair(cluster, slurm, options):
     if "--mem" in options:
         share = ours.amount("cpu") / theirs.amount("cpu") if "--exclusive" in options and "-cpu=" in options else scale
         assert ours.amount("mem") >= theirs.amount("mem") * share, both
+
+
+def test_the_comparison_sees_the_tasks_and_gpus_of_both(cluster, slurm):
+    for side in cluster, slurm:
+        job = Job(side, "--gpus=6 --gpus-per-task=1")
+        assert (len(job.tasks), len(job.gpus), job.amount("cpu")) == (6, 6, 6), job.text

@@ -125,6 +125,11 @@ def test_a_step_that_cannot_run_is_announced_and_fails_its_job(cluster, step, re
     assert "JobState=FAILED" in shown and remedy in shown
 
 
+def test_bash_finds_srun_after_a_script_has_replaced_its_path(cluster):
+    script = r"#!/bin/bash\nPATH=/missing; srun /bin/echo found"
+    assert cluster.output(f"printf '{script}' | sbatch -QW -o out; cat out") == "found"
+
+
 def test_a_script_and_each_task_may_use_their_own_cpus(cluster):
     script = "nproc; srun -n1 -c4 nproc; srun -n2 nproc; srun -n1 --exact nproc; sbatch -QW -c2 -o child --wrap nproc"
     assert cluster.output(f"sbatch -QW -N1 -n6 -o out --wrap '{script}'; cat out child").split() == list("643312")

@@ -300,7 +300,7 @@ impl Row {
             }
             Field::WaitedSeconds => self.waited().to_string(),
             Field::Identity(option) => identity(option, self.job.user()),
-            Field::Option(name, default) => printable(self.option(name).unwrap_or(default)),
+            Field::Option(name, default) => self.option(name).map_or(default.to_owned(), printable),
             Field::Restarts => {
                 self.attempt.as_ref().map_or(0, |own| own.attempt.saturating_sub(1)).to_string()
             }
@@ -326,7 +326,13 @@ impl Row {
             | Field::Waited
             | Field::Left => self.time(field, style),
             Field::Fixed(text) => text.to_owned(),
-            _ => or_null(printable(&self.given(field).unwrap_or_default())),
+            _ => or_null(
+                self.given(field)
+                    .filter(|text| !text.is_empty())
+                    .as_deref()
+                    .map(printable)
+                    .unwrap_or_default(),
+            ),
         }
     }
 }

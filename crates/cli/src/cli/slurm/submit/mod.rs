@@ -337,7 +337,9 @@ fn variables(given: &Given, size: &Size, name: &str, has_script: bool) -> Result
         variables.set("SLURM_NTASKS", size.tasks);
         variables.set("SLURM_NPROCS", size.tasks);
     }
-    if let Some((option, value)) = given.last_of(&["mem", "mem-per-cpu", "mem-per-gpu"]) {
+    if let Some((option, value)) = given.last_of(&["mem", "mem-per-cpu", "mem-per-gpu"])
+        && size.mebibytes.is_some()
+    {
         let unit = option.strip_prefix("mem-per-").unwrap_or("node").to_uppercase();
         variables.set(&format!("SLURM_MEM_PER_{unit}"), text::memory(value).unwrap_or(0));
     }
