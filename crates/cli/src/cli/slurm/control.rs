@@ -37,7 +37,7 @@ pub(super) const SCONTROL: Grammar = Grammar {
 
 const FILTERS: [&str; 5] = ["user", "name", "partition", "nodelist", "state"];
 /// The filters that variables such as `SCANCEL_STATE` set.
-const SCANCEL_VARIABLES: [&str; 7] = ["user", "name", "partition", "state", "account", "qos", "wckey"];
+const SCANCEL_VARIABLES: &str = "user name partition state account qos wckey";
 const CANCELS_AT_ONCE: usize = 64;
 /// The lines of `scontrol show job`.
 const JOB_LINES: [&[(&str, Field)]; 13] = [
@@ -108,9 +108,8 @@ fn check_no_filter_is_empty(given: &Given) -> Result<(), Failure> {
 }
 
 pub(super) async fn scancel(arguments: &[String], cluster: &Cluster) -> Result<ExitCode, Failure> {
-    let command_line = SCANCEL.parse(arguments)?;
-    let missing = SCANCEL_VARIABLES.into_iter().filter(|name| !command_line.has(name)).collect::<Vec<_>>();
-    let given = SCANCEL.parse_variables("SCANCEL", &missing.join(" "))?.then(command_line);
+    let given = SCANCEL.parse_variables("SCANCEL", SCANCEL_VARIABLES)?.then(SCANCEL.parse(arguments)?);
+    let given = given.with_single_values();
     if given.words.iter().any(|id| id.contains('.')) {
         return Err(unsupported("cancelling one step"));
     }

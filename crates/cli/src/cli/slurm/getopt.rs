@@ -57,6 +57,7 @@ impl Known {
 pub(super) struct Given {
     values: Vec<(&'static str, String)>,
     ignored: BTreeSet<&'static str>,
+    has_single_values: bool,
     pub(super) words: Vec<String>,
 }
 
@@ -234,8 +235,17 @@ impl Given {
             .map(|(name, value)| (*name, value.as_str()))
     }
 
+    /// Makes the last value of an option its only item, commas included, as `scancel` does.
+    pub(super) fn with_single_values(self) -> Self {
+        Self { has_single_values: true, ..self }
+    }
+
     /// The items of every occurrence of a list with commas.
     pub(super) fn list(&self, name: &str) -> Vec<String> {
+        if self.has_single_values {
+            return self.get(name).map(str::to_owned).into_iter().collect();
+        }
+
         let lists = self.values.iter().filter(|(own, _)| *own == name);
         lists.flat_map(|(_, list)| crate::slurm::hostlist::split(list)).map(str::to_owned).collect()
     }

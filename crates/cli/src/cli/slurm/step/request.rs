@@ -44,12 +44,11 @@ pub(super) fn of(given: &Given, of_job: impl Fn(&str) -> Option<String>) -> Resu
 
     let mut tasks = demand.tasks;
     let mut tasks_per_node = demand.tasks_per_node;
-    // With fewer machines than the job, its tasks for each machine say more than its total.
-    if tasks.or(tasks_per_node).is_none() && (nodes.is_some() || !required.is_empty()) {
-        tasks_per_node = inherited("SLURM_NTASKS_PER_NODE");
-    }
     if tasks.or(tasks_per_node).is_none() {
         tasks = inherited("SLURM_NTASKS");
+    }
+    if tasks.or(tasks_per_node).is_none() {
+        tasks_per_node = demand.implied_tasks_per_node;
     }
 
     let named_binding = given.get("gpu-bind").map(str::to_owned).or_else(|| of_job("SLURM_GPU_BIND"));

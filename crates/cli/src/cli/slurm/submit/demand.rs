@@ -14,6 +14,8 @@ pub(in crate::cli::slurm) struct Demand {
     pub(in crate::cli::slurm) nodes: Option<RangeInclusive<u32>>,
     pub(in crate::cli::slurm) tasks: Option<u32>,
     pub(in crate::cli::slurm) tasks_per_node: Option<u32>,
+    /// For a job, or for a step that inherits no number of tasks.
+    pub(in crate::cli::slurm) implied_tasks_per_node: Option<u32>,
     pub(in crate::cli::slurm) memory: Option<Memory>,
     /// Each must hold.
     pub(in crate::cli::slurm) gpus: Vec<Gpus>,
@@ -105,13 +107,13 @@ impl Demand {
         if has_fixed_nodes && !demand.names_tasks() {
             let of_gpus =
                 per_task.map(|each| per_node.and_then(|all| all.checked_div(each)).unwrap_or(1).max(1));
-            demand.tasks_per_node = of_gpus.or(demand.machine_cpus);
+            demand.implied_tasks_per_node = of_gpus.or(demand.machine_cpus);
         }
         Ok(demand)
     }
 
     pub(super) fn names_tasks(&self) -> bool {
-        self.tasks.is_some() || self.tasks_per_node.is_some()
+        self.tasks.or(self.tasks_per_node).or(self.implied_tasks_per_node).is_some()
     }
 
     pub(super) fn total_gpus(&self) -> Option<u32> {

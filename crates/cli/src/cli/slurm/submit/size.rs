@@ -117,17 +117,20 @@ impl Size {
             }
         }
 
-        if takes_whole_machines(given) || demand.machine_cpus > Some(1) {
-            return Err(
-                unavailable(given).with_hint("all nodes of a job have one size; `sinfo -Nl` lists the sizes")
-            );
+        let may_span = least < most && count(machines) > 1;
+        if takes_whole_machines(given) || demand.machine_cpus > Some(1) || may_span {
+            return Err(unavailable(given).with_hint(
+                "a job's nodes have one size; `sinfo -N -o '%N %c %m %G %f'` lists sizes and labels",
+            ));
         }
         // If it does not fit, the server says why.
         Self::on(least, given, demand)
     }
 
     fn on(nodes: u32, given: &Given, demand: &Demand) -> Result<Self, Failure> {
-        let tasks = demand.tasks.unwrap_or(nodes.saturating_mul(demand.tasks_per_node.unwrap_or(1)));
+        let tasks = demand.tasks.unwrap_or(
+            nodes.saturating_mul(demand.tasks_per_node.or(demand.implied_tasks_per_node).unwrap_or(1)),
+        );
         let tasks_on_node = tasks.div_ceil(nodes);
         let gpus = demand.gpus.iter().map(|gpus| gpus.on_node(nodes, tasks_on_node)).max().unwrap_or(0);
 
@@ -175,7 +178,7 @@ impl Size {
         let sizes = by_size.values().map(|equal| self.whole(demand, equal, machines));
         let in_service = || machines.iter().filter(|machine| machine.is_active() || machine.is_pool());
         sizes
-            .filter(|size| size.fits_on(machines))
+            .filter(|size| size.fits_on(machines) && machines.iter().all(|machine| !size.is_part_of(machine)))
             .min_by_key(|size| (!size.is_free_on(machines), !size.fits_on(in_service())))
     }
 
@@ -200,6 +203,11 @@ impl Size {
             && self.gpus <= machine.gpus
             && self.mebibytes.unwrap_or(0) <= machine.memory_bytes >> 20
             && self.constraint.as_ref().is_none_or(|constraint| machine.satisfies(constraint))
+    }
+
+    /// No constraint keeps a job off a larger machine that lacks the label of its size.
+    fn is_part_of(&self, machine: &Machine) -> bool {
+        self.fits(machine) && (self.cpus, self.gpus) != (machine.cpus, machine.gpus)
     }
 
     pub(super) fn fits_on<'a>(&self, machines: impl IntoIterator<Item = &'a Machine>) -> bool {
@@ -239,7 +247,7 @@ mod tests {
             ("-n6 --ntasks-per-node=2", (3, 6, 2, None, 0)),
             ("--gpus=4", (2, 2, 1, None, 2)),
             ("--gres=gpu:a100:2 --cpus-per-gpu=3", (1, 1, 6, None, 2)),
-            ("--exclusive", (1, 1, 4, None, 2)),
+            ("--exclusive", (1, 1, 8, None, 2)),
             ("--exclusive -c5 --mem-per-cpu=100", (1, 1, 8, Some(800), 2)),
             ("--gpus=4 --gpus-per-task=1", (2, 4, 2, None, 2)),
             ("--gpus=3 --gpus-per-node=1", (3, 3, 1, None, 1)),
