@@ -10,7 +10,7 @@ declare -A SIMULATIONS=(
 )
 
 # The steps that use nothing of `build-tests`, so that their pass counts without it.
-SOURCE_ONLY=(format scripts lint-flink lint-webhook lint-yarn dependencies package verify-packages lint lint-more documentation)
+SOURCE_ONLY=(format scripts manual lint-flink lint-webhook lint-yarn dependencies package verify-packages lint lint-more documentation)
 
 # Runs a test command with the seed and the counts of this tier.
 seeded() { env SLOTKEEPER_FIRST_SEED="$CI_SEED" ${COUNTS[@]+"${COUNTS[@]}"} "$@"; }
@@ -122,6 +122,14 @@ step_scripts() {
   shellcheck deploy/debian/{postinst,prerm,postrm} chaos/everything/task.sh examples/training/*.sh
   shellcheck --external-sources --check-sourced .ci/run .ci/full .ci/test-driver
   .ci/test-driver
+}
+
+step_manual() {
+  if ! command -v micromamba >/dev/null; then
+    not_done MANUAL "mdBook is installed with micromamba, which is missing; the book was not built"
+    return
+  fi
+  tests/manual/run
 }
 
 step_lint-flink() { tests/flink/lint; }
