@@ -143,3 +143,17 @@ async fn a_missing_program_fails_the_start_and_leaves_nothing() {
     assert_mentions(error, &["missing cannot be started", "No such file"]);
     assert_eq!(fs::read_dir(bench.path("state").join(&bench.cluster)).unwrap().count(), 0);
 }
+
+#[tokio::test]
+async fn other_users_pass_through_the_folders_and_read_no_file() {
+    let bench = bench();
+    let worker = bench.worker(0);
+    bench.provider().start(&bench.cluster, &worker).await.unwrap();
+
+    let folder = bench.path("state").join(&bench.cluster).join(&worker.worker_id);
+    let paths =
+        [folder.join(".."), folder.join("work"), folder.join("stderr"), folder.with_extension("process")];
+    let of_others = paths.map(|path| std::os::unix::fs::MetadataExt::mode(&path.metadata().unwrap()) & 0o007);
+    bench.provider().stop(&bench.cluster, &worker.worker_id).await.unwrap();
+    assert_eq!(of_others, [1, 1, 0, 0]);
+}

@@ -9,7 +9,7 @@ mod record;
 use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -94,10 +94,15 @@ fn launch(lock: Lock, folder: &Path, mut command: Command) -> io::Result<()> {
     if Record::read(lock.path())?.is_some() {
         return Ok(());
     }
-    let spawned = fs::create_dir_all(folder.join("work")).and_then(|()| {
-        command.stdout(File::create(folder.join("stdout"))?).stderr(File::create(folder.join("stderr"))?);
-        lock.spawn(command)
-    });
+
+    // Work of another user passes through these folders, and must not read the agent's log.
+    let log =
+        |name| File::options().write(true).create(true).truncate(true).mode(0o600).open(folder.join(name));
+    let spawned =
+        fs::DirBuilder::new().recursive(true).mode(0o711).create(folder.join("work")).and_then(|()| {
+            command.stdout(log("stdout")?).stderr(log("stderr")?);
+            lock.spawn(command)
+        });
     if spawned.is_err() {
         remove(lock, folder)?;
     }
@@ -165,7 +170,7 @@ impl Provider for Processes {
         let cluster_folder = self.work_dir.join(cluster);
         let folder = cluster_folder.join(&worker.worker_id);
         let unusable = format!("{} cannot be used", cluster_folder.display());
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&cluster_folder).context(&unusable)?;
+        fs::DirBuilder::new().recursive(true).mode(0o711).create(&cluster_folder).context(&unusable)?;
         let lock = Lock::take(folder.with_extension(RECORD_EXTENSION), true).await.context(&unusable)?;
         let command = self.command(&folder, worker);
         let launched = blocking(move || launch(lock, &folder, command)).await;

@@ -6,7 +6,7 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, IoSlice, Write};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt as _};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
@@ -35,7 +35,7 @@ impl Lock {
     /// Polls, so that a dropped call leaves no thread waiting for a server that hangs.
     pub(super) async fn take(path: PathBuf, create: bool) -> io::Result<Self> {
         loop {
-            let file = File::options().append(true).create(create).open(&path)?;
+            let file = File::options().append(true).create(create).mode(0o600).open(&path)?;
             match file.try_lock() {
                 Ok(()) if file.metadata()?.nlink() > 0 => return Ok(Self { file, path }),
                 // Removed by the holder before.
