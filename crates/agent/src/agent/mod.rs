@@ -42,6 +42,6 @@ pub use launch::inherited::{raise_open_files, raise_open_files_for};
 pub use launch::{AMD_VISIBLE_GPUS, VISIBLE_GPUS, gpu_count};
 pub use launch::{LaunchConfig, LaunchSetupError, Launcher};
 pub use launch::{Launchers, Supervision, Supervisor, has_had_agent, prepare_cgroups, spawn_supervisor};
-pub(crate) use launch::{signal_named, until_answered, with_socket};
+pub(crate) use launch::{TERMINATION_MESSAGE_FILE, signal_named, until_answered, with_socket};
 pub use view::{AgentState, AgentView, SlotState, SlotView};
 pub use work::{StopReason, Work};

@@ -6,9 +6,6 @@ use serde::{Deserialize, Serialize};
 use super::protocol::Status;
 use crate::api::attempts::TERMINATION_MESSAGE_BYTES_MAX;
 
-/// In the slot's scratch directory.
-pub(crate) const STEPS_FILE: &str = ".slurm-steps";
-
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StepRecord {

@@ -1,4 +1,4 @@
-//! `OMP_NUM_THREADS`. A slot has a CPU quota and no affinity, so programs learn their CPUs from this variable.
+//! `OMP_NUM_THREADS`. A slot has a CPU quota and no affinity, so programs learn their CPUs from it.
 //! A value that Slotkeeper has set belongs to one script or task. Only the user's own is inherited.
 
 use super::description::Variables;

@@ -64,7 +64,7 @@ impl<'a> LaunchTerms<&'a Variables> {
         self.0.contains_key(WANTS_TOKEN)
     }
 
-    /// Whether the cluster stores that token only at its first use. An agent of release 0.4 stores it at once.
+    /// Whether the cluster stores that token only at its first use. Agents of 0.4 store it at once.
     pub fn defers_token(&self) -> bool {
         self.0.get(WANTS_TOKEN).is_some_and(|value| value == ON_FIRST_USE)
     }

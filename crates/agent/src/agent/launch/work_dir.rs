@@ -49,6 +49,8 @@ use super::user::{self, User, owned_bytes, remove_owned};
 use crate::api::ids::TaskManagerSession;
 use crate::files::{remove_tree, tree_bytes};
 
+/// In `scratch`.
+pub(crate) const TERMINATION_MESSAGE_FILE: &str = ".termination-message";
 const OPEN: &str = "open";
 const RUNNING: &str = "running";
 const EXIT: &str = "exit";

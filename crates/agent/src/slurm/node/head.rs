@@ -11,14 +11,14 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tokio::sync::Notify;
 
-use super::super::accounting::{STEPS_FILE, StepRecord, Steps};
+use super::super::accounting::{StepRecord, Steps};
 use super::super::description::Variables;
 use super::super::link::Link;
 use super::super::protocol::{Machine, Message, Part, Status, Step, StepRequest, spread};
 use super::super::{hostlist, text, variable};
 use super::layout::{Room, Shape};
 use super::{Node, script};
-use crate::agent::VISIBLE_GPUS;
+use crate::agent::{TERMINATION_MESSAGE_FILE, VISIBLE_GPUS};
 use crate::api::allocations::Allocation;
 use crate::slurm::SlurmError;
 use crate::terminal::printable;
@@ -168,10 +168,10 @@ impl Head {
     }
 
     fn store_record(&self, node: &Node) {
-        let draft = node.folder.join(STEPS_FILE);
+        let draft = node.folder.join(TERMINATION_MESSAGE_FILE);
         // After a failed write the file is cut short, which `sacct` reports.
         let _ = std::fs::write(&draft, self.record.borrow_mut().bounded_text());
-        let _ = std::fs::rename(draft, node.folder.with_file_name(STEPS_FILE));
+        let _ = std::fs::rename(draft, node.folder.with_file_name(TERMINATION_MESSAGE_FILE));
     }
 
     fn rooms(&self, node: &Node, overlaps: bool) -> Vec<Room> {

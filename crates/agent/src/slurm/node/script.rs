@@ -17,7 +17,7 @@ const NOT_FOUND_HANDLER: (&str, &str) = (
     "BASH_FUNC_command_not_found_handle%%",
     r#"() { local own="${SLOTKEEPER_SCRATCH_DIR-}/slurm/bin/$1"; [ ! -f "$own" ] || exec "$own" "${@:2}"; echo "$0: line $BASH_LINENO: $1: command not found" >&2; return 127; }"#,
 );
-/// Runs the user's login shell. A profile may print, or leave processes behind, so the variables go to a file.
+/// Runs the user's login shell. A profile may print, so the variables go to a file.
 const LOG_IN: &str = r#"SHELL=$(getent passwd "$(id -u)" | cut -d: -f7)
 case $SHELL in */bash | */zsh | */ksh | */sh) ;; *) SHELL=$(command -v bash || echo /bin/sh) ;; esac
 export SHELL; cd; exec "$SHELL" -l -c '/usr/bin/env -0 >|"$0"' "$0""#;

@@ -20,13 +20,12 @@ use crate::agent::launch::cgroup::Cgroup;
 use crate::agent::launch::protocol::{End, EndDetails, Notice, Plan};
 use crate::agent::launch::tree::{KILL_TIMEOUT, Tree};
 use crate::agent::launch::user::remove_owned;
-use crate::agent::launch::work_dir::{AllocationDir, Processes, boot_id};
+use crate::agent::launch::work_dir::{AllocationDir, Processes, TERMINATION_MESSAGE_FILE, boot_id};
 use crate::api::attempts::TERMINATION_MESSAGE_BYTES_MAX;
 use crate::api::attempts::{LEFT_PROCESSES, StoppedBy};
 use crate::api::launch::Exit;
+use crate::api::launch_terms::LaunchTerms;
 use crate::api::stop::StopNotice;
-use crate::slurm::accounting::STEPS_FILE;
-use crate::slurm::description::PACKED_VARIABLES;
 
 const STDERR_WITHHELD: &str = "slotkeeper: this launcher has secrets; see `slotkeeper logs --stderr`\n";
 
@@ -131,12 +130,13 @@ impl Job {
         Ok((end, details))
     }
 
-    /// The first node of a Slurm job leaves its steps in a file, so that they outlast a kill.
+    /// The first node of a Slurm job leaves its steps in a file, so that they outlast a kill. Such a job asks
+    /// for a token, so other work is spared the look.
     fn termination_message(&self) -> Option<String> {
-        if !self.plan.env.contains_key(PACKED_VARIABLES) || self.plan.container.is_some() {
+        if !LaunchTerms(&self.plan.env).wants_token() || self.plan.container.is_some() {
             return None;
         }
-        self.dir.read_scratch(STEPS_FILE, TERMINATION_MESSAGE_BYTES_MAX)
+        self.dir.read_scratch(TERMINATION_MESSAGE_FILE, TERMINATION_MESSAGE_BYTES_MAX)
     }
 
     fn export_results(&self, slot: &Slot) {

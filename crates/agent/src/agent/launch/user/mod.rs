@@ -25,7 +25,7 @@ pub(super) use self::rights::{drop_capabilities, restore_dumpable, was_dumpable}
 use super::account::Account;
 use crate::files::{remove_tree, tree_bytes};
 
-/// The file in an allocation's directory that holds the work's user. The way to its files can need the groups.
+/// The file in an allocation's directory that holds the work's user. Its files can need the groups.
 pub(super) const RECORD: &str = "user";
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

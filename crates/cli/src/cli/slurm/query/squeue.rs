@@ -198,7 +198,7 @@ pub(in crate::cli::slurm) async fn run(arguments: &[String], cluster: &Cluster) 
         if given.has("long") && !given.has("noheader") { text::date_line() } else { String::new() };
     text += &format.header(&given);
     for row in &rows {
-        // In Slurm the last task has its array's id. Open OnDemand asks for that id, and looks for such a row.
+        // In Slurm the last task has its array's id. Open OnDemand looks for such a row.
         let id = row.job.listed.job_id.as_str();
         let has_array_id =
             matches!(&ids[..], [only] if only == id) && last_index.is_some_and(|last| row.tasks == [last]);
