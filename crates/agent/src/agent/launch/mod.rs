@@ -414,6 +414,7 @@ impl Hooks for Launches {
             Progress::Stuck(problem) => Err(HookFailure(problem)),
             _ => {
                 self.table.remove(id);
+                self.results.exited(id);
                 locked(&self.unsettled).insert(id);
                 Ok(())
             }

@@ -18,7 +18,7 @@ use std::io;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -40,6 +40,8 @@ use crate::logging::warn;
 /// The pause between two looks at the log grows between these, while a question waits for output.
 const LOOK_PAUSE_MIN: Duration = Duration::from_millis(2);
 const LOOK_PAUSE_MAX: Duration = Duration::from_millis(40);
+/// A reader that falls further behind looks at its log again.
+const EXITS_MAX: usize = 256;
 /// How long a start waits for the removal of old results, and how often it looks.
 const ROOM_WAIT_MAX: Duration = Duration::from_secs(5);
 const ROOM_PAUSE: Duration = Duration::from_millis(10);
@@ -53,6 +55,8 @@ pub(in crate::agent) struct Results {
     uploads: Arc<Uploads>,
     chores: mpsc::Sender<Chore>,
     is_loaded: watch::Receiver<bool>,
+    /// The processes that have just ended.
+    exits: broadcast::Sender<Uuid>,
     messages: tokio::sync::mpsc::Sender<Message>,
 }
 
@@ -79,8 +83,16 @@ impl Results {
             loaded.send_replace(true);
             retention.run(&inbox);
         })?;
-        let results =
-            Self { work_dir: work_dir.clone(), catalog, disk, uploads, chores, is_loaded, messages };
+        let results = Self {
+            work_dir: work_dir.clone(),
+            catalog,
+            disk,
+            uploads,
+            chores,
+            is_loaded,
+            messages,
+            exits: broadcast::Sender::new(EXITS_MAX),
+        };
         if let Some(cause) = results.unfit_cause() {
             warn!("{cause}");
         }
@@ -116,6 +128,11 @@ impl Results {
         }
     }
 
+    /// Wakes the readers of its logs.
+    pub(super) fn exited(&self, id: Uuid) {
+        let _no_reader = self.exits.send(id);
+    }
+
     /// The cluster has ended this allocation. The oldest must come first.
     pub(super) fn ended(&self, id: Uuid) {
         self.disk.set_exhausted(false);
@@ -134,6 +151,7 @@ impl Results {
         let deadline = Instant::now() + question.wait();
         let _ = self.is_loaded.wait_for(|is_loaded| *is_loaded).await.is_ok();
         let mut pause = LOOK_PAUSE_MIN;
+        let mut exits = self.exits.subscribe();
         loop {
             let (this, asked) = (self.clone(), question.clone());
             let looked = tokio::task::spawn_blocking(move || this.look(&asked)).await;
@@ -150,7 +168,10 @@ impl Results {
                 (Finding::Missing, _) => {}
                 _ => return finding,
             }
-            tokio::time::sleep(pause).await;
+
+            let is_of_other = |exited| !matches!(question.topic, Topic::Log { id, .. } if id.0 == exited);
+            let own_exit = async { while exits.recv().await.is_ok_and(is_of_other) {} };
+            let _either_way = tokio::time::timeout(pause, own_exit).await;
             pause = (pause + pause / 2).min(LOOK_PAUSE_MAX);
         }
     }
