@@ -106,6 +106,7 @@ impl SessionLoop {
                 // The select below goes on at once, so other tasks have their turn here.
                 tokio::task::yield_now().await;
             }
+            let until_round = pause.map(|pause| pause.max(self.deciding.throttle.sleep_min()));
             let wake = tokio::select! {
                 biased;
                 () = stop.cancelled() => Wake::Over(SessionEnd::Stopping),
@@ -119,7 +120,7 @@ impl SessionLoop {
                 _ = ticks.tick() => Wake::Tick,
                 // A timer that is due during a pause would wake the loop again and again.
                 () = sleep(until_date), if has_slot && pause.is_none() => Wake::Arrival,
-                () = sleep(pause), if pause.is_some() => Wake::Arrival,
+                () = sleep(until_round), if pause.is_some() => Wake::Arrival,
                 // Between two steps through a backlog, a new request must not wait for the timer.
                 () = inbox.arrival(), if has_slot && pause.is_none_or(|pause| pause.is_zero()) => Wake::Arrival,
             };

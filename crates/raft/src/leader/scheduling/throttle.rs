@@ -40,6 +40,12 @@ impl Throttle {
         }
     }
 
+    /// The shortest sleep between two rounds. A pass that is behind waits for time to pass, and a sleep of
+    /// zero ends at once if the clock is exactly on a tick of the timer.
+    pub(crate) fn sleep_min(&self) -> Duration {
+        if self.is_behind() { Duration::from_micros(1) } else { Duration::ZERO }
+    }
+
     /// A turn has ended before the pass did. `delay` is its longest try, if a caller had to wait.
     pub(super) fn note_unfinished(&mut self, now: Instant, delay: Option<Duration>) {
         self.resumes_at = Some(now + (delay.unwrap_or_default() * PAUSE_PER_TRY).min(PAUSE_MAX));
