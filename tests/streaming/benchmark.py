@@ -14,6 +14,8 @@ from production import CONFIG, JVM, S3_VARIABLES, Systems, Traffic, prepared, s3
 EVENTS = ("kill_jobmanager", "kill_taskmanager", "upgrade")
 KEYS = 5000
 MEMORY = {"taskmanager.memory.managed.size": "256m"}
+# Flink's scripts would pass these.
+OPENS = [f"--add-opens=java.base/java.{name}=ALL-UNNAMED" for name in ("lang", "io", "nio", "net", "util", "util.concurrent")]
 
 
 class OnSlotkeeper:
@@ -54,7 +56,8 @@ class OnZooKeeper(Standalone):
         if "jobmanager" in name:
             command[classes + 1] = "org.apache.flink.container.entrypoint.StandaloneApplicationClusterEntryPoint"
             command += ["--job-classname", "Counts", *self.words]
-        self.sandbox.start(name, ["java", *JVM.split(), *command[1:]], env=os.environ | self.variables, cwd=self.sandbox.folder)
+        command[1:1] = [*JVM.split(), *OPENS]
+        self.sandbox.start(name, command, env=os.environ | self.variables, cwd=self.sandbox.folder)
 
     def kill_jobmanager(self) -> None:
         leader = self.leader()
