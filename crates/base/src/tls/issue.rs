@@ -139,10 +139,7 @@ mod tests {
         let [old, new] = [old, new].map(|issued| load(folder.path(), &issued));
         for (from, to) in [(&old, &new), (&new, &old)] {
             let (near, far) = tokio::io::duplex(1 << 16);
-            let (stream, _) =
-                tokio::try_join!(from.connect_peer("host:2", near), to.accept_peer(far)).unwrap();
-            let group = stream.get_ref().1.negotiated_key_exchange_group().unwrap();
-            assert_eq!(group.name(), rustls::NamedGroup::X25519);
+            tokio::try_join!(from.connect_peer("host:2", near), to.accept_peer(far)).unwrap();
         }
     }
 }

@@ -250,10 +250,7 @@ impl ServerTls {
     reason = "the Kubernetes client uses ring too, and the other provider adds a large C build"
 )]
 pub fn provider() -> Arc<CryptoProvider> {
-    let mut provider = rustls::crypto::ring::default_provider();
-    // A client proposes its first group. P-384 would add 4 ms to each command.
-    provider.kx_groups.sort_by_key(|group| group.name() != rustls::NamedGroup::X25519);
-    Arc::new(provider)
+    Arc::new(rustls::crypto::ring::default_provider())
 }
 
 fn server_builder() -> ConfigBuilder<ServerConfig, WantsVerifier> {
