@@ -10,6 +10,7 @@ mod claims;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use slotkeeper_model::domain::capacity::Availability;
 use slotkeeper_model::domain::quota::LimitKind;
 use slotkeeper_model::domain::testing::{Operation, Round, Step, apply_step};
 use slotkeeper_model::domain::*;
@@ -230,7 +231,7 @@ impl Rules {
         if line.requirement.min > 0 && !is_whole(job) && job.requirements.len() > 1 {
             return;
         }
-        let shape = &state.indexes().capacity().seat(&fulfil.placements[0].task_manager).unwrap().shape;
+        let worker = &fulfil.placements[0].task_manager;
         for pending in state.indexes().pending() {
             let rival = job_of(state, &pending.job);
             let (other, wanted) =
@@ -240,8 +241,8 @@ impl Rules {
                 && (wanted.min == 0 || is_whole(rival))
                 && wanted.rules.constraints.is_empty()
                 && !has_devices(wanted)
-                && shape.slots_possible(wanted.profile.as_ref()) > 0
-                && room(state, rival, wanted.profile.as_ref()) > 0;
+                && room_on(state, worker, wanted) > 0
+                && room(state, rival, wanted) > 0;
             if !competes {
                 continue;
             }
@@ -400,10 +401,10 @@ impl Rules {
     /// P2: without any one victim, or gang of victims, the asker would get less.
     fn check_need(&mut self, state: &State, id: &JobId, units: &[Vec<AllocationId>]) {
         let job = job_of(state, id);
-        let Some(profile) = only_profile(job) else { return };
+        let Some(wanted) = only_kind(job) else { return };
         let others = || state.jobs().iter().filter(|(other, _)| *other != id);
         // An earlier asker claims free room along with that of its victims.
-        let has_free_room = room(state, job, profile) > 0;
+        let has_free_room = room(state, job, wanted) > 0;
         let takes_room = |other| {
             self.claims.may_keep_free_room(state, other)
                 || (has_free_room && self.claims.may_claim(state, other))
@@ -420,7 +421,7 @@ impl Rules {
         let gain = |spared: Option<usize>| {
             let ending = units.iter().enumerate().filter(|(index, _)| Some(*index) != spared);
             let state = without(state, ending.flat_map(|(_, unit)| unit).chain(&earlier));
-            room(&state, job_of(&state, id), profile).min(job.pending())
+            room(&state, job_of(&state, id), wanted).min(job.pending())
         };
         let with_all = gain(None);
         // It may also need what the victims of an earlier asker leave over.
@@ -447,8 +448,8 @@ pub fn deadlocked_gangs(state: &State) -> Option<(&JobId, &JobId)> {
     let needs = |id: &JobId, other: &Job| {
         let job = job_of(state, id);
         let lacks: u64 = job.requirements.values().map(|line| u64::from(line.below_minimum())).sum();
-        only_profile(job).is_some_and(|profile| {
-            room(state, job, profile) < lacks && room(&without(state, gang(other)), job, profile) >= lacks
+        only_kind(job).is_some_and(|wanted| {
+            room(state, job, wanted) < lacks && room(&without(state, gang(other)), job, wanted) >= lacks
         })
     };
     let broken: Vec<_> = state.jobs().iter().filter(|(_, job)| is_broken(job)).collect();
@@ -505,13 +506,17 @@ fn is_broken(job: &Job) -> bool {
     !is_whole(job) && gang(job).next().is_some()
 }
 
-/// The profile of all slots that the job lacks, if they have one and may be anywhere.
-fn only_profile(job: &Job) -> Option<Option<&ResourceProfile>> {
+/// A requirement that stands for all slots that the job lacks, if they are alike and have no constraint.
+fn only_kind(job: &Job) -> Option<&Requirement> {
     let short = || job.requirements.values().filter(|line| line.pending() > 0).map(|line| &line.requirement);
     let first = short().next()?;
-    short()
-        .all(|line| line.profile == first.profile && line.rules.constraints.is_empty() && !has_devices(line))
-        .then_some(first.profile.as_ref())
+    let are_alike = short().all(|line| line.profile == first.profile && launcher(line) == launcher(first));
+    let are_unconstrained = short().all(|line| line.rules.constraints.is_empty() && !has_devices(line));
+    (are_alike && are_unconstrained).then_some(first)
+}
+
+fn launcher(line: &Requirement) -> Option<&Name> {
+    Some(&line.work.as_ref()?.launch.as_ref()?.launcher)
 }
 
 fn has_devices(line: &slotkeeper_model::domain::Requirement) -> bool {
@@ -578,14 +583,27 @@ fn rank(state: &State, name: &QueueName) -> (bool, u128) {
     }
 }
 
-/// How many slots of `profile` the fleet and the job's queues have room for.
-fn room(state: &State, job: &Job, profile: Option<&ResourceProfile>) -> u64 {
-    let each = profile.cloned().unwrap_or_default();
+/// How many slots of `wanted` the fleet and the job's queues have room for.
+fn room(state: &State, job: &Job, wanted: &Requirement) -> u64 {
+    let each = wanted.profile.clone().unwrap_or_default();
     let quota = state
         .headrooms(job)
         .into_iter()
         .filter_map(|limit| limit.left.checked_div(each.amount(&limit.resource)));
-    quota.fold(state.indexes().capacity().slots_possible(profile, u32::MAX).into(), u64::min)
+    quota.fold(state.task_managers().keys().map(|id| room_on(state, id, wanted)).sum(), u64::min)
+}
+
+/// How many slots of `wanted` one TaskManager has room for. None fit if it lacks their launcher.
+fn room_on(state: &State, id: &TaskManagerId, wanted: &Requirement) -> u64 {
+    let capabilities = state.task_managers().get(id).unwrap().status.capabilities.as_ref();
+    let has_launcher =
+        launcher(wanted).is_none_or(|name| capabilities.is_some_and(|own| own.launchers.contains(name)));
+    match state.indexes().capacity().seat(id) {
+        Some(seat) if has_launcher && seat.standing == Availability::Active => {
+            seat.shape.slots_possible(wanted.profile.as_ref()).into()
+        }
+        _ => 0,
+    }
 }
 
 /// The rules count the room of all machines.
