@@ -2,22 +2,10 @@
 //!
 //! Exit status: 0 pass, 1 violation, 2 invalid run (which is not a pass).
 
-// The tests use more of it than the measurement does.
-#[allow(dead_code)]
-mod cluster;
-mod control_group;
 mod failover_time;
-mod faketime;
 mod hand_over;
-mod history;
-mod http;
 mod linear;
-mod processes;
 mod storm;
-mod strace;
-mod task_managers;
-mod verdict;
-mod workload;
 
 use std::io::{IsTerminal, Write};
 use std::path::PathBuf;
@@ -27,6 +15,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clap::{Parser, Subcommand, ValueEnum};
+use slotkeeper_testkit::{
+    cluster, control_group, faketime, history, http, processes, strace, task_managers, verdict, workload,
+};
 use tokio::signal::unix::{Signal, SignalKind};
 
 use crate::failover_time::Ending;

@@ -4,11 +4,4 @@ mod autoscaler;
 mod domain;
 mod leader;
 
-#[path = "support/commit.rs"]
-#[allow(dead_code)]
-mod commit;
-#[path = "support/repeat.rs"]
-#[allow(dead_code)]
-mod repeat;
-
-use slotkeeper_testkit::{level_2, level_3, pools, support, tokens};
+use slotkeeper_testkit::{level_2, level_3, pools, repeat, support, tokens};

@@ -7,14 +7,4 @@ mod http;
 mod providers;
 mod storage;
 
-#[path = "support/commit.rs"]
-#[allow(dead_code)]
-mod commit;
-#[path = "support/directories.rs"]
-#[allow(dead_code)]
-mod directories;
-#[path = "support/repeat.rs"]
-#[allow(dead_code)]
-mod repeat;
-
-use slotkeeper_testkit::scripted_server;
+use slotkeeper_testkit::{directories, repeat, scripted_server};

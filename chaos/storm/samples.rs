@@ -1,4 +1,4 @@
-//! Samples every server's resource use once a second. `chaos/processes.rs` defines the limits.
+//! Samples every server's resource use once a second. The harness's `processes` has the limits.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use serde_json::Value;
 use slotkeeper::agent::{CommandHooks, Hooks, StopReason, Work};
+use slotkeeper_testkit::wait::eventually;
 
-use super::stage::{allocation, until};
+use super::stage::allocation;
 
 fn work() -> Work {
     Work::from(&serde_json::from_value(allocation(9, 3)).unwrap())
@@ -92,7 +93,7 @@ async fn a_start_that_is_broken_off_is_killed_with_everything_it_started() {
     let command = format!("while :; do echo x >> {}; sleep 0.02; done & wait", alive.display());
     let hooks = Arc::new(hooks(&command, "true", PATIENT));
     let start = tokio::spawn(async move { hooks.start(&work()).await });
-    until("it writes", || !read(&alive).is_empty()).await;
+    eventually("it writes", async || !read(&alive).is_empty()).await;
     start.abort();
     assert!(start.await.unwrap_err().is_cancelled());
     assert_nothing_writes(&alive).await;
@@ -111,7 +112,7 @@ async fn work_that_a_good_command_leaves_running_goes_on_until_it_is_stopped() {
     let hooks = hooks(&start, &stop, PATIENT);
     hooks.start(&work()).await.unwrap();
     let seen = read(&alive).len();
-    until("it goes on", || read(&alive).len() > seen + 4).await;
+    eventually("it goes on", async || read(&alive).len() > seen + 4).await;
     hooks.stop(&work(), StopReason::Withdrawn).await.unwrap();
     assert_nothing_writes(&alive).await;
 }

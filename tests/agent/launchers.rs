@@ -6,8 +6,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use slotkeeper::agent::{Agent, AgentEnd, AgentHandle, LaunchConfig, Launcher};
 use slotkeeper::api::ids::Name;
+use slotkeeper_testkit::wait::eventually;
 
-use super::stage::{LEASE, Mood, Stage, allocation, id, running, until};
+use super::stage::{LEASE, Mood, Stage, allocation, id, running};
 
 /// Longer than any test may take, so a process that ends was not killed by the end of its grace.
 const ENDLESS: Duration = Duration::from_secs(3600);
@@ -60,13 +61,13 @@ impl Machine {
     }
 
     async fn exit(&self, number: u64) -> Value {
-        until("the exit is reported", || self.stage.exit(number).is_some()).await;
+        eventually("the exit is reported", async || self.stage.exit(number).is_some()).await;
         self.stage.exit(number).unwrap()
     }
 
     /// The processes of `STUBBORN_TREE` in allocation 1, once all run.
     async fn tree(&self) -> Vec<String> {
-        until("the tree runs", || {
+        eventually("the tree runs", async || {
             self.read(1, "work/pids").lines().count() == 3 && running(&self.agent.view()) == 1
         })
         .await;
@@ -96,7 +97,7 @@ async fn arguments_stay_data_and_the_environment_is_clean() {
         assert!(environment.lines().any(|seen| seen == line), "{line}: {environment}");
     }
     assert!(!environment.contains("CARGO_"), "{environment}");
-    until("other work goes to the hooks", || machine.stage.hooks.calls() == ["start 2"]).await;
+    eventually("other work goes to the hooks", async || machine.stage.hooks.calls() == ["start 2"]).await;
     assert_eq!(machine.stage.server.asked()[0].body["launchers"], json!(["sh"]));
 }
 
@@ -110,7 +111,7 @@ async fn what_the_owner_has_not_allowed_does_not_start() {
     let allocations = launches.iter().zip(1..).map(|((launch, _), number)| launched(number, launch.clone()));
     let machine = Machine::with(allocations.collect(), ENDLESS).await;
     for ((_, cause), number) in launches.iter().zip(1..) {
-        until("the failure is reported", || machine.stage.failure(number).is_some()).await;
+        eventually("the failure is reported", async || machine.stage.failure(number).is_some()).await;
         assert!(machine.stage.failure(number).unwrap().contains(cause), "{cause}");
         assert!(!machine.path(number, "").exists());
     }
@@ -142,7 +143,7 @@ async fn only_the_newest_directories_of_ended_allocations_are_kept() {
     }
     assert!(machine.path(1, "").exists(), "the cluster has ended only two allocations");
     machine.stage.assign(vec![]);
-    until("the oldest is removed", || !machine.path(1, "").exists()).await;
+    eventually("the oldest is removed", async || !machine.path(1, "").exists()).await;
     assert!(machine.path(2, "").exists() && machine.path(3, "").exists() && foreign.exists());
 }
 
@@ -151,9 +152,9 @@ async fn a_stop_sends_sigterm_and_waits_for_the_whole_tree() {
     let child = "trap 'sleep 0.1; echo child >> log; exit' TERM; echo up >> log; sleep 300 & wait";
     let launch = json!({"launcher": "sh", "args": ["setsid sh -c \"$0\" & wait", child]});
     let machine = Machine::with(vec![launched(1, launch)], ENDLESS).await;
-    until("it runs", || machine.read(1, "work/log") == "up\n").await;
+    eventually("it runs", async || machine.read(1, "work/log") == "up\n").await;
     machine.stage.assign(vec![]);
-    until("it has ended", || machine.path(1, "ended").exists()).await;
+    eventually("it has ended", async || machine.path(1, "ended").exists()).await;
     assert_eq!(machine.read(1, "work/log"), "up\nchild\n");
     assert_eq!(machine.stage.exit(1), None);
 }
@@ -173,12 +174,12 @@ async fn a_lost_lease_ends_the_grace() {
         let pids = machine.tree().await;
         if is_stopping {
             machine.stage.assign(vec![]);
-            until("it is stopping", || running(&machine.agent.view()) == 0).await;
+            eventually("it is stopping", async || running(&machine.agent.view()) == 0).await;
         }
         machine.stage.change(|script| script.mood = Mood::NoLeader);
         machine.stage.more_heartbeats(2).await;
         machine.stage.clock.advance(LEASE);
-        until("the tree is gone", || living(&pids) == 0).await;
+        eventually("the tree is gone", async || living(&pids) == 0).await;
     }
 }
 
@@ -187,12 +188,12 @@ async fn a_displaced_or_dropped_agent_kills_its_processes() {
     let machine = Machine::with(vec![script(1, STUBBORN_TREE)], ENDLESS).await;
     let pids = machine.tree().await;
     machine.stage.change(|script| script.mood = Mood::Displaced);
-    until("the tree is gone", || living(&pids) == 0).await;
+    eventually("the tree is gone", async || living(&pids) == 0).await;
 
     let machine = Machine::with(vec![script(1, STUBBORN_TREE)], ENDLESS).await;
     let pids = machine.tree().await;
     drop(machine.agent);
-    until("the tree is gone", || living(&pids) == 0).await;
+    eventually("the tree is gone", async || living(&pids) == 0).await;
 }
 
 #[tokio::test]
@@ -200,6 +201,6 @@ async fn a_cluster_that_takes_no_launchers_yet_still_gets_the_slots() {
     let stage = Stage::with(vec![allocation(1, 0)]).await;
     stage.change(|script| script.mood = Mood::NotFinalized);
     let machine = Machine::on(stage, ENDLESS).await;
-    until("the work runs", || running(&machine.agent.view()) == 1).await;
+    eventually("the work runs", async || running(&machine.agent.view()) == 1).await;
     assert_eq!(machine.stage.registrations(), 2);
 }

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use slotkeeper::agent::AgentState;
+use slotkeeper_testkit::wait::eventually;
 
-use super::stage::{LEASE, Mood, Stage, allocation, running, until};
+use super::stage::{LEASE, Mood, Stage, allocation, running};
 
 #[tokio::test]
 async fn past_its_deadline_the_agent_stops_all_work_by_itself_and_says_so() {
@@ -13,17 +14,21 @@ async fn past_its_deadline_the_agent_stops_all_work_by_itself_and_says_so() {
     stage.change(|script| script.mood = Mood::NoLeader);
     stage.more_heartbeats(2).await;
     stage.clock.advance(LEASE);
-    until("the work is stopped", || stage.hooks.has("stopped 1") && stage.hooks.has("stopped 2")).await;
-    assert!(stage.hooks.has("stop 1 lease_expired") && stage.hooks.has("stop 2 lease_expired"));
-    until("the view says so", || agent.view().state == AgentState::Fenced && running(&agent.view()) == 0)
+    eventually("the work is stopped", async || stage.hooks.has("stopped 1") && stage.hooks.has("stopped 2"))
         .await;
+    assert!(stage.hooks.has("stop 1 lease_expired") && stage.hooks.has("stop 2 lease_expired"));
+    eventually("the view says so", async || {
+        agent.view().state == AgentState::Fenced && running(&agent.view()) == 0
+    })
+    .await;
 
     stage.change(|script| script.mood = Mood::Serving);
-    until("the cluster is told", || stage.failure(1).is_some() && stage.failure(2).is_some()).await;
+    eventually("the cluster is told", async || stage.failure(1).is_some() && stage.failure(2).is_some())
+        .await;
     assert!(stage.failure(1).unwrap().contains("lease ran out"));
-    until("it serves again", || agent.view().state == AgentState::Registered).await;
+    eventually("it serves again", async || agent.view().state == AgentState::Registered).await;
     stage.assign(vec![allocation(3, 0)]);
-    until("new work starts", || stage.hooks.has("start 3")).await;
+    eventually("new work starts", async || stage.hooks.has("start 3")).await;
     assert_eq!(
         stage.hooks.calls().iter().filter(|call| *call == "start 1").count(),
         1,
@@ -44,7 +49,7 @@ async fn an_outage_shorter_than_the_deadline_stops_nothing() {
         assert_eq!(running(&agent.view()), 1);
         stage.change(|script| script.mood = Mood::Serving);
         stage.more_heartbeats(2).await;
-        until("the lease is renewed", || {
+        eventually("the lease is renewed", async || {
             agent
                 .view()
                 .lease_ends_at
@@ -68,7 +73,7 @@ async fn the_deadline_counts_from_the_sending_of_a_heartbeat_however_late_its_an
     stage.more_heartbeats(2).await;
     assert_eq!(running(&agent.view()), 1, "the lease holds for another millisecond");
     stage.clock.advance(Duration::from_millis(1));
-    until("the lease is over", || stage.hooks.has("stop 1 lease_expired")).await;
+    eventually("the lease is over", async || stage.hooks.has("stop 1 lease_expired")).await;
 }
 
 #[tokio::test]
@@ -89,36 +94,36 @@ async fn answered_heartbeats_carry_the_work_through_any_length_of_time() {
 async fn work_that_was_granted_before_a_long_pause_does_not_start_after_it() {
     let stage = Stage::with(vec![]).await;
     let agent = stage.settled_agent().await;
-    until("it is registered", || agent.view().state == AgentState::Registered).await;
+    eventually("it is registered", async || agent.view().state == AgentState::Registered).await;
     // The whole process sleeps past its deadline; the news of an allocation arrives meanwhile by long poll
     // only.
     stage.change(|script| script.heartbeat_generation = Some(10));
     stage.more_heartbeats(2).await;
     stage.change(|script| script.mood = Mood::Hanging);
     stage.clock.advance(LEASE);
-    until("the lease is over", || agent.view().state == AgentState::Fenced).await;
+    eventually("the lease is over", async || agent.view().state == AgentState::Fenced).await;
     stage.assign(vec![allocation(1, 0)]);
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert_eq!(stage.hooks.calls(), [""; 0]);
     stage.change(|script| (script.mood, script.heartbeat_generation) = (Mood::Serving, None));
-    until("it starts once the lease holds again", || stage.hooks.has("start 1")).await;
+    eventually("it starts once the lease holds again", async || stage.hooks.has("start 1")).await;
 }
 
 #[tokio::test]
 async fn work_that_was_withdrawn_during_an_outage_does_not_start_after_it() {
     let stage = Stage::with(vec![]).await;
     let agent = stage.settled_agent().await;
-    until("it is registered", || agent.view().state == AgentState::Registered).await;
+    eventually("it is registered", async || agent.view().state == AgentState::Registered).await;
     stage.change(|script| script.mood = Mood::WithoutHeartbeats);
     stage.more_heartbeats(2).await;
     stage.clock.advance(LEASE);
-    until("the lease is over", || agent.view().state == AgentState::Fenced).await;
+    eventually("the lease is over", async || agent.view().state == AgentState::Fenced).await;
     stage.assign(vec![allocation(1, 0)]);
-    until("it has heard of the work", || !agent.view().slots.is_empty()).await;
+    eventually("it has heard of the work", async || !agent.view().slots.is_empty()).await;
     stage.change(|script| script.mood = Mood::NoLeader);
     stage.assign(vec![]);
     stage.change(|script| script.mood = Mood::OnlyHeartbeats);
-    until("the lease holds again", || agent.view().state == AgentState::Registered).await;
+    eventually("the lease holds again", async || agent.view().state == AgentState::Registered).await;
     stage.more_heartbeats(2).await;
     assert_eq!(stage.hooks.calls(), [""; 0]);
 }

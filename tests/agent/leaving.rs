@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use serde_json::Value;
 use slotkeeper::agent::{Agent, AgentEnd, AgentStartError, AgentState};
+use slotkeeper_testkit::wait::eventually;
 
-use super::stage::{Mood, Stage, TASK_MANAGER, allocation, until};
+use super::stage::{Mood, Stage, TASK_MANAGER, allocation};
 
 const DEREGISTERS: &str = "DELETE /v1/task-managers/tm-1";
 
@@ -32,12 +33,12 @@ async fn a_leaving_agent_keeps_its_registration_until_its_work_has_stopped() {
     let agent = stage.settled_agent().await;
     stage.hooks.fail_stop(1, true);
     let leaving = tokio::spawn(agent.leave());
-    until("the other one is given back", || stage.failure(2).is_some()).await;
+    eventually("the other one is given back", async || stage.failure(2).is_some()).await;
     assert_eq!(stage.failure(2).unwrap(), "the TaskManager is leaving");
     stage.more_heartbeats(2).await;
     assert_eq!(stage.server.count(DEREGISTERS), 0, "its work still runs");
     stage.assign(vec![allocation(1, 0), allocation(3, 1)]);
-    until("what is granted late is given back", || stage.failure(3).is_some()).await;
+    eventually("what is granted late is given back", async || stage.failure(3).is_some()).await;
     assert!(!stage.hooks.has("start 3") && stage.failure(1).is_none());
     stage.hooks.fail_stop(1, false);
     assert_eq!(leaving.await.unwrap(), AgentEnd::Left);
@@ -51,9 +52,9 @@ async fn a_leaving_agent_whose_registration_is_gone_does_not_register_again() {
     stage.hooks.fail_stop(1, true);
     let view = agent.watch();
     let leaving = tokio::spawn(agent.leave());
-    until("it is leaving", || view.borrow().state == AgentState::Leaving).await;
+    eventually("it is leaving", async || view.borrow().state == AgentState::Leaving).await;
     stage.change(|script| script.mood = Mood::Disowning(409, "stale_epoch"));
-    until("it knows", || view.borrow().epoch.is_none()).await;
+    eventually("it knows", async || view.borrow().epoch.is_none()).await;
     stage.hooks.fail_stop(1, false);
     assert_eq!(leaving.await.unwrap(), AgentEnd::Left);
     assert_eq!((stage.registrations(), stage.server.count(DEREGISTERS)), (1, 0));
@@ -75,7 +76,7 @@ async fn work_that_can_not_be_stopped_in_time_is_counted() {
     stage.hooks.fail_stop(1, true);
     let clock = stage.clock.clone();
     let leaving = tokio::spawn(agent.leave());
-    until("the other one is stopped", || stage.hooks.has("stopped 2")).await;
+    eventually("the other one is stopped", async || stage.hooks.has("stopped 2")).await;
     clock.advance(Duration::from_millis(29_999));
     stage.more_heartbeats(1).await;
     assert_eq!(stage.server.count(DEREGISTERS), 0, "there is time left");
@@ -103,7 +104,7 @@ async fn the_local_socket_shows_the_current_view_and_goes_with_the_agent() {
     let mut config = stage.config();
     config.socket = Some(path.clone());
     let agent = Agent::start(config.clone(), stage.surroundings(), stage.hooks.clone()).await.unwrap();
-    until("the work runs", || stage.confirmed().len() == 1).await;
+    eventually("the work runs", async || stage.confirmed().len() == 1).await;
 
     let view = read_view(&path).await;
     assert_eq!(view["task_manager_id"], TASK_MANAGER);

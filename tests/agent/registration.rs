@@ -2,8 +2,9 @@
 
 use serde_json::json;
 use slotkeeper::agent::{AgentEnd, AgentState};
+use slotkeeper_testkit::wait::eventually;
 
-use super::stage::{LEASE, Mood, Stage, allocation, id, running, until};
+use super::stage::{LEASE, Mood, Stage, allocation, id, running};
 
 #[tokio::test]
 async fn a_registration_that_is_gone_is_made_again_with_the_same_session() {
@@ -14,7 +15,10 @@ async fn a_registration_that_is_gone_is_made_again_with_the_same_session() {
             script.mood = Mood::Disowning(status, code);
             script.epoch = 2;
         });
-        until("it registers again", || stage.registrations() == 2 && agent.view().epoch == Some(2)).await;
+        eventually("it registers again", async || {
+            stage.registrations() == 2 && agent.view().epoch == Some(2)
+        })
+        .await;
         let asked = stage.server.asked();
         let sessions: Vec<_> =
             asked.iter().filter(|asked| asked.line() == "POST /v1/task-managers").collect();
@@ -34,7 +38,7 @@ async fn a_new_registration_without_the_old_work_stops_it() {
         script.epoch = 2;
         script.allocations = vec![];
     });
-    until("the old work is stopped", || stage.hooks.has("stop 1 withdrawn")).await;
+    eventually("the old work is stopped", async || stage.hooks.has("stop 1 withdrawn")).await;
 }
 
 #[tokio::test]
@@ -45,9 +49,11 @@ async fn a_cluster_that_went_back_in_time_is_asked_by_registering() {
         script.generation = 4;
         script.allocations = vec![allocation(100, 0)];
     });
-    until("it registers again", || stage.registrations() == 2).await;
-    until("it takes what holds now", || agent.view().generation == Some(4) && stage.hooks.has("start 100"))
-        .await;
+    eventually("it registers again", async || stage.registrations() == 2).await;
+    eventually("it takes what holds now", async || {
+        agent.view().generation == Some(4) && stage.hooks.has("start 100")
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -55,11 +61,11 @@ async fn without_a_cluster_the_agent_waits_and_registers_when_one_is_there() {
     let stage = Stage::with(vec![allocation(1, 0)]).await;
     stage.change(|script| script.mood = Mood::NoLeader);
     let agent = stage.agent().await;
-    until("it has tried", || stage.registrations() >= 2).await;
+    eventually("it has tried", async || stage.registrations() >= 2).await;
     assert_eq!(agent.view().state, AgentState::Registering);
     stage.clock.advance(LEASE * 10);
     stage.change(|script| script.mood = Mood::Serving);
-    until("it runs the work", || running(&agent.view()) == 1).await;
+    eventually("it runs the work", async || running(&agent.view()) == 1).await;
 }
 
 #[tokio::test]
@@ -89,7 +95,7 @@ async fn an_agent_that_another_has_displaced_stops_its_work_within_its_lease() {
     let stage = Stage::with(vec![allocation(1, 0)]).await;
     let agent = stage.settled_agent().await;
     stage.change(|script| script.mood = Mood::Displaced);
-    until("the work has stopped", || stage.hooks.has("stopped 1")).await;
+    eventually("the work has stopped", async || stage.hooks.has("stopped 1")).await;
     assert_eq!((agent.view().state, agent.view().epoch), (AgentState::Fenced, None));
     assert_eq!(agent.leave().await, AgentEnd::Left);
     assert_eq!(stage.server.count("DELETE /v1/task-managers/tm-1"), 0, "the other agent stays registered");

@@ -12,6 +12,7 @@ use slotkeeper::agent::{
 };
 use slotkeeper::client::{Client, ClientDeps, ClientOptions};
 use slotkeeper::clock::ManualClock;
+use slotkeeper_testkit::wait::eventually;
 use uuid::Uuid;
 
 use crate::scripted_server::{Asked, Reply, ScriptedServer};
@@ -122,7 +123,10 @@ impl Stage {
     pub async fn settled_agent(&self) -> AgentHandle {
         let agent = self.agent().await;
         let wanted = self.script.lock().unwrap().allocations.len();
-        until("all work runs", || running(&agent.view()) == wanted && self.confirmed().len() == wanted).await;
+        eventually("all work runs", async || {
+            running(&agent.view()) == wanted && self.confirmed().len() == wanted
+        })
+        .await;
         agent
     }
 
@@ -181,7 +185,7 @@ impl Stage {
     /// Waits until `more` heartbeats have been asked from now on.
     pub async fn more_heartbeats(&self, more: usize) {
         let had = self.heartbeats();
-        until("more heartbeats come", || self.heartbeats() >= had + more).await;
+        eventually("more heartbeats come", async || self.heartbeats() >= had + more).await;
     }
 }
 
@@ -317,13 +321,4 @@ impl Hooks for RecordingHooks {
 /// How many slots run.
 pub fn running(view: &AgentView) -> usize {
     view.slots.iter().filter(|slot| slot.state == SlotState::Running).count()
-}
-
-/// Waits until `condition` holds.
-pub async fn until(what: &str, condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !condition() {
-        assert!(Instant::now() < deadline, "waited in vain until {what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
 }

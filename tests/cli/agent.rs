@@ -2,9 +2,10 @@
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
+use slotkeeper_testkit::wait::eventually;
 
 use super::answers::allocation;
 use super::run::{program, run};
@@ -38,14 +39,6 @@ async fn cluster(registered: Arc<Mutex<Option<Value>>>) -> ScriptedServer {
     .await
 }
 
-async fn until(what: &str, condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while !condition() {
-        assert!(Instant::now() < deadline, "waited in vain until {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-}
-
 fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }
@@ -76,8 +69,8 @@ async fn an_agent_runs_its_hooks_and_leaves_on_sigterm_with_0() {
     ]);
     let mut child =
         command.env("SLOTKEEPER_SERVERS", server.url()).env("SLOTKEEPER_ADDRESS", "host:1").spawn().unwrap();
-    until("the start hook has run", || read(&journal) == "start 7 granted\n").await;
-    until("the socket is there", || socket.exists()).await;
+    eventually("the start hook has run", async || read(&journal) == "start 7 granted\n").await;
+    eventually("the socket is there", async || socket.exists()).await;
     let body = registered.lock().unwrap().clone().unwrap();
     assert_eq!((&body["address"], &body["labels"]), (&json!("host:1"), &json!({"zone": "a"})));
     assert_eq!((&body["total_profile"]["cpu_cores"], body.get("slots")), (&json!(4), None));
@@ -138,7 +131,7 @@ async fn a_hang_up_ends_the_agent_in_order() {
     command.args(["--default-signal=HUP", binary, "agent", "--id", "tm-1", "--servers", &server.url()]);
     let mut child = command.kill_on_drop(true).spawn().unwrap();
     // Only a heartbeat shows that the agent has read the answer to its registration.
-    until("it is registered", || server.count("POST /v1/task-managers/tm-1/heartbeat") > 0).await;
+    eventually("it is registered", async || server.count("POST /v1/task-managers/tm-1/heartbeat") > 0).await;
     let pid = rustix::process::Pid::from_raw(i32::try_from(child.id().unwrap()).unwrap()).unwrap();
     rustix::process::kill_process(pid, rustix::process::Signal::HUP).unwrap();
     assert_eq!(child.wait().await.unwrap().code(), Some(0));

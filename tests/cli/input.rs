@@ -3,30 +3,28 @@
 use std::path::Path;
 
 use serde_json::{Value, json};
-use tokio::io::{AsyncBufReadExt as _, BufReader};
-use tokio::process::Child;
+use slotkeeper_testkit::dev;
+use slotkeeper_testkit::process::{Running, slotkeeper};
+use tokio::io::AsyncBufReadExt as _;
 
 use super::run::{Run, program, run_command};
 
 struct Cluster {
     servers: String,
     folder: tempfile::TempDir,
-    _process: Child,
+    _process: Running,
 }
 
 impl Cluster {
-    async fn start() -> Self {
+    fn start() -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let mut command =
-            program(&["-o", "json", "dev", "--port", "0", "--task-managers", "0", "--data-dir=~/sk"]);
-        let mut process = command.env("HOME", folder.path()).current_dir(&folder).spawn().unwrap();
-        let mut lines = BufReader::new(process.stdout.as_mut().unwrap()).lines();
-        let mut ready = String::new();
-        while !ready.ends_with("\n}") {
-            ready += &format!("\n{}", lines.next_line().await.unwrap().expect("the cluster starts"));
-        }
+        let mut command = slotkeeper(&dev::DEV);
+        command
+            .args(["--task-managers", "0", "--data-dir=~/sk"])
+            .env("HOME", folder.path())
+            .current_dir(&folder);
+        let (process, ready) = dev::until_ready(Running::start_heard(command));
         assert!(folder.path().join("sk").is_dir() && !folder.path().join("~").exists());
-        let ready: Value = serde_json::from_str(&ready).unwrap();
         Self { servers: ready["servers"][0].as_str().unwrap().to_owned(), folder, _process: process }
     }
 
@@ -63,7 +61,7 @@ impl Cluster {
 
 #[tokio::test]
 async fn what_get_prints_can_be_put_back() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start();
     let rules =
         "--constraint os=1.10,!spot --spread-by rack:2 --prefer a,b --prefer-label on=no --strategy any_fit";
     let declare = format!("requirements put j --name w --desired 2 --profile cpu=500m,heap=1.5g {rules}");
@@ -124,7 +122,7 @@ async fn what_get_prints_can_be_put_back() {
 
 #[tokio::test]
 async fn an_error_in_a_file_names_its_line() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start();
     cluster.done("jobs put j", &[]).await;
     for (text, status, expected) in [
         (r#"{"requirements":[{"name":"w","desired":2,"mim":1}]}"#, 2, "line 1: `requirements[0].mim`"),
@@ -146,7 +144,7 @@ async fn an_error_in_a_file_names_its_line() {
 
 #[tokio::test]
 async fn names_of_kubernetes_and_flink_work_from_registration_to_release() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start();
     let (zone, id) = ("topology.kubernetes.io/zone", "10.0.0.5:41233-a1b2c3");
     cluster.done("settings set heartbeat_timeout=10min", &[]).await;
     for (id, value) in [("other", "a"), (id, "c")] {
@@ -172,7 +170,7 @@ async fn names_of_kubernetes_and_flink_work_from_registration_to_release() {
 
 #[tokio::test]
 async fn put_says_what_it_resets_and_set_resets_nothing() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start();
     cluster.done("queues put q --maximum slots=4,cpu=2", &[]).await.assert_err(&[]);
     cluster.done("jobs put j --queue q --priority 1", &[]).await.assert_err(&[]);
     let job = cluster.json("jobs set j --priority -4 --job-master-id m --lease 1h").await;
@@ -193,7 +191,7 @@ async fn put_says_what_it_resets_and_set_resets_nothing() {
 
 #[tokio::test]
 async fn a_replaced_job_master_can_not_change_release_or_delete() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start();
     cluster.done("settings set heartbeat_timeout=10min", &[]).await;
     let offer = json!({"task_manager_id": "tm", "session_id": "s", "address": "a:1", "slots": 2});
     cluster.post("/v1/task-managers", "tm", &offer).await;

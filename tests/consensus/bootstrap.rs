@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use slotkeeper::consensus::{Bootstrap, StartError, StopReason, TcpTransport, Transport};
+use slotkeeper_testkit::wait::{eventually, until_some};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 
-use super::cluster::{Cluster, Place, Settings, record, session, until};
+use super::cluster::{Cluster, Place, Settings, record, session};
 use super::disks::FailingDisk;
 
 async fn places(count: usize) -> (Vec<Place>, Vec<Box<dyn slotkeeper::consensus::PeerListener>>) {
@@ -96,7 +97,7 @@ async fn founding_that_is_interrupted_anywhere_is_resumed_by_the_next_start() {
     for other in others {
         consensuses.push(other.await.unwrap().unwrap());
     }
-    super::cluster::until_true("a leader is found", || {
+    eventually("a leader is found", async || {
         consensuses.iter().all(|consensus| consensus.status().leader.is_some())
     })
     .await;
@@ -158,7 +159,7 @@ async fn with_a_member_that_never_began() -> Cluster {
 /// Accepts a member's removal notice, and withholds the answer until the sender gives up.
 async fn swallow_the_notice(place: &Place) {
     let listener =
-        until("the address is free", async || TcpListener::bind(&place.peer_addr).await.ok()).await;
+        until_some("the address is free", async || TcpListener::bind(&place.peer_addr).await.ok()).await;
     let (mut stream, _) = listener.accept().await.unwrap();
     // Both a close and a reset mean that the sender has given up.
     let _ = stream.read_to_end(&mut Vec::new()).await;
@@ -169,7 +170,7 @@ async fn a_first_member_that_never_got_an_entry_learns_that_it_was_removed_while
     let cluster = with_a_member_that_never_began().await;
     cluster.apply(session(1)).await;
     let leader = cluster.leader().await;
-    until("the member is removed", async || cluster.node(leader).consensus.remove(3).await.ok()).await;
+    until_some("the member is removed", async || cluster.node(leader).consensus.remove(3).await.ok()).await;
     swallow_the_notice(&cluster.places[2]).await;
     let term = cluster.node(leader).consensus.status().term;
     let node = cluster.places[2].restart(&cluster.settings).await;

@@ -11,10 +11,11 @@ use slotkeeper::consensus::{
     Bootstrap, Consensus, MemberRole, MembershipError, RequestMembership, StopReason,
 };
 use slotkeeper::domain::{ChainHash, Revision};
+use slotkeeper_testkit::wait::until_some;
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
-use super::cluster::{Cluster, CountingMinter, Place, Settings, record, session, until};
+use super::cluster::{Cluster, CountingMinter, Place, Settings, record, session};
 use super::switch::Switch;
 use crate::repeat::Repeat;
 
@@ -190,7 +191,8 @@ async fn compare(cluster: &Cluster, acknowledged: &Acknowledged, seed: u64) {
 
 /// Waits until clients have been told of this many records.
 async fn progress(acknowledged: &Acknowledged, count: usize) {
-    until("clients make progress", async || (acknowledged.lock().await.len() >= count).then_some(())).await;
+    until_some("clients make progress", async || (acknowledged.lock().await.len() >= count).then_some(()))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -251,7 +253,7 @@ impl Replacing {
 
     /// Makes a change through the current leader, and retries after temporary errors.
     async fn change(&mut self, change: impl AsyncFn(Consensus) -> Result<(), MembershipError>) {
-        until("the change is made", async || {
+        until_some("the change is made", async || {
             let leader = self.cluster.leader().await;
             match change(self.cluster.node(leader).consensus.clone()).await {
                 Err(MembershipError::UnknownMember(id)) => panic!("member {id} is not known"),

@@ -4,9 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
-
-use async_trait::async_trait;
+use std::time::uration;c_trait::async_trait;
 use bytes::Bytes;
 use slotkeeper::consensus::{
     Bootstrap, Consensus, ConsensusOptions, NodeIdMinter, PeerListener, ProposeError,
@@ -17,6 +15,7 @@ use slotkeeper::replica::{Replica, seal};
 use slotkeeper::storage::{
     DataDir, DataDirOptions, Disk, DiskStores, Identity, RealDisk, StorageError, Stores,
 };
+use slotkeeper_testkit::wait::{eventually, until_some};
 use tempfile::TempDir;
 use uuid::Uuid;
 
@@ -28,23 +27,6 @@ pub const DEADLINE: Duration = Duration::from_secs(60);
 /// Timeouts that are long enough for a loaded machine.
 pub const TIMING: Timing =
     Timing { heartbeat_ms: 100, election_min_ms: 600, election_max_ms: 900, ..Timing::LAN };
-
-/// Polls until the condition gives something.
-pub async fn until<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>) -> T {
-    let started = Instant::now();
-    loop {
-        if let Some(found) = condition().await {
-            return found;
-        }
-        assert!(started.elapsed() < DEADLINE, "waited in vain until {what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-}
-
-/// Like [`until`], for a synchronous condition.
-pub async fn until_true(what: &str, mut condition: impl FnMut() -> bool) {
-    until(what, async || condition().then_some(())).await;
-}
 
 /// A record that can be told from others by its time.
 pub fn record(at: u64) -> Bytes {
@@ -122,7 +104,7 @@ impl Place {
 
     /// The directory, as soon as its node has let go of it.
     pub async fn free_directory(&self, disk: Arc<dyn Disk>) -> DataDir {
-        until("the directory is free", async || match self.open(Arc::clone(&disk)) {
+        until_some("the directory is free", async || match self.open(Arc::clone(&disk)) {
             Ok(data_dir) => Some(data_dir),
             Err(StorageError::Locked { .. }) => None,
             Err(error) => panic!("{error}"),
@@ -132,7 +114,7 @@ impl Place {
 
     /// Binds the peer address again, once it is free.
     pub async fn listen(&self) -> Box<dyn PeerListener> {
-        until("the address is free", async || TcpTransport.listen(&self.peer_addr).await.ok()).await
+        until_some("the address is free", async || TcpTransport.listen(&self.peer_addr).await.ok()).await
     }
 
     pub async fn options(
@@ -239,7 +221,7 @@ impl Cluster {
 
     /// The place of the node that leads and that all running nodes follow.
     pub async fn leader(&self) -> usize {
-        until("all follow one leader", async || {
+        until_some("all follow one leader", async || {
             let followed = |node: &Node| node.consensus.status().leader.map(|leader| leader.node_id);
             let leader = self.running().find(|node| node.consensus.status().is_leader())?;
             let all_follow = self.running().all(|node| followed(node) == Some(leader.id()));
@@ -268,7 +250,7 @@ impl Cluster {
 
     /// Applies a record through the current leader.
     pub async fn apply(&self, payload: Bytes) -> Arc<Applied> {
-        until("a record is applied", async || {
+        until_some("a record is applied", async || {
             let leader = self.leader().await;
             match self.node(leader).consensus.propose(payload.clone()).await {
                 Ok(applied) => Some(applied),
@@ -294,7 +276,7 @@ impl Cluster {
     pub async fn agree(&self) {
         let leader = self.leader().await;
         let target = self.node(leader).replica.revision();
-        until_true("all nodes have applied everything", || {
+        eventually("all nodes have applied everything", async || {
             self.running().all(|node| node.replica.revision() >= target)
         })
         .await;
@@ -308,7 +290,7 @@ impl Cluster {
     }
 
     pub async fn status_when(&self, place: usize, what: &str, condition: impl Fn(&Status) -> bool) -> Status {
-        until(what, async || Some(self.node(place).consensus.status()).filter(&condition)).await
+        until_some(what, async || Some(self.node(place).consensus.status()).filter(&condition)).await
     }
 }
 

@@ -14,8 +14,9 @@ use slotkeeper::storage::{
     DataDir, Disk, DiskStores, NewBody, OpenStores, RealDisk, Snapshot, SnapshotId, SnapshotStorage,
     StorageError, Stores,
 };
+use slotkeeper_testkit::wait::{eventually, until_some};
 
-use super::cluster::{Cluster, Place, Settings, record, session, until, until_true};
+use super::cluster::{Cluster, Place, Settings, record, session};
 
 /// What a slow disk takes for a sync of the journal, which is all that a vote waits for.
 const SLOW_SYNC: Duration = Duration::from_millis(50);
@@ -100,7 +101,7 @@ async fn check_that_the_node_stops_and_the_others_go_on(leads: bool) {
     let failing = cluster.nodes[place].take().unwrap();
     // On a busy machine, this node may have become leader. A leader writes only on a proposal, so send one;
     // its outcome does not matter. A node with a failed disk cannot win a later election.
-    until("it has used its disk, or does not lead", async || {
+    until_some("it has used its disk, or does not lead", async || {
         match failing.consensus.propose(record(4_000)).await {
             Err(ProposeError::NoQuorum) => None,
             _ => Some(()),
@@ -110,7 +111,7 @@ async fn check_that_the_node_stops_and_the_others_go_on(leads: bool) {
     cluster.apply(record(5_000)).await;
     let reason = failing.consensus.stopped().await;
     assert!(matches!(reason, StopReason::Storage(_)), "{reason}");
-    until_true("it leads no more", || failing.consensus.status().role == Role::Stopped).await;
+    eventually("it leads no more", async || failing.consensus.status().role == Role::Stopped).await;
     assert!(failing.consensus.propose(record(6_000)).await.is_err());
     assert!(cluster.apply(record(7_000)).await.revision > acknowledged);
     cluster.agree().await;

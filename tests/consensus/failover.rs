@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 
 use slotkeeper::consensus::{MembershipConflict, MembershipError, Timing};
 use slotkeeper::domain::Revision;
+use slotkeeper_testkit::wait::{eventually, until_some};
 
-use super::cluster::{Cluster, Settings, TIMING, record, session, until, until_true};
+use super::cluster::{Cluster, Settings, TIMING, record, session};
 use super::disks::FailingDisk;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -138,7 +139,7 @@ async fn a_hand_over_to_nobody_in_particular_goes_to_another_voter() {
     let cluster = Cluster::of_three(Settings::default()).await;
     let leader = cluster.leader().await;
     let own = cluster.node(leader).id();
-    let new = until("followers have answered", async || {
+    let new = until_some("followers have answered", async || {
         match cluster.node(leader).consensus.transfer_leadership(None).await {
             Ok(new) => Some(new),
             Err(MembershipError::Conflict(MembershipConflict::NoSuccessor(_))) => None,
@@ -189,12 +190,12 @@ async fn status_is_published_when_the_leader_changes() {
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let old = cluster.node(leader).id();
     let status = cluster.node(follower).consensus.watch_status();
-    until_true("the first leader is published", || {
+    eventually("the first leader is published", async || {
         status.borrow().leader.as_ref().is_some_and(|leader| leader.node_id == old)
     })
     .await;
     cluster.kill(leader);
-    until_true("another leader is published", || {
+    eventually("another leader is published", async || {
         status.borrow().leader.as_ref().is_some_and(|leader| leader.node_id != old)
     })
     .await;

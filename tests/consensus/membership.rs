@@ -6,8 +6,9 @@ use slotkeeper::consensus::{
     Bootstrap, FIRST_MEMBERS_MAX, MemberRole, MembershipConflict, MembershipError, PeerListener,
     RequestMembership, StopReason,
 };
+use slotkeeper_testkit::wait::until_some;
 
-use super::cluster::{Cluster, CountingMinter, Node, Place, Settings, record, session, until};
+use super::cluster::{Cluster, CountingMinter, Node, Place, Settings, record, session};
 
 /// A cluster whose every node can give out ids.
 pub async fn of_three() -> Cluster {
@@ -48,8 +49,10 @@ pub async fn role_of(cluster: &Cluster, node_id: u64) -> Option<MemberRole> {
 }
 
 pub async fn wait_for_role(cluster: &Cluster, node_id: u64, expected: Option<MemberRole>) {
-    until("the member has its role", async || (role_of(cluster, node_id).await == expected).then_some(()))
-        .await;
+    until_some("the member has its role", async || {
+        (role_of(cluster, node_id).await == expected).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -149,7 +152,7 @@ async fn a_node_that_was_removed_while_it_was_away_learns_it_when_it_stands_for_
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let id = cluster.kill(follower);
     cluster.apply(record(2_000)).await;
-    until("the removal is allowed", async || match cluster.node(leader).consensus.remove(id).await {
+    until_some("the removal is allowed", async || match cluster.node(leader).consensus.remove(id).await {
         Ok(_) => Some(()),
         Err(MembershipError::Conflict(_)) => None,
         Err(error) => panic!("{error}"),
@@ -209,7 +212,8 @@ async fn a_leader_that_is_to_be_removed_hands_over_first() {
     let Err(MembershipError::NotLeader { leader: Some(successor) }) = asked else { panic!("{asked:?}") };
     assert_ne!(successor.node_id, id);
     let successor = cluster.place_of(successor.node_id);
-    until("the successor removes it", async || cluster.node(successor).consensus.remove(id).await.ok()).await;
+    until_some("the successor removes it", async || cluster.node(successor).consensus.remove(id).await.ok())
+        .await;
     assert_eq!(cluster.node(leader).consensus.stopped().await, StopReason::Removed);
     cluster.kill(leader);
     cluster.apply(record(2_000)).await;

@@ -7,11 +7,10 @@ use std::time::{Duration, Instant};
 use slotkeeper::consensus::{
     BarrierError, Bootstrap, MembershipError, ProposeError, RequestMembership, Status, StopReason,
 };
+use slotkeeper_testkit::wait::{eventually, until_some};
 use tokio::task::JoinHandle;
 
-use super::cluster::{
-    Cluster, CountingMinter, Node, Place, Settings, TIMING, record, session, until, until_true,
-};
+use super::cluster::{Cluster, CountingMinter, Node, Place, Settings, TIMING, record, session};
 use super::switch::Switch;
 
 /// Three nodes on one switch.
@@ -42,7 +41,7 @@ fn addresses(cluster: &Cluster) -> Vec<String> {
 
 /// The place of a leader that at least two nodes follow, other than `not`.
 async fn another_leader(cluster: &Cluster, not: usize) -> usize {
-    until("the majority has a leader", async || {
+    until_some("the majority has a leader", async || {
         let followed = |node: &Node| node.consensus.status().leader.map(|leader| leader.node_id);
         (0..cluster.nodes.len()).filter(|place| *place != not).find(|place| {
             let node = cluster.node(*place);
@@ -63,12 +62,13 @@ async fn a_leader_that_is_cut_off_decides_nothing_and_its_reads_fail() {
     assert_eq!(lonely.consensus.read_barrier().await, Err(BarrierError::NoQuorum));
     let refused = lonely.consensus.propose(record(2_000)).await;
     assert!(matches!(refused, Err(ProposeError::NoQuorum | ProposeError::Unknown)), "{refused:?}");
-    let applied =
-        until("the majority applies", async || cluster.node(new).consensus.propose(record(3_000)).await.ok());
+    let applied = until_some("the majority applies", async || {
+        cluster.node(new).consensus.propose(record(3_000)).await.ok()
+    });
     let revision = applied.await.revision;
     assert!(lonely.replica.revision() < revision);
     switch.heal();
-    until_true("the old leader follows", || {
+    eventually("the old leader follows", async || {
         !lonely.consensus.status().is_leader() && lonely.replica.revision() >= revision
     })
     .await;
@@ -153,7 +153,7 @@ async fn a_leader_that_hears_nobody_is_replaced_although_it_is_heard() {
     for other in addresses(&cluster).iter().filter(|other| *other != own) {
         switch.cut(other, own);
     }
-    until("it refuses", async || match cluster.node(old).consensus.propose(record(2_000)).await {
+    until_some("it refuses", async || match cluster.node(old).consensus.propose(record(2_000)).await {
         Err(ProposeError::NoQuorum | ProposeError::NotLeader { .. } | ProposeError::Unknown) => Some(()),
         other => panic!("it decided alone: {other:?}"),
     })
@@ -175,14 +175,16 @@ async fn a_leader_that_is_answered_too_late_to_take_anything_is_replaced_althoug
         switch.delay_answers(&cluster.places[old].peer_addr, &peer, late);
     }
     let lonely = cluster.node(old);
-    until_true("its lease has run out", || {
+    eventually("its lease has run out", async || {
         let status = lonely.consensus.status();
         !status.is_leader() || status.quorum_contact_age.is_some_and(|age| age > TIMING.lease())
     })
     .await;
     let new = another_leader(&cluster, old).await;
-    until("the next one takes it", async || cluster.node(new).consensus.propose(record(3_000)).await.ok())
-        .await;
+    until_some("the next one takes it", async || {
+        cluster.node(new).consensus.propose(record(3_000)).await.ok()
+    })
+    .await;
     switch.heal();
     cluster.agree().await;
 }
@@ -208,8 +210,10 @@ async fn a_leader_that_is_answered_later_than_its_lease_is_replaced_although_it_
         new = another_leader(&cluster, old) => new,
         () = proposing => unreachable!(),
     };
-    until("the next one takes it", async || cluster.node(new).consensus.propose(record(3_000)).await.ok())
-        .await;
+    until_some("the next one takes it", async || {
+        cluster.node(new).consensus.propose(record(3_000)).await.ok()
+    })
+    .await;
     switch.heal();
     cluster.agree().await;
 }
@@ -241,10 +245,10 @@ async fn a_removed_leader_whose_log_reaches_further_than_what_was_decided_withou
     switch.isolate(&cluster.places[old].peer_addr, &addresses(&cluster));
     let proposed: Vec<_> = (0..20).map(|at| lonely.consensus.propose(record(2_000 + at))).collect();
     let results = tokio::spawn(futures::future::join_all(proposed));
-    until_true("its log grows alone", || lonely.consensus.status().last_log_index > before + 10).await;
+    eventually("its log grows alone", async || lonely.consensus.status().last_log_index > before + 10).await;
     let new = another_leader(&cluster, old).await;
     let leading = &cluster.node(new).consensus;
-    until("it is removed", async || leading.remove(lonely.id()).await.ok()).await;
+    until_some("it is removed", async || leading.remove(lonely.id()).await.ok()).await;
     assert!(leading.status().last_log_index < lonely.consensus.status().last_log_index);
     // The new leader cannot reach the removed node, which must learn of its removal from the third node.
     switch.heal();
@@ -302,7 +306,7 @@ async fn a_promotion_that_its_leader_could_not_commit_is_committed_by_the_next()
     let consensus = cluster.node(old).consensus.clone();
     let promoting = tokio::spawn(async move { consensus.promote(id).await });
     let is_voter = |place| cluster.node(place).consensus.status().voters().any(|voter| voter == id);
-    until_true("the change has reached the others", || (0..3).all(is_voter)).await;
+    eventually("the change has reached the others", async || (0..3).all(is_voter)).await;
     let own = &cluster.places[old].peer_addr;
     for other in addresses(&cluster).iter().filter(|other| *other != own) {
         switch.cut(other, own);

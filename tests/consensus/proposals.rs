@@ -9,9 +9,10 @@ use slotkeeper::domain::{
     SessionNumber, TaskManagerId,
 };
 use slotkeeper::replica::seal;
+use slotkeeper_testkit::wait::until_some;
 use uuid::Uuid;
 
-use super::cluster::{Cluster, Settings, record, session, until};
+use super::cluster::{Cluster, Settings, record, session};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_order_of_the_calls_is_the_order_in_the_log() {
@@ -51,7 +52,7 @@ async fn a_leader_without_a_quorum_refuses_at_once_and_decides_nothing() {
         cluster.kill(place);
     }
     let lonely = cluster.node(leader);
-    until("the lease is over", async || match lonely.consensus.propose(record(2_000)).await {
+    until_some("the lease is over", async || match lonely.consensus.propose(record(2_000)).await {
         Err(ProposeError::NoQuorum) => Some(()),
         Err(ProposeError::Unknown | ProposeError::NotLeader { .. }) => None,
         other => panic!("{other:?}"),

@@ -2,8 +2,9 @@
 
 use slotkeeper::consensus::{Bootstrap, Consensus, ConsensusOptions, Refusal, StartError};
 use slotkeeper::replica::Replica;
+use slotkeeper_testkit::wait::until_some;
 
-use super::cluster::{Cluster, Settings, record, session, until};
+use super::cluster::{Cluster, Settings, record, session};
 
 /// The kinds of refusal that any running node has given.
 fn refusals(cluster: &Cluster) -> Vec<Refusal> {
@@ -27,7 +28,7 @@ async fn a_node_of_another_cluster_is_refused_and_changes_nothing() {
         place.options(ours.places[follower].listen().await, Bootstrap::Existing, &theirs.settings).await;
     options.peer_addr = place.peer_addr.clone();
     let misplaced = Consensus::start(options, Replica::new()).await.unwrap();
-    until("the intruder has refused our leader", async || {
+    until_some("the intruder has refused our leader", async || {
         misplaced.refusals_given().iter().any(|(_, refusal)| *refusal == Refusal::WrongCluster).then_some(())
     })
     .await;
@@ -57,7 +58,7 @@ async fn a_copy_of_another_members_directory_is_refused_at_this_address() {
     let refused = Consensus::start(as_another, Replica::new()).await;
     assert!(matches!(refused, Err(StartError::OtherAddress { .. })));
     let misplaced = Consensus::start(options(&place.peer_addr).await, Replica::new()).await.unwrap();
-    until("the wrong node is noticed", async || {
+    until_some("the wrong node is noticed", async || {
         misplaced.refusals_given().iter().any(|(_, refusal)| *refusal == Refusal::WrongNode).then_some(())
     })
     .await;
@@ -83,7 +84,7 @@ async fn a_node_with_another_incarnation_under_a_known_id_is_refused_by_everyone
     place.wipe().await;
     place.forge(status.cluster_id, id, details);
     let forged = place.restart(&cluster.settings).await;
-    until("the leader's words are refused", async || {
+    until_some("the leader's words are refused", async || {
         forged
             .consensus
             .refusals_given()
@@ -92,7 +93,7 @@ async fn a_node_with_another_incarnation_under_a_known_id_is_refused_by_everyone
             .then_some(())
     })
     .await;
-    until("its own words are refused", async || {
+    until_some("its own words are refused", async || {
         refusals(&cluster).contains(&Refusal::ReplacedSender).then_some(()).or_else(|| {
             // An empty log has no membership to stand for election in, so it may never speak at all.
             forged.consensus.status().members.is_empty().then_some(())

@@ -10,9 +10,10 @@ use async_trait::async_trait;
 use slotkeeper::codec::{self, Format};
 use slotkeeper::consensus::{BoxedStream, PeerListener, Refusal, TcpTransport, Transport};
 use slotkeeper::replica::RECORD_FORMAT;
+use slotkeeper_testkit::wait::eventually;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::cluster::{Cluster, Settings, record, session, until_true};
+use super::cluster::{Cluster, Settings, record, session};
 
 /// The envelope of requests between peers.
 const REQUEST_FORMAT: Format = Format { magic: *b"SKpq", version: 1 };
@@ -99,7 +100,7 @@ async fn a_follower_takes_nothing_that_only_a_later_release_can_apply_until_it_i
     for at in 0..50 {
         cluster.apply(record(2_000 + at)).await;
     }
-    until_true("the follower has refused", || !follower.refusals_given().is_empty()).await;
+    eventually("the follower has refused", async || !follower.refusals_given().is_empty()).await;
     cluster.apply(record(3_000)).await;
     let given = follower.refusals_given();
     assert!(given.iter().all(|(_, refusal)| *refusal == Refusal::LaterRelease), "{given:?}");

@@ -18,8 +18,9 @@ use slotkeeper::storage::{
     DataDir, DiskStores, NewBody, OpenStores, RealDisk, Snapshot, SnapshotId, SnapshotStorage, SnapshotStore,
     StorageError, Stores,
 };
+use slotkeeper_testkit::wait::eventually;
 
-use super::cluster::{Cluster, DEADLINE, Settings, record, session, until_true};
+use super::cluster::{Cluster, DEADLINE, Settings, record, session};
 
 fn short_log() -> Settings {
     Settings { snapshot_interval_entries: 20, ..Settings::default() }
@@ -88,7 +89,7 @@ async fn who_is_down_and_needs_a_snapshot_does_not_have_it_read_again_and_again(
     let _left_behind = one_left_behind(settings).await;
     let count = |counter: &AtomicUsize| counter.load(Ordering::Relaxed);
     let (reads, refused) = (count(&counting.reads), count(&counting.refused));
-    until_true("the leader has knocked often", || count(&counting.refused) > refused + 60).await;
+    eventually("the leader has knocked often", async || count(&counting.refused) > refused + 60).await;
     let reads = count(&counting.reads) - reads;
     assert!(reads < 10, "the snapshot was read {reads} times for nothing");
 }
@@ -159,7 +160,7 @@ async fn writes_are_acknowledged_while_the_leader_reads_a_snapshot_for_a_member(
     cluster.kill(follower);
     apply_until_purged(&cluster, leader, 20).await;
     cluster.restart(follower).await;
-    until_true("the leader reads", || slow.0.lock().unwrap().has_begun).await;
+    eventually("the leader reads", async || slow.0.lock().unwrap().has_begun).await;
     cluster.apply(record(5_000)).await;
     slow.hold(None);
     cluster.agree().await;
@@ -173,7 +174,7 @@ async fn one_snapshot_is_enough_however_many_are_taken_until_it_has_arrived() {
     let (mut cluster, follower, leader) = one_left_behind(settings).await;
     slow.hold(Some(cluster.places[follower].path()));
     cluster.restart(follower).await;
-    until_true("a snapshot has arrived", || slow.0.lock().unwrap().has_begun).await;
+    eventually("a snapshot has arrived", async || slow.0.lock().unwrap().has_begun).await;
     // Some may have been refused before, while the node was starting.
     let snapshots = || cluster.node(follower).consensus.received().snapshots;
     let received = snapshots();
@@ -324,7 +325,7 @@ async fn snapshots_go_on_while_records_are_applied_on_every_node() {
             .status_when(place, "a snapshot is there", |s| s.snapshot_index.is_some_and(|i| i > 100))
             .await;
     }
-    until_true("all logs are purged", || {
+    eventually("all logs are purged", async || {
         cluster.running().all(|node| node.consensus.status().purged_index.is_some_and(|purged| purged > 100))
     })
     .await;

@@ -7,10 +7,11 @@ use slotkeeper::consensus::{Bootstrap, RandomSource, RecoveryPlan, StartError, S
 use slotkeeper::domain::{ClusterId, LogicalTime, Record, SessionStart};
 use slotkeeper::replica::seal;
 use slotkeeper::storage::RealDisk;
+use slotkeeper_testkit::wait::eventually;
 use tokio::time::timeout;
 use uuid::Uuid;
 
-use super::cluster::{Cluster, DEADLINE, Place, Settings, record, until_true};
+use super::cluster::{Cluster, DEADLINE, Place, Settings, record};
 
 /// A new cluster of one out of what the node at `left` has, at its addresses.
 async fn begin_anew(left: &Place) -> Place {
@@ -43,7 +44,7 @@ async fn a_majority_that_was_lost_and_comes_back_ends_for_ever_where_it_finds_th
     }
     let place = begin_anew(&old.places[0]).await;
     let new = place.restart(&old.settings).await;
-    until_true("the new cluster has a leader", || new.consensus.status().is_leader()).await;
+    eventually("the new cluster has a leader", async || new.consensus.status().is_leader()).await;
 
     for place in [1, 2] {
         old.restart(place).await;

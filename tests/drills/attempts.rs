@@ -4,12 +4,12 @@ use std::fs;
 use std::process::Command;
 
 use serde_json::{Value, json};
+use slotkeeper_testkit::wait::until;
 
 use super::output::fleet;
 use super::secured::{ADMIN, PROGRAM, Secured};
 use crate::cluster::{Cluster, SETTLE};
 use crate::http::Caller;
-use crate::launch_site::until;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tenant_finds_its_attempts_after_a_leader_change_and_a_restore() {

@@ -1,10 +1,12 @@
 //! Certificates and tokens as other tools make and end them, and a move that a member has missed.
 
+use slotkeeper_testkit::wait::eventually;
+
 use std::fs;
 use std::process::Command;
 
 use super::runbook::Hands;
-use super::secured::{ADMIN, PROGRAM, Secured, environment, eventually, host};
+use super::secured::{ADMIN, PROGRAM, Secured, environment, host};
 use crate::cluster::SETTLE;
 use crate::drill::wait_for_member;
 use crate::http::Caller;

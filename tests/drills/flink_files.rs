@@ -3,10 +3,11 @@
 use std::fs;
 
 use serde_json::{Value, json};
+use slotkeeper_testkit::wait::until;
 
 use super::output::fleet;
 use super::secured::{ADMIN, Secured};
-use crate::launch_site::{outcome, until};
+use crate::launch_site::outcome;
 
 /// Requests a version that no controller takes, and returns its folder.
 async fn apply(secured: &Secured, token: &str, name: &str) -> String {

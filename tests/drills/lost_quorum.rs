@@ -3,9 +3,9 @@
 
 use std::path::Path;
 use std::process::{Command, Output};
-use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use slotkeeper_testkit::wait::Polling;
 
 use super::damaged_disk::{cut_log, flip_bytes, is_quarantined};
 use super::runbook::{Hands, steps};
@@ -126,13 +126,12 @@ async fn first_answer(cluster: &Cluster, number: usize, path: &str) -> Answer {
     let api_addr = cluster.addresses(number).0;
     let caller = Caller::new(std::slice::from_ref(&api_addr), 0);
     let call = Call { method: "GET", path, key: None, body: None };
-    let deadline = Instant::now() + SETTLE;
+    let mut polling = Polling::begin();
     loop {
         if let Some(answer) = caller.once(&api_addr, &call).await {
             return answer;
         }
-        assert!(Instant::now() < deadline, "`{path}` is not answered\n{}", cluster.all_logs());
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        polling.pause(|| format!("`{path}` is not answered\n{}", cluster.all_logs())).await;
     }
 }
 

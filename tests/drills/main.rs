@@ -21,8 +21,6 @@ mod pools;
 mod replacement;
 mod replica_differs;
 mod roles;
-#[allow(dead_code)]
-mod runbook;
 mod secured;
 mod shares;
 mod store;
@@ -30,48 +28,8 @@ mod teams;
 mod tls;
 mod tokens;
 
-#[path = "../../chaos/cluster.rs"]
-#[allow(dead_code)]
-mod cluster;
-#[path = "../support/commit.rs"]
-#[allow(dead_code)]
-mod commit;
-#[path = "../support/directories.rs"]
-#[allow(dead_code)]
-mod directories;
-#[path = "../support/drill.rs"]
-#[allow(dead_code)]
-mod drill;
-#[path = "../../chaos/history.rs"]
-#[allow(dead_code)]
-mod history;
-#[path = "../../chaos/http.rs"]
-#[allow(dead_code)]
-mod http;
-#[path = "../support/launch_site.rs"]
-#[allow(dead_code)]
-mod launch_site;
-#[path = "../server/process.rs"]
-#[allow(dead_code)]
-mod process;
-#[path = "../../chaos/processes.rs"]
-#[allow(dead_code)]
-mod processes;
-#[path = "../support/repeat.rs"]
-#[allow(dead_code)]
-mod repeat;
-#[path = "../../chaos/task_managers.rs"]
-#[allow(dead_code)]
-mod task_managers;
-#[path = "../support/tutorial.rs"]
-#[allow(dead_code)]
-mod tutorial;
-#[path = "../../chaos/verdict.rs"]
-#[allow(dead_code)]
-mod verdict;
-#[path = "../../chaos/workload.rs"]
-#[allow(dead_code)]
-mod workload;
 #[path = "../providers/yarn_double.rs"]
 #[allow(dead_code)]
 mod yarn_double;
+
+use slotkeeper_testkit::{cluster, directories, drill, http, launch_site, process, runbook, tutorial};

@@ -5,9 +5,10 @@ use std::fs::{self, File};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use serde_json::{Value, json};
+use slotkeeper_testkit::wait::{eventually, until};
 
-use super::secured::{ADMIN, Secured, eventually};
-use crate::launch_site::{Owned, until};
+use super::secured::{ADMIN, Secured};
+use crate::launch_site::Owned;
 
 /// Starts the agent `w`, and returns the tokens of two tenants.
 pub fn fleet(secured: &Secured) -> (Owned, [String; 2]) {

@@ -5,8 +5,9 @@ use std::sync::{Arc, Mutex};
 
 use axum::Json;
 use serde_json::{Value, json};
+use slotkeeper_testkit::wait::eventually;
 
-use super::secured::{ADMIN, PROGRAM, Secured, environment, eventually, make_files};
+use super::secured::{ADMIN, PROGRAM, Secured, environment, make_files};
 use crate::cluster::SETTLE;
 use crate::yarn_double;
 

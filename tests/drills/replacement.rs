@@ -3,9 +3,8 @@
 //! It fills in their placeholders as an operator would: a new directory, unused addresses and the old
 //! member's id.
 
-use std::time::{Duration, Instant};
-
 use serde_json::Value;
+use slotkeeper_testkit::wait::Polling;
 
 use super::runbook::Hands;
 use crate::cluster::{Cluster, SETTLE};
@@ -63,10 +62,10 @@ impl Replacement {
 
     /// Waits until the new server is a member, with a vote or without.
     pub async fn wait_until_joined(&mut self, cluster: &Cluster) {
-        let (deadline, new_addr) = (Instant::now() + SETTLE, cluster.addresses(self.place).0);
+        let new_addr = cluster.addresses(self.place).0;
+        let mut polling = Polling::begin();
         while member(&cluster_document(&mut self.caller).await, &new_addr).is_none() {
-            assert!(Instant::now() < deadline, "no member\n{}", cluster.all_logs());
-            tokio::time::sleep(Duration::from_millis(5)).await;
+            polling.pause(|| format!("no member\n{}", cluster.all_logs())).await;
         }
     }
 
@@ -79,10 +78,9 @@ impl Replacement {
 
     /// Waits until the old member is removed, the new server votes, and all running servers are ready.
     pub async fn wait_until_done(mut self, cluster: &Cluster) {
-        let deadline = Instant::now() + SETTLE;
+        let mut polling = Polling::begin();
         while is_member(&cluster_document(&mut self.caller).await, self.old_id) {
-            assert!(Instant::now() < deadline, "still a member\n{}", cluster.all_logs());
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            polling.pause(|| format!("still a member\n{}", cluster.all_logs())).await;
         }
         // Checked after the removal, because the old voter may have the same address.
         self.wait_for(cluster, "voter").await;

@@ -4,8 +4,9 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
+use slotkeeper_testkit::wait::eventually;
 
-use super::secured::{ADMIN, Secured, eventually};
+use super::secured::{ADMIN, Secured};
 
 /// Each route with the letters of its callers.
 fn matrix() -> Vec<(&'static str, &'static str)> {

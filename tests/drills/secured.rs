@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use serde_json::Value;
 use tokio::sync::SemaphorePermit;
@@ -59,14 +59,6 @@ pub fn let_callers_in(cluster: &Cluster, folder: &Path) {
     };
     let network = host(cluster, 0).trim_end_matches(|c: char| c.is_ascii_digit()).to_owned();
     ACCESS.write().unwrap().push((network, access));
-}
-
-pub async fn eventually(what: &str, holds: impl AsyncFn() -> bool) {
-    let deadline = Instant::now() + SETTLE;
-    while !holds().await {
-        assert!(Instant::now() < deadline, "still not so: {what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
 }
 
 pub struct Secured {

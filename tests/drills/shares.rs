@@ -5,8 +5,9 @@
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use serde_json::{Value, json};
+use slotkeeper_testkit::wait::eventually;
 
-use super::secured::{ADMIN, Secured, eventually};
+use super::secured::{ADMIN, Secured};
 use super::teams::{replace_leader, teams};
 
 async fn assert_refused(secured: &Secured, response: reqwest::Response, what: &str) {

@@ -4,11 +4,12 @@ use std::fs;
 use std::process::Command;
 
 use serde_json::{Value, json};
+use slotkeeper_testkit::wait::until;
 
 use super::attempts::restored_copy;
 use super::output::fleet;
 use super::secured::{PROGRAM, Secured};
-use crate::launch_site::{outcome, until};
+use crate::launch_site::outcome;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tenants_folder_and_results_are_its_own_and_survive_a_leader_and_a_restore() {

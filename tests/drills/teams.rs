@@ -1,8 +1,9 @@
 //! Two teams in nested queues: their machines, the tokens of their work, their elections, and the tutorial.
 
 use serde_json::{Value, json};
+use slotkeeper_testkit::wait::eventually;
 
-use super::secured::{ADMIN, Secured, eventually};
+use super::secured::{ADMIN, Secured};
 use crate::cluster::SETTLE;
 use crate::process::Running;
 use crate::tutorial;
@@ -103,7 +104,8 @@ async fn work_runs_only_where_its_queue_may_and_has_a_token_until_it_ends() {
 async fn a_tenant_in_a_nested_queue_follows_the_tutorial() {
     let mut secured = Secured::start().await;
     let [red, _] = teams(&secured);
-    let (steps, mut agents, mut killed) = (tutorial::steps(), Vec::new(), 0);
+    let page = tutorial::page(tutorial::TUTORIAL);
+    let (steps, mut agents, mut killed) = (tutorial::steps_of(&page), Vec::new(), 0);
     let (_, fleet) = steps.iter().find(|(command, _)| command.ends_with("task-managers list")).unwrap();
     for row in fleet.lines().skip(1).map(|row| row.split_whitespace().collect::<Vec<_>>()) {
         let size = "total_profile = 'cpu=8,heap=16GiB,managed=4GiB'";
@@ -150,7 +152,8 @@ async fn a_tenant_in_a_nested_queue_follows_the_batch_chapter() {
         "slotkeeper submit --spec job.yaml && slotkeeper logs squares-2 --task 19 --follow",
         "...\nsquaring 19",
     );
-    let steps = [tutorial::FIRST_JOB, CHAPTER].into_iter().flat_map(tutorial::steps_of);
+    let first_job = tutorial::page(tutorial::FIRST_JOB);
+    let steps = [&first_job, CHAPTER].into_iter().flat_map(tutorial::steps_of);
     for (line, expected) in steps.chain([last]) {
         if line.contains("wait job squares") {
             replace_leader(&mut secured).await;

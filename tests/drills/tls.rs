@@ -3,9 +3,10 @@
 use std::path::Path;
 
 use serde_json::Value;
+use slotkeeper_testkit::wait::eventually;
 
 use super::runbook::{Hands, steps};
-use super::secured::{ADMIN, Secured, environment, eventually, host, let_callers_in, make_files};
+use super::secured::{ADMIN, Secured, environment, host, let_callers_in, make_files};
 use crate::cluster::SETTLE;
 use crate::drill::{Drill, wait_for_member, wait_until_said};
 use crate::http::Caller;

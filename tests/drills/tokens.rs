@@ -4,9 +4,10 @@
 use std::path::Path;
 
 use serde_json::{Value, json};
+use slotkeeper_testkit::wait::eventually;
 
 use super::runbook::{Hands, steps};
-use super::secured::{ADMIN, PROGRAM, Secured, environment, eventually};
+use super::secured::{ADMIN, PROGRAM, Secured, environment};
 use crate::cluster::{Cluster, SETTLE};
 use crate::drill::turn;
 

@@ -1,8 +1,8 @@
 //! Tests of a server's error messages for unusable configurations.
 
-use std::net::TcpListener;
+use slotkeeper_testkit::program;
 
-use super::program;
+use std::net::TcpListener;
 
 #[test]
 fn an_unknown_key_in_the_file_is_named_with_its_line() {

@@ -1,9 +1,8 @@
 //! Disks that are lost under running servers: the data directory or its snapshot folder is gone. The server
 //! ends and says why, the others serve on, and nothing that was acknowledged is lost.
 
-use std::time::{Duration, Instant};
+use slotkeeper_testkit::wait::Polling;
 
-use crate::cluster::SETTLE;
 use crate::drill::{Drill, cluster_document, ends_for_its_disk, member, wait_for_member};
 use crate::http::Caller;
 
@@ -28,10 +27,9 @@ async fn servers_whose_data_directory_is_removed_end_and_say_so() {
     let join = drill.cluster.api_addrs()[0].clone();
     let new = drill.cluster.add(&["--join", &join, "--replace", &lost_id.to_string()]);
     wait_for_member(&mut caller, &drill.cluster.servers[new].api_addr, "voter").await;
-    let deadline = Instant::now() + SETTLE;
+    let mut polling = Polling::begin();
     while member(&cluster_document(&mut caller).await, &lost_addr).is_some() {
-        assert!(Instant::now() < deadline, "the lost server stays a member\n{}", drill.cluster.all_logs());
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        polling.pause(|| format!("the lost server stays a member\n{}", drill.cluster.all_logs())).await;
     }
     drill.end().await;
 }

@@ -5,6 +5,5 @@
 
 mod configuration;
 mod lost_disk;
-mod program;
 mod restart;
 mod start;

@@ -1,11 +1,10 @@
 //! Tests of what a restarted server exposes before it has replayed its own log.
 
-use std::time::{Duration, Instant};
-
 use serde_json::json;
+use slotkeeper_testkit::program;
+use slotkeeper_testkit::wait::Polling;
 
-use super::program;
-use crate::cluster::{Cluster, SETTLE};
+use crate::cluster::Cluster;
 use crate::drill::{must, turn};
 use crate::http::{Answer, Call, Caller};
 
@@ -16,14 +15,13 @@ async fn once(cluster: &Cluster, number: usize, path: &str) -> Option<Answer> {
 }
 
 async fn until(cluster: &Cluster, number: usize, path: &str, status: u16) -> Answer {
-    let deadline = Instant::now() + SETTLE;
+    let mut polling = Polling::begin();
     loop {
         let answer = once(cluster, number, path).await;
         if let Some(answer) = answer.as_ref().filter(|answer| answer.status == status) {
             return answer.clone();
         }
-        assert!(Instant::now() < deadline, "the last answer was {answer:?}\n{}", cluster.all_logs());
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        polling.pause(|| format!("the last answer was {answer:?}\n{}", cluster.all_logs())).await;
     }
 }
 

@@ -4,8 +4,8 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
+use slotkeeper_testkit::program;
 
-use super::program;
 use crate::cluster::{Cluster, SETTLE, free_host};
 use crate::drill::{Drill, must};
 use crate::http::Caller;

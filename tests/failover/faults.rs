@@ -5,6 +5,7 @@
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
+use slotkeeper_testkit::wait::{Polling, eventually};
 
 use crate::cluster::{Cluster, SETTLE};
 use crate::drill::{Drill, cluster_document, lost_task_managers, turn};
@@ -110,11 +111,10 @@ const STOPS: [Duration; 4] =
     [Duration::from_millis(100), Duration::from_secs(1), Duration::from_secs(5), Duration::from_secs(20)];
 
 async fn wait_until_stopped(pid: u32) {
-    let deadline = Instant::now() + SETTLE;
+    let mut polling = Polling::begin();
     let status = || std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     while !status().contains("T (stopped)") {
-        assert!(Instant::now() < deadline, "it was not stopped: {}", status());
-        tokio::time::sleep(Duration::from_millis(1)).await;
+        polling.pause(|| format!("it was not stopped: {}", status())).await;
     }
 }
 
@@ -136,7 +136,7 @@ async fn a_leader_that_stands_still_for_any_time_loses_no_task_manager() {
 
 /// Waits until a server other than the sleeping one names another leader.
 async fn wait_for_another_leader(drill: &Drill, sleeping: usize) {
-    let deadline = Instant::now() + SETTLE;
+    let mut polling = Polling::begin();
     let asleep = &drill.cluster.servers[sleeping].api_addr;
     let awake: Vec<String> = drill.cluster.api_addrs().into_iter().filter(|addr| addr != asleep).collect();
     let mut caller = Caller::new(&awake, 0);
@@ -148,8 +148,7 @@ async fn wait_for_another_leader(drill: &Drill, sleeping: usize) {
         if leader.is_some() && of_sleeper.is_some_and(|member| member["node_id"].as_u64() != leader) {
             return;
         }
-        assert!(Instant::now() < deadline, "no other leader: {document}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        polling.pause(|| format!("no other leader: {document}")).await;
     }
 }
 
@@ -179,23 +178,19 @@ async fn a_task_manager_lost_during_a_leader_change_loses_its_slots_once() {
 
 /// Waits until the workload has let its TaskManager go silent.
 async fn wait_for_silence(drill: &Drill) {
-    let deadline = Instant::now() + SETTLE;
+    let mut polling = Polling::begin();
     let is_silent = |line: &Line| matches!(line.what, Happening::TaskManagerStopped { .. });
     while !history::load(&drill.report).is_ok_and(|lines| lines.iter().any(is_silent)) {
-        assert!(Instant::now() < deadline, "no TaskManager went silent");
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        polling.pause(|| "no TaskManager went silent".to_owned()).await;
     }
 }
 
 /// Waits until exactly one TaskManager is lost; more would be a false verdict.
 async fn wait_for_lost_task_manager(drill: &Drill) {
-    let deadline = Instant::now() + SETTLE;
-    loop {
-        match lost_task_managers(&drill.cluster).await {
-            0 => assert!(Instant::now() < deadline, "the silent TaskManager is not declared lost"),
-            1 => return,
-            lost => panic!("one TaskManager went silent, {lost} are lost"),
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    eventually("the silent TaskManager is declared lost", async || {
+        let lost = lost_task_managers(&drill.cluster).await;
+        assert!(lost <= 1, "one TaskManager went silent, {lost} are lost");
+        lost == 1
+    })
+    .await;
 }

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use serde_json::json;
+use slotkeeper_testkit::wait::Polling;
 use tokio::task::JoinSet;
 
 use crate::cluster::{Cluster, SETTLE};
@@ -62,10 +63,9 @@ async fn wait_for_heartbeats(shared: &Shared, more: usize, cluster: &Cluster) {
 }
 
 async fn wait_for_count(counter: &AtomicUsize, least: usize, cluster: &Cluster) {
-    let deadline = Instant::now() + SETTLE;
+    let mut polling = Polling::begin();
     while counter.load(Ordering::SeqCst) < least {
-        assert!(Instant::now() < deadline, "the fleet gets no answers\n{}", cluster.all_logs());
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        polling.pause(|| format!("the fleet gets no answers\n{}", cluster.all_logs())).await;
     }
 }
 

@@ -5,10 +5,10 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
+use slotkeeper_testkit::wait::Polling;
 
 use crate::cluster::{Cluster, SETTLE};
 use crate::drill::{lost_task_managers, must, turn};
@@ -57,17 +57,14 @@ impl Drop for Agent {
 }
 
 async fn until(what: &str, cluster: &Cluster, mut condition: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + SETTLE;
+    let mut polling = Polling::begin();
     while !condition().await {
         let said = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();
         let agent = said(&cluster.folder().join("agent.log"));
         let journal = said(&cluster.folder().join("journal"));
-        assert!(
-            Instant::now() < deadline,
-            "waited in vain until {what}\n{journal}\n{agent}\n{}",
-            cluster.all_logs()
-        );
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        polling
+            .pause(|| format!("waited in vain until {what}\n{journal}\n{agent}\n{}", cluster.all_logs()))
+            .await;
     }
 }
 

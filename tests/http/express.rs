@@ -4,10 +4,11 @@
 //! responses must match, and a connection must lose nothing when it falls back.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use slotkeeper::http::HttpOptions;
+use slotkeeper_testkit::wait::Polling;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -284,10 +285,9 @@ async fn what_is_not_decided_here_any_more_is_answered_by_the_next_leader() {
 /// Waits until `count` requests are in flight, besides the request for the metrics.
 pub(super) async fn until_in_flight(cluster: &Cluster, count: u32) {
     let wanted = format!("slotkeeper_http_requests_in_flight {}\n", count + 1);
-    let began = Instant::now();
+    let mut polling = Polling::within(Duration::from_secs(20));
     while !cluster.api(0).get("/metrics").await.text.contains(&wanted) {
-        assert!(began.elapsed() < Duration::from_secs(20), "never `{wanted}`");
-        tokio::time::sleep(Duration::from_millis(5)).await;
+        polling.pause(|| format!("never `{wanted}`")).await;
     }
 }
 

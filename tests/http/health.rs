@@ -1,9 +1,8 @@
 //! A TaskManager's health over the API, with the real leader: suspicion, stuck slots, drains, twins and
 //! launches.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
+use slotkeeper_testkit::wait::until_some;
 
 use super::api::Api;
 use super::cluster::Cluster;
@@ -28,18 +27,11 @@ async fn beat(api: &Api, held: Value) {
 
 /// Waits until a member of the TaskManager has a value.
 async fn until(api: &Api, member: &str, value: &str) -> Value {
-    let poll = async {
-        loop {
-            let shown = api.get(TM).await.expect(200).json();
-            if shown[member] == value {
-                return shown;
-            }
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(30), poll)
-        .await
-        .unwrap_or_else(|_| panic!("{member} is never {value}"))
+    until_some(&format!("{member} is {value}"), async || {
+        let shown = api.get(TM).await.expect(200).json();
+        (shown[member] == value).then_some(shown)
+    })
+    .await
 }
 
 /// The only reason for which a request is refused.

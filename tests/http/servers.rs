@@ -11,6 +11,7 @@ use slotkeeper::clock::SystemClock;
 use slotkeeper::consensus::{TcpTransport, Transport};
 use slotkeeper::server::{Listeners, Node, NodeDeps, ServerConfig, ServerOptions};
 use slotkeeper::storage::{DataDir, DataDirOptions};
+use slotkeeper_testkit::wait::Polling;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 
@@ -104,11 +105,10 @@ async fn a_node_that_is_dropped_lets_go_of_its_data_and_its_ports() {
         free_space_floor_bytes: Some(0),
         ..DataDirOptions::new(|| uuid::Uuid::from_u128(2))
     };
-    let deadline = Instant::now() + Duration::from_secs(30);
+    let mut polling = Polling::within(Duration::from_secs(30));
     let mut held = vec!["the API port", "the peer port", "the data directory"];
     while !held.is_empty() {
-        assert!(Instant::now() < deadline, "still held: {held:?}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        polling.pause(|| format!("still held: {held:?}")).await;
         held.retain(|what| match *what {
             "the API port" => std::net::TcpListener::bind(&address).is_err(),
             "the peer port" => std::net::TcpListener::bind(&peer).is_err(),

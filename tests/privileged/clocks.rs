@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::json;
+use slotkeeper_testkit::wait::Polling;
 
 use super::cluster::{Cluster, SETTLE};
 use super::drill::{Drill, cluster_document, lost_task_managers, member, must, term};
@@ -54,7 +55,7 @@ impl WallClock {
 
 /// Waits until a server logs a timestamp that is off by `offset` seconds.
 async fn wait_until_logged(cluster: &Cluster, number: usize, offset: i64) {
-    let deadline = Instant::now() + SETTLE;
+    let mut polling = Polling::begin();
     let minute = || {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
         let then = UNIX_EPOCH + Duration::from_secs(now.checked_add_signed(offset).unwrap());
@@ -62,8 +63,7 @@ async fn wait_until_logged(cluster: &Cluster, number: usize, offset: i64) {
     };
     let began = minute();
     while !cluster.log(number).lines().any(|line| line.starts_with(&began) || line.starts_with(&minute())) {
-        assert!(Instant::now() < deadline, "nothing is logged at {began}\n{}", cluster.log_tail(number));
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        polling.pause(|| format!("nothing is logged at {began}\n{}", cluster.log_tail(number))).await;
     }
 }
 

@@ -1,7 +1,9 @@
 //! Disks that refuse or hang under a running server: the process ends, the cluster goes on, and nothing is
 //! lost.
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use slotkeeper_testkit::wait::Polling;
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::drill::Drill;
 use super::strace::{self, Strace};
@@ -156,9 +158,8 @@ async fn ends_and_comes_back(role: Role, fault: Fault) -> Ending {
 
 /// Waits until the main thread has exited. The deadline covers the watchdog's 10 s and a slow machine.
 async fn wait_until_it_has_exited(pid: u32, log_so_far: &str) {
-    let deadline = Instant::now() + 2 * END_MAX;
+    let mut polling = Polling::within(2 * END_MAX);
     while !strace::has_exited(pid) {
-        assert!(Instant::now() < deadline, "it lives on with a bad disk; its log until then:\n{log_so_far}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        polling.pause(|| format!("it lives on with a bad disk; its log until then:\n{log_so_far}")).await;
     }
 }

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use slotkeeper::server::exit;
+use slotkeeper_testkit::wait::Polling;
 
 use super::cluster::{Cluster, SETTLE};
 use super::drill::{must, turn, wait_until_said};
@@ -90,7 +91,8 @@ async fn fill_all(cluster: &Cluster, disks: &[SmallDisk]) {
 
 /// Sends a write, without trying again by itself, until it is answered as it should be.
 async fn until(cluster: &Cluster, path: &str, holds: impl Fn(&Answer) -> bool) -> Answer {
-    let (deadline, body) = (Instant::now() + SETTLE, json!({}));
+    let body = json!({});
+    let mut polling = Polling::begin();
     let caller = Caller::new(&cluster.api_addrs(), 0);
     loop {
         let call = Call { method: "PUT", path, key: None, body: Some(&body) };
@@ -98,8 +100,7 @@ async fn until(cluster: &Cluster, path: &str, holds: impl Fn(&Answer) -> bool) -
         if let Some(answer) = answer.as_ref().filter(|answer| holds(answer)) {
             return answer.clone();
         }
-        assert!(Instant::now() < deadline, "the last answer was {answer:?}\n{}", cluster.all_logs());
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        polling.pause(|| format!("the last answer was {answer:?}\n{}", cluster.all_logs())).await;
     }
 }
 
@@ -151,14 +152,13 @@ async fn where_all_disks_are_full_a_leader_stays_and_declares_lost_who_is_silent
     });
     fill_all(&cluster, &disks).await;
     beating.abort();
-    let deadline = Instant::now() + SETTLE;
+    let mut polling = Polling::begin();
     loop {
         let found = caller.read("/v1/task-managers/tm", SETTLE).await.unwrap().body;
         if found["state"] == "lost" {
             break;
         }
-        assert!(Instant::now() < deadline, "no leader stays: {found}\n{}", cluster.all_logs());
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        polling.pause(|| format!("no leader stays: {found}\n{}", cluster.all_logs())).await;
     }
 }
 

@@ -1,6 +1,8 @@
 //! An agent whose work directory is on a small disk of its own.
 
-use crate::launch_site::{Owned, Site, outcome, until};
+use slotkeeper_testkit::wait::until;
+
+use crate::launch_site::{Owned, Site, outcome};
 
 fn agent_with_8_mib(site: &Site) -> Owned {
     site.ask(&["settings", "set", "heartbeat_timeout=2m"]);

@@ -3,7 +3,9 @@
 //! No real GPU is involved. The agent has a `/dev` and a `/proc/driver` of its own, with three stand-in cards
 //! whose nodes have no driver. Opening one fails with another error if the cgroup permits it.
 
-use super::launch_site::{Owned, Site, outcome, until};
+use slotkeeper_testkit::wait::until;
+
+use super::launch_site::{Owned, Site, outcome};
 
 const KEYS: &str = "total_profile = 'cpu=4,heap=1GiB'\nslots = 4";
 

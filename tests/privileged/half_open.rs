@@ -2,9 +2,9 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use serde_json::json;
+use slotkeeper_testkit::wait::Polling;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 
@@ -51,11 +51,10 @@ fn held(cluster: &Cluster, number: usize, address: &str) -> usize {
 }
 
 async fn until_freed(cluster: &Cluster, number: usize, address: &str) {
-    let deadline = Instant::now() + SETTLE;
+    let mut polling = Polling::begin();
     while held(cluster, number, address) > 0 {
         let left = held(cluster, number, address);
-        assert!(Instant::now() < deadline, "server {number} still holds {left} connections to {address}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        polling.pause(|| format!("server {number} still holds {left} connections to {address}")).await;
     }
 }
 

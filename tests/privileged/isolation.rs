@@ -3,8 +3,9 @@
 use std::fs;
 
 use rustix::process::{Pid, Signal};
+use slotkeeper_testkit::wait::until;
 
-use super::launch_site::{Owned, Site, is_alive, outcome, until};
+use super::launch_site::{Owned, Site, is_alive, outcome};
 
 const KEYS: &str = "total_profile = 'cpu=2,heap=1GiB,managed=1GiB'";
 

@@ -3,10 +3,10 @@
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
+use slotkeeper_testkit::wait::Polling;
 
 use super::cluster::{Cluster, SETTLE};
 use super::drill::must;
@@ -81,7 +81,7 @@ impl KilledAt {
         let server = [cluster.servers[0].api_addr.clone()];
         let caller = Caller::new(&server, 0);
         let ready = Call { method: "GET", path: "/readyz", key: None, body: None };
-        let deadline = Instant::now() + SETTLE;
+        let mut polling = Polling::begin();
         let mut serves = false;
         loop {
             if let Some(status) = self.tracer.try_wait().unwrap() {
@@ -95,8 +95,7 @@ impl KilledAt {
                 serves = true;
                 self.kill_traced();
             }
-            assert!(Instant::now() < deadline, "it neither serves nor ends");
-            tokio::time::sleep(Duration::from_millis(5)).await;
+            polling.pause(|| "it neither serves nor ends".to_owned()).await;
         }
     }
 

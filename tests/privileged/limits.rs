@@ -1,6 +1,6 @@
 //! Tests of servers that are starved of CPU (a tenth of a core) or memory.
 //!
-//! cgroups set the limits (`chaos/control_group.rs`). Without cgroups the server is stopped 90% of the time,
+//! cgroups set the limits (`control_group`). Without cgroups the server is stopped 90% of the time,
 //! or killed as the kernel would kill it. The test prints which method it used.
 
 use std::process::{Child, Command, Stdio};

@@ -6,55 +6,14 @@
 
 #[path = "../storage/child.rs"]
 mod child;
-#[path = "../../chaos/cluster.rs"]
-#[allow(dead_code)]
-mod cluster;
-#[path = "../support/commit.rs"]
-mod commit;
-#[path = "../../chaos/control_group.rs"]
-mod control_group;
-#[path = "../support/directories.rs"]
-#[allow(dead_code)]
-mod directories;
-#[path = "../support/drill.rs"]
-#[allow(dead_code)]
-mod drill;
-#[path = "../../chaos/faketime.rs"]
-mod faketime;
-#[path = "../../chaos/history.rs"]
-mod history;
-#[path = "../../chaos/http.rs"]
-#[allow(dead_code)]
-mod http;
-#[path = "../support/launch_site.rs"]
-#[allow(dead_code)]
-mod launch_site;
 #[path = "../storage/opener.rs"]
 mod opener;
-#[path = "../../chaos/processes.rs"]
-mod processes;
-#[path = "../durability/program.rs"]
-#[allow(dead_code)]
-mod program;
-#[path = "../support/repeat.rs"]
-mod repeat;
-#[path = "../drills/runbook.rs"]
-#[allow(dead_code)]
-mod runbook;
 #[path = "../storage/script.rs"]
 #[allow(dead_code)]
 mod script;
 #[path = "../storage/store.rs"]
 #[allow(dead_code)]
 mod store;
-#[path = "../../chaos/strace.rs"]
-mod strace;
-#[path = "../../chaos/task_managers.rs"]
-mod task_managers;
-#[path = "../../chaos/verdict.rs"]
-mod verdict;
-#[path = "../../chaos/workload.rs"]
-mod workload;
 
 mod acknowledgements;
 mod clocks;
@@ -81,3 +40,7 @@ mod snapshot_install;
 mod store_full_disk;
 mod store_power_cut;
 mod trace;
+
+use slotkeeper_testkit::{
+    cluster, control_group, directories, drill, faketime, http, launch_site, program, repeat, runbook, strace,
+};

@@ -1,9 +1,11 @@
 //! An agent whose work runs as another user.
 
+use slotkeeper_testkit::wait::until;
+
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 
-use super::launch_site::{Site, is_alive, outcome, until};
+use super::launch_site::{Site, is_alive, outcome};
 
 const KEYS: &str = "isolation = 'off'\nwork_user = '61001:61001,61002'";
 

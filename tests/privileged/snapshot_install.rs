@@ -4,11 +4,12 @@
 //! An install spans several threads, and `strace` counts calls per thread. So `strace` only delays and
 //! reports each call, and the test does the counting.
 
+use slotkeeper_testkit::wait::Polling;
+
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
-use super::cluster::{Cluster, SETTLE};
+use super::cluster::Cluster;
 use super::drill::Drill;
 
 const SHORT_LOG: [&str; 2] = ["--snapshot-interval", "100"];
@@ -74,12 +75,11 @@ fn call_of_the_installation(trace: &Path, snapshot: &str, point: usize) -> Optio
 }
 
 async fn until<T>(cluster: &Cluster, found: impl Fn() -> Option<T>) -> T {
-    let deadline = Instant::now() + SETTLE;
+    let mut polling = Polling::begin();
     loop {
         if let Some(found) = found() {
             return found;
         }
-        assert!(Instant::now() < deadline, "no snapshot is taken or installed\n{}", cluster.all_logs());
-        tokio::time::sleep(Duration::from_millis(5)).await;
+        polling.pause(|| format!("no snapshot is taken or installed\n{}", cluster.all_logs())).await;
     }
 }

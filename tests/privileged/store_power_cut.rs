@@ -8,8 +8,9 @@
 //! `SLOTKEEPER_STORE_POWER_CUTS` sets how many cuts (8 if not set). `loop_device.rs` says what they need.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use slotkeeper_testkit::wait::Polling;
 use tempfile::TempDir;
 
 use crate::child::{self, Role};
@@ -83,10 +84,9 @@ impl Moment {
         let delay = match self {
             Moment::Early(delay) => delay,
             Moment::UnderLoad(delay) => {
-                let deadline = Instant::now() + Duration::from_secs(60);
+                let mut polling = Polling::within(Duration::from_secs(60));
                 while child::progress(report).1 == 0 {
-                    assert!(Instant::now() < deadline, "the writer acknowledges nothing");
-                    std::thread::sleep(Duration::from_millis(1));
+                    polling.pause_blocking(|| "the writer acknowledges nothing".to_owned());
                 }
                 delay
             }

@@ -5,10 +5,9 @@ use std::fmt::Debug;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-use serde_json::Value;
+use std::time::uration;e_json::Value;
 use slotkeeper::provider::{InstanceState, Kinds, Provider, WorkerSpec};
+use slotkeeper_testkit::wait::Polling;
 use tempfile::TempDir;
 
 /// Stands in for the agent. It ends by itself, so that a failed test leaves nothing for long.
@@ -110,14 +109,13 @@ impl Bench {
 }
 
 pub async fn until<T: Debug>(read: impl AsyncFn() -> T, holds: impl Fn(&T) -> bool) -> T {
-    let deadline = Instant::now() + Duration::from_secs(90);
+    let mut polling = Polling::within(Duration::from_secs(90));
     loop {
         let value = read().await;
         if holds(&value) {
             return value;
         }
-        assert!(Instant::now() < deadline, "the condition never held; the last value is {value:?}");
-        tokio::time::sleep(Duration::from_millis(25)).await;
+        polling.pause(|| format!("the condition never held; the last value is {value:?}")).await;
     }
 }
 

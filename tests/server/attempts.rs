@@ -5,8 +5,9 @@
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
+use slotkeeper_testkit::wait::until;
 
-use crate::launch_site::{Owned, Site, outcome, until};
+use crate::launch_site::{Owned, Site, outcome};
 
 const REACTIONS: [(&str, &str); 3] = [("saves", "sleep 0.3; exit 0"), ("fails", "exit 1"), ("ignores", "")];
 const PROCESSES: usize = 18;

@@ -4,11 +4,12 @@ use std::fs;
 use std::process::Output;
 
 use serde_json::json;
+use slotkeeper_testkit::dev::{ask, end, servers, start};
+use slotkeeper_testkit::process::{Running, slotkeeper};
+use slotkeeper_testkit::wait::until;
 use tempfile::TempDir;
 
-use super::dev::{ask, end, eventually, servers, start};
 use super::dev_failover::expect;
-use super::process::{Running, slotkeeper};
 
 /// A cluster, and a directory that its tasks know as `$0`.
 struct Site {
@@ -66,7 +67,7 @@ fn each_task_runs_once_with_its_files_on_a_pool_across_a_leader_change() {
     let script = "[ \"$(cksum <data)\" = \"$(cksum <$0/data)\" ] || exit 9; echo $SLOTKEEPER_TASK_INDEX/$SLOTKEEPER_TASK_COUNT >>$0/log
         until [ $SLOTKEEPER_TASK_INDEX -lt 3 -o -e $0/go ]; do sleep 0.1; done";
     site.launch("submit all --tasks 10 --file data", script, 0);
-    eventually("three tasks have ended, and four run", || site.log().len() == 7);
+    until("three tasks have ended, and four run", || site.log().len() == 7);
     site.expect("dev kill leader", 0, "");
     site.write("go", "");
     site.expect("wait job all --for completed", 0, "10 of 10 tasks succeeded");
@@ -132,7 +133,7 @@ fn neither_an_earlier_attempt_nor_a_run_passes_for_the_result_of_a_task() {
     );
     site.launch("submit job --tasks 0 --priority 1", "", 1);
     site.launch("submit job --priority 2", script, 0);
-    eventually("the first attempt runs", || site.log() == ["started"]);
+    until("the first attempt runs", || site.log() == ["started"]);
     site.expect("pools put a --provider local --max 1 --idle-timeout 1h", 0, "");
     site.expect("task-managers drain tm-1 --deadline 1s --yes", 0, "");
     site.expect("wait job job --for completed", 0, "1 of 1");
@@ -140,7 +141,7 @@ fn neither_an_earlier_attempt_nor_a_run_passes_for_the_result_of_a_task() {
     site.expect(&copy, 0, "");
     assert_eq!(site.log(), ["2"]);
     site.expect("pools set a --idle-timeout 1s", 0, "");
-    eventually("the worker has gone", || {
+    until("the worker has gone", || {
         ask(&site.servers, &["--timeout", "120s", "workers", "list"]) == json!([])
     });
     site.expect(&copy, 3, "only attempt 1");

@@ -6,10 +6,11 @@ use std::path::Path;
 use std::process::Stdio;
 
 use serde_json::Value;
+use slotkeeper_testkit::dev::{ask, end, servers, start};
+use slotkeeper_testkit::process::{apart, run};
+use slotkeeper_testkit::wait::until;
 
-use super::dev::{ask, end, servers, start};
 use super::dev_failover::{expect, status_of};
-use super::process::{apart, run};
 use super::waiting::get;
 
 #[test]
@@ -60,7 +61,7 @@ fn formats_aliases_and_short_ids_work() {
         "slotkeeper_queue_used{queue=\"default\",resource=\"cpu_cores\"} 2.0",
         "flink_jobmanager_taskSlotsTotal 16",
     ] {
-        super::dev::eventually(series, || text("/metrics").contains(series));
+        until(series, || text("/metrics").contains(series));
     }
     expect(&servers, "jobs delete etl-daily -y", 0, "etl-daily");
     end(dev);

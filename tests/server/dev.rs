@@ -2,51 +2,12 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
-use rustix::process::Signal;
-use serde_json::Value;
+use slotkeeper_testkit::dev::{DEV, ask, end, servers, start, until_ready};
+use slotkeeper_testkit::process::{Running, run_until_it_writes};
+use slotkeeper_testkit::wait::until;
 
-use super::process::{DEADLINE, Running, run, run_until_it_writes};
 use super::waiting::get;
-
-/// Waits until `holds`.
-pub fn eventually(what: &str, holds: impl Fn() -> bool) {
-    let deadline = Instant::now() + DEADLINE;
-    while !holds() {
-        assert!(Instant::now() < deadline, "still not so: {what}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
-}
-
-pub const DEV: [&str; 5] = ["--output", "json", "dev", "--port", "0"];
-
-pub fn start(arguments: &[&str]) -> (Running, Value) {
-    until_ready(Running::start(&[DEV.as_slice(), arguments].concat()))
-}
-
-pub fn until_ready(mut dev: Running) -> (Running, Value) {
-    let ready = dev.lines_until("}");
-    (dev, serde_json::from_str(&ready).unwrap())
-}
-
-pub fn servers(ready: &Value) -> String {
-    let servers = ready["servers"].as_array().unwrap().iter();
-    servers.map(|server| server.as_str().unwrap()).collect::<Vec<_>>().join(",")
-}
-
-pub fn ask(servers: &str, arguments: &[&str]) -> Value {
-    let output = run(&[["--servers", servers, "--output", "json"].as_slice(), arguments].concat());
-    assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
-    serde_json::from_slice(&output.stdout).unwrap()
-}
-
-pub fn end(mut dev: Running) {
-    let said_before = dev.said().len();
-    dev.signal(Signal::INT);
-    assert_eq!(dev.status(), Some(0));
-    assert!(!dev.said()[said_before..].contains("lost contact"), "{}", dev.said());
-}
 
 #[test]
 fn a_development_cluster_serves_and_leaves_nothing_behind() {
@@ -73,7 +34,7 @@ fn the_commands_that_it_prints_work_as_they_stand() {
     assert_eq!(commands.len(), 3, "{printed}");
     for command in commands {
         // A replica that has just been started may not hear its leader yet.
-        eventually(command, || Command::new("sh").args(["-c", command]).output().unwrap().status.success());
+        until(command, || Command::new("sh").args(["-c", command]).output().unwrap().status.success());
     }
     end(dev);
 }
@@ -84,7 +45,7 @@ fn whoever_does_not_read_the_log_holds_nobody_up() {
     let (dev, ready) = until_ready(Running::start_unread(&arguments));
     let servers = servers(&ready);
     let first = ready["servers"][0].as_str().unwrap();
-    eventually("more is said than waits for a reader", || {
+    until("more is said than waits for a reader", || {
         let figures = get(first, "/metrics").unwrap();
         let lost = figures.lines().find_map(|line| line.strip_prefix("slotkeeper_stderr_lines_lost_total "));
         lost.expect("the figure is there") != "0"
@@ -129,6 +90,6 @@ fn it_warns_when_its_port_is_taken() {
     let mut dev = Running::start(&["dev", "--port", &port]);
     let printed = dev.lines_until("Ctrl-C ends it.");
     assert!(printed.contains("/ui/") && !printed.contains(&format!(":{port}/")), "{printed}");
-    eventually("it warns", || dev.said().contains(&format!("not on port {port}")));
+    until("it warns", || dev.said().contains(&format!("not on port {port}")));
     end(dev);
 }

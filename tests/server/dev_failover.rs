@@ -6,9 +6,10 @@ use std::process::{Child, Stdio};
 use std::sync::mpsc;
 
 use serde_json::Value;
+use slotkeeper_testkit::dev::{ask, end, servers, start};
+use slotkeeper_testkit::process::{run, slotkeeper};
+use slotkeeper_testkit::wait::{DEADLINE, until};
 
-use super::dev::{ask, end, eventually, servers, start};
-use super::process::{DEADLINE, run, slotkeeper};
 use super::waiting::get;
 
 /// `slotkeeper events --follow`.
@@ -86,18 +87,15 @@ fn a_dead_member_shows_in_the_alarms_the_metrics_and_the_log() {
         status_of(&servers, "status").1.contains(&format!("ALARM member_unreachable: node {node} "))
     };
     let killed = ask(&servers, &["dev", "kill", "leader"])[0]["node_id"].clone();
-    eventually("the alarm is raised", || has_alarm(&killed));
-    eventually("the metric is set", || has_metric("\nslotkeeper_raft_members_unreachable 1\n"));
-    eventually("the log says it", || dev.said().contains("a member does not answer the leader"));
+    until("the alarm is raised", || has_alarm(&killed));
+    until("the metric is set", || has_metric("\nslotkeeper_raft_members_unreachable 1\n"));
+    until("the log says it", || dev.said().contains("a member does not answer the leader"));
     ask(&servers, &["dev", "kill", "leader"]);
-    eventually("the last server notices", || has_metric("\nslotkeeper_raft_has_leader 0\n"));
+    until("the last server notices", || has_metric("\nslotkeeper_raft_has_leader 0\n"));
     expect(&servers, "dev kill leader", 1, "the cluster has no leader");
     expect(&servers, "dev kill 9", 1, "there is no node 9");
     assert_eq!(ask(&servers, &["dev", "restart"]).as_array().unwrap().len(), 2);
-    eventually(
-        "all is well",
-        || matches!(status_of(&servers, "status"), (0, text) if !text.contains("ALARM")),
-    );
+    until("all is well", || matches!(status_of(&servers, "status"), (0, text) if !text.contains("ALARM")));
     end(dev);
     expect(&servers, "dev restart", 3, "no development cluster");
 }
@@ -130,7 +128,7 @@ fn the_task_managers_fit_the_examples_and_wait_sees_their_changes() {
             let servers = &servers;
             scope.spawn(move || expect(servers, &format!("wait {wait} --timeout 60s"), 0, " is "));
         }
-        eventually("all four wait", || {
+        until("all four wait", || {
             let texts: Vec<String> =
                 servers.split(',').filter_map(|server| get(server, "/metrics")).collect();
             let counts = texts

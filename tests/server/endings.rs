@@ -7,8 +7,9 @@ use rustix::process::Signal;
 use slotkeeper::codec::{self, Format};
 use slotkeeper::replica::RECORD_FORMAT;
 use slotkeeper::storage::{DataDir, DataDirOptions, LogEntry, LogOptions, LogStore};
+use slotkeeper_testkit::process::{Running, run};
+use slotkeeper_testkit::wait::until;
 
-use super::process::{Running, run};
 use super::waiting::{free_addresses, get};
 
 fn text(path: &Path) -> &str {
@@ -82,7 +83,7 @@ fn a_data_directory_in_use_ends_with_3_and_a_signal_ends_the_first_server_with_0
     let mut first = alone(&data_dir, &free_address());
     // The lock file exists before it is locked. The identity is written only under the lock.
     let identity = data_dir.join("identity");
-    super::dev::eventually("the first server has locked its directory", || identity.exists());
+    until("the first server has locked its directory", || identity.exists());
     let mut second = alone(&data_dir, &free_address());
     assert_eq!(second.status(), Some(3));
     first.signal(Signal::TERM);
@@ -94,7 +95,7 @@ fn a_directory_that_is_started_somewhere_else_ends_with_2_and_says_where_its_nod
     let folder = tempfile::tempdir().unwrap();
     let (data_dir, moved, own) = (folder.path().join("data"), folder.path().join("moved"), free_address());
     let mut server = alone(&data_dir, &own);
-    super::dev::eventually("the server has an identity", || data_dir.join("identity").exists());
+    until("the server has an identity", || data_dir.join("identity").exists());
     server.signal(Signal::KILL);
     assert_eq!(server.status(), None);
     std::fs::rename(&data_dir, &moved).unwrap();
@@ -131,7 +132,7 @@ fn a_log_that_a_later_release_has_written_ends_with_77_and_names_the_entry() {
     let own = ["server", "--data-dir", text(&data_dir), "--api-addr", &api, "--peer-addr", &peer];
     let own = [own.as_slice(), &["--free-space-floor", "1MiB"]].concat();
     let mut server = Running::start(&[own.as_slice(), &["--initial-cluster", &peer]].concat());
-    super::dev::eventually("the server is ready", || {
+    until("the server is ready", || {
         get(&api, "/readyz").is_some_and(|answer| answer.starts_with("HTTP/1.1 200"))
     });
     server.signal(Signal::TERM);

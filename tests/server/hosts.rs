@@ -5,8 +5,9 @@ use std::os::unix::net::UnixStream;
 use std::process::Command;
 
 use rustix::process::Signal;
+use slotkeeper_testkit::wait::until;
 
-use crate::launch_site::{Owned, Site, outcome, until};
+use crate::launch_site::{Owned, Site, outcome};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_slotkeeper");
 

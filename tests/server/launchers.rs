@@ -2,8 +2,9 @@
 
 use rustix::process::Signal;
 use serde_json::json;
+use slotkeeper_testkit::wait::until;
 
-use crate::launch_site::{Owned, Site, is_alive, outcome, until};
+use crate::launch_site::{Owned, Site, is_alive, outcome};
 
 const KEYS: &str = "slots = 2\nisolation = 'off'";
 

@@ -4,8 +4,9 @@ use std::fs;
 
 use rustix::process::Signal;
 use serde_json::Value;
+use slotkeeper_testkit::wait::until;
 
-use crate::launch_site::{Site, until};
+use crate::launch_site::Site;
 
 const KEYS: &str = "slots = 2\nisolation = 'off'";
 const FAILS_ON_BAD: &str = "[ $SLOTKEEPER_TASK_MANAGER_ID != bad ] && sleep 0.3";

@@ -17,7 +17,6 @@ mod output;
 mod own_strategy;
 mod packing;
 mod pools;
-pub mod process;
 mod saving;
 mod sharing;
 mod store;

@@ -1,8 +1,9 @@
 //! Input that is easy to misread: labels with commas, amounts without a value, and the numbers of GPUs.
 
-use super::dev::{ask, end, servers, start};
+use slotkeeper_testkit::dev::{ask, end, servers, start};
+use slotkeeper_testkit::process::{Running, slotkeeper};
+
 use super::dev_failover::expect;
-use super::process::{Running, slotkeeper};
 
 #[test]
 fn a_label_keeps_its_comma_and_an_empty_amount_gets_a_warning() {

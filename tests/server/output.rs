@@ -5,10 +5,11 @@ use std::process::Command;
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use slotkeeper_testkit::process::Running;
+use slotkeeper_testkit::wait::until;
 
-use super::process::Running;
 use super::waiting::free_addresses;
-use crate::launch_site::{Owned, Site, outcome, until};
+use crate::launch_site::{Owned, Site, outcome};
 
 const KEYS: &str = "slots = 2\nisolation = 'off'\noutput_file_size = '1KiB'";
 

@@ -5,9 +5,8 @@ use std::path::Path;
 use std::process::Command;
 
 use serde_json::Value;
-
-use super::dev::{DEV, ask, end, servers, until_ready};
-use super::process::{Running, apart};
+use slotkeeper_testkit::dev::{DEV, ask, end, servers, until_ready};
+use slotkeeper_testkit::process::{Running, apart};
 
 /// `cargo test` builds the examples beside the program; `cargo test --test program` alone does not.
 fn example(arguments: &[&str]) -> Command {

@@ -4,8 +4,9 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use serde_json::{Value, json};
+use slotkeeper_testkit::dev::{ask, end, servers, start};
+use slotkeeper_testkit::wait::until;
 
-use super::dev::{ask, end, eventually, servers, start};
 use super::dev_failover::expect;
 use crate::launch_site::{Site, outcome};
 
@@ -31,7 +32,7 @@ fn post(servers: &str, path: &str, key: &str, body: &Value) -> (u16, Value) {
 /// As `post`, repeated while the cluster has no leader.
 fn post_served(servers: &str, path: &str, key: &str, body: &Value) -> (u16, Value) {
     let answer = std::cell::RefCell::new((0, Value::Null));
-    eventually("the cluster answers", || {
+    until("the cluster answers", || {
         answer.replace(post(servers, path, key, body));
         answer.borrow().0 < 500
     });
@@ -60,7 +61,7 @@ fn defrag_moves_nothing_until_it_is_told_to_and_a_repeated_plan_is_made_once() {
     let (dev, ready) = start(&["--task-managers", "3"]);
     let servers = servers(&ready);
     declare(&servers, "job", "--min 3 --desired 3");
-    eventually("the job is spread", || places(&servers, "job").len() == 3);
+    until("the job is spread", || places(&servers, "job").len() == 3);
     let before = places(&servers, "job");
     expect(&servers, "defrag", 0, "nothing was moved");
     expect(&servers, "defrag --apply", 2, "Stop the work of 2 slots");
@@ -77,7 +78,7 @@ fn defrag_moves_nothing_until_it_is_told_to_and_a_repeated_plan_is_made_once() {
 
     declare(&servers, "alone", "--min 5 --desired 5 --exclusive");
     expect(&servers, "defrag --apply --yes", 0, "moved 1 and granted 0 slots");
-    eventually("the exclusive job has the empty TaskManagers", || places(&servers, "alone").len() == 5);
+    until("the exclusive job has the empty TaskManagers", || places(&servers, "alone").len() == 5);
     declare(&servers, "huge", "--min 50 --desired 50");
     expect(&servers, "defrag --job huge", 1, "no moves were found");
     end(dev);
@@ -93,7 +94,7 @@ fn optimal_grants_waiting_jobs_when_room_appears() {
         declare(&servers, job, "--min 2 --desired 2");
     }
     ask(&servers, &["jobs", "delete", "first", "--yes"]);
-    eventually("two jobs run", || ["a", "b", "c"].map(|job| places(&servers, job).len()) == [2, 2, 0]);
+    until("two jobs run", || ["a", "b", "c"].map(|job| places(&servers, job).len()) == [2, 2, 0]);
     end(dev);
 }
 
@@ -118,7 +119,7 @@ fn reported_use_gives_a_hint_at_a_better_size() {
     assert_eq!(report(&json!(9_999)).1["code"], "stale_epoch");
     let epoch = ask(&servers, &["task-managers", "get", id])["epoch"].clone();
     // A new leader has forgotten the report.
-    eventually("the hint shows", || {
+    until("the hint shows", || {
         assert_eq!(report(&epoch), (200, json!({"taken": 1})));
         super::dev_failover::status_of(&servers, "jobs get job")
             .1

@@ -3,10 +3,11 @@
 use std::path::Path;
 
 use serde_json::{Value, json};
+use slotkeeper_testkit::dev::{ask, end, servers, start};
+use slotkeeper_testkit::process::{Running, run};
+use slotkeeper_testkit::wait::until;
 
-use super::dev::{ask, end, eventually, servers, start};
 use super::dev_failover::{expect, status_of};
-use super::process::{Running, run};
 use super::waiting::free_addresses;
 use crate::launch_site::is_alive;
 
@@ -32,7 +33,7 @@ fn a_development_pool_grows_from_zero_replaces_a_worker_and_returns_to_zero() {
     call(&servers, "requirements put once --name w --desired 1 --profile cpu=3");
     expect(&servers, "jobs explain once", 0, "no pool's template can serve it");
     call(&servers, "requirements put once --name w --desired 5");
-    eventually("the pool is full", || call(&servers, "jobs explain once")["held"] == 4);
+    until("the pool is full", || call(&servers, "jobs explain once")["held"] == 4);
     expect(&servers, "jobs explain once", 0, "pool `a` is at its maximum of 2");
     let first = workers()[0]["worker_id"].clone();
     expect(
@@ -42,7 +43,7 @@ fn a_development_pool_grows_from_zero_replaces_a_worker_and_returns_to_zero() {
         "only a worker that is stopping",
     );
     call(&servers, &format!("task-managers notice {} --deadline 1s", first.as_str().unwrap()));
-    eventually("the worker is replaced", || {
+    until("the worker is replaced", || {
         workers().iter().all(|worker| worker["worker_id"] != first)
             && call(&servers, "jobs explain once")["held"] == 4
     });
@@ -52,7 +53,7 @@ fn a_development_pool_grows_from_zero_replaces_a_worker_and_returns_to_zero() {
     assert_eq!(call(&servers, &format!("pools put a --file {}", file.display()))["template"]["slots"], 2);
     assert_eq!(call(&servers, "pools set a --idle-timeout 1s")["max"], 2);
     call(&servers, "jobs delete once --yes");
-    eventually("the pool is empty", || workers().is_empty());
+    until("the pool is empty", || workers().is_empty());
     assert_eq!(call(&servers, "task-managers list"), json!([]));
     call(&servers, "pools delete a --yes");
     expect(&servers, "pools get a", 1, "unknown_pool");
@@ -123,9 +124,7 @@ fn killed_leaders_start_each_worker_once_and_leak_none() {
         Some(Running::start(&line.split(' ').collect::<Vec<_>>()))
     };
     let (mut running, servers) = ([0, 1, 2].map(start), apis.join(","));
-    eventually("the cluster takes a pool", || {
-        status_of(&servers, "pools put a --provider own --max 100").0 == 0
-    });
+    until("the cluster takes a pool", || status_of(&servers, "pools put a --provider own --max 100").0 == 0);
     call(&servers, "settings set heartbeat_timeout=10min");
     for kill in 1..=kills {
         let members = call(&servers, "members list");
@@ -140,10 +139,10 @@ fn killed_leaders_start_each_worker_once_and_leak_none() {
         running[leader] = start(leader);
         call(&servers, "jobs put barrier");
     }
-    eventually("all workers run", || call(&servers, "pools get a")["workers"]["running"] == workers);
+    until("all workers run", || call(&servers, "pools get a")["workers"]["running"] == workers);
     call(&servers, "pools delete a --yes");
-    eventually("the pool is gone", || call(&servers, "pools list") == json!([]));
+    until("the pool is gone", || call(&servers, "pools list") == json!([]));
     let started = starts.read();
     assert_eq!(started.len(), workers, "{started:?}");
-    eventually("no process remains", || !started.iter().any(|(_, pid)| is_alive(pid)));
+    until("no process remains", || !started.iter().any(|(_, pid)| is_alive(pid)));
 }

@@ -1,8 +1,9 @@
 //! Queues, explanations and preemption through the command line, on a development cluster of 16 slots.
 
 use serde_json::json;
+use slotkeeper_testkit::dev::{ask, end, servers, start};
+use slotkeeper_testkit::wait::until;
 
-use super::dev::{ask, end, eventually, servers, start};
 use super::dev_failover::{expect, status_of};
 
 const TREE: &str = "queues:
@@ -57,17 +58,17 @@ fn a_queue_gets_its_guarantee_back_across_a_leader_change() {
         ask(&servers, &["jobs", "put", queue, "--queue", queue]);
     }
     ask(&servers, &["requirements", "put", "ads", "--name", "w", "--desired", "16", "--max-duration", "1h"]);
-    eventually("ads has borrowed", || explain("ads")["held"] == 16);
+    until("ads has borrowed", || explain("ads")["held"] == 16);
     expect(&servers, "queues tree", 0, "400%");
     ask(&servers, &["requirements", "put", "search", "--name", "w", "--desired", "16"]);
     expect(&servers, "jobs explain search", 0, "16 required = 0 held + 16 missing");
 
     ask(&servers, &["settings", "set", "preemption=observe"]);
-    eventually("victims are named", || explain("search")["would_preempt"] != json!([]));
+    until("victims are named", || explain("search")["would_preempt"] != json!([]));
     assert_eq!(explain("ads")["held"], 16);
     ask(&servers, &["settings", "set", "preemption=on", "preemption_grace=1s"]);
     ask(&servers, &["dev", "kill", "leader"]);
-    eventually("search has its guarantee", || explain("search")["held"] == 12);
+    until("search has its guarantee", || explain("search")["held"] == 12);
     assert_eq!(explain("ads")["held"], 4);
     ask(&servers, &["dev", "restart"]);
     end(dev);

@@ -1,22 +1,22 @@
 //! The store in a folder, on real processes. `chaos/s3` has the same on an S3 server.
 
+use slotkeeper_testkit::wait::until;
+
 use std::fs;
 
 use super::submitting::site;
-use crate::launch_site::{Site, outcome, until};
+use crate::launch_site::{Site, outcome};
 
-impl Site {
-    fn has_alarm(&self, code: &str) -> bool {
-        self.prints("sk status || true").contains(&format!("ALARM {code}"))
-    }
+fn has_alarm(site: &Site, code: &str) -> bool {
+    site.prints("sk status || true").contains(&format!("ALARM {code}"))
+}
 
-    fn objects(&self, below: &str) -> usize {
-        self.prints(&format!("find data/store -type f -path '*{below}*' | wc -l")).trim().parse().unwrap()
-    }
+fn objects(site: &Site, below: &str) -> usize {
+    site.prints(&format!("find data/store -type f -path '*{below}*' | wc -l")).trim().parse().unwrap()
+}
 
-    fn until_stored(&self, job: &str) {
-        until("the results are stored", || self.objects(&format!("/{job}@*/packs/")) > 0);
-    }
+fn until_stored(site: &Site, job: &str) {
+    until("the results are stored", || objects(site, &format!("/{job}@*/packs/")) > 0);
 }
 
 #[test]
@@ -27,12 +27,12 @@ fn equal_content_is_stored_once_and_results_outlive_their_machine() {
     let submit = "sk wait job $(sk submit --dir p --tasks 2 --result 'out/*' -- \
                   sh -c 'mkdir out; cp big small out; touch other; echo said >&2')";
     site.prints(submit);
-    let chunks = site.objects("/queues/");
+    let chunks = objects(&site, "/queues/");
     site.prints(&format!("touch p/small; {submit}"));
-    assert_eq!(site.objects("/queues/"), chunks + 2, "only the times and the list of chunks are new");
+    assert_eq!(objects(&site, "/queues/"), chunks + 2, "only the times and the list of chunks are new");
     // The same size and the same second do not hide a change.
     site.prints(&format!("echo new >p/small; {submit}"));
-    assert!(site.objects("/queues/") <= chunks + 2 + 4, "the large file is stored again");
+    assert!(objects(&site, "/queues/") <= chunks + 2 + 4, "the large file is stored again");
     agent.signal(rustix::process::Signal::TERM);
     assert_eq!(agent.status(), Some(0));
     fs::remove_dir_all(site.path("work-w")).unwrap();
@@ -40,7 +40,7 @@ fn equal_content_is_stored_once_and_results_outlive_their_machine() {
     assert_eq!(site.prints(read), "new\nsaid");
     site.refuses("sk cp 3:other .", "--result");
     site.must("jobs delete 1 2 3 --yes");
-    until("the results are removed", || site.objects("/jobs/") == 0);
+    until("the results are removed", || objects(&site, "/jobs/") == 0);
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn a_store_that_is_away_fails_no_task_and_a_pool_keeps_its_worker_meanwhile() {
     let site = site(&[]);
     site.must("pools put a --provider local --max 1 --idle-timeout 1s");
     site.prints("mv data/store away; sk submit job --launcher sleep -- 0; sk wait job job");
-    until("the alarm is raised", || site.has_alarm("store_unavailable"));
+    until("the alarm is raised", || has_alarm(&site, "store_unavailable"));
     let folder = site.path("away").display().to_string();
     let (status, said) = outcome(site.cli(&["submit", "--launcher", "sleep", "--dir", &folder, "--", "0"]));
     assert!(status != Some(0) && said.contains("store_unavailable"), "{said}");
@@ -61,7 +61,7 @@ fn a_store_that_is_away_fails_no_task_and_a_pool_keeps_its_worker_meanwhile() {
     site.prints("mv away data/store");
     until("the pool is empty", || site.ask(&["workers", "list"]).as_array().unwrap().is_empty());
     site.prints("sk logs job");
-    until("the alarm has ended", || !site.has_alarm("store_unavailable"));
+    until("the alarm has ended", || !has_alarm(&site, "store_unavailable"));
 }
 
 #[test]
@@ -87,13 +87,13 @@ fn a_full_store_keeps_results_on_the_machine_until_there_is_room() {
     let _agent = site.commands_agent("w");
     let submit = "sk wait job $(sk submit --result r -- sh -c 'head -c 2000000 /dev/urandom >r')";
     site.prints(submit);
-    site.until_stored("1");
+    until_stored(&site, "1");
     site.prints(submit);
-    until("the alarm is raised", || site.has_alarm("store_full"));
+    until("the alarm is raised", || has_alarm(&site, "store_full"));
     site.prints("sk cp 2:r early; mkdir p; head -c 2000000 /dev/urandom >p/big");
     site.refuses("sk submit --dir p -- true", "the store is full");
     site.must("jobs delete 1 --yes");
-    site.until_stored("2");
+    until_stored(&site, "2");
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn results_end_with_the_retention_and_a_missing_one_is_named() {
     assert!(status == Some(0) && said.contains("typo.pt"), "{said}");
     agent.signal(rustix::process::Signal::TERM);
     assert_eq!(agent.status(), Some(0));
-    until("the results are removed", || site.objects("/jobs/") == 0);
+    until("the results are removed", || objects(&site, "/jobs/") == 0);
     site.refuses("sk logs 1", "`w`");
 }
 

@@ -10,9 +10,9 @@ use std::path::Path;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
+use slotkeeper_testkit::process::Running;
+use slotkeeper_testkit::wait::{DEADLINE, until};
 
-use super::dev::eventually;
-use super::process::{DEADLINE, Running};
 use super::waiting::{free_addresses, get};
 
 /// Members that describe the moment or the answering build, not the stored state.
@@ -122,7 +122,7 @@ fn start(data_dir: &Path, api: &str, peer: &str) -> Running {
     let running = Running::start(
         &[own.as_slice(), &NAMES, &["--free-space-floor", "1MiB", "--snapshot-interval", "100"]].concat(),
     );
-    eventually("the server is ready", || {
+    until("the server is ready", || {
         get(api, "/readyz").is_some_and(|answer| answer.starts_with("HTTP/1.1 200"))
     });
     running
@@ -210,7 +210,7 @@ fn a_directory_of_the_first_release_stays_at_level_1_until_it_is_finalized() {
     assert_whole(&server);
     let snapshots = || server.running.said().matches("snapshot saved").count();
     let before = snapshots();
-    eventually("the server saves a snapshot", || {
+    until("the server saves a snapshot", || {
         // A record that changes nothing.
         server.ask("POST", "/v1/jobs/asks/release", "", UNKNOWN_ALLOCATION);
         snapshots() > before

@@ -5,9 +5,10 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::Stdio;
 
 use rustix::process::Signal;
+use slotkeeper_testkit::wait::until;
 
 use super::submitting::site;
-use crate::launch_site::{Owned, Site, is_alive, until};
+use crate::launch_site::{Owned, Site, is_alive};
 
 /// A site with the running job `job`, and its agent.
 fn with_job() -> (Site, Owned) {

@@ -4,40 +4,9 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 
 use serde_json::json;
+use slotkeeper_testkit::wait::until;
 
-use crate::launch_site::{Owned, Site, outcome, until};
-
-impl Site {
-    /// Starts an agent that runs any command.
-    pub fn commands_agent(&self, id: &str) -> Owned {
-        self.agent_named(id, &["--allow-commands"])
-    }
-
-    /// Runs a shell script in the site's folder, in which `sk` is the command line.
-    pub fn shell(&self, script: &str) -> (Option<i32>, String, String) {
-        let program = env!("CARGO_BIN_EXE_slotkeeper");
-        let script =
-            format!("sk() {{ {program} --servers {} --timeout 120s \"$@\"; }}\n{script}", self.server);
-        let mut shell = std::process::Command::new("sh");
-        shell.args(["-ec", &script]).current_dir(self.path("")).env("XDG_CACHE_HOME", self.path("cache"));
-        let output = shell.output().unwrap();
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        (output.status.code(), text(&output.stdout), text(&output.stderr))
-    }
-
-    #[track_caller]
-    pub fn prints(&self, script: &str) -> String {
-        let (status, printed, said) = self.shell(script);
-        assert_eq!(status, Some(0), "{script}\n{said}");
-        printed.trim_end().to_owned()
-    }
-
-    #[track_caller]
-    pub fn refuses(&self, script: &str, cause: &str) {
-        let (status, _, said) = self.shell(script);
-        assert!(status != Some(0) && said.contains(cause), "{script}\n{status:?}: {said}");
-    }
-}
+use crate::launch_site::{Site, outcome};
 
 pub fn site(options: &[&str]) -> Site {
     let site = Site::with_options("slots = 2\nisolation = 'off'", options).with_all_servers();

@@ -4,8 +4,9 @@ use std::fs;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
+use slotkeeper_testkit::wait::until;
 
-use crate::launch_site::{Owned, Site, is_alive, outcome, until};
+use crate::launch_site::{Owned, Site, is_alive, outcome};
 
 const KEYS: &str = "slots = 2\nisolation = 'off'";
 const KEPT: [&str; 2] = ["--keep-for", "10m"];

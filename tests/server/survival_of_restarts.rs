@@ -4,10 +4,10 @@ use std::fs;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
+use slotkeeper_testkit::process::{Running, slotkeeper};
+use slotkeeper_testkit::wait::until;
 
-use super::dev::eventually;
 use super::pools::Starts;
-use super::process::{Running, slotkeeper};
 use super::waiting::free_addresses;
 use crate::launch_site::is_alive;
 
@@ -67,7 +67,7 @@ impl Host {
         self.call("settings set keep_for=10m");
         self.call("jobs put job");
         self.call("requirements put job --name work --desired 1 --launcher work");
-        eventually("the work runs", || {
+        until("the work runs", || {
             self.allocation()["state"] == "active" && self.read("copies").ends_with('\n')
         });
         (self.allocation(), self.read("copies").trim().to_owned())
@@ -99,7 +99,7 @@ fn an_agent_trusts_the_ca_that_its_file_holds_now() {
     drop(server);
     let _server = server_of("renewed");
     host.call("alloc job --launcher work --wait 60s");
-    eventually("the agent starts new work", || host.read("copies").lines().count() == 2);
+    until("the agent starts new work", || host.read("copies").lines().count() == 2);
     assert_eq!(host.allocation(), allocation);
     assert!(is_alive(&pid));
 }
@@ -120,24 +120,22 @@ fn a_pool_keeps_a_worker_with_kept_work_until_its_agent_has_ended() {
     let agent = Pid::from_raw(starts.read()[0].1.parse().unwrap()).unwrap();
 
     drop(server);
-    eventually("the lease is over", || host.read("agent.log").contains("no heartbeat was answered in time"));
+    until("the lease is over", || host.read("agent.log").contains("no heartbeat was answered in time"));
     let _server = host.server("--config server.toml");
-    eventually("the agent is back", || host.has_heard_the_agent() && host.allocation() == allocation);
+    until("the agent is back", || host.has_heard_the_agent() && host.allocation() == allocation);
 
     kill_process(agent, Signal::STOP).unwrap();
-    eventually("the worker is lost", || host.allocation()["unreachable"] == true);
+    until("the worker is lost", || host.allocation()["unreachable"] == true);
     // This worker shows that the pools were judged after the loss.
     host.call("pools put b --provider own --min 1 --max 1");
-    eventually("another worker starts", || starts.read().len() == 2);
+    until("another worker starts", || starts.read().len() == 2);
     kill_process(agent, Signal::CONT).unwrap();
-    eventually("the worker is back", || host.allocation() == allocation);
+    until("the worker is back", || host.allocation() == allocation);
     assert!(is_alive(&pid) && host.read("copies").trim() == pid);
 
     // No agent will adopt the work, so the provider stops it long before `keep_for` is over.
     kill_process(agent, Signal::KILL).unwrap();
-    eventually("the allocation has ended", || {
-        host.allocation()["allocation_id"] != allocation["allocation_id"]
-    });
+    until("the allocation has ended", || host.allocation()["allocation_id"] != allocation["allocation_id"]);
     assert!(!is_alive(&pid), "it runs beside its replacement");
-    eventually("the work is replaced", || host.read("copies").lines().count() == 2);
+    until("the work is replaced", || host.read("copies").lines().count() == 2);
 }

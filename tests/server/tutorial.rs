@@ -7,10 +7,11 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-use serde_json::Value;
+use slotkeeper_testkit::dev;
+use slotkeeper_testkit::process::apart;
+use slotkeeper_testkit::wait::DEADLINE;
 
-use super::process::{DEADLINE, Running, apart};
-use crate::tutorial::{FIRST_JOB, REPEATED, TUTORIAL, output_matches, steps, steps_of};
+use crate::tutorial::{FIRST_JOB, REPEATED, TUTORIAL, output_matches, page, steps_of};
 
 /// Runs a command in a shell. Returns its exit status and all that a terminal would show.
 fn type_in(command: &str, servers: &str, home: &Path) -> (Option<i32>, String) {
@@ -24,24 +25,22 @@ fn type_in(command: &str, servers: &str, home: &Path) -> (Option<i32>, String) {
 
 #[test]
 fn the_tutorial_prints_what_it_shows() {
-    assert!(steps().iter().any(|(command, _)| *command == "slotkeeper dev kill leader"));
-    follow(TUTORIAL, &[]);
+    assert!(steps_of(&page(TUTORIAL)).iter().any(|(command, _)| *command == "slotkeeper dev kill leader"));
+    follow(&page(TUTORIAL), &[]);
 }
 
 #[test]
 fn the_first_job_prints_what_it_shows() {
-    follow(FIRST_JOB, &["--allow-commands"]);
+    follow(&page(FIRST_JOB), &["--allow-commands"]);
 }
 
-fn follow(page: &'static str, dev_options: &[&str]) {
+fn follow(page: &str, dev_options: &[&str]) {
     let steps = steps_of(page);
     assert_eq!(steps.len(), page.matches("\n$ ").count(), "a command is outside a console block");
     let home = tempfile::tempdir().unwrap();
     std::fs::create_dir(home.path().join("work")).unwrap();
-    let arguments = [["--output", "json", "dev", "--port", "0"].as_slice(), dev_options].concat();
-    let mut dev = Running::start(&arguments);
-    let ready: Value = serde_json::from_str(&dev.lines_until("}")).unwrap();
-    let servers = serde_json::from_value::<Vec<String>>(ready["servers"].clone()).unwrap().join(",");
+    let (mut dev, ready) = dev::start(dev_options);
+    let servers = dev::servers(&ready);
     for (command, expected) in steps {
         let expected_status = Some(i32::from(expected.starts_with("error:")));
         let deadline = Instant::now() + DEADLINE;

@@ -1,11 +1,11 @@
 //! Tests of a server that waits for its cluster and reports why.
 
+use slotkeeper_testkit::process::{Running, run};
+use slotkeeper_testkit::wait::{DEADLINE, until};
+
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
-
-use super::dev::eventually;
-use super::process::{DEADLINE, Running, run};
 
 /// Distinct unused addresses. They are on 127.0.0.2, so clients' source ports on 127.0.0.1 cannot take them.
 pub fn free_addresses<const COUNT: usize>() -> [String; COUNT] {
@@ -36,7 +36,7 @@ fn a_server_that_waits_for_the_others_to_found_a_cluster_says_so() {
     let [api, first, second, third] = free_addresses();
     let all = [first.as_str(), &second, &third].join(",");
     let (_running, _folder) = start(&api, &first, &["--initial-cluster", &all]);
-    eventually("the server answers", || get(&api, "/livez").is_some());
+    until("the server answers", || get(&api, "/livez").is_some());
     assert!(get(&api, "/livez").unwrap().starts_with("HTTP/1.1 200"));
     let ready = get(&api, "/readyz").unwrap();
     assert!(
@@ -60,7 +60,7 @@ fn whoever_says_nothing_on_the_peer_port_keeps_nobody_out() {
     let [api, first, second] = free_addresses();
     let (_running, _folder) =
         start(&api, &first, &["--initial-cluster", &[first.as_str(), &second].join(",")]);
-    eventually("the server answers", || get(&api, "/livez").is_some());
+    until("the server answers", || get(&api, "/livez").is_some());
     // One more than the connection limit.
     let mut silent: Vec<TcpStream> = (0..=512).map(|_| TcpStream::connect(&first).unwrap()).collect();
     // Shorter than the server's timeout for silent connections.
@@ -76,10 +76,10 @@ fn whoever_says_nothing_on_the_peer_port_keeps_nobody_out() {
 fn a_server_that_waits_to_be_taken_in_names_the_cluster_that_it_asked() {
     let [api, peer, cluster] = free_addresses();
     let (running, _folder) = start(&api, &peer, &["--join", &cluster]);
-    eventually("the server answers", || get(&api, "/readyz").is_some_and(|answer| answer.contains(&cluster)));
+    until("the server answers", || get(&api, "/readyz").is_some_and(|answer| answer.contains(&cluster)));
     // The log must say so early, without waiting for the first join request to time out.
     let sentence = format!("waits to be taken in by the cluster of {cluster}, which has to be");
-    eventually("the log says so too", || running.said().contains(&sentence));
+    until("the log says so too", || running.said().contains(&sentence));
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn a_server_that_is_not_taken_in_says_what_it_was_told() {
     let all = [waiting_peer.as_str(), &second, &third].join(",");
     let (_waiting, _waiting_folder) = start(&waiting_api, &waiting_peer, &["--initial-cluster", &all]);
     let (_running, _folder) = start(&api, &peer, &["--join", &waiting_api]);
-    eventually("the server passes on what it was told", || {
+    until("the server passes on what it was told", || {
         get(&api, "/readyz")
             .is_some_and(|answer| answer.contains("goes on asking") && answer.contains("no_leader"))
     });
@@ -102,7 +102,7 @@ fn a_limit_of_open_files_is_told_once_and_only_where_it_matters() {
         let own = ["server", "--api-addr", &api, "--peer-addr", &peer, "--free-space-floor", "1MiB"];
         let cluster = ["--initial-cluster", &peer, "--data-dir", folder.path().to_str().unwrap()];
         let server = Running::start_with_files(2_000, &[own.as_slice(), &cluster, wanted].concat());
-        eventually("it serves", || server.said().contains("this node serves"));
+        until("it serves", || server.said().contains("this node serves"));
         server.said().matches("the limit of open files").count()
     };
     assert_eq!(times_told(&["--connections-max", "2000"]), 1);

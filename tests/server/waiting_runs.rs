@@ -1,8 +1,9 @@
 //! `slotkeeper run` that waits longer than one of its requests does.
 
 use rustix::process::Signal;
+use slotkeeper_testkit::wait::until;
 
-use crate::launch_site::{Owned, Site, until};
+use crate::launch_site::{Owned, Site};
 
 #[test]
 fn a_waiting_run_ages_and_reserves_across_its_requests() {

@@ -8,8 +8,6 @@ mod calls;
 mod candidates;
 mod clients;
 mod cluster;
-#[path = "../support/commit.rs"]
-mod commit;
 mod disk;
 mod domain;
 mod entropy;
@@ -31,7 +29,7 @@ mod upkeep;
 mod witness;
 mod world;
 
-use slotkeeper_testkit::{draw, sharing_rules, start_rules, tokens};
+use slotkeeper_testkit::{commit, draw, sharing_rules, start_rules, tokens};
 
 use tally::Coverage;
 

@@ -10,19 +10,18 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use slotkeeper_testkit::wait::Polling;
 
 use super::secured::PROGRAM;
 use crate::cluster::SETTLE;
 
 #[track_caller]
 fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + SETTLE * 2;
+    let mut polling = Polling::within(SETTLE * 2);
     while !holds() {
-        assert!(Instant::now() < deadline, "still not so: {what}");
-        std::thread::sleep(Duration::from_millis(100));
+        polling.pause_blocking(|| format!("still not so: {what}"));
     }
 }
 

@@ -1,13 +1,46 @@
-//! Internal to Slotkeeper: the fixtures and checks that the tests of several crates share.
+//! Internal to Slotkeeper: the harness of all Rust tests and of `slotkeeper-chaos`.
 //!
-//! It uses only the lowest layers, so the scheduler's tests compile nothing above them.
+//! It links only the lowest layers, and reaches a cluster through the program and its own HTTP client. So
+//! the scheduler's tests compile nothing above them, and a bug in the product's client cannot hide here.
 
-mod batches;
+// Clusters and processes.
+pub mod cluster;
+pub mod dev;
+pub mod drill;
+pub mod launch_site;
+pub mod process;
+pub mod program;
+pub mod scripted_server;
+pub mod wait;
+
+// The verifying workload and its checks.
+pub mod history;
+pub mod http;
+pub mod processes;
+pub mod task_managers;
+pub mod verdict;
+pub mod workload;
+
+// Fault injection.
+pub mod control_group;
+pub mod directories;
+pub mod faketime;
+pub mod strace;
+
+// Pages of the manual, run as tests.
+pub mod runbook;
+pub mod tutorial;
+
+// Seeds.
+pub mod commit;
 pub mod draw;
+pub mod repeat;
+
+// Fixtures and rules of the replicated state.
+mod batches;
 pub mod level_2;
 pub mod level_3;
 pub mod pools;
-pub mod scripted_server;
 pub mod sharing_rules;
 pub mod start_rules;
 pub mod support;

@@ -1,7 +1,6 @@
 //! Test fixture: a state and the log that produced it, with shorthand constructors.
 //!
-//! Every record goes through `State::apply`, and all invariants are checked after it. Other test programs
-//! include this file with `#[path]`.
+//! Every record goes through `State::apply`, and all invariants are checked after it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

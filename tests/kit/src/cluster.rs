@@ -20,7 +20,7 @@ use serde_json::Value;
 use crate::http::{Call, Caller};
 
 /// How long a cluster may take to come to a condition before the run fails.
-pub const SETTLE: Duration = Duration::from_secs(120);
+pub const SETTLE: Duration = crate::wait::DEADLINE;
 
 /// One server process and what it needs to start again.
 pub struct Server {

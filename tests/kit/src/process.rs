@@ -7,14 +7,12 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-/// Long enough for a loaded machine; a test that waits this long has failed.
-pub const DEADLINE: Duration = Duration::from_secs(120);
-
-const PROGRAM: &str = env!("CARGO_BIN_EXE_slotkeeper");
+use crate::program;
+use crate::wait::DEADLINE;
 
 /// A command for the program, without inherited `SLOTKEEPER_*` variables.
 pub fn slotkeeper(arguments: &[&str]) -> Command {
-    apart(PROGRAM, arguments)
+    apart(program::word(), arguments)
 }
 
 /// A command for any program, without inherited `SLOTKEEPER_*` variables.
@@ -41,7 +39,7 @@ pub fn run_until_it_writes(arguments: &[&str]) -> Output {
 /// A command of the program that has a limit of the shell's `ulimit`.
 fn limited(limit: &str, arguments: &[&str]) -> Command {
     let script = format!("ulimit {limit} && exec \"$0\" \"$@\"");
-    apart("sh", &[["-c", &script, PROGRAM].as_slice(), arguments].concat())
+    apart("sh", &[["-c", &script, program::word()].as_slice(), arguments].concat())
 }
 
 /// A running process, killed when the test is done with it.
@@ -131,5 +129,8 @@ impl Drop for Running {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
+        if std::thread::panicking() {
+            eprintln!("{}", self.said());
+        }
     }
 }

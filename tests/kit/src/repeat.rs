@@ -23,11 +23,24 @@ impl Repeat {
     }
 }
 
+impl Default for Repeat {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+/// The name for `--test`. Cargo appends a hash to it.
+fn test_program() -> String {
+    let path = std::env::current_exe().unwrap_or_default();
+    let file = path.file_name().unwrap_or_default().to_string_lossy();
+    file.rsplit_once('-').map_or(&*file, |(name, _)| name).to_owned()
+}
+
 impl Drop for Repeat {
     fn drop(&mut self) {
         let thread = std::thread::current();
         if let (true, Some(test)) = (std::thread::panicking(), thread.name()) {
-            let (seed, program, commit) = (self.seed, env!("CARGO_CRATE_NAME"), commit());
+            let (seed, program, commit) = (self.seed, test_program(), commit());
             // Includes settings such as the case count, without which the failed case may not run.
             let given: String = std::env::vars_os()
                 .filter_map(|(name, value)| {

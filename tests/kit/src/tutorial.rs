@@ -1,18 +1,21 @@
 //! Reads the `console` blocks of a page of the manual, and compares a command's output with them.
 
-pub const TUTORIAL: &str = include_str!("../../docs/tutorial.md");
-pub const FIRST_JOB: &str = include_str!("../../docs/first-job.md");
+use std::path::Path;
+
+pub const TUTORIAL: &str = "docs/tutorial.md";
+pub const FIRST_JOB: &str = "docs/first-job.md";
 /// Within a line it matches any text. As a whole line it allows further lines.
 const WILDCARD: &str = "...";
 /// Read-only commands that the test retries, because it can run them before a replica has caught up.
 pub const REPEATED: [&str; 2] = ["slotkeeper status", "slotkeeper members list"];
 
-/// The commands, each with the output below it.
-pub fn steps() -> Vec<(&'static str, &'static str)> {
-    steps_of(TUTORIAL)
+/// The text of a page, by its path in the repository.
+pub fn page(path: &str) -> String {
+    std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path)).unwrap()
 }
 
-pub fn steps_of(page: &'static str) -> Vec<(&'static str, &'static str)> {
+/// The commands, each with the output below it.
+pub fn steps_of(page: &str) -> Vec<(&str, &str)> {
     let blocks = page.split("```console\n$ ").skip(1).map(|block| block.split("```").next().unwrap());
     blocks
         .flat_map(|block| block.split("\n$ "))

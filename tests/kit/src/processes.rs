@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 
 use crate::cluster::Cluster;
 
-const OPERATIONS: &str = include_str!("../docs/operations.md");
 /// The only documented exit status that means a bug.
 const BROKEN: i32 = 70;
 /// The limit on a server's peak resident memory.
@@ -62,15 +61,16 @@ pub fn data_directories(folder: &Path) -> Vec<PathBuf> {
 }
 
 /// The size limit of a data directory. The largest snapshot serves as the state's size.
-fn data_max_bytes(directory: &Path) -> u64 {
+pub fn data_max_bytes(directory: &Path) -> u64 {
     let snapshots = std::fs::read_dir(directory.join("snapshots")).into_iter().flatten().flatten();
     let sizes = snapshots.filter_map(|file| file.metadata().ok()).map(|metadata| metadata.len());
     DATA_BESIDE_MAX_BYTES + 10 * sizes.max().unwrap_or_default().max(LIVE_MIN_BYTES)
 }
 
 /// The statuses of the table of `docs/operations.md` with which a sound program ends.
-fn documented_statuses() -> Vec<i32> {
-    let rows = OPERATIONS.lines().skip_while(|line| !line.starts_with("| Exit status |")).skip(2);
+pub fn documented_statuses() -> Vec<i32> {
+    let page = crate::tutorial::page("docs/operations.md");
+    let rows = page.lines().skip_while(|line| !line.starts_with("| Exit status |")).skip(2);
     let rows = rows.take_while(|line| line.starts_with('|'));
     let statuses = rows.map(|row| row.split('|').nth(1).unwrap_or_default().trim().parse());
     let statuses: Vec<i32> = statuses.map(|status| status.expect("a row begins with a status")).collect();
@@ -79,7 +79,7 @@ fn documented_statuses() -> Vec<i32> {
 }
 
 /// The first panic in a log. Ignores panics logged as part of a shutdown, which openraft can cause.
-fn panic_in(log: &str) -> Option<&str> {
+pub fn panic_in(log: &str) -> Option<&str> {
     let panicked = || log.lines().filter(|line| line.contains("panicked at"));
     let ending = log.matches("a panic while the process ends").count();
     let told = log.lines().find(|line| {
@@ -123,35 +123,4 @@ pub fn bytes_below(folder: &Path) -> u64 {
         Err(_) => 0,
     };
     files.flatten().map(size).sum()
-}
-
-#[test]
-fn a_panic_counts_unless_the_process_was_ending() {
-    let ending = "thread 'a' panicked at b\na panic while the process ends place=b";
-    assert_eq!(panic_in(ending), None);
-    assert!(panic_in(&format!("{ending}\nthread 'c' panicked at d")).is_some());
-    assert!(panic_in("ERROR a panic in the handling of a request; please report it").is_some());
-    assert_eq!(documented_statuses(), [0, 2, 3, 74, 75, 76, 77]);
-}
-
-#[test]
-fn the_data_of_every_server_is_measured_also_of_one_that_took_the_place_of_another() {
-    let folder = tempfile::tempdir().unwrap();
-    for name in ["data-0", "new-data-3", "hooks"] {
-        std::fs::create_dir(folder.path().join(name)).unwrap();
-    }
-    std::fs::write(folder.path().join("data-of-a-run.json"), "{}").unwrap();
-    let mut measured = data_directories(folder.path());
-    measured.sort();
-    assert_eq!(measured, [folder.path().join("data-0"), folder.path().join("new-data-3")]);
-}
-
-#[test]
-fn a_server_may_have_more_on_disk_the_more_is_alive() {
-    let folder = tempfile::tempdir().unwrap();
-    let least = data_max_bytes(folder.path());
-    assert!((64 << 20..=70 << 20).contains(&least), "{least}");
-    std::fs::create_dir(folder.path().join("snapshots")).unwrap();
-    std::fs::File::create(folder.path().join("snapshots/snap-1-2-0")).unwrap().set_len(20 << 20).unwrap();
-    assert_eq!(data_max_bytes(folder.path()), 264 << 20);
 }

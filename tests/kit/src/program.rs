@@ -1,9 +1,10 @@
 //! Runs `slotkeeper` once, under a deadline, and captures its output and exit status.
 //!
-//! For clusters under load, use `tests/support/drill.rs`.
+//! For clusters under load, use `drill`.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 const END_MAX: Duration = Duration::from_secs(60);
@@ -17,9 +18,16 @@ pub struct Ended {
     pub said: String,
 }
 
-/// The program under test.
+/// The program under test. Cargo puts it above the folder of the test programs.
 pub fn path() -> &'static Path {
-    Path::new(env!("CARGO_BIN_EXE_slotkeeper"))
+    static PATH: LazyLock<PathBuf> =
+        LazyLock::new(|| std::env::current_exe().unwrap().parent().unwrap().with_file_name("slotkeeper"));
+    &PATH
+}
+
+/// [`path`] as a word of a command line.
+pub fn word() -> &'static str {
+    path().to_str().unwrap()
 }
 
 /// Runs `slotkeeper` with these arguments until it ends by itself.

@@ -1,28 +1,29 @@
-//! Drill harness: three real servers under the verifying workload of `chaos/`, and the final check.
+//! Drill harness: three real servers under the verifying workload, and the final check.
 //!
 //! The test injects the fault. The check covers the whole history and every process started, and a run with
 //! too little evidence fails. At most two clusters run at once per test program. A failure prints its seed
-//! and the command that repeats it. A test program that includes this file must also include the `chaos/`
-//! modules it uses.
+//! and the command that repeats it.
 
 use std::fs::File;
 use std::io::{BufReader, Read};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
-use slotkeeper::server::exit;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::JoinHandle;
 
 use crate::cluster::{Cluster, SETTLE};
 use crate::http::{Answer, Caller};
 use crate::repeat::Repeat;
+use crate::wait::Polling;
 use crate::{processes, verdict, workload};
 
+/// The documented exit status of a server whose disk fails.
+const STORAGE_ERROR_STATUS: i32 = 74;
 /// Allows two clusters at a time. These tests mostly wait, but three clusters would overload two cores.
 static TURNS: Semaphore = Semaphore::const_new(2);
 
@@ -65,7 +66,7 @@ impl Drill {
     ) -> (Self, T) {
         let turn = turn().await;
         let repeat = Repeat::new();
-        let mut cluster = Cluster::empty(Path::new(env!("CARGO_BIN_EXE_slotkeeper")), extra);
+        let mut cluster = Cluster::empty(crate::program::path(), extra);
         let prepared = prepare(&cluster);
         cluster.found(3).await;
         let report = cluster.folder().join("history.jsonl");
@@ -95,11 +96,11 @@ impl Drill {
             seen += added.filter(|byte| *byte.as_ref().expect("the history can be read") == b'\n').count();
             seen
         };
-        let (deadline, least) = (Instant::now() + SETTLE, lines() + more);
+        let least = lines() + more;
+        let mut polling = Polling::begin();
         while lines() < least {
             assert!(!self.workload.is_finished(), "the workload ended early\n{}", self.cluster.all_logs());
-            assert!(Instant::now() < deadline, "nothing is acknowledged\n{}", self.cluster.all_logs());
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            polling.pause(|| format!("nothing is acknowledged\n{}", self.cluster.all_logs())).await;
         }
     }
 
@@ -122,10 +123,9 @@ impl Drill {
 
 /// Waits until the log of server `number` has these words.
 pub async fn wait_until_said(cluster: &Cluster, number: usize, words: &str) {
-    let deadline = Instant::now() + SETTLE;
+    let mut polling = Polling::begin();
     while !cluster.log(number).contains(words) {
-        assert!(Instant::now() < deadline, "server {number} does not say `{words}`\n{}", cluster.all_logs());
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        polling.pause(|| format!("server {number} does not say `{words}`\n{}", cluster.all_logs())).await;
     }
 }
 
@@ -156,14 +156,13 @@ pub fn member(document: &Value, api_addr: &str) -> Option<(u64, String)> {
 
 /// Waits until the server at `api_addr` has this role; gives its id.
 pub async fn wait_for_member(caller: &mut Caller, api_addr: &str, role: &str) -> u64 {
-    let deadline = Instant::now() + SETTLE;
+    let mut polling = Polling::begin();
     loop {
         let document = cluster_document(caller).await;
         if let Some((id, _)) = member(&document, api_addr).filter(|(_, found)| found == role) {
             return id;
         }
-        assert!(Instant::now() < deadline, "`{api_addr}` does not become a {role}: {document}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        polling.pause(|| format!("`{api_addr}` does not become a {role}: {document}")).await;
     }
 }
 
@@ -178,6 +177,6 @@ pub async fn lost_task_managers(cluster: &Cluster) -> usize {
 pub fn ends_for_its_disk(drill: &mut Drill, victim: usize) -> String {
     let status = drill.cluster.wait_exit(victim);
     let said = drill.cluster.log_tail(victim);
-    assert_eq!(status, Some(i32::from(exit::STORAGE)), "{said}");
+    assert_eq!(status, Some(STORAGE_ERROR_STATUS), "{said}");
     said
 }

@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use crate::tutorial::page;
+
 /// Programs of the machine that a step may use.
 const TOOLS: [&str; 3] = ["df", "du", "rm"];
 
-/// The part of `docs/operations.md` or `docs/security.md` below a heading.
+/// The part of the operator's pages below a heading.
 fn part(heading: &str) -> String {
-    let read =
-        |page: &str| std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(page)).unwrap();
-    let text = read("docs/operations.md") + &read("docs/security.md");
+    let text = page("docs/operations.md") + &page("docs/backups.md") + &page("docs/security.md");
     let part = text.split("\n## ").find(|part| part.lines().next() == Some(heading));
     part.unwrap_or_else(|| panic!("the runbook has no part `{heading}`")).to_owned()
 }
@@ -81,7 +81,7 @@ impl Hands {
         let step = self.filled(step);
         let mut words = step.split_whitespace();
         let program = match words.next() {
-            Some("slotkeeper") => env!("CARGO_BIN_EXE_slotkeeper"),
+            Some("slotkeeper") => crate::program::word(),
             Some(tool) if TOOLS.contains(&tool) => tool,
             _ => panic!("a step of another program: {step}"),
         };

@@ -72,8 +72,7 @@ pub static ACCESS: LazyLock<RwLock<Vec<(String, Access)>>> = LazyLock::new(|| {
 });
 
 fn client(timeout: Duration, ca: Option<&str>) -> reqwest::Client {
-    let builder =
-        slotkeeper_testkit::http_client().timeout(timeout).redirect(reqwest::redirect::Policy::none());
+    let builder = crate::http_client().timeout(timeout).redirect(reqwest::redirect::Policy::none());
     let builder = match ca.map(|pem| reqwest::Certificate::from_pem(pem.as_bytes()).expect("the CA is PEM")) {
         // The limit includes the handshake.
         Some(ca) => builder.add_root_certificate(ca).connect_timeout(Duration::from_secs(2)),

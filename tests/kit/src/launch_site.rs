@@ -3,12 +3,13 @@
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal};
 use serde_json::Value;
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_slotkeeper");
+use crate::process::{Running, apart};
+use crate::program;
+use crate::wait::until;
 
 /// With `TEST_IMAGE`, the scripts of `run` and `submit` run in a container; see `tests/containers/run`.
 fn image() -> Vec<String> {
@@ -37,7 +38,7 @@ impl Drop for Owned {
 }
 
 pub struct Site {
-    pub cluster: Owned,
+    pub cluster: Running,
     pub server: String,
     all_servers: Vec<String>,
     dir: tempfile::TempDir,
@@ -52,16 +53,11 @@ impl Site {
     /// The same with options for `dev`.
     pub fn with_options(keys: &str, options: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let ready = dir.path().join("ready.json");
-        let mut dev = command(
-            PROGRAM,
-            &["--output", "json", "dev", "--port", "0", "--task-managers", "0", "--data-dir"],
-        );
-        dev.arg(dir.path().join("data")).args(options).stdout(File::create(&ready).unwrap());
-        let cluster = Owned(dev.spawn().unwrap());
-        let read = || serde_json::from_slice::<Value>(&fs::read(&ready).unwrap());
-        until("the cluster serves", || read().is_ok());
-        let server = read().unwrap()["servers"][0].as_str().unwrap().to_owned();
+        let data_dir = dir.path().join("data");
+        let own = ["--task-managers", "0", "--data-dir", data_dir.to_str().unwrap()];
+        let (cluster, ready) = crate::dev::start(&[&own, options].concat());
+        let server = ready["servers"][0].as_str().unwrap().to_owned();
+
         let file = format!(
             "\u{feff}servers = ['{server}']\r\nid = 'w'\r\nwork_dir = 'work'\r\n{keys}\r\n\
              [launchers.sh]\r\ncommand = ['sh', '-c']\r\nenv_allowed = ['OUT']\r\n"
@@ -69,7 +65,7 @@ impl Site {
         let mounts = format!("images = ['*']\nmounts = ['{}']\n", dir.path().display());
         fs::write(dir.path().join("agent.toml"), file + if image().is_empty() { "" } else { &mounts })
             .unwrap();
-        let all_servers = serde_json::from_value(read().unwrap()["servers"].clone()).unwrap();
+        let all_servers = serde_json::from_value(ready["servers"].clone()).unwrap();
         Self { cluster, server, all_servers, dir }
     }
 
@@ -83,7 +79,7 @@ impl Site {
 
     /// Starts the agent under the command `wrapper`, and waits until it is registered.
     pub fn agent(&self, wrapper: &[&str]) -> Owned {
-        let words = [wrapper, &[PROGRAM, "agent", "--config", "agent.toml"]].concat();
+        let words = [wrapper, &[program::word(), "agent", "--config", "agent.toml"]].concat();
         let mut agent = command(words[0], &words[1..]);
         agent.current_dir(self.dir.path()).stderr(File::create(self.path("agent.log")).unwrap());
         let mut agent = Owned(agent.spawn().unwrap());
@@ -95,7 +91,7 @@ impl Site {
     }
 
     pub fn cli(&self, arguments: &[&str]) -> Command {
-        let mut cli = command(PROGRAM, &[&["--servers", &self.server], arguments].concat());
+        let mut cli = command(program::word(), &[&["--servers", &self.server], arguments].concat());
         cli.env("XDG_CACHE_HOME", self.path("cache"));
         cli
     }
@@ -130,8 +126,10 @@ impl Site {
     /// Starts a further agent with the same file, and waits until it is registered.
     pub fn agent_named(&self, id: &str, options: &[&str]) -> Owned {
         let work_dir = format!("work-{id}");
-        let mut agent =
-            command(PROGRAM, &["agent", "--config", "agent.toml", "--id", id, "--work-dir", &work_dir]);
+        let mut agent = command(
+            program::word(),
+            &["agent", "--config", "agent.toml", "--id", id, "--work-dir", &work_dir],
+        );
         let log = format!("{id}.log");
         agent.args(options).current_dir(self.dir.path()).stderr(File::create(self.path(&log)).unwrap());
         let agent = Owned(agent.spawn().unwrap());
@@ -169,14 +167,41 @@ impl Site {
         until("the script has written", || self.read("out").matches('\n').count() == count);
         self.read("out").lines().map(str::to_owned).collect()
     }
+
+    /// Starts an agent that runs any command.
+    pub fn commands_agent(&self, id: &str) -> Owned {
+        self.agent_named(id, &["--allow-commands"])
+    }
+
+    /// Runs a shell script in the site's folder, in which `sk` is the command line.
+    pub fn shell(&self, script: &str) -> (Option<i32>, String, String) {
+        let program = program::word();
+        let script =
+            format!("sk() {{ {program} --servers {} --timeout 120s \"$@\"; }}\n{script}", self.server);
+        let mut shell = std::process::Command::new("sh");
+        shell.args(["-ec", &script]).current_dir(self.path("")).env("XDG_CACHE_HOME", self.path("cache"));
+        let output = shell.output().unwrap();
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        (output.status.code(), text(&output.stdout), text(&output.stderr))
+    }
+
+    #[track_caller]
+    pub fn prints(&self, script: &str) -> String {
+        let (status, printed, said) = self.shell(script);
+        assert_eq!(status, Some(0), "{script}\n{said}");
+        printed.trim_end().to_owned()
+    }
+
+    #[track_caller]
+    pub fn refuses(&self, script: &str, cause: &str) {
+        let (status, _, said) = self.shell(script);
+        assert!(status != Some(0) && said.contains(cause), "{script}\n{status:?}: {said}");
+    }
 }
 
 fn command(program: &str, arguments: &[&str]) -> Command {
-    let mut command = Command::new(program);
-    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("SLOTKEEPER_")) {
-        command.env_remove(name);
-    }
-    command.args(arguments).stdin(Stdio::null());
+    let mut command = apart(program, arguments);
+    command.stdin(Stdio::null());
     command
 }
 
@@ -188,12 +213,4 @@ pub fn outcome(mut command: Command) -> (Option<i32>, String) {
 
 pub fn is_alive(pid: &str) -> bool {
     fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z "))
-}
-
-pub fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(120);
-    while !holds() {
-        assert!(Instant::now() < deadline, "waited in vain until {what}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
 }

@@ -18,7 +18,7 @@ use crate::workload::{PATIENCE, granted_slots};
 
 /// After this many later releases, the service may have forgotten an ended allocation. It keeps the last
 /// 65,536, some of which ended without a release.
-const REMEMBERED_MIN: usize = 60_000;
+pub const REMEMBERED_MIN: usize = 60_000;
 
 /// The result of the final check.
 #[derive(Debug, Default)]
@@ -118,7 +118,7 @@ fn released(line: &Line) -> Option<&str> {
 }
 
 /// The first line whose grants the service must remember. Clients checked earlier grants during the run.
-fn first_remembered(lines: &[Line]) -> usize {
+pub fn first_remembered(lines: &[Line]) -> usize {
     let releases = lines.iter().enumerate().filter(|(_, line)| released(line).is_some());
     releases.rev().nth(REMEMBERED_MIN - 1).map_or(0, |(number, _)| number)
 }
@@ -235,18 +235,4 @@ pub async fn check_replicas(
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-}
-
-#[test]
-fn a_grant_may_be_forgotten_only_after_as_many_releases_as_the_service_remembers() {
-    let line = |what| Line { began_ms: 0, ended_ms: 0, tries: 1, revision: Some(1), what };
-    let granted = || line(Happening::Granted { job: "a".to_owned(), slots: Vec::new() });
-    let release = |number: usize| line(Happening::Released { job: "a".to_owned(), id: number.to_string() });
-    let mut lines = vec![granted(), granted()];
-    lines.extend((1..REMEMBERED_MIN).map(release));
-    assert_eq!(first_remembered(&lines), 0, "one release is missing");
-    lines.push(release(REMEMBERED_MIN));
-    assert_eq!(first_remembered(&lines), 2, "both grants are before all of the releases");
-    lines.extend([granted(), release(REMEMBERED_MIN + 1)]);
-    assert_eq!(first_remembered(&lines), 3);
 }
