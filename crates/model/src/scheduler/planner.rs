@@ -12,7 +12,7 @@ use super::request::Plan;
 use super::strategy::{Strategy, View};
 use crate::domain::AllocationMode;
 
-/// Whether a plan says why slots are missing, which costs a look at every kind of TaskManager.
+/// Whether a plan says why slots are missing. That requires a check of every kind of TaskManager.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Explains {
     /// No explanation, because the request goes on waiting.
@@ -29,30 +29,34 @@ pub(super) fn plan(
     explains: Explains,
 ) -> Plan {
     let is_gang = mode == AllocationMode::AllOrNothing;
-    let is_hopeless = if is_gang {
+    let cannot_fit = if is_gang {
         !context.queue_admits_all(slots) || context.slots_possible(slots) < slots
     } else {
         context.filter.part.summary.is_some() && context.slots_possible(1) == 0
     };
-    let may_search = !is_hopeless && run(&mut context, strategy, slots);
+
+    let may_search = !cannot_fit && place_greedily(&mut context, strategy, slots);
     let placed = u32::try_from(context.placed().len()).unwrap_or(u32::MAX);
     let missing = slots.saturating_sub(placed);
     let considered = context.capacity.task_managers();
-    let is_stuck = may_search && missing > 0 && placed > 0 && context.choices_interact();
-    let is_out_of_budget = match is_stuck.then(|| exact::search(&[context.restarted()])) {
-        Some(Found::Placed(placed)) => {
-            return Plan {
-                placements: placed.into_iter().flat_map(|(_, placements)| placements).collect(),
-                considered,
-                ..Plan::default()
-            };
+
+    // An early greedy choice may have blocked a later slot, so search again from the start.
+    let needs_search = may_search && missing > 0 && placed > 0 && context.choices_interact();
+    let mut is_out_of_budget = false;
+    if needs_search {
+        let found = exact::search(&[context.restarted()]);
+        is_out_of_budget = matches!(found, Found::OutOfBudget);
+        if let Found::Placed(placed) = found {
+            let placements = placed.into_iter().flat_map(|(_, placements)| placements).collect();
+            return Plan { placements, considered, ..Plan::default() };
         }
-        found => matches!(found, Some(Found::OutOfBudget)),
-    };
-    let is_given_up = is_gang && missing > 0;
-    let is_explained = missing > 0 && explains == Explains::Refusals;
-    let reasons = if is_explained { explain::reasons(&context, is_given_up) } else { Vec::new() };
-    if is_given_up {
+    }
+
+    let is_refused = is_gang && missing > 0;
+    let needs_reasons = missing > 0 && explains == Explains::Refusals;
+    let reasons = if needs_reasons { explain::reasons(&context, is_refused) } else { Vec::new() };
+
+    if is_refused {
         return Plan {
             placements: Vec::new(),
             missing: slots,
@@ -75,22 +79,28 @@ pub(super) fn plan(
 /// Places up to `slots` slots, until no TaskManager takes one. Uses the required TaskManager, or else those
 /// preferred by name, then those with the most preferred labels, then the rest. Returns false if advice or
 /// the strategy has left slots unplaced on purpose.
-fn run(context: &mut PlacementContext<'_>, strategy: &dyn Strategy, slots: u32) -> bool {
-    let (mut left, mut is_declined) = (slots, false);
+fn place_greedily(context: &mut PlacementContext<'_>, strategy: &dyn Strategy, slots: u32) -> bool {
+    let mut left = slots;
+
     let advice = context.filter.part.advice;
     if !advice.is_empty() {
-        for run in advice.chunk_by(|left, right| left == right) {
-            left -= context.fill(&run[0], left.min(u32::try_from(run.len()).unwrap_or(u32::MAX)));
+        for group in advice.chunk_by(|first, second| first == second) {
+            let advised_slots = u32::try_from(group.len()).unwrap_or(u32::MAX);
+            left -= context.fill(&group[0], left.min(advised_slots));
         }
         return false;
     }
+
     if let Some(only) = context.filter.only() {
         context.fill(only, left);
         return true;
     }
+
     for preferred in context.filter.part.near.iter().chain(context.filter.preferred()) {
         left -= context.fill(preferred, left);
     }
+
+    let mut is_declined = false;
     for rank in context.filter.ranks(context.capacity) {
         if left == 0 {
             return true;
@@ -105,6 +115,8 @@ fn run(context: &mut PlacementContext<'_>, strategy: &dyn Strategy, slots: u32) 
             left -= context.place(place, strategy.batch_hint(), left);
         }
     }
+
+    // Reserved TaskManagers come last, and offer only what their reservations leave spare.
     for (id, spare) in context.avoided.reserved.iter().copied().flatten() {
         if left == 0 {
             return true;
@@ -113,5 +125,6 @@ fn run(context: &mut PlacementContext<'_>, strategy: &dyn Strategy, slots: u32) 
             left -= context.fill(id, left);
         }
     }
+
     !is_declined
 }

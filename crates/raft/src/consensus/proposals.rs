@@ -24,19 +24,19 @@ use super::status::Member;
 use super::types::{Answer, Payload, Raft, TypeConfig};
 use crate::domain::Applied;
 
-/// Bytes of one record: with a batch before it, it still fits into one message to a peer.
+/// The maximum size of a record. Together with a preceding batch, it still fits into one message to a peer.
 pub const RECORD_BYTES_MAX: usize = 4 << 20;
-/// Proposals that openraft has not taken yet.
+/// The capacity of the queue in front of openraft.
 const WAITING_MAX: usize = 1_024;
 
 type Result<T> = std::result::Result<T, ProposeError>;
 type Responder = OneshotResponder<TypeConfig, ClientWriteResult<TypeConfig>>;
-type Written = <OneshotOf<TypeConfig> as Oneshot>::Receiver<ClientWriteResult<TypeConfig>>;
+type WriteReceiver = <OneshotOf<TypeConfig> as Oneshot>::Receiver<ClientWriteResult<TypeConfig>>;
 
 struct Proposal {
     payload: Bytes,
     responder: Responder,
-    /// Told if openraft has ended before it took the proposal.
+    /// Fires if openraft stops before it accepts the proposal.
     not_taken: oneshot::Sender<()>,
 }
 
@@ -45,40 +45,42 @@ struct Proposal {
 pub(crate) struct Proposals {
     raft: Raft,
     waiting: mpsc::Sender<Proposal>,
-    within: Duration,
+    timeout: Duration,
 }
 
 impl Proposals {
-    /// A queue, and the task that empties it into openraft.
-    pub(crate) fn new(raft: Raft, within: Duration) -> (Self, impl Future<Output = ()>) {
-        let (waiting, taken) = mpsc::channel(WAITING_MAX);
-        (Self { raft: raft.clone(), waiting, within }, submit_in_order(raft, taken))
+    /// Returns the queue, and the task that drains it into openraft.
+    pub(crate) fn new(raft: Raft, timeout: Duration) -> (Self, impl Future<Output = ()>) {
+        let (waiting, receiver) = mpsc::channel(WAITING_MAX);
+        (Self { raft: raft.clone(), waiting, timeout }, submit_in_order(raft, receiver))
     }
 
-    /// Proposes. The place in the log and the deadline are fixed by this call, not by awaiting the result.
+    /// Proposes a record. This call fixes its order in the log and its deadline, before the result is
+    /// awaited.
     pub(crate) fn propose(
         &self,
         payload: Bytes,
     ) -> impl Future<Output = Result<Arc<Applied>>> + Send + use<> {
-        let ((responder, written), (not_taken, was_not_taken)) = (Responder::new_pair(), oneshot::channel());
-        let queued = self.queue(Proposal { payload, responder, not_taken });
-        let (raft, deadline) = (self.raft.clone(), Instant::now() + self.within);
+        let (responder, written) = Responder::new_pair();
+        let (not_taken, was_not_taken) = oneshot::channel();
+        let queued = self.enqueue(Proposal { payload, responder, not_taken });
+        let (raft, deadline) = (self.raft.clone(), Instant::now() + self.timeout);
+
         async move {
             queued?;
             // After the deadline, or if openraft stops after accepting the proposal, the outcome is unknown.
-            timeout_at(deadline, outcome(raft, written, was_not_taken))
+            timeout_at(deadline, wait_for_result(raft, written, was_not_taken))
                 .await
                 .unwrap_or(Err(ProposeError::Unknown))
         }
     }
-}
 
-impl Proposals {
-    fn queue(&self, proposal: Proposal) -> Result<()> {
+    fn enqueue(&self, proposal: Proposal) -> Result<()> {
         let bytes = proposal.payload.len();
         if bytes > RECORD_BYTES_MAX {
             return Err(ProposeError::TooLarge { bytes, limit_bytes: RECORD_BYTES_MAX });
         }
+
         self.waiting.try_send(proposal).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => ProposeError::NoQuorum,
             mpsc::error::TrySendError::Closed(_) => ProposeError::Stopped,
@@ -86,7 +88,8 @@ impl Proposals {
     }
 }
 
-/// openraft takes a proposal within the call, so the loop keeps the order without waiting for any result.
+/// Passes proposals to openraft. `client_write_ff` returns once a proposal is queued, so the loop keeps the
+/// order without waiting for commits.
 async fn submit_in_order(raft: Raft, mut waiting: mpsc::Receiver<Proposal>) {
     while let Some(Proposal { payload, responder, not_taken }) = waiting.recv().await {
         if raft.client_write_ff(Payload(payload), Some(responder)).await.is_err() {
@@ -97,10 +100,14 @@ async fn submit_in_order(raft: Raft, mut waiting: mpsc::Receiver<Proposal>) {
 }
 
 /// Awaits the result, waking the caller only once.
-async fn outcome(raft: Raft, written: Written, was_not_taken: oneshot::Receiver<()>) -> Result<Arc<Applied>> {
+async fn wait_for_result(
+    raft: Raft,
+    written: WriteReceiver,
+    was_not_taken: oneshot::Receiver<()>,
+) -> Result<Arc<Applied>> {
     match written.await {
         Ok(Ok(response)) => applied(response.data),
-        Ok(Err(error)) => Err(refusal(&raft, error)),
+        Ok(Err(error)) => Err(to_propose_error(&raft, error)),
         Err(_) if was_not_taken.await.is_ok() => Err(ProposeError::Stopped),
         Err(_) => Err(ProposeError::Unknown),
     }
@@ -110,7 +117,7 @@ fn applied(Answer(applied): Answer) -> Result<Arc<Applied>> {
     applied.ok_or(ProposeError::Unknown)
 }
 
-fn refusal(raft: &Raft, error: ClientWriteError<TypeConfig>) -> ProposeError {
+fn to_propose_error(raft: &Raft, error: ClientWriteError<TypeConfig>) -> ProposeError {
     match error {
         ClientWriteError::ForwardToLeader(ForwardToLeader {
             reason: ForwardReason::LeaseExpired, ..
@@ -122,7 +129,7 @@ fn refusal(raft: &Raft, error: ClientWriteError<TypeConfig>) -> ProposeError {
     }
 }
 
-/// The member to turn to, unless it is this node.
+/// The leader that openraft's refusal names, unless that is this node.
 pub fn leader(raft: &Raft, forward: &ForwardToLeader<TypeConfig>) -> Option<Member> {
     let node_id = forward.leader_id.filter(|leader| leader != raft.node_id())?;
     let metrics = raft.metrics();

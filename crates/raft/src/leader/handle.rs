@@ -29,10 +29,10 @@ use crate::domain::{
 use crate::logging;
 use crate::scheduler::{Blocklist, Plan, Registry, explain_requirement};
 
-/// When to try again at a full disk: another node may lead by then.
+/// The retry delay after a refusal for a full disk. Another node may lead by then.
 const DISK_FULL_RETRY_AFTER_MS: u64 = 2_000;
 
-/// The leader's duties of this node, whether it leads or not. Clones share them.
+/// A handle to this node's leader module, which exists on followers too. Clones share the module.
 #[derive(Clone)]
 pub struct Leader {
     pub(super) shared: Arc<Shared>,
@@ -49,7 +49,7 @@ pub(crate) struct WeakLeader {
 }
 
 impl WeakLeader {
-    /// The handle, if the node has not gone.
+    /// Returns the handle, unless the node has shut down.
     pub(crate) fn upgrade(&self) -> Option<Leader> {
         let shared = self.shared.upgrade()?;
         Some(Leader { shared, inbox: self.inbox.clone(), stop: self.stop.clone() })
@@ -76,7 +76,7 @@ pub enum HeartbeatError {
     /// The sender's registration is not in force, so it must register again.
     #[error(transparent)]
     Refused(#[from] Rejection),
-    /// This node can not tell now.
+    /// This node cannot answer now, for example because it does not lead.
     #[error(transparent)]
     Unavailable(#[from] SubmitError),
 }
@@ -84,8 +84,9 @@ pub enum HeartbeatError {
 impl Leader {
     /// Starts the round loop of this node. It waits until this node leads.
     pub fn start(deps: LeaderDeps, options: LeaderOptions) -> (Self, LeaderTask) {
-        let (inbox, ends) = Inbox::new(options.queue_length);
-        let internal_queue = InternalQueue { lane: ends.internal_queue.clone(), clock: deps.clock.clone() };
+        let (inbox, senders) = Inbox::new(options.queue_length);
+        let internal_queue =
+            InternalQueue { lane: senders.internal_queue.clone(), clock: deps.clock.clone() };
         let stop = CancellationToken::new();
         let shared = Arc::new(Shared {
             leadership: deps.log.leadership(),
@@ -99,15 +100,16 @@ impl Leader {
             deps,
             options,
         });
-        let rounds = Supervisor { shared: shared.clone(), inbox, internal_queue, stop: stop.clone() };
-        let task = tokio::spawn(rounds.run().boxed());
-        (Self { shared, inbox: ends, stop }, LeaderTask { task })
+
+        let supervisor = Supervisor { shared: shared.clone(), inbox, internal_queue, stop: stop.clone() };
+        let task = tokio::spawn(supervisor.run().boxed());
+        (Self { shared, inbox: senders, stop }, LeaderTask { task })
     }
 
     /// Decides, commits and applies `submission`, and returns its outcome.
     ///
     /// # Errors
-    /// [`SubmitError`] says what it means each time.
+    /// The [`SubmitError`] says whether the submission may have taken effect.
     pub async fn submit(&self, submission: Submission) -> Result<Outcome, SubmitError> {
         self.hand_in(submission)?.await
     }
@@ -116,7 +118,7 @@ impl Leader {
     /// it.
     ///
     /// # Errors
-    /// Why it was not queued.
+    /// This node does not lead, is stopping, or has a full queue or disk.
     pub fn hand_in(
         &self,
         submission: Submission,
@@ -124,8 +126,8 @@ impl Leader {
         self.hand_in_since(submission.key, submission.intent.into(), None)
     }
 
-    /// Like [`Self::hand_in`], for a request of any level. It may go on with a wait that began in an earlier
-    /// revision.
+    /// Like [`Self::hand_in`], for a request of any feature level. With `waiting_since`, the request keeps
+    /// the position of a wait that began at that revision.
     #[doc(hidden)] // Internal.
     pub fn hand_in_since(
         &self,
@@ -133,41 +135,48 @@ impl Leader {
         request: Request,
         waiting_since: Option<crate::domain::Revision>,
     ) -> Result<impl Future<Output = Result<Outcome, SubmitError>> + use<>, SubmitError> {
-        self.check_takes(request.is_release())?;
+        self.check_accepts_write(request.is_release())?;
+
         let wait_ms = match &request {
             Request::Allocate(request) => request.wait_ms.min(WAIT_MAX_MS),
             Request::Apply(_) => 0,
         };
-        let patience = self.shared.options.submission_deadline + Duration::from_millis(wait_ms);
+        let timeout = self.shared.options.submission_deadline + Duration::from_millis(wait_ms);
+
         let (reply_to, pending) = reply_to();
         let arrived = self.shared.deps.clock.now();
-        match self.refusal_of_key(key.as_ref(), &request) {
+        match self.refuse_if_key_table_full(key.as_ref(), &request) {
             Some(refusal) => reply_to.answer(Ok(refusal)),
             None => self.enqueue(Work::Submit(Queued { key, request, reply_to, arrived, waiting_since }))?,
         }
-        Ok(pending.wait(patience))
+        Ok(pending.wait(timeout))
     }
 
     /// Refuses a new key if the applied state has no room for it. All clients get this refusal until keys
     /// expire, so it needs no round.
-    fn refusal_of_key(&self, key: Option<&RequestKey>, request: &Request) -> Option<Outcome> {
+    fn refuse_if_key_table_full(&self, key: Option<&RequestKey>, request: &Request) -> Option<Outcome> {
         if !self.shared.lacks_room_for_keys.load(Ordering::Relaxed) || request.is_release() {
             return None;
         }
+
         let (key, session) = (key?, self.shared.session().ok()?);
         let state = self.shared.deps.replica.read();
         let has_room = state.idempotency().may_take_a_key(session.clock.stamp_for(&state), state.settings());
-        (!has_room && state.replay(key).is_none()).then(|| Outcome {
+        if has_room || state.replay(key).is_some() {
+            return None;
+        }
+
+        Some(Outcome {
             result: Arc::new(Err(Rejection::IdempotencyTableFull)),
             revision: state.revision(),
             replayed: false,
         })
     }
 
-    /// What would be decided on `request` now, by the very planner that decides; nothing is done.
+    /// Plans `request` as the scheduler would now, without granting anything.
     ///
     /// # Errors
-    /// A refusal of the planner (unknown job or strategy), or why this node can not tell.
+    /// The planner refuses (unknown job or strategy), or this node cannot answer.
     pub async fn plan(&self, request: AllocationRequest) -> Result<Result<Plan, Rejection>, SubmitError> {
         Ok(self.dry_run(request).await?.map(|(plan, _)| plan))
     }
@@ -183,10 +192,10 @@ impl Leader {
         self.ask(|answer| Work::Plan(PlanQuestion { request, answer })).await
     }
 
-    /// Why `job` lacks the slots that it lacks.
+    /// Explains why `job` lacks slots.
     ///
     /// # Errors
-    /// The job is unknown, or this node can not tell.
+    /// The job is unknown, or this node cannot answer.
     pub async fn explain_job(
         &self,
         job: JobId,
@@ -206,7 +215,7 @@ impl Leader {
         self.ask_at_once(|answer| Work::CouldFit(job, answer)).await.ok()
     }
 
-    /// Puts a question to the round loop, behind a read barrier.
+    /// Passes a read barrier, and then queries the round loop.
     async fn ask<T>(
         &self,
         question: impl FnOnce(oneshot::Sender<Result<T, SubmitError>>) -> Work,
@@ -225,12 +234,12 @@ impl Leader {
     /// read barrier.
     ///
     /// # Errors
-    /// This node can not tell.
+    /// This node does not lead, or is overloaded.
     pub async fn outlook(&self) -> Result<Box<crate::scheduler::Outlook>, SubmitError> {
         self.ask_at_once(Work::Outlook).await
     }
 
-    /// The end of the open session, as a token.
+    /// A token that is cancelled when the current session ends.
     #[doc(hidden)] // Internal.
     pub fn session_end(&self) -> Option<CancellationToken> {
         Some(self.shared.session().ok()?.end.clone())
@@ -263,32 +272,35 @@ impl Leader {
     ) -> Result<T, SubmitError> {
         let (answer, answered) = oneshot::channel();
         self.enqueue(question(answer))?;
-        let patience = self.shared.options.submission_deadline;
-        match tokio::time::timeout(patience, answered).await {
+
+        let timeout = self.shared.options.submission_deadline;
+        match tokio::time::timeout(timeout, answered).await {
             Ok(Ok(plan)) => plan,
             Ok(Err(_)) => Err(SubmitError::LeadershipLost),
             Err(_) => Err(SubmitError::Overloaded { retry_after_ms: RETRY_AFTER_MS }),
         }
     }
 
-    /// Takes in a TaskManager's heartbeat. It is answered only after this node has proved, later than it
-    /// arrived, that it leads.
+    /// Handles a TaskManager's heartbeat. The leader answers only after a read barrier that began after the
+    /// heartbeat arrived.
     ///
     /// # Errors
-    /// The sender has to register again, or this node can not tell.
+    /// The sender must register again, or this node cannot answer.
     pub async fn heartbeat(&self, heartbeat: Heartbeat) -> Result<HeartbeatAnswer, HeartbeatError> {
         let metrics = &self.shared.deps.metrics.leases;
         let arrived = self.shared.deps.clock.now();
-        // Before the barrier, so that no confirmation counts which was on its way when the heartbeat arrived.
+        // Compare before the barrier, to ignore confirmations that were in flight when the heartbeat arrived.
         let left_out = reconcile::left_out(&self.shared.deps.replica.read(), &heartbeat);
+
         let answer = self
-            .prove_then(async |session: &Session| {
+            .after_read_barrier(async |session: &Session| {
                 let answer = session.leases.heartbeat(&heartbeat, arrived).await?;
                 let now = self.shared.deps.clock.now();
                 self.follow_up(&heartbeat, session.leases.not_held(&heartbeat, left_out, arrived, now));
                 Ok(answer)
             })
             .await;
+
         match &answer {
             Ok(_) => metrics.heartbeats.inc(),
             Err(_) => metrics.heartbeats_refused.inc(),
@@ -296,8 +308,7 @@ impl Leader {
         answer
     }
 
-    /// Submits what an answered heartbeat calls for. If that is refused, the next heartbeat calls for it
-    /// again.
+    /// Submits the commands that result from a heartbeat. If one is refused, the next heartbeat repeats it.
     fn follow_up(&self, heartbeat: &Heartbeat, not_held: Vec<AllocationId>) {
         let mut commands = health::after_heartbeat(&self.shared.deps.replica.read(), heartbeat);
         if !not_held.is_empty() {
@@ -305,6 +316,7 @@ impl Leader {
             logging::warn!(task_manager = %id, allocations = not_held.len(), "confirmed work is not held any more");
             commands.push(Command::EndNotHeld { id, epoch, allocations: not_held });
         }
+
         if !commands.is_empty() {
             InternalQueue { lane: self.inbox.internal_queue.clone(), clock: self.shared.deps.clock.clone() }
                 .spawn_all(commands);
@@ -323,18 +335,18 @@ impl Leader {
         self.shared.alarms.duplicate_ids(self.shared.deps.clock.now())
     }
 
-    /// Takes in the heartbeat of a job's leader, as [`Leader::heartbeat`] does. A caller that names no
-    /// `job_master_id` speaks for the job.
+    /// Handles a job master's heartbeat, like [`Leader::heartbeat`]. Without `job_master_id`, the leader does
+    /// not check that the caller is the current master.
     ///
     /// # Errors
-    /// The job has ended or another leader speaks for it, or this node can not tell.
+    /// The job has ended or has another master, or this node cannot answer.
     pub async fn job_heartbeat(
         &self,
         job: &JobId,
         job_master_id: Option<&JobMasterId>,
     ) -> Result<(), HeartbeatError> {
         let arrived = self.shared.deps.clock.now();
-        self.prove_then(async |session: &Session| {
+        self.after_read_barrier(async |session: &Session| {
             session.leases.job_heartbeat(job, job_master_id, arrived).await
         })
         .await
@@ -354,7 +366,7 @@ impl Leader {
         self.shared.options.waiting_length
     }
 
-    /// Requests of clients that wait to be decided.
+    /// The number of client requests in the round loop's queue.
     pub fn queued(&self) -> usize {
         self.inbox.work.max_capacity() - self.inbox.work.capacity()
     }
@@ -404,7 +416,7 @@ impl Leader {
         session.map(|session| session.start_failures().avoidance().clone()).unwrap_or_default()
     }
 
-    /// How placements are chosen, for explanations.
+    /// The placement strategies, for explanations.
     pub fn strategies(&self) -> &Registry {
         &self.shared.deps.strategies
     }
@@ -416,8 +428,8 @@ impl Leader {
         found.ok().flatten().expect("the sender lives as long as this handle, and it was waited for")
     }
 
-    /// Says whether this node's disk is full. As long as it is, clients' writes are refused with `DiskFull`,
-    /// except what only ends things; the leader's own duties go on.
+    /// Records whether this node's disk is full. While it is, the leader refuses clients' writes with
+    /// `DiskFull`, except those that only release or end something. Its own commands continue.
     pub fn note_disk_full(&self, is_full: bool) {
         self.shared.is_disk_full.store(is_full, Ordering::Relaxed);
         self.shared.deps.metrics.storage.is_disk_full.set(i64::from(is_full));
@@ -438,7 +450,7 @@ impl Leader {
     }
 
     /// Refuses a write unless this node leads, and has room for it on its disk.
-    pub(super) fn check_takes(&self, is_release: bool) -> Result<(), SubmitError> {
+    pub(super) fn check_accepts_write(&self, is_release: bool) -> Result<(), SubmitError> {
         self.check_leads()?;
         if self.shared.is_disk_full.load(Ordering::Relaxed) && !is_release {
             return Err(SubmitError::DiskFull { retry_after_ms: DISK_FULL_RETRY_AFTER_MS });
@@ -465,8 +477,8 @@ impl Leader {
         })
     }
 
-    /// Passes a barrier that begins now and then asks `question`, all within the session that is open now.
-    async fn prove_then<T>(
+    /// Passes a new read barrier and then runs `question`. Fails if the current session ends meanwhile.
+    async fn after_read_barrier<T>(
         &self,
         question: impl AsyncFnOnce(&Session) -> Result<T, Rejection>,
     ) -> Result<T, HeartbeatError> {
@@ -475,6 +487,7 @@ impl Leader {
             session.barriers.pass().await?;
             Ok(question(&session).await?)
         };
+
         tokio::select! {
             biased;
             () = session.end.cancelled() => Err(SubmitError::LeadershipLost.into()),

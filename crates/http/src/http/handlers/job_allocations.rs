@@ -44,6 +44,7 @@ pub(crate) async fn allocate(
 ) -> Result<Rendered, Refusal> {
     let job: JobId = path.get("job_id")?;
     app.check_strategy("strategy", request.strategy.as_ref())?;
+
     let waiting_since = request.waiting_since_revision.map(crate::domain::Revision);
     let mut dir = None;
     if request.dir_id.is_some() {
@@ -56,17 +57,21 @@ pub(crate) async fn allocate(
             .map_err(|rejection| Refusal::from(&rejection))?;
         super::launchers::check_launch(&app.state(), &job, request.work.as_deref())?;
     }
+
+    // The guard counts a waiting request against its caller's share of the limit.
     let waits = request.wait_ms > 0;
-    let waiting = SharedLimit { what: "waiting requests", max: app.services.leader.waiting_length() };
-    let _share = waits.then(|| waiting.open(&app, &actor)).transpose()?;
-    let answered = app
+    let limit = SharedLimit { what: "waiting requests", max: app.services.leader.waiting_length() };
+    let _share = if waits { Some(limit.open(&app, &actor)?) } else { None };
+
+    let result = app
         .outcome_of(key, Intent::Allocate(request).into(), waiting_since)
         .await
-        .and_then(|outcome| answer(&outcome));
-    let refusal = match answered {
+        .and_then(|outcome| render_outcome(&outcome));
+    let refusal = match result {
         Ok(answer) => return Ok(answer),
         Err(refusal) => refusal,
     };
+
     if refusal.code() == ProblemCode::InsufficientResources {
         app.hold_refusal(&job).await;
     }
@@ -74,7 +79,7 @@ pub(crate) async fn allocate(
     Err(if waits { refusal.after_wait() } else { refusal })
 }
 
-fn answer(&Outcome { ref result, revision, replayed }: &Outcome) -> Result<Rendered, Refusal> {
+fn render_outcome(&Outcome { ref result, revision, replayed }: &Outcome) -> Result<Rendered, Refusal> {
     match &**result {
         Ok(Reply::Allocated { allocations, missing, reasons }) => {
             let body = AllocationsGranted {
@@ -109,10 +114,12 @@ pub(crate) async fn list_job_allocations(
     let page = PageOf::<allocations::AllocationKey>::take(&mut query)?;
     let filter = allocations::Filter::take(&mut query, actor)?;
     query.finish()?;
+
     let state = app.state();
     if let Some(ended) = filter.ended(&state, &page, Some(&id)) {
         return Ok(Answer::read(state.revision(), ended));
     }
+
     let job = state.jobs().get(&id).ok_or_else(|| Refusal::from(&Rejection::UnknownJob(id.clone())))?;
     let held = job.allocations.range(page.after_allocation()).map(|id| (*id, ()));
     let body = page.fill(held, |id, ()| filter.show(&state, *id));
@@ -133,7 +140,8 @@ pub(crate) async fn release_allocation(
 ) -> Result<Answer<Released>, Refusal> {
     let job: JobId = path.get("job_id")?;
     let id = allocations::allocation_id(&path, "allocation_id")?;
-    let answer = release(&app, key, (job, jobs::fence(query)?), vec![id]).await?;
+    let answer = release(&app, key, job, jobs::fence(query)?, vec![id]).await?;
+
     if answer.body().unknown.contains(&id) {
         let revision = answer.body().revision;
         return Err(Refusal::by_state(&Rejection::UnknownAllocation(id), revision, answer.is_replayed()));
@@ -158,13 +166,16 @@ pub(crate) async fn release_allocations(
         request.allocation_ids.len(),
         limits::ALLOCATIONS_PER_REQUEST_MAX,
     )?;
-    release(&app, key, (job, jobs::fence(query)?), request.allocation_ids).await
+
+    release(&app, key, job, jobs::fence(query)?, request.allocation_ids).await
 }
 
+/// Releases slots. With `master`, the state machine refuses unless that is the job's current master.
 async fn release(
     app: &App,
     key: Option<RequestKey>,
-    (job, master): (JobId, Option<JobMasterId>),
+    job: JobId,
+    master: Option<JobMasterId>,
     allocations: Vec<AllocationId>,
 ) -> Result<Answer<Released>, Refusal> {
     let command = match master {
@@ -172,6 +183,7 @@ async fn release(
         job_master_id => Command::WriteJob { id: job, job_master_id, write: JobWrite::Release(allocations) },
     };
     let written = app.submit(key, Intent::Command(command)).await?;
+
     let Reply::Released { released, unknown } = written.reply else {
         return Err(crate::http::app::unexpected(&written.reply));
     };

@@ -38,7 +38,7 @@ use crate::leader::{LeaderAddress, Leadership};
 use crate::logging;
 
 /// How often to recheck whether this node can serve, for changes that send no notification.
-const SETTLE_PAUSE: Duration = Duration::from_millis(10);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Serves one request: the outermost layer of the router.
 pub(crate) async fn dispatch(
@@ -50,9 +50,10 @@ pub(crate) async fn dispatch(
     let _in_flight = count_in_flight(&app);
     let method = routes::method_name(request.method());
     let route = request.extensions().get::<MatchedPath>().cloned();
-    let by_replica = request.headers().contains_key(FORWARDED_BY);
+    let is_forwarded = request.headers().contains_key(FORWARDED_BY);
+
     let declared = route.as_ref().and_then(|path| routes::find(table, request.method(), path.as_str()));
-    // The node that was asked refuses a request without a route.
+    // The receiving node refuses a request without a route itself, and does not forward it.
     let place = declared.map_or(Place::Here, |declared| declared.place);
     let rule = declared.map_or(Rule::Any, |declared| declared.rule);
     let rule = if ui::is_public(route.as_ref().map(MatchedPath::as_str), request.headers()) {
@@ -60,17 +61,21 @@ pub(crate) async fn dispatch(
     } else {
         rule
     };
+
     let trace = request.headers().get("traceparent").and_then(|value| TraceId::of(value.as_bytes()));
     let span =
         trace.map_or_else(tracing::Span::none, |trace| logging::info_span!("request", trace_id = %trace));
-    let served = panics::contain(serve(&app, (place, rule, trace), request, next)).instrument(span).await;
+    let served = panics::contain(serve(&app, place, rule, trace, request, next)).instrument(span).await;
     let mut response = served.unwrap_or_else(|panics::Panicked| {
         panicked(&app, method, route.as_ref().map(MatchedPath::as_str)).into_response()
     });
-    if by_replica && response.extensions().get::<Undecided>().is_some() {
+
+    // The forwarding node may retry only if it knows that the request had no effect.
+    if is_forwarded && response.extensions().get::<Undecided>().is_some() {
         response.headers_mut().insert(UNDECIDED, HeaderValue::from_static("true"));
     }
-    add_node_facts(&app, &mut response);
+    add_node_headers(&app, &mut response);
+
     let seconds = app.services.clock.now().saturating_duration_since(started).as_secs_f64();
     let route = route.map_or(Cow::Borrowed("none"), |route| Cow::Owned(route.as_str().to_owned()));
     trace::log_request(trace, (method, &route), response.status().as_u16(), seconds);
@@ -100,8 +105,8 @@ pub(crate) fn count_in_flight(app: &App) -> impl Drop {
     InFlight(in_flight)
 }
 
-/// Adds the headers that every answer has; those of a forwarded answer stay.
-fn add_node_facts(app: &App, response: &mut Response) {
+/// Adds the revision, node and leader headers. A forwarded response keeps those that the leader set.
+fn add_node_headers(app: &App, response: &mut Response) {
     let headers = response.headers_mut();
     if !headers.contains_key(REVISION) {
         headers.insert(REVISION, HeaderValue::from(app.services.replica.revision().0));
@@ -114,22 +119,22 @@ fn add_node_facts(app: &App, response: &mut Response) {
     }
 }
 
-/// A request that is read and checked, and not served yet.
-struct Exchange {
+/// A validated request with its body in memory, so that it can be tried more than once.
+struct PreparedRequest {
     head: request::Parts,
-    target: Target,
+    target: AccessTarget,
     body: Bytes,
     place: Place,
     freshness: Freshness,
     timeout: Duration,
 }
 
-impl Exchange {
+impl PreparedRequest {
     fn is_write(&self) -> bool {
         self.place == Place::Leader
     }
 
-    /// The request for the handlers of this node.
+    /// Builds a copy of the request for this node's handlers.
     fn request(&self, actor: Actor) -> Request {
         let mut request = Request::from_parts(self.head.clone(), Body::from(self.body.clone()));
         request.extensions_mut().insert(actor);
@@ -137,18 +142,20 @@ impl Exchange {
     }
 }
 
-/// What access control needs of a request beside its head.
-struct Target {
+/// The inputs of access control that are not in the request's head.
+struct AccessTarget {
     rule: Rule,
+    /// The first path parameter, such as a job's id.
     subject: String,
     trace: Option<TraceId>,
 }
 
-impl Target {
+impl AccessTarget {
     fn credentials<'a>(&'a self, head: &'a request::Parts, body: &'a [u8]) -> Credentials<'a> {
-        let mut given = head.headers.get_all(header::AUTHORIZATION).iter().map(HeaderValue::as_bytes);
+        let mut values = head.headers.get_all(header::AUTHORIZATION).iter().map(HeaderValue::as_bytes);
         // Two headers count as one that is invalid.
-        let authorization = given.next().map(|first| if given.next().is_some() { &[] } else { first });
+        let authorization = values.next().map(|first| if values.next().is_some() { &[] } else { first });
+
         Credentials {
             method: routes::method_name(&head.method),
             path: head.uri.path(),
@@ -162,9 +169,12 @@ impl Target {
     }
 }
 
+/// Validates a request, and serves it on the node that its route requires.
 async fn serve(
     app: &App,
-    (place, rule, trace): (Place, Rule, Option<TraceId>),
+    place: Place,
+    rule: Rule,
+    trace: Option<TraceId>,
     request: Request,
     next: Next,
 ) -> Response {
@@ -173,20 +183,24 @@ async fn serve(
         return (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, [(header::CONNECTION, "close")])
             .into_response();
     }
-    if let Err(refusal) = refuse_unclear_host(&request) {
+    if let Err(refusal) = refuse_ambiguous_host(&request) {
         return refusal.into_response();
     }
+
     let (mut head, body) = request.into_parts();
     let parameters = RawPathParams::from_request_parts(&mut head, &()).await.ok();
-    let subject = parameters.and_then(|all| Some(all.iter().next()?.1.to_owned())).unwrap_or_default();
-    let target = Target { rule, subject, trace };
+    let subject = parameters
+        .and_then(|parameters| parameters.iter().next().map(|(_, value)| value.to_owned()))
+        .unwrap_or_default();
+    let target = AccessTarget { rule, subject, trace };
     let credentials = target.credentials(&head, &[]);
     if credentials.lacks_token(app)
         && let Some(sign_in) = flink::through_dashboard(&target.subject, &head.uri, &head.headers)
     {
         return sign_in.into_response();
     }
-    // Without a token, nothing more is read or forwarded.
+
+    // If the token is missing, this node neither reads the body nor forwards the request.
     if place == Place::Here || credentials.lacks_token(app) {
         let mut request = Request::from_parts(head.clone(), body);
         let run = |actor| {
@@ -195,20 +209,27 @@ async fn serve(
         };
         return guarded(app, &credentials, run).await;
     }
-    match prepare(app, Request::from_parts(head, body), (place, target)).await {
-        Ok(exchange) if exchange.freshness.is_stale_enough => serve_here(app, &exchange, next).await,
-        Ok(exchange) => {
-            let response = serve_by_leader(app, &exchange, next).await;
-            upgrade::name_older_leader(app, exchange.head.uri.path(), response).await
+
+    match prepare(app, Request::from_parts(head, body), place, target).await {
+        Ok(prepared) if prepared.freshness.is_stale_enough => serve_here(app, &prepared, next).await,
+        Ok(prepared) => {
+            let response = serve_by_leader(app, &prepared, next).await;
+            upgrade::name_older_leader(app, prepared.head.uri.path(), response).await
         }
         Err(refusal) => refusal.into_response(),
     }
 }
 
-/// Reads and checks what all requests have in common.
-async fn prepare(app: &App, request: Request, (place, target): (Place, Target)) -> Result<Exchange, Refusal> {
+/// Runs the checks that all routes share, and reads the body and the idempotency key.
+async fn prepare(
+    app: &App,
+    request: Request,
+    place: Place,
+    target: AccessTarget,
+) -> Result<PreparedRequest, Refusal> {
     let (mut head, body) = request.into_parts();
     refuse_other_clusters(app, &head)?;
+
     let is_write = place == Place::Leader;
     let freshness = if is_write {
         refuse_other_sites(&head)?;
@@ -220,28 +241,30 @@ async fn prepare(app: &App, request: Request, (place, target): (Place, Target)) 
     } else {
         freshness(&head.uri)?
     };
+
     let body = body::read(&head, body, &app.options).await?;
     if is_write {
         let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
         let key = idempotency::request_key(&head.headers, &head.method, target, &body)?;
         head.extensions.insert(Key(key));
     }
+
     let timeout = app.options.request_timeout + routes::longest_wait(&head.method, &head.uri, &body);
-    Ok(Exchange { head, target, body, place, freshness, timeout })
+    Ok(PreparedRequest { head, target, body, place, freshness, timeout })
 }
 
 /// Refuses a request forwarded from another cluster. After a recovery, a server of the old cluster may still
 /// forward to an address that the new cluster now uses.
 fn refuse_other_clusters(app: &App, head: &request::Parts) -> Result<(), Refusal> {
-    let Some(sent_in) = head.headers.get(FORWARDED_IN) else { return Ok(()) };
-    if app.cluster_id().is_none_or(|own| *sent_in == *own.to_string()) {
+    let Some(sender_cluster) = head.headers.get(FORWARDED_IN) else { return Ok(()) };
+    if app.cluster_id().is_none_or(|own| *sender_cluster == *own.to_string()) {
         return Ok(());
     }
     Err(Refusal::no_leader("a server of another cluster has sent this on").undecided())
 }
 
 /// Refuses a request whose host is ambiguous (RFC 9112, section 3.2).
-fn refuse_unclear_host(request: &Request) -> Result<(), Refusal> {
+fn refuse_ambiguous_host(request: &Request) -> Result<(), Refusal> {
     let hosts = request.headers().get_all(header::HOST).iter().count();
     if request.version() != Version::HTTP_11 || hosts == 1 {
         return Ok(());
@@ -255,41 +278,45 @@ fn refuse_other_sites(head: &request::Parts) -> Result<(), Refusal> {
     let own_host = text("host").or_else(|| head.uri.authority().map(|authority| authority.as_str()));
     let origin_host = text("origin").map(|origin| origin.split_once("://").map_or(origin, |(_, host)| host));
     let is_other_origin = origin_host.is_some() && origin_host != own_host;
+
     if text("sec-fetch-site") == Some("cross-site") || is_other_origin {
         return Err(Refusal::new(ProblemCode::CrossSiteRequest, "a browser sent this for another web site"));
     }
     Ok(())
 }
 
-/// Serves a request on this node, within its time.
-async fn serve_here(app: &App, exchange: &Exchange, next: Next) -> Response {
-    let credentials = exchange.target.credentials(&exchange.head, &exchange.body);
+/// Runs access control and the handler on this node, under the request's timeout.
+async fn serve_here(app: &App, prepared: &PreparedRequest, next: Next) -> Response {
+    let credentials = prepared.target.credentials(&prepared.head, &prepared.body);
     let served =
-        guarded(app, &credentials, async |actor| match wait_until_fresh(app, exchange, &actor).await {
-            Ok(()) => next.run(exchange.request(actor)).await,
+        guarded(app, &credentials, async |actor| match wait_until_fresh(app, prepared, &actor).await {
+            Ok(()) => next.run(prepared.request(actor)).await,
             Err(refusal) => refusal.into_response(),
         });
-    let served = tokio::time::timeout(exchange.timeout, served).await;
-    served.unwrap_or_else(|_| timed_out(exchange.is_write()).into_response())
+    let served = tokio::time::timeout(prepared.timeout, served).await;
+    served.unwrap_or_else(|_| timed_out(prepared.is_write()).into_response())
 }
 
-async fn wait_until_fresh(app: &App, exchange: &Exchange, actor: &Actor) -> Result<(), Refusal> {
-    if exchange.place != Place::Read {
+/// Delays a read until this node's state has the consistency that the caller asked for.
+async fn wait_until_fresh(app: &App, prepared: &PreparedRequest, actor: &Actor) -> Result<(), Refusal> {
+    if prepared.place != Place::Read {
         return Ok(());
     }
-    if !exchange.freshness.is_stale_enough {
+
+    if !prepared.freshness.is_stale_enough {
         app.services.cluster.read_barrier().await?;
-    } else if !routes::is_about_replicas(exchange.head.uri.path()) {
+    } else if !routes::is_about_replicas(prepared.head.uri.path()) {
         wait_for_recovery(app).await?;
-        let is_stored =
+        let is_stored_token =
             actor.0.as_ref().is_some_and(|token| app.state().tokens().find(&token.hash).is_some());
-        if is_stored && !app.services.cluster.hears_leader() {
+        if is_stored_token && !app.services.cluster.hears_leader() {
             return Err(Refusal::no_leader(
                 "without a leader, this server cannot know whether the token was revoked",
             ));
         }
     }
-    wait_for_revision(app, exchange.freshness.min_revision).await
+
+    wait_for_revision(app, prepared.freshness.min_revision).await
 }
 
 fn timed_out(is_write: bool) -> Refusal {
@@ -297,27 +324,28 @@ fn timed_out(is_write: bool) -> Refusal {
 }
 
 /// Serves a request on the leader, locally or by forwarding. Waits briefly if there is no leader.
-async fn serve_by_leader(app: &App, exchange: &Exchange, next: Next) -> Response {
+async fn serve_by_leader(app: &App, prepared: &PreparedRequest, next: Next) -> Response {
     let mut leadership = app.leadership.clone();
     let own_id = app.node_id();
     let deadline = app.services.clock.now() + app.options.leader_wait;
-    let mut refused: Option<Response> = None;
+    let mut last_refusal: Option<Response> = None;
+
     loop {
         let leader = leadership.borrow_and_update().leader.clone();
         if let Some(leader) = leader {
             let attempt = if leader.node_id == own_id {
-                Attempt::from(serve_here(app, exchange, next.clone()).await)
+                Attempt::from(serve_here(app, prepared, next.clone()).await)
             } else {
-                send_on(app, exchange, &leader, own_id).await
+                forward_or_redirect(app, prepared, &leader, own_id).await
             };
             match attempt {
                 Attempt::Served(response) => return response,
-                Attempt::NotYet(response) => refused = Some(response),
+                Attempt::Retry(response) => last_refusal = Some(response),
             }
         }
+
         if !wait_for_change(app, &mut leadership, deadline).await {
-            let refused = refused.unwrap_or_else(|| no_leader_known().into_response());
-            return refused;
+            return last_refusal.unwrap_or_else(|| no_leader_known().into_response());
         }
     }
 }
@@ -328,57 +356,65 @@ fn no_leader_known() -> Refusal {
 
 /// The outcome of one attempt.
 enum Attempt {
-    /// This is the answer.
+    /// The final response.
     Served(Response),
-    /// Nothing was decided; this is the answer if no leader appears in time.
-    NotYet(Response),
+    /// A retry is safe. The caller gets this response if no leader appears in time.
+    Retry(Response),
 }
 
 impl From<Response> for Attempt {
     fn from(response: Response) -> Self {
         match response.extensions().get::<Undecided>() {
-            Some(_) => Self::NotYet(response),
+            Some(_) => Self::Retry(response),
             None => Self::Served(response),
         }
     }
 }
 
-/// Waits for the leader to change or for a moment to pass; `false` at the deadline.
+/// Waits for a leader change, at most `RECHECK_INTERVAL`. Returns false at the deadline or at shutdown.
 async fn wait_for_change(app: &App, leadership: &mut watch::Receiver<Leadership>, deadline: Instant) -> bool {
     let left = deadline.saturating_duration_since(app.services.clock.now());
     if left.is_zero() || app.stopping.is_cancelled() {
         return false;
     }
+
     // The result does not matter: the caller checks the leadership again.
-    let _ = tokio::time::timeout(left.min(SETTLE_PAUSE), leadership.changed()).await;
+    let _ = tokio::time::timeout(left.min(RECHECK_INTERVAL), leadership.changed()).await;
     true
 }
 
-/// Sends a request to `leader`, once.
-async fn send_on(app: &App, exchange: &Exchange, leader: &LeaderAddress, own_id: u64) -> Attempt {
-    if exchange.head.headers.contains_key(FORWARDED_BY) {
+/// Forwards a request to `leader` once, or redirects a client that forbids forwarding.
+async fn forward_or_redirect(
+    app: &App,
+    prepared: &PreparedRequest,
+    leader: &LeaderAddress,
+    own_id: u64,
+) -> Attempt {
+    if prepared.head.headers.contains_key(FORWARDED_BY) {
         let refusal =
             Refusal::no_leader("the request was sent to this node as the leader, and another node leads");
         return Attempt::Served(refusal.undecided().into_response());
     }
-    if exchange.head.headers.get(FORWARD).is_some_and(|value| value == FORWARD_NEVER) {
+
+    if prepared.head.headers.get(FORWARD).is_some_and(|value| value == FORWARD_NEVER) {
         return if app.services.cluster.hears_leader() {
-            Attempt::Served(redirect(app.forwarder.scheme(), &exchange.head, leader))
+            Attempt::Served(redirect(app.forwarder.scheme(), &prepared.head, leader))
         } else {
-            Attempt::NotYet(no_leader_known().into_response())
+            Attempt::Retry(no_leader_known().into_response())
         };
     }
-    let Some(forwarded) = forward(app, exchange, leader, own_id).await else {
+
+    let Some(forwarded) = forward(app, prepared, leader, own_id).await else {
         return Attempt::Served(error::shutting_down().into_response());
     };
     match forwarded {
-        Forwarded::Answered(response) => Attempt::Served(streams::pass_on(app, &exchange.head, response)),
-        Forwarded::Undecided => Attempt::NotYet(no_leader_known().into_response()),
+        Forwarded::Answered(response) => Attempt::Served(streams::pass_on(app, &prepared.head, response)),
+        Forwarded::Undecided => Attempt::Retry(no_leader_known().into_response()),
         Forwarded::NotSent(reason) => {
             logging::debug!(leader = leader.node_id, reason, "a request could not be sent on to the leader");
-            Attempt::NotYet(Refusal::no_leader("the leader can not be reached").undecided().into_response())
+            Attempt::Retry(Refusal::no_leader("the leader can not be reached").undecided().into_response())
         }
-        Forwarded::Lost(reason) if exchange.is_write() => {
+        Forwarded::Lost(reason) if prepared.is_write() => {
             logging::debug!(
                 leader = leader.node_id,
                 reason,
@@ -388,27 +424,33 @@ async fn send_on(app: &App, exchange: &Exchange, leader: &LeaderAddress, own_id:
             Attempt::Served(error::outcome_unknown().into_response())
         }
         Forwarded::Lost(_) => {
-            Attempt::NotYet(Refusal::no_leader("the leader did not answer").undecided().into_response())
+            Attempt::Retry(Refusal::no_leader("the leader did not answer").undecided().into_response())
         }
     }
 }
 
-/// Forwards to `leader`. If this server stops meanwhile, a read ends at
-/// once, as local long polls do. A write keeps waiting, because only its response tells the outcome.
-async fn forward(app: &App, exchange: &Exchange, leader: &LeaderAddress, own_id: u64) -> Option<Forwarded> {
+/// Forwards to `leader`. If this server stops meanwhile, a read ends at once with `None`, like a local long
+/// poll. A write keeps waiting, because only its response tells the outcome.
+async fn forward(
+    app: &App,
+    prepared: &PreparedRequest,
+    leader: &LeaderAddress,
+    own_id: u64,
+) -> Option<Forwarded> {
     app.services.metrics.http.forwarded.inc();
     let outgoing = Outgoing {
-        head: &exchange.head,
-        body: exchange.body.clone(),
+        head: &prepared.head,
+        body: prepared.body.clone(),
         node_id: own_id,
         cluster_id: app.cluster_id(),
-        timeout: exchange.timeout,
+        timeout: prepared.timeout,
     };
+
     let mut leadership = app.leadership.clone();
     tokio::select! {
         biased;
         forwarded = app.forwarder.send(leader, outgoing, &mut leadership) => Some(forwarded),
-        () = app.stopping.cancelled(), if !exchange.is_write() => None,
+        () = app.stopping.cancelled(), if !prepared.is_write() => None,
     }
 }
 
@@ -419,6 +461,7 @@ fn redirect(scheme: &str, head: &request::Parts, leader: &LeaderAddress) -> Resp
     let Ok(location) = location else {
         return Refusal::no_leader("the leader's address can not be told").into_response();
     };
+
     let mut response = StatusCode::TEMPORARY_REDIRECT.into_response();
     response.headers_mut().insert(header::LOCATION, location);
     response

@@ -32,15 +32,15 @@ use crate::http::relay::streams::Upgrade;
 use crate::leader::{LeaderAddress, Leadership};
 use crate::tls::ServerTls;
 
-/// In answers between replicas: nothing was decided because the asked node does not lead. Never reaches a
-/// client.
+/// Marks a response between replicas: the node does not lead, so the request had no effect. Clients never see
+/// this header.
 pub(crate) const UNDECIDED: HeaderName = HeaderName::from_static("slotkeeper-undecided");
 
-/// How long a leader that has been replaced may still answer what was sent to it.
+/// How long this node still waits for the response of a leader that has been replaced.
 const REPLACED_LEADER_GRACE: Duration = Duration::from_millis(250);
 
 /// The route that the old leader answers after it is replaced.
-const HAND_OVER: &str = "/v1/cluster/transfer-leadership";
+const TRANSFER_LEADERSHIP_PATH: &str = "/v1/cluster/transfer-leadership";
 
 /// Hop-by-hop headers, which are not forwarded.
 const HOP_HEADERS: [HeaderName; 10] = [
@@ -72,9 +72,9 @@ pub(crate) enum Forwarded {
 pub(crate) struct Outgoing<'a> {
     pub(crate) head: &'a request::Parts,
     pub(crate) body: Bytes,
-    /// This node.
+    /// The id of the forwarding node.
     pub(crate) node_id: u64,
-    /// Its cluster.
+    /// The cluster of the forwarding node.
     pub(crate) cluster_id: Option<ClusterId>,
     /// How long the answer may take.
     pub(crate) timeout: Duration,
@@ -138,15 +138,18 @@ impl Forwarder {
         plain.set_nodelay(true);
         plain.enforce_http(false);
         plain.set_connect_timeout(Some(options.connect_timeout));
-        Self::over(options, Connector { plain, tls: None })
+        Self::with_connector(options, Connector { plain, tls: None })
     }
 
     /// Enables TLS, if the server connects with it.
     pub(crate) fn with_tls(self, options: &HttpOptions, tls: Option<Arc<ServerTls>>) -> Self {
-        Self::over(options, Connector { tls: tls.filter(|tls| tls.connects_securely()), ..self.connector })
+        Self::with_connector(
+            options,
+            Connector { tls: tls.filter(|tls| tls.connects_securely()), ..self.connector },
+        )
     }
 
-    fn over(options: &HttpOptions, connector: Connector) -> Self {
+    fn with_connector(options: &HttpOptions, connector: Connector) -> Self {
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             // Below the idle timeout of the other side, so that a pooled connection is rarely a closed one.
@@ -160,34 +163,37 @@ impl Forwarder {
         if self.connector.tls.is_some() { "https" } else { "http" }
     }
 
-    /// Sends the request to `leader` and waits for the head of its answer. Gives up early if `leadership`
-    /// shows that another node leads, unless that is what was asked for.
+    /// Sends the request to `leader` and waits for the response's head. Gives up early if another node
+    /// becomes the leader, unless the request is a leadership transfer.
     pub(crate) async fn send(
         &self,
         leader: &LeaderAddress,
         outgoing: Outgoing<'_>,
         leadership: &mut watch::Receiver<Leadership>,
     ) -> Forwarded {
-        let request = match rebuilt(self.scheme(), leader, &outgoing) {
+        let request = match upstream_request(self.scheme(), leader, &outgoing) {
             Ok(request) => request,
             Err(error) => return Forwarded::NotSent(error.to_string()),
         };
-        let hands_over = outgoing.head.uri.path() == HAND_OVER;
+
+        let is_transfer = outgoing.head.uri.path() == TRANSFER_LEADERSHIP_PATH;
         tokio::select! {
             answer = self.client.request(request) => match answer {
                 Ok(response) if response.headers().contains_key(&UNDECIDED) => Forwarded::Undecided,
-                Ok(response) => Forwarded::Answered(passed_back(&outgoing.head.method, response)),
+                Ok(response) => Forwarded::Answered(downstream_response(&outgoing.head.method, response)),
                 Err(error) if error.is_connect() => Forwarded::NotSent(error.to_string()),
                 Err(error) => Forwarded::Lost(error.to_string()),
             },
-            () = replaced(leader.node_id, leadership), if !hands_over => Forwarded::Lost("the leader was replaced".to_owned()),
+            () = wait_until_replaced(leader.node_id, leadership), if !is_transfer => {
+                Forwarded::Lost("the leader was replaced".to_owned())
+            }
             () = tokio::time::sleep(outgoing.timeout) => Forwarded::Lost("no answer came in time".to_owned()),
         }
     }
 }
 
-/// The request as it goes to `leader`.
-fn rebuilt(
+/// Builds the request for `leader`.
+fn upstream_request(
     scheme: &str,
     leader: &LeaderAddress,
     outgoing: &Outgoing<'_>,
@@ -198,6 +204,7 @@ fn rebuilt(
         .method(outgoing.head.method.clone())
         .uri(uri)
         .body(Full::new(outgoing.body.clone()))?;
+
     let headers = request.headers_mut();
     copy_headers(&outgoing.head.headers, headers);
     // This node has checked `Origin` against its own host; it would not match the leader's.
@@ -205,6 +212,7 @@ fn rebuilt(
     if Upgrade::of(outgoing.head).is_some() {
         Upgrade::add_headers(headers);
     }
+
     headers.insert(FORWARDED_BY, HeaderValue::from(outgoing.node_id));
     if let Some(cluster_id) = outgoing.cluster_id {
         headers.insert(FORWARDED_IN, HeaderValue::try_from(cluster_id.to_string())?);
@@ -212,18 +220,22 @@ fn rebuilt(
     Ok(request)
 }
 
-fn passed_back(method: &Method, response: Response<hyper::body::Incoming>) -> Response<Body> {
+/// Builds the response for the client from the leader's response.
+fn downstream_response(method: &Method, response: Response<hyper::body::Incoming>) -> Response<Body> {
     let (head, body) = response.into_parts();
-    let mut passed = Response::new(Body::new(body));
-    *passed.status_mut() = head.status;
-    copy_headers(&head.headers, passed.headers_mut());
-    // With them comes the connection of a stream.
-    *passed.extensions_mut() = head.extensions;
+    let mut downstream = Response::new(Body::new(body));
+    *downstream.status_mut() = head.status;
+    copy_headers(&head.headers, downstream.headers_mut());
+    // The extensions carry the upgraded connection of a stream.
+    *downstream.extensions_mut() = head.extensions;
+
     // A response without a body has its length only in this header.
-    if let Some(length) = head.headers.get(header::CONTENT_LENGTH).filter(|_| method == Method::HEAD) {
-        passed.headers_mut().insert(header::CONTENT_LENGTH, length.clone());
+    if let Some(length) = head.headers.get(header::CONTENT_LENGTH)
+        && method == Method::HEAD
+    {
+        downstream.headers_mut().insert(header::CONTENT_LENGTH, length.clone());
     }
-    passed
+    downstream
 }
 
 /// Copies all but the hop-by-hop headers, which include those that `Connection` names (RFC 9110, section
@@ -232,6 +244,7 @@ fn copy_headers(from: &HeaderMap, to: &mut HeaderMap) {
     let options =
         from.get_all(header::CONNECTION).iter().flat_map(|list| list.as_bytes().split(|byte| *byte == b','));
     let named: Vec<&[u8]> = options.map(<[u8]>::trim_ascii).collect();
+
     for (name, value) in from {
         let is_named = named.iter().any(|option| option.eq_ignore_ascii_case(name.as_ref()));
         if !is_named && !HOP_HEADERS.contains(name) {
@@ -240,14 +253,15 @@ fn copy_headers(from: &HeaderMap, to: &mut HeaderMap) {
     }
 }
 
-/// Resolves some time after another node than `leader` leads.
-async fn replaced(leader: u64, leadership: &mut watch::Receiver<Leadership>) {
-    let is_other =
+/// Resolves `REPLACED_LEADER_GRACE` after another node has replaced `leader`.
+async fn wait_until_replaced(leader: u64, leadership: &mut watch::Receiver<Leadership>) {
+    let has_other_leader =
         |leadership: &Leadership| leadership.leader.as_ref().is_some_and(|other| other.node_id != leader);
-    if leadership.wait_for(is_other).await.is_err() {
+    if leadership.wait_for(has_other_leader).await.is_err() {
         // The leadership channel is closed, so leave the outcome to the caller's other branches.
         std::future::pending::<()>().await;
     }
+
     tokio::time::sleep(REPLACED_LEADER_GRACE).await;
 }
 

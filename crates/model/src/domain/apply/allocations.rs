@@ -21,12 +21,17 @@ impl Transaction<'_> {
             return Err(invalid("slots", &format!("1 to {}", limits::SLOTS_PER_REQUEST_MAX)));
         }
         check_length("reasons", reasons.len(), limits::REFUSAL_REASONS_MAX)?;
-        profile.iter().try_for_each(|profile| check_profile("profile", profile))?;
+        if let Some(profile) = profile {
+            check_profile("profile", profile)?;
+        }
         check_work(work.as_deref(), *slots)?;
         check_length("shortfall", shortfall.as_deref().map_or(0, str::len), limits::SHORTFALL_BYTES_MAX)?;
+
         self.state.jobs.turn_to(id);
         let job = self.job_of(id, request.job_master_id.as_ref())?;
         super::inputs::check_uploaded(job, work.as_deref())?;
+
+        // The leader logs a refusal as a command without placements.
         let placed = u32::try_from(placements.len()).unwrap_or(u32::MAX);
         let missing = slots.checked_sub(placed).ok_or(Rejection::StaleDecision(StaleDecision::TooMany))?;
         if *mode == AllocationMode::AllOrNothing && missing > 0 {
@@ -38,10 +43,11 @@ impl Transaction<'_> {
                 _ => Rejection::StaleDecision(StaleDecision::TooFew),
             });
         }
+
         let planned = self
             .plan_slots((id, job), profile.as_ref(), work.as_ref(), placements)
             .map_err(Rejection::StaleDecision)?;
-        let allocations = self.take_slots(id, None, planned, granted);
+        let allocations = self.take_slots(id, None, planned, to_grant);
         Ok(Reply::Allocated { allocations, missing, reasons: reasons.clone() })
     }
 
@@ -50,13 +56,18 @@ impl Transaction<'_> {
     pub(super) fn release(&mut self, id: &JobId, allocations: &[AllocationId]) -> Result<Reply, Rejection> {
         check_length("allocation_ids", allocations.len(), limits::ALLOCATIONS_PER_REQUEST_MAX)?;
         let job = self.state.jobs.get(id).ok_or_else(|| Rejection::UnknownJob(id.clone()))?;
+
         let mut held = Vec::new();
         // The answer is stored, so avoid spare capacity.
         let (mut released, mut unknown) = (Vec::with_capacity(allocations.len()), Vec::new());
         let mut seen = BTreeSet::new();
-        for allocation in
-            allocations.iter().filter(|allocation| allocations.len() == 1 || seen.insert(**allocation))
-        {
+        for allocation in allocations {
+            // A single id skips the set, which would allocate memory.
+            let is_duplicate = allocations.len() > 1 && !seen.insert(*allocation);
+            if is_duplicate {
+                continue;
+            }
+
             if job.allocations.contains(allocation) {
                 held.push(*allocation);
                 released.push(*allocation);
@@ -66,15 +77,21 @@ impl Transaction<'_> {
                 unknown.push(*allocation);
             }
         }
+
         // A released task runs again, which must wait until its process has stopped.
-        let is_level_4 = self.state.feature_level() >= crate::domain::FeatureLevel::FOUR;
+        let evicts_tasks = self.state.feature_level() >= crate::domain::FeatureLevel::FOUR;
         let tasks: Vec<_> =
-            held.extract_if(.., |id| is_level_4 && self.allocation(*id).batch_task().is_some()).collect();
+            held.extract_if(.., |id| evicts_tasks && self.allocation(*id).batch_task().is_some()).collect();
         self.end_allocations(held, &EndReason::Released);
-        tasks.into_iter().for_each(|id| self.evict(id, EndReason::Released));
+        for task in tasks {
+            self.evict(task, EndReason::Released);
+        }
+
         Ok(Reply::Released { released, unknown })
     }
 
+    /// Whether `id` is an ended allocation of `job`. Once its record is gone, any id that was ever granted
+    /// counts.
     fn was_held_by(&self, job: &JobId, id: AllocationId) -> bool {
         if self.state.allocations.contains_key(&id) {
             return false;
@@ -86,7 +103,7 @@ impl Transaction<'_> {
     }
 }
 
-/// A new allocation as answers show it.
-fn granted(id: AllocationId, allocation: &Allocation, place: &PlannedPlace) -> Grant {
+/// Describes a new allocation for the reply.
+fn to_grant(id: AllocationId, allocation: &Allocation, place: &PlannedPlace) -> Grant {
     Grant::of(id, allocation, &place.address)
 }

@@ -66,6 +66,7 @@ use crate::codec::{FeatureLevel, at_level};
 #[derive(Debug)]
 pub struct RoundInProgress {
     revision: Revision,
+    /// False for a stale round, whose commands are all rejected.
     is_current: bool,
     keeping: Keeping,
     hasher: ValueHasher,
@@ -79,7 +80,7 @@ impl RoundInProgress {
         self.revision
     }
 
-    /// What has changed in this round so far.
+    /// The events of this round so far.
     pub fn events(&self) -> &[Event] {
         &self.events
     }
@@ -90,14 +91,14 @@ struct Transaction<'a> {
     state: &'a mut State,
     revision: Revision,
     events: &'a mut Vec<Event>,
-    /// The batches that the end of the command settles.
+    /// The batches that `settle_batches` updates after the command.
     changed_batches: BTreeSet<JobId>,
     /// The jobs whose allocations have got or lost a notice.
     changed_notices: BTreeSet<JobId>,
 }
 
 impl State {
-    /// Applies one record of the log: the revision grows by one, the chain hash takes in the record, its
+    /// Applies one log record. Increments the revision, and extends the chain hash with the record, its
     /// outcomes and its events.
     pub fn apply(&mut self, record: &Record) -> Applied {
         self.apply_record(&record.clone().into())
@@ -116,19 +117,21 @@ impl State {
         }
     }
 
-    /// Applies a round; `follows` tells whether this is the state that it was decided on.
-    fn apply_round(&mut self, decided: &Round, follows: bool, keeping: Keeping) -> Applied {
-        let mut round = self.open_round(decided.session, decided.at, follows, keeping);
+    /// Applies a round. `is_in_sequence` says that the leader decided it on exactly this revision.
+    fn apply_round(&mut self, decided: &Round, is_in_sequence: bool, keeping: Keeping) -> Applied {
+        let mut round = self.open_round(decided.session, decided.at, is_in_sequence, keeping);
+
         let digests: Vec<_> = decided.steps.iter().map(digest_of).collect();
         self.idempotency.fetch(digests.iter().flatten().copied());
+
         round.outcomes.reserve(digests.len());
         for (step, digest) in decided.steps.iter().zip(digests) {
-            self.take_in(&mut round, step, digest);
+            self.apply_and_hash(&mut round, step, digest);
         }
         self.end_round(round)
     }
 
-    /// Begins a round: moves the clock and forgets old idempotency keys, if the session is in force.
+    /// Begins a round. If the session is current, advances the clock and evicts expired idempotency keys.
     pub fn begin_round(&mut self, session: SessionNumber, at: LogicalTime) -> RoundInProgress {
         self.open_round(session, at, true, Keeping::RetentionAtAnyRate)
     }
@@ -137,14 +140,15 @@ impl State {
         &mut self,
         session: SessionNumber,
         at: LogicalTime,
-        follows: bool,
+        is_in_sequence: bool,
         keeping: Keeping,
     ) -> RoundInProgress {
-        let is_current = follows && self.cluster.is_some() && session == self.session;
+        let is_current = is_in_sequence && self.cluster.is_some() && session == self.session;
         if is_current {
             self.advance_clock(at);
             self.idempotency.forget(self.now, &self.settings, keeping, FORGOTTEN_PER_ROUND_MAX);
         }
+
         let mut hasher = ValueHasher::default();
         hasher.write(&(self.chain, "round", session, at));
         RoundInProgress {
@@ -157,13 +161,14 @@ impl State {
         }
     }
 
+    /// Moves the clock towards `at`: never backwards, and by at most `TIME_STEP_MAX_MS`.
     fn advance_clock(&mut self, at: LogicalTime) {
         let before = self.now;
         self.now = before.max(at.min(before.after(limits::TIME_STEP_MAX_MS)));
         self.extension.usage.decay(before, self.now);
     }
 
-    /// Applies one command of a round, or gives the remembered answer to its key.
+    /// Applies one command of a round, or replays the answer that is stored under its key.
     pub fn apply_command(&mut self, round: &mut RoundInProgress, keyed: &KeyedCommand) -> Outcome {
         self.apply_step(round, &keyed.clone().into())
     }
@@ -171,21 +176,21 @@ impl State {
     /// Like [`Self::apply_command`], for a command of any level.
     #[doc(hidden)] // Internal.
     pub fn apply_step(&mut self, round: &mut RoundInProgress, step: &Step) -> Outcome {
-        self.take_in(round, step, digest_of(step)).clone()
+        self.apply_and_hash(round, step, digest_of(step)).clone()
     }
 
-    fn take_in<'a>(
+    fn apply_and_hash<'a>(
         &mut self,
         round: &'a mut RoundInProgress,
         step: &Step,
         digest: Option<KeyDigest>,
     ) -> &'a Outcome {
-        let outcome = self.answer(round, step, digest);
+        let outcome = self.replay_or_execute(round, step, digest);
         at_level(self.feature_level(), || round.hasher.write(&(step, &outcome)));
         round.outcomes.push_mut(outcome)
     }
 
-    /// Ends a round: takes its revision and extends the chain hash.
+    /// Ends a round: advances the revision and extends the chain hash.
     pub fn end_round(&mut self, round: RoundInProgress) -> Applied {
         let RoundInProgress { revision, mut hasher, outcomes, events, .. } = round;
         at_level(self.feature_level(), || hasher.write(&("end", revision, &events)));
@@ -194,24 +199,35 @@ impl State {
         Applied { revision, outcomes, events, chain: self.chain }
     }
 
-    fn answer(&mut self, round: &mut RoundInProgress, step: &Step, digest: Option<KeyDigest>) -> Outcome {
+    /// Replays the stored outcome of a known idempotency key. Otherwise executes the step and stores its
+    /// outcome.
+    fn replay_or_execute(
+        &mut self,
+        round: &mut RoundInProgress,
+        step: &Step,
+        digest: Option<KeyDigest>,
+    ) -> Outcome {
         let revision = round.revision;
-        let first = |result| Outcome { result: Arc::new(result), revision, replayed: false };
+        let new_outcome = |result| Outcome { result: Arc::new(result), revision, replayed: false };
         if !round.is_current {
-            return first(Err(Rejection::StaleSession));
+            return new_outcome(Err(Rejection::StaleSession));
         }
+
         let Some((request, digest)) = step.key.as_ref().zip(digest) else {
-            return first(self.execute(round, &step.operation));
+            return new_outcome(self.execute(round, &step.operation));
         };
         if let Some(outcome) = self.idempotency.replay_under(digest, request) {
             return outcome;
         }
+
         self.idempotency.forget(self.now, &self.settings, round.keeping, FORGOTTEN_PER_KEY_MAX);
         let is_full = self.idempotency.is_full(&self.settings);
         if is_full && !step.operation.is_release() {
-            return first(Err(Rejection::IdempotencyTableFull));
+            return new_outcome(Err(Rejection::IdempotencyTableFull));
         }
-        let outcome = first(self.execute(round, &step.operation));
+
+        let outcome = new_outcome(self.execute(round, &step.operation));
+        // A stale decision is not stored, so that a retry under the same key is planned again.
         if !is_full && !matches!(&*outcome.result, Err(Rejection::StaleDecision(_))) {
             let result = outcome.result.clone();
             self.idempotency.remember_under(
@@ -237,10 +253,12 @@ impl State {
             changed_batches: BTreeSet::new(),
             changed_notices: BTreeSet::new(),
         };
+
         let result = transaction.unpack_named(operation).and_then(|()| match operation {
             Operation::Released(command) => transaction.execute(command),
             Operation::Extended(command) => transaction.execute_extended(command),
         });
+
         transaction.settle_batches();
         transaction.settle_notices();
         result
@@ -251,7 +269,7 @@ fn digest_of(step: &Step) -> Option<KeyDigest> {
     step.key.as_ref().map(|request| KeyDigest::from(&request.key))
 }
 
-/// Old keys that one round forgets at most; more wait for the next round, so that no round stalls.
+/// The most expired keys that one round evicts. The rest wait for the next round, so that no round stalls.
 const FORGOTTEN_PER_ROUND_MAX: usize = 1024;
 /// The most expired keys that one new key evicts. With two, the table shrinks while it has expired keys.
 const FORGOTTEN_PER_KEY_MAX: usize = 2;

@@ -27,36 +27,36 @@ pub(super) type MostlyOne<T> = SmallVec<[T; 1]>;
 pub(super) struct PlannedSlots {
     /// In the order of the decision.
     pub(super) slots: MostlyOne<PlannedSlot>,
-    /// The TaskManagers that give them, each once.
+    /// The distinct TaskManagers of the slots.
     pub(super) places: MostlyOne<PlannedPlace>,
-    /// What all of them have together.
+    /// The total resources of the slots.
     pub(super) usage: Usage,
-    /// What the queues are charged for them.
+    /// The amount that the queues are charged for the slots.
     pub(super) cost: Usage,
-    /// The terms of each.
+    /// The work that each slot runs.
     pub(super) work: Option<Arc<WorkSpec>>,
 }
 
-/// One slot.
+/// A validated slot.
 pub(super) struct PlannedSlot {
-    /// Which of the places gives it.
+    /// The index of its TaskManager in `PlannedSlots::places`.
     pub(super) place: usize,
     pub(super) slot_index: u32,
     pub(super) profile: Arc<ResourceProfile>,
     pub(super) devices: Option<Arc<Vec<DeviceShare>>>,
 }
 
-/// A TaskManager that gives slots.
+/// A TaskManager with planned slots.
 pub(super) struct PlannedPlace {
     /// The id as the state shares it. The id in a log record is a separate copy, which would live as long as
     /// the slot.
     pub(super) id: TaskManagerId,
     pub(super) address: Arc<str>,
-    /// What is free there once all planned slots are taken.
+    /// The free resources once all planned slots are taken.
     pub(super) free: ResourceProfile,
-    /// What is free on its devices once all planned slots are taken.
+    /// The free device capacity once all planned slots are taken.
     pub(super) device_room: DeviceRoom,
-    /// What it costs, if it is charged whole. That is nothing if the job has it already.
+    /// The charge for the whole TaskManager, if it is not charged by slot. Zero if the job already has it.
     pub(super) whole_charge: Option<Usage>,
 }
 
@@ -74,16 +74,20 @@ impl Transaction<'_> {
         let charging = Charging::of(self.state, job, wanted, work.map(Arc::as_ref));
         let demand = WorkSpec::devices_of(work.map(Arc::as_ref)).map(|demand| (demand, demand.charge()));
         let is_gang = job.is_gang_batch() && self.state.feature_level() >= FeatureLevel::FOUR;
+
         let mut places = LookupCache::default();
         let mut slots: MostlyOne<PlannedSlot> = MostlyOne::with_capacity(placements.len());
         let mut task_managers = self.state.task_managers.finder();
         for Placement { task_manager: id, epoch } in placements {
             let found = places.find(id, || {
                 let (id, task_manager) = task_managers.find(id)?;
-                Some((id, Place::of(task_manager, charging.completed(&task_manager.offer, wanted))))
+                Some((id, Target::of(task_manager, charging.completed(&task_manager.offer, wanted))))
             });
             let found = found.filter(|(_, place)| place.task_manager.epoch == *epoch);
-            let (number, place) = found.ok_or(StaleDecision::TaskManager)?;
+            let (place_index, place) = found.ok_or(StaleDecision::TaskManager)?;
+
+            // The first slot on a TaskManager checks that the job may use it, and pays any charge for all of
+            // it.
             if place.slots == 0 {
                 let owner = place.task_manager.status.owner.as_ref();
                 let (room, work) = (Room::of(place.task_manager), work.map(Arc::as_ref));
@@ -99,6 +103,7 @@ impl Transaction<'_> {
                         check::queue_admits_cost(queue, &queue_used, whole).map_err(check::stale_decision)?;
                 }
             }
+
             let slot_index = place.plan_slot()?;
             let charged;
             let (profile, devices) = match &demand {
@@ -113,15 +118,18 @@ impl Transaction<'_> {
                     check::queue_admits(queue, &queue_used, profile).map_err(check::stale_decision)?;
             }
             usage = usage.checked_with(profile).ok_or(StaleDecision::QueueMaximum)?;
-            let before = slots.last().map(|slot| &slot.profile);
-            let profile = shared_profile(self.state, place.task_manager, before, profile);
-            slots.push(PlannedSlot { place: number, slot_index, profile, devices });
+            let previous = slots.last().map(|slot| &slot.profile);
+            let profile = shared_profile(self.state, place.task_manager, previous, profile);
+            slots.push(PlannedSlot { place: place_index, slot_index, profile, devices });
         }
+
         let found = places.into_found();
         let mut places = MostlyOne::with_capacity(found.len());
         for (id, place) in found {
-            places.push(place.planned(id)?);
+            places.push(place.into_planned(id)?);
         }
+
+        // The totals of the ancestor queues and of the job must not overflow.
         let cost = queue_used.checked_sub(&queue.used).expect("more slots cost no less");
         if let Some(parent) = self.state.queues.get(&job.queue).and_then(|queue| queue.policy.parent.as_ref())
             && self.state.queue_path(parent).any(|(_, ancestor)| ancestor.used.checked_add(&cost).is_none())
@@ -133,38 +141,40 @@ impl Transaction<'_> {
     }
 }
 
-/// `profile`, shared with the slot before it, with the newest of all slots or with one that the TaskManager
-/// has given already: a million slots have few different profiles. The newest is looked at first because it
-/// is still in the processor's cache.
+/// Interns `profile`, because a million slots have few distinct profiles. Tries the previous slot, the newest
+/// allocation, and then a slot of the TaskManager. The newest allocation comes earlier because it is still in
+/// the CPU cache.
 fn shared_profile(
     state: &State,
     task_manager: &TaskManager,
-    before: Option<&Arc<ResourceProfile>>,
+    previous: Option<&Arc<ResourceProfile>>,
     profile: &ResourceProfile,
 ) -> Arc<ResourceProfile> {
     let is_same = |shared: &&Arc<ResourceProfile>| ***shared == *profile;
     let newest = || state.allocations.last_key_value().map(|(_, newest)| &newest.profile);
-    let given = || {
+    let on_task_manager = || {
         let id = task_manager.slots.allocations().next_back()?;
-        state.allocations.get(id).map(|given| &given.profile)
+        state.allocations.get(id).map(|allocation| &allocation.profile)
     };
-    let shared = before.filter(is_same).or_else(|| newest().filter(is_same));
-    shared.or_else(|| given().filter(is_same)).cloned().unwrap_or_else(|| Arc::new(profile.clone()))
+
+    let shared = previous.filter(is_same).or_else(|| newest().filter(is_same));
+    shared.or_else(|| on_task_manager().filter(is_same)).cloned().unwrap_or_else(|| Arc::new(profile.clone()))
 }
 
 /// A TaskManager, and what earlier placements of the same decision take of it.
-struct Place<'a> {
+struct Target<'a> {
     task_manager: &'a TaskManager,
     wanted: Option<Cow<'a, ResourceProfile>>,
-    /// How many slots it takes from this decision at most.
+    /// The maximum number of slots that this decision can place here.
     slots_max: u32,
+    /// The number of slots planned here so far.
     slots: u32,
     next_index: u32,
     whole_charge: Option<Usage>,
     device_room: DeviceRoom,
 }
 
-impl<'a> Place<'a> {
+impl<'a> Target<'a> {
     fn of(task_manager: &'a TaskManager, wanted: Option<Cow<'a, ResourceProfile>>) -> Self {
         let slots_max = if task_manager.is_accepting() {
             Room::of(task_manager).slots_possible(wanted.as_deref())
@@ -200,39 +210,41 @@ impl<'a> Place<'a> {
         if self.slots == self.slots_max {
             return Err(self.refusal());
         }
+
         let index = self.task_manager.lowest_free_index(self.next_index).ok_or(StaleDecision::Slot)?;
         self.next_index = index.saturating_add(1);
         self.slots += 1;
         Ok(index)
     }
 
-    /// What each slot gets here.
+    /// The resources of each slot on this TaskManager.
     fn profile(&self) -> Result<&ResourceProfile, StaleDecision> {
         check::effective_profile(&self.task_manager.offer, self.wanted.as_deref())
             .map_err(check::stale_decision)
     }
 
-    /// What is free once the planned slots are taken.
+    /// The free resources once the planned slots are taken.
     fn free(&self) -> Result<ResourceProfile, StaleDecision> {
         let taken = self.profile()?.checked_mul(u64::from(self.slots));
         let free = taken.and_then(|taken| self.task_manager.free.checked_sub(&taken));
         free.ok_or(StaleDecision::Resources)
     }
 
-    /// Why it takes no slot more.
+    /// The reason why no further slot fits.
     fn refusal(&self) -> StaleDecision {
         if !self.task_manager.is_accepting() {
             return StaleDecision::TaskManager;
         }
+
         let slots_used = self.task_manager.slots_used().saturating_add(self.slots);
-        // Where even one slot is too much there is no profile to subtract, and none was taken.
+        // If not even one slot fits, `free` fails for lack of a profile, and nothing was taken.
         let free = self.free().unwrap_or_else(|_| self.task_manager.free.clone());
         let refused =
             Room { slots_used, free: &free, ..Room::of(self.task_manager) }.takes(self.wanted.as_deref());
         refused.map_or_else(check::stale_decision, |_| StaleDecision::Slot)
     }
 
-    fn planned(self, id: &TaskManagerId) -> Result<PlannedPlace, StaleDecision> {
+    fn into_planned(self, id: &TaskManagerId) -> Result<PlannedPlace, StaleDecision> {
         let (id, address) = (id.clone(), self.task_manager.address.clone());
         Ok(PlannedPlace {
             id,

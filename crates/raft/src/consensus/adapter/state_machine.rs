@@ -50,7 +50,7 @@ impl SnapshotBody {
         Self { sealed: Sealed::OnDisk(Arc::clone(snapshots)), prepared: None }
     }
 
-    /// Bytes that this node has written itself.
+    /// A body that this node has written itself.
     pub(crate) fn own(sealed: Bytes) -> Self {
         Self { sealed: Sealed::InMemory(sealed), prepared: None }
     }
@@ -73,8 +73,7 @@ impl SnapshotBody {
 }
 
 impl StateMachine {
-    /// A state machine that nothing has been applied to; openraft restores it from the newest snapshot and
-    /// the log.
+    /// Creates an empty state machine. openraft restores it from the newest snapshot and the log.
     pub fn new(replica: Replica, snapshots: Arc<dyn SnapshotStorage>) -> Self {
         let (last_applied, membership) = Default::default();
         Self { replica, snapshots: SnapshotCatalog::new(snapshots), last_applied, membership }
@@ -87,21 +86,23 @@ impl StateMachine {
         Ok(newest.map(|(meta, sealed)| Snapshot { meta, snapshot: SnapshotBody::own(sealed) }))
     }
 
-    /// The snapshot of this moment.
-    async fn unwritten(&self) -> Unwritten {
-        // Copying a large state takes long enough to delay heartbeats, so it leaves this thread.
+    /// Captures the current state for a snapshot, without writing it.
+    async fn pending_snapshot(&self) -> PendingSnapshot {
+        // Copying a large state on this thread would delay heartbeats.
         let replica = self.replica.clone();
-        let taken = in_background(move || Ok(replica.snapshot())).await;
-        let view = taken.unwrap_or_else(|_| self.replica.snapshot());
+        let copied = in_background(move || Ok(replica.snapshot())).await;
+        let view = copied.unwrap_or_else(|_| self.replica.snapshot());
+
         let meta = SnapshotMeta { last_log_id: self.last_applied, last_membership: self.membership.clone() };
-        Unwritten { view, meta, snapshots: self.snapshots.clone() }
+        PendingSnapshot { view, meta, snapshots: self.snapshots.clone() }
     }
 
+    /// Applies one log entry. Only a normal entry reaches the replica; the others are Raft's own.
     fn apply_payload(&mut self, log_id: LogId, payload: &EntryPayload) -> io::Result<Answer> {
         match payload {
             EntryPayload::Blank => Ok(Answer(None)),
             EntryPayload::Normal(Payload(record)) => {
-                let applied = self.replica.apply(record).map_err(unreadable)?;
+                let applied = self.replica.apply(record).map_err(invalid_data)?;
                 Ok(Answer(Some(applied)))
             }
             EntryPayload::Membership(membership) => {
@@ -128,6 +129,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let (entry, responder) = next?;
             let answer = self.apply_payload(entry.log_id, &entry.payload)?;
             self.last_applied = Some(entry.log_id);
+
             if let Some(responder) = responder {
                 responder.send(answer);
             }
@@ -136,27 +138,32 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        SnapshotBuilder(Arc::new(Mutex::new(Some(self.unwritten().await))))
+        SnapshotBuilder(Arc::new(Mutex::new(Some(self.pending_snapshot().await))))
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotBody) -> io::Result<()> {
-        let (replica, snapshots, meta_bytes) =
-            (self.replica.clone(), self.snapshots.disk.clone(), meta_bytes(meta));
+        let replica = self.replica.clone();
+        let snapshots = self.snapshots.disk.clone();
+        let meta_bytes = meta_bytes(meta);
         let sealed = snapshot.read(meta).await?;
         let id = snapshot_id(meta.last_log_id);
+
         in_background(move || {
             let prepared = match snapshot.prepared {
                 Some(prepared) => prepared,
-                None => replica.prepare(&sealed).map_err(unreadable)?,
+                None => replica.prepare(&sealed).map_err(invalid_data)?,
             };
+
             let is_stored = snapshots.newest_id()? == Some(id);
             if !is_stored {
                 let body = NewBody { write: &|writer| writer.write_all(&sealed), rest: &|| () };
                 snapshots.save(id, &meta_bytes, &body)?;
             }
-            replica.replace(prepared).map(drop).map_err(unreadable)
+
+            replica.replace(prepared).map(drop).map_err(invalid_data)
         })
         .await?;
+
         self.snapshots.note(meta);
         self.last_applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
@@ -168,38 +175,43 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         if let Some(meta) = self.snapshots.described() {
             return Ok(Some(Snapshot { meta, snapshot: SnapshotBody::stored(&self.snapshots) }));
         }
+
         let stored = self.stored_snapshot().await?;
         if stored.is_some() || !self.snapshots.has_known_any() {
             return Ok(stored);
         }
+
         // Without a snapshot openraft would stop this node, the only one that can update the lagging member.
         logging::warn!(
             "the newest snapshot on the disk is not whole any more; what it held is in memory, and is written anew"
         );
-        let unwritten = self.unwritten().await;
+        let pending_snapshot = self.pending_snapshot().await;
         // Applying is blocked meanwhile, so write at full priority without pauses.
-        in_background(move || unwritten.write(&|| ())).await?;
+        in_background(move || pending_snapshot.write(&|| ())).await?;
+
         // If this snapshot is corrupt too, the node stops instead of rewriting forever.
         self.stored_snapshot().await
     }
 }
 
 /// A snapshot that is not on the disk yet.
-struct Unwritten {
+struct PendingSnapshot {
     view: SnapshotView,
     meta: SnapshotMeta,
     snapshots: Arc<SnapshotCatalog>,
 }
 
-impl Unwritten {
-    /// Writes it, with `rest` after each of many small steps.
+impl PendingSnapshot {
+    /// Writes the snapshot in small steps. Calls `rest` after each, so that the caller can throttle the work.
     fn write(&self, rest: &dyn Fn()) -> io::Result<Snapshot> {
         let Self { view, meta, snapshots } = self;
         let id = snapshot_id(meta.last_log_id);
         let body = NewBody { write: &|writer| view.write_to(writer, rest), rest };
+
         let began = Instant::now();
         let bytes = snapshots.disk.save(id, &meta_bytes(meta), &body)?;
         let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
+
         snapshots.note(meta);
         logging::info!(revision = %view.revision(), index = id.index, bytes, took_ms, "snapshot saved");
         Ok(Snapshot { meta: meta.clone(), snapshot: SnapshotBody::stored(snapshots) })
@@ -207,35 +219,36 @@ impl Unwritten {
 }
 
 /// Builds one snapshot while entries are applied, then frees its copy of the state.
-pub struct SnapshotBuilder(Arc<Mutex<Option<Unwritten>>>);
+pub struct SnapshotBuilder(Arc<Mutex<Option<PendingSnapshot>>>);
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotBody;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let unwritten = Arc::clone(&self.0);
+        let pending_snapshot = Arc::clone(&self.0);
         let written = background::aside(move |pace| {
             pace.step_aside();
-            write_once(&unwritten, &|| pace.rest())
+            write_once(&pending_snapshot, &|| pace.rest())
         });
         let reason = match written.await {
             Ok(written) => return written,
             Err(reason) => reason,
         };
-        // All entries since the last snapshot stay in memory until there is another one, and the system may
-        // refuse threads for days.
+
+        // Do not wait for a background thread: the system may refuse threads for days, and all entries since
+        // the last snapshot stay in memory until the next one.
         logging::warn!(%reason, "a snapshot cannot be written in the background, and is written at full priority");
-        let unwritten = Arc::clone(&self.0);
-        in_background(move || write_once(&unwritten, &|| ())).await
+        let pending_snapshot = Arc::clone(&self.0);
+        in_background(move || write_once(&pending_snapshot, &|| ())).await
     }
 }
 
 /// Writes a snapshot and frees the state that it held.
-fn write_once(unwritten: &Mutex<Option<Unwritten>>, rest: &dyn Fn()) -> io::Result<Snapshot> {
-    let mut place = unwritten.lock().unwrap_or_else(PoisonError::into_inner);
-    let unwritten = place.as_ref().ok_or_else(|| io::Error::other("a builder builds one snapshot"))?;
-    let written = unwritten.write(rest);
-    *place = None;
+fn write_once(pending_snapshot: &Mutex<Option<PendingSnapshot>>, rest: &dyn Fn()) -> io::Result<Snapshot> {
+    let mut guard = pending_snapshot.lock().unwrap_or_else(PoisonError::into_inner);
+    let pending_snapshot = guard.as_ref().ok_or_else(|| io::Error::other("a builder builds one snapshot"))?;
+    let written = pending_snapshot.write(rest);
+    *guard = None;
     written
 }
 
@@ -249,7 +262,7 @@ pub(crate) fn meta_bytes(meta: &SnapshotMeta) -> Vec<u8> {
     codec::encode(meta).expect("the description of a snapshot has an encoded form")
 }
 
-fn unreadable(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
+fn invalid_data(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 

@@ -25,7 +25,7 @@ use crate::leader::scheduling::wait_queue::{Attached, WaitQueue, Waiting};
 use crate::leader::session::{Session, Watchdog};
 use crate::scheduler::{Advice, Scheduler, Ticket};
 
-/// Decisions after which the loop lets other tasks run.
+/// The number of decisions after which the loop yields to other tasks.
 const YIELD_AFTER: usize = 32;
 
 /// Decides the rounds of one session.
@@ -36,9 +36,9 @@ pub(crate) struct BatchBuilder {
     pub(crate) scheduler: Scheduler,
     pub(crate) throttle: Throttle,
     pub(crate) waiting: WaitQueue,
-    /// Requests that have begun to wait and were not yet checked against the limits, with their jobs and
-    /// slots.
+    /// The ticket, job and slot count of each new wait that the pass has yet to check against the limits.
     pub(crate) new_waits: Vec<(Ticket, JobId, u32)>,
+    /// When the pass next removes the waits whose callers have disconnected.
     pub(crate) prune_at: Instant,
     /// The solver's work on the last question of the strategy `optimal`.
     pub(crate) solving: Option<background::Working<Advice>>,
@@ -63,39 +63,36 @@ impl BatchBuilder {
         }
     }
 
-    /// Whether a round would have anything to look at.
+    /// Whether a new round would have anything to decide.
     pub(crate) fn has_work(&self, inbox: &Inbox) -> bool {
-        inbox.waiting() > 0 || self.scheduler.has_work() || self.until_next_date() == Some(Duration::ZERO)
+        inbox.waiting() > 0 || self.scheduler.has_work() || self.until_next_timer() == Some(Duration::ZERO)
     }
 
-    /// When a wait, a block or a timer of the scheduler ends.
-    fn next_date(&self) -> Option<Instant> {
+    /// The earliest time at which a wait, a blocklist entry or a scheduler timer ends.
+    fn next_timer(&self) -> Option<Instant> {
         let timer = self.scheduler.wake_at().map(|at| {
             let stamp = self.session.clock.stamp_for(self.speculation.state());
-            // A state that is ahead of the stamp has reached its own time.
+            // The state's clock may be ahead of the session's timestamp.
             let reached = stamp.max(self.speculation.state().now());
-            (self.shared.deps.clock.now(), Duration::from_millis(at.0.saturating_sub(reached.0)))
+            self.shared.deps.clock.now() + Duration::from_millis(at.0.saturating_sub(reached.0))
         });
+
         let deadline = self.waiting.next_deadline();
-        let dates = [
-            deadline,
-            deadline.map(|_| self.prune_at),
-            self.session.start_failures().next_date(),
-            timer.map(|(now, left)| now + left),
-        ];
-        dates.into_iter().flatten().min()
+        let prune_at = if deadline.is_some() { Some(self.prune_at) } else { None };
+        let timers = [deadline, prune_at, self.session.start_failures().next_date(), timer];
+        timers.into_iter().flatten().min()
     }
 
-    /// How long until a round has something to look at, whether or not anything arrives.
-    pub(crate) fn until_next_date(&self) -> Option<Duration> {
-        let date = self.next_date()?;
-        Some(date.saturating_duration_since(self.shared.deps.clock.now()))
+    /// The time until a round is due even if no submission arrives.
+    pub(crate) fn until_next_timer(&self) -> Option<Duration> {
+        let due = self.next_timer()?;
+        Some(due.saturating_duration_since(self.shared.deps.clock.now()))
     }
 
     /// Decides one round. `is_busy` says that earlier rounds wait for their results.
     ///
     /// # Errors
-    /// The time for which the process stood still, if it did; nothing of the round may be proposed then.
+    /// The process was paused for the returned duration. The caller must not propose the round.
     pub(crate) async fn decide_round(
         &mut self,
         inbox: &mut Inbox,
@@ -105,22 +102,25 @@ impl BatchBuilder {
         let options = &self.shared.options;
         let limits = RoundLimits { bytes: options.round_bytes_max, commands: options.round_commands_max };
         let mut draft = Draft::new(self.stamp(), limits);
+
         // A stream of releases could fill every round, so leave room for the scheduler's remaining work.
         let leaves_room = self.scheduler.has_work();
         for _ in 0..limits.commands {
-            if leaves_room && draft.has_its_share_of_commands() {
+            if leaves_room && draft.is_command_share_used() {
                 break;
             }
             let Some(work) = inbox.take() else { break };
-            if let Err(later) = self.accept(&mut draft, work) {
-                inbox.put_back(Work::Submit(*later));
+            if let Err(deferred) = self.accept(&mut draft, work) {
+                inbox.put_back(Work::Submit(*deferred));
                 break;
             }
             self.step(watchdog).await?;
         }
+
         self.note_start_failures(&draft);
         self.place(&mut draft, inbox, is_busy, watchdog).await?;
         self.ask_solver(&draft);
+
         self.shared.lacks_room_for_keys.store(!self.speculation.may_take_a_key(&draft), Ordering::Relaxed);
         Ok(draft)
     }
@@ -129,12 +129,9 @@ impl BatchBuilder {
     fn stamp(&self) -> LogicalTime {
         let clock = &self.session.clock;
         let stamp = clock.stamp_for(self.speculation.state());
-        self.shared
-            .deps
-            .metrics
-            .rounds
-            .clock_offset_seconds
-            .set(clock.offset_seconds(stamp, self.speculation.state().dates()));
+
+        let offset_seconds = clock.offset_seconds(stamp, self.speculation.state().dates());
+        self.shared.deps.metrics.rounds.clock_offset_seconds.set(offset_seconds);
         stamp
     }
 
@@ -149,7 +146,7 @@ impl BatchBuilder {
         self.waiting.refuse_all(error);
     }
 
-    /// Lets other tasks run now and then, and notices when the process stood still.
+    /// Counts one decision. Periodically yields to other tasks, and fails if the process was paused.
     pub(crate) async fn step(&mut self, watchdog: &Watchdog) -> Result<(), Duration> {
         self.steps += 1;
         if self.steps.is_multiple_of(YIELD_AFTER) {
@@ -159,17 +156,13 @@ impl BatchBuilder {
         Ok(())
     }
 
-    /// Takes one piece of work; gives it back if this round has no room for it.
+    /// Handles one item of the inbox. Returns a submission as the error if this round has no room for it.
     fn accept(&mut self, draft: &mut Draft, work: Work) -> Result<(), Box<Queued>> {
         match work {
             Work::Plan(PlanQuestion { request, answer }) => {
                 let (failures, state) = (self.session.start_failures(), self.speculation.state());
-                let _ = answer.send(Ok(self.scheduler.dry_run(
-                    state,
-                    failures.avoidance(),
-                    draft.time(state),
-                    &request,
-                )));
+                let plan = self.scheduler.dry_run(state, failures.avoidance(), draft.time(state), &request);
+                let _ = answer.send(Ok(plan));
                 Ok(())
             }
             Work::Outlook(answer) => {
@@ -185,12 +178,9 @@ impl BatchBuilder {
             }
             Work::Explain(job, answer) => {
                 let (failures, state) = (self.session.start_failures(), self.speculation.state());
-                let _ = answer.send(Ok(self.scheduler.explain(
-                    state,
-                    failures.avoidance(),
-                    draft.time(state),
-                    &job,
-                )));
+                let explanation =
+                    self.scheduler.explain(state, failures.avoidance(), draft.time(state), &job);
+                let _ = answer.send(Ok(explanation));
                 Ok(())
             }
             Work::Move(moving) => {
@@ -209,33 +199,36 @@ impl BatchBuilder {
         measured: Measured,
         askers: Vec<ReplyChannel>,
     ) -> Outcome {
-        let known = draft.events().len();
+        let events_before = draft.events().len();
         let outcome = self.speculation.decide(draft, measured, askers);
-        self.scheduler.observe(self.speculation.state(), &draft.events()[known..]);
+        self.scheduler.observe(self.speculation.state(), &draft.events()[events_before..]);
         outcome
     }
 
     fn accept_submission(&mut self, draft: &mut Draft, queued: Queued) -> Result<(), Box<Queued>> {
         let Queued { key, request, reply_to, arrived, waiting_since } = queued;
-        let Some(reply_to) = self.answer_known_key(draft, (key.as_ref(), &request), reply_to) else {
+        let Some(reply_to) = self.answer_known_key(draft, key.as_ref(), &request, reply_to) else {
             return Ok(());
         };
+
         let operation = match request {
             Request::Apply(operation) => operation,
             Request::Allocate(request) => {
-                self.let_wait(draft, (key, request), reply_to, arrived, waiting_since);
+                self.enqueue_allocation(draft, key, request, reply_to, arrived, waiting_since);
                 return Ok(());
             }
         };
-        if operation.released().is_some_and(|command| !self.is_current(command)) {
+        if operation.released().is_some_and(|command| !self.is_still_valid(command)) {
             reply_to.answer(Err(SubmitError::LeadershipLost));
             return Ok(());
         }
+
         let measured = Measured::of_step(Step { key, operation });
         if draft.has_room(&measured) {
             self.decide_command(draft, measured, reply_to);
             return Ok(());
         }
+
         let Step { key, operation } = measured.step;
         Err(Box::new(Queued { key, request: Request::Apply(operation), reply_to, arrived, waiting_since }))
     }
@@ -244,7 +237,8 @@ impl BatchBuilder {
     fn answer_known_key(
         &mut self,
         draft: &mut Draft,
-        (key, request): (Option<&RequestKey>, &Request),
+        key: Option<&RequestKey>,
+        request: &Request,
         reply_to: ReplyChannel,
     ) -> Option<ReplyChannel> {
         let Some(key) = key else { return Some(reply_to) };
@@ -255,6 +249,7 @@ impl BatchBuilder {
             draft.attach_to_batch(reply_to, outcome);
             return None;
         }
+
         match self.waiting.attach(key, reply_to) {
             Attached::Joined => None,
             Attached::NotWaiting(reply_to) => Some(reply_to),
@@ -265,36 +260,42 @@ impl BatchBuilder {
         }
     }
 
-    fn let_wait(
+    /// Passes a request for slots to the scheduler. Its caller waits until a scheduling pass decides it.
+    fn enqueue_allocation(
         &mut self,
         draft: &Draft,
-        (key, request): (Option<RequestKey>, AllocationRequest),
+        key: Option<RequestKey>,
+        request: AllocationRequest,
         reply_to: ReplyChannel,
         arrived: Instant,
         waiting_since: Option<crate::domain::Revision>,
     ) {
         let options = &self.shared.options;
-        // The pass refuses waits beyond the limit; this bound is for a pass that does not reach its end.
+        // The scheduling pass enforces the limit on waits. This bound covers a pass that is cut short.
         if self.waiting.len() >= options.waiting_length + options.round_commands_max {
             self.shared.deps.metrics.rounds.overloaded.inc();
             return reply_to.answer(Err(SubmitError::Overloaded { retry_after_ms: RETRY_AFTER_MS }));
         }
+
         let state = self.speculation.state();
         if let Err(rejection) =
             self.shared.deps.strategies.requested(request.rules.strategy.as_ref(), state.settings())
         {
             return reply_to.answer(Ok(self.speculation.refusal(rejection)));
         }
+
         let deadline =
             (request.wait_ms > 0).then(|| arrived + Duration::from_millis(request.wait_ms.min(WAIT_MAX_MS)));
-        let waits = deadline.map(|_| (request.job.clone(), request.slots));
+        let new_wait = if deadline.is_some() { Some((request.job.clone(), request.slots)) } else { None };
         let ticket = self.scheduler.submit_since(state, request, waiting_since, draft.time(state));
-        self.new_waits.extend(waits.map(|(job, slots)| (ticket, job, slots)));
+        if let Some((job, slots)) = new_wait {
+            self.new_waits.push((ticket, job, slots));
+        }
         self.waiting.insert(ticket, Waiting { key, askers: vec![reply_to], deadline });
     }
 
-    /// Whether an internal command is still valid. An expiry that a registration has overtaken is not.
-    fn is_current(&self, command: &Command) -> bool {
+    /// Whether an internal command is still valid. For example, a registration cancels a queued expiry.
+    fn is_still_valid(&self, command: &Command) -> bool {
         match command {
             Command::ExpireTaskManager { id, epoch } => self.session.leases.verdict_stands(id, *epoch),
             Command::ExpireJob { id, epoch } => self.session.leases.job_verdict_stands(id, *epoch),
@@ -307,35 +308,43 @@ impl BatchBuilder {
         if !reply_to.claim() {
             return;
         }
-        let registers = measured.step.operation.released().and_then(registered_id);
+
+        let registering_id = measured.step.operation.released().and_then(registered_id);
         let timeout_before = liveness::timeout(self.speculation.state().settings());
         let outcome = self.decide(draft, measured, vec![reply_to]);
+
         let timeout = liveness::timeout(self.speculation.state().settings());
         if timeout > timeout_before {
-            // The failure detector samples the setting, and misses a raise that is taken back between two
+            // The failure detector samples the setting, and would miss a raise that is undone between two
             // samples.
             self.session.leases.timeout_raised(timeout, self.shared.deps.clock.now());
         }
-        if let Some(id) = registers {
+
+        if let Some(id) = registering_id {
             self.note_registration(&id, &outcome);
         }
     }
 
-    /// The answer to a registration promises a lease, also when it is replayed. So it renews the lease while
-    /// that registration is in force.
+    /// Renews the lease of a registration that is still current, because even a replayed answer promises a
+    /// lease. After a refused registration, checks whether two agents use the same id.
     fn note_registration(&self, id: &TaskManagerId, outcome: &Outcome) {
         if let Err(Rejection::TaskManagerIdInUse(_)) = &*outcome.result {
             self.shared.alarms.note_duplicate_id(id, self.shared.deps.clock.now());
         }
+
         if let Err(Rejection::TaskManagerIdInUse(_) | Rejection::WorkMayStillRun(_)) = &*outcome.result {
             let now = self.shared.deps.clock.now();
-            let last_try = self.session.leases.held().replaced.insert(id.clone(), now);
-            // A heartbeat between two tries shows that the registered agent lives too.
+            let previous_try = self.session.leases.held().replaced.insert(id.clone(), now);
+            // A heartbeat between two tries shows that the registered agent is alive too.
             let silence = self.session.leases.silent_for(id, now);
-            if last_try.zip(silence).is_some_and(|(tried, silence)| tried + silence < now) {
+            if let Some(tried_at) = previous_try
+                && let Some(silence) = silence
+                && tried_at + silence < now
+            {
                 self.shared.alarms.note_duplicate_id(id, now);
             }
         }
+
         let Ok(Reply::TaskManagerRegistered { epoch, .. }) = &*outcome.result else { return };
         let state = self.speculation.state();
         let is_in_force = |present: &TaskManager| present.epoch == *epoch && !present.is_lost();
@@ -354,6 +363,7 @@ impl BatchBuilder {
             failures.note(draft.events(), self.speculation.state(), now);
             failures.take_allowed()
         };
+
         if may_place_again {
             self.scheduler.note_blocklist_change();
         }

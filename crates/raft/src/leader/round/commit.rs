@@ -14,22 +14,22 @@ use crate::leader::intent::SubmitError;
 use crate::leader::log::ProposalError;
 use crate::leader::session::{Session, SessionEnd};
 
-/// What a proposal came to.
+/// The result of a proposal.
 pub(crate) type RoundResult = Result<Arc<Applied>, ProposalError>;
 
 /// A round that is proposed and not answered.
 #[derive(Debug)]
 pub(crate) struct ProposedRound {
     pub(crate) decided: Decided,
-    /// When its first submission was taken.
+    /// When the leader began to decide the round.
     pub(crate) started: Instant,
 }
 
-/// Takes in the result of the oldest round and answers its callers.
+/// Verifies the result of the oldest round, updates the leases, and answers the round's callers.
 ///
 /// # Errors
-/// Why the session is over; later rounds rest on this one and are lost with it.
-pub(crate) fn settle(
+/// The reason why the session must end. Later rounds depend on this one, so they fail with it.
+pub(crate) fn finish_round(
     shared: &Shared,
     session: &Session,
     round: ProposedRound,
@@ -40,14 +40,16 @@ pub(crate) fn settle(
         Ok(applied) => applied,
         Err(error) => {
             let end = SessionEnd::ProposalFailed(error.to_string());
-            refuse(shared, decided.awaiting, &error);
+            refuse_failed_proposal(shared, decided.awaiting, &error);
             return Err(end);
         }
     };
-    if is_stale(&applied) {
+
+    if is_from_stale_session(&applied) {
         refuse_all(decided.awaiting, &SubmitError::LeadershipLost);
         return Err(SessionEnd::Superseded);
     }
+
     if (applied.revision, applied.chain) != (decided.revision, decided.chain) {
         let fault = LeaderFault::Divergence {
             decided: decided.revision,
@@ -58,30 +60,32 @@ pub(crate) fn settle(
         shared.fault.send_replace(Some(fault));
         return Err(SessionEnd::Fault);
     }
+
     let now = shared.deps.clock.now();
     session.leases.follow(&decided.touched, now);
     session.elections.follow(&applied.events, now);
+
     shared.deps.metrics.rounds.duration_seconds.observe(now.saturating_duration_since(started).as_secs_f64());
     answer(decided.awaiting, &applied);
     Ok(())
 }
 
-/// Takes in the result of a round that became known when its session was over already. The copy that it was
-/// decided on rested on a round that is lost, so only the applied result counts.
-pub(crate) fn settle_after_the_end(shared: &Shared, round: ProposedRound, result: RoundResult) {
+/// Answers the callers of a round whose result arrived after its session had ended. The speculative state may
+/// include a lost round, so the chain hashes are not compared.
+pub(crate) fn finish_round_after_session(shared: &Shared, round: ProposedRound, result: RoundResult) {
     match result {
-        Ok(applied) if is_stale(&applied) => {
+        Ok(applied) if is_from_stale_session(&applied) => {
             refuse_all(round.decided.awaiting, &SubmitError::LeadershipLost);
         }
         Ok(applied) => answer(round.decided.awaiting, &applied),
-        Err(error) => refuse(shared, round.decided.awaiting, &error),
+        Err(error) => refuse_failed_proposal(shared, round.decided.awaiting, &error),
     }
 }
 
 fn answer(awaiting: Vec<Awaiting>, applied: &Applied) {
     for Awaiting { source, reply_to } in awaiting {
         match source {
-            Source::Given(outcome) => reply_to.answer(Ok(outcome)),
+            Source::Known(outcome) => reply_to.answer(Ok(outcome)),
             Source::Command(position) => match applied.outcomes.get(position) {
                 Some(outcome) => reply_to.answer(Ok(outcome.clone())),
                 // A round has one outcome per command; the chain hash has proved it.
@@ -91,19 +95,19 @@ fn answer(awaiting: Vec<Awaiting>, applied: &Applied) {
     }
 }
 
-fn is_stale(applied: &Applied) -> bool {
+fn is_from_stale_session(applied: &Applied) -> bool {
     applied.outcomes.iter().any(|outcome| matches!(&*outcome.result, Err(Rejection::StaleSession)))
 }
 
-fn refuse(shared: &Shared, awaiting: Vec<Awaiting>, error: &ProposalError) {
-    let told = match error {
+fn refuse_failed_proposal(shared: &Shared, awaiting: Vec<Awaiting>, error: &ProposalError) {
+    let submit_error = match error {
         ProposalError::NotTaken(_) => SubmitError::LeadershipLost,
         ProposalError::Unknown(_) => {
             shared.deps.metrics.rounds.outcome_unknown.inc();
             SubmitError::OutcomeUnknown
         }
     };
-    refuse_all(awaiting, &told);
+    refuse_all(awaiting, &submit_error);
 }
 
 fn refuse_all(awaiting: Vec<Awaiting>, error: &SubmitError) {

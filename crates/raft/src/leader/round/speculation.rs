@@ -20,23 +20,23 @@ use crate::domain::{
 use crate::leader::liveness::Touched;
 use crate::replica;
 
-/// The copy.
+/// The leader's copy of the state, with all decided commands applied, committed or not.
 #[derive(Debug)]
 pub(crate) struct Speculation {
     state: State,
     session: SessionNumber,
-    /// Commands decided since the copy was taken, and what they changed.
+    /// The number of commands and events since the copy was taken.
     changes: u64,
 }
 
 /// Where an answer comes from.
 #[derive(Debug)]
 pub(crate) enum Source {
-    /// The command of this position in the round.
+    /// The outcome of the command at this index of the round.
     Command(usize),
-    /// An answer that was given before, or that is not the state's; it waits for the round that it may rest
-    /// on.
-    Given(Outcome),
+    /// A replayed answer, or a refusal by the leader. It waits for the round, because it may depend on
+    /// uncommitted state.
+    Known(Outcome),
 }
 
 /// A caller that waits for a round, and the source of its answer.
@@ -53,7 +53,7 @@ pub(crate) struct RoundLimits {
     pub(crate) commands: usize,
 }
 
-/// What a record takes besides its commands, generously.
+/// An upper bound on the size of a record without its commands.
 const RECORD_HEAD_BYTES: usize = 1 << 10;
 
 /// A round that is being decided.
@@ -61,6 +61,7 @@ const RECORD_HEAD_BYTES: usize = 1 << 10;
 pub(crate) struct Draft {
     at: LogicalTime,
     limits: RoundLimits,
+    /// `None` until the round has begun on the speculative state.
     progress: Option<RoundInProgress>,
     commands: Vec<Step>,
     bytes: usize,
@@ -77,7 +78,7 @@ pub(crate) struct Measured {
 }
 
 impl Measured {
-    /// Measures `keyed`.
+    /// Measures a command of the released `Command` type.
     pub(crate) fn of(keyed: KeyedCommand) -> Self {
         Self::of_step(keyed.into())
     }
@@ -89,7 +90,7 @@ impl Measured {
     }
 }
 
-/// A round that is decided.
+/// A round that is encoded and ready to propose.
 #[derive(Debug)]
 pub(crate) struct SealedRound {
     pub(crate) payload: Bytes,
@@ -115,20 +116,23 @@ impl Draft {
     /// Whether `measured` fits into this round. A command above half the usual round size may be added last,
     /// because a nearly empty round may never come.
     pub(crate) fn has_room(&self, measured: &Measured) -> bool {
-        let is_within = self.bytes + measured.bytes <= self.limits.bytes;
-        let is_last = measured.bytes > self.limits.bytes / 2 && self.bytes <= self.limits.bytes;
-        self.commands.is_empty()
-            || (self.commands.len() < self.limits.commands
-                && (is_within || (is_last && self.fits_with(std::slice::from_ref(measured)))))
+        if self.commands.is_empty() {
+            return true;
+        }
+
+        let is_within_limit = self.bytes + measured.bytes <= self.limits.bytes;
+        let may_go_last = measured.bytes > self.limits.bytes / 2 && self.bytes <= self.limits.bytes;
+        self.takes_a_command()
+            && (is_within_limit || (may_go_last && self.fits_with(std::slice::from_ref(measured))))
     }
 
-    /// Whether the log can take the round with `measured` in it.
+    /// Whether the round stays within the log's maximum record size if `measured` is added.
     pub(crate) fn fits_with(&self, measured: &[Measured]) -> bool {
-        self.bytes + measured.iter().map(|command| command.bytes).sum::<usize>() + RECORD_HEAD_BYTES
-            <= RECORD_BYTES_MAX
+        let bytes: usize = measured.iter().map(|command| command.bytes).sum();
+        self.bytes + bytes + RECORD_HEAD_BYTES <= RECORD_BYTES_MAX
     }
 
-    /// Whether one more command may be in this round, if the log can take it.
+    /// Whether the round is below its limit on the number of commands.
     pub(crate) fn takes_a_command(&self) -> bool {
         self.commands.len() < self.limits.commands
     }
@@ -145,9 +149,9 @@ impl Draft {
         self.at.max(state.now())
     }
 
-    /// Whether what is not about new slots has its share of this round. Declarations go on up to half of its
-    /// bytes.
-    pub(crate) fn has_its_share_of_commands(&self) -> bool {
+    /// Whether commands from the inbox have used their share of this round. The rest is for the scheduler's
+    /// grants, such as those for declarations.
+    pub(crate) fn is_command_share_used(&self) -> bool {
         self.commands.len() >= self.limits.commands.div_ceil(2) || self.bytes >= self.limits.bytes / 4
     }
 
@@ -156,14 +160,14 @@ impl Draft {
         if !reply_to.claim() {
             return;
         }
-        self.awaiting.push(Awaiting { source: Source::Given(outcome), reply_to });
+        self.awaiting.push(Awaiting { source: Source::Known(outcome), reply_to });
     }
 
     pub(crate) fn has_callers(&self) -> bool {
         !self.awaiting.is_empty()
     }
 
-    /// What has changed in this round so far.
+    /// The events of this round so far.
     pub(crate) fn events(&self) -> &[Event] {
         self.progress.as_ref().map_or(&[], RoundInProgress::events)
     }
@@ -187,26 +191,26 @@ impl Speculation {
     /// two differ, another leader's round was applied, and the next proposal will show that the session is
     /// over. The state left in `applied` is slow to drop.
     pub(crate) fn renew(&mut self, applied: &mut State) -> bool {
-        let is_where_the_copy_is = applied.take_place_of(&mut self.state);
-        if is_where_the_copy_is {
+        let is_swapped = applied.take_place_of(&mut self.state);
+        if is_swapped {
             self.changes = 0;
         }
-        is_where_the_copy_is
+        is_swapped
     }
 
-    /// The copy.
+    /// The speculative state.
     pub(crate) fn state(&self) -> &State {
         &self.state
     }
 
-    /// Applies the command to the copy and adds it to the round; `askers` wait for its outcome. If the
-    /// idempotency table is full, the command is refused, or runs without its key if it only ends things.
-    /// `apply` would do the same, but refusing here keeps an unbounded number of refusals out of the log.
+    /// Applies the command to the copy and adds it to the round. `callers` wait for its outcome. If the
+    /// idempotency table is full, a release runs without its key, and any other command is refused. `apply`
+    /// would do the same, but refusing here keeps an unbounded number of refusals out of the log.
     pub(crate) fn decide(
         &mut self,
         draft: &mut Draft,
         mut measured: Measured,
-        askers: Vec<ReplyChannel>,
+        callers: Vec<ReplyChannel>,
     ) -> Outcome {
         // A member that supports only the current level could not read the record.
         let (needed, current) = (measured.level, self.state.feature_level());
@@ -214,52 +218,56 @@ impl Speculation {
         if needed > current && !is_raise {
             // A later leader may have raised the level and done this very command. So the refusal waits
             // for a round, even an empty one, which a deposed leader cannot commit.
-            if !askers.is_empty() {
+            if !callers.is_empty() {
                 draft.progress.get_or_insert_with(|| self.state.begin_round(self.session, draft.at));
             }
-            return self.refuse(draft, askers, Rejection::UpgradeNotFinalized { needed, current });
+            return self.refuse(draft, callers, Rejection::UpgradeNotFinalized { needed, current });
         }
+
         if measured.step.key.is_some() && !self.may_take_a_key(draft) {
             if !measured.step.operation.is_release() {
-                return self.refuse(draft, askers, Rejection::IdempotencyTableFull);
+                return self.refuse(draft, callers, Rejection::IdempotencyTableFull);
             }
             measured.step.key = None;
         }
+
         let progress = draft.progress.get_or_insert_with(|| self.state.begin_round(self.session, draft.at));
-        // Checked within the round, because its start forgets expired keys.
+        // Check the tenant's share of keys only now, because `begin_round` evicts expired keys.
         if let Some(tenant) = measured.step.key.as_ref().and_then(|key| self.state.tenant_without_room(key)) {
             if !measured.step.operation.is_release() {
-                return self.refuse(draft, askers, Rejection::KeyShareUsed(tenant));
+                return self.refuse(draft, callers, Rejection::KeyShareUsed(tenant));
             }
             measured.step.key = None;
         }
+
         let events_before = progress.events().len();
         let outcome = self.state.apply_step(progress, &measured.step);
         let events = progress.events().len() - events_before;
         self.changes += 1 + u64::try_from(events).expect("a length in memory fits 64 bits");
+
         let position = draft.commands.len();
         draft.commands.push(measured.step);
         draft.bytes += measured.bytes;
         let awaiting =
-            askers.into_iter().map(|reply_to| Awaiting { source: Source::Command(position), reply_to });
+            callers.into_iter().map(|reply_to| Awaiting { source: Source::Command(position), reply_to });
         draft.awaiting.extend(awaiting);
         outcome
     }
 
-    /// Whether this round may find room for a new key.
+    /// Whether the idempotency table may have room for a new key in this round.
     pub(crate) fn may_take_a_key(&self, draft: &Draft) -> bool {
         self.state.idempotency().may_take_a_key(draft.at.max(self.state.now()), self.state.settings())
     }
 
-    /// A refusal that changes nothing and is not remembered.
+    /// A refusal that changes nothing and is not stored under the idempotency key.
     pub(crate) fn refusal(&self, rejection: Rejection) -> Outcome {
         Outcome { result: Arc::new(Err(rejection)), revision: self.state.revision(), replayed: false }
     }
 
-    fn refuse(&self, draft: &mut Draft, askers: Vec<ReplyChannel>, rejection: Rejection) -> Outcome {
+    fn refuse(&self, draft: &mut Draft, callers: Vec<ReplyChannel>, rejection: Rejection) -> Outcome {
         let outcome = self.refusal(rejection);
-        let given = |reply_to| Awaiting { source: Source::Given(outcome.clone()), reply_to };
-        draft.awaiting.extend(askers.into_iter().map(given));
+        let awaiting = |reply_to| Awaiting { source: Source::Known(outcome.clone()), reply_to };
+        draft.awaiting.extend(callers.into_iter().map(awaiting));
         outcome
     }
 
@@ -271,8 +279,10 @@ impl Speculation {
         let Some(progress) = draft.progress else {
             return Err(draft.awaiting);
         };
+
         let after = self.state.revision();
         let Applied { revision, chain, events, .. } = self.state.end_round(progress);
+
         let commands = draft.commands.len();
         let round = Round { session: self.session, at: draft.at, steps: draft.commands };
         let payload = replica::seal_record(&LogRecord::RoundAfter(after, round));

@@ -15,30 +15,31 @@ use crate::domain::{JobId, Outcome, Rejection, RequestKey};
 use crate::leader::intent::{AllocationRequest, Request, SubmitError};
 use crate::scheduler::{Explanation, Plan};
 
-/// What a caller gets.
+/// The result of a submission.
 pub(crate) type Answer = Result<Outcome, SubmitError>;
 
-/// What a caller of a dry run gets; a refusal of the planner is an answer too.
+/// The result of a dry run. The inner error is the planner's refusal.
 pub(crate) type PlanAnswer = Result<Result<(Plan, Option<String>), Rejection>, SubmitError>;
 
 const OPEN: u8 = 0;
 const CLAIMED: u8 = 1;
 const ABANDONED: u8 = 2;
 
-/// Decides between the loop that takes a submission into a round and the caller that gives up.
+/// Resolves the race between the round loop, which claims a submission, and its caller, which times out.
 #[derive(Debug, Clone, Default)]
 struct Claim(Arc<AtomicU8>);
 
 impl Claim {
-    fn settle(&self, to: u8) -> bool {
-        match self.0.compare_exchange(OPEN, to, Ordering::AcqRel, Ordering::Acquire) {
+    /// Moves from `OPEN` to `state`. Returns false if the other side has won the race.
+    fn try_set(&self, state: u8) -> bool {
+        match self.0.compare_exchange(OPEN, state, Ordering::AcqRel, Ordering::Acquire) {
             Ok(_) => true,
-            Err(found) => found == to,
+            Err(current) => current == state,
         }
     }
 
     /// The error for a submission that the loop dropped without an answer.
-    fn without_answer(&self) -> SubmitError {
+    fn error_when_dropped(&self) -> SubmitError {
         match self.0.load(Ordering::Acquire) {
             CLAIMED => SubmitError::OutcomeUnknown,
             _ => SubmitError::LeadershipLost,
@@ -54,9 +55,9 @@ pub(crate) struct ReplyChannel {
 }
 
 impl ReplyChannel {
-    /// Takes the submission for a round; `false` if its caller has gone.
+    /// Claims the submission for a round. Returns false if the caller has stopped waiting.
     pub(crate) fn claim(&self) -> bool {
-        !self.answer.is_closed() && self.claim.settle(CLAIMED)
+        !self.answer.is_closed() && self.claim.try_set(CLAIMED)
     }
 
     /// Whether the caller has stopped waiting.
@@ -64,13 +65,13 @@ impl ReplyChannel {
         self.answer.is_closed() || self.claim.0.load(Ordering::Acquire) == ABANDONED
     }
 
-    /// Answers; a caller that has gone misses it.
+    /// Sends the answer, which is dropped if the caller has stopped waiting.
     pub(crate) fn answer(self, answer: Answer) {
         let _ = self.answer.send(answer);
     }
 }
 
-/// The caller's end.
+/// The caller's end of the reply channel.
 #[derive(Debug)]
 pub(crate) struct Pending {
     claim: Claim,
@@ -78,28 +79,30 @@ pub(crate) struct Pending {
 }
 
 impl Pending {
-    /// Waits for the answer, for at most `patience`.
-    pub(crate) async fn wait(mut self, patience: Duration) -> Answer {
-        if let Ok(answer) = tokio::time::timeout(patience, &mut self.answer).await {
-            return answer.unwrap_or_else(|_| Err(self.claim.without_answer()));
+    /// Waits for the answer, for at most `timeout`.
+    pub(crate) async fn wait(mut self, timeout: Duration) -> Answer {
+        if let Ok(answer) = tokio::time::timeout(timeout, &mut self.answer).await {
+            return answer.unwrap_or_else(|_| Err(self.claim.error_when_dropped()));
         }
-        if self.claim.settle(ABANDONED) {
+
+        // An abandoned submission never takes effect, so the caller can safely retry.
+        if self.claim.try_set(ABANDONED) {
             return Err(SubmitError::Overloaded { retry_after_ms: RETRY_AFTER_MS });
         }
         Err(SubmitError::OutcomeUnknown)
     }
 
-    /// Waits for the answer for as long as it takes.
+    /// Waits for the answer without a timeout.
     pub(crate) async fn answered(self) -> Answer {
         let Self { claim, answer } = self;
-        answer.await.unwrap_or_else(|_| Err(claim.without_answer()))
+        answer.await.unwrap_or_else(|_| Err(claim.error_when_dropped()))
     }
 }
 
-/// When to try again after a refusal at a full queue.
+/// The retry delay after a refusal for a full queue.
 pub(crate) const RETRY_AFTER_MS: u64 = 500;
 
-/// The two ends of one answer.
+/// Creates both ends of a reply channel.
 pub(crate) fn reply_to() -> (ReplyChannel, Pending) {
     let claim = Claim::default();
     let (sender, receiver) = oneshot::channel();
@@ -113,11 +116,11 @@ pub(crate) struct Queued {
     pub(crate) request: Request,
     pub(crate) reply_to: ReplyChannel,
     pub(crate) arrived: Instant,
-    /// The place in the order, for a request that continues an earlier wait.
+    /// The revision at which an earlier wait began. The request keeps that wait's position.
     pub(crate) waiting_since: Option<crate::domain::Revision>,
 }
 
-/// A question for the planner, in the queue.
+/// A queued dry run.
 #[derive(Debug)]
 pub(crate) struct PlanQuestion {
     pub(crate) request: AllocationRequest,
@@ -132,7 +135,7 @@ pub(crate) struct Moving {
     pub(crate) reply_to: ReplyChannel,
 }
 
-/// What the round loop is given to do.
+/// An item in the round loop's queue.
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant, reason = "nearly all work is a submission, which a box would slow")]
 pub(crate) enum Work {
@@ -146,7 +149,7 @@ pub(crate) enum Work {
 }
 
 impl Work {
-    /// Answers that it is not done.
+    /// Answers the caller with `error`.
     pub(crate) fn refuse(self, error: SubmitError) {
         match self {
             Self::Submit(queued) => queued.reply_to.answer(Err(error)),

@@ -9,6 +9,7 @@
 //! - After a write to sled, or when idle, the thread deletes a few keys left over from a purge.
 //! - The first error ends the thread.
 
+use std::collections::VecDeque;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::Arc;
 
@@ -31,33 +32,38 @@ use crate::storage::{Damage, LogEntry, StorageError, format};
 /// 16 MiB of moves a power cut could lose acknowledged data.
 const STEP_BYTES_MAX: usize = 1 << 20;
 
-/// What the writer owns.
+/// The state of the writer thread.
 pub(crate) struct Writer {
     pub(crate) queue: Arc<Queue>,
     pub(crate) engine: SledStore,
     pub(crate) journal: Wal,
-    /// What is acknowledged and only in the WAL.
+    /// Acknowledged writes that are in the WAL and not yet in sled.
     pub(crate) journaled: Additions,
     pub(crate) tip: CheckpointFile,
     pub(crate) log_index: LogIndex,
-    /// Most keys removed between two steps.
+    /// The maximum number of purged keys to remove between two steps.
     pub(crate) removals_per_step: usize,
-    /// Whether sled was written since keys were removed last.
+    /// Whether sled was written since the last removal of purged keys.
     pub(crate) has_written: bool,
 }
 
 impl Writer {
     /// Removes orphaned chunks, records the owner if it is missing, and replays the WAL into sled.
-    pub(crate) fn begin(&mut self, strays: Vec<Key>, unclaimed: Option<Owner>) -> Result<(), StorageError> {
-        self.remove(strays)?;
-        if let Some(owner) = unclaimed {
+    pub(crate) fn begin(
+        &mut self,
+        orphans: Vec<Key>,
+        missing_owner: Option<Owner>,
+    ) -> Result<(), StorageError> {
+        self.remove(orphans)?;
+        if let Some(owner) = missing_owner {
             let sealed = codec::seal(format::LOG_OWNER, &owner).expect("an owner has only plain fields");
             self.engine.insert(Key::Owner, &sealed)?;
         }
+
         self.write_through(Vec::new()).map(drop)
     }
 
-    /// Works until the store is closed or fails.
+    /// Serves requests until the store is closed or fails.
     pub(crate) fn run(mut self) {
         let outcome = panic::catch_unwind(AssertUnwindSafe(|| self.work()));
         let error = match outcome {
@@ -67,6 +73,7 @@ impl Writer {
                 reason: format!("the writer panicked: {}", panic_text(panic.as_ref())),
             },
         };
+
         // Fail before logging, because the message may go to the failed disk.
         self.queue.fail(error.clone());
         logging::error!(%error, "the log has failed, nothing is acknowledged any more");
@@ -79,56 +86,53 @@ impl Writer {
             if let Some(committed) = committed {
                 self.log_index.note_committed(committed);
             }
+
             let is_idle = queued.is_empty();
-            while let Some(next) = queued.pop_front() {
-                let mut bytes = added_bytes(&next).unwrap_or(0);
-                let mut step = vec![next];
-                if !step[0].stands_alone() {
-                    while bytes < STEP_BYTES_MAX
-                        && let Some(next) = queued.pop_front_if(|next| !next.stands_alone())
-                    {
-                        bytes += added_bytes(&next).unwrap_or(0);
-                        step.push(next);
-                    }
-                }
-                self.step(step)?;
+            while let Some(first) = queued.pop_front() {
+                self.commit_step(take_step(first, &mut queued))?;
             }
-            let is_due = is_idle || self.journal.is_due();
-            if is_due || self.has_written {
+
+            let is_checkpoint_due = is_idle || self.journal.is_due();
+            if is_checkpoint_due || self.has_written {
                 self.queue.begin();
-                if is_due {
-                    self.settle()?;
+                if is_checkpoint_due {
+                    self.checkpoint_if_needed()?;
                 }
-                self.remove_some()?;
+                self.remove_purged_keys()?;
             }
             self.queue.rest();
         }
-        self.settle()
+
+        self.checkpoint_if_needed()
     }
 
-    fn step(&mut self, requests: Vec<Request>) -> Result<(), StorageError> {
+    /// Makes `requests` durable together, and acknowledges them.
+    fn commit_step(&mut self, requests: Vec<Request>) -> Result<(), StorageError> {
         let count = requests.len();
         self.queue.begin();
-        let written_bytes = match additions_of(requests) {
-            Ok(additions) => self.add(additions)?,
+
+        let written_bytes = match into_wal_frame(requests) {
+            Ok(additions) => self.append_to_wal(additions)?,
             Err(requests) => {
                 if matches!(requests[..], [Request::Truncate(_)]) {
-                    self.settle()?;
+                    self.checkpoint_if_needed()?;
                 }
                 self.write_through(requests)?
             }
         };
+
         self.queue.complete(count, written_bytes)
     }
 
-    /// Puts a step into the WAL.
-    fn add(&mut self, mut additions: Additions) -> Result<u64, StorageError> {
+    /// Appends a step to the WAL, and returns the number of bytes written.
+    fn append_to_wal(&mut self, mut additions: Additions) -> Result<u64, StorageError> {
         if additions.is_empty() {
             return Ok(0);
         }
         if !self.journal.has_room() {
-            self.settle()?;
+            self.checkpoint_if_needed()?;
         }
+
         additions.committed = self.log_index.committed();
         let written_bytes = self.journal.append(&additions)?;
         self.journaled.extend(additions);
@@ -136,7 +140,7 @@ impl Writer {
     }
 
     /// Writes a checkpoint if the WAL holds writes that sled lacks.
-    pub(crate) fn settle(&mut self) -> Result<(), StorageError> {
+    pub(crate) fn checkpoint_if_needed(&mut self) -> Result<(), StorageError> {
         if self.journaled.is_empty() {
             return Ok(());
         }
@@ -149,6 +153,7 @@ impl Writer {
         let journaled = vote.map(Request::Vote).into_iter().chain([Request::Append(entries)]);
         let written_bytes = self.write(journaled.chain(requests))?;
         self.engine.sync()?;
+
         self.tip.write(self.log_index.tip_state())?;
         self.log_index.note_tip(self.tip.counter());
         self.journal.begin_after(self.tip.counter());
@@ -156,7 +161,7 @@ impl Writer {
         Ok(written_bytes)
     }
 
-    /// Writes the values of all requests in their order; gives how many bytes.
+    /// Writes `requests` to sled in order, and returns the number of bytes written.
     fn write(&mut self, requests: impl Iterator<Item = Request>) -> Result<u64, StorageError> {
         let mut written_bytes = 0;
         let mut appended: Vec<LogEntry> = Vec::new();
@@ -165,6 +170,7 @@ impl Writer {
                 appended.extend(entries);
                 continue;
             }
+
             written_bytes += self.write_entries(std::mem::take(&mut appended))?;
             written_bytes += match request {
                 Request::Append(_) | Request::Barrier => 0,
@@ -179,6 +185,7 @@ impl Writer {
                 Request::Truncate(kept) => self.truncate(kept)?,
             };
         }
+
         Ok(written_bytes + self.write_entries(appended)?)
     }
 
@@ -206,15 +213,17 @@ impl Writer {
         if let Some(value) = self.shortened_boundary(&truncation)? {
             changes.push(value);
         }
+
         let mark = codec::seal(format::TRUNCATION_MARK, &truncation.mark)
             .map_err(|error| StorageError::refused(error.to_string()))?;
         changes.push((Key::TruncationMark, Some(mark)));
+
         let written_bytes = changes.iter().flat_map(|(_, value)| value).map(|value| value.len() as u64).sum();
         self.engine.apply(changes)?;
         Ok(written_bytes)
     }
 
-    /// The record on the edge of a truncation, read back and cut.
+    /// Reads the record that spans the truncation point, and returns it without the truncated entries.
     fn shortened_boundary(
         &self,
         truncation: &Truncation,
@@ -226,6 +235,7 @@ impl Writer {
         let value = value.ok_or_else(|| unreadable("its record is gone".to_owned()))?;
         let mut record: LogRecord =
             codec::open(format::RECORD, &value).map_err(|error| unreadable(error.to_string()))?;
+
         record.stamp = truncation.mark.stamp.clone();
         match &mut record.content {
             RecordContent::Entries(entries) => entries.retain(|entry| entry.index <= span.last),
@@ -233,19 +243,20 @@ impl Writer {
                 return Err(unreadable("a record of one entry has no inside to cut".to_owned()));
             }
         }
+
         let value =
             codec::seal(format::RECORD, &record).map_err(|error| StorageError::refused(error.to_string()))?;
         Ok(Some((Key::Record(span.first), Some(value))))
     }
 
-    /// Removes what a purge left over, a little at a time, because a large removal would hold up the next
-    /// step.
-    fn remove_some(&mut self) -> Result<(), StorageError> {
+    /// Removes a few of the keys that a purge left behind. Removing all at once would delay the next step.
+    fn remove_purged_keys(&mut self) -> Result<(), StorageError> {
         self.has_written = false;
         let keys = self.log_index.take_removable(self.removals_per_step);
         if keys.is_empty() {
             return Ok(());
         }
+
         self.remove(keys)?;
         // Sync as after a step, so that unsynced changes do not accumulate (see `STEP_BYTES_MAX`).
         self.engine.sync()
@@ -256,7 +267,24 @@ impl Writer {
     }
 }
 
-/// What a request adds to the log; nothing if it does something else.
+/// Groups `first` with the queued requests that can share its sync.
+fn take_step(first: Request, queued: &mut VecDeque<Request>) -> Vec<Request> {
+    if first.needs_own_step() {
+        return vec![first];
+    }
+
+    let mut bytes = added_bytes(&first).unwrap_or(0);
+    let mut step = vec![first];
+    while bytes < STEP_BYTES_MAX
+        && let Some(next) = queued.pop_front_if(|next| !next.needs_own_step())
+    {
+        bytes += added_bytes(&next).unwrap_or(0);
+        step.push(next);
+    }
+    step
+}
+
+/// The bytes that a request adds to the log, or `None` if it removes entries.
 fn added_bytes(request: &Request) -> Option<usize> {
     match request {
         Request::Append(entries) => Some(wal::bytes_of(entries)),
@@ -268,11 +296,12 @@ fn added_bytes(request: &Request) -> Option<usize> {
 
 /// Combines a step into one WAL frame. Returns the requests unchanged if they truncate, purge or are too
 /// large.
-fn additions_of(requests: Vec<Request>) -> Result<Additions, Vec<Request>> {
+fn into_wal_frame(requests: Vec<Request>) -> Result<Additions, Vec<Request>> {
     let bytes: Option<usize> = requests.iter().map(added_bytes).sum();
     if bytes.is_none_or(|bytes| bytes > ADDITIONS_BYTES_MAX) {
         return Err(requests);
     }
+
     let mut additions = Additions::default();
     for request in requests {
         match request {
@@ -285,7 +314,7 @@ fn additions_of(requests: Vec<Request>) -> Result<Additions, Vec<Request>> {
 }
 
 impl Request {
-    fn stands_alone(&self) -> bool {
+    fn needs_own_step(&self) -> bool {
         matches!(self, Self::Truncate(_))
     }
 }

@@ -67,7 +67,7 @@ struct Noting {
     snapshots: Arc<dyn SnapshotStorage>,
     are_aside: Mutex<Vec<bool>>,
     /// Saved while the newest one is read.
-    next: Mutex<Option<Unwritten>>,
+    next: Mutex<Option<PendingSnapshot>>,
     /// Where each one is damaged as soon as it is saved.
     spoiled: OnceLock<SnapshotStore>,
 }
@@ -137,7 +137,7 @@ async fn a_snapshot_during_whose_reading_a_newer_one_is_saved_is_not_taken_for_d
     machine.last_applied = Some(log_id(1, 10));
     machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
     machine.last_applied = Some(log_id(1, 20));
-    let next = machine.unwritten().await;
+    let next = machine.pending_snapshot().await;
     *noting.next.lock().unwrap() = Some(next);
     assert_eq!(sent(&mut machine).await, Some(log_id(1, 10)));
     assert_eq!(noting.are_aside.lock().unwrap().len(), 2, "none is written anew");
