@@ -1,7 +1,7 @@
 //! HTTP transport: one attempt of a request against one server.
 //!
-//! Each attempt ends in one `Verdict`, which says whether the request may have been executed. `call` decides
-//! about retries. Only this file and `connections` use the HTTP library.
+//! Each attempt ends in one `AttemptOutcome`, which says whether the request may have been executed. `call`
+//! decides about retries. Only this file and `connections` use the HTTP library.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,12 +21,12 @@ use crate::tls::http_client_config;
 use crate::api::streams::STREAM_PROTOCOL;
 use crate::api::{Problem, headers};
 
-/// The largest answer that is read. Beyond it the try counts as broken.
+/// The largest response that the client reads. A larger one fails the attempt.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 /// The metadata in a response's headers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Told {
+pub(super) struct ResponseMetadata {
     pub(super) revision: Option<u64>,
     pub(super) leader: Option<u64>,
     pub(super) node: Option<u64>,
@@ -34,35 +34,35 @@ pub(super) struct Told {
 
 /// An unparsed response.
 #[derive(Debug)]
-pub(super) struct Exchanged {
+pub(super) struct RawResponse {
     pub(super) status: u16,
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
 }
 
-/// How a try ended.
+/// The result of one attempt.
 #[derive(Debug)]
-pub(super) enum Verdict {
+pub(super) enum AttemptOutcome {
     /// The answer, and after an upgrade the connection.
-    Answered { status: u16, body: Bytes, told: Told, connection: Option<Upgraded> },
-    /// A refusal that another try would not change.
-    Refused { problem: Box<Problem>, told: Told },
+    Answered { status: u16, body: Bytes, metadata: ResponseMetadata, connection: Option<Upgraded> },
+    /// A refusal that a retry would not change.
+    Refused { problem: Box<Problem>, metadata: ResponseMetadata },
     /// A retryable failure.
-    Again(Trouble),
+    Retry(RetryableFailure),
     /// A redirect to this address.
-    Elsewhere { address: String },
-    /// Not an answer of the API.
+    Redirect { address: String },
+    /// A response that does not come from the API.
     Unreadable(Failure),
 }
 
-/// Why another try may help.
+/// A failure after which a retry may succeed.
 #[derive(Debug)]
-pub(super) struct Trouble {
+pub(super) struct RetryableFailure {
     pub(super) failure: Failure,
     /// How long the server asks to wait.
     pub(super) retry_after: Option<Duration>,
     /// Whether the request may have been carried out.
-    pub(super) may_be_done: bool,
+    pub(super) may_have_executed: bool,
     /// Whether the server or the network failed, so that another server can be tried at once.
     pub(super) server_failed: bool,
 }
@@ -97,21 +97,22 @@ impl Transport {
         }
     }
 
-    /// Sends `request` to `server`, waits at most `timeout` for the whole answer, and judges it.
+    /// Sends `request` to `server`, waits at most `timeout` for the whole response, and classifies it.
     pub(super) async fn attempt(
         &self,
         server: &str,
         request: &Request,
         key: Option<&str>,
         timeout: Duration,
-    ) -> Verdict {
+    ) -> AttemptOutcome {
         if request.upgrades {
             // Boxed, so that other calls need no memory for this future.
             return Box::pin(self.upgrade(server, request, timeout)).await;
         }
+
         match self.exchange(server, request, key, timeout).await {
-            Ok(Exchanged { status, headers, body }) => judge(server, status, &headers, body),
-            Err(trouble) => Verdict::Again(trouble),
+            Ok(RawResponse { status, headers, body }) => classify_response(server, status, &headers, body),
+            Err(retryable) => AttemptOutcome::Retry(retryable),
         }
     }
 
@@ -122,7 +123,7 @@ impl Transport {
         request: &Request,
         key: Option<&str>,
         timeout: Duration,
-    ) -> Result<Exchanged, Trouble> {
+    ) -> Result<RawResponse, RetryableFailure> {
         let began = tokio::time::Instant::now();
         let mut place = self.connections.place_for(server, request, timeout).await;
 
@@ -137,7 +138,7 @@ impl Transport {
             let response = builder.send().await?;
             let (status, headers) = (response.status().as_u16(), response.headers().clone());
             let body = read_body(response).await?;
-            Ok::<_, ExchangeError>(Exchanged { status, headers, body })
+            Ok::<_, ExchangeError>(RawResponse { status, headers, body })
         };
 
         let outcome = tokio::time::timeout(timeout.saturating_sub(began.elapsed()), exchange).await;
@@ -145,62 +146,75 @@ impl Transport {
             place.note_failure(server);
         }
         match outcome {
-            Err(_elapsed) => Err(trouble(Failure::Timeout { server: server.to_owned() }, true)),
-            Ok(Err(error)) => Err(network_trouble(server, &error)),
+            Err(_elapsed) => Err(retryable(Failure::Timeout { server: server.to_owned() }, true)),
+            Ok(Err(error)) => Err(network_failure(server, &error)),
             Ok(Ok(exchanged)) => Ok(exchanged),
         }
     }
 
-    /// Sends `request`, and waits at most `timeout` for the upgrade of its connection. Judges other answers.
-    async fn upgrade(&self, server: &str, request: &Request, timeout: Duration) -> Verdict {
+    /// Sends `request`, and waits at most `timeout` for the connection's upgrade. Classifies any other
+    /// response.
+    async fn upgrade(&self, server: &str, request: &Request, timeout: Duration) -> AttemptOutcome {
         let open = async {
-            let builder =
-                self.request(&self.connections.unshared, server, request).header("connection", "upgrade");
-            let builder =
-                builder.header("upgrade", STREAM_PROTOCOL).header("content-type", "application/json");
+            let builder = self
+                .request(&self.connections.unshared, server, request)
+                .header("connection", "upgrade")
+                .header("upgrade", STREAM_PROTOCOL)
+                .header("content-type", "application/json");
             let response = builder.body(request.body.clone().unwrap_or_default()).send().await?;
             let (status, headers) = (response.status().as_u16(), response.headers().clone());
+
             if status == 101 {
                 let connection = Some(response.upgrade().await?);
-                return Ok(Verdict::Answered {
+                return Ok(AttemptOutcome::Answered {
                     status,
                     body: Bytes::new(),
-                    told: told_by(&headers),
+                    metadata: read_metadata(&headers),
                     connection,
                 });
             }
-            Ok::<_, ExchangeError>(judge(server, status, &headers, read_body(response).await?))
+            Ok::<_, ExchangeError>(classify_response(server, status, &headers, read_body(response).await?))
         };
+
         match tokio::time::timeout(timeout, open).await {
-            Err(_elapsed) => Verdict::Again(trouble(Failure::Timeout { server: server.to_owned() }, false)),
-            Ok(Err(error)) => Verdict::Again(network_trouble(server, &error)),
-            Ok(Ok(verdict)) => verdict,
+            Err(_elapsed) => {
+                AttemptOutcome::Retry(retryable(Failure::Timeout { server: server.to_owned() }, false))
+            }
+            Ok(Err(error)) => AttemptOutcome::Retry(network_failure(server, &error)),
+            Ok(Ok(outcome)) => outcome,
         }
     }
 
-    /// Sends a read and waits at most `timeout` for the head of a stream of `wanted_type`. Judges any other
-    /// answer.
+    /// Sends a read, and waits at most `timeout` for the head of a stream of `wanted_type`. Classifies any
+    /// other response.
     pub(super) async fn open_stream(
         &self,
         server: &str,
         request: &Request,
         wanted_type: &str,
         timeout: Duration,
-    ) -> Result<Streaming, Verdict> {
+    ) -> Result<Streaming, AttemptOutcome> {
         let open = async {
             let response = self.request(&self.connections.unshared, server, request).send().await?;
             let (status, headers) = (response.status().as_u16(), response.headers().clone());
+
             let media_type = headers.get("content-type").map_or(&[][..], |value| value.as_bytes());
             if status == 200 && media_type.starts_with(wanted_type.as_bytes()) {
                 return Ok(Ok(Streaming(response)));
             }
-            Ok::<_, ExchangeError>(Err(judge(server, status, &headers, read_body(response).await?)))
+            Ok::<_, ExchangeError>(Err(classify_response(
+                server,
+                status,
+                &headers,
+                read_body(response).await?,
+            )))
         };
+
         match tokio::time::timeout(timeout, open).await {
             Err(_elapsed) => {
-                Err(Verdict::Again(trouble(Failure::Timeout { server: server.to_owned() }, false)))
+                Err(AttemptOutcome::Retry(retryable(Failure::Timeout { server: server.to_owned() }, false)))
             }
-            Ok(Err(error)) => Err(Verdict::Again(network_trouble(server, &error))),
+            Ok(Err(error)) => Err(AttemptOutcome::Retry(network_failure(server, &error))),
             Ok(Ok(opened)) => opened,
         }
     }
@@ -234,7 +248,7 @@ impl Streaming {
         let chunk = tokio::time::timeout(timeout, self.0.chunk())
             .await
             .map_err(|_| Failure::Timeout { server: server.to_owned() })?;
-        chunk.map_err(|error| Failure::Broken { server: server.to_owned(), problem: innermost(&error) })
+        chunk.map_err(|error| Failure::Broken { server: server.to_owned(), problem: root_cause(&error) })
     }
 }
 
@@ -267,24 +281,24 @@ fn method_of(method: Method) -> reqwest::Method {
     }
 }
 
-fn trouble(failure: Failure, may_be_done: bool) -> Trouble {
-    Trouble { failure, retry_after: None, may_be_done, server_failed: true }
+fn retryable(failure: Failure, may_have_executed: bool) -> RetryableFailure {
+    RetryableFailure { failure, retry_after: None, may_have_executed, server_failed: true }
 }
 
-/// An error of the network. Only a connection that was never made rules out that the request was carried out.
-fn network_trouble(server: &str, error: &ExchangeError) -> Trouble {
-    let (server, problem) = (server.to_owned(), innermost(error));
+/// Classifies a network error. Only a failure to connect proves that the request was not executed.
+fn network_failure(server: &str, error: &ExchangeError) -> RetryableFailure {
+    let (server, problem) = (server.to_owned(), root_cause(error));
     match error {
         ExchangeError::Network(error) if error.is_connect() => {
-            trouble(Failure::Connect { server, problem }, false)
+            retryable(Failure::Connect { server, problem }, false)
         }
-        ExchangeError::Network(error) if error.is_timeout() => trouble(Failure::Timeout { server }, true),
-        _ => trouble(Failure::Broken { server, problem }, true),
+        ExchangeError::Network(error) if error.is_timeout() => retryable(Failure::Timeout { server }, true),
+        _ => retryable(Failure::Broken { server, problem }, true),
     }
 }
 
-/// The message at the end of the chain: the one that names the cause rather than the layer.
-fn innermost(error: &dyn std::error::Error) -> String {
+/// The message of the innermost error, which names the cause rather than the layer.
+fn root_cause(error: &dyn std::error::Error) -> String {
     let mut error = error;
     while let Some(source) = error.source() {
         error = source;
@@ -292,71 +306,77 @@ fn innermost(error: &dyn std::error::Error) -> String {
     error.to_string()
 }
 
-fn judge(server: &str, status: u16, headers: &HeaderMap, body: Bytes) -> Verdict {
-    let told = told_by(headers);
+fn classify_response(server: &str, status: u16, headers: &HeaderMap, body: Bytes) -> AttemptOutcome {
+    let metadata = read_metadata(headers);
     match status {
-        200..=299 => Verdict::Answered { status, body, told, connection: None },
-        307 | 308 => redirected(server, headers),
+        200..=299 => AttemptOutcome::Answered { status, body, metadata, connection: None },
+        307 | 308 => classify_redirect(server, headers),
         _ => match serde_json::from_slice::<Problem>(&body) {
-            Ok(problem) => named_problem(server, status, headers, problem),
-            Err(_) => foreign_answer(server, status, headers, &body),
+            Ok(problem) => classify_problem(server, status, headers, problem),
+            Err(_) => classify_foreign_response(server, status, headers, &body),
         },
     }
 }
 
-fn named_problem(server: &str, status: u16, headers: &HeaderMap, problem: Problem) -> Verdict {
+fn classify_problem(server: &str, status: u16, headers: &HeaderMap, problem: Problem) -> AttemptOutcome {
     let problem = Box::new(problem);
     // A retryable conflict (too few slots, a membership change under way) is the caller's to repeat: a retry
     // with the same key might only replay the stored refusal.
     if !problem.retryable || !matches!(status, 408 | 429 | 500..) {
-        return Verdict::Refused { problem, told: told_by(headers) };
+        return AttemptOutcome::Refused { problem, metadata: read_metadata(headers) };
     }
+
     let retry_after = problem.retry_after_ms.map(Duration::from_millis).or_else(|| retry_after_of(headers));
-    Verdict::Again(Trouble {
+    AttemptOutcome::Retry(RetryableFailure {
         retry_after,
         // These statuses mean that the request was not executed. After any other, it may have been.
-        may_be_done: !matches!(status, 408 | 429 | 503),
+        may_have_executed: !matches!(status, 408 | 429 | 503),
         server_failed: false,
         failure: Failure::Problem { server: server.to_owned(), problem },
     })
 }
 
-/// An answer without a problem document: something between the client and the cluster gave it.
-fn foreign_answer(server: &str, status: u16, headers: &HeaderMap, body: &[u8]) -> Verdict {
+/// Classifies an error response without a problem document, such as that of a proxy.
+fn classify_foreign_response(server: &str, status: u16, headers: &HeaderMap, body: &[u8]) -> AttemptOutcome {
     let text: String = String::from_utf8_lossy(body).chars().take(200).collect();
     let failure = Failure::Foreign { server: server.to_owned(), status, problem: text };
     if matches!(status, 408 | 429 | 500..) {
         let retry_after = retry_after_of(headers);
-        return Verdict::Again(Trouble {
+        return AttemptOutcome::Retry(RetryableFailure {
             failure,
             retry_after,
-            may_be_done: status != 429,
+            may_have_executed: status != 429,
             server_failed: true,
         });
     }
-    Verdict::Unreadable(failure)
+    AttemptOutcome::Unreadable(failure)
 }
 
-fn redirected(server: &str, headers: &HeaderMap) -> Verdict {
+fn classify_redirect(server: &str, headers: &HeaderMap) -> AttemptOutcome {
     let location = headers.get("location").and_then(|value| value.to_str().ok()).unwrap_or_default();
     // Another scheme could take the token out of TLS.
     let scheme = if server.starts_with("https://") { "https://" } else { "http://" };
     let authority =
         location.strip_prefix(scheme).map(|rest| rest.split(['/', '?', '#']).next().unwrap_or(rest));
+
     match authority.map(|authority| super::options::normalized_address(&format!("{scheme}{authority}"))) {
-        Some(Ok(address)) => Verdict::Elsewhere { address },
-        _ => Verdict::Unreadable(Failure::Redirection {
+        Some(Ok(address)) => AttemptOutcome::Redirect { address },
+        _ => AttemptOutcome::Unreadable(Failure::Redirection {
             server: server.to_owned(),
             location: location.to_owned(),
         }),
     }
 }
 
-fn told_by(received: &HeaderMap) -> Told {
+fn read_metadata(received: &HeaderMap) -> ResponseMetadata {
     let number = |name: &'static str| {
         received.get(HeaderName::from_static(name)).and_then(|value| value.to_str().ok()?.parse().ok())
     };
-    Told { revision: number(headers::REVISION), leader: number(headers::LEADER), node: number(headers::NODE) }
+    ResponseMetadata {
+        revision: number(headers::REVISION),
+        leader: number(headers::LEADER),
+        node: number(headers::NODE),
+    }
 }
 
 /// `Retry-After` in seconds; the form with a date is not used by the API.

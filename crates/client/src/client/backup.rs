@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::attempt::{Streaming, Verdict};
+use super::attempt::{AttemptOutcome, Streaming};
 use super::call::Client;
 use super::error::{ClientError, Failure};
 use super::request::{Method, Request, Target};
@@ -52,12 +52,12 @@ impl Client {
             );
             match opened.await {
                 Ok(body) => return Ok(BackupStream { body, server }),
-                Err(Verdict::Refused { problem, .. }) => return Err(ClientError::Refused(problem)),
-                Err(Verdict::Again(_)) if self.now() < ends_at => {
+                Err(AttemptOutcome::Refused { problem, .. }) => return Err(ClientError::Refused(problem)),
+                Err(AttemptOutcome::Retry(_)) if self.now() < ends_at => {
                     tokio::time::sleep(self.options().backoff_max / 4).await
                 }
-                Err(Verdict::Again(trouble)) => {
-                    return Err(ClientError::Unavailable { tries, last: trouble.failure });
+                Err(AttemptOutcome::Retry(retryable)) => {
+                    return Err(ClientError::Unavailable { tries, last: retryable.failure });
                 }
                 Err(_) => {
                     let problem = "it is not a backup".to_owned();

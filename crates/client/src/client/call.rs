@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
-use super::attempt::{Exchanged, Told, Transport, Trouble, Verdict};
+use super::attempt::{AttemptOutcome, RawResponse, ResponseMetadata, RetryableFailure, Transport};
 use super::backoff::Backoff;
 use super::credentials::Credentials;
 use super::error::{ClientError, Failure};
@@ -25,9 +25,9 @@ use crate::api::ProblemCode;
 /// The most redirects that one call follows; more indicate a loop.
 const REDIRECTIONS_MAX: u32 = 3;
 
-/// A try that would have less time than this is not begun: it could hardly be answered, and would only make
-/// it unknown whether the request was carried out.
-const TRY_TIME_LEAST: Duration = Duration::from_millis(20);
+/// The least remaining time for another attempt. A shorter one would probably time out, and leave the
+/// request's outcome unknown.
+const ATTEMPT_TIME_MIN: Duration = Duration::from_millis(20);
 
 /// A client of one cluster. Cheap to clone; clones share connections and what was learned about the servers.
 #[derive(Debug, Clone)]
@@ -42,13 +42,14 @@ pub struct Client {
 struct Shared {
     transport: Transport,
     servers: Mutex<Servers>,
+    /// The number of servers in the options, without those that redirects have added.
     configured: usize,
     deps: ClientDeps,
     revision: AtomicU64,
     keys: KeySequences,
 }
 
-/// A successful answer before its body is read.
+/// A successful response whose body is not parsed yet.
 #[derive(Debug)]
 pub(super) struct RawAnswer {
     pub(super) server: String,
@@ -61,7 +62,7 @@ impl Client {
     /// Makes a client; nothing is sent yet.
     ///
     /// # Errors
-    /// If there is no server or an address is not one.
+    /// The list of servers is empty, or an address is invalid.
     pub fn new(options: ClientOptions, deps: ClientDeps) -> Result<Self, ServerAddressError> {
         Self::with_credentials(options, deps, Credentials::default())
     }
@@ -81,11 +82,13 @@ impl Client {
                 problem: "at least one server is needed",
             });
         }
+
         let addresses: Vec<String> = options
             .servers
             .iter()
             .map(|text| normalized_address(&credentials.with_scheme(text)))
             .collect::<Result<_, _>>()?;
+
         let shared = Shared {
             transport: Transport::new(options.connect_timeout, credentials, &addresses),
             configured: addresses.len(),
@@ -131,7 +134,7 @@ impl Client {
         Self { stale_reads: true, ..self.clone() }
     }
 
-    /// Its token and CAs.
+    /// The client's token and CA certificates.
     pub fn credentials(&self) -> &Credentials {
         &self.shared.transport.credentials
     }
@@ -141,7 +144,7 @@ impl Client {
         self.shared.revision.load(Ordering::Relaxed)
     }
 
-    /// Makes the call and reads the answer as `T`.
+    /// Sends the request with retries, and parses the response as `T`.
     pub(super) async fn call<T: DeserializeOwned>(&self, request: Request) -> Result<T, ClientError> {
         let answer = self.raw_call(request).await?;
         serde_json::from_slice(&answer.body).map_err(|error| {
@@ -150,47 +153,53 @@ impl Client {
         })
     }
 
-    /// Makes the call and gives the body as it came.
+    /// Sends the request with retries, and returns the unparsed response.
     pub(super) async fn raw_call(&self, mut request: Request) -> Result<RawAnswer, ClientError> {
         if self.stale_reads && request.method == Method::Get {
             request.target.push(if request.target.contains('?') { '&' } else { '?' });
             request.target.push_str("consistency=stale");
         }
-        let mut taken =
-            (request.keyed && self.key.is_none()).then(|| self.shared.keys.take(|| self.random()));
-        let given = self.key.as_deref().filter(|_| request.keyed).map(str::to_owned);
-        let answer = self.retry(&request, taken.as_ref().map(TakenKey::text).or(given)).await;
-        if let (Some(taken), Err(error)) = (&mut taken, &answer) {
-            taken.note_failure(error);
+
+        let (mut generated_key, caller_key) = match (request.keyed, self.key.as_deref()) {
+            (false, _) => (None, None),
+            (true, Some(key)) => (None, Some(key.to_owned())),
+            (true, None) => (Some(self.shared.keys.take(|| self.random())), None),
+        };
+
+        let answer = self.retry(&request, generated_key.as_ref().map(TakenKey::text).or(caller_key)).await;
+        if let (Some(generated_key), Err(error)) = (&mut generated_key, &answer) {
+            generated_key.note_failure(error);
         }
         answer
     }
 
     /// Sends `request` until it has a final answer or its deadline has passed.
     async fn retry(&self, request: &Request, key: Option<String>) -> Result<RawAnswer, ClientError> {
-        let mut tries = Tries::new(self, request, key);
+        let mut tries = RetryState::new(self, request, key);
         let mut server = self.servers().preferred();
         loop {
             let address = self.servers().address(server).to_owned();
-            let limit = tries.next_limit();
-            let verdict = self.shared.transport.attempt(&address, request, tries.key_to_send(), limit).await;
-            match verdict {
-                Verdict::Answered { status, body, told, connection } => {
-                    self.learn(server, told);
+            let limit = tries.begin_attempt();
+            let outcome = self.shared.transport.attempt(&address, request, tries.key_to_send(), limit).await;
+
+            match outcome {
+                AttemptOutcome::Answered { status, body, metadata, connection } => {
+                    self.record_metadata(server, metadata);
                     return Ok(RawAnswer { server: address, status, body, connection });
                 }
-                Verdict::Refused { problem, told } => {
-                    self.learn(server, told);
+                AttemptOutcome::Refused { problem, metadata } => {
+                    self.record_metadata(server, metadata);
                     return Err(ClientError::Refused(problem));
                 }
-                Verdict::Unreadable(failure) => return Err(ClientError::Unreadable(failure)),
-                Verdict::Elsewhere { address: location } => {
-                    server = self.follow(&mut tries, &address, location)?;
+                AttemptOutcome::Unreadable(failure) => return Err(ClientError::Unreadable(failure)),
+                AttemptOutcome::Redirect { address: location } => {
+                    server = self.follow_redirect(&mut tries, &address, location)?;
                 }
-                Verdict::Again(trouble) if request.repeatable && tries.drops_key(&trouble) => {}
-                Verdict::Again(trouble) => {
+                AttemptOutcome::Retry(retryable)
+                    if request.repeatable && tries.drop_key_if_table_full(&retryable) => {}
+                AttemptOutcome::Retry(retryable) => {
                     self.servers().failed(server);
-                    let pause = tries.pause_after(trouble, (self.shared.deps.random)())?;
+                    let pause = tries.pause_after(retryable, (self.shared.deps.random)())?;
                     tokio::time::sleep(pause).await;
                     server = self.servers().after(server);
                 }
@@ -199,7 +208,10 @@ impl Client {
     }
 
     /// Makes one attempt at the preferred server. Returns its address and its response, whatever the status.
-    pub(super) async fn single_exchange(&self, request: &Request) -> (String, Result<Exchanged, Trouble>) {
+    pub(super) async fn single_exchange(
+        &self,
+        request: &Request,
+    ) -> (String, Result<RawResponse, RetryableFailure>) {
         let address = {
             let servers = self.servers();
             servers.address(servers.preferred()).to_owned()
@@ -209,7 +221,12 @@ impl Client {
         (address, exchanged)
     }
 
-    fn follow(&self, tries: &mut Tries, from: &str, to: String) -> Result<ServerIndex, ClientError> {
+    fn follow_redirect(
+        &self,
+        tries: &mut RetryState,
+        from: &str,
+        to: String,
+    ) -> Result<ServerIndex, ClientError> {
         tries.redirections += 1;
         let known = self.servers().redirected(&to, self.shared.configured);
         match known {
@@ -218,9 +235,9 @@ impl Client {
         }
     }
 
-    fn learn(&self, server: ServerIndex, told: Told) {
-        self.servers().answered(server, told.node, told.leader);
-        if let Some(revision) = told.revision {
+    fn record_metadata(&self, server: ServerIndex, metadata: ResponseMetadata) {
+        self.servers().answered(server, metadata.node, metadata.leader);
+        if let Some(revision) = metadata.revision {
             self.shared.revision.fetch_max(revision, Ordering::Relaxed);
         }
     }
@@ -231,7 +248,7 @@ impl Client {
         self.servers().replace(addresses.collect::<Result<_, _>>().unwrap_or_default());
     }
 
-    /// If `list` names the servers that this client was made with, it names the present ones afterwards.
+    /// Replaces `list` with the current servers, if it still names those that the client was created with.
     #[doc(hidden)] // Internal.
     pub fn update_server_list(&self, list: &mut String) {
         let given = self.options.servers.join(",");
@@ -240,12 +257,13 @@ impl Client {
             let first = self.options.servers.iter().flat_map(|text| normalized_address(text));
             !first.eq(servers.addresses().iter().cloned())
         };
+
         if *list == given && has_changed() {
             *list = servers.addresses().join(",");
         }
     }
 
-    /// The servers that it knows now, for `SLOTKEEPER_SERVERS`.
+    /// The current servers, in the format of `SLOTKEEPER_SERVERS`.
     #[doc(hidden)] // Internal.
     pub fn server_list(&self) -> String {
         self.servers().addresses().join(",")
@@ -276,8 +294,8 @@ impl Client {
     }
 }
 
-/// The state of one call over its tries.
-struct Tries<'client> {
+/// The state of one call across its attempts.
+struct RetryState<'client> {
     client: &'client Client,
     key: Option<String>,
     /// Whether the key was dropped, because the cluster's key table is full and the request is repeatable.
@@ -285,21 +303,22 @@ struct Tries<'client> {
     ends_at: Instant,
     try_timeout: Duration,
     backoff: Backoff,
-    made: u32,
+    attempts: u32,
     redirections: u32,
     /// Servers that failed in a row, before the first pause.
     failed_servers: usize,
-    may_be_done: bool,
-    /// The last problem that a server named.
-    named: Option<Failure>,
+    /// Whether any attempt may have been executed.
+    may_have_executed: bool,
+    /// The last problem document that a server returned.
+    last_problem: Option<Failure>,
     bad_certificate: Option<Failure>,
-    /// When the try that is under way began.
+    /// When the current attempt began.
     began_at: Instant,
-    /// A try that would have less time than this is not begun.
-    time_least: Duration,
+    /// The least remaining time for another attempt.
+    attempt_time_min: Duration,
 }
 
-impl<'client> Tries<'client> {
+impl<'client> RetryState<'client> {
     fn new(client: &'client Client, request: &Request, key: Option<String>) -> Self {
         let options = &client.options;
         let now = client.now();
@@ -310,30 +329,35 @@ impl<'client> Tries<'client> {
             ends_at: now + request.wait + options.deadline,
             try_timeout: request.wait + options.try_timeout,
             backoff: Backoff::new(options.backoff_start, options.backoff_max),
-            made: 0,
+            attempts: 0,
             redirections: 0,
             failed_servers: 0,
-            may_be_done: false,
-            named: None,
+            may_have_executed: false,
+            last_problem: None,
             bad_certificate: None,
             began_at: now,
-            time_least: TRY_TIME_LEAST,
+            attempt_time_min: ATTEMPT_TIME_MIN,
         }
     }
 
     fn key_to_send(&self) -> Option<&str> {
-        self.key.as_deref().filter(|_| !self.is_key_dropped)
+        if self.is_key_dropped { None } else { self.key.as_deref() }
     }
 
-    /// Whether the next try goes without a key, because the cluster cannot remember one more.
-    fn drops_key(&mut self, trouble: &Trouble) -> bool {
-        let is_full = trouble.failure.code() == Some(ProblemCode::IdempotencyTableFull);
-        is_full && !std::mem::replace(&mut self.is_key_dropped, true)
+    /// Drops the key, once, if the cluster's key table is full. Returns true if the caller should retry now.
+    fn drop_key_if_table_full(&mut self, retryable: &RetryableFailure) -> bool {
+        let is_full = retryable.failure.code() == Some(ProblemCode::IdempotencyTableFull);
+        if !is_full || self.is_key_dropped {
+            return false;
+        }
+
+        self.is_key_dropped = true;
+        true
     }
 
-    /// How long the try that begins now may take.
-    fn next_limit(&mut self) -> Duration {
-        self.made += 1;
+    /// Counts a new attempt, and returns its timeout.
+    fn begin_attempt(&mut self) -> Duration {
+        self.attempts += 1;
         self.began_at = self.client.now();
         self.try_timeout.min(self.remaining())
     }
@@ -342,38 +366,41 @@ impl<'client> Tries<'client> {
         self.ends_at.saturating_duration_since(self.client.now())
     }
 
-    /// The pause before the next try, or the end of the call.
-    fn pause_after(&mut self, trouble: Trouble, random: u64) -> Result<Duration, ClientError> {
-        self.may_be_done |= trouble.may_be_done;
-        self.failed_servers += usize::from(trouble.server_failed);
-        if trouble.failure.code() == Some(ProblemCode::NoLeader) {
+    /// Records a failed attempt. Returns the pause before the next one, or the final error if time is up.
+    fn pause_after(&mut self, retryable: RetryableFailure, random: u64) -> Result<Duration, ClientError> {
+        self.may_have_executed |= retryable.may_have_executed;
+        self.failed_servers += usize::from(retryable.server_failed);
+        if retryable.failure.code() == Some(ProblemCode::NoLeader) {
             // Servers wait for a leader before they send this refusal. A shorter attempt would time out, and
             // leave the outcome unknown for a write that no server accepted.
             let waited = self.client.now().saturating_duration_since(self.began_at);
-            self.time_least = self.time_least.max(waited + TRY_TIME_LEAST);
+            self.attempt_time_min = self.attempt_time_min.max(waited + ATTEMPT_TIME_MIN);
         }
-        let others_left = self.failed_servers < self.client.servers().count();
-        if trouble.failure.code().is_some() {
-            self.named = Some(trouble.failure.clone());
-        } else if trouble.failure.is_about_certificate() {
-            self.bad_certificate = Some(trouble.failure.clone());
+
+        let has_untried_servers = self.failed_servers < self.client.servers().count();
+        if retryable.failure.code().is_some() {
+            self.last_problem = Some(retryable.failure.clone());
+        } else if retryable.failure.is_about_certificate() {
+            self.bad_certificate = Some(retryable.failure.clone());
         }
-        let pause = if trouble.server_failed && others_left {
+
+        let pause = if retryable.server_failed && has_untried_servers {
             Duration::ZERO
         } else {
-            self.backoff.pause(random, trouble.retry_after)
+            self.backoff.pause(random, retryable.retry_after)
         };
-        let enough_time = pause + self.time_least < self.remaining();
-        if enough_time { Ok(pause) } else { Err(self.given_up(trouble.failure)) }
+
+        let enough_time = pause + self.attempt_time_min < self.remaining();
+        if enough_time { Ok(pause) } else { Err(self.final_error(retryable.failure)) }
     }
 
-    /// A problem that a server named, or else a bad certificate, says more than a server that is down or a
-    /// try that the deadline cut short.
-    fn given_up(&mut self, last: Failure) -> ClientError {
-        let tries = self.made;
-        let last = self.named.take().or(self.bad_certificate.take()).unwrap_or(last);
+    /// The error of a call that has run out of time. Prefers a server's problem document, and then a bad
+    /// certificate, because they say more than a failed connection or a timeout.
+    fn final_error(&mut self, last: Failure) -> ClientError {
+        let tries = self.attempts;
+        let last = self.last_problem.take().or(self.bad_certificate.take()).unwrap_or(last);
         match self.key.take() {
-            Some(key) if self.may_be_done => ClientError::OutcomeUnknown { key, tries, last },
+            Some(key) if self.may_have_executed => ClientError::OutcomeUnknown { key, tries, last },
             _ => ClientError::Unavailable { tries, last },
         }
     }
@@ -389,13 +416,17 @@ mod tests {
         let options = ClientOptions::new(["http://a:1"]).with_deadline(Duration::from_secs(3_600));
         let client = Client::new(options, ClientDeps::new(Instant::now, || 0)).unwrap();
         let mut tries =
-            Tries::new(&client, &Request::new(Method::Get, Target::new(&["jobs"]).unwrap()), None);
-        let trouble =
-            |failure| Trouble { failure, retry_after: None, may_be_done: false, server_failed: true };
+            RetryState::new(&client, &Request::new(Method::Get, Target::new(&["jobs"]).unwrap()), None);
+        let retryable = |failure| RetryableFailure {
+            failure,
+            retry_after: None,
+            may_have_executed: false,
+            server_failed: true,
+        };
         let problem = "invalid peer certificate: UnknownIssuer".to_owned();
-        tries.pause_after(trouble(Failure::Connect { server: "a".to_owned(), problem }), 0).unwrap();
+        tries.pause_after(retryable(Failure::Connect { server: "a".to_owned(), problem }), 0).unwrap();
         tries.ends_at = client.now();
-        let error = tries.pause_after(trouble(Failure::Timeout { server: "b".to_owned() }), 0).unwrap_err();
+        let error = tries.pause_after(retryable(Failure::Timeout { server: "b".to_owned() }), 0).unwrap_err();
         assert!(error.cause().contains("UnknownIssuer"), "{error:?}");
     }
 }

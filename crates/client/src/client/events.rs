@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 
-use super::attempt::{Streaming, Trouble, Verdict};
+use super::attempt::{AttemptOutcome, RetryableFailure, Streaming};
 use super::backoff::Backoff;
 use super::call::Client;
 use super::error::{ClientError, Failure};
@@ -131,16 +131,18 @@ impl EventStream {
                 tries += 1;
                 match self.open(&request).await {
                     Ok(()) => return Ok(()),
-                    Err(Verdict::Again(trouble)) => last = Some(trouble.failure),
-                    Err(Verdict::Refused { problem, .. })
+                    Err(AttemptOutcome::Retry(retryable)) => last = Some(retryable.failure),
+                    Err(AttemptOutcome::Refused { problem, .. })
                         if problem.code == ProblemCode::RevisionCompacted =>
                     {
                         compacted = Some(problem);
                     }
-                    Err(Verdict::Refused { problem, .. }) => return Err(ClientError::Refused(problem)),
-                    Err(Verdict::Unreadable(failure)) => return Err(ClientError::Unreadable(failure)),
-                    Err(Verdict::Answered { status, .. }) => return Err(self.no_stream(status)),
-                    Err(Verdict::Elsewhere { .. }) => return Err(self.no_stream(307)),
+                    Err(AttemptOutcome::Refused { problem, .. }) => {
+                        return Err(ClientError::Refused(problem));
+                    }
+                    Err(AttemptOutcome::Unreadable(failure)) => return Err(ClientError::Unreadable(failure)),
+                    Err(AttemptOutcome::Answered { status, .. }) => return Err(self.no_stream(status)),
+                    Err(AttemptOutcome::Redirect { .. }) => return Err(self.no_stream(307)),
                 }
                 self.move_on();
             }
@@ -157,7 +159,7 @@ impl EventStream {
         }
     }
 
-    async fn open(&mut self, request: &Request) -> Result<(), Verdict> {
+    async fn open(&mut self, request: &Request) -> Result<(), AttemptOutcome> {
         let (server, limit) = (self.address(), self.client.options().try_timeout);
         let body =
             self.client.transport().open_stream(&server, request, EVENT_STREAM_MEDIA_TYPE, limit).await?;
@@ -170,7 +172,12 @@ impl EventStream {
             Ok(Item::Event(_)) => connection.foreign("the stream does not say where it starts"),
             Err(failure) => failure,
         };
-        Err(Verdict::Again(Trouble { failure, retry_after: None, may_be_done: false, server_failed: true }))
+        Err(AttemptOutcome::Retry(RetryableFailure {
+            failure,
+            retry_after: None,
+            may_have_executed: false,
+            server_failed: true,
+        }))
     }
 
     fn address(&self) -> String {

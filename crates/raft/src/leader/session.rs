@@ -16,8 +16,8 @@ use super::state_clock::StateClock;
 use crate::clock::Clock;
 use crate::domain::SessionNumber;
 
-/// The longest silence between two looks at the clock. Beyond it the process was stopped or starved, what
-/// happened meanwhile is not known, and the session ends.
+/// The longest allowed gap between two clock readings. A longer gap means that the process was paused or
+/// starved of CPU. The leader may have missed events, so the session ends.
 pub(crate) const GAP_MAX: Duration = Duration::from_secs(2);
 
 /// One leadership session.
@@ -38,7 +38,7 @@ pub struct Session {
 }
 
 impl Session {
-    /// Where work failed to start in this session.
+    /// Locks the blocklist of TaskManagers on which work failed to start in this session.
     pub(crate) fn start_failures(&self) -> MutexGuard<'_, StartFailures> {
         self.start_failures.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -78,13 +78,14 @@ impl Watchdog {
         Self { clock, last }
     }
 
-    /// Looks at the clock.
+    /// Reads the clock.
     ///
     /// # Errors
-    /// The time since the last look, if it is too long.
+    /// The time since the previous reading, if it exceeds [`GAP_MAX`].
     pub(crate) fn look(&self) -> Result<Instant, Duration> {
         let now = self.clock.now();
         let last = std::mem::replace(&mut *self.last.lock().unwrap_or_else(PoisonError::into_inner), now);
+
         let gap = now.saturating_duration_since(last);
         if gap > GAP_MAX { Err(gap) } else { Ok(now) }
     }

@@ -24,6 +24,7 @@ impl State {
     pub(super) fn begin_session(&mut self, start: &SessionStart, level: FeatureLevel) -> Applied {
         let mut hasher = ValueHasher::default();
         hasher.write(&(self.chain, "begin", start));
+
         let revision = self.revision.next();
         let mut events = Vec::new();
         let result = if self.cluster.is_some_and(|cluster| cluster != start.cluster) {
@@ -37,12 +38,15 @@ impl State {
                 self.level_2.feature_level = level;
                 events.push(Event::FeatureLevelRaised { level });
             }
+
+            // From here on, `apply` rejects the rounds of every earlier session.
             self.cluster = Some(start.cluster);
             self.session = SessionNumber(revision.0);
             self.session_node = start.node_id;
             events.push(Event::SessionBegan { session: self.session, node_id: start.node_id });
             Ok(Reply::Done)
         };
+
         let outcome = Outcome { result: Arc::new(result), revision, replayed: false };
         hasher.write(&outcome);
         self.end_round(RoundInProgress {
@@ -59,27 +63,34 @@ impl State {
 impl Transaction<'_> {
     pub(super) fn raise_feature_level(&mut self, level: FeatureLevel) -> Result<Reply, Rejection> {
         if is_supported_raise(self.state.feature_level(), level) {
-            let gets_people = self.state.feature_level() < FeatureLevel::FIVE && level >= FeatureLevel::FIVE;
+            let reaches_level_5 =
+                self.state.feature_level() < FeatureLevel::FIVE && level >= FeatureLevel::FIVE;
             self.state.level_2.feature_level = level;
-            if gets_people {
+            if reaches_level_5 {
                 self.create_people();
             }
+
             let now = self.state.now;
-            self.state.queues.values_mut().for_each(|queue| queue.meter.advance(&queue.used, now));
+            for queue in self.state.queues.values_mut() {
+                queue.meter.advance(&queue.used, now);
+            }
             self.open_accounts();
             self.events.push(Event::FeatureLevelRaised { level });
         }
         Ok(Reply::Done)
     }
 
+    /// Issues a node id. A repeated request gets the same id.
     pub(super) fn mint_node_id(&mut self, peer_addr: &str, incarnation: Uuid) -> Result<Reply, Rejection> {
-        let asked_before =
+        let is_same_node =
             |node: &&MintedNode| node.incarnation == incarnation && node.peer_addr == peer_addr;
-        if let Some(node) = self.state.minted_nodes.iter().find(asked_before) {
+        if let Some(node) = self.state.minted_nodes.iter().find(is_same_node) {
             return Ok(Reply::NodeId(node.node_id));
         }
+
         check_length("peer_addr", peer_addr.len(), limits::ADDRESS_BYTES_MAX)?;
         check_room("node ids", self.state.minted_nodes.len(), limits::MINTED_NODES_MAX)?;
+
         let node_id =
             self.state.counters.node_id.checked_add(1).expect("a 64-bit counter is never exhausted");
         self.state.counters.node_id = node_id;
@@ -89,7 +100,8 @@ impl Transaction<'_> {
     }
 }
 
-/// A record that names a later level has a later version, and this release never applies it.
+/// Whether `level` is a raise that this release supports. A record with a newer level has a newer format
+/// version, so this release never applies it.
 fn is_supported_raise(current: FeatureLevel, level: FeatureLevel) -> bool {
     current < level && level <= FeatureLevel::NEWEST
 }

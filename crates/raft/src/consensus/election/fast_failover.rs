@@ -22,19 +22,20 @@ use crate::consensus::types::{Metrics, Raft, Vote};
 use crate::logging;
 
 /// Interval between probes of the leader's port, and between pre-votes.
-const ASK_EVERY: Duration = Duration::from_millis(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Watches over the leader until openraft ends.
+/// Starts an election whenever the leader's streams close. Runs until openraft stops.
 pub async fn run(raft: Raft, peer_streams: PeerStreams, peers: Peers) {
     let mut losses = peer_streams.losses();
     loop {
         match losses.recv().await {
-            Ok(lost) => {
-                let Some(vote) = orphaned(&raft, lost).await else { continue };
+            Ok(leader_id) => {
+                let Some(vote) = vote_if_following(&raft, leader_id).await else { continue };
                 let term = vote.leader_id.term;
-                logging::info!(leader = lost, term, "the streams from the leader have ended");
-                end_lease(&raft, &peers, lost, vote).await;
-                stand_for(&raft, &peer_streams, &peers, lost, vote).await;
+                logging::info!(leader = leader_id, term, "the streams from the leader have ended");
+
+                expire_lease_if_dead(&raft, &peers, leader_id, vote).await;
+                campaign(&raft, &peer_streams, &peers, leader_id, vote).await;
             }
             Err(RecvError::Lagged(_)) => {}
             Err(RecvError::Closed) => return,
@@ -42,58 +43,65 @@ pub async fn run(raft: Raft, peer_streams: PeerStreams, peers: Peers) {
     }
 }
 
-/// Ends the lease of the leader `lost` here once its process is known to have ended. Where that can not be
-/// seen, it ends by itself.
-async fn end_lease(raft: &Raft, peers: &Peers, lost: u64, vote: Vote) {
-    let address = raft.metrics().borrow_watched().membership_config.membership().get_node(&lost).cloned();
+/// Expires the leader's lease on this node as soon as its address refuses connections. If the host does not
+/// answer at all, the lease runs out normally.
+async fn expire_lease_if_dead(raft: &Raft, peers: &Peers, leader_id: u64, vote: Vote) {
+    let address =
+        raft.metrics().borrow_watched().membership_config.membership().get_node(&leader_id).cloned();
     let Some(address) = address else { return };
-    let leader = Target { node_id: lost, address };
+    let leader = Target { node_id: leader_id, address };
+
     let lost_at = Instant::now();
-    let over_at = lost_at + peers.timing().lease();
-    while Instant::now() < over_at {
-        if timeout_at(over_at, peers.has_ended(&leader, lost_at)).await == Ok(true) {
+    let lease_ends_at = lost_at + peers.timing().lease();
+    while Instant::now() < lease_ends_at {
+        if timeout_at(lease_ends_at, peers.has_ended(&leader, lost_at)).await == Ok(true) {
             logging::info!(
-                leader = lost,
+                leader = leader_id,
                 "the leader's address refuses connections; its lease is treated as expired"
             );
             // openraft ends a lease on a leadership transfer, so simulate one. The election picks the
             // successor.
-            let _ = raft.handle_transfer_leader(TransferLeaderRequest::new(vote, lost, None)).await;
+            let _ = raft.handle_transfer_leader(TransferLeaderRequest::new(vote, leader_id, None)).await;
             return;
         }
-        sleep(ASK_EVERY).await;
-        if orphaned(raft, lost).await != Some(vote) {
+
+        sleep(RETRY_INTERVAL).await;
+        if vote_if_following(raft, leader_id).await != Some(vote) {
             return;
         }
     }
 }
 
-/// Requests pre-votes to succeed the leader `lost`.
-async fn stand_for(raft: &Raft, peer_streams: &PeerStreams, peers: &Peers, lost: u64, vote: Vote) {
+/// Requests pre-votes to succeed the leader.
+async fn campaign(raft: &Raft, peer_streams: &PeerStreams, peers: &Peers, leader_id: u64, vote: Vote) {
     let lease = peers.timing().lease();
-    let distance = lease / 10 * rank(raft, lost);
-    let give_up = Instant::now() + lease * 4;
-    sleep(distance).await;
-    while Instant::now() < give_up && !peer_streams.has(lost) && orphaned(raft, lost).await == Some(vote) {
+    let stagger = lease / 10 * rank(raft, leader_id);
+    let deadline = Instant::now() + lease * 4;
+
+    sleep(stagger).await;
+    while Instant::now() < deadline
+        && !peer_streams.has(leader_id)
+        && vote_if_following(raft, leader_id).await == Some(vote)
+    {
         if raft.trigger().elect(true).await.is_err() {
             return;
         }
-        sleep(ASK_EVERY + distance).await;
+        sleep(RETRY_INTERVAL + stagger).await;
     }
 }
 
-/// The vote of leader `lost`, if this node is its follower. Reads openraft's state, because the metrics are
-/// stale while a vote is being persisted. Using them would start another term before that vote is counted.
-async fn orphaned(raft: &Raft, lost: u64) -> Option<Vote> {
+/// The leader's vote, if this node still follows it. Reads openraft's state, because the metrics are stale
+/// while a vote is being persisted. Using them would start another term before that vote is counted.
+async fn vote_if_following(raft: &Raft, leader_id: u64) -> Option<Vote> {
     let (role, vote) = engine_state::look(raft, |state| (state.server_state, *state.vote_ref())).await?;
-    let follows = role == ServerState::Follower && vote.committed && vote.leader_id.voted_for == lost;
-    follows.then_some(vote)
+    let follows = role == ServerState::Follower && vote.committed && vote.leader_id.voted_for == leader_id;
+    if follows { Some(vote) } else { None }
 }
 
-/// The number of voters with a lower id, excluding `lost`.
-fn rank(raft: &Raft, lost: u64) -> u32 {
+/// The number of voters with a lower id than this node, excluding the lost leader.
+fn rank(raft: &Raft, leader_id: u64) -> u32 {
     let metrics: Metrics = raft.metrics().borrow_watched().clone();
     let membership = metrics.membership_config.membership();
-    let before = membership.voter_ids().filter(|voter| *voter != lost && *voter < metrics.id).count();
-    u32::try_from(before).unwrap_or(u32::MAX)
+    let lower_ids = membership.voter_ids().filter(|voter| *voter != leader_id && *voter < metrics.id).count();
+    u32::try_from(lower_ids).unwrap_or(u32::MAX)
 }

@@ -20,7 +20,7 @@ use crate::domain::{
 use crate::leader::context::Shared;
 use crate::leader::intent::SubmitError;
 use crate::leader::internal_queue::InternalQueue;
-use crate::leader::liveness::failure_detector::Attention;
+use crate::leader::liveness::failure_detector::PauseGuard;
 use crate::leader::liveness::leases::{Leases, Renewal};
 use crate::leader::session::Session;
 use crate::logging;
@@ -45,7 +45,7 @@ pub(super) enum Step {
     /// The candidate would win or widen its lease, which takes a command.
     Propose,
     /// The expiry of the candidate's own lease is in flight.
-    AwaitVerdict,
+    AwaitExpiry,
     /// Another process has the lease.
     Lost(Standing),
     /// A later session has begun, and a renewal here would not reach its deadlines.
@@ -58,7 +58,7 @@ pub(crate) struct ElectionLeases {
     replica: Replica,
     session: SessionNumber,
     table: Mutex<Leases<ElectionName>>,
-    /// Notified when a lease has changed or a verdict has failed.
+    /// Notified when a lease has changed or an expiry has failed.
     pub(super) changed: Notify,
 }
 
@@ -136,7 +136,7 @@ impl ElectionLeases {
                 let length = Duration::from_millis(held.lease_ms);
                 match table.renew(name, Epoch(election.term.0), now, length) {
                     Renewal::Renewed => Step::Renewed(standing),
-                    Renewal::Judged => Step::AwaitVerdict,
+                    Renewal::Expiring => Step::AwaitExpiry,
                 }
             }
             _ if election.is_open_to(candidacy) => Step::Propose,
@@ -149,17 +149,17 @@ impl ElectionLeases {
 /// once.
 pub(crate) async fn expire(shared: Arc<Shared>, session: Arc<Session>, internal_queue: InternalQueue) {
     let (clock, interval) = (&shared.deps.clock, shared.options.lease_check_interval);
-    let mut attention = Attention::new(interval, clock.now());
+    let mut pause_guard = PauseGuard::new(interval, clock.now());
     let mut pause = interval;
     while session.end.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
         let now = clock.now();
         pause = interval;
-        if !attention.is_undivided(now) {
+        if !pause_guard.allows_expiry(now) {
             continue;
         }
         let mut table = session.elections.table();
-        while let Some((name, term)) = table.judge_next(now) {
-            tokio::spawn(submit_verdict(session.clone(), internal_queue.clone(), name, term).boxed());
+        while let Some((name, term)) = table.begin_next_expiry(now) {
+            tokio::spawn(submit_expiry(session.clone(), internal_queue.clone(), name, term).boxed());
         }
         if let Some(due) = table.next_due() {
             pause = interval.min(due.saturating_duration_since(now));
@@ -167,7 +167,7 @@ pub(crate) async fn expire(shared: Arc<Shared>, session: Arc<Session>, internal_
     }
 }
 
-async fn submit_verdict(
+async fn submit_expiry(
     session: Arc<Session>,
     internal_queue: InternalQueue,
     name: ElectionName,
@@ -179,11 +179,11 @@ async fn submit_verdict(
         Ok(outcome) if outcome.result.is_ok() => {
             logging::info!(election = %name, %term, "the election's lease ran out");
         }
-        // The verdict may still be committed, so the lease must not be renewed. The session is over in this
+        // The expiry may still be committed, so the lease must not be renewed. The session is over in this
         // case.
         Err(SubmitError::OutcomeUnknown) => {}
         _ => {
-            session.elections.table().acquit(&name, term);
+            session.elections.table().cancel_expiry(&name, term);
             session.elections.changed.notify_waiters();
         }
     }

@@ -47,7 +47,7 @@ impl Leader {
                     has_proposed = true;
                     continue;
                 }
-                Step::Propose | Step::Lost(_) | Step::AwaitVerdict => {}
+                Step::Propose | Step::Lost(_) | Step::AwaitExpiry => {}
             }
             tokio::select! {
                 biased;

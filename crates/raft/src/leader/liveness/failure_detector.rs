@@ -18,27 +18,27 @@ use crate::domain::{Command, Epoch, JobId, Settings, TaskManagerId};
 use crate::leader::alarms::Alarm;
 use crate::leader::context::Shared;
 use crate::leader::internal_queue::InternalQueue;
-use crate::leader::liveness::{self, Held};
+use crate::leader::liveness::{self, LeaseTables};
 use crate::leader::session::{Session, Watchdog};
 use crate::logging;
 
-/// Fewer silent TaskManagers than this are never taken for a mass loss.
+/// The minimum number of silent TaskManagers for a mass loss.
 const MASS_LOSS_MIN: usize = 3;
-/// A refused agent tries again within 10 s.
+/// How long a refused registration counts as a waiting replacement. A refused agent retries within 10 s.
 const REPLACEMENT_COUNTS_FOR: Duration = Duration::from_secs(15);
 
 /// A gap of more than this many intervals between checks means that the process was paused. Messages sent
 /// during the pause are read within as many checks.
-const LATE_LOOKS: u32 = 3;
+const PAUSE_CHECKS: u32 = 3;
 
 /// The holder and epoch of an expired lease.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum Expiry {
     TaskManager(TaskManagerId, Epoch),
     Job(JobId, Epoch),
 }
 
-impl Verdict {
+impl Expiry {
     fn command(&self) -> Command {
         match self {
             Self::TaskManager(id, epoch) => Command::ExpireTaskManager { id: id.clone(), epoch: *epoch },
@@ -46,10 +46,10 @@ impl Verdict {
         }
     }
 
-    fn acquit(&self, session: &Session) {
+    fn cancel(&self, session: &Session) {
         match self {
-            Self::TaskManager(id, epoch) => session.leases.acquit_task_manager(id, *epoch),
-            Self::Job(id, epoch) => session.leases.acquit_job(id, *epoch),
+            Self::TaskManager(id, epoch) => session.leases.cancel_task_manager_expiry(id, *epoch),
+            Self::Job(id, epoch) => session.leases.cancel_job_expiry(id, *epoch),
         }
     }
 }
@@ -59,95 +59,109 @@ impl Verdict {
 pub(crate) struct FailureDetector {
     task_managers: RateLimit,
     jobs: RateLimit,
-    /// Whether too many were silent at the last look.
+    /// Whether the last check found a mass loss.
     is_alarmed: bool,
 }
 
 impl FailureDetector {
     /// Returns the holders that are lost at `now`, and marks them in `held`. Returns an alarm if too many are
     /// silent.
-    pub(crate) fn judge(
+    pub(crate) fn check(
         &mut self,
-        held: &mut Held,
+        held: &mut LeaseTables,
         settings: &Settings,
         now: Instant,
-    ) -> (Vec<Verdict>, Option<Alarm>) {
+    ) -> (Vec<Expiry>, Option<Alarm>) {
         held.note_timeout(liveness::timeout(settings), now);
-        let mut verdicts = Vec::new();
         held.replaced.retain(|_, tried| now < *tried + REPLACEMENT_COUNTS_FOR);
+
         let alarm = mass_loss(held, settings, now);
-        let rate = settings.expiries_per_second_max;
         let was_alarmed = std::mem::replace(&mut self.is_alarmed, alarm.is_some());
         if alarm.is_some() {
-            return (verdicts, alarm);
+            return (Vec::new(), alarm);
         }
+
+        let rate = settings.expiries_per_second_max;
+        let mut expiries = Vec::new();
         while held.task_managers.is_any_due(now) && self.task_managers.admits(now, rate) {
-            let judged = held.task_managers.judge_next(now);
-            verdicts.extend(judged.map(|(id, epoch)| Verdict::TaskManager(id, epoch)));
+            if let Some((id, epoch)) = held.task_managers.begin_next_expiry(now) {
+                expiries.push(Expiry::TaskManager(id, epoch));
+            }
         }
-        // The job masters were behind the same network, and what a job held is gone for good when it ends.
+
+        // No job expires right after a mass loss. Its master may have been cut off too, and an expired job
+        // loses its slots for good.
         while !was_alarmed && held.jobs.is_any_due(now) && self.jobs.admits(now, rate) {
-            verdicts.extend(held.jobs.judge_next(now).map(|(id, epoch)| Verdict::Job(id, epoch)));
+            if let Some((id, epoch)) = held.jobs.begin_next_expiry(now) {
+                expiries.push(Expiry::Job(id, epoch));
+            }
         }
-        (verdicts, alarm)
+        (expiries, alarm)
     }
 }
 
-/// TaskManagers that fall silent together become due over one interval. So once the first is due, all that
-/// have missed a heartbeat count. One that reports in time has more than two intervals left.
-fn mass_loss(held: &Held, settings: &Settings, now: Instant) -> Option<Alarm> {
+/// Returns an alarm if too many TaskManagers are silent.
+///
+/// TaskManagers that fall silent together become due over one heartbeat interval. So once the first is due,
+/// all that have missed a heartbeat count. A healthy TaskManager has more than two intervals left.
+fn mass_loss(held: &LeaseTables, settings: &Settings, now: Instant) -> Option<Alarm> {
     if !held.task_managers.is_any_due(now) {
         return None;
     }
+
     let within = Duration::from_millis(settings.heartbeat_interval_ms * 3 / 2);
-    // A replacement reaches the leader, and can only register after the expiry.
+    // A waiting replacement does not count as silent: it reaches the leader, and needs the expiry to
+    // register.
     let replaced = held.replaced.keys().filter_map(|id| held.task_managers.get(id));
     let replaced = replaced.filter(|lease| lease.due <= now + within).count();
-    let (silent, task_managers) =
-        (held.task_managers.due_until(now + within) - replaced, held.task_managers.len());
+    let silent = held.task_managers.due_until(now + within) - replaced;
+    let task_managers = held.task_managers.len();
+
     let share_max = settings.mass_loss_share_percent as usize;
-    let is_mass = silent >= MASS_LOSS_MIN && silent * 100 > task_managers * share_max;
-    is_mass.then_some(Alarm::MassLoss { silent, task_managers })
+    let is_mass_loss = silent >= MASS_LOSS_MIN && silent * 100 > task_managers * share_max;
+    if is_mass_loss { Some(Alarm::MassLoss { silent, task_managers }) } else { None }
 }
 
-/// Detects recent pauses of this process.
+/// Holds back expiries after a pause of this process.
 #[derive(Debug)]
-pub(crate) struct Attention {
+pub(crate) struct PauseGuard {
     /// The time between two checks.
     interval: Duration,
     last: Instant,
     /// Checks that must still run on time before a lease may expire.
-    looks_missing: u32,
+    checks_left: u32,
 }
 
-impl Attention {
+impl PauseGuard {
     pub(crate) fn new(interval: Duration, now: Instant) -> Self {
-        Self { interval, last: now, looks_missing: 0 }
+        Self { interval, last: now, checks_left: 0 }
     }
 
     /// Records a check at `now`. Returns true if no pause can have left a heartbeat unread.
-    pub(crate) fn is_undivided(&mut self, now: Instant) -> bool {
+    pub(crate) fn allows_expiry(&mut self, now: Instant) -> bool {
         let since = now.saturating_duration_since(std::mem::replace(&mut self.last, now));
-        let is_late = since > self.interval * LATE_LOOKS;
-        self.looks_missing = if is_late { LATE_LOOKS } else { self.looks_missing.saturating_sub(1) };
-        self.looks_missing == 0
+        let is_late = since > self.interval * PAUSE_CHECKS;
+        self.checks_left = if is_late { PAUSE_CHECKS } else { self.checks_left.saturating_sub(1) };
+        self.checks_left == 0
     }
 }
 
 /// Runs the failure detector until the session ends.
 pub async fn run(shared: Arc<Shared>, session: Arc<Session>, internal_queue: InternalQueue) {
-    let mut judge = FailureDetector::default();
-    let mut marking: Option<tokio::task::JoinHandle<()>> = None;
+    let mut detector = FailureDetector::default();
+    let mut suspect_submission: Option<tokio::task::JoinHandle<()>> = None;
     let watchdog = Watchdog::new(shared.deps.clock.clone());
     let interval = shared.options.lease_check_interval;
-    let mut attention = Attention::new(interval, shared.deps.clock.now());
+    let mut pause_guard = PauseGuard::new(interval, shared.deps.clock.now());
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
     loop {
         tokio::select! {
             () = session.end.cancelled() => break,
             _ = ticks.tick() => {}
         }
+
         // Read before the clock, so that these settings were in force by that time.
         let settings = shared.deps.replica.read().settings().clone();
         let now = match watchdog.look() {
@@ -161,40 +175,52 @@ pub async fn run(shared: Arc<Shared>, session: Arc<Session>, internal_queue: Int
                 break;
             }
         };
-        if !attention.is_undivided(now) {
+        if !pause_guard.allows_expiry(now) {
             continue;
         }
-        if marking.as_ref().is_none_or(tokio::task::JoinHandle::is_finished) {
-            marking = internal_queue.spawn_all(session.leases.new_suspects(now));
+
+        if suspect_submission.as_ref().is_none_or(tokio::task::JoinHandle::is_finished) {
+            suspect_submission = internal_queue.spawn_all(session.leases.new_suspects(now));
         }
-        let was_alarmed = judge.is_alarmed;
-        let (verdicts, alarm) = judge.judge(&mut session.leases.held(), &settings, now);
+
+        let was_alarmed = detector.is_alarmed;
+        let (expiries, alarm) = detector.check(&mut session.leases.held(), &settings, now);
         if was_alarmed && alarm.is_none() {
             session.leases.renew_jobs(now);
         }
+
         let metrics = &shared.deps.metrics.leases;
         shared.alarms.set(alarm, metrics);
         metrics.tracked.set(i64::try_from(session.leases.held().task_managers.len()).unwrap_or(i64::MAX));
-        for verdict in verdicts {
-            tokio::spawn(submit(shared.clone(), session.clone(), internal_queue.clone(), verdict).boxed());
+
+        for expiry in expiries {
+            tokio::spawn(submit(shared.clone(), session.clone(), internal_queue.clone(), expiry).boxed());
         }
     }
+
     shared.alarms.set(None, &shared.deps.metrics.leases);
     shared.deps.metrics.leases.tracked.set(0);
 }
 
-async fn submit(shared: Arc<Shared>, session: Arc<Session>, internal_queue: InternalQueue, verdict: Verdict) {
+/// Submits an expiry, and restores the lease if the expiry does not take effect.
+async fn submit(shared: Arc<Shared>, session: Arc<Session>, internal_queue: InternalQueue, expiry: Expiry) {
     let metrics = &shared.deps.metrics.leases;
-    match (internal_queue.submit(verdict.command()).await.map(|outcome| outcome.result.is_ok()), &verdict) {
-        (Ok(true), Verdict::TaskManager(id, epoch)) => {
+    let took_effect =
+        internal_queue.submit(expiry.command()).await.is_ok_and(|outcome| outcome.result.is_ok());
+    if !took_effect {
+        expiry.cancel(&session);
+        return;
+    }
+
+    match &expiry {
+        Expiry::TaskManager(id, epoch) => {
             metrics.task_managers_expired.inc();
             logging::warn!(task_manager = %id, %epoch, "the TaskManager is lost: its lease ran out");
         }
-        (Ok(true), Verdict::Job(id, _)) => {
+        Expiry::Job(id, _) => {
             metrics.jobs_expired.inc();
             logging::warn!(job = %id, "the job has ended: its lease ran out");
         }
-        _ => verdict.acquit(&session),
     }
 }
 
@@ -202,8 +228,8 @@ async fn submit(shared: Arc<Shared>, session: Arc<Session>, internal_queue: Inte
 mod tests {
     use super::*;
 
-    fn held(task_managers: usize, due: Instant) -> Held {
-        let mut held = Held::new(liveness::timeout(&Settings::default()));
+    fn held(task_managers: usize, due: Instant) -> LeaseTables {
+        let mut held = LeaseTables::new(liveness::timeout(&Settings::default()));
         for number in 0..task_managers {
             held.task_managers.start(&TaskManagerId::new(&format!("tm-{number}")).unwrap(), Epoch(1), due);
         }
@@ -222,8 +248,9 @@ mod tests {
     fn task_managers_whose_replacements_wait_are_no_mass_loss() {
         let now = Instant::now();
         let mut held = held(3, now);
-        let judge =
-            |held: &mut Held| FailureDetector::default().judge(held, &Settings::default(), now).0.len();
+        let judge = |held: &mut LeaseTables| {
+            FailureDetector::default().check(held, &Settings::default(), now).0.len()
+        };
         assert_eq!(judge(&mut held), 0);
         held.replaced.insert(TaskManagerId::new("tm-0").unwrap(), now);
         assert_eq!(judge(&mut held), 3);
@@ -232,33 +259,33 @@ mod tests {
     #[test]
     fn no_more_than_the_rate_are_judged_in_one_second() {
         let now = Instant::now();
-        let (mut judge, mut held) = (FailureDetector::default(), held(25, now));
+        let (mut detector, mut held) = (FailureDetector::default(), held(25, now));
         let settings = settings(100, 10);
-        let mut count = |ms| judge.judge(&mut held, &settings, later(now, ms)).0.len();
+        let mut count = |ms| detector.check(&mut held, &settings, later(now, ms)).0.len();
         assert_eq!([count(0), count(500), count(1_000), count(1_500), count(2_000)], [10, 0, 10, 0, 5]);
     }
 
     #[test]
     fn nobody_is_judged_while_too_many_are_silent() {
         let now = Instant::now();
-        let (mut judge, mut held) = (FailureDetector::default(), held(10, later(now, 60_000)));
+        let (mut detector, mut held) = (FailureDetector::default(), held(10, later(now, 60_000)));
         for number in 0..4 {
             let id = TaskManagerId::new(&format!("silent-{number}")).unwrap();
             held.task_managers.start(&id, Epoch(1), later(now, number * 400));
         }
         // Only one is due, but three more have missed a heartbeat.
-        let (verdicts, alarm) = judge.judge(&mut held, &settings(25, 10), now);
-        assert_eq!(verdicts, []);
+        let (expiries, alarm) = detector.check(&mut held, &settings(25, 10), now);
+        assert_eq!(expiries, []);
         assert_eq!(alarm, Some(Alarm::MassLoss { silent: 4, task_managers: 14 }));
-        let (verdicts, alarm) = judge.judge(&mut held, &settings(30, 10), now);
-        assert_eq!((verdicts.len(), alarm), (1, None));
+        let (expiries, alarm) = detector.check(&mut held, &settings(30, 10), now);
+        assert_eq!((expiries.len(), alarm), (1, None));
     }
 
     #[test]
     fn after_the_process_stood_still_nobody_is_judged_before_it_has_listened_again() {
         let now = Instant::now();
-        let mut attention = Attention::new(Duration::from_millis(100), now);
-        let mut look = |ms| attention.is_undivided(later(now, ms));
+        let mut pause_guard = PauseGuard::new(Duration::from_millis(100), now);
+        let mut look = |ms| pause_guard.allows_expiry(later(now, ms));
         assert_eq!([100, 200, 500].map(&mut look), [true; 3], "a little late is nothing");
         assert_eq!([1_900, 2_000, 2_100, 2_200].map(&mut look), [false, false, false, true]);
         assert_eq!(
@@ -270,16 +297,16 @@ mod tests {
     #[test]
     fn a_small_cluster_can_lose_a_few() {
         let now = Instant::now();
-        let (verdicts, alarm) = FailureDetector::default().judge(&mut held(2, now), &settings(30, 10), now);
-        assert_eq!((verdicts.len(), alarm), (2, None));
+        let (expiries, alarm) = FailureDetector::default().check(&mut held(2, now), &settings(30, 10), now);
+        assert_eq!((expiries.len(), alarm), (2, None));
     }
 
     #[test]
     fn a_timeout_that_is_raised_counts_from_then_on_for_everybody() {
         let now = Instant::now();
-        let (mut judge, mut held) = (FailureDetector::default(), held(1, later(now, 5_000)));
+        let (mut detector, mut held) = (FailureDetector::default(), held(1, later(now, 5_000)));
         let raised = Settings { heartbeat_timeout_ms: 60_000, ..settings(30, 10) };
-        let mut count = |settings: &Settings, ms| judge.judge(&mut held, settings, later(now, ms)).0.len();
+        let mut count = |settings: &Settings, ms| detector.check(&mut held, settings, later(now, ms)).0.len();
         assert_eq!(count(&settings(30, 10), 4_000), 0);
         assert_eq!([count(&raised, 5_000), count(&raised, 64_999), count(&raised, 65_000)], [0, 0, 1]);
     }
@@ -290,13 +317,13 @@ mod tests {
         let mut held = held(5, now);
         let job = JobId::new("job").unwrap();
         held.jobs.start(&job, Epoch(7), now);
-        let (verdicts, alarm) = FailureDetector::default().judge(&mut held, &settings(30, 10), now);
-        assert!(verdicts.is_empty() && alarm.is_some());
-        let mut judge = FailureDetector { is_alarmed: true, ..FailureDetector::default() };
-        let (verdicts, alarm) = judge.judge(&mut held, &settings(100, 10), now);
-        let is_job = |verdict: &Verdict| matches!(verdict, Verdict::Job(..));
-        assert!(!verdicts.iter().any(is_job) && alarm.is_none(), "first they get their leases anew");
-        let (verdicts, _) = judge.judge(&mut held, &settings(100, 10), now);
-        assert!(verdicts.contains(&Verdict::Job(job, Epoch(7))));
+        let (expiries, alarm) = FailureDetector::default().check(&mut held, &settings(30, 10), now);
+        assert!(expiries.is_empty() && alarm.is_some());
+        let mut detector = FailureDetector { is_alarmed: true, ..FailureDetector::default() };
+        let (expiries, alarm) = detector.check(&mut held, &settings(100, 10), now);
+        let is_job = |expiry: &Expiry| matches!(expiry, Expiry::Job(..));
+        assert!(!expiries.iter().any(is_job) && alarm.is_none(), "first they get their leases anew");
+        let (expiries, _) = detector.check(&mut held, &settings(100, 10), now);
+        assert!(expiries.contains(&Expiry::Job(job, Epoch(7))));
     }
 }

@@ -18,23 +18,23 @@ use crate::domain::Epoch;
 /// One lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Lease {
-    /// The registration that it stands for.
+    /// The epoch of the holder's registration.
     pub(crate) epoch: Epoch,
-    /// When it runs out.
+    /// When the lease runs out.
     pub(crate) due: Instant,
-    /// The last message in this session.
+    /// When the holder's last message of this session arrived.
     pub(crate) last_seen: Option<Instant>,
-    /// Whether the verdict is on its way to the log.
-    pub(crate) is_judged: bool,
+    /// Whether an expiry command for this lease is in flight.
+    pub(crate) is_expiring: bool,
 }
 
-/// What came of a renewal.
+/// The result of a renewal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Renewal {
-    /// The lease goes on.
+    /// The lease was extended.
     Renewed,
-    /// The verdict is on its way; whether it stands is not known yet.
-    Judged,
+    /// An expiry is in flight, so the caller must wait for its result.
+    Expiring,
 }
 
 /// The leases of one kind of holder.
@@ -42,16 +42,16 @@ pub(crate) enum Renewal {
 pub(crate) struct Leases<Holder> {
     /// Never iterated, so its order has no effect. A tree lookup would miss the CPU cache at each step.
     leases: HashMap<Holder, Lease>,
-    /// Leases that are not judged, by due time.
+    /// The leases without an expiry in flight, by due time.
     by_due: BTreeSet<(Instant, Holder)>,
     /// No lease expires before this time.
-    spared_until: Option<Instant>,
+    suspended_until: Option<Instant>,
     spans_epochs: bool,
 }
 
 impl<Holder: Ord + Hash + Clone> Leases<Holder> {
     pub(crate) fn new() -> Self {
-        Self { leases: HashMap::new(), by_due: BTreeSet::new(), spared_until: None, spans_epochs: false }
+        Self { leases: HashMap::new(), by_due: BTreeSet::new(), suspended_until: None, spans_epochs: false }
     }
 
     /// Leases that a new epoch never shortens. A TaskManager's new registration adopts work that still runs
@@ -76,9 +76,10 @@ impl<Holder: Ord + Hash + Clone> Leases<Holder> {
             Some(lease) if self.spans_epochs => due.max(lease.due),
             _ => due,
         };
+
         self.end(holder);
         self.by_due.insert((due, holder.clone()));
-        self.leases.insert(holder.clone(), Lease { epoch, due, last_seen: None, is_judged: false });
+        self.leases.insert(holder.clone(), Lease { epoch, due, last_seen: None, is_expiring: false });
     }
 
     /// Replaces all leases. For a large fleet this is several times as fast as one start after another.
@@ -87,14 +88,13 @@ impl<Holder: Ord + Hash + Clone> Leases<Holder> {
         Holder: 'a,
     {
         let holders: Vec<_> = holders.collect();
-        let lease = |epoch, due| Lease { epoch, due, last_seen: None, is_judged: false };
+        let lease = |epoch, due| Lease { epoch, due, last_seen: None, is_expiring: false };
         self.by_due = holders.iter().map(|&(holder, _, due)| (due, holder.clone())).collect();
         self.leases =
             holders.into_iter().map(|(holder, epoch, due)| (holder.clone(), lease(epoch, due))).collect();
     }
 
-    /// A message of `holder` under `epoch` arrived at `arrived` and is good for `timeout` from there. Starts
-    /// the lease if there is none of that epoch.
+    /// Extends the lease to at least `arrived + timeout`. Starts a lease if `holder` has none of `epoch`.
     pub(crate) fn renew(
         &mut self,
         holder: &Holder,
@@ -104,22 +104,23 @@ impl<Holder: Ord + Hash + Clone> Leases<Holder> {
     ) -> Renewal {
         self.start(holder, epoch, arrived + timeout);
         let lease = self.leases.get_mut(holder).expect("the lease was just started");
-        if lease.is_judged {
-            return Renewal::Judged;
+        if lease.is_expiring {
+            return Renewal::Expiring;
         }
+
         lease.last_seen = lease.last_seen.max(Some(arrived));
         let due = lease.due.max(arrived + timeout);
-        let before = std::mem::replace(&mut lease.due, due);
-        if before != due {
-            self.by_due.remove(&(before, holder.clone()));
+        let previous_due = std::mem::replace(&mut lease.due, due);
+        if previous_due != due {
+            self.by_due.remove(&(previous_due, holder.clone()));
             self.by_due.insert((due, holder.clone()));
         }
         Renewal::Renewed
     }
 
     /// Suspends all expiries until `until`.
-    pub(crate) fn spare_all(&mut self, until: Instant) {
-        self.spared_until = self.spared_until.max(Some(until));
+    pub(crate) fn suspend_expiries(&mut self, until: Instant) {
+        self.suspended_until = self.suspended_until.max(Some(until));
     }
 
     /// Forgets the lease of `holder`.
@@ -129,59 +130,64 @@ impl<Holder: Ord + Hash + Clone> Leases<Holder> {
         }
     }
 
-    /// How many leases run out until `until`, those that are judged included.
+    /// The number of leases that are due by `until`, including those with an expiry in flight.
     pub(crate) fn due_until(&self, until: Instant) -> usize {
-        let judged = self.leases.len() - self.by_due.len();
-        self.by_due.iter().take_while(|(due, _)| *due <= until).count() + judged
+        let expiring = self.leases.len() - self.by_due.len();
+        self.by_due.iter().take_while(|(due, _)| *due <= until).count() + expiring
     }
 
-    /// The holders whose leases run out until `until`.
+    /// The holders whose leases are due by `until`.
     pub(crate) fn running_out(&self, until: Instant) -> impl Iterator<Item = &Holder> {
-        let is_spared = self.spared_until.is_some_and(|spared_until| spared_until > until);
-        self.by_due.iter().take_while(move |(due, _)| !is_spared && *due <= until).map(|(_, holder)| holder)
+        let is_suspended = self.suspended_until.is_some_and(|suspended_until| suspended_until > until);
+        self.by_due
+            .iter()
+            .take_while(move |(due, _)| !is_suspended && *due <= until)
+            .map(|(_, holder)| holder)
     }
 
-    /// Whether a lease that is not judged has run out at `now`.
+    /// Whether a lease has run out at `now` and has no expiry in flight.
     pub(crate) fn is_any_due(&self, now: Instant) -> bool {
-        self.spared_until.is_none_or(|until| until <= now)
+        self.suspended_until.is_none_or(|until| until <= now)
             && self.by_due.first().is_some_and(|(due, _)| *due <= now)
     }
 
-    /// When the first lease that is not judged runs out.
+    /// The earliest due time of a lease without an expiry in flight.
     pub(crate) fn next_due(&self) -> Option<Instant> {
         self.by_due.first().map(|(due, _)| *due)
     }
 
-    /// Judges the lease that ran out first, if one has at `now`.
-    pub(crate) fn judge_next(&mut self, now: Instant) -> Option<(Holder, Epoch)> {
+    /// Marks the most overdue lease as expiring, and returns its holder. The caller submits the expiry.
+    pub(crate) fn begin_next_expiry(&mut self, now: Instant) -> Option<(Holder, Epoch)> {
         if !self.is_any_due(now) {
             return None;
         }
+
         let (_, holder) = self.by_due.pop_first()?;
         let lease = self.leases.get_mut(&holder).expect("every entry of the order has a lease");
-        lease.is_judged = true;
+        lease.is_expiring = true;
         Some((holder, lease.epoch))
     }
 
-    /// As [`Leases::renew`], and takes back a verdict that has not reached the log: the caller sees to it
-    /// that it never does.
+    /// Like [`Leases::renew`], but first cancels a queued expiry. The caller must keep that expiry out of the
+    /// log.
     pub(crate) fn revive(&mut self, holder: &Holder, epoch: Epoch, arrived: Instant, timeout: Duration) {
-        self.acquit(holder, epoch);
+        self.cancel_expiry(holder, epoch);
         self.renew(holder, epoch, arrived, timeout);
     }
 
-    /// The expiry of `epoch` did not take effect. The lease remains, and is due at once.
-    pub(crate) fn acquit(&mut self, holder: &Holder, epoch: Epoch) {
-        if let Some(lease) =
-            self.leases.get_mut(holder).filter(|lease| lease.epoch == epoch && lease.is_judged)
+    /// Records that the expiry of `epoch` did not take effect. The lease remains, and is due at once.
+    pub(crate) fn cancel_expiry(&mut self, holder: &Holder, epoch: Epoch) {
+        if let Some(lease) = self.leases.get_mut(holder)
+            && lease.epoch == epoch
+            && lease.is_expiring
         {
-            lease.is_judged = false;
+            lease.is_expiring = false;
             self.by_due.insert((lease.due, holder.clone()));
         }
     }
 }
 
-/// At most so many events in any second.
+/// A rate limit over a sliding window of one second.
 #[derive(Debug, Default)]
 pub(crate) struct RateLimit {
     last_second: std::collections::VecDeque<Instant>,
@@ -193,6 +199,7 @@ impl RateLimit {
         while self.last_second.front().is_some_and(|at| now.duration_since(*at) >= Duration::from_secs(1)) {
             self.last_second.pop_front();
         }
+
         let admitted = self.last_second.len() < per_second_max as usize;
         if admitted {
             self.last_second.push_back(now);
@@ -221,8 +228,8 @@ mod tests {
         let mut leases = Leases::new();
         leases.start(&"a", epoch(1), after(start, 5_000));
         assert_eq!(leases.renew(&"a", epoch(1), after(start, 1_000), TIMEOUT), Renewal::Renewed);
-        assert_eq!(leases.judge_next(after(start, 5_999)), None);
-        assert_eq!(leases.judge_next(after(start, 6_000)), Some(("a", epoch(1))));
+        assert_eq!(leases.begin_next_expiry(after(start, 5_999)), None);
+        assert_eq!(leases.begin_next_expiry(after(start, 6_000)), Some(("a", epoch(1))));
     }
 
     #[test]
@@ -231,7 +238,7 @@ mod tests {
         let mut leases = Leases::new();
         leases.start(&"a", epoch(1), after(start, 10_000));
         leases.renew(&"a", epoch(1), after(start, 1_000), TIMEOUT);
-        assert_eq!(leases.judge_next(after(start, 9_999)), None);
+        assert_eq!(leases.begin_next_expiry(after(start, 9_999)), None);
     }
 
     #[test]
@@ -239,10 +246,10 @@ mod tests {
         let start = Instant::now();
         let mut leases = Leases::new();
         leases.start(&"a", epoch(1), start);
-        leases.spare_all(after(start, 7_000));
-        leases.spare_all(after(start, 1_000));
-        assert_eq!(leases.judge_next(after(start, 6_999)), None);
-        assert_eq!(leases.judge_next(after(start, 7_000)), Some(("a", epoch(1))));
+        leases.suspend_expiries(after(start, 7_000));
+        leases.suspend_expiries(after(start, 1_000));
+        assert_eq!(leases.begin_next_expiry(after(start, 6_999)), None);
+        assert_eq!(leases.begin_next_expiry(after(start, 7_000)), Some(("a", epoch(1))));
     }
 
     #[test]
@@ -250,10 +257,10 @@ mod tests {
         let start = Instant::now();
         let mut leases = Leases::new();
         leases.start(&"a", epoch(1), start);
-        assert!(leases.judge_next(start).is_some());
-        assert_eq!(leases.renew(&"a", epoch(1), start, TIMEOUT), Renewal::Judged);
-        assert_eq!(leases.judge_next(start), None);
-        leases.acquit(&"a", epoch(1));
+        assert!(leases.begin_next_expiry(start).is_some());
+        assert_eq!(leases.renew(&"a", epoch(1), start, TIMEOUT), Renewal::Expiring);
+        assert_eq!(leases.begin_next_expiry(start), None);
+        leases.cancel_expiry(&"a", epoch(1));
         assert_eq!(leases.renew(&"a", epoch(1), start, TIMEOUT), Renewal::Renewed);
     }
 
@@ -262,11 +269,11 @@ mod tests {
         let start = Instant::now();
         let mut leases = Leases::new();
         leases.start(&"a", epoch(1), start);
-        leases.judge_next(start);
+        leases.begin_next_expiry(start);
         leases.start(&"a", epoch(2), after(start, 5_000));
-        leases.acquit(&"a", epoch(1));
-        assert_eq!(leases.judge_next(after(start, 4_999)), None);
-        assert_eq!(leases.judge_next(after(start, 5_000)), Some(("a", epoch(2))));
+        leases.cancel_expiry(&"a", epoch(1));
+        assert_eq!(leases.begin_next_expiry(after(start, 4_999)), None);
+        assert_eq!(leases.begin_next_expiry(after(start, 5_000)), Some(("a", epoch(2))));
     }
 
     #[test]
@@ -276,7 +283,7 @@ mod tests {
         for (holder, due) in [("a", 0), ("b", 10), ("c", 2_000)] {
             leases.start(&holder, epoch(1), after(start, due));
         }
-        leases.judge_next(after(start, 10));
+        leases.begin_next_expiry(after(start, 10));
         assert_eq!(leases.due_until(after(start, 100)), 2);
         assert_eq!(leases.len(), 3);
         leases.end(&"a");

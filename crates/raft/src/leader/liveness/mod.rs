@@ -28,7 +28,7 @@ use crate::domain::{
 };
 use crate::replica::Replica;
 
-/// A TaskManager's report that it lives.
+/// A TaskManager's heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Heartbeat {
     /// The TaskManager.
@@ -37,24 +37,24 @@ pub struct Heartbeat {
     pub epoch: Epoch,
     /// The last version of its allocations that it has seen.
     pub generation: Generation,
-    /// What it holds, if it says so.
+    /// The allocations that it holds, if it lists them.
     pub held: Option<BTreeSet<AllocationId>>,
 }
 
-/// What a TaskManager is told.
+/// The leader's answer to a heartbeat.
 #[derive(Debug, Clone, PartialEq)]
 pub struct HeartbeatAnswer {
     /// The version of its allocations.
     pub generation: Generation,
-    /// How long it may go on without another answer, counted from when it sent the heartbeat.
+    /// How long the TaskManager may run work without another answer, counted from when it sent the heartbeat.
     pub deadline_ms: u64,
-    /// What it should hold, if that changed since the generation that it named, or if it holds more.
+    /// The assigned allocations, if the generation has changed or the TaskManager holds more than it should.
     pub allocations: Option<Vec<Grant>>,
     /// The revision of the answer.
     pub revision: Revision,
 }
 
-/// What happened to the holders of leases in one round.
+/// The lease holders that one round changed.
 #[derive(Debug, Default)]
 pub(crate) struct Touched {
     task_managers: BTreeSet<TaskManagerId>,
@@ -62,7 +62,7 @@ pub(crate) struct Touched {
 }
 
 impl Touched {
-    /// The holders that `events` speak of.
+    /// Collects the holders that `events` name.
     pub(crate) fn by(events: &[Event]) -> Self {
         let mut touched = Self::default();
         for event in events {
@@ -88,18 +88,18 @@ impl Touched {
 
 /// The leases, behind one lock.
 #[derive(Debug)]
-pub(crate) struct Held {
+pub(crate) struct LeaseTables {
     pub(crate) task_managers: Leases<TaskManagerId>,
     pub(crate) jobs: Leases<JobId>,
-    /// What each TaskManager listed in its last heartbeat, if anything.
+    /// The allocations that each TaskManager listed in its last heartbeat, if any.
     pub(crate) reported: HashMap<TaskManagerId, Vec<AllocationId>>,
     /// TaskManagers whose new process waits for the old lease, each with the time of its last try.
     pub(crate) replaced: HashMap<TaskManagerId, Instant>,
-    /// The timeout in force when leases were looked at last.
+    /// The heartbeat timeout at the failure detector's last check.
     timeout: Duration,
 }
 
-impl Held {
+impl LeaseTables {
     pub(crate) fn new(timeout: Duration) -> Self {
         Self {
             task_managers: Leases::spanning_epochs(),
@@ -114,10 +114,10 @@ impl Held {
     /// the answer, which after a raise may be longer than the tracked lease.
     pub(crate) fn note_timeout(&mut self, timeout: Duration, now: Instant) {
         if timeout > self.timeout {
-            self.task_managers.spare_all(now + timeout);
+            self.task_managers.suspend_expiries(now + timeout);
             // An operator raises the timeout when heartbeats do not arrive, and the job masters may be on the
             // same network.
-            self.jobs.spare_all(now + timeout);
+            self.jobs.suspend_expiries(now + timeout);
         }
         self.timeout = timeout;
     }
@@ -127,10 +127,10 @@ impl Held {
 #[derive(Debug)]
 pub(crate) struct LeaseTracker {
     replica: Replica,
-    held: Mutex<Held>,
+    held: Mutex<LeaseTables>,
     reconciler: Mutex<Reconciler>,
-    /// Notified when a verdict became known.
-    verdict_known: Notify,
+    /// Wakes the heartbeats that wait for the result of an expiry.
+    expiry_resolved: Notify,
 }
 
 /// How long a silent TaskManager keeps its slots.
@@ -139,7 +139,7 @@ pub(crate) fn timeout(settings: &Settings) -> Duration {
 }
 
 fn lease_of(job: &Job) -> Option<Duration> {
-    job.lease_ms.filter(|_| job.is_running()).map(Duration::from_millis)
+    if job.is_running() { job.lease_ms.map(Duration::from_millis) } else { None }
 }
 
 impl LeaseTracker {
@@ -148,15 +148,18 @@ impl LeaseTracker {
     pub(crate) fn begin(replica: Replica, state: &State, now: Instant) -> Self {
         let grace = Duration::from_millis(state.settings().lease_grace_ms);
         let promised = Duration::from_millis(state.promised_timeout_ms());
-        let mut held = Held::new(timeout(state.settings()));
+
+        let mut held = LeaseTables::new(timeout(state.settings()));
         let living = state.task_managers().iter().filter(|(_, known)| !known.is_lost());
         held.task_managers.start_all(living.map(|(id, known)| (id, known.epoch, now + promised + grace)));
+
         let jobs = state.jobs().iter();
         held.jobs.start_all(jobs.filter_map(|(id, job)| Some((id, job.epoch, now + lease_of(job)? + grace))));
-        Self { replica, held: Mutex::new(held), reconciler: Mutex::default(), verdict_known: Notify::new() }
+
+        Self { replica, held: Mutex::new(held), reconciler: Mutex::default(), expiry_resolved: Notify::new() }
     }
 
-    pub(crate) fn held(&self) -> MutexGuard<'_, Held> {
+    pub(crate) fn held(&self) -> MutexGuard<'_, LeaseTables> {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -164,7 +167,8 @@ impl LeaseTracker {
         self.reconciler.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What is not held after all, now that a heartbeat which left it out is answered; as `Reconciler::note`.
+    /// Records the allocations that a heartbeat omitted, and returns those that count as lost. See
+    /// `Reconciler::note`.
     pub(crate) fn not_held(
         &self,
         heartbeat: &Heartbeat,
@@ -175,35 +179,40 @@ impl LeaseTracker {
         self.reconciler().note(heartbeat, left_out, arrived, now)
     }
 
-    /// Takes over what a round changed, after it was applied.
+    /// Starts and ends the leases of the holders that an applied round changed.
     pub(crate) fn follow(&self, touched: &Touched, now: Instant) {
         if touched.is_empty() {
             return;
         }
+
         let mut held = self.held();
         let state = self.replica.read();
         for id in &touched.task_managers {
             self.reconciler().forget(id);
             match state.task_managers().get(id).filter(|task_manager| !task_manager.is_lost()) {
-                Some(present) => held.task_managers.start(id, present.epoch, now + timeout(state.settings())),
+                Some(task_manager) => {
+                    held.task_managers.start(id, task_manager.epoch, now + timeout(state.settings()))
+                }
                 None => {
                     held.task_managers.end(id);
                     held.reported.remove(id);
                 }
             }
         }
+
         for id in &touched.jobs {
             match state.jobs().get(id).and_then(|job| Some((job.epoch, lease_of(job)?))) {
                 Some((epoch, lease)) => held.jobs.start(id, epoch, now + lease),
                 None => held.jobs.end(id),
             }
         }
+
         drop(state);
         drop(held);
-        self.verdict_known.notify_waiters();
+        self.expiry_resolved.notify_waiters();
     }
 
-    /// Gives every job its full lease again, as if it had just been heard of.
+    /// Renews the lease of every job, as if each had just sent a heartbeat.
     pub(crate) fn renew_jobs(&self, now: Instant) {
         let mut held = self.held();
         let state = self.replica.read();
@@ -214,8 +223,8 @@ impl LeaseTracker {
         }
     }
 
-    /// A registration is about to enter the log: it counts as a sign of life, and a verdict on the same epoch
-    /// that has not entered the log yet never will.
+    /// Renews the lease for a registration that is about to enter the log. Cancels a queued expiry of the
+    /// same epoch.
     pub(crate) fn registration_decided(
         &self,
         id: &TaskManagerId,
@@ -224,34 +233,36 @@ impl LeaseTracker {
         timeout: Duration,
     ) {
         self.held().task_managers.revive(id, epoch, now, timeout);
-        self.verdict_known.notify_waiters();
+        self.expiry_resolved.notify_waiters();
     }
 
-    /// A longer timeout is about to enter the log. The answer to an earlier registration may promise it.
+    /// Suspends expiries before a longer timeout enters the log, because the answer to an earlier
+    /// registration may promise that timeout.
     pub(crate) fn timeout_raised(&self, timeout: Duration, now: Instant) {
-        self.held().task_managers.spare_all(now + timeout);
+        self.held().task_managers.suspend_expiries(now + timeout);
     }
 
-    /// Whether the verdict on `epoch` of `id` still stands. Asked just before it enters the log.
-    pub(crate) fn verdict_stands(&self, id: &TaskManagerId, epoch: Epoch) -> bool {
-        self.held().task_managers.get(id).is_some_and(|lease| lease.epoch == epoch && lease.is_judged)
+    /// Whether the expiry of `id` in `epoch` is still wanted. The round loop asks just before it logs the
+    /// expiry.
+    pub(crate) fn is_expiry_pending(&self, id: &TaskManagerId, epoch: Epoch) -> bool {
+        self.held().task_managers.get(id).is_some_and(|lease| lease.epoch == epoch && lease.is_expiring)
     }
 
-    /// As [`LeaseTracker::verdict_stands`], for a job.
-    pub(crate) fn job_verdict_stands(&self, id: &JobId, epoch: Epoch) -> bool {
-        self.held().jobs.get(id).is_some_and(|lease| lease.epoch == epoch && lease.is_judged)
+    /// As [`LeaseTracker::is_expiry_pending`], for a job.
+    pub(crate) fn is_job_expiry_pending(&self, id: &JobId, epoch: Epoch) -> bool {
+        self.held().jobs.get(id).is_some_and(|lease| lease.epoch == epoch && lease.is_expiring)
     }
 
     /// The expiry of a TaskManager did not take effect.
-    pub(crate) fn acquit_task_manager(&self, id: &TaskManagerId, epoch: Epoch) {
-        self.held().task_managers.acquit(id, epoch);
-        self.verdict_known.notify_waiters();
+    pub(crate) fn cancel_task_manager_expiry(&self, id: &TaskManagerId, epoch: Epoch) {
+        self.held().task_managers.cancel_expiry(id, epoch);
+        self.expiry_resolved.notify_waiters();
     }
 
     /// The expiry of a job did not take effect.
-    pub(crate) fn acquit_job(&self, id: &JobId, epoch: Epoch) {
-        self.held().jobs.acquit(id, epoch);
-        self.verdict_known.notify_waiters();
+    pub(crate) fn cancel_job_expiry(&self, id: &JobId, epoch: Epoch) {
+        self.held().jobs.cancel_expiry(id, epoch);
+        self.expiry_resolved.notify_waiters();
     }
 
     /// How long ago the last heartbeat of `id` arrived; `None` if none did in this session.
@@ -260,24 +271,27 @@ impl LeaseTracker {
         Some(now.saturating_duration_since(last_seen))
     }
 
-    /// Answers a heartbeat that arrived at `arrived` and that a read barrier followed. Waits while a verdict
-    /// on its sender is on its way.
+    /// Answers a heartbeat. The caller must have passed a read barrier since `arrived`. Waits while an expiry
+    /// of the sender is in flight.
     pub(crate) async fn heartbeat(
         &self,
         heartbeat: &Heartbeat,
         arrived: Instant,
     ) -> Result<HeartbeatAnswer, Rejection> {
         loop {
-            let known = self.verdict_known.notified();
-            tokio::pin!(known);
-            known.as_mut().enable();
+            // Subscribe before the check, so that no notification is missed.
+            let resolved = self.expiry_resolved.notified();
+            tokio::pin!(resolved);
+            resolved.as_mut().enable();
+
             if let Some(answer) = self.try_heartbeat(heartbeat, arrived)? {
                 return Ok(answer);
             }
-            known.await;
+            resolved.await;
         }
     }
 
+    /// Returns `None` while an expiry of the sender is in flight.
     fn try_heartbeat(
         &self,
         heartbeat: &Heartbeat,
@@ -285,26 +299,29 @@ impl LeaseTracker {
     ) -> Result<Option<HeartbeatAnswer>, Rejection> {
         let mut held = self.held();
         let state = self.replica.read();
-        let task_manager = registered(&state, heartbeat)?;
+        let task_manager = current_registration(&state, heartbeat)?;
         let timeout = timeout(state.settings());
+
         match heartbeat.held.as_ref().filter(|listed| !listed.is_empty()) {
             Some(listed) => held.reported.insert(heartbeat.id.clone(), listed.iter().copied().collect()),
             None => held.reported.remove(&heartbeat.id),
         };
-        match held.task_managers.renew(&heartbeat.id, heartbeat.epoch, arrived, timeout) {
-            Renewal::Judged => Ok(None),
-            Renewal::Renewed => Ok(Some(HeartbeatAnswer {
-                generation: task_manager.generation,
-                deadline_ms: state.settings().heartbeat_timeout_ms,
-                allocations: (task_manager.generation != heartbeat.generation
-                    || reconcile::holds_too_much(&state, heartbeat))
-                .then(|| state.assigned(&heartbeat.id)),
-                revision: state.revision(),
-            })),
+
+        if held.task_managers.renew(&heartbeat.id, heartbeat.epoch, arrived, timeout) == Renewal::Expiring {
+            return Ok(None);
         }
+
+        let needs_assignments =
+            task_manager.generation != heartbeat.generation || reconcile::holds_too_much(&state, heartbeat);
+        Ok(Some(HeartbeatAnswer {
+            generation: task_manager.generation,
+            deadline_ms: state.settings().heartbeat_timeout_ms,
+            allocations: if needs_assignments { Some(state.assigned(&heartbeat.id)) } else { None },
+            revision: state.revision(),
+        }))
     }
 
-    /// Answers the heartbeat of a job's leader; as [`LeaseTracker::heartbeat`].
+    /// Answers a job master's heartbeat, like [`LeaseTracker::heartbeat`].
     pub(crate) async fn job_heartbeat(
         &self,
         id: &JobId,
@@ -312,16 +329,18 @@ impl LeaseTracker {
         arrived: Instant,
     ) -> Result<(), Rejection> {
         loop {
-            let known = self.verdict_known.notified();
-            tokio::pin!(known);
-            known.as_mut().enable();
+            let resolved = self.expiry_resolved.notified();
+            tokio::pin!(resolved);
+            resolved.as_mut().enable();
+
             if self.try_job_heartbeat(id, master, arrived)? {
                 return Ok(());
             }
-            known.await;
+            resolved.await;
         }
     }
 
+    /// Returns false while an expiry of the job is in flight.
     fn try_job_heartbeat(
         &self,
         id: &JobId,
@@ -335,6 +354,7 @@ impl LeaseTracker {
         if master.is_some() && job.job_master_id.as_ref() != master {
             return Err(Rejection::StaleJobMaster(id.clone()));
         }
+
         let Some(lease) = lease_of(job) else {
             return Ok(true);
         };
@@ -342,13 +362,13 @@ impl LeaseTracker {
     }
 }
 
-fn registered<'a>(state: &'a State, heartbeat: &Heartbeat) -> Result<&'a TaskManager, Rejection> {
+fn current_registration<'a>(state: &'a State, heartbeat: &Heartbeat) -> Result<&'a TaskManager, Rejection> {
     let unknown = || Rejection::UnknownTaskManager(heartbeat.id.clone());
-    let present = state.task_managers().get(&heartbeat.id).ok_or_else(unknown)?;
-    if present.epoch != heartbeat.epoch {
-        return Err(Rejection::StaleEpoch { given: heartbeat.epoch, current: present.epoch });
+    let task_manager = state.task_managers().get(&heartbeat.id).ok_or_else(unknown)?;
+    if task_manager.epoch != heartbeat.epoch {
+        return Err(Rejection::StaleEpoch { given: heartbeat.epoch, current: task_manager.epoch });
     }
-    if present.is_lost() { Err(unknown()) } else { Ok(present) }
+    if task_manager.is_lost() { Err(unknown()) } else { Ok(task_manager) }
 }
 
 #[cfg(test)]
@@ -361,11 +381,11 @@ mod tests {
         let tracker = LeaseTracker::begin(replica.clone(), &replica.read(), now);
         let (id, epoch) = (TaskManagerId::new("tm").unwrap(), Epoch(1));
         tracker.held().task_managers.start(&id, epoch, now);
-        assert!(!tracker.verdict_stands(&id, epoch), "no verdict exists yet");
-        assert_eq!(tracker.held().task_managers.judge_next(now), Some((id.clone(), epoch)));
-        assert!(tracker.verdict_stands(&id, epoch));
+        assert!(!tracker.is_expiry_pending(&id, epoch), "no verdict exists yet");
+        assert_eq!(tracker.held().task_managers.begin_next_expiry(now), Some((id.clone(), epoch)));
+        assert!(tracker.is_expiry_pending(&id, epoch));
         tracker.registration_decided(&id, epoch, now, Duration::from_secs(5));
-        assert!(!tracker.verdict_stands(&id, epoch));
+        assert!(!tracker.is_expiry_pending(&id, epoch));
         assert!(!tracker.held().task_managers.is_any_due(now + Duration::from_millis(4_999)));
         assert!(tracker.held().task_managers.is_any_due(now + Duration::from_secs(5)));
     }
@@ -376,12 +396,12 @@ mod tests {
         let session = || LeaseTracker::begin(replica.clone(), &replica.read(), now);
         let (id, epoch, tracker) = (JobId::new("job").unwrap(), Epoch(1), session());
         tracker.held().jobs.start(&id, epoch, now);
-        assert!(!tracker.job_verdict_stands(&id, epoch), "no verdict exists yet");
-        tracker.held().jobs.judge_next(now);
-        assert!(tracker.job_verdict_stands(&id, epoch));
+        assert!(!tracker.is_job_expiry_pending(&id, epoch), "no verdict exists yet");
+        tracker.held().jobs.begin_next_expiry(now);
+        assert!(tracker.is_job_expiry_pending(&id, epoch));
         let next = session();
         next.held().jobs.start(&id, epoch, now);
-        assert!(!next.job_verdict_stands(&id, epoch));
+        assert!(!next.is_job_expiry_pending(&id, epoch));
     }
 
     #[test]
@@ -390,9 +410,9 @@ mod tests {
         let tracker = LeaseTracker::begin(replica.clone(), &replica.read(), now);
         let id = TaskManagerId::new("tm").unwrap();
         tracker.held().task_managers.start(&id, Epoch(1), now);
-        tracker.held().task_managers.judge_next(now);
+        tracker.held().task_managers.begin_next_expiry(now);
         tracker.registration_decided(&id, Epoch(2), now, Duration::from_secs(5));
-        assert!(!tracker.verdict_stands(&id, Epoch(1)));
-        assert!(!tracker.verdict_stands(&id, Epoch(2)));
+        assert!(!tracker.is_expiry_pending(&id, Epoch(1)));
+        assert!(!tracker.is_expiry_pending(&id, Epoch(2)));
     }
 }

@@ -297,8 +297,8 @@ impl BatchBuilder {
     /// Whether an internal command is still valid. For example, a registration cancels a queued expiry.
     fn is_still_valid(&self, command: &Command) -> bool {
         match command {
-            Command::ExpireTaskManager { id, epoch } => self.session.leases.verdict_stands(id, *epoch),
-            Command::ExpireJob { id, epoch } => self.session.leases.job_verdict_stands(id, *epoch),
+            Command::ExpireTaskManager { id, epoch } => self.session.leases.is_expiry_pending(id, *epoch),
+            Command::ExpireJob { id, epoch } => self.session.leases.is_job_expiry_pending(id, *epoch),
             Command::RaiseFeatureLevel { confirmed_in, .. } => *confirmed_in == self.session.number,
             _ => true,
         }

@@ -28,14 +28,15 @@ use crate::leader::state_clock::{LastApplied, StateClock};
 use crate::logging;
 use crate::{background, replica};
 
-/// How long to wait before a session is tried again, first and at most. A leader that was just elected is
-/// refused until a quorum has answered it for the first time, so the first pause is short.
-const RETRY_AFTER: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(100));
+/// The first delay between attempts to open a session. It is short, because a new leader's proposals are
+/// refused only until a quorum has first answered it.
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(2);
+const RETRY_DELAY_MAX: Duration = Duration::from_millis(100);
 /// How long submissions may wait for a session to open before they are refused: longer than an election
 /// takes, shorter than a client would wait.
-const OPENING_PATIENCE: Duration = Duration::from_millis(500);
+const OPENING_WAIT_MAX: Duration = Duration::from_millis(500);
 
-/// The loop, between sessions.
+/// Owns the inbox, and runs one `SessionLoop` for each leadership session.
 pub(crate) struct Supervisor {
     pub(crate) shared: Arc<Shared>,
     pub(crate) inbox: Inbox,
@@ -63,6 +64,7 @@ impl Supervisor {
                 Some(term) => self.serve_one_session(term, last_applied).await,
             }
         }
+
         self.inbox.close();
         self.inbox.refuse_all(&SubmitError::Stopped);
     }
@@ -76,7 +78,7 @@ impl Supervisor {
                     self.stop.cancel();
                 }
             }
-            // Those that were on their way when the last session ended.
+            // The next call refuses submissions that were in flight when the last session ended.
             () = self.inbox.arrival() => {}
         }
     }
@@ -91,7 +93,8 @@ impl Supervisor {
         }
     }
 
-    /// Opens a session, as long as `term` lasts. What arrives meanwhile waits for it, but not for long.
+    /// Opens a session. Returns `None` if the term ends or the node stops first. Meanwhile, queued
+    /// submissions are refused every `OPENING_WAIT_MAX`.
     async fn open(
         &mut self,
         term: u64,
@@ -99,27 +102,31 @@ impl Supervisor {
     ) -> Option<Result<(Arc<Session>, State), LeaderFault>> {
         let shared = self.shared.clone();
         let mut leadership = shared.leadership.clone();
-        let opening = open(&shared, term, last_applied);
+        let opening = open_with_retries(&shared, term, last_applied);
         tokio::pin!(opening);
-        let mut impatience = tokio::time::interval(OPENING_PATIENCE);
-        impatience.tick().await;
+        let mut refusal_timer = tokio::time::interval(OPENING_WAIT_MAX);
+        // The first tick of an interval completes at once.
+        refusal_timer.tick().await;
+
         loop {
             tokio::select! {
                 () = self.stop.cancelled() => return None,
                 opened = &mut opening => return Some(opened),
-                over = leadership.wait_for(|now| now.term != Some(term)) => {
-                    over.ok()?;
+                changed = leadership.wait_for(|now| now.term != Some(term)) => {
+                    changed.ok()?;
                     return None;
                 }
-                _ = impatience.tick() => self.inbox.refuse_all(&shared.not_serving()),
+                _ = refusal_timer.tick() => self.inbox.refuse_all(&shared.not_serving()),
             }
         }
     }
 
+    /// Runs the round loop and the leader's background tasks until the session ends.
     async fn serve(&mut self, session: Arc<Session>, state: State) {
         logging::info!(term = session.term, session = %session.number, "a leadership session begins");
         self.shared.deps.metrics.rounds.sessions.inc();
-        let internal_queue = [
+
+        let background_tasks = [
             tokio::spawn(
                 failure_detector::run(self.shared.clone(), session.clone(), self.internal_queue.clone())
                     .boxed(),
@@ -132,18 +139,21 @@ impl Supervisor {
                 timers::run(self.shared.clone(), session.clone(), self.internal_queue.clone()).boxed(),
             ),
         ];
+
         self.shared.session.send_replace(Some(session.clone()));
         let speculation = Speculation::new(state, session.number);
-        let leading = SessionLoop::new(self.shared.clone(), session.clone(), speculation);
-        let end = leading.run(&mut self.inbox, &self.stop).await;
+        let session_loop = SessionLoop::new(self.shared.clone(), session.clone(), speculation);
+        let end = session_loop.run(&mut self.inbox, &self.stop).await;
+
         session.end.cancel();
         self.shared.session.send_replace(None);
         self.shared.deps.metrics.rounds.clock_offset_seconds.set(0.0);
         logging::info!(term = session.term, session = %session.number, reason = %end, "the leadership session is over");
         self.inbox.refuse_all(&refusal_after(&end));
-        for duty in internal_queue {
-            // A duty ends with the session; if it panicked, the panic hook has ended the process.
-            let _ = duty.await;
+
+        for task in background_tasks {
+            // Each task ends with the session. If one panicked, the panic hook has ended the process.
+            let _ = task.await;
         }
     }
 }
@@ -168,62 +178,66 @@ enum OpenFailure {
     Fault(LeaderFault),
 }
 
-/// Tries to open a session until it is open.
-async fn open(
+/// Retries with exponential backoff until a session is open or a fault is found.
+async fn open_with_retries(
     shared: &Shared,
     term: u64,
     last_applied: &LastApplied,
 ) -> Result<(Arc<Session>, State), LeaderFault> {
-    let (mut pause, pause_max) = RETRY_AFTER;
-    let mut is_told = false;
+    let mut pause = RETRY_DELAY_MIN;
+    let mut is_logged = false;
     loop {
         match try_open(shared, term, last_applied).await {
             Ok(opened) => return Ok(opened),
             Err(OpenFailure::Fault(fault)) => return Err(fault),
-            Err(failure) if pause == pause_max && !is_told => {
-                is_told = true;
+            Err(failure) if pause == RETRY_DELAY_MAX && !is_logged => {
+                is_logged = true;
                 logging::info!(term, %failure, "no leadership session can be opened");
             }
             Err(failure) => logging::debug!(term, %failure, "no leadership session could be opened yet"),
         }
+
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(pause_max);
+        pause = (pause * 2).min(RETRY_DELAY_MAX);
     }
 }
 
-/// The stamp of a beginning. It adds the time since this node applied the last record. Only the very
-/// first record of a cluster sets the state's clock, to the wall clock as it is.
-async fn beginning_time(shared: &Shared, last_applied: &LastApplied) -> Result<LogicalTime, OpenFailure> {
+/// The timestamp of a new session: the state's time plus the time since this node applied the last record.
+/// Only the first record of a cluster takes the wall clock.
+async fn session_start_time(shared: &Shared, last_applied: &LastApplied) -> Result<LogicalTime, OpenFailure> {
     let replica = &shared.deps.replica;
-    let recorded = || {
+    let time_from_state = || {
         let state = replica.read();
         state.cluster().is_some().then(|| last_applied.stamp(shared.deps.clock.clone(), &state))
     };
-    if let Some(now) = recorded() {
+    if let Some(now) = time_from_state() {
         return Ok(now);
     }
+
     // Nothing is applied yet. The barrier confirms that no record is committed either.
     shared.deps.log.read_barrier().await.map_err(|error| OpenFailure::NotProposed(error.to_string()))?;
-    Ok(recorded().unwrap_or_else(|| LogicalTime(shared.deps.clock.wall_ms())))
+    Ok(time_from_state().unwrap_or_else(|| LogicalTime(shared.deps.clock.wall_ms())))
 }
 
-/// Puts the beginning of a session into the log and takes a copy of the state that it left.
+/// Commits the session's first record, and copies the state right after that record.
 async fn try_open(
     shared: &Shared,
     term: u64,
     last_applied: &LastApplied,
 ) -> Result<(Arc<Session>, State), OpenFailure> {
     let identity = shared.deps.log.identity().ok_or(OpenFailure::NoIdentity)?;
-    let at = beginning_time(shared, last_applied).await?;
+    let at = session_start_time(shared, last_applied).await?;
     let begin = SessionStart { cluster: identity.cluster, node_id: identity.node_id, at };
     let record = first_record(shared, begin).await;
+
     let proposed = shared.deps.log.propose(replica::seal(&record));
     let applied = proposed.await.map_err(|error| OpenFailure::NotProposed(error.to_string()))?;
     if applied.outcomes.iter().any(|outcome| matches!(&*outcome.result, Err(Rejection::WrongCluster))) {
         return Err(OpenFailure::Fault(LeaderFault::WrongCluster));
     }
+
     let (replica, clock) = (shared.deps.replica.clone(), shared.deps.clock.clone());
-    // With a large state this takes longer than a timer of Raft may wait.
+    // Copying a large state on this thread would delay Raft's timers.
     let copying = background::run(move || {
         let state = replica.read().clone();
         let leases = LeaseTracker::begin(replica, &state, clock.now());
@@ -233,6 +247,7 @@ async fn try_open(
     if state.revision() != applied.revision || state.chain() != applied.chain {
         return Err(OpenFailure::Superseded);
     }
+
     let end = CancellationToken::new();
     let session = Session {
         number: SessionNumber(applied.revision.0),
