@@ -16,13 +16,13 @@ use tokio::task::JoinSet;
 
 use super::capacity::Amounts;
 use super::config::{AgentConfig, Surroundings};
-use super::contact::disowns;
+use super::contact::is_registration_lost;
 use super::handle::AgentEnd;
 use super::launch::Adopted;
 use super::lease::Lease;
 use super::message::{Message, Position};
 use super::runner::Runner;
-use super::slots::{Effect, Registration, Slots, Told};
+use super::slots::{AssignmentResult, Effect, Registration, Slots};
 use super::view::{AgentState, AgentView, slot_views};
 use super::work::Work;
 use crate::api::allocations::Allocation;
@@ -31,14 +31,14 @@ use crate::logging::{info, warn};
 
 /// The longest time between two lease checks. The clock can stop or jump (a suspended machine, a test), so
 /// one long timer is not enough.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout of the deregistration call.
 const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long before the end of `leave_deadline` launched processes lose the rest of their grace.
 const KILL_MARGIN: Duration = Duration::from_secs(1);
 
-/// The loop and what it owns.
+/// The agent's event loop.
 pub(super) struct Actor {
     pub(super) config: Arc<AgentConfig>,
     pub(super) surroundings: Surroundings,
@@ -48,20 +48,21 @@ pub(super) struct Actor {
     pub(super) view: watch::Sender<AgentView>,
     pub(super) runner: Runner,
     /// The tasks that talk to the cluster.
-    pub(super) talking: JoinSet<()>,
+    pub(super) network_tasks: JoinSet<()>,
     /// The task that serves the local socket, if any.
     pub(super) serving: JoinSet<()>,
     pub(super) state: ActorState,
 }
 
-/// What the loop remembers.
+/// The mutable state of the event loop.
 #[derive(Default)]
 pub(super) struct ActorState {
     slots: Slots,
     lease: Lease,
+    /// The heartbeat timeout of the last registration, or zero before the first.
     timeout: Duration,
-    /// Whether the lease held at the last look.
-    held: bool,
+    /// Whether the lease was valid at the last check.
+    has_lease: bool,
     leaving: Option<Leaving>,
     registrations: u64,
 }
@@ -79,7 +80,7 @@ impl ActorState {
 }
 
 struct Leaving {
-    /// Until when the work may take to stop.
+    /// The deadline for the work to stop.
     until: Instant,
     step: LeavingStep,
     end: AgentEnd,
@@ -102,25 +103,26 @@ impl Actor {
     /// Runs until the agent has left.
     pub(super) async fn run(mut self) -> AgentEnd {
         loop {
-            self.go_on_leaving();
+            self.advance_leaving();
             self.publish();
             if let Some(end) = self.end() {
-                // Waited for, so that the socket file is gone when the agent has ended.
+                // Await the shutdown, so that the socket file is gone when the agent has ended.
                 self.serving.shutdown().await;
                 return end;
             }
+
             let now = self.surroundings.clock.now();
-            let look = if self.state.held {
-                self.state.lease.remaining(now).min(LOOK_INTERVAL)
+            let until_check = if self.state.has_lease {
+                self.state.lease.remaining(now).min(LEASE_CHECK_INTERVAL)
             } else {
-                LOOK_INTERVAL
+                LEASE_CHECK_INTERVAL
             };
             tokio::select! {
                 message = self.inbox.recv() => {
                     let message = message.expect("the loop itself holds a sender");
                     self.handle(message);
                 }
-                () = tokio::time::sleep(look) => self.look_at_lease(),
+                () = tokio::time::sleep(until_check) => self.check_lease(),
             }
         }
     }
@@ -136,10 +138,12 @@ impl Actor {
             }
             _ => {}
         }
+
         self.stop_without_lease();
         let effects = self.decide(message);
         self.runner.perform(effects);
         self.start_with_lease();
+
         if let Some(launches) = &self.runner.launches {
             for id in self.state.slots.take_to_store() {
                 launches.results.store_required(id);
@@ -160,6 +164,7 @@ impl Actor {
         }
     }
 
+    /// Applies a message to the slots, and returns the starts and stops that follow from it.
     fn decide(&mut self, message: Message) -> Vec<Effect> {
         let slots = &mut self.state.slots;
         match message {
@@ -168,11 +173,11 @@ impl Actor {
                 self.heartbeat_answered(registration, &answer)
             }
             Message::Assigned(assigned) => {
-                let told = Registration { epoch: assigned.epoch.0, generation: assigned.generation.0 };
-                self.told(told, &assigned.allocations)
+                let version = Registration { epoch: assigned.epoch.0, generation: assigned.generation.0 };
+                self.apply_assignments(version, &assigned.allocations)
             }
-            Message::Disowned { epoch } => {
-                slots.disowned(epoch);
+            Message::RegistrationLost { epoch } => {
+                slots.registration_lost(epoch);
                 Vec::new()
             }
             Message::Reported { epoch, report, ends } => {
@@ -215,50 +220,55 @@ impl Actor {
             allocations = answer.allocations.len(),
             "registered"
         );
+
         self.state.registrations += 1;
-        if let Some(launches) = self.runner.launches.clone().filter(|_| self.state.registrations == 1) {
-            // After a failure the file only has more sessions than it needs.
+        if self.state.registrations == 1
+            && let Some(launches) = self.runner.launches.clone()
+        {
+            // A failure is harmless: the file then lists more sessions than it needs.
             tokio::task::spawn_blocking(move || launches.forget_earlier_sessions());
         }
-        self.state.slots.registered(registration, works(&answer.allocations))
+        self.state.slots.registered(registration, to_work_list(&answer.allocations))
     }
 
-    /// The cluster has given this agent's allocations up already, so its lease is void.
+    /// Kills all work after another agent took this id. The cluster has already ended this agent's
+    /// allocations, so its lease is void.
     fn displaced(&mut self) -> Vec<Effect> {
         self.state.lease = Lease::default();
-        self.state.held = false;
+        self.state.has_lease = false;
         self.runner.kill_launched(Duration::MAX);
         self.state.slots.displaced()
     }
 
-    fn heartbeat_answered(&mut self, asked: Registration, answer: &HeartbeatAnswer) -> Vec<Effect> {
-        if answer.generation.0 < asked.generation {
+    fn heartbeat_answered(&mut self, sent: Registration, answer: &HeartbeatAnswer) -> Vec<Effect> {
+        if answer.generation.0 < sent.generation {
             // A confirmed leader answered after the request arrived, so the state itself has gone back, as
             // after a restore. Only a new registration gives the current assignments.
             warn!(
-                had = asked.generation,
+                had = sent.generation,
                 told = answer.generation.0,
                 "the cluster went back; registering again"
             );
-            self.state.slots.disowned(asked.epoch);
+            self.state.slots.registration_lost(sent.epoch);
             return Vec::new();
         }
+
         match &answer.allocations {
             None => Vec::new(),
             Some(allocations) => {
-                let told = Registration { epoch: asked.epoch, generation: answer.generation.0 };
-                self.told(told, allocations)
+                let version = Registration { epoch: sent.epoch, generation: answer.generation.0 };
+                self.apply_assignments(version, allocations)
             }
         }
     }
 
-    fn told(&mut self, told: Registration, allocations: &[Allocation]) -> Vec<Effect> {
-        match self.state.slots.told(told, works(allocations)) {
-            Told::Taken(effects) => effects,
-            Told::Refused => {
+    fn apply_assignments(&mut self, version: Registration, allocations: &[Allocation]) -> Vec<Effect> {
+        match self.state.slots.apply_assignments(version, to_work_list(allocations)) {
+            AssignmentResult::Applied(effects) => effects,
+            AssignmentResult::Refused => {
                 info!(
-                    epoch = told.epoch,
-                    generation = told.generation,
+                    epoch = version.epoch,
+                    generation = version.generation,
                     "an out-of-date list of allocations is refused"
                 );
                 Vec::new()
@@ -266,7 +276,7 @@ impl Actor {
         }
     }
 
-    fn look_at_lease(&mut self) {
+    fn check_lease(&mut self) {
         self.stop_without_lease();
         self.start_with_lease();
     }
@@ -279,21 +289,23 @@ impl Actor {
     fn stop_without_lease(&mut self) {
         let Some(overdue) = self.state.lease.overdue(self.surroundings.clock.now()) else { return };
         let effects = self.state.slots.fence(overdue);
-        if std::mem::take(&mut self.state.held) || !effects.is_empty() {
+        let had_lease = std::mem::take(&mut self.state.has_lease);
+        if had_lease || !effects.is_empty() {
             let (stopped, kept) = (effects.len(), self.state.slots.held().len());
             warn!(
                 stopped,
                 kept, "no heartbeat was answered in time: work is stopped, unless its keep_for lasts"
             );
         }
+
         self.runner.kill_launched(overdue);
         self.runner.perform(effects);
     }
 
     /// Lets work start when the lease holds again.
     fn start_with_lease(&mut self) {
-        if !self.state.held && self.lease_holds() {
-            self.state.held = true;
+        if !self.state.has_lease && self.lease_holds() {
+            self.state.has_lease = true;
             let effects = self.state.slots.admit();
             self.runner.perform(effects);
         }
@@ -303,6 +315,7 @@ impl Actor {
         if self.state.leaving.is_some() {
             return Vec::new();
         }
+
         let until = self.surroundings.clock.now() + self.config.leave_deadline;
         let detaches = keeps_launched && self.state.slots.prepare_to_detach();
         info!(slots = self.state.slots.held().len(), keeps_launched_work = detaches, "leaving");
@@ -311,36 +324,43 @@ impl Actor {
     }
 
     /// Deregisters once the work has stopped or the deadline has passed.
-    fn go_on_leaving(&mut self) {
-        let stopping = self.state.leaving.as_mut().filter(|leaving| leaving.step == LeavingStep::Stopping);
-        let Some(leaving) = stopping else { return };
+    fn advance_leaving(&mut self) {
+        let Some(leaving) = &mut self.state.leaving else { return };
+        if leaving.step != LeavingStep::Stopping {
+            return;
+        }
+
         let registration = self.state.slots.registration();
         if registration.is_none() {
-            // Nothing may register again.
-            self.talking.abort_all();
+            // Stop the network tasks, so that a leaving agent does not register again.
+            self.network_tasks.abort_all();
         }
+
         let now = self.surroundings.clock.now();
         if now + KILL_MARGIN >= leaving.until && !leaving.detaches {
             self.runner.kill_launched(Duration::MAX);
         }
-        let is_over = now >= leaving.until;
-        if self.state.slots.unfinished() > 0 && !is_over {
+        let is_past_deadline = now >= leaving.until;
+        if self.state.slots.unfinished() > 0 && !is_past_deadline {
             return;
         }
-        // This machine may be about to go, with its disk.
-        let may_upload = !is_over && !leaving.detaches && self.state.held;
+
+        // Finish the uploads first, because this machine and its disk may be about to go.
+        let may_upload = !is_past_deadline && !leaving.detaches && self.state.has_lease;
         let is_storing =
             || self.runner.launches.as_ref().is_some_and(|launches| launches.results.is_storing_last());
         if may_upload && (is_storing() || self.state.slots.has_unreported_results()) {
             return;
         }
-        self.talking.abort_all();
-        match registration.filter(|_| !leaving.detaches) {
-            None => leaving.step = LeavingStep::Gone,
-            Some(Registration { epoch, .. }) => {
-                leaving.step = LeavingStep::Deregistering;
-                self.deregister(epoch);
-            }
+
+        self.network_tasks.abort_all();
+        if let Some(Registration { epoch, .. }) = registration
+            && !leaving.detaches
+        {
+            leaving.step = LeavingStep::Deregistering;
+            self.deregister(epoch);
+        } else {
+            leaving.step = LeavingStep::Gone;
         }
     }
 
@@ -348,10 +368,12 @@ impl Actor {
         let client = self.surroundings.client.with_deadline(DEREGISTER_TIMEOUT);
         let messages = self.messages.clone();
         let id = self.config.registration.task_manager_id.to_string();
-        self.talking.spawn(async move {
+        self.network_tasks.spawn(async move {
             match client.leave_task_manager(&id, epoch).await {
                 Ok(_) => info!(epoch, "deregistered"),
-                Err(error) if disowns(&error) => info!(epoch, %error, "the registration was over already"),
+                Err(error) if is_registration_lost(&error) => {
+                    info!(epoch, %error, "the registration was over already");
+                }
                 Err(error) => {
                     warn!(%error, "the cluster could not be told; it will find out when the lease runs out");
                 }
@@ -366,6 +388,7 @@ impl Actor {
         if leaving.step != LeavingStep::Gone {
             return None;
         }
+
         let unstored = match &self.runner.launches {
             Some(launches) if !leaving.detaches => launches.results.report_unstored(),
             _ => 0,
@@ -374,34 +397,35 @@ impl Actor {
         Some(if occupied == 0 { leaving.end.clone() } else { AgentEnd::WorkRemains { slots: occupied } })
     }
 
+    /// Publishes the current state to the network tasks and to the agent's view.
     fn publish(&self) {
         let slots = &self.state.slots;
         self.position.send_if_modified(|current| {
             let held = slots.accounted_for();
             let report = slots.report();
+            let has_become_idle = held.is_empty() && !current.held.is_empty();
+            let needs_heartbeat = has_become_idle || current.awaited_stops != slots.awaited_stops();
             let position = Position {
                 registration: slots.registration(),
                 ends: slots.ends_beside(&report),
                 report,
                 is_starting: slots.is_starting(),
-                emptied: current.emptied
-                    + u64::from(
-                        (held.is_empty() && !current.held.is_empty())
-                            || current.awaited_stops != slots.awaited_stops(),
-                    ),
+                heartbeat_requests: current.heartbeat_requests + u64::from(needs_heartbeat),
                 awaited_stops: slots.awaited_stops(),
                 held,
                 stuck: slots.stuck(),
                 registrations: self.state.registrations,
             };
+
             let changed = *current != position;
             if changed {
                 *current = position;
             }
             changed
         });
+
         let now = self.surroundings.clock.now();
-        let lease_ends_at = self.state.held.then(|| now + self.state.lease.remaining(now));
+        let lease_ends_at = self.state.has_lease.then(|| now + self.state.lease.remaining(now));
         self.view.send_modify(|view| {
             view.state = self.agent_state();
             view.epoch = slots.registration().map(|registration| registration.epoch);
@@ -413,7 +437,7 @@ impl Actor {
 
     fn agent_state(&self) -> AgentState {
         let registered = self.state.slots.registration().is_some();
-        match (&self.state.leaving, self.state.held, registered) {
+        match (&self.state.leaving, self.state.has_lease, registered) {
             (Some(_), _, _) => AgentState::Leaving,
             (None, true, true) => AgentState::Registered,
             (None, false, _) if self.state.timeout > Duration::ZERO => AgentState::Fenced,
@@ -422,6 +446,6 @@ impl Actor {
     }
 }
 
-fn works(allocations: &[Allocation]) -> Vec<Work> {
+fn to_work_list(allocations: &[Allocation]) -> Vec<Work> {
     allocations.iter().map(Work::from).collect()
 }

@@ -20,18 +20,18 @@ use crate::logging::{debug, info, warn};
 /// How long one long poll waits for a change.
 const POLL_WAIT: Duration = Duration::from_secs(30);
 /// The pause after a call that failed, before jitter.
-const PAUSE: Duration = Duration::from_millis(250);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The pause between registrations while another process has this TaskManager's id, before jitter.
 const DISPLACED_PAUSE: Duration = Duration::from_secs(10);
-/// How long a report waits for more news. Each report costs a synced write on every server.
-const GATHER_MAX: Duration = Duration::from_millis(10);
+/// How long the agent batches changes into one report. Each report costs a synced write on every server.
+const REPORT_DELAY_MAX: Duration = Duration::from_millis(10);
 
-/// What all three tasks need.
+/// The context that the network tasks share.
 #[derive(Clone)]
 pub(super) struct Contact {
     pub(super) surroundings: Surroundings,
     pub(super) id: TaskManagerId,
-    /// A reload changes it.
+    /// The registration request, which a configuration reload changes.
     pub(super) registration: watch::Receiver<task_managers::Registration>,
     pub(super) messages: mpsc::Sender<Message>,
     pub(super) position: watch::Receiver<Position>,
@@ -42,23 +42,23 @@ impl Contact {
         self.id.as_str()
     }
 
-    /// Sends to the loop; false once it has ended.
-    async fn tell(&self, message: Message) -> bool {
+    /// Sends a message to the event loop. Returns false if the loop has ended.
+    async fn send_to_actor(&self, message: Message) -> bool {
         self.messages.send(message).await.is_ok()
     }
 
     /// Waits between half and all of `pause`.
-    pub(super) async fn rest(&self, pause: Duration) {
+    pub(super) async fn sleep_with_jitter(&self, pause: Duration) {
         tokio::time::sleep(self.jittered(pause, 50)).await;
     }
 
-    /// Between `percent` percent and all of `duration`.
+    /// A random duration between `percent` percent and all of `duration`.
     fn jittered(&self, duration: Duration, percent: u32) -> Duration {
         let share = u32::try_from((self.surroundings.random)() % u64::from(101 - percent)).unwrap_or(0);
         duration * (percent + share) / 100
     }
 
-    /// Registers, sends heartbeats, and registers again whenever the cluster asks for it. Ends with the loop.
+    /// Registers, sends heartbeats, and registers again whenever the cluster asks. Ends with the event loop.
     pub(super) async fn stay_registered(mut self) {
         let mut accepted = None;
         loop {
@@ -66,16 +66,18 @@ impl Contact {
             let epoch = answer.epoch.0;
             let interval = Duration::from_millis(answer.heartbeat_interval_ms);
             let timeout = Duration::from_millis(answer.heartbeat_timeout_ms);
-            let taken = self.position.wait_for(|position| epoch_of(position) == Some(epoch)).await.is_ok();
-            if !taken || !self.keep_alive(epoch, interval, timeout).await {
+
+            let applied = self.position.wait_for(|position| epoch_of(position) == Some(epoch)).await.is_ok();
+            if !applied || !self.send_heartbeats(epoch, interval, timeout).await {
                 return;
             }
             // Limits the rate of registrations if the cluster forgets each one at once.
-            self.rest(PAUSE).await;
+            self.sleep_with_jitter(RETRY_PAUSE).await;
         }
     }
 
-    /// `accepted` is the last registration that the cluster took.
+    /// Retries until the cluster accepts a registration. Returns `None` after a final refusal or when the
+    /// event loop has ended. `accepted` is the last accepted request, and the fallback for an invalid reload.
     async fn register(
         &mut self,
         accepted: &mut Option<task_managers::Registration>,
@@ -84,6 +86,7 @@ impl Contact {
         let (mut outage, mut is_displaced) = (Outage::default(), false);
         let mut registration = self.registration.borrow_and_update().clone();
         registration.host = accepted.as_ref().and_then(|earlier| earlier.host.clone());
+
         loop {
             // The default address is the id, which need not be a name that other machines can resolve.
             if registration.host.is_none()
@@ -92,31 +95,30 @@ impl Contact {
             {
                 registration.host = client.local_address().await.map(|address| address.to_string());
             }
+
             let sent_at = self.surroundings.clock.now();
             match client.register(&registration).await {
                 Ok(answer) => {
-                    outage.over("registered again after an outage");
+                    outage.note_recovery("registered again after an outage");
                     *accepted = Some(registration);
                     let message = Message::Registered { sent_at, answer: answer.clone() };
-                    return self.tell(message).await.then_some(answer);
+                    return if self.send_to_actor(message).await { Some(answer) } else { None };
                 }
                 Err(ClientError::Refused(problem)) if problem.code == ProblemCode::InvalidRequest => {
-                    if is_refused_as_new(&problem) && drop_new_members(&mut registration) {
+                    if is_unknown_field_error(&problem) && drop_new_fields(&mut registration) {
                         debug!("registering without the members that an older server does not know");
                     } else if let Some(earlier) = accepted.take().filter(|earlier| *earlier != registration) {
                         warn!(%problem, "the cluster refuses the reloaded configuration; registering as before");
                         registration = earlier;
                     } else {
-                        self.tell(Message::RegistrationRefused(problem)).await;
+                        self.send_to_actor(Message::RegistrationRefused(problem)).await;
                         return None;
                     }
                     continue;
                 }
                 Err(error)
                     if error.code() == Some(ProblemCode::UpgradeNotFinalized)
-                        // An agent that is kept for queues waits for the upgrade, and serves no queue.
-                        && registration.queues.is_empty() && registration.launcher_queues.is_empty()
-                        && !(registration.launchers.is_empty() && registration.devices.is_empty()) =>
+                        && can_register_with_less(&registration) =>
                 {
                     warn!(
                         "registering without launchers and devices: restart this agent after `slotkeeper finalize-upgrade`"
@@ -125,54 +127,60 @@ impl Contact {
                     registration.devices.clear();
                 }
                 Err(error) if error.code() == Some(ProblemCode::TaskManagerIdInUse) => {
-                    if !std::mem::replace(&mut is_displaced, true) {
+                    if !is_displaced {
+                        is_displaced = true;
                         warn!(
                             id = self.id(),
                             %error,
                             "another agent has registered with this id: all work here is stopped until that agent \
                              and its work are gone; give each agent its own `--id`"
                         );
-                        self.tell(Message::Displaced).await;
+                        self.send_to_actor(Message::Displaced).await;
                     }
-                    self.rest(DISPLACED_PAUSE).await;
+                    self.sleep_with_jitter(DISPLACED_PAUSE).await;
                 }
-                Err(error) => outage.goes_on("registering fails", &error),
+                Err(error) => outage.note_failure("registering fails", &error),
             }
+
             if self.messages.is_closed() {
                 return None;
             }
-            self.rest(PAUSE).await;
+            self.sleep_with_jitter(RETRY_PAUSE).await;
         }
     }
 
     /// Sends heartbeats until the registration is gone (true) or the loop has ended (false).
-    async fn keep_alive(&mut self, epoch: u64, interval: Duration, timeout: Duration) -> bool {
+    async fn send_heartbeats(&mut self, epoch: u64, interval: Duration, timeout: Duration) -> bool {
         let mut client = heartbeat_client(&self.surroundings.client, timeout);
         let (mut outage, mut beat) = (Outage::default(), Beat::new(interval));
-        let mut emptied = None;
+        let mut heartbeat_requests = None;
+
         loop {
             let (longest, least_percent) = beat.pause();
             let pause = self.jittered(longest, least_percent);
-            // The first heartbeat goes at once, and so does one that shows a stop which the cluster waits
+            // The agent skips the pause before the first heartbeat, and after a stop that the cluster waits
             // for.
-            let is_due =
-                |position: &Position| epoch_of(position) != Some(epoch) || emptied != Some(position.emptied);
+            let is_due = |position: &Position| {
+                epoch_of(position) != Some(epoch) || heartbeat_requests != Some(position.heartbeat_requests)
+            };
             let is_reloaded = tokio::select! {
                 due = tokio::time::timeout(pause, self.position.wait_for(is_due)) => match due {
                     Ok(Err(_ended)) => return false,
                     _ => false,
                 },
-                // This includes a reload that came while the registration was on its way.
+                // This also catches a reload that happened while the registration was in flight.
                 Ok(()) = self.registration.changed() => true,
             };
             if is_reloaded {
-                return self.tell(Message::Disowned { epoch }).await;
+                return self.send_to_actor(Message::RegistrationLost { epoch }).await;
             }
+
             let position = self.position.borrow().clone();
-            emptied = Some(position.emptied);
+            heartbeat_requests = Some(position.heartbeat_requests);
             let Some(registration) = position.registration.filter(|now| now.epoch == epoch) else {
                 return true;
             };
+
             let heartbeat = heartbeat(registration, &position);
             let sent_at = self.surroundings.clock.now();
             match client.heartbeat(self.id(), &heartbeat).await {
@@ -180,90 +188,97 @@ impl Contact {
                     let took = self.surroundings.clock.now().saturating_duration_since(sent_at);
                     // The settings may have changed since the registration.
                     let lease = Duration::from_millis(answer.deadline_ms);
-                    beat.answered(lease, took, outage.lasts);
+                    beat.answered(lease, took, outage.is_ongoing);
                     client = heartbeat_client(&self.surroundings.client, lease);
-                    outage.over("heartbeats are answered again");
-                    if !self.tell(Message::HeartbeatAnswered { registration, sent_at, answer }).await {
+                    outage.note_recovery("heartbeats are answered again");
+                    if !self.send_to_actor(Message::HeartbeatAnswered { registration, sent_at, answer }).await
+                    {
                         return false;
                     }
                 }
-                Err(error) if disowns(&error) => {
+                Err(error) if is_registration_lost(&error) => {
                     info!(epoch, %error, "the cluster asks for a new registration");
-                    return self.tell(Message::Disowned { epoch }).await;
+                    return self.send_to_actor(Message::RegistrationLost { epoch }).await;
                 }
-                Err(error) => outage.goes_on("heartbeats are not answered", &error),
+                Err(error) => outage.note_failure("heartbeats are not answered", &error),
             }
         }
     }
 
-    /// Waits for changes of what should be held, for as long as the agent lives.
+    /// Long-polls the assigned allocations, and passes each new generation to the event loop.
     pub(super) async fn follow_assignments(mut self) {
         loop {
             let Ok(registration) = self.registered(|_| true).await else { return };
             let poll =
                 self.surroundings.client.assigned_allocations(self.id(), registration.generation, POLL_WAIT);
-            let mut moved = self.position.clone();
+            let mut changes = self.position.clone();
             let answer = tokio::select! {
                 answer = poll => answer,
                 // A heartbeat brought the change, or the registration ended, so this poll is out of date.
-                _ = moved.wait_for(|position| position.registration != Some(registration)) => continue,
+                _ = changes.wait_for(|position| position.registration != Some(registration)) => continue,
             };
-            let news = match answer {
+
+            let message = match answer {
                 Ok(assigned) if assigned.generation.0 == registration.generation => continue,
                 Ok(assigned) => Message::Assigned(assigned),
                 Err(error) => {
-                    // Also when the registration seems to be unknown: a replica that lags behind may answer
-                    // long polls, so only heartbeats and reports, which the leader answers, decide about
-                    // that.
+                    // Retry even if the registration seems unknown, because a lagging replica may answer long
+                    // polls. Only the leader's answers to heartbeats and reports end a registration.
                     debug!(%error, "the long poll failed");
-                    self.rest(PAUSE).await;
+                    self.sleep_with_jitter(RETRY_PAUSE).await;
                     continue;
                 }
             };
-            if !self.tell(news).await {
+            if !self.send_to_actor(message).await {
                 return;
             }
+
             // If the event loop refuses the list (an older generation), the next poll would return it again
             // at once.
-            let taken = self.position.wait_for(|position| position.registration != Some(registration));
-            let _ = tokio::time::timeout(PAUSE, taken).await;
+            let applied = self.position.wait_for(|position| position.registration != Some(registration));
+            let _ = tokio::time::timeout(RETRY_PAUSE, applied).await;
         }
     }
 
-    /// Tells the cluster what runs and what does not, whenever there is something to tell.
+    /// Reports started, failed and ended work to the cluster whenever it changes.
     pub(super) async fn send_reports(mut self) {
         let mut stuck = StuckReport::default();
         loop {
             if self.registered(|position| position.has_news() || stuck.is_due(position)).await.is_err() {
                 return;
             }
+
             let gathered =
                 self.position.wait_for(|position| !position.expects_more() || stuck.is_due(position));
-            let _ = tokio::time::timeout(GATHER_MAX, gathered).await;
+            let _ = tokio::time::timeout(REPORT_DELAY_MAX, gathered).await;
+
             let position = self.position.borrow().clone();
             let Some(registration) = position.registration else { continue };
             let (epoch, report) = (registration.epoch, &position.report);
-            let news = match self.report(epoch, &position, &mut stuck).await {
+            let message = match self.report(epoch, &position, &mut stuck).await {
                 Ok(()) if !position.has_news() => continue,
                 Ok(()) => Message::Reported { epoch, report: report.clone(), ends: position.ends.clone() },
-                Err(error) if disowns(&error) => Message::Disowned { epoch },
+                Err(error) if is_registration_lost(&error) => Message::RegistrationLost { epoch },
                 Err(error) => {
                     warn!(%error, cause = error.cause(), "a report is not taken");
-                    self.rest(PAUSE * 4).await;
+                    self.sleep_with_jitter(RETRY_PAUSE * 4).await;
                     continue;
                 }
             };
-            if !self.tell(news).await {
+            if !self.send_to_actor(message).await {
                 return;
             }
-            let taken = self.position.wait_for(|now| {
+
+            // Let the event loop take the acknowledgement, so that the same report is not sent again.
+            let applied = self.position.wait_for(|now| {
                 now.report != *report || now.ends != position.ends || now.registration != Some(registration)
             });
-            let _ = tokio::time::timeout(PAUSE, taken).await;
+            let _ = tokio::time::timeout(RETRY_PAUSE, applied).await;
         }
     }
 
-    /// Stuck slots go first: the cluster would otherwise place work that was given up in the same slot again.
+    /// Sends the stuck slots and then the status. In the other order, the cluster could place failed work in
+    /// the same stuck slot again.
     async fn report(
         &self,
         epoch: u64,
@@ -277,8 +292,8 @@ impl Contact {
             *stuck =
                 StuckReport { slots, registrations: position.registrations, delivery: Delivery::Unknown };
             stuck.delivery = match client.report_stuck_slots(self.id(), &request).await {
-                Ok(_) => Delivery::Taken,
-                Err(error) if disowns(&error) => return Err(error),
+                Ok(_) => Delivery::Accepted,
+                Err(error) if is_registration_lost(&error) => return Err(error),
                 Err(ClientError::Refused(problem)) if problem.status < 500 => {
                     debug!(%problem, "the cluster does not take stuck slots");
                     Delivery::Refused
@@ -286,15 +301,18 @@ impl Contact {
                 Err(error) => return Err(error),
             };
         }
+
         if !position.has_news() {
             return Ok(());
         }
         match client.report_status(self.id(), &position.report.request(epoch, &position.ends)).await {
-            // An older server takes the rest, which says the same less exactly.
-            Err(ClientError::Refused(problem)) if is_refused_as_new(&problem) => {
+            // An older server accepts the report without the new fields, which only add detail.
+            Err(ClientError::Refused(problem)) if is_unknown_field_error(&problem) => {
                 let is_of_release_4 = problem.to_string().contains("termination_message");
                 let mut ends = if is_of_release_4 { position.ends.clone() } else { Vec::new() };
-                ends.iter_mut().for_each(|end| end.termination_message = None);
+                for end in &mut ends {
+                    end.termination_message = None;
+                }
                 client.report_status(self.id(), &position.report.request(epoch, &ends)).await.map(drop)
             }
             answer => answer.map(drop),
@@ -312,29 +330,41 @@ impl Contact {
     }
 }
 
-fn is_refused_as_new(problem: &Problem) -> bool {
-    let text = problem.to_string();
-    text.contains("unknown")
-        && [
-            "host",
-            "enforces_limits",
-            "resumes",
-            "stop_graces",
-            "problem",
-            "ends",
-            "launcher_rules",
-            "termination_message",
-        ]
-        .iter()
-        .any(|member| text.contains(member))
+/// Whether the agent may register without its launchers and devices until the upgrade is finalized.
+fn can_register_with_less(registration: &task_managers::Registration) -> bool {
+    // An agent that is reserved for some queues serves none until the upgrade.
+    let is_reserved = !registration.queues.is_empty() || !registration.launcher_queues.is_empty();
+    let has_launchers_or_devices = !registration.launchers.is_empty() || !registration.devices.is_empty();
+    !is_reserved && has_launchers_or_devices
 }
 
-/// Whether the registration had any.
-fn drop_new_members(registration: &mut task_managers::Registration) -> bool {
+/// Whether an older server has refused a request for a field of a later release.
+fn is_unknown_field_error(problem: &Problem) -> bool {
+    const NEW_FIELDS: [&str; 8] = [
+        "host",
+        "enforces_limits",
+        "resumes",
+        "stop_graces",
+        "problem",
+        "ends",
+        "launcher_rules",
+        "termination_message",
+    ];
+
+    let text = problem.to_string();
+    text.contains("unknown") && NEW_FIELDS.iter().any(|field| text.contains(field))
+}
+
+/// Removes fields that older servers do not know, the newest first. Returns whether any was set.
+fn drop_new_fields(registration: &mut task_managers::Registration) -> bool {
     // A server of release 0.3 knows all but these.
-    if registration.problem.take().is_some() | !std::mem::take(&mut registration.launcher_rules).is_empty() {
+    let had_problem = registration.problem.take().is_some();
+    let had_rules = !std::mem::take(&mut registration.launcher_rules).is_empty();
+    if had_problem || had_rules {
         return true;
     }
+
+    // `|` does not short-circuit, so every field is removed.
     registration.enforces_limits.take().is_some()
         | registration.host.take().is_some()
         | registration.resumes.take().is_some()
@@ -345,7 +375,7 @@ fn epoch_of(position: &Position) -> Option<u64> {
     position.registration.map(|registration| registration.epoch)
 }
 
-/// Limits that leave time for a second and a third try within the lease.
+/// A client whose timeouts leave room for a second and a third attempt within the lease.
 fn heartbeat_client(client: &Client, timeout: Duration) -> Client {
     let within = |share: u32, least_ms, most_ms| {
         (timeout / share).clamp(Duration::from_millis(least_ms), Duration::from_millis(most_ms))
@@ -353,7 +383,7 @@ fn heartbeat_client(client: &Client, timeout: Duration) -> Client {
     client.with_limits(within(2, 400, 10_000), within(5, 200, 3_000))
 }
 
-/// A heartbeat that says what is held as of the generation that it names.
+/// Builds a heartbeat with the allocations that the agent holds in the registration's generation.
 fn heartbeat(registration: Registration, position: &Position) -> Heartbeat {
     Heartbeat {
         epoch: Epoch(registration.epoch),
@@ -362,11 +392,11 @@ fn heartbeat(registration: Registration, position: &Position) -> Heartbeat {
     }
 }
 
-/// What the cluster knows of the stuck slots.
+/// The last list of stuck slots that the agent sent.
 #[derive(Default)]
 struct StuckReport {
     slots: Vec<StuckSlot>,
-    /// The count of registrations when they were sent.
+    /// The agent's count of registrations when it sent the list.
     registrations: u64,
     delivery: Delivery,
 }
@@ -374,7 +404,7 @@ struct StuckReport {
 #[derive(Default, PartialEq, Eq)]
 enum Delivery {
     #[default]
-    Taken,
+    Accepted,
     /// The call failed, and may have taken effect.
     Unknown,
     /// The cluster is older, or its upgrade is not finalized.
@@ -393,7 +423,7 @@ impl StuckReport {
 }
 
 /// Whether the answer asks for a new registration.
-pub(super) fn disowns(error: &ClientError) -> bool {
+pub(super) fn is_registration_lost(error: &ClientError) -> bool {
     matches!(
         error.code(),
         Some(ProblemCode::UnknownTaskManager | ProblemCode::StaleEpoch | ProblemCode::TaskManagerIdInUse)
@@ -403,22 +433,22 @@ pub(super) fn disowns(error: &ClientError) -> bool {
 /// Logs only the first failure of an outage, and the recovery.
 #[derive(Default)]
 struct Outage {
-    lasts: bool,
+    is_ongoing: bool,
 }
 
 impl Outage {
-    fn goes_on(&mut self, what: &str, error: &ClientError) {
+    fn note_failure(&mut self, what: &str, error: &ClientError) {
         let cause = error.cause();
-        if self.lasts {
+        if self.is_ongoing {
             debug!(%error, cause, "{what}");
         } else {
             warn!(%error, cause, "{what}");
         }
-        self.lasts = true;
+        self.is_ongoing = true;
     }
 
-    fn over(&mut self, what: &str) {
-        if std::mem::take(&mut self.lasts) {
+    fn note_recovery(&mut self, what: &str) {
+        if std::mem::take(&mut self.is_ongoing) {
             info!("{what}");
         }
     }

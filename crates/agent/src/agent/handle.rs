@@ -207,9 +207,9 @@ impl AgentBuilder {
         launches.iter().for_each(|launches| offer_launchers(&mut registration, launches));
         let id = registration.task_manager_id.clone();
         let registration = watch::Sender::new(registration);
-        let mut talking = JoinSet::new();
+        let mut network_tasks = JoinSet::new();
         if let Some(monitor) = Monitor::new(health_check, launches.as_ref()) {
-            talking.spawn(monitor.begin(&registration).await.boxed());
+            network_tasks.spawn(monitor.begin(&registration).await.boxed());
         }
         let contact = Contact {
             surroundings: surroundings.clone(),
@@ -218,20 +218,20 @@ impl AgentBuilder {
             messages: messages.clone(),
             position,
         };
-        talking.spawn(contact.clone().stay_registered().boxed());
-        talking.spawn(contact.clone().follow_assignments().boxed());
+        network_tasks.spawn(contact.clone().stay_registered().boxed());
+        network_tasks.spawn(contact.clone().follow_assignments().boxed());
         if let Some(launches) = &launches {
-            talking.spawn(contact.clone().send_usage(launches.meters()).boxed());
-            talking.spawn(Launches::keep_writing_metrics(Arc::downgrade(launches)).boxed());
-            talking.spawn(
+            network_tasks.spawn(contact.clone().send_usage(launches.meters()).boxed());
+            network_tasks.spawn(Launches::keep_writing_metrics(Arc::downgrade(launches)).boxed());
+            network_tasks.spawn(
                 contact.clone().answer_questions(launches.results.clone(), Arc::downgrade(launches)).boxed(),
             );
-            talking.spawn(
+            network_tasks.spawn(
                 launches.results.clone().upload(surroundings.client.clone(), contact.id.clone()).boxed(),
             );
-            talking.spawn(contact.clone().remove_deleted_results(launches.results.clone()).boxed());
+            network_tasks.spawn(contact.clone().remove_deleted_results(launches.results.clone()).boxed());
         }
-        talking.spawn(contact.send_reports().boxed());
+        network_tasks.spawn(contact.send_reports().boxed());
         let mut serving = JoinSet::new();
         if let Some(socket) = socket {
             serving.spawn(socket.serve(view.clone(), Arc::clone(&surroundings.clock)).boxed());
@@ -246,7 +246,7 @@ impl AgentBuilder {
             messages: messages.clone(),
             position: position_sender,
             view: view_sender,
-            talking,
+            network_tasks,
             serving,
         };
         Ok(AgentHandle {

@@ -26,7 +26,7 @@ pub(super) enum Message {
     /// A long poll was answered.
     Assigned(AssignedAllocations),
     /// The cluster does not know registration `epoch` any more.
-    Disowned { epoch: u64 },
+    RegistrationLost { epoch: u64 },
     /// The cluster has taken a report.
     Reported { epoch: u64, report: Report, ends: Vec<ProcessEnd> },
     /// A start came to an end.
@@ -70,7 +70,7 @@ pub(super) struct Position {
     /// What heartbeats name as held.
     pub(super) held: Vec<Uuid>,
     /// Grows whenever the cluster may be waiting for a shorter `held`.
-    pub(super) emptied: u64,
+    pub(super) heartbeat_requests: u64,
     /// See `Slots::awaited_stops`.
     pub(super) awaited_stops: u64,
     /// The slots whose stop has failed.

@@ -33,7 +33,7 @@ impl Contact {
                 Err(error) => {
                     debug!(%error, "the poll for questions failed");
                     let is_unsupported = error.code() == Some(ProblemCode::NotFound);
-                    self.rest(if is_unsupported { UNSUPPORTED_PAUSE } else { PAUSE }).await;
+                    self.sleep_with_jitter(if is_unsupported { UNSUPPORTED_PAUSE } else { PAUSE }).await;
                     continue;
                 }
             };
@@ -50,7 +50,7 @@ impl Contact {
     /// Runs for as long as the agent does. Without results of a batch it sends nothing.
     pub(super) async fn remove_deleted_results(self, results: Results) {
         loop {
-            self.rest(DELETION_CHECK_INTERVAL).await;
+            self.sleep_with_jitter(DELETION_CHECK_INTERVAL).await;
             for job_ids in results.jobs_with_batches().chunks(KEPT_JOBS_MAX) {
                 let kept = KeptJobs { job_ids: job_ids.to_vec() };
                 match self.surroundings.client.deleted_work(self.id.as_str(), &kept).await {

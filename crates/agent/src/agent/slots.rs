@@ -43,10 +43,10 @@ pub enum Effect {
 
 /// The result of applying an assignment list from the cluster.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Told {
-    /// It is what should be held now; do this.
-    Taken(Vec<Effect>),
-    /// It is of an older generation, or of another registration than the current one.
+pub enum AssignmentResult {
+    /// The list is current. The caller must perform these effects.
+    Applied(Vec<Effect>),
+    /// The list is of an older generation, or of another registration.
     Refused,
 }
 
@@ -153,7 +153,7 @@ impl Slots {
 
     /// The cluster does not know the registration any more. What runs goes on until the next registration
     /// says otherwise; nothing starts before.
-    pub fn disowned(&mut self, epoch: u64) {
+    pub fn registration_lost(&mut self, epoch: u64) {
         if self.registration.is_some_and(|current| current.epoch == epoch) {
             self.registration = None;
         }
@@ -166,14 +166,14 @@ impl Slots {
         self.take(Vec::new())
     }
 
-    /// A heartbeat or a long poll of registration `told.epoch` was answered with a list of allocations.
-    pub fn told(&mut self, told: Registration, allocations: Vec<Work>) -> Told {
+    /// Applies the list of allocations from a heartbeat or a long poll, unless its `version` is stale.
+    pub fn apply_assignments(&mut self, version: Registration, allocations: Vec<Work>) -> AssignmentResult {
         match &mut self.registration {
-            Some(current) if current.epoch == told.epoch && current.generation <= told.generation => {
-                current.generation = told.generation;
-                Told::Taken(self.take(allocations))
+            Some(current) if current.epoch == version.epoch && current.generation <= version.generation => {
+                current.generation = version.generation;
+                AssignmentResult::Applied(self.take(allocations))
             }
-            _ => Told::Refused,
+            _ => AssignmentResult::Refused,
         }
     }
 

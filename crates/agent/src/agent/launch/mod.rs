@@ -137,7 +137,7 @@ pub(super) struct Launches {
     /// Held while a new supervisor starts.
     starting_supervisor: tokio::sync::Mutex<()>,
     /// Work that has ended here, and whose files stay until the cluster has ended it too.
-    unsettled: Mutex<BTreeSet<Uuid>>,
+    ended_locally: Mutex<BTreeSet<Uuid>>,
     pub(super) results: Results,
     pub(super) enforces_limits: bool,
     /// Notified when work has failed, which may be the fault of this machine.
@@ -164,6 +164,7 @@ impl Launches {
         let work_dir = WorkDir::create(&config.work_dir).map_err(unusable)?;
         let lock = work_dir.lock().map_err(unusable)?;
         let table = Table::new(work_dir.clone(), messages.clone());
+
         let mut launches = Self {
             launchers: Mutex::new(launchers),
             task_manager_id: registration.task_manager_id.to_string(),
@@ -179,17 +180,19 @@ impl Launches {
             table,
             inputs: inputs::Inputs::default(),
             starting_supervisor: tokio::sync::Mutex::default(),
-            unsettled: Mutex::default(),
+            ended_locally: Mutex::default(),
             enforces_limits: false,
             gpus: GpuAccess::default(),
             _lock: lock,
             config: config.clone(),
         };
+
         let adopted = launches.adopt().map_err(unusable)?;
-        let own = Link::start(&config, &launches.work_dir, config.runtimes());
-        let own = own.map_err(LaunchSetupError::Supervisor)?;
-        launches.enforces_limits = config.isolate && own.hello.no_limits.is_none();
-        match own.hello.no_limits.clone() {
+        let supervisor = Link::start(&config, &launches.work_dir, config.runtimes());
+        let supervisor = supervisor.map_err(LaunchSetupError::Supervisor)?;
+
+        launches.enforces_limits = config.isolate && supervisor.hello.no_limits.is_none();
+        match supervisor.hello.no_limits.clone() {
             Some(cause) if config.requires_isolation => return Err(LaunchSetupError::Isolation(cause)),
             _ if config.launchers.is_empty() || !config.isolate => {}
             Some(cause) => {
@@ -197,25 +200,29 @@ impl Launches {
             }
             None => info!("cgroups limit launched processes"),
         }
-        launches.note_runtime(own.hello.runtime.clone());
-        let gpus = GpuAccess::find(&config, &locked(&launches.launchers), &own.hello);
+
+        launches.note_runtime(supervisor.hello.runtime.clone());
+        let gpus = GpuAccess::find(&config, &locked(&launches.launchers), &supervisor.hello);
         launches.gpus = gpus;
-        launches.table.use_own(own).map_err(LaunchSetupError::Supervisor)?;
+        launches.table.use_own(supervisor).map_err(LaunchSetupError::Supervisor)?;
         Ok((launches, adopted))
     }
 
+    /// Records and logs which container runtime the supervisor has found.
     fn note_runtime(&mut self, found: Option<Result<PathBuf, String>>) {
         if self.config.runtimes().is_empty() {
             return;
         }
         self.runtime = found.unwrap_or_else(|| Err(OLD_SUPERVISOR.to_owned()));
-        // `--allow-commands` takes images where it can, and its owner has not asked for them.
-        let is_asked_for = |(name, launcher): (&Name, &Launcher)| {
+
+        // `--allow-commands` accepts images where it can. The operator did not ask for them, so a missing
+        // runtime needs no warning.
+        let requests_images = |(name, launcher): (&Name, &Launcher)| {
             !launcher.images.is_empty() && name.as_str() != COMMAND_LAUNCHER
         };
         match &self.runtime {
             Ok(runtime) => info!(runtime = %runtime.display(), "work with an image runs in a container"),
-            Err(cause) if self.config.launchers.iter().any(is_asked_for) => {
+            Err(cause) if self.config.launchers.iter().any(requests_images) => {
                 warn!(cause, "this agent gets no work with an image")
             }
             Err(cause) => info!(cause, "this agent gets no work with an image"),
@@ -223,18 +230,20 @@ impl Launches {
     }
 
     fn rule_of(&self, launcher: &Launcher) -> LauncherRule {
-        let cause = self.runtime.as_ref().err().filter(|_| !launcher.images.is_empty());
+        let cause = if launcher.images.is_empty() { None } else { self.runtime.as_ref().err() };
         let no_containers = cause.map(|cause| cause[..cause.floor_char_boundary(CAUSE_BYTES_MAX)].to_owned());
         let mut rule = LauncherRule { no_containers, ..launcher.rule() };
-        // An image gets a plug-in of its own.
+        // If the host's Flink plug-in has failed, only images work, because each gets its own plug-in.
         rule.images.is_required |= super::flink::plugin::has_failed(launcher);
         rule
     }
 
+    /// Takes over the processes and results of earlier agents in this work directory.
     fn adopt(&self) -> io::Result<Adopted> {
         let (mut adopted, ended) = Adopted::find(&self.work_dir, &self.table)?;
-        locked(&self.unsettled).extend(adopted.ended());
+        locked(&self.ended_locally).extend(adopted.ended());
         ended.into_iter().for_each(|id| self.results.ended(id));
+
         // The agent must start on a full disk, because only it frees the space.
         if let Err(error) = adopted.continue_sessions(&self.work_dir, &self.task_manager_id, &self.session_id)
         {
@@ -250,8 +259,8 @@ impl Launches {
 
     pub(super) fn launcher_queues(&self) -> BTreeMap<Name, Vec<crate::api::ids::QueueName>> {
         let launchers = locked(&self.launchers);
-        let kept = launchers.0.iter().filter(|(_, (launcher, _))| !launcher.queues.is_empty());
-        kept.map(|(name, (launcher, _))| (name.clone(), launcher.queues.clone())).collect()
+        let restricted = launchers.0.iter().filter(|(_, (launcher, _))| !launcher.queues.is_empty());
+        restricted.map(|(name, (launcher, _))| (name.clone(), launcher.queues.clone())).collect()
     }
 
     pub(super) fn launcher_rules(&self) -> LauncherRules {
@@ -267,12 +276,12 @@ impl Launches {
         count.map_or_else(|| Finding::Failed(OLD_SUPERVISOR.to_owned()), Finding::Count)
     }
 
-    /// Later starts use these launchers. Processes that run keep the settings of their start.
+    /// Replaces the launchers for later starts. Running processes keep their settings.
     pub(super) fn replace_launchers(&self, launchers: Launchers) {
         *locked(&self.launchers) = launchers;
     }
 
-    /// Why no work could start now. Blocks.
+    /// The reason why this machine cannot start work now, if any. Frees caches if the disk is short. Blocks.
     pub(super) fn problem(&self) -> Option<String> {
         let launchers: Vec<_> = locked(&self.launchers)
             .0
@@ -282,6 +291,7 @@ impl Launches {
         let broken = |(name, launcher): &(Name, Launcher)| {
             Some(format!("launcher `{name}`: {}", launcher.check().err()?))
         };
+
         if self.results.is_short_of_space() {
             self.dir_cache.shrink_to(0);
             self.images.remove_unused();
@@ -304,7 +314,7 @@ impl Launches {
 
     /// Tells the supervisors the end of the lease. `remaining` reads the agent's clock.
     pub(super) fn renew_lease(&self, remaining: impl FnOnce() -> Duration) {
-        // In this order a pause between the two readings shortens the lease.
+        // Read the boot clock first, so that a pause between the two readings can only shorten the lease.
         let now = boot_clock();
         self.table.set_lease(now + remaining());
     }
@@ -314,7 +324,8 @@ impl Launches {
         self.table.kill_overdue(overdue);
     }
 
-    /// The cluster has registered this session, so the next agent needs no earlier one. Blocks.
+    /// Stores only this session: the cluster has registered it, so the next agent needs no earlier one.
+    /// Blocks.
     pub(super) fn forget_earlier_sessions(&self) -> io::Result<()> {
         let (task_manager_id, session_ids) = (self.task_manager_id.clone(), vec![self.session_id.clone()]);
         self.work_dir.store_sessions(&Sessions { task_manager_id, session_ids })
@@ -322,42 +333,48 @@ impl Launches {
 
     /// Passes the files of ended work to the retention, unless its allocation `is_held`.
     pub(super) fn settle(&self, is_held: impl Fn(Uuid) -> bool) {
-        for id in locked(&self.unsettled).extract_if(.., |id| !is_held(*id)) {
+        for id in locked(&self.ended_locally).extract_if(.., |id| !is_held(*id)) {
             self.results.ended(id);
         }
     }
 
+    /// Fetches what the work needs, has the supervisor start its process, and waits until it has started.
     async fn launch(&self, work: &Work, launch: Launch) -> Result<(), HookFailure> {
         self.results.wait_for_room().await;
         let identity = self.identity_of(&launch).await.map_err(HookFailure)?;
-        // The cache keeps the layers while this lives. Boxed, so that other work needs no memory for a pull.
+        // `image` pins its layers in the cache. The future is boxed, so that other work needs no memory for a
+        // pull.
         let image = Box::pin(self.image_of(work, &launch, &identity)).await.map_err(HookFailure)?;
         work.check_master_port().map_err(HookFailure)?;
+
         let mut plan = self.plan(work, &launch, &identity, image.as_ref()).map_err(HookFailure)?;
         self.prepare_flink(&mut plan, &launch).await.map_err(HookFailure)?;
         plan.files
             .extend(self.inputs.of(work, &self.client, &self.task_manager_id).await.map_err(HookFailure)?);
-        // The cache keeps the chunks while this lives.
+
+        // `chunks` pins the job's folder in the cache.
         let mut chunks = None;
         if let Some(dir) = launch.terms().files().map_err(|error| HookFailure(error.to_string()))?.dir {
             let fetched = self.dir_cache.fetch(work, dir.id, &self.client, &self.task_manager_id).await;
             plan.dir_chunks = chunks.insert(fetched.map_err(HookFailure)?).paths();
         }
         let plan = self.with_token(work, &launch.launcher, plan).await.map_err(HookFailure)?;
+
         self.ensure_supervisor()
             .await
             .map_err(|error| HookFailure(LaunchSetupError::Supervisor(error).to_string()))?;
-        if self.table.is_own_old()
-            && (chunks.is_some() || image.is_some() || plan.paths != JobPaths::default())
-        {
+        let needs_new_supervisor = chunks.is_some() || image.is_some() || plan.paths != JobPaths::default();
+        if self.table.is_own_old() && needs_new_supervisor {
             return Err(HookFailure(OLD_SUPERVISOR.to_owned()));
         }
+
         let warning = plan.warning.clone();
         let mut progress = self
             .table
             .start(plan, launch.launcher)
             .ok_or_else(|| HookFailure("the supervisor has ended".to_owned()))?;
         self.results.starting(work, warning);
+
         match progress.wait_for(|progress| !matches!(progress, Progress::Starting)).await.as_deref() {
             Ok(Progress::NotStarted(problem)) => Err(HookFailure(problem.clone())),
             Ok(_) => Ok(()),
@@ -371,14 +388,18 @@ impl Launches {
         if self.table.has_own() {
             return Ok(());
         }
+
         let (config, path) = (self.config.clone(), self.work_dir.0.clone());
         let start = move || Link::start(&config, &WorkDir::create(&path)?, Vec::new());
-        let own = tokio::task::spawn_blocking(start).await??;
-        if let Some(cause) = own.hello.no_limits.clone().filter(|_| self.enforces_limits) {
+        let supervisor = tokio::task::spawn_blocking(start).await??;
+
+        if self.enforces_limits
+            && let Some(cause) = supervisor.hello.no_limits.clone()
+        {
             return Err(io::Error::other(LaunchSetupError::Isolation(cause)));
         }
-        self.gpus.check(&own.hello)?;
-        self.table.use_own(own)
+        self.gpus.check(&supervisor.hello)?;
+        self.table.use_own(supervisor)
     }
 }
 
@@ -403,11 +424,14 @@ impl Hooks for Launches {
         if !work.is_launched() {
             return self.hooks.stop(work, reason).await;
         }
+
         let id = work.allocation_id;
-        // After the lease the cluster may start the same work elsewhere, so there is no time for a grace.
+        // Once the lease has expired, the cluster may start the same work elsewhere, so skip the grace
+        // period.
         let request =
             if reason == StopReason::LeaseExpired { Request::Kill(id) } else { Request::Terminate(id) };
         let Some(mut progress) = self.table.send(id, request) else { return Ok(()) };
+
         let is_over = |progress: &Progress| !matches!(progress, Progress::Starting | Progress::Running);
         let last = progress.wait_for(is_over).await.map(|progress| progress.clone());
         match last.map_err(|_| HookFailure(AGENT_ENDED.to_owned()))? {
@@ -415,7 +439,7 @@ impl Hooks for Launches {
             _ => {
                 self.table.remove(id);
                 self.results.exited(id);
-                locked(&self.unsettled).insert(id);
+                locked(&self.ended_locally).insert(id);
                 Ok(())
             }
         }

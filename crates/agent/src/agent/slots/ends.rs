@@ -1,4 +1,4 @@
-//! What the agent tells the cluster when a launched process has ended.
+//! Records the ends of launched processes, and selects those for the next report.
 
 use uuid::Uuid;
 
@@ -13,18 +13,20 @@ use crate::api::launch::Exit;
 use crate::api::launch_terms::requires_results;
 use crate::api::task_managers::FailureCause;
 
-/// Ends in one report, which keeps it below the size limit of a request.
+/// The most ends in one report, which keeps the report below the size limit of a request.
 const ENDS_MAX: usize = 1_024;
+/// The most bytes of termination messages in one report.
 const MESSAGE_BYTES_MAX: usize = 128 << 10;
 
 impl Slots {
-    /// A launched process has ended, by itself or after something told it to stop.
+    /// Handles the end of a launched process, whether it exited by itself or was stopped.
     pub(in crate::agent) fn ended(&mut self, id: Uuid, exit: Exit, details: EndDetails) -> Vec<Effect> {
         let mut phases = self.slots.values().map(|slot| &slot.phase);
         let Some(phase) = phases.find(|phase| phase.work().is_some_and(|work| work.allocation_id == id))
         else {
             return Vec::new();
         };
+
         let task = phase.work().and_then(|work| work.task());
         let requires_results = phase.work().is_some_and(|work| requires_results(&work.document));
         let reason = if let Phase::Stopping { reason, .. } = phase { Some(*reason) } else { None };
@@ -32,7 +34,7 @@ impl Slots {
         self.stop_ended(id, StopReason::Withdrawn).into_iter().collect()
     }
 
-    /// `reason` is that of a stop which this agent had begun. The work then ends for that reason.
+    /// Records an end for the next report. If this agent began a stop, the work ends for that `reason`.
     pub(super) fn note_end(
         &mut self,
         Exited { id, task, requires_results, exit, details }: Exited,
@@ -41,15 +43,16 @@ impl Slots {
         let stopped_by = match (details.stopped_by, reason) {
             (Some(StoppedBy::Cluster), Some(StopReason::Leaving)) => Some(StoppedBy::Agent),
             (Some(StoppedBy::Cluster), Some(StopReason::LeaseExpired)) => Some(StoppedBy::Lease),
-            // An earlier agent has asked for it, or the supervisor is of release 0.3.
+            // An earlier agent requested the stop, or the supervisor is of release 0.3.
             (Some(StoppedBy::Cluster), None) => Some(StoppedBy::Supervisor),
             (stopped_by, _) => stopped_by,
         };
-        // The servers read an exit as the work's own. Other work than a batch keeps a status that shows a
-        // failure.
-        let is_of_batch = task.as_ref().is_some_and(|task| task.batch);
-        let would_mislead = stopped_by.is_some() && (is_of_batch || exit.code == Some(0));
-        if is_of_batch || (task.is_some() && would_mislead) {
+
+        // The servers treat a reported exit as the work's own result, which is wrong for a stopped process.
+        // Work outside a batch still reports an exit status that shows a failure.
+        let is_batch_task = task.as_ref().is_some_and(|task| task.batch);
+        let is_exit_misleading = stopped_by.is_some() && (is_batch_task || exit.code == Some(0));
+        if is_batch_task || (task.is_some() && is_exit_misleading) {
             let mut end = ProcessEnd::new(AllocationId(id), stopped_by);
             end.code = exit.code;
             end.signal = exit.signal;
@@ -60,23 +63,28 @@ impl Slots {
             end.termination_message = details.termination_message;
             self.ends.insert(id, end);
         }
+
         if requires_results && stopped_by.is_none() && exit.code == Some(0) {
             self.storing.insert(id);
             self.to_store.push(id);
         }
-        match reason {
-            Some(_) => {}
-            None if would_mislead => {
-                self.given_up.insert(id, GivenUp::new(FailureCause::Leaving, "it was told to stop"));
-            }
-            None => drop(self.exited.insert(id, exit)),
+
+        if reason.is_some() {
+            return;
+        }
+        if is_exit_misleading {
+            self.given_up.insert(id, GivenUp::new(FailureCause::Leaving, "it was told to stop"));
+        } else {
+            self.exited.insert(id, exit);
         }
     }
 
+    /// Takes the tasks whose required results the caller must now upload.
     pub(in crate::agent) fn take_to_store(&mut self) -> Vec<Uuid> {
         std::mem::take(&mut self.to_store)
     }
 
+    /// Handles the outcome of an upload of required results, which the report of the task's end waits for.
     pub(in crate::agent) fn uploaded(&mut self, id: Uuid, outcome: UploadOutcome) {
         if !self.storing.contains(&id) {
             return;
@@ -110,7 +118,7 @@ impl Slots {
             && (!self.storing.is_empty() || self.ends.values().any(|end| end.results_stored))
     }
 
-    /// The work whose end the cluster must not learn yet.
+    /// The work whose end the agent must not report yet: it still occupies a slot, or is uploading results.
     pub(super) fn unreportable(&self) -> Vec<Uuid> {
         let mut ids = self.occupying();
         ids.extend(&self.storing);
@@ -122,13 +130,14 @@ impl Slots {
         if self.ends.is_empty() || self.registration.is_none() {
             return Vec::new();
         }
-        let occupying = self.unreportable();
+
+        let unreportable = self.unreportable();
         let awaits_exit = |id: &Uuid| {
             self.exited.contains_key(id)
                 && !self.acknowledged.exited.contains_key(id)
                 && !report.exited.contains_key(id)
         };
-        let ready = self.ends.iter().filter(|(id, _)| !occupying.contains(id) && !awaits_exit(id));
+        let ready = self.ends.iter().filter(|(id, _)| !unreportable.contains(id) && !awaits_exit(id));
 
         let mut message_bytes = 0;
         let has_room = |end: &&ProcessEnd| {

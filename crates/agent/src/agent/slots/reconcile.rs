@@ -1,4 +1,4 @@
-//! Brings the slots closer to what the cluster wants.
+//! Reconciliation: compares the slots with the cluster's assignments, and decides what to stop and start.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,13 +11,14 @@ use crate::api::task_managers::FailureCause;
 use crate::logging;
 
 impl Slots {
-    /// Brings every slot one step closer to what is desired.
+    /// Stops work that is no longer assigned, and starts assigned work whose slot and resources are free.
     pub(super) fn reconcile(&mut self) -> Vec<Effect> {
-        let is_over = |id| self.given_up.contains_key(id) || self.exited.contains_key(id);
-        let wanted = self.desired.values().filter(|work| !is_over(&work.allocation_id));
+        let has_ended = |id| self.given_up.contains_key(id) || self.exited.contains_key(id);
+        let wanted = self.desired.values().filter(|work| !has_ended(&work.allocation_id));
         let wanted: BTreeMap<u32, Arc<Work>> =
             wanted.map(|work| (work.slot_index, Arc::clone(work))).collect();
-        // All stops come first, so that every start sees which resources they still have.
+
+        // Stop first, so that each start sees the resources that stopping work still holds.
         let mut effects = Vec::new();
         for (index, slot) in &mut self.slots {
             let id = |work: &Arc<Work>| work.allocation_id;
@@ -25,19 +26,20 @@ impl Slots {
                 effects.extend(stop(slot, StopReason::Withdrawn));
             }
         }
+
         let mut usage = self.usage();
         for (index, work) in wanted {
-            let step = self.step(&work, &usage);
+            let action = self.action_for(&work, &usage);
             let slot = self.slots.entry(index).or_insert(Slot { phase: Phase::Idle, highest_token: None });
-            match step {
-                Step::Nothing => {}
-                Step::Start => {
+            match action {
+                Action::Nothing => {}
+                Action::Start => {
                     usage.running.add(&work);
                     slot.highest_token = Some(work.fencing_token);
                     slot.phase = Phase::Starting(Arc::clone(&work));
                     effects.push(Effect::Start(work));
                 }
-                Step::GiveUp(cause, reason) => {
+                Action::GiveUp(cause, reason) => {
                     if cause == FailureCause::StartFailed {
                         logging::warn!(allocation = %work.allocation_id, reason, "work is refused");
                     }
@@ -50,10 +52,11 @@ impl Slots {
 
     fn usage(&self) -> Usage {
         let mut usage = Usage::default();
-        // While nothing stops, the cluster's own accounting is exact.
+        // While no work is stopping, the cluster's accounting is exact, so the agent needs none.
         if !self.slots.values().any(|slot| matches!(slot.phase, Phase::Stopping { .. })) {
             return usage;
         }
+
         for slot in self.slots.values() {
             match &slot.phase {
                 Phase::Idle => {}
@@ -69,9 +72,9 @@ impl Slots {
         usage
     }
 
-    /// What to do about work that the cluster wants.
-    fn step(&self, work: &Work, usage: &Usage) -> Step {
-        let refuse = |reason| Step::GiveUp(FailureCause::StartFailed, reason);
+    /// Decides whether assigned work starts now, waits, or is reported as failed.
+    fn action_for(&self, work: &Work, usage: &Usage) -> Action {
+        let refuse = |reason| Action::GiveUp(FailureCause::StartFailed, reason);
         let (index, token) = (work.slot_index, work.fencing_token);
         let slot = self.slots.get(&index);
         match slot.map_or(&Phase::Idle, |slot| &slot.phase) {
@@ -84,35 +87,41 @@ impl Slots {
                     stuck.allocation_id
                 ));
             }
-            _ => return Step::Nothing,
+            _ => return Action::Nothing,
         }
-        // The next agent starts it.
+
+        // A detaching agent leaves launched work for the next agent to start.
         if self.is_detaching && work.is_launched() {
-            return Step::Nothing;
+            return Action::Nothing;
         }
         if self.leaving {
-            return Step::GiveUp(FailureCause::Leaving, "the TaskManager is leaving".to_owned());
+            return Action::GiveUp(FailureCause::Leaving, "the TaskManager is leaving".to_owned());
         }
         if !self.admits || self.registration.is_none() {
-            return Step::Nothing;
+            return Action::Nothing;
         }
-        if let Some(highest) = slot.and_then(|slot| slot.highest_token).filter(|highest| token <= *highest) {
+
+        if let Some(highest) = slot.and_then(|slot| slot.highest_token)
+            && token <= highest
+        {
             return refuse(format!(
                 "fencing token {token} is not above {highest}, which slot {index} has seen: \
                  the grant is older than work that has run here, as after a restore"
             ));
         }
+
         if let Some(resource) = self.total.lacking(work, &usage.running, &usage.stuck) {
             return refuse(format!("`{resource}` is still used by work that could not be stopped"));
         }
+        // Wait for resources that stopping work is about to free.
         match self.total.lacking(work, &usage.running, &usage.stopping) {
-            Some(_) => Step::Nothing,
-            None => Step::Start,
+            Some(_) => Action::Nothing,
+            None => Action::Start,
         }
     }
 }
 
-enum Step {
+enum Action {
     Nothing,
     Start,
     GiveUp(FailureCause, String),

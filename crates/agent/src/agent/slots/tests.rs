@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-use super::{Effect, Phase, Registration, Slots, Told};
+use super::{AssignmentResult, Effect, Phase, Registration, Slots};
 use crate::agent::work::{StopReason, Work};
 use crate::api::launch::Exit;
 use crate::api::resources::Profile;
@@ -62,26 +62,32 @@ fn stop(number: u64, slot_index: u32, reason: StopReason) -> Effect {
 fn what_is_told_twice_is_started_once() {
     let (mut slots, effects) = admitted(vec![work(1, 0)]);
     assert_eq!(effects, [start(1, 0)]);
-    assert_eq!(slots.told(registration(1, 10), vec![work(1, 0)]), Told::Taken(vec![]));
+    assert_eq!(
+        slots.apply_assignments(registration(1, 10), vec![work(1, 0)]),
+        AssignmentResult::Applied(vec![])
+    );
     slots.start_finished(id(1), Ok(()));
-    assert_eq!(slots.told(registration(1, 11), vec![work(1, 0)]), Told::Taken(vec![]));
+    assert_eq!(
+        slots.apply_assignments(registration(1, 11), vec![work(1, 0)]),
+        AssignmentResult::Applied(vec![])
+    );
 }
 
 #[test]
 fn an_older_generation_is_refused_and_changes_nothing() {
     let mut slots = running(vec![work(1, 0)]);
-    assert_eq!(slots.told(registration(1, 9), vec![]), Told::Refused);
+    assert_eq!(slots.apply_assignments(registration(1, 9), vec![]), AssignmentResult::Refused);
     assert_eq!(slots.held(), [id(1)]);
 }
 
 #[test]
 fn the_answer_of_another_registration_is_refused() {
     let mut slots = running(vec![work(1, 0)]);
-    assert_eq!(slots.told(registration(2, 99), vec![]), Told::Refused);
-    slots.disowned(1);
+    assert_eq!(slots.apply_assignments(registration(2, 99), vec![]), AssignmentResult::Refused);
+    slots.registration_lost(1);
     assert_eq!(
-        slots.told(registration(1, 99), vec![]),
-        Told::Refused,
+        slots.apply_assignments(registration(1, 99), vec![]),
+        AssignmentResult::Refused,
         "between registrations nothing is taken"
     );
     assert_eq!(slots.held(), [id(1)], "work goes on while the TaskManager registers again");
@@ -91,16 +97,16 @@ fn the_answer_of_another_registration_is_refused() {
 #[test]
 fn a_slot_is_stopped_before_other_work_starts_in_it() {
     let mut slots = running(vec![work(1, 0)]);
-    let told = slots.told(registration(1, 11), vec![work(2, 0), work(3, 1)]);
-    assert_eq!(told, Told::Taken(vec![stop(1, 0, StopReason::Withdrawn), start(3, 1)]));
+    let told = slots.apply_assignments(registration(1, 11), vec![work(2, 0), work(3, 1)]);
+    assert_eq!(told, AssignmentResult::Applied(vec![stop(1, 0, StopReason::Withdrawn), start(3, 1)]));
     assert_eq!(slots.stop_finished(id(1), Ok(())), [start(2, 0)]);
 }
 
 #[test]
 fn a_start_under_way_is_broken_off_and_its_late_end_is_ignored() {
     let (mut slots, _) = admitted(vec![work(1, 0)]);
-    let told = slots.told(registration(1, 11), vec![]);
-    assert_eq!(told, Told::Taken(vec![stop(1, 0, StopReason::Withdrawn)]));
+    let told = slots.apply_assignments(registration(1, 11), vec![]);
+    assert_eq!(told, AssignmentResult::Applied(vec![stop(1, 0, StopReason::Withdrawn)]));
     assert_eq!(slots.start_finished(id(1), Ok(())), []);
     assert!(slots.report().is_empty());
     slots.stop_finished(id(1), Ok(()));
@@ -110,11 +116,17 @@ fn a_start_under_way_is_broken_off_and_its_late_end_is_ignored() {
 #[test]
 fn a_slot_refuses_a_token_that_is_not_above_the_highest_it_has_seen() {
     let mut slots = running(vec![work(7, 0)]);
-    slots.told(registration(1, 11), vec![]);
+    slots.apply_assignments(registration(1, 11), vec![]);
     slots.stop_finished(id(7), Ok(()));
-    assert_eq!(slots.told(registration(1, 12), vec![work(5, 0)]), Told::Taken(vec![]));
+    assert_eq!(
+        slots.apply_assignments(registration(1, 12), vec![work(5, 0)]),
+        AssignmentResult::Applied(vec![])
+    );
     assert!(slots.report().failed[&id(5)].reason.contains("fencing token 5 is not above 7"));
-    assert_eq!(slots.told(registration(1, 13), vec![work(8, 0)]), Told::Taken(vec![start(8, 0)]));
+    assert_eq!(
+        slots.apply_assignments(registration(1, 13), vec![work(8, 0)]),
+        AssignmentResult::Applied(vec![start(8, 0)])
+    );
 }
 
 #[test]
@@ -128,8 +140,14 @@ fn a_failed_start_is_cleared_away_reported_until_taken_and_never_repeated() {
     assert_eq!(report.failed[&id(1)].reason, "exit status 3");
     slots.reported(1, report);
     assert!(slots.report().is_empty());
-    assert_eq!(slots.told(registration(1, 11), vec![work(1, 0)]), Told::Taken(vec![]));
-    assert_eq!(slots.told(registration(1, 12), vec![work(2, 0)]), Told::Taken(vec![start(2, 0)]));
+    assert_eq!(
+        slots.apply_assignments(registration(1, 11), vec![work(1, 0)]),
+        AssignmentResult::Applied(vec![])
+    );
+    assert_eq!(
+        slots.apply_assignments(registration(1, 12), vec![work(2, 0)]),
+        AssignmentResult::Applied(vec![start(2, 0)])
+    );
 }
 
 #[test]
@@ -144,7 +162,7 @@ fn running_work_is_confirmed_once_and_again_only_after_a_new_registration() {
     slots.registered(registration(1, 12), vec![work(1, 0)]);
     assert!(slots.report().started.contains(&id(1)), "the cluster shows it as not confirmed");
     let confirmed = Work { confirmed: true, ..work(1, 0) };
-    slots.told(registration(1, 13), vec![confirmed]);
+    slots.apply_assignments(registration(1, 13), vec![confirmed]);
     assert!(slots.report().is_empty());
 }
 
@@ -156,8 +174,8 @@ fn past_the_deadline_everything_stops_and_nothing_starts_until_the_lease_holds_a
     assert_eq!(slots.fence(Duration::ZERO), [], "once is enough");
     slots.stop_finished(id(1), Ok(()));
     slots.stop_finished(id(2), Ok(()));
-    let told = slots.told(registration(1, 11), vec![work(1, 0), work(2, 1), work(3, 2)]);
-    assert_eq!(told, Told::Taken(vec![]));
+    let told = slots.apply_assignments(registration(1, 11), vec![work(1, 0), work(2, 1), work(3, 2)]);
+    assert_eq!(told, AssignmentResult::Applied(vec![]));
     assert_eq!(slots.admit(), [start(3, 2)], "what was stopped at the deadline does not start again");
     let causes = slots.report().failed.into_values().map(|given_up| given_up.cause);
     assert_eq!(causes.collect::<Vec<_>>(), [FailureCause::LeaseExpired; 2]);
@@ -177,21 +195,24 @@ fn a_confirmed_allocation_that_was_stopped_at_the_deadline_is_reported_as_failed
 #[test]
 fn a_slot_whose_stop_failed_takes_nothing_new_until_it_is_clean() {
     let mut slots = running(vec![work(1, 0)]);
-    slots.told(registration(1, 11), vec![work(2, 0)]);
+    slots.apply_assignments(registration(1, 11), vec![work(2, 0)]);
     let effects = slots.stop_finished(id(1), Err("exit status 1".to_owned()));
     assert_eq!(effects, [Effect::StopAgain(Arc::new(work(1, 0)), StopReason::Withdrawn)]);
     assert!(slots.report().failed[&id(2)].reason.contains("slot 0 is not clean"));
     assert!(slots.unfinished() > 0);
-    slots.told(registration(1, 12), vec![work(3, 0)]);
+    slots.apply_assignments(registration(1, 12), vec![work(3, 0)]);
     assert!(slots.report().failed.contains_key(&id(3)));
     assert_eq!(slots.stop_finished(id(1), Ok(())), []);
-    assert_eq!(slots.told(registration(1, 13), vec![work(4, 0)]), Told::Taken(vec![start(4, 0)]));
+    assert_eq!(
+        slots.apply_assignments(registration(1, 13), vec![work(4, 0)]),
+        AssignmentResult::Applied(vec![start(4, 0)])
+    );
 }
 
 #[test]
 fn a_new_registration_without_the_old_work_stops_it() {
     let mut slots = running(vec![work(1, 0)]);
-    slots.disowned(1);
+    slots.registration_lost(1);
     let effects = slots.registered(registration(2, 20), vec![]);
     assert_eq!(effects, [stop(1, 0, StopReason::Withdrawn)]);
 }
@@ -200,7 +221,10 @@ fn a_new_registration_without_the_old_work_stops_it() {
 fn a_leaving_task_manager_stops_everything_and_starts_nothing() {
     let mut slots = running(vec![work(1, 0)]);
     assert_eq!(slots.leave(), [stop(1, 0, StopReason::Leaving)]);
-    assert_eq!(slots.told(registration(1, 11), vec![work(1, 0), work(2, 1)]), Told::Taken(vec![]));
+    assert_eq!(
+        slots.apply_assignments(registration(1, 11), vec![work(1, 0), work(2, 1)]),
+        AssignmentResult::Applied(vec![])
+    );
     assert_eq!(slots.admit(), []);
     assert_eq!((slots.held(), slots.occupying()), (vec![], vec![id(1)]), "it is there until it has stopped");
     assert_eq!(
@@ -219,7 +243,7 @@ fn a_leaving_task_manager_stops_everything_and_starts_nothing() {
 #[test]
 fn the_view_shows_every_slot_that_was_used() {
     let mut slots = running(vec![work(4, 2)]);
-    slots.told(registration(1, 11), vec![]);
+    slots.apply_assignments(registration(1, 11), vec![]);
     slots.stop_finished(id(4), Ok(()));
     let seen: Vec<_> = slots.iter().collect();
     assert_eq!(seen, [(2, &Phase::Idle, Some(4))]);
@@ -250,7 +274,9 @@ fn started(effects: &[Effect]) -> Vec<u64> {
 fn work_waits_for_the_resources_of_stopping_work_in_another_slot() {
     let mut slots = sharing(vec![sized(1, 5, 1, 1)]);
     let wanted = vec![sized(2, 0, 1, 1), sized(3, 1, 1, 1), sized(4, 2, 1, 0)];
-    let Told::Taken(effects) = slots.told(registration(1, 11), wanted) else { panic!("refused") };
+    let AssignmentResult::Applied(effects) = slots.apply_assignments(registration(1, 11), wanted) else {
+        panic!("refused")
+    };
     assert_eq!(started(&effects), [2, 4], "one GPU is free, and the last needs none");
     assert!(slots.report().failed.is_empty());
     assert_eq!(started(&slots.stop_finished(id(1), Ok(()))), [3]);
@@ -259,7 +285,7 @@ fn work_waits_for_the_resources_of_stopping_work_in_another_slot() {
 #[test]
 fn work_that_waits_for_the_resources_of_a_stuck_slot_is_given_up() {
     let mut slots = sharing(vec![sized(1, 5, 1, 2), sized(2, 6, 3, 0)]);
-    slots.told(registration(1, 11), vec![sized(3, 0, 0, 1), sized(4, 1, 3, 0)]);
+    slots.apply_assignments(registration(1, 11), vec![sized(3, 0, 0, 1), sized(4, 1, 3, 0)]);
     assert_eq!(slots.stuck(), []);
     slots.stop_finished(id(1), Err("first".to_owned()));
     slots.stop_finished(id(1), Err("second".to_owned()));
@@ -285,7 +311,10 @@ fn an_exit_is_held_until_its_report_is_taken_and_never_restarted() {
     assert_eq!(slots.accounted_for(), [id(1)]);
     slots.reported(1, slots.report());
     assert!(slots.report().is_empty() && slots.accounted_for().is_empty());
-    assert_eq!(slots.told(registration(1, 11), vec![work(1, 0)]), Told::Taken(vec![]));
+    assert_eq!(
+        slots.apply_assignments(registration(1, 11), vec![work(1, 0)]),
+        AssignmentResult::Applied(vec![])
+    );
 }
 
 #[test]
@@ -310,7 +339,10 @@ fn work_waits_for_its_device_while_stopping_work_has_too_much_of_it() {
     let mut slots = Slots::new(Amounts::default().with_devices(&devices));
     slots.admit();
     slots.registered(registration(1, 10), vec![on_gpu(1, "0", 0.6)]);
-    slots.told(registration(1, 11), vec![on_gpu(2, "0", 0.5), on_gpu(3, "1", 1.0), on_gpu(4, "0", 0.4)]);
+    slots.apply_assignments(
+        registration(1, 11),
+        vec![on_gpu(2, "0", 0.5), on_gpu(3, "1", 1.0), on_gpu(4, "0", 0.4)],
+    );
     assert_eq!(slots.held(), [id(3), id(4)]);
     slots.stop_finished(id(1), Err("busy".to_owned()));
     assert_eq!(slots.stuck()[0].devices, on_gpu(1, "0", 0.6).devices());

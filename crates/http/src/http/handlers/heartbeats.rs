@@ -50,6 +50,7 @@ pub(crate) async fn heartbeat_task_manager(
     let id: TaskManagerId = path.get("id")?;
     let held = request.held.as_ref().map_or(0, Vec::len);
     convert::check_count("held", held, limits::ALLOCATIONS_PER_REQUEST_MAX)?;
+
     let heartbeat = leader::Heartbeat {
         id,
         epoch: request.epoch,
@@ -57,6 +58,7 @@ pub(crate) async fn heartbeat_task_manager(
         held: request.held.map(|held| held.into_iter().collect()),
     };
     let answer = app.services.leader.heartbeat(heartbeat).await?;
+
     let body = HeartbeatAnswer {
         generation: answer.generation,
         deadline_ms: answer.deadline_ms,
@@ -87,9 +89,10 @@ pub(crate) async fn get_assigned_allocations(
     if wait.ms > LONG_POLL_WAIT_MS_MAX {
         return Err(Refusal::invalid("wait", "at most 60s"));
     }
+
     if let Some(seen) = seen {
         tokio::select! {
-            () = generation_other_than(&app, &id, seen) => {}
+            () = wait_for_new_generation(&app, &id, seen) => {}
             () = app.stopping.cancelled() => {}
             () = tokio::time::sleep(Duration::from_millis(wait.ms)) => {}
         }
@@ -97,13 +100,15 @@ pub(crate) async fn get_assigned_allocations(
     assigned(&app, &actor, &id)
 }
 
-/// Waits until the TaskManager has another generation than `seen`, or is gone.
-async fn generation_other_than(app: &App, id: &TaskManagerId, seen: Generation) {
+/// Waits until the TaskManager's generation differs from `seen`, or the TaskManager is removed.
+async fn wait_for_new_generation(app: &App, id: &TaskManagerId, seen: Generation) {
     let poll = app.long_polls.register(id);
     loop {
+        // Subscribe before the check, so that no change is missed.
         let touched = poll.touched();
         tokio::pin!(touched);
         touched.as_mut().enable();
+
         let generation = app.state().task_managers().get(id).map(|task_manager| task_manager.generation);
         if generation != Some(seen) {
             return;
@@ -116,6 +121,7 @@ fn assigned(app: &App, actor: &Actor, id: &TaskManagerId) -> Result<Answer<Assig
     let state = app.state();
     let known = state.task_managers().get(id);
     let task_manager = known.ok_or_else(|| Refusal::from(&Rejection::UnknownTaskManager(id.clone())))?;
+
     let mut body = AssignedAllocations {
         epoch: task_manager.epoch,
         generation: task_manager.generation,
@@ -140,8 +146,9 @@ pub(crate) async fn confirm_allocations(
     JsonBody(request): JsonBody<StatusReport>,
 ) -> Result<Answer<Confirmed>, Refusal> {
     let id: TaskManagerId = path.get("id")?;
-    let named = request.allocation_ids.len() + request.failed.len() + request.exited.len();
-    convert::check_count("allocation_ids", named, limits::ALLOCATIONS_PER_REQUEST_MAX)?;
+    let reported_count = request.allocation_ids.len() + request.failed.len() + request.exited.len();
+    convert::check_count("allocation_ids", reported_count, limits::ALLOCATIONS_PER_REQUEST_MAX)?;
+
     let command = Command::Report {
         id,
         epoch: request.epoch,
@@ -150,21 +157,26 @@ pub(crate) async fn confirm_allocations(
         exited: request.exited.into_iter().map(exit).collect(),
     };
     convert::check_count("ends", request.ends.len(), limits::ALLOCATIONS_PER_REQUEST_MAX)?;
+
     if !request.ends.is_empty() && app.state().feature_level() < FeatureLevel::FIVE {
         // A new leader may not have applied the level yet.
         app.services.leader.caught_up().await?;
     }
 
+    // Leave out what the cluster's feature level cannot store.
     let level = app.state().feature_level();
     let operation = if !request.ends.is_empty() && level >= FeatureLevel::FOUR {
         let mut ends: Vec<_> = request.ends.into_iter().map(convert::process_end).collect();
         if level < FeatureLevel::FIVE {
-            ends.iter_mut().for_each(|end| end.termination_message = None);
+            for end in &mut ends {
+                end.termination_message = None;
+            }
         }
         ExtendedCommand::Report { command, ends }.into()
     } else {
         Operation::Released(command)
     };
+
     let written = app.submit_request(key, Request::Apply(operation)).await?;
     let Reply::Confirmed { active, failed, unknown } = written.reply else {
         return Err(crate::http::app::unexpected(&written.reply));
@@ -202,20 +214,20 @@ pub(crate) async fn put_stuck_slots(
 ) -> Result<Answer<TaskManagerChanged>, Refusal> {
     let id: TaskManagerId = path.get("id")?;
     convert::check_count("slots", request.slots.len(), limits::SLOTS_PER_TASK_MANAGER_MAX as usize)?;
+
     let mut slots = Vec::new();
     for slot in request.slots {
         let profile = convert::profile("slots.profile", &slot.profile)?;
         let devices = crate::api::convert::devices::stuck(slot.devices)?;
-        slots.push((
-            slot.slot_index,
-            domain::StuckSlot {
-                allocation: slot.allocation_id,
-                profile,
-                detail: slot.detail.into(),
-                devices,
-            },
-        ));
+        let stuck = domain::StuckSlot {
+            allocation: slot.allocation_id,
+            profile,
+            detail: slot.detail.into(),
+            devices,
+        };
+        slots.push((slot.slot_index, stuck));
     }
+
     let written = app
         .submit(key, Intent::Command(Command::ReportStuck { id: id.clone(), epoch: request.epoch, slots }))
         .await?;

@@ -33,18 +33,23 @@ pub(crate) async fn submit_job(
     JsonBody(request): JsonBody<Submission>,
 ) -> Result<Answer<Submitted>, Refusal> {
     store::check_level_5(&app)?;
-    let submission = checked(&app, &actor, request).await?;
+    let submission = validate(&app, &actor, request).await?;
     let JobSubmission { id, queue, files, .. } = &submission;
-    let named = id.clone();
-    let _job = actor.is_tenant().then(|| shares::take_job(&app, queue)).transpose()?;
-    let _files = (!files.is_empty())
-        .then(|| shares::take_upload(&app, &actor, queue, FilesId::of(files), Upload::bytes_of(files)))
-        .transpose()?;
+    let requested_id = id.clone();
+
+    // The guards count the job and its files against the caller's shares until the write is applied.
+    let _job_share = if actor.is_tenant() { Some(shares::take_job(&app, queue)?) } else { None };
+    let _upload_share = if files.is_empty() {
+        None
+    } else {
+        Some(shares::take_upload(&app, &actor, queue, FilesId::of(files), Upload::bytes_of(files))?)
+    };
 
     let written =
         app.submit_request(key, Request::Apply(ExtendedCommand::SubmitJob(submission).into())).await?;
-    let numbered = || JobId::new(&ExtendedReply::job_number(&written.reply)?.to_string()).ok();
-    let id = named.or_else(numbered).ok_or_else(|| crate::http::app::unexpected(&written.reply))?;
+    let id_from_number = || JobId::new(&ExtendedReply::job_number(&written.reply)?.to_string()).ok();
+    let id =
+        requested_id.or_else(id_from_number).ok_or_else(|| crate::http::app::unexpected(&written.reply))?;
 
     let could_fit = app.services.leader.could_fit(id.clone()).await;
     let batch = history::with_job(&app, &id, async {
@@ -56,14 +61,19 @@ pub(crate) async fn submit_job(
         Some(batch)
     })
     .await?;
+
     Ok(Answer::written(written.revision, written.replayed, Submitted::new(id, batch, could_fit))
         .created(true))
 }
 
-async fn checked(app: &App, actor: &Actor, request: Submission) -> Result<JobSubmission, Refusal> {
+/// Checks the request and the caller's rights, and converts the request to the command's type.
+async fn validate(app: &App, actor: &Actor, request: Submission) -> Result<JobSubmission, Refusal> {
     let Submission { job_id: id, queue, priority, name, private_env, files, batch, .. } = request;
     let queue = queue.unwrap_or_else(|| actor.default_queue(&app.state()));
-    let must_be_new = id.as_ref().map_or(Ok(true), |id| rules::is_new_id(&app.state(), actor, id))?;
+    let must_be_new = match &id {
+        Some(id) => rules::is_new_id(&app.state(), actor, id)?,
+        None => true,
+    };
     rules::may_use(&app.state(), actor, Some(&queue))?;
 
     let owner = actor.0.as_ref().and_then(|token| app.state().owner_behind(token));
@@ -75,6 +85,7 @@ async fn checked(app: &App, actor: &Actor, request: Submission) -> Result<JobSub
         name: name.map(|name| Some(name.into())),
         must_be_new,
     };
+
     let files: Arc<[_]> = files.into_iter().map(convert::input_file).collect();
     let mut submission = JobSubmission { id, queue, priority, details, files, batch: None };
     let Some(mut batch) = batch else { return Ok(submission) };
@@ -84,10 +95,12 @@ async fn checked(app: &App, actor: &Actor, request: Submission) -> Result<JobSub
         domain::apply::check_files(files).map_err(|rejection| Refusal::from(&rejection))?;
         batch.files_id = Some(hex::encode(FilesId::of(files).0));
     }
+
     let dir = match &batch.dir_id {
         Some(dir) => Some(store::dir_in(app, queue.clone(), person.as_ref(), dir).await?),
         None => None,
     };
+
     let (spec, options) = super::batches::convert(app, batch, dir)?;
     super::batches::check(app, actor, (queue, person.as_ref()), &spec, &options).await?;
     submission.batch = Some((spec.into(), options.into()));

@@ -1,4 +1,4 @@
-//! Judges and records the end of each attempt of a batch. Every end of an allocation comes through here.
+//! Classifies and records the end of each attempt of a batch. Every end of an allocation comes through here.
 //!
 //! - An attempt has succeeded only if its process exited with status 0 before anything told it to stop.
 //! - If its batch requires results, the store must have them too.
@@ -27,7 +27,7 @@ pub(super) struct TaskEnd<'a> {
     pub(super) cause: Option<(&'a EndReason, AttemptCause)>,
     /// Until when the process may still run.
     pub(super) may_run_until: Option<LogicalTime>,
-    /// What its agent has reported.
+    /// The agent's report of the process.
     pub(super) process: Option<&'a ProcessEnd>,
 }
 
@@ -38,6 +38,7 @@ impl TaskEnd<'_> {
 }
 
 impl Transaction<'_> {
+    /// Records the end of an allocation in its batch, if the allocation ran a task.
     pub(super) fn note_task_end(
         &mut self,
         id: AllocationId,
@@ -46,13 +47,15 @@ impl Transaction<'_> {
         end: TaskEnd<'_>,
     ) {
         let Some(task) = allocation.batch_task() else { return };
+
         // A process that fails during its eviction is not at fault.
-        let evicted = allocation.stopping().filter(|stopping| {
+        let eviction = allocation.stopping().filter(|stopping| {
             AttemptResult::of(reason) == Some(AttemptResult::Failed)
                 && AttemptResult::of(&stopping.reason).is_some()
         });
-        let reason = evicted.map_or(reason, |stopping| &stopping.reason);
-        let is_judged = self.state.feature_level() >= FeatureLevel::FOUR;
+        let reason = eviction.map_or(reason, |stopping| &stopping.reason);
+
+        let records_attempts = self.state.feature_level() >= FeatureLevel::FOUR;
         let ended = EndedAttempt {
             index: task.index,
             attempt: task.attempt,
@@ -60,21 +63,26 @@ impl Transaction<'_> {
             task_manager: allocation.task_manager.clone(),
             reason: reason.clone(),
             at: self.state.now,
-            verdict: is_judged.then(|| self.judge(allocation, reason, end)),
+            verdict: if records_attempts { Some(self.classify_end(allocation, reason, end)) } else { None },
         };
+
         let job = &allocation.job;
         self.record_attempt(allocation, &ended, end.has_results());
-        if is_judged && ended.result() == Some(AttemptResult::Succeeded) {
+        if records_attempts && ended.result() == Some(AttemptResult::Succeeded) {
             self.note_success_on(&allocation.task_manager, job);
         }
+
         let summary = self.change_batch(job, |batch| batch.end_task(ended, end.may_run_until));
-        if let Some(AttemptSummary { outcome, blamed }) = summary.filter(|_| is_judged) {
-            self.settle_outcomes(job, task.attempt, outcome);
-            blamed.iter().for_each(|machine| self.blame(machine, job));
+        if records_attempts && let Some(AttemptSummary { outcome, blamed }) = summary {
+            self.align_member_outcomes(job, task.attempt, outcome);
+            for machine in &blamed {
+                self.blame(machine, job);
+            }
         }
     }
 
-    fn judge(&self, allocation: &Allocation, reason: &EndReason, end: TaskEnd<'_>) -> Verdict {
+    /// Decides why an attempt ended, whether its machine may be at fault, and whether it uses up a retry.
+    fn classify_end(&self, allocation: &Allocation, reason: &EndReason, end: TaskEnd<'_>) -> Verdict {
         let (job, machine) = (&allocation.job, &allocation.task_manager);
         let lacks_results = WorkSpec::requires_results(allocation.work.as_deref()) && !end.has_results();
         // The time limit has passed while the results waited for the store.
@@ -82,23 +90,28 @@ impl Transaction<'_> {
             && *reason == EndReason::MaxDuration
             && end.process.is_some_and(ProcessEnd::has_finished);
 
-        let cause = match end.cause {
-            _ if lacks_results && AttemptResult::of(reason) == Some(AttemptResult::Succeeded) => {
-                AttemptCause::ResultMissing
-            }
-            Some((of_reason, cause)) if of_reason == reason => cause,
+        let cause = if lacks_results && AttemptResult::of(reason) == Some(AttemptResult::Succeeded) {
+            AttemptCause::ResultMissing
+        } else if let Some((expected_reason, exact_cause)) = end.cause
+            && expected_reason == reason
+        {
+            exact_cause
+        } else if *reason == EndReason::TaskManagerLeft && allocation.unreachable_until().is_some() {
             // An operator has removed a lost TaskManager.
-            _ if *reason == EndReason::TaskManagerLeft && allocation.unreachable_until().is_some() => {
-                AttemptCause::TaskManagerLost
-            }
-            _ => AttemptCause::of(reason),
+            AttemptCause::TaskManagerLost
+        } else {
+            AttemptCause::of(reason)
         };
+
+        // A faulty machine could have caused these ends.
         let is_suspect = match reason {
             _ if is_store_late => false,
             EndReason::Exited { exit, .. } => exit.code != Some(0) && !exit.out_of_memory,
             EndReason::MaxDuration | EndReason::StartFailed(_) => !reason.has_unusable_image(),
             _ => false,
         };
+
+        // An excused failure uses up no retry, because the evidence points at the machine.
         let streak_of = |machine: &TaskManagerId| self.batch_of(job)?.faults.suspects.get(machine);
         let has_problem = self.state.machine_health(machine).is_some_and(|health| health.problem.is_some());
         let is_machine_bad = || {
@@ -117,6 +130,7 @@ impl Transaction<'_> {
                 AttemptCause::Exited => has_problem || is_machine_bad(),
                 _ => is_machine_bad(),
             };
+
         let returns_as = self.state.task_managers.get(machine).and_then(|known| known.condition_on_return());
         let ran_for_ms = self.state.now.0.saturating_sub(allocation.granted_at.0);
         Verdict {
@@ -133,6 +147,8 @@ impl Transaction<'_> {
         let is_cancelled =
             self.batch_of(&allocation.job).is_some_and(|batch| batch.is_cancelling(ended.index));
         let exit = if let EndReason::Exited { exit, .. } = &ended.reason { Some(exit) } else { None };
+        let result = if is_cancelled { None } else { ended.result() };
+
         let record = AttemptRecord {
             allocation: ended.allocation,
             started_at: allocation.granted_at,
@@ -143,7 +159,7 @@ impl Transaction<'_> {
             memory_peak_kib: 0,
             exit: exit.map_or(ProcessExit::Unknown, |exit| ProcessExit::new(exit.code, exit.signal)),
             cause: if is_cancelled { AttemptCause::Cancelled } else { verdict.cause },
-            outcome: match ended.result().filter(|_| !is_cancelled) {
+            outcome: match result {
                 Some(AttemptResult::Succeeded) => AttemptOutcome::Succeeded,
                 Some(AttemptResult::Failed | AttemptResult::NotStarted) => AttemptOutcome::Failed,
                 Some(AttemptResult::Interrupted) | None => AttemptOutcome::Interrupted,
@@ -155,15 +171,16 @@ impl Transaction<'_> {
         self.state.extension.attempts.add(&allocation.job, &ended.task_manager, record, ATTEMPT_RECORDS_MAX);
     }
 
-    /// A member's own outcome stands only if the whole attempt has the same.
-    fn settle_outcomes(&mut self, job: &JobId, attempt: u32, outcome: AttemptOutcome) {
+    /// Marks each member of a gang as interrupted if its outcome differs from that of the whole attempt.
+    fn align_member_outcomes(&mut self, job: &JobId, attempt: u32, outcome: AttemptOutcome) {
         let members =
             self.batch_of(job).map_or(1, |batch| usize::try_from(batch.unit_size()).unwrap_or(usize::MAX));
-        let Some(own) = self.state.extension.attempts.of_job_mut(job) else { return };
-        let newest = own.records.iter().rev().take(members);
+        let Some(history) = self.state.extension.attempts.of_job_mut(job) else { return };
+
+        let newest = history.records.iter().rev().take(members);
         let differing = newest.filter(|(_, record)| record.attempt == attempt && record.outcome != outcome);
         for number in differing.map(|(number, _)| *number).collect::<Vec<_>>() {
-            if let Some(record) = own.records.get_mut(&number) {
+            if let Some(record) = history.records.get_mut(&number) {
                 record.outcome = AttemptOutcome::Interrupted;
             }
         }
@@ -178,18 +195,21 @@ impl Transaction<'_> {
         let Command::Report { id, epoch, started, failed, exited } = command else {
             return Err(invalid("command", "only a report has the ends of processes"));
         };
-        let named = started.len() + failed.len() + exited.len();
-        check_length("allocation_ids", named, limits::ALLOCATIONS_PER_REQUEST_MAX)?;
+        let reported_count = started.len() + failed.len() + exited.len();
+        check_length("allocation_ids", reported_count, limits::ALLOCATIONS_PER_REQUEST_MAX)?;
         check_length("ends", ends.len(), limits::ALLOCATIONS_PER_REQUEST_MAX)?;
         for text in ends.iter().filter_map(|end| end.termination_message.as_ref()) {
             check_length("termination_message", text.len(), limits::TERMINATION_MESSAGE_BYTES_MAX)?;
         }
         self.living(id, *epoch)?;
+
+        // Compute the CPU use now, because the steps below remove the allocations.
         let measure = |end: &ProcessEnd| {
             Some((end.allocation, self.cpu_use(self.held_by(id, end.allocation)?, end.cpu_ms?)?))
         };
-        let measured: std::collections::BTreeMap<_, _> = ends.iter().filter_map(measure).collect();
-        // First, because the released members of the report have only the nearest reason.
+        let cpu_uses: std::collections::BTreeMap<_, _> = ends.iter().filter_map(measure).collect();
+
+        // Apply the exact ends first, because the released `Report` has only approximate reasons.
         for end in ends {
             if let Some((reason, cause)) = self.reason_of_stop(id, end) {
                 let task_end = TaskEnd { cause: Some((&reason, cause)), ..TaskEnd::default() };
@@ -198,6 +218,7 @@ impl Transaction<'_> {
                 self.end_with_results(id, end);
             }
         }
+
         let reply = self.execute(command)?;
         for end in ends {
             if self.held_by(id, end.allocation).is_some_and(|held| held.stopping().is_some()) {
@@ -206,7 +227,8 @@ impl Transaction<'_> {
             }
             self.complete_record(id, end);
         }
-        for (allocation, (payer, used)) in measured {
+
+        for (allocation, (payer, used)) in cpu_uses {
             if !self.state.allocations.contains_key(&allocation) {
                 self.note_use(&payer, &used);
             }
@@ -214,7 +236,7 @@ impl Transaction<'_> {
         Ok(reply)
     }
 
-    /// The task has succeeded, also if its time limit has passed during the upload.
+    /// Ends a task whose results are stored. It succeeds even if its time limit passed during the upload.
     fn end_with_results(&mut self, machine: &TaskManagerId, end: &ProcessEnd) {
         let Some(held) = self.held_by(machine, end.allocation) else { return };
         let exit = Arc::new(Exit { code: Some(0), ..Exit::default() });
@@ -248,14 +270,22 @@ impl Transaction<'_> {
         })
     }
 
+    /// Adds the agent's details of a process to the record of its ended attempt.
     fn complete_record(&mut self, machine: &TaskManagerId, end: &ProcessEnd) {
         let ended =
             self.state.ended_allocation(end.allocation).filter(|ended| ended.task_manager == *machine);
         let Some(job) = ended.map(|ended| ended.job.clone()) else { return };
-        let Some(own) = self.state.extension.attempts.of_job_mut(&job) else { return };
-        let found = (own.records.iter().rev().take(SEARCHED_RECORDS_MAX))
-            .find_map(|(number, record)| (record.allocation == end.allocation).then_some(*number));
-        let Some(record) = found.and_then(|number| own.records.get_mut(&number)) else { return };
+        let Some(history) = self.state.extension.attempts.of_job_mut(&job) else { return };
+
+        let found = history
+            .records
+            .iter()
+            .rev()
+            .take(SEARCHED_RECORDS_MAX)
+            .find(|(_, record)| record.allocation == end.allocation)
+            .map(|(number, _)| *number);
+        let Some(record) = found.and_then(|number| history.records.get_mut(&number)) else { return };
+
         if record.exit == ProcessExit::Unknown {
             record.exit = ProcessExit::new(end.code, end.signal);
             record.out_of_memory = end.out_of_memory;
@@ -264,7 +294,7 @@ impl Transaction<'_> {
         // An agent may repeat its report.
         if end.left_processes && !record.left_processes {
             record.left_processes = true;
-            own.with_left_processes = own.with_left_processes.saturating_add(1);
+            history.with_left_processes = history.with_left_processes.saturating_add(1);
         }
         if let Some(text) = &end.termination_message {
             self.state.extension.attempts.add_message(&job, end.allocation, text);

@@ -21,6 +21,7 @@ impl Transaction<'_> {
         let (job, now) = (self.job_of(id, None)?, self.state.now);
         match (action, &job.batch) {
             (BatchAction::Upload(files), _) => self.upload(id, files)?,
+            // Submitting the same batch again changes nothing.
             (BatchAction::Submit(spec), Some(batch))
                 if batch.spec == *spec && batch.controls.options == *options => {}
             (BatchAction::Submit(spec), None) if job.requirements.is_empty() => {
@@ -46,6 +47,7 @@ impl Transaction<'_> {
         let controls = self.controls_for(id, spec, options)?;
         let job = self.job_of(id, None)?;
         super::inputs::check_uploaded(job, spec.requirement.work.as_deref())?;
+
         let version = RequirementVersion(job.requirements_version.0.saturating_add(1));
         let requirements = vec![spec.requirement.clone()];
         self.put_requirements(&PutRequirements {
@@ -54,6 +56,7 @@ impl Transaction<'_> {
             version,
             requirements,
         })?;
+
         let mut batch = BatchJob::new(spec.clone(), controls, self.state.now);
         if batch.impossible_dependency().is_some() {
             batch.end(self.state.now);
@@ -77,7 +80,8 @@ impl Transaction<'_> {
         self.change_work_of(id, |job| change(Arc::make_mut(job.batch.as_mut().expect("the job has a batch"))))
     }
 
-    /// The members of a gang get SIGTERM together, so that they can write a last checkpoint.
+    /// Marks a running gang as stopping when one member is evicted. All members then get SIGTERM together, so
+    /// that they can write a last checkpoint.
     pub(super) fn note_task_eviction(&mut self, job: &JobId) {
         self.change_batch(job, |batch| batch.is_stopping = batch.is_gang() && batch.ended_at.is_none());
     }
@@ -85,19 +89,21 @@ impl Transaction<'_> {
     /// Stops the tasks that must not go on, and gives each changed batch's requirement its new size.
     pub(super) fn settle_batches(&mut self) {
         while let Some(id) = self.changed_batches.pop_first() {
-            for (allocation, reason) in
-                self.batch_of(&id).map(|batch| self.to_stop(batch)).unwrap_or_default()
-            {
+            let evictions = self.batch_of(&id).map(|batch| self.tasks_to_stop(batch)).unwrap_or_default();
+            for (allocation, reason) in evictions {
                 self.evict(allocation, reason);
             }
             self.review_avoided(&id);
+            // The steps above may have marked this batch as changed again.
             self.changed_batches.remove(&id);
+
             let Some(batch) = self.batch_of(&id) else { continue };
             let (name, demand, phase) = (batch.spec.requirement.name.clone(), batch.demand(), batch.phase());
             let is_over = batch.end_for_dependents().phase.is_some();
             self.change_requirement(&id, &name, |line| {
                 (line.requirement.min, line.requirement.desired) = demand
             });
+
             if is_over {
                 self.tell_dependents(&id);
             }
@@ -105,12 +111,18 @@ impl Transaction<'_> {
         }
     }
 
-    fn to_stop(&self, batch: &BatchJob) -> Vec<(AllocationId, EndReason)> {
-        let reason = match batch.open.get(&0) {
-            _ if batch.ended_at.is_some() => EndReason::Released,
-            Some(gang) if batch.is_stopping => EndReason::GangStopped(gang.attempts),
-            _ => return Vec::new(),
+    /// The running tasks of an ended batch or a stopping gang, except those that are already stopping.
+    fn tasks_to_stop(&self, batch: &BatchJob) -> Vec<(AllocationId, EndReason)> {
+        let reason = if batch.ended_at.is_some() {
+            EndReason::Released
+        } else if batch.is_stopping
+            && let Some(gang) = batch.open.get(&0)
+        {
+            EndReason::GangStopped(gang.attempts)
+        } else {
+            return Vec::new();
         };
+
         let running = batch.running.values().filter(|id| self.allocation(**id).stopping().is_none());
         running.map(|id| (*id, reason.clone())).collect()
     }
@@ -119,7 +131,8 @@ impl Transaction<'_> {
         self.state.jobs.get(id)?.batch.as_deref()
     }
 
-    /// Ends the backoffs, uploads or retention of one job, if any is due.
+    /// Fires the earliest job timer, such as a backoff, an upload's expiry or the retention. Returns false if
+    /// none is due.
     pub(super) fn expire_job_timer(&mut self) -> bool {
         let now = self.state.now;
         let Some((_, id)) = self.state.indexes.job_timers.first().filter(|(at, _)| *at <= now).cloned()
@@ -127,6 +140,7 @@ impl Transaction<'_> {
             return false;
         };
         self.expire_uploads(&id);
+
         let is_due = |at: Option<_>| at.is_some_and(|at| at <= now);
         let is_idle = self.state.jobs.get(&id).is_some_and(|job| job.allocations.is_empty());
         match self.batch_of(&id) {
@@ -138,7 +152,7 @@ impl Transaction<'_> {
             }
             Some(batch) if is_due(batch.controls.stays_until) => self.end_hold(&id),
             Some(batch) if is_due(batch.expires_at) && is_idle => self.finish_job(&id, JobEnd::Deleted),
-            // The job has other work, so it stays for another period.
+            // The job still has allocations, so it stays for another retention period.
             Some(batch) if is_due(batch.expires_at) => self.change_batch(&id, |batch| batch.end(now)),
             _ => {}
         }

@@ -20,18 +20,22 @@ impl Transaction<'_> {
             Some(id) => (id.clone(), Reply::Done),
             None => {
                 let number = self.next_job_number();
-                (
-                    JobId::new(&number.to_string()).expect("a number is a valid id"),
-                    ExtendedReply::JobNumber(number).into(),
-                )
+                let id = JobId::new(&number.to_string()).expect("a number is a valid id");
+                (id, ExtendedReply::JobNumber(number).into())
             }
         };
-        self.create_or_undo(&id, submission)
-            .inspect_err(|_| self.state.extension.last_job_number = last_number)?;
+
+        if let Err(rejection) = self.create_or_roll_back(&id, submission) {
+            self.state.extension.last_job_number = last_number;
+            return Err(rejection);
+        }
         Ok(reply)
     }
 
-    fn create_or_undo(&mut self, id: &JobId, submission: &JobSubmission) -> Result<(), Rejection> {
+    /// Creates the job with its work. The checks of the work need the job, so a rejection must undo its
+    /// creation.
+    fn create_or_roll_back(&mut self, id: &JobId, submission: &JobSubmission) -> Result<(), Rejection> {
+        // Save what the creation overwrites, including a deleted job with the same id.
         let events = self.events.len();
         let epoch = self.state.counters.epoch;
         let deleted = self.state.jobs.get(id).cloned();
@@ -47,8 +51,9 @@ impl Transaction<'_> {
             lease_ms: None,
         };
         self.write_job_with_details(&put, &submission.details)?;
-        let Err(rejection) = self.add_work(id, submission) else { return Ok(()) };
+        let Err(rejection) = self.add_files_and_batch(id, submission) else { return Ok(()) };
 
+        // Roll back, because a rejected command must have no effect.
         self.finish_job(id, JobEnd::Deleted);
         self.forget_job(id);
         if let Some(job) = deleted {
@@ -62,10 +67,13 @@ impl Transaction<'_> {
         Err(rejection)
     }
 
-    fn add_work(&mut self, id: &JobId, submission: &JobSubmission) -> Result<(), Rejection> {
+    fn add_files_and_batch(&mut self, id: &JobId, submission: &JobSubmission) -> Result<(), Rejection> {
         if !submission.files.is_empty() {
             self.upload(id, &submission.files)?;
         }
-        submission.batch.as_ref().map_or(Ok(()), |(spec, options)| self.submit_batch(id, spec, options))
+        if let Some((spec, options)) = &submission.batch {
+            self.submit_batch(id, spec, options)?;
+        }
+        Ok(())
     }
 }

@@ -23,7 +23,7 @@ pub(super) fn open(slot: &Slot) -> Result<[Destination; 2], String> {
         let place = if root.is_some() { " in the container" } else { "" };
         format!("`{option}`: `{}`{place}: {error}", path.display())
     };
-    let start = slot.start();
+    let start = slot.start_dir();
     let paths = &slot.plan.paths;
     if let Some(chdir) = &paths.chdir {
         let enter = || match root {

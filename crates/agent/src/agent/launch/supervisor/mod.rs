@@ -65,13 +65,14 @@ struct Process {
     commands: Commands,
     is_of_other_user: bool,
     keep_for: Duration,
-    shown: Running,
+    /// The description that a connecting agent gets in `Hello`.
+    summary: Running,
     has_expired: bool,
 }
 
-/// What all processes of a supervisor share.
+/// The work directory, cgroups and container runtime that all processes of a supervisor share.
 #[derive(Clone)]
-struct Site {
+struct Environment {
     work_dir: WorkDir,
     cgroups: Option<&'static cgroup::Parent>,
     /// See [`Hello::runtime`].
@@ -93,8 +94,8 @@ impl Supervisor {
     pub fn run(&self, stream: &UnixStream) -> io::Result<()> {
         let mut reader = Reader::new(stream)?;
         let Some(open) = reader.expect::<Open>()? else { return Ok(()) };
-        let (site, no_limits) = Site::new(&open);
-        let socket = match Socket::open(&open, &site.work_dir) {
+        let (environment, no_limits) = Environment::new(&open);
+        let socket = match Socket::open(&open, &environment.work_dir) {
             Ok(socket) => socket,
             Err(error) => {
                 let failure = Some(error.to_string());
@@ -112,9 +113,11 @@ impl Supervisor {
                 );
             }
         };
+
         let this = self.clone();
         thread::Builder::new().name("deadlines".to_owned()).spawn(move || this.enforce_deadlines())?;
-        let mut agent = Some(self.connect(stream, reader, &site, no_limits)?);
+
+        let mut agent = Some(self.connect(stream, reader, &environment, no_limits)?);
         while !socket.is_removed() {
             let has_agent = agent.as_ref().is_some_and(|serving| !serving.is_finished());
             if self.may_end(has_agent) {
@@ -122,11 +125,14 @@ impl Supervisor {
             } else if has_agent {
                 thread::sleep(CHECK_INTERVAL);
             } else if let Some(stream) = socket.accept() {
-                // An agent that has gone again needs no answer.
-                agent =
-                    Reader::new(&stream).and_then(|reader| self.connect(&stream, reader, &site, None)).ok();
+                // Ignore a failure: the agent has disconnected again, and needs no answer.
+                agent = Reader::new(&stream)
+                    .and_then(|reader| self.connect(&stream, reader, &environment, None))
+                    .ok();
             }
         }
+
+        // Without the socket, no agent can adopt the processes.
         self.end_all(Event::Kill(StoppedBy::Supervisor));
         while !self.state().processes.is_empty() {
             thread::sleep(CHECK_INTERVAL / 10);
@@ -139,8 +145,8 @@ impl Supervisor {
     pub(super) fn run_embedded(&self, stream: &UnixStream) -> io::Result<()> {
         let mut reader = Reader::new(stream)?;
         let Some(open) = reader.expect::<Open>()? else { return Ok(()) };
-        let (site, no_limits) = Site::new(&open);
-        let _panicked = self.connect(stream, reader, &site, no_limits)?.join();
+        let (environment, no_limits) = Environment::new(&open);
+        let _panicked = self.connect(stream, reader, &environment, no_limits)?.join();
         self.end_all(Event::Kill(StoppedBy::Supervisor));
         Ok(())
     }
@@ -153,7 +159,9 @@ impl Supervisor {
     fn end_all(&self, event: Event) {
         let mut state = self.state();
         state.is_ending = true;
-        state.processes.values().for_each(|process| process.tell(event));
+        for process in state.processes.values() {
+            process.send(event);
+        }
     }
 
     fn may_end(&self, has_agent: bool) -> bool {
@@ -170,65 +178,71 @@ impl Supervisor {
         &self,
         stream: &UnixStream,
         mut reader: Reader,
-        site: &Site,
+        environment: &Environment,
         no_limits: Option<String>,
     ) -> io::Result<thread::JoinHandle<()>> {
         let (notices, queued) = mpsc::channel();
-        let may_switch = peer_may_switch(stream);
-        let denies_devices = site.cgroups.map(cgroup::Parent::denies_devices);
-        // In one step, so that the agent learns of each process here, or finds its exit on disk.
+        let may_switch_user = peer_may_switch(stream);
+        let denies_devices = environment.cgroups.map(cgroup::Parent::denies_devices);
+
+        // Under one lock, so that the agent either finds a process in this list or finds its exit on disk.
         let running = {
             let mut state = self.state();
             state.agent = Some(notices);
-            state.processes.values().map(|process| process.shown.clone()).collect()
+            state.processes.values().map(|process| process.summary.clone()).collect()
         };
-        let (hello, stream) = (
-            Hello {
-                version: VERSION,
-                failure: None,
-                no_limits,
-                denies_devices,
-                runtime: site.runtime.clone(),
-                takes_job_files: true,
-                running,
-            },
-            stream.try_clone()?,
-        );
+
+        let hello = Hello {
+            version: VERSION,
+            failure: None,
+            no_limits,
+            denies_devices,
+            runtime: environment.runtime.clone(),
+            takes_job_files: true,
+            running,
+        };
+        let stream = stream.try_clone()?;
         thread::Builder::new().name("notices".to_owned()).spawn(move || {
             protocol::write(&stream, &hello)?;
             queued.iter().try_for_each(|notice: Notice| protocol::write(&stream, &notice))
         })?;
-        let (this, site) = (self.clone(), site.clone());
+
+        let (this, environment) = (self.clone(), environment.clone());
         thread::Builder::new().name("requests".to_owned()).spawn(move || {
             while let Some(request) = reader.next() {
-                this.serve(request, &site, may_switch);
+                this.serve(request, &environment, may_switch_user);
             }
             this.state().agent = None;
         })
     }
 
-    fn serve(&self, request: Request, site: &Site, may_switch: bool) {
-        let tell =
-            |id, event| self.state().processes.get(&id).into_iter().for_each(|found| found.tell(event));
+    /// Sends an event to the thread of a process, unless the process has ended.
+    fn send_to(&self, id: Uuid, event: Event) {
+        if let Some(process) = self.state().processes.get(&id) {
+            process.send(event);
+        }
+    }
+
+    /// Handles one request of the agent.
+    fn serve(&self, request: Request, environment: &Environment, may_switch_user: bool) {
         match request {
             Request::Lease(ends_at) => self.state().lease_ends_at = Some(ends_at),
-            Request::Terminate(id) => tell(id, Event::Terminate(StoppedBy::Cluster)),
-            Request::Kill(id) => tell(id, Event::Kill(StoppedBy::Cluster)),
-            Request::Notice { id, notice } => tell(id, Event::Notice(notice)),
+            Request::Terminate(id) => self.send_to(id, Event::Terminate(StoppedBy::Cluster)),
+            Request::Kill(id) => self.send_to(id, Event::Kill(StoppedBy::Cluster)),
+            Request::Notice { id, notice } => self.send_to(id, Event::Notice(notice)),
             Request::Signal { id, name } => {
-                warnings::signal_named(&name).into_iter().for_each(|signal| tell(id, Event::Signal(signal)));
+                if let Some(signal) = warnings::signal_named(&name) {
+                    self.send_to(id, Event::Signal(signal));
+                }
             }
             Request::Exec { id, socket, request } => {
-                let found = self
-                    .state()
-                    .processes
-                    .get(&id)
-                    .map(|found| (found.commands.clone(), found.is_of_other_user));
-                let commands = found
-                    .filter(|(_, is_of_other_user)| may_switch || !is_of_other_user)
-                    .unwrap_or_default()
-                    .0;
-                let agent = with_socket(&site.work_dir.streams(), &socket, UnixStream::connect);
+                // An agent that may not switch users is treated as if another user's process did not exist.
+                let commands = match self.state().processes.get(&id) {
+                    Some(process) if may_switch_user || !process.is_of_other_user => process.commands.clone(),
+                    _ => Commands::default(),
+                };
+
+                let agent = with_socket(&environment.work_dir.streams(), &socket, UnixStream::connect);
                 if let Err(error) = agent.and_then(|agent| commands.start(agent, request)) {
                     self.notify(Notice::Warning {
                         id,
@@ -237,21 +251,22 @@ impl Supervisor {
                 }
             }
             Request::Start(plan)
-                if plan.user.as_ref().is_some_and(|user| !(may_switch && user.is_ordinary())) =>
+                if plan.user.as_ref().is_some_and(|user| !(may_switch_user && user.is_ordinary())) =>
             {
                 let end = End::NotStarted("this agent may not run work as that user".to_owned());
                 self.ended(plan.id, end, EndDetails::default());
             }
             Request::Start(plan) => {
                 let id = plan.id;
-                if let Err(end) = self.start(*plan, site) {
+                if let Err(end) = self.start(*plan, environment) {
                     self.ended(id, end, EndDetails::default());
                 }
             }
         }
     }
 
-    fn start(&self, plan: Plan, site: &Site) -> Result<(), End> {
+    /// Starts the thread that runs and watches the process of `plan`.
+    fn start(&self, plan: Plan, environment: &Environment) -> Result<(), End> {
         let mut state = self.state();
         if state.is_ending {
             return Err(End::NotStarted("the supervisor is shutting down".to_owned()));
@@ -259,11 +274,12 @@ impl Supervisor {
         if state.lease_ends_at.is_some_and(|end| end + plan.keep_for <= boot_clock()) {
             return Err(End::Expired);
         }
+
         let (events, inbox) = mpsc::channel();
-        let cgroup = site.cgroups.map(cgroup::Parent::child);
-        let shown =
+        let cgroup = environment.cgroups.map(cgroup::Parent::child);
+        let summary =
             Running { allocation: plan.allocation.clone(), cgroup: cgroup.clone(), started_at: boot_clock() };
-        let (id, keep_for, dir) = (plan.id, plan.keep_for, site.work_dir.of(plan.id));
+        let (id, keep_for, dir) = (plan.id, plan.keep_for, environment.work_dir.of(plan.id));
         let commands = Commands::default();
         let is_of_other_user = plan.user.is_some();
         let job = Job {
@@ -275,16 +291,18 @@ impl Supervisor {
             events: events.clone(),
             inbox,
         };
+
         let spawned = threads::run(|| job.run());
         spawned.map_err(|error| End::NotStarted(format!("no thread for the process: {error}")))?;
-        state
-            .processes
-            .insert(id, Process { events, commands, is_of_other_user, keep_for, shown, has_expired: false });
+        state.processes.insert(
+            id,
+            Process { events, commands, is_of_other_user, keep_for, summary, has_expired: false },
+        );
         Ok(())
     }
 
     fn notify(&self, notice: Notice) {
-        // The next agent finds what matters in `Hello` and on disk.
+        // Without an agent the notice is dropped. The next agent finds what it needs in `Hello` and on disk.
         if let Some(agent) = &self.state().agent {
             let _ = agent.send(notice);
         }
@@ -298,20 +316,23 @@ impl Supervisor {
         }
     }
 
-    /// Touches no file, so that a hanging disk cannot delay it.
+    /// Expires each process whose lease and `keep_for` are over. Touches no file, so that a hanging disk
+    /// cannot delay it.
     fn enforce_deadlines(&self) {
         loop {
-            let (mut pause, mut state) = (CHECK_INTERVAL, self.state());
+            let mut pause = CHECK_INTERVAL;
+            let mut state = self.state();
             let (now, lease_ends_at) = (boot_clock(), state.lease_ends_at);
             for process in state.processes.values_mut().filter(|process| !process.has_expired) {
                 let Some(deadline) = lease_ends_at.map(|end| end + process.keep_for) else { continue };
                 process.has_expired = deadline <= now;
                 if process.has_expired {
-                    process.tell(Event::Expire);
+                    process.send(Event::Expire);
                 } else {
                     pause = pause.min(deadline - now);
                 }
             }
+
             drop(state);
             thread::sleep(pause);
         }
@@ -319,20 +340,21 @@ impl Supervisor {
 }
 
 impl Process {
-    fn tell(&self, event: Event) {
-        // A closed channel means that the tree is gone.
+    fn send(&self, event: Event) {
+        // A closed channel means that the process tree has ended.
         let _ = self.events.send(event);
     }
 }
 
-impl Site {
+impl Environment {
     /// Also returns why there are no cgroups, if the agent wants them.
     fn new(open: &Open) -> (Self, Option<String>) {
         let found = open.isolate.then(cgroup::Parent::of_this_process);
         let no_limits = found.and_then(|found| found.map_or_else(Some, cgroup::Parent::missing_limit));
         let no_limits = no_limits.map(str::to_owned);
+
         let work_dir = WorkDir(open.work_dir.clone());
-        // The supervisor tries, because its sandbox is that of the work.
+        // The supervisor probes the runtime, because the work runs in its sandbox and not in the agent's.
         let probe = work_dir.streams().join(Uuid::new_v4().to_string());
         let runtime = (!open.runtimes.is_empty()).then(|| runtime::find(&open.runtimes, &probe));
         (Self { work_dir, cgroups: found.and_then(Result::ok), runtime }, no_limits)
@@ -347,9 +369,11 @@ impl Socket {
                 open.version
             )));
         }
+
         let lock = File::open(&work_dir.0)?;
-        // A file system without such locks only costs that waiting.
+        // On a file system without locks, other programs only lose the ability to wait for the work.
         let _ = lock.try_lock_shared();
+
         let name = format!("{:08x}", Uuid::new_v4().as_fields().0);
         let listener = with_socket(&work_dir.sockets(), Path::new(&name), UnixListener::bind)?;
         let path = work_dir.sockets().join(name);
@@ -367,7 +391,10 @@ impl Socket {
     fn accept(&self) -> Option<UnixStream> {
         let timeout = Timespec::try_from(CHECK_INTERVAL).ok()?;
         let ready = rustix::event::poll(&mut [PollFd::new(&self.listener, PollFlags::IN)], Some(&timeout));
-        ready.ok().filter(|count| *count > 0)?;
+        if ready.ok()? == 0 {
+            return None;
+        }
+
         self.listener.accept().ok().map(|(stream, _)| stream)
     }
 }

@@ -142,7 +142,7 @@ impl Job {
     fn export_results(&self, slot: &Slot) {
         if let Some(container) = &slot.container
             && self.plan.is_task
-            && let Err(error) = export(&self.dir, &container.root, &slot.start(), &self.plan.results)
+            && let Err(error) = export(&self.dir, &container.root, &slot.start_dir(), &self.plan.results)
         {
             self.warn(format!("its files cannot be copied out of its container: {error}"));
         }

@@ -1,4 +1,4 @@
-//! What all processes of one slot share: its directory, user, cgroup and container.
+//! The directory, user, cgroup and container that all processes of one slot share.
 //!
 //! The first process and each command of `exec` start through here, so they cannot differ.
 
@@ -32,8 +32,8 @@ use crate::agent::launch::{inherited, kernel};
 #[cfg(target_os = "linux")]
 const SHARED_MEMORY_LIMIT_MIN: u64 = 4 << 20;
 
-/// Runs in a child before its program. It only makes system calls: it takes no lock and does not allocate.
-type Step = Box<dyn Fn() -> io::Result<()> + Send + Sync>;
+/// Runs in a child between fork and exec. It only makes system calls: it takes no lock and does not allocate.
+type PreExecHook = Box<dyn Fn() -> io::Result<()> + Send + Sync>;
 
 pub(super) struct Slot {
     pub(super) plan: Arc<Plan>,
@@ -51,6 +51,7 @@ impl Slot {
     ) -> Result<(Self, Vec<File>), String> {
         let mut slot = Self { plan, dir, cgroup: record.cgroup.clone(), container: None };
         slot.create_files(record)?;
+
         let plan = &slot.plan;
         let has_upload = !(plan.files.is_empty() && plan.dir_chunks.is_empty());
         if has_upload && !plan.results.is_empty() {
@@ -58,25 +59,32 @@ impl Slot {
                 .map_err(|error| format!("the uploaded files cannot be listed: {error}"))?;
         }
 
-        let entries = slot.cgroup.as_ref().map(|cgroup| cgroup.create(&plan.profile, &plan.denied_devices));
-        let entries =
-            entries.transpose().map_err(|error| format!("the cgroup cannot be created: {error}"))?;
-        let entries = entries.unwrap_or_default();
+        let cgroup_files = match &slot.cgroup {
+            Some(cgroup) => cgroup
+                .create(&plan.profile, &plan.denied_devices)
+                .map_err(|error| format!("the cgroup cannot be created: {error}"))?,
+            None => Vec::new(),
+        };
         if let Some(count) = plan.pids_max
             && !slot.cgroup.as_ref().is_some_and(|cgroup| cgroup.limit_pids(count.get()))
         {
             return Err("`pids_max` needs cgroups v2 with the pids controller".to_owned());
         }
+
         slot.container =
-            plan.container.as_ref().map(|wanted| slot.create_container(wanted, &entries)).transpose()?;
-        Ok((slot, entries))
+            plan.container.as_ref().map(|wanted| slot.create_container(wanted, &cgroup_files)).transpose()?;
+        Ok((slot, cgroup_files))
     }
 
     fn create_files(&self, record: &Processes) -> Result<(), String> {
         let Self { plan, dir, .. } = self;
-        let created = dir.create(&plan.allocation, record, plan.user.as_ref());
-        let of_container = plan.container.as_ref().map(|_| dir.container());
-        let created = created.and_then(|()| of_container.iter().try_for_each(fs::create_dir));
+        let mut created = dir.create(&plan.allocation, record, plan.user.as_ref());
+        let container_dir = if plan.container.is_some() { Some(dir.container()) } else { None };
+        if created.is_ok()
+            && let Some(path) = &container_dir
+        {
+            created = fs::create_dir(path);
+        }
         created.map_err(|error| format!("`{}` cannot be created: {error}", dir.0.display()))?;
 
         let mut time = unpack::just_now();
@@ -87,16 +95,18 @@ impl Slot {
             let created = file.create(&dir.0).and_then(|()| unpack::set_time(&dir.0.join(&file.path), time));
             created.map_err(|error| format!("the file `{name}` cannot be created: {error}"))?;
         }
+
         let unpacked = unpack::unpack(&plan.dir_chunks, &dir.0);
         let unpacked = unpacked.map_err(|error| format!("the job's folder cannot be unpacked: {error}"))?;
+
         let Some(user) = &plan.user else { return Ok(()) };
         let files = plan.files.iter().map(|file| &file.path).chain(&unpacked).map(PathBuf::as_path);
-        let of_container = of_container.as_deref().and_then(Path::file_name).map(Path::new);
-        let handed = dir.hand_to(user, files.chain(of_container));
+        let container_dir = container_dir.as_deref().and_then(Path::file_name).map(Path::new);
+        let handed = dir.hand_to(user, files.chain(container_dir));
         handed.map_err(|error| format!("the files cannot be given to user {}: {error}", user.uid))
     }
 
-    fn create_container(&self, wanted: &ContainerPlan, entries: &[File]) -> Result<Container, String> {
+    fn create_container(&self, wanted: &ContainerPlan, cgroup_files: &[File]) -> Result<Container, String> {
         let Self { plan, dir, .. } = self;
         let variable = |name: &str| plan.env.get(name).map_or("", String::as_str);
         let setup = Setup {
@@ -107,7 +117,7 @@ impl Slot {
             home: Path::new(variable("HOME")),
             memory_bytes: cgroup::memory_bytes(&plan.profile),
             cgroup: self.cgroup.as_ref(),
-            confine: &|command| self.confine(command, entries, &dir.container()),
+            confine: &|command| self.confine(command, cgroup_files, &dir.container()),
         };
         setup.create().map_err(|error| {
             let _nothing_more_can_be_done = Tree::left_behind(None, &dir.0, self.cgroup.clone()).kill();
@@ -126,9 +136,9 @@ impl Slot {
     }
 
     /// The directory in which processes start.
-    pub(super) fn start(&self) -> PathBuf {
-        let of_image = self.container.as_ref().and_then(|container| container.code_dir.as_ref());
-        match self.plan.paths.chdir.as_ref().or(of_image) {
+    pub(super) fn start_dir(&self) -> PathBuf {
+        let image_dir = self.container.as_ref().and_then(|container| container.code_dir.as_ref());
+        match self.plan.paths.chdir.as_ref().or(image_dir) {
             Some(dir) => self.dir.work().join(dir),
             None => self.dir.work(),
         }
@@ -150,35 +160,38 @@ impl Slot {
         command
     }
 
-    /// Starts the process of the plan, with these as its standard input, output and error.
-    pub(super) fn spawn_first(&self, stdio: [OwnedFd; 3], entries: &[File]) -> Result<Pid, String> {
+    /// Starts the plan's process, with `stdio` as its standard input, output and error.
+    pub(super) fn spawn_first(&self, stdio: [OwnedFd; 3], cgroup_files: &[File]) -> Result<Pid, String> {
         let Plan { program, args, .. } = &*self.plan;
         #[cfg(target_os = "linux")]
         if self.may_share_memory() {
-            let spawn = |enter: Step| {
+            let spawn = |enter: PreExecHook| {
                 let prepare = || enter().and_then(|()| inherited::reset_open_files());
                 // SAFETY: both steps only make system calls, and the saved user id stays.
                 unsafe { super::vfork::spawn(program, args, &self.variables(), &stdio, &prepare) }
             };
-            let spawned = self.entering(entries, &self.start(), true).and_then(spawn);
+            let spawned = self.pre_exec_hook(cgroup_files, &self.start_dir(), true).and_then(spawn);
             if self.user().is_some() {
                 let _the_next_child_does_it = user::restore_dumpable(user::was_dumpable());
             }
             return spawned.map_err(|error| self.start_failure(program, &error));
         }
+
         let [stdin, stdout, stderr] = stdio;
         let mut command = self.command(program, args);
         command.stdin(stdin).stdout(stdout).stderr(stderr);
-        self.spawn(command, entries, false)
+        self.spawn(command, cgroup_files, false)
     }
 
-    /// Whether the first process may use the supervisor's memory until its program runs. A command of `exec`
-    /// never may: the kernel would kill the supervisor with it, if the slot ran out of memory just then.
+    /// Whether the first process may start by `vfork`, which shares the supervisor's memory until exec. A
+    /// command of `exec` never may: if the slot ran out of memory just then, the kernel would kill the
+    /// supervisor too.
     #[cfg(target_os = "linux")]
     fn may_share_memory(&self) -> bool {
-        // This attribute belongs to the memory, and the child may set it.
+        // The dumpable attribute belongs to the shared address space, and the child may set it.
         let is_dumpable = user::was_dumpable();
-        // The kernel kills no such child. It would refuse the program, with an error that hides the cause.
+        // The OOM killer spares a `vfork` child. Its exec would fail instead, with an error that hides the
+        // cause.
         let has_tiny_limit = (1..SHARED_MEMORY_LIMIT_MIN).contains(&cgroup::memory_bytes(&self.plan.profile));
         is_dumpable && !has_tiny_limit && self.container.is_none()
     }
@@ -187,17 +200,18 @@ impl Slot {
     pub(super) fn spawn(
         &self,
         mut command: Command,
-        entries: &[File],
+        cgroup_files: &[File],
         has_terminal: bool,
     ) -> Result<Pid, String> {
-        let confined = self.confine(&mut command, entries, &self.start());
+        let confined = self.confine(&mut command, cgroup_files, &self.start_dir());
         if has_terminal {
             // SAFETY: between fork and exec the closure only makes one system call, on an open file.
-            let take =
+            let set_terminal =
                 || Ok(rustix::process::ioctl_tiocsctty(unsafe { std::os::fd::BorrowedFd::borrow_raw(0) })?);
             // SAFETY: as above.
-            unsafe { command.pre_exec(take) };
+            unsafe { command.pre_exec(set_terminal) };
         }
+
         inherited::restore_open_files(&mut command);
         let child = confined.and_then(|()| command.spawn());
         let child = child.map_err(|error| self.start_failure(Path::new(command.get_program()), &error))?;
@@ -216,21 +230,27 @@ impl Slot {
         format!("`{}` did not start: {error}{hint}{warning}", program.display())
     }
 
-    fn confine(&self, command: &mut Command, entries: &[File], start: &Path) -> io::Result<()> {
-        let enter = self.entering(entries, start, false)?;
+    fn confine(&self, command: &mut Command, cgroup_files: &[File], start_dir: &Path) -> io::Result<()> {
+        let enter = self.pre_exec_hook(cgroup_files, start_dir, false)?;
         // SAFETY: the step only makes system calls.
         unsafe { command.pre_exec(enter) };
         Ok(())
     }
 
-    /// Puts the process into its own session and its cgroups before it runs, so that no child of it can miss
-    /// them. It enters `start` as the work's user, because that directory is closed to the supervisor.
-    fn entering(&self, entries: &[File], start: &Path, shares_memory: bool) -> io::Result<Step> {
-        let copies = |files: &[File]| files.iter().map(File::try_clone).collect::<io::Result<Vec<_>>>();
-        let entries = copies(entries)?;
+    /// Builds the hook that puts a process into its own session and its cgroups before exec, so that no
+    /// descendant escapes them. The hook enters `start_dir` as the work's user, because the supervisor has no
+    /// access to it.
+    fn pre_exec_hook(
+        &self,
+        cgroup_files: &[File],
+        start_dir: &Path,
+        shares_memory: bool,
+    ) -> io::Result<PreExecHook> {
+        let clone_files = |files: &[File]| files.iter().map(File::try_clone).collect::<io::Result<Vec<_>>>();
+        let cgroup_files = clone_files(cgroup_files)?;
         let namespaces =
-            self.container.as_ref().map(|container| copies(&container.namespaces)).transpose()?;
-        let start = CString::new(start.as_os_str().as_encoded_bytes())?;
+            self.container.as_ref().map(|container| clone_files(&container.namespaces)).transpose()?;
+        let start_dir = CString::new(start_dir.as_os_str().as_encoded_bytes())?;
         let become_user = self.user().map(|user| user::becoming(user, shares_memory));
         let has_own_cgroup_view =
             self.container.as_ref().is_some_and(|container| container.has_cgroup_namespace);
@@ -240,15 +260,21 @@ impl Slot {
             namespace_filter::is_wanted() && self.plan.container.is_some() == self.container.is_some();
         let supervisor = rustix::process::getpid();
         let has_oom_protection = inherited::has_oom_protection();
+
         Ok(Box::new(move || {
             if has_oom_protection {
                 inherited::reset_oom_score()?;
             }
+
             rustix::process::setsid()?;
-            for entry in &entries {
+            for entry in &cgroup_files {
                 rustix::io::write(entry, b"0")?;
             }
-            become_user.as_ref().map_or_else(user::withhold_capabilities, |step| step())?;
+
+            match &become_user {
+                Some(switch_user) => switch_user()?,
+                None => user::withhold_capabilities()?,
+            }
             if let Some(namespaces) = &namespaces {
                 kernel::enter_namespaces(namespaces, has_own_cgroup_view)?;
             }
@@ -256,6 +282,7 @@ impl Slot {
             if is_filtered {
                 namespace_filter::install()?;
             }
+
             // A killed supervisor cannot stop the work at its deadline. The kernel sends this signal when the
             // spawning thread ends, which otherwise outlives the process. A change of user clears it.
             #[cfg(target_os = "linux")]
@@ -263,7 +290,8 @@ impl Slot {
             if rustix::process::getppid() != Some(supervisor) {
                 return Err(rustix::io::Errno::SRCH.into());
             }
-            Ok(rustix::process::chdir(start.as_c_str())?)
+
+            Ok(rustix::process::chdir(start_dir.as_c_str())?)
         }))
     }
 }
