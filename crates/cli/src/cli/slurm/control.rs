@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use rustix::process::Signal;
 use tokio::signal::unix::SignalKind;
 
-use super::getopt::{Given, Grammar, unsupported};
+use super::getopt::{Grammar, ParsedOptions, unsupported};
 use super::query::fields::{Field, Style};
 use super::query::jobs::{ALWAYS_SECONDS, ENDED_SECONDS, Row, Selection, State, job_names};
 use super::query::sinfo::{node_records, partition_records};
@@ -97,7 +97,7 @@ fn ignore_sigterm_if_own_job_is_among(rows: &[Row]) -> Result<(), Failure> {
 }
 
 /// An empty variable in a script must not select more jobs.
-fn check_no_filter_is_empty(given: &Given) -> Result<(), Failure> {
+fn check_no_filter_is_empty(given: &ParsedOptions) -> Result<(), Failure> {
     if given.words.iter().any(|word| ids_in(std::slice::from_ref(word)).is_empty()) {
         return Err(refused("Invalid job id: it is empty"));
     }

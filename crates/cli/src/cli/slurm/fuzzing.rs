@@ -1,6 +1,6 @@
 //! The parsers of Slurm's commands, for `fuzz/`. Nothing here calls a cluster.
 
-use super::getopt::{Given, Grammar};
+use super::getopt::{Grammar, ParsedOptions};
 use super::query::jobs::{Selection, State};
 use super::query::{sacct, squeue};
 use super::submit::offline_request;
@@ -15,7 +15,7 @@ use slotkeeper_base::fuzzing::is_json;
 
 /// A script with directives must become a request that has a JSON form.
 pub fn is_batch_script(script: &[u8]) -> bool {
-    let request = directives(script, &Given::default()).and_then(|given| offline_request(&given));
+    let request = directives(script, &ParsedOptions::default()).and_then(|given| offline_request(&given));
     request.inspect(|request| drop(serde_json::to_vec(request).expect("the request has a JSON form"))).is_ok()
 }
 
@@ -32,11 +32,15 @@ pub fn is_sacct_line(arguments: &str) -> bool {
     is_query(&sacct::GRAMMAR, arguments, sacct::lines)
 }
 
-fn parse(grammar: &Grammar, arguments: &str) -> Result<Given, Failure> {
+fn parse(grammar: &Grammar, arguments: &str) -> Result<ParsedOptions, Failure> {
     grammar.parse(&arguments.lines().map(str::to_owned).collect::<Vec<_>>())
 }
 
-fn is_query(grammar: &Grammar, arguments: &str, lines: fn(&Given, &str) -> Result<String, Failure>) -> bool {
+fn is_query(
+    grammar: &Grammar,
+    arguments: &str,
+    lines: fn(&ParsedOptions, &str) -> Result<String, Failure>,
+) -> bool {
     let Ok(given) = parse(grammar, arguments) else { return false };
     // Letters of several bytes show a cut inside one.
     let printed = lines(&given, "größe-of-a-value").inspect(|text| assert!(text.ends_with('\n')));

@@ -54,12 +54,15 @@ impl Known {
 
 /// The options in the order of their precedence, lowest first, and the other words.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Given {
+pub(super) struct ParsedOptions {
     values: Vec<(&'static str, String)>,
     ignored: BTreeSet<&'static str>,
     has_single_values: bool,
     pub(super) words: Vec<String>,
 }
+
+/// The name that `step` uses.
+pub(super) type Given = ParsedOptions;
 
 impl Grammar {
     fn known(&self) -> impl Iterator<Item = Known> {
@@ -105,8 +108,8 @@ impl Grammar {
         self.known().find(|known| known.letter == Some(letter)).ok_or_else(unknown)
     }
 
-    pub(super) fn parse(&self, arguments: &[String]) -> Result<Given, Failure> {
-        let mut given = Given::default();
+    pub(super) fn parse(&self, arguments: &[String]) -> Result<ParsedOptions, Failure> {
+        let mut given = ParsedOptions::default();
         let mut rest = arguments.iter();
         while let Some(word) = rest.next() {
             if word == "--" {
@@ -131,7 +134,7 @@ impl Grammar {
     fn parse_letters(
         &self,
         letters: &str,
-        given: &mut Given,
+        given: &mut ParsedOptions,
         rest: &mut std::slice::Iter<'_, String>,
     ) -> Result<(), Failure> {
         for (at, letter) in letters.char_indices() {
@@ -146,8 +149,8 @@ impl Grammar {
     }
 
     /// Reads the variables `PREFIX_NAME`. `names` has words such as `TIMELIMIT=time`, or only the option.
-    pub(super) fn parse_variables(&self, prefix: &str, names: &str) -> Result<Given, Failure> {
-        let mut given = Given::default();
+    pub(super) fn parse_variables(&self, prefix: &str, names: &str) -> Result<ParsedOptions, Failure> {
+        let mut given = ParsedOptions::default();
         for word in names.split_whitespace() {
             let (suffix, name) = word.split_once('=').unwrap_or((word, word));
             let Some(value) = variable(&format!("{prefix}_{}", suffix.to_uppercase().replace('-', "_")))
@@ -161,7 +164,7 @@ impl Grammar {
     }
 }
 
-impl Given {
+impl ParsedOptions {
     fn add(
         &mut self,
         known: Known,
@@ -307,7 +310,7 @@ mod tests {
         ends_at_command: true,
     };
 
-    fn parse(line: &str) -> Result<Given, Failure> {
+    fn parse(line: &str) -> Result<ParsedOptions, Failure> {
         GRAMMAR.parse(&line.split(' ').map(str::to_owned).collect::<Vec<_>>())
     }
 

@@ -8,7 +8,7 @@ use std::time::SystemTime;
 
 use indicatif::HumanBytes;
 
-use super::{doubts, input_files};
+use super::{input_files, warnings};
 use crate::api::batches::{INPUT_BYTES_MAX, INPUT_FILES_MAX, InputFile};
 use crate::api::ids::QueueName;
 use crate::api::launch::Launch;
@@ -153,7 +153,7 @@ fn warn(dir: &LocalDir, (launch, files): (&Launch, &[InputFile]), has_store: boo
     });
     let scripts =
         small.filter_map(|path| Some(InputFile::new(path.to_str()?, fs::read(dir.top.join(path)).ok()?)));
-    doubts::warn_of_files(launch, &scripts.collect::<Vec<_>>(), printer);
+    warnings::warn_of_files(launch, &scripts.collect::<Vec<_>>(), printer);
 }
 
 /// The chunks of a folder's last upload, so that an unchanged folder is not read again.

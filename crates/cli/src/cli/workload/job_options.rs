@@ -65,7 +65,7 @@ impl JobOptions {
         let SlotRequest { profile, devices, max_duration, .. } = &mut request;
         let added = self.slot().add_to(SlotTerms { profile, devices, max_duration }, counts_gpus);
         added.map_err(|(option, problem)| Failure::usage(format!("`--{option}`: {problem}")))?;
-        super::doubts::warn(&launch, &files, context.printer);
+        super::warnings::warn(&launch, &files, context.printer);
         if let Some(folder) = &self.dir {
             request.dir_id = super::input_dir::send(folder, (&launch, &mut files), queue, context).await?;
         } else if self.chdir.is_none() {

@@ -2,7 +2,6 @@
 
 pub(super) mod batch;
 pub(super) mod cp;
-pub(super) mod doubts;
 pub(super) mod input_dir;
 pub(super) mod input_files;
 pub(super) mod job_options;
@@ -15,3 +14,4 @@ pub(super) mod pulls;
 pub(super) mod run;
 pub(super) mod streams;
 pub(super) mod wait;
+pub(super) mod warnings;

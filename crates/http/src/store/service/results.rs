@@ -1,4 +1,4 @@
-//! Takes the packs of agents, and finds a job's processes in them.
+//! Stores the packs of results that agents upload, and indexes a job's processes in them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -15,11 +15,11 @@ use crate::api::output::{PROCESSES_PER_PAGE, Process};
 use crate::api::store::{ContentId, PACK_CHUNKS_MAX, PACK_PROCESSES_MAX, Pack, Span};
 use crate::domain::{AllocationId, Job, JobId, LogicalTime, TaskManagerId};
 
-const READS_AT_ONCE: usize = 16;
-/// How long a request waits for a job's index. The reading goes on, for a later request.
+const CONCURRENT_READS: usize = 16;
+/// How long a request waits for a job's index. The read continues afterwards, for a later request.
 const INDEX_WAIT: Duration = Duration::from_secs(3);
 
-/// A later job with the same id has another folder.
+/// The job's key prefix in the store. A later job with the same id gets another prefix.
 pub(super) fn prefix_of(id: &JobId, job: &Job) -> String {
     prefix_from(id, job.created_at, job.earlier_tokens.map_or(0, |token| token.0))
 }
@@ -55,7 +55,7 @@ struct Processes {
 }
 
 impl JobIndex {
-    /// Returns the number of all processes.
+    /// Adds the processes of a pack, and returns the total number of processes.
     fn add(&self, pack: Pack) -> u64 {
         let chunks: Arc<[_]> = pack.chunks.into();
         let mut all = locked(&self.processes);
@@ -80,14 +80,15 @@ impl JobIndex {
     pub(crate) fn list(&self, after: u64, task: Option<u32>) -> Vec<Process> {
         let all = locked(&self.processes);
         let later = all.by_token.range(after.saturating_add(1)..).map(|(_, stored)| &stored.process);
-        let is_meant =
+        let matches_task =
             |process: &&Process| process.task.zip(task).is_none_or(|(own, index)| own.index == index);
-        later.filter(is_meant).take(PROCESSES_PER_PAGE).cloned().collect()
+        later.filter(matches_task).take(PROCESSES_PER_PAGE).cloned().collect()
     }
 }
 
 impl OpenStore {
-    /// An agent stores only for a batch that it has had tasks of. Also returns their fencing tokens.
+    /// Returns the payer, the job's key prefix, and the range of fencing tokens that `agent` may store. Fails
+    /// unless the agent has run tasks of the job's batch.
     fn payer_for(
         &self,
         agent: &TaskManagerId,
@@ -95,12 +96,13 @@ impl OpenStore {
     ) -> Result<(Payer, String, std::ops::RangeInclusive<u64>), ServiceError> {
         let job = self.host.job(id);
         let job = job.as_ref().filter(|job| job.is_running());
-        let newest = job.and_then(|job| job.batch.as_ref()?.task_managers.get(agent));
+        let newest_token = job.and_then(|job| job.batch.as_ref()?.task_managers.get(agent));
         let gone =
             || ServiceError::new(ProblemCode::OutputRemoved, format!("job `{id}` has no tasks on `{agent}`"));
-        let (job, newest) = job.zip(newest).ok_or_else(gone)?;
+        let (job, newest_token) = job.zip(newest_token).ok_or_else(gone)?;
+
         let prefix = prefix_of(id, job);
-        let tokens = job.earlier_tokens.map_or(0, |token| token.0) + 1..=newest.0;
+        let tokens = job.earlier_tokens.map_or(0, |token| token.0) + 1..=newest_token.0;
         Ok((Payer { queue: job.queue.clone(), job: Some(prefix.clone()) }, prefix, tokens))
     }
 
@@ -123,20 +125,26 @@ impl OpenStore {
         if pack.chunks.len() > PACK_CHUNKS_MAX || pack.processes.len() > PACK_PROCESSES_MAX {
             return Err(ServiceError::invalid("body", "the pack has too many chunks or processes"));
         }
+
         let (payer, prefix, tokens) = self.payer_for(agent, job)?;
         // A work directory can also hold the tasks of an earlier job or cluster.
         pack.processes.retain(|(process, _)| {
             tokens.contains(&process.fencing_token)
                 && self.host.replica().read().was_ever_allocated(process.allocation_id)
         });
-        pack.processes.iter_mut().for_each(|(process, _)| process.task_manager_id = agent.clone());
+        for (process, _) in &mut pack.processes {
+            process.task_manager_id = agent.clone();
+        }
+
         let bytes = serde_json::to_vec(&pack).expect("a pack is plain data");
         self.put_once(&payer, &format!("{prefix}/packs/{}", ContentId::of(&bytes)), bytes.into()).await?;
         if let Some(index) = self.session.indexes.get(&prefix) {
             let count = index.add(pack);
             self.session.indexes.insert(prefix, index, count);
         }
-        // A later leader may have read the job's index before this write. The agent then writes again.
+
+        // A later leader may have read the job's index before this write. The barrier then fails, and the
+        // agent uploads again.
         self.host.read_barrier().await
     }
 
@@ -145,12 +153,14 @@ impl OpenStore {
         let has_results = |job: &&Arc<Job>| job.is_running() && job.batch.is_some();
         let prefix = self.host.job(id).as_ref().filter(has_results).map(|job| prefix_of(id, job));
         let Some(prefix) = prefix else { return Ok(None) };
+
         let indexes = &self.session.indexes;
         let index = indexes.get(&prefix).unwrap_or_else(|| indexes.insert(prefix.clone(), Arc::default(), 0));
         if !index.is_read.initialized() {
             if let Some(problem) = locked(&self.service.read_problem).as_ref() {
                 return Err(unavailable(problem));
             }
+
             let (this, prefix, index) = (self.clone(), prefix.clone(), Arc::clone(&index));
             let reading = tokio::spawn(async move {
                 index.is_read.get_or_try_init(|| this.read_index(&prefix, &index)).await.copied()
@@ -162,17 +172,20 @@ impl OpenStore {
     }
 
     async fn read_index(&self, prefix: &str, index: &Arc<JobIndex>) -> Result<(), ServiceError> {
-        let below = format!("{prefix}/packs");
-        let keys = self.service.store.list(&below, Vec::new(), |all, found| all.push(found.key)).await;
+        let packs_prefix = format!("{prefix}/packs");
+        let keys = self.service.store.list(&packs_prefix, Vec::new(), |all, found| all.push(found.key)).await;
         let keys = futures::stream::iter(self.service.note(false, keys)?);
-        let mut packs = keys.map(|key| async move { self.get(&key).await }).buffer_unordered(READS_AT_ONCE);
+
+        let mut packs =
+            keys.map(|key| async move { self.get(&key).await }).buffer_unordered(CONCURRENT_READS);
         let mut count = 0;
         while let Some(bytes) = packs.try_next().await? {
-            // Readers name the tasks of a damaged pack as missing.
+            // Skip a damaged pack. Readers then report its tasks as missing.
             if let Some(pack) = bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()) {
                 count = index.add(pack);
             }
         }
+
         if self.session.indexes.get(prefix).is_some() {
             self.session.indexes.insert(prefix.to_owned(), Arc::clone(index), count);
         }

@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use indicatif::HumanBytes;
 
-/// The default of `min_free_disk` is one part in so many of the disk, and at most `DEFAULT_BYTES_MAX`.
-const DEFAULT_PARTS: u64 = 20;
+/// By default, `min_free_disk` is the disk's size divided by this, and at most `DEFAULT_BYTES_MAX`.
+const RESERVE_DIVISOR: u64 = 20;
 const DEFAULT_BYTES_MAX: u64 = 1 << 30;
-/// The same part of the inodes stays free, up to this number. Small files use them up before the space.
+/// The same fraction of the inodes stays free, up to this number. Small files exhaust inodes before space.
 const INODES_MAX: u64 = 10_000;
 
 pub(super) struct Disk {
@@ -18,11 +18,11 @@ pub(super) struct Disk {
     min_free_bytes: Option<u64>,
     /// Whether the retention has nothing left to remove.
     is_exhausted: AtomicBool,
-    /// The size of what the retention keeps.
+    /// The size of the results that the retention keeps.
     kept_bytes: AtomicU64,
 }
 
-/// What is free, beside what should be.
+/// Free bytes and inodes, and their minimums.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Room {
     bytes: u64,
@@ -66,20 +66,22 @@ impl Disk {
         self.is_exhausted.load(Ordering::Relaxed)
     }
 
-    /// A disk that does not tell its size lacks nothing.
+    /// Measures the disk. A disk that does not report its size counts as having enough room.
     pub(super) fn room(&self) -> Room {
-        let found = rustix::fs::statvfs(&self.work_dir).ok().filter(|found| found.f_blocks > 0);
-        let Some(found) = found else { return Room::default() };
-        let size = found.f_blocks.saturating_mul(found.f_frsize);
-        let bytes_min = self.min_free_bytes.unwrap_or(DEFAULT_BYTES_MAX.min(size / DEFAULT_PARTS));
+        let stats = rustix::fs::statvfs(&self.work_dir).ok().filter(|stats| stats.f_blocks > 0);
+        let Some(stats) = stats else { return Room::default() };
+
+        let size = stats.f_blocks.saturating_mul(stats.f_frsize);
+        let bytes_min = self.min_free_bytes.unwrap_or(DEFAULT_BYTES_MAX.min(size / RESERVE_DIVISOR));
         Room {
-            bytes: found.f_bavail.saturating_mul(found.f_frsize),
+            bytes: stats.f_bavail.saturating_mul(stats.f_frsize),
             bytes_min,
-            inodes: found.f_favail,
-            inodes_min: if bytes_min == 0 { 0 } else { INODES_MAX.min(found.f_files / DEFAULT_PARTS) },
+            inodes: stats.f_favail,
+            inodes_min: if bytes_min == 0 { 0 } else { INODES_MAX.min(stats.f_files / RESERVE_DIVISOR) },
         }
     }
 
+    /// The reason why the work directory cannot take new work, if any.
     pub(super) fn unfit_cause(&self) -> Option<String> {
         let path = self.work_dir.display();
         let room = self.room();
@@ -95,6 +97,7 @@ impl Disk {
                 "the disk of `{path}` has {shortage}, and no old results are left to remove"
             ));
         }
+
         match self.probe().err()? {
             // The next start creates a deleted work directory again.
             error if error.kind() == io::ErrorKind::NotFound => None,

@@ -1,6 +1,6 @@
 //! The options `--format` and `--Format` of `squeue` and `sinfo`.
 
-use super::super::getopt::{Given, unsupported};
+use super::super::getopt::{ParsedOptions, unsupported};
 use crate::cli::failure::Failure;
 
 const WIDTH_MAX: usize = 4096;
@@ -33,7 +33,7 @@ fn size(text: &str) -> (bool, Option<usize>, &str) {
 }
 
 impl<F: Copy> Format<F> {
-    pub(super) fn of(given: &Given, default: &str, entries: &[Entry<F>]) -> Result<Self, Failure> {
+    pub(super) fn of(given: &ParsedOptions, default: &str, entries: &[Entry<F>]) -> Result<Self, Failure> {
         match given.last_of(&["format", "Format"]) {
             Some((_, all)) if all == "%all" || all.eq_ignore_ascii_case("all") => {
                 let letters = ('a'..='z')
@@ -109,7 +109,7 @@ impl<F: Copy> Format<F> {
         self.columns.iter_mut().for_each(|column| column.cuts = !is_whole(column.field));
     }
 
-    pub(super) fn header(&self, given: &Given) -> String {
+    pub(super) fn header(&self, given: &ParsedOptions) -> String {
         if given.has("noheader") {
             String::new()
         } else {

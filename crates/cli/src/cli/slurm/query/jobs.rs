@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use super::super::getopt::Given;
+use super::super::getopt::ParsedOptions;
 use super::super::refused;
 use crate::api::attempts::{Attempt, AttemptOutcome};
 use crate::api::batches::{BatchStatus, BatchTask};
@@ -73,7 +73,7 @@ impl State {
 
     /// The states that an option names. `None` without that option.
     pub(in crate::cli::slurm) fn of_option(
-        given: &Given,
+        given: &ParsedOptions,
         option: &str,
     ) -> Result<Option<Vec<Self>>, Failure> {
         let mut states = Vec::new();
@@ -257,7 +257,7 @@ impl Selection {
     }
 
     /// From the options that the commands have in common.
-    pub(in crate::cli::slurm) fn of_options(given: &Given, ids: &[String]) -> Result<Self, Failure> {
+    pub(in crate::cli::slurm) fn of_options(given: &ParsedOptions, ids: &[String]) -> Result<Self, Failure> {
         Ok(Self {
             ids: job_names(ids)?,
             names: given.list("name"),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use super::super::getopt::{Given, Grammar, invalid, unsupported};
+use super::super::getopt::{Grammar, ParsedOptions, invalid, unsupported};
 use super::super::{Cluster, show};
 use super::fields::{Field, Style, in_unit};
 use super::jobs::{ALWAYS_SECONDS, Row, Selection, State, Users};
@@ -98,7 +98,7 @@ fn entries() -> impl Iterator<Item = (&'static str, i32, Field)> {
         .chain(empty.map(|(title, width)| (title, width.parse().unwrap_or(0), Field::Fixed(""))))
 }
 
-fn columns(given: &Given) -> Result<Vec<(&'static str, i32, Field)>, Failure> {
+fn columns(given: &ParsedOptions) -> Result<Vec<(&'static str, i32, Field)>, Failure> {
     let default = if given.has("brief") { "JobID,State,ExitCode" } else { DEFAULT };
     let names = if given.has("format") { given.list("format").join(",") } else { default.to_owned() };
     if names.eq_ignore_ascii_case("all") {
@@ -150,7 +150,7 @@ fn value(row: &Row, field: Field, is_script: bool) -> String {
     }
 }
 
-fn line(given: &Given, cells: impl Iterator<Item = (String, i32)>) -> String {
+fn line(given: &ParsedOptions, cells: impl Iterator<Item = (String, i32)>) -> String {
     let delimiter = given.get("delimiter").unwrap_or("|");
     let fitted = |(text, width): (String, i32)| {
         let size = width.unsigned_abs() as usize;
@@ -170,7 +170,7 @@ fn line(given: &Given, cells: impl Iterator<Item = (String, i32)>) -> String {
 
 /// A line whose values are all `value`.
 #[cfg(fuzzing)]
-pub(in crate::cli::slurm) fn lines(given: &Given, value: &str) -> Result<String, Failure> {
+pub(in crate::cli::slurm) fn lines(given: &ParsedOptions, value: &str) -> Result<String, Failure> {
     Ok(line(given, columns(given)?.into_iter().map(|(_, width, _)| (value.to_owned(), width))))
 }
 
@@ -242,7 +242,7 @@ pub(in crate::cli::slurm) async fn run(arguments: &[String], cluster: &Cluster) 
 }
 
 /// For each job of `--jobs`, the steps after its dots. An empty one is the whole job.
-fn named_steps(given: &Given) -> BTreeMap<String, Vec<String>> {
+fn named_steps(given: &ParsedOptions) -> BTreeMap<String, Vec<String>> {
     let mut named = BTreeMap::<_, Vec<_>>::new();
     for id in given.list("jobs") {
         let (job, step) = id.split_once('.').unwrap_or((&id, ""));
@@ -253,7 +253,7 @@ fn named_steps(given: &Given) -> BTreeMap<String, Vec<String>> {
     named
 }
 
-async fn rows(given: &Given, cluster: &Cluster) -> Result<Vec<Row>, Failure> {
+async fn rows(given: &ParsedOptions, cluster: &Cluster) -> Result<Vec<Row>, Failure> {
     let now = text::now();
     let ids: Vec<_> =
         given.list("jobs").iter().map(|id| id.split('.').next().unwrap_or(id).to_owned()).collect();

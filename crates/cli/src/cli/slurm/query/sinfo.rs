@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use super::super::getopt::{Given, Grammar};
+use super::super::getopt::{Grammar, ParsedOptions};
 use super::super::submit::demand::hosts;
 use super::super::{Cluster, SLURM_VERSION, refused, show};
 use super::format::{Entry, Format};
@@ -102,9 +102,14 @@ struct Group {
     machines: Vec<Machine>,
 }
 
-/// The short name and the long one. `~` marks machines that are started on demand.
-fn state(machine: &Machine) -> (&'static str, &'static str) {
-    match machine.state.as_str() {
+/// Slurm's two names for the state of a machine. `~` marks machines that are started on demand.
+struct StateNames {
+    short: &'static str,
+    long: &'static str,
+}
+
+fn state(machine: &Machine) -> StateNames {
+    let (short, long) = match machine.state.as_str() {
         "pool" => ("idle~", "idle~"),
         "active" if machine.cpus_free >= machine.cpus => ("idle", "idle"),
         "active" if machine.cpus_free == 0 => ("alloc", "allocated"),
@@ -112,7 +117,8 @@ fn state(machine: &Machine) -> (&'static str, &'static str) {
         "lost" => ("down*", "down*"),
         _ if machine.cpus_free < machine.cpus => ("drng", "draining"),
         _ => ("drain", "drained"),
-    }
+    };
+    StateNames { short, long }
 }
 
 /// The labels that `--constraint` can name, without those that every agent sets.
@@ -124,7 +130,7 @@ fn features(machine: &Machine) -> String {
 }
 
 fn has_state(machine: &Machine, name: &str) -> bool {
-    let (short, long) = state(machine);
+    let StateNames { short, long } = state(machine);
     let implied: &[&str] = match short {
         "drng" => &["drain"],
         "mix" => &["alloc", "allocated"],
@@ -136,18 +142,23 @@ fn has_state(machine: &Machine, name: &str) -> bool {
 }
 
 impl Group {
-    /// Allocated, idle, other and all, of what `amounts` gives as the whole and its free part.
+    /// Formats Slurm's `allocated/idle/other/total`. `amounts` returns a machine's total and free amount.
     fn by_state(&self, amounts: impl Fn(&Machine) -> (u32, u32)) -> String {
-        let mut sums = [0_u64; 4];
+        let (mut allocated, mut idle, mut other) = (0_u64, 0_u64, 0_u64);
         for machine in &self.machines {
-            let (whole, free) = amounts(machine);
-            let free = if machine.is_pool() { whole } else { free.min(whole) };
-            let unused = if machine.is_active() || machine.is_pool() { 1 } else { 2 };
-            for (place, amount) in [(0, whole - free), (unused, free), (3, whole)] {
-                sums[place] += u64::from(amount) * u64::from(machine.count);
+            let (total, free) = amounts(machine);
+            let free = if machine.is_pool() { total } else { free.min(total) };
+            let count = u64::from(machine.count);
+
+            allocated += u64::from(total - free) * count;
+            if machine.is_active() || machine.is_pool() {
+                idle += u64::from(free) * count;
+            } else {
+                other += u64::from(free) * count;
             }
         }
-        sums.map(|sum| sum.to_string()).join("/")
+
+        [allocated, idle, other, allocated + idle + other].map(|sum| sum.to_string()).join("/")
     }
 
     fn value(&self, field: Field) -> String {
@@ -159,8 +170,8 @@ impl Group {
             Field::Count => self.machines.iter().map(|machine| machine.count).sum::<u32>().to_string(),
             Field::CountsByState => self.by_state(|machine| (1, (machine.cpus_free >= machine.cpus).into())),
             Field::CpusByState => self.by_state(|machine| (machine.cpus, machine.cpus_free)),
-            Field::State => of_first(|machine| state(machine).1.to_owned()),
-            Field::ShortState => of_first(|machine| state(machine).0.to_owned()),
+            Field::State => of_first(|machine| state(machine).long.to_owned()),
+            Field::ShortState => of_first(|machine| state(machine).short.to_owned()),
             Field::NodeList | Field::Host => hostlist::compress(
                 &self.machines.iter().map(|machine| machine.name.clone()).collect::<Vec<_>>(),
             ),
@@ -188,7 +199,7 @@ impl Group {
         }
     }
 
-    fn of_one(&self, machine: &Machine) -> Self {
+    fn with_only(&self, machine: &Machine) -> Self {
         Self {
             partition: self.partition.clone(),
             is_default: self.is_default,
@@ -208,7 +219,7 @@ async fn partitions(context: &Context) -> Result<Vec<Group>, Failure> {
     Ok(fleet.queues.iter().map(group).collect())
 }
 
-fn default_format(given: &Given) -> &'static str {
+fn default_format(given: &ParsedOptions) -> &'static str {
     match (given.has("Node"), given.has("summarize"), given.has("long")) {
         (true, _, true) => "%8N %.6D %.9P %.11T %4c %.6m %G",
         (true, ..) => "%8N %.6D %.9P %6t",
@@ -221,12 +232,14 @@ fn default_format(given: &Given) -> &'static str {
 pub(in crate::cli::slurm) async fn run(arguments: &[String], cluster: &Cluster) -> Result<ExitCode, Failure> {
     let given = GRAMMAR.parse_variables("SINFO", "format partition")?.then(GRAMMAR.parse(arguments)?);
     let mut format = Format::of(&given, default_format(&given), ENTRIES)?;
+
     let names = hosts(&given, "nodes")?;
     let states: Vec<_> = given.list("states").iter().map(|name| name.to_lowercase()).collect();
     let is_wanted = |machine: &&Machine| {
         (names.is_empty() || names.contains(&machine.name))
             && (states.is_empty() || states.iter().any(|name| has_state(machine, name)))
     };
+
     // Machines share a line if they differ only in the fields that add up.
     let is_summed = |field| {
         matches!(
@@ -234,13 +247,13 @@ pub(in crate::cli::slurm) async fn run(arguments: &[String], cluster: &Cluster) 
             Field::Count | Field::BusyAndIdle | Field::CountsByState | Field::CpusByState | Field::NodeList
         )
     };
-    let keys: Vec<_> = format
-        .fields()
-        .filter(|field| !is_summed(*field))
-        .chain(given.has("Node").then_some(Field::Host))
-        .collect();
+    let mut keys: Vec<_> = format.fields().filter(|field| !is_summed(*field)).collect();
+    if given.has("Node") {
+        keys.push(Field::Host);
+    }
+
     let mut groups: Vec<Group> = Vec::new();
-    let mut places = std::collections::BTreeMap::new();
+    let mut group_indexes = std::collections::BTreeMap::new();
     let wanted = given.list("partition");
     for whole in partitions(cluster.context()?)
         .await?
@@ -248,14 +261,15 @@ pub(in crate::cli::slurm) async fn run(arguments: &[String], cluster: &Cluster) 
         .filter(|own| wanted.is_empty() || wanted.contains(&own.partition))
     {
         let mut singles: Vec<_> =
-            whole.machines.iter().filter(is_wanted).map(|machine| whole.of_one(machine)).collect();
+            whole.machines.iter().filter(is_wanted).map(|machine| whole.with_only(machine)).collect();
         if singles.is_empty() && keys.contains(&Field::MarkedPartition) && !given.has("Node") {
             singles.push(Group { machines: Vec::new(), ..whole.clone() });
         }
+
         for single in singles {
             let key: Vec<_> = keys.iter().map(|field| single.value(*field)).collect();
-            let place = *places.entry(key).or_insert(groups.len());
-            match groups.get_mut(place) {
+            let index = *group_indexes.entry(key).or_insert(groups.len());
+            match groups.get_mut(index) {
                 Some(group) => {
                     let is_new =
                         |machine: &Machine| group.machines.iter().all(|own| own.name != machine.name);
@@ -266,13 +280,18 @@ pub(in crate::cli::slurm) async fn run(arguments: &[String], cluster: &Cluster) 
             }
         }
     }
+
     if given.last_of(&["format", "Format"]).is_none() {
         let is_name =
             |field| field == Field::MarkedPartition || (field == Field::NodeList && given.has("Node"));
         format.widen(|field| {
-            groups.iter().filter(|_| is_name(field)).map(|group| group.value(field).len()).max().unwrap_or(0)
+            if !is_name(field) {
+                return 0;
+            }
+            groups.iter().map(|group| group.value(field).len()).max().unwrap_or(0)
         });
     }
+
     given.warn_of_ignored();
     let mut text =
         if given.has("long") && !given.has("noheader") { text::date_line() } else { String::new() };
@@ -296,6 +315,7 @@ pub(in crate::cli::slurm) async fn partition_records(
             0 => String::new(),
             count => format!(",gres/gpu={count}"),
         };
+
         vec![
             format!("PartitionName={}", group.partition),
             format!(
@@ -310,14 +330,15 @@ pub(in crate::cli::slurm) async fn partition_records(
             format!("TRES=cpu={cpus},mem={memory},node={}{gpus}", group.value(Field::Count)),
         ]
     };
+
     let all = partitions(context).await?;
-    found(
+    require_match(
         all.iter().filter(|group| name.is_none_or(|name| name == group.partition)).map(record).collect(),
         name,
     )
 }
 
-/// The same for each machine.
+/// The lines of each machine for `scontrol show`.
 pub(in crate::cli::slurm) async fn node_records(
     list: Option<&str>,
     context: &Context,
@@ -330,19 +351,22 @@ pub(in crate::cli::slurm) async fn node_records(
             format!("CPUAlloc={} CPUTot={}", machine.cpus.saturating_sub(machine.cpus_free), machine.cpus),
             if machine.gpus > 0 { format!("Gres=gpu:{}", machine.gpus) } else { "Gres=(null)".to_owned() },
             format!("RealMemory={}", machine.memory_bytes >> 20),
-            format!("State={}", state(machine).1.to_uppercase()),
+            format!("State={}", state(machine).long.to_uppercase()),
             format!("Partitions={}", queues.join(",")),
         ]
     };
+
     let all = context.client.machines().await?.items;
     let is_wanted =
         |own: &&Machine| !own.is_pool() && names.as_ref().is_none_or(|names| names.contains(&own.name));
-    found(all.iter().filter(is_wanted).map(record).collect(), list)
+    require_match(all.iter().filter(is_wanted).map(record).collect(), list)
 }
 
-fn found(records: Vec<Vec<String>>, name: Option<&str>) -> Result<Vec<Vec<String>>, Failure> {
-    match name.filter(|_| records.is_empty()) {
-        Some(name) => Err(refused(format!("{} not found", printable(name)))),
-        None => Ok(records),
+fn require_match(records: Vec<Vec<String>>, name: Option<&str>) -> Result<Vec<Vec<String>>, Failure> {
+    if let Some(name) = name
+        && records.is_empty()
+    {
+        return Err(refused(format!("{} not found", printable(name))));
     }
+    Ok(records)
 }

@@ -147,7 +147,7 @@ const ENTRIES: &[Entry<Field>] = &[
 /// The header, and a line whose values are all `value`.
 #[cfg(fuzzing)]
 pub(in crate::cli::slurm) fn lines(
-    given: &super::super::getopt::Given,
+    given: &super::super::getopt::ParsedOptions,
     value: &str,
 ) -> Result<String, Failure> {
     let format = Format::of(given, SHORT, ENTRIES)?;

@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
 
-use super::super::getopt::{Given, count, invalid, unsupported};
+use super::super::getopt::{ParsedOptions, count, invalid, unsupported};
 use super::super::refused;
 use crate::cli::failure::Failure;
 use crate::slurm::protocol::{GpuBinding, Gpus, Memory};
@@ -24,7 +24,7 @@ pub(in crate::cli::slurm) struct Demand {
     pub(super) machine_cpus: Option<u32>,
 }
 
-pub(in crate::cli::slurm) fn hosts(given: &Given, name: &str) -> Result<Vec<String>, Failure> {
+pub(in crate::cli::slurm) fn hosts(given: &ParsedOptions, name: &str) -> Result<Vec<String>, Failure> {
     Ok(given.read(name, hostlist::expand)?.unwrap_or_default())
 }
 
@@ -34,7 +34,7 @@ fn range(text: &str) -> Option<RangeInclusive<u32>> {
     Some(count(least)?..=count(most)?).filter(|range| !range.is_empty())
 }
 
-fn memory(given: &Given) -> Result<Option<Memory>, Failure> {
+fn memory(given: &ParsedOptions) -> Result<Option<Memory>, Failure> {
     let Some((name, _)) = given.last_of(&["mem", "mem-per-cpu", "mem-per-gpu"]) else { return Ok(None) };
     let unit = match name {
         "mem" => Memory::Node,
@@ -69,7 +69,7 @@ fn quotient(total: u32, each: u32, names: [&str; 2]) -> Result<u32, Failure> {
 }
 
 impl Demand {
-    pub(in crate::cli::slurm) fn of(given: &Given) -> Result<Self, Failure> {
+    pub(in crate::cli::slurm) fn of(given: &ParsedOptions) -> Result<Self, Failure> {
         let mut demand = Self {
             nodes: given.read("nodes", range)?,
             tasks: given.count("ntasks")?,
@@ -123,7 +123,7 @@ impl Demand {
     }
 
     /// Returns the count of one option, and notes its type.
-    fn read_gpus(&mut self, given: &Given, name: &str) -> Result<Option<u32>, Failure> {
+    fn read_gpus(&mut self, given: &ParsedOptions, name: &str) -> Result<Option<u32>, Failure> {
         let Some(text) = given.get(name) else { return Ok(None) };
         let amount = match text.strip_prefix("gres:").unwrap_or(text) {
             _ if name != "gres" => text,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal};
 use tokio::time::Instant;
 
-use super::super::getopt::Given;
+use super::super::getopt::ParsedOptions;
 use super::super::query::jobs::first_slot;
 use super::super::{Cluster, refused, say};
 use super::options::{SALLOC, VARIABLES};
@@ -36,7 +36,7 @@ pub(in crate::cli::slurm) struct OwnedJob {
 impl OwnedJob {
     /// Submits the job, and waits until it runs.
     pub(in crate::cli::slurm) async fn start(
-        given: &Given,
+        given: &ParsedOptions,
         default_name: &str,
         signals: &mut Signals,
         cluster: &Cluster,

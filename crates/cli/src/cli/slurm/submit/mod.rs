@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use self::demand::Demand;
 use self::size::Size;
-use super::getopt::{Given, invalid, unsupported};
+use super::getopt::{ParsedOptions, invalid, unsupported};
 use super::query::jobs::{Selection, Users};
 use super::refused;
 use crate::api::ProblemCode;
@@ -69,7 +69,7 @@ struct Script {
 
 /// Submits to the first partition that the user may use and in which the job fits. Returns the job's number.
 async fn submit(
-    given: &Given,
+    given: &ParsedOptions,
     default_name: &str,
     script: Option<&Script>,
     context: &Context,
@@ -96,7 +96,7 @@ async fn submit(
 async fn submit_to(
     partition: Option<&str>,
     mut job: NewJob,
-    (given, demand): (&Given, &Demand),
+    (given, demand): (&ParsedOptions, &Demand),
     script: Option<&Script>,
     context: &Context,
 ) -> Result<JobId, Failure> {
@@ -206,7 +206,7 @@ async fn send_job(
     Ok(Submitted::new(id, None, None))
 }
 
-async fn refuse_if_never_fits(id: &str, given: &Given, context: &Context) -> Result<(), Failure> {
+async fn refuse_if_never_fits(id: &str, given: &ParsedOptions, context: &Context) -> Result<(), Failure> {
     let causes = context.client.explain_job(id).await.map(|explained| explained.causes).unwrap_or_default();
     let Some(cause) = causes.iter().find(|cause| cause.cause == "never_fits") else { return Ok(()) };
     context.client.delete_job(id).await?;
@@ -223,7 +223,7 @@ fn invalid_partition(name: &str) -> Failure {
     refused(format!("invalid partition specified: {}", printable(name))).with_hint(hint)
 }
 
-fn new_job(given: &Given, default_name: &str) -> Result<NewJob, Failure> {
+fn new_job(given: &ParsedOptions, default_name: &str) -> Result<NewJob, Failure> {
     if given.get("begin").is_some_and(|time| time != "now") {
         return Err(unsupported("--begin with another time than `now`"));
     }
@@ -242,19 +242,19 @@ fn new_job(given: &Given, default_name: &str) -> Result<NewJob, Failure> {
     Ok(NewJob { queue: None, priority, name, private_env: true })
 }
 
-pub(super) fn working_directory(given: &Given) -> Result<String, Failure> {
+pub(super) fn working_directory(given: &ParsedOptions) -> Result<String, Failure> {
     let path = std::env::current_dir()?.join(given.get("chdir").unwrap_or("."));
     let path: std::path::PathBuf = path.components().collect();
     path.into_os_string().into_string().map_err(|_| refused("the path of the working directory is not UTF-8"))
 }
 
-pub(super) fn appends(given: &Given) -> Result<bool, Failure> {
+pub(super) fn appends(given: &ParsedOptions) -> Result<bool, Failure> {
     let appends =
         |mode: &str| ["truncate", "append"].iter().position(|name| name.starts_with(&mode.to_lowercase()));
     Ok(given.read("open-mode", appends)? == Some(1))
 }
 
-fn describe(given: &Given, size: &Size, script: Option<&Script>) -> Result<Description, Failure> {
+fn describe(given: &ParsedOptions, size: &Size, script: Option<&Script>) -> Result<Description, Failure> {
     let umask = limits::umask();
     let is_complete = |item: &&str| ["ALL", "NIL"].contains(&item.to_uppercase().as_str());
     let lacks_variables = !export_items(given.get("export")).iter().any(is_complete);
@@ -295,7 +295,7 @@ fn warning(text: &str) -> Option<Warning> {
 }
 
 /// The submitter's variables, and those of Slurm that follow from the options.
-fn variables(given: &Given, size: &Size, name: &str, has_script: bool) -> Result<Variables, Failure> {
+fn variables(given: &ParsedOptions, size: &Size, name: &str, has_script: bool) -> Result<Variables, Failure> {
     // `srun` and `salloc` start their commands with the variables that they have themselves.
     let mut variables =
         if has_script { Variables::exported(given.get("export"))? } else { Variables::default() };
@@ -355,13 +355,13 @@ fn variables(given: &Given, size: &Size, name: &str, has_script: bool) -> Result
     Ok(variables)
 }
 
-fn array(given: &Given) -> Result<Option<TaskIndexes>, Failure> {
+fn array(given: &ParsedOptions) -> Result<Option<TaskIndexes>, Failure> {
     let parsed = given.get("array").map(|text| TaskIndexes::parse(&text.replace(['[', ']'], "")));
     parsed.transpose().map_err(|problem| refused(format!("Invalid job array specification: {problem}")))
 }
 
 fn request(
-    given: &Given,
+    given: &ParsedOptions,
     size: &Size,
     launch: Launch,
     mut constraints: Vec<Constraint>,
@@ -405,7 +405,7 @@ fn request(
 
 /// All that a submission does with its options, without a cluster.
 #[cfg(fuzzing)]
-pub(super) fn offline_request(given: &Given) -> Result<BatchRequest, Failure> {
+pub(super) fn offline_request(given: &ParsedOptions) -> Result<BatchRequest, Failure> {
     let machine = Machine { cpus: 8, gpus: 2, memory_bytes: 16 << 30, count: 4, ..Default::default() };
     let demand = Demand::of(given)?;
     let size = Size::of(given, &demand, &[machine])?;
@@ -423,7 +423,7 @@ pub(super) fn offline_request(given: &Given) -> Result<BatchRequest, Failure> {
     )
 }
 
-fn constraints(given: &Given, demand: &Demand) -> Result<Vec<Constraint>, Failure> {
+fn constraints(given: &ParsedOptions, demand: &Demand) -> Result<Vec<Constraint>, Failure> {
     let key = |name: &str| Name::new(name).map_err(|_| invalid("constraint", name));
     let label =
         |name: &str, op, values| Ok::<_, Failure>(Constraint::Label { label: key(name)?, op, values });
@@ -452,7 +452,7 @@ fn constraints(given: &Given, demand: &Demand) -> Result<Vec<Constraint>, Failur
 }
 
 async fn add_dependencies(
-    given: &Given,
+    given: &ParsedOptions,
     job: &NewJob,
     request: &mut BatchRequest,
     context: &Context,

@@ -1,6 +1,6 @@
 //! The options of `sbatch`, `srun` and `salloc`, and the `#SBATCH` lines of a script.
 
-use super::super::getopt::{Given, Grammar, is_unsupported, unsupported};
+use super::super::getopt::{Grammar, ParsedOptions, is_unsupported, unsupported};
 use super::super::step::request;
 use super::super::{refused, say};
 use crate::cli::failure::Failure;
@@ -64,7 +64,10 @@ pub(super) const SBATCH_VARIABLES: &str =
     "ARRAY_INX=array output error input open-mode export no-requeue wait";
 
 /// Checks a script, and reads its directives. They end at its first command.
-pub(in crate::cli::slurm) fn directives(script: &[u8], command_line: &Given) -> Result<Given, Failure> {
+pub(in crate::cli::slurm) fn directives(
+    script: &[u8],
+    command_line: &ParsedOptions,
+) -> Result<ParsedOptions, Failure> {
     let text = String::from_utf8_lossy(script);
     if text.trim().is_empty() {
         return Err(refused("the batch script is empty"));
@@ -150,8 +153,8 @@ fn words_of(line: &str) -> Option<Vec<String>> {
 mod tests {
     use super::*;
 
-    fn read(script: &str) -> Result<Given, Failure> {
-        directives(script.as_bytes(), &Given::default())
+    fn read(script: &str) -> Result<ParsedOptions, Failure> {
+        directives(script.as_bytes(), &ParsedOptions::default())
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use super::super::getopt::Given;
+use super::super::getopt::ParsedOptions;
 use super::super::{refused, say};
 use super::demand::{Demand, hosts};
 use crate::api::constraints::{Constraint, LabelOperator};
@@ -34,7 +34,7 @@ pub(super) struct Size {
     pub(super) constraint: Option<Constraint>,
 }
 
-pub(super) fn unavailable(given: &Given) -> Failure {
+pub(super) fn unavailable(given: &ParsedOptions) -> Failure {
     let options = SIZE_OPTIONS.split(' ').filter_map(|name| given.last_of(&[name]));
     let options: String =
         options.map(|(name, value)| format!(" --{name}={value}").trim_end_matches('=').to_owned()).collect();
@@ -42,17 +42,17 @@ pub(super) fn unavailable(given: &Given) -> Failure {
     refused(format!("Requested node configuration is not available{named}"))
 }
 
-fn takes_whole_machines(given: &Given) -> bool {
+fn takes_whole_machines(given: &ParsedOptions) -> bool {
     given.get("exclusive").is_some_and(|kind| !["user", "mcs"].contains(&kind))
 }
 
 /// Whether the size depends on the machines that there are.
-pub(super) fn needs_machines(given: &Given, demand: &Demand) -> Result<bool, Failure> {
+pub(super) fn needs_machines(given: &ParsedOptions, demand: &Demand) -> Result<bool, Failure> {
     let nodes = node_range(given, demand)?;
     Ok(takes_whole_machines(given) || demand.machine_cpus.is_some() || nodes.start() < nodes.end())
 }
 
-fn node_range(given: &Given, demand: &Demand) -> Result<RangeInclusive<u32>, Failure> {
+fn node_range(given: &ParsedOptions, demand: &Demand) -> Result<RangeInclusive<u32>, Failure> {
     let named = u32::try_from(hosts(given, "nodelist")?.len()).unwrap_or(u32::MAX);
     let (least, most) = match &demand.nodes {
         Some(nodes) => nodes.clone().into_inner(),
@@ -90,7 +90,7 @@ fn size_constraint(chosen: &[&Machine], all: &[Machine]) -> Option<Constraint> {
 
 impl Size {
     /// `machines` are those that satisfy the job's constraints, if it `needs_machines`.
-    pub(super) fn of(given: &Given, demand: &Demand, machines: &[Machine]) -> Result<Self, Failure> {
+    pub(super) fn of(given: &ParsedOptions, demand: &Demand, machines: &[Machine]) -> Result<Self, Failure> {
         let (least, most) = node_range(given, demand)?.into_inner();
         if let Some(nodes) = demand.nodes.as_ref().filter(|nodes| *nodes.start() > least) {
             say(&format!(
@@ -127,7 +127,7 @@ impl Size {
         Self::on(least, given, demand)
     }
 
-    fn on(nodes: u32, given: &Given, demand: &Demand) -> Result<Self, Failure> {
+    fn on(nodes: u32, given: &ParsedOptions, demand: &Demand) -> Result<Self, Failure> {
         let tasks = demand.tasks.unwrap_or(
             nodes.saturating_mul(demand.tasks_per_node.or(demand.implied_tasks_per_node).unwrap_or(1)),
         );
@@ -159,7 +159,7 @@ impl Size {
     }
 
     /// The size on `machines`. `None` if too few of them can hold it.
-    fn placed(mut self, given: &Given, demand: &Demand, machines: &[Machine]) -> Option<Self> {
+    fn placed(mut self, given: &ParsedOptions, demand: &Demand, machines: &[Machine]) -> Option<Self> {
         let has_cores = |machine: &Machine| machine.cpus >= demand.machine_cpus.unwrap_or(0);
         let fitting: Vec<_> =
             machines.iter().filter(|machine| self.fits(machine) && has_cores(machine)).collect();

@@ -190,7 +190,7 @@ pub(in crate::cli) async fn run(submit: &Submit, context: &Context) -> Result<()
     let needs_queue = command.launcher.is_none() || dir.is_some();
     let queue = job.queue_of(named.as_ref().filter(|_| needs_queue), context).await;
     request.launch = command.launch(queue.as_ref(), context).await?;
-    crate::cli::workload::doubts::warn(&request.launch, &files, context.printer);
+    crate::cli::workload::warnings::warn(&request.launch, &files, context.printer);
     if let Some(folder) = &dir {
         request.dir_id =
             input_dir::send(folder, (&request.launch, &mut files), queue.as_ref(), context).await?;

@@ -11,33 +11,35 @@ const SCRIPT_EXTENSIONS: [&str; 4] = ["sh", "bash", "sbatch", "slurm"];
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 pub(in crate::cli) fn warn(launch: &Launch, files: &[InputFile], printer: Printer) {
-    if let Some(doubt) = of_command(launch) {
-        printer.talk(&format!("warning: {}", printable(&doubt)));
+    if let Some(warning) = command_warning(launch) {
+        printer.talk(&format!("warning: {}", printable(&warning)));
     }
     warn_of_files(launch, files, printer);
 }
 
 pub(in crate::cli) fn warn_of_files(launch: &Launch, files: &[InputFile], printer: Printer) {
-    for doubt in files.iter().filter_map(|file| of_file(file, launch)) {
-        printer.talk(&format!("warning: {}", printable(&doubt)));
+    for warning in files.iter().filter_map(|file| file_warning(file, launch)) {
+        printer.talk(&format!("warning: {}", printable(&warning)));
     }
 }
 
-/// Only the agent knows a launcher's command, so the name stands for it.
+/// Guesses from the launcher's name, because only the agent knows its command.
 fn is_shell(launch: &Launch) -> bool {
     launch.launcher.as_str().split(['-', '_', '.']).any(|part| part == "shell" || SHELLS.contains(&part))
 }
 
-fn of_command(launch: &Launch) -> Option<String> {
+fn command_warning(launch: &Launch) -> Option<String> {
     if launch.args.iter().any(|word| word.ends_with('\r') || (is_shell(launch) && word.contains("\r\n"))) {
         return Some(
             "the command has a carriage return, as from a file with Windows line ends (CR LF)".to_owned(),
         );
     }
-    // The agent joins the words if the first is a single one.
-    launch
-        .script_that_ignores_arguments()
-        .filter(|script| is_shell(launch) && script.contains(char::is_whitespace))?;
+
+    // If the first argument is a single word, the agent joins all arguments, and none is lost.
+    let script = launch.script_that_ignores_arguments()?;
+    if !is_shell(launch) || !script.contains(char::is_whitespace) {
+        return None;
+    }
     Some(format!(
         "`sh -c` runs only the first argument, which does not read `{}`; \
          put the whole command in one pair of quotes",
@@ -45,23 +47,25 @@ fn of_command(launch: &Launch) -> Option<String> {
     ))
 }
 
-fn of_file(file: &InputFile, launch: &Launch) -> Option<String> {
+fn file_warning(file: &InputFile, launch: &Launch) -> Option<String> {
     let path = &file.path;
     let text = file.content.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&file.content);
     let words: Vec<&str> = launch.args.iter().flat_map(|argument| argument.split_whitespace()).collect();
-    let names_it = |word: &str| word.trim_start_matches("./") == path;
+    let names_file = |word: &str| word.trim_start_matches("./") == path;
+
     let is_script = text.starts_with(b"#!")
         || Path::new(path)
             .extension()
             .is_some_and(|found| SCRIPT_EXTENSIONS.iter().any(|known| found == *known))
-        || words.first().is_some_and(|word| is_shell(launch) && names_it(word))
-        || words.windows(2).any(|pair| SHELLS.contains(&pair[0]) && names_it(pair[1]));
+        || words.first().is_some_and(|word| is_shell(launch) && names_file(word))
+        || words.windows(2).any(|pair| SHELLS.contains(&pair[0]) && names_file(pair[1]));
+
     // A script can have an archive after its text.
     let mut lines = text.split_inclusive(|byte| *byte == b'\n').take_while(|line| !line.contains(&0));
     let has_directives = lines.clone().any(|line| line.starts_with(b"#SBATCH"));
     if !is_script {
         None
-    } else if has_directives && words.iter().any(|word| names_it(word)) {
+    } else if has_directives && words.iter().any(|word| names_file(word)) {
         Some(format!(
             "the `#SBATCH` lines of `{path}` have no effect here; `slotkeeper slurm sbatch` reads them"
         ))
@@ -70,9 +74,10 @@ fn of_file(file: &InputFile, launch: &Launch) -> Option<String> {
             "the script `{path}` has Windows line ends (CR LF), which a shell and `#!` misread; \
              `dos2unix` converts it"
         ))
+    } else if text.len() < file.content.len() {
+        Some(format!("the script `{path}` starts with a byte-order mark; `dos2unix` removes it"))
     } else {
-        (text.len() < file.content.len())
-            .then(|| format!("the script `{path}` starts with a byte-order mark; `dos2unix` removes it"))
+        None
     }
 }
 
@@ -88,7 +93,7 @@ mod tests {
 
     #[test]
     fn windows_line_ends_and_directives_matter_in_scripts_and_not_in_data() {
-        for (path, content, is_doubted) in [
+        for (path, content, has_warning) in [
             ("train.py", "#!/usr/bin/env python3\r\n", true),
             ("lib/job.sh", "echo\n\r\n", true),
             ("job", "echo\r\n", true),
@@ -98,21 +103,23 @@ mod tests {
             ("later.sh", "#!/bin/sh\n#SBATCH --array=1-3\n", false),
             ("data.csv", "a,b\r\n", false),
         ] {
-            let doubt = of_file(&InputFile::new(path, content), &launch("sh", &["bash job data.csv"]));
-            assert_eq!(doubt.is_some(), is_doubted, "{path}: {content:?}");
+            let warning = file_warning(&InputFile::new(path, content), &launch("sh", &["bash job data.csv"]));
+            assert_eq!(warning.is_some(), has_warning, "{path}: {content:?}");
         }
     }
 
     #[test]
     fn words_that_a_shell_would_drop_are_named() {
         assert!(
-            of_command(&launch("sh", &["python3 t.py", "--epochs", "3"])).unwrap().contains("`--epochs 3`")
+            command_warning(&launch("sh", &["python3 t.py", "--epochs", "3"]))
+                .unwrap()
+                .contains("`--epochs 3`")
         );
-        assert!(of_command(&launch("python", &["t.py", "3\r"])).unwrap().contains("CR LF"));
+        assert!(command_warning(&launch("python", &["t.py", "3\r"])).unwrap().contains("CR LF"));
         for meant in
             [launch("sh", &["ls $0", "a"]), launch("sh", &["ls", "a"]), launch("echo", &["a b", "c"])]
         {
-            assert_eq!(of_command(&meant), None);
+            assert_eq!(command_warning(&meant), None);
         }
     }
 }
