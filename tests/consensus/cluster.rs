@@ -4,7 +4,9 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::uration;c_trait::async_trait;
+use std::time::Duration;
+
+use async_trait::async_trait;
 use bytes::Bytes;
 use slotkeeper::consensus::{
     Bootstrap, Consensus, ConsensusOptions, NodeIdMinter, PeerListener, ProposeError,

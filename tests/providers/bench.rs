@@ -5,7 +5,9 @@ use std::fmt::Debug;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::uration;e_json::Value;
+use std::time::Duration;
+
+use serde_json::Value;
 use slotkeeper::provider::{InstanceState, Kinds, Provider, WorkerSpec};
 use slotkeeper_testkit::wait::Polling;
 use tempfile::TempDir;
