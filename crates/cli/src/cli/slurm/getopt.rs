@@ -61,9 +61,6 @@ pub(super) struct ParsedOptions {
     pub(super) words: Vec<String>,
 }
 
-/// The name that `step` uses.
-pub(super) type Given = ParsedOptions;
-
 impl Grammar {
     fn known(&self) -> impl Iterator<Item = Known> {
         let lists = [

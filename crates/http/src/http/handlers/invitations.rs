@@ -49,7 +49,7 @@ fn refusal(cause: Unaccepted) -> Refusal {
     Refusal::new(code, cause.to_string())
 }
 
-/// Creates an invitation. Only this answer has its line.
+/// Creates an invitation. Its secret is returned only once.
 #[utoipa::path(post, path = "/v1/invitations", tag = "Tokens", request_body = CreateInvitation,
     responses((status = 201, body = InvitationCreated)))]
 pub(crate) async fn create_invitation(

@@ -57,7 +57,7 @@ pub(crate) async fn bootstrap_token(
     create(&app, None, admin, TokenCommand::Bootstrap).await
 }
 
-/// Creates a token. Only this answer has its text.
+/// Creates a token. Its secret is returned only once.
 ///
 /// The cluster stores no text, so it cannot repeat the answer: without `token` in the body, a retry creates a
 /// second token.

@@ -42,6 +42,7 @@ mod restarts;
 mod retry;
 mod timers;
 mod tree;
+mod uncontested;
 mod victims;
 
 use self::backlog::Backlog;

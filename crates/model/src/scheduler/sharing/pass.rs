@@ -5,7 +5,6 @@ use std::sync::Arc;
 use super::binding::Binding;
 use super::demand::{Demand, Kind, Ticket, is_gang_revoked};
 use super::{Decision, Scheduler};
-use crate::domain::quota::LimitKind;
 use crate::domain::{
     Allocate, AllocationMode, Command, FeatureLevel, Fulfil, Job, LogicalTime, Placement, Queue, QueuePhase,
     RefusalCount, RefusalReason, Rejection, State,
@@ -20,8 +19,6 @@ use crate::scheduler::shortfall;
 
 /// Slots of one grant to a growing requirement that has no competitor.
 const GROWTH_BATCH_MAX: u32 = 1024;
-/// With more ready demands than these, a request without a wait passes those that cannot compete with it.
-const READY_EXAMINED_MAX: usize = 4;
 
 /// The inputs of one call.
 #[derive(Clone, Copy)]
@@ -60,28 +57,19 @@ impl Scheduler {
     ) -> Option<Decision> {
         let inputs = Inputs { state, blocklist, now };
         self.follow_decay(state);
-        while let Some(ticket) = self.timers.pop_due(now) {
-            let absent_until = self.backlog.get(ticket).and_then(|demand| demand.absent_until);
-            let is_abandoned = absent_until.is_some_and(|until| until <= now);
-            if is_abandoned {
-                self.remove_request(state, ticket);
-            } else {
-                self.reconsider(state, ticket);
-                self.preemptions.note_change();
-                if let Some(until) = self.backlog.get(ticket).and_then(|demand| demand.absent_until) {
-                    self.timers.set(ticket, until);
-                }
-            }
-        }
+        self.fire_timers(state, now);
+
         if let Some(ticket) = self.requests.invalid.first()
             && let Some(Demand { kind: Kind::Request(request), .. }) = self.backlog.get(*ticket)
         {
             return Some(Decision::Answer(*ticket, request.decided(Plan::default(), None)));
         }
+
         self.is_idle = false;
         if let Some(answer) = self.grant_before_sweep(inputs) {
             return Some(answer);
         }
+
         while *looks > 0 {
             if let Some(decision) = self.begin_sweep(inputs).or_else(|| self.next_move(inputs)) {
                 return Some(decision);
@@ -90,6 +78,7 @@ impl Scheduler {
             if let Some(answer) = self.answer_at_once(inputs) {
                 return Some(answer);
             }
+
             let Some(ticket) = self.next_to_try(inputs) else {
                 self.retries.unfinished = None;
                 if !self.retries.changes.is_empty() {
@@ -104,6 +93,7 @@ impl Scheduler {
                 self.is_idle = true;
                 break;
             }
+
             *looks -= 1;
             if let Some((_, tries)) = &mut self.retries.unfinished {
                 *tries += 1;
@@ -115,88 +105,24 @@ impl Scheduler {
         None
     }
 
-    /// The whole grant of a request without a wait, if no ready or blocked demand could use its TaskManagers
-    /// or its quota. A sweep can take nothing from such a request, so the caller need not wait for it.
-    fn grant_before_sweep(&mut self, inputs: Inputs<'_>) -> Option<Decision> {
-        let Inputs { state, now, .. } = inputs;
-        let ticket = *self.requests.new_finals.first()?;
-        // A move adds demand, and a change of the fleet wakes infeasible demand.
-        let may_gain_rivals = self.moves.due.next().is_some_and(|at| at <= now)
-            || self.retries.changes.is_fleet
-            || self.retries.changes.is_all;
-        // Several requests may compete with each other, and could fill every round ahead of the sweep.
-        if !self.has_sweep(now) || may_gain_rivals || self.requests.finals.len() > 1 {
-            return None;
-        }
-
-        let demand = self.backlog.get(ticket)?.clone();
-        let Kind::Request(request) = &demand.kind else { return None };
-        let job = state.jobs().get(&demand.job)?;
-        let tree = &self.backlog.tree;
-        let top = tree.top(tree.find(&job.queue)?);
-        let has_blocked_relative = || self.backlog.blocked.by_leaf.keys().any(|leaf| tree.top(*leaf) == top);
-        if self.shares_quota_with_ready(state, job)
-            || (!state.headrooms(job).is_empty() && has_blocked_relative())
-        {
-            return None;
-        }
-
-        let binding = self.binding(inputs, &demand, job);
-        self.requests.free_indexes.update(state.indexes().capacity(), &request.rules.constraints);
-        let answer = self.answer(inputs, request, job, &binding);
-        let is_contested = |Placement { task_manager: id, .. }: &Placement| {
-            let mut rivals =
-                self.backlog.ready_affinities.keys().chain(self.backlog.blocked.by_affinity.keys());
-            let entry = state.indexes().capacity().seat(id);
-            entry.is_some_and(|entry| rivals.any(|rival| rival.admits(id, entry)))
-        };
-        // The sweep may end a claim, and so free the room that the request lacks.
-        let is_whole = u32::try_from(answer.placements.len()) == Ok(request.slots);
-        if !is_whole || answer.placements.iter().any(is_contested) {
-            return None;
-        }
-
-        let decision = Decision::Answer(ticket, answer);
-        self.note_decision(inputs, ticket, &decision);
-        Some(decision)
-    }
-
-    fn shares_quota_with_ready(&self, state: &State, job: &Job) -> bool {
-        state.headrooms(job).iter().any(|limit| {
-            limit.kind == LimitKind::Lending
-                || self.backlog.ready_queues.keys().any(|queue| state.is_within_queue(queue, limit.queue))
-        })
-    }
-
-    /// The answer to a request without a wait, if no ready demand could use its TaskManagers or its quota.
-    fn answer_at_once(&mut self, inputs: Inputs<'_>) -> Option<Decision> {
-        let state = inputs.state;
-        while self.backlog.ready_count > READY_EXAMINED_MAX {
-            let ticket = self.requests.new_finals.pop_first()?;
-            let demand = self.backlog.get(ticket)?.clone();
-            let (Kind::Request(request), Some(job)) = (&demand.kind, state.jobs().get(&demand.job)) else {
-                continue;
-            };
-            let shares_quota = self.shares_quota_with_ready(state, job);
-            let binding = self.binding(inputs, &demand, job);
-            self.requests.free_indexes.update(state.indexes().capacity(), &request.rules.constraints);
-            let answer = self.answer(inputs, request, job, &binding);
-            let is_contested = |Placement { task_manager: id, .. }: &Placement| {
-                let entry = state.indexes().capacity().seat(id);
-                shares_quota
-                    || entry.is_some_and(|entry| {
-                        self.backlog.ready_affinities.keys().any(|ready| ready.admits(id, entry))
-                    })
-            };
-            if !answer.placements.iter().any(is_contested) {
-                let decision = Decision::Answer(ticket, answer);
-                self.note_decision(inputs, ticket, &decision);
-                return Some(decision);
+    /// Removes the requests whose callers have not come back, and reconsiders the other demand that is due.
+    fn fire_timers(&mut self, state: &State, now: LogicalTime) {
+        while let Some(ticket) = self.timers.pop_due(now) {
+            let absent_until = self.backlog.get(ticket).and_then(|demand| demand.absent_until);
+            let is_abandoned = absent_until.is_some_and(|until| until <= now);
+            if is_abandoned {
+                self.remove_request(state, ticket);
+            } else {
+                self.reconsider(state, ticket);
+                self.preemptions.note_change();
+                if let Some(until) = self.backlog.get(ticket).and_then(|demand| demand.absent_until) {
+                    self.timers.set(ticket, until);
+                }
             }
         }
-        None
     }
 
+    /// The demand to try next: a claim, or else the first in the fair order.
     fn next_to_try(&mut self, inputs: Inputs<'_>) -> Option<Ticket> {
         if self.backlog.tree.is_empty() {
             return None;
@@ -204,11 +130,13 @@ impl Scheduler {
         if let Some(claim) = self.ready_claim() {
             return Some(claim);
         }
+
         // Demand without room must still be tried if it can revoke slots, or claim a starting worker.
         let needs_free_room = !self.preemptions.is_sweeping() && self.starting.last_order.is_none();
         if needs_free_room && !self.may_fit(inputs) {
             return self.requests.finals.first().copied();
         }
+
         // Short work must not pass demand that is about to reserve.
         let mut scopes = self.retries.heads.values().cloned().map(super::reservation::Scope::Fleet);
         let is_about_to_reserve = scopes.any(|scope| self.holder_of(&scope).is_none());
@@ -238,10 +166,12 @@ impl Scheduler {
         }
     }
 
+    /// Grants or answers one demand. Otherwise sets it aside, which may revoke slots for it.
     fn try_demand(&mut self, inputs: Inputs<'_>, ticket: Ticket, looks: &mut u32) -> Option<Decision> {
         let Inputs { state, now, .. } = inputs;
         let demand = self.backlog.get(ticket).expect("a listed demand waits");
         let job = state.jobs().get(&demand.job).expect("a listed job runs");
+
         // A member that started now would be left alone when the others end.
         let is_giving_way =
             demand.kind == Kind::Gang && self.claim_of(ticket).is_none() && is_gang_revoked(state, job);
@@ -250,6 +180,7 @@ impl Scheduler {
             self.block(inputs, ticket, false, true);
             return None;
         }
+
         let is_delayed =
             demand.absent_until.is_some() || self.restarts.delayed_until(demand, job, now).is_some();
         let binding = if self.reservations.is_empty() {
@@ -257,6 +188,7 @@ impl Scheduler {
         } else {
             self.binding(inputs, &demand.clone(), job)
         };
+
         let demand = self.backlog.get(ticket).expect("it was just found");
         let decision = match &demand.kind {
             Kind::Request(request) if self.requests.finals.contains(&ticket) => {
@@ -281,6 +213,7 @@ impl Scheduler {
             _ if is_delayed || binding.quota.is_some() => None,
             _ => self.grant(inputs, demand, job, &binding),
         };
+
         match decision {
             Some(decision) => {
                 self.note_decision(inputs, ticket, &decision);
@@ -297,6 +230,7 @@ impl Scheduler {
         let claim = self.claim_of(demand.ticket());
         let leaf = tree.find(&job.queue)?;
         let has_equals = tree.is_fair(leaf) && self.retries.classes.contains_key(&demand.ticket());
+
         // Each slot moves the demand back in the order: maybe behind a reservation that it passes now, or
         // behind the demand that this reservation blocks.
         let mut reservations = self.reservations.iter().enumerate();
@@ -308,6 +242,7 @@ impl Scheduler {
             None if has_equals || passes_reservation || tree.is_contested(leaf) => 1,
             None => GROWTH_BATCH_MAX,
         };
+
         let targets = demand
             .requirements(job)
             .flat_map(|required| required.unreplaced())
@@ -315,6 +250,7 @@ impl Scheduler {
         let near: Vec<_> = targets.chain(claim.into_iter().flat_map(|claim| &claim.near)).cloned().collect();
         let mut parts = demand.parts(state, job, batch.min(GROWTH_BATCH_MAX));
         parts.iter_mut().for_each(|part| part.near = &near);
+
         let advised = self.advising.advised(demand, job, &parts);
         let grant = |parts: &[Part<'_>]| self.grant_parts(inputs, (demand, job), parts, binding);
         advised.and_then(|advised| grant(&advised)).or_else(|| grant(&parts))
@@ -332,10 +268,12 @@ impl Scheduler {
         let placer = self.placer(inputs, &quota, &reserved);
         let mut placed =
             placer.cheapest(parts, demand.is_elastic(), placer.place(parts, demand.is_elastic())?);
+
         if let Kind::Request(request) = &demand.kind {
             let plan = Plan { placements: placed.pop()?.1, ..Plan::default() };
             return Some(Decision::Answer(demand.ticket(), request.decided(plan, None)));
         }
+
         let requirements: Vec<_> = demand.requirements(job).collect();
         let fulfil = |(index, placements): (usize, _)| {
             Command::Fulfil(Fulfil {
@@ -362,6 +300,7 @@ impl Scheduler {
         if is_held_back {
             quota.to_mut().phase = QueuePhase::Stopped;
         }
+
         let reserved = self.reserved(binding);
         let placer = self.placer(inputs, &quota, &reserved);
         let part = request.part(state, job);
@@ -374,6 +313,7 @@ impl Scheduler {
         if is_held_back {
             rename(&mut plan.reasons, RefusalReason::QueueStopped, RefusalReason::Reserved);
         }
+
         let shortfall = (plan.missing > 0).then(|| shortfall::describe(&placer, job, &part, &plan.reasons));
         // First, because a long text is cut at its end.
         let shortfall = shortfall.map(|text| {
@@ -382,15 +322,24 @@ impl Scheduler {
         (plan, shortfall)
     }
 
-    fn answer(&self, inputs: Inputs<'_>, request: &SlotRequest, job: &Job, binding: &Binding) -> Allocate {
+    pub(super) fn answer(
+        &self,
+        inputs: Inputs<'_>,
+        request: &SlotRequest,
+        job: &Job,
+        binding: &Binding,
+    ) -> Allocate {
         let (mut plan, mut shortfall) = self.plan(inputs, request, job, binding);
         if inputs.state.feature_level() < FeatureLevel::TWO {
             // A member of the first release could not read these.
             rename(&mut plan.reasons, RefusalReason::Reserved, RefusalReason::NotEnoughInAll);
             shortfall = None;
         }
-        request
-            .decided(plan, shortfall.filter(|_| request.mode == AllocationMode::AllOrNothing).map(Arc::from))
+        if request.mode != AllocationMode::AllOrNothing {
+            shortfall = None;
+        }
+
+        request.decided(plan, shortfall.map(Arc::from))
     }
 
     /// What a request without a wait would get now, and its shortfall in words. Nothing is granted.
@@ -407,12 +356,15 @@ impl Scheduler {
         let job = state.jobs().get(&request.job).filter(|job| job.is_running());
         let job = job.ok_or_else(|| Rejection::UnknownJob(request.job.clone()))?;
         self.registry.requested(request.rules.strategy.as_ref(), state.settings())?;
+
         let inputs = Inputs { state, blocklist, now };
         let mut demand = Demand::of_request(request.clone(), state.revision().next(), now);
         demand.arrival.1 = Ticket(u64::MAX);
         let binding = self.binding(inputs, &demand, job);
         let (mut plan, shortfall) = self.plan(inputs, request, job, &binding);
-        if let Some(quota) = state.quota_of(job).filter(|_| !plan.placements.is_empty()) {
+        if !plan.placements.is_empty()
+            && let Some(quota) = state.quota_of(job)
+        {
             plan.scores =
                 self.placer(inputs, &quota, &self.reserved(&binding)).scores(request.part(state, job));
         }
@@ -420,10 +372,16 @@ impl Scheduler {
     }
 
     /// Counts a grant against its claim. A reservation that the grant cuts into is computed again.
-    fn note_decision(&mut self, Inputs { state, now, .. }: Inputs<'_>, ticket: Ticket, decision: &Decision) {
+    pub(super) fn note_decision(
+        &mut self,
+        Inputs { state, now, .. }: Inputs<'_>,
+        ticket: Ticket,
+        decision: &Decision,
+    ) {
         if self.backlog.waiting_count == 0 {
             return;
         }
+
         let placements: Vec<&Placement> = match decision {
             Decision::Answer(_, answer) => answer.placements.iter().collect(),
             Decision::Commands(_, commands) => {
@@ -441,6 +399,7 @@ impl Scheduler {
             }
             return;
         }
+
         if let Some(claim) = self.claims.iter_mut().find(|claim| claim.ticket == ticket) {
             let granted = u32::try_from(placements.len()).unwrap_or(u32::MAX);
             claim.slots = if demand.is_elastic() { claim.slots.saturating_sub(granted) } else { 0 };
@@ -449,6 +408,7 @@ impl Scheduler {
             }
             self.claims.retain(|claim| claim.slots > 0);
         }
+
         let end = demand.duration_ms.map(|duration_ms| now.after(duration_ms));
         let is_outdated = |reservation: &&super::Reservation| {
             let backfills = reservation.start.zip(end).is_some_and(|(start, end)| end <= start);

@@ -37,6 +37,7 @@ impl BatchBuilder {
         let has_callers = is_busy || draft.has_callers() || self.scheduler.has_final_requests();
         let turn = self.throttle.turn(began, has_callers);
         let looks = if self.throttle.is_behind() { 1 } else { LOOKS_PER_STEP };
+
         let mut has_decided = false;
         let mut fruitless_since = None;
         let mut longest_step = Duration::ZERO;
@@ -47,6 +48,7 @@ impl BatchBuilder {
             if is_over || (turn.is_none() && !had_final_requests) {
                 break;
             }
+
             let decision = {
                 let (failures, state) = (self.session.start_failures(), self.speculation.state());
                 self.scheduler.next(state, failures.avoidance(), draft.time(state), &mut { looks })
@@ -134,6 +136,7 @@ impl BatchBuilder {
         if !draft.has_room(&measured) {
             return false;
         }
+
         let mut askers = self.withdraw(ticket);
         askers.retain(ReplyChannel::claim);
         if !askers.is_empty() {
@@ -158,6 +161,7 @@ impl BatchBuilder {
         if is_grant && has_decided && !draft.has_room_for_all(&measured) {
             return false;
         }
+
         let mut is_applied = draft.fits_with(&measured);
         if !is_applied {
             // The log would refuse the round, which would end this session and each one after it.
@@ -189,6 +193,7 @@ impl BatchBuilder {
             let Some(job) = state.jobs().get(&job).filter(|_| self.waiting.get_mut(ticket).is_some()) else {
                 continue;
             };
+
             let slots = u64::from(slots);
             let others = |queue: &_| self.scheduler.requested_slots(state, queue).saturating_sub(slots);
             if let Err(rejection) = state.check_pending(&job.queue, slots, others) {

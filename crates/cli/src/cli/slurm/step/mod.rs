@@ -12,7 +12,7 @@ use futures::future::try_join_all;
 use rustix::process::Signal;
 
 use self::relay::Relay;
-use super::getopt::{Given, is_unsupported};
+use super::getopt::{ParsedOptions, is_unsupported};
 use super::query::jobs::first_slot;
 use super::submit::interactive::OwnedJob;
 use super::submit::options::SRUN;
@@ -96,7 +96,7 @@ async fn fail_job(id: &str, problem: String, cluster: &Cluster) -> Result<(), Fa
 
 /// `has_own_limit`: `--time` is for the step, and not for a job that this `srun` has submitted.
 async fn run_step(
-    given: &Given,
+    given: &ParsedOptions,
     request: StepRequest,
     (job, slot): (&str, u32),
     has_own_limit: bool,
@@ -122,7 +122,7 @@ async fn run_step(
 }
 
 async fn start_tasks(
-    given: &Given,
+    given: &ParsedOptions,
     step: &Step,
     job: &str,
     has_own_limit: bool,

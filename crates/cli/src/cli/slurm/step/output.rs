@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt as _;
 
-use super::super::getopt::Given;
+use super::super::getopt::ParsedOptions;
 use super::super::submit::{appends, working_directory};
 use super::variables;
 use crate::cli::failure::Failure;
@@ -35,7 +35,7 @@ pub(super) struct Output {
 }
 
 impl Output {
-    pub(super) fn open(given: &Given, step: &Step, of_step: &Variables) -> Result<Self, Failure> {
+    pub(super) fn open(given: &ParsedOptions, step: &Step, of_step: &Variables) -> Result<Self, Failure> {
         let folder = working_directory(given)?;
         let own = [io::stdout().as_fd().try_clone_to_owned()?, io::stderr().as_fd().try_clone_to_owned()?];
         let mut files = Vec::from(own.map(|own| File::from_std(own.into())));

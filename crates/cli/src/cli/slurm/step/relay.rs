@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::super::getopt::{Given, unsupported};
+use super::super::getopt::{ParsedOptions, unsupported};
 use super::super::submit::working_directory;
 use super::super::{refused, say};
 use super::output::Output;
@@ -52,7 +52,7 @@ pub(super) struct Relay<'a> {
     problem: Option<Failure>,
 }
 
-fn open_input(given: &Given) -> Result<Box<dyn AsyncRead + Unpin>, Failure> {
+fn open_input(given: &ParsedOptions) -> Result<Box<dyn AsyncRead + Unpin>, Failure> {
     // Reading from a terminal would stop a process in the background.
     let is_in_background = io::stdin().is_terminal()
         && rustix::termios::tcgetpgrp(io::stdin()).is_ok_and(|group| group != rustix::process::getpgrp());
@@ -79,13 +79,15 @@ async fn is_job_stopping() -> bool {
 
 impl<'a> Relay<'a> {
     pub(super) fn new(
-        given: &Given,
+        given: &ParsedOptions,
         step: &'a Step,
         of_step: &Variables,
         has_limit: bool,
     ) -> Result<Self, Failure> {
         let seconds = |seconds: Option<u64>| seconds.filter(|seconds| *seconds > 0).map(Duration::from_secs);
-        let limit = seconds(given.read("time", text::time_limit)?).filter(|_| has_limit);
+        let limit = seconds(given.read("time", text::time_limit)?);
+        let limit = if has_limit { limit } else { None };
+
         Ok(Self {
             step,
             output: Output::open(given, step, of_step)?,
@@ -112,12 +114,14 @@ impl<'a> Relay<'a> {
                 messages.map(Some).chain(futures::stream::iter([None])).map(move |message| (node, message)),
             );
         }
+
         while !self.nodes.is_empty() {
             let wants_input = self.input.is_some() && self.nodes.values().all(|(_, wants)| *wants);
             let mut bytes = Vec::with_capacity(if wants_input { INPUT_BYTES } else { 0 });
             let read =
                 async { self.input.as_mut().ok_or(io::ErrorKind::NotFound)?.read_buf(&mut bytes).await };
             let stop_time = tokio::time::sleep_until(self.stop_at.unwrap_or_else(Instant::now));
+
             tokio::select! {
                 Some((node, message)) = sources.next() => self.take(node, message).await,
                 read = read, if wants_input => self.pass_input(read, bytes).await,
@@ -186,7 +190,10 @@ impl<'a> Relay<'a> {
             self.input = None;
             return self.fail(refused(format!("the input has failed: {error}"))).await;
         }
-        self.input.take_if(|_| bytes.is_empty());
+
+        if bytes.is_empty() {
+            self.input = None;
+        }
         self.nodes.values_mut().for_each(|(_, wants)| *wants = false);
         self.send(Message::Input(Data(bytes))).await;
     }
@@ -208,7 +215,9 @@ impl<'a> Relay<'a> {
         match message {
             Some(Message::Output { task, is_stderr, data }) => self.write(task, is_stderr, &data.0).await,
             Some(Message::WantsInput) => {
-                self.nodes.get_mut(&node).into_iter().for_each(|(_, wants)| *wants = true)
+                if let Some((_, wants_input)) = self.nodes.get_mut(&node) {
+                    *wants_input = true;
+                }
             }
             Some(Message::Exited { task, status }) => {
                 self.write(task, false, &[]).await;

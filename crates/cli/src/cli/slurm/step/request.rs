@@ -2,14 +2,14 @@
 
 use std::num::NonZeroU32;
 
-use super::super::getopt::{Given, count, unsupported};
+use super::super::getopt::{ParsedOptions, count, unsupported};
 use super::super::submit::demand::{Demand, gpu_binding, hosts};
 use crate::cli::failure::Failure;
 use crate::slurm::protocol::{GpuBinding, Gpus, StepRequest};
 use crate::slurm::variable;
 
 /// Refuses a step that Slotkeeper cannot run with so many `tasks`.
-pub(in crate::cli::slurm) fn check(given: &Given, tasks: Option<u32>) -> Result<(), Failure> {
+pub(in crate::cli::slurm) fn check(given: &ParsedOptions, tasks: Option<u32>) -> Result<(), Failure> {
     if given.words.iter().any(|word| word == ":") {
         return Err(unsupported("heterogeneous steps (`:`); start one step for each part"));
     }
@@ -24,7 +24,7 @@ pub(in crate::cli::slurm) fn check(given: &Given, tasks: Option<u32>) -> Result<
     }
 }
 
-fn is_cyclic(given: &Given) -> Result<bool, Failure> {
+fn is_cyclic(given: &ParsedOptions) -> Result<bool, Failure> {
     match given.get("distribution").and_then(|text| text.split([':', ',']).next()) {
         None | Some("block" | "*") => Ok(false),
         Some("cyclic") => Ok(true),
@@ -33,7 +33,10 @@ fn is_cyclic(given: &Given) -> Result<bool, Failure> {
 }
 
 /// The options, and for those that are missing the variables of the job.
-pub(super) fn of(given: &Given, of_job: impl Fn(&str) -> Option<String>) -> Result<StepRequest, Failure> {
+pub(super) fn of(
+    given: &ParsedOptions,
+    of_job: impl Fn(&str) -> Option<String>,
+) -> Result<StepRequest, Failure> {
     let inherited = |name: &str| count(of_job(name)?.rsplit(':').next()?);
     let demand = Demand::of(given)?;
     let required = hosts(given, "nodelist")?;

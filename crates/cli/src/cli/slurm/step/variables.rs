@@ -1,6 +1,6 @@
 //! The variables of a step's tasks.
 
-use super::super::getopt::Given;
+use super::super::getopt::ParsedOptions;
 use crate::cli::failure::Failure;
 use crate::slurm::description::Variables;
 use crate::slurm::protocol::{Part, Step};
@@ -23,7 +23,7 @@ pub(in crate::cli::slurm) fn allow_mpi(variables: &mut Variables) {
 }
 
 /// Those that are the same for all tasks.
-pub(super) fn of_step(given: &Given, step: &Step) -> Result<Variables, Failure> {
+pub(super) fn of_step(given: &ParsedOptions, step: &Step) -> Result<Variables, Failure> {
     let export = given.get("export").map(str::to_owned).or_else(|| variable("SLURM_EXPORT_ENV"));
     let mut variables = step.job.clone();
     variables.extend(&Variables::exported(export.as_deref())?);
