@@ -10,7 +10,7 @@ declare -A SIMULATIONS=(
 )
 
 # The steps that use nothing of `build-tests`, so that their pass counts without it.
-SOURCE_ONLY=(format scripts manual lint-flink lint-webhook lint-yarn dependencies package verify-packages lint lint-more documentation)
+SOURCE_ONLY=(format scripts workflows manual lint-flink lint-webhook lint-yarn dependencies package verify-packages lint lint-more documentation)
 
 # Runs a test command with the seed and the counts of this tier.
 seeded() { env SLOTKEEPER_FIRST_SEED="$CI_SEED" ${COUNTS[@]+"${COUNTS[@]}"} "$@"; }
@@ -124,6 +124,14 @@ step_scripts() {
   .ci/test-driver
 }
 
+step_workflows() {
+  if ! command -v micromamba >/dev/null; then
+    not_done WORKFLOWS "actionlint is installed with micromamba, which is missing; the workflows were not checked"
+    return
+  fi
+  bash -ec '. tests/providers/tools.sh; from_conda actionlint actionlint actionlint=1.7; actionlint .github/workflows/*.yml'
+}
+
 step_manual() {
   if ! command -v micromamba >/dev/null; then
     not_done MANUAL "mdBook is installed with micromamba, which is missing; the book was not built"
@@ -151,8 +159,16 @@ step_package() {
 # Each package must build alone, from its own files and with only the features that it asks for.
 step_verify-packages() { cargo package --locked --workspace --allow-dirty --config profile.dev.debug=false; }
 
-# Installs from a source archive and from a git URL, and runs a batch job and Flink with each program.
-step_install() { tests/install/run; }
+step_build-install() {
+  install_missing dpkg-shlibdeps:dpkg-dev
+  deploy/release
+}
+
+# Installs each file of the release, and from a git URL, and runs a batch job with each.
+step_install() {
+  install_missing systemd-sysusers:systemd-standalone-sysusers
+  tests/install/run
+}
 
 step_metrics() { tests/check-metrics; }
 
