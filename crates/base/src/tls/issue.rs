@@ -6,6 +6,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose,
 };
+use rustls::pki_types::{TrustAnchor, alg_id};
 use time::{Duration, OffsetDateTime};
 
 use super::signer::CaKey;
@@ -25,12 +26,21 @@ impl From<rcgen::Error> for TlsError {
     }
 }
 
+const CA_NAME: &str = "Slotkeeper CA";
+
+/// Whether [`authority`] has made this CA. Those of 0.4.0 and earlier have P-384 keys, and do not count.
+pub(super) fn is_own_p256(ca: &TrustAnchor<'_>) -> bool {
+    // The common name ends the subject. The key's algorithm follows a tag and a length.
+    ca.subject.ends_with(CA_NAME.as_bytes())
+        && ca.subject_public_key_info.get(2..).is_some_and(|key| key.starts_with(&alg_id::ECDSA_P256))
+}
+
 /// A new CA for one cluster.
 ///
 /// # Errors
 /// The system has no randomness.
 pub fn authority(cluster: &str, days: u16) -> Result<Issued, TlsError> {
-    let mut params = params(Vec::new(), (cluster, "Slotkeeper CA"), Duration::days(days.into()))?;
+    let mut params = params(Vec::new(), (cluster, CA_NAME), Duration::days(days.into()))?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let key = new_key()?;
@@ -141,5 +151,31 @@ mod tests {
             let (near, far) = tokio::io::duplex(1 << 16);
             tokio::try_join!(from.connect_peer("host:2", near), to.accept_peer(far)).unwrap();
         }
+        assert!(uses_p384(&new).await, "the clients of a site's CA still offer it");
+    }
+
+    /// Whether a client's key exchange with this server is on P-384. It must take one round trip.
+    async fn uses_p384(server: &ServerTls) -> bool {
+        let (near, far) = tokio::io::duplex(1 << 16);
+        let client =
+            tokio_rustls::TlsConnector::from(std::sync::Arc::new(server.authorities().client_config()));
+        let connect = client.connect(server_name("host:1").unwrap(), near);
+        let (stream, _) = tokio::try_join!(connect, server.accept_client(far)).unwrap();
+
+        let connection = stream.get_ref().1;
+        assert_eq!(connection.handshake_kind(), Some(rustls::HandshakeKind::Full));
+        connection.negotiated_key_exchange_group().unwrap().name() == rustls::NamedGroup::secp384r1
+    }
+
+    #[tokio::test]
+    async fn the_clients_of_a_new_ca_avoid_p384() {
+        let folder = tempfile::tempdir().unwrap();
+        let [ca, ca_key] = ["ca.pem", "ca-key.pem"].map(|name| folder.path().join(name));
+        let made = authority("c", 1).unwrap();
+        std::fs::write(&ca, made.certificate).unwrap();
+        std::fs::write(&ca_key, made.key).unwrap();
+
+        let issued = server("one", &["host".to_owned()], 1, (&ca, &ca_key)).unwrap();
+        assert!(!uses_p384(&load(folder.path(), &issued)).await);
     }
 }

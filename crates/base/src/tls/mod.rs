@@ -278,6 +278,15 @@ fn client_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
         .expect("ring has TLS 1.2 and 1.3")
 }
 
+/// A rustls server chooses P-384 for the key exchange whenever it is offered, which costs each command 4 ms.
+fn client_builder_without_p384() -> ConfigBuilder<ClientConfig, WantsVerifier> {
+    let mut provider = Arc::unwrap_or_clone(provider());
+    provider.kx_groups.retain(|group| group.name() != rustls::NamedGroup::secp384r1);
+    ClientConfig::builder_with_provider(Arc::new(provider))
+        .with_safe_default_protocol_versions()
+        .expect("ring has TLS 1.2 and 1.3")
+}
+
 /// The host of `HOST:PORT`, as a certificate names it.
 pub fn server_name(address: &str) -> io::Result<ServerName<'static>> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);

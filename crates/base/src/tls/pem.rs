@@ -11,7 +11,7 @@ use rustls::{ClientConfig, RootCertStore};
 
 use super::pinned::Pinned;
 use super::reloading::Reloading;
-use super::{TlsError, client_builder};
+use super::{TlsError, client_builder, client_builder_without_p384, issue};
 
 /// Several times a system's whole bundle of CAs.
 const FILE_BYTES_MAX: u64 = 4 << 20;
@@ -109,16 +109,21 @@ impl Authorities {
         }
     }
 
+    /// Whether Slotkeeper has made all these CAs with P-256 keys. Their servers accept X25519 and P-256,
+    /// whereas a proxy under a site's CA may accept only P-384.
+    fn are_own_p256(&self) -> bool {
+        !self.roots.is_empty() && self.roots.roots.iter().all(issue::is_own_p256)
+    }
+
     #[doc(hidden)] // Internal.
     pub fn client_config(&self) -> ClientConfig {
+        let builder = if self.are_own_p256() { client_builder_without_p384() } else { client_builder() };
         match (self.pin, Reloading::new(self)) {
-            (Some(pin), _) => {
-                client_builder().dangerous().with_custom_certificate_verifier(Arc::new(Pinned(pin)))
-            }
+            (Some(pin), _) => builder.dangerous().with_custom_certificate_verifier(Arc::new(Pinned(pin))),
             (None, Some(verifier)) => {
-                client_builder().dangerous().with_custom_certificate_verifier(Arc::new(verifier))
+                builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier))
             }
-            (None, None) => client_builder().with_root_certificates(self.roots.clone()),
+            (None, None) => builder.with_root_certificates(self.roots.clone()),
         }
         .with_no_client_auth()
     }
