@@ -191,7 +191,7 @@ impl Client {
                     self.record_metadata(server, metadata);
                     return Err(ClientError::Refused(problem));
                 }
-                AttemptOutcome::Unreadable(failure) => return Err(ClientError::Unreadable(failure)),
+                AttemptOutcome::Unreadable(failure) => return Err(tries.unreadable(failure)),
                 AttemptOutcome::Redirect { address: location } => {
                     server = self.follow_redirect(&mut tries, &address, location)?;
                 }
@@ -231,7 +231,7 @@ impl Client {
         let known = self.servers().redirected(&to, self.shared.configured);
         match known {
             Some(server) if tries.redirections <= REDIRECTIONS_MAX => Ok(server),
-            _ => Err(ClientError::Unreadable(Failure::Redirection { server: from.to_owned(), location: to })),
+            _ => Err(tries.unreadable(Failure::Redirection { server: from.to_owned(), location: to })),
         }
     }
 
@@ -392,6 +392,17 @@ impl<'client> RetryState<'client> {
 
         let enough_time = pause + self.attempt_time_min < self.remaining();
         if enough_time { Ok(pause) } else { Err(self.final_error(retryable.failure)) }
+    }
+
+    /// The error after a response that no server of ours gives, such as a proxy's. If an earlier attempt may
+    /// have been executed, the caller needs the key for a safe retry.
+    fn unreadable(&mut self, last: Failure) -> ClientError {
+        match self.key.take() {
+            Some(key) if self.may_have_executed => {
+                ClientError::OutcomeUnknown { key, tries: self.attempts, last }
+            }
+            _ => ClientError::Unreadable(last),
+        }
     }
 
     /// The error of a call that has run out of time. Prefers a server's problem document, and then a bad

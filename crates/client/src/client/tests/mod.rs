@@ -282,6 +282,14 @@ async fn an_answer_that_is_not_of_the_api_is_named_with_its_server() {
 }
 
 #[tokio::test]
+async fn a_foreign_answer_does_not_hide_a_write_that_may_have_been_carried_out() {
+    let server = ScriptedServer::start(in_turn(vec![Reply::Disconnect, Reply::Text(404, "a proxy")])).await;
+    let error = client(&[&server]).put_job("j", &PutJob::default()).await.unwrap_err();
+    let ClientError::OutcomeUnknown { key, .. } = error else { panic!("{error:?}") };
+    assert_eq!(server.asked()[0].key, Some(key));
+}
+
+#[tokio::test]
 async fn the_highest_revision_that_was_seen_is_kept_and_stale_reads_say_so() {
     let revision = |number: &str| vec![("slotkeeper-revision", number.to_owned())];
     let script =
