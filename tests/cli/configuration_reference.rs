@@ -13,7 +13,7 @@ A flag overrides the variable, which overrides the file. An empty variable count
 in [settings.md](settings.md).
 
 The file can also have a table `[providers.NAME]` for each provider of pools. These tables have no flags or variables, and
-[providers.md](providers.md#providers) lists their keys.
+[providers.md](providers.md#providers) lists their keys. [store.md](store.md#set-up) has the options `store`, `store_size` and `store_retention`.
 
 ```toml
 data_dir = \"/var/lib/slotkeeper\"

@@ -5,7 +5,6 @@ use std::path::Path;
 use serde_json::{Value, json};
 use slotkeeper_testkit::dev;
 use slotkeeper_testkit::process::{Running, slotkeeper};
-use tokio::io::AsyncBufReadExt as _;
 
 use super::run::{Run, program, run_command};
 

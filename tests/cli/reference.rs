@@ -6,8 +6,14 @@ const INTRODUCTION: &str = "# Command-line reference\n\n\
     `tests/regenerate` generates this page from the program's help. [cli.md](cli.md) explains output, retries and exit statuses.\n";
 const GLOBAL_OPTIONS: &str = "\nGlobal options:\n";
 
+/// The `-h` of a main command leaves options out.
 async fn help(verb: &str) -> String {
-    let mut command = program(&verb.split_whitespace().chain(["-h"]).collect::<Vec<_>>());
+    let short = help_with(verb, "-h").await;
+    if short.contains("lists all options") { help_with(verb, "--help").await } else { short }
+}
+
+async fn help_with(verb: &str, flag: &str) -> String {
+    let mut command = program(&verb.split_whitespace().chain([flag]).collect::<Vec<_>>());
     command.env("COLUMNS", "120");
     run_command(command).await.assert_status(0).out.clone()
 }
@@ -24,7 +30,8 @@ fn verbs_in(help: &str) -> Vec<&str> {
 /// The options of all verbs are shown once, with the program itself.
 fn without_global_options(help: &str) -> String {
     let Some((before, options)) = help.split_once(GLOBAL_OPTIONS) else { return help.to_owned() };
-    options.split_once("\n\n").map_or_else(|| before.to_owned(), |(_, after)| format!("{before}\n{after}"))
+    let after: Vec<_> = options.split("\n\n").skip_while(|block| block.starts_with(' ')).collect();
+    if after.is_empty() { before.to_owned() } else { format!("{before}\n{}", after.join("\n\n")) }
 }
 
 #[tokio::test]

@@ -3,6 +3,7 @@
 pub(super) mod arguments;
 pub(super) mod help;
 pub(super) mod short;
+mod summaries;
 pub(super) mod tips;
 
 use super::bench::BenchOptions;

@@ -35,8 +35,8 @@ fn grouped() -> Command {
     plain.build();
     let sections = GROUPS.map(|(task, names)| section(&plain, task, names)).join("\n");
     let usage = plain.render_usage();
-    Line::command()
-        .mut_subcommands(|command| command.hide(true))
+    plain
+        .mut_subcommands(|command| super::summaries::summarize(command).hide(true))
         .help_template(format!("{{about}}\n\n{}\n\n{sections}\n{{all-args}}{{after-help}}", usage.ansi()))
 }
 
