@@ -18,6 +18,7 @@ mod moving;
 mod older_copy;
 mod output;
 mod pools;
+mod readme;
 mod replacement;
 mod replica_differs;
 mod roles;

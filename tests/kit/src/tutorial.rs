@@ -2,6 +2,12 @@
 
 use std::path::Path;
 
+use rustix::process::Signal;
+
+use crate::process::apart;
+use crate::wait::Polling;
+use crate::{dev, program};
+
 pub const TUTORIAL: &str = "docs/tutorial.md";
 pub const FIRST_JOB: &str = "docs/first-job.md";
 /// Within a line it matches any text. As a whole line it allows further lines.
@@ -49,4 +55,49 @@ pub fn output_matches(expected: &str, printed: &str) -> bool {
         unmatched.remove(index);
     }
     unmatched.is_empty() || !wildcards.is_empty()
+}
+
+/// Runs a command in a shell. Returns its exit status and all that a terminal would show.
+fn type_in(command: &str, servers: &str, home: &Path) -> (Option<i32>, String) {
+    let folder = program::path().parent().unwrap();
+    let script = format!("exec 2>&1; PATH=$0:$PATH; {command}");
+    let mut shell = apart("sh", &["-c", &script, folder.to_str().unwrap()]);
+    shell.current_dir(home.join("work")).env("XDG_CACHE_HOME", home.join("cache"));
+    let output = shell.env("SLOTKEEPER_SERVERS", servers).output().unwrap();
+    (output.status.code(), String::from_utf8(output.stdout).unwrap())
+}
+
+/// Runs the commands of a page against `slotkeeper dev`, on free ports in place of those of the page.
+pub fn follow(page: &str, dev_options: &[&str]) {
+    let steps = steps_of(page);
+    assert_eq!(steps.len(), page.matches("\n$ ").count(), "a command is outside a console block");
+    let home = tempfile::tempdir().unwrap();
+    std::fs::create_dir(home.path().join("work")).unwrap();
+    let (mut dev, ready) = dev::start(dev_options);
+    let servers = dev::servers(&ready);
+
+    for (command, expected) in steps {
+        let mut typed = command.to_owned();
+        for (shown, server) in ["127.0.0.1:7400", "127.0.0.1:7410"].into_iter().zip(servers.split(',')) {
+            typed = typed.replace(shown, server);
+        }
+
+        let expected_status = Some(i32::from(expected.starts_with("error:")));
+        let mut polling = Polling::begin();
+        loop {
+            let (status, printed) = type_in(&typed, &servers, home.path());
+            if status == expected_status && output_matches(expected, &printed) {
+                break;
+            }
+
+            let failure = format!(
+                "`{command}` ended with {status:?} and printed:\n{printed}\nThe page shows:\n{expected}"
+            );
+            assert!(REPEATED.contains(&command), "{failure}");
+            polling.pause_blocking(|| failure);
+        }
+    }
+
+    dev.signal(Signal::INT);
+    assert_eq!(dev.status(), Some(0));
 }
