@@ -25,8 +25,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import short_tasks
-from beside_nomad import Nomad, Slotkeeper, enter_namespaces, prepared, processes, read, running, wait_for
-from cluster import ENVIRONMENT, PROGRAM, Cluster, between, cluster, parser, run
+from beside_nomad import Nomad, Slotkeeper, enter_namespaces, prepared, processes, read, watch_for
+from cluster import BARE_PROGRAM, Cluster, between, cluster, parser, run
+from harness import PROGRAM, clean_environment
 
 TASKS, SLOTS, LINES, MIB = 2000, 16, 100, 1024
 ROUNDS, NOMAD_TASKS = 3, 300
@@ -57,13 +58,13 @@ def report(name: str, tasks: int, began: float) -> float:
 
 
 def batch_seconds(kind: type[Slotkeeper | Nomad], tasks: int, slots: int) -> float:
-    with prepared(kind) as (system, log), running(system.server, log):
-        wait_for("the server", system.serves)
-        with running(system.agent, log):
-            wait_for("the agent", system.has_agent)
+    with prepared(kind) as (system, sandbox), sandbox.running("server", system.server):
+        watch_for("the server", system.serves)
+        with sandbox.running("agent", system.agent):
+            watch_for("the agent", system.has_agent)
             began = time.monotonic()
             system.submit_batch(tasks, slots)
-            wait_for("the tasks", lambda: system.succeeded() == tasks, seconds=180 + 2 * tasks, pause=0.05)
+            watch_for("the tasks", lambda: system.succeeded() == tasks, seconds=180 + 2 * tasks, interval=0.05)
             return report(system.version, tasks, began)
 
 
@@ -97,13 +98,11 @@ def scale(options: Namespace) -> None:
 def python_cluster() -> Iterator[tuple[Cluster, list[str]]]:
     """Three servers and an agent that launches Python code. Also yields the start of a command that asks a follower."""
     with cluster(has_heartbeats=True) as servers:
-        addresses = [member["api_addr"] for member in servers.ask("members list")["members"]]
-        follower = next(address for address in addresses if address != servers.leader)
+        follower = next(address for address in servers.servers if address != servers.leader_address)
         config = servers.folder / "agent.toml"
-        config.write_text(f'work_dir = "{servers.folder}/work"\nlaunchers.python.command = ["{sys.executable}", "-u", "-c"]')
-        agent = [PROGRAM, "agent", "--id", "worker", "--servers", ",".join(addresses), "--config", str(config)]
-        with running(agent, servers.folder / "servers.log"):
-            yield servers, [PROGRAM, "--servers", follower]
+        config.write_text(f'launchers.python.command = ["{sys.executable}", "-u", "-c"]')
+        servers.start_agent("worker", ["--config", config], BARE_PROGRAM)
+        yield servers, [PROGRAM, "--servers", follower]
 
 
 def follow(options: Namespace) -> None:
@@ -111,7 +110,7 @@ def follow(options: Namespace) -> None:
         gate, delays = servers.folder / "begin", []
         run([*cli, "submit", "job", "--launcher", "python", "--", CLOCK, str(gate), str(options.lines)])
         command = ["timeout", str(60 + options.lines), *cli, "logs", "job", "--task", "0", "--follow"]
-        with subprocess.Popen(command, env=ENVIRONMENT, stdout=subprocess.PIPE, text=True) as reader:
+        with subprocess.Popen(command, env=clean_environment(), stdout=subprocess.PIPE, text=True) as reader:
             for line in reader.stdout or ():
                 if line == "ready\n":
                     gate.touch()
@@ -148,7 +147,7 @@ def copy(options: Namespace) -> None:
         growth = [("cp", peak_of_copy("large") - small)]
         seconds, elections = time.monotonic() - began, servers.ask("members list")["term"] - term
         growth += [(read(pid, "cmdline").split("\0")[1], peak - before[pid]) for pid, peak in sorted(peaks_mib(watched).items())]
-        [original] = servers.folder.glob("work/*/work/large")
+        [original] = servers.folder.glob("worker/*/work/large")
         if not filecmp.cmp(original, servers.folder / "large", shallow=False):
             sys.exit("the copy differs from the original")
     print(f"  {options.mib} MiB in {seconds:.2f} s, {options.mib / seconds:.0f} MiB a second, with {elections} elections")

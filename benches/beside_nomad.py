@@ -2,27 +2,22 @@
 
 from __future__ import annotations
 
-import json
+import functools
 import os
-import subprocess
 import sys
-import tempfile
-import time
-import urllib.error
-import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from cluster import PROGRAM, run
+from cluster import BARE_VARIABLES, run
+from harness import PROGRAM, Sandbox, http, wait_for
 
 NOMAD = os.environ.get("NOMAD") or "nomad"
 SLEEP, SLEEP_SECONDS = "/bin/sleep", "3600"
-PATIENCE_SECONDS = 180
 TRUE = "/bin/true"
 AGENT_CORES, NOMAD_MHZ = 500, 100_000
-OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
 
 NOMAD_COMMON = """
 bind_addr = "127.0.0.1"
@@ -50,11 +45,7 @@ client {
 
 
 def call(method: str, url: str, body: object = None) -> Any:
-    data = None if body is None else json.dumps(body).encode()
-    with OPENER.open(
-        urllib.request.Request(url, data, {"content-type": "application/json"}, method=method), timeout=30
-    ) as answer:
-        return json.load(answer)
+    return http(url, method, body, timeout=30)
 
 
 class Slotkeeper:
@@ -154,18 +145,8 @@ class Nomad:
         call("DELETE", f"{self.API}/job/job")
 
 
-def wait_for(what: str, condition: Callable[[], bool], seconds: float = PATIENCE_SECONDS, pause: float = 0.01) -> None:
-    """Polls with a tenth of a core at most, so that it does not slow the system with more processes."""
-    deadline, cause = time.monotonic() + seconds, ""
-    while time.monotonic() < deadline:
-        used = time.process_time()
-        try:
-            if condition():
-                return
-        except OSError as error:
-            cause = f": {error}"
-        time.sleep(max(pause, 9 * (time.process_time() - used)))
-    sys.exit(f"waited in vain for {what}{cause}")
+# These waits end a measurement, so they look often. The limit keeps them from slowing the system with more processes.
+watch_for = functools.partial(wait_for, seconds=180, interval=0.01, cores_max=0.1)
 
 
 def read(pid: int, name: str) -> str:
@@ -179,35 +160,16 @@ def processes() -> set[int]:
     return {int(name) for name in os.listdir("/proc") if name.isdigit()}
 
 
-def start(command: list[str], log: Path) -> subprocess.Popen[bytes]:
-    with log.open("a") as file:
-        return subprocess.Popen(command, env={"PATH": os.environ["PATH"]}, stdout=file, stderr=file)
-
-
 @contextmanager
-def running(command: list[str], log: Path) -> Iterator[None]:
-    process = start(command, log)
-    try:
-        yield
-    finally:
-        process.terminate()
-        process.wait(PATIENCE_SECONDS)
-
-
-@contextmanager
-def prepared(kind: type[Slotkeeper | Nomad]) -> Iterator[tuple[Slotkeeper | Nomad, Path]]:
-    """Yields a system that is configured in a temporary folder, and the file for its log."""
-    with tempfile.TemporaryDirectory(prefix="slotkeeper-bench-") as folder:
-        system, log = kind(Path(folder)), Path(folder, "log")
+def prepared(kind: type[Slotkeeper | Nomad]) -> Iterator[tuple[Slotkeeper | Nomad, Sandbox]]:
+    """Yields a system that is configured in a new sandbox."""
+    with Sandbox(variables=BARE_VARIABLES) as sandbox:
         try:
-            yield system, log
-        except (SystemExit, urllib.error.URLError):
-            print(f"{system.version} logged last:", *log.read_text().splitlines()[-10:], sep="\n", file=sys.stderr)
-            raise
+            yield kind(sandbox.folder), sandbox
         finally:
             # Nomad leaves a file system for the secrets of each task.
             mounts = [line.split()[1] for line in read(os.getpid(), "mounts").splitlines()]
-            if inside := [mount for mount in mounts if mount.startswith(f"{folder}/")]:
+            if inside := [mount for mount in mounts if mount.startswith(f"{sandbox.folder}/")]:
                 run(["umount", "--lazy", *inside])
 
 

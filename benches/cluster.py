@@ -1,5 +1,6 @@
-"""Three servers on loopback, and the option parser of the Python benchmarks.
+"""A fleet of tests/harness as the Python benchmarks use it, and their option parser.
 
+Import this module before `harness`: it puts that package on the path, and makes the release build the default.
 The servers inherit the environment, and keep their data below TMPDIR.
 """
 
@@ -9,77 +10,43 @@ import argparse
 import json
 import os
 import signal
-import socket
 import subprocess
 import sys
-import tempfile
-import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-PROGRAM = os.environ.get("SLOTKEEPER_BIN") or str(Path(__file__).resolve().parent.parent / "target/release/slotkeeper")
-# The credentials of a real cluster must not reach these servers.
-FOREIGN = ("SLOTKEEPER_TOKEN", "SLOTKEEPER_TLS_")
-ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(FOREIGN)}
+TOP = Path(__file__).resolve().parents[1]
+os.environ["SLOTKEEPER_BIN"] = os.environ.get("SLOTKEEPER_BIN") or str(TOP / "target/release/slotkeeper")
+sys.path.insert(0, str(TOP / "tests"))
+
+from harness import PROGRAM, Fleet, Sandbox, Security, clean_environment  # noqa: E402
+
+# The comparisons start their processes with only PATH, so that the caller's variables change no result.
+BARE_VARIABLES = {"PATH": os.environ["PATH"]}
+BARE_PROGRAM = ["env", "-i", f"PATH={os.environ['PATH']}", PROGRAM]
+
+signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended early"))
 
 
 def run(command: list[str]) -> str:
-    done = subprocess.run(command, env=ENVIRONMENT, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=900)
+    done = subprocess.run(command, env=clean_environment(), stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=900)
     if done.returncode != 0:
         sys.exit(f"{' '.join(command[:3])} ended with status {done.returncode}: {done.stderr[-2000:]}")
     return done.stdout
 
 
-def free_addresses(count: int) -> list[str]:
-    with ExitStack() as stack:
-        listeners = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [f"127.0.0.1:{listener.getsockname()[1]}" for listener in listeners]
+class Cluster(Fleet):
+    """A fleet without a work user, and by default without TLS and tokens. `ask` goes to its first leader."""
 
-
-class Cluster:
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.processes: list[subprocess.Popen[bytes]] = []
-        self.credentials: list[str] = []
-        self.leader = ""
-
-    def start_server(self, name: str, api: str, peer: str, options: list[str]) -> None:
-        command = [PROGRAM, "server", "--data-dir", str(self.folder / name), "--api-addr", api, "--peer-addr", peer, *options]
-        with (self.folder / "servers.log").open("a") as log:
-            self.processes.append(subprocess.Popen(command, env=ENVIRONMENT, stdout=log, stderr=log))
-
-    def start(self, has_heartbeats: bool) -> None:
-        addresses = free_addresses(6)
-        apis, peers = addresses[:3], addresses[3:]
-        options = ["--initial-cluster", ",".join(peers)]
-        for number in range(3):
-            self.start_server(f"data-{number}", apis[number], peers[number], options)
-        self.leader = ",".join(apis)
-        # Either command waits for a leader.
-        self.ask("queues list" if has_heartbeats else "settings set heartbeat_interval=1m heartbeat_timeout=30m")
-        self.find_leader()
-
-    def stop(self) -> None:
-        for process in self.processes:
-            process.kill()
-            process.wait()
-
-    def command(self, line: str, *more: str) -> str:
-        return run([PROGRAM, *line.split(), *more, "--servers", self.leader, "--yes", "--timeout", "2m", *self.credentials])
+    def __init__(self, sandbox: Sandbox, security: Security = Security.NONE, **options: Any) -> None:
+        super().__init__(sandbox, security=security, work_user=None, **options)
+        self.leader_address = self.servers[self.leader()]
 
     def ask(self, line: str, *more: str) -> Any:
-        return json.loads(self.command(line, *more, "--output", "json") or "null")
-
-    def find_leader(self) -> None:
-        for _ in range(100):
-            for member in self.ask("members list")["members"]:
-                if member["state"] == "leader":
-                    self.leader = member["api_addr"]
-                    return
-            time.sleep(0.1)
-        sys.exit("no server leads")
+        common = ["--servers", self.leader_address, "--yes", "--timeout", "2m", "--output", "json", *self.options]
+        return json.loads(run([self.program, *line.split(), *more, *common]) or "null")
 
     def register(self, task_managers: int, slots: int, fill: int = 0) -> None:
         """Registers TaskManagers with `slots` each, and allocates `fill` slots."""
@@ -88,26 +55,12 @@ class Cluster:
 
 
 @contextmanager
-def empty_cluster() -> Iterator[Cluster]:
-    """The caller starts the servers, and they end with the block."""
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended early"))
-    with tempfile.TemporaryDirectory(prefix="slotkeeper-bench-") as folder:
-        started = Cluster(Path(folder))
-        try:
-            yield started
-        except SystemExit:
-            for log in started.folder.glob("servers.log"):
-                print("The servers logged last:", *log.read_text().splitlines()[-6:], sep="\n", file=sys.stderr)
-            raise
-        finally:
-            started.stop()
-
-
-@contextmanager
 def cluster(has_heartbeats: bool = False) -> Iterator[Cluster]:
     """Starts three servers. Without `has_heartbeats`, silent TaskManagers stay registered for 30 minutes."""
-    with empty_cluster() as servers:
-        servers.start(has_heartbeats)
+    with Sandbox() as sandbox:
+        servers = Cluster(sandbox)
+        if not has_heartbeats:
+            servers.ask("settings set heartbeat_interval=1m heartbeat_timeout=30m")
         yield servers
 
 

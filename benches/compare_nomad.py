@@ -11,14 +11,13 @@ The exit status is 1 if Slotkeeper loses a process.
 
 from __future__ import annotations
 
-import subprocess
 import sys
 import time
 from dataclasses import dataclass
-from pathlib import Path
 
-from beside_nomad import PATIENCE_SECONDS, SLEEP, Nomad, Slotkeeper, enter_namespaces, prepared, processes, read, start, wait_for
+from beside_nomad import SLEEP, Nomad, Slotkeeper, enter_namespaces, prepared, processes, read, watch_for
 from cluster import between, parser
+from harness import Sandbox
 
 
 @dataclass(frozen=True)
@@ -39,52 +38,48 @@ def mib(pids: set[int]) -> float:
     return sum(int(line.split()[1]) for line in lines if line.startswith("Pss:")) / 1024
 
 
-def measure(system: Slotkeeper | Nomad, log: Path, count: int, outage_seconds: int, watch_seconds: int) -> Figures:
-    def kill(process: subprocess.Popen[bytes]) -> None:
-        process.kill()
-        process.wait()
-
+def measure(system: Slotkeeper | Nomad, sandbox: Sandbox, count: int, outage_seconds: int, watch_seconds: int) -> Figures:
     def survivors(before: set[int]) -> int:
-        wait_for("the agent", system.has_agent)
+        watch_for("the agent", system.has_agent)
         # No condition shows that a process will not be stopped, so this watches for a fixed time.
         time.sleep(watch_seconds)
         return len(before & work())
 
-    server = start(system.server, log)
-    wait_for("the server", system.serves)
-    others, agent = processes(), start(system.agent, log)
-    wait_for("the agent", system.has_agent)
+    sandbox.start("server", system.server)
+    watch_for("the server", system.serves)
+    others = processes()
+    sandbox.start("agent", system.agent)
+    watch_for("the agent", system.has_agent)
     idle_mib, began = mib(processes() - others), time.monotonic()
     system.submit(count)
-    wait_for("the processes", lambda: len(work()) == count)
+    watch_for("the processes", lambda: len(work()) == count)
     start_seconds = time.monotonic() - began
-    wait_for("the confirmations", lambda: system.confirmed() == count)
+    watch_for("the confirmations", lambda: system.confirmed() == count)
     before = work()
     mib_each = (mib(processes() - others - before) - idle_mib) / count
 
-    kill(server)
+    sandbox.kill("server")
     time.sleep(outage_seconds)
-    server = start(system.server, log)
+    sandbox.start("server", system.server)
     after_outage = survivors(before)
 
-    wait_for("the replacements", lambda: len(work()) == count)
+    watch_for("the replacements", lambda: len(work()) == count)
     before = work()
-    kill(agent)
-    agent = start(system.agent, log)
+    sandbox.kill("agent")
+    sandbox.start("agent", system.agent)
     after_crash = survivors(before)
 
     # This shows that the new agent controls the processes, and lets it remove their cgroups.
     system.delete()
-    wait_for("the end of the work", lambda: not work() and system.confirmed() == 0)
-    agent.terminate()
-    agent.wait(PATIENCE_SECONDS)
-    kill(server)
+    watch_for("the end of the work", lambda: not work() and system.confirmed() == 0)
+    sandbox.terminate("agent")
+    sandbox.kill("server")
     return Figures(start_seconds, idle_mib, mib_each, after_outage, after_crash)
 
 
 def turn(kind: type[Slotkeeper | Nomad], count: int, outage_seconds: int, watch_seconds: int) -> Figures:
-    with prepared(kind) as (system, log):
-        found = measure(system, log, count, outage_seconds, watch_seconds)
+    with prepared(kind) as (system, sandbox):
+        found = measure(system, sandbox, count, outage_seconds, watch_seconds)
     print(
         f"{system.version}: {count} processes start in {found.start_seconds:.2f} s, "
         f"and take {found.mib_each:.2f} MiB each above the idle agent's {found.idle_mib:.0f} MiB; "

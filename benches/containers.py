@@ -10,7 +10,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from fleet import Sandbox
+from harness import Sandbox
 from lab import Lab, Terminal
 from registry import PASSWORD, USER
 from streams import pytorch_image

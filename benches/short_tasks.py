@@ -6,15 +6,11 @@ import os
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
-from beside_nomad import TRUE, running, wait_for
-from cluster import PROGRAM, Cluster, cluster, empty_cluster, free_addresses, run
-
-# It stands for `slotkeeper-work`, which only the package creates.
-WORK_USER = "nobody"
+from beside_nomad import TRUE
+from cluster import BARE_PROGRAM, cluster, run
+from harness import PROGRAM, WORK_USER, Fleet, Sandbox
 
 # The package has the server, the worker and the client in one process, and no journal.
 HYPERQUEUE = f"""
@@ -65,11 +61,11 @@ def agent_size(slots: int) -> list[str]:
     return ["--slots", str(slots), "--total-profile", f"cpu={slots},heap={slots}GiB"]
 
 
-def agent_command(folder: Path, servers: str, slots: int) -> list[str]:
-    """An agent whose slots have one core and 1 GiB each, and whose launcher `true` runs `/bin/true`."""
+def agent_options(folder: Path, slots: int) -> list[str]:
+    """For an agent whose slots have one core and 1 GiB each, and whose launcher `true` runs `/bin/true`."""
     config = folder / "agent.toml"
-    config.write_text(f'work_dir = "{folder}/work"\nlaunchers.true.command = ["{TRUE}"]')
-    return [PROGRAM, "agent", "--id", "worker", "--servers", servers, "--config", str(config), *agent_size(slots)]
+    config.write_text(f'launchers.true.command = ["{TRUE}"]')
+    return ["--config", str(config), *agent_size(slots)]
 
 
 def batch_seconds(cli: list[str], job: str, tasks: int, work: tuple[str, ...] = ("--launcher", "true")) -> float:
@@ -79,62 +75,21 @@ def batch_seconds(cli: list[str], job: str, tasks: int, work: tuple[str, ...] = 
     return time.monotonic() - began
 
 
-@contextmanager
-def warm_cluster(slots: int) -> Iterator[tuple[Cluster, list[str]]]:
-    """Three servers and an agent that has run a batch. Also yields the start of a command."""
-    with cluster(has_heartbeats=True) as servers:
-        addresses = ",".join(member["api_addr"] for member in servers.ask("members list")["members"])
-        with running(agent_command(servers.folder, addresses, slots), servers.folder / "servers.log"):
-            cli = [PROGRAM, "--servers", addresses]
-            batch_seconds(cli, "warm", slots)
-            yield servers, cli
-
-
 def slotkeeper(tasks: int, slots: int) -> float:
-    with warm_cluster(slots) as (_, cli):
+    with cluster(has_heartbeats=True) as servers:
+        servers.start_agent("worker", agent_options(servers.folder, slots), BARE_PROGRAM)
+        cli = [PROGRAM, "--servers", ",".join(servers.servers)]
+
+        batch_seconds(cli, "warm", slots)
         return batch_seconds(cli, "job", tasks)
-
-
-def cli_of(folder: Path, person: str) -> list[str]:
-    """The start of a command that uses the context of this person's `login`."""
-    return ["env", "-i", f"HOME={folder / person}", PROGRAM]
-
-
-def invitation(folder: Path, kind: str, *more: str) -> list[str]:
-    """Makes an invitation, and returns the option that accepts it."""
-    file = folder / f"{kind}.invite"
-    file.touch(0o600)
-    file.write_text(run([*cli_of(folder, "admin"), "invite", kind, *more]))
-    return ["--invite-file", str(file)]
-
-
-def start_secured(servers: Cluster) -> None:
-    addresses = free_addresses(6)
-    apis, peers = addresses[:3], addresses[3:]
-    admin, first = cli_of(servers.folder, "admin"), servers.folder / "data-0/admin.invite"
-
-    servers.start_server("data-0", apis[0], peers[0], ["--init"])
-    wait_for("the first invitation", first.exists)
-    run([*admin, "login", "--invite-file", str(first)])
-
-    invited = invitation(servers.folder, "server")
-    for number in (1, 2):
-        servers.start_server(f"data-{number}", apis[number], peers[number], invited)
-    wait_for("three voters", lambda: run([*admin, "members", "list"]).count("voter") == 3, pause=0.2)
 
 
 def secured(tasks: int, slots: int) -> float:
     """Slotkeeper as docs/first-cluster.md sets it up: TLS, a tenant's token, and commands that run as a work user."""
-    with empty_cluster() as servers:
-        folder, alice = servers.folder, cli_of(servers.folder, "alice")
-        # The work user must reach the folders of its tasks.
-        folder.chmod(0o711)
-        start_secured(servers)
-        run([*alice, "login", *invitation(folder, "user", "alice", "--queue", "research")])
+    with Sandbox() as sandbox:
+        fleet = Fleet(sandbox)
+        fleet.start_agent("worker", ["--allow-commands", "--isolation", "required", *agent_size(slots)], ["env", "-i", PROGRAM])
+        alice = [*fleet.add_person("alice", "research").env, PROGRAM]
 
-        agent = [*cli_of(folder, "worker"), "agent", "--id", "worker", "--work-dir", f"{folder}/work", *agent_size(slots)]
-        agent += ["--allow-commands", "--work-user", WORK_USER, "--isolation", "required", *invitation(folder, "worker")]
-        with running(agent, folder / "servers.log"):
-            wait_for("the worker", lambda: "active" in run([*cli_of(folder, "admin"), "task-managers", "list"]), pause=0.2)
-            batch_seconds(alice, "warm", slots, ("--", "sh", "-c", f'[ "$(id -un)" = {WORK_USER} ]'))
-            return batch_seconds(alice, "job", tasks, ("--", TRUE))
+        batch_seconds(alice, "warm", slots, ("--", "sh", "-c", f'[ "$(id -un)" = {WORK_USER} ]'))
+        return batch_seconds(alice, "job", tasks, ("--", TRUE))

@@ -56,9 +56,8 @@ def main() -> None:
         ours = measure(slotkeeper, "slotkeeper run -- true", options)
 
         # Scheduling its waiting jobs would take CPU time from Slurm.
-        for process in (*slotkeeper.agents.values(), *slotkeeper.servers.values()):
-            process.terminate()
-            process.wait(90)
+        for name in (*lab.nodes, "server-0", "server-1", "server-2"):
+            lab.terminate(name)
 
         for name, other in measure(Slurm(lab), "srun true", options).items():
             print(f"{name}: {ours[name]:.0f} ms; Slurm {other:.0f} ms; {ours[name] / other:.2f}", flush=True)

@@ -17,8 +17,7 @@ from pathlib import Path
 
 import torch
 from clusters import step
-from fleet import PATIENCE_SECONDS, PROGRAM, TOP, Fleet, Sandbox, Slotkeeper, wait_for
-from network import HUB, add_host, add_hub
+from harness import HUB, PATIENCE_SECONDS, TOP, Fleet, Sandbox, Security, add_hub, add_machine, wait_for
 
 AGENTS = {"agent-1": "10.78.0.1", "agent-2": "10.78.0.2"}
 # The untrained network has more than 3.
@@ -75,20 +74,17 @@ class Scenario:
             config.write('env = { GLOO_SOCKET_IFNAME = "eth0" }\n')
         replace_in(self.example / "job.yaml", "/mnt/shared", self.folder)
         add_hub()
-        self.fleet = Fleet(sandbox, is_secure=True, host=HUB)
+        self.fleet = Fleet(sandbox, security=Security.FILES, work_user=None, host=HUB)
         for name, address in AGENTS.items():
             self.start_agent(name, address)
         self.fleet.api("/v1/queues/team", "PUT", {})
-        self.tenant = Slotkeeper(self.fleet.servers)
-        self.tenant.use_credentials(self.fleet.ca, self.fleet.create_token("team", "--role", "tenant", "--queue", "team"))
+        self.tenant = self.fleet.caller_with(self.fleet.create_token("team", "--role", "tenant", "--queue", "team"))
 
     def start_agent(self, name: str, address: str) -> None:
         """The agent has room for one rank of job.yaml. It is not told its address, and its id is no host name."""
-        inside = add_host(self.sandbox, name, address)
-        token = self.fleet.create_token(name, "--role", "worker", "--task-manager", name)
-        cluster = ["--servers", ",".join(self.fleet.servers), "--tls-ca", self.fleet.ca, "--token-file", token]
+        self.fleet.machines[name] = add_machine(self.sandbox, name, address)
         offer = ["--config", self.example / "agent.toml", "--total-profile", "cpu=1,heap=4GiB", "--device", "gpu=0,1"]
-        self.sandbox.start(name, [*inside, PROGRAM, "agent", "--id", name, "--work-dir", self.folder / name, *cluster, *offer])
+        self.fleet.start_agent(name, offer)
 
     def submit(self, job: str) -> None:
         (self.folder / "training.pt").unlink(missing_ok=True)

@@ -10,7 +10,7 @@ from collections.abc import Container
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from fleet import wait_for
+from harness import wait_for
 from hosts import AGENTS, Hosts, processes
 
 BY_THE_OWNER = ("released", "job_finished", "requirement_lowered")

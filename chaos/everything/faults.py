@@ -9,9 +9,8 @@ import subprocess
 import threading
 
 from audit import Audit, Fault
-from fleet import wait_for
+from harness import HUB, wait_for
 from hosts import AGENTS, DISK_BYTES, SERVERS, Hosts
-from network import HUB
 from research import Research
 from streams import Streams
 
@@ -165,7 +164,7 @@ class Faults:
     def kill(self, name: str) -> None:
         self.disturbed.add(name)
         self.hosts.sandbox.kill(name)
-        self.repairs.callback(self.hosts.start_again, name)
+        self.repairs.callback(self.hosts.sandbox.start_again, name)
 
     def pause(self, name: str, pids: list[int]) -> None:
         self.disturbed.add(name)
@@ -174,7 +173,7 @@ class Faults:
 
     def cut(self, name: str, addresses: list[str]) -> None:
         def nft(command: str) -> str:
-            return subprocess.check_output([*self.hosts.inside[name], "nft", command], text=True)
+            return subprocess.check_output([*self.hosts.machines[name].prefix, "nft", command], text=True)
 
         def reconnect() -> None:
             if not re.search("packets [1-9]", nft("list table cut")):

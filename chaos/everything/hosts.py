@@ -4,15 +4,13 @@ The hub has a pool and a registry. The store is a shared folder.
 """
 
 import contextlib
-import json
 import os
 import ssl
 import subprocess
 from pathlib import Path
 
-from clusters import Flink
-from fleet import PROGRAM, Fleet, Sandbox, Slotkeeper, http, wait_for
-from network import HUB, add_host, add_hub
+from clusters import Flink, FlinkFleet
+from harness import HUB, PROGRAM, Person, Sandbox, add_hub, add_machine, http, wait_for, write_toml
 from registry import Registry
 
 SERVERS = {f"server-{index}": f"10.78.0.{index + 1}" for index in range(3)}
@@ -31,55 +29,44 @@ def processes() -> list[Path]:
     return list(Path("/proc").glob("[0-9]*"))
 
 
-class Person(Slotkeeper):
-    """Has logged in with an invitation. Commands find the cluster by the context."""
-
-    def __init__(self, home: Path, invitation: Path) -> None:
-        Slotkeeper.__init__(self, [f"{address}:7400" for address in SERVERS.values()])
-        self.home = home
-        self.cli("login", "--invite-file", invitation)
-        (context,) = home.glob("slotkeeper/contexts/*/ca.pem")
-        self.use_credentials(context, context.with_name("token"))
-
-    def command(self, *arguments: object) -> list[str]:
-        variables = [f"XDG_CONFIG_HOME={self.home}", f"XDG_CACHE_HOME={self.home}", "SLOTKEEPER_TIMEOUT=30s"]
-        return ["env", *variables, self.program, "--yes", *map(str, arguments)]
-
-
-class Hosts(Person, Fleet):
-    """As a client, it is the administrator."""
-
+class Hosts(FlinkFleet):
     def __init__(self, sandbox: Sandbox, flink: Flink) -> None:
-        self.sandbox, self.folder, self.flink_home = sandbox, sandbox.folder, flink.home
+        self.folder = sandbox.folder
         self.shared, self.store = self.folder / "shared", self.folder / "store"
         self.certificates: set[str] = set()
         add_hub()
-        self.inside = {name: add_host(sandbox, name, address) for name, address in (SERVERS | AGENTS).items()}
+        machines = {name: add_machine(sandbox, name, address) for name, address in (SERVERS | AGENTS).items()}
         self.registry = Registry(sandbox, is_private=True, address=HUB)
         for folder in (self.shared, self.store, self.folder / "store-files"):
             folder.mkdir()
         self.mount_store()
-        self.write_configuration()
-        self.add_servers()
+
+        self.write_configuration(flink)
+        options = ["--config", self.folder / "server.toml"]
+        super().__init__(sandbox, flink.home, work_user=None, machines=machines, server_options=options)
         settings = {"heartbeat_timeout": f"{HEARTBEAT_TIMEOUT_SECONDS}s", "preemption": "on", "preemption_grace": "2s"}
         self.api("/v1/settings", "PATCH", settings | {"reclaim": "any"})
-        invitation = self.invite("worker")
+
         for name in AGENTS:
-            self.add_agent(name, invitation)
+            self.add_agent(name)
         self.wait_until_whole()
         size = ["--total-profile", "cpu=2,heap=4GiB", "--flink-version", flink.version]
         self.cli("pools", "put", "pool", "--provider", "local", "--max", 2, "--idle-timeout", "5s", *size)
 
-    def write_configuration(self) -> None:
+    def command(self, *arguments: object) -> list[str]:
+        """The administrator's context must also outlast the faults."""
+        return self.admin.command(*arguments)
+
+    def write_configuration(self, flink: Flink) -> None:
         launcher = {"any_command": True, "images": [f"{self.registry.host}/*"], "mounts": [self.shared]}
         launcher |= {"registry_auth_file": self.registry.auth_file, "registry_ca_file": self.registry.ca}
-        keys = "".join(f"{key} = {json.dumps(value, default=str)}\n" for key, value in launcher.items())
-        (self.folder / "agent.toml").write_text(f"ended_kept = 10000\n[launchers.command]\n{keys}")
+        write_toml(self.folder / "agent.toml", {"ended_kept": 10000, "launchers": {"command": launcher}})
+
         worker = ["nsenter", "--net=/proc/1/ns/net", PROGRAM, "agent", "--config", f"{self.folder}/agent.toml"]
-        worker += ["--address", HUB, "--flink-home", str(self.flink_home)]
-        provider = f'kind = "process"\nwork_dir = "{self.folder}/pool"\ncommand = {json.dumps(worker)}\n'
-        options = f'profile = "wan"\nstore = "{self.store}"\ncredential_ttl = "{CREDENTIAL_TTL_SECONDS}s"\n'
-        (self.folder / "server.toml").write_text(f"{options}[providers.local]\n{provider}")
+        worker += ["--address", HUB, "--flink-home", str(flink.home)]
+        provider = {"kind": "process", "work_dir": self.folder / "pool", "command": worker}
+        keys = {"profile": "wan", "store": self.store, "credential_ttl": f"{CREDENTIAL_TTL_SECONDS}s"}
+        write_toml(self.folder / "server.toml", keys | {"providers": {"local": provider}})
 
     def mount_store(self) -> None:
         subprocess.run(["mount", "--bind", self.folder / "store-files", self.store], check=True)
@@ -87,28 +74,7 @@ class Hosts(Person, Fleet):
     def unmount(self, *folders: Path) -> None:
         subprocess.run(["umount", "--lazy", *folders], check=True)
 
-    def invite(self, *words: str) -> Path:
-        done, file = self.run("invite", *words), self.folder / f"{'-'.join(words[:2])}.invite"
-        assert done.returncode == 0, done.stderr
-        file.write_text(done.stdout)
-        return file
-
-    def add_servers(self) -> None:
-        first, *others = SERVERS
-        self.add_server(first, "--init")
-        invitation = self.folder / first / "admin.invite"
-        wait_for("the first invitation", invitation.exists)
-        Person.__init__(self, self.folder / "admin", invitation)
-        invitation = self.invite("server")
-        for name in others:
-            self.add_server(name, "--invite-file", invitation)
-        wait_for("three voters", lambda: [member["role"] for member in self.cli("members", "list")["members"]] == ["voter"] * 3)
-
-    def add_server(self, name: str, *options: object) -> None:
-        own = ["--api-addr", f"{SERVERS[name]}:7400", "--peer-addr", f"{SERVERS[name]}:7401", "--data-dir", self.folder / name]
-        self.sandbox.start(name, [*self.inside[name], PROGRAM, "server", *own, "--config", self.folder / "server.toml", *options])
-
-    def add_agent(self, name: str, invitation: Path) -> None:
+    def add_agent(self, name: str) -> None:
         """Each has a file system of its own, which a fault can fill."""
         disk = self.folder / f"{name}.disk"
         (self.folder / name).mkdir()
@@ -118,16 +84,11 @@ class Hosts(Person, Fleet):
             stdout=subprocess.DEVNULL,
         )
         subprocess.run(["mount", "-o", "loop,noinit_itable", disk, self.folder / name], check=True)
-        own = ["--id", name, "--address", AGENTS[name], "--work-dir", self.folder / name, "--invite-file", invitation]
-        offer = ["--config", self.folder / "agent.toml", "--flink-home", self.flink_home, "--total-profile", "cpu=4,heap=8GiB"]
-        self.sandbox.start(name, [*self.inside[name], PROGRAM, "agent", *own, *offer])
+        self.start_agent(name, ["--config", self.folder / "agent.toml", "--total-profile", "cpu=4,heap=8GiB"])
 
     def add_tenant(self, queue: str) -> Person:
         self.api(f"/v1/queues/{queue}", "PUT", {"guaranteed": {"cpu_cores": GUARANTEES[queue]}})
-        return Person(self.folder / queue, self.invite("user", queue, "--queue", queue))
-
-    def start_again(self, name: str) -> None:
-        self.sandbox.start(name, self.sandbox.processes[name].args)
+        return self.add_person(queue, queue)
 
     def wait_until_whole(self) -> None:
         for name in SERVERS | AGENTS:

@@ -13,7 +13,7 @@ from typing import Optional
 from audit import Audit
 from clusters import Flink, step
 from faults import MACHINE_FAULTS, OPERATIONS, SERVER_FAULTS, WORK_FAULTS, Faults
-from fleet import Sandbox
+from harness import Sandbox
 from hosts import HEARTBEAT_TIMEOUT_SECONDS, SERVERS, Hosts
 from research import KEEP_SECONDS, Research
 from streams import Streams

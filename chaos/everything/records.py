@@ -10,7 +10,7 @@ from datetime import datetime
 from pathlib import Path
 
 from audit import Audit
-from hosts import Person
+from harness import Person
 
 BOOTED_AT = time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)
 # The cluster's time stands still during an outage of the servers, and then catches up.

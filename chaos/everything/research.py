@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from audit import Audit
-from fleet import wait_for
+from harness import wait_for
 from hosts import GUARANTEE_SECONDS, GUARANTEES, Hosts
 from records import Records
 from registry import base_layer, entry, layer

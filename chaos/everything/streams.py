@@ -5,7 +5,7 @@ import uuid
 
 from applications import Sums
 from clusters import Flink
-from fleet import wait_for
+from harness import wait_for
 from hosts import GUARANTEE_SECONDS, GUARANTEES, Hosts
 from recovery import INCREMENTAL
 

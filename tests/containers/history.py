@@ -5,24 +5,17 @@ import os
 import re
 import subprocess
 
-from fleet import TOP, Fleet, Sandbox, Slotkeeper, wait_for
+from harness import TOP, Fleet, Sandbox, Security, wait_for
 from results import fetched, store_away, submit
 
 
 def used(fleet, what):
     table = what.lower().replace(" ", "_")
-    with fleet.opener.open(f"https://{fleet.servers[fleet.leader()]}/metrics") as answer:
-        return float(re.search(rf'^slotkeeper_limit_used{{table="{table}"}} (\S+)', answer.read().decode(), re.M)[1])
+    return fleet.metric(f'slotkeeper_limit_used{{table="{table}"}}')
 
 
 def alarms(fleet):
     return " ".join(alarm["detail"] for alarm in fleet.api("/v1/overview")["alarms"] if alarm["code"] == "limit_near")
-
-
-def prints(client, *words):
-    done = client.run(*words)
-    assert done.returncode == 0, (words, done.stderr)
-    return done.stdout
 
 
 def pack(fleet):
@@ -48,7 +41,7 @@ def answers(client):
     paths = ["batches", "batches?since=1h", "jobs", *(f"jobs/{job}{part}" for job in "123" for part in parts)]
     found = {path: client.api(f"/v1/{path}") | {"revision": None} for path in paths}
     commands = ["slurm sacct -P", "slurm sacct -P -j 2", "slurm squeue", "logs 1", "--output csv jobs list --state failed"]
-    return found | {words: prints(client, *words.split()) for words in commands}
+    return found | {words: client.output(*words.split()) for words in commands}
 
 
 def end_three_jobs(lab):
@@ -109,7 +102,7 @@ def test_history_in_a_store_that_is_away_gives_errors_and_blocks_no_work(lab):
             assert done.returncode != 0 and "store" in done.stderr, (words, done)
         submit(lab, "4", "true")
         lab.wait("4")
-        prints(lab.user, "slurm", "squeue")
+        lab.user.output("slurm", "squeue")
         assert not list(lab.folder.glob("store/history/*")), "the returning mount would hide it"
     wait_for("the store", lambda: lab.user.run("jobs", "list").returncode == 0)
     assert len(lab.user.cli("jobs", "list")) == 4
@@ -120,15 +113,16 @@ def test_history_of_the_last_release_converts_while_it_serves(lab):
         lab.sandbox.stop(f"server-{index}")
     with Sandbox() as sandbox:
         options = ["--store", sandbox.folder / "store"]
-        fleet = Fleet(sandbox, is_secure=True, server_options=options, program=os.environ["UPGRADE_FROM_BIN"])
+        fleet = Fleet(
+            sandbox, security=Security.FILES, work_user=None, server_options=options, program=os.environ["UPGRADE_FROM_BIN"]
+        )
         for job in range(30):
             fleet.cli("submit", job, "--launcher", "box", "--hold", "--env", "LONG=" + "x" * 2000, "--", "true")
             fleet.api(f"/v1/jobs/{job}/batch", "DELETE")
-        earlier_client = Slotkeeper(fleet.servers, fleet.program)
-        earlier_client.options = fleet.options
+        earlier_client = fleet.caller_with(fleet.token_file)
 
         def ask():
-            return [prints(earlier_client, *words.split()) for words in ("slurm sacct -P", "--output csv jobs list")]
+            return [earlier_client.output(*words.split()) for words in ("slurm sacct -P", "--output csv jobs list")]
 
         expected = ask()
         fleet.program = lab.fleet.program
@@ -160,7 +154,7 @@ def test_history_and_other_tables_warn_and_their_remedies_free_room(lab):
     submit(lab, "other", "true", "--hold")
     for what, words in remedies.items():
         before = used(fleet, what)
-        prints(fleet, *words.split())
+        fleet.output(*words.split())
         assert used(fleet, what) < before, what
 
     with store_away(lab):

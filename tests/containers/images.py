@@ -6,7 +6,7 @@ import subprocess
 import tarfile
 import time
 
-from fleet import TOP, Slotkeeper, wait_for
+from harness import TOP, start_dev, wait_for
 from hub import Hub
 from lab import WORK_USER
 from registry import ARCHITECTURE, PASSWORD, Registry, debian_layer, entry, layer
@@ -297,11 +297,7 @@ def test_an_agent_without_a_runtime_says_so_and_gets_no_image_and_a_requirement_
 
 def test_a_pool_grows_from_zero_for_an_image_from_python_and_for_a_shell(lab):
     image = Registry(lab.sandbox, name="public").push("base:1", [lab.base], Cmd=["readlink", "/bin/sh"])
-    options = ["--port", 0, "--task-managers", 0, "--allow-commands", "--data-dir", lab.folder / "dev"]
-    with (lab.folder / "ready.json").open("w") as ready:
-        lab.sandbox.start("dev", [lab.fleet.program, "--output", "json", "dev", *options], stdout=ready)
-    wait_for("the cluster", lambda: (lab.folder / "ready.json").read_text().endswith("}\n"))
-    dev = Slotkeeper(json.loads((lab.folder / "ready.json").read_text())["servers"])
+    dev = start_dev(lab.sandbox, "--task-managers", 0, "--allow-commands", "--data-dir", lab.folder / "dev")
     dev.cli(
         "pools", "put", "boxes", "--provider", "local", "--max", 1, "--idle-timeout", "1s", "--total-profile", "cpu=2,heap=1GiB"
     )

@@ -12,7 +12,7 @@ import subprocess
 import termios
 import time
 
-from fleet import PATIENCE_SECONDS, Fleet, Slotkeeper, wait_for
+from harness import PATIENCE_SECONDS, Fleet, Security, Slotkeeper, wait_for, write_toml
 from registry import Registry, base_layer
 
 WORK_USER = "61001:61002"
@@ -20,19 +20,12 @@ AGENT_ID = 61000
 PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 
 
-def toml(value):
-    """JSON's strings, numbers, truths and lists are TOML too."""
-    if isinstance(value, dict):
-        return "{" + ", ".join(f"{json.dumps(key)} = {toml(inner)}" for key, inner in value.items()) + "}"
-    return json.dumps(value, default=str)
-
-
 class Lab:
     def __init__(self, sandbox):
         self.sandbox, self.folder = sandbox, sandbox.folder
         self.folder.chmod(0o755)
         options = ["--audit-log", self.folder / "audit.log", "--store", self.folder / "store", "--store-size", "32MiB"]
-        self.fleet = Fleet(sandbox, is_secure=True, server_options=options)
+        self.fleet = Fleet(sandbox, security=Security.FILES, work_user=None, server_options=options)
         self.fleet.api("/v1/settings", "PATCH", {"heartbeat_timeout": "2m"})
         self.registry = Registry(sandbox, is_private=True)
         self.base = base_layer()
@@ -41,10 +34,7 @@ class Lab:
         self.user = self.tenant("team")
 
     def tenant(self, name, queue="team"):
-        client = Slotkeeper(self.fleet.servers)
-        token = self.fleet.create_token(name, "--role", "tenant", "--queue", queue, "--user", name)
-        client.use_credentials(self.fleet.ca, token)
-        return client
+        return self.fleet.caller_with(self.fleet.create_token(name, "--role", "tenant", "--queue", queue, "--user", name))
 
     def launcher(self, **keys):
         """One that may pull the private images, and runs them as another user."""
@@ -53,16 +43,10 @@ class Lab:
         return {key: value for key, value in (own | keys).items() if value is not None}
 
     def agent(self, name="agent", launchers=None, is_packaged=False, **keys):
-        keys = {"id": name, "servers": self.fleet.servers, "work_dir": self.folder / name, "on_exit": "keep"} | keys
-        keys = {"address": "127.0.0.1", "slots": 4, "total_profile": "cpu=4,heap=8GiB", "tls_ca": self.fleet.ca} | keys
-        keys["token_file"] = self.fleet.create_token(name, "--role", "worker", "--task-manager", name)
+        keys = {"address": "127.0.0.1", "slots": 4, "total_profile": "cpu=4,heap=8GiB", "on_exit": "keep"} | keys
         keys["launchers"] = launchers or {"box": self.launcher()}
-        file = self.folder / f"{name}.toml"
-        file.write_text("".join(f"{key} = {toml(value)}\n" for key, value in keys.items()))
-        command = self.as_packaged(keys["work_dir"]) if is_packaged else [self.fleet.program]
-        agent = self.sandbox.start(name, [*command, "agent", "--config", file])
-        wait_for(name, lambda: agent.poll() is not None or name in self.fleet.epochs())
-        assert agent.poll() is None, (self.folder / f"{name}.log").read_text()
+        program = self.as_packaged(self.folder / name) if is_packaged else ()
+        self.fleet.start_agent(name, ["--config", write_toml(self.folder / f"{name}.toml", keys)], program)
 
     def as_packaged(self, work_dir):
         """The program with the user, capabilities and umask of the systemd units."""

@@ -18,7 +18,7 @@ import tarfile
 import urllib.request
 from pathlib import Path
 
-from fleet import PROGRAM, TARGET, Sandbox, free_ports, make_opener, wait_for
+from harness import TARGET, Sandbox, create_certificates, free_ports, make_opener, wait_for
 
 BUSYBOX = TARGET / "tools/busybox-root/bin/busybox"
 USER, PASSWORD = "team", "pass:word"
@@ -99,8 +99,7 @@ class Registry:
         self.start()
 
     def secure(self, config):
-        for words in (["ca"], ["cert", "server", "--host", self.address]):
-            subprocess.run([PROGRAM, "tls", *words, "--dir", self.folder], check=True, capture_output=True)
+        create_certificates(self.folder, self.address)
         subprocess.run(["htpasswd", "-Bbc", self.folder / "users", USER, PASSWORD], check=True, capture_output=True)
         config["http"]["tls"] = {"certificate": f"{self.folder}/server.pem", "key": f"{self.folder}/server-key.pem"}
         config["auth"] = {"htpasswd": {"realm": "test", "path": f"{self.folder}/users"}}

@@ -5,7 +5,7 @@ import json
 import os
 import shutil
 
-from fleet import wait_for
+from harness import wait_for
 
 
 def submit(lab, job, script, *options):

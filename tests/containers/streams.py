@@ -7,7 +7,7 @@ import socket
 import subprocess
 from pathlib import Path
 
-from fleet import TARGET, TOP, wait_for
+from harness import TARGET, TOP, wait_for
 from images import gpus
 from lab import Terminal
 from registry import debian_layer, pack

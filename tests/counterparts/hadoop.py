@@ -1,12 +1,11 @@
 """A real Kerberos KDC and a real HDFS on loopback. Run them in a network namespace: Hadoop opens further ports.
 
-Needs: Java 17, Maven, Debian's krb5-kdc and krb5-admin-server, and tests/flink on Python's path.
+Needs: Java 17, Maven, Debian's krb5-kdc and krb5-admin-server, and tests/ on Python's path.
 """
 
 from __future__ import annotations
 
 import functools
-import itertools
 import socket
 import subprocess
 import urllib.error
@@ -15,7 +14,7 @@ import urllib.request
 from pathlib import Path
 from xml.sax.saxutils import escape
 
-from fleet import PATIENCE_SECONDS, Sandbox, http, make_opener, wait_for
+from harness import PATIENCE_SECONDS, Sandbox, free_ports, http, make_opener
 
 JVM_OPTIONS = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx512m", "--add-opens=java.base/java.lang=ALL-UNNAMED"]
 # The Hadoop user of every daemon, and so the superuser of HDFS.
@@ -26,12 +25,6 @@ log4j.appender.console.target=System.err
 log4j.appender.console.layout=org.apache.log4j.PatternLayout
 log4j.appender.console.layout.ConversionPattern=%d{ISO8601} %p %c{2}: %m%n
 """
-# Below the ports that Linux chooses itself, one of which may be taken by the time that a JVM has started.
-_ports = iter(range(20_000, 30_000))
-
-
-def take_ports(count: int) -> list[int]:
-    return list(itertools.islice(_ports, count))
 
 
 @functools.cache
@@ -44,16 +37,6 @@ def write_site(file: Path, settings: dict) -> None:
     """Writes one of Hadoop's configuration files."""
     lines = [f"<property><name>{key}</name><value>{escape(str(value))}</value></property>" for key, value in settings.items()]
     file.write_text("\n".join(["<configuration>", *lines, "</configuration>\n"]))
-
-
-def wait_for_daemon(sandbox: Sandbox, name: str, condition):
-    """As `wait_for`, but fails at once when the process ends."""
-
-    def check():
-        assert sandbox.processes[name].poll() is None, f"{name} ended: see {sandbox.folder / name}.log"
-        return condition()
-
-    return wait_for(name, check, interval=0.5)
 
 
 def is_listening(port: int) -> bool:
@@ -70,7 +53,7 @@ class Kdc:
         self.folder = sandbox.folder / "kdc"
         self.folder.mkdir()
         self.conf = self.folder / "krb5.conf"
-        (port,) = take_ports(1)
+        (port,) = free_ports(1)
 
         # With the default `clockskew`, a ticket is accepted for five minutes after its end.
         self.conf.write_text(f"""[libdefaults]
@@ -100,7 +83,7 @@ kdc = STDERR
 
         self._run("kdb5_util", "create", "-s", "-P", "only for tests")
         sandbox.start("kdc", ["krb5kdc", "-n"], env=self.env)
-        wait_for_daemon(sandbox, "kdc", lambda: is_listening(port))
+        sandbox.wait_until_ready("kdc", lambda: is_listening(port))
 
     def _run(self, *command) -> None:
         subprocess.run(command, env=self.env, check=True, stdout=subprocess.DEVNULL, timeout=PATIENCE_SECONDS)
@@ -125,7 +108,7 @@ class Hdfs:
     def __init__(self, sandbox: Sandbox, kdc: Kdc | None = None, settings: dict | None = None):
         self.sandbox, self.kdc = sandbox, kdc
         self.identity = f"-Djava.security.krb5.conf={kdc.conf}" if kdc else f"-DHADOOP_USER_NAME={SUPERUSER}"
-        rpc_port, web_port = take_ports(2)
+        rpc_port, web_port = free_ports(2)
         self.uri, self.web = f"hdfs://localhost:{rpc_port}", f"http://localhost:{web_port}"
         self.conf_dir = sandbox.folder / "hadoop-conf"
         self._configure(settings or {})
@@ -136,13 +119,13 @@ class Hdfs:
         self._start("namenode", namenode)
         self._start("datanode", "org.apache.hadoop.hdfs.server.datanode.DataNode")
         state = f"{self.web}/jmx?qry=Hadoop:service=NameNode,name=FSNamesystemState&user.name={SUPERUSER}"
-        wait_for_daemon(sandbox, "namenode", lambda: is_listening(rpc_port))
-        wait_for_daemon(sandbox, "datanode", lambda: any(bean["CapacityTotal"] for bean in http(state)["beans"]))
+        sandbox.wait_until_ready("namenode", lambda: is_listening(rpc_port))
+        sandbox.wait_until_ready("datanode", lambda: any(bean["CapacityTotal"] for bean in http(state)["beans"]))
 
     def _configure(self, settings: dict) -> None:
         core = {"fs.defaultFS": self.uri, "hadoop.tmp.dir": self.sandbox.folder / "hadoop-data"}
         hdfs = {"dfs.replication": 1, "dfs.namenode.http-address": self.web.removeprefix("http://")}
-        for key, port in zip(("address", "http.address", "ipc.address"), take_ports(3)):
+        for key, port in zip(("address", "http.address", "ipc.address"), free_ports(3)):
             hdfs[f"dfs.datanode.{key}"] = f"localhost:{port}"
         hdfs["dfs.datanode.hostname"] = "localhost"
 

@@ -3,8 +3,8 @@
 import secrets
 import subprocess
 
-from fleet import PATIENCE_SECONDS, Sandbox, free_ports
-from hadoop import JVM_OPTIONS, fetch, is_listening, wait_for_daemon
+from hadoop import JVM_OPTIONS, fetch, is_listening
+from harness import PATIENCE_SECONDS, Sandbox, free_ports
 
 USER = "team"
 
@@ -56,7 +56,7 @@ transaction.abort.timed.out.transaction.cleanup.interval.ms=1000
 
     def start(self) -> None:
         self._java("kafka.Kafka", self.file)
-        wait_for_daemon(self.sandbox, "kafka", lambda: is_listening(self.port))
+        self.sandbox.wait_until_ready("kafka", lambda: is_listening(self.port))
 
     def kill(self) -> None:
         self.sandbox.kill("kafka")

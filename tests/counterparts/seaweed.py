@@ -6,8 +6,7 @@ import secrets
 import subprocess
 from urllib.parse import quote
 
-from fleet import Sandbox
-from hadoop import wait_for_daemon
+from harness import Sandbox
 
 
 class Seaweed:
@@ -27,7 +26,7 @@ class Seaweed:
         keys = {"AWS_ACCESS_KEY_ID": self.key_id, "AWS_SECRET_ACCESS_KEY": self.key}
         options = [*ports, "-master.volumeSizeLimitMB", 1024, "-volume.max", 64]
         sandbox.start("seaweed", ["weed", "server", "-dir", folder, "-ip", "127.0.0.1", "-s3", *options], env=os.environ | keys)
-        wait_for_daemon(sandbox, "seaweed", self._takes_a_file)
+        sandbox.wait_until_ready("seaweed", self._takes_a_file)
 
     def _takes_a_file(self) -> bool:
         # A server that is starting may create the bucket, report a failure, and refuse the repetition.

@@ -12,8 +12,8 @@ import shutil
 import urllib.request
 from pathlib import Path
 
-from fleet import make_opener, wait_for
-from hadoop import JVM_OPTIONS, SUPERUSER, Hdfs, fetch, is_listening, take_ports, wait_for_daemon, write_site
+from hadoop import JVM_OPTIONS, SUPERUSER, Hdfs, fetch, is_listening, write_site
+from harness import free_ports, make_opener, wait_for
 
 NOBODY = {"user": 65534, "group": 65534, "extra_groups": []}
 NODES = ("nodemanager-0", "nodemanager-1")
@@ -43,7 +43,7 @@ class Yarn:
         self._install(jars)
 
         self.webs: dict[str, str] = {}
-        (self.zookeeper_port,) = take_ports(1)
+        (self.zookeeper_port,) = free_ports(1)
         site = self._addresses(managers) | self._principals() | (settings or {})
         write_site(hdfs.conf_dir / "yarn-site.xml", site)
         write_site(hdfs.conf_dir / "capacity-scheduler.xml", {f"yarn.scheduler.capacity.{key}": queues[key] for key in queues})
@@ -52,11 +52,11 @@ class Yarn:
             self.start_zookeeper()
         for name in self.webs:
             self.start_manager(name)
-        self.node_ids = {name: f"localhost:{port}" for name, port in zip(NODES, take_ports(2))}
+        self.node_ids = {name: f"localhost:{port}" for name, port in zip(NODES, free_ports(2))}
         for name in NODES:
             self.start_node(name)
         for name in [*self.webs, *NODES]:
-            wait_for_daemon(self.sandbox, name, lambda: self.metrics()["activeNodes"] == len(NODES))
+            self.sandbox.wait_until_ready(name, lambda: self.metrics()["activeNodes"] == len(NODES))
 
     def _install(self, jars: str) -> None:
         """Lays out a HADOOP_HOME that YARN's default class path finds."""
@@ -80,7 +80,7 @@ class Yarn:
         for index in range(managers):
             name = f"resourcemanager-{index}"
             suffix = f".{name}" if managers > 1 else ""
-            for service, port in zip(("", "scheduler.", "resource-tracker.", "admin.", "webapp."), take_ports(5)):
+            for service, port in zip(("", "scheduler.", "resource-tracker.", "admin.", "webapp."), free_ports(5)):
                 site[f"{service}address{suffix}"] = f"localhost:{port}"
             self.webs[name] = "http://" + site[f"webapp.address{suffix}"]
 
@@ -115,7 +115,7 @@ class Yarn:
     def start_zookeeper(self) -> None:
         main = ["-Dzookeeper.admin.enableServer=false", "org.apache.zookeeper.server.ZooKeeperServerMain"]
         self._start("zookeeper", *main, self.zookeeper_port, self.folder / "zookeeper")
-        wait_for_daemon(self.sandbox, "zookeeper", lambda: is_listening(self.zookeeper_port))
+        self.sandbox.wait_until_ready("zookeeper", lambda: is_listening(self.zookeeper_port))
 
     def start_manager(self, name: str) -> None:
         main = "org.apache.hadoop.yarn.server.resourcemanager.ResourceManager"
@@ -123,7 +123,7 @@ class Yarn:
 
     def start_node(self, name: str) -> None:
         own = {"address": self.node_ids[name], "hostname": "localhost"}
-        own |= {f"{service}.address": f"localhost:{port}" for service, port in zip(("localizer", "webapp"), take_ports(2))}
+        own |= {f"{service}.address": f"localhost:{port}" for service, port in zip(("localizer", "webapp"), free_ports(2))}
         main = "org.apache.hadoop.yarn.server.nodemanager.NodeManager"
         # A node's pages fail if they cannot choose between two ResourceManagers on their own machine.
         manager = "-Dyarn.resourcemanager.ha.id=resourcemanager-0"

@@ -9,8 +9,8 @@ import subprocess
 import time
 from pathlib import Path
 
-from clusters import FLINK_OPTIONS, LEASE, Flink, Launched, RunningSums, patient_fleet, step
-from fleet import TOP, Fleet, Sandbox, Slotkeeper, wait_for
+from clusters import FLINK_OPTIONS, LEASE, Flink, FlinkFleet, Launched, RunningSums, patient_fleet, step
+from harness import TOP, Sandbox, Security, Slotkeeper, wait_for
 from recovery import INCREMENTAL, exists
 
 
@@ -86,11 +86,10 @@ class Sums(Applied):
         self.job.check_result()
 
 
-def secured(sandbox: Sandbox, flink: Flink, agents: int, queue: dict, servers: int = 1) -> tuple[Fleet, Slotkeeper]:
-    fleet = patient_fleet(sandbox, flink, agents, is_secure=True, servers=servers)
+def secured(sandbox: Sandbox, flink: Flink, agents: int, queue: dict, servers: int = 1) -> tuple[FlinkFleet, Slotkeeper]:
+    fleet = patient_fleet(sandbox, flink, agents, security=Security.FILES, servers=servers)
     fleet.api("/v1/queues/team", "PUT", queue)
-    tenant = Slotkeeper(fleet.servers)
-    tenant.use_credentials(fleet.ca, fleet.create_token("team", "--role", "tenant", "--queue", "team"))
+    tenant = fleet.caller_with(fleet.create_token("team", "--role", "tenant", "--queue", "team"))
     return fleet, tenant
 
 
@@ -331,7 +330,7 @@ def test_a_drain_leaves_a_job_whose_program_forbids_restarts(sandbox: Sandbox, f
 class Faults:
     """Holds an upgrade in each phase, and kills a process there."""
 
-    def __init__(self, fleet: Fleet, app: Sums) -> None:
+    def __init__(self, fleet: FlinkFleet, app: Sums) -> None:
         self.fleet, self.app, self.stall = fleet, app, app.job.folder / "stall"
 
     def signal_controller(self, number: int) -> None:

@@ -6,8 +6,8 @@ import subprocess
 import time
 
 from applications import Applied, secured
-from clusters import ADAPTIVE, Flink, patient_fleet, start_dev, step
-from fleet import PATIENCE_SECONDS, Sandbox, Slotkeeper, wait_for
+from clusters import ADAPTIVE, Flink, patient_fleet, start_flink_dev, step
+from harness import PATIENCE_SECONDS, Sandbox, Slotkeeper, wait_for
 
 # One subtask of the vertex `select` handles almost 50 records a second.
 BASE_RATE = 28
@@ -70,7 +70,7 @@ def test_the_autoscalers_decisions_hold_on_a_model(_sandbox: Sandbox, flink: Fli
 
 
 def test_an_autoscaled_job_and_its_pool_follow_the_input(sandbox: Sandbox, flink: Flink) -> None:
-    dev = start_dev(sandbox, flink, "--task-managers", 0, home=flink.home)
+    dev = start_flink_dev(sandbox, flink, "--task-managers", 0, home=flink.home)
     # A worker holds one TaskManager, or the JobManager and the controller.
     size = ["--total-profile", "cpu=2,heap=1300MiB", "--flink-version", flink.version]
     dev.cli("pools", "put", "flink", "--provider", "local", "--max", 8, "--idle-timeout", "2s", *size)

@@ -2,14 +2,12 @@
 
 import collections
 import functools
-import json
 import os
-import re
 import socket
 import subprocess
 import time
 
-from fleet import PATIENCE_SECONDS, PROGRAM, TOP, Fleet, Slotkeeper, free_ports, http, wait_for
+from harness import PATIENCE_SECONDS, PROGRAM, TOP, Fleet, Security, free_ports, http, start_dev, wait_for
 
 HA_FACTORY = "io.slotkeeper.flink.SlotkeeperHaServicesFactory"
 # These options save about a third of a short-lived JVM's processor time.
@@ -50,32 +48,43 @@ def start_zookeeper(sandbox, class_path):
     return {"high-availability.type": "zookeeper", "high-availability.zookeeper.quorum": f"127.0.0.1:{port}"}
 
 
-def patient_fleet(sandbox, flink, agents, is_secure=False, servers=3):
-    fleet = Fleet(sandbox, flink.home, server_options=["--profile", "wan"], is_secure=is_secure, servers=servers)
+class FlinkFleet(Fleet):
+    """A fleet whose agents offer the Flink installation that is `flink_home` at their start."""
+
+    def __init__(self, sandbox, flink_home, agents=0, **options):
+        super().__init__(sandbox, **options)
+        self.flink_home = flink_home
+        for index in range(agents):
+            self.start_agent(f"agent-{index}")
+
+    def start_agent(self, name, options=("--slots", 8, "--total-profile", "cpu=16,heap=16GiB"), program=()):
+        own = ["--address", self.machine_of(name).address]
+        if self.flink_home:
+            own += ["--flink-home", self.flink_home]
+        super().start_agent(name, [*own, *options], program)
+
+    def log_file(self, allocation):
+        return self.folder / allocation["task_manager_id"] / allocation["allocation_id"] / "work/flink.log"
+
+    def log_of(self, allocation):
+        """Flink's log of an allocation so far."""
+        file = self.log_file(allocation)
+        return file.read_text() if file.exists() else ""
+
+
+def patient_fleet(sandbox, flink, agents, security=Security.NONE, servers=3):
+    """A fleet with long timeouts. It has no work user, so that its tests need no root."""
+    options = ["--profile", "wan"]
+    fleet = FlinkFleet(sandbox, flink.home, servers=servers, security=security, work_user=None, server_options=options)
     fleet.api("/v1/settings", "PATCH", {"heartbeat_timeout": "30s"})
     for index in range(agents):
         fleet.start_agent(f"agent-{index}")
     return fleet
 
 
-def start_dev(sandbox, flink, *options, home=None):
+def start_flink_dev(sandbox, flink, *options, home=None):
     # The downloaded Flink has no plug-in, so `dev` builds one.
-    command = [
-        PROGRAM,
-        "--output",
-        "json",
-        "dev",
-        "--port",
-        0,
-        "--data-dir",
-        sandbox.folder / "dev",
-        "--flink-home",
-        home or flink.download,
-        *options,
-    ]
-    sandbox.start("dev", command, stdout=open(sandbox.folder / "dev.json", "w"))  # noqa: SIM115
-    ready = wait_for("dev to serve", lambda: re.fullmatch(r"(?s).*\n}\n", (sandbox.folder / "dev.json").read_text()))
-    dev = Slotkeeper(json.loads(ready[0])["servers"])
+    dev = start_dev(sandbox, "--data-dir", sandbox.folder / "dev", "--flink-home", home or flink.download, *options)
     dev.api("/v1/settings", "PATCH", {"heartbeat_timeout": "30s"})
     return dev
 

@@ -6,8 +6,8 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from clusters import start_dev, step
-from fleet import PATIENCE_SECONDS, PROGRAM, TOP
+from clusters import start_flink_dev, step
+from harness import PATIENCE_SECONDS, PROGRAM, TOP
 
 
 def steps_of(page):
@@ -25,7 +25,7 @@ def is_printed(line, output):
 
 
 def test_the_guide_prints_what_it_shows(sandbox, flink):
-    dev = start_dev(sandbox, flink)
+    dev = start_flink_dev(sandbox, flink)
     # The guide edits its example, so it gets a copy of those parts of the repository.
     top = sandbox.folder / "repository"
     shutil.copytree(TOP / "examples/flink", top / "examples/flink")

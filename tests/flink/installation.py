@@ -12,8 +12,8 @@ from pathlib import Path
 from unittest import mock
 
 from applications import Applied, Sums
-from clusters import Flink, Launched, patient_fleet, step
-from fleet import PATIENCE_SECONDS, TARGET, TOP, Fleet, Sandbox, wait_for
+from clusters import Flink, FlinkFleet, Launched, patient_fleet, step
+from harness import PATIENCE_SECONDS, TARGET, TOP, Sandbox, wait_for
 
 EXAMPLES = TOP / "examples/flink"
 PROFILE = "cpu=16,heap=16GiB"
@@ -184,7 +184,7 @@ def test_a_blocked_agent_gets_no_taskmanager_and_gpus_may_be_a_count(sandbox: Sa
     assert "SUCCEEDED" in wait_for("the result", lambda: cluster.records().get("result"))["value"]
 
 
-def printed(fleet: Fleet, app: Applied, pattern: str) -> list[int]:
+def printed(fleet: FlinkFleet, app: Applied, pattern: str) -> list[int]:
     """The numbers that the only TaskManager has printed, once there are some."""
     (worker,) = app.taskmanagers()
     return [int(number) for number in wait_for(pattern, lambda: re.findall(pattern, fleet.run("logs", worker).stdout))]

@@ -7,7 +7,7 @@ import signal
 from pathlib import Path
 
 from clusters import ADAPTIVE, LEASE, Flink, Launched, RunningSums, dashed, patient_fleet, step
-from fleet import PROGRAM, Sandbox, wait_for
+from harness import PROGRAM, Sandbox, wait_for
 
 # Incremental checkpoints share files, also when they are small.
 INCREMENTAL = {

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 from applications import Sums, secured
-from clusters import Flink, patient_fleet, start_dev, step
-from fleet import PATIENCE_SECONDS, Sandbox, wait_for
+from clusters import Flink, patient_fleet, start_flink_dev, step
+from harness import PATIENCE_SECONDS, Sandbox, wait_for
 from recovery import INCREMENTAL, exists
 
 NO_RESTART = {"restart-strategy.type": "none"}
@@ -301,7 +301,7 @@ def test_a_tenants_job_heals_restarts_and_rolls_back_while_the_servers_leader_ch
 
 
 def test_a_job_on_a_pool_heals_restarts_and_rolls_back(sandbox: Sandbox, flink: Flink) -> None:
-    dev = start_dev(sandbox, flink, "--task-managers", 0, home=flink.home)
+    dev = start_flink_dev(sandbox, flink, "--task-managers", 0, home=flink.home)
     # A worker holds one TaskManager, or the JobManager and the controller.
     size = ["--total-profile", "cpu=2,heap=1300MiB", "--flink-version", flink.version]
     dev.cli("pools", "put", "flink", "--provider", "local", "--max", 6, "--idle-timeout", "2s", *size)

@@ -8,7 +8,7 @@ import signal
 from pathlib import Path
 
 from clusters import LEASE, Launched, RunningSums, patient_fleet, step
-from fleet import TOP, Slotkeeper, wait_for
+from harness import TOP, Security, wait_for
 
 # Every Linux system has these users, so the test creates none.
 USERS = {"red": "daemon", "blue": "bin"}
@@ -29,7 +29,7 @@ def follow_the_recipe(sandbox, flink):
     for team, user in USERS.items():
         recipe = recipe.replace(f"team-{team}", user)
     of_admin, config, of_red = (block.partition("\n")[2] for block in recipe.split("```")[1::2])
-    fleet = patient_fleet(sandbox, flink, agents=0, is_secure=True)
+    fleet = patient_fleet(sandbox, flink, agents=0, security=Security.FILES)
     sandbox.folder.chmod(0o755)
     fleet.secrets.chmod(0o700)
     # The download may be in a home directory that the teams' users cannot enter.
@@ -37,9 +37,7 @@ def follow_the_recipe(sandbox, flink):
     type_in(fleet, of_admin, fleet.secrets)
     (sandbox.folder / "agent.toml").write_text(config.split("# For the teams:")[1])
     fleet.start_agent("agent", ["--config", sandbox.folder / "agent.toml", "--slots", 8, "--total-profile", "cpu=8,heap=8GiB"])
-    tenants = {team: Slotkeeper(fleet.servers) for team in USERS}
-    for team, tenant in tenants.items():
-        tenant.use_credentials(fleet.ca, fleet.secrets / f"{team}.token")
+    tenants = {team: fleet.caller_with(fleet.secrets / f"{team}.token") for team in USERS}
     type_in(tenants["red"], of_red, fleet.secrets)
     return fleet, tenants
 
@@ -76,8 +74,7 @@ def test_two_teams_share_an_agent_each_as_its_own_user(sandbox, flink):
     blue.cli("flink", "down", "blue")
 
     step("the next JobManager has a new token, and resumes the job")
-    old = Slotkeeper(fleet.servers)
-    old.use_credentials(fleet.ca, Path(shutil.copy(token, fleet.secrets)))
+    old = fleet.caller_with(Path(shutil.copy(token, fleet.secrets)))
     assert old.cli("tokens", "whoami")["queues"] == ["red"]
     os.kill(fleet.pid_of(leader), signal.SIGKILL)
     wait_for("the old token to end", lambda: "unauthenticated" in old.run("tokens", "whoami").stderr)

@@ -1,28 +1,17 @@
-"""A `slotkeeper dev` cluster, and servers with TLS and tokens, on free loopback ports, for the Python and UI tests."""
+"""Clusters of tests/harness behind the Python client, for the tests of that client and of the dashboard."""
 
-import json
 import os
-import secrets
-import socket
 import subprocess
-import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 from unittest import mock
 
+from harness import PROGRAM, Fleet, Sandbox, Security, Slotkeeper, start_dev, wait_for
 from slotkeeper import Client
 
 # The tests check results, not times. This limit only ends a test that would hang.
 PATIENCE_SECONDS = 120
-
-
-def wait_for(what, condition):
-    deadline = time.monotonic() + PATIENCE_SECONDS
-    while not (result := condition()):
-        assert time.monotonic() < deadline, f"waited in vain for {what}"
-        time.sleep(0.1)
-    return result
 
 
 class DevCluster(Client):
@@ -33,8 +22,7 @@ class DevCluster(Client):
         self.request("PATCH", "/v1/settings", {"heartbeat_timeout": heartbeat_timeout})
 
     def dev(self, *words):
-        command = [os.environ["SLOTKEEPER_BIN"], *self.options, "--output", "json", "dev", *map(str, words)]
-        return json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE, timeout=PATIENCE_SECONDS).stdout)
+        return Slotkeeper(self.servers).cli("dev", *words)
 
     def members(self, state):
         def listed():
@@ -59,30 +47,21 @@ class DevCluster(Client):
 
 @contextmanager
 def dev_cluster(heartbeat_timeout="1h", options=()):
-    command = [os.environ["SLOTKEEPER_BIN"], "--output", "json", "dev", "--port", "0", "--task-managers", "0", "--log", "error"]
-    with subprocess.Popen([*command, *options], stdout=subprocess.PIPE, text=True) as process:
-        try:
-            announcement = ""
-            for line in process.stdout:
-                announcement += line
-                if line.rstrip() == "}":
-                    break
-            yield DevCluster(json.loads(announcement)["servers"], heartbeat_timeout)
-        finally:
-            process.terminate()
-            try:
-                process.wait(PATIENCE_SECONDS)
-            finally:
-                process.kill()
+    with Sandbox() as sandbox:
+        # pytest shows the inherited standard error after a failure.
+        dev = start_dev(sandbox, "--task-managers", 0, "--log", "error", *options, stderr=None)
+        yield DevCluster(dev.servers, heartbeat_timeout)
+        sandbox.terminate("dev", PATIENCE_SECONDS)
 
 
 class SecureCluster(Client):
     """An administrator's client of one server that demands TLS and tokens."""
 
-    def __init__(self, server, folder):
-        self.server, self.ca = server, folder / "ca.pem"
-        self.options = ["--servers", server, "--tls-ca", self.ca, "--token-file", folder / "admin.token"]
-        super().__init__(server, timeout=PATIENCE_SECONDS, token_file=folder / "admin.token", tls_ca=self.ca)
+    def __init__(self, fleet: Fleet) -> None:
+        (self.server,) = fleet.servers
+        self.ca, self.token_file = fleet.ca, fleet.token_file
+        self.options = ["--servers", self.server, *fleet.options]
+        super().__init__(self.server, timeout=PATIENCE_SECONDS, token_file=self.token_file, tls_ca=self.ca)
 
     def tenant(self, queue):
         """Makes a queue, and returns a token for it with its id."""
@@ -95,13 +74,9 @@ def shell_agent(cluster: Client, folder: Path, options: str = "") -> Iterator[su
     """Runs the agent `worker`, with four slots and the launcher `sh`. `options` are more lines of its file."""
     common = "id = 'worker'\nslots = 4\nwork_dir = 'work'\nlaunchers.sh.command = ['sh', '-c']"
     (folder / "agent.toml").write_text(f"{common}\n{options}")
-    with subprocess.Popen(
-        [os.environ["SLOTKEEPER_BIN"], *cluster.options, "agent", "--config", "agent.toml"], cwd=folder
-    ) as process:
-        try:
-            yield process
-        finally:
-            process.terminate()
+    command = [PROGRAM, *cluster.options, "agent", "--config", "agent.toml"]
+    with Sandbox(folder) as sandbox, sandbox.running("worker", command, cwd=folder, stderr=None) as process:
+        yield process
 
 
 @contextmanager
@@ -119,90 +94,26 @@ def batch_with_gaps(cluster: Client, folder: Path) -> Iterator[None]:
         yield
 
 
-def free_addresses(count: int) -> list[str]:
-    with ExitStack() as stack:
-        listeners = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [f"127.0.0.1:{listener.getsockname()[1]}" for listener in listeners]
-
-
 @contextmanager
-def secure_cluster(folder):
-    program = os.environ["SLOTKEEPER_BIN"]
-    for words in (["ca"], ["cert", "server", "--host", "127.0.0.1"]):
-        subprocess.run([program, "tls", *words, "--dir", folder], check=True, timeout=PATIENCE_SECONDS)
-    (folder / "admin.token").write_text(secrets.token_hex(32))
-    api, peer = free_addresses(2)
-    command = [program, "server", "--data-dir", "data", "--api-addr", api, "--peer-addr", peer, "--initial-cluster", peer]
-    command += ["--tls-cert", "server.pem", "--tls-key", "server-key.pem", "--tls-ca", "ca.pem"]
-    with subprocess.Popen([*command, "--auth", "required", "--admin-token-file", "admin.token"], cwd=folder) as process:
-        try:
-            cluster = SecureCluster(api, folder)
-            cluster.request("GET", "/v1/overview")
-            yield cluster
-        finally:
-            process.kill()
+def secure_cluster(folder: Path) -> Iterator[SecureCluster]:
+    with Sandbox(folder) as sandbox:
+        yield SecureCluster(Fleet(sandbox, servers=1, security=Security.FILES, work_user=None))
 
 
-class InvitedCluster(ExitStack):
-    """A cluster made by `server --init` and invitations. Each person has the contexts in `folder / NAME`."""
-
-    def __init__(self, folder: Path) -> None:
-        super().__init__()
-        self.folder = folder
-        self.servers: dict[str, subprocess.Popen] = {}
-
-    def environment(self, person: str) -> dict[str, str]:
-        return {**os.environ, "XDG_CONFIG_HOME": str(self.folder / person)}
-
-    def run(self, *words: object, person: str = "admin", stdin: str = "") -> str:
-        command = [os.environ["SLOTKEEPER_BIN"], *map(str, words)]
-        options = {"env": self.environment(person), "stdout": subprocess.PIPE, "timeout": PATIENCE_SECONDS}
-        return subprocess.run(command, check=True, input=stdin, text=True, **options).stdout.strip()
-
-    def start(self, *words: object, person: str = "machine", **variables: str) -> subprocess.Popen:
-        command, environment = [os.environ["SLOTKEEPER_BIN"], *map(str, words)], {**self.environment(person), **variables}
-        process = self.enter_context(subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True))
-        self.callback(process.kill)
-        return process
+class InvitedCluster(Fleet):
+    """Each person has the contexts in `folder / NAME`."""
 
     def client(self, person: str = "admin") -> Client:
-        with mock.patch.dict(os.environ, self.environment(person)):
+        with mock.patch.dict(os.environ, XDG_CONFIG_HOME=str(self.folder / person)):
             return Client(timeout=PATIENCE_SECONDS)
 
-    def add_server(self) -> str:
-        """Returns its address once it votes."""
-        api, peer = free_addresses(2)
-        data = self.folder / f"server-{len(self.servers)}"
-        words = ["server", "--data-dir", data, "--api-addr", api, "--peer-addr", peer]
-        if self.servers:
-            self.servers[api] = self.start(*words, SLOTKEEPER_INVITE=self.run("invite", "server"))
-        else:
-            self.servers[api] = self.start(*words, "--init")
-            wait_for("the first invitation", (data / "admin.invite").exists)
-            self.run("login", "--invite-file", data / "admin.invite")
-        admin = self.client()
-
-        def voters() -> list[str]:
-            return [member["api_addr"] for member in admin.request("GET", "/v1/cluster")["members"] if member["role"] == "voter"]
-
-        wait_for("the new voter", lambda: api in voters())
-        return api
-
     def add_user(self, name: str, queue: str) -> Client:
-        self.run("login", person=name, stdin=self.run("invite", "user", name, "--queue", queue))
+        self.add_person(name, queue)
         return self.client(name)
-
-    def add_worker(self) -> None:
-        words = ["agent", "--id", "worker", "--work-dir", self.folder / "work", "--allow-commands"]
-        agent, admin = self.start(*words, SLOTKEEPER_INVITE=self.run("invite", "worker")), self.client()
-        # Unlike a kill, this also ends its work.
-        self.callback(agent.wait, PATIENCE_SECONDS)
-        self.callback(agent.terminate)
-        wait_for("the worker", lambda: list(admin.items("/v1/task-managers")))
 
 
 @contextmanager
 def invited_cluster(folder: Path) -> Iterator[InvitedCluster]:
-    with InvitedCluster(folder) as cluster:
-        cluster.add_server()
-        yield cluster
+    """One server, and no work user, so that the tests need no root."""
+    with Sandbox(folder) as sandbox:
+        yield InvitedCluster(sandbox, servers=1, work_user=None)

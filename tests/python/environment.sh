@@ -3,7 +3,7 @@
 # The tools of the Python tests. Sourced from the repository's root by tests/python/run and by the scripts in tests/ui.
 
 export SLOTKEEPER_BIN="${SLOTKEEPER_BIN:-${CARGO_TARGET_DIR:-$PWD/target}/debug/slotkeeper}"
-export PYTHONPATH="$PWD/clients/python:$PWD/tests/python" PYTHONDONTWRITEBYTECODE=1
+export PYTHONPATH="$PWD/clients/python:$PWD/tests:$PWD/tests/python" PYTHONDONTWRITEBYTECODE=1
 # The credentials of a real cluster must not reach the tests' clients.
 unset SLOTKEEPER_TOKEN SLOTKEEPER_TOKEN_FILE SLOTKEEPER_TLS_CA SLOTKEEPER_TLS_CA_PEM SLOTKEEPER_SERVERS SLOTKEEPER_CONTEXT SLOTKEEPER_INVITE
 

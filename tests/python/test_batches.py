@@ -4,7 +4,8 @@ import os
 from pathlib import Path
 
 import pytest
-from dev_cluster import PATIENCE_SECONDS, dev_cluster, secure_cluster, shell_agent, wait_for
+from dev_cluster import PATIENCE_SECONDS, dev_cluster, secure_cluster, shell_agent
+from harness import wait_for
 from slotkeeper import Client, Refused, Unavailable
 
 

@@ -12,7 +12,8 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
-from dev_cluster import PATIENCE_SECONDS, DevCluster, dev_cluster, secure_cluster, wait_for
+from dev_cluster import PATIENCE_SECONDS, DevCluster, dev_cluster, secure_cluster
+from harness import wait_for
 from slotkeeper import Client, OnDisconnect, Refused, Unavailable
 
 EXAMPLE = Path(__file__).parents[2] / "clients/python/example.py"
@@ -159,7 +160,7 @@ def test_a_client_follows_its_ca_file_and_ignores_a_damaged_one(tmp_path: Path) 
     file = tmp_path / "other/ca.pem"
     other = file.read_text()
     with secure_cluster(tmp_path) as admin:
-        client = Client(admin.server, 0.5, token_file=tmp_path / "admin.token", tls_ca=file)
+        client = Client(admin.server, 0.5, token_file=admin.token_file, tls_ca=file)
 
         def outcome() -> str:
             try:

@@ -4,7 +4,6 @@ import http.server
 import json
 import os
 import ssl
-import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -12,7 +11,8 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from dev_cluster import PATIENCE_SECONDS, free_addresses, invited_cluster, wait_for
+from dev_cluster import PATIENCE_SECONDS, invited_cluster
+from harness import create_certificates, free_addresses, wait_for
 from slotkeeper import Client, Refused, Unavailable, transport
 
 MEMBERS = "/v1/cluster/servers?consistency=stale"
@@ -56,8 +56,8 @@ def serve(tmp_path: Path) -> Iterator[Callable[..., StandIn]]:
 
     def start(ca: str = "ours") -> StandIn:
         keys = tmp_path / ca
-        for words in () if keys.exists() else (["ca"], ["cert", "server", "--host", "127.0.0.1"]):
-            subprocess.run([os.environ["SLOTKEEPER_BIN"], "tls", *words, "--dir", keys], check=True, timeout=PATIENCE_SECONDS)
+        if not keys.exists():
+            create_certificates(keys)
         server = stack.enter_context(StandIn(keys))
         threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
         stack.callback(server.shutdown)
@@ -287,12 +287,12 @@ def test_a_login_during_a_call_does_not_send_the_old_token_to_the_new_cluster(ro
 
 def test_a_context_outlives_the_only_server_that_it_began_with(tmp_path):
     with invited_cluster(tmp_path) as cluster:
-        [first], alice = cluster.servers, cluster.add_user("alice", "lab")
+        command_line = cluster.add_person("alice", "lab")
+        alice = cluster.client("alice")
         assert alice.put_job("job")["owner"] == "alice"
-        cluster.add_server()
-        cluster.add_server()
+        cluster.add_servers(2)
         [file] = tmp_path.glob("alice/slotkeeper/contexts/*/servers")
         wait_for("the members", lambda: alice.job("job") and set(file.read_text().split()) == set(cluster.servers))
-        cluster.servers[first].kill()
+        cluster.sandbox.kill("server-0")
         assert [client.job("job")["queue"] for client in (alice, cluster.client("alice"))] == ["lab", "lab"]
-        assert "job" in cluster.run("--timeout", "2m", "jobs", "list", person="alice")
+        assert "job" in command_line.output("--timeout", "2m", "jobs", "list")

@@ -4,7 +4,8 @@ import pickle
 from pathlib import Path
 
 import pytest
-from dev_cluster import PATIENCE_SECONDS, dev_cluster, shell_agent, wait_for
+from dev_cluster import PATIENCE_SECONDS, dev_cluster, shell_agent
+from harness import wait_for
 from slotkeeper import Blocked, Refused, Unavailable
 
 # A warning that no test expects is a fault.

@@ -3,7 +3,8 @@
 from collections.abc import Iterator
 
 import pytest
-from dev_cluster import PATIENCE_SECONDS, InvitedCluster, invited_cluster, wait_for
+from dev_cluster import PATIENCE_SECONDS, InvitedCluster, invited_cluster
+from harness import wait_for
 from slotkeeper import Client, Refused
 
 
@@ -47,7 +48,7 @@ def test_usage_outlasts_a_job_and_is_grouped_and_filtered(cluster):
     def keys(client: Client, **query: str) -> list[str]:
         return sorted(row["key"] for row in client.usage(**query)["rows"] if row["core_hours"] > 0)
 
-    cluster.add_worker()
+    cluster.start_agent("worker")
     admin, alice, bob = cluster.client(), cluster.add_user("alice", "lab"), cluster.add_user("bob", "shop")
     for person in (alice, bob):
         job = person.submit(command=["sleep", "1"], cpus=1)["job_id"]

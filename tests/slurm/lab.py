@@ -3,18 +3,17 @@
 It changes the mounts, the network and the host name, so it runs only in the namespaces of `exec_in_lab`.
 """
 
+import functools
 import os
-import re
 import shutil
 import socket
 import subprocess
 import tempfile
-import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
 
+from harness import PROGRAM, Fleet, Sandbox, add_hub, add_machine, wait_for
 from slotkeeper import Client
 
 TOOLS = Path(os.environ["SLURM_TEST_TOOLS"])
@@ -37,51 +36,36 @@ def sh(line):
     subprocess.run(["sh", "-ec", line], check=True)
 
 
-def until(what, condition, seconds=120):
-    deadline = time.monotonic() + seconds
-    while not (result := condition()):
-        assert time.monotonic() < deadline, f"still not so: {what}"
-        time.sleep(0.1)
-    return result
+until = functools.partial(wait_for, seconds=120, interval=0.1)
 
 
-class Lab(ExitStack):
+class Lab(Sandbox):
     def __init__(self, nodes=NODES):
-        super().__init__()
+        assert [name for _, name in socket.if_nameindex()] == ["lo"], "start this with tests/slurm/run"
+        super().__init__(variables={"PATH": "/usr/sbin:/usr/bin"})
         self.nodes = nodes
         addresses = {name: f"10.77.0.{number}" for number, name in enumerate(nodes, 11)}
-        assert [name for _, name in socket.if_nameindex()] == ["lo"], "start this with tests/slurm/run"
-        self.folder = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="slurm-", ignore_cleanup_errors=True)))
+
         self.folder.chmod(0o755)
-        sh(f"""cd {self.folder}; mkdir etc etc-work logs
+        sh(f"""cd {self.folder}; mkdir etc etc-work
             mount -t overlay none -o lowerdir=/etc,upperdir=etc,workdir=etc-work /etc
             mount -t overlay none -o lowerdir={TOOLS}/slurm/usr:/usr /usr; mount -t tmpfs none /run
-            rm -f /etc/hosts /etc/resolv.conf; ldconfig -X -i 2>/dev/null; hostname login
-            ip link set lo up; ip link add br0 type bridge; ip address add {LOGIN}/24 dev br0; ip link set br0 up""")
+            rm -f /etc/hosts /etc/resolv.conf; ldconfig -X -i 2>/dev/null; hostname login""")
         hosts = {"localhost": "127.0.0.1", "login": LOGIN, **addresses}
         Path("/etc/hosts").write_text("".join(f"{address} {name}\n" for name, address in hosts.items()))
         for user, number in USERS.items():
             sh(f"""echo {user}:x:{number}:{number}::{self.folder}/{user}:/bin/bash >>/etc/passwd
                 echo '{user}:*:20000::::::' >>/etc/shadow
                 echo {user}:x:{number}: >>/etc/group; install -d -o {user} -g {user} {self.folder}/{user}""")
-        self.holders = {name: self.add_node(name, address) for name, address in addresses.items()}
 
-    def add_node(self, name, address):
-        holder = self.start(name, ["unshare", "--net", "--uts", "sleep", "infinity"]).pid
-        until("the node has its namespaces", lambda: Path(f"/proc/{holder}/comm").read_text() == "sleep\n")
-        sh(f"""ip link add {name} type veth peer name eth0 netns {holder}; ip link set {name} master br0 up
-            nsenter -t {holder} -n -u sh -ec 'hostname {name}; ip link set lo up
-              ip address add {address}/24 dev eth0; ip link set eth0 up'""")
-        return holder
+        add_hub(LOGIN)
+        self.machines = {name: add_machine(self, name, address) for name, address in addresses.items()}
+        for name, machine in self.machines.items():
+            subprocess.run([*machine.prefix, "hostname", name], check=True)
 
-    def start(self, name, command, node=None, **variables):
-        entering = ["nsenter", "-t", self.holders[node], "-n", "-u"] if node else []
-        with open(self.folder / "logs" / name, "a") as log:
-            environment = {"PATH": "/usr/sbin:/usr/bin", **variables}
-            process = subprocess.Popen([*map(str, entering + command)], stdout=log, stderr=log, env=environment)
-        self.callback(process.wait, 90)
-        self.callback(process.terminate)
-        return process
+    def remove_folder(self):
+        # Slurm's jobs may write until the namespaces end.
+        shutil.rmtree(self.folder, ignore_errors=True)
 
 
 class Cluster:
@@ -125,52 +109,39 @@ class Slotkeeper(Cluster):
 
     def __init__(self, lab, profile="slow"):
         super().__init__(lab)
-        self.profile = profile
-        self.program = shutil.copy(os.environ["SLOTKEEPER_BIN"], lab.folder / "slotkeeper")
+        # The users may be unable to read the folder of the build.
+        program = str(shutil.copy(PROGRAM, lab.folder / "slotkeeper"))
+        options = ["--profile", profile]
+        self.fleet = Fleet(lab, work_user=None, server_options=options, host=LOGIN, machines=lab.machines, program=program)
         self.path = f"{lab.folder}/bin:{lab.folder}:/usr/bin"
         self.admin("slurm", "install", lab.folder / "bin")
-        self.servers = {}
-        self.start_server(1, "--init")
-        until("the first invitation", (lab.folder / "data-1/admin.invite").exists)
-        self.admin("login", "--invite-file", lab.folder / "data-1/admin.invite")
-        for number in (2, 3):
-            self.start_server(number, SLOTKEEPER_INVITE=self.admin("invite", "server"))
-        until("three voters", lambda: self.admin("members", "list").count("voter") == 3)
         self.admin("settings", "set", "heartbeat_timeout=60s", "keep_for=10m")
-        self.agents = {}
+
         for node in lab.nodes:
             self.start_agent(node)
         for user in USERS:
             self.output(f"echo {self.admin('invite', 'user', user, '--queue', 'main')} | slotkeeper login", user=user)
         until("all nodes", lambda: self.output("sinfo -h -o %D") == str(len(lab.nodes)))
-        os.environ["XDG_CONFIG_HOME"] = str(lab.folder / "admin/.config")
+
+        os.environ["XDG_CONFIG_HOME"] = str(self.fleet.admin.home)
         with ThreadPoolExecutor(8) as threads:
             list(threads.map(lambda _: Client().request("POST", "/v1/job-numbers"), range(FIRST_JOB - 1)))
 
     def admin(self, *words):
-        variables = {"HOME": str(self.lab.folder / "admin"), "SLOTKEEPER_TIMEOUT": "60s"}
-        ended = subprocess.run([self.program, *map(str, words)], env=variables, capture_output=True, text=True)
-        assert ended.returncode == 0, ended.stderr
-        return ended.stdout.strip()
-
-    def start_server(self, number, *options, **variables):
-        addresses = ["--api-addr", f"{LOGIN}:74{number}0", "--peer-addr", f"{LOGIN}:74{number}1"]
-        command = [self.program, "server", "--data-dir", self.lab.folder / f"data-{number}", "--profile", self.profile]
-        self.servers[number] = self.lab.start(f"server-{number}", [*command, *addresses, *options], **variables)
+        return self.fleet.admin.output("--timeout", "60s", *words).strip()
 
     def start_agent(self, node):
         cpus, gibibytes, gpus = self.lab.nodes[node]
         devices = ["--device", "gpu=" + ",".join(map(str, range(gpus)))] if gpus else []
-        size = ["--total-profile", f"cpu={cpus},heap={gibibytes}GiB", *devices, "--work-dir", self.lab.folder / node]
-        command = [self.program, "agent", "--allow-commands", "--as-owner", *size]
-        self.agents[node] = self.lab.start(f"agent-{node}", command, node, SLOTKEEPER_INVITE=self.admin("invite", "worker"))
+        size = ["--total-profile", f"cpu={cpus},heap={gibibytes}GiB", *devices]
+        self.fleet.start_agent(node, ["--allow-commands", "--as-owner", *size])
 
     def kill_leader(self):
         """Starts it again once another one leads."""
-        number = int(until("a leader", lambda: re.search(r"leader +\S+:74(\d)0", self.admin("members", "list")))[1])
-        self.servers[number].kill()
+        leader = self.fleet.leader()
+        self.lab.kill(f"server-{leader}")
         self.admin("queues", "list")
-        self.start_server(number)
+        self.fleet.start_server(leader)
 
 
 class Slurm(Cluster):
@@ -210,5 +181,5 @@ class Slurm(Cluster):
         until("slurmdbd", works("sacctmgr -i add cluster lab"))
         lab.start("slurmctld", ["slurmctld", "-D"])
         for node in lab.nodes:
-            lab.start(f"slurmd-{node}", ["slurmd", "-D"], node)
+            lab.start(f"slurmd-{node}", [*lab.machines[node].prefix, "slurmd", "-D"])
         until("Slurm's nodes", lambda: self.run("sinfo -h -o %D%t").stdout.strip() == f"{len(lab.nodes)}idle")

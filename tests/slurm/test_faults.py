@@ -19,7 +19,7 @@ def test_a_step_loses_and_repeats_no_line_when_leaders_and_an_agent_die(cluster,
     command = cluster.spawn(line, folder)
     until("both tasks run", lambda: (folder / "0").exists() and (folder / "1").exists())
     cluster.kill_leader()
-    cluster.agents["node2"].kill()
+    cluster.lab.kill("node2")
     cluster.start_agent("node2")
     cluster.kill_leader()
     (folder / "stop").touch()
@@ -71,7 +71,7 @@ def test_a_drained_job_gets_its_signal_and_runs_again_unless_it_may_not(cluster)
     (folder / "job.sh").write_text(f"#!/bin/bash\n#SBATCH -w node1 --signal=B:USR1\n{script}\n")
     cluster.output("sbatch -J again job.sh a; sbatch -J once --no-requeue job.sh b", folder=folder)
     until("both run", lambda: (folder / "on-a").exists() and (folder / "on-b").exists())
-    cluster.admin("task-managers", "drain", "node1", "--deadline", "5s", "--yes")
+    cluster.admin("task-managers", "drain", "node1", "--deadline", "5s")
     until("both wait", lambda: cluster.output("squeue -h -n again,once -o %t").split() == ["PD", "PD"])
     cluster.admin("task-managers", "uncordon", "node1")
     until("both have ended", lambda: (state(cluster, "again"), state(cluster, "once")) == ("COMPLETED", "FAILED"))
@@ -159,7 +159,7 @@ def test_a_list_of_partitions_takes_the_first_that_is_permitted_and_large_enough
 
 
 def test_a_job_waits_for_its_drained_machine(cluster):
-    cluster.admin("task-managers", "drain", "node2", "--yes")
+    cluster.admin("task-managers", "drain", "node2")
     ended = cluster.run("sbatch -J patient -w node2 --wrap true")
     cluster.admin("task-managers", "uncordon", "node2")
     assert ended.returncode == 0, ended
@@ -175,7 +175,7 @@ def test_a_deferred_token_works_with_another_leader_and_agent_and_a_forged_one_d
     job = cluster.spawn("sbatch -QW -w node1 -o out --wrap 'sh inner'", folder)
     until("it runs", (folder / "on").exists)
     assert "." in (folder / "token").read_text()
-    cluster.agents["node1"].kill()
+    cluster.lab.kill("node1")
     cluster.start_agent("node1")
     cluster.kill_leader()
     (folder / "go").touch()

@@ -68,14 +68,11 @@ def hub(cluster, folder):
 
 @contextmanager
 def outage(cluster):
-    for server in cluster.servers.values():
-        server.kill()
-        server.wait()
+    cluster.fleet.kill_servers()
     try:
         yield
     finally:
-        for number in list(cluster.servers):
-            cluster.start_server(number)
+        cluster.fleet.start_servers()
         until("the servers answer", lambda: cluster.run("squeue").returncode == 0)
 
 
@@ -92,7 +89,7 @@ def test_batchspawner_keeps_its_notebook_through_an_outage_of_all_servers(cluste
     job = notebook()["state"]["job_id"]
     address = hub("GET", "proxy")["/user/alice/"]["target"].removeprefix("http://")
     with outage(cluster):
-        until("a query has failed", lambda: logged("Subprocess returned exitcode"), 240)
+        until("a query has failed", lambda: logged("Subprocess returned exitcode"), seconds=240)
     queries = logged("Spawner querying job")
     until("the hub has judged a new answer", lambda: not notebook() or logged("Spawner querying job") > queries + 1)
     assert notebook() and notebook()["state"]["job_id"] == job

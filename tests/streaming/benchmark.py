@@ -7,9 +7,9 @@ import statistics
 
 from clusters import TUNED, Standalone, start_zookeeper
 from exactly_once import kill
-from fleet import Sandbox, http, wait_for
 from hadoop import fetch
-from production import CONFIG, JVM, PROFILE, S3_VARIABLES, WORK_USER, Systems, Traffic, prepared, s3_options
+from harness import Sandbox, http, wait_for
+from production import CONFIG, JVM, S3_VARIABLES, Systems, Traffic, prepared, s3_options
 
 EVENTS = ("kill_jobmanager", "kill_taskmanager", "upgrade")
 KEYS = 5000
@@ -23,7 +23,7 @@ class OnSlotkeeper:
         keys = {"jobmanagers": 2, "stable_after": None, "taskmanager_memory": "1600m", "config": MEMORY}
         site, self.app = prepared(sandbox, systems, "2.2", "s3a", servers=3, **keys)
         # The standby needs another agent.
-        site.start_agent("second", [*PROFILE, "--work-user", WORK_USER])
+        site.start_agent("second")
         self.traffic, self.words, self.wait_for_standby = self.app.traffic, words, self.app.wait_for_standby
         self.upgrade()
 

@@ -10,8 +10,8 @@ from pathlib import Path
 
 from clusters import step
 from exactly_once import kill
-from fleet import Sandbox, wait_for
-from lab import WORK_USER, toml
+from harness import Sandbox, wait_for, write_toml
+from lab import WORK_USER
 from production import S3_VARIABLES, TICKET_SECONDS, Counts, Installation, Laptop, Site, Systems, prepared
 from registry import Registry, debian_layer, digest_of
 
@@ -107,13 +107,8 @@ def flink_layer(root: Path, flink: Installation) -> tuple[Path, str]:
 
 def start_worker_without_flink(site: Site, registry: Registry) -> None:
     launcher = {"flink": True, "user": WORK_USER, "images": [f"{registry.host}/*"]}
-    keys = {"id": "worker", "servers": site.servers, "work_dir": site.sandbox.folder / "worker", "address": "127.0.0.1"}
-    keys |= {"slots": 12, "total_profile": "cpu=16,heap=16GiB", "tls_ca": site.ca, "launchers": {"flink": launcher}}
-    keys["token_file"] = site.create_token("worker", "--role", "worker", "--task-manager", "worker")
-    file = site.sandbox.folder / "worker.toml"
-    file.write_text("".join(f"{key} = {toml(value)}\n" for key, value in keys.items()))
-    site.sandbox.start("worker", [site.program, "agent", "--config", file])
-    wait_for("the worker", site.epochs)
+    keys = {"slots": 12, "total_profile": "cpu=16,heap=16GiB", "launchers": {"flink": launcher}}
+    site.start_agent("worker", ["--config", write_toml(site.folder / "worker.toml", keys)])
 
 
 def test_two_teams_run_their_own_images_on_a_worker_without_flink(sandbox: Sandbox, systems: Systems) -> None:

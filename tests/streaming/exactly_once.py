@@ -8,7 +8,7 @@ import signal
 import time
 
 from clusters import step
-from fleet import Sandbox, wait_for
+from harness import Sandbox, wait_for
 from production import Counts, Systems, prepared
 
 

@@ -7,7 +7,7 @@ import traceback
 import delivery
 import exactly_once
 import operation
-from fleet import Sandbox
+from harness import Sandbox
 from production import Systems
 
 names = vars(exactly_once) | vars(delivery) | vars(operation)

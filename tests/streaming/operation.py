@@ -10,9 +10,8 @@ from pathlib import Path
 from autoscaling import QUICK
 from clusters import step
 from exactly_once import storage_away
-from fleet import PROGRAM, TARGET, TOP, Sandbox, free_ports, http, wait_for
 from guide import follow
-from hadoop import wait_for_daemon
+from harness import PROGRAM, TARGET, TOP, Sandbox, free_ports, http, wait_for
 from production import Counts, Site, Systems, prepared
 
 REPORTER = {"metrics.reporter.prom.factory.class": "org.apache.flink.metrics.prometheus.PrometheusReporterFactory"}
@@ -112,7 +111,7 @@ def test_the_guide_to_fraud_detection_prints_what_it_shows(sandbox: Sandbox, _sy
 
     sandbox.start("example", ["examples/fraud/run"], cwd=top, env=variables)
     for text in ("accepted", "ALERT"):
-        wait_for_daemon(sandbox, "example", lambda text=text: text in (sandbox.folder / "example.log").read_text())
+        sandbox.wait_until_ready("example", lambda text=text: text in (sandbox.folder / "example.log").read_text())
     follow("fraud-detection.md", top, variables)
 
     # Every hundredth payment is a fraud.

@@ -12,15 +12,13 @@ from pathlib import Path
 from unittest import mock
 
 from applications import Applied
-from clusters import CHEAP_JVM, Flink
-from fleet import PROGRAM, Fleet, Sandbox, Slotkeeper, wait_for
+from clusters import CHEAP_JVM, Flink, FlinkFleet
 from hadoop import Hdfs, Kdc, fetch
+from harness import Sandbox, Security, Slotkeeper, wait_for
 from kafka import Kafka
 from seaweed import Seaweed
 
 TICKET_SECONDS = 90
-# Hadoop needs a user with a name.
-WORK_USER = "nobody"
 # Flink's classes need no verification in a test, which saves a fifth of each start.
 JVM = f"{CHEAP_JVM} -XX:+UnlockDiagnosticVMOptions -XX:-BytecodeVerificationRemote"
 CONFIG = {
@@ -32,7 +30,6 @@ CONFIG = {
     "execution.checkpointing.interval": "5s",
     "execution.checkpointing.data-inline-threshold": "0",
 }
-PROFILE = ["--slots", 8, "--total-profile", "cpu=16,heap=16GiB"]
 
 
 class Installation(Flink):
@@ -73,12 +70,11 @@ class Systems:
         return hdfs
 
 
-class Site(Fleet):
+class Site(FlinkFleet):
     def __init__(self, sandbox: Sandbox, flink: Installation = None, servers: int = 1):
-        sandbox.folder.chmod(0o755)
         self.store = sandbox.folder / "store"
         options = ["--profile", "wan", "--store", self.store]
-        super().__init__(sandbox, flink and flink.home, server_options=options, is_secure=True, servers=servers)
+        super().__init__(sandbox, flink and flink.home, server_options=options, security=Security.FILES, servers=servers)
         self.api("/v1/settings", "PATCH", {"heartbeat_timeout": "2m"})
 
     def create_certificates(self) -> None:
@@ -90,14 +86,14 @@ class Site(Fleet):
 
     def start_worker(self, has_hadoop: bool = False) -> None:
         with mock.patch.dict(os.environ, {"HADOOP_CLASSPATH": f"{fetch('hadoop-client')}/*"} if has_hadoop else {}):
-            self.start_agent("worker", [*PROFILE, "--work-user", WORK_USER])
+            self.start_agent("worker")
 
 
 class Laptop(Slotkeeper):
     """Its commands see only its own folder of the sandbox. `api` and the processes are for the test's own checks."""
 
     def __init__(self, site: Site, user: str, queue: str = "team"):
-        super().__init__(site.servers, str(Path(PROGRAM).resolve()))
+        super().__init__(site.servers)
         self.site, self.api, self.pid_of, self.log_of = site, site.api, site.pid_of, site.log_of
         self.folder = site.sandbox.folder / user
         self.folder.mkdir()

@@ -5,7 +5,8 @@ import shutil
 import sys
 from pathlib import Path
 
-from dev_cluster import dev_cluster, wait_for
+from dev_cluster import dev_cluster
+from harness import wait_for
 from playwright.sync_api import sync_playwright
 
 QUEUES = {

@@ -6,7 +6,8 @@ import signal
 from pathlib import Path
 
 import pytest
-from dev_cluster import PATIENCE_SECONDS, DevCluster, batch_with_gaps, dev_cluster, secure_cluster, shell_agent, wait_for
+from dev_cluster import PATIENCE_SECONDS, DevCluster, batch_with_gaps, dev_cluster, secure_cluster, shell_agent
+from harness import wait_for
 from playwright.sync_api import Page, Route, expect
 from test_dashboard import MARKUP, row, visit
 

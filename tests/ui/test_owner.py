@@ -5,7 +5,8 @@ import re
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
 
-from dev_cluster import PATIENCE_SECONDS, DevCluster, SecureCluster, batch_with_gaps, secure_cluster, shell_agent, wait_for
+from dev_cluster import PATIENCE_SECONDS, DevCluster, SecureCluster, batch_with_gaps, secure_cluster, shell_agent
+from harness import wait_for
 from playwright.sync_api import Locator, Page, Route, expect
 from slotkeeper import Client
 from test_batches import card, echo

@@ -6,7 +6,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from dev_cluster import PATIENCE_SECONDS, DevCluster, SecureCluster, invited_cluster, secure_cluster, wait_for
+from dev_cluster import DevCluster, SecureCluster, invited_cluster, secure_cluster
+from harness import wait_for
 from playwright.sync_api import Page, expect
 from slotkeeper import Client
 from test_batches import card
@@ -105,10 +106,7 @@ def test_a_tenants_first_page_counts_the_cores_that_other_queues_hold(page: Page
         (tmp_path / "agent.toml").write_text(
             "slots = 4\ntotal_profile = { cpu_cores = 16, task_heap_memory = '32GiB', extended_resources = { gpu = 2 } }"
         )
-        words = ["agent", "--config", tmp_path / "agent.toml", "--id", "worker", "--work-dir", tmp_path / "work"]
-        agent = cluster.start(*words, "--allow-commands", SLOTKEEPER_INVITE=cluster.run("invite", "worker"))
-        cluster.callback(agent.wait, PATIENCE_SECONDS)
-        cluster.callback(agent.terminate)
+        cluster.start_agent("worker", ["--config", tmp_path / "agent.toml", "--allow-commands"])
         alice, bob = cluster.add_user("alice", "lab"), cluster.add_user("bob", "shop")
         wait_for("the worker", lambda: alice.request("GET", "/v1/machines")["items"])
 

@@ -1,17 +1,20 @@
 """Signing in through `slotkeeper dashboard`."""
 
 import re
+import subprocess
 from pathlib import Path
 from urllib.parse import urljoin
 
 from dev_cluster import DevCluster, InvitedCluster, invited_cluster
+from harness import Person
 from playwright.sync_api import Page, expect
 from test_dashboard import row
 
 
 def start_dashboard(cluster: InvitedCluster, person: str) -> str:
     """Returns the URL that signs in."""
-    url = cluster.start("dashboard", person=person, BROWSER="true").stdout.readline().strip()
+    command = ["env", "BROWSER=true", *Person(cluster.folder / person, cluster.servers).command("dashboard")]
+    url = cluster.sandbox.start(f"dashboard-of-{person}", command, stdout=subprocess.PIPE, text=True).stdout.readline().strip()
     assert url.startswith("http://127.0.0.1:")
     return url
 
@@ -54,12 +57,12 @@ def test_the_url_signs_in_once_and_mine_means_the_user(page: Page, tmp_path: Pat
 
 def test_the_page_stays_signed_in_when_its_server_dies(page: Page, tmp_path: Path) -> None:
     with invited_cluster(tmp_path) as cluster:
-        cluster.add_server()
-        cluster.add_server()
+        cluster.add_servers(2)
         url, admin = start_dashboard(cluster, "admin"), cluster.client()
         page.goto(url)
         expect(row(page, "serves this page")).to_have_count(1)
-        cluster.servers[row(page, "serves this page").locator("code").inner_text()].kill()
+        serving = cluster.servers.index(row(page, "serves this page").locator("code").inner_text())
+        cluster.sandbox.kill(f"server-{serving}")
         admin.put_job("afterwards")
         page.keyboard.press("4")
         expect(row(page, "afterwards")).to_have_count(1)

@@ -6,7 +6,8 @@ import re
 from pathlib import Path
 from urllib.parse import parse_qsl, urlsplit
 
-from dev_cluster import PATIENCE_SECONDS, DevCluster, invited_cluster, wait_for
+from dev_cluster import PATIENCE_SECONDS, DevCluster, invited_cluster
+from harness import wait_for
 from playwright.sync_api import Page, Route, expect
 from test_dashboard import MARKUP, row, visit
 from test_sign_in import start_dashboard
@@ -98,7 +99,7 @@ def test_real_use_is_shown_and_a_tenant_gets_only_its_queue(page: Page, tmp_path
         page.goto(start_dashboard(cluster, "admin"))
         page.get_by_role("link", name="Usage").click()
         expect(page.locator("main")).to_contain_text("No use")
-        cluster.add_worker()
+        cluster.start_agent("worker")
         for name, queue in [("alice", "lab"), ("bob", "shop")]:
             person = cluster.add_user(name, queue)
             person.wait(person.submit(command=["sleep", "1"], cpus=1)["job_id"], timeout=PATIENCE_SECONDS)

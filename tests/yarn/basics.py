@@ -12,8 +12,8 @@ from pathlib import Path
 
 from clusters import fetch, step
 from deployment import MEMORY_CHECKS, USER, Deployment, assert_refused
-from fleet import PATIENCE_SECONDS, TOP, wait_for
 from hadoop import Hdfs
+from harness import PATIENCE_SECONDS, TOP, wait_for
 
 from yarn import NOBODY, Yarn
 

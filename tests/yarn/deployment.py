@@ -8,7 +8,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from fleet import PATIENCE_SECONDS, PROGRAM, Fleet, wait_for
+from harness import PATIENCE_SECONDS, PROGRAM, Fleet, Security, wait_for
 
 from yarn import NOBODY, Yarn, give_to_nobody
 
@@ -32,7 +32,7 @@ class Deployment:
         self.secret = self.write("yarn.secret", secrets.token_hex(32) + "\n")
         provider = f'[providers.hadoop]\nkind = "yarn-master"\nname = "workers"\nsecret_file = "{self.secret}"\n'
         options = ["--config", self.write("server.toml", provider + providers), "--profile", "wan"]
-        self.fleet = Fleet(self.sandbox, server_options=options, is_secure=True, servers=servers)
+        self.fleet = Fleet(self.sandbox, server_options=options, security=Security.FILES, work_user=None, servers=servers)
         self.fleet.api("/v1/settings", "PATCH", {"heartbeat_timeout": "20s"})
 
         self.env = yarn.env | {

@@ -13,8 +13,8 @@ import urllib.request
 
 from clusters import step
 from deployment import MEMORY_CHECKS, Deployment, assert_refused
-from fleet import make_opener, wait_for
 from hadoop import SUPERUSER, Hdfs, Kdc
+from harness import make_opener, wait_for
 
 from yarn import NODES, Yarn
 

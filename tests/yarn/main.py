@@ -8,7 +8,7 @@ import traceback
 import basics
 import faults
 import services
-from fleet import Sandbox
+from harness import Sandbox
 
 
 def select(module, parts: list[str]) -> list:

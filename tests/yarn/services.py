@@ -2,8 +2,8 @@
 
 from clusters import step
 from deployment import USER, Deployment
-from fleet import wait_for
 from hadoop import Hdfs
+from harness import wait_for
 
 from yarn import Yarn
 
