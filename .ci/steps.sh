@@ -51,7 +51,7 @@ step_test() {
   seeded tests/run --locked "${arguments[@]}"
 }
 
-step_drills() { seeded tests/run --locked --test drills; }
+step_drills() { seeded tests/run --locked --test drills -- ${DRILLS[@]+"${DRILLS[@]}"}; }
 
 step_privileged() { seeded tests/run-privileged --locked; }
 
