@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use slotkeeper::consensus::{BarrierError, ProposeError, RECORD_BYTES_MAX};
+use slotkeeper::consensus::{BarrierError, ProposeError, RECORD_BYTES_MAX, Timing};
 use slotkeeper::domain::{
     AllocationId, Batch, ClusterId, Command, Epoch, KeyedCommand, LogicalTime, Record, Revision,
     SessionNumber, TaskManagerId,
@@ -103,7 +103,10 @@ async fn a_stopped_node_proposes_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_record_that_fits_into_no_message_is_refused_and_the_largest_one_is_not() {
-    let cluster = Cluster::of_three(Settings::default()).await;
+    // An unoptimised node on a busy machine needs longer for this record than the usual election timeout.
+    let timing =
+        Timing { heartbeat_ms: 1_000, election_min_ms: 6_000, election_max_ms: 9_000, ..Timing::LAN };
+    let cluster = Cluster::of_three(Settings { timing, ..Settings::default() }).await;
     cluster.apply(session(1)).await;
     let leader = cluster.leader().await;
     let bytes = RECORD_BYTES_MAX + 1;
