@@ -26,7 +26,8 @@ def pack(fleet):
 def move_to_store(fleet):
     packed = used(fleet, "bytes of history")
     fleet.api("/v1/settings", "PATCH", {"history_memory": "1KiB"})
-    wait_for("the file", lambda: used(fleet, "bytes of history") < min(packed, 1600), 60)
+    wait_for("all batches to leave the memory", lambda: fleet.metric('slotkeeper_batches_ended{place="memory"}') == 0, 60)
+    assert used(fleet, "bytes of history") < packed
 
 
 def replace_leader(fleet):
