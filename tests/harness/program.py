@@ -24,7 +24,8 @@ def create_certificates(folder: Path, host: str = "127.0.0.1", program: str = PR
     """Writes a new CA as ca.pem, and its certificate for `host` as server.pem and server-key.pem."""
     for words in (["ca"], ["cert", "server", "--host", host]):
         command = [program, "tls", *words, "--dir", str(folder)]
-        subprocess.run(command, check=True, stdout=subprocess.DEVNULL, timeout=PATIENCE_SECONDS)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_SECONDS)
+        assert done.returncode == 0, done.stderr
 
 
 def write_toml(file: Path, keys: Mapping[str, object]) -> Path:
