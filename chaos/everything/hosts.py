@@ -1,16 +1,17 @@
 """The fleet of the scenario: three servers and three agents on hosts of their own, which join by invitations.
 
-The hub has a pool and a registry. The store is a shared folder.
+The hub has a pool, a registry and Kafka. The store is a shared folder. The timeouts are long, because all share one machine.
 """
 
 import contextlib
 import os
+import shutil
 import ssl
 import subprocess
 from pathlib import Path
 
 from clusters import Flink, FlinkFleet
-from harness import HUB, PROGRAM, Person, Sandbox, add_hub, add_machine, http, wait_for, write_toml
+from harness import HUB, PROGRAM, WORK_USER, Person, Sandbox, add_hub, add_machine, http, wait_for, write_toml
 from registry import Registry
 
 SERVERS = {f"server-{index}": f"10.78.0.{index + 1}" for index in range(3)}
@@ -39,11 +40,12 @@ class Hosts(FlinkFleet):
         self.registry = Registry(sandbox, is_private=True, address=HUB)
         for folder in (self.shared, self.store, self.folder / "store-files"):
             folder.mkdir()
+        shutil.chown(self.shared, WORK_USER)
         self.mount_store()
 
         self.write_configuration(flink)
         options = ["--config", self.folder / "server.toml"]
-        super().__init__(sandbox, flink.home, work_user=None, machines=machines, server_options=options)
+        super().__init__(sandbox, flink.home, machines=machines, server_options=options)
         settings = {"heartbeat_timeout": f"{HEARTBEAT_TIMEOUT_SECONDS}s", "preemption": "on", "preemption_grace": "2s"}
         self.api("/v1/settings", "PATCH", settings | {"reclaim": "any"})
 
@@ -63,7 +65,7 @@ class Hosts(FlinkFleet):
         write_toml(self.folder / "agent.toml", {"ended_kept": 10000, "launchers": {"command": launcher}})
 
         worker = ["nsenter", "--net=/proc/1/ns/net", PROGRAM, "agent", "--config", f"{self.folder}/agent.toml"]
-        worker += ["--address", HUB, "--flink-home", str(flink.home)]
+        worker += ["--address", HUB, "--flink-home", str(flink.home), "--work-user", WORK_USER]
         provider = {"kind": "process", "work_dir": self.folder / "pool", "command": worker}
         keys = {"profile": "wan", "store": self.store, "credential_ttl": f"{CREDENTIAL_TTL_SECONDS}s"}
         write_toml(self.folder / "server.toml", keys | {"providers": {"local": provider}})

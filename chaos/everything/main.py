@@ -1,4 +1,28 @@
-"""A team's week: Flink, pipelines, images, Slurm arrays, gangs and batches on a full fleet, under random faults."""
+"""A team's week: Flink, pipelines, images, Slurm arrays, gangs and batches on a full fleet, under random faults.
+
+Three servers, three agents and three people join by invitations, and all work runs as a work user. Before the first fault,
+1,200 jobs age the cluster, and most of them move to the store. One person then runs a Flink job from Kafka to Kafka. Another
+keeps the fleet full, and is preempted. Each attempt of a task also writes its output and its end into a record outside the
+cluster.
+
+A round has at most one fault of each list in faults.py. Its faults end within the lease, within `keep_for`, or after both.
+The seed fixes their order and timing, but not the placement of the work.
+
+After each round:
+  - The last stable Flink version commits new output. It has restarted only for a release or a fault on one of its machines.
+  - Both teams get their guarantees within 60 s. Each allocation has ended for a cause that fits the round's faults.
+  - The old jobs have their states, logs and results.
+When a job has ended:
+  - Its status, `wait`, `sacct` and its attempts agree with the records.
+  - No task has run twice at once, after its success, or before its dependency.
+  - Each failure has a fault on its machine or on that of another rank. Faults may fail a task for good only in a Slurm array,
+    which has no retries.
+  - Each log equals its record, except for the last line of a killed attempt. Each result is that of the succeeded attempt.
+    Only a full disk or a lost worker excuses a gap, and only if `logs` or `cp` names it.
+At the end:
+  - Kafka has each output record once. The cluster has listed an attempt for each record, and one end for each grant.
+  - No process, worker, token, election, cgroup or stored result is left, and no directory except logs and Flink's kept state.
+"""
 
 import argparse
 import os
@@ -11,10 +35,12 @@ from collections.abc import Iterator
 from typing import Optional
 
 from audit import Audit
-from clusters import Flink, step
+from clusters import step
 from faults import MACHINE_FAULTS, OPERATIONS, SERVER_FAULTS, WORK_FAULTS, Faults
 from harness import Sandbox
 from hosts import HEARTBEAT_TIMEOUT_SECONDS, SERVERS, Hosts
+from past import Past
+from production import Installation
 from research import KEEP_SECONDS, Research
 from streams import Streams
 
@@ -30,8 +56,11 @@ def shuffled(choices: tuple, rng: random.Random) -> Iterator:
 
 class Scenario:
     def __init__(self, sandbox: Sandbox, seed: int) -> None:
-        flink = Flink("2.3", sandbox.folder)
+        flink = Installation("2.2", sandbox.folder / "installation", has_s3=False)
         self.hosts, self.rng = Hosts(sandbox, flink), random.Random(seed)
+        self.past = Past(self.hosts, seed)
+        step(f"the store has {self.past.stored_jobs()} old jobs")
+
         self.audit = Audit(self.hosts)
         # The application starts on a full fleet.
         self.research = Research(self.hosts, self.audit)
@@ -66,6 +95,7 @@ class Scenario:
         self.audit.expect(may_restart or before == self.execution, "the Flink job restarted without a fault on its machines")
         self.streams.check_guarantee()
         self.research.check_guarantee()
+        self.past.check(self.audit)
         self.audit.check_ends(faults.disturbed, faults.drained, may_restart, "kill_servers" in names and seconds == LONG)
 
     def run(self, minutes: int) -> str:
@@ -82,6 +112,7 @@ class Scenario:
         self.audit.check_ends((), (), may_restart=False, is_long_outage=False)
         self.streams.finish()
         self.audit.check_ends((), (), may_restart=True, is_long_outage=False)
+        self.past.delete()
         self.audit.check_leftovers()
         assert not self.audit.violations, self.audit.violations
         if not self.audit.causes["preempted"] or not self.streams.outcomes["stable"]:
@@ -96,12 +127,12 @@ class Scenario:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser("chaos/everything/run", description=__doc__)
+    parser = argparse.ArgumentParser("chaos/everything/run", description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="fixes the order and timing of the faults")
     parser.add_argument("--minutes", type=int, default=15, help="1 to 20; the run goes on until each fault has occurred")
     arguments = parser.parse_args()
     if not 1 <= arguments.minutes <= 20:
-        parser.error("--minutes must be from 1 to 20, because the input of the Flink job lasts half an hour")
+        parser.error("--minutes must be from 1 to 20")
     if os.getppid() != 1:
         parser.error("start it with chaos/everything/run, which makes the namespaces")
     signal.signal(signal.SIGTERM, signal.default_int_handler)

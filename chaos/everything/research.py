@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from audit import Audit
-from harness import wait_for
+from harness import WORK_USER, wait_for
 from hosts import GUARANTEE_SECONDS, GUARANTEES, Hosts
 from records import Records
 from registry import base_layer, entry, layer
@@ -62,6 +62,7 @@ class Research:
         """Has task.sh and an input that no agent has. Returns the hash of that input too."""
         folder, content = self.shared / f"folder-{self.submitted.total()}", os.urandom(input_bytes)
         folder.mkdir()
+        shutil.chown(folder, WORK_USER)
         shutil.copy(HERE / "task.sh", folder)
         (folder / "input").write_bytes(content)
         return folder, hashlib.sha256(content).hexdigest()

@@ -1,23 +1,41 @@
 """The work of the queue `streams`, and the checks of its results."""
 
 import collections
+import shutil
 import uuid
 
-from applications import Sums
-from clusters import Flink
-from harness import wait_for
+from applications import Applied
+from clusters import FlinkJob
+from harness import HUB, WORK_USER, wait_for
 from hosts import GUARANTEE_SECONDS, GUARANTEES, Hosts
-from recovery import INCREMENTAL
+from kafka import Kafka
+from production import CONFIG, Installation, Traffic
+
+# The value of this key of the running job tells the versions apart.
+NAME_KEY = "pipeline.global-job-parameters.version"
 
 
 class Streams:
-    """A Flink application, whose queue lends the rest of its guarantee."""
+    """A Flink application from Kafka to Kafka, whose queue lends the rest of its guarantee."""
 
-    def __init__(self, hosts: Hosts, flink: Flink) -> None:
+    def __init__(self, hosts: Hosts, flink: Installation) -> None:
         self.tenant = hosts.add_tenant("streams")
+        kafka = Kafka(hosts.sandbox, HUB)
+        self.traffic = Traffic(hosts.sandbox, kafka, flink)
+        self.traffic.set_rate(10)
+
+        password = hosts.secrets / "kafka.password"
+        password.write_text(kafka.password)
+        self.arguments = [f"name={self.traffic.name}", f"bootstrap.servers={kafka.secure}"]
+        program = {"jar": flink.jobs, "jars": flink.connector, "class": "Counts", "args": self.arguments}
+        access = {"files": [kafka.certificate], "env_files": {"KAFKA_PASSWORD": password}}
         retention = {"savepoints": {"every": "2m", "keep": 1}, "keep_state_for": "1s"}
-        self.app = Sums(self.tenant, hosts.sandbox, flink, config=INCREMENTAL, **retention)
+        self.app = Applied(self.tenant, hosts.folder, config=CONFIG | {NAME_KEY: "first"}, **program, **access, **retention)
+
+        self.app.storage.mkdir()
+        shutil.chown(self.app.storage, WORK_USER)
         self.app.apply()
+
         self.stable_name, self.released_name, self.requests = "first", None, 1
         self.kept_starts = 1
         self.outcomes: collections.Counter[str] = collections.Counter()
@@ -29,10 +47,16 @@ class Streams:
     def release(self, mode: str, is_bad: bool = False) -> None:
         self.requests += 1
         self.released_name = "throws" if is_bad else f"release-{self.requests}"
-        self.app.apply("--wait", "0s", args=self.app.named(self.released_name), upgrade=mode)
+        arguments = [*self.arguments, "fault=throws"] if is_bad else self.arguments
+        self.app.apply("--wait", "0s", args=arguments, config={NAME_KEY: self.released_name}, upgrade=mode)
+
+    def running_name(self) -> str:
+        job = FlinkJob(self.app).id
+        config = wait_for("the job's configuration", lambda: self.app.rest(f"/jobs/{job}/config"))
+        return config["execution-config"]["user-config"]["version"]
 
     def wait_for_progress(self) -> tuple[str, int]:
-        """Waits for the outcome of a release and a new checkpoint. The result changes if the job restarts."""
+        """Waits for the outcome of a release, a new checkpoint and new output. The result changes if the job restarts."""
         wait_for("the outcome of the release", lambda: self.app.state()["answered"] == self.requests, 400, 1)
         if self.released_name:
             version = self.app.verb("history")[-1]
@@ -45,8 +69,10 @@ class Streams:
                 # Faults can fail a good version too, but never without a stated cause.
                 print(f"    {self.released_name}: {version['outcome']}: {version['error']}", flush=True)
             self.released_name = None
-        restores = self.app.checkpoint()["counts"]["restored"]
-        assert self.app.running_name() == self.stable_name, f"the running version is not {self.stable_name}"
+
+        self.traffic.wait_for_output()
+        restores = FlinkJob(self.app).wait_for_checkpoint()["counts"]["restored"]
+        assert self.running_name() == self.stable_name, f"the running version is not {self.stable_name}"
         return self.app.leader()["allocation_id"], restores
 
     def check_guarantee(self) -> None:
@@ -64,5 +90,6 @@ class Streams:
 
         # The controller cleans up only while the job runs.
         wait_for("the removal of earlier starts", has_only_kept_starts, interval=1)
-        self.app.finish()
+        self.traffic.check_exact()
         self.tenant.cli("flink", "down", "app")
+        wait_for("all processes to end", lambda: not self.app.processes() and not self.app.controllers())

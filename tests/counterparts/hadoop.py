@@ -39,9 +39,9 @@ def write_site(file: Path, settings: dict) -> None:
     file.write_text("\n".join(["<configuration>", *lines, "</configuration>\n"]))
 
 
-def is_listening(port: int) -> bool:
+def is_listening(port: int, host: str = "127.0.0.1") -> bool:
     with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
+        return probe.connect_ex((host, port)) == 0
 
 
 class Kdc:

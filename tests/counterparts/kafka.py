@@ -1,4 +1,4 @@
-"""A real Kafka broker in KRaft mode on loopback. One port is plain, and one demands TLS and a password."""
+"""A real Kafka broker in KRaft mode. One port is plain, and one demands TLS and a password."""
 
 import secrets
 import subprocess
@@ -10,11 +10,12 @@ USER = "team"
 
 
 class Kafka:
-    def __init__(self, sandbox: Sandbox):
+    def __init__(self, sandbox: Sandbox, host: str = "127.0.0.1"):
+        self.host = host
         self.sandbox, self.folder = sandbox, sandbox.folder / "kafka"
         self.folder.mkdir()
         self.port, secure, controller = free_ports(3)
-        self.plain, self.secure = f"127.0.0.1:{self.port}", f"127.0.0.1:{secure}"
+        self.plain, self.secure = f"{host}:{self.port}", f"{host}:{secure}"
         self.password = secrets.token_hex(12)
         self._create_certificate()
 
@@ -47,7 +48,7 @@ transaction.abort.timed.out.transaction.cleanup.interval.ms=1000
     def _create_certificate(self) -> None:
         self.keystore, self.certificate = self.folder / "broker.p12", self.folder / "broker.pem"
         keytool = ["keytool", "-keystore", self.keystore, "-storepass", self.password]
-        create = ["-genkeypair", "-keyalg", "EC", "-dname", "CN=broker", "-ext", "SAN=ip:127.0.0.1"]
+        create = ["-genkeypair", "-keyalg", "EC", "-dname", "CN=broker", "-ext", f"SAN=ip:{self.host}"]
         for words in (create, ["-exportcert", "-rfc", "-file", self.certificate]):
             subprocess.run([*keytool, *words], check=True, capture_output=True)
 
@@ -56,7 +57,7 @@ transaction.abort.timed.out.transaction.cleanup.interval.ms=1000
 
     def start(self) -> None:
         self._java("kafka.Kafka", self.file)
-        self.sandbox.wait_until_ready("kafka", lambda: is_listening(self.port))
+        self.sandbox.wait_until_ready("kafka", lambda: is_listening(self.port, self.host))
 
     def kill(self) -> None:
         self.sandbox.kill("kafka")

@@ -256,20 +256,11 @@ class Standalone:
             self.sandbox.kill(f"{self.name}-{process}")
 
 
-class RunningSums:
-    """One run of `java/RunningSums.java`, the only job of its cluster."""
+class FlinkJob:
+    """The only job of a cluster."""
 
-    # More than the job handles in half an hour, before `finish` lets it hurry.
-    COUNT = 200_000
-    KEYS = 16
-
-    def __init__(self, cluster, folder):
-        self.cluster, self.folder = cluster, folder
-        self.arguments = [folder, self.COUNT]
-        folder.mkdir()
-
-    def submit(self, flink, *client_options, parallelism=2):
-        flink.run("--detached", *client_options, "-p", parallelism, "-c", "RunningSums", flink.jobs, *self.arguments)
+    def __init__(self, cluster):
+        self.cluster = cluster
 
     @functools.cached_property
     def id(self):
@@ -300,6 +291,23 @@ class RunningSums:
 
         wait_for(f"parallelism {parallelism}", reached)
         self.wait_for_checkpoint()
+
+
+class RunningSums(FlinkJob):
+    """One run of `java/RunningSums.java`."""
+
+    # More than the job handles in half an hour, before `finish` lets it hurry.
+    COUNT = 200_000
+    KEYS = 16
+
+    def __init__(self, cluster, folder):
+        super().__init__(cluster)
+        self.folder = folder
+        self.arguments = [folder, self.COUNT]
+        folder.mkdir()
+
+    def submit(self, flink, *client_options, parallelism=2):
+        flink.run("--detached", *client_options, "-p", parallelism, "-c", "RunningSums", flink.jobs, *self.arguments)
 
     def hurry(self):
         (self.folder / "hurry").touch()

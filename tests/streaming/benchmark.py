@@ -42,7 +42,7 @@ class OnZooKeeper(Standalone):
 
     def __init__(self, sandbox: Sandbox, systems: Systems, words: list[str]):
         flink = systems.flink("2.2")
-        self.traffic = Traffic(sandbox, systems, flink)
+        self.traffic = Traffic(sandbox, systems.kafka, flink)
         self.storage = f"s3a://bucket/{self.traffic.name}"
         self.words = [f"name={self.traffic.name}", f"bootstrap.servers={systems.kafka.secure}", *words]
         self.variables = S3_VARIABLES | {"KAFKA_PASSWORD": systems.kafka.password, "FLINK_PLUGINS_DIR": f"{flink.home}/plugins"}

@@ -35,10 +35,10 @@ CONFIG = {
 class Installation(Flink):
     """Flink with its S3 plug-ins. `jobs` has `java/`, which needs the jars of `connector`."""
 
-    def __init__(self, release: str, folder: Path):
+    def __init__(self, release: str, folder: Path, has_s3: bool = True):
         folder.mkdir()
         self.connector = [jar for jar in sorted(fetch(f"connector-{release}").iterdir()) if re.search("kafka|jackson", jar.name)]
-        self.s3_plugins = sorted(fetch(f"s3-{release}").iterdir())
+        self.s3_plugins = sorted(fetch(f"s3-{release}").iterdir()) if has_s3 else []
         with mock.patch.dict(os.environ, LIBRARIES=":".join(map(str, self.connector))):
             super().__init__(release, folder, jobs="tests/streaming/java")
 
@@ -117,10 +117,10 @@ class Laptop(Slotkeeper):
 class Traffic:
     """The producer and the `read_committed` consumer of `java/Traffic.java`."""
 
-    def __init__(self, sandbox: Sandbox, systems: Systems, flink: Installation):
+    def __init__(self, sandbox: Sandbox, kafka: Kafka, flink: Installation):
         self.name = f"numbers-{secrets.token_hex(3)}"
         self.file = sandbox.folder / f"{self.name}.out"
-        java = ["java", *JVM.split(), "-cp", f"{flink.jobs}:{fetch('kafka')}/*", "Traffic", systems.kafka.plain, self.name]
+        java = ["java", *JVM.split(), "-cp", f"{flink.jobs}:{fetch('kafka')}/*", "Traffic", kafka.plain, self.name]
         with open(self.file, "w") as output:
             self.process = sandbox.start(self.name, java, stdin=subprocess.PIPE, stdout=output, bufsize=0)
 
@@ -154,7 +154,7 @@ class Counts(Applied):
     """`java/Counts.java`, which reaches Kafka with SASL and TLS. `scheme` is hdfs or s3a."""
 
     def __init__(self, laptop: Laptop, systems: Systems, flink: Installation, scheme: str, name: str = "app", **keys):
-        self.traffic = Traffic(laptop.site.sandbox, systems, flink)
+        self.traffic = Traffic(laptop.site.sandbox, systems.kafka, flink)
         self.arguments = [f"name={self.traffic.name}", f"bootstrap.servers={systems.kafka.secure}"]
         own = {"jar": laptop.copy(flink.jobs), "jars": [laptop.copy(jar) for jar in flink.connector], "class": "Counts"}
         own |= {"args": self.arguments, "files": [laptop.copy(systems.kafka.certificate)], "stable_after": "2s"}
