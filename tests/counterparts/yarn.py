@@ -17,6 +17,11 @@ from harness import free_ports, make_opener, wait_for
 
 NOBODY = {"user": 65534, "group": 65534, "extra_groups": []}
 NODES = ("nodemanager-0", "nodemanager-1")
+# By default a NodeManager refuses a disk that is 90 % full, however much room is left.
+DISK_CHECKS = {
+    "yarn.nodemanager.disk-health-checker.max-disk-utilization-per-disk-percentage": 100,
+    "yarn.nodemanager.disk-health-checker.min-free-space-per-disk-mb": 1024,
+}
 # As in the capacity-scheduler.xml of Hadoop's distribution.
 DEFAULT_QUEUES = {"root.queues": "default", "root.default.capacity": 100}
 # Maven has Hadoop's jars, but not its scripts.
@@ -44,7 +49,7 @@ class Yarn:
 
         self.webs: dict[str, str] = {}
         (self.zookeeper_port,) = free_ports(1)
-        site = self._addresses(managers) | self._principals() | (settings or {})
+        site = self._addresses(managers) | self._principals() | DISK_CHECKS | (settings or {})
         write_site(hdfs.conf_dir / "yarn-site.xml", site)
         write_site(hdfs.conf_dir / "capacity-scheduler.xml", {f"yarn.scheduler.capacity.{key}": queues[key] for key in queues})
 
