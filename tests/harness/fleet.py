@@ -133,6 +133,12 @@ class Fleet(Slotkeeper):
                 self.start_server(self._reserve_addresses(), "--invite-file", invitation)
 
         wait_for("all servers to vote", lambda: self.voters() == len(self.servers))
+        wait_for("the administrator's context to learn all servers", self._admin_knows_all_servers)
+
+    def _admin_knows_all_servers(self) -> bool:
+        # A context learns the members only when a command uses it.
+        self.admin.output("members", "list")
+        return set(self.servers) <= set(self.admin.context_file("servers").read_text().split())
 
     def restart_server(self, index: int) -> None:
         self.sandbox.stop(f"server-{index}")
