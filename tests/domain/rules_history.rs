@@ -49,6 +49,10 @@ fn store(number: u64, jobs: Vec<(JobId, Revision)>) -> ExtendedCommand {
 
 /// One of each variant of level 5, for the golden file.
 pub fn examples() -> Vec<ExtendedCommand> {
+    let follower = packing();
+    follower.add_cancelled("job");
+    let record = follower.0.read().history().record(&job("job")).unwrap();
+
     vec![
         ExtendedCommand::RetryLost {
             job: job("job"),
@@ -61,6 +65,8 @@ pub fn examples() -> Vec<ExtendedCommand> {
             ..submission(Some("job"), BatchOptions::default())
         }),
         store(1, vec![(job("job"), Revision(2))]),
+        ExtendedCommand::History(HistoryCommand::Unpack { job: job("job"), stored: Some((1, record)) }),
+        ExtendedCommand::History(HistoryCommand::Drop),
         settings(Some(1_000), Some(2)),
         ExtendedCommand::CorrectDate { from: LogicalTime(1), offset_ms: -2 },
     ]

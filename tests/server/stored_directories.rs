@@ -80,12 +80,23 @@ impl Stored {
         self.ask("GET", path, "", "").1
     }
 
+    /// From level 5 on, an outage postpones time limits and a batch's retention, but no token's end (ADR 47).
+    fn deadlines(&self, path: &str) -> &'static [&'static str] {
+        if self.read("/v1/cluster")["feature_level"].as_u64() < Some(5) {
+            return &[];
+        }
+        if path.ends_with("/batch") { &["expires_at"] } else { &["revoke_at"] }
+    }
+
     fn assert_state_is_whole(&self) {
         for (path, mut stored) in self.file::<Map<String, Value>>("reads.json") {
             // A restart adds records to the log.
             stored.as_object_mut().unwrap().remove("revision");
             let answer = self.read(&path);
-            assert!(has_all(&answer, &stored), "{path}:\n{answer}\nin place of\n{stored}");
+            assert!(
+                has_all(&answer, &stored, self.deadlines(&path)),
+                "{path}:\n{answer}\nin place of\n{stored}"
+            );
         }
     }
 
@@ -93,7 +104,10 @@ impl Stored {
         for StoredWrite { key, method, path, body, answer: stored } in self.file::<Vec<_>>("writes.json") {
             let (head, answer) = self.ask(&method, &path, &format!("idempotency-key: {key}\r\n"), &body);
             assert!(head.contains("slotkeeper-replayed: true"), "the write `{key}` ran again: {head}");
-            assert!(has_all(&answer, &stored), "{key}:\n{answer}\nin place of\n{stored}");
+            assert!(
+                has_all(&answer, &stored, self.deadlines(&path)),
+                "{key}:\n{answer}\nin place of\n{stored}"
+            );
         }
     }
 
@@ -116,7 +130,10 @@ fn token(granted: &Value) -> u64 {
 fn start(data_dir: &Path, api: &str, peer: &str) -> Running {
     // The stored pools name this provider.
     let (config, workers) = (data_dir.with_file_name("server.toml"), data_dir.with_file_name("workers"));
-    std::fs::write(&config, format!("[providers.local]\nkind = 'process'\nwork_dir = {workers:?}")).unwrap();
+    let store = data_dir.with_file_name("store");
+    let store = if store.exists() { format!("store = {store:?}\n") } else { String::new() };
+    std::fs::write(&config, format!("{store}[providers.local]\nkind = 'process'\nwork_dir = {workers:?}"))
+        .unwrap();
     let (data_dir, config) = (data_dir.to_str().unwrap(), config.to_str().unwrap());
     let own = ["server", "--data-dir", data_dir, "--api-addr", api, "--peer-addr", peer, "--config", config];
     let running = Running::start(
@@ -128,16 +145,22 @@ fn start(data_dir: &Path, api: &str, peer: &str) -> Running {
     running
 }
 
-/// Whether `answer` holds everything in `stored`; a later build may add members.
-fn has_all(answer: &Value, stored: &Value) -> bool {
+/// Whether `answer` holds everything in `stored`; a later build may add members. The dates in
+/// `deadlines` may be later, but never earlier.
+fn has_all(answer: &Value, stored: &Value, deadlines: &[&str]) -> bool {
     match (answer, stored) {
         (Value::Object(answer), Value::Object(stored)) => stored.iter().all(|(name, stored)| {
+            let is_postponed = |found: &Value| {
+                deadlines.contains(&name.as_str()) && stored.is_string() && found.as_str() > stored.as_str()
+            };
             NOT_STORED.contains(&name.as_str())
-                || answer.get(name).is_some_and(|found| has_all(found, stored))
+                || answer
+                    .get(name)
+                    .is_some_and(|found| has_all(found, stored, deadlines) || is_postponed(found))
         }),
         (Value::Array(answer), Value::Array(stored)) => {
             answer.len() == stored.len()
-                && answer.iter().zip(stored).all(|(found, stored)| has_all(found, stored))
+                && answer.iter().zip(stored).all(|(found, stored)| has_all(found, stored, deadlines))
         }
         // The archives went through jq, which writes 1.0 as 1.
         (Value::Number(answer), Value::Number(stored)) if answer.is_f64() => {
@@ -157,7 +180,11 @@ fn opens_whole_and_goes_on(name: &str) {
     assert!(first > server.stored_token(), "fencing token {first} was given out before");
     let allocations = server.read("/v1/allocations");
     let server = server.kill_and_restart();
-    assert_eq!(server.read("/v1/allocations"), allocations);
+    let restarted = server.read("/v1/allocations");
+    match server.deadlines("/v1/allocations") {
+        [] => assert_eq!(restarted, allocations),
+        deadlines => assert!(has_all(&restarted, &allocations, deadlines), "{restarted}\n{allocations}"),
+    }
     assert!(server.allocate() > first);
 }
 
@@ -187,6 +214,12 @@ fn the_directories_of_level_3_open_whole_and_go_on() {
 fn the_directories_of_level_4_open_whole_and_go_on() {
     opens_whole_and_goes_on("0.4.0-killed");
     opens_whole_and_goes_on("0.4.0-stopped");
+}
+
+#[test]
+fn the_directories_of_level_5_open_whole_and_go_on() {
+    opens_whole_and_goes_on("0.5.0-killed");
+    opens_whole_and_goes_on("0.5.0-stopped");
 }
 
 #[test]
