@@ -243,7 +243,13 @@ step_flink() {
 step_survival() { chaos/survival; }
 
 # From the last release to this tree, under a running Flink job.
-step_flink-upgrade() { chaos/flink-upgrade; }
+step_flink-upgrade() {
+  if [ "$(id -u)" != 0 ]; then
+    not_done UPGRADE "the upgrade under Flink has a work user, and so needs root"
+    return
+  fi
+  chaos/flink-upgrade
+}
 
 # All features together under random faults.
 step_everything() { chaos/everything/run --seed "$CI_SEED"; }

@@ -1,7 +1,7 @@
 //! Deterministic simulation: whole clusters in one thread, with seeded clocks, networks and disks.
 //!
 //! `domain.rs` runs state, scheduler and leader over an ideal log; `cluster.rs` runs them over openraft. Both
-//! share clients, TaskManagers and the oracle (`world.rs`). `chaos/README.md` says how to choose seeds.
+//! share clients, TaskManagers and the oracle (`world.rs`). `chaos/methods.md` says how to choose seeds.
 
 mod agents;
 mod calls;

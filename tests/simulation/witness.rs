@@ -1,6 +1,6 @@
 //! Global observer of Raft safety: the leader of each term, and that no node loses what it acknowledged.
 //!
-//! On every change it compares a node's status with what its disk has acknowledged. `chaos/README.md`
+//! On every change it compares a node's status with what its disk has acknowledged. `chaos/methods.md`
 //! describes these checks (C1 to C3) and that of `losses.rs` (C4).
 
 use std::collections::BTreeMap;
