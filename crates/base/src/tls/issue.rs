@@ -68,7 +68,8 @@ pub fn server_for(
             TlsError(format!("`{host}` is neither a DNS name nor an IP address; leave out the port"))
         })?;
     }
-    let der = pem::certificates(&pem::read(ca)?).map_err(pem::in_file(ca))?.remove(0);
+    let ca_text = pem::read(ca)?;
+    let der = pem::certificates(&ca_text).map_err(pem::in_file(ca))?.remove(0);
     let signer = CaKey::new(&pem::read(ca_key)?, &der).map_err(pem::in_file(ca_key))?;
     let parsed = x509_parser::parse_x509_certificate(&der).ok().map(|(_, parsed)| parsed);
     let unit =
@@ -80,7 +81,13 @@ pub fn server_for(
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     params.use_authority_key_identifier_extension = true;
     params.is_ca = IsCa::ExplicitNoCa;
-    let key = new_key()?;
+
+    // Other CAs keep the curve of earlier releases: over TLS 1.2, a client may accept only P-384.
+    let key = if pem::Authorities::from_pem(&ca_text).is_ok_and(|ca| ca.are_own_p256()) {
+        new_key()?
+    } else {
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384)?
+    };
     let issuer = Issuer::from_ca_cert_der(&der, signer)?;
     Ok(Issued { certificate: params.signed_by(&key, &issuer)?.pem(), key: key.serialize_pem() })
 }
@@ -125,7 +132,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_p384_ca_issues_a_p256_certificate_that_works_with_its_earlier_ones() {
+    async fn a_p384_ca_issues_a_p384_certificate_that_works_with_its_earlier_ones() {
         let folder = tempfile::tempdir().unwrap();
         let [ca, ca_key] = ["ca.pem", "ca-key.pem"].map(|name| folder.path().join(name));
         let old_key = || KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap();
@@ -137,7 +144,7 @@ mod tests {
 
         let hosts = vec!["host".to_owned()];
         let new = server("new", &hosts, 1, (ca.as_path(), ca_key.as_path())).unwrap();
-        assert_eq!(KeyPair::from_pem(&new.key).unwrap().algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+        assert_eq!(KeyPair::from_pem(&new.key).unwrap().algorithm(), &rcgen::PKCS_ECDSA_P384_SHA384);
 
         let key = old_key();
         let mut old = params(hosts, ("c", "old"), Duration::DAY).unwrap();
@@ -176,6 +183,7 @@ mod tests {
         std::fs::write(&ca_key, made.key).unwrap();
 
         let issued = server("one", &["host".to_owned()], 1, (&ca, &ca_key)).unwrap();
+        assert_eq!(KeyPair::from_pem(&issued.key).unwrap().algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
         assert!(!uses_p384(&load(folder.path(), &issued)).await);
     }
 }

@@ -111,7 +111,7 @@ impl Authorities {
 
     /// Whether Slotkeeper has made all these CAs with P-256 keys. Their servers accept X25519 and P-256,
     /// whereas a proxy under a site's CA may accept only P-384.
-    fn are_own_p256(&self) -> bool {
+    pub(super) fn are_own_p256(&self) -> bool {
         !self.roots.is_empty() && self.roots.roots.iter().all(issue::is_own_p256)
     }
 
