@@ -114,6 +114,7 @@ class Scenario:
         self.audit.check_ends((), (), may_restart=True, is_long_outage=False)
         self.past.delete()
         self.audit.check_leftovers()
+        self.past.check_forgotten()
         assert not self.audit.violations, self.audit.violations
         if not self.audit.causes["preempted"] or not self.streams.outcomes["stable"]:
             raise RuntimeError("the run had no preemption or no successful upgrade")

@@ -74,4 +74,8 @@ class Past:
     def delete(self) -> None:
         """`Audit.check_leftovers` then expects the store to drop the logs and results."""
         self.owner.output("jobs", "delete", "--queue", "past")
-        assert not self.owner.api("/v1/batches")["items"], "deleted jobs still have their batches"
+
+    def check_forgotten(self) -> None:
+        """`sacct` may list a deleted job until its tombstone expires."""
+        self.hosts.api("/v1/settings", "PATCH", {"tombstone_retention": "1s"})
+        wait_for("`sacct` to forget the deleted jobs", lambda: not self.listing(), interval=1)
