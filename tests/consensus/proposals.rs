@@ -104,9 +104,7 @@ async fn a_stopped_node_proposes_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_record_that_fits_into_no_message_is_refused_and_the_largest_one_is_not() {
     // An unoptimised node on a busy machine needs longer for this record than the usual election timeout.
-    let timing =
-        Timing { heartbeat_ms: 1_000, election_min_ms: 6_000, election_max_ms: 9_000, ..Timing::LAN };
-    let cluster = Cluster::of_three(Settings { timing, ..Settings::default() }).await;
+    let cluster = Cluster::of_three(Settings { timing: Timing::SLOW, ..Settings::default() }).await;
     cluster.apply(session(1)).await;
     let leader = cluster.leader().await;
     let bytes = RECORD_BYTES_MAX + 1;
