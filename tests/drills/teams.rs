@@ -28,7 +28,8 @@ pub async fn replace_leader(secured: &mut Secured) -> usize {
 }
 
 async fn agent(secured: &Secured, id: &str, config: &str) -> Running {
-    let (file, work) = (secured.files.join(format!("{id}.toml")), secured.cluster.folder().join(id));
+    let file = secured.files.join(format!("{id}.toml"));
+    let work = secured.cluster.folder().join(id);
     std::fs::write(
         &file,
         format!("id = '{id}'\nslots = 4\nisolation = 'off'\nwork_dir = {work:?}\n{config}"),
@@ -69,7 +70,8 @@ async fn work_runs_only_where_its_queue_may_and_has_a_token_until_it_ends() {
         );
     }
 
-    let (copy, program) = (secured.files.join("copy.token"), super::secured::PROGRAM);
+    let copy = secured.files.join("copy.token");
+    let program = super::secured::PROGRAM;
     let script =
         format!("{program:?} jobs put child && cp $SLOTKEEPER_TOKEN_FILE {copy:?} && exec sleep 600");
     secured.run(&red, "jobs put red");
@@ -105,7 +107,9 @@ async fn a_tenant_in_a_nested_queue_follows_the_tutorial() {
     let mut secured = Secured::start().await;
     let [red, _] = teams(&secured);
     let page = tutorial::page(tutorial::TUTORIAL);
-    let (steps, mut agents, mut killed) = (tutorial::steps_of(&page), Vec::new(), 0);
+    let steps = tutorial::steps_of(&page);
+    let mut agents = Vec::new();
+    let mut killed = 0;
     let (_, fleet) = steps.iter().find(|(command, _)| command.ends_with("task-managers list")).unwrap();
     for row in fleet.lines().skip(1).map(|row| row.split_whitespace().collect::<Vec<_>>()) {
         let size = "total_profile = 'cpu=8,heap=16GiB,managed=4GiB'";

@@ -40,7 +40,9 @@ impl Drop for Repeat {
     fn drop(&mut self) {
         let thread = std::thread::current();
         if let (true, Some(test)) = (std::thread::panicking(), thread.name()) {
-            let (seed, program, commit) = (self.seed, test_program(), commit());
+            let seed = self.seed;
+            let program = test_program();
+            let commit = commit();
             // Includes settings such as the case count, without which the failed case may not run.
             let given: String = std::env::vars_os()
                 .filter_map(|(name, value)| {

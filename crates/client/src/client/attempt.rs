@@ -136,7 +136,8 @@ impl Transport {
         }
         let exchange = async {
             let response = builder.send().await?;
-            let (status, headers) = (response.status().as_u16(), response.headers().clone());
+            let status = response.status().as_u16();
+            let headers = response.headers().clone();
             let body = read_body(response).await?;
             Ok::<_, ExchangeError>(RawResponse { status, headers, body })
         };
@@ -162,7 +163,8 @@ impl Transport {
                 .header("upgrade", STREAM_PROTOCOL)
                 .header("content-type", "application/json");
             let response = builder.body(request.body.clone().unwrap_or_default()).send().await?;
-            let (status, headers) = (response.status().as_u16(), response.headers().clone());
+            let status = response.status().as_u16();
+            let headers = response.headers().clone();
 
             if status == 101 {
                 let connection = Some(response.upgrade().await?);
@@ -196,7 +198,8 @@ impl Transport {
     ) -> Result<Streaming, AttemptOutcome> {
         let open = async {
             let response = self.request(&self.connections.unshared, server, request).send().await?;
-            let (status, headers) = (response.status().as_u16(), response.headers().clone());
+            let status = response.status().as_u16();
+            let headers = response.headers().clone();
 
             let media_type = headers.get("content-type").map_or(&[][..], |value| value.as_bytes());
             if status == 200 && media_type.starts_with(wanted_type.as_bytes()) {
@@ -287,7 +290,8 @@ fn retryable(failure: Failure, may_have_executed: bool) -> RetryableFailure {
 
 /// Classifies a network error. Only a failure to connect proves that the request was not executed.
 fn network_failure(server: &str, error: &ExchangeError) -> RetryableFailure {
-    let (server, problem) = (server.to_owned(), root_cause(error));
+    let server = server.to_owned();
+    let problem = root_cause(error);
     match error {
         ExchangeError::Network(error) if error.is_connect() => {
             retryable(Failure::Connect { server, problem }, false)

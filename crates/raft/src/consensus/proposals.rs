@@ -64,7 +64,8 @@ impl Proposals {
         let (responder, written) = Responder::new_pair();
         let (not_taken, was_not_taken) = oneshot::channel();
         let queued = self.enqueue(Proposal { payload, responder, not_taken });
-        let (raft, deadline) = (self.raft.clone(), Instant::now() + self.timeout);
+        let raft = self.raft.clone();
+        let deadline = Instant::now() + self.timeout;
 
         async move {
             queued?;

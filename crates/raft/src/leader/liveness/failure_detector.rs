@@ -322,7 +322,7 @@ mod tests {
         let mut detector = FailureDetector { is_alarmed: true, ..FailureDetector::default() };
         let (expiries, alarm) = detector.check(&mut held, &settings(100, 10), now);
         let is_job = |expiry: &Expiry| matches!(expiry, Expiry::Job(..));
-        assert!(!expiries.iter().any(is_job) && alarm.is_none(), "first they get their leases anew");
+        assert!(!expiries.iter().any(is_job) && alarm.is_none(), "the first check only renews the leases");
         let (expiries, _) = detector.check(&mut held, &settings(100, 10), now);
         assert!(expiries.contains(&Expiry::Job(job, Epoch(7))));
     }

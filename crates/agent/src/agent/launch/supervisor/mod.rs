@@ -207,7 +207,8 @@ impl Supervisor {
             queued.iter().try_for_each(|notice: Notice| protocol::write(&stream, &notice))
         })?;
 
-        let (this, environment) = (self.clone(), environment.clone());
+        let this = self.clone();
+        let environment = environment.clone();
         thread::Builder::new().name("requests".to_owned()).spawn(move || {
             while let Some(request) = reader.next() {
                 this.serve(request, &environment, may_switch_user);
@@ -279,7 +280,9 @@ impl Supervisor {
         let cgroup = environment.cgroups.map(cgroup::Parent::child);
         let summary =
             Running { allocation: plan.allocation.clone(), cgroup: cgroup.clone(), started_at: boot_clock() };
-        let (id, keep_for, dir) = (plan.id, plan.keep_for, environment.work_dir.of(plan.id));
+        let id = plan.id;
+        let keep_for = plan.keep_for;
+        let dir = environment.work_dir.of(plan.id);
         let commands = Commands::default();
         let is_of_other_user = plan.user.is_some();
         let job = Job {
@@ -322,7 +325,8 @@ impl Supervisor {
         loop {
             let mut pause = CHECK_INTERVAL;
             let mut state = self.state();
-            let (now, lease_ends_at) = (boot_clock(), state.lease_ends_at);
+            let now = boot_clock();
+            let lease_ends_at = state.lease_ends_at;
             for process in state.processes.values_mut().filter(|process| !process.has_expired) {
                 let Some(deadline) = lease_ends_at.map(|end| end + process.keep_for) else { continue };
                 process.has_expired = deadline <= now;

@@ -104,7 +104,8 @@ fn copy(
     let mut file = LogWriter::create(path.clone(), plan.output_file_bytes, plan.output_files_kept)?;
     let run = move || {
         let _alive = alive;
-        let (mut buffer, mut has_warned) = (vec![0; 64 << 10], false);
+        let mut buffer = vec![0; 64 << 10];
+        let mut has_warned = false;
         loop {
             let chunk = match pipe.read(&mut buffer) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,

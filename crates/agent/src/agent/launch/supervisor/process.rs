@@ -80,7 +80,8 @@ impl Job {
         let recorded = if self.cgroup.is_some() { Ok(()) } else { self.dir.mark_running(&record) };
         let watched = recorded.and_then(|()| {
             notify_on_exit(pid, self.events.clone())?;
-            let (supervisor, id) = (self.supervisor.clone(), self.plan.id);
+            let supervisor = self.supervisor.clone();
+            let id = self.plan.id;
             let warn = move |text| supervisor.notify(Notice::Warning { id, text });
             Output::capture(pipes, &self.dir, &self.plan, warn)
         });
