@@ -248,16 +248,16 @@ impl App {
             return Ok(self.admission.enter());
         }
         self.admission.admit().map_err(|retry_after| {
-            SubmitError::Overloaded { retry_after_ms: self.turned_away_for_ms(retry_after) }.into()
+            SubmitError::Overloaded { retry_after_ms: self.shed_for_ms(retry_after) }.into()
         })
     }
 
     /// The retry delay in milliseconds, if a write that adds demand must be shed at `now`.
-    pub(crate) fn turn_away(&self, now: Instant) -> Option<u64> {
-        self.admission.turn_away(now).map(|retry_after| self.turned_away_for_ms(retry_after))
+    pub(crate) fn shed(&self, now: Instant) -> Option<u64> {
+        self.admission.shed(now).map(|retry_after| self.shed_for_ms(retry_after))
     }
 
-    fn turned_away_for_ms(&self, retry_after: Duration) -> u64 {
+    fn shed_for_ms(&self, retry_after: Duration) -> u64 {
         self.services.metrics.http.turned_away.inc();
         u64::try_from(retry_after.as_millis()).unwrap_or(u64::MAX)
     }

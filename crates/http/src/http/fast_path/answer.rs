@@ -19,7 +19,7 @@ const DATE_SECONDS_MAX: u64 = 253_402_300_799;
 
 /// What this node adds to each answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct NodeFacts {
+pub(super) struct NodeHeaders {
     pub(super) revision: Revision,
     pub(super) node_id: u64,
     pub(super) leader_id: Option<u64>,
@@ -30,46 +30,47 @@ pub(super) struct NodeFacts {
 
 /// Responses that are sent in one write.
 #[derive(Debug)]
-pub(super) struct Piece {
+pub(super) struct ResponseBatch {
     pub(super) bytes: Vec<u8>,
     /// How many of the responses are overload refusals.
-    pub(super) turned_away: u64,
-    node: NodeFacts,
+    pub(super) shed: u64,
+    node: NodeHeaders,
     /// The values of the last overload refusal, and its range in `bytes`.
-    last_refusal: Option<((u64, NodeFacts), Range<usize>)>,
+    last_refusal: Option<((u64, NodeHeaders), Range<usize>)>,
 }
 
-impl Piece {
+impl ResponseBatch {
     /// Creates an empty batch that reuses the buffer `bytes`.
-    pub(super) fn new(mut bytes: Vec<u8>, node: NodeFacts) -> Self {
+    pub(super) fn new(mut bytes: Vec<u8>, node: NodeHeaders) -> Self {
         bytes.clear();
-        Self { bytes, turned_away: 0, node, last_refusal: None }
+        Self { bytes, shed: 0, node, last_refusal: None }
     }
 
     /// Adds an answer; the connection ends after it if `is_last`.
     pub(super) fn add(&mut self, answered: &Answered, is_last: bool) {
         match answered {
-            Answered::TurnedAway { retry_after_ms } => self.turn_away(*retry_after_ms, is_last),
+            Answered::Shed { retry_after_ms } => self.add_refusal(*retry_after_ms, is_last),
             Answered::Served(served) => {
                 // A later response must not report an older revision than this one.
                 let revision = served.answer.facts.revision.unwrap_or_default();
                 self.node.revision = self.node.revision.max(revision);
-                write(&mut self.bytes, &served.answer, NodeFacts { is_last, ..self.node });
+                write(&mut self.bytes, &served.answer, NodeHeaders { is_last, ..self.node });
             }
         }
     }
 
     /// Adds an overload refusal, by copying the last one if it is equal. Under overload there are nine
     /// refusals for each served request, and nearly all are equal.
-    fn turn_away(&mut self, retry_after_ms: u64, is_last: bool) {
-        self.turned_away += 1;
-        let node = NodeFacts { is_last, ..self.node };
-        if let Some((said, place)) = &self.last_refusal
-            && *said == (retry_after_ms, node)
+    fn add_refusal(&mut self, retry_after_ms: u64, is_last: bool) {
+        self.shed += 1;
+        let node = NodeHeaders { is_last, ..self.node };
+        if let Some((values, range)) = &self.last_refusal
+            && *values == (retry_after_ms, node)
         {
-            self.bytes.extend_from_within(place.clone());
+            self.bytes.extend_from_within(range.clone());
             return;
         }
+
         let start = self.bytes.len();
         write(&mut self.bytes, &error::overloaded(retry_after_ms), node);
         self.last_refusal = Some(((retry_after_ms, node), start..self.bytes.len()));
@@ -77,18 +78,21 @@ impl Piece {
 }
 
 /// Appends `answer` to `out`.
-fn write(out: &mut Vec<u8>, answer: &Rendered, facts: NodeFacts) {
-    let (status, reason) = (answer.status.as_u16(), answer.status.canonical_reason().unwrap_or_default());
-    let (revision, length) = (answer.facts.revision.unwrap_or(facts.revision), answer.body.len());
+fn write(out: &mut Vec<u8>, answer: &Rendered, facts: NodeHeaders) {
+    let status = answer.status.as_u16();
+    let reason = answer.status.canonical_reason().unwrap_or_default();
+    let revision = answer.facts.revision.unwrap_or(facts.revision);
+
     // Reserve once: an empty buffer would grow in eight steps.
     out.reserve(HEAD_BYTES + answer.body.len());
     let mut head = Head(out);
     head.text("HTTP/1.1 ").number(status.into()).text(" ").text(reason);
     head.text("\r\ncontent-type: ").text(answer.content_type);
-    head.text("\r\ncontent-length: ").number(length as u64);
+    head.text("\r\ncontent-length: ").number(answer.body.len() as u64);
     head.text("\r\n").text(REVISION).text(": ").number(revision.0);
     head.text("\r\n").text(NODE).text(": ").number(facts.node_id);
     head.text("\r\ndate: ").bytes(&date(facts.wall_ms / 1_000));
+
     if let Some(leader_id) = facts.leader_id {
         head.text("\r\n").text(LEADER).text(": ").number(leader_id);
     }
@@ -104,6 +108,7 @@ fn write(out: &mut Vec<u8>, answer: &Rendered, facts: NodeFacts) {
     if facts.is_last {
         head.text("\r\nconnection: close");
     }
+
     head.text("\r\n\r\n").bytes(&answer.body);
 }
 
@@ -125,19 +130,20 @@ impl Head<'_> {
     }
 }
 
-/// The date as HTTP writes it, made anew each second.
+/// The value of the `date` header, cached for each second.
 fn date(seconds: u64) -> [u8; DATE_BYTES] {
     thread_local! {
-        static MADE: Cell<(u64, [u8; DATE_BYTES])> = const { Cell::new((u64::MAX, [0; DATE_BYTES])) };
+        static CACHE: Cell<(u64, [u8; DATE_BYTES])> = const { Cell::new((u64::MAX, [0; DATE_BYTES])) };
     }
-    let (made_for, known) = MADE.get();
-    if made_for == seconds {
-        return known;
+    let (cached_seconds, cached) = CACHE.get();
+    if cached_seconds == seconds {
+        return cached;
     }
+
     let text = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(seconds.min(DATE_SECONDS_MAX)));
-    let made = text.as_bytes().try_into().expect("a date of HTTP has a fixed length");
-    MADE.set((seconds, made));
-    made
+    let formatted = text.as_bytes().try_into().expect("a date of HTTP has a fixed length");
+    CACHE.set((seconds, formatted));
+    formatted
 }
 
 #[cfg(test)]
@@ -158,7 +164,7 @@ mod tests {
             undecided: false,
             body: b"later".to_vec(),
         };
-        let node = NodeFacts {
+        let node = NodeHeaders {
             revision: Revision(9),
             node_id: 3,
             leader_id: Some(3),
@@ -175,7 +181,7 @@ mod tests {
 
     #[test]
     fn refusals_in_one_piece_are_those_that_each_would_get_alone() {
-        let node = NodeFacts {
+        let node = NodeHeaders {
             revision: Revision(9),
             node_id: 3,
             leader_id: None,
@@ -183,13 +189,13 @@ mod tests {
             is_last: false,
         };
         let refused = [(10_000, false), (10_000, false), (9_999, false), (9_999, false), (9_999, true)];
-        let (mut piece, mut alone) = (Piece::new(b"earlier".to_vec(), node), Vec::new());
+        let (mut batch, mut alone) = (ResponseBatch::new(b"earlier".to_vec(), node), Vec::new());
         for (retry_after_ms, is_last) in refused {
-            piece.add(&Answered::TurnedAway { retry_after_ms }, is_last);
-            write(&mut alone, &error::overloaded(retry_after_ms), NodeFacts { is_last, ..node });
+            batch.add(&Answered::Shed { retry_after_ms }, is_last);
+            write(&mut alone, &error::overloaded(retry_after_ms), NodeHeaders { is_last, ..node });
         }
-        assert_eq!(String::from_utf8(piece.bytes).unwrap(), String::from_utf8(alone).unwrap());
-        assert_eq!(piece.turned_away, 5);
+        assert_eq!(String::from_utf8(batch.bytes).unwrap(), String::from_utf8(alone).unwrap());
+        assert_eq!(batch.shed, 5);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! For these requests hyper and the router cost more CPU than all the cluster's own work (ADR 16).
 //!
-//! - Only plainly simple requests are taken (`request`), and only on the leader.
+//! - Only the leader uses it, and only for the simple requests that `request` accepts.
 //! - They reach the same handlers, under the same limits, with the same responses (`serving`, `answer`).
 //! - Any other request, and any that was left undecided, falls back to hyper with all bytes read so far.
 //! - Pipelined requests start in order, run concurrently, and are answered in order (`queue`, ADR 19).
@@ -19,12 +19,11 @@ use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
 use tokio::time::Instant;
 
-use self::answer::{NodeFacts, Piece};
+use self::answer::{NodeHeaders, ResponseBatch};
 use self::queue::{Answer, Queue};
-use self::request::Begun;
+use self::request::Parsed;
 use super::App;
 use super::server::activity_stream::ActivityStream;
 use super::server::close_signal::CloseLevel;
@@ -40,9 +39,9 @@ const UNANSWERED_BYTES_MAX: usize = 2 * request::REQUEST_BYTES_MAX;
 const ANSWERS_BYTES: usize = 64 * 1024;
 /// How long to wait for the rest of a partial request. Then hyper takes over, which waits longer and reports
 /// errors to the client.
-const REST_TIMEOUT: Duration = Duration::from_millis(100);
+const PARTIAL_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a client may take to close its end after the last answer.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Serves a connection while all its requests suit the fast path. Returns the stream for hyper, or `None` if
 /// the connection has ended.
@@ -51,28 +50,29 @@ pub(crate) async fn serve(
     stream: ActivityStream<Socket>,
     activity: &Arc<Activity>,
 ) -> Option<ActivityStream<Socket>> {
-    let mut lane = FastPath {
+    let mut connection = FastPath {
         app,
         activity,
         stream,
         unanswered: BytesMut::new(),
-        begun_bytes: 0,
-        under_way: Queue::default(),
+        in_flight_bytes: 0,
+        in_flight: Queue::default(),
         serving: None,
-        rest_until: None,
-        sends_on: false,
-        has_ended: false,
+        partial_deadline: None,
+        is_pipelining: false,
+        is_input_closed: false,
         answers: Vec::new(),
     };
+
     loop {
-        match lane.go_on().await {
-            Step::GoOn => {}
-            Step::Ordinary => return Some(lane.stream.with_unread(lane.unanswered.into())),
-            Step::Leave => {
-                lane.take_leave().await;
+        match connection.step().await {
+            Step::Continue => {}
+            Step::FallBack => return Some(connection.stream.with_unread(connection.unanswered.into())),
+            Step::Close => {
+                connection.close_gracefully().await;
                 return None;
             }
-            Step::End => return None,
+            Step::Abort => return None,
         }
     }
 }
@@ -84,163 +84,181 @@ struct FastPath<'a> {
     stream: ActivityStream<Socket>,
     /// The bytes of unanswered requests: first those in flight, then those not yet started.
     unanswered: BytesMut,
-    /// Bytes of the requests under way.
-    begun_bytes: usize,
-    under_way: Queue<'a>,
+    /// Bytes of the requests in flight.
+    in_flight_bytes: usize,
+    in_flight: Queue<'a>,
     /// Marks the connection as busy while requests are in flight.
     serving: Option<Serving>,
     /// The deadline for the rest of a partial request.
-    rest_until: Option<Instant>,
+    partial_deadline: Option<Instant>,
     /// Whether the client has ever pipelined a request. hyper would serve such requests one at a time.
-    sends_on: bool,
+    is_pipelining: bool,
     /// Whether a pipelining client has closed its sending side.
-    has_ended: bool,
+    is_input_closed: bool,
     /// The buffer of the latest responses.
     answers: Vec<u8>,
 }
 
 /// What follows the in-flight requests in the read buffer.
 #[derive(Debug, PartialEq, Eq)]
-enum Behind {
+enum NextRequest {
     /// Nothing, or a part of a request.
-    Unfinished,
+    Partial,
     /// A request that must wait for earlier responses.
     Waiting,
     /// A request for hyper.
-    Other,
+    NeedsHyper,
 }
 
 /// The next step of a connection.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
-    GoOn,
-    Ordinary,
+    Continue,
+    /// hyper takes over the connection.
+    FallBack,
     /// The server closes the connection gracefully.
-    Leave,
-    End,
+    Close,
+    /// The server drops the connection at once.
+    Abort,
 }
 
 impl FastPath<'_> {
-    async fn go_on(&mut self) -> Step {
-        let behind = self.begin().await;
-        if self.under_way.is_empty() {
-            return if behind == Behind::Other { Step::Ordinary } else { self.receive().await };
+    /// Starts the buffered requests. Then waits for a response to send, or for more input.
+    async fn step(&mut self) -> Step {
+        let next_request = self.start_requests().await;
+        if self.in_flight.is_empty() {
+            return if next_request == NextRequest::NeedsHyper {
+                Step::FallBack
+            } else {
+                self.receive().await
+            };
         }
-        let is_alone = !self.sends_on && self.begun_bytes == self.unanswered.len();
+
+        let is_alone = !self.is_pipelining && self.in_flight_bytes == self.unanswered.len();
         let has_room = self.unanswered.len() < UNANSWERED_BYTES_MAX;
-        let may_read = behind == Behind::Unfinished && has_room && !self.has_ended;
+        let may_read = next_request == NextRequest::Partial && has_room && !self.is_input_closed;
         // A client that does not pipeline sends nothing now, and one byte suffices to detect a disconnect.
-        let read_bytes = if self.sends_on { READ_BYTES } else { 1 };
+        let read_bytes = if self.is_pipelining { READ_BYTES } else { 1 };
+
         let first = tokio::select! {
             biased;
-            Some(first) = self.under_way.next() => first,
-            _ = self.activity.told_more_than(CloseLevel::Drain) => return Step::End,
+            Some(first) = self.in_flight.next() => first,
+            _ = self.activity.close_level_above(CloseLevel::Drain) => return Step::Abort,
             read = async {
                 self.unanswered.reserve(read_bytes);
                 self.stream.read_buf(&mut self.unanswered).await
             }, if may_read => return match read {
-                Ok(1..) => Step::GoOn,
+                Ok(1..) => Step::Continue,
                 // A pipelining client may close its sending side and still read.
                 Ok(0) if !is_alone => {
-                    self.has_ended = true;
-                    Step::GoOn
+                    self.is_input_closed = true;
+                    Step::Continue
                 }
-                _ => Step::End,
+                _ => Step::Abort,
             },
         };
-        self.answer(first).await
+        self.respond(first).await
     }
 
     /// Starts the complete requests in the buffer, in order.
-    async fn begin(&mut self) -> Behind {
+    async fn start_requests(&mut self) -> NextRequest {
         // Requests that were read together share one arrival time and one leadership check.
         let mut arrival = None;
         loop {
-            if !self.under_way.is_empty() && self.activity.close_level() > CloseLevel::None {
-                return Behind::Waiting;
+            if !self.in_flight.is_empty() && self.activity.close_level() > CloseLevel::None {
+                return NextRequest::Waiting;
             }
-            let rest = &self.unanswered[self.begun_bytes..];
-            let request = match request::read(rest, &self.app.options) {
-                Begun::Whole(request) => request,
-                Begun::Unfinished => return Behind::Unfinished,
-                Begun::Other => return Behind::Other,
+
+            let rest = &self.unanswered[self.in_flight_bytes..];
+            let request = match request::parse(rest, &self.app.options) {
+                Parsed::Complete(request) => request,
+                Parsed::Partial => return NextRequest::Partial,
+                Parsed::NeedsHyper => return NextRequest::NeedsHyper,
             };
             let bytes = request.length;
+
             self.serving.get_or_insert_with(|| self.activity.serve());
-            let look = || (self.app.services.clock.now(), self.app.leads());
-            let (arrived, leads) = *arrival.get_or_insert_with(look);
+            let time_and_leadership = || (self.app.services.clock.now(), self.app.leads());
+            let (arrived, leads) = *arrival.get_or_insert_with(time_and_leadership);
             if !leads {
-                return Behind::Other;
+                return NextRequest::NeedsHyper;
             }
-            let is_alone = self.under_way.is_empty();
-            self.sends_on |= !is_alone;
-            if let Some(turned_away) = serving::turn_away(self.app, &request, arrived) {
-                self.under_way.push_answered((bytes, turned_away));
+
+            let is_alone = self.in_flight.is_empty();
+            self.is_pipelining |= !is_alone;
+            if let Some(shed) = serving::shed_if_overloaded(self.app, &request, arrived) {
+                self.in_flight.push_answered((bytes, shed));
             } else {
-                let mut answering = match serving::take_on(self.app, &request, arrived, is_alone) {
+                let mut answering = match serving::start(self.app, &request, arrived, is_alone) {
                     Ok(answering) => answering,
-                    Err(behind) => return behind,
+                    Err(next_request) => return next_request,
                 };
                 match futures::poll!(answering.as_mut()) {
-                    Poll::Pending => self.under_way.push_begun(bytes, answering),
-                    Poll::Ready(answered) => self.under_way.push_answered((bytes, answered)),
+                    Poll::Pending => self.in_flight.push_in_flight(bytes, answering),
+                    Poll::Ready(answered) => self.in_flight.push_answered((bytes, answered)),
                 }
             }
-            self.begun_bytes += bytes;
+            self.in_flight_bytes += bytes;
         }
     }
 
     /// Sends `first` and the ready responses that follow it in one write.
-    async fn answer(&mut self, first: Answer) -> Step {
-        let (mut next, mut step, mut answered_bytes) = (Some(first), Step::GoOn, 0);
-        let mut piece = Piece::new(std::mem::take(&mut self.answers), node_facts(self.app));
+    async fn respond(&mut self, first: Answer) -> Step {
+        let mut next = Some(first);
+        let mut step = Step::Continue;
+        let mut answered_bytes = 0;
+        let mut batch = ResponseBatch::new(std::mem::take(&mut self.answers), node_headers(self.app));
+
         while let Some((bytes, answered)) = next {
-            let is_last_begun = self.under_way.is_empty();
-            self.begun_bytes -= bytes;
-            if answered.is_for_next_leader() && !self.sends_on {
-                step = Step::Ordinary;
+            let is_last_started = self.in_flight.is_empty();
+            self.in_flight_bytes -= bytes;
+            if answered.is_for_next_leader() && !self.is_pipelining {
+                step = Step::FallBack;
                 break;
             }
+
             answered_bytes += bytes;
             answered.count(self.app);
-            let is_last = is_last_begun && self.activity.close_level() > CloseLevel::None;
+            let is_last = is_last_started && self.activity.close_level() > CloseLevel::None;
             if is_last {
-                step = Step::Leave;
+                step = Step::Close;
             }
-            piece.add(&answered, is_last);
-            next = if piece.bytes.len() < ANSWERS_BYTES { self.next_that_is_there().await } else { None };
+            batch.add(&answered, is_last);
+            next = if batch.bytes.len() < ANSWERS_BYTES { self.next_ready().await } else { None };
         }
-        serving::count_turned_away(self.app, piece.turned_away);
-        self.answers = piece.bytes;
+
+        serving::count_shed(self.app, batch.shed);
+        self.answers = batch.bytes;
         self.unanswered.advance(answered_bytes);
-        self.rest_until = None;
+        self.partial_deadline = None;
+
         let is_sent = self.send().await;
-        if self.under_way.is_empty() {
+        if self.in_flight.is_empty() {
             self.serving = None;
         }
-        if is_sent { step } else { Step::End }
+        if is_sent { step } else { Step::Abort }
     }
 
-    async fn next_that_is_there(&mut self) -> Option<Answer> {
-        poll_fn(|context| Poll::Ready(self.under_way.next_that_is_there(context))).await
+    async fn next_ready(&mut self) -> Option<Answer> {
+        poll_fn(|context| Poll::Ready(self.in_flight.next_ready(context))).await
     }
 
     /// Lingering close: discards input until the client closes. Unread input makes the kernel reset the
     /// connection, which loses responses in transit (RFC 9112, 9.6). A long idle connection has none in
     /// transit, so it closes at once.
-    async fn take_leave(&mut self) {
+    async fn close_gracefully(&mut self) {
         let activity = self.activity;
-        let patience = LEAVE_TIMEOUT.saturating_sub(activity.idle_for().unwrap_or_default());
-        let until_it_has_gone = async {
+        let timeout = LINGER_TIMEOUT.saturating_sub(activity.idle_for().unwrap_or_default());
+        let discard_input = async {
             let _ = self.stream.shutdown().await;
             while self.read().await > 0 {
                 self.unanswered.clear();
             }
         };
         tokio::select! {
-            () = until_it_has_gone => {}
-            () = tokio::time::sleep(patience) => {}
-            _ = activity.told_more_than(CloseLevel::Drain) => {}
+            () = discard_input => {}
+            () = tokio::time::sleep(timeout) => {}
+            _ = activity.close_level_above(CloseLevel::Drain) => {}
         }
     }
 
@@ -250,18 +268,19 @@ impl FastPath<'_> {
             let activity = self.activity;
             return tokio::select! {
                 biased;
-                read = self.read() => if read > 0 { Step::GoOn } else { Step::End },
-                _ = activity.told_more_than(CloseLevel::None) => Step::Leave,
+                read = self.read() => if read > 0 { Step::Continue } else { Step::Abort },
+                _ = activity.close_level_above(CloseLevel::None) => Step::Close,
             };
         }
-        let patience = if self.sends_on { self.app.options.header_timeout } else { REST_TIMEOUT };
-        let rest_until = *self.rest_until.get_or_insert_with(|| Instant::now() + patience);
+
+        let timeout = if self.is_pipelining { self.app.options.header_timeout } else { PARTIAL_TIMEOUT };
+        let partial_deadline = *self.partial_deadline.get_or_insert_with(|| Instant::now() + timeout);
         let activity = self.activity;
         tokio::select! {
             biased;
-            read = self.read() => if read > 0 { Step::GoOn } else { Step::Ordinary },
-            _ = activity.told_more_than(CloseLevel::None) => Step::Ordinary,
-            () = tokio::time::sleep_until(rest_until) => Step::Ordinary,
+            read = self.read() => if read > 0 { Step::Continue } else { Step::FallBack },
+            _ = activity.close_level_above(CloseLevel::None) => Step::FallBack,
+            () = tokio::time::sleep_until(partial_deadline) => Step::FallBack,
         }
     }
 
@@ -269,9 +288,11 @@ impl FastPath<'_> {
     async fn read(&mut self) -> usize {
         if self.unanswered.is_empty() {
             // An idle connection frees its buffers, so that the next one reuses memory that is still cached.
-            (self.unanswered, self.answers) = Default::default();
-            self.stream.roused().await;
+            self.unanswered = BytesMut::new();
+            self.answers = Vec::new();
+            self.stream.wait_for_input().await;
         }
+
         self.unanswered.reserve(self.read_bytes());
         self.stream.read_buf(&mut self.unanswered).await.unwrap_or(0)
     }
@@ -279,7 +300,7 @@ impl FastPath<'_> {
     /// The size of a read. A pipelining client gets a larger one, which saves system calls. Other clients may
     /// be many and slow, so they get less memory.
     fn read_bytes(&self) -> usize {
-        if self.sends_on { READ_BYTES } else { READ_BYTES / 4 }
+        if self.is_pipelining { READ_BYTES } else { READ_BYTES / 4 }
     }
 
     /// Sends the responses and returns whether the write succeeded.
@@ -290,14 +311,14 @@ impl FastPath<'_> {
                 self.stream.write_all(&self.answers).await?;
                 self.stream.flush().await
             } => sent.is_ok(),
-            _ = self.activity.told_more_than(CloseLevel::Drain) => false,
-            never = self.under_way.go_on() => match never {},
+            _ = self.activity.close_level_above(CloseLevel::Drain) => false,
+            never = self.in_flight.keep_polling() => match never {},
         }
     }
 }
 
-fn node_facts(app: &App) -> NodeFacts {
-    NodeFacts {
+fn node_headers(app: &App) -> NodeHeaders {
+    NodeHeaders {
         revision: app.services.replica.revision(),
         node_id: app.node_id(),
         leader_id: app.leader_id(),
@@ -310,9 +331,9 @@ fn node_facts(app: &App) -> NodeFacts {
 #[cfg(fuzzing)]
 pub fn is_fast_request(bytes: &[u8]) -> bool {
     let options = super::HttpOptions::default();
-    let Begun::Whole(whole) = request::read(bytes, &options) else { return false };
+    let Parsed::Complete(whole) = request::parse(bytes, &options) else { return false };
     let length = whole.length;
-    assert!(!matches!(request::read(&bytes[..length - 1], &options), Begun::Whole(_)));
-    assert_eq!(request::read(&bytes[..length], &options), Begun::Whole(whole));
+    assert!(!matches!(request::parse(&bytes[..length - 1], &options), Parsed::Complete(_)));
+    assert_eq!(request::parse(&bytes[..length], &options), Parsed::Complete(whole));
     true
 }

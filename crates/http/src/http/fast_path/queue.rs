@@ -25,14 +25,14 @@ pub(super) struct Queue<'a>(VecDeque<(usize, Progress<'a>)>);
 
 /// The state of one request.
 enum Progress<'a> {
-    UnderWay(Answering<'a>),
+    InFlight(Answering<'a>),
     Answered(Answered),
 }
 
 impl Progress<'_> {
     /// Polls the request and returns whether its response is ready.
     fn poll_is_answered(&mut self, context: &mut Context<'_>) -> bool {
-        if let Self::UnderWay(answering) = self
+        if let Self::InFlight(answering) = self
             && let Poll::Ready(answered) = answering.as_mut().poll(context)
         {
             *self = Self::Answered(answered);
@@ -52,13 +52,13 @@ impl<'a> Queue<'a> {
     }
 
     /// Appends a running request of length `bytes`.
-    pub(super) fn push_begun(&mut self, bytes: usize, answering: Answering<'a>) {
-        self.0.push_back((bytes, Progress::UnderWay(answering)));
+    pub(super) fn push_in_flight(&mut self, bytes: usize, answering: Answering<'a>) {
+        self.0.push_back((bytes, Progress::InFlight(answering)));
     }
 
     /// Waits for the next response; `None` if the queue is empty. Cancelling the call loses no response.
     pub(super) async fn next(&mut self) -> Option<Answer> {
-        poll_fn(|context| match self.next_that_is_there(context) {
+        poll_fn(|context| match self.next_ready(context) {
             None if !self.is_empty() => self.poll_from(1, context),
             next => Poll::Ready(next),
         })
@@ -66,16 +66,16 @@ impl<'a> Queue<'a> {
     }
 
     /// The next response, if it is ready. Does not poll later requests.
-    pub(super) fn next_that_is_there(&mut self, context: &mut Context<'_>) -> Option<Answer> {
+    pub(super) fn next_ready(&mut self, context: &mut Context<'_>) -> Option<Answer> {
         match self.0.pop_front_if(|(_, first)| first.poll_is_answered(context))? {
             (bytes, Progress::Answered(answered)) => Some((bytes, answered)),
-            (_, Progress::UnderWay(_)) => unreachable!("it was taken because it is answered"),
+            (_, Progress::InFlight(_)) => unreachable!("it was taken because it is answered"),
         }
     }
 
     /// Polls the in-flight requests while responses are written; never returns. They count towards the
     /// admission limit, so a client that does not read would otherwise block other clients.
-    pub(super) async fn go_on(&mut self) -> Infallible {
+    pub(super) async fn keep_polling(&mut self) -> Infallible {
         poll_fn(|context| self.poll_from(0, context)).await
     }
 
@@ -114,7 +114,7 @@ mod tests {
         let waker = Waker::from(Arc::clone(&wakings));
         let [first, second] = [1, 2].map(|bytes| {
             let (answer, answered) = oneshot::channel();
-            queue.push_begun(bytes, Box::pin(async { answered.await.unwrap() }));
+            queue.push_in_flight(bytes, Box::pin(async { answered.await.unwrap() }));
             answer
         });
         let mut next = || {
@@ -122,9 +122,9 @@ mod tests {
             (next.map(|next| next.map(|(bytes, _)| bytes)), wakings.0.load(Ordering::Relaxed))
         };
         assert_eq!(next(), (Poll::Pending, 0));
-        second.send(Answered::TurnedAway { retry_after_ms: 1 }).unwrap();
+        second.send(Answered::Shed { retry_after_ms: 1 }).unwrap();
         assert_eq!(next(), (Poll::Pending, 1));
-        first.send(Answered::TurnedAway { retry_after_ms: 1 }).unwrap();
+        first.send(Answered::Shed { retry_after_ms: 1 }).unwrap();
         assert_eq!([next(), next(), next()], [Some(1), Some(2), None].map(|bytes| (Poll::Ready(bytes), 2)));
     }
 }

@@ -44,46 +44,55 @@ pub(super) struct Request<'a> {
 
 /// The result of parsing the start of a buffer.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Begun<'a> {
-    Whole(Request<'a>),
+pub(super) enum Parsed<'a> {
+    Complete(Request<'a>),
     /// It may become a request for the fast path.
-    Unfinished,
-    Other,
+    Partial,
+    NeedsHyper,
 }
 
 /// Parses the request at the start of `bytes`.
-pub(super) fn read<'a>(bytes: &'a [u8], options: &HttpOptions) -> Begun<'a> {
+pub(super) fn parse<'a>(bytes: &'a [u8], options: &HttpOptions) -> Parsed<'a> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut head = httparse::Request::new(&mut headers);
     match head.parse(bytes) {
-        Ok(Status::Complete(head_bytes)) => whole(&head, head_bytes, bytes, options).unwrap_or(Begun::Other),
-        Ok(Status::Partial) if may_become_one(bytes) => Begun::Unfinished,
-        Ok(Status::Partial) | Err(_) => Begun::Other,
+        Ok(Status::Complete(head_bytes)) => {
+            parse_after_head(&head, head_bytes, bytes, options).unwrap_or(Parsed::NeedsHyper)
+        }
+        Ok(Status::Partial) if is_possible_prefix(bytes) => Parsed::Partial,
+        Ok(Status::Partial) | Err(_) => Parsed::NeedsHyper,
     }
 }
 
 /// Whether `bytes` can be the start of a fast-path request. Anything else goes to hyper at once.
-fn may_become_one(bytes: &[u8]) -> bool {
+fn is_possible_prefix(bytes: &[u8]) -> bool {
     let begins_like = |start: &[u8]| bytes.iter().zip(start).all(|(given, wanted)| given == wanted);
     bytes.len() < REQUEST_BYTES_MAX && (begins_like(b"POST /v1/") || begins_like(b"DELETE /v1/jobs/"))
 }
 
-fn whole<'a>(
+/// `None` if the request needs hyper.
+fn parse_after_head<'a>(
     head: &httparse::Request<'_, 'a>,
     head_bytes: usize,
     bytes: &'a [u8],
     options: &HttpOptions,
-) -> Option<Begun<'a>> {
-    let (method, path) = (head.method?, head.path?);
-    let target = Target::of(method, path).filter(|_| head.version == Some(1))?;
-    let facts = Facts::of(head.headers).filter(|_| head.headers.len() <= options.headers_max)?;
-    let length = head_bytes.checked_add(facts.body_bytes).filter(|length| *length <= REQUEST_BYTES_MAX)?;
-    if facts.body_bytes > options.body_bytes_max {
+) -> Option<Parsed<'a>> {
+    if head.version != Some(1) || head.headers.len() > options.headers_max {
         return None;
     }
-    let Some(body) = bytes.get(head_bytes..length) else { return Some(Begun::Unfinished) };
-    let Facts { key, authorization, trace, .. } = facts;
-    Some(Begun::Whole(Request { method, path, target, key, authorization, trace, body, length }))
+
+    let method = head.method?;
+    let path = head.path?;
+    let target = Target::of(method, path)?;
+    let values = HeaderValues::of(head.headers)?;
+    let length = head_bytes.checked_add(values.body_bytes).filter(|length| *length <= REQUEST_BYTES_MAX)?;
+    if values.body_bytes > options.body_bytes_max {
+        return None;
+    }
+
+    let Some(body) = bytes.get(head_bytes..length) else { return Some(Parsed::Partial) };
+    let HeaderValues { key, authorization, trace, .. } = values;
+    Some(Parsed::Complete(Request { method, path, target, key, authorization, trace, body, length }))
 }
 
 impl Target<'_> {
@@ -111,7 +120,9 @@ impl<'a> Target<'a> {
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._:".contains(&byte);
         let below = path.strip_prefix("/v1/").filter(|below| below.bytes().all(is_plain))?;
         let mut parts = below.split('/');
-        let (kind, id) = (parts.next()?, parts.next().filter(|id| !id.is_empty())?);
+        let kind = parts.next()?;
+        let id = parts.next().filter(|id| !id.is_empty())?;
+
         match (method, kind, parts.next()?, parts.next(), parts.next()) {
             ("POST", "jobs", "allocations", None, None) => Some(Self::Allocate { job: id }),
             ("POST", "jobs", "release", None, None) => Some(Self::Release { job: id }),
@@ -124,19 +135,23 @@ impl<'a> Target<'a> {
     }
 }
 
-/// What the headers say.
-struct Facts<'a> {
+/// The values of the headers that the fast path uses.
+struct HeaderValues<'a> {
     body_bytes: usize,
     key: Option<&'a [u8]>,
     authorization: Option<&'a [u8]>,
     trace: Option<TraceId>,
 }
 
-impl<'a> Facts<'a> {
+impl<'a> HeaderValues<'a> {
     /// `None` if a header needs the router, is wrongly repeated, or is required and missing.
     fn of(headers: &[Header<'a>]) -> Option<Self> {
-        let (mut length, mut key, mut hosts) = (None, None, 0);
-        let (mut authorization, mut trace) = (None, None);
+        let mut length = None;
+        let mut key = None;
+        let mut authorization = None;
+        let mut trace = None;
+        let mut hosts = 0;
+
         for Header { name, value } in headers {
             let is = |known: &str| name.eq_ignore_ascii_case(known);
             if is("host") {
@@ -162,29 +177,35 @@ impl<'a> Facts<'a> {
                         .iter()
                         .any(|known| option.trim_ascii().eq_ignore_ascii_case(known.as_bytes()))
                 };
-                value.split(|byte| *byte == b',').all(is_ignored).then_some(())?;
+                if !value.split(|byte| *byte == b',').all(is_ignored) {
+                    return None;
+                }
             } else if ROUTER_HEADERS.into_iter().any(is)
                 || name.get(..11).is_some_and(|start| start.eq_ignore_ascii_case("slotkeeper-"))
             {
                 return None;
             }
         }
+
         (hosts == 1).then_some(Self { body_bytes: length.unwrap_or(0), key, authorization, trace })
     }
 }
 
-/// A length that is nothing but a few digits.
+/// Parses a content length of one to five digits, without a sign or spaces.
 fn length_of(value: &[u8]) -> Option<usize> {
     let is_number = (1..=5).contains(&value.len()) && value.iter().all(u8::is_ascii_digit);
-    std::str::from_utf8(value).ok().filter(|_| is_number)?.parse().ok()
+    if !is_number {
+        return None;
+    }
+    str::from_utf8(value).ok()?.parse().ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn begun(text: &str) -> Begun<'_> {
-        read(text.as_bytes(), &HttpOptions::default())
+    fn begun(text: &str) -> Parsed<'_> {
+        parse(text.as_bytes(), &HttpOptions::default())
     }
 
     fn target_of(line: &str) -> Option<Target<'_>> {
@@ -226,11 +247,11 @@ mod tests {
     #[test]
     fn a_whole_request_is_read_with_its_key_and_its_body_and_not_a_byte_more() {
         let text = "POST /v1/jobs/a/allocations HTTP/1.1\r\nHost: x\r\nConnection: Keep-Alive\r\nIdempotency-Key: k 1\r\ncontent-length: 11\r\n\r\n{\"slots\":1}DELETE";
-        let Begun::Whole(request) = begun(text) else { panic!("{:?}", begun(text)) };
+        let Parsed::Complete(request) = begun(text) else { panic!("{:?}", begun(text)) };
         assert_eq!((request.key, request.body), (Some(&b"k 1"[..]), &b"{\"slots\":1}"[..]));
         assert_eq!(&text[request.length..], "DELETE");
         for cut in 0..request.length {
-            assert_eq!(begun(&text[..cut]), Begun::Unfinished, "after {cut} bytes");
+            assert_eq!(begun(&text[..cut]), Parsed::Partial, "after {cut} bytes");
         }
     }
 
@@ -257,23 +278,23 @@ mod tests {
             "host: y\r\n",
         ] {
             let text = format!("POST /v1/jobs/a/allocations HTTP/1.1\r\nhost: x\r\n{headers}\r\n0");
-            assert_eq!(begun(&text), Begun::Other, "{headers}");
+            assert_eq!(begun(&text), Parsed::NeedsHyper, "{headers}");
         }
-        assert_eq!(begun("POST /v1/jobs/a/allocations HTTP/1.0\r\nhost: x\r\n\r\n"), Begun::Other);
-        assert_eq!(begun("POST /v1/jobs/a/allocations HTTP/1.1\r\n\r\n"), Begun::Other);
-        assert_eq!(begun("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"), Begun::Other);
-        assert_eq!(begun("GET /livez"), Begun::Other);
+        assert_eq!(begun("POST /v1/jobs/a/allocations HTTP/1.0\r\nhost: x\r\n\r\n"), Parsed::NeedsHyper);
+        assert_eq!(begun("POST /v1/jobs/a/allocations HTTP/1.1\r\n\r\n"), Parsed::NeedsHyper);
+        assert_eq!(begun("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"), Parsed::NeedsHyper);
+        assert_eq!(begun("GET /livez"), Parsed::NeedsHyper);
     }
 
     #[test]
     fn a_request_that_is_large_or_beyond_the_limits_of_the_server_goes_the_ordinary_way() {
         let long = format!("POST /v1/jobs/a/allocations HTTP/1.1\r\nhost: {}", "x".repeat(REQUEST_BYTES_MAX));
-        assert_eq!(begun(&long), Begun::Other);
+        assert_eq!(begun(&long), Parsed::NeedsHyper);
         let text = "POST /v1/jobs/a/allocations HTTP/1.1\r\nhost: x\r\ncontent-length: 5\r\n\r\n12345";
         let small = HttpOptions { body_bytes_max: 4, ..HttpOptions::default() };
         let few = HttpOptions { headers_max: 1, ..HttpOptions::default() };
-        assert!(matches!(begun(text), Begun::Whole(_)));
-        assert_eq!(read(text.as_bytes(), &small), Begun::Other);
-        assert_eq!(read(text.as_bytes(), &few), Begun::Other);
+        assert!(matches!(begun(text), Parsed::Complete(_)));
+        assert_eq!(parse(text.as_bytes(), &small), Parsed::NeedsHyper);
+        assert_eq!(parse(text.as_bytes(), &few), Parsed::NeedsHyper);
     }
 }

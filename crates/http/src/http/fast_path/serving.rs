@@ -10,7 +10,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 
 use super::super::App;
-use super::Behind;
+use super::NextRequest;
 use super::queue::Answering;
 use super::request::{Request, Target};
 use crate::api::allocations::{Release, SlotRequest};
@@ -28,13 +28,13 @@ use crate::http::response::error::{self, Refusal};
 
 /// A response with more slots, of about 300 bytes each, is built only after the earlier ones are sent.
 /// Otherwise a client that pipelines and never reads would hold one in memory for each buffered request.
-const SLOTS_BESIDE_OTHERS_MAX: usize = 100;
+const PIPELINED_SLOTS_MAX: usize = 100;
 
 /// The outcome of a request.
 #[derive(Debug)]
 pub(super) enum Answered {
     /// Shed because of overload.
-    TurnedAway {
+    Shed {
         retry_after_ms: u64,
     },
     Served(Served),
@@ -44,7 +44,7 @@ pub(super) enum Answered {
 #[derive(Debug)]
 pub(super) struct Served {
     pub(super) answer: Rendered,
-    /// Nothing was decided because this node leads no more, and the next leader may still be waited for.
+    /// This node lost leadership before it decided, and the request has time to wait for the next leader.
     is_for_next_leader: bool,
     method: &'static str,
     route: &'static str,
@@ -58,10 +58,12 @@ impl Answered {
         matches!(self, Self::Served(served) if served.is_for_next_leader)
     }
 
-    /// Counts the request if a handler has answered it; for the others there is [`count_turned_away`].
+    /// Counts the request if a handler has answered it; for the others there is [`count_shed`].
     pub(super) fn count(&self, app: &App) {
         let Self::Served(served) = self else { return };
-        let (metrics, status) = (&app.services.metrics.http, served.answer.status.as_u16());
+        let metrics = &app.services.metrics.http;
+        let status = served.answer.status.as_u16();
+
         metrics.express.inc();
         trace::log_request(served.trace, (served.method, served.route), status, served.elapsed.as_secs_f64());
         metrics.observe(served.method, served.route, status, served.elapsed.as_secs_f64());
@@ -70,19 +72,20 @@ impl Answered {
 
 /// Under overload, refuses a request that adds demand. It does so before parsing the body, because refusals
 /// are most frequent when the server has the least time.
-pub(super) fn turn_away(app: &App, request: &Request<'_>, arrived: Instant) -> Option<Answered> {
-    let asks_for_more = matches!(request.target, Target::Allocate { .. });
-    if !asks_for_more {
+pub(super) fn shed_if_overloaded(app: &App, request: &Request<'_>, arrived: Instant) -> Option<Answered> {
+    let adds_demand = matches!(request.target, Target::Allocate { .. });
+    if !adds_demand {
         return None;
     }
-    Some(Answered::TurnedAway { retry_after_ms: app.turn_away(arrived)? })
+    Some(Answered::Shed { retry_after_ms: app.shed(arrived)? })
 }
 
-/// Counts requests that [`turn_away`] has refused.
-pub(super) fn count_turned_away(app: &App, count: u64) {
-    let (metrics, asked) = (&app.services.metrics.http, Target::Allocate { job: "" });
+/// Counts requests that [`shed_if_overloaded`] has refused.
+pub(super) fn count_shed(app: &App, count: u64) {
+    let metrics = &app.services.metrics.http;
+    let target = Target::Allocate { job: "" };
     metrics.express.inc_by(count);
-    metrics.observe_at_once((asked.method(), asked.route()), StatusCode::TOO_MANY_REQUESTS.as_u16(), count);
+    metrics.observe_at_once((target.method(), target.route()), StatusCode::TOO_MANY_REQUESTS.as_u16(), count);
 }
 
 /// Starts `request` on the leader. `is_alone` means that all earlier responses are sent. The returned future
@@ -90,31 +93,35 @@ pub(super) fn count_turned_away(app: &App, count: u64) {
 ///
 /// # Errors
 /// The request needs hyper, or must wait until it is alone. Nothing was executed.
-pub(super) fn take_on<'a>(
+pub(super) fn start<'a>(
     app: &'a App,
     request: &Request<'_>,
     arrived: Instant,
     is_alone: bool,
-) -> Result<Answering<'a>, Behind> {
-    let (method, route) = (request.target.method(), request.target.route());
+) -> Result<Answering<'a>, NextRequest> {
+    let method = request.target.method();
+    let route = request.target.route();
     let panicked = move || dispatch::panicked(app, method, Some(route));
     let mut call = panics::contain_now(|| Call::of(request)).unwrap_or_else(|_| Err(panicked()));
     if let Ok((call, _)) = &call {
-        call.may_begin(app, request.target, is_alone)?;
+        call.check_can_start(app, request.target, is_alone)?;
     }
-    let (credentials, trace) = (credentials(request), request.trace);
+
+    let credentials = credentials(request);
+    let trace = request.trace;
     let mut visit = Visit::begin(app, &credentials);
     match visit.admit(&credentials) {
         Ok(()) => {}
         Err(Denied::Refused(refusal)) => call = Err(refusal),
         Err(Denied::ByState(_) | Denied::NotYet) => {
             visit.end(0, None, true);
-            return Err(Behind::Other);
+            return Err(NextRequest::NeedsHyper);
         }
     }
     if let Ok((_, Key(key))) = &mut call {
         shares::charge_key(app, visit.actor(), key);
     }
+
     // Boxed, so that an idle connection does not hold this future, which is by far its largest part.
     Ok(Box::pin(async move {
         let _in_flight = dispatch::count_in_flight(app);
@@ -125,6 +132,7 @@ pub(super) fn take_on<'a>(
             Ok(handled) => handled.unwrap_or_else(|_| Err(error::outcome_unknown())),
             Err(panics::Panicked) => Err(panicked()),
         };
+
         let answer = handled.unwrap_or_else(Rendered::from);
         let elapsed = app.services.clock.now().saturating_duration_since(arrived);
         // A request that has used up `leader_wait` gets the refusal and does not wait again.
@@ -183,24 +191,28 @@ impl Call {
 
     /// Leaves a request that may wait long to hyper. Defers one whose response may be large until it is
     /// alone.
-    fn may_begin(&self, app: &App, target: Target<'_>, is_alone: bool) -> Result<(), Behind> {
+    fn check_can_start(&self, app: &App, target: Target<'_>, is_alone: bool) -> Result<(), NextRequest> {
         let slots = match (self, target) {
-            (Self::Allocate(_, request), _) if request.wait.ms > 0 => return Err(Behind::Other),
+            (Self::Allocate(_, request), _) if request.wait.ms > 0 => return Err(NextRequest::NeedsHyper),
             // Only the router corrects a deadline's date, and reads a job from the history.
-            (Self::Allocate(_, request), _) if request.max_duration.is_some() => return Err(Behind::Other),
-            (_, Target::Allocate { job }) if is_in_history(app, job) => return Err(Behind::Other),
+            (Self::Allocate(_, request), _) if request.max_duration.is_some() => {
+                return Err(NextRequest::NeedsHyper);
+            }
+            (_, Target::Allocate { job }) if is_in_history(app, job) => return Err(NextRequest::NeedsHyper),
             _ if is_alone => return Ok(()),
             (Self::Allocate(_, request), _) => request.slots as usize,
             (_, Target::Heartbeat { task_manager }) => slots_held_by(app, task_manager),
             _ => 0,
         };
-        if slots > SLOTS_BESIDE_OTHERS_MAX { Err(Behind::Waiting) } else { Ok(()) }
+        if slots > PIPELINED_SLOTS_MAX { Err(NextRequest::Waiting) } else { Ok(()) }
     }
 }
 
 /// Takes a request to its handler.
 async fn handle(app: &App, call: Result<(Call, Key), Refusal>) -> Result<Rendered, Refusal> {
-    let (app, (call, key)) = (State(app.clone()), call?);
+    let app = State(app.clone());
+    let (call, key) = call?;
+
     Ok(match call {
         // The actor matters only to a request that waits, and none does here.
         Call::Allocate(path, request) => {

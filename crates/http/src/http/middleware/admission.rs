@@ -105,7 +105,7 @@ impl Admission {
     }
 
     /// Returns a retry delay if the limit is reached at `now`, so that the caller can shed a write unparsed.
-    pub(crate) fn turn_away(&self, now: Instant) -> Option<Duration> {
+    pub(crate) fn shed(&self, now: Instant) -> Option<Duration> {
         self.counts().room(now, self.target).err()
     }
 
@@ -138,7 +138,7 @@ impl Counts {
             self.limit = self.limit.max(LIMIT_AT_FIRST);
         }
         self.follow(now, target);
-        if self.in_progress < self.limit { Ok(()) } else { Err(self.turn_away(now)) }
+        if self.in_progress < self.limit { Ok(()) } else { Err(self.shed(now)) }
     }
 
     /// Adapts the limit at the end of a window. If writes were shed, it becomes the number that complete
@@ -159,7 +159,7 @@ impl Counts {
         (self.window_began, self.ended, self.turned_away) = (now, 0, 0);
     }
 
-    fn turn_away(&mut self, now: Instant) -> Duration {
+    fn shed(&mut self, now: Instant) -> Duration {
         self.turned_away += 1;
         let earliest = now + RETRY_AFTER_MIN;
         let at = (self.next_return + self.return_spacing).clamp(earliest, now + RETRY_AFTER_MAX);

@@ -43,7 +43,7 @@ impl<S> ActivityStream<S> {
 
 impl ActivityStream<Socket> {
     /// Resolves when the stream is probably readable. It makes no system call.
-    pub(crate) async fn roused(&self) {
+    pub(crate) async fn wait_for_input(&self) {
         match &self.stream {
             Either::Left(plain) => drop(plain.readable().await),
             // It may hold decrypted bytes while its socket has none.

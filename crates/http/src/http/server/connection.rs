@@ -156,7 +156,7 @@ impl Activity {
     }
 
     /// Resolves when the close level exceeds `known`. Only the connection's task may wait for this.
-    pub(crate) async fn told_more_than(&self, known: CloseLevel) -> CloseLevel {
+    pub(crate) async fn close_level_above(&self, known: CloseLevel) -> CloseLevel {
         self.signal.more_than(known).await
     }
 
@@ -277,8 +277,8 @@ mod tests {
         let waker = tokio::spawn({
             let activity = Arc::clone(&activity);
             async move {
-                let first = activity.told_more_than(CloseLevel::None).await;
-                (first, activity.told_more_than(first).await)
+                let first = activity.close_level_above(CloseLevel::None).await;
+                (first, activity.close_level_above(first).await)
             }
         });
         tokio::task::yield_now().await;

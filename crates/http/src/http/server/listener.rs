@@ -147,7 +147,7 @@ async fn serve_connection(app: &App, router: Router, stream: TcpStream, activity
     let opened = tokio::select! {
         biased;
         opened = socket::open(stream, app.security.tls.as_deref()) => opened,
-        _ = activity.told_more_than(CloseLevel::None) => return,
+        _ = activity.close_level_above(CloseLevel::None) => return,
     };
     let stream = match opened {
         Ok(socket) => ActivityStream::new(socket, Arc::clone(&activity)),
@@ -189,7 +189,7 @@ async fn serve_ordinarily(
                 }
                 return;
             }
-            close_level = activity.told_more_than(known) => {
+            close_level = activity.close_level_above(known) => {
                 if close_level == CloseLevel::Abort || activity.is_idle() {
                     return;
                 }
