@@ -46,9 +46,9 @@ use super::{Damage, DataDir, LogStatistics, StorageError};
 /// One entry of the log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogEntry {
-    /// Its place; the next entry has the next one.
+    /// Its position in the log. Indexes have no gaps.
     pub index: u64,
-    /// The term under which it was made.
+    /// The term of the leader that created it.
     pub term: u64,
     /// The caller's bytes.
     pub payload: Bytes,
@@ -122,6 +122,7 @@ impl LogStore {
         })?;
         let (journal, journaled) = Wal::open(directory.path(), directory.disk(), owner, tip.counter())?;
         refuse_missing_engine(&directory.log_directory(), &tip)?;
+
         let file = directory.log_directory().join("db");
         let original = PreOpenBackup::keep(file.clone(), directory.disk())?;
         let engine = SledOptions {
@@ -130,6 +131,7 @@ impl LogStore {
             cache_bytes: options.cache_bytes,
             open_limit: options.open_limit,
         };
+
         let checked = SledStore::open(engine).and_then(|(engine, values)| {
             match accept(values, journaled, (&tip, owner, &file)) {
                 Ok(accepted) => Ok((engine, accepted)),
@@ -139,6 +141,8 @@ impl LogStore {
                 }
             }
         });
+
+        // sled may change a damaged file while opening it, so a quarantine restores the original.
         let (engine, accepted) = match (checked, original) {
             (Err(StorageError::Quarantine(found)), Some(original)) => {
                 original.put_back()?;
@@ -153,6 +157,7 @@ impl LogStore {
                 (engine, accepted)
             }
         };
+
         let writer =
             Parts { engine, journal, tip, owner }.writer(accepted, options.removals_per_step.max(1))?;
         let queue = Arc::clone(&writer.queue);
@@ -190,8 +195,7 @@ impl LogStore {
         self.shared.queue.read_checked(|cache| cache.entries(from, until, limit_bytes))
     }
 
-    /// What the entries after `after` up to `through` that are there take in memory. It costs next to
-    /// nothing.
+    /// The memory of the existing entries after `after`, up to and including `through`. Cheap to call.
     pub fn bytes_between(&self, after: u64, through: u64) -> usize {
         self.shared.queue.read(|cache| cache.bytes_between(after, through))
     }
@@ -226,8 +230,8 @@ impl LogStore {
         });
     }
 
-    /// Drops the entries up to and with `index`, which has this term; the log may end before it. `opaque` is
-    /// given back by [`LogStore::bounds`].
+    /// Drops the entries up to and including `index`, which has this term; the log may end before it.
+    /// [`LogStore::bounds`] returns `opaque` afterwards.
     pub fn purge_through(&self, index: u64, term: u64, opaque: Bytes, done: Done) {
         self.shared.queue.submit(done, |cache| {
             if cache.purge_through(index, term, &opaque)? {
@@ -293,13 +297,14 @@ impl Parts {
     /// Builds the writer: replays the WAL into sled, then writes a checkpoint.
     fn writer(
         self,
-        (mut image, journaled): (Scan, Additions),
+        (mut scan, journaled): (Scan, Additions),
         removals_per_step: usize,
     ) -> Result<Writer, StorageError> {
-        let strays = std::mem::take(&mut image.strays);
-        let unclaimed = image.owner.is_none().then_some(self.owner);
-        let mut log_index = LogIndex::new(&image, self.tip.counter());
-        let mut cache = mirror_of(image);
+        let strays = std::mem::take(&mut scan.strays);
+        let missing_owner = scan.owner.is_none().then_some(self.owner);
+        let mut log_index = LogIndex::new(&scan, self.tip.counter());
+
+        let mut cache = cache_of(scan);
         cache.append(&journaled.entries)?;
         if let Some(vote) = &journaled.vote {
             cache.set_vote(vote.clone());
@@ -308,12 +313,14 @@ impl Parts {
             cache.set_committed(committed.clone());
             log_index.note_committed(committed.clone());
         }
+
         let Parts { engine, journal, tip, .. } = self;
         let queue = Arc::new(Queue::new(cache));
         let has_written = false;
         let mut writer =
             Writer { queue, engine, journal, journaled, tip, log_index, removals_per_step, has_written };
-        match writer.begin(strays, unclaimed) {
+
+        match writer.begin(strays, missing_owner) {
             Ok(()) => Ok(writer),
             Err(error) => {
                 writer.engine.close();
@@ -329,30 +336,30 @@ fn accept(
     journaled: Additions,
     (tip, owner, file): (&CheckpointFile, Owner, &Path),
 ) -> Result<(Scan, Additions), StorageError> {
-    let image = Scan::read(values)?;
-    image.owner.map_or(Ok(()), |found| owner.check(file, found))?;
-    verify::compare(&image, tip)?;
-    let journaled = verify::lacking(&image, tip.state(), journaled)?;
-    Ok((image, journaled))
+    let scan = Scan::read(values)?;
+    scan.owner.map_or(Ok(()), |found| owner.check(file, found))?;
+    verify::compare(&scan, tip)?;
+    let journaled = verify::lacking(&scan, tip.state(), journaled)?;
+    Ok((scan, journaled))
 }
 
 /// Opening a log that is gone would create an empty one over the evidence.
 fn refuse_missing_engine(log_directory: &Path, tip: &CheckpointFile) -> Result<(), StorageError> {
     let file = log_directory.join("db");
-    let is_there = file.metadata().is_ok_and(|metadata| metadata.len() > 0);
-    if tip.state().sequence > 0 && !is_there {
+    let exists = file.metadata().is_ok_and(|metadata| metadata.len() > 0);
+    if tip.state().sequence > 0 && !exists {
         let detail = format!("{} is missing or empty", file.display());
         return Err(StorageError::quarantine(Damage::LogMissing, detail));
     }
     Ok(())
 }
 
-fn mirror_of(image: Scan) -> LogCache {
+fn cache_of(scan: Scan) -> LogCache {
     LogCache::new(CacheStart {
-        purged: image.purged.map(|mark| (mark.index, mark.term, mark.opaque)),
-        entries: image.entries.into_iter().map(StoredEntry::into_log_entry).collect(),
-        vote: image.vote.map(|record| record.vote),
-        committed: image.committed,
+        purged: scan.purged.map(|mark| (mark.index, mark.term, mark.opaque)),
+        entries: scan.entries.into_iter().map(StoredEntry::into_log_entry).collect(),
+        vote: scan.vote.map(|record| record.vote),
+        committed: scan.committed,
     })
 }
 

@@ -42,11 +42,11 @@ struct State {
     cache: LogCache,
     /// The requests that the writer has not taken.
     queued: VecDeque<Request>,
-    /// A committed hint that no value carries yet.
+    /// A committed hint that the writer has not taken.
     committed: Option<Bytes>,
     /// The callbacks of all unanswered requests, oldest first.
     callbacks: VecDeque<Done>,
-    /// When the writer began what it is doing.
+    /// When the writer began its current step.
     began: Option<Instant>,
     statistics: LogStatistics,
     closing: bool,
@@ -55,7 +55,7 @@ struct State {
 
 impl State {
     /// Whether nothing will be written any more.
-    fn is_over(&self) -> bool {
+    fn is_finished(&self) -> bool {
         self.fatal.is_some() || (self.closing && self.callbacks.is_empty() && self.began.is_none())
     }
 }
@@ -63,7 +63,7 @@ impl State {
 /// The shared part of a log store.
 pub struct Queue {
     state: Mutex<State>,
-    /// Signalled when there is work for the writer, or an end to it.
+    /// Signalled when there is work for the writer, or the store closes or fails.
     work: Condvar,
     /// Signalled when the store closes.
     closed: Condvar,
@@ -119,12 +119,13 @@ impl Queue {
     /// Changes the log cache and queues the request that `change` makes; a refusal is answered at once.
     pub fn submit(&self, done: Done, change: impl FnOnce(&mut LogCache) -> Result<Request, StorageError>) {
         let mut state = self.lock();
-        let refusal = match &state.fatal {
+        let request = match &state.fatal {
             Some(error) => Err(error.clone()),
             None if state.closing => Err(StorageError::Closed),
             None => change(&mut state.cache),
         };
-        match refusal {
+
+        match request {
             Ok(request) => {
                 state.queued.push_back(request);
                 state.callbacks.push_back(done);
@@ -144,16 +145,17 @@ impl Queue {
         state.committed = Some(committed);
     }
 
-    /// Everything that is queued. Without work, waits for some, unless `idle_work` is there to be done
-    /// meanwhile. Gives nothing when the store is closing and all is done, or has failed.
-    pub fn take(&self, idle_work: bool) -> Option<Work> {
+    /// Takes all queued requests, and waits for one unless the writer `has_idle_work`. Returns `None` once
+    /// the store has failed, or is closing with an empty queue.
+    pub fn take(&self, has_idle_work: bool) -> Option<Work> {
         let mut state = self.lock();
-        while state.queued.is_empty() && !state.closing && state.fatal.is_none() && !idle_work {
+        while state.queued.is_empty() && !state.closing && state.fatal.is_none() && !has_idle_work {
             state = self.work.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
         if state.fatal.is_some() || (state.closing && state.queued.is_empty()) {
             return None;
         }
+
         state.began = Some(Instant::now());
         Some(Work { requests: std::mem::take(&mut state.queued), committed: state.committed.take() })
     }
@@ -170,24 +172,26 @@ impl Queue {
         if let Some(error) = &state.fatal {
             return Err(error.clone());
         }
+
         let took = state.began.take().map_or(Duration::ZERO, |began| began.elapsed());
         state.statistics.note_sync(took, written_bytes);
         let callbacks: Vec<Done> = state.callbacks.drain(..requests).collect();
-        if state.is_over() {
+        if state.is_finished() {
             self.closed.notify_all();
         }
         drop(state);
+
         for done in callbacks {
             done(Ok(()));
         }
         Ok(())
     }
 
-    /// Notes that the writer has nothing under way.
-    pub(crate) fn rest(&self) {
+    /// Notes that the writer is idle, so that the watchdog stops timing it.
+    pub(crate) fn note_idle(&self) {
         let mut state = self.lock();
         state.began = None;
-        if state.is_over() {
+        if state.is_finished() {
             self.closed.notify_all();
         }
     }
@@ -199,6 +203,7 @@ impl Queue {
         state.began = None;
         state.queued.clear();
         let waiting = std::mem::take(&mut state.callbacks);
+
         // Publish first, so that a caller whose request fails can find the cause.
         self.fatal.send_if_modified(|known| {
             let is_first = known.is_none();
@@ -206,6 +211,7 @@ impl Queue {
             is_first
         });
         drop(state);
+
         self.work.notify_all();
         self.closed.notify_all();
         for done in waiting {
@@ -213,23 +219,23 @@ impl Queue {
         }
     }
 
-    /// Takes no more requests; the writer ends when it has done those that it has.
+    /// Refuses further requests. The writer ends after the queued ones.
     pub fn close(&self) {
         self.lock().closing = true;
         self.work.notify_all();
         self.closed.notify_all();
     }
 
-    /// Waits until the store is closed and idle or has failed, or for a while; gives false when it is over.
+    /// Returns `false` once the store has failed, or is closed and idle; otherwise `true` after `at_most`.
     pub(crate) fn wait_while_open(&self, at_most: Duration) -> bool {
         let (state, _) = self
             .closed
-            .wait_timeout_while(self.lock(), at_most, |state| !state.is_over())
+            .wait_timeout_while(self.lock(), at_most, |state| !state.is_finished())
             .unwrap_or_else(PoisonError::into_inner);
-        !state.is_over()
+        !state.is_finished()
     }
 
-    /// When the step under way began.
+    /// When the current step began.
     pub(crate) fn step_began(&self) -> Option<Instant> {
         self.lock().began
     }

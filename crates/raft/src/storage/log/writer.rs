@@ -100,7 +100,7 @@ impl Writer {
                 }
                 self.remove_purged_keys()?;
             }
-            self.queue.rest();
+            self.queue.note_idle();
         }
 
         self.checkpoint_if_needed()

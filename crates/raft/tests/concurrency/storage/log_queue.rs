@@ -99,7 +99,7 @@ impl Scene {
             if let Err(error) = completed {
                 return self.queue.fail(error);
             }
-            self.queue.rest();
+            self.queue.note_idle();
         }
     }
 

@@ -39,8 +39,8 @@ pub(crate) const ADDITIONS_BYTES_MAX: usize = 64 << 10;
 const COPY_BYTES_MAX: usize = ADDITIONS_BYTES_MAX + 2 * BLOCK_BYTES;
 /// A checkpoint is due early once entry bytes exceed the interval's size divided by this. Small entries use a
 /// block each and never reach that.
-const STRETCH_PER_ENTRY_BYTE: usize = 12;
-/// What an entry counts beside its payload.
+const INTERVAL_PER_ENTRY_BYTE: usize = 12;
+/// The overhead of an entry in a frame.
 const ENTRY_BYTES: usize = 32;
 
 /// What entries take in a frame, at most.
@@ -56,13 +56,14 @@ pub(crate) struct Wal {
     disk: Arc<dyn Disk>,
     end: EndMarker,
     owner: Owner,
+    /// The counter of the last checkpoint.
     tip_counter: u64,
     /// The number of the next frame.
     number: u64,
     /// Where the next frame goes in each half.
     offset: usize,
     /// Where this checkpoint interval is over, in each half.
-    stretch_end: usize,
+    interval_end: usize,
     /// Bytes of the entries since the last checkpoint.
     entry_bytes: usize,
 }
@@ -86,7 +87,7 @@ impl Wal {
         crate::storage::atomic_file::replace(disk, &Wal::path_in(directory), &half.repeat(2))
     }
 
-    /// Opens the file and gives what was added since the checkpoint with this counter.
+    /// Opens the file and returns what was added since the checkpoint with this counter.
     ///
     /// # Errors
     /// [`StorageError::Quarantine`] if the file is missing, damaged, of another directory, or newer than the
@@ -104,9 +105,11 @@ impl Wal {
             }
             _ => StorageError::io("read", &path, &error),
         })?;
+
         check_head(&content, owner, &path)?;
-        let (end, said) = EndMarker::open(directory, disk.as_ref(), owner)?;
-        let additions = additions_after(tip_counter, whole_frames(&content, &path)?, said, &path)?;
+        let (end, recorded_end) = EndMarker::open(directory, disk.as_ref(), owner)?;
+        let additions = additions_after(tip_counter, whole_frames(&content, &path)?, recorded_end, &path)?;
+
         let file = OpenOptions::new()
             .write(true)
             .open(&path)
@@ -115,9 +118,10 @@ impl Wal {
         // Dropping the cache makes a step a fifth cheaper. A failure is harmless.
         #[cfg(target_os = "linux")]
         let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
-        let (number, offset, stretch_end, entry_bytes) = Default::default();
+
+        let (number, offset, interval_end, entry_bytes) = Default::default();
         let mut journal =
-            Wal { file, path, disk, end, owner, tip_counter, number, offset, stretch_end, entry_bytes };
+            Wal { file, path, disk, end, owner, tip_counter, number, offset, interval_end, entry_bytes };
         journal.begin_after(tip_counter);
         Ok((journal, additions))
     }
@@ -125,29 +129,33 @@ impl Wal {
     /// Begins the checkpoint interval after a durable checkpoint; the frames before it are not needed any
     /// more.
     pub(crate) fn begin_after(&mut self, tip_counter: u64) {
-        (self.tip_counter, self.number, self.offset, self.entry_bytes) = (tip_counter, 0, BLOCK_BYTES, 0);
-        self.stretch_end = stretch_end(self.owner, tip_counter);
+        self.tip_counter = tip_counter;
+        self.number = 0;
+        self.offset = BLOCK_BYTES;
+        self.entry_bytes = 0;
+        self.interval_end = interval_end(self.owner, tip_counter);
     }
 
     /// Whether a frame of any allowed size fits behind the last one.
     pub(crate) fn has_room(&self) -> bool {
-        self.offset + COPY_BYTES_MAX <= self.stretch_end
+        self.offset + COPY_BYTES_MAX <= self.interval_end
     }
 
     /// Whether a checkpoint is due: the WAL is full, or more frames would make the checkpoint take
     /// milliseconds.
     pub(crate) fn is_due(&self) -> bool {
-        !self.has_room() || self.entry_bytes > self.stretch_end / STRETCH_PER_ENTRY_BYTE
+        !self.has_room() || self.entry_bytes > self.interval_end / INTERVAL_PER_ENTRY_BYTE
     }
 
-    /// Writes the next frame; durable when this returns. Gives how many bytes it took.
+    /// Writes and syncs the next frame. Returns the number of bytes written.
     pub(crate) fn append(&mut self, additions: &Additions) -> Result<u64, StorageError> {
         let frame = Frame { tip_counter: self.tip_counter, number: self.number, additions };
         let sealed = codec::seal(format::JOURNAL_FRAME, &frame)
             .map_err(|error| StorageError::refused(error.to_string()))?;
         let copy = in_blocks(&sealed);
         let end = self.offset + copy.len();
-        assert!(end <= HALF_BYTES, "the writer looks whether there is room");
+        assert!(end <= HALF_BYTES, "the writer checks `has_room` first");
+
         let path = &self.path;
         let failed = |operation| move |error: io::Error| StorageError::io(operation, path, &error);
         // Two calls, so that one faulty write damages only one copy.
@@ -155,6 +163,7 @@ impl Wal {
             self.disk.write_at(&self.file, path, offset as u64, &copy).map_err(failed("write"))?;
         }
         self.disk.sync_data(&self.file, path).map_err(failed("sync"))?;
+
         self.number += 1;
         self.offset = end;
         self.entry_bytes += bytes_of(&additions.entries);
@@ -165,7 +174,7 @@ impl Wal {
 
 /// The offset at which the next checkpoint is due: pseudo-random, in the second half of the usable space. A
 /// checkpoint blocks the writer, so servers must not all reach it together, or none could acknowledge.
-fn stretch_end(owner: Owner, tip_counter: u64) -> usize {
+fn interval_end(owner: Owner, tip_counter: u64) -> usize {
     let mut hasher = DefaultHasher::new();
     (owner, tip_counter).hash(&mut hasher);
     let most = HALF_BYTES as u64 / 2;
@@ -343,7 +352,7 @@ mod tests {
 
     #[test]
     fn servers_come_to_the_end_of_a_stretch_at_different_places() {
-        let ends = |node_id| (0..100).map(move |tip_counter| stretch_end(owner(node_id), tip_counter));
+        let ends = |node_id| (0..100).map(move |tip_counter| interval_end(owner(node_id), tip_counter));
         assert!(ends(1).all(|end| (HALF_BYTES / 2..=HALF_BYTES).contains(&end)));
         let close =
             ends(1).zip(ends(2)).filter(|(one, other)| one.abs_diff(*other) < HALF_BYTES / 50).count();
