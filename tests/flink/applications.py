@@ -279,6 +279,12 @@ def take_over_from_the_released_plug_in(sandbox: Sandbox, flink: Flink, follows_
     if follows_newer_leader:
         released.rename(plugin)
         os.kill(app.slotkeeper.pid_of(app.leader()), signal.SIGKILL)
+        wait_for(
+            "the agent's refusal to start Flink without its arguments",
+            lambda: any("replaced by an older one" in file.read_text() for file in sandbox.folder.glob("agent-0/*/stderr*")),
+        )
+
+        app.slotkeeper.restart_agent("agent-0")
         app.checkpoint()
         wait_for("the restore point's files to go", lambda: not exists(app.listed()["restore"]["path"]))
     else:
