@@ -1,11 +1,9 @@
-"""Seeded pairs of size options give a job at least what real Slurm gives it on unequal nodes, or are refused by name.
+"""All pairs of size options give a job at least what real Slurm gives it on unequal nodes, or are refused by name.
 
-It needs a lab of its own: `tests/slurm/run sizes`. CI_SEED chooses the pairs, and SLOTKEEPER_SLURM_PAIRS their number.
+It needs a lab of its own: `tests/slurm/run sizes`.
 """
 
 import itertools
-import os
-import random
 import re
 
 import pytest
@@ -30,16 +28,15 @@ VALUES = {
     "cores-per-socket": [8],
     "exclusive": [""],
 }
+# A job's nodes have one size (docs/slurm.md), and no equal shares of these nodes have 40 CPUs.
+NEEDS_UNEQUAL_NODES = "--ntasks=20 --cpus-per-task=2"
 TASK = "echo task $SLURMD_NODENAME $SLURM_CPUS_ON_NODE ${OMP_NUM_THREADS:-0} $CUDA_VISIBLE_DEVICES"
 SCRIPT = f"#!/bin/sh\necho script $SLURM_CPUS_ON_NODE ${{OMP_NUM_THREADS:-0}}; squeue -h -O tres-alloc:; srun sh -c '{TASK}'\n"
 
 
 def pairs():
-    chance = random.Random(int(os.environ.get("CI_SEED", "1")))
-    names = list(itertools.combinations(VALUES, 2))
-    chance.shuffle(names)
-    for pair in names[: int(os.environ.get("SLOTKEEPER_SLURM_PAIRS", len(names)))]:
-        yield " ".join(f"--{name}={chance.choice(VALUES[name])}".rstrip("=") for name in pair)
+    options = [[f"--{name}={value}".rstrip("=") for value in values] for name, values in VALUES.items()]
+    return [" ".join(pair) for two in itertools.combinations(options, 2) for pair in itertools.product(*two)]
 
 
 @pytest.fixture(scope="session")
@@ -68,12 +65,13 @@ class Job:
         return float(number) * (1024 if unit else 1)
 
 
-@pytest.mark.parametrize("options", list(pairs()))
+@pytest.mark.parametrize("options", pairs())
 def test_a_pair(cluster, slurm, options):
     ours, theirs = Job(cluster, options), Job(slurm, options)
     both = f"Slotkeeper:\n{ours.refusal or ours.text}\nSlurm:\n{theirs.refusal or theirs.text}"
     if ours.refusal:
-        assert any(name in ours.refusal for name in re.findall("--[a-z-]+", options)) and not theirs.tasks, both
+        assert any(name in ours.refusal for name in re.findall("--[a-z-]+", options)), both
+        assert not theirs.tasks or options == NEEDS_UNEQUAL_NODES, both
         return
 
     cpus, threads = re.search(r"script (\d+) (\d+)", ours.text).groups()
@@ -90,7 +88,12 @@ def test_a_pair(cluster, slurm, options):
 
     # Each scheduler may choose another number of nodes from a range, and other whole machines.
     scale = len(ours.nodes) / len(theirs.nodes) if "1-3" in options and "--ntasks=" not in options else 1
-    assert len(ours.tasks) == round(len(theirs.tasks) * scale), both
+    tasks = round(len(theirs.tasks) * scale)
+    if spread := re.fullmatch(r"--ntasks-per-node=(\d) --gpus=6", options):
+        # These GPUs need two nodes. Slurm 22.05 allocates CPUs for the tasks of both, but starts fewer tasks.
+        tasks = int(spread[1]) * len(theirs.nodes)
+        assert tasks == theirs.amount("cpu"), both
+    assert len(ours.tasks) == tasks, both
     if "--exclusive" not in options or "gpu:" in options or "--gpus" in options:
         assert len(ours.gpus) == round(len(theirs.gpus) * scale), both
     if "--exclusive" not in options:
