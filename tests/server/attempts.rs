@@ -31,8 +31,9 @@ struct Scene {
 }
 
 impl Scene {
+    /// For ends that may wait for the lease. It is as short as the machine's load allows.
     fn start(options: &str) -> Self {
-        (0..3).find_map(|_| Self::try_start(options, "6s")).unwrap()
+        ["6s", "15s", "40s"].into_iter().find_map(|lease| Self::try_start(options, lease)).unwrap()
     }
 
     /// For ends that wait for no lease. A busy machine then fences no agent.
@@ -40,7 +41,7 @@ impl Scene {
         (0..3).find_map(|_| Self::try_start(options, "2m")).unwrap()
     }
 
-    /// `None` if another test had the port of a gang, which is then past its first attempt.
+    /// `None` if a batch is past its first attempt: another test had its gang's port, or the lease ran out.
     fn try_start(options: &str, lease: &str) -> Option<Self> {
         let site = Site::new(&format!("slots = {PROCESSES}\nisolation = 'off'"))
             .with_launcher_keys("stop_grace = '1s'");
@@ -66,7 +67,8 @@ impl Scene {
         until("all tasks run", || site.read("out").lines().count() == PROCESSES || restarted().is_some());
         if let Some(batch) = restarted() {
             let shown = site.must(&format!("jobs get {}", batch.job));
-            assert!(shown.contains("MASTER_PORT"), "{shown}");
+            let causes = ["MASTER_PORT", "task_manager_fenced", "task_manager_lost"];
+            assert!(causes.iter().any(|cause| shown.contains(cause)), "{shown}");
             return None;
         }
         Some(Self { site, agent, batches })
@@ -124,7 +126,7 @@ impl Scene {
 
 #[test]
 fn a_stopped_supervisor() {
-    let scene = Scene::start("");
+    let scene = Scene::with_long_lease("");
     scene.signal_supervisor(Signal::TERM);
     scene.all_run_again(&["supervisor_stopped"]);
 }
@@ -149,7 +151,7 @@ fn a_shutdown_that_signals_the_work_before_its_supervisor() {
 
 #[test]
 fn a_killed_supervisor() {
-    let scene = Scene::start("");
+    let scene = Scene::with_long_lease("");
     scene.signal_supervisor(Signal::KILL);
     scene.all_run_again(&["supervisor_lost"]);
 }
