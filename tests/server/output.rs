@@ -9,7 +9,7 @@ use slotkeeper_testkit::process::Running;
 use slotkeeper_testkit::wait::until;
 
 use super::waiting::free_addresses;
-use crate::launch_site::{Owned, Site, outcome};
+use crate::launch_site::{Owned, Site, image, outcome};
 
 const KEYS: &str = "slots = 2\nisolation = 'off'\noutput_file_size = '1KiB'";
 
@@ -134,11 +134,14 @@ fn cp_copies_files_and_directories_and_nothing_outside_the_working_directory() {
         assert!(site.read(&format!("copy/{name}")) == numbers(1..=200_000), "{name}");
     }
     assert_eq!(site.ask(&["cp", "job:many", site.path("many").to_str().unwrap()])["files"], 501);
+
+    // With an image, an absolute path names a file that the container wrote, and never one of the machine.
+    let absolute = if image().is_empty() { "relative to the working directory" } else { "No such file" };
     for (path, cause) in [
         ("d/out", "leads out"),
         ("d/up/stdout.log", "leads out"),
         ("./../stdout.log", "leads out"),
-        (site.path("out").to_str().unwrap(), "relative to the working directory"),
+        (site.path("out").to_str().unwrap(), absolute),
         ("loop", "links"),
         ("d/pipe", "neither a file nor a directory"),
         ("missing", "file_unavailable"),

@@ -12,7 +12,7 @@ use crate::program;
 use crate::wait::until;
 
 /// With `TEST_IMAGE`, the scripts of `run` and `submit` run in a container; see `tests/containers/run`.
-fn image() -> Vec<String> {
+pub fn image() -> Vec<String> {
     std::env::var("TEST_IMAGE").map(|image| vec![format!("--image={image}")]).unwrap_or_default()
 }
 
