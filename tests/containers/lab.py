@@ -33,8 +33,8 @@ class Lab:
         self.fleet.api("/v1/queues/team", "PUT", {})
         self.user = self.tenant("team")
 
-    def tenant(self, name, queue="team"):
-        return self.fleet.caller_with(self.fleet.create_token(name, "--role", "tenant", "--queue", queue, "--user", name))
+    def tenant(self, name, queue="team", user=None):
+        return self.fleet.caller_with(self.fleet.create_token(name, "--role", "tenant", "--queue", queue, "--user", user or name))
 
     def launcher(self, **keys):
         """One that may pull the private images, and runs them as another user."""
@@ -120,8 +120,12 @@ class Terminal:
     def expect(self, text):
         deadline = time.monotonic() + PATIENCE_SECONDS
         while text.encode() not in self.seen:
-            assert select.select([self.master], [], [], max(0, deadline - time.monotonic()))[0], (text, self.seen)
-            self.seen += os.read(self.master, 1 << 16)
+            may_print = self.process.poll() is None
+            assert time.monotonic() < deadline, (text, self.seen)
+            if select.select([self.master], [], [], 1)[0]:
+                self.seen += os.read(self.master, 1 << 16)
+            else:
+                assert may_print, (text, self.seen)
         self.seen = self.seen.split(text.encode(), 1)[1]
 
     def status(self):

@@ -53,8 +53,10 @@ def test_a_stream_is_audited_outlasts_a_handover_and_ends_with_its_token_or_its_
     lab.wait_for_task("job")
     lab.fleet.api("/v1/queues/other", "PUT", {})
     assert "no job" in lab.tenant("stranger", "other").run("exec", "job", "--", "true").stderr
+    assert "only its owner" in lab.tenant("colleague").run("exec", "job", "--", "true").stderr
 
-    guest = Terminal(lab.sandbox, lab.tenant("guest").command("exec", "job", "-t", "--", "sh", "-c", "echo ready; exec cat -u"))
+    second_token = lab.tenant("guest", user="team")
+    guest = Terminal(lab.sandbox, second_token.command("exec", "job", "-t", "--", "sh", "-c", "echo ready; exec cat -u"))
     guest.expect("ready")
     lab.fleet.cli("transfer-leadership")
     guest.type("still there\n")
