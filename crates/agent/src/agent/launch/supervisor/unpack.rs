@@ -12,6 +12,7 @@ use std::path::{Component, Path, PathBuf};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps};
 use tar::EntryType;
 
+use crate::agent::launch::start_file::close_written;
 use crate::api::store::{DIR_ENTRIES_MAX, EntryAttributes, PRIVATE_PART};
 
 const ATTRIBUTES_BYTES_MAX: u64 = 64 * DIR_ENTRIES_MAX as u64;
@@ -143,7 +144,7 @@ fn create(entry: &mut tar::Entry<'_, impl Read>, target: &Path) -> io::Result<()
             let file = File::options().write(true).create_new(true).mode(mode).open(target)?;
             let mut file = io::BufWriter::with_capacity(BUFFER_BYTES, file);
             let is_whole = io::copy(entry, &mut file)? == entry.size();
-            file.into_inner()?;
+            close_written(file.into_inner()?, target, mode);
             if is_whole { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
         }
         _ => Err(io::Error::other("it is no file, directory or symbolic link")),
