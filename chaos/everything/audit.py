@@ -102,6 +102,8 @@ class Audit:
             wait_for("the clean-up", lambda: not self.leftovers(), 120, 2)
         except TimeoutError:
             raise AssertionError(f"left over: {self.leftovers()}") from None
+
+    def check_shutdown(self) -> None:
         sandbox = self.hosts.sandbox
         for name in reversed(sandbox.processes):
             sandbox.stop(name)

@@ -115,6 +115,7 @@ class Scenario:
         self.past.delete()
         self.audit.check_leftovers()
         self.past.check_forgotten()
+        self.audit.check_shutdown()
         assert not self.audit.violations, self.audit.violations
         if not self.audit.causes["preempted"] or not self.streams.outcomes["stable"]:
             raise RuntimeError("the run had no preemption or no successful upgrade")
