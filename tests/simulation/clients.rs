@@ -187,17 +187,9 @@ impl Client {
             self.version += 1;
             return self.submit_batch(oracle.state());
         }
-        let has_batch = oracle.state().jobs().get(&self.job).is_some_and(|job| job.batch.is_some());
-        if has_batch && oracle.state().feature_level() >= FeatureLevel::FOUR && self.draw.percent(15) {
-            let control = start_rules::random_control(|| self.draw.index(180));
-            let job = self.job.clone();
+        if let Some(command) = self.draw_extended_command(oracle.state()) {
             self.submit(Intent::Command(Command::ExpireDue));
-            return self.extend(|_| ExtendedCommand::ControlBatch { job, control });
-        }
-        if is_tenant && oracle.state().feature_level() >= FeatureLevel::FOUR && self.draw.percent(4) {
-            let change = tenants::extended_change(&mut self.draw);
-            self.submit(Intent::Command(Command::ExpireDue));
-            return self.extend(|_| change);
+            return self.extend(|_| command);
         }
         // A steady client acts seldom, so more of its acts are upkeep.
         let upkeep_to = if self.load == Load::Steady { 93 } else { 81 };
@@ -266,6 +258,26 @@ impl Client {
             };
             self.extend(|command| ExtendedCommand::WriteJob { command, details });
         }
+    }
+
+    fn draw_extended_command(&mut self, state: &slotkeeper::domain::State) -> Option<ExtendedCommand> {
+        if state.feature_level() < FeatureLevel::FOUR {
+            return None;
+        }
+
+        let has_batch = state.jobs().get(&self.job).is_some_and(|job| job.batch.is_some());
+        let can_pack_sooner =
+            state.feature_level() >= FeatureLevel::FIVE && state.history().settings.memory_bytes > 0;
+        if has_batch && can_pack_sooner && self.draw.percent(50) {
+            return Some(tenants::pack_ended_jobs_at_once());
+        }
+        if has_batch && self.draw.percent(15) {
+            let control = start_rules::random_control(|| self.draw.index(180));
+            return Some(ExtendedCommand::ControlBatch { job: self.job.clone(), control });
+        }
+
+        let is_tenant = self.load != Load::Plain;
+        (is_tenant && self.draw.percent(4)).then(|| tenants::extended_change(&mut self.draw))
     }
 
     fn submit_batch(&mut self, state: &slotkeeper::domain::State) {

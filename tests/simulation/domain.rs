@@ -19,7 +19,7 @@ const BRIEF_TROUBLE_MS: u64 = 3_000;
 /// The minimum count of each fault effect in 500 seeds, or in 4,500 brief ones.
 pub const EFFECTS: [(Effect, u64); 30] = [
     (Effect::CorrectedDate, 250),
-    (Effect::PackedJob, 5),
+    (Effect::PackedJob, 25),
     (Effect::NamedJob, 250),
     (Effect::LateStart, 10),
     (Effect::PinnedImage, 5),

@@ -9,6 +9,7 @@ use slotkeeper::domain::{
     QueuePolicy, Requirement, RequirementName, ResourceLimit, SchedulingPatch, SettingsPatch, State,
     WorkSpec,
 };
+use slotkeeper::testing::ExtendedCommand;
 
 use crate::draw::Draw;
 
@@ -99,27 +100,28 @@ pub fn requirements(draw: &mut Draw) -> Vec<Requirement> {
     }
 }
 
+/// With the default `history_memory`, an ended job stays in the working state for longer than a seed runs.
+pub fn pack_ended_jobs_at_once() -> ExtendedCommand {
+    ExtendedCommand::ChangeAllSettings {
+        command: Command::ChangeSettings(SettingsPatch::default()),
+        usage_half_life_ms: None,
+        job_retention_ms: None,
+        history_memory_bytes: Some(0),
+    }
+}
+
 /// Sets `history_memory` or `usage_half_life`, or invites, admits, disables or renews a person or a worker.
-pub fn extended_change(draw: &mut Draw) -> slotkeeper::testing::ExtendedCommand {
+pub fn extended_change(draw: &mut Draw) -> ExtendedCommand {
     use slotkeeper::domain::token::{Access, TokenHash};
     use slotkeeper::domain::{LogicalTime, Name, TaskManagerId};
-    use slotkeeper::testing::{
-        Acceptor, CredentialCommand, ExtendedCommand, Invitation, Invitee, NewToken, PersonPatch,
-    };
+    use slotkeeper::testing::{Acceptor, CredentialCommand, Invitation, Invitee, NewToken, PersonPatch};
     let is_worker = draw.percent(60);
     let secret = TokenHash::of(&[u8::from(is_worker)]);
     let key = TokenHash::of(&[draw.byte() % 2]);
     let new = NewToken { hash: TokenHash::of(&[draw.byte() % 8]), at: LogicalTime(0), life_ms: 1_000 };
     let id = TaskManagerId::new("invited").unwrap();
     ExtendedCommand::Credential(match draw.index(7) {
-        0 => {
-            return ExtendedCommand::ChangeAllSettings {
-                command: Command::ChangeSettings(SettingsPatch::default()),
-                usage_half_life_ms: None,
-                job_retention_ms: None,
-                history_memory_bytes: Some(0),
-            };
-        }
+        0 => return pack_ended_jobs_at_once(),
         1 | 2 => {
             let command = Command::ChangeSettings(SettingsPatch::default());
             return ExtendedCommand::ChangeSettings {
