@@ -101,7 +101,7 @@ impl Follower {
         Self(replica)
     }
 
-    fn record(&self, operation: Operation, after_ms: u64) -> LogRecord {
+    pub fn record(&self, operation: Operation, after_ms: u64) -> LogRecord {
         let state = self.0.read();
         let steps = vec![Step { key: None, operation }];
         LogRecord::RoundAfter(

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use slotkeeper::domain::*;
+use slotkeeper::scheduler::{Blocklist, Decision, Registry, Scheduler, SlotRequest};
 use slotkeeper::testing::*;
 
 use super::rules_extension::Follower;
@@ -203,4 +204,50 @@ fn a_refused_submission_leaves_no_job_no_file_and_no_gap_in_the_numbers() {
 
     follower.apply(ExtendedCommand::SubmitJob(submission(None, BatchOptions::default()))).unwrap();
     assert_eq!(follower.phase_of("1"), Some(BatchPhase::Waiting));
+}
+
+#[test]
+fn a_waiting_request_is_answered_when_its_job_is_packed() {
+    let request = SlotRequest {
+        job: job("job"),
+        job_master_id: None,
+        slots: 1,
+        profile: None,
+        mode: AllocationMode::AllOrNothing,
+        rules: PlacementRules::default(),
+        wait_ms: 60_000,
+        work: None,
+    };
+    let commands = [batch_action("job", BatchAction::Cancel), Command::ExpireDue];
+
+    // The request arrives before or after the end of the batch.
+    for arrival in 0..commands.len() {
+        let follower = packing();
+        follower.apply(ExtendedCommand::SubmitJob(submission(Some("job"), BatchOptions::default()))).unwrap();
+        let mut scheduler = Scheduler::new(Registry::default(), &follower.0.read());
+        let next = |scheduler: &mut Scheduler| {
+            scheduler.next(&follower.0.read(), &Blocklist::default(), LogicalTime(START_MS), &mut 100)
+        };
+
+        let mut ticket = None;
+        for (index, command) in commands.iter().enumerate() {
+            if index == arrival {
+                ticket = Some(scheduler.submit(&follower.0.read(), request.clone(), LogicalTime(START_MS)));
+            }
+            assert!(next(&mut scheduler).is_none());
+
+            let record = follower.record(Operation::Released(command.clone()), 0);
+            let applied = follower.0.apply(&seal_record(&record)).unwrap();
+            scheduler.observe(&follower.0.read(), &applied.events);
+        }
+
+        assert!(follower.0.read().history().jobs.contains_key(&job("job")));
+        let Some(Decision::Answer(answered, answer)) = next(&mut scheduler) else { panic!("no answer") };
+        assert_eq!(Some(answered), ticket);
+        let outcome = follower.apply_after(Operation::Released(Command::Allocate(answer)), 0);
+        assert_eq!(outcome, Err(Rejection::UnknownJob(job("job"))));
+
+        scheduler.withdraw(&follower.0.read(), answered);
+        assert!(next(&mut scheduler).is_none());
+    }
 }

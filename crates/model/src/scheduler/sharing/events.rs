@@ -78,6 +78,22 @@ impl Scheduler {
             }
             self.follow(state, event);
         }
+
+        if !self.requests.packable_jobs.is_empty() {
+            for id in std::mem::take(&mut self.requests.packable_jobs) {
+                self.watch_for_packing(state, &id);
+            }
+        }
+    }
+
+    /// Refuses the requests of a packed job. A job that can be packed is checked after the next command.
+    pub(super) fn watch_for_packing(&mut self, state: &State, id: &JobId) {
+        let Some(job) = state.jobs().get(id) else { return self.follow_job(state, id) };
+
+        let has_ended_batch = job.batch.as_ref().is_some_and(|batch| batch.ended_at.is_some());
+        if has_ended_batch && self.backlog.of_job(id).next().is_some() {
+            self.requests.packable_jobs.insert(id.clone());
+        }
     }
 
     /// Recomputes the place of all demand.
@@ -224,6 +240,7 @@ impl Scheduler {
         }
         self.follow_requirements(state, id, true);
         self.claim_for_restart(state, id);
+        self.watch_for_packing(state, id);
     }
 
     /// A gang keeps its room between two attempts, unless it was preempted or keeps failing.

@@ -16,6 +16,8 @@ pub(super) struct Requests {
     pub(super) new_finals: BTreeSet<Ticket>,
     /// Those whose job has ended or has another master. `apply` refuses them.
     pub(super) invalid: BTreeSet<Ticket>,
+    /// The jobs with a request and an ended batch. Such a job can leave the working state without an event.
+    pub(super) packable_jobs: BTreeSet<JobId>,
     /// The last refusal. Under overload the same request is refused many times between two changes.
     pub(super) last_refusal: Option<(SlotRequest, Allocate)>,
     pub(super) free_indexes: FreeIndexes,
@@ -59,7 +61,9 @@ impl Scheduler {
                 LogicalTime(now.0.saturating_sub(state.settings().scheduling.reservation_delay_ms));
         }
         let ticket = self.backlog.insert(state, demand);
-        if !is_valid {
+        if is_valid {
+            self.watch_for_packing(state, &job);
+        } else {
             self.requests.invalid.insert(ticket);
         }
         if is_final {
