@@ -7,13 +7,17 @@ import io.slotkeeper.flink.storage.StateFiles;
 import io.slotkeeper.flink.storage.Storage;
 import java.io.IOException;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.Collections;
+import java.util.HashMap;
 import java.util.HashSet;
 import java.util.List;
+import java.util.Map;
 import java.util.Objects;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.stream.Collectors;
+import org.apache.flink.core.fs.Path;
 
 /**
  * Deletes the folders of ended runs and the surplus savepoints. The controller never waits for it.
@@ -39,6 +43,8 @@ final class Cleanup {
     private final class Round {
         private final Storage storage = new Storage(TIME_LIMIT);
         private final Set<String> deleted = ConcurrentHashMap.newKeySet();
+        /** For each parent folder, what its entropy variants contain. All runs share one listing. */
+        private final Map<String, List<String>> entropyFolders = new HashMap<>();
         private final Thread thread;
         private volatile boolean isCancelled;
         /** Null until a search has found the newest checkpoint. */
@@ -82,16 +88,41 @@ final class Cleanup {
             // A folder that always fails must not keep the others.
             Collections.shuffle(folders);
             for (String folder : folders) {
-                deployment.checkLease();
-                if (isCancelled) {
-                    return;
+                for (String path : pathsOf(run, folder)) {
+                    deployment.checkLease();
+                    if (isCancelled) {
+                        return;
+                    }
+                    storage.call(run, List.of(path), () -> {
+                        StateFiles.delete(path);
+                        return null;
+                    });
                 }
-                storage.call(run, List.of(folder), () -> {
-                    StateFiles.delete(folder);
-                    return null;
-                });
                 deleted.add(folder);
             }
+        }
+
+        /** The folder's existing entropy variants, and then the folder itself. */
+        private List<String> pathsOf(RunView run, String folder) throws IOException {
+            Path path = new Path(folder);
+            String parent = path.getParent().toString();
+            if (!entropyFolders.containsKey(parent)) {
+                entropyFolders.put(parent, listEntropyFolders(run, parent));
+            }
+
+            List<String> paths = new ArrayList<>(entropyFolders.get(parent));
+            paths.removeIf(other -> !other.endsWith("/" + path.getName()));
+            paths.add(folder);
+            return paths;
+        }
+
+        /** One call for each random name, because all of them together may exceed the time limit. */
+        private List<String> listEntropyFolders(RunView run, String parent) throws IOException {
+            List<String> folders = new ArrayList<>();
+            for (String variant : storage.call(run, List.of(parent), () -> StateFiles.entropyVariants(parent))) {
+                folders.addAll(storage.call(run, List.of(variant), () -> StateFiles.subfolders(variant)));
+            }
+            return folders;
         }
     }
 

@@ -1,6 +1,7 @@
 package io.slotkeeper.flink.storage;
 
 import io.slotkeeper.flink.ha.Repair;
+import java.io.FileNotFoundException;
 import java.io.IOException;
 import java.io.InputStream;
 import java.nio.charset.StandardCharsets;
@@ -9,6 +10,7 @@ import java.util.List;
 import java.util.Optional;
 import java.util.Set;
 import java.util.UUID;
+import java.util.stream.Collectors;
 import org.apache.flink.core.fs.EntropyInjector;
 import org.apache.flink.core.fs.FileStatus;
 import org.apache.flink.core.fs.FileSystem;
@@ -120,22 +122,38 @@ public final class StateFiles {
         }
     }
 
-    /** With entropy injection, each data file is below a random name that stands in place of the marker. */
-    public static void delete(String folder) throws IOException {
+    /**
+     * With entropy injection, each data file is below a random name that stands in place of the marker.
+     * Returns the folder's path for each such name, whether or not that path exists.
+     */
+    public static List<String> entropyVariants(String folder) throws IOException {
         Path path = new Path(folder);
         Path top = path;
         while (top.getParent() != null && !withoutEntropy(top.toString()).equals(top)) {
             top = top.getParent();
         }
-
-        if (!top.equals(path)) {
-            String below = path.getPath().substring(top.getPath().length()).replaceFirst("^/?[^/]+/?", "");
-            for (FileStatus random : below.isEmpty() ? List.<FileStatus>of() : Repair.list(top)) {
-                if (random.isDir()) {
-                    deleteTree(new Path(random.getPath(), below));
-                }
-            }
+        if (top.equals(path)) {
+            return List.of();
         }
+
+        String below = path.getPath().substring(top.getPath().length()).replaceFirst("^/?[^/]+", "");
+        return subfolders(top.toString()).stream().map(random -> random + below).collect(Collectors.toList());
+    }
+
+    /** A missing folder has none: a running job deletes its files at any time. */
+    public static List<String> subfolders(String folder) throws IOException {
+        try {
+            return Repair.list(new Path(folder)).stream()
+                    .filter(FileStatus::isDir)
+                    .map(entry -> entry.getPath().toString())
+                    .collect(Collectors.toList());
+        } catch (FileNotFoundException deleted) {
+            return List.of();
+        }
+    }
+
+    /** Leaves the folder's {@link #entropyVariants}. */
+    public static void delete(String folder) throws IOException {
         deleteTree(withoutEntropy(folder));
     }
 
