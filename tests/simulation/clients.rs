@@ -29,6 +29,9 @@ pub enum Load {
     /// Gangs and elastic requirements in those queues. It changes them seldom, so that preemption has time to
     /// act.
     Steady,
+    /// Only requests and releases, at the same moments as the other clients. They compete for the default
+    /// queue's maximum.
+    Competing,
 }
 
 pub struct Client {
@@ -176,12 +179,15 @@ impl Client {
         if let Some(first) = self.first.take() {
             return self.submit(Intent::Command(first));
         }
-        let is_tenant = self.load != Load::Plain;
+        let is_tenant = matches!(self.load, Load::Tenant | Load::Steady);
         if is_tenant && let Some(step) = tenants::setup(&mut self.draw, oracle.state()) {
             return self.submit(Intent::Command(step));
         }
         if !self.is_put {
             return self.put_job(oracle.state().feature_level(), is_tenant);
+        }
+        if self.load == Load::Competing {
+            return self.compete(oracle);
         }
         if self.version == 0 && self.life % 3 == 1 && oracle.state().feature_level() >= FeatureLevel::THREE {
             self.version += 1;
@@ -233,6 +239,16 @@ impl Client {
                 let call = calls.send(now_ms, place, Request::Read(self.job.clone()));
                 self.reading = Some((call, oracle.told(), now_ms));
             }
+        }
+    }
+
+    fn compete(&mut self, oracle: &mut Oracle) {
+        self.next_at_ms = self.next_at_ms.next_multiple_of(200);
+        if self.held.is_empty() {
+            oracle.rules.note_request(&self.job);
+            self.allocate(oracle.state());
+        } else {
+            self.release();
         }
     }
 

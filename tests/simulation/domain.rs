@@ -73,6 +73,8 @@ fn run_for(seed: u64, trouble_ms: u64) -> String {
     // Every other seed, whatever its lowest bits choose in `World::new`.
     if seed.count_ones() % 2 == 1 {
         world.share_the_fleet();
+    } else if seed.is_multiple_of(5) {
+        world.compete_for_the_quota();
     }
     let log = IdealLog::new(PLACES, world.draw.fork());
     let mut domain = Domain { world, log, back_at_ms: [None; PLACES], elect_at_ms: Some(5) };

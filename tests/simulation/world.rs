@@ -82,6 +82,12 @@ impl World {
         self.agents.iter_mut().for_each(|agent| agent.failed_starts_percent = 1);
     }
 
+    pub fn compete_for_the_quota(&mut self) {
+        for client in &mut self.clients {
+            client.load = Load::Competing;
+        }
+    }
+
     /// Room for one more server.
     pub fn add_place(&mut self) {
         self.servers.push(None);
