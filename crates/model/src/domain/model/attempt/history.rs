@@ -49,7 +49,7 @@ pub struct AttemptRecord {
     pub duration_ms: u64,
     pub task: u32,
     pub attempt: u32,
-    /// A key of [`JobAttempts::machines`].
+    /// A key of `JobAttempts::machines`.
     pub machine: u32,
     /// 0 if it is not known.
     pub memory_peak_kib: u32,
