@@ -220,7 +220,7 @@ impl Cluster {
         );
         running.standing.mark_unchanged();
         let status = running.consensus.status();
-        self.witness.look(place, &status, &seat.place.disk.promises());
+        self.witness.look(place, &status, &seat.place.disk);
         if revision != seat.revision {
             seat.revision = revision;
             self.compare(world, place, status.applied_index);

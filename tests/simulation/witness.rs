@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use slotkeeper::consensus::{Role, Status};
 
-use crate::disk::Promises;
+use crate::disk::{Promises, SimulatedDisk};
 
 pub struct Witness {
     /// The leader of each term.
@@ -71,7 +71,7 @@ impl Witness {
     }
 
     /// Checks C1 to C3 on a node's status and on the writes that its disk has acknowledged.
-    pub fn look(&mut self, place: usize, status: &Status, promises: &Promises) {
+    pub fn look(&mut self, place: usize, status: &Status, disk: &SimulatedDisk) {
         let home = *self.places.entry(status.node_id).or_insert(place);
         assert_eq!(home, place, "C1: two nodes have the id {}", status.node_id);
         if status.role == Role::Leader {
@@ -87,13 +87,15 @@ impl Witness {
         }
         assert!(figures.are_in_order(), "C3: server {place} has {figures:?}");
         assert!(status.applied_index <= status.last_log_index, "C3: server {place} has {status:?}");
+
         let Some(floor) = self.floors.get_mut(&place) else { return };
         // Entries that a later leader truncated need not survive.
-        floor.last = floor.last.min(promises.last);
+        floor.last = floor.last.min(disk.promises().last);
+        // After a failed write, openraft's last status may show a truncation that never reached the disk.
+        // The floor stays, so the log is checked again after the restart.
+        let keeps_log = status.last_log_index >= floor.last || disk.has_failed();
         assert!(
-            figures.term >= floor.term()
-                && status.last_log_index >= floor.last
-                && figures.applied >= floor.snapshot,
+            figures.term >= floor.term() && keeps_log && figures.applied >= floor.snapshot,
             "C2: server {place} is back with {figures:?} and a log until {}, its disk had acknowledged {floor:?}",
             status.last_log_index
         );
