@@ -11,7 +11,7 @@
 #   CI_SEED              the seed of all random choices; by default derived from the commit id
 #   CI_ACCEPT_NOT_DONE   the checks that this machine may be unable to do; each tier has a default.
 #                        Any other such check fails the run. All of them are listed at the end.
-#   CI_BUDGET_SECONDS    the time limit of the whole run; by default 85 minutes for .ci/run, and 8 hours for .ci/full
+#   CI_BUDGET_SECONDS    the time limit of the whole run; by default 85 minutes for .ci/run, and 14 hours for .ci/full
 #
 # Each line of STEPS is `NAME LIMIT [LANE NICENESS | alone]`, with the limit in seconds. Steps without a lane run in order. The steps
 # of a lane run in order in the background, at low priority, and use the processor time that waiting tests leave. A step that is
