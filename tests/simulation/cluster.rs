@@ -221,7 +221,8 @@ impl Cluster {
         running.standing.mark_unchanged();
         let status = running.consensus.status();
         self.witness.look(place, &status, &seat.place.disk);
-        if revision != seat.revision {
+        // A membership entry changes no revision, and a node that installs a snapshot never shows it.
+        if revision != seat.revision || status.applied_index >= seat.compared {
             seat.revision = revision;
             self.compare(world, place, status.applied_index);
         }
