@@ -4,7 +4,7 @@
 //! The tables match `docs/architecture.md`. A failure names the file, the line and the rule. Each exception
 //! has a ceiling, which may only be lowered.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -31,7 +31,7 @@ const MODULES: [(&str, &[&str]); 16] = [
         &["domain", "scheduler", "solver", "clock", "background", "replica", "consensus", "telemetry"],
     ),
     ("store", &["api", "clock", "codec", "domain", "files", "replica", "tls"]),
-    ("agent", &["api", "client", "clock", "files", "tls"]),
+    ("agent", &["api", "client", "clock", "files", "fuzzing", "tls"]),
 ];
 
 /// A library, and the only modules that may name it. The manifests keep it out of the other crates.
@@ -106,6 +106,12 @@ impl Source {
         self.is_in_src().then(|| first.trim_end_matches(".rs").to_owned())
     }
 
+    /// The path by which other crates name the top module.
+    fn module_path(&self) -> Option<String> {
+        let krate = self.path.iter().nth(1)?.to_str()?;
+        Some(format!("slotkeeper_{krate}::{}", self.module()?))
+    }
+
     fn is_in_src(&self) -> bool {
         self.path.starts_with("src")
             || (self.path.starts_with("crates") && self.path.iter().any(|part| part == "src"))
@@ -148,19 +154,41 @@ fn names(line: &str, path: &str) -> bool {
     false
 }
 
+/// Like [`names`], but also finds `a::b` in `a::{b, c}`.
+fn uses(line: &str, path: &str) -> bool {
+    let Some((parent, name)) = path.split_once("::") else { return names(line, path) };
+    let group = line.split_once(&format!("{parent}::{{")).map_or("", |(_, group)| group);
+    names(line, path) || group.split([',', ':', ' ', '}']).any(|word| word == name)
+}
+
+#[test]
+fn no_crate_imports_another_into_its_root() {
+    let mut findings = Vec::new();
+    for source in sources_below("crates").iter().filter(|source| source.path.ends_with("src/lib.rs")) {
+        for (number, _) in source.code_lines().filter(|(_, line)| line.starts_with("use slotkeeper_")) {
+            findings.push(format!("{}:{number}", source.path.display()));
+        }
+    }
+    assert_none("name the crate in each import, so that `crate::` means this one", &findings);
+}
+
 #[test]
 fn a_module_uses_only_the_modules_below_it() {
-    let modules: BTreeSet<String> = sources_below("crates").iter().filter_map(Source::module).collect();
+    let sources = sources_below("crates");
+    let modules: BTreeMap<String, String> =
+        sources.iter().filter_map(|source| Some((source.module()?, source.module_path()?))).collect();
+
     let mut findings = Vec::new();
-    for source in sources_below("crates").iter().filter(|source| !source.is_test()) {
+    for source in sources.iter().filter(|source| !source.is_test()) {
         let Some(module) = source.module() else { continue };
         let Some((_, allowed)) = MODULES.iter().find(|(name, _)| *name == module) else { continue };
-        for (number, line) in source.code_lines() {
-            for other in &modules {
+        let has_path = |line: &str| line.contains("crate::") || line.contains("slotkeeper_");
+        for (number, line) in source.code_lines().filter(|(_, line)| has_path(line)) {
+            for (other, path) in &modules {
                 let other = other.as_str();
                 let forbidden = other != module && other != "logging" && !allowed.contains(&other);
-                let grouped = line.contains("crate::{") && line.contains(&format!("{other}::"));
-                if forbidden && (names(line, &format!("crate::{other}")) || grouped) {
+                let is_used = uses(line, path) || uses(line, &format!("crate::{other}"));
+                if forbidden && is_used {
                     findings.push(format!(
                         "{}:{number}: `{module}` may not use `{other}`",
                         source.path.display()

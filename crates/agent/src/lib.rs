@@ -4,6 +4,3 @@
 
 pub mod agent;
 pub mod slurm;
-
-use slotkeeper_base::{clock, files, logging, terminal, tls};
-use slotkeeper_client::{api, client};

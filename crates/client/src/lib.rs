@@ -4,6 +4,3 @@
 
 pub mod api;
 pub mod client;
-
-use slotkeeper_base::{dns, files, tls};
-use slotkeeper_model::{domain, scheduler};

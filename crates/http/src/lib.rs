@@ -4,8 +4,3 @@
 
 pub mod http;
 pub mod store;
-
-use slotkeeper_base::{clock, erased, files, logging, tls};
-use slotkeeper_client::api;
-use slotkeeper_model::{codec, domain};
-use slotkeeper_raft::{consensus, leader, replica, telemetry};

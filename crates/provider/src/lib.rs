@@ -3,5 +3,3 @@
 //! Any release may change this crate. Programs use the crate `slotkeeper`.
 
 pub mod provider;
-
-use slotkeeper_base::{files, tls};

@@ -11,11 +11,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use futures::future::Either;
+use slotkeeper_base::clock::{Clock as _, SystemClock, thread_time};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::oneshot;
 use tokio::task::{JoinError, JoinHandle, spawn_blocking};
-
-use crate::clock::{Clock as _, SystemClock, thread_time};
 
 /// Resolves to the result of the work, or to an error if it panicked.
 pub(crate) type Working<T> = Either<JoinHandle<T>, Ready<Result<T, JoinError>>>;

@@ -8,6 +8,3 @@ pub mod leader;
 pub mod replica;
 pub mod storage;
 pub mod telemetry;
-
-use slotkeeper_base::{clock, dns, logging, tls};
-use slotkeeper_model::{codec, domain, scheduler, solver};

@@ -3,6 +3,3 @@
 //! Any release may change this crate. Programs use the crate `slotkeeper`.
 
 pub mod sim;
-
-use slotkeeper_client::api;
-use slotkeeper_model::{autoscaler, domain, scheduler, solver};

@@ -11,6 +11,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
+use slotkeeper_base::logging::{info, warn};
+use slotkeeper_client::api::allocations::Allocation;
+use slotkeeper_client::api::task_managers::{HeartbeatAnswer, TaskManagerRegistered};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
@@ -25,9 +28,6 @@ use super::runner::Runner;
 use super::slots::{AssignmentResult, Effect, Registration, Slots};
 use super::view::{AgentState, AgentView, slot_views};
 use super::work::Work;
-use crate::api::allocations::Allocation;
-use crate::api::task_managers::{HeartbeatAnswer, TaskManagerRegistered};
-use crate::logging::{info, warn};
 
 /// The longest time between two lease checks. The clock can stop or jump (a suspended machine, a test), so
 /// one long timer is not enough.
@@ -70,7 +70,7 @@ pub(super) struct ActorState {
 impl ActorState {
     pub(super) fn new(
         config: &AgentConfig,
-        devices: &[crate::api::devices::Device],
+        devices: &[slotkeeper_client::api::devices::Device],
         adopted: Adopted,
     ) -> Self {
         let mut slots = Slots::new(Amounts::total_of(&config.registration).with_devices(devices));

@@ -4,11 +4,12 @@
 
 use std::collections::BTreeMap;
 
+use slotkeeper_client::api::devices::{Device, DeviceAmount};
+use slotkeeper_client::api::ids::Name;
+use slotkeeper_client::api::resources::Profile;
+use slotkeeper_client::api::task_managers::RegisterTaskManager;
+
 use super::work::{GPU, Work};
-use crate::api::devices::{Device, DeviceAmount};
-use crate::api::ids::Name;
-use crate::api::resources::Profile;
-use crate::api::task_managers::RegisterTaskManager;
 
 /// Amounts by resource name. Zero amounts are left out.
 #[derive(Debug, Clone, Default)]

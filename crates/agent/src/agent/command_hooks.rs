@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::FutureExt as _;
+use slotkeeper_base::logging::{info, warn};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWriteExt, BufReader};
 use tokio::process::{Child, ChildStdin, Command};
 
@@ -17,7 +18,6 @@ use super::hooks::{HookFailure, Hooks};
 use super::launch::{AMD_VISIBLE_GPUS, VISIBLE_GPUS, inherited};
 use super::tail::Tail;
 use super::work::{StopReason, Work};
-use crate::logging::{info, warn};
 
 /// Bytes of one printed line that the log gets. The rest of a longer line is left out.
 const LINE_BYTES_MAX: usize = 4096;

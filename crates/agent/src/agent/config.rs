@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::api::task_managers::RegisterTaskManager;
-use crate::client::Client;
-use crate::clock::Clock;
+use slotkeeper_base::clock::Clock;
+use slotkeeper_client::api::task_managers::RegisterTaskManager;
+use slotkeeper_client::client::Client;
 
 /// The configuration of one agent.
 #[derive(Debug, Clone)]

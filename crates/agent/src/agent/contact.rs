@@ -5,17 +5,17 @@
 
 use std::time::Duration;
 
+use slotkeeper_base::logging::{debug, info, warn};
+use slotkeeper_client::api::ids::{AllocationId, Epoch, Generation, TaskManagerId};
+use slotkeeper_client::api::task_managers::{self, Heartbeat, StuckSlot, StuckSlots, TaskManagerRegistered};
+use slotkeeper_client::api::{Problem, ProblemCode};
+use slotkeeper_client::client::{Client, ClientError};
 use tokio::sync::{mpsc, watch};
 
 use super::beat::Beat;
 use super::config::Surroundings;
 use super::message::{Message, Position};
 use super::slots::Registration;
-use crate::api::ids::{AllocationId, Epoch, Generation, TaskManagerId};
-use crate::api::task_managers::{self, Heartbeat, StuckSlot, StuckSlots, TaskManagerRegistered};
-use crate::api::{Problem, ProblemCode};
-use crate::client::{Client, ClientError};
-use crate::logging::{debug, info, warn};
 
 /// How long one long poll waits for a change.
 const POLL_WAIT: Duration = Duration::from_secs(30);

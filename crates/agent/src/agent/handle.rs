@@ -7,6 +7,12 @@ use std::sync::{Arc, Weak};
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use slotkeeper_client::api::Problem;
+use slotkeeper_client::api::devices::Device;
+use slotkeeper_client::api::ids::{Name, QueueName};
+use slotkeeper_client::api::launchers::COMMAND_SIZE_LABEL;
+use slotkeeper_client::api::launchers::{COMMAND_AGENT_LABEL, LABELS_MAX};
+use slotkeeper_client::api::task_managers::Registration;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
@@ -21,12 +27,6 @@ use super::runner::Runner;
 use super::socket::ViewSocket;
 use super::view::AgentView;
 use super::work::GPU;
-use crate::api::Problem;
-use crate::api::devices::Device;
-use crate::api::ids::{Name, QueueName};
-use crate::api::launchers::COMMAND_SIZE_LABEL;
-use crate::api::launchers::{COMMAND_AGENT_LABEL, LABELS_MAX};
-use crate::api::task_managers::Registration;
 
 /// Messages that may wait for the loop; a task that finds it full waits.
 const INBOX_LENGTH: usize = 256;

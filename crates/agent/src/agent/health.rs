@@ -6,14 +6,14 @@ use std::process::Stdio;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use slotkeeper_base::logging::{info, warn};
+use slotkeeper_client::api::task_managers::Registration;
 use tokio::process::Command;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::command_hooks::KillOnDrop;
 use super::launch::{Launches, inherited, withhold_capabilities};
-use crate::api::task_managers::Registration;
-use crate::logging::{info, warn};
 
 /// The longest time between two checks of the disk and the launchers.
 const OWN_CHECK_INTERVAL: Duration = Duration::from_secs(5);

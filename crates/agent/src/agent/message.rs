@@ -2,15 +2,17 @@
 
 use std::time::Instant;
 
+use slotkeeper_client::api::Problem;
+use slotkeeper_client::api::attempts::ProcessEnd;
+use slotkeeper_client::api::launch::Exit;
+use slotkeeper_client::api::task_managers::{
+    AssignedAllocations, HeartbeatAnswer, StuckSlot, TaskManagerRegistered,
+};
 use uuid::Uuid;
 
 use super::launch::EndDetails;
 use super::report::Report;
 use super::slots::Registration;
-use crate::api::Problem;
-use crate::api::attempts::ProcessEnd;
-use crate::api::launch::Exit;
-use crate::api::task_managers::{AssignedAllocations, HeartbeatAnswer, StuckSlot, TaskManagerRegistered};
 
 /// Something that happened.
 #[derive(Debug)]

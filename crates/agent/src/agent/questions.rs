@@ -4,15 +4,15 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use slotkeeper_base::logging::debug;
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::ids::TaskManagerId;
+use slotkeeper_client::api::relay::{ANSWER_TIMEOUT, Finding, KEPT_JOBS_MAX, KeptJobs, Question, Topic};
+use slotkeeper_client::client::Client;
 use tokio::task::JoinSet;
 
 use super::contact::Contact;
 use super::launch::{Launches, Results};
-use crate::api::ProblemCode;
-use crate::api::ids::TaskManagerId;
-use crate::api::relay::{ANSWER_TIMEOUT, Finding, KEPT_JOBS_MAX, KeptJobs, Question, Topic};
-use crate::client::Client;
-use crate::logging::debug;
 
 const PAUSE: Duration = Duration::from_millis(250);
 /// The pause after a server of an earlier release has refused the route.

@@ -2,12 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use slotkeeper_client::api::attempts::ProcessEnd;
+use slotkeeper_client::api::ids::{AllocationId, Epoch};
+use slotkeeper_client::api::launch::Exit;
+use slotkeeper_client::api::task_managers::{ExitedAllocation, FailedAllocation, FailureCause, StatusReport};
 use uuid::Uuid;
-
-use crate::api::attempts::ProcessEnd;
-use crate::api::ids::{AllocationId, Epoch};
-use crate::api::launch::Exit;
-use crate::api::task_managers::{ExitedAllocation, FailedAllocation, FailureCause, StatusReport};
 
 /// Exits in one report. Each may carry kilobytes of stderr, and a request body has a size limit.
 pub(super) const EXITS_MAX: usize = 32;

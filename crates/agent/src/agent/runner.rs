@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use slotkeeper_base::logging::{info, warn};
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 use uuid::Uuid;
@@ -17,7 +18,6 @@ use super::launch::Launches;
 use super::message::Message;
 use super::slots::Effect;
 use super::work::{StopReason, Work};
-use crate::logging::{info, warn};
 
 /// The hooks that run now.
 pub(super) struct Runner {

@@ -13,17 +13,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use slotkeeper_client::api::attempts::ProcessEnd;
+use slotkeeper_client::api::ids::AllocationId;
+use slotkeeper_client::api::launch::Exit;
+use slotkeeper_client::api::stop::StopNotice;
+use slotkeeper_client::api::task_managers::{FailureCause, StuckSlot};
 use uuid::Uuid;
 
 use super::capacity::Amounts;
 use super::launch::Adopted;
 use super::report::{EXITS_MAX, GivenUp, Report};
 use super::work::{StopReason, Work};
-use crate::api::attempts::ProcessEnd;
-use crate::api::ids::AllocationId;
-use crate::api::launch::Exit;
-use crate::api::stop::StopNotice;
-use crate::api::task_managers::{FailureCause, StuckSlot};
 
 mod ends;
 mod reconcile;

@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use slotkeeper_base::clock::Clock;
+use slotkeeper_base::logging::warn;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::watch;
 
 use super::view::AgentView;
-use crate::clock::Clock;
-use crate::logging::warn;
 
 /// How long one reader may take.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -6,11 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use slotkeeper_base::logging::debug;
+use slotkeeper_client::api::ids::Epoch;
+use slotkeeper_client::api::usage::UsageReport;
+
 use super::contact::Contact;
 use super::launch::Meters;
-use crate::api::ids::Epoch;
-use crate::api::usage::UsageReport;
-use crate::logging::debug;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const SAMPLES_PER_REPORT: u32 = 5;

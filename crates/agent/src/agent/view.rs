@@ -3,11 +3,11 @@
 use std::time::Instant;
 
 use serde::Serialize;
+use slotkeeper_client::api::resources::Profile;
 use uuid::Uuid;
 
 use super::slots::{Phase, Slots};
 use super::work::StopReason;
-use crate::api::resources::Profile;
 
 /// The state of an agent's registration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]

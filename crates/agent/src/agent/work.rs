@@ -5,14 +5,13 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize as _, Serialize};
+use slotkeeper_client::api::allocations::{Allocation, AllocationState};
+use slotkeeper_client::api::batches::Task;
+use slotkeeper_client::api::devices::DeviceShare;
+use slotkeeper_client::api::launch::Launch;
+use slotkeeper_client::api::resources::Profile;
+use slotkeeper_client::api::units::{DurationText, Timestamp};
 use uuid::Uuid;
-
-use crate::api::allocations::{Allocation, AllocationState};
-use crate::api::batches::Task;
-use crate::api::devices::DeviceShare;
-use crate::api::launch::Launch;
-use crate::api::resources::Profile;
-use crate::api::units::{DurationText, Timestamp};
 
 /// The kind of device that `CUDA_VISIBLE_DEVICES` names.
 pub(super) const GPU: &str = "gpu";

@@ -2,9 +2,9 @@
 //! its attempt. The cluster stores that text, so a member keeps its name and its meaning.
 
 use serde::{Deserialize, Serialize};
+use slotkeeper_client::api::attempts::TERMINATION_MESSAGE_BYTES_MAX;
 
 use super::protocol::Status;
-use crate::api::attempts::TERMINATION_MESSAGE_BYTES_MAX;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]

@@ -14,6 +14,10 @@ use std::time::Duration;
 
 use futures::{SinkExt as _, StreamExt as _};
 use serde::{Deserialize, Serialize};
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::batches::BatchStatus;
+use slotkeeper_client::api::streams::ExecRequest;
+use slotkeeper_client::client::Client;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Notify, mpsc};
@@ -23,10 +27,6 @@ use tokio_util::codec::{Framed, LinesCodec};
 use super::protocol::Message;
 use super::{Host, node_folder, refused, variable};
 use crate::agent::with_socket;
-use crate::api::ProblemCode;
-use crate::api::batches::BatchStatus;
-use crate::api::streams::ExecRequest;
-use crate::client::Client;
 use crate::slurm::SlurmError;
 
 const SOCKET: &str = "socket";

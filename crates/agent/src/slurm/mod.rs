@@ -16,7 +16,7 @@ pub mod threads;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::client::{Client, ClientError};
+use slotkeeper_client::client::{Client, ClientError};
 
 pub const COMMANDS: [&str; 8] =
     ["sbatch", "srun", "salloc", "squeue", "scancel", "sacct", "scontrol", "sinfo"];

@@ -7,11 +7,11 @@ use std::num::NonZeroU32;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
+use slotkeeper_client::api::batches::{BatchStatus, BatchTask};
 
 use super::accounting::Steps;
 use super::description::Variables;
 use super::hostlist;
-use crate::api::batches::{BatchStatus, BatchTask};
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -88,14 +88,14 @@ impl Status {
     pub fn code(self) -> u8 {
         match self {
             Self::Code(code) => code,
-            Self::Signal(signal) => crate::terminal::status_of_process(None, Some(signal)),
+            Self::Signal(signal) => slotkeeper_base::terminal::status_of_process(None, Some(signal)),
         }
     }
 }
 
 impl From<std::process::ExitStatus> for Status {
     fn from(status: std::process::ExitStatus) -> Self {
-        let code = || Self::Code(crate::terminal::status_of_process(status.code(), None));
+        let code = || Self::Code(slotkeeper_base::terminal::status_of_process(status.code(), None));
         std::os::unix::process::ExitStatusExt::signal(&status).map_or_else(code, Self::Signal)
     }
 }

@@ -6,10 +6,10 @@ use std::sync::OnceLock;
 use jiff::civil::{DateTime, Time};
 use jiff::tz::TimeZone;
 use rustix::process::Signal;
+use slotkeeper_base::clock::{Clock as _, SystemClock};
+use slotkeeper_client::api::job_options::{TaskIndexes, TimeLimit};
 
 use super::variable;
-use crate::api::job_options::{TaskIndexes, TimeLimit};
-use crate::clock::{Clock as _, SystemClock};
 
 /// Slurm gives each task of an array a job id of its own, from which programs make folders and ports. Here it
 /// is the job times this, plus the task. A prime, so that the last digits differ between jobs too.

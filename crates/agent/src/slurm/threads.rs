@@ -1,9 +1,10 @@
 //! `OMP_NUM_THREADS`. A slot has a CPU quota and no affinity, so programs learn their CPUs from it.
 //! A value that Slotkeeper has set belongs to one script or task. Only the user's own is inherited.
 
+use slotkeeper_client::api::resources::Profile;
+
 use super::description::Variables;
 use super::variable;
-use crate::api::resources::Profile;
 
 pub(super) const THREADS: &str = "OMP_NUM_THREADS";
 /// The value that the node has set, or 0 if the user has set one.

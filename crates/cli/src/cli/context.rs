@@ -3,15 +3,16 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use slotkeeper_base::clock::{Clock as _, SystemClock};
+use slotkeeper_client::api::cluster::Cluster;
+use slotkeeper_client::api::ids::IdempotencyKey;
+use slotkeeper_client::api::units::DurationText;
+use slotkeeper_client::client::contexts::{Contexts, DEFAULT_SERVER};
+use slotkeeper_client::client::saved::SavedCluster;
+use slotkeeper_client::client::{Client, ClientDeps, ClientError, ClientOptions, Credentials};
+
 use super::failure::Failure;
-use crate::api::cluster::Cluster;
-use crate::api::ids::IdempotencyKey;
-use crate::api::units::DurationText;
 use crate::cli::output::printer::{Output, Printer};
-use crate::client::contexts::{Contexts, DEFAULT_SERVER};
-use crate::client::saved::SavedCluster;
-use crate::client::{Client, ClientDeps, ClientError, ClientOptions, Credentials};
-use crate::clock::{Clock as _, SystemClock};
 
 /// The options of all verbs.
 #[derive(Debug, Clone, clap::Args)]
@@ -98,7 +99,7 @@ impl Context {
 
     /// This context for the cluster in `saved`. A token in `given` replaces the saved one.
     pub(super) fn of_saved(&self, saved: SavedCluster, given: Credentials) -> Result<Self, Failure> {
-        let unusable = |error: crate::client::CredentialsError| Failure::usage(error.to_string());
+        let unusable = |error: slotkeeper_client::client::CredentialsError| Failure::usage(error.to_string());
         let credentials = saved.credentials(given).map_err(unusable)?;
         let servers: Vec<_> =
             saved.servers().map_err(unusable)?.iter().map(|server| credentials.with_scheme(server)).collect();

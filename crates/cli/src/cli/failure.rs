@@ -4,9 +4,10 @@
 
 use std::error::Error as _;
 
+use slotkeeper_client::api::{Problem, ProblemCode};
+use slotkeeper_client::client::{ClientError, Failure as TryFailure};
+
 use super::exit::Exit;
-use crate::api::{Problem, ProblemCode};
-use crate::client::{ClientError, Failure as TryFailure};
 
 /// A verb that failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -3,6 +3,9 @@
 use std::path::Path;
 
 use serde::de::DeserializeOwned;
+use slotkeeper_client::api::pools::PoolSpec;
+use slotkeeper_client::api::requirements::RequirementSpec;
+use slotkeeper_server::server::text_file;
 
 use super::exit::Exit;
 use super::failure::Failure;
@@ -10,13 +13,10 @@ use super::flink;
 pub use super::slurm::fuzzing::*;
 use super::values;
 use super::values::document::{self, Printed};
-use crate::api::pools::PoolSpec;
-use crate::api::requirements::RequirementSpec;
 use crate::cli::agent::file;
 use crate::cli::capacity::queues::file::QueueFile;
 use crate::cli::output::amounts;
 use crate::cli::workload::batch;
-use crate::server::text_file;
 
 /// A profile or a ceiling. The form that tables print must give the same amounts.
 pub fn is_amounts(text: &str) -> bool {

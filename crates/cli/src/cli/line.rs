@@ -6,6 +6,9 @@ pub(super) mod short;
 mod summaries;
 pub(super) mod tips;
 
+use slotkeeper_server::server::backup::RestoreOptions;
+use slotkeeper_server::server::recover::RecoverOptions;
+
 use super::bench::BenchOptions;
 use super::context::GlobalOptions;
 use super::flink::Flink;
@@ -43,8 +46,6 @@ use crate::cli::workload::jobs::Jobs;
 use crate::cli::workload::logs::Logs;
 use crate::cli::workload::run::Run;
 use crate::cli::workload::wait::Wait;
-use crate::server::backup::RestoreOptions;
-use crate::server::recover::RecoverOptions;
 
 /// A highly available resource manager: TaskManagers offer slots, jobs hold them
 #[derive(Debug, clap::Parser)]

@@ -33,6 +33,8 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _};
 use futures::FutureExt as _;
+use slotkeeper_raft::telemetry::log;
+use slotkeeper_server::server::Extensions;
 
 use self::cluster::server::Config;
 use self::context::Context;
@@ -40,8 +42,6 @@ use self::exit::Exit;
 use self::failure::Failure;
 use self::line::{Line, Verb};
 use self::output::printer::{Output, Printer};
-use crate::server::Extensions;
-use crate::telemetry::log;
 
 /// Runs the program with the arguments and the environment of this process.
 pub fn main() -> ExitCode {

@@ -3,10 +3,11 @@
 //! Only `describe` takes the prefix of a name: scripts rely on `get` and `delete` to fail for a name that
 //! does not exist.
 
+use slotkeeper_client::client::{AllocationFilter, ClientError, JobFilter, TaskManagerFilter};
+
 use super::context::Context;
 use super::exit::Exit;
 use super::failure::Failure;
-use crate::client::{AllocationFilter, ClientError, JobFilter, TaskManagerFilter};
 
 /// The one id that `matches`; `given` itself if none does, so that the server's error names it.
 fn unique(

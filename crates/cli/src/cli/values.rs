@@ -14,11 +14,10 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{self, DeserializeOwned, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
-
-use crate::api::constraints::{Constraint, selector};
-use crate::api::resources::{Ceiling, HEAP_AS_MEMORY, NEEDS_UNIT, Profile};
-use crate::api::units::in_words_of_json;
-use crate::erased;
+use slotkeeper_base::erased;
+use slotkeeper_client::api::constraints::{Constraint, selector};
+use slotkeeper_client::api::resources::{Ceiling, HEAP_AS_MEMORY, NEEDS_UNIT, Profile};
+use slotkeeper_client::api::units::in_words_of_json;
 
 /// The spellings of each member of a profile or ceiling, in any case and with `-` for `_`. The first is the
 /// API's.
@@ -105,7 +104,8 @@ impl<'de> Visitor<'de> for TypedProfileVisitor {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, access: A) -> Result<Profile, A::Error> {
-        let given: BTreeMap<String, Value> = crate::api::unique_map(MapAccessDeserializer::new(access))?;
+        let given: BTreeMap<String, Value> =
+            slotkeeper_client::api::unique_map(MapAccessDeserializer::new(access))?;
         named_amounts(given.into_iter().collect()).map_err(de::Error::custom)
     }
 }

@@ -4,6 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use slotkeeper_model::domain::ids::{
+    AllocationId, FencingToken, JobId, JobMasterId, Name, RequirementName, Revision, StrategyName,
+    TaskManagerId,
+};
 use utoipa::ToSchema;
 
 use super::constraints::Constraint;
@@ -14,10 +18,6 @@ use super::reasons::RefusalReasonCount;
 use super::resources::Profile;
 use super::tolerant::{self, Fallback};
 use super::units::{DurationText, Timestamp};
-use crate::domain::ids::{
-    AllocationId, FencingToken, JobId, JobMasterId, Name, RequirementName, Revision, StrategyName,
-    TaskManagerId,
-};
 
 /// The longest `wait` of an allocation request, in milliseconds.
 pub const ALLOCATION_WAIT_MS_MAX: u64 = 60_000;

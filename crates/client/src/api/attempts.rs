@@ -1,12 +1,12 @@
 //! JSON types for the attempts of tasks, and for the ends that agents report.
 
 use serde::{Deserialize, Serialize};
+pub use slotkeeper_model::domain::limits::TERMINATION_MESSAGE_BYTES_MAX;
 use utoipa::ToSchema;
 
 use super::ids::{AllocationId, TaskManagerId};
 use super::tolerant::{self, Fallback};
 use super::units::Timestamp;
-pub use crate::domain::limits::TERMINATION_MESSAGE_BYTES_MAX;
 
 /// One attempt of a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

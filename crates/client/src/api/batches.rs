@@ -3,6 +3,7 @@
 mod inputs;
 
 use serde::{Deserialize, Serialize};
+pub use slotkeeper_model::domain::limits::{INPUT_BYTES_MAX, INPUT_FILES_MAX};
 use utoipa::ToSchema;
 
 pub use self::inputs::InputFile;
@@ -17,7 +18,6 @@ use super::launch::{Exit, Launch, OnDisconnect};
 use super::resources::Profile;
 use super::tolerant::{self, Fallback};
 use super::units::{CpuCores, DurationText, Timestamp};
-pub use crate::domain::limits::{INPUT_BYTES_MAX, INPUT_FILES_MAX};
 
 /// Tasks that each run until they have succeeded once.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -1,10 +1,10 @@
 //! JSON types for cluster status, membership and leadership transfer.
 
 use serde::{Deserialize, Serialize};
+use slotkeeper_model::domain::ids::{ClusterId, Revision};
 use utoipa::ToSchema;
 
 use super::tolerant::{self, Fallback};
-use crate::domain::ids::{ClusterId, Revision};
 
 /// Whether a member votes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -10,10 +10,10 @@ use std::fmt;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
+use slotkeeper_model::domain::ids::{Name, TaskManagerId};
 use utoipa::ToSchema;
 
 use super::objects::object_only;
-use crate::domain::ids::{Name, TaskManagerId};
 
 /// How a label is compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

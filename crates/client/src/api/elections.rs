@@ -1,10 +1,10 @@
 //! JSON types for elections and their fenced records.
 
 use serde::{Deserialize, Serialize};
+use slotkeeper_model::domain::ids::{AllocationId, Revision};
 use utoipa::ToSchema;
 
 use super::units::DurationText;
-use crate::domain::ids::{AllocationId, Revision};
 
 /// Asks to hold an election, or renews the lease.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -6,10 +6,10 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use serde_json::Value;
+use slotkeeper_model::domain::ids::{AllocationId, JobId, Revision, TaskManagerId};
 use utoipa::ToSchema;
 
 use super::units::Timestamp;
-use crate::domain::ids::{AllocationId, JobId, Revision, TaskManagerId};
 
 /// The media type of the stream.
 pub const EVENT_STREAM_MEDIA_TYPE: &str = "text/event-stream";

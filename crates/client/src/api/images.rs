@@ -1,13 +1,13 @@
 //! The names of container images, and the JSON types for their pulls.
 
 use serde::{Deserialize, Serialize};
+pub use slotkeeper_model::domain::ImageRule;
+pub use slotkeeper_model::domain::limits::IMAGE_BYTES_MAX;
 use utoipa::ToSchema;
 
 use super::ids::{AllocationId, TaskManagerId};
-pub use crate::domain::ImageRule;
-pub use crate::domain::limits::IMAGE_BYTES_MAX;
 
-pub const UNUSABLE_IMAGE: &str = crate::domain::Launch::UNUSABLE_IMAGE;
+pub const UNUSABLE_IMAGE: &str = slotkeeper_model::domain::Launch::UNUSABLE_IMAGE;
 pub const PULL_DETAIL_BYTES_MAX: usize = 1024;
 pub const PULLS_LISTED_MAX: usize = 100;
 pub const DOCKER_HUB: &str = "docker.io";

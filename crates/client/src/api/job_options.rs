@@ -5,12 +5,12 @@ use std::fmt;
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
+use slotkeeper_model::domain::limits::{TASK_INDEX_MAX, TASKS_MAX};
 
 use super::devices::{DeviceAmount, DeviceRequest};
 use super::ids::Name;
 use super::resources::{NEEDS_UNIT, Profile};
 use super::units::{CpuCores, DurationText, MemorySize};
-use crate::domain::limits::{TASK_INDEX_MAX, TASKS_MAX};
 
 pub const GPU: &str = "gpu";
 pub const ARRAY_BYTES_MAX: usize = 100_000;

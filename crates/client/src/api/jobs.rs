@@ -1,13 +1,13 @@
 //! JSON types for jobs.
 
 use serde::{Deserialize, Serialize};
+use slotkeeper_model::domain::ids::{Epoch, JobId, JobMasterId, QueueName, RequirementVersion, Revision};
 use utoipa::ToSchema;
 
 use super::resources::Used;
 use super::tolerant::{self, Fallback};
 use super::units::{DurationText, Timestamp};
 use super::view::view_of;
-use crate::domain::ids::{Epoch, JobId, JobMasterId, QueueName, RequirementVersion, Revision};
 
 /// The queue of a job that names none.
 pub const DEFAULT_QUEUE: &str = "default";

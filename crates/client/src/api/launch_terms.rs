@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use slotkeeper_model::domain::{self, FeatureLevel};
+
 use super::launch::Launch;
 use super::stop::StopSignal;
 use super::units::DurationText;
 use super::work_files::WorkFiles;
-use crate::domain::{self, FeatureLevel};
 
 /// No launcher of an agent before 0.4 allows a name with a colon, so such an agent refuses work that it would
 /// misread.
@@ -178,8 +179,9 @@ pub fn requires_results(allocation: &serde_json::Value) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use slotkeeper_model::domain::LauncherRule;
+
     use super::*;
-    use crate::domain::LauncherRule;
 
     fn launch() -> Launch {
         Launch {

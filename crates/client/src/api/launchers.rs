@@ -1,14 +1,14 @@
 //! What the fleet offers to a queue. A tenant may read it, so it names no machine.
 
 use serde::{Deserialize, Serialize};
+pub use slotkeeper_model::domain::limits::{LABELS_MAX, LAUNCH_BYTES_MAX};
+pub use slotkeeper_model::domain::{LauncherRule, LauncherRules, is_variable_name};
 use utoipa::ToSchema;
 
 use super::ids::{Name, QueueName};
 use super::launch::Launch;
 use super::launch_terms::is_always_allowed;
 use super::units::DurationText;
-pub use crate::domain::limits::{LABELS_MAX, LAUNCH_BYTES_MAX};
-pub use crate::domain::{LauncherRule, LauncherRules, is_variable_name};
 
 pub const FLINK_VERSION_LABEL: &str = "flink.version";
 /// `true` on an agent whose launched work can open only the GPUs of its slot, and otherwise `false`.

@@ -60,9 +60,9 @@ pub mod users;
 mod view;
 pub mod work_files;
 
-/// The id types that the API types use.
-pub use crate::domain::ids;
 pub use objects::Object;
 pub use objects::unique_map;
 pub use pages::Page;
 pub use problem::{Problem, ProblemCode};
+/// The id types that the API types use.
+pub use slotkeeper_model::domain::ids;

@@ -1,10 +1,10 @@
 //! JSON types for the cluster overview.
 
 use serde::{Deserialize, Serialize};
+use slotkeeper_model::domain::ids::Revision;
 use utoipa::ToSchema;
 
 use super::view::view_of;
-use crate::domain::ids::Revision;
 
 /// TaskManagers by state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

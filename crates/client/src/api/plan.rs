@@ -1,6 +1,7 @@
 //! JSON types for dry runs of allocation requests.
 
 use serde::{Deserialize, Serialize};
+use slotkeeper_model::domain::ids::{JobId, JobMasterId, Revision, StrategyName, TaskManagerId};
 use utoipa::ToSchema;
 
 use super::allocations::{AllocationMode, Preference, SlotRequest};
@@ -10,7 +11,6 @@ use super::reasons::RefusalReasonCount;
 use super::resources::Profile;
 use super::tolerant::{self, Fallback};
 use super::units::DurationText;
-use crate::domain::ids::{JobId, JobMasterId, Revision, StrategyName, TaskManagerId};
 
 /// An allocation request and the job that would make it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

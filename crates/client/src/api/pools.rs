@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+pub use slotkeeper_model::domain::pool::WORKER_ID_VALUE;
 use utoipa::ToSchema;
 
 use super::devices::Device;
@@ -11,8 +12,6 @@ use super::objects::unique_map;
 use super::resources::Profile;
 use super::tolerant;
 use super::units::{DurationText, Timestamp};
-
-pub use crate::domain::pool::WORKER_ID_VALUE;
 
 /// What each worker of a pool offers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use slotkeeper_model::domain::ids::Name;
+use slotkeeper_model::domain::ids::{QueueName, Revision, StrategyName};
 use utoipa::ToSchema;
 
 use super::objects::unique_map;
 use super::resources::{Ceiling, Used};
 use super::tolerant::{self, Fallback};
-use crate::domain::ids::Name;
-use crate::domain::ids::{QueueName, Revision, StrategyName};
 
 /// Whether a queue takes new grants.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

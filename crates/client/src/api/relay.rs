@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use slotkeeper_model::domain::ids::{ClusterId, FencingToken};
 use utoipa::ToSchema;
 
 use super::ids::{AllocationId, JobId};
 use super::output::{FileListing, LogPiece, Process};
-use crate::domain::ids::{ClusterId, FencingToken};
 
 /// How long an agent may take to answer, beyond the wait that the question asks for.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);

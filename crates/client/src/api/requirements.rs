@@ -1,6 +1,7 @@
 //! JSON types for declared requirements: the slots that a job wants until it declares otherwise.
 
 use serde::{Deserialize, Serialize};
+use slotkeeper_model::domain::ids::{JobId, JobMasterId, RequirementName, RequirementVersion, StrategyName};
 use utoipa::ToSchema;
 
 use super::allocations::Preference;
@@ -11,7 +12,6 @@ use super::reasons::RefusalReasonCount;
 use super::resources::Profile;
 use super::tolerant;
 use super::units::DurationText;
-use crate::domain::ids::{JobId, JobMasterId, RequirementName, RequirementVersion, StrategyName};
 
 /// One requirement of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

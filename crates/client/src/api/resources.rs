@@ -8,6 +8,8 @@ mod memory;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use slotkeeper_model::domain::ids::Name;
+use slotkeeper_model::domain::resources::{ResourceLimit, ResourceProfile, Usage};
 use utoipa::ToSchema;
 use utoipa::openapi::schema::{ObjectBuilder, OneOfBuilder, Type};
 
@@ -15,8 +17,6 @@ use self::memory::WithMemory;
 pub use self::memory::{HEAP_AS_MEMORY, NEEDS_UNIT};
 use super::objects::{object_only, unique_map};
 use super::units::{CPU_CORES_MAX, CpuCores, INTEGER_MAX, MemorySize, patterns};
-use crate::domain::ids::Name;
-use crate::domain::resources::{ResourceLimit, ResourceProfile, Usage};
 
 /// Memory in requests: bytes, or a text with a unit. Answers always use bytes.
 fn memory_schema() -> OneOfBuilder {

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer, Serialize};
+use slotkeeper_model::domain::ids::{Name, Revision, StrategyName};
 use utoipa::ToSchema;
 
 use super::units::{DurationText, MemorySize};
-use crate::domain::ids::{Name, Revision, StrategyName};
 
 /// The values of all settings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

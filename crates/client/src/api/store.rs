@@ -7,11 +7,11 @@ use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+use slotkeeper_model::domain::{JobId, Name, QueueName};
 use utoipa::ToSchema;
 
 use super::output::{LostOutput, Process};
 use super::units::DurationText;
-use crate::domain::{JobId, Name, QueueName};
 
 pub const CHUNK_BYTES_MAX: usize = 2 << 20;
 /// The content of the files of one folder.

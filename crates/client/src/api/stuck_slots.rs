@@ -1,12 +1,12 @@
 //! JSON types for the slots whose work an agent could not stop.
 
 use serde::{Deserialize, Serialize};
+use slotkeeper_model::domain::ids::{AllocationId, Epoch};
 use utoipa::ToSchema;
 
 use super::devices::DeviceShare;
 use super::resources::Profile;
 use super::tolerant;
-use crate::domain::ids::{AllocationId, Epoch};
 
 /// A slot whose work could not be stopped.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

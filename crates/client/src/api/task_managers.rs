@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use slotkeeper_model::domain::ids::{
+    AllocationId, Epoch, Generation, Name, Revision, TaskManagerId, TaskManagerSession,
+};
 use utoipa::ToSchema;
 
 use super::allocations::Allocation;
@@ -13,9 +16,6 @@ use super::resources::Profile;
 use super::tolerant::{self, Fallback};
 use super::units::{DurationText, Timestamp};
 use super::view::view_of;
-use crate::domain::ids::{
-    AllocationId, Epoch, Generation, Name, Revision, TaskManagerId, TaskManagerSession,
-};
 
 /// The longest `wait` of a long poll, in milliseconds.
 pub const LONG_POLL_WAIT_MS_MAX: u64 = 60_000;

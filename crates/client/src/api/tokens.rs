@@ -4,12 +4,12 @@ use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+use slotkeeper_model::domain::token::TokenHash;
 use utoipa::ToSchema;
 
 use super::ids::{Name, QueueName, Revision, TaskManagerId};
 use super::tolerant::{self, Fallback};
 use super::units::{DurationText, Timestamp};
-use crate::domain::token::TokenHash;
 
 /// The text of a token. `Debug` and errors never show it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,15 +9,14 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 pub(super) use reqwest::Upgraded;
 use reqwest::header::{HeaderMap, HeaderName};
+use slotkeeper_base::dns::SystemResolver;
+use slotkeeper_base::tls::http_client_config;
 
 use super::connections::{Connections, Settings};
 use super::credentials::Credentials;
 use super::error::Failure;
 use super::names::ServerNames;
 use super::request::{Method, Request};
-use crate::dns::SystemResolver;
-use crate::tls::http_client_config;
-
 use crate::api::streams::STREAM_PROTOCOL;
 use crate::api::{Problem, headers};
 

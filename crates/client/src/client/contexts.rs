@@ -3,10 +3,11 @@
 use std::path::PathBuf;
 use std::{fs, io};
 
+use slotkeeper_base::files::write_private;
+
 use super::CredentialsError;
 use super::credentials::variable;
 use super::saved::{SavedCluster, unusable};
-use crate::files::write_private;
 
 pub const DEFAULT_SERVER: &str = "127.0.0.1:7400";
 const NAME_BYTES_MAX: usize = 64;

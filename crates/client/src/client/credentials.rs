@@ -5,8 +5,9 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use slotkeeper_base::tls::{Authorities, TlsError};
+
 use crate::api::tokens::{Secret, SecretError};
-use crate::tls::{Authorities, TlsError};
 
 /// A token or CA that cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

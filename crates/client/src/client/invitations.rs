@@ -2,6 +2,8 @@
 
 use std::time::Instant;
 
+use slotkeeper_base::tls::Authorities;
+
 use super::request::{Method, Request, Target};
 use super::{Client, ClientDeps, ClientError, ClientOptions, ConnectError, Credentials};
 use crate::api::invitations::{
@@ -9,7 +11,6 @@ use crate::api::invitations::{
     InvitationLine, RenewToken,
 };
 use crate::api::tokens::{TokenDetails, TokenRevoked};
-use crate::tls::Authorities;
 
 impl InvitationLine {
     /// Sends `request` to a server that has shown the CA of this invitation.

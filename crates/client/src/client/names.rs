@@ -4,8 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
-
-use crate::dns::{NameCache, Resolver};
+use slotkeeper_base::dns::{NameCache, Resolver};
 
 pub(super) struct ServerNames {
     cache: NameCache,

@@ -100,8 +100,11 @@ impl PipelinedConnection {
             if scheme == "https" {
                 let connector = tokio_rustls::TlsConnector::from(Arc::new(credentials.tls_config()));
                 tokio::spawn(
-                    carry(connector.connect(crate::tls::server_name(authority)?, stream).await?, waiting)
-                        .boxed(),
+                    carry(
+                        connector.connect(slotkeeper_base::tls::server_name(authority)?, stream).await?,
+                        waiting,
+                    )
+                    .boxed(),
                 );
             } else {
                 tokio::spawn(carry(stream, waiting).boxed());

@@ -3,12 +3,12 @@
 use std::io;
 use std::sync::Arc;
 
+use slotkeeper_base::tls::server_name;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use super::Client;
-use crate::tls::server_name;
 
 pub trait Connection: AsyncRead + AsyncWrite + Unpin + Send {}
 

@@ -4,6 +4,15 @@ use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use slotkeeper_base::clock::Clock;
+use slotkeeper_base::logging;
+use slotkeeper_model::domain::{
+    ClusterId, JobId, Outcome, Rejection, Reply, RequestKey, Revision, State, StrategyName,
+};
+use slotkeeper_raft::consensus::SystemResolver;
+use slotkeeper_raft::leader::{Intent, Leader, Leadership, Request, SubmitError};
+use slotkeeper_raft::replica::Replica;
+use slotkeeper_raft::telemetry::Metrics;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -18,14 +27,7 @@ use super::middleware::refusal_throttle::RefusalThrottle;
 use super::options::HttpOptions;
 use super::relay::Relay;
 use super::response::error::Refusal;
-use crate::clock::Clock;
-use crate::consensus::SystemResolver;
-use crate::domain::{ClusterId, JobId, Outcome, Rejection, Reply, RequestKey, Revision, State, StrategyName};
-use crate::leader::{Intent, Leader, Leadership, Request, SubmitError};
-use crate::logging;
-use crate::replica::Replica;
 use crate::store::service::StoreService;
-use crate::telemetry::Metrics;
 
 /// The services that the handlers use.
 #[derive(Clone)]
@@ -72,7 +74,7 @@ pub struct Shared {
     /// Set once this node has applied again what it had applied before it was started.
     pub(crate) has_recovered: OnceLock<()>,
     /// On the leader: the alarms of the other members.
-    pub(crate) alarms_of_members: watch::Sender<Vec<crate::api::overview::Alarm>>,
+    pub(crate) alarms_of_members: watch::Sender<Vec<slotkeeper_client::api::overview::Alarm>>,
     node_id: OnceLock<u64>,
     cluster_id: OnceLock<ClusterId>,
 }
@@ -266,5 +268,8 @@ impl App {
 /// The answer to a reply of the wrong kind, which only a bug can cause.
 pub(crate) fn unexpected(reply: &Reply) -> Refusal {
     logging::error!(?reply, "the state answered a command with a reply of another kind");
-    Refusal::new(crate::api::ProblemCode::InternalError, "the state answered with a reply of another kind")
+    Refusal::new(
+        slotkeeper_client::api::ProblemCode::InternalError,
+        "the state answered with a reply of another kind",
+    )
 }

@@ -7,11 +7,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use slotkeeper_model::domain::{ClusterId, Revision, StateHash};
+use slotkeeper_raft::consensus::Release;
+use slotkeeper_raft::leader::{LeaderAddress, Leadership};
 use tokio::sync::watch;
-
-use crate::consensus::Release;
-use crate::domain::{ClusterId, Revision, StateHash};
-use crate::leader::{LeaderAddress, Leadership};
 
 /// The longest silence of a leader, or of its quorum, that still counts as contact. It exceeds any gap
 /// between heartbeats, and is below the two seconds within which `/readyz` must fail.

@@ -5,6 +5,9 @@
 
 mod bounds;
 
+use slotkeeper_client::api::problem::PROBLEM_MEDIA_TYPE;
+use slotkeeper_client::api::tokens::Role;
+use slotkeeper_client::api::{Problem, headers};
 use utoipa::OpenApi as _;
 use utoipa::openapi::path::{Operation, Parameter, ParameterBuilder, ParameterIn};
 use utoipa::openapi::schema::{KnownFormat, ObjectBuilder, SchemaFormat, Type};
@@ -14,9 +17,6 @@ use utoipa::openapi::{ContentBuilder, OpenApi, Ref, RefOr, Required, ResponseBui
 use super::access::rules::Rule;
 use super::handlers::allocations::ListedState;
 use super::routes::{Place, Route, sole_operation};
-use crate::api::problem::PROBLEM_MEDIA_TYPE;
-use crate::api::tokens::Role;
-use crate::api::{Problem, headers};
 
 // utoipa collects the schemas of bodies, but not those of parameters.
 #[derive(utoipa::OpenApi)]

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use slotkeeper_base::clock::Clock;
+use slotkeeper_client::api::overview::Alarm;
+use slotkeeper_client::api::work_files::StoredDir;
+use slotkeeper_model::domain::{ClusterId, FeatureLevel, Job, JobId, Name, QueueName, Rejection, State};
+use slotkeeper_raft::replica::Replica;
 
 use super::response::error::Refusal;
 use super::{App, AuthMode, BarrierFailure};
-use crate::api::overview::Alarm;
-use crate::api::work_files::StoredDir;
-use crate::clock::Clock;
-use crate::domain::{ClusterId, FeatureLevel, Job, JobId, Name, QueueName, Rejection, State};
-use crate::replica::Replica;
 use crate::store::service::{Host, OpenStore, ServiceError, no_store};
 
 /// Refuses a cluster without a store, and a server that does not lead.

@@ -83,7 +83,7 @@ fn create_once(folder: &Path, note: &Path) -> io::Result<()> {
 
     fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
     File::options().append(true).create(true).open(folder.join(MARKER))?.sync_all()?;
-    crate::files::write_private(note, &folder.to_string_lossy())
+    slotkeeper_base::files::write_private(note, &folder.to_string_lossy())
 }
 
 /// Fails if the folder lacks its marker.

@@ -9,9 +9,9 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
 use object_store::{ClientOptions, RetryConfig};
+use slotkeeper_base::tls::http_client_config;
 
 use super::{CALL_TIMEOUT, StoreError};
-use crate::tls::http_client_config;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 

@@ -4,5 +4,4 @@
 
 mod http;
 
-use slotkeeper_base::clock;
 use slotkeeper_testkit::schedules;

@@ -7,10 +7,10 @@ use reqwest::redirect::Policy;
 use reqwest::{Client, RequestBuilder, Response, StatusCode, Url};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
+use slotkeeper_base::tls::http_client_config;
 
 use super::message::{Context, head};
 use super::{ProviderError, input};
-use crate::tls::http_client_config;
 
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

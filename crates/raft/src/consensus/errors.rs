@@ -3,13 +3,13 @@
 
 use std::path::PathBuf;
 
+use slotkeeper_model::domain::RecoveryRefused;
 use thiserror::Error;
 use uuid::Uuid;
 
 use super::rpc::messages::Refusal;
 use super::status::Member;
 use super::timing::TimingError;
-use crate::domain::RecoveryRefused;
 use crate::storage::StorageError;
 
 /// Advice for undoing the mistaken recovery of a healthy cluster.

@@ -13,6 +13,8 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::join_all;
 use openraft::async_runtime::{Instant as _, WatchReceiver};
+use slotkeeper_base::logging;
+use slotkeeper_model::domain::Applied;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -30,8 +32,6 @@ use super::rpc::server::Server;
 use super::status::{Member, Status, status_of};
 use super::types::{Metrics, NodeAddress, Raft};
 use crate::background;
-use crate::domain::Applied;
-use crate::logging;
 use crate::replica::Replica;
 use crate::storage::{LogStatistics, LogStorage, StorageError};
 

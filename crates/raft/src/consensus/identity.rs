@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde::{Deserialize, Serialize};
+use slotkeeper_base::logging;
+use slotkeeper_model::codec::{self, Format};
 use tokio::sync::watch;
 use uuid::Uuid;
 
 use super::errors::StartError;
 use super::rpc::messages::{Adoption, Endpoint, HelloReply, PeerStanding, Refusal};
 use super::types::NodeAddress;
-use crate::codec::{self, Format};
-use crate::logging;
 use crate::storage::{DataDir, Identity, StorageError};
 
 /// The format of this module's part of the identity file.

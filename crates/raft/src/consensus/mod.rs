@@ -29,8 +29,6 @@ mod stop;
 mod timing;
 mod types;
 
-pub use crate::dns::Resolver;
-pub use crate::dns::{NameCache, SystemResolver};
 pub use adapter::log_store::LogAdapter;
 pub use adapter::state_machine::StateMachine;
 pub use errors::{
@@ -53,6 +51,8 @@ pub use rpc::counters::ReceivedCounts;
 pub use rpc::messages::{AppliedChain, PeerReport, Refusal, Release};
 pub use rpc::server::PEER_CONNECTIONS_MAX;
 pub use rpc::transport::{BoxedStream, ByteStream, PeerListener, TcpTransport, Transport};
+pub use slotkeeper_base::dns::Resolver;
+pub use slotkeeper_base::dns::{NameCache, SystemResolver};
 pub use status::{Member, MemberRole, Role, Status};
 pub use timing::{Timing, TimingError};
 pub use types::TypeConfig;

@@ -66,7 +66,7 @@ impl ConsensusOptions {
 /// What a server adds to [`ConsensusOptions`], which callers fill in by literal.
 #[derive(Default)]
 pub struct StartExtras {
-    pub tls: Option<Arc<crate::tls::ServerTls>>,
+    pub tls: Option<Arc<slotkeeper_base::tls::ServerTls>>,
     /// Whether the node may run at other addresses than before.
     pub has_moved: bool,
 }

@@ -10,12 +10,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
+use slotkeeper_model::domain::{Revision, StateHash};
 use tokio::time::{Instant, timeout};
 
 use super::rpc::messages::PeerReport;
 use super::types::Raft;
 use crate::background;
-use crate::domain::{Revision, StateHash};
 use crate::replica::Replica;
 
 /// After this timeout the report uses the previous hash, because the requester waits only one second.
@@ -108,8 +108,9 @@ mod tests {
     use std::sync::mpsc;
     use std::thread;
 
+    use slotkeeper_model::domain::{ClusterId, LogicalTime, Record, SessionStart};
+
     use super::*;
-    use crate::domain::{ClusterId, LogicalTime, Record, SessionStart};
     use crate::replica::seal;
 
     fn change(replica: &Replica) {

@@ -9,20 +9,19 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use openraft::async_runtime::{Oneshot, WatchReceiver};
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader};
 use openraft::impls::OneshotResponder;
 use openraft::raft::ClientWriteResult;
 use openraft::type_config::alias::OneshotOf;
+use slotkeeper_model::domain::Applied;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
-
-use bytes::Bytes;
 
 use super::errors::ProposeError;
 use super::status::Member;
 use super::types::{Answer, Payload, Raft, TypeConfig};
-use crate::domain::Applied;
 
 /// The maximum size of a record. Together with a preceding batch, it still fits into one message to a peer.
 pub const RECORD_BYTES_MAX: usize = 4 << 20;

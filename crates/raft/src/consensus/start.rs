@@ -12,6 +12,7 @@ use futures::future::BoxFuture;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
+use slotkeeper_base::logging;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -46,7 +47,6 @@ use super::stop::{Stop, end};
 use super::timing::engine_config;
 use super::types::Raft;
 use crate::background;
-use crate::logging;
 use crate::replica::{self, Replica};
 use crate::storage::{LogStorage, OpenStores, StorageError, Stores};
 

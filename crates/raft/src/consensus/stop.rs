@@ -1,9 +1,9 @@
 //! The stop signal of a node: the first reason for which it leaves the cluster.
 
+use slotkeeper_base::logging;
 use tokio::sync::watch;
 
 use super::errors::StopReason;
-use crate::logging;
 
 /// Holds `None` while the node takes part.
 pub(crate) type Stop = watch::Sender<Option<StopReason>>;

@@ -8,9 +8,8 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use openraft::SnapshotPolicy;
+use slotkeeper_model::domain::limits;
 use thiserror::Error;
-
-use crate::domain::limits;
 
 /// A timing that is not used, and why.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]

@@ -15,9 +15,8 @@ use openraft::impls::{InlineBatch, OneshotResponder, leader_id_std};
 use openraft::type_config::alias;
 use openraft::vote::RaftLeaderId;
 use serde::{Deserialize, Serialize};
+use slotkeeper_model::domain::Applied;
 use uuid::Uuid;
-
-use crate::domain::Applied;
 
 use super::adapter::state_machine::StateMachine;
 

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::domain::TaskManagerId;
-use crate::logging;
+use slotkeeper_base::logging;
+use slotkeeper_model::domain::TaskManagerId;
+
 use crate::telemetry::LeaseMetrics;
 
 /// A condition that needs an operator.

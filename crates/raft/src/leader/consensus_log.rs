@@ -8,6 +8,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt};
+use slotkeeper_model::domain::{Applied, ClusterId, Command, FeatureLevel, Reply};
 use tokio::sync::watch;
 use uuid::Uuid;
 
@@ -15,7 +16,6 @@ use super::handle::{Leader, WeakLeader};
 use super::intent::{Intent, Submission};
 use super::log::{BarrierFailed, LeaderAddress, Leadership, Log, NodeIdentity, ProposalError};
 use crate::consensus::{Consensus, NodeIdMinter, ProposeError, Status};
-use crate::domain::{Applied, ClusterId, Command, FeatureLevel, Reply};
 
 /// The log of a running node.
 pub struct ConsensusLog {

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use slotkeeper_base::clock::Clock;
+use slotkeeper_model::scheduler::Registry;
 use tokio::sync::watch;
 
 use super::alarms::Alarms;
@@ -14,9 +16,7 @@ use super::fault::LeaderFault;
 use super::intent::SubmitError;
 use super::log::{Leadership, Log};
 use super::session::Session;
-use crate::clock::Clock;
 use crate::replica::Replica;
-use crate::scheduler::Registry;
 use crate::telemetry::Metrics;
 
 /// The injected dependencies of the leader.
@@ -67,7 +67,7 @@ impl Default for LeaderOptions {
             waiting_length: 8_192,
             submission_deadline: Duration::from_secs(10),
             round_bytes_max: 48 << 10,
-            round_commands_max: crate::domain::limits::COMMANDS_PER_BATCH_MAX,
+            round_commands_max: slotkeeper_model::domain::limits::COMMANDS_PER_BATCH_MAX,
             rounds_in_flight_max: 2,
             tick: Duration::from_millis(500),
             lease_check_interval: Duration::from_millis(100),
@@ -93,9 +93,9 @@ pub(crate) struct Shared {
     pub(crate) lacks_room_for_keys: AtomicBool,
     pub(crate) fault: watch::Sender<Option<LeaderFault>>,
     /// The providers of this node's configuration.
-    pub(crate) providers: std::sync::OnceLock<Vec<crate::domain::Name>>,
+    pub(crate) providers: std::sync::OnceLock<Vec<slotkeeper_model::domain::Name>>,
     /// The providers whose workers all run on one machine.
-    pub(crate) local_providers: std::sync::OnceLock<Vec<crate::domain::Name>>,
+    pub(crate) local_providers: std::sync::OnceLock<Vec<slotkeeper_model::domain::Name>>,
 }
 
 impl Shared {

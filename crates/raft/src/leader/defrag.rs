@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use slotkeeper_model::domain::{Outcome, Rejection, RequestKey, State};
+use slotkeeper_model::scheduler::{DefragGoal, Defragmentation, Rearrangement, defragment};
+use slotkeeper_model::solver::TimedSolver;
+
 use super::handle::Leader;
 use super::intent::SubmitError;
 use super::round::submission::{Moving, RETRY_AFTER_MS, Work, reply_to};
 use crate::background;
-use crate::domain::{Outcome, Rejection, RequestKey, State};
-use crate::scheduler::{DefragGoal, Defragmentation, Rearrangement, defragment};
-use crate::solver::TimedSolver;
 
 impl Leader {
     /// Plans moves on the applied state, and returns that state with them. Nothing is moved.

@@ -3,7 +3,7 @@
 //! Each ends the process with its own exit status. An error that a retry or a new leader cures is not a
 //! fault.
 
-use crate::domain::{ChainHash, Revision};
+use slotkeeper_model::domain::{ChainHash, Revision};
 
 /// Why this node must stop.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

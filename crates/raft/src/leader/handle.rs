@@ -8,6 +8,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use slotkeeper_base::logging;
+use slotkeeper_model::domain::{
+    AllocationId, Command, JobId, JobMasterId, Outcome, RefusalCount, Rejection, RequestKey, RequirementName,
+    State, TaskManagerId,
+};
+use slotkeeper_model::scheduler::{Blocklist, Plan, Registry, explain_requirement};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -22,12 +28,6 @@ use super::round::inbox::{Inbox, InboxReceivers};
 use super::round::submission::{PlanQuestion, Queued, RETRY_AFTER_MS, Work, reply_to};
 use super::round::supervisor::Supervisor;
 use super::session::Session;
-use crate::domain::{
-    AllocationId, Command, JobId, JobMasterId, Outcome, RefusalCount, Rejection, RequestKey, RequirementName,
-    State, TaskManagerId,
-};
-use crate::logging;
-use crate::scheduler::{Blocklist, Plan, Registry, explain_requirement};
 
 /// The retry delay after a refusal for a full disk. Another node may lead by then.
 const DISK_FULL_RETRY_AFTER_MS: u64 = 2_000;
@@ -133,7 +133,7 @@ impl Leader {
         &self,
         key: Option<RequestKey>,
         request: Request,
-        waiting_since: Option<crate::domain::Revision>,
+        waiting_since: Option<slotkeeper_model::domain::Revision>,
     ) -> Result<impl Future<Output = Result<Outcome, SubmitError>> + use<>, SubmitError> {
         self.check_accepts_write(request.is_release())?;
 
@@ -199,13 +199,13 @@ impl Leader {
     pub async fn explain_job(
         &self,
         job: JobId,
-    ) -> Result<Result<crate::scheduler::Explanation, Rejection>, SubmitError> {
+    ) -> Result<Result<slotkeeper_model::scheduler::Explanation, Rejection>, SubmitError> {
         self.ask(|answer| Work::Explain(job, answer)).await
     }
 
     /// Like [`Self::explain_job`], for a caller that has passed a read barrier or needs none.
     #[doc(hidden)] // Internal.
-    pub async fn explain_job_at_once(&self, job: JobId) -> Option<crate::scheduler::Explanation> {
+    pub async fn explain_job_at_once(&self, job: JobId) -> Option<slotkeeper_model::scheduler::Explanation> {
         self.ask_at_once(|answer| Work::Explain(job, answer)).await.ok()?.ok()
     }
 
@@ -235,7 +235,7 @@ impl Leader {
     ///
     /// # Errors
     /// This node does not lead, or is overloaded.
-    pub async fn outlook(&self) -> Result<Box<crate::scheduler::Outlook>, SubmitError> {
+    pub async fn outlook(&self) -> Result<Box<slotkeeper_model::scheduler::Outlook>, SubmitError> {
         self.ask_at_once(Work::Outlook).await
     }
 
@@ -246,23 +246,23 @@ impl Leader {
     }
 
     /// Names the providers of this node, once.
-    pub fn set_providers(&self, names: Vec<crate::domain::Name>) {
+    pub fn set_providers(&self, names: Vec<slotkeeper_model::domain::Name>) {
         self.shared.providers.get_or_init(|| names);
     }
 
     /// Names the providers whose workers all run on one machine, once.
     #[doc(hidden)] // Internal.
-    pub fn set_local_providers(&self, names: Vec<crate::domain::Name>) {
+    pub fn set_local_providers(&self, names: Vec<slotkeeper_model::domain::Name>) {
         self.shared.local_providers.get_or_init(|| names);
     }
 
     #[doc(hidden)] // Internal.
-    pub fn is_local_provider(&self, name: &crate::domain::Name) -> bool {
+    pub fn is_local_provider(&self, name: &slotkeeper_model::domain::Name) -> bool {
         self.shared.local_providers.get().is_some_and(|names| names.contains(name))
     }
 
     /// The providers of this node.
-    pub fn providers(&self) -> &[crate::domain::Name] {
+    pub fn providers(&self) -> &[slotkeeper_model::domain::Name] {
         self.shared.providers.get().map_or(&[], Vec::as_slice)
     }
 

@@ -3,8 +3,9 @@
 //! After any `SubmitError` except `OutcomeUnknown`, nothing was decided and the submission may be retried on
 //! any node. An intent never enters the log; planning turns it into a command first.
 
+use slotkeeper_model::domain::{Command, ExtendedCommand, Operation, PutRequirements, RequestKey};
+
 use super::log::LeaderAddress;
-use crate::domain::{Command, ExtendedCommand, Operation, PutRequirements, RequestKey};
 
 /// Something that a caller wants to be done, once.
 #[derive(Debug, Clone)]
@@ -91,7 +92,7 @@ impl Request {
 }
 
 /// A request for slots, not decided yet. Its wait is cut to [`WAIT_MAX_MS`].
-pub use crate::scheduler::SlotRequest as AllocationRequest;
+pub use slotkeeper_model::scheduler::SlotRequest as AllocationRequest;
 
 /// The longest wait of an allocation request; a longer one is cut to it.
 pub const WAIT_MAX_MS: u64 = 60_000;

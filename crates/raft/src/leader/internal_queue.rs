@@ -6,12 +6,12 @@
 use std::sync::Arc;
 
 use futures::FutureExt as _;
+use slotkeeper_base::clock::Clock;
+use slotkeeper_model::domain::Command;
 use tokio::sync::mpsc;
 
 use super::intent::{Intent, SubmitError};
 use super::round::submission::{Answer, Queued, RETRY_AFTER_MS, Work, reply_to};
-use crate::clock::Clock;
-use crate::domain::Command;
 
 /// The capacity of the internal queue.
 pub(crate) const DUTIES_MAX: usize = 1024;

@@ -7,9 +7,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use slotkeeper_model::domain::{Applied, ClusterId, FeatureLevel};
 use tokio::sync::watch;
-
-use crate::domain::{Applied, ClusterId, FeatureLevel};
 
 /// The node that leads and where its API is.
 #[derive(Debug, Clone, PartialEq, Eq)]

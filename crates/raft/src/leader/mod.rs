@@ -42,9 +42,8 @@ pub use intent::Request;
 pub use intent::{AllocationRequest, Intent, Submission, SubmitError, WAIT_MAX_MS};
 pub use liveness::{Heartbeat, HeartbeatAnswer};
 pub use log::{BarrierFailed, LeaderAddress, Leadership, Log, NodeIdentity, ProposalError};
+pub use slotkeeper_model::scheduler::{DefragGoal, MOVES_MAX, Move, Rearrangement};
 pub use usage::SlotUse;
-
-pub use crate::scheduler::{DefragGoal, MOVES_MAX, Move, Rearrangement};
 
 // Names of the first release.
 #[doc(hidden)]

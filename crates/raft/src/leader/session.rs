@@ -6,6 +6,8 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use slotkeeper_base::clock::Clock;
+use slotkeeper_model::domain::SessionNumber;
 use tokio_util::sync::CancellationToken;
 
 use super::elections::leases::ElectionLeases;
@@ -13,8 +15,6 @@ use super::liveness::LeaseTracker;
 use super::read_index::Barriers;
 use super::scheduling::blocklist::StartFailures;
 use super::state_clock::StateClock;
-use crate::clock::Clock;
-use crate::domain::SessionNumber;
 
 /// The longest allowed gap between two clock readings. A longer gap means that the process was paused or
 /// starved of CPU. The leader may have missed events, so the session ends.

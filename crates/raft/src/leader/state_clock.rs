@@ -13,8 +13,9 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::clock::Clock;
-use crate::domain::{Dates, FeatureLevel, LogicalTime, Revision, State, limits};
+use slotkeeper_base::clock::Clock;
+use slotkeeper_model::domain::{Dates, FeatureLevel, LogicalTime, Revision, State, limits};
+
 use crate::replica::Replica;
 
 /// The clock of one leadership session.
@@ -105,8 +106,9 @@ impl LastApplied {
 
 #[cfg(test)]
 mod tests {
+    use slotkeeper_base::clock::ManualClock;
+
     use super::*;
-    use crate::clock::ManualClock;
 
     const START_MS: u64 = 1_700_000_000_000;
     const HOUR_MS: u64 = 3_600_000;

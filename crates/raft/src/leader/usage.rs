@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
 
+use slotkeeper_model::domain::{AllocationId, Epoch, JobId, Rejection, TaskManagerId};
+
 use super::handle::{HeartbeatError, Leader};
 use super::intent::SubmitError;
-use crate::domain::{AllocationId, Epoch, JobId, Rejection, TaskManagerId};
 
 /// The real use of one slot.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

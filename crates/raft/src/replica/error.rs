@@ -1,9 +1,8 @@
 //! Replica errors. Each is a local failure that stops the node.
 
+use slotkeeper_model::codec::CodecError;
+use slotkeeper_model::domain::{Revision, StateHash};
 use thiserror::Error;
-
-use crate::codec::CodecError;
-use crate::domain::{Revision, StateHash};
 
 /// Why this replica can not go on.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]

@@ -6,9 +6,8 @@
 use std::io;
 
 use bytes::Bytes;
-
-use crate::codec::{self, CodecError, FeatureLevel, Format, Pieces};
-use crate::domain::{
+use slotkeeper_model::codec::{self, CodecError, FeatureLevel, Format, Pieces};
+use slotkeeper_model::domain::{
     Command, FormerTimeout, KeyedCommand, LogRecord, Record, SettingChanges, State, StateHash, Step,
 };
 
@@ -163,11 +162,12 @@ fn decoded(version: u16, body: &[u8], yield_now: &dyn Fn()) -> Result<([u8; 32],
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::domain::{
+    use slotkeeper_model::domain::{
         Batch, ClusterId, Command, IdempotencyKey, LogicalTime, RequestKey, Revision, SessionNumber,
         SessionStart, SettingsPatch,
     };
+
+    use super::*;
 
     fn begun() -> State {
         let cluster = ClusterId(uuid::Uuid::from_u128(1 << 64));

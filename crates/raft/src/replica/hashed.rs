@@ -6,7 +6,7 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
 
-use crate::domain::{Revision, StateHash};
+use slotkeeper_model::domain::{Revision, StateHash};
 
 /// The hash of a state.
 #[derive(Debug, Default)]

@@ -9,8 +9,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::codec;
-use crate::domain::{Event, JobId, LogicalTime, Revision, State, TaskManagerId};
+use slotkeeper_model::codec;
+use slotkeeper_model::domain::{Event, JobId, LogicalTime, Revision, State, TaskManagerId};
 
 /// Events that the history keeps.
 const EVENTS_MAX: usize = 200_000;
@@ -175,8 +175,9 @@ impl History {
 
 #[cfg(test)]
 mod tests {
+    use slotkeeper_model::domain::{Batch, Record, SessionNumber};
+
     use super::*;
-    use crate::domain::{Batch, Record, SessionNumber};
 
     /// A history, and a state that supplies its revisions.
     struct Rig(History, State);

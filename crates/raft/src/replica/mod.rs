@@ -19,10 +19,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use bytes::Bytes;
-use tokio::sync::{broadcast, watch};
-
-use crate::domain::{Applied, ChainHash, LogicalTime, RecoveryRefused, Revision, State, StateHash};
-
 pub use error::ReplicaError;
 pub(crate) use format::measure_step;
 pub use format::{
@@ -34,6 +30,10 @@ use hashed::Hashed;
 pub use history::{Compacted, EventOffset, EventPage, RecordedEvent};
 use history::{EventBlock, History};
 use recent::Recent;
+use slotkeeper_model::domain::{
+    Applied, ChainHash, LogicalTime, RecoveryRefused, Revision, State, StateHash,
+};
+use tokio::sync::{broadcast, watch};
 
 /// Records that a subscriber may fall behind before it is told that it missed some.
 const SUBSCRIBER_BACKLOG: usize = 1_024;
@@ -327,8 +327,9 @@ impl SnapshotView {
 
 #[cfg(test)]
 mod tests {
+    use slotkeeper_model::domain::{Batch, ClusterId, Record, SessionNumber, SessionStart};
+
     use super::*;
-    use crate::domain::{Batch, ClusterId, Record, SessionNumber, SessionStart};
 
     fn begin(node_id: u64) -> Bytes {
         let cluster = ClusterId(uuid::Uuid::from_u128(1 << 64));

@@ -12,7 +12,7 @@
 //! | identity, incarnation, checkpoint, snapshot | 1 | 2026-11 | first release |
 //! | record, chunk, vote, purge mark, truncation mark | 1 | 2026-11 | first release |
 
-use crate::codec::Format;
+use slotkeeper_model::codec::Format;
 
 /// The directory's identity.
 pub(crate) const IDENTITY: Format = Format { magic: *b"SKid", version: 1 };
@@ -45,8 +45,9 @@ pub(crate) const SUCCESSION: Format = Format { magic: *b"SKsu", version: 1 };
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::collections::BTreeSet;
+
+    use super::*;
 
     #[test]
     fn no_two_kinds_share_a_magic() {

@@ -11,13 +11,13 @@ use std::panic::{self, PanicHookInfo};
 use std::str::FromStr;
 use std::thread;
 
+use slotkeeper_base::logging;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt;
 
 use super::lines;
 pub use super::lines::{flush, say};
-use crate::logging;
 
 /// What is let through unless the operator says otherwise: our own lines from `info`, the libraries' from
 /// `warn`.

@@ -9,25 +9,25 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::join_all;
+use slotkeeper_base::clock::Clock;
+use slotkeeper_base::logging;
+use slotkeeper_client::api::resources::Profile;
+use slotkeeper_client::api::tokens::Secret;
+use slotkeeper_http::http::ClusterView;
+use slotkeeper_http::http::{AuthMode, JobFiles, Security};
+use slotkeeper_model::autoscaler::{Action, Call, CallResult, Observed, Reconciler, Scaler};
+use slotkeeper_model::domain::TokenCommand;
+use slotkeeper_model::domain::election::{ElectionName, RecordKey};
+use slotkeeper_model::domain::pool::{Worker, WorkerPhase};
+use slotkeeper_model::domain::token::{Access, Token};
+use slotkeeper_model::domain::{Command, LogicalTime, Name, Offer, PoolCommand, TaskManagerId, WorkerReport};
+use slotkeeper_provider::provider::{InstanceState, ProviderError, WorkerSpec};
+use slotkeeper_raft::leader::{Intent, Leader, Submission};
+use slotkeeper_raft::replica::Replica;
 use tokio::task::JoinSet;
 
 use super::extensions::Configured;
 use super::worker_results::WorkerResults;
-use crate::api::resources::Profile;
-use crate::api::tokens::Secret;
-use crate::autoscaler::{Action, Call, CallResult, Observed, Reconciler, Scaler};
-use crate::clock::Clock;
-use crate::domain::TokenCommand;
-use crate::domain::election::{ElectionName, RecordKey};
-use crate::domain::pool::{Worker, WorkerPhase};
-use crate::domain::token::{Access, Token};
-use crate::domain::{Command, LogicalTime, Name, Offer, PoolCommand, TaskManagerId, WorkerReport};
-use crate::http::ClusterView;
-use crate::http::{AuthMode, JobFiles, Security};
-use crate::leader::{Intent, Leader, Submission};
-use crate::logging;
-use crate::provider::{InstanceState, ProviderError, WorkerSpec};
-use crate::replica::Replica;
 
 /// The pause between decisions. It grows with their cost, so that a large backlog takes at most a tenth of
 /// one core.
@@ -280,7 +280,9 @@ impl Autoscaling {
 fn observed(state: InstanceState) -> Observed {
     match state {
         InstanceState::Alive => Observed::Alive(None),
-        InstanceState::Blocked(cause) if cause == crate::provider::TERMINATING => Observed::terminating(),
+        InstanceState::Blocked(cause) if cause == slotkeeper_provider::provider::TERMINATING => {
+            Observed::terminating()
+        }
         InstanceState::Blocked(cause) => Observed::Alive(Some(cause.into())),
         InstanceState::Failed(cause) => Observed::Failed(cause.into()),
         other => unreachable!("the server does not know the state {other:?}"),

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
+use slotkeeper_client::api::units::Timestamp;
+use slotkeeper_model::domain::LogicalTime;
+use slotkeeper_raft::consensus::{self, RecoveryError, RecoveryPlan};
+use slotkeeper_raft::replica::Replica;
 
 use super::run::system_deps;
 use super::values::{host_and_port, is_wildcard};
-use crate::api::units::Timestamp;
-use crate::consensus::{self, RecoveryError, RecoveryPlan};
-use crate::domain::LogicalTime;
-use crate::replica::Replica;
 
 /// Why a backup or a directory cannot be used.
 #[derive(Debug, thiserror::Error)]

@@ -8,11 +8,12 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use slotkeeper_raft::consensus::SNAPSHOT_INTERVAL_ENTRIES;
+use slotkeeper_raft::telemetry::log::{self, LogFormat};
+
 use super::options::{LogFormatOption, ProfileOption, ServerOptions};
 use super::text_file;
 use super::values::{host_and_port, is_wildcard};
-use crate::consensus::SNAPSHOT_INTERVAL_ENTRIES;
-use crate::telemetry::log::{self, LogFormat};
 
 /// Most members that a cluster can be formed with.
 pub const INITIAL_MEMBERS_MAX: usize = 9;

@@ -11,21 +11,21 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use tokio::sync::watch;
-
-use self::member_watch::MemberWatch;
-use crate::clock::Clock;
-use crate::consensus::Release;
-use crate::consensus::{
-    BarrierError, Consensus, Member, MemberRole, MembershipConflict, MembershipError, Refusal, Role, Status,
-};
-use crate::domain::ClusterId;
-use crate::http::{
+use slotkeeper_base::clock::Clock;
+use slotkeeper_base::logging;
+use slotkeeper_http::http::{
     BarrierFailure, CONTACT_AGE_MAX, ClusterFigures, ClusterMember, ClusterPicture, ClusterView,
     MemberReport, MembershipFailure,
 };
-use crate::leader::{LeaderAddress, Leadership, Log};
-use crate::logging;
+use slotkeeper_model::domain::ClusterId;
+use slotkeeper_raft::consensus::Release;
+use slotkeeper_raft::consensus::{
+    BarrierError, Consensus, Member, MemberRole, MembershipConflict, MembershipError, Refusal, Role, Status,
+};
+use slotkeeper_raft::leader::{LeaderAddress, Leadership, Log};
+use tokio::sync::watch;
+
+use self::member_watch::MemberWatch;
 
 /// How often a node checks its contact with the leader or the quorum.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);

@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
+use slotkeeper_base::clock::Clock;
+use slotkeeper_raft::consensus::Transport;
 use tokio::runtime::Handle;
 use uuid::Uuid;
-
-use crate::clock::Clock;
-use crate::consensus::Transport;
 
 /// What a node gets from its caller, so that tests can replace it.
 #[derive(Clone)]

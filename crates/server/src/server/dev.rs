@@ -18,6 +18,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use slotkeeper_agent::agent::{AgentHandle, Launcher};
+use slotkeeper_model::domain::{ClusterId, Name};
+use slotkeeper_provider::provider::Provider;
 use tempfile::TempDir;
 
 use self::control::Control;
@@ -29,9 +32,6 @@ use super::options::LogFormatOption;
 use super::run::{THREADS_DEADLINE, listen, runtime, system_deps};
 use super::signals::StopSignals;
 use super::{config, panic_hook};
-use crate::agent::{AgentHandle, Launcher};
-use crate::domain::{ClusterId, Name};
-use crate::provider::Provider;
 use crate::server::Extensions;
 
 /// Replicas of a development cluster.
@@ -146,7 +146,7 @@ impl Dev {
         mut extensions: Extensions,
     ) -> Result<Self, ServerError> {
         let (data_dir, temporary) = folder(options)?;
-        extensions.store.store.get_or_insert_with(|| data_dir.join(crate::storage::STORE_FOLDER));
+        extensions.store.store.get_or_insert_with(|| data_dir.join(slotkeeper_raft::storage::STORE_FOLDER));
         let servers = dev_ports::addresses(&data_dir, SERVERS, options.port)?;
         // This may block for seconds, while nothing else runs yet.
         let flink = flink_home.map(|home| DevFlink::prepare(home, &data_dir, &servers)).transpose()?;

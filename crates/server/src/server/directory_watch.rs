@@ -7,8 +7,8 @@
 use std::io;
 use std::time::Duration;
 
-use crate::logging;
-use crate::storage::{DataDir, StorageError};
+use slotkeeper_base::logging;
+use slotkeeper_raft::storage::{DataDir, StorageError};
 
 /// How often the directory is checked.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);

@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
-use crate::consensus::{AppliedChain, Consensus, MemberRole};
-use crate::logging;
-use crate::replica::Replica;
+use slotkeeper_base::logging;
+use slotkeeper_raft::consensus::{AppliedChain, Consensus, MemberRole};
+use slotkeeper_raft::replica::Replica;
 
 /// How often replicas are compared.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(10);

@@ -1,10 +1,10 @@
 //! The effective configuration of a server, for `slotkeeper config check`.
 
 use serde_json::{Value, json};
+use slotkeeper_client::api::units::{DurationText, MemorySize};
 
 use super::config::{ClusterStart, ConfigError};
 use super::{Extensions, ServerOptions};
-use crate::api::units::{DurationText, MemorySize};
 
 /// Checks all that a start checks before it opens ports and data, and gives the options under their keys in
 /// the file. An option that the server decides at run time is left out. Providers show only their names,
@@ -18,7 +18,7 @@ pub fn configuration(options: ServerOptions, mut extensions: Extensions) -> Resu
         return Err(super::invited::unusable_invitation(problem));
     }
     if security.tls_cert.is_none() && (has_ca || invitations.init || invitation.is_some()) {
-        security.auth.get_or_insert(crate::http::AuthMode::Required);
+        security.auth.get_or_insert(slotkeeper_http::http::AuthMode::Required);
     }
     let loaded = security.load(&config)?;
     security.credentials(&loaded)?;

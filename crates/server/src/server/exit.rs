@@ -14,10 +14,11 @@
 //! | 76 | this replica's state diverged from the cluster's | no: replace the member |
 //! | 77 | the data was written by a release that this one cannot read | no: use that release |
 
+use slotkeeper_raft::consensus::{Refusal, StartError, StopReason};
+use slotkeeper_raft::leader::LeaderFault;
+use slotkeeper_raft::storage::StorageError;
+
 use super::config::ConfigError;
-use crate::consensus::{Refusal, StartError, StopReason};
-use crate::leader::LeaderFault;
-use crate::storage::StorageError;
 
 /// The process ended as it was asked to.
 pub const CLEAN: u8 = 0;

@@ -6,6 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use serde::Deserialize;
+use slotkeeper_client::client::normalized_address;
+use slotkeeper_model::domain::Name;
+use slotkeeper_model::scheduler::Registry;
+use slotkeeper_provider::provider::{Kinds, Provider};
 use toml::Spanned;
 
 use super::ServerOptions;
@@ -13,10 +17,6 @@ use super::config::{ConfigError, ServerConfig};
 use super::invited::GivenInvitation;
 use super::security::SecurityOptions;
 use super::text_file;
-use crate::client::normalized_address;
-use crate::domain::Name;
-use crate::provider::{Kinds, Provider};
-use crate::scheduler::Registry;
 
 /// The key of the providers' tables in the configuration file.
 pub(super) const PROVIDERS: &str = "providers";

@@ -7,8 +7,8 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
 
-use crate::api::headers::NODE;
-use crate::consensus::ProbeResult;
+use slotkeeper_client::api::headers::NODE;
+use slotkeeper_raft::consensus::ProbeResult;
 
 /// The connect timeout of a probe.
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);

@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
-use crate::background;
-use crate::domain::{Checked, State};
-use crate::logging;
-use crate::replica::Replica;
+use slotkeeper_base::logging;
+use slotkeeper_model::domain::{Checked, State};
+use slotkeeper_raft::background;
+use slotkeeper_raft::replica::Replica;
 
 /// The least time between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -87,9 +87,10 @@ fn violations(state: Checked<'_>, earlier: Option<&State>) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use slotkeeper_model::domain::{ClusterId, LogicalTime, Record, SessionStart};
+    use slotkeeper_raft::replica::PreparedState;
+
     use super::*;
-    use crate::domain::{ClusterId, LogicalTime, Record, SessionStart};
-    use crate::replica::PreparedState;
 
     fn begun() -> State {
         let cluster = ClusterId(uuid::Uuid::from_u128(1 << 64));

@@ -5,6 +5,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Deserialize;
+use slotkeeper_base::clock::Clock;
+use slotkeeper_base::files::write_private;
+use slotkeeper_base::logging;
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::invitations::{AcceptInvitation, INVITATION_TTL, InvitationKind, InvitationLine};
+use slotkeeper_client::api::tokens::Secret;
+use slotkeeper_client::client::{Client, ClientError, ConnectError};
+use slotkeeper_http::http::AuthMode;
+use slotkeeper_model::domain::token::Access;
+use slotkeeper_model::domain::{
+    CredentialCommand, ExtendedCommand, FeatureLevel, Invitation, Invitee, LogicalTime, Name,
+};
+use slotkeeper_raft::leader::{Leader, Request};
+use slotkeeper_raft::replica::Replica;
 
 use super::config::{ClusterStart, ConfigError, ServerConfig};
 use super::exit::ServerError;
@@ -13,20 +27,6 @@ use super::replacing::sentence;
 use super::security::SecurityOptions;
 use super::values::{self, DurationText, host_and_port};
 use super::{ServerOptions, backup, text_file};
-use crate::api::ProblemCode;
-use crate::api::invitations::{AcceptInvitation, INVITATION_TTL, InvitationKind, InvitationLine};
-use crate::api::tokens::Secret;
-use crate::client::{Client, ClientError, ConnectError};
-use crate::clock::Clock;
-use crate::domain::token::Access;
-use crate::domain::{
-    CredentialCommand, ExtendedCommand, FeatureLevel, Invitation, Invitee, LogicalTime, Name,
-};
-use crate::files::write_private;
-use crate::http::AuthMode;
-use crate::leader::{Leader, Request};
-use crate::logging;
-use crate::replica::Replica;
 
 /// The keys of [`InvitationOptions`] in the configuration file.
 pub(super) const KEYS: [&str; 4] = ["init", "invite_file", "credential_ttl", "tls_name"];
@@ -157,7 +157,7 @@ impl InvitationOptions {
         }
         let has_ca = merged.data_dir.is_some_and(|data_dir| OwnCa::in_data_dir(&data_dir).exists());
         if !names_cluster && merged.replace.is_some() && (has_ca || invitation.is_some()) {
-            options.join = Some(crate::client::contexts::DEFAULT_SERVER.to_owned());
+            options.join = Some(slotkeeper_client::client::contexts::DEFAULT_SERVER.to_owned());
         }
         let mut config = ServerConfig::load(options)?;
         if !names_cluster {

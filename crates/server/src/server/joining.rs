@@ -8,6 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt};
+use slotkeeper_base::logging;
+use slotkeeper_client::api::cluster::AddMember;
+use slotkeeper_client::client::Credentials;
+use slotkeeper_client::client::{Client, ClientDeps, ClientOptions};
+use slotkeeper_raft::consensus::{Bootstrap, RequestMembership};
 use tokio::sync::watch;
 
 use super::config::ConfigError;
@@ -15,11 +20,6 @@ use super::deps::NodeDeps;
 use super::exit::ServerError;
 use super::invited::{InvitationOptions, finish_join};
 use super::replacing::{Place, Replacement, make_way, sentence};
-use crate::api::cluster::AddMember;
-use crate::client::Credentials;
-use crate::client::{Client, ClientDeps, ClientOptions};
-use crate::consensus::{Bootstrap, RequestMembership};
-use crate::logging;
 
 /// A start that takes longer logs what it waits for.
 const FIRST_WORD_AFTER: Duration = Duration::from_secs(2);

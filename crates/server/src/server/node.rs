@@ -9,15 +9,30 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use slotkeeper_base::logging;
+use slotkeeper_client::client::Credentials;
+use slotkeeper_http::http::Security;
+use slotkeeper_http::http::{self, HttpOptions, JobFiles, Services};
+use slotkeeper_model::scheduler::Registry;
+use slotkeeper_raft::consensus::StartExtras;
+use slotkeeper_raft::consensus::{Bootstrap, Consensus, ConsensusOptions, PeerListener, Timing, Transport};
+use slotkeeper_raft::leader::{ConsensusLog, Leader, LeaderDeps, LeaderOptions, LeaderTask, Log, LogMinter};
+use slotkeeper_raft::replica::Replica;
+use slotkeeper_raft::storage::{DataDir, DataDirOptions, DiskStores};
+use slotkeeper_raft::telemetry::Metrics;
 use tokio::net::{TcpListener, TcpSocket, lookup_host};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
+// Names of the first release.
+#[doc(hidden)]
+pub use self::NodeDeps as NodeSeams;
 use super::autoscaling::Autoscaling;
 use super::config::{ClusterStart, ServerConfig};
 use super::consensus_view::ConsensusView;
+pub use super::deps::NodeDeps;
 use super::divergence_check;
 use super::exit::ServerError;
 use super::invariant_checker;
@@ -26,25 +41,7 @@ use super::open_files;
 use super::options::ProfileOption;
 use super::replacing::Place;
 use super::{directory_watch, panic_hook, space_watch};
-use crate::client::Credentials;
-use crate::consensus::StartExtras;
-use crate::http::Security;
-use crate::logging;
-use crate::scheduler::Registry;
-
-use crate::consensus::{Bootstrap, Consensus, ConsensusOptions, PeerListener, Timing, Transport};
-use crate::http::{self, HttpOptions, JobFiles, Services};
-use crate::leader::{ConsensusLog, Leader, LeaderDeps, LeaderOptions, LeaderTask, Log, LogMinter};
-use crate::replica::Replica;
 use crate::server::Extensions;
-use crate::storage::{DataDir, DataDirOptions, DiskStores};
-use crate::telemetry::Metrics;
-
-pub use super::deps::NodeDeps;
-
-// Names of the first release.
-#[doc(hidden)]
-pub use self::NodeDeps as NodeSeams;
 
 /// The ports of a node, taken before anything else, so that a port that is in use shows at once.
 pub struct Listeners {
@@ -237,8 +234,8 @@ impl Node {
         self.consensus.status().node_id
     }
 
-    pub(super) fn cluster_id(&self) -> Option<crate::domain::ClusterId> {
-        self.data_dir.identity().map(|identity| crate::domain::ClusterId(identity.cluster_id))
+    pub(super) fn cluster_id(&self) -> Option<slotkeeper_model::domain::ClusterId> {
+        self.data_dir.identity().map(|identity| slotkeeper_model::domain::ClusterId(identity.cluster_id))
     }
 
     pub(super) async fn stop_autoscaling(&mut self) {

@@ -3,8 +3,8 @@
 //! The soft limit is raised as far as allowed; a failure to do so never prevents startup. Client connections
 //! are capped so that descriptors remain for the log, snapshots and peers.
 
-use crate::consensus::PEER_CONNECTIONS_MAX;
-use crate::logging;
+use slotkeeper_base::logging;
+use slotkeeper_raft::consensus::PEER_CONNECTIONS_MAX;
 
 /// Descriptors reserved for the log, snapshots, listeners, forwarded requests and peer connections.
 const RESERVED: u64 = 256 + PEER_CONNECTIONS_MAX as u64;
@@ -48,7 +48,7 @@ fn fitting(wanted: u32, limit: Option<u64>) -> u32 {
 
 /// Raises the soft limit to the hard one, and gives it; `None` if there is none.
 pub fn raise() -> Option<u64> {
-    crate::agent::raise_open_files()
+    slotkeeper_agent::agent::raise_open_files()
 }
 
 #[cfg(test)]

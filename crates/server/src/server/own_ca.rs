@@ -5,11 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
+use slotkeeper_base::files::write_private;
+use slotkeeper_base::tls::issue;
+use slotkeeper_client::client::saved::SavedCluster;
+
 use super::config::ServerConfig;
 use super::values::host_and_port;
-use crate::client::saved::SavedCluster;
-use crate::files::write_private;
-use crate::tls::issue;
 
 /// Nothing renews the CA, so it outlasts the cluster.
 const CA_DAYS: u16 = 36_500;

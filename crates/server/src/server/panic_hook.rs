@@ -12,13 +12,13 @@ use std::panic;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
+use slotkeeper_base::logging;
+use slotkeeper_http::http;
+use slotkeeper_raft::storage::StorageError;
+use slotkeeper_raft::telemetry::log;
 use tokio::sync::watch;
 
 use super::exit::{self, ServerError};
-use crate::http;
-use crate::logging;
-use crate::storage::StorageError;
-use crate::telemetry::log;
 
 /// The disks of all nodes of this process.
 static DISKS: Mutex<Vec<watch::Receiver<Option<StorageError>>>> = Mutex::new(Vec::new());
@@ -76,7 +76,7 @@ pub fn install() {
         match reaction(
             disk_failure(),
             IS_ENDING.load(Ordering::Relaxed),
-            http::is_contained() || crate::solver::is_contained(),
+            http::is_contained() || slotkeeper_model::solver::is_contained(),
         ) {
             Reaction::EndForDisk(error) => {
                 logging::error!(%error, status = error.exit_status(), "the server ends");
@@ -106,6 +106,7 @@ mod tests {
     use std::process::Command;
     use std::time::Duration;
 
+    use slotkeeper_raft::consensus::{TcpTransport, Transport};
     use tokio::net::TcpListener;
     use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
@@ -113,7 +114,6 @@ mod tests {
     use super::super::values::ByteSizeText;
     use super::super::{Listeners, Node, ServerConfig, ServerOptions};
     use super::*;
-    use crate::consensus::{TcpTransport, Transport};
 
     /// Tells a process of this test which task has to panic.
     const FAIL_POINT: &str = "SLOTKEEPER_FAIL_POINT";

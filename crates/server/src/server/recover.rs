@@ -6,19 +6,18 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use slotkeeper_model::domain::LogicalTime;
+use slotkeeper_raft::consensus::{self, RecoveryPlan};
+pub use slotkeeper_raft::consensus::{Recovery, RecoveryError, RecoverySource};
+
+// The name of the first release.
+#[doc(hidden)]
+pub use self::RecoverySource as Survivor;
 use super::config::ConfigError;
 use super::former_member;
 use super::own_ca::OwnCa;
 use super::run::system_deps;
 use super::values::host_and_port;
-use crate::consensus::{self, RecoveryPlan};
-use crate::domain::LogicalTime;
-
-pub use crate::consensus::{Recovery, RecoveryError, RecoverySource};
-
-// The name of the first release.
-#[doc(hidden)]
-pub use self::RecoverySource as Survivor;
 
 /// Build a new cluster from the surviving data directories after the permanent loss of a majority
 ///

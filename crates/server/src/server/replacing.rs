@@ -12,12 +12,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use slotkeeper_base::logging;
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::cluster::{AddMember, Member, MemberChanged, MemberRole, MemberState};
+use slotkeeper_client::client::{Client, ClientError};
+
 use super::config::ConfigError;
 use super::exit::ServerError;
-use crate::api::ProblemCode;
-use crate::api::cluster::{AddMember, Member, MemberChanged, MemberRole, MemberState};
-use crate::client::{Client, ClientError};
-use crate::logging;
 
 /// The pause between attempts.
 const RETRY_AFTER: Duration = Duration::from_secs(1);

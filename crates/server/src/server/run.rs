@@ -5,6 +5,9 @@
 
 use std::sync::Arc;
 
+use slotkeeper_base::clock::SystemClock;
+use slotkeeper_base::logging;
+use slotkeeper_raft::consensus::TcpTransport;
 use tokio::runtime::Runtime;
 
 use super::config::{self, ServerConfig};
@@ -14,9 +17,6 @@ use super::node::{Listeners, Node, NodeDeps};
 use super::options::ServerOptions;
 use super::panic_hook;
 use super::signals::StopSignals;
-use crate::clock::SystemClock;
-use crate::consensus::TcpTransport;
-use crate::logging;
 use crate::server::Extensions;
 
 /// How long threads that are in the kernel may hold up the end of the process.

@@ -8,16 +8,16 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use serde::de::DeserializeOwned;
 use serde::de::value::{Error, StrDeserializer};
 use serde::{Deserialize, Serialize};
+use slotkeeper_base::clock::Clock;
+use slotkeeper_base::logging;
+use slotkeeper_base::tls::{ServerTls, TlsFiles, TlsMode};
+use slotkeeper_client::client::{Credentials, read_token};
+use slotkeeper_http::http::{AuditLog, AuthMode, CREDENTIAL_TTL, Security};
+use slotkeeper_raft::telemetry::Metrics;
 
 use super::config::{ConfigError, ServerConfig};
 use super::own_ca::Issuer;
 use super::{InvitationOptions, text_file, values};
-use crate::client::{Credentials, read_token};
-use crate::clock::Clock;
-use crate::http::{AuditLog, AuthMode, CREDENTIAL_TTL, Security};
-use crate::logging;
-use crate::telemetry::Metrics;
-use crate::tls::{ServerTls, TlsFiles, TlsMode};
 
 const RELOAD_EVERY: Duration = Duration::from_secs(1);
 

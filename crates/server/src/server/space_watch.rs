@@ -7,10 +7,10 @@
 
 use std::time::Duration;
 
-use crate::consensus::Consensus;
-use crate::leader::Leader;
-use crate::logging;
-use crate::storage::{DataDir, Space, SpaceState};
+use slotkeeper_base::logging;
+use slotkeeper_raft::consensus::Consensus;
+use slotkeeper_raft::leader::Leader;
+use slotkeeper_raft::storage::{DataDir, Space, SpaceState};
 
 /// How often free space is measured.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);

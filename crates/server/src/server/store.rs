@@ -5,21 +5,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Deserialize;
+use slotkeeper_base::logging;
+use slotkeeper_http::store::Store;
+use slotkeeper_http::store::service::StoreService;
+use slotkeeper_raft::storage::STORE_FOLDER;
 
 use super::config::{ConfigError, ServerConfig};
 use super::text_file;
 use super::values::{self, ByteSizeText, DurationText};
-use crate::logging;
-use crate::storage::STORE_FOLDER;
-use crate::store::Store;
-use crate::store::service::StoreService;
 
 /// The keys of [`StoreOptions`] in the configuration file.
 pub(super) const KEYS: [&str; 3] = ["store", "store_size", "store_retention"];
 const SIZE_DEFAULT: u64 = 100 << 30;
 /// As long as the job of an ended batch stays.
-const RETENTION_MAX: Duration = Duration::from_millis(crate::api::units::DURATION_MS_MAX);
-const RETENTION: Duration = Duration::from_millis(crate::domain::limits::BATCH_RETENTION_MS);
+const RETENTION_MAX: Duration = Duration::from_millis(slotkeeper_client::api::units::DURATION_MS_MAX);
+const RETENTION: Duration = Duration::from_millis(slotkeeper_model::domain::limits::BATCH_RETENTION_MS);
 const RETENTION_MIN: Duration = Duration::from_secs(1);
 /// The default of `free_space_floor` is at least this.
 const FLOOR_BYTES: u64 = 512 << 20;

@@ -8,8 +8,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use serde::{Deserialize, Deserializer};
-
-use crate::api::units;
+use slotkeeper_client::api::units;
 
 /// A duration as people write it: `500ms`, `10 s`, `1m30s`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use slotkeeper_base::logging;
+use slotkeeper_client::api::relay::{Finding, Question, Topic};
+use slotkeeper_http::http::Relay;
+use slotkeeper_model::domain::{Generation, JobId, PoolCommand, State, TaskManagerId, WorkerReport};
 use tokio_util::task::AbortOnDropHandle;
-
-use crate::api::relay::{Finding, Question, Topic};
-use crate::domain::{Generation, JobId, PoolCommand, State, TaskManagerId, WorkerReport};
-use crate::http::Relay;
-use crate::logging;
 
 const PAUSE: Duration = Duration::from_millis(500);
 

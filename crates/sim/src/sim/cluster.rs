@@ -1,18 +1,19 @@
 //! A state and its scheduler, without consensus: each command is one round.
 
-use super::pools::Pools;
-use super::replay::ReplayError;
-use super::trace::NodeGroup;
-use crate::api::convert;
-use crate::api::queues::ChangeQueues;
-use crate::api::settings::SettingsChange;
-use crate::domain::{
+use slotkeeper_client::api::convert;
+use slotkeeper_client::api::queues::ChangeQueues;
+use slotkeeper_client::api::settings::SettingsChange;
+use slotkeeper_model::domain::{
     Capabilities, ClusterId, Command, Device, Event, ExtendedCommand, FeatureLevel, Labels, LogRecord,
     LogicalTime, Offer, Operation, PoolCommand, Record, Rejection, Round, SessionStart, SettingsPatch, State,
     Step, TaskManagerId, TaskManagerSession, limits,
 };
-use crate::scheduler::{Blocklist, Decision, Outlook, Registry, Scheduler, SlotRequest};
-use crate::solver::{QUESTION_TIME, TimedSolver};
+use slotkeeper_model::scheduler::{Blocklist, Decision, Outlook, Registry, Scheduler, SlotRequest};
+use slotkeeper_model::solver::{QUESTION_TIME, TimedSolver};
+
+use super::pools::Pools;
+use super::replay::ReplayError;
+use super::trace::NodeGroup;
 
 /// The policy under which a trace is replayed.
 #[derive(Debug, Clone, Default)]

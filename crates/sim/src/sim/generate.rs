@@ -3,9 +3,9 @@
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
+use slotkeeper_model::domain::{Labels, Offer, QueueName, ResourceProfile, ResourceSum};
 
 use super::trace::{Job, NodeGroup, Trace, dynamic, gpu, profile};
-use crate::domain::{Labels, Offer, QueueName, ResourceProfile, ResourceSum};
 
 /// The share of the scarcest resource that the jobs ask for over time.
 const OFFERED_LOAD: f64 = 0.85;

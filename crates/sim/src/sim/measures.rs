@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use slotkeeper_model::domain::{AllocationId, LogicalTime, Offer, Resource, ResourceSum, State};
+
 use super::trace::{Job, NodeGroup};
-use crate::domain::{AllocationId, LogicalTime, Offer, Resource, ResourceSum, State};
 
 /// Above this many samples, they are thinned to half as many.
 const SAMPLES_MAX: usize = 400;
@@ -57,7 +58,7 @@ pub(super) fn offered(nodes: &[NodeGroup]) -> Vec<(Resource, f64)> {
     for NodeGroup { count, offer, devices, .. } in nodes {
         let slots = if has_slots { offer.slots_max() } else { 0 };
         sum.add(slots.into(), &offer.total().unwrap_or_default(), (*count).into());
-        sum.add(0, &crate::domain::DeviceRoom::of(devices).total(), (*count).into());
+        sum.add(0, &slotkeeper_model::domain::DeviceRoom::of(devices).total(), (*count).into());
     }
     sum.iter().map(|(resource, total)| (resource, total as f64)).collect()
 }

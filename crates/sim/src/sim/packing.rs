@@ -8,15 +8,17 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 use serde::Serialize;
+use slotkeeper_model::domain::check::Room;
+use slotkeeper_model::domain::devices::WHOLE_DEVICE;
+use slotkeeper_model::domain::state::DEFAULT_QUEUE;
+use slotkeeper_model::domain::{
+    AllocationMode, Command, Constraint, JobId, LogicalTime, QueueName, Requirement, State,
+};
+use slotkeeper_model::scheduler::{Registry, SlotRequest};
 
 use super::cluster::{Cluster, Configuration};
 use super::replay::ReplayError;
 use super::trace::{JOBS_MAX, Job, NodeGroup, Trace};
-use crate::domain::check::Room;
-use crate::domain::devices::WHOLE_DEVICE;
-use crate::domain::state::DEFAULT_QUEUE;
-use crate::domain::{AllocationMode, Command, Constraint, JobId, LogicalTime, QueueName, Requirement, State};
-use crate::scheduler::{Registry, SlotRequest};
 
 /// The result of one configuration over all seeds.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
@@ -137,9 +139,9 @@ impl Packing {
     }
 }
 
-fn refused(job: &Job, rejection: crate::domain::Rejection) -> ReplayError {
+fn refused(job: &Job, rejection: slotkeeper_model::domain::Rejection) -> ReplayError {
     match rejection {
-        crate::domain::Rejection::InvalidCommand { .. } => {
+        slotkeeper_model::domain::Rejection::InvalidCommand { .. } => {
             ReplayError::NothingRan(format!("line {}: {rejection}", job.line))
         }
         rejection => ReplayError::Decision(rejection),

@@ -5,21 +5,21 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use serde::Deserialize;
+use slotkeeper_client::api::convert;
+use slotkeeper_client::api::pools::PoolSpec;
+use slotkeeper_client::api::unique_map;
+use slotkeeper_client::api::units::DurationText;
+use slotkeeper_model::autoscaler::Scaler;
+use slotkeeper_model::domain::pool::{PoolConfig, WorkerPhase};
+use slotkeeper_model::domain::{
+    Command, Event, LogicalTime, PoolCommand, PoolEvent, PoolName, State, TaskManagerId, WorkerReport,
+};
+use slotkeeper_model::scheduler::Outlook;
 
 use super::cluster::{Cluster, registration};
 use super::measures::Measures;
 use super::replay::ReplayError;
 use super::trace::NodeGroup;
-use crate::api::convert;
-use crate::api::pools::PoolSpec;
-use crate::api::unique_map;
-use crate::api::units::DurationText;
-use crate::autoscaler::Scaler;
-use crate::domain::pool::{PoolConfig, WorkerPhase};
-use crate::domain::{
-    Command, Event, LogicalTime, PoolCommand, PoolEvent, PoolName, State, TaskManagerId, WorkerReport,
-};
-use crate::scheduler::Outlook;
 
 pub(super) const BOOT_MS: RangeInclusive<u64> = 1_000..=3_600_000;
 

@@ -6,18 +6,19 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use slotkeeper_model::domain::pool::PoolConfig;
+use slotkeeper_model::domain::state::DEFAULT_QUEUE;
+use slotkeeper_model::domain::{
+    Command, EndReason, Event, ExtendedCommand, JobDetailsPatch, JobId, LogicalTime, Name, PoolCommand,
+    PoolName, PutRequirements, QueueName, Rejection, RequirementVersion, limits,
+};
+use slotkeeper_model::scheduler::{Decision, Registry};
+
 use super::cluster::{Cluster, Configuration};
 use super::measures::{Finished, Measures, Sample};
 use super::pools::{Autoscaling, full_fleet};
 use super::summary::Summary;
 use super::trace::{Job, Trace};
-use crate::domain::pool::PoolConfig;
-use crate::domain::state::DEFAULT_QUEUE;
-use crate::domain::{
-    Command, EndReason, Event, ExtendedCommand, JobDetailsPatch, JobId, LogicalTime, Name, PoolCommand,
-    PoolName, PutRequirements, QueueName, Rejection, RequirementVersion, limits,
-};
-use crate::scheduler::{Decision, Registry};
 
 const DAY_MS: u64 = 86_400_000;
 const SPAN_YEARS_MAX: u64 = 20;

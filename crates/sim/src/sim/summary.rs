@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use slotkeeper_model::domain::state::DEFAULT_QUEUE;
 
 use super::cluster::Configuration;
 use super::measures::{Finished, Measures, Sample};
 use super::replay::ReplayError;
 use super::trace::Trace;
-use crate::domain::state::DEFAULT_QUEUE;
 
 /// Shorter runs count as this long in the bounded slowdown, as is usual in the literature.
 const SLOWDOWN_RUN_MIN_MS: u64 = 10_000;
@@ -167,7 +167,9 @@ impl Summary {
                 .offered
                 .iter()
                 .map(|(name, _)| {
-                    name.to_string().trim_end_matches(crate::api::devices::RESOURCE_SUFFIX).to_owned()
+                    name.to_string()
+                        .trim_end_matches(slotkeeper_client::api::devices::RESOURCE_SUFFIX)
+                        .to_owned()
                 })
                 .zip(utilizations)
                 .collect(),

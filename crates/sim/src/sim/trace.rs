@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::domain::{
+use slotkeeper_model::domain::{
     Constraint, Device, DeviceDemand, Labels, Name, Offer, PlacementRules, QueueName, Requirement,
     RequirementName, ResourceProfile, WorkSpec,
 };

@@ -9,18 +9,19 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs, io};
 
+use slotkeeper_client::api::flink::FILES_VARIABLE;
+use slotkeeper_client::api::ids::Name;
+use slotkeeper_client::api::resources::Profile;
+use slotkeeper_client::api::units::{CpuCores, MemorySize};
+
 pub use self::plugin::PluginBuild;
 use super::Launcher;
 pub use super::launch::read_env_file;
-use crate::api::flink::FILES_VARIABLE;
-use crate::api::ids::Name;
-use crate::api::resources::Profile;
-use crate::api::units::{CpuCores, MemorySize};
 
 /// The name of the launcher.
 pub const LAUNCHER: &str = "flink";
 /// The label that holds an agent's Flink version. All processes of one Flink cluster use the same version.
-pub const VERSION_LABEL: &str = crate::api::launchers::FLINK_VERSION_LABEL;
+pub const VERSION_LABEL: &str = slotkeeper_client::api::launchers::FLINK_VERSION_LABEL;
 /// The label that holds an agent's id, by which the JobManagers of one cluster are kept apart.
 pub const AGENT_LABEL: &str = "flink.agent";
 pub(super) const PLUGIN_VARIABLE: &str = "SLOTKEEPER_FLINK_PLUGIN";

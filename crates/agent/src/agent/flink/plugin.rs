@@ -10,9 +10,10 @@ use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 use std::time::SystemTime;
 
+use slotkeeper_base::logging::{error, info};
+
 use super::{FlinkError, FlinkHome, jdk_program};
 use crate::agent::launch::Launcher;
-use crate::logging::{error, info};
 
 /// The plug-in's file name in Flink's `lib/`.
 pub(super) const JAR: &str = "slotkeeper-flink.jar";

@@ -7,6 +7,13 @@ use std::collections::BTreeSet;
 use std::io;
 
 use serde::Deserialize as _;
+use slotkeeper_base::logging::{info, warn};
+use slotkeeper_client::api::attempts::StoppedBy;
+use slotkeeper_client::api::batches::Task;
+use slotkeeper_client::api::ids::{AllocationId, TaskManagerSession};
+use slotkeeper_client::api::launch::Exit;
+use slotkeeper_client::api::launch_terms::requires_results;
+use slotkeeper_client::api::task_managers::Resumes;
 use uuid::Uuid;
 
 use super::link::Link;
@@ -14,13 +21,6 @@ use super::protocol::{End, EndDetails};
 use super::table::Table;
 use super::work_dir::{Sessions, WorkDir};
 use crate::agent::work::Work;
-use crate::api::attempts::StoppedBy;
-use crate::api::batches::Task;
-use crate::api::ids::{AllocationId, TaskManagerSession};
-use crate::api::launch::Exit;
-use crate::api::launch_terms::requires_results;
-use crate::api::task_managers::Resumes;
-use crate::logging::{info, warn};
 
 /// Earlier sessions that a registration may name.
 const SESSIONS_MAX: usize = 16;

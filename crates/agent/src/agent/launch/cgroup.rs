@@ -17,10 +17,10 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use slotkeeper_client::api::resources::Profile;
 use uuid::Uuid;
 
 pub(super) use self::devices::DeviceNode;
-use crate::api::resources::Profile;
 
 const CPU_PERIOD_MICROS: u64 = 100_000;
 /// The smallest quota that the kernel accepts.

@@ -7,12 +7,13 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use slotkeeper_client::api::ids::{Name, QueueName};
+use slotkeeper_client::api::images::{ImageRule, normalized_pattern};
+use slotkeeper_client::api::launchers::{LauncherRule, is_variable_name};
+use slotkeeper_client::api::units::DurationText;
+
 use super::container::Mount;
 use super::link::Supervision;
-use crate::api::ids::{Name, QueueName};
-use crate::api::images::{ImageRule, normalized_pattern};
-use crate::api::launchers::{LauncherRule, is_variable_name};
-use crate::api::units::DurationText;
 
 /// The `PATH` of launched processes if the agent has none.
 const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
@@ -246,7 +247,7 @@ pub struct LaunchConfig {
     #[doc(hidden)] // Internal.
     pub supervision: Supervision,
     /// The devices that the agent offers.
-    pub(crate) devices: Vec<crate::api::devices::Device>,
+    pub(crate) devices: Vec<slotkeeper_client::api::devices::Device>,
 }
 
 impl LaunchConfig {

@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use futures::{StreamExt as _, TryStreamExt as _};
+use slotkeeper_client::api::store::ContentId;
+use slotkeeper_client::client::Client;
 use tokio::sync::OnceCell;
 
 use super::locked;
 use super::token::until_answered;
 use crate::agent::work::Work;
-use crate::api::store::ContentId;
-use crate::client::Client;
 
 /// Beyond it the chunks go that were used longest ago, unless a start needs them.
 const BYTES_MAX: u64 = 2 << 30;

@@ -5,6 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::OFlags;
+use slotkeeper_client::api::images::UNUSABLE_IMAGE;
+use slotkeeper_client::api::launch::Launch;
 
 use super::container::Mount;
 use super::images::LAYER_TREE;
@@ -14,8 +16,6 @@ use super::start_file::StartFile;
 use super::user::{User, as_user};
 use super::{Launches, locked};
 use crate::agent::flink::{self, FlinkError, PLUGIN_VARIABLE};
-use crate::api::images::UNUSABLE_IMAGE;
-use crate::api::launch::Launch;
 
 /// `Arguments.java` reads it.
 const ARGUMENTS_FILE: &str = "scratch/flink.arguments";

@@ -7,8 +7,7 @@ use std::sync::OnceLock;
 
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-
-use crate::logging::warn;
+use slotkeeper_base::logging::warn;
 
 /// The pipes and logs of a running process, and one more file while it starts or its log rotates.
 const FILES_OF_A_SLOT: u64 = 5;

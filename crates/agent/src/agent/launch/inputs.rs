@@ -4,12 +4,12 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::time::Duration;
 
+use slotkeeper_client::api::batches::StoredFile;
+use slotkeeper_client::client::{Client, ClientError};
 use tokio::sync::Mutex;
 
 use super::start_file::StartFile;
 use crate::agent::work::Work;
-use crate::api::batches::StoredFile;
-use crate::client::{Client, ClientError};
 
 /// Each has at most 1 MiB.
 const CACHED_MAX: usize = 8;

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use slotkeeper_client::api::ids::AllocationId;
+use slotkeeper_client::api::usage::SlotUsage;
 use uuid::Uuid;
 
 use super::cgroup::Cgroup;
 use super::protocol::boot_clock;
-use crate::api::ids::AllocationId;
-use crate::api::usage::SlotUsage;
 
 /// One meter for each process that has a cgroup.
 #[derive(Default)]

@@ -6,9 +6,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::sync::Weak;
 use std::time::Duration;
 
+use slotkeeper_base::logging::debug;
+
 use super::Launches;
 use crate::agent::flink::plugin;
-use crate::logging::debug;
 
 const FILE: &str = "metrics.prom";
 const INTERVAL: Duration = Duration::from_secs(15);

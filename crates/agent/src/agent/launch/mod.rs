@@ -54,6 +54,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use slotkeeper_base::logging::{info, warn};
+use slotkeeper_client::api::ids::{AllocationId, Name, TaskManagerSession};
+use slotkeeper_client::api::launch::Launch;
+use slotkeeper_client::api::launchers::{COMMAND_LAUNCHER, LauncherRule, LauncherRules};
+use slotkeeper_client::api::relay::Finding;
+use slotkeeper_client::api::stop::StopNotice;
+use slotkeeper_client::api::task_managers::RegisterTaskManager;
+use slotkeeper_client::client::Client;
 use tokio::sync::{Notify, mpsc};
 use uuid::Uuid;
 
@@ -84,14 +92,6 @@ pub(crate) use self::work_dir::{TERMINATION_MESSAGE_FILE, with_socket};
 use super::hooks::{HookFailure, Hooks};
 use super::message::Message;
 use super::work::{StopReason, Work};
-use crate::api::ids::{AllocationId, Name, TaskManagerSession};
-use crate::api::launch::Launch;
-use crate::api::launchers::{COMMAND_LAUNCHER, LauncherRule, LauncherRules};
-use crate::api::relay::Finding;
-use crate::api::stop::StopNotice;
-use crate::api::task_managers::RegisterTaskManager;
-use crate::client::Client;
-use crate::logging::{info, warn};
 
 /// Valid launchers, each with its program and its user as this machine knows them.
 pub struct Launchers(BTreeMap<Name, (Launcher, Resolved)>);
@@ -252,12 +252,12 @@ impl Launches {
         Ok(adopted)
     }
 
-    pub(super) fn stop_graces(&self) -> BTreeMap<Name, crate::api::units::DurationText> {
+    pub(super) fn stop_graces(&self) -> BTreeMap<Name, slotkeeper_client::api::units::DurationText> {
         let launchers = locked(&self.launchers);
         launchers.0.iter().map(|(name, (launcher, _))| (name.clone(), launcher.stop_grace.into())).collect()
     }
 
-    pub(super) fn launcher_queues(&self) -> BTreeMap<Name, Vec<crate::api::ids::QueueName>> {
+    pub(super) fn launcher_queues(&self) -> BTreeMap<Name, Vec<slotkeeper_client::api::ids::QueueName>> {
         let launchers = locked(&self.launchers);
         let restricted = launchers.0.iter().filter(|(_, (launcher, _))| !launcher.queues.is_empty());
         restricted.map(|(name, (launcher, _))| (name.clone(), launcher.queues.clone())).collect()

@@ -1,9 +1,10 @@
 //! The Unix user of work whose launcher has `as_owner`.
 
+use slotkeeper_client::api::launch::Launch;
+
 use super::account::Account;
 use super::user::User;
 use super::{Launches, locked};
-use crate::api::launch::Launch;
 
 /// Distributions give people the ids from here on.
 const UID_MIN: u32 = 1_000;

@@ -4,6 +4,10 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
+use slotkeeper_client::api::images::UNUSABLE_IMAGE;
+use slotkeeper_client::api::launch::Launch;
+use slotkeeper_client::api::work_files::{WorkFiles, output_path};
+
 use super::container::start::Start;
 use super::container::{ContainerPlan, Mount, cdi};
 use super::gpus::{VISIBLE_GPUS, gpus_of};
@@ -12,9 +16,6 @@ use super::owner::Identity;
 use super::protocol::{JobPaths, Plan};
 use super::{Launcher, Launches, Resolved, arguments, locked, secrets, tree};
 use crate::agent::work::{GPU, Work};
-use crate::api::images::UNUSABLE_IMAGE;
-use crate::api::launch::Launch;
-use crate::api::work_files::{WorkFiles, output_path};
 
 /// The variable that names a directory which is removed when the process has ended.
 const SCRATCH: &str = "SLOTKEEPER_SCRATCH_DIR";

@@ -13,17 +13,17 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use slotkeeper_client::api::attempts::StoppedBy;
+use slotkeeper_client::api::launch::Exit;
+use slotkeeper_client::api::resources::Profile;
+use slotkeeper_client::api::stop::{StopNotice, StopSignal};
+use slotkeeper_client::api::streams::ExecRequest;
 use uuid::Uuid;
 
 use super::cgroup::{Cgroup, DeviceNode};
 use super::container::ContainerPlan;
 use super::start_file::StartFile;
 use super::user::User;
-use crate::api::attempts::StoppedBy;
-use crate::api::launch::Exit;
-use crate::api::resources::Profile;
-use crate::api::stop::{StopNotice, StopSignal};
-use crate::api::streams::ExecRequest;
 
 /// The version of these messages and of the files in the work directory.
 pub(super) const VERSION: u32 = 1;

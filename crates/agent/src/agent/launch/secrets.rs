@@ -5,8 +5,9 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use slotkeeper_base::logging::warn;
+
 use super::log_files::read_at;
-use crate::logging::warn;
 
 const BYTES_MAX: u64 = 64 << 10;
 

@@ -12,6 +12,10 @@ use futures::FutureExt as _;
 use rustix::fs::OFlags;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags};
 use rustix::termios::{SpecialCodeIndex, Winsize};
+use slotkeeper_client::api::streams::{
+    Control, DATA_BYTES_MAX, ExecRequest, Frame, SILENCE_MAX, StreamEnd, StreamTarget,
+};
+use slotkeeper_client::client::stream::{Receiver, Sender, Stream};
 use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Interest};
 use tokio::net::{TcpStream, UnixListener, UnixStream};
@@ -25,10 +29,6 @@ use super::supervisor::exec::SLOT_ENDED;
 use super::table::{Progress, Table};
 use super::work_dir::{WorkDir, with_socket};
 use super::{Launches, locked};
-use crate::api::streams::{
-    Control, DATA_BYTES_MAX, ExecRequest, Frame, SILENCE_MAX, StreamEnd, StreamTarget,
-};
-use crate::client::stream::{Receiver, Sender, Stream};
 
 const SUPERVISOR_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long output may stay open after the command's end. Only a process that has escaped keeps it open.

@@ -6,6 +6,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rustix::process::Signal;
+use slotkeeper_base::logging::{info, warn};
+use slotkeeper_client::api::attempts::StoppedBy;
+use slotkeeper_client::api::ids::Name;
+use slotkeeper_client::api::launch::Exit;
+use slotkeeper_client::api::stop::StopNotice;
 use tokio::sync::{Notify, mpsc, watch};
 use uuid::Uuid;
 
@@ -15,11 +20,6 @@ use super::protocol::{End, EndDetails, Hello, Notice, Plan, Reader, Request, boo
 use super::work_dir::WorkDir;
 use crate::agent::message::Message;
 use crate::agent::work::Work;
-use crate::api::attempts::StoppedBy;
-use crate::api::ids::Name;
-use crate::api::launch::Exit;
-use crate::api::stop::StopNotice;
-use crate::logging::{info, warn};
 
 #[derive(Debug, Clone)]
 pub(super) enum Progress {

@@ -1,22 +1,22 @@
 //! The token of a launched process. The agent makes it, and the cluster stores its hash.
 
-use uuid::Uuid;
-
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+
+use slotkeeper_base::logging::warn;
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::ids::Name;
+use slotkeeper_client::api::launch_terms::LaunchTerms;
+use slotkeeper_client::api::relay::Finding;
+use slotkeeper_client::api::tokens::{CreateAllocationToken, Secret};
+use slotkeeper_client::client::ClientError;
+use uuid::Uuid;
 
 use super::protocol::Plan;
 use super::start_file::StartFile;
 use super::{Launches, locked};
 use crate::agent::work::Work;
-use crate::api::ProblemCode;
-use crate::api::ids::Name;
-use crate::api::launch_terms::LaunchTerms;
-use crate::api::relay::Finding;
-use crate::api::tokens::{CreateAllocationToken, Secret};
-use crate::client::ClientError;
-use crate::logging::warn;
 
 const TOKEN_FILE: &str = "SLOTKEEPER_TOKEN_FILE";
 const FILE_NAME: &str = ".slotkeeper-token";

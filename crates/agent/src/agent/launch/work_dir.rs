@@ -39,6 +39,8 @@ use std::time::{Duration, Instant, SystemTime};
 use rustix::fs::{Mode, OFlags};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use slotkeeper_base::files::{remove_tree, tree_bytes};
+use slotkeeper_client::api::ids::TaskManagerSession;
 use uuid::Uuid;
 
 use super::cgroup::Cgroup;
@@ -46,8 +48,6 @@ use super::log_files;
 use super::protocol::{End, EndDetails, VERSION};
 use super::tree::{Identity, Pauses, Tree};
 use super::user::{self, User, owned_bytes, remove_owned};
-use crate::api::ids::TaskManagerSession;
-use crate::files::{remove_tree, tree_bytes};
 
 /// In `scratch`.
 pub(crate) const TERMINATION_MESSAGE_FILE: &str = ".termination-message";

@@ -1,5 +1,10 @@
 //! Records the ends of launched processes, and selects those for the next report.
 
+use slotkeeper_client::api::attempts::{ProcessEnd, StoppedBy};
+use slotkeeper_client::api::ids::AllocationId;
+use slotkeeper_client::api::launch::Exit;
+use slotkeeper_client::api::launch_terms::requires_results;
+use slotkeeper_client::api::task_managers::FailureCause;
 use uuid::Uuid;
 
 use super::{Effect, Phase, Slots};
@@ -7,11 +12,6 @@ use crate::agent::launch::{EndDetails, Exited};
 use crate::agent::message::UploadOutcome;
 use crate::agent::report::{GivenUp, Report};
 use crate::agent::work::StopReason;
-use crate::api::attempts::{ProcessEnd, StoppedBy};
-use crate::api::ids::AllocationId;
-use crate::api::launch::Exit;
-use crate::api::launch_terms::requires_results;
-use crate::api::task_managers::FailureCause;
 
 /// The most ends in one report, which keeps the report below the size limit of a request.
 const ENDS_MAX: usize = 1_024;

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use slotkeeper_base::logging;
+use slotkeeper_client::api::task_managers::FailureCause;
+
 use super::{Effect, Phase, Slot, Slots, stop};
 use crate::agent::capacity::Amounts;
 use crate::agent::report::GivenUp;
 use crate::agent::work::{StopReason, Work};
-use crate::api::task_managers::FailureCause;
-use crate::logging;
 
 impl Slots {
     /// Stops work that is no longer assigned, and starts assigned work whose slot and resources are free.

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use slotkeeper_client::api::launch::Exit;
+use slotkeeper_client::api::resources::Profile;
+use slotkeeper_client::api::task_managers::FailureCause;
 use uuid::Uuid;
 
 use super::{AssignmentResult, Effect, Phase, Registration, Slots};
 use crate::agent::work::{StopReason, Work};
-use crate::api::launch::Exit;
-use crate::api::resources::Profile;
-use crate::api::task_managers::FailureCause;
 
 fn id(number: u128) -> Uuid {
     Uuid::from_u128(number)
@@ -328,9 +328,10 @@ fn an_exit_that_the_agent_caused_keeps_the_reason_of_the_stop() {
 
 #[test]
 fn work_waits_for_its_device_while_stopping_work_has_too_much_of_it() {
+    use slotkeeper_client::api::devices::Device;
+    use slotkeeper_client::api::ids::Name;
+
     use crate::agent::capacity::Amounts;
-    use crate::api::devices::Device;
-    use crate::api::ids::Name;
     let on_gpu = |number: u32, id: &str, share: f64| Work {
         document: Arc::new(serde_json::json!({"devices": [{"kind": "gpu", "id": id, "share": share}]})),
         ..work(number.into(), number)

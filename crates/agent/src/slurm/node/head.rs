@@ -9,6 +9,8 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use rustix::process::Signal;
+use slotkeeper_base::terminal::printable;
+use slotkeeper_client::api::allocations::Allocation;
 use tokio::sync::Notify;
 
 use super::super::accounting::{StepRecord, Steps};
@@ -19,9 +21,7 @@ use super::super::{hostlist, text, variable};
 use super::layout::{Room, Shape};
 use super::{Node, script};
 use crate::agent::{TERMINATION_MESSAGE_FILE, VISIBLE_GPUS};
-use crate::api::allocations::Allocation;
 use crate::slurm::SlurmError;
-use crate::terminal::printable;
 
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(3);
 const STEP_NAME_LETTERS_MAX: usize = 64;

@@ -19,6 +19,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal};
+use slotkeeper_client::api::attempts::AttemptOutcome;
+use slotkeeper_client::api::launch_terms::is_token_request;
 use tokio::process::Child;
 use tokio::sync::mpsc;
 use tokio_util::task::TaskTracker;
@@ -30,8 +32,6 @@ use super::link::{self, Link};
 use super::protocol::{Machine, Message, Scope, Status, machines_of};
 use super::{Host, link_commands, node_folder, refused, text, threads, variable};
 use crate::agent::{VISIBLE_GPUS, until_answered};
-use crate::api::attempts::AttemptOutcome;
-use crate::api::launch_terms::is_token_request;
 use crate::slurm::SlurmError;
 
 /// The slot of the first node, for `srun`.

@@ -5,12 +5,12 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
+use slotkeeper_base::tls::issue::{self, Issued};
+use slotkeeper_client::api::ids::Name;
 
-use crate::api::ids::Name;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::cli::output::printer::Printer;
-use crate::tls::issue::{self, Issued};
 
 #[derive(Debug, clap::Subcommand)]
 pub(in crate::cli) enum Tls {

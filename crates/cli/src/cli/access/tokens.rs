@@ -1,9 +1,10 @@
 //! `slotkeeper tokens`: creates, lists and revokes tokens.
 
-use crate::api::ProblemCode;
-use crate::api::ids::{Name, QueueName, TaskManagerId};
-use crate::api::tokens::{CreateToken, Role, Secret, TokenCreated, TokenDetails};
-use crate::api::units::DurationText;
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::ids::{Name, QueueName, TaskManagerId};
+use slotkeeper_client::api::tokens::{CreateToken, Role, Secret, TokenCreated, TokenDetails};
+use slotkeeper_client::api::units::DurationText;
+
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::Table;

@@ -1,7 +1,8 @@
 //! `slotkeeper users`: lists, changes and disables people.
 
-use crate::api::ids::{Name, QueueName};
-use crate::api::users::{PatchUser, User, UserDetails};
+use slotkeeper_client::api::ids::{Name, QueueName};
+use slotkeeper_client::api::users::{PatchUser, User, UserDetails};
+
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::Table;

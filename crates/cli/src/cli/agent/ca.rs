@@ -10,14 +10,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use slotkeeper_agent::agent::LaunchConfig;
+use slotkeeper_base::logging;
+use slotkeeper_base::tls::Authorities;
+use slotkeeper_client::api::units::DurationText;
 use tokio::task::JoinSet;
 
-use crate::agent::LaunchConfig;
-use crate::api::units::DurationText;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
-use crate::logging;
-use crate::tls::Authorities;
 
 pub(in crate::cli) fn interval(text: &str) -> Result<Duration, String> {
     match DurationText::parse(text)?.ms {

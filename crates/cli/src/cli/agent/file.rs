@@ -12,16 +12,16 @@ use std::time::Duration;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, Command, CommandFactory as _, FromArgMatches as _};
 use serde::Deserialize;
+use slotkeeper_agent::agent::Launcher;
+use slotkeeper_client::api::ids::Name;
+use slotkeeper_client::api::units::DurationText;
+use slotkeeper_server::server::{text_file, values};
 use toml::{Spanned, Table, Value};
 
-use crate::agent::Launcher;
-use crate::api::ids::Name;
-use crate::api::units::DurationText;
 use crate::cli::failure::Failure;
 use crate::cli::line::Line;
 use crate::cli::output::printer::{Output, Printer};
 use crate::cli::values::{document, is_one_edit_apart};
-use crate::server::{text_file, values};
 
 /// An empty list reads like "no queue", and would mean "every queue".
 const NO_QUEUES: &str = "`queues` is empty; name a queue, or leave the key out to serve all";
@@ -44,7 +44,7 @@ struct LauncherKeys {
     any_command: bool,
     #[serde(default)]
     flink: bool,
-    queues: Option<Vec<crate::api::ids::QueueName>>,
+    queues: Option<Vec<slotkeeper_client::api::ids::QueueName>>,
     #[serde(default)]
     token: bool,
     #[serde(default)]

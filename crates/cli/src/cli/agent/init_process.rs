@@ -7,10 +7,9 @@ use std::io;
 use std::process::{Command, ExitCode};
 
 use rustix::process::{Pid, Signal, WaitOptions};
+use slotkeeper_base::terminal::status_of_process;
+use slotkeeper_server::server::signals::StopSignals;
 use tokio::signal::unix::{SignalKind, signal};
-
-use crate::server::signals::StopSignals;
-use crate::terminal::status_of_process;
 
 /// Runs this program again with the same arguments, passes signals on, and returns its exit status.
 pub(in crate::cli) async fn run() -> io::Result<ExitCode> {

@@ -15,6 +15,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use slotkeeper_agent::agent::flink::PluginBuild;
+use slotkeeper_agent::agent::{
+    Agent, AgentConfig, AgentEnd, CommandHooks, Hooks, LaunchConfig, LaunchSetupError, Launcher, Launchers,
+    NoHooks, Supervision, Surroundings, has_had_agent, new_session_id,
+};
+use slotkeeper_base::clock::WakingClock;
+use slotkeeper_client::api::ids::{Name, TaskManagerId, TaskManagerSession};
+use slotkeeper_client::api::invitations::InvitationKind;
+use slotkeeper_client::api::task_managers::RegisterTaskManager;
+use slotkeeper_client::client::ClientError;
+use slotkeeper_raft::telemetry::log;
+use slotkeeper_server::server::given_invitation;
+use slotkeeper_server::server::signals::StopSignals;
 use tokio::task::JoinSet;
 
 use self::options::{AgentVerb, Isolation, total_profile};
@@ -23,21 +36,8 @@ use super::context::Context;
 use super::exit::Exit;
 use super::failure::Failure;
 use super::line::Verb;
-use crate::agent::flink::PluginBuild;
-use crate::agent::{
-    Agent, AgentConfig, AgentEnd, CommandHooks, Hooks, LaunchConfig, LaunchSetupError, Launcher, Launchers,
-    NoHooks, Supervision, Surroundings, has_had_agent, new_session_id,
-};
-use crate::api::ids::{Name, TaskManagerId, TaskManagerSession};
-use crate::api::invitations::InvitationKind;
-use crate::api::task_managers::RegisterTaskManager;
 use crate::cli::access::invitations::worker::InvitedWorker;
 use crate::cli::capacity::devices;
-use crate::client::ClientError;
-use crate::clock::WakingClock;
-use crate::server::given_invitation;
-use crate::server::signals::StopSignals;
-use crate::telemetry::log;
 
 const NO_WORK_DIR: &str = "`--work-dir` is needed: there is no home directory";
 
@@ -175,7 +175,7 @@ async fn serve(
     }
     if launch.is_some() || verb.on_start.is_some() {
         // Any number of small slots can be cut from a total profile.
-        crate::agent::raise_open_files_for(registration.slots.unwrap_or(1024));
+        slotkeeper_agent::agent::raise_open_files_for(registration.slots.unwrap_or(1024));
     }
     let _refreshing = ca::refresh(verb.refresh_ca, launch.as_ref(), context)?;
     let reload = Reload::new(verb, context, launch.is_some());
@@ -192,11 +192,12 @@ async fn serve(
         .map_err(|error| Failure::new(Exit::Unavailable, format!("signals can not be received: {error}")))?;
     let mut agent =
         Agent::builder(config, surroundings).hooks(hooks).devices(devices).queues(verb.queues.clone());
-    agent = agent.health_check(verb.health_check.clone().map(|command| crate::agent::HealthCheck {
-        command,
-        interval: Duration::from_millis(verb.health_interval.ms),
-        time_limit: Duration::from_millis(verb.hook_timeout.ms),
-    }));
+    agent =
+        agent.health_check(verb.health_check.clone().map(|command| slotkeeper_agent::agent::HealthCheck {
+            command,
+            interval: Duration::from_millis(verb.health_interval.ms),
+            time_limit: Duration::from_millis(verb.hook_timeout.ms),
+        }));
     if let Some(launch) = launch {
         agent = agent.launch(launch);
     }

@@ -3,14 +3,15 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use slotkeeper_client::api::ids::{QueueName, TaskManagerId};
+use slotkeeper_client::api::resources::Profile;
+use slotkeeper_client::api::units::{DurationText, MemorySize};
+use slotkeeper_raft::telemetry::log::LogFormat;
+
 use super::ca;
 use super::overcommit::Factor;
-use crate::api::ids::{QueueName, TaskManagerId};
-use crate::api::resources::Profile;
-use crate::api::units::{DurationText, MemorySize};
 use crate::cli::capacity::devices;
 use crate::cli::values;
-use crate::telemetry::log::LogFormat;
 
 /// Run a TaskManager: register its slots, and run the work that is placed in them
 #[derive(Debug, Clone, clap::Args)]
@@ -187,7 +188,8 @@ pub(in crate::cli) fn total_profile(text: &str) -> Result<Profile, String> {
     if !text.trim().eq_ignore_ascii_case("auto") {
         return values::profile(text);
     }
-    crate::agent::flink::machine_profile().ok_or_else(|| "the size of this machine cannot be read".to_owned())
+    slotkeeper_agent::agent::flink::machine_profile()
+        .ok_or_else(|| "the size of this machine cannot be read".to_owned())
 }
 
 fn file_size(text: &str) -> Result<MemorySize, String> {

@@ -1,9 +1,10 @@
 //! `slotkeeper agent --cpu-overcommit`: the agent offers more CPU than the machine has. It never offers more
 //! memory.
 
-use crate::api::resources::Profile;
-use crate::api::task_managers::RegisterTaskManager;
-use crate::api::units::CpuCores;
+use slotkeeper_client::api::resources::Profile;
+use slotkeeper_client::api::task_managers::RegisterTaskManager;
+use slotkeeper_client::api::units::CpuCores;
+
 use crate::cli::failure::Failure;
 
 /// A factor in thousandths.

@@ -3,13 +3,14 @@
 use std::fs::File;
 use std::path::Path;
 
+use slotkeeper_agent::agent::{AgentEnd, AgentHandle, Launchers};
+use slotkeeper_base::logging::{error, info, warn};
+use slotkeeper_server::server::signals::StopSignals;
+
 use super::options::{AgentVerb, OnExit};
-use crate::agent::{AgentEnd, AgentHandle, Launchers};
 use crate::cli::agent;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
-use crate::logging::{error, info, warn};
-use crate::server::signals::StopSignals;
 
 pub(in crate::cli) struct Reload {
     /// The options that the agent runs with.

@@ -6,9 +6,9 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 
+use slotkeeper_agent::agent::{Supervisor, prepare_cgroups, raise_open_files, spawn_supervisor};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::agent::{Supervisor, prepare_cgroups, raise_open_files, spawn_supervisor};
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::cli::output::printer::Printer;

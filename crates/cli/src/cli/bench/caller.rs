@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Deserialize;
+use slotkeeper_client::client::{Failure, PipelinedAnswer, PipelinedConnection, PipelinedRequest};
 use tokio::sync::Mutex;
 
 use super::leader::LeaderView;
-use crate::client::{Failure, PipelinedAnswer, PipelinedConnection, PipelinedRequest};
 
 /// How long a connection may take to open.
 const CONNECT_LIMIT: Duration = Duration::from_secs(1);

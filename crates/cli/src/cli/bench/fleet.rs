@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::json;
+use slotkeeper_client::api::task_managers::TaskManagerRegistered;
+use slotkeeper_client::client::PipelinedRequest;
 use tokio::task::JoinSet;
 
 use super::caller::{Caller, Connection, Miss};
 use super::leader::LeaderView;
 use super::options::{BenchOptions, Workload};
-use crate::api::task_managers::TaskManagerRegistered;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::client::PipelinedRequest;
 
 /// Connections for registering and for heartbeats.
 const CONNECTIONS: u32 = 16;

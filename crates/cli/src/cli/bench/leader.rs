@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use slotkeeper_client::client::{Client, ClientError, Credentials};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
 use crate::cli::failure::Failure;
-use crate::client::{Client, ClientError, Credentials};
 
 /// The interval of periodic lookups.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);

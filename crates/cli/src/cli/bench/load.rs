@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use slotkeeper_base::clock::{Clock as _, SystemClock};
 use tokio::task::LocalSet;
 use tokio_util::sync::CancellationToken;
 
@@ -23,7 +24,6 @@ use super::tally::{Operation, Progress, Tally};
 use super::workload::Script;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::clock::{Clock as _, SystemClock};
 
 /// The schedule of a run.
 #[derive(Debug, Clone, Copy)]

@@ -11,9 +11,8 @@ use std::collections::VecDeque;
 use std::io;
 use std::time::{Duration, Instant};
 
+use slotkeeper_base::clock::{Clock as _, SystemClock};
 use tokio::sync::{Notify, oneshot};
-
-use crate::clock::{Clock as _, SystemClock};
 
 /// The minimum time between ticks. Each takes CPU time from servers on the same machine.
 const BEAT: Duration = Duration::from_micros(500);

@@ -26,6 +26,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use slotkeeper_base::clock::{Clock as _, SystemClock};
+use slotkeeper_client::api::overview::Overview;
+use slotkeeper_client::client::Client;
+use slotkeeper_server::server::open_files;
+use slotkeeper_server::server::signals::StopSignals;
 use tokio_util::sync::CancellationToken;
 
 use self::fleet::Fleet;
@@ -38,12 +43,7 @@ use self::tally::Progress;
 use super::context::Context;
 use super::exit::Exit;
 use super::failure::Failure;
-use crate::api::overview::Overview;
 use crate::cli::output::printer::Printer;
-use crate::client::Client;
-use crate::clock::{Clock as _, SystemClock};
-use crate::server::open_files;
-use crate::server::signals::StopSignals;
 
 /// How often progress is printed.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use slotkeeper_client::api::units::DurationText;
+
 use super::super::failure::Failure;
-use crate::api::units::DurationText;
 
 /// Measure a cluster's throughput and latency
 #[derive(Debug, Clone, clap::Args)]

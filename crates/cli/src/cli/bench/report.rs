@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use serde::Serialize;
+use slotkeeper_client::api::ProblemCode;
 
 use super::hardware::Hardware;
 use super::options::BenchOptions;
 use super::tally::{Operation, Tally};
-use crate::api::ProblemCode;
 use crate::cli::output::table::{Details, Table};
 
 /// Codes that say that the run has used something up, and what that means for its figures.

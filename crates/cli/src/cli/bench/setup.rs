@@ -5,22 +5,22 @@
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::allocations::SlotRequest;
+use slotkeeper_client::api::jobs::PutJob;
+use slotkeeper_client::client::Credentials;
+use slotkeeper_client::client::{Client, ClientError, PipelinedRequest};
+use slotkeeper_raft::telemetry::log::{self, LogFormat};
+use slotkeeper_server::server::dev::{Dev, DevOptions};
+use slotkeeper_server::server::options::LogFormatOption;
 
 use super::caller::{Caller, Connection};
 use super::leader::LeaderView;
 use super::options::{BenchOptions, Workload};
 use super::workload::{job_id, jobs};
-use crate::api::ProblemCode;
-use crate::api::allocations::SlotRequest;
-use crate::api::jobs::PutJob;
 use crate::cli::context::client_of;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::client::Credentials;
-use crate::client::{Client, ClientError, PipelinedRequest};
-use crate::server::dev::{Dev, DevOptions};
-use crate::server::options::LogFormatOption;
-use crate::telemetry::log::{self, LogFormat};
 
 /// Requests at once while setting up and removing.
 const AT_ONCE: usize = 32;

@@ -151,8 +151,9 @@ impl Progress {
 
 #[cfg(test)]
 mod tests {
+    use slotkeeper_base::clock::{Clock as _, SystemClock};
+
     use super::*;
-    use crate::clock::{Clock as _, SystemClock};
 
     #[test]
     fn the_longest_gap_counts_from_the_begin_and_until_the_end() {

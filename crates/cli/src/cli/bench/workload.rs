@@ -7,12 +7,12 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use serde::Deserialize;
+use slotkeeper_client::api::ids::IdempotencyKey;
+use slotkeeper_client::client::PipelinedRequest;
 
 use super::fleet::Registered;
 use super::options::{BenchOptions, Workload};
 use super::tally::Operation;
-use crate::api::ids::IdempotencyKey;
-use crate::client::PipelinedRequest;
 
 /// What is read of a grant, where it is given back later.
 #[derive(Debug, Deserialize)]

@@ -1,10 +1,10 @@
 //! `slotkeeper defrag`: shows the fewest moves for a goal, and makes them only with `--apply`.
 
 use serde::Serialize;
+use slotkeeper_client::api::defrag::{DefragPlan, DefragRequest, Moves};
+use slotkeeper_client::api::ids::{JobId, Revision};
+use slotkeeper_client::api::units::DurationText;
 
-use crate::api::defrag::{DefragPlan, DefragRequest, Moves};
-use crate::api::ids::{JobId, Revision};
-use crate::api::units::DurationText;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;

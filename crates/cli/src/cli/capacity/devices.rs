@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::agent::{AMD_VISIBLE_GPUS, VISIBLE_GPUS};
-use crate::api::devices::{Device, DeviceAmount, DeviceRequest, DeviceShare};
-use crate::api::ids::Name;
-use crate::api::launchers::GPUS_RESTRICTED_LABEL;
+use slotkeeper_agent::agent::{AMD_VISIBLE_GPUS, VISIBLE_GPUS};
+use slotkeeper_client::api::devices::{Device, DeviceAmount, DeviceRequest, DeviceShare};
+use slotkeeper_client::api::ids::Name;
+use slotkeeper_client::api::launchers::GPUS_RESTRICTED_LABEL;
+
 use crate::cli::failure::Failure;
 
 /// The devices of one `--device KIND=ID,...`.
@@ -51,8 +52,8 @@ pub(in crate::cli) fn all(offered: &[Offered]) -> Result<Vec<Device>, Failure> {
 /// The GPUs of this machine, without those that a variable of this process hides.
 pub(in crate::cli) fn found() -> Vec<Device> {
     let name = |text: &str| Name::new(text).expect("the name is valid");
-    let all =
-        (0..crate::agent::gpu_count()).map(|number| Device::new(name("gpu"), name(&number.to_string())));
+    let all = (0..slotkeeper_agent::agent::gpu_count())
+        .map(|number| Device::new(name("gpu"), name(&number.to_string())));
     all.filter(|device| check_visible(std::slice::from_ref(device)).is_ok()).collect()
 }
 

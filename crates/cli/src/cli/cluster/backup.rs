@@ -6,13 +6,13 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use indicatif::HumanBytes;
+use slotkeeper_server::server::backup::{self, BackupError, Contents, RestoreOptions};
 
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::cli::output::printer::{Printer, spinner};
 use crate::cli::output::table::Details;
-use crate::server::backup::{self, BackupError, Contents, RestoreOptions};
 
 /// Write a consistent, checksummed backup of a running cluster
 #[derive(Debug, clap::Args)]

@@ -2,12 +2,12 @@
 
 use std::io::IsTerminal as _;
 
-use crate::api::ProblemCode;
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::cluster::UpgradeFinalized;
+
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-
-use crate::api::cluster::UpgradeFinalized;
 
 /// Enable this release's features once every server runs it; there is no rollback afterwards
 #[derive(Debug, clap::Args)]

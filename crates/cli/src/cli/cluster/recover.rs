@@ -1,11 +1,11 @@
 //! `slotkeeper recover`.
 
 use serde::Serialize;
+use slotkeeper_server::server::recover::{self, RecoverOptions, Recovery, RecoveryError};
 
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::server::recover::{self, RecoverOptions, Recovery, RecoveryError};
 
 /// The report, for scripts.
 #[derive(Debug, Serialize)]
@@ -223,8 +223,9 @@ fn known_to_be_missing(recovery: &Recovery) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use slotkeeper_server::server::recover::RecoverySource;
+
     use super::*;
-    use crate::server::recover::RecoverySource;
 
     /// A recovery of three voters, of which those in `left` survive.
     fn recovery(left: &[u64], dropped_epoch: Option<u64>) -> Recovery {

@@ -6,17 +6,19 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use serde::Serialize;
+use slotkeeper_agent::agent::Launcher;
+use slotkeeper_client::api::ids::Name;
+use slotkeeper_server::server::Extensions;
+use slotkeeper_server::server::dev::control::{self, Request};
+use slotkeeper_server::server::dev::{self, DevCluster, DevOptions};
+use slotkeeper_server::server::{
+    self, InvitationOptions, SecurityOptions, ServerError, ServerOptions, StoreOptions,
+};
 
-use crate::agent::Launcher;
-use crate::api::ids::Name;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::cli::output::printer::Printer;
-use crate::server::Extensions;
-use crate::server::dev::control::{self, Request};
-use crate::server::dev::{self, DevCluster, DevOptions};
-use crate::server::{self, InvitationOptions, SecurityOptions, ServerError, ServerOptions, StoreOptions};
 
 /// `slotkeeper dev`: starts a cluster, or controls one that runs.
 #[derive(Debug, clap::Args)]

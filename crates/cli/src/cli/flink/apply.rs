@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
+use slotkeeper_client::api::flink::FlinkApplication;
+use slotkeeper_client::api::ids::QueueName;
 
 use super::cluster::Cluster;
 use super::controller::{Controller, Request};
@@ -14,8 +16,6 @@ use super::site::Site;
 use super::specification::{Change, Policy, Specification, Upgrade};
 use super::upload::Upload;
 use super::{artifact, get, lifecycle, options, up};
-use crate::api::flink::FlinkApplication;
-use crate::api::ids::QueueName;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::Serialize;
+use slotkeeper_base::terminal::printable;
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::elections::Record;
+use slotkeeper_client::api::flink::{self, FlinkApplication, FlinkJob, FlinkState, FlinkStatus, JobManagers};
+use slotkeeper_client::api::jobs::{Job, JobState};
+use slotkeeper_client::client::{Client, ClientError};
 
-use crate::api::ProblemCode;
-use crate::api::elections::Record;
-use crate::api::flink::{self, FlinkApplication, FlinkJob, FlinkState, FlinkStatus, JobManagers};
-use crate::api::jobs::{Job, JobState};
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::client::{Client, ClientError};
-use crate::terminal::printable;
 
 /// The value of Flink's `high-availability.type`.
 const HA_FACTORY: &str = "io.slotkeeper.flink.SlotkeeperHaServicesFactory";

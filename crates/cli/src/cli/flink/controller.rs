@@ -7,22 +7,22 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use slotkeeper_agent::agent::flink::{self, VERSION_LABEL};
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::allocations::EndedAllocation;
+use slotkeeper_client::api::constraints::{Constraint, LabelOperator};
+use slotkeeper_client::api::elections::{Campaign, PutRecord};
+use slotkeeper_client::api::ids::{QueueName, RequirementName};
+use slotkeeper_client::api::jobs::PutJob;
+use slotkeeper_client::api::requirements::{Declaration, Migrate, RequirementSpec};
+use slotkeeper_client::api::units::{CpuCores, DurationText, MemorySize};
+use slotkeeper_client::client::{AllocationFilter, ClientError};
 
 use super::cluster::{Cluster, ClusterName, unless};
 use super::specification::Specification;
-use crate::agent::flink::{self, VERSION_LABEL};
-use crate::api::ProblemCode;
-use crate::api::allocations::EndedAllocation;
-use crate::api::constraints::{Constraint, LabelOperator};
-use crate::api::elections::{Campaign, PutRecord};
-use crate::api::ids::{QueueName, RequirementName};
-use crate::api::jobs::PutJob;
-use crate::api::requirements::{Declaration, Migrate, RequirementSpec};
-use crate::api::units::{CpuCores, DurationText, MemorySize};
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::client::{AllocationFilter, ClientError};
 
 /// `ApplicationState.REVISION` of the plug-in that knows all keys of the file.
 pub(super) const REVISION: u32 = 2;

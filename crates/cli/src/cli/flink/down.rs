@@ -1,16 +1,16 @@
 //! `slotkeeper flink down`.
 
 use serde_json::json;
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::units::DurationText;
+use slotkeeper_client::client::{Client, ClientError};
 
 use super::cluster::{self, Cluster, ClusterName};
 use super::lifecycle;
 use super::progress::Wait;
-use crate::api::ProblemCode;
-use crate::api::units::DurationText;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::client::{Client, ClientError};
 
 /// Stop a Flink cluster's processes and forget its jobs; files in the storage directory stay
 #[derive(Debug, clap::Args)]
@@ -53,7 +53,9 @@ pub(super) async fn run(down: &Down, context: &Context) -> Result<(), Failure> {
     }
     end(down, &cluster, client).await.map_err(Failure::of_what_stands)?;
     if let Some(point) = cluster.status.restore.as_ref().filter(|_| cluster.has_controller) {
-        context.printer.talk(&format!("its last known state is {}", crate::terminal::printable(&point.path)));
+        context
+            .printer
+            .talk(&format!("its last known state is {}", slotkeeper_base::terminal::printable(&point.path)));
     }
     let mut done =
         json!({"name": name, "cluster_id": cluster.status.cluster_id, "jobs_kept": down.keep_jobs});
@@ -63,7 +65,7 @@ pub(super) async fn run(down: &Down, context: &Context) -> Result<(), Failure> {
     context.printer.done(&done, &format!("the Flink cluster `{name}` is down"));
     // The cluster has forgotten the path, so a script needs it on standard output.
     if let Some(path) = done["savepoint"].as_str().filter(|_| context.printer.is_for_people()) {
-        context.printer.data(&done, |_| format!("{}\n", crate::terminal::printable(path)));
+        context.printer.data(&done, |_| format!("{}\n", slotkeeper_base::terminal::printable(path)));
     }
     Ok(())
 }

@@ -5,6 +5,9 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
+use slotkeeper_client::api::ids::{Name, QueueName};
+use slotkeeper_client::api::images::ImageName;
+use slotkeeper_client::api::units::{CpuCores, DurationText, MemorySize};
 
 use super::artifact::{Artifact, Kind};
 use super::cluster::ClusterName;
@@ -12,9 +15,6 @@ use super::options::{self, Up};
 use super::private_files::PrivateFiles;
 use super::specification::{Autoscale, Format, Mode, Policy, Upgrade, option_of};
 use super::tree::{BadOption, Tree};
-use crate::api::ids::{Name, QueueName};
-use crate::api::images::ImageName;
-use crate::api::units::{CpuCores, DurationText, MemorySize};
 use crate::cli::failure::Failure;
 use crate::cli::values::document;
 use crate::cli::values::source::Source;
@@ -140,7 +140,7 @@ struct Scaling {
 fn texts<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<String, String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(transparent)]
-    struct Texts(#[serde(deserialize_with = "crate::api::unique_map")] BTreeMap<String, String>);
+    struct Texts(#[serde(deserialize_with = "slotkeeper_client::api::unique_map")] BTreeMap<String, String>);
     Ok(Option::<Texts>::deserialize(deserializer)?.map(|texts| texts.0).unwrap_or_default())
 }
 

@@ -1,14 +1,15 @@
 //! `slotkeeper flink get` and `history`.
 
+use slotkeeper_base::terminal::printable;
+use slotkeeper_client::api::flink::{FlinkFailedCommit, FlinkSavepoint, FlinkScaling, FlinkVersion};
+use slotkeeper_client::api::units::Timestamp;
+use slotkeeper_client::client::normalized_address;
+
 use super::cluster::{Cluster, ClusterName};
-use crate::api::flink::{FlinkFailedCommit, FlinkSavepoint, FlinkScaling, FlinkVersion};
-use crate::api::units::Timestamp;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::{Details, Table};
 use crate::cli::output::watch::{self, WatchOption};
-use crate::client::normalized_address;
-use crate::terminal::printable;
 
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Get {

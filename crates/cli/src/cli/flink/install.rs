@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use serde_json::json;
+use slotkeeper_agent::agent::flink::FlinkHome;
 
-use crate::agent::flink::FlinkHome;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 

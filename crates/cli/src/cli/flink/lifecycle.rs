@@ -1,15 +1,16 @@
 //! `slotkeeper flink suspend`, `resume`, `restart`, `rollback` and `savepoint`.
 
+use slotkeeper_base::terminal::printable;
+use slotkeeper_client::api::flink::{FlinkApplication, FlinkSavepoint, SAVEPOINT_PREFIX};
+
 use super::cluster::{Cluster, ClusterName};
 use super::controller::{Controller, Request};
 use super::progress::{Step, Wait};
 use super::specification::{Specification, Upgrade};
 use super::{get, options};
-use crate::api::flink::{FlinkApplication, FlinkSavepoint, SAVEPOINT_PREFIX};
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::terminal::printable;
 
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Named {

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use slotkeeper_client::api::jobs::JobState;
+use slotkeeper_client::client::JobFilter;
+
 use super::cluster::{Cluster, ClusterName};
-use crate::api::jobs::JobState;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::Table;
 use crate::cli::output::watch::{self, WatchOption};
-use crate::client::JobFilter;
 
 /// List the Flink clusters, with each one's web UI, jobs and exceptions
 #[derive(Debug, clap::Args)]

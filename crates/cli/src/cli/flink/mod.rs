@@ -29,10 +29,11 @@ mod unsupported;
 mod up;
 mod upload;
 
+use slotkeeper_agent::agent::flink::FlinkError;
+
 pub(super) use self::offer::offer;
 use super::context::Context;
 use super::failure::Failure;
-use crate::agent::flink::FlinkError;
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Flink {

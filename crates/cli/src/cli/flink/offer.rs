@@ -2,12 +2,13 @@
 
 use std::path::Path;
 
-use crate::agent::LaunchConfig;
-use crate::agent::flink::{self, FlinkHome, LAUNCHER, PluginBuild};
-use crate::api::task_managers::RegisterTaskManager;
+use slotkeeper_agent::agent::LaunchConfig;
+use slotkeeper_agent::agent::flink::{self, FlinkHome, LAUNCHER, PluginBuild};
+use slotkeeper_client::api::task_managers::RegisterTaskManager;
+use slotkeeper_client::client::read_token;
+
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
-use crate::client::read_token;
 
 pub(in crate::cli) fn offer(
     (flink_home, token_file): (Option<&Path>, Option<&Path>),
@@ -35,7 +36,7 @@ pub(in crate::cli) fn offer(
     }
     // Beside the file's launchers, this one would let every queue run code as the agent's user.
     if !launch.launchers.values().any(|own| own.is_flink) {
-        let mut launcher = crate::agent::Launcher::new(&launcher.command);
+        let mut launcher = slotkeeper_agent::agent::Launcher::new(&launcher.command);
         launcher.is_flink = true;
         launch.launchers.insert(flink::name(LAUNCHER), launcher);
     }

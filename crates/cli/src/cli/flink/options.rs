@@ -1,10 +1,11 @@
 //! The options of `slotkeeper flink up`, and the JobManager's arguments that they give.
 
+use slotkeeper_client::api::flink::FlinkRestorePoint;
+use slotkeeper_client::api::ids::{Name, QueueName};
+use slotkeeper_client::api::units::{CpuCores, DurationText, MemorySize};
+
 use super::cluster::ClusterName;
 use super::site::Site;
-use crate::api::flink::FlinkRestorePoint;
-use crate::api::ids::{Name, QueueName};
-use crate::api::units::{CpuCores, DurationText, MemorySize};
 
 /// Flink options that `flink up` sets itself, each with what to use instead.
 pub(super) const RESERVED: [(&str, &str); 10] = [

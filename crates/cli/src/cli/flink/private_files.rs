@@ -5,10 +5,11 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use slotkeeper_agent::agent::flink::read_env_file;
+use slotkeeper_client::api::store::{DIR_BYTES_MAX, PRIVATE_PART};
+
 use super::upload::Content;
 use super::{options, unsupported};
-use crate::agent::flink::read_env_file;
-use crate::api::store::{DIR_BYTES_MAX, PRIVATE_PART};
 
 const ENTRIES_MAX: usize = 50_000;
 /// Also ends a circle of links.

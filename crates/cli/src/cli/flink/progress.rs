@@ -3,16 +3,17 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use slotkeeper_base::terminal::printable;
+use slotkeeper_client::api::flink::FlinkApplication;
+use slotkeeper_client::api::ids::AllocationId;
+use slotkeeper_client::api::images::UNUSABLE_IMAGE;
+use slotkeeper_client::api::units::DurationText;
+
 use super::cluster::{self, Cluster};
 use super::controller::{Controller, REVISION};
 use super::up;
-use crate::api::flink::FlinkApplication;
-use crate::api::ids::AllocationId;
-use crate::api::images::UNUSABLE_IMAGE;
-use crate::api::units::DurationText;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::terminal::printable;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const OUTDATED: &str = "the controller's agent has the plug-in of 0.3.0, which ignores `flink restart` and \

@@ -6,15 +6,16 @@
 
 use std::time::Duration;
 
+use slotkeeper_base::terminal::printable;
+use slotkeeper_client::api::elections::Campaign;
+use slotkeeper_client::api::flink::FlinkRestorePoint;
+use slotkeeper_client::client::Client;
+
 use super::cluster::Cluster;
 use super::options::Up;
-use crate::api::elections::Campaign;
-use crate::api::flink::FlinkRestorePoint;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::client::Client;
-use crate::terminal::printable;
 
 const LEASE: Duration = Duration::from_secs(30);
 const CAMPAIGN_WAIT: Duration = Duration::from_secs(5);

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use slotkeeper_agent::agent::flink::{self, LAUNCHER, VERSION_LABEL};
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::ids::{Name, QueueName};
+use slotkeeper_client::api::jobs::DEFAULT_QUEUE;
+use slotkeeper_client::api::launchers::LauncherOffers;
+use slotkeeper_client::api::task_managers::TaskManagerState;
+use slotkeeper_client::client::{Client, TaskManagerFilter};
+
 use super::options::Up;
-use crate::agent::flink::{self, LAUNCHER, VERSION_LABEL};
-use crate::api::ProblemCode;
-use crate::api::ids::{Name, QueueName};
-use crate::api::jobs::DEFAULT_QUEUE;
-use crate::api::launchers::LauncherOffers;
-use crate::api::task_managers::TaskManagerState;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::client::{Client, TaskManagerFilter};
 
 pub(super) struct Site {
     pub(super) queue: QueueName,

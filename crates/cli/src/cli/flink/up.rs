@@ -3,25 +3,26 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use slotkeeper_agent::agent::flink::{self, AGENT_LABEL, VERSION_LABEL};
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::allocations::{AllocationDetails, EndedAllocation};
+use slotkeeper_client::api::constraints::{Constraint, LabelOperator};
+use slotkeeper_client::api::flink::FlinkState;
+use slotkeeper_client::api::ids::{AllocationId, RequirementName};
+use slotkeeper_client::api::jobs::PutJob;
+use slotkeeper_client::api::launch::{Launch, OnDisconnect};
+use slotkeeper_client::api::requirements::{Declaration, Migrate, RequirementSpec};
+use slotkeeper_client::api::units::DurationText;
+use slotkeeper_client::client::{Client, ClientError};
+
 use super::cluster::{self, Cluster, ClusterName};
 use super::options::Up;
 use super::resume::{self, Start};
 use super::site::Site;
-use crate::agent::flink::{self, AGENT_LABEL, VERSION_LABEL};
-use crate::api::ProblemCode;
-use crate::api::allocations::{AllocationDetails, EndedAllocation};
-use crate::api::constraints::{Constraint, LabelOperator};
-use crate::api::flink::FlinkState;
-use crate::api::ids::{AllocationId, RequirementName};
-use crate::api::jobs::PutJob;
-use crate::api::launch::{Launch, OnDisconnect};
-use crate::api::requirements::{Declaration, Migrate, RequirementSpec};
-use crate::api::units::DurationText;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::Details;
-use crate::client::{Client, ClientError};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -6,18 +6,18 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
+use slotkeeper_client::api::flink::FILES_VARIABLE;
+use slotkeeper_client::api::ids::QueueName;
+use slotkeeper_client::api::requirements::RequirementSpec;
+use slotkeeper_client::api::store::{CHUNK_BYTES_MAX, ContentId, DIR_BYTES_MAX, DirAccess, NewDir};
+use slotkeeper_client::client::Client;
 
 use super::artifact::local_folder;
 use super::controller::Controller;
 use super::file::Wanted;
 use super::specification::{Specification, option_of};
-use crate::api::flink::FILES_VARIABLE;
-use crate::api::ids::QueueName;
-use crate::api::requirements::RequirementSpec;
-use crate::api::store::{CHUNK_BYTES_MAX, ContentId, DIR_BYTES_MAX, DirAccess, NewDir};
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::client::Client;
 
 /// Where a process finds the uploaded programs. Older plug-ins need an absolute path.
 pub(super) const FOLDER: &str = "/proc/self/cwd/.slotkeeper/";

@@ -2,9 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::allocations::{AllocationMode, Preference, SlotRequest};
-use crate::api::constraints::Constraint;
-use crate::api::ids::{JobId, JobMasterId, Name, StrategyName, TaskManagerId};
+use slotkeeper_client::api::allocations::{AllocationMode, Preference, SlotRequest};
+use slotkeeper_client::api::constraints::Constraint;
+use slotkeeper_client::api::ids::{JobId, JobMasterId, Name, StrategyName, TaskManagerId};
+use slotkeeper_client::api::plan::{DryRun, Plan, PlanDecision};
+use slotkeeper_client::api::resources::Profile;
+use slotkeeper_client::api::units::DurationText;
+
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::allocations::{allocations_table, reasons_text};
@@ -13,10 +17,6 @@ use crate::cli::output::table::Table;
 use crate::cli::values;
 use crate::cli::workload::launch_options::LaunchOptions;
 use crate::cli::workload::new_job::NewJob;
-
-use crate::api::plan::{DryRun, Plan, PlanDecision};
-use crate::api::resources::Profile;
-use crate::api::units::DurationText;
 
 /// Request slots for a job
 #[derive(Debug, clap::Args)]

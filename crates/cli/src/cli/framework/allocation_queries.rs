@@ -1,7 +1,9 @@
 //! `slotkeeper allocations`: lists and shows living and ended allocations.
 
-use crate::api::allocations::{Allocation, AllocationDetails, AllocationState, EndedAllocation};
-use crate::api::ids::{JobId, TaskManagerId};
+use slotkeeper_client::api::allocations::{Allocation, AllocationDetails, AllocationState, EndedAllocation};
+use slotkeeper_client::api::ids::{JobId, TaskManagerId};
+use slotkeeper_client::client::AllocationFilter;
+
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::allocations::{
@@ -11,7 +13,6 @@ use crate::cli::output::amounts::amounts;
 use crate::cli::output::table::{Details, Table};
 use crate::cli::output::watch::{self, WatchOption};
 use crate::cli::prefix;
-use crate::client::AllocationFilter;
 
 #[derive(Debug, clap::Subcommand)]
 pub(in crate::cli) enum Allocations {

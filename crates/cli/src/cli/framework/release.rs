@@ -1,7 +1,8 @@
 //! `slotkeeper release`: releases allocations.
 
-use crate::api::allocations::{Release as ReleaseRequest, Released};
-use crate::api::ids::{AllocationId, JobMasterId};
+use slotkeeper_client::api::allocations::{Release as ReleaseRequest, Released};
+use slotkeeper_client::api::ids::{AllocationId, JobMasterId};
+
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;

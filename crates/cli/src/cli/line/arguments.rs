@@ -12,10 +12,10 @@ use std::path::PathBuf;
 
 use clap::builder::{PathBufValueParser, Resettable, TypedValueParser as _};
 use clap::{Arg, Command};
+use slotkeeper_server::server::values;
 
 use crate::cli::output::printer::Printer;
 use crate::cli::values::is_one_edit_apart;
-use crate::server::values;
 
 const PREFIX: &str = "SLOTKEEPER_";
 /// Variables that the client reads, and that no flag stands for.

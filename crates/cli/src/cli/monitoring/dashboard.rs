@@ -7,14 +7,14 @@ use std::process::Stdio;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::FutureExt as _;
+use slotkeeper_client::client::Client;
+use slotkeeper_server::server::signals::StopSignals;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::client::Client;
-use crate::server::signals::StopSignals;
 
 const SIGN_IN: &str = "/sign-in/";
 const FIRST_BYTES_MAX: usize = 16 << 10;

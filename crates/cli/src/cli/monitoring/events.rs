@@ -1,12 +1,12 @@
 //! `slotkeeper events`: prints recent events, and follows new ones.
 
 use serde_json::Value;
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::events::{Event, EventStart};
+use slotkeeper_client::client::{ClientError, EventFilter};
 
-use crate::api::ProblemCode;
-use crate::api::events::{Event, EventStart};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
-use crate::client::{ClientError, EventFilter};
 
 /// Print recent changes of the cluster, one a line
 #[derive(Debug, clap::Args)]

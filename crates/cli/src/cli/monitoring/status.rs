@@ -8,17 +8,17 @@
 use std::time::Duration;
 
 use serde::Serialize;
+use slotkeeper_client::api::cluster::{Cluster, Member, Readiness};
+use slotkeeper_client::api::overview::{Alarm, OverviewView};
+use slotkeeper_client::client::{Client, ClientError};
 use tokio::time::Instant;
 
-use crate::api::cluster::{Cluster, Member, Readiness};
-use crate::api::overview::{Alarm, OverviewView};
 use crate::cli::cluster::members::list::members_table;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::{Details, Table};
 use crate::cli::output::watch::{self, WatchOption};
-use crate::client::{Client, ClientError};
 
 /// The limit of all requests together, so that a health check ends before its caller's timeout.
 const TIME_LIMIT: Duration = Duration::from_secs(3);

@@ -10,18 +10,18 @@ use ratatui::layout::{Constraint, Layout};
 use ratatui::style::Stylize as _;
 use ratatui::text::Line;
 use ratatui::widgets::{Block, Gauge, Paragraph, Row, Table, TableState, Tabs};
+use slotkeeper_base::terminal::printable;
+use slotkeeper_client::api::jobs::JobState;
+use slotkeeper_client::api::overview::OverviewView;
+use slotkeeper_client::api::units::DurationText;
+use slotkeeper_client::client::{Client, ClientError, JobFilter, TaskManagerFilter};
+use slotkeeper_server::server::signals::StopSignals;
 use tokio::sync::watch;
 
-use crate::api::jobs::JobState;
-use crate::api::overview::OverviewView;
-use crate::api::units::DurationText;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::cli::output::amounts::limits;
-use crate::client::{Client, ClientError, JobFilter, TaskManagerFilter};
-use crate::server::signals::StopSignals;
-use crate::terminal::printable;
 
 const TABS: [&str; 3] = ["Jobs", "Queues", "TaskManagers"];
 const HEADERS: [[&str; 5]; 3] = [

@@ -1,8 +1,9 @@
 //! `slotkeeper usage`: what queues and owners have held and waited for.
 
-use crate::api::ids::{Name, QueueName};
-use crate::api::moment::Moment;
-use crate::api::past_use::PastUseRow;
+use slotkeeper_client::api::ids::{Name, QueueName};
+use slotkeeper_client::api::moment::Moment;
+use slotkeeper_client::api::past_use::PastUseRow;
+
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::Table;

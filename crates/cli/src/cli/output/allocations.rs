@@ -1,10 +1,11 @@
 //! Text formatting of allocations and refusal reasons.
 
+use slotkeeper_client::api::allocations::{Allocation, AllocationState, EndedAllocation};
+use slotkeeper_client::api::launch::Exit;
+use slotkeeper_client::api::reasons::RefusalReasonCount;
+
 use super::amounts::amounts;
 use super::table::Table;
-use crate::api::allocations::{Allocation, AllocationState, EndedAllocation};
-use crate::api::launch::Exit;
-use crate::api::reasons::RefusalReasonCount;
 
 pub(in crate::cli) fn allocations_table(allocations: &[Allocation]) -> Table {
     let mut table =

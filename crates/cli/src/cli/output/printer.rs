@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use indicatif::{ProgressBar, ProgressFinish};
 use serde::Serialize;
+use slotkeeper_raft::telemetry::log;
 
 use super::columns::Columns;
 use crate::cli::failure::Failure;
-use crate::telemetry::log;
 
 /// Whether a stream's CSV header is printed.
 static HAS_HEADER: AtomicBool = AtomicBool::new(false);

@@ -3,7 +3,7 @@
 //! Cells never contain line breaks or control characters, because names and reasons are untrusted and a
 //! terminal would execute their escape sequences.
 
-use crate::terminal::printable;
+use slotkeeper_base::terminal::printable;
 
 /// A table with a header.
 #[derive(Debug, Clone, Default)]

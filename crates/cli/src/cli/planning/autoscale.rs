@@ -2,16 +2,17 @@
 
 use std::path::PathBuf;
 
+use slotkeeper_client::api::settings::SettingsChange;
+use slotkeeper_client::api::units::DurationText;
+use slotkeeper_model::scheduler::Registry;
+use slotkeeper_sim::sim::scaling::{self, Demand, Problem, Proposal, Rates, ScalingError, Training};
+use slotkeeper_sim::sim::{self, Trace};
+
 use super::sim::{Load, price, read};
-use crate::api::settings::SettingsChange;
-use crate::api::units::DurationText;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::cli::output::printer::Printer;
 use crate::cli::output::table::{Details, Table};
-use crate::scheduler::Registry;
-use crate::sim::scaling::{self, Demand, Problem, Proposal, Rates, ScalingError, Training};
-use crate::sim::{self, Trace};
 
 #[derive(Debug, clap::Subcommand)]
 pub(in crate::cli) enum Autoscale {

@@ -9,6 +9,10 @@ use flate2::read::MultiGzDecoder;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
+use slotkeeper_model::scheduler::Registry;
+use slotkeeper_server::server::text_file;
+use slotkeeper_sim::sim::scaling::PRICE_MAX;
+use slotkeeper_sim::sim::{self, Configuration, Pools, ReadError, ReplayError, Summary, Trace};
 
 use crate::cli::capacity::queues::file::QueueFile;
 use crate::cli::exit::Exit;
@@ -16,10 +20,6 @@ use crate::cli::failure::Failure;
 use crate::cli::output::printer::Printer;
 use crate::cli::output::table;
 use crate::cli::values::{self, document};
-use crate::scheduler::Registry;
-use crate::server::text_file;
-use crate::sim::scaling::PRICE_MAX;
-use crate::sim::{self, Configuration, Pools, ReadError, ReplayError, Summary, Trace};
 
 /// Bytes of a trace, also after decompression.
 const TRACE_BYTES_MAX: u64 = 512 << 20;

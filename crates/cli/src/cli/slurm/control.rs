@@ -3,6 +3,11 @@
 use std::process::ExitCode;
 
 use rustix::process::Signal;
+use slotkeeper_agent::slurm::link::Link;
+use slotkeeper_agent::slurm::protocol::{Message, Scope};
+use slotkeeper_agent::slurm::{hostlist, text, variable};
+use slotkeeper_base::terminal::printable;
+use slotkeeper_client::api::batch_controls::BatchPatch;
 use tokio::signal::unix::SignalKind;
 
 use super::getopt::{Grammar, ParsedOptions, unsupported};
@@ -10,13 +15,8 @@ use super::query::fields::{Field, Style};
 use super::query::jobs::{ALWAYS_SECONDS, ENDED_SECONDS, Row, Selection, State, job_names};
 use super::query::sinfo::{node_records, partition_records};
 use super::{Cluster, SLURM_VERSION, UNKNOWN_JOB, refused, say, show};
-use crate::api::batch_controls::BatchPatch;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
-use crate::slurm::link::Link;
-use crate::slurm::protocol::{Message, Scope};
-use crate::slurm::{hostlist, text, variable};
-use crate::terminal::printable;
 
 pub(super) const SCANCEL: Grammar = Grammar {
     supported: &[

@@ -1,17 +1,18 @@
 //! The parsers of Slurm's commands, for `fuzz/`. Nothing here calls a cluster.
 
+use slotkeeper_agent::slurm::description::Variables;
+use slotkeeper_agent::slurm::protocol::Message;
+use slotkeeper_agent::slurm::text::JobName;
+use slotkeeper_agent::slurm::{hostlist, text};
+use slotkeeper_base::fuzzing::is_json;
+use slotkeeper_client::api::job_options::TaskIndexes;
+
 use super::getopt::{Grammar, ParsedOptions};
 use super::query::jobs::{Selection, State};
 use super::query::{sacct, squeue};
 use super::submit::offline_request;
 use super::submit::options::{SRUN, directives};
-use crate::api::job_options::TaskIndexes;
 use crate::cli::failure::Failure;
-use crate::slurm::description::Variables;
-use crate::slurm::protocol::Message;
-use crate::slurm::text::JobName;
-use crate::slurm::{hostlist, text};
-use slotkeeper_base::fuzzing::is_json;
 
 /// A script with directives must become a request that has a JSON form.
 pub fn is_batch_script(script: &[u8]) -> bool {

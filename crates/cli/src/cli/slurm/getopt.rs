@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 use std::str::FromStr;
 
+use slotkeeper_agent::slurm::variable;
+use slotkeeper_base::terminal::printable;
+
 use super::say;
 use crate::cli::failure::Failure;
-use crate::slurm::variable;
-use crate::terminal::printable;
 
 const UNSUPPORTED: &str = "Slotkeeper does not support";
 
@@ -247,7 +248,10 @@ impl ParsedOptions {
         }
 
         let lists = self.values.iter().filter(|(own, _)| *own == name);
-        lists.flat_map(|(_, list)| crate::slurm::hostlist::split(list)).map(str::to_owned).collect()
+        lists
+            .flat_map(|(_, list)| slotkeeper_agent::slurm::hostlist::split(list))
+            .map(str::to_owned)
+            .collect()
     }
 
     pub(super) fn read<T>(

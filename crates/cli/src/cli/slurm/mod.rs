@@ -1,7 +1,7 @@
 //! Slurm's commands, translated to batches (ADR 39). This module keeps no state.
 //!
-//! `submit` turns options into a batch, whose slots run `crate::slurm::node`. `step` is `srun`, and `query` has
-//! the commands that list jobs.
+//! `submit` turns options into a batch, whose slots run `slotkeeper_agent::slurm::node`. `step` is `srun`,
+//! and `query` has the commands that list jobs.
 
 mod control;
 #[cfg(fuzzing)]
@@ -18,15 +18,15 @@ use std::sync::OnceLock;
 
 use clap::{Args as _, FromArgMatches as _};
 use futures::{FutureExt as _, TryFutureExt as _};
+use slotkeeper_agent::slurm::{COMMANDS, Host, SlurmError, link, link_commands, node};
+use slotkeeper_base::terminal::printable;
+use slotkeeper_client::client::Client;
 
 use super::context::{Context, GlobalOptions};
 use super::exit::Exit;
 use super::failure::Failure;
 use super::line::arguments::argument_with_rules;
 use crate::cli::output::printer::{Output, Printer};
-use crate::client::Client;
-use crate::slurm::{COMMANDS, Host, SlurmError, link, link_commands, node};
-use crate::terminal::printable;
 
 /// What runs in a job's slots. Running jobs and stored batches use these names.
 const SLOT_COMMANDS: [&str; 3] = ["node", "connect", "terminal"];

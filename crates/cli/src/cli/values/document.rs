@@ -7,12 +7,12 @@ use std::path::Path;
 use serde::de::value::{MapAccessDeserializer, StrDeserializer};
 use serde::de::{DeserializeOwned, DeserializeSeed, IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
+use slotkeeper_base::erased;
+use slotkeeper_server::server::text_file;
 
 use super::bare_memory;
 use super::source::Source;
 use crate::cli::failure::Failure;
-use crate::erased;
-use crate::server::text_file;
 
 /// Reads a file as TOML if its name ends in `.toml`, otherwise as JSON or YAML. `-` is standard input.
 pub(in crate::cli) fn read<T: DeserializeOwned>(file: &Path) -> Result<T, Failure> {
@@ -201,8 +201,9 @@ impl<'de, K: DeserializeSeed<'de>> DeserializeSeed<'de> for Key<K> {
 
 #[cfg(test)]
 mod tests {
+    use slotkeeper_client::api::requirements::RequirementSpec as Requirement;
+
     use super::*;
-    use crate::api::requirements::RequirementSpec as Requirement;
 
     fn lines(text: &str) -> Result<Vec<Requirement>, String> {
         parse::<Vec<Printed<Requirement>>>(text).map(|lines| lines.into_iter().map(|line| line.0).collect())

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_saphyr::Spanned;
+use slotkeeper_client::client::ClientError;
 
 use super::document::{located, parse, yaml_options};
 use crate::cli::failure::Failure;
-use crate::client::ClientError;
 
 /// The file that a request came from. The default is a request from flags.
 #[derive(Debug, Default)]

@@ -7,17 +7,17 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use indicatif::HumanBytes;
+use slotkeeper_base::terminal::printable;
+use slotkeeper_client::api::batches::{INPUT_BYTES_MAX, INPUT_FILES_MAX, InputFile};
+use slotkeeper_client::api::ids::QueueName;
+use slotkeeper_client::api::launch::Launch;
+use slotkeeper_client::api::store::{ContentId, DIR_CHUNKS_MAX};
+use slotkeeper_client::client::dir::LocalDir;
 
 use super::{input_files, warnings};
-use crate::api::batches::{INPUT_BYTES_MAX, INPUT_FILES_MAX, InputFile};
-use crate::api::ids::QueueName;
-use crate::api::launch::Launch;
-use crate::api::store::{ContentId, DIR_CHUNKS_MAX};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::printer::{Printer, progress_bar};
-use crate::client::dir::LocalDir;
-use crate::terminal::printable;
 
 /// A warning names so many paths, and counts the others.
 const NAMED_MAX: usize = 8;

@@ -6,10 +6,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use indicatif::HumanBytes;
+use slotkeeper_client::api::batches::{INPUT_BYTES_MAX, INPUT_FILES_MAX, InputFile};
+use slotkeeper_client::client::dir::largest_part;
 
-use crate::api::batches::{INPUT_BYTES_MAX, INPUT_FILES_MAX, InputFile};
 use crate::cli::failure::Failure;
-use crate::client::dir::largest_part;
 
 /// Each appears under its last name. A directory that is named `.` gives its content.
 pub(in crate::cli) fn read(paths: &[PathBuf]) -> Result<Vec<InputFile>, Failure> {

@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use crate::api::allocations::SlotRequest;
-use crate::api::batches::InputFile;
-use crate::api::devices::DeviceAmount;
-use crate::api::ids::{Name, QueueName};
-use crate::api::job_options::{Memory, SlotOptions, SlotTerms, TimeLimit};
-use crate::api::launch::Launch;
-use crate::api::launch_terms::LaunchTerms;
-use crate::api::units::CpuCores;
+use slotkeeper_client::api::allocations::SlotRequest;
+use slotkeeper_client::api::batches::InputFile;
+use slotkeeper_client::api::devices::DeviceAmount;
+use slotkeeper_client::api::ids::{Name, QueueName};
+use slotkeeper_client::api::job_options::{Memory, SlotOptions, SlotTerms, TimeLimit};
+use slotkeeper_client::api::launch::Launch;
+use slotkeeper_client::api::launch_terms::LaunchTerms;
+use slotkeeper_client::api::units::CpuCores;
+
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::devices::{DeviceAmount, DeviceRequest};
-use crate::api::ids::Name;
-use crate::api::images::ImageName;
-use crate::api::launch::{Launch, OnDisconnect};
-use crate::api::launch_terms::LaunchTerms;
-use crate::api::stop::StopSignal;
-use crate::api::units::DurationText;
+use slotkeeper_client::api::devices::{DeviceAmount, DeviceRequest};
+use slotkeeper_client::api::ids::Name;
+use slotkeeper_client::api::images::ImageName;
+use slotkeeper_client::api::launch::{Launch, OnDisconnect};
+use slotkeeper_client::api::launch_terms::LaunchTerms;
+use slotkeeper_client::api::stop::StopSignal;
+use slotkeeper_client::api::units::DurationText;
+
 use crate::cli::capacity::devices;
 use crate::cli::failure::Failure;
 

@@ -4,9 +4,10 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use crate::agent::Launcher;
-use crate::api::ids::{Name, QueueName};
-use crate::api::launchers::COMMAND_LAUNCHER;
+use slotkeeper_agent::agent::Launcher;
+use slotkeeper_client::api::ids::{Name, QueueName};
+use slotkeeper_client::api::launchers::COMMAND_LAUNCHER;
+
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::Table;
@@ -52,7 +53,7 @@ pub(in crate::cli) fn name_cluster(launcher: &mut Launcher, context: &Context) {
             .file
             .as_ref()
             .filter(|file| (launcher.user.is_none() && !launcher.as_owner) || is_readable_by_all(file));
-        if file.is_none() || authorities.pem().len() <= crate::tls::VARIABLE_BYTES_MAX {
+        if file.is_none() || authorities.pem().len() <= slotkeeper_base::tls::VARIABLE_BYTES_MAX {
             variables.push(("SLOTKEEPER_TLS_CA_PEM", authorities.pem().to_owned()));
         }
         variables.extend(file.map(|file| ("SLOTKEEPER_TLS_CA", file.display().to_string())));

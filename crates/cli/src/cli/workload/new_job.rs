@@ -1,14 +1,15 @@
 //! Creates the job of `alloc`, `run` and `submit`.
 
-use crate::api::ProblemCode;
-use crate::api::batches::{BatchRequest, InputFile};
-use crate::api::ids::{JobId, JobMasterId, QueueName};
-use crate::api::jobs::{JobSpec, JobState};
-use crate::api::submission::{Submission, Submitted};
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::batches::{BatchRequest, InputFile};
+use slotkeeper_client::api::ids::{JobId, JobMasterId, QueueName};
+use slotkeeper_client::api::jobs::{JobSpec, JobState};
+use slotkeeper_client::api::submission::{Submission, Submitted};
+use slotkeeper_client::client::{Client, ClientError};
+
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::client::{Client, ClientError};
 
 /// What a job is created with.
 #[derive(Debug, Clone, Default, clap::Args)]

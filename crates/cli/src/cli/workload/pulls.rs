@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use crate::api::images::{JobImages, PinnedImage};
+use slotkeeper_base::terminal::printable;
+use slotkeeper_client::api::images::{JobImages, PinnedImage};
+
 use crate::cli::context::Context;
-use crate::terminal::printable;
 
 const FIRST_LOOK: Duration = Duration::from_millis(1500);
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -26,7 +27,7 @@ pub(in crate::cli) async fn note_resolved(job: &str, only: Option<&str>, context
 
 /// One line for each machine.
 pub(in crate::cli) fn lines(images: &JobImages) -> Vec<String> {
-    let line = |pull: &crate::api::images::Pull| {
+    let line = |pull: &slotkeeper_client::api::images::Pull| {
         let detail = pull.detail.as_deref().unwrap_or("starting");
         printable(&format!("`{}` pulls the image: {detail}", pull.task_manager_id))
     };

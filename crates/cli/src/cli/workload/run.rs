@@ -4,27 +4,30 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use slotkeeper_base::terminal::status_of_process;
+use slotkeeper_client::api::allocations::{
+    Allocation, AllocationDetails, EndedAllocation, Release, SlotRequest,
+};
+use slotkeeper_client::api::attempts::LEFT_PROCESSES;
+use slotkeeper_client::api::batches::InputFile;
+use slotkeeper_client::api::ids::{AllocationId, JobId};
+use slotkeeper_client::api::reasons::RefusalReasonCount;
+use slotkeeper_client::api::resources::Profile;
+use slotkeeper_client::api::units::DurationText;
+use slotkeeper_client::api::{Problem, ProblemCode};
+use slotkeeper_client::client::watch::Watch;
+use slotkeeper_client::client::{Client, ClientError};
+use slotkeeper_server::server::signals::StopSignals;
+
 use super::job_options::{Command, JobOptions, LAUNCHER_HELP};
 use super::launch_options::{LaunchOptions, StopOptions};
 use super::new_job::NewJob;
-use crate::api::allocations::{Allocation, AllocationDetails, EndedAllocation, Release, SlotRequest};
-use crate::api::attempts::LEFT_PROCESSES;
-use crate::api::batches::InputFile;
-use crate::api::ids::{AllocationId, JobId};
-use crate::api::reasons::RefusalReasonCount;
-use crate::api::resources::Profile;
-use crate::api::units::DurationText;
-use crate::api::{Problem, ProblemCode};
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::cli::framework::alloc::Rules;
 use crate::cli::output::allocations::{end_reason, exit_text, reasons_text, stderr_text};
 use crate::cli::values;
-use crate::client::watch::Watch;
-use crate::client::{Client, ClientError};
-use crate::server::signals::StopSignals;
-use crate::terminal::status_of_process;
 
 /// The longest wait of one request. Ctrl-C lets the request finish, because an abandoned one might still be
 /// granted.

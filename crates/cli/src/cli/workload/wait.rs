@@ -7,17 +7,17 @@ use std::time::Instant;
 
 use clap::ValueEnum;
 use serde_json::json;
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::allocations::{AllocationDetails, AllocationState};
+use slotkeeper_client::api::events::Event;
+use slotkeeper_client::api::jobs::JobState;
+use slotkeeper_client::api::units::DurationText;
+use slotkeeper_client::client::{Client, ClientError, EventFilter};
 
 use super::jobs::selection::{self, Selection};
-use crate::api::ProblemCode;
-use crate::api::allocations::{AllocationDetails, AllocationState};
-use crate::api::events::Event;
-use crate::api::jobs::JobState;
-use crate::api::units::DurationText;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::client::{Client, ClientError, EventFilter};
 
 /// What to wait for.
 #[derive(Debug, clap::Subcommand)]

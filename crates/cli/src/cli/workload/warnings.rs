@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
-use crate::api::batches::InputFile;
-use crate::api::launch::{Launch, SHELLS};
+use slotkeeper_base::terminal::printable;
+use slotkeeper_client::api::batches::InputFile;
+use slotkeeper_client::api::launch::{Launch, SHELLS};
+
 use crate::cli::output::printer::Printer;
-use crate::terminal::printable;
 
 const SCRIPT_EXTENSIONS: [&str; 4] = ["sh", "bash", "sbatch", "slurm"];
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
@@ -83,8 +84,9 @@ fn file_warning(file: &InputFile, launch: &Launch) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use slotkeeper_client::api::ids::Name;
+
     use super::*;
-    use crate::api::ids::Name;
 
     fn launch(launcher: &str, words: &[&str]) -> Launch {
         let args = words.iter().map(|word| (*word).to_owned()).collect();

@@ -1,11 +1,12 @@
 //! Converts a batch with its short options. `apply` checks its counts and its dependencies.
 
+use slotkeeper_model::domain::{self, AwaitedEnd, BatchOptions, BatchSpec, Dependency, TaskArray, limits};
+
 use super::terms::Terms;
 use super::{InvalidField, rules, wanted};
 use crate::api::batches::BatchRequest;
 use crate::api::job_options::{SlotOptions, SlotTerms};
 use crate::api::work_files::{StoredDir, WorkFiles};
-use crate::domain::{self, AwaitedEnd, BatchOptions, BatchSpec, Dependency, TaskArray, limits};
 
 /// `counts_gpus` is as in `GET /v1/launchers`.
 pub fn convert(

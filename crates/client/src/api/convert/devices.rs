@@ -1,10 +1,11 @@
 //! Validation of devices in requests, and their conversion to the domain's types.
 
+use slotkeeper_model::domain::apply::{check_demand, check_devices};
+use slotkeeper_model::domain::devices::WHOLE_DEVICE;
+use slotkeeper_model::domain::{self, DeviceDemand, Rejection};
+
 use super::InvalidField;
 use crate::api::devices::{Device, DeviceRequest, DeviceShare};
-use crate::domain::apply::{check_demand, check_devices};
-use crate::domain::devices::WHOLE_DEVICE;
-use crate::domain::{self, DeviceDemand, Rejection};
 
 fn refusal(rejection: Rejection) -> InvalidField {
     match rejection {

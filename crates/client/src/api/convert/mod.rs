@@ -13,6 +13,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::sync::Arc;
 
+use slotkeeper_model::domain;
+use slotkeeper_model::domain::{
+    Capabilities, Command, FeatureLevel, JobId, Name, Offer, PlacementRules, Preemption, ResourceLimit,
+    ResourceProfile, SchedulingPatch, SettingsPatch, StrategyName, limits,
+};
+use slotkeeper_model::scheduler;
+
 use self::terms::Terms;
 use crate::api::allocations::{ALLOCATION_WAIT_MS_MAX, AllocationMode, Preference, SlotRequest};
 use crate::api::attempts::{ProcessEnd, StoppedBy};
@@ -25,12 +32,6 @@ use crate::api::task_managers::{Registration, Resumes};
 use crate::api::units::INTEGER_MAX;
 use crate::api::work_files::{StoredDir, WorkFiles};
 use crate::api::{Problem, ProblemCode};
-use crate::domain;
-use crate::domain::{
-    Capabilities, Command, FeatureLevel, JobId, Name, Offer, PlacementRules, Preemption, ResourceLimit,
-    ResourceProfile, SchedulingPatch, SettingsPatch, StrategyName, limits,
-};
-use crate::scheduler;
 
 /// A member of a request, and what is wrong with it.
 #[derive(Debug, thiserror::Error)]

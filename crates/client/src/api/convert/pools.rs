@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use slotkeeper_model::domain::pool::{self, PoolConfig, Template};
+use slotkeeper_model::domain::{self, Offer, limits};
+
 use super::InvalidField;
 use crate::api::pools::{PoolSpec, ThresholdStep, WorkerTemplate};
-use crate::domain::pool::{self, PoolConfig, Template};
-use crate::domain::{self, Offer, limits};
 
 const IDLE_TIMEOUT_MS: u64 = 60_000;
 const START_TIMEOUT_MS: u64 = 300_000;

@@ -1,9 +1,12 @@
 //! Validation of queues, and their conversion to the domain's types.
 
+use slotkeeper_model::domain::{
+    JobOrdering, QueueChange, QueueConfig, QueuePhase, QueuePolicy, ResourceLimit, limits,
+};
+
 use super::InvalidField;
 use crate::api::queues::{ChangeQueues, QueueOrdering, QueueSpec, QueueState};
 use crate::api::resources::Ceiling;
-use crate::domain::{JobOrdering, QueueChange, QueueConfig, QueuePhase, QueuePolicy, ResourceLimit, limits};
 
 /// The domain's form of a change of the tree.
 pub fn queue_change(request: ChangeQueues) -> Result<QueueChange, InvalidField> {

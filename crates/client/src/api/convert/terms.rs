@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use slotkeeper_model::domain::{self, FeatureLevel, Rejection, WorkSpec, limits};
+
 use super::{InvalidField, check_count, devices};
 use crate::api::devices::DeviceRequest;
 use crate::api::images::ImageName;
@@ -11,7 +13,6 @@ use crate::api::requirements::Migrate;
 use crate::api::stop::StopSignal;
 use crate::api::units::DurationText;
 use crate::api::work_files::WorkFiles;
-use crate::domain::{self, FeatureLevel, Rejection, WorkSpec, limits};
 
 const STOP_GRACE_MAX_MS: u64 = 86_400_000;
 

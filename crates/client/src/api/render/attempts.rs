@@ -1,9 +1,10 @@
 //! Conversion of attempts to API types.
 
+use slotkeeper_model::domain::{self, AllocationId, AttemptRecord, JobAttempts, JobId, ProcessExit, State};
+
 use super::timestamp;
 use crate::api::attempts::{Attempt, AttemptOutcome};
 use crate::api::batches::BatchTask;
-use crate::domain::{self, AllocationId, AttemptRecord, JobAttempts, JobId, ProcessExit, State};
 
 pub fn ended(own: &JobAttempts, record: &AttemptRecord) -> Option<Attempt> {
     let (exit_code, signal) = match record.exit {

@@ -2,6 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use slotkeeper_model::domain::{
+    AttemptResult, AwaitedEnd, BatchJob, BatchPhase, Dependency, DependencyState, EndedAttempt, Grant, JobId,
+    KnownEnd, State, TaskArray,
+};
+
 use super::timestamp;
 use crate::api::batch_controls::BatchDependency;
 use crate::api::batches::{
@@ -10,10 +15,6 @@ use crate::api::batches::{
 use crate::api::listings::ListedBatch;
 use crate::api::resources::Profile;
 use crate::api::units::DurationText;
-use crate::domain::{
-    AttemptResult, AwaitedEnd, BatchJob, BatchPhase, Dependency, DependencyState, EndedAttempt, Grant, JobId,
-    KnownEnd, State, TaskArray,
-};
 
 pub fn status(phase: BatchPhase) -> BatchStatus {
     match phase {

@@ -6,6 +6,12 @@ pub mod pools;
 pub mod requirements;
 pub mod tokens;
 
+use slotkeeper_model::domain;
+use slotkeeper_model::domain::{
+    AllocationPhase, Condition, EndReason, Grant, JobEnd, JobId, JobOrdering, JobPhase, JobSummary,
+    LogicalTime, Preemption, QueueName, QueuePhase, Resource, RevocationCause, WorkSpec,
+};
+
 use crate::api::allocations::{Allocation, AllocationState, Ended, EndedAllocation};
 use crate::api::constraints::{Constraint, LabelOperator};
 use crate::api::devices::{DeviceAmount, DeviceRequest, DeviceShare, DeviceStatus};
@@ -18,11 +24,6 @@ use crate::api::settings::{PreemptionMode, ReclaimMode, SettingValues, Settings}
 use crate::api::stop::StopNotice;
 use crate::api::task_managers::TaskManagerState;
 use crate::api::units::{DurationText, Timestamp};
-use crate::domain;
-use crate::domain::{
-    AllocationPhase, Condition, EndReason, Grant, JobEnd, JobId, JobOrdering, JobPhase, JobSummary,
-    LogicalTime, Preemption, QueueName, QueuePhase, Resource, RevocationCause, WorkSpec,
-};
 
 /// A time of the state.
 pub fn timestamp(time: LogicalTime) -> Timestamp {
@@ -447,8 +448,9 @@ pub fn reasons(counts: &[domain::RefusalCount]) -> Vec<RefusalReasonCount> {
 
 #[cfg(test)]
 mod tests {
+    use slotkeeper_model::domain::SettingsPatch;
+
     use super::*;
-    use crate::domain::SettingsPatch;
 
     #[test]
     fn the_ranges_that_are_shown_are_those_that_are_checked() {

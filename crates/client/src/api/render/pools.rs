@@ -1,12 +1,13 @@
 //! Pools as answers show them.
 
+use slotkeeper_model::domain::pool::{self, WorkerPhase};
+use slotkeeper_model::domain::{self, Offer, PoolName};
+
 use super::timestamp;
 use crate::api::devices::Device;
 use crate::api::pools::{Pool, PoolFailure, PoolTemplate, ThresholdStep, Thresholds, WorkerCounts};
 use crate::api::resources::Profile;
 use crate::api::units::DurationText;
-use crate::domain::pool::{self, WorkerPhase};
-use crate::domain::{self, Offer, PoolName};
 
 #[allow(clippy::cast_precision_loss, reason = "a price has at most 13 digits")]
 pub fn pool(state: &domain::State, name: &PoolName, pool: &pool::Pool) -> Pool {

@@ -1,10 +1,11 @@
 //! Requirements as answers show them.
 
+use slotkeeper_model::domain::{self, RefusalCount, Requirement, RequirementState};
+
 use crate::api::allocations::Preference;
 use crate::api::requirements::{Migrate, MoveStatus, RequirementStatus};
 use crate::api::resources::Profile;
 use crate::api::units::DurationText;
-use crate::domain::{self, RefusalCount, Requirement, RequirementState};
 
 pub fn status(
     requirement: &Requirement,

@@ -1,9 +1,10 @@
 //! Tokens as answers show them.
 
+use slotkeeper_model::domain::token::{Access, Token};
+use slotkeeper_model::domain::{self, LogicalTime, Name};
+
 use super::wall_timestamp;
 use crate::api::tokens::{Role, TokenDetails};
-use crate::domain::token::{Access, Token};
-use crate::domain::{self, LogicalTime, Name};
 
 pub fn role_of(access: &Access) -> Role {
     match access {

@@ -13,18 +13,18 @@ use file_rotate::compression::Compression;
 use file_rotate::suffix::AppendCount;
 use file_rotate::{ContentLimit, FileRotate};
 use serde::Serialize;
+use slotkeeper_client::api::render::tokens::role_of;
+use slotkeeper_client::api::units::Timestamp;
+use slotkeeper_model::domain::election::{ElectionName, Term};
+use slotkeeper_model::domain::token::TokenHash;
+use slotkeeper_model::domain::{JobId, Name};
+use slotkeeper_raft::telemetry::Counter;
 
 use super::rules::Rule;
 use super::visit::bearer;
 use super::{Actor, Credentials};
-use crate::api::render::tokens::role_of;
-use crate::api::units::Timestamp;
-use crate::domain::election::{ElectionName, Term};
-use crate::domain::token::TokenHash;
-use crate::domain::{JobId, Name};
 use crate::http::App;
 use crate::http::request::trace::TraceId;
-use crate::telemetry::Counter;
 
 const WRITE_EVERY: Duration = Duration::from_millis(20);
 /// Limit of the unwritten lines. Further lines are dropped and counted.

@@ -2,11 +2,12 @@
 //!
 //! The caller's text only names the allocation. The token that counts comes from the agent.
 
+use slotkeeper_client::api::launch_terms::LaunchTerms;
+use slotkeeper_client::api::relay::{Finding, Question, Topic};
+use slotkeeper_client::api::{Problem, ProblemCode};
+use slotkeeper_model::domain::{AllocationId, JobId, State, TaskManagerId};
+
 use super::{Actor, AuthMode};
-use crate::api::launch_terms::LaunchTerms;
-use crate::api::relay::{Finding, Question, Topic};
-use crate::api::{Problem, ProblemCode};
-use crate::domain::{AllocationId, JobId, State, TaskManagerId};
 use crate::http::response::error::Refusal;
 use crate::http::{App, relay};
 

@@ -15,6 +15,15 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
+use slotkeeper_base::tls::ServerTls;
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::jobs::DEFAULT_QUEUE;
+use slotkeeper_client::api::launch::Launch;
+use slotkeeper_client::api::launchers::is_set_by_cluster;
+use slotkeeper_client::api::tokens::Secret;
+use slotkeeper_model::domain::election::ElectionName;
+use slotkeeper_model::domain::token::{Access, Token, TokenHash};
+use slotkeeper_model::domain::{JobId, LogicalTime, Name, QueueName, State};
 
 pub use self::audit::AuditLog;
 use self::rate_limit::RateLimits;
@@ -22,15 +31,6 @@ pub use self::visit::Credentials;
 pub(crate) use self::visit::{Denied, Visit, guarded};
 use super::App;
 use super::response::error::Refusal;
-use crate::api::ProblemCode;
-use crate::api::jobs::DEFAULT_QUEUE;
-use crate::api::launch::Launch;
-use crate::api::launchers::is_set_by_cluster;
-use crate::api::tokens::Secret;
-use crate::domain::election::ElectionName;
-use crate::domain::token::{Access, Token, TokenHash};
-use crate::domain::{JobId, LogicalTime, Name, QueueName, State};
-use crate::tls::ServerTls;
 
 /// Whether a server asks for tokens.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]

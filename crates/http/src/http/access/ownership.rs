@@ -5,11 +5,12 @@
 
 use std::fmt::Arguments;
 
+use slotkeeper_model::domain::election::ElectionName;
+use slotkeeper_model::domain::people::Application;
+use slotkeeper_model::domain::{JobId, Owner, State};
+
 use super::Actor;
 use super::rules::forbidden;
-use crate::domain::election::ElectionName;
-use crate::domain::people::Application;
-use crate::domain::{JobId, Owner, State};
 use crate::http::response::error::Refusal;
 
 fn check(state: &State, actor: &Actor, owner: Option<Owner>, object: Arguments<'_>) -> Result<(), Refusal> {

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::domain::token::TokenId;
+use slotkeeper_model::domain::token::TokenId;
 
 const BURST: Duration = Duration::from_secs(1);
 
@@ -31,8 +31,9 @@ impl RateLimits {
 
 #[cfg(test)]
 mod tests {
+    use slotkeeper_model::domain::token::TokenHash;
+
     use super::*;
-    use crate::domain::token::TokenHash;
 
     #[test]
     fn a_token_gets_its_burst_and_then_its_rate_whatever_another_does() {

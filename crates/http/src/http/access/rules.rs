@@ -1,19 +1,19 @@
 //! Authorization. Every route declares one rule, and what a rule does not allow is denied.
 
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::elections::Campaign;
+use slotkeeper_client::api::jobs::{JobSpec, PatchJob};
+use slotkeeper_client::api::plan::DryRun;
+use slotkeeper_client::api::task_managers::Registration;
+use slotkeeper_client::api::tokens::Role;
+use slotkeeper_model::domain::election::ElectionName;
+use slotkeeper_model::domain::token::Access;
+use slotkeeper_model::domain::{AllocationId, JobId, QueueName, Rejection, State, TaskManagerId};
+
 use super::ownership::{may_change, may_change_election, may_join_application};
-use crate::api::ProblemCode;
-use crate::api::elections::Campaign;
-use crate::api::jobs::{JobSpec, PatchJob};
-use crate::api::plan::DryRun;
-use crate::api::task_managers::Registration;
-use crate::api::tokens::Role;
-use crate::domain::election::ElectionName;
-use crate::domain::token::Access;
-use crate::domain::{AllocationId, JobId, QueueName, Rejection, State, TaskManagerId};
+use super::{Actor, Credentials};
 use crate::http::request::extract::parse_json;
 use crate::http::response::error::Refusal;
-
-use super::{Actor, Credentials};
 
 /// Which tokens may use a route. The subject is the first parameter of the path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -215,7 +215,7 @@ fn queue_of_campaign(state: &State, actor: &Actor, campaign: Campaign) -> Result
     let Some(id) = campaign.allocation_id else { return Ok(campaign.queue) };
     let job = state.allocations().get(&id).and_then(|slot| state.jobs().get(&slot.job));
     // Refused here, so that a process that outlives its deleted election does not claim the name again.
-    let ended = Rejection::Election(crate::domain::ElectionRejection::AllocationEnded(id));
+    let ended = Rejection::Election(slotkeeper_model::domain::ElectionRejection::AllocationEnded(id));
     require(job.is_some() || !state.was_ever_allocated(id), ended)?;
     let is_own = job.is_some_and(|job| actor.sees_queue(state, &job.queue));
     require(is_own, Rejection::UnknownAllocation(id))?;

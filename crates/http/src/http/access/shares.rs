@@ -7,14 +7,17 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use slotkeeper_base::logging;
+use slotkeeper_client::api::overview::Alarm;
+use slotkeeper_client::api::{Problem, ProblemCode};
+use slotkeeper_model::domain::election::{
+    ELECTIONS_MAX, ElectionName, RecordKey, TOTAL_BYTES_MAX, record_bytes,
+};
+use slotkeeper_model::domain::{FeatureLevel, FilesId, Holdings, QueueName, RequestKey, State, limits};
+
 use super::Actor;
-use crate::api::overview::Alarm;
-use crate::api::{Problem, ProblemCode};
-use crate::domain::election::{ELECTIONS_MAX, ElectionName, RecordKey, TOTAL_BYTES_MAX, record_bytes};
-use crate::domain::{FeatureLevel, FilesId, Holdings, QueueName, RequestKey, State, limits};
 use crate::http::App;
 use crate::http::response::error::Refusal;
-use crate::logging;
 
 const ALARM: &str = "tenant_share_reached";
 /// How long the alarm outlasts the last refusal.

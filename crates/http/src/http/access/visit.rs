@@ -4,28 +4,28 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
 use axum::response::{IntoResponse, Response};
+use slotkeeper_client::api::render::DATES;
+use slotkeeper_client::api::render::tokens::role_of;
+use slotkeeper_client::api::tokens::Secret;
+use slotkeeper_client::api::{Problem, ProblemCode};
+use slotkeeper_model::domain::election::ElectionName;
+use slotkeeper_model::domain::token::{Access, TokenHash};
+use slotkeeper_model::domain::{
+    AllocationId, Command, CredentialCommand, ExtendedCommand, FeatureLevel, JobId, Operation, QueueName,
+    TokenCommand,
+};
+use slotkeeper_raft::leader::Request;
 use tokio::sync::{Mutex, MutexGuard};
 
 use super::audit::Entry;
 use super::rules::{self, Rule, Verdict, forbidden};
 use super::shares::{self, Taken};
 use super::{Actor, AuthMode, deferred_token};
-use crate::api::render::DATES;
-use crate::api::render::tokens::role_of;
-use crate::api::tokens::Secret;
-use crate::api::{Problem, ProblemCode};
-use crate::domain::election::ElectionName;
-use crate::domain::token::{Access, TokenHash};
-use crate::domain::{
-    AllocationId, Command, CredentialCommand, ExtendedCommand, FeatureLevel, JobId, Operation, QueueName,
-    TokenCommand,
-};
 use crate::http::middleware::consistency::has_recovered;
 use crate::http::request::trace::TraceId;
 use crate::http::response::error::Refusal;
 use crate::http::response::{REVISION, Undecided};
 use crate::http::{App, history};
-use crate::leader::Request;
 
 /// How often an open read checks its token, and how long a follower waits for a token that it does not know.
 const RECHECK_AFTER: Duration = Duration::from_millis(250);

@@ -4,9 +4,10 @@ use std::cell::Cell;
 use std::ops::Range;
 use std::time::{Duration, UNIX_EPOCH};
 
+use slotkeeper_client::api::headers::{LEADER, NODE, REPLAYED, REVISION};
+use slotkeeper_model::domain::Revision;
+
 use super::serving::Answered;
-use crate::api::headers::{LEADER, NODE, REPLAYED, REVISION};
-use crate::domain::Revision;
 use crate::http::response::Rendered;
 use crate::http::response::error;
 

@@ -5,9 +5,9 @@
 //! rejects a request; anything else falls back to hyper.
 
 use httparse::{Header, Status};
+use slotkeeper_client::api::headers::IDEMPOTENCY_KEY;
 
 use super::super::options::HttpOptions;
-use crate::api::headers::IDEMPOTENCY_KEY;
 use crate::http::request::trace::TraceId;
 
 /// The largest request that the fast path accepts.

@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 
 use axum::extract::State;
 use axum::http::StatusCode;
+use slotkeeper_client::api::allocations::{Release, SlotRequest};
+use slotkeeper_client::api::task_managers::Heartbeat;
+use slotkeeper_model::domain::{JobId, TaskManagerId};
 
 use super::super::App;
 use super::NextRequest;
 use super::queue::Answering;
 use super::request::{Request, Target};
-use crate::api::allocations::{Release, SlotRequest};
-use crate::api::task_managers::Heartbeat;
-use crate::domain::{JobId, TaskManagerId};
 use crate::http::access::rules::Rule;
 use crate::http::access::{Actor, Credentials, Denied, Visit, shares};
 use crate::http::handlers::{heartbeats, job_allocations};

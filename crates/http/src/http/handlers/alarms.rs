@@ -4,8 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::api::overview::Alarm;
-use crate::domain::token::{Access, Token};
+use slotkeeper_client::api::overview::Alarm;
+use slotkeeper_model::domain::token::{Access, Token};
+
 use crate::http::{App, AuthMode};
 
 const EXCHANGE_EVERY: Duration = Duration::from_secs(1);
@@ -63,7 +64,7 @@ fn health_alarms(app: &App) -> Vec<Alarm> {
     let living = (state.doubtful_machines())
         .filter(|(id, _)| state.task_managers().get(id).is_some_and(|known| !known.is_lost()));
     let mut details = living.filter_map(|(id, health)| {
-        Some(format!("`{id}`: {}", crate::api::render::machine_problem(id, health)?))
+        Some(format!("`{id}`: {}", slotkeeper_client::api::render::machine_problem(id, health)?))
     });
     let mut named: Vec<_> = details.by_ref().take(NAMED_MAX).collect();
     let more = details.count();
@@ -90,7 +91,7 @@ fn token_alarm(app: &App) -> Option<Alarm> {
     }
     let ends: BTreeSet<_> =
         ending.values().flatten().filter_map(|token| Some((token.expires_at?, token.hash.id()))).collect();
-    let first = crate::api::render::wall_timestamp(ends.first()?.0);
+    let first = slotkeeper_client::api::render::wall_timestamp(ends.first()?.0);
     let detail = format!(
         "tokens that end soon and have no successor: {}, the first at {first}; see `slotkeeper tokens list`",
         ends.len()

@@ -6,12 +6,14 @@ use std::ops::Bound;
 use std::str::FromStr;
 
 use axum::extract::State;
+use slotkeeper_client::api::allocations::AllocationDetails;
+use slotkeeper_client::api::{Page, render};
+use slotkeeper_model::domain::{
+    self, AllocationId, AllocationPhase, JobId, QueueName, Rejection, TaskManagerId,
+};
 use uuid::Uuid;
 
 use super::job_waits;
-use crate::api::allocations::AllocationDetails;
-use crate::api::{Page, render};
-use crate::domain::{self, AllocationId, AllocationPhase, JobId, QueueName, Rejection, TaskManagerId};
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::request::extract::{PathParameters, QueryParameters};

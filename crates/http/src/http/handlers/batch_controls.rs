@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use futures::future::join_all;
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::batch_controls::{BatchPatch, Retry, SignalRequest, Signalled};
+use slotkeeper_client::api::batches::Batch;
+use slotkeeper_client::api::relay::{Finding, Question, Topic};
+use slotkeeper_client::api::stop::signal_name;
+use slotkeeper_model::domain::{BatchControl, ExtendedCommand, FeatureLevel, JobId, RequestKey};
 
 use super::batches::write;
-use crate::api::ProblemCode;
-use crate::api::batch_controls::{BatchPatch, Retry, SignalRequest, Signalled};
-use crate::api::batches::Batch;
-use crate::api::relay::{Finding, Question, Topic};
-use crate::api::stop::signal_name;
-use crate::domain::{BatchControl, ExtendedCommand, FeatureLevel, JobId, RequestKey};
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::relay::job::JobWork;

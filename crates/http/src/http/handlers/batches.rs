@@ -3,18 +3,19 @@
 use std::ops::Bound;
 
 use axum::extract::State;
-
-use super::{job_waits, launchers};
-use crate::api::attempts::Attempt;
-use crate::api::batches::{Batch, BatchRequest, BatchStatus, BatchTask};
-use crate::api::convert::{batch, terms};
-use crate::api::render::{attempts, batches};
-use crate::api::work_files::StoredDir;
-use crate::api::{Page, ProblemCode, render};
-use crate::domain::{
+use slotkeeper_client::api::attempts::Attempt;
+use slotkeeper_client::api::batches::{Batch, BatchRequest, BatchStatus, BatchTask};
+use slotkeeper_client::api::convert::{batch, terms};
+use slotkeeper_client::api::render::{attempts, batches};
+use slotkeeper_client::api::work_files::StoredDir;
+use slotkeeper_client::api::{Page, ProblemCode, render};
+use slotkeeper_model::domain::{
     self, BatchAction, BatchCommand, BatchJob, BatchOptions, BatchSpec, Command, ExtendedCommand, JobId,
     Name, Operation, QueueName, Rejection, RequestKey,
 };
+use slotkeeper_raft::leader::Request;
+
+use super::{job_waits, launchers};
 use crate::http::access::Actor;
 use crate::http::request::extract::{JsonBody, Key, NoBody, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
@@ -22,7 +23,6 @@ use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
 use crate::http::{App, history, store};
-use crate::leader::Request;
 
 routes! {
     put_batch: Leader, Job;

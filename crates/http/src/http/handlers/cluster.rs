@@ -1,10 +1,12 @@
 //! `/v1/cluster`: the members, the leader, and each member's progress.
 
 use axum::extract::State;
+use slotkeeper_client::api::cluster::{
+    Cluster, ClusterAuthorities, Member, MemberRole, MemberState, StateHash,
+};
+use slotkeeper_client::api::invitations::ClusterServers;
+use slotkeeper_raft::consensus::Release;
 
-use crate::api::cluster::{Cluster, ClusterAuthorities, Member, MemberRole, MemberState, StateHash};
-use crate::api::invitations::ClusterServers;
-use crate::consensus::Release;
 use crate::http::App;
 use crate::http::cluster_view::{ClusterMember, MemberReport};
 use crate::http::request::extract::QueryParameters;

@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use axum::extract::State;
-
-use crate::api::convert;
-use crate::api::defrag::{
+use slotkeeper_client::api::convert;
+use slotkeeper_client::api::defrag::{
     DefragPlan, DefragRequest, Moved, Moves, PlannedGrant, PlannedMove, TIME_LIMIT_MS_DEFAULT,
     TIME_LIMIT_MS_MAX,
 };
-use crate::domain::limits;
+use slotkeeper_model::domain::limits;
+use slotkeeper_raft::leader::{DefragGoal, MOVES_MAX, Move, Rearrangement};
+
 use crate::http::App;
 use crate::http::request::extract::{JsonBody, Key};
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
-use crate::leader::{DefragGoal, MOVES_MAX, Move, Rearrangement};
 
 routes! {
     plan_moves: Leader, Fleet;

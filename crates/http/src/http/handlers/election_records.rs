@@ -1,13 +1,15 @@
 //! `/v1/elections/{name}/records`: records that only the holder of the election may write.
 
 use axum::extract::State;
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::elections::{PutRecord, Record, RecordRead, RecordWritten, Records};
+use slotkeeper_client::api::units::DurationText;
+use slotkeeper_model::domain::election::{
+    ElectionName, FencedRecord, NAME_BYTES_MAX, RecordKey, Term, VALUE_BYTES_MAX,
+};
+use slotkeeper_model::domain::{ElectionAction, ElectionReply, Reply, Revision};
 
 use super::elections::{checked_wait, submit, take_wait, wait_until};
-use crate::api::ProblemCode;
-use crate::api::elections::{PutRecord, Record, RecordRead, RecordWritten, Records};
-use crate::api::units::DurationText;
-use crate::domain::election::{ElectionName, FencedRecord, NAME_BYTES_MAX, RecordKey, Term, VALUE_BYTES_MAX};
-use crate::domain::{ElectionAction, ElectionReply, Reply, Revision};
 use crate::http::App;
 use crate::http::access::{Actor, shares};
 use crate::http::app::{Written, unexpected};

@@ -3,14 +3,17 @@
 use std::time::Duration;
 
 use axum::extract::State;
+use slotkeeper_client::api::Page;
+use slotkeeper_client::api::elections::{Campaign, Election, ElectionDeleted, Resign};
+use slotkeeper_client::api::task_managers::LONG_POLL_WAIT_MS_MAX;
+use slotkeeper_client::api::units::DurationText;
+use slotkeeper_model::domain::election::{Candidacy, ElectionName, Elections, Term};
+use slotkeeper_model::domain::{
+    Command, ElectionAction, ElectionCommand, ElectionReply, Reply, RequestKey, Revision,
+};
+use slotkeeper_raft::leader::Intent;
 
 use super::long_polls::Topic;
-use crate::api::Page;
-use crate::api::elections::{Campaign, Election, ElectionDeleted, Resign};
-use crate::api::task_managers::LONG_POLL_WAIT_MS_MAX;
-use crate::api::units::DurationText;
-use crate::domain::election::{Candidacy, ElectionName, Elections, Term};
-use crate::domain::{Command, ElectionAction, ElectionCommand, ElectionReply, Reply, RequestKey, Revision};
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::access::shares::{SharedLimit, Taken};
@@ -20,7 +23,6 @@ use crate::http::request::pagination::PageOf;
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
-use crate::leader::Intent;
 
 routes! {
     list_elections: Read, Listing;

@@ -15,17 +15,19 @@ use axum::http::{HeaderMap, Uri, header};
 use axum::response::{IntoResponse, Response};
 use futures::StreamExt as _;
 use serde_json::json;
+use slotkeeper_base::logging;
+use slotkeeper_client::api::events::{
+    EVENT_STREAM_MEDIA_TYPE, Event, EventId, EventStart, KEEP_ALIVE_MS, PROGRESS_PREFIX,
+};
+use slotkeeper_client::api::problem::PROBLEM_MEDIA_TYPE;
+use slotkeeper_client::api::units::Timestamp;
+use slotkeeper_client::api::{Problem, ProblemCode, render};
+use slotkeeper_model::domain::token::Access;
+use slotkeeper_model::domain::{Event as Change, JobId, LogicalTime, Revision};
+use slotkeeper_raft::replica::{Compacted, EventOffset, EventPage, RecordedEvent};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::api::events::{
-    EVENT_STREAM_MEDIA_TYPE, Event, EventId, EventStart, KEEP_ALIVE_MS, PROGRESS_PREFIX,
-};
-use crate::api::problem::PROBLEM_MEDIA_TYPE;
-use crate::api::units::Timestamp;
-use crate::api::{Problem, ProblemCode, render};
-use crate::domain::token::Access;
-use crate::domain::{Event as Change, JobId, LogicalTime, Revision};
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::access::shares::{SharedLimit, Taken};
@@ -34,8 +36,6 @@ use crate::http::request::extract::QueryParameters;
 use crate::http::response::error::{self, Refusal};
 use crate::http::response::events::{KINDS, kind_and_job, members};
 use crate::http::routes::routes;
-use crate::logging;
-use crate::replica::{Compacted, EventOffset, EventPage, RecordedEvent};
 
 routes! {
     get_events: Here, Listing;

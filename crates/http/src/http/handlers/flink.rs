@@ -9,12 +9,12 @@ mod targets;
 use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Redirect;
+use slotkeeper_client::api::flink::{FlinkStatus, PrometheusTarget, is_cluster_name};
+use slotkeeper_client::api::{Page, ProblemCode};
 
 use self::clusters::Cluster;
 use super::election_records::BYTES_PER_ITEM;
 use super::ui;
-use crate::api::flink::{FlinkStatus, PrometheusTarget, is_cluster_name};
-use crate::api::{Page, ProblemCode};
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::request::extract::{PathParameters, QueryParameters};

@@ -4,9 +4,11 @@
 
 use axum::extract::State;
 use serde_json::{Value, json};
+use slotkeeper_model::domain::{
+    self, JobEnd, JobPhase, Rejection, ResourceProfile, TaskManager, TaskManagerId,
+};
 
 use super::overview::overview;
-use crate::domain::{self, JobEnd, JobPhase, Rejection, ResourceProfile, TaskManager, TaskManagerId};
 use crate::http::App;
 use crate::http::request::extract::PathParameters;
 use crate::http::response::error::Refusal;

@@ -4,8 +4,8 @@
 
 use axum::extract::State;
 use axum::http::StatusCode;
+use slotkeeper_client::api::cluster::Readiness;
 
-use crate::api::cluster::Readiness;
 use crate::http::App;
 use crate::http::middleware::consistency::has_recovered;
 use crate::http::response::Answer;

@@ -4,27 +4,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
-
-use crate::api::convert;
-use crate::api::launch::Exit;
-use crate::api::render;
-use crate::api::task_managers::{
+use slotkeeper_client::api::convert;
+use slotkeeper_client::api::launch::Exit;
+use slotkeeper_client::api::render;
+use slotkeeper_client::api::task_managers::{
     AssignedAllocations, Confirmed, FailedAllocation, FailureCause, Heartbeat, HeartbeatAnswer,
     LONG_POLL_WAIT_MS_MAX, StatusReport,
 };
-use crate::api::task_managers::{ExitedAllocation, StuckSlots, TaskManagerChanged};
-use crate::api::units::DurationText;
-use crate::domain::{
+use slotkeeper_client::api::task_managers::{ExitedAllocation, StuckSlots, TaskManagerChanged};
+use slotkeeper_client::api::units::DurationText;
+use slotkeeper_model::domain::{
     self, Command, ExtendedCommand, FailedWork, FeatureLevel, Generation, Operation, Rejection, Reply,
     Revision, TaskManagerId, limits,
 };
+use slotkeeper_raft::leader::{self, Intent, Request};
+
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
-use crate::leader::{self, Intent, Request};
 
 routes! {
     heartbeat_task_manager: Leader, Worker;
@@ -218,7 +218,7 @@ pub(crate) async fn put_stuck_slots(
     let mut slots = Vec::new();
     for slot in request.slots {
         let profile = convert::profile("slots.profile", &slot.profile)?;
-        let devices = crate::api::convert::devices::stuck(slot.devices)?;
+        let devices = slotkeeper_client::api::convert::devices::stuck(slot.devices)?;
         let stuck = domain::StuckSlot {
             allocation: slot.allocation_id,
             profile,

@@ -1,17 +1,17 @@
 //! The digests of a job's images, and the pulls that are under way.
 
 use axum::extract::State;
-
-use crate::api::images::{
+use slotkeeper_client::api::images::{
     JobImages, PULL_DETAIL_BYTES_MAX, PULLS_LISTED_MAX, PinnedImage, Pull, PullAnswer, PullReport, is_digest,
 };
-use crate::domain::{AllocationId, ExtendedCommand, JobId, Rejection, TaskManagerId};
+use slotkeeper_model::domain::{AllocationId, ExtendedCommand, JobId, Rejection, TaskManagerId};
+use slotkeeper_raft::leader::Request;
+
 use crate::http::App;
 use crate::http::request::extract::{JsonBody, PathParameters, QueryParameters};
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
-use crate::leader::Request;
 
 routes! {
     get_job_images: Read, Job;

@@ -4,10 +4,10 @@ use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use serde::Serialize;
+use slotkeeper_client::api::ProblemCode;
 use utoipa::ToSchema;
 
 use super::ui;
-use crate::api::ProblemCode;
 use crate::http::request::extract::PathParameters;
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;

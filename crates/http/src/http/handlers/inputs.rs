@@ -3,17 +3,19 @@
 use std::sync::Arc;
 
 use axum::extract::State;
+use slotkeeper_client::api::batches::{FilesUploaded, InputFiles, StoredFile, StoredFiles};
+use slotkeeper_client::api::{ProblemCode, convert};
+use slotkeeper_model::domain::{
+    self, AllocationId, BatchAction, BatchCommand, Command, FilesId, TaskManagerId,
+};
+use slotkeeper_raft::leader::Intent;
 
-use crate::api::batches::{FilesUploaded, InputFiles, StoredFile, StoredFiles};
-use crate::api::{ProblemCode, convert};
-use crate::domain::{self, AllocationId, BatchAction, BatchCommand, Command, FilesId, TaskManagerId};
 use crate::http::App;
 use crate::http::access::{Actor, shares};
 use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
-use crate::leader::Intent;
 
 routes! {
     upload_inputs: Leader, Job;

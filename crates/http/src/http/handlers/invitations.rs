@@ -5,27 +5,27 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-
-use super::tokens;
-use crate::api::invitations::{
+use slotkeeper_client::api::invitations::{
     AcceptInvitation, CreateInvitation, INVITATION_TTL, InvitationAccepted, InvitationCreated,
     InvitationDetails, InvitationKind, InvitationLine, RenewToken,
 };
-use crate::api::render::tokens::role_of;
-use crate::api::tokens::{CreateToken, Role, Secret, TokenDetails};
-use crate::api::{Page, ProblemCode, render};
-use crate::domain::token::{Access, TokenId};
-use crate::domain::{
+use slotkeeper_client::api::render::tokens::role_of;
+use slotkeeper_client::api::tokens::{CreateToken, Role, Secret, TokenDetails};
+use slotkeeper_client::api::{Page, ProblemCode, render};
+use slotkeeper_model::domain::token::{Access, TokenId};
+use slotkeeper_model::domain::{
     Acceptor, CredentialCommand, ExtendedCommand, Invitation, Invitee, LogicalTime, Name, NewToken, Revision,
     TaskManagerId, Unaccepted,
 };
+use slotkeeper_raft::leader::Request;
+
+use super::tokens;
 use crate::http::App;
 use crate::http::request::extract::{JsonBody, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
-use crate::leader::Request;
 
 routes! {
     create_invitation: Leader, Tokens;

@@ -1,15 +1,16 @@
 //! `/v1/jobs/{job_id}/allocations`: requests, lists and releases a job's slots.
 
 use axum::extract::State;
+use slotkeeper_client::api::allocations::AllocationDetails;
+use slotkeeper_client::api::allocations::{AllocationsGranted, Release, Released, SlotRequest};
+use slotkeeper_client::api::convert;
+use slotkeeper_client::api::render;
+use slotkeeper_client::api::{Page, ProblemCode};
+use slotkeeper_model::domain::{AllocationId, Command, JobId, Outcome, Rejection, Reply, RequestKey, limits};
+use slotkeeper_model::domain::{JobMasterId, JobWrite};
+use slotkeeper_raft::leader::Intent;
 
 use super::{allocations, jobs};
-use crate::api::allocations::AllocationDetails;
-use crate::api::allocations::{AllocationsGranted, Release, Released, SlotRequest};
-use crate::api::convert;
-use crate::api::render;
-use crate::api::{Page, ProblemCode};
-use crate::domain::{AllocationId, Command, JobId, Outcome, Rejection, Reply, RequestKey, limits};
-use crate::domain::{JobMasterId, JobWrite};
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::access::shares::SharedLimit;
@@ -18,7 +19,6 @@ use crate::http::request::pagination::PageOf;
 use crate::http::response::error::Refusal;
 use crate::http::response::{Answer, Rendered};
 use crate::http::routes::routes;
-use crate::leader::Intent;
 
 routes! {
     allocate: Leader, Job;
@@ -45,7 +45,7 @@ pub(crate) async fn allocate(
     let job: JobId = path.get("job_id")?;
     app.check_strategy("strategy", request.strategy.as_ref())?;
 
-    let waiting_since = request.waiting_since_revision.map(crate::domain::Revision);
+    let waiting_since = request.waiting_since_revision.map(slotkeeper_model::domain::Revision);
     let mut dir = None;
     if request.dir_id.is_some() {
         // Boxed, so that the many requests without a folder need no memory for this future.
@@ -53,8 +53,11 @@ pub(crate) async fn allocate(
     }
     let request = convert::allocation(job.clone(), request, dir)?;
     if request.work.is_some() {
-        crate::api::convert::terms::check_level(request.work.as_deref(), app.state().feature_level())
-            .map_err(|rejection| Refusal::from(&rejection))?;
+        slotkeeper_client::api::convert::terms::check_level(
+            request.work.as_deref(),
+            app.state().feature_level(),
+        )
+        .map_err(|rejection| Refusal::from(&rejection))?;
         super::launchers::check_launch(&app.state(), &job, request.work.as_deref())?;
     }
 

@@ -5,13 +5,13 @@
 
 use std::time::Duration;
 
+use slotkeeper_client::api::render::batches;
+use slotkeeper_client::api::units::DurationText;
+use slotkeeper_model::domain::{AllocationId, JobId, State};
 use tokio::time::Instant;
 
 use super::elections::checked_wait;
 use super::long_polls::Topic;
-use crate::api::render::batches;
-use crate::api::units::DurationText;
-use crate::domain::{AllocationId, JobId, State};
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::access::shares::SharedLimit;

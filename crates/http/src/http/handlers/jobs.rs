@@ -3,17 +3,20 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-
-use crate::api::batch_controls::JobNumber;
-use crate::api::batches::BatchStatus;
-use crate::api::jobs::{JobDeleted, JobHeartbeat, JobHeartbeatAnswer, JobSpec, JobState, JobView, PatchJob};
-use crate::api::units::DurationText;
-use crate::api::{Page, render};
-use crate::domain::apply::check_job_name;
-use crate::domain::{
+use slotkeeper_client::api::batch_controls::JobNumber;
+use slotkeeper_client::api::batches::BatchStatus;
+use slotkeeper_client::api::jobs::{
+    JobDeleted, JobHeartbeat, JobHeartbeatAnswer, JobSpec, JobState, JobView, PatchJob,
+};
+use slotkeeper_client::api::units::DurationText;
+use slotkeeper_client::api::{Page, render};
+use slotkeeper_model::domain::apply::check_job_name;
+use slotkeeper_model::domain::{
     Command, ExtendedCommand, ExtendedReply, FeatureLevel, JobDetailsPatch, JobId, JobPatch, JobWrite, Name,
     Operation, QueueName, Rejection, Reply, RequestKey,
 };
+use slotkeeper_raft::leader::{Intent, Request};
+
 use crate::http::App;
 use crate::http::access::{Actor, rules};
 use crate::http::history::listing::{self, JobFilter};
@@ -22,7 +25,6 @@ use crate::http::request::pagination::PageOf;
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
-use crate::leader::{Intent, Request};
 
 routes! {
     list_jobs: Read, Listing;
@@ -125,7 +127,9 @@ pub(crate) async fn patch_job(
 }
 
 /// The job master that a write names in its query.
-pub(super) fn fence(mut query: QueryParameters) -> Result<Option<crate::domain::JobMasterId>, Refusal> {
+pub(super) fn fence(
+    mut query: QueryParameters,
+) -> Result<Option<slotkeeper_model::domain::JobMasterId>, Refusal> {
     let master = query.take("job_master_id")?;
     query.finish()?;
     Ok(master)

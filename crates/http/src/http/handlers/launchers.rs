@@ -4,27 +4,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::extract::State;
-
-use crate::api::convert::terms;
-use crate::api::job_options::GPU;
-use crate::api::launch::Launch;
-use crate::api::launchers::{
+use slotkeeper_client::api::convert::terms;
+use slotkeeper_client::api::job_options::GPU;
+use slotkeeper_client::api::launch::Launch;
+use slotkeeper_client::api::launchers::{
     AGENT_VARIABLES, COMMAND_LAUNCHER, FLINK_VERSION_LABEL, LauncherOffer, LauncherOffers,
 };
-use crate::api::render;
-use crate::api::task_managers::TaskManagerChanged;
-use crate::api::tokens::CreateAllocationToken;
-use crate::domain::{
+use slotkeeper_client::api::render;
+use slotkeeper_client::api::task_managers::TaskManagerChanged;
+use slotkeeper_client::api::tokens::CreateAllocationToken;
+use slotkeeper_model::domain::{
     self, AllocationId, AllocationToken, Capabilities, Command, Condition, JobId, KeptFor, LauncherRule,
     Name, Offer, QueueName, Rejection, TaskManagerId, TokenCommand, WorkSpec,
 };
+use slotkeeper_raft::leader::Intent;
+
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::request::extract::{JsonBody, PathParameters, QueryParameters};
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
-use crate::leader::Intent;
 
 routes! {
     list_launchers: Read, Listing;

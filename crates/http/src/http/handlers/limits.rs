@@ -1,11 +1,12 @@
 //! How full the tables of the state and the store are, for the metrics and the alarm `limit_near`.
 
-use crate::api::overview::Alarm;
-use crate::domain::election::{ELECTIONS_MAX, TOTAL_BYTES_MAX};
-use crate::domain::people::PEOPLE_MAX;
-use crate::domain::pool::POOLS_MAX;
-use crate::domain::token::TOKENS_MAX;
-use crate::domain::{QueueName, State, limits};
+use slotkeeper_client::api::overview::Alarm;
+use slotkeeper_model::domain::election::{ELECTIONS_MAX, TOTAL_BYTES_MAX};
+use slotkeeper_model::domain::people::PEOPLE_MAX;
+use slotkeeper_model::domain::pool::POOLS_MAX;
+use slotkeeper_model::domain::token::TOKENS_MAX;
+use slotkeeper_model::domain::{QueueName, State, limits};
+
 use crate::http::response::error::way_out;
 use crate::http::{App, store};
 

@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 
 use axum::extract::State;
+use slotkeeper_client::api::convert::check_count;
+use slotkeeper_client::api::devices::{DeviceAmount, DeviceStatus};
+use slotkeeper_client::api::job_options::GPU;
+use slotkeeper_client::api::listings::{JOB_IDS_MAX, ListedBatch, Machine, Machines};
+use slotkeeper_client::api::render::batches;
+use slotkeeper_client::api::resources::Profile;
+use slotkeeper_client::api::{Page, render};
+use slotkeeper_model::domain::history::Record;
+use slotkeeper_model::domain::{Device, JobId, KeptFor, LauncherRules, Name, Offer, QueueName};
 
-use crate::api::convert::check_count;
-use crate::api::devices::{DeviceAmount, DeviceStatus};
-use crate::api::job_options::GPU;
-use crate::api::listings::{JOB_IDS_MAX, ListedBatch, Machine, Machines};
-use crate::api::render::batches;
-use crate::api::resources::Profile;
-use crate::api::{Page, render};
-use crate::domain::history::Record;
-use crate::domain::{Device, JobId, KeptFor, LauncherRules, Name, Offer, QueueName};
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::history::listing::{self, JobFilter};

@@ -8,14 +8,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use slotkeeper_model::domain::election::ElectionName;
+use slotkeeper_model::domain::{AllocationId, Applied, Event, JobId, Revision, TaskManagerId};
+use slotkeeper_raft::replica::Replica;
 use tokio::sync::Notify;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::futures::Notified;
-
-use crate::domain::election::ElectionName;
-use crate::domain::{AllocationId, Applied, Event, JobId, Revision, TaskManagerId};
-use crate::replica::Replica;
 
 /// How often to check for revisions that arrived by snapshot, and so without a record.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
@@ -183,10 +182,10 @@ fn touched_work(event: &Event) -> Option<Topic> {
 mod tests {
     use bytes::Bytes;
     use futures::FutureExt;
+    use slotkeeper_model::domain::{ClusterId, LogicalTime, Record, SessionStart};
+    use slotkeeper_raft::replica::seal;
 
     use super::*;
-    use crate::domain::{ClusterId, LogicalTime, Record, SessionStart};
-    use crate::replica::seal;
 
     fn id(name: &str) -> TaskManagerId {
         TaskManagerId::new(name).unwrap()
@@ -224,7 +223,8 @@ mod tests {
         let mut woken = Box::pin(poll.touched());
         woken.as_mut().enable();
 
-        let events = vec![Event::BatchChanged { job, phase: crate::domain::BatchPhase::Succeeded }];
+        let events =
+            vec![Event::BatchChanged { job, phase: slotkeeper_model::domain::BatchPhase::Succeeded }];
         polls.wake(&Applied { revision: Revision(2), events, ..Applied::default() }, Revision(1));
         assert!(woken.now_or_never().is_some());
     }

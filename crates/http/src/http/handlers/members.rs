@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use axum::extract::State;
-
-use super::cluster::member_role;
-use crate::api::cluster::{
+use slotkeeper_client::api::cluster::{
     AddMember, LeadershipTransferred, MemberChanged, PromoteMember, TransferLeadership,
 };
-use crate::api::convert;
+use slotkeeper_client::api::convert;
+
+use super::cluster::member_role;
 use crate::http::App;
 use crate::http::cluster_view::ClusterMember;
 use crate::http::request::extract::{JsonBody, PathParameters};

@@ -10,12 +10,12 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
+use slotkeeper_raft::telemetry::Metrics;
 
 use super::events::STREAMS_MAX;
 use super::overview::overview;
 use crate::http::App;
 use crate::http::routes::routes;
-use crate::telemetry::Metrics;
 
 routes! {
     get_metrics: Here, Fleet;

@@ -10,15 +10,15 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-
-use crate::api::ProblemCode;
-use crate::api::output::{
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::output::{
     FileListing, LOG_WAIT_MS_MAX, LogPiece, PATH_BYTES_MAX, PROCESSES_PER_PAGE, Processes,
 };
-use crate::api::relay::{Finding, Question, Topic};
-use crate::api::units::DurationText;
-use crate::api::work_files::in_work_dir;
-use crate::domain::{AllocationId, JobId, Rejection, TaskManagerId};
+use slotkeeper_client::api::relay::{Finding, Question, Topic};
+use slotkeeper_client::api::units::DurationText;
+use slotkeeper_client::api::work_files::in_work_dir;
+use slotkeeper_model::domain::{AllocationId, JobId, Rejection, TaskManagerId};
+
 use crate::http::access::Actor;
 use crate::http::relay::job::{self, JobWork};
 use crate::http::relay::{self, Permit, ask};

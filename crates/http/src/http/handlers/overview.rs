@@ -1,10 +1,10 @@
 //! `/v1/overview`: summary counts of the cluster.
 
 use axum::extract::State;
+use slotkeeper_client::api::overview::{Alarm, Overview, OverviewView, TaskManagerCounts};
+use slotkeeper_model::domain;
+use slotkeeper_model::domain::capacity::Availability;
 
-use crate::api::overview::{Alarm, Overview, OverviewView, TaskManagerCounts};
-use crate::domain;
-use crate::domain::capacity::Availability;
 use crate::http::request::extract::QueryParameters;
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;

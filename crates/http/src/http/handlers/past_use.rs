@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use axum::extract::State;
+use slotkeeper_client::api::moment::Moment;
+use slotkeeper_client::api::past_use::{PastUse, PastUseRow};
+use slotkeeper_client::api::render;
+use slotkeeper_client::api::units::DurationText;
+use slotkeeper_model::domain::{DAY_MS, DayUse, FeatureLevel, LogicalTime, Name, QueueName, Rejection};
 
-use crate::api::moment::Moment;
-use crate::api::past_use::{PastUse, PastUseRow};
-use crate::api::render;
-use crate::api::units::DurationText;
-use crate::domain::{DAY_MS, DayUse, FeatureLevel, LogicalTime, Name, QueueName, Rejection};
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::request::extract::QueryParameters;

@@ -1,13 +1,13 @@
 //! Questions to the scheduler: a dry run of a request, and why a job waits.
 
 use axum::extract::State;
+use slotkeeper_client::api::explain::{JobExplanation, MissingSlots};
+use slotkeeper_client::api::plan::{CandidateScore, DryRun, Plan, PlanDecision, PlannedSlot};
+use slotkeeper_client::api::resources::Profile;
+use slotkeeper_client::api::{convert, render};
+use slotkeeper_model::domain::check::effective_profile;
+use slotkeeper_model::domain::{JobId, Placement, Rejection, ResourceProfile, State as DomainState};
 
-use crate::api::explain::{JobExplanation, MissingSlots};
-use crate::api::plan::{CandidateScore, DryRun, Plan, PlanDecision, PlannedSlot};
-use crate::api::resources::Profile;
-use crate::api::{convert, render};
-use crate::domain::check::effective_profile;
-use crate::domain::{JobId, Placement, Rejection, ResourceProfile, State as DomainState};
 use crate::http::App;
 use crate::http::request::extract::{JsonBody, PathParameters, QueryParameters};
 use crate::http::response::Answer;
@@ -70,7 +70,7 @@ pub(crate) async fn explain_job(
         Err(_) if app.state().history().has(&job_id) => Default::default(),
         found => found.map_err(|rejection| Refusal::from(&rejection))?,
     };
-    let is_disk_full = app.services.leader.alarms().contains(&crate::leader::Alarm::DiskFull);
+    let is_disk_full = app.services.leader.alarms().contains(&slotkeeper_raft::leader::Alarm::DiskFull);
     let disk = if is_disk_full { "; the leader's disk is full, so ended work keeps its slots" } else { "" };
     let mut causes: Vec<_> = found
         .missing
@@ -105,8 +105,8 @@ pub(crate) async fn explain_job(
 }
 
 /// The scheduler sees no demand of a batch that is on hold or waits for another.
-fn kept_waiting(state: &DomainState, batch: &crate::domain::BatchJob) -> Option<MissingSlots> {
-    use crate::api::render::batches;
+fn kept_waiting(state: &DomainState, batch: &slotkeeper_model::domain::BatchJob) -> Option<MissingSlots> {
+    use slotkeeper_client::api::render::batches;
     let cause = batches::waits_for(batch)?;
     let running = u32::try_from(batch.running.len()).unwrap_or(u32::MAX);
     let slots = batch.parallel().min(batch.unfinished()).checked_sub(running).filter(|slots| *slots > 0)?;

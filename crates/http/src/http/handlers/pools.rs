@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use axum::extract::State;
+use slotkeeper_client::api::Page;
+use slotkeeper_client::api::convert;
+use slotkeeper_client::api::pools::{Notice, Pool, PoolDeleted, PoolSpec, PoolsResumed, Worker};
+use slotkeeper_client::api::render;
+use slotkeeper_client::api::task_managers::TaskManagerChanged;
+use slotkeeper_model::domain::pool::{self, PoolConfig};
+use slotkeeper_model::domain::{Command, PoolCommand, PoolName, Rejection, Reply, TaskManagerId};
+use slotkeeper_raft::leader::Intent;
 
-use crate::api::Page;
-use crate::api::convert;
-use crate::api::pools::{Notice, Pool, PoolDeleted, PoolSpec, PoolsResumed, Worker};
-use crate::api::render;
-use crate::api::task_managers::TaskManagerChanged;
-use crate::domain::pool::{self, PoolConfig};
-use crate::domain::{Command, PoolCommand, PoolName, Rejection, Reply, TaskManagerId};
 use crate::http::App;
 use crate::http::request::extract::{JsonBody, Key, Nothing, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
@@ -18,7 +19,6 @@ use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::response::events::worker_state;
 use crate::http::routes::routes;
-use crate::leader::Intent;
 
 routes! {
     list_pools: Read, Fleet;

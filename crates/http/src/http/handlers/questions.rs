@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use axum::extract::State;
 use bytes::Bytes;
+use slotkeeper_client::api::convert;
+use slotkeeper_client::api::relay::{
+    DeletedWork, Finding, KEPT_JOBS_MAX, KeptJobs, POLL_WAIT_MS_MAX, Questions,
+};
+use slotkeeper_client::api::units::DurationText;
+use slotkeeper_model::domain::TaskManagerId;
 
-use crate::api::convert;
-use crate::api::relay::{DeletedWork, Finding, KEPT_JOBS_MAX, KeptJobs, POLL_WAIT_MS_MAX, Questions};
-use crate::api::units::DurationText;
-use crate::domain::TaskManagerId;
 use crate::http::App;
 use crate::http::relay::{job, while_leading};
 use crate::http::request::extract::{JsonBody, PathParameters, QueryParameters};

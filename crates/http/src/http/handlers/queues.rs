@@ -1,14 +1,17 @@
 //! `/v1/queues`: creates, reads, updates and deletes queues.
 
 use axum::extract::State;
-
-use crate::api::convert::queues::{config, limit, ordering, phase, queue_change};
-use crate::api::queues::{ChangeQueues, PatchQueue, Queue, QueueDeleted, QueueSpec, QueuesChanged};
-use crate::api::resources::Ceiling;
-use crate::api::{Page, render};
-use crate::domain::{
+use slotkeeper_client::api::convert::queues::{config, limit, ordering, phase, queue_change};
+use slotkeeper_client::api::queues::{
+    ChangeQueues, PatchQueue, Queue, QueueDeleted, QueueSpec, QueuesChanged,
+};
+use slotkeeper_client::api::resources::Ceiling;
+use slotkeeper_client::api::{Page, render};
+use slotkeeper_model::domain::{
     self, Command, LogicalTime, QueueChange, QueueName, QueuePatch, QueuePolicy, Rejection, Reply, RequestKey,
 };
+use slotkeeper_raft::leader::Intent;
+
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
@@ -16,7 +19,6 @@ use crate::http::request::pagination::PageOf;
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
-use crate::leader::Intent;
 
 routes! {
     list_queues: Read, Listing;

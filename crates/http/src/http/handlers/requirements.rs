@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use axum::extract::State;
+use slotkeeper_client::api::convert;
+use slotkeeper_client::api::render;
+use slotkeeper_client::api::requirements::{Declaration, RequirementStatus, Requirements};
+use slotkeeper_model::domain::{self, JobId, Rejection, Reply, Requirement, Revision};
+use slotkeeper_raft::leader::Intent;
 
-use crate::api::convert;
-use crate::api::render;
-use crate::api::requirements::{Declaration, RequirementStatus, Requirements};
-use crate::domain::{self, JobId, Rejection, Reply, Requirement, Revision};
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
@@ -15,7 +16,6 @@ use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
 use crate::http::store;
-use crate::leader::Intent;
 
 routes! {
     put_requirements: Leader, Job;

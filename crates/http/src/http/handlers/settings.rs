@@ -1,21 +1,21 @@
 //! `/v1/settings`: the replicated settings.
 
 use axum::extract::State;
-
-use crate::api::settings::{SettingValuesView, SettingsChange, SettingsView};
-use crate::api::units::{DurationText, MemorySize};
-use crate::api::{convert, render};
-use crate::domain::apply::check_half_life;
-use crate::domain::history::HistorySettings;
-use crate::domain::{
+use slotkeeper_client::api::settings::{SettingValuesView, SettingsChange, SettingsView};
+use slotkeeper_client::api::units::{DurationText, MemorySize};
+use slotkeeper_client::api::{convert, render};
+use slotkeeper_model::domain::apply::check_half_life;
+use slotkeeper_model::domain::history::HistorySettings;
+use slotkeeper_model::domain::{
     self, Command, ExtendedCommand, HALF_LIFE_RANGE, Operation, Rejection, Reply, RequestKey, SettingsPatch,
 };
+use slotkeeper_raft::leader::Request;
+
 use crate::http::App;
 use crate::http::request::extract::{JsonBody, Key, QueryParameters};
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
-use crate::leader::Request;
 
 routes! {
     get_settings: Read, Any;

@@ -4,12 +4,12 @@ use axum::extract::State;
 use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::store::{ChunkStatus, Dir, DirAccess, DirChunk, NewDir, Pack, StoreStatus};
+use slotkeeper_client::api::work_files::StoredDir;
+use slotkeeper_model::domain::token::Access;
+use slotkeeper_model::domain::{AllocationId, JobId, Name, QueueName, Rejection, TaskManagerId};
 
-use crate::api::ProblemCode;
-use crate::api::store::{ChunkStatus, Dir, DirAccess, DirChunk, NewDir, Pack, StoreStatus};
-use crate::api::work_files::StoredDir;
-use crate::domain::token::Access;
-use crate::domain::{AllocationId, JobId, Name, QueueName, Rejection, TaskManagerId};
 use crate::http::access::{Actor, ownership};
 use crate::http::request::extract::{JsonBody, PathParameters, QueryParameters};
 use crate::http::response::Answer;

@@ -5,12 +5,12 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::response::Response;
 use futures::FutureExt as _;
+use slotkeeper_client::api::convert::check_count;
+use slotkeeper_client::api::relay::{Finding, Question, Topic};
+use slotkeeper_client::api::streams::{ExecRequest, ForwardRequest, StreamTarget, TERM_BYTES_MAX};
+use slotkeeper_client::api::{Problem, ProblemCode};
+use slotkeeper_model::domain::{JobId, TaskManagerId, limits};
 
-use crate::api::convert::check_count;
-use crate::api::relay::{Finding, Question, Topic};
-use crate::api::streams::{ExecRequest, ForwardRequest, StreamTarget, TERM_BYTES_MAX};
-use crate::api::{Problem, ProblemCode};
-use crate::domain::{JobId, TaskManagerId, limits};
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::access::shares::SharedLimit;

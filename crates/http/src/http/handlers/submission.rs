@@ -3,19 +3,19 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-
-use crate::api::submission::{Submission, Submitted};
-use crate::api::{convert, render};
-use crate::domain::{
+use slotkeeper_client::api::submission::{Submission, Submitted};
+use slotkeeper_client::api::{convert, render};
+use slotkeeper_model::domain::{
     self, ExtendedCommand, ExtendedReply, FilesId, JobDetailsPatch, JobId, JobSubmission, Upload,
 };
+use slotkeeper_raft::leader::Request;
+
 use crate::http::access::{Actor, rules, shares};
 use crate::http::request::extract::{JsonBody, Key};
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
 use crate::http::{App, history, store};
-use crate::leader::Request;
 
 routes! {
     submit_job: Leader, Submit;

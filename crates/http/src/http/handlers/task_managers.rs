@@ -1,20 +1,23 @@
 //! `/v1/task-managers`: registration, status, removal, cordon and drain.
 
 use axum::extract::State;
-
-use crate::api::Page;
-use crate::api::constraints::{Constraint, LabelOperator, selector};
-use crate::api::convert;
-use crate::api::render;
-use crate::api::resources::Profile;
-use crate::api::task_managers::KeptCordon;
-use crate::api::task_managers::{
+use slotkeeper_client::api::Page;
+use slotkeeper_client::api::constraints::{Constraint, LabelOperator, selector};
+use slotkeeper_client::api::convert;
+use slotkeeper_client::api::render;
+use slotkeeper_client::api::resources::Profile;
+use slotkeeper_client::api::task_managers::KeptCordon;
+use slotkeeper_client::api::task_managers::{
     Drain, Registration, TaskManager, TaskManagerChanged, TaskManagerRegistered, TaskManagerState,
     TaskManagerView,
 };
-use crate::api::task_managers::{StuckSlot, TaskManagerHealth};
-use crate::domain::Health;
-use crate::domain::{self, Command, Condition, Epoch, Generation, Name, Rejection, Reply, TaskManagerId};
+use slotkeeper_client::api::task_managers::{StuckSlot, TaskManagerHealth};
+use slotkeeper_model::domain::Health;
+use slotkeeper_model::domain::{
+    self, Command, Condition, Epoch, Generation, Name, Rejection, Reply, TaskManagerId,
+};
+use slotkeeper_raft::leader::Intent;
+
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::request::extract::{JsonBody, Key, NoBody, Nothing, PathParameters, QueryParameters};
@@ -23,7 +26,6 @@ use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::response::slot_counts;
 use crate::http::routes::routes;
-use crate::leader::Intent;
 
 routes! {
     register_task_manager: Leader, Register;
@@ -61,7 +63,7 @@ pub(crate) async fn register_task_manager(
     } else {
         domain::Operation::Released(command)
     };
-    let written = app.submit_request(key, crate::leader::Request::Apply(operation)).await?;
+    let written = app.submit_request(key, slotkeeper_raft::leader::Request::Apply(operation)).await?;
     let Reply::TaskManagerRegistered { created, epoch, generation, allocations } = written.reply else {
         return Err(crate::http::app::unexpected(&written.reply));
     };

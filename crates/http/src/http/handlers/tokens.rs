@@ -3,16 +3,19 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-
-use crate::api::convert;
-use crate::api::render;
-use crate::api::tokens::{Bootstrap, CreateToken, Role, Secret, TokenCreated, TokenDetails, TokenRevoked};
-use crate::api::units::DurationText;
-use crate::api::{Page, ProblemCode};
-use crate::domain::token::{Access, TOKEN_QUEUES_MAX, Token, TokenId};
-use crate::domain::{
+use slotkeeper_client::api::convert;
+use slotkeeper_client::api::render;
+use slotkeeper_client::api::tokens::{
+    Bootstrap, CreateToken, Role, Secret, TokenCreated, TokenDetails, TokenRevoked,
+};
+use slotkeeper_client::api::units::DurationText;
+use slotkeeper_client::api::{Page, ProblemCode};
+use slotkeeper_model::domain::token::{Access, TOKEN_QUEUES_MAX, Token, TokenId};
+use slotkeeper_model::domain::{
     self, Command, CredentialCommand, ExtendedCommand, LogicalTime, Name, Operation, RequestKey, TokenCommand,
 };
+use slotkeeper_raft::leader::{Intent, Request};
+
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::request::extract::{JsonBody, Key, Nothing, PathParameters, QueryParameters};
@@ -20,7 +23,6 @@ use crate::http::request::pagination::PageOf;
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
-use crate::leader::{Intent, Request};
 
 routes! {
     bootstrap_token: Leader, Public;

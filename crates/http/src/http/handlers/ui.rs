@@ -7,8 +7,8 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
+use slotkeeper_client::api::ProblemCode;
 
-use crate::api::ProblemCode;
 use crate::http::App;
 use crate::http::response::error::Refusal;
 

@@ -3,18 +3,18 @@
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use slotkeeper_base::logging;
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::cluster::UpgradeFinalized;
+use slotkeeper_model::domain::{Command, FeatureLevel};
+use slotkeeper_raft::consensus::Release;
+use slotkeeper_raft::leader::Intent;
 
-use crate::api::ProblemCode;
-use crate::api::cluster::UpgradeFinalized;
-use crate::consensus::Release;
-use crate::domain::{Command, FeatureLevel};
 use crate::http::App;
 use crate::http::request::extract::{JsonBody, Nothing};
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
-use crate::leader::Intent;
-use crate::logging;
 
 routes! {
     finalize_upgrade: Leader, Admin;

@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 
 use axum::extract::State;
+use slotkeeper_client::api::convert;
+use slotkeeper_client::api::units::{CpuCores, INTEGER_MAX};
+use slotkeeper_client::api::usage::{JobUsage, SlotSize, SlotUsage, UsageGroup, UsageReport, UsageTaken};
+use slotkeeper_model::domain::{JobId, Rejection, RequirementName, TaskManagerId, limits};
+use slotkeeper_raft::leader::SlotUse;
 
-use crate::api::convert;
-use crate::api::units::{CpuCores, INTEGER_MAX};
-use crate::api::usage::{JobUsage, SlotSize, SlotUsage, UsageGroup, UsageReport, UsageTaken};
-use crate::domain::{JobId, Rejection, RequirementName, TaskManagerId, limits};
 use crate::http::App;
 use crate::http::request::extract::{JsonBody, PathParameters, QueryParameters};
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
-use crate::leader::SlotUse;
 
 routes! {
     report_usage: Leader, Worker;

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use axum::extract::State;
+use slotkeeper_client::api::users::{NAMED_MAX, PatchUser, User, UserDetails};
+use slotkeeper_client::api::{Page, ProblemCode};
+use slotkeeper_model::domain::people::{Application, Person, PersonPatch};
+use slotkeeper_model::domain::{CredentialCommand, ExtendedCommand, Name};
+use slotkeeper_raft::leader::Request;
 
-use crate::api::users::{NAMED_MAX, PatchUser, User, UserDetails};
-use crate::api::{Page, ProblemCode};
-use crate::domain::people::{Application, Person, PersonPatch};
-use crate::domain::{CredentialCommand, ExtendedCommand, Name};
 use crate::http::access::Actor;
 use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
@@ -16,7 +17,6 @@ use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
 use crate::http::{App, store};
-use crate::leader::Request;
 
 routes! {
     list_users: Read, Tokens;

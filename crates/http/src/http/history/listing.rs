@@ -10,12 +10,13 @@ use std::ops::{Bound, RangeBounds as _};
 use std::str::FromStr;
 use std::sync::Arc;
 
-use crate::api::Page;
-use crate::api::batches::BatchStatus;
-use crate::api::moment::Moment;
-use crate::api::render::batches;
-use crate::domain::history::{Record, Segment, Summary};
-use crate::domain::{BatchPhase, Job, JobId, JobPhase, LogicalTime, Name, QueueName, State};
+use slotkeeper_client::api::Page;
+use slotkeeper_client::api::batches::BatchStatus;
+use slotkeeper_client::api::moment::Moment;
+use slotkeeper_client::api::render::batches;
+use slotkeeper_model::domain::history::{Record, Segment, Summary};
+use slotkeeper_model::domain::{BatchPhase, Job, JobId, JobPhase, LogicalTime, Name, QueueName, State};
+
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::request::extract::QueryParameters;

@@ -10,12 +10,13 @@ use std::cell::RefCell;
 use std::ops::Deref;
 use std::sync::Arc;
 
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_model::domain::history::{Record, Segment};
+use slotkeeper_model::domain::{ExtendedCommand, HistoryCommand, JobId, State};
+use slotkeeper_raft::leader::Request;
+
 use super::App;
 use super::response::error::Refusal;
-use crate::api::ProblemCode;
-use crate::domain::history::{Record, Segment};
-use crate::domain::{ExtendedCommand, HistoryCommand, JobId, State};
-use crate::leader::Request;
 use crate::store::service::segments::Records;
 
 tokio::task_local! {

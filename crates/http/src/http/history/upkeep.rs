@@ -5,9 +5,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::api::ProblemCode;
-use crate::domain::history::Record;
-use crate::domain::{HistoryCommand, LogicalTime, State};
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_model::domain::history::Record;
+use slotkeeper_model::domain::{HistoryCommand, LogicalTime, State};
+
 use crate::http::response::error::Refusal;
 use crate::http::{App, store};
 

@@ -12,7 +12,8 @@ use std::pin::pin;
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::clock::Clock;
+use slotkeeper_base::clock::Clock;
+
 use crate::http::sync::{Mutex, MutexGuard};
 
 /// How often the limit adapts to the completion rate.

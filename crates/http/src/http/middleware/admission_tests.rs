@@ -4,8 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use slotkeeper_base::clock::ManualClock;
+
 use super::admission::*;
-use crate::clock::ManualClock;
 
 const TARGET: Duration = Duration::from_millis(20);
 

@@ -7,9 +7,9 @@
 
 use axum::http::Uri;
 use futures::FutureExt as _;
+use slotkeeper_client::api::{Problem, ProblemCode};
+use slotkeeper_model::domain::Revision;
 
-use crate::api::{Problem, ProblemCode};
-use crate::domain::Revision;
 use crate::http::App;
 use crate::http::response::error::Refusal;
 

@@ -14,14 +14,16 @@ use axum::http::{HeaderValue, Method, StatusCode, Version, header, request};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use slotkeeper_base::logging;
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::headers::{FORWARD, FORWARD_NEVER, FORWARDED_BY, FORWARDED_IN};
+use slotkeeper_raft::leader::{LeaderAddress, Leadership};
 use tokio::sync::watch;
 use tracing::Instrument as _;
 
 use super::consistency::{Freshness, freshness, wait_for_recovery, wait_for_revision};
 use super::forward::{Forwarded, Outgoing, UNDECIDED};
 use super::{head_limits, panics};
-use crate::api::ProblemCode;
-use crate::api::headers::{FORWARD, FORWARD_NEVER, FORWARDED_BY, FORWARDED_IN};
 use crate::http::App;
 use crate::http::access::rules::Rule;
 use crate::http::access::{Actor, Credentials, guarded};
@@ -34,8 +36,6 @@ use crate::http::request::trace::{self, TraceId};
 use crate::http::response::error::{self, Refusal};
 use crate::http::response::{LEADER, NODE, REVISION, Undecided};
 use crate::http::routes::{self, Place, Route};
-use crate::leader::{LeaderAddress, Leadership};
-use crate::logging;
 
 /// How often to recheck whether this node can serve, for changes that send no notification.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
@@ -92,7 +92,7 @@ pub(crate) fn panicked(app: &App, method: &'static str, route: Option<&str>) -> 
 
 /// Counts a request as in flight until the guard is dropped, which includes a client's disconnect.
 pub(crate) fn count_in_flight(app: &App) -> impl Drop {
-    struct InFlight<'a>(&'a crate::telemetry::Gauge);
+    struct InFlight<'a>(&'a slotkeeper_raft::telemetry::Gauge);
 
     impl Drop for InFlight<'_> {
         fn drop(&mut self) {

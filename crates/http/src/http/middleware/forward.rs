@@ -21,16 +21,16 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use slotkeeper_base::tls::ServerTls;
+use slotkeeper_client::api::headers::{FORWARDED_BY, FORWARDED_IN};
+use slotkeeper_model::domain::ClusterId;
+use slotkeeper_raft::consensus::{NameCache, Resolver};
+use slotkeeper_raft::leader::{LeaderAddress, Leadership};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
-use crate::api::headers::{FORWARDED_BY, FORWARDED_IN};
-use crate::consensus::{NameCache, Resolver};
-use crate::domain::ClusterId;
 use crate::http::options::HttpOptions;
 use crate::http::relay::streams::Upgrade;
-use crate::leader::{LeaderAddress, Leadership};
-use crate::tls::ServerTls;
 
 /// Marks a response between replicas: the node does not lead, so the request had no effect. Clients never see
 /// this header.

@@ -4,8 +4,8 @@
 //! and the first replica that a request reaches enforces them here.
 
 use axum::extract::Request;
+use slotkeeper_client::api::headers::FORWARDED_BY;
 
-use crate::api::headers::FORWARDED_BY;
 use crate::http::options::HttpOptions;
 
 /// Headers that forwarding adds at most: `host`, `content-length`, and the follower's node and cluster.

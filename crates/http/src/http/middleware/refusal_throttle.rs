@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::domain::QueueName;
+use slotkeeper_model::domain::QueueName;
 
 const WINDOW: Duration = Duration::from_millis(100);
 /// Refusals that a queue gets at once in each window.

@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::api::launch_terms::LaunchTerms;
-use crate::api::{Problem, ProblemCode};
-use crate::domain::allocation::{Allocation, AllocationPhase, EndedAllocation};
-use crate::domain::job::{Job, JobEnd, JobPhase};
-use crate::domain::{
+use slotkeeper_client::api::launch_terms::LaunchTerms;
+use slotkeeper_client::api::{Problem, ProblemCode};
+use slotkeeper_model::domain::allocation::{Allocation, AllocationPhase, EndedAllocation};
+use slotkeeper_model::domain::job::{Job, JobEnd, JobPhase};
+use slotkeeper_model::domain::{
     AllocationId, AttemptCause, AttemptOutcome, BatchPhase, JobId, Rejection, State, TaskManagerId, WorkSpec,
 };
+
 use crate::http::response::error::Refusal;
 
 const START_RETRY_MS: u64 = 250;

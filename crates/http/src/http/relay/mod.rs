@@ -14,14 +14,14 @@ pub mod streams;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use slotkeeper_client::api::relay::{ANSWER_TIMEOUT, Finding, Question};
+use slotkeeper_client::api::{Problem, ProblemCode};
+use slotkeeper_model::domain::TaskManagerId;
 use tokio::sync::{Notify, oneshot};
 
 pub(crate) use self::shares::{Permit, permit};
 use super::App;
 use super::response::error::{self, Refusal};
-use crate::api::relay::{ANSWER_TIMEOUT, Finding, Question};
-use crate::api::{Problem, ProblemCode};
-use crate::domain::TaskManagerId;
 
 pub struct Relay {
     table: Mutex<Table>,

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::api::images::PullReport;
-use crate::domain::{Allocation, AllocationId, State};
+use slotkeeper_client::api::images::PullReport;
+use slotkeeper_model::domain::{Allocation, AllocationId, State};
 
 #[derive(Default)]
 pub(crate) struct Pulls(Mutex<Table>);

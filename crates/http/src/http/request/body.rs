@@ -10,8 +10,8 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, header};
 use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
+use slotkeeper_client::api::{Problem, ProblemCode};
 
-use crate::api::{Problem, ProblemCode};
 use crate::http::options::HttpOptions;
 use crate::http::response::error::Refusal;
 

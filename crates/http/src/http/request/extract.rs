@@ -11,11 +11,11 @@ use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
 use axum::http::request::Parts;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
+use slotkeeper_base::erased;
+use slotkeeper_client::api::Object;
+use slotkeeper_client::api::units::in_words_of_json;
+use slotkeeper_model::domain::RequestKey;
 
-use crate::api::Object;
-use crate::api::units::in_words_of_json;
-use crate::domain::RequestKey;
-use crate::erased;
 use crate::http::response::error::Refusal;
 
 /// A JSON body. No body at all is read as `{}`.
@@ -81,7 +81,7 @@ pub fn read_body<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
         Ok(value) => return Some(value),
         Err(refusal) => refusal,
     };
-    assert_eq!(refusal.code(), crate::api::ProblemCode::InvalidRequest);
+    assert_eq!(refusal.code(), slotkeeper_client::api::ProblemCode::InvalidRequest);
     assert!(refusal.field().is_some_and(|field| !field.is_empty() && field.chars().count() <= 200));
     None
 }
@@ -225,10 +225,11 @@ impl FromRequestParts<crate::http::App> for Key {
 
 #[cfg(test)]
 mod tests {
+    use slotkeeper_client::api::ProblemCode;
+    use slotkeeper_client::api::allocations::AllocationRequest;
+    use slotkeeper_client::api::requirements::PutRequirements;
+
     use super::*;
-    use crate::api::ProblemCode;
-    use crate::api::allocations::AllocationRequest;
-    use crate::api::requirements::PutRequirements;
     use crate::http::response::Rendered;
 
     fn field_of<T: DeserializeOwned + std::fmt::Debug>(json: &str) -> Option<String> {
@@ -289,8 +290,8 @@ mod tests {
 
     #[test]
     fn no_body_is_an_empty_object() {
-        assert!(parse_json::<crate::api::jobs::PutJob>(b"").is_ok());
-        assert!(parse_json::<crate::api::jobs::PutJob>(b" \n").is_ok());
+        assert!(parse_json::<slotkeeper_client::api::jobs::PutJob>(b"").is_ok());
+        assert!(parse_json::<slotkeeper_client::api::jobs::PutJob>(b" \n").is_ok());
         assert_eq!(field_of::<AllocationRequest>("").unwrap(), "slots");
     }
 }

@@ -3,9 +3,9 @@
 //! Fingerprints match only if method, path and body are byte-identical. The replicated state stores the keys.
 
 use axum::http::{HeaderMap, Method};
+use slotkeeper_client::api::headers::IDEMPOTENCY_KEY;
+use slotkeeper_model::domain::{IdempotencyKey, RequestKey};
 
-use crate::api::headers::IDEMPOTENCY_KEY;
-use crate::domain::{IdempotencyKey, RequestKey};
 use crate::http::response::error::Refusal;
 
 /// The key of a request, if it has one.
@@ -53,8 +53,9 @@ fn fingerprint(method: &str, path: &str, body: &[u8]) -> [u8; 16] {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use axum::http::HeaderValue;
+
+    use super::*;
 
     fn key(values: &[&'static str], body: &[u8]) -> Result<Option<RequestKey>, Refusal> {
         let mut headers = HeaderMap::new();

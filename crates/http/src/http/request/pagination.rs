@@ -10,9 +10,10 @@ use std::fmt::Display;
 use std::ops::Bound;
 use std::str::FromStr;
 
+use slotkeeper_client::api::Page;
+use slotkeeper_client::api::pages::{PAGE_LIMIT_DEFAULT, PAGE_LIMIT_MAX};
+
 use super::extract::QueryParameters;
-use crate::api::Page;
-use crate::api::pages::{PAGE_LIMIT_DEFAULT, PAGE_LIMIT_MAX};
 use crate::http::response::error::Refusal;
 
 /// The most items that one page examines.
@@ -77,8 +78,9 @@ where
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::collections::BTreeMap;
+
+    use super::*;
 
     fn numbers(count: u32) -> BTreeMap<u32, u32> {
         (0..count).map(|number| (number, number)).collect()

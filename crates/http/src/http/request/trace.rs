@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::logging;
+use slotkeeper_base::logging;
 
 /// The id of a distributed trace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

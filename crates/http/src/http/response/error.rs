@@ -7,14 +7,14 @@ use std::sync::LazyLock;
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use slotkeeper_client::api::convert::InvalidField;
+use slotkeeper_client::api::problem::{LeaderHint, PROBLEM_MEDIA_TYPE};
+use slotkeeper_client::api::{Problem, ProblemCode, render};
+use slotkeeper_model::domain::{ElectionRejection, Rejection, Revision, TokenRejection};
+use slotkeeper_raft::leader::{HeartbeatError, LeaderAddress, SubmitError};
 
 use super::{AnswerFacts, Rendered};
-use crate::api::convert::InvalidField;
-use crate::api::problem::{LeaderHint, PROBLEM_MEDIA_TYPE};
-use crate::api::{Problem, ProblemCode, render};
-use crate::domain::{ElectionRejection, Rejection, Revision, TokenRejection};
 use crate::http::cluster_view::{BarrierFailure, MembershipFailure};
-use crate::leader::{HeartbeatError, LeaderAddress, SubmitError};
 use crate::store::service::ServiceError;
 
 /// The default retry delay.

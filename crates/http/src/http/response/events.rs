@@ -3,13 +3,12 @@
 //! Kinds and members are only added. `docs/events.md` lists them, and a test compares the kinds.
 
 use serde_json::{Value, json};
-
-use crate::api::render;
-use crate::domain::pool::WorkerPhase;
-use crate::domain::{
+use slotkeeper_client::api::render;
+use slotkeeper_model::domain::pool::WorkerPhase;
+use slotkeeper_model::domain::{
     Condition, ElectionChange as Change, ElectionEvent, Event, Health, JobEnd, JobId, PoolEvent, TokenEvent,
 };
-use crate::replica::RecordedEvent;
+use slotkeeper_raft::replica::RecordedEvent;
 
 /// Declares each kind as `"kind", PATTERN, JOB => {MEMBERS};`. `JOB` is an `Option<&JobId>`; it becomes
 /// `job_id` and serves the `job` filter. A member that is `null` is left out.

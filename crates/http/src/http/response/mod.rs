@@ -13,9 +13,8 @@ use axum::body::Body;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
-
-use crate::api::headers;
-use crate::domain::Revision;
+use slotkeeper_client::api::headers;
+use slotkeeper_model::domain::Revision;
 
 pub(crate) const REVISION: HeaderName = HeaderName::from_static(headers::REVISION);
 pub(crate) const LEADER: HeaderName = HeaderName::from_static(headers::LEADER);

@@ -3,8 +3,8 @@
 //! Held plus free equals the total, and the overview sums these counts. For a dynamic offer, free capacity is
 //! counted in default slots.
 
-use crate::domain::TaskManager;
-use crate::domain::check::Room;
+use slotkeeper_model::domain::TaskManager;
+use slotkeeper_model::domain::check::Room;
 
 /// Slots of one TaskManager.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -22,8 +22,9 @@ pub(crate) fn count(task_manager: &TaskManager) -> SlotCounts {
 
 #[cfg(test)]
 mod tests {
+    use slotkeeper_model::domain::{Condition, Offer, ResourceProfile};
+
     use super::*;
-    use crate::domain::{Condition, Offer, ResourceProfile};
 
     /// Free slots of a dynamic TaskManager, by its CPU and managed memory.
     fn free_slots(free: (u64, u64), default_slot: (u64, u64)) -> u64 {
@@ -57,7 +58,7 @@ mod tests {
     fn a_slot_that_costs_nothing_fits_until_all_is_given_away() {
         assert_eq!(
             free_slots((999, 10), (0, 0)),
-            u64::from(crate::domain::limits::SLOTS_PER_TASK_MANAGER_MAX)
+            u64::from(slotkeeper_model::domain::limits::SLOTS_PER_TASK_MANAGER_MAX)
         );
         assert_eq!(free_slots((0, 0), (0, 0)), 0);
     }

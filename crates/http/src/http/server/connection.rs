@@ -10,11 +10,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use slotkeeper_base::clock::Clock;
+use slotkeeper_base::logging;
+
 use super::close_signal::{CloseLevel, CloseSignal};
 use super::write_tracking::WriteTracker;
-use crate::clock::Clock;
 use crate::http::options::HttpOptions;
-use crate::logging;
 
 /// A moment as milliseconds since the connection began, plus one; zero is never.
 #[derive(Debug, Default)]
@@ -203,8 +204,9 @@ impl Drop for Serving {
 
 #[cfg(test)]
 mod tests {
+    use slotkeeper_base::clock::ManualClock;
+
     use super::*;
-    use crate::clock::ManualClock;
 
     fn activity() -> (Arc<ManualClock>, Arc<Activity>, HttpOptions) {
         let clock = Arc::new(ManualClock::new(0));

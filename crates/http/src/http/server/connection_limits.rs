@@ -175,8 +175,9 @@ impl Drop for ConnectionPermit {
 
 #[cfg(test)]
 mod tests {
+    use slotkeeper_base::clock::{Clock, ManualClock};
+
     use super::*;
-    use crate::clock::{Clock, ManualClock};
     use crate::http::server::close_signal::CloseLevel;
 
     struct House {

@@ -15,6 +15,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
+use slotkeeper_base::logging;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -30,7 +31,6 @@ use crate::http::access::{AuditLog, Security};
 use crate::http::middleware::head_limits::{FORWARDING_BYTES, FORWARDING_HEADERS};
 use crate::http::options::HttpOptions;
 use crate::http::{App, JobFiles, Services, fast_path, router};
-use crate::logging;
 use crate::store::service;
 
 /// How long to wait after the listener failed, for example for want of file descriptors.

@@ -3,14 +3,13 @@
 use std::io;
 use std::time::Duration;
 
+use slotkeeper_base::tls::ServerTls;
+use slotkeeper_client::api::problem::PROBLEM_MEDIA_TYPE;
+use slotkeeper_client::api::{Problem, ProblemCode};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
-
-use crate::api::problem::PROBLEM_MEDIA_TYPE;
-use crate::api::{Problem, ProblemCode};
-use crate::tls::ServerTls;
 
 pub(crate) type Socket = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 

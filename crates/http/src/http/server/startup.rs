@@ -16,21 +16,21 @@ use axum::routing::get;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
+use slotkeeper_base::logging;
+use slotkeeper_base::tls::ServerTls;
+use slotkeeper_client::api::cluster::Readiness;
+use slotkeeper_model::domain::Revision;
+use slotkeeper_raft::telemetry::Metrics;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::socket;
-use crate::api::cluster::Readiness;
-use crate::domain::Revision;
 use crate::http::HttpOptions;
 use crate::http::access::{AuthMode, Security};
 use crate::http::handlers::health;
 use crate::http::response::error::Refusal;
 use crate::http::response::{Answer, NODE};
-use crate::logging;
-use crate::telemetry::Metrics;
-use crate::tls::ServerTls;
 
 /// Requests wait this long for the startup, because refused clients would only retry.
 const PATIENCE: Duration = Duration::from_secs(1);

@@ -141,8 +141,9 @@ impl Drop for Piece {
 
 #[cfg(test)]
 mod tests {
+    use slotkeeper_base::clock::{Clock, ManualClock};
+
     use super::*;
-    use crate::clock::{Clock, ManualClock};
 
     #[test]
     fn a_piece_is_on_its_way_from_its_last_byte_that_moved_until_it_is_written_or_given_up() {

@@ -6,9 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::MutexGuard;
 use std::time::{Duration, Instant};
 
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_model::domain::{Holdings, QueueName};
+
 use super::{OpenStore, ServiceError, unavailable};
-use crate::api::ProblemCode;
-use crate::domain::{Holdings, QueueName};
 
 const WHAT: &str = "bytes of the store";
 /// How long the alarm outlasts the last refusal.

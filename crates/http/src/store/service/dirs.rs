@@ -2,14 +2,16 @@
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::launch_terms::LaunchTerms;
+use slotkeeper_client::api::store::{
+    ContentId, DIR_CHUNKS_MAX, DIR_STREAM_BYTES_MAX, Dir, DirAccess, NewDir,
+};
+use slotkeeper_client::api::work_files::StoredDir;
+use slotkeeper_model::domain::{Name, QueueName, WorkSpec};
 
 use super::accounts::Payer;
 use super::{OpenStore, ServiceError, chunk_key};
-use crate::api::ProblemCode;
-use crate::api::launch_terms::LaunchTerms;
-use crate::api::store::{ContentId, DIR_CHUNKS_MAX, DIR_STREAM_BYTES_MAX, Dir, DirAccess, NewDir};
-use crate::api::work_files::StoredDir;
-use crate::domain::{Name, QueueName, WorkSpec};
 
 const LOOKUPS_AT_ONCE: usize = 16;
 const SALT_KEY: &str = "salt";

@@ -3,12 +3,11 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-
-use crate::api::convert::InvalidField;
-use crate::api::{Problem, ProblemCode};
-use crate::clock::Clock;
-use crate::domain::{ClusterId, Job, JobId, QueueName};
-use crate::replica::Replica;
+use slotkeeper_base::clock::Clock;
+use slotkeeper_client::api::convert::InvalidField;
+use slotkeeper_client::api::{Problem, ProblemCode};
+use slotkeeper_model::domain::{ClusterId, Job, JobId, QueueName};
+use slotkeeper_raft::replica::Replica;
 
 /// The server that runs the service.
 pub trait Host: Send + Sync {

@@ -25,14 +25,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use slotkeeper_client::api::overview::Alarm;
+use slotkeeper_client::api::store::{CHUNK_BYTES_MAX, ContentId, ProcessRecord, StoreStatus};
+use slotkeeper_client::api::{Problem, ProblemCode};
+use slotkeeper_model::domain::{FeatureLevel, SessionNumber, State};
 
 use self::accounts::{Accounts, Payer};
 use self::cache::Cache;
 pub(crate) use self::host::{Host, ServiceError};
-use crate::api::overview::Alarm;
-use crate::api::store::{CHUNK_BYTES_MAX, ContentId, ProcessRecord, StoreStatus};
-use crate::api::{Problem, ProblemCode};
-use crate::domain::{FeatureLevel, SessionNumber, State};
 use crate::store::{Store, StoreError};
 
 /// Released log filters name this target.

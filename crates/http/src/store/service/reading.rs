@@ -5,17 +5,17 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-
-use super::results::Stored;
-use super::{OpenStore, ServiceError};
-use crate::api::ProblemCode;
-use crate::api::output::{
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::output::{
     FILE_PIECE_BYTES, FILES_PER_PAGE, FileEntry, FileKind, FileListing, LISTED_CONTENT_BYTES,
     LOG_PIECE_BYTES, LogPiece,
 };
-use crate::api::relay::{Finding, Topic};
-use crate::api::store::{ProcessRecord, Span, StoredLog, StoredResult};
-use crate::domain::{AllocationId, JobId};
+use slotkeeper_client::api::relay::{Finding, Topic};
+use slotkeeper_client::api::store::{ProcessRecord, Span, StoredLog, StoredResult};
+use slotkeeper_model::domain::{AllocationId, JobId};
+
+use super::results::Stored;
+use super::{OpenStore, ServiceError};
 
 const RECORD_BYTES_MAX: u64 = 32 << 20;
 

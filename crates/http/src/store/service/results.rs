@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::output::{PROCESSES_PER_PAGE, Process};
+use slotkeeper_client::api::store::{ContentId, PACK_CHUNKS_MAX, PACK_PROCESSES_MAX, Pack, Span};
+use slotkeeper_model::domain::{AllocationId, Job, JobId, LogicalTime, TaskManagerId};
 use tokio::sync::OnceCell;
 
 use super::accounts::Payer;
 use super::{OpenStore, ServiceError, locked, unavailable};
-use crate::api::ProblemCode;
-use crate::api::output::{PROCESSES_PER_PAGE, Process};
-use crate::api::store::{ContentId, PACK_CHUNKS_MAX, PACK_PROCESSES_MAX, Pack, Span};
-use crate::domain::{AllocationId, Job, JobId, LogicalTime, TaskManagerId};
 
 const CONCURRENT_READS: usize = 16;
 /// How long a request waits for a job's index. The read continues afterwards, for a later request.

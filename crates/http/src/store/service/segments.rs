@@ -13,15 +13,15 @@ use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use serde::{Deserialize, Serialize};
+use slotkeeper_client::api::attempts::Attempt;
+use slotkeeper_client::api::listings::ListedBatch;
+use slotkeeper_client::api::render::{self, DATES};
+use slotkeeper_client::api::store::ContentId;
+use slotkeeper_model::codec;
+use slotkeeper_model::domain::history::{PackedJob, Record, SegmentFile};
+use slotkeeper_model::domain::{FilesId, JobId, State};
 
 use super::{OpenStore, ServiceError, StoreService, id_of, unavailable};
-use crate::api::attempts::Attempt;
-use crate::api::listings::ListedBatch;
-use crate::api::render::{self, DATES};
-use crate::api::store::ContentId;
-use crate::codec;
-use crate::domain::history::{PackedJob, Record, SegmentFile};
-use crate::domain::{FilesId, JobId, State};
 
 const FOLDER: &str = "history";
 const SUFFIX: &str = ".jsonl.gz";

@@ -10,13 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use slotkeeper_client::api::flink;
+use slotkeeper_client::api::launch_terms::LaunchTerms;
+use slotkeeper_client::api::work_files::WorkFiles;
+use slotkeeper_model::domain::history::Summary;
+use slotkeeper_model::domain::{BatchPhase, Holdings, LogicalTime, QueueName, SessionNumber, State, limits};
+
 use super::accounts::JobUse;
 use super::{Host, OpenStore, ServiceError, StoreService, chunk_key, dirs, locked, results};
-use crate::api::flink;
-use crate::api::launch_terms::LaunchTerms;
-use crate::api::work_files::WorkFiles;
-use crate::domain::history::Summary;
-use crate::domain::{BatchPhase, Holdings, LogicalTime, QueueName, SessionNumber, State, limits};
 use crate::store::Object;
 
 /// Released log filters name this target.
@@ -190,7 +191,7 @@ fn queue_and_kind(key: &str) -> Option<(QueueName, &str)> {
     let ["queues", queue, kind @ ("dirs" | "chunks"), id] = key.split('/').collect::<Vec<_>>()[..] else {
         return None;
     };
-    id.parse::<crate::api::store::ContentId>().ok()?;
+    id.parse::<slotkeeper_client::api::store::ContentId>().ok()?;
     Some((queue.parse().ok()?, kind))
 }
 

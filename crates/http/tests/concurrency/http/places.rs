@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use shuttle::sync::atomic::{AtomicU64, Ordering};
 use shuttle::thread;
+use slotkeeper_base::clock::ManualClock;
 
 use super::admission::Admission;
-use crate::clock::ManualClock;
 use crate::schedules;
 
 const PLACES: u64 = 2;

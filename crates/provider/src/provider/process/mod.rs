@@ -17,11 +17,11 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use serde::Deserialize;
+use slotkeeper_base::files::remove_tree;
 
 use self::record::{Lock, Record};
 use super::message::{Context, QUOTE_BYTES_MAX, with_output};
 use super::{InstanceState, Provider, ProviderError, WorkerSpec, input};
-use crate::files::remove_tree;
 
 const RECORD_EXTENSION: &str = "process";
 const SUPERVISORS_TIMEOUT: Duration = Duration::from_secs(10);

@@ -6,8 +6,8 @@
 use std::io;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use slotkeeper_model::codec;
 
-use crate::codec;
 use crate::consensus::types::{Entry, EntryPayload, Payload, log_id};
 use crate::replica::RECORD_FORMAT;
 use crate::storage::{LogEntry, StorageError};

@@ -15,10 +15,10 @@ use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use slotkeeper_model::codec;
 use tokio::sync::oneshot;
 
 use super::entry_codec::{from_stored, to_stored};
-use crate::codec;
 use crate::consensus::types::{Entry, LogId, TypeConfig, Vote, log_id};
 use crate::storage::{Done, LogEntry, LogStorage, StorageError};
 

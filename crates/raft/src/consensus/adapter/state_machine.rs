@@ -12,16 +12,17 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
+use slotkeeper_base::logging;
+use slotkeeper_model::codec;
 use tokio::time::Instant;
 
+use crate::background;
 use crate::consensus::snapshot::catalog::SnapshotCatalog;
 use crate::consensus::types::{
     Answer, EntryPayload, LogId, Payload, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, log_id,
 };
-use crate::logging;
 use crate::replica::{PreparedState, Replica, SnapshotView};
 use crate::storage::{NewBody, SnapshotId, SnapshotStorage};
-use crate::{background, codec};
 
 /// This node's replica and its last applied log position.
 pub struct StateMachine {

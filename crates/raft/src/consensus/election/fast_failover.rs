@@ -12,6 +12,7 @@ use std::time::Duration;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
+use slotkeeper_base::logging;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -19,7 +20,6 @@ use crate::consensus::engine_state;
 use crate::consensus::rpc::client::{Peers, Target};
 use crate::consensus::rpc::peer_streams::PeerStreams;
 use crate::consensus::types::{Metrics, Raft, Vote};
-use crate::logging;
 
 /// Interval between probes of the leader's port, and between pre-votes.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);

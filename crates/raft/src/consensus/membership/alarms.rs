@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
+use slotkeeper_model::domain::FeatureLevel;
 
 use super::VOTER_WITHIN;
 use crate::consensus::Consensus;
 use crate::consensus::rpc::client::Target;
 use crate::consensus::rpc::messages::{Reply, Request};
-use crate::domain::FeatureLevel;
 
 impl Consensus {
     /// Offers this node's alarms, as codes and texts. The leader gets those of each other member that

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, try_join_all};
+use slotkeeper_base::logging;
 use tokio::time::sleep;
 use uuid::Uuid;
 
@@ -28,7 +29,6 @@ use crate::consensus::rpc::messages::{
     Addresses, Adoption, Endpoint, HelloReply, PeerStanding, Refusal, Reply, Request,
 };
 use crate::consensus::types::NodeAddress;
-use crate::logging;
 
 /// Ids up to this one belong to first members; nodes that join get ids above it.
 pub const FIRST_MEMBERS_MAX: u64 = 100;

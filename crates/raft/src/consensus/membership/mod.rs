@@ -27,6 +27,7 @@ use futures::future::join_all;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, ForwardReason, ForwardToLeader, RaftError};
 use openraft::{ChangeMembers, ServerState};
+use slotkeeper_base::logging;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
@@ -43,7 +44,6 @@ use super::rpc::messages::{
 use super::status::Member;
 use super::timing::Timing;
 use super::types::{Metrics, NodeAddress, Raft, TypeConfig};
-use crate::logging;
 use crate::replica::Replica;
 
 /// How long a change waits for one that is about to end.

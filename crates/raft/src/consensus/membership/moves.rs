@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::join_all;
 use openraft::async_runtime::WatchReceiver as _;
+use slotkeeper_base::logging;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -23,7 +24,6 @@ use crate::consensus::rpc::client::Target;
 use crate::consensus::rpc::dialer::Dialer;
 use crate::consensus::rpc::messages::{Endpoint, HelloReply, PeerStanding, Request};
 use crate::consensus::types::{NodeAddress, StoredMembership};
-use crate::logging;
 
 const TRY_EVERY: Duration = Duration::from_millis(500);
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use slotkeeper_model::domain::FeatureLevel;
 use tokio::sync::OwnedMutexGuard;
 
 use super::{Membership, Result};
@@ -12,7 +13,6 @@ use crate::consensus::Consensus;
 use crate::consensus::errors::MembershipError;
 use crate::consensus::rpc::client::{CallError, Target};
 use crate::consensus::rpc::messages::{Refusal, Release, Reply, Request};
-use crate::domain::FeatureLevel;
 
 /// A health check waits this long for a stopped member.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use openraft::ChangeMembers;
+use slotkeeper_base::logging;
 
 use super::Membership;
 use crate::consensus::errors::{MembershipConflict, MembershipError};
@@ -14,7 +15,6 @@ use crate::consensus::rpc::client::{CallError, Target};
 use crate::consensus::rpc::messages::Refusal;
 use crate::consensus::status::Member;
 use crate::consensus::types::NodeAddress;
-use crate::logging;
 
 impl Membership {
     /// Promotes `node_id` and removes `old_id` in one change. If `old_id` is already removed, an even number

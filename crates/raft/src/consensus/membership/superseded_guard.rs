@@ -11,6 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use slotkeeper_model::domain::ClusterId;
 use tokio::time::sleep;
 use uuid::Uuid;
 
@@ -20,7 +21,6 @@ use crate::consensus::identity::LocalNode;
 use crate::consensus::rpc::client::{Peers, Target};
 use crate::consensus::rpc::messages::{HelloReply, PeerStanding, Reply, Request};
 use crate::consensus::stop::{Stop, end};
-use crate::domain::ClusterId;
 
 /// Interval between requests; refusals come with every heartbeat.
 const ASK_EVERY: Duration = Duration::from_secs(1);

@@ -180,6 +180,8 @@ mod tests {
     use std::sync::Arc;
 
     use bytes::Bytes;
+    use slotkeeper_model::domain::LogicalTime;
+    use slotkeeper_model::domain::{ClusterId, Record, SessionStart};
 
     use super::super::types::{Entry, EntryPayload, Payload, SnapshotMeta, log_id};
     use super::target_dir::durably;
@@ -188,8 +190,6 @@ mod tests {
     use crate::consensus::adapter::state_machine::{meta_bytes, snapshot_id};
     use crate::consensus::identity::LocalNode;
     use crate::consensus::rpc::messages::Adoption;
-    use crate::domain::LogicalTime;
-    use crate::domain::{ClusterId, Record, SessionStart};
     use crate::replica::{Replica, seal};
     use crate::storage::{DataDirOptions, LogOptions, LogStore, SnapshotStore};
 

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use crate::domain::LogicalTime;
+use slotkeeper_model::domain::LogicalTime;
 
 /// The parameters of a recovery.
 #[derive(Debug, Clone)]

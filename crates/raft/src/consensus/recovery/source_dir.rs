@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use slotkeeper_model::codec;
 use uuid::Uuid;
 
 use super::log_merge::{LogSource, MergedLog, Place};
 use super::plan::RandomSource;
-use crate::codec;
 use crate::consensus::adapter::entry_codec::from_stored;
 use crate::consensus::errors::RecoveryError;
 use crate::consensus::identity::{JoinPhase, phase_of};

@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
 use bytes::Bytes;
+use slotkeeper_model::codec;
 use uuid::Uuid;
 
 use super::plan::{RandomSource, RecoveryPlan};
 use super::source_dir::{fresh_id, in_directory};
-use crate::codec;
 use crate::consensus::adapter::state_machine::{meta_bytes, snapshot_id};
 use crate::consensus::errors::RecoveryError;
 use crate::consensus::identity::LocalNode;

@@ -14,6 +14,8 @@ use bytes::Bytes;
 use futures::stream::{self, BoxStream, SplitSink};
 use futures::{SinkExt, Stream, StreamExt};
 use openraft::raft::AppendEntriesRequest;
+use slotkeeper_base::logging;
+use slotkeeper_model::codec::{check_version, sealed_bytes};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
@@ -21,10 +23,8 @@ use super::connection::{Connection, ConnectionError, Frames, open_request, seal_
 use super::messages::{Addresses, AppendReply, Envelope, Refusal, Reply, Request};
 use super::receiver_context::ReceiverContext;
 use super::wire::AppendRequest;
-use crate::codec::{check_version, sealed_bytes};
 use crate::consensus::engine_state;
 use crate::consensus::types::{EntryPayload, Payload, Raft, TypeConfig};
-use crate::logging;
 use crate::replica::RECORD_FORMAT;
 
 /// Answers that are sent together if they are ready together.
@@ -198,8 +198,9 @@ fn check(append: &AppendEntriesRequest<TypeConfig>) -> Result<(), Unfit> {
 
 #[cfg(test)]
 mod tests {
+    use slotkeeper_model::codec::{Format, seal_bytes};
+
     use super::*;
-    use crate::codec::{Format, seal_bytes};
     use crate::consensus::types::{Entry, Vote, log_id};
 
     fn append(before: Option<(u64, u64)>, entries: &[(u64, u64)]) -> AppendEntriesRequest<TypeConfig> {

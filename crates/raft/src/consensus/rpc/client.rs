@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use slotkeeper_base::logging;
 use thiserror::Error;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -22,7 +23,6 @@ use super::messages::{Addresses, AppendReply, Endpoint, Refusal, Reply, Request}
 use crate::consensus::membership::moves::AddressBook;
 use crate::consensus::timing::Timing;
 use crate::consensus::types::NodeAddress;
-use crate::logging;
 
 /// Idle connections that are kept per peer and purpose.
 const IDLE_MAX: usize = 2;

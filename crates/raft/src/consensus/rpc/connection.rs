@@ -8,12 +8,12 @@ use bytes::{Bytes, BytesMut};
 use futures::{FutureExt, SinkExt, StreamExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use slotkeeper_model::codec::{self, CodecError};
 use thiserror::Error;
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
 use super::messages::{ANSWER_FORMAT, Addresses, Envelope, REQUEST_FORMAT, Reply, Request};
 use super::transport::BoxedStream;
-use crate::codec::{self, CodecError};
 
 /// Bytes of one message: a full batch of entries or one piece of a snapshot, with room.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 8 << 20;

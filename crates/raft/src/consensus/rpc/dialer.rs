@@ -10,13 +10,13 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use openraft::async_runtime::WatchReceiver;
+use slotkeeper_base::dns::NameCache;
+use slotkeeper_base::tls::ServerTls;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::tls::warn_rarely;
 use super::transport::{BoxedStream, Transport};
 use crate::consensus::types::Raft;
-use crate::dns::NameCache;
-use crate::tls::ServerTls;
 
 /// Interval between two background lookups of every member.
 const PREFETCH_EVERY: Duration = Duration::from_secs(10);
@@ -155,10 +155,10 @@ fn with_port(mut address: SocketAddr, port: u16) -> String {
 #[cfg(test)]
 mod tests {
     use async_trait::async_trait;
+    use slotkeeper_base::dns::Resolver;
 
     use super::super::transport::PeerListener;
     use super::*;
-    use crate::dns::Resolver;
 
     const PEER: &str = "peer.test:7401";
     const LISTENING: &str = "127.0.0.2:7401";

@@ -11,13 +11,13 @@ use std::fmt;
 use bytes::Bytes;
 use openraft::raft::{AppendError, AppendResult, TransferLeaderError, TransferLeaderResponse};
 use serde::{Deserialize, Serialize};
+use slotkeeper_model::codec::Format;
+use slotkeeper_model::domain::{ChainHash, FeatureLevel, Revision, StateHash};
 use uuid::Uuid;
 
 use super::match_index::Acknowledgement;
 use super::wire::{AppendRequest, LogId, SnapshotMeta, TransferRequest, Vote, VoteRequest, VoteResponse};
-use crate::codec::Format;
 use crate::consensus::types::{NodeAddress, TypeConfig};
-use crate::domain::{ChainHash, FeatureLevel, Revision, StateHash};
 
 /// A request with its addresses.
 pub(crate) const REQUEST_FORMAT: Format = Format { magic: *b"SKpq", version: 1 };

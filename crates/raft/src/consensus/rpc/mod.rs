@@ -1,7 +1,7 @@
 //! The peer protocol: Raft RPCs over TCP.
 //!
 //! - `transport` is the byte stream and `connection` the framing. `messages` and `wire` are the wire types.
-//! - `dialer` opens connections, with host names from `crate::dns`.
+//! - `dialer` opens connections, with host names from `slotkeeper_base::dns`.
 //! - `network` adapts openraft to the sending side, `client` and `append_stream`.
 //! - `server` accepts connections and dispatches to `append_receiver` and `heartbeat_receiver`.
 //! - `match_index`, `log_retention` and `peer_streams` track the state of each peer.

@@ -9,6 +9,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
+use slotkeeper_base::logging;
+use slotkeeper_base::tls::{PeerCertificate, ServerTls};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -31,10 +33,8 @@ use crate::consensus::membership::moves::AddressBook;
 use crate::consensus::peer_status::PeerStatus;
 use crate::consensus::snapshot::receiver;
 use crate::consensus::types::{LogId, Raft};
-use crate::logging;
 use crate::replica::Replica;
 use crate::storage::SpaceState;
-use crate::tls::{PeerCertificate, ServerTls};
 
 /// Limit of open peer connections. At the limit, the oldest one not identified as a member is closed.
 pub const PEER_CONNECTIONS_MAX: usize = 512;

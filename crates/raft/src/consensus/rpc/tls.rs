@@ -4,12 +4,12 @@ use std::io;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use slotkeeper_base::logging;
+use slotkeeper_base::tls::{self, PeerCertificate, ServerTls};
 use tokio::io::AsyncReadExt as _;
 use tokio::time::Instant;
 
 use super::transport::BoxedStream;
-use crate::logging;
-use crate::tls::{self, PeerCertificate, ServerTls};
 
 /// Peers retry many times a second.
 const WARN_EVERY: Duration = Duration::from_secs(10);

@@ -9,10 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use slotkeeper_base::dns::{Resolver, SystemResolver};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-
-use crate::dns::{Resolver, SystemResolver};
 
 /// Both directions of a connection.
 pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}

@@ -285,8 +285,9 @@ impl TryFrom<SnapshotMeta> for types::SnapshotMeta {
 
 #[cfg(test)]
 mod tests {
+    use slotkeeper_model::codec;
+
     use super::*;
-    use crate::codec;
 
     #[test]
     fn a_record_is_not_copied_in_either_direction() {

@@ -10,8 +10,8 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use slotkeeper_model::codec;
 
-use crate::codec;
 use crate::consensus::types::SnapshotMeta;
 use crate::storage::SnapshotStorage;
 

@@ -10,17 +10,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
+use slotkeeper_base::logging;
+use slotkeeper_model::codec::{CodecError, LARGEST_DECODABLE_BYTES};
+use slotkeeper_model::domain::Revision;
 use tokio::time::timeout;
 
 use crate::background;
-use crate::codec::{CodecError, LARGEST_DECODABLE_BYTES};
 use crate::consensus::adapter::state_machine::SnapshotBody;
 use crate::consensus::rpc::connection::{Connection, ConnectionError};
 use crate::consensus::rpc::messages::{Addresses, Refusal, Reply, Request, SnapshotBegin, SnapshotEnd};
 use crate::consensus::rpc::receiver_context::ReceiverContext;
 use crate::consensus::types::{LogId, Raft, Snapshot, SnapshotMeta, Vote};
-use crate::domain::Revision;
-use crate::logging;
 use crate::replica::{PreparedState, ReplicaError};
 
 /// A sender that is silent for so long has given up.

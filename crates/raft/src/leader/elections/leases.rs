@@ -10,20 +10,20 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
-use tokio::sync::Notify;
-
-use crate::domain::election::{Candidacy, Election, ElectionName, Term};
-use crate::domain::{
+use slotkeeper_base::logging;
+use slotkeeper_model::domain::election::{Candidacy, Election, ElectionName, Term};
+use slotkeeper_model::domain::{
     Command, ElectionAction, ElectionChange, ElectionCommand, Epoch, Event, Rejection, Revision,
     SessionNumber, State,
 };
+use tokio::sync::Notify;
+
 use crate::leader::context::Shared;
 use crate::leader::intent::SubmitError;
 use crate::leader::internal_queue::InternalQueue;
 use crate::leader::liveness::failure_detector::PauseGuard;
 use crate::leader::liveness::leases::{Leases, Renewal};
 use crate::leader::session::Session;
-use crate::logging;
 use crate::replica::Replica;
 
 /// An election as a candidate finds it.

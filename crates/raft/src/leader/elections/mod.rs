@@ -8,11 +8,12 @@ pub(crate) mod leases;
 
 use std::pin::pin;
 
+use slotkeeper_model::domain::election::{Candidacy, ElectionName};
+use slotkeeper_model::domain::{Command, ElectionAction, ElectionCommand, Rejection};
+
 use self::leases::{Standing, Step};
 use super::handle::{HeartbeatError, Leader};
 use super::intent::{Intent, Submission, SubmitError};
-use crate::domain::election::{Candidacy, ElectionName};
-use crate::domain::{Command, ElectionAction, ElectionCommand, Rejection};
 
 impl Leader {
     /// Makes `candidacy` the holder of the election or renews its lease. If another process has the lease,

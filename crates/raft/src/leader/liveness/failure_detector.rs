@@ -12,15 +12,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
+use slotkeeper_base::logging;
+use slotkeeper_model::domain::{Command, Epoch, JobId, Settings, TaskManagerId};
 
 use super::leases::RateLimit;
-use crate::domain::{Command, Epoch, JobId, Settings, TaskManagerId};
 use crate::leader::alarms::Alarm;
 use crate::leader::context::Shared;
 use crate::leader::internal_queue::InternalQueue;
 use crate::leader::liveness::{self, LeaseTables};
 use crate::leader::session::{Session, Watchdog};
-use crate::logging;
 
 /// The minimum number of silent TaskManagers for a mass loss.
 const MASS_LOSS_MIN: usize = 3;

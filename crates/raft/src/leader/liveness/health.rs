@@ -6,8 +6,9 @@
 
 use std::time::Instant;
 
+use slotkeeper_model::domain::{AllocationId, Command, Condition, FeatureLevel, Health, State};
+
 use super::{Heartbeat, LeaseTracker, timeout};
-use crate::domain::{AllocationId, Command, Condition, FeatureLevel, Health, State};
 
 /// TaskManagers that one check marks; the next check takes more.
 const SUSPECTS_PER_CHECK_MAX: usize = 256;

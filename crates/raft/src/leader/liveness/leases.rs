@@ -13,7 +13,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::hash::Hash;
 use std::time::{Duration, Instant};
 
-use crate::domain::Epoch;
+use slotkeeper_model::domain::Epoch;
 
 /// One lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

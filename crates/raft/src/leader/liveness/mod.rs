@@ -18,14 +18,14 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use slotkeeper_model::domain::{
+    AllocationId, Epoch, Event, Generation, Grant, Job, JobId, JobMasterId, Rejection, Revision, Settings,
+    State, TaskManager, TaskManagerId,
+};
 use tokio::sync::Notify;
 
 use self::leases::{Leases, Renewal};
 use self::reconcile::Reconciler;
-use crate::domain::{
-    AllocationId, Epoch, Event, Generation, Grant, Job, JobId, JobMasterId, Rejection, Revision, Settings,
-    State, TaskManager, TaskManagerId,
-};
 use crate::replica::Replica;
 
 /// A TaskManager's heartbeat.

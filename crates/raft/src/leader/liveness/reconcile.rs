@@ -12,8 +12,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
+use slotkeeper_model::domain::{AllocationId, AllocationPhase, Epoch, State, TaskManagerId};
+
 use super::Heartbeat;
-use crate::domain::{AllocationId, AllocationPhase, Epoch, State, TaskManagerId};
 
 /// What the TaskManager has confirmed, should hold, knew of when it sent the heartbeat, and does not name in
 /// it.
@@ -91,8 +92,9 @@ impl Reconciler {
 mod tests {
     use std::time::Duration;
 
+    use slotkeeper_model::domain::Generation;
+
     use super::*;
-    use crate::domain::Generation;
 
     fn ids(numbers: &[u128]) -> BTreeSet<AllocationId> {
         numbers.iter().map(|number| AllocationId(uuid::Uuid::from_u128(*number))).collect()

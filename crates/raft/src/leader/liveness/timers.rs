@@ -9,7 +9,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::domain::{Command, ExtendedCommand, FeatureLevel, limits};
+use slotkeeper_model::domain::{Command, ExtendedCommand, FeatureLevel, limits};
+
 use crate::leader::Request;
 use crate::leader::context::Shared;
 use crate::leader::internal_queue::InternalQueue;
@@ -82,7 +83,7 @@ fn date_correction(shared: &Shared, session: &Session) -> Option<ExtendedCommand
     let offset_ms = shared.deps.clock.wall_ms().checked_signed_diff(session.clock.stamp_for(&state).0)?;
     let step_ms = offset_ms.saturating_sub(state.dates().offset_ms());
     if step_ms.unsigned_abs() > limits::TIME_STEP_MAX_MS {
-        crate::logging::warn!(
+        slotkeeper_base::logging::warn!(
             step_ms,
             "the date jumps; unless the cluster was down, check this server's clock"
         );

@@ -9,21 +9,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use slotkeeper_model::domain::{
+    Command, JobId, LogicalTime, Outcome, Rejection, Reply, RequestKey, Step, TaskManager, TaskManagerId,
+};
+use slotkeeper_model::scheduler::{Advice, Scheduler, Ticket};
+
 use super::inbox::Inbox;
 use super::speculation::{Awaiting, Draft, Measured, RoundLimits, SealedRound, Speculation};
 use super::submission::{PlanQuestion, Queued, RETRY_AFTER_MS, ReplyChannel, Work};
-use crate::domain::{
-    Command, JobId, LogicalTime, Outcome, Rejection, Reply, RequestKey, Step, TaskManager, TaskManagerId,
-};
+use crate::background;
 use crate::leader::context::Shared;
 use crate::leader::intent::{AllocationRequest, Request, SubmitError, WAIT_MAX_MS};
 use crate::leader::liveness;
-
-use crate::background;
 use crate::leader::scheduling::throttle::Throttle;
 use crate::leader::scheduling::wait_queue::{Attached, WaitQueue, Waiting};
 use crate::leader::session::{Session, Watchdog};
-use crate::scheduler::{Advice, Scheduler, Ticket};
 
 /// The number of decisions after which the loop yields to other tasks.
 const YIELD_AFTER: usize = 32;
@@ -268,7 +268,7 @@ impl BatchBuilder {
         request: AllocationRequest,
         reply_to: ReplyChannel,
         arrived: Instant,
-        waiting_since: Option<crate::domain::Revision>,
+        waiting_since: Option<slotkeeper_model::domain::Revision>,
     ) {
         let options = &self.shared.options;
         // The scheduling pass enforces the limit on waits. This bound covers a pass that is cut short.

@@ -6,8 +6,9 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use slotkeeper_model::domain::{Applied, Rejection};
+
 use super::speculation::{Awaiting, Decided, Source};
-use crate::domain::{Applied, Rejection};
 use crate::leader::context::Shared;
 use crate::leader::fault::{ChainText, LeaderFault};
 use crate::leader::intent::SubmitError;

@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, FutureExt};
+use slotkeeper_model::scheduler::Advice;
 use tokio_util::sync::CancellationToken;
 
 use self::builder::BatchBuilder;
@@ -33,7 +34,6 @@ use super::context::Shared;
 use super::intent::SubmitError;
 use super::session::{Session, SessionEnd, Watchdog};
 use crate::background;
-use crate::scheduler::Advice;
 
 /// The periodic read barrier that confirms leadership, while one is in flight.
 type PendingBarrier = Option<BoxFuture<'static, Result<(), SubmitError>>>;

@@ -10,13 +10,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-
-use super::submission::ReplyChannel;
-use crate::consensus::RECORD_BYTES_MAX;
-use crate::domain::{
+use slotkeeper_model::domain::{
     Applied, ChainHash, Command, Event, FeatureLevel, KeyedCommand, LogRecord, LogicalTime, Outcome,
     Rejection, Revision, Round, RoundInProgress, SessionNumber, State, Step,
 };
+
+use super::submission::ReplyChannel;
+use crate::consensus::RECORD_BYTES_MAX;
 use crate::leader::liveness::Touched;
 use crate::replica;
 
@@ -293,12 +293,12 @@ impl Speculation {
 
 #[cfg(test)]
 mod tests {
+    use slotkeeper_model::domain::{
+        AllocationId, ClusterId, Command, IdempotencyKey, JobId, Record, RequestKey, SessionStart,
+    };
     use uuid::Uuid;
 
     use super::*;
-    use crate::domain::{
-        AllocationId, ClusterId, Command, IdempotencyKey, JobId, Record, RequestKey, SessionStart,
-    };
     use crate::replica::Replica;
 
     const LIMITS: RoundLimits = RoundLimits { bytes: 1 << 20, commands: 100 };

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
+use slotkeeper_model::domain::{JobId, Outcome, Rejection, RequestKey};
+use slotkeeper_model::scheduler::{Explanation, Plan};
 use tokio::sync::oneshot;
 
-use crate::domain::{JobId, Outcome, Rejection, RequestKey};
 use crate::leader::intent::{AllocationRequest, Request, SubmitError};
-use crate::scheduler::{Explanation, Plan};
 
 /// The result of a submission.
 pub(crate) type Answer = Result<Outcome, SubmitError>;
@@ -117,7 +117,7 @@ pub(crate) struct Queued {
     pub(crate) reply_to: ReplyChannel,
     pub(crate) arrived: Instant,
     /// The revision at which an earlier wait began. The request keeps that wait's position.
-    pub(crate) waiting_since: Option<crate::domain::Revision>,
+    pub(crate) waiting_since: Option<slotkeeper_model::domain::Revision>,
 }
 
 /// A queued dry run.
@@ -131,7 +131,7 @@ pub(crate) struct PlanQuestion {
 #[derive(Debug)]
 pub(crate) struct Moving {
     pub(crate) key: Option<RequestKey>,
-    pub(crate) plan: crate::scheduler::Rearrangement,
+    pub(crate) plan: slotkeeper_model::scheduler::Rearrangement,
     pub(crate) reply_to: ReplyChannel,
 }
 
@@ -142,7 +142,7 @@ pub(crate) enum Work {
     Submit(Queued),
     Move(Box<Moving>),
     Plan(PlanQuestion),
-    Outlook(oneshot::Sender<Result<Box<crate::scheduler::Outlook>, SubmitError>>),
+    Outlook(oneshot::Sender<Result<Box<slotkeeper_model::scheduler::Outlook>, SubmitError>>),
     Explain(JobId, oneshot::Sender<Result<Result<Explanation, Rejection>, SubmitError>>),
     /// Whether a job would fit the empty fleet.
     CouldFit(JobId, oneshot::Sender<Result<bool, SubmitError>>),

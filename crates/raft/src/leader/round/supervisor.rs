@@ -8,13 +8,16 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use slotkeeper_base::logging;
+use slotkeeper_model::domain::{
+    FeatureLevel, LogicalTime, Record, Rejection, SessionNumber, SessionStart, State,
+};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::SessionLoop;
 use super::inbox::Inbox;
 use super::speculation::Speculation;
-use crate::domain::{FeatureLevel, LogicalTime, Record, Rejection, SessionNumber, SessionStart, State};
 use crate::leader::context::Shared;
 use crate::leader::elections::leases::{self as election_leases, ElectionLeases};
 use crate::leader::fault::LeaderFault;
@@ -25,7 +28,6 @@ use crate::leader::log::Leadership;
 use crate::leader::read_index::Barriers;
 use crate::leader::session::{Session, SessionEnd};
 use crate::leader::state_clock::{LastApplied, StateClock};
-use crate::logging;
 use crate::{background, replica};
 
 /// The first delay between attempts to open a session. It is short, because a new leader's proposals are

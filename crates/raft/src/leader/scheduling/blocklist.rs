@@ -12,8 +12,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use crate::domain::{AllocationPhase, Event, JobId, State, TaskManagerId};
-use crate::scheduler::Blocklist;
+use slotkeeper_model::domain::{AllocationPhase, Event, JobId, State, TaskManagerId};
+use slotkeeper_model::scheduler::Blocklist;
 
 /// How long the first failure keeps the job away.
 const FIRST_REST: Duration = Duration::from_secs(1);

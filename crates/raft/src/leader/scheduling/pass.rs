@@ -5,15 +5,16 @@
 
 use std::time::{Duration, Instant};
 
-use crate::domain::{Allocate, Command, JobId, KeyedCommand, Outcome, Rejection};
+use slotkeeper_base::logging;
+use slotkeeper_model::domain::{Allocate, Command, JobId, KeyedCommand, Outcome, Rejection};
+use slotkeeper_model::scheduler::{Decision, Ticket};
+
 use crate::leader::intent::SubmitError;
 use crate::leader::round::builder::BatchBuilder;
 use crate::leader::round::inbox::Inbox;
 use crate::leader::round::speculation::{Draft, Measured};
 use crate::leader::round::submission::{RETRY_AFTER_MS, ReplyChannel};
 use crate::leader::session::Watchdog;
-use crate::logging;
-use crate::scheduler::{Decision, Ticket};
 
 /// Demands that the scheduler tries between two yields. Each may cost a look at every label in the fleet.
 const LOOKS_PER_STEP: u32 = 8;

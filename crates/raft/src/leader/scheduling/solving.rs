@@ -1,13 +1,14 @@
 //! The round loop's part in `optimal` and `defrag`. The solver itself runs on another thread.
 
+use slotkeeper_base::logging;
+use slotkeeper_model::domain::KeyedCommand;
+use slotkeeper_model::solver::{QUESTION_TIME, TimedSolver};
+
 use crate::background;
-use crate::domain::KeyedCommand;
 use crate::leader::intent::SubmitError;
 use crate::leader::round::builder::BatchBuilder;
 use crate::leader::round::speculation::{Draft, Measured};
 use crate::leader::round::submission::{Moving, RETRY_AFTER_MS};
-use crate::logging;
-use crate::solver::{QUESTION_TIME, TimedSolver};
 
 impl BatchBuilder {
     /// Starts the solver if the pass has paused for it, and it is not busy.

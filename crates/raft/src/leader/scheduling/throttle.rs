@@ -58,8 +58,9 @@ impl Throttle {
 
 #[cfg(test)]
 mod tests {
+    use slotkeeper_base::clock::{Clock as _, SystemClock};
+
     use super::*;
-    use crate::clock::{Clock as _, SystemClock};
 
     #[test]
     fn a_pass_that_is_behind_gives_way_to_callers_but_does_not_starve() {

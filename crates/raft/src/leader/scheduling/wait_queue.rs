@@ -5,10 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Instant;
 
-use crate::domain::{IdempotencyKey, RequestKey};
+use slotkeeper_model::domain::{IdempotencyKey, RequestKey};
+use slotkeeper_model::scheduler::Ticket;
+
 use crate::leader::intent::SubmitError;
 use crate::leader::round::submission::ReplyChannel;
-use crate::scheduler::Ticket;
 
 /// One waiting request.
 #[derive(Debug)]

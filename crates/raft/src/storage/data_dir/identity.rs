@@ -12,9 +12,9 @@
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use slotkeeper_model::codec::{self, CodecError};
 use uuid::Uuid;
 
-use crate::codec::{self, CodecError};
 use crate::storage::disk::Disk;
 use crate::storage::{Damage, StorageError, atomic_file, format};
 

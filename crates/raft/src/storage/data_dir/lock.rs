@@ -6,7 +6,8 @@
 use std::fs::{File, OpenOptions, TryLockError};
 use std::path::{Path, PathBuf};
 
-use crate::logging;
+use slotkeeper_base::logging;
+
 use crate::storage::StorageError;
 
 /// A directory's lock. Released on drop, also when opening fails.

@@ -9,7 +9,8 @@
 
 use std::path::PathBuf;
 
-use crate::codec;
+use slotkeeper_model::codec;
+
 use crate::storage::{DataDir, StorageError, atomic_file, format};
 
 /// An operator may remove this file if the new cluster is known never to have served.

@@ -13,13 +13,13 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use bytes::{Bytes, BytesMut};
+use slotkeeper_model::codec::{self, ENVELOPE_BYTES};
 
 use super::sled::pre_open_backup;
 use super::sled::record::{Chunk, LogRecord, PurgeMark, RECORD_CAP_BYTES, RecordContent, StoredEntry};
 use super::wal::checkpoint::{self, Checkpoint, Position};
 use super::wal::end_marker::EndMarker;
 use super::wal::frames::{self, Frames};
-use crate::codec::{self, ENVELOPE_BYTES};
 use crate::storage::chain::ChainHash;
 use crate::storage::data_dir::owner::Owner;
 use crate::storage::{DataDir, LogEntry, LogStore, StorageError, format};

@@ -8,8 +8,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use slotkeeper_base::logging;
+
 use super::write_queue::Queue;
-use crate::logging;
 use crate::storage::StorageError;
 
 /// Watches until the store is closed or has failed.

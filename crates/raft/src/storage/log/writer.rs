@@ -14,6 +14,8 @@ use std::panic::{self, AssertUnwindSafe};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use slotkeeper_base::logging;
+use slotkeeper_model::codec;
 
 use super::sled::index::{LogIndex, Truncation};
 use super::sled::record::{self, Key, LogRecord, RecordContent};
@@ -22,8 +24,6 @@ use super::wal::checkpoint::CheckpointFile;
 use super::wal::frames::Additions;
 use super::wal::{self, ADDITIONS_BYTES_MAX, Wal};
 use super::write_queue::{Queue, Request, Work};
-use crate::codec;
-use crate::logging;
 use crate::storage::data_dir::owner::Owner;
 use crate::storage::{Damage, LogEntry, StorageError, format};
 

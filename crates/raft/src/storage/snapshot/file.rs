@@ -14,9 +14,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use slotkeeper_model::codec::{self, CodecError, ENVELOPE_BYTES};
 use uuid::Uuid;
 
-use crate::codec::{self, CodecError, ENVELOPE_BYTES};
 use crate::storage::disk::Disk;
 use crate::storage::disk::{private_file, sync_directory};
 use crate::storage::{Damage, StorageError, format};
@@ -273,9 +273,10 @@ fn check_trailer(
 mod tests {
     use std::fs;
 
+    use proptest::prelude::*;
+
     use super::*;
     use crate::storage::RealDisk;
-    use proptest::prelude::*;
 
     fn head() -> SnapshotHead {
         SnapshotHead { cluster_id: Uuid::from_u128(1), index: 10, term: 3, meta: b"meta".to_vec() }

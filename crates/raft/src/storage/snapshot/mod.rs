@@ -16,13 +16,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use slotkeeper_base::logging;
 use uuid::Uuid;
 
 use self::file::{Found, SnapshotHead, SnapshotWriter};
 use super::disk::Disk;
 use super::disk::create_durably;
 use super::{Damage, DataDir, StorageError};
-use crate::logging;
 
 /// How many snapshots stay: the newest, and one to fall back to.
 const KEPT_SNAPSHOTS: usize = 2;

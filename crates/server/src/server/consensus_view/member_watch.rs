@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::consensus::Member;
-use crate::http::CONTACT_AGE_MAX;
-use crate::logging;
+use slotkeeper_base::logging;
+use slotkeeper_http::http::CONTACT_AGE_MAX;
+use slotkeeper_raft::consensus::Member;
 
 /// The silence after which a member counts as unreachable. It outlasts a fail-over and a quick restart.
 const SILENCE_MAX: Duration = CONTACT_AGE_MAX.saturating_mul(2);

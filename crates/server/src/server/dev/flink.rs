@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
-use crate::agent::flink::{self, FlinkError, FlinkHome, LAUNCHER};
-use crate::agent::{LaunchConfig, Launcher};
-use crate::api::task_managers::RegisterTaskManager;
+use slotkeeper_agent::agent::flink::{self, FlinkError, FlinkHome, LAUNCHER};
+use slotkeeper_agent::agent::{LaunchConfig, Launcher};
+use slotkeeper_client::api::task_managers::RegisterTaskManager;
+
 use crate::server::config::ConfigError;
 use crate::server::{DevServer, ServerError};
 

@@ -60,7 +60,7 @@ impl Replicas {
         self.servers.iter().filter(|server| server.node.is_some()).count() * 2 > self.servers.len()
     }
 
-    pub(super) fn cluster_id(&self) -> Option<crate::domain::ClusterId> {
+    pub(super) fn cluster_id(&self) -> Option<slotkeeper_model::domain::ClusterId> {
         self.servers.iter().find_map(|server| server.node.as_ref()?.cluster_id())
     }
 

@@ -5,17 +5,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures::future::try_join_all;
-
-use super::DevOptions;
-use super::flink::DevFlink;
-use crate::agent::{
+use slotkeeper_agent::agent::{
     Agent, AgentConfig, AgentHandle, AgentState, LaunchConfig, Launcher, NoHooks, Surroundings,
     new_session_id,
 };
-use crate::api::resources::Profile;
-use crate::api::task_managers::RegisterTaskManager;
-use crate::client::{Client, ClientDeps, ClientOptions};
-use crate::domain::{Name, ResourceProfile, TaskManagerId, TaskManagerSession};
+use slotkeeper_client::api::resources::Profile;
+use slotkeeper_client::api::task_managers::RegisterTaskManager;
+use slotkeeper_client::client::{Client, ClientDeps, ClientOptions};
+use slotkeeper_model::domain::{Name, ResourceProfile, TaskManagerId, TaskManagerSession};
+
+use super::DevOptions;
+use super::flink::DevFlink;
 use crate::server::{DevServer, NodeDeps, ServerError};
 
 const VALID: &str = "the names of development TaskManagers are valid";

@@ -6,12 +6,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures::future::join_all;
+use slotkeeper_agent::agent::Launcher;
+use slotkeeper_base::logging;
+use slotkeeper_model::domain::{ClusterId, Name};
+use slotkeeper_provider::provider::Provider;
 use toml::{Table, Value};
 
-use crate::agent::Launcher;
-use crate::domain::{ClusterId, Name};
-use crate::logging;
-use crate::provider::Provider;
 use crate::server::{Extensions, ServerError};
 
 /// Adds the provider.

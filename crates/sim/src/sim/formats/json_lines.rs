@@ -4,14 +4,14 @@
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
+use slotkeeper_client::api::constraints::Constraint;
+use slotkeeper_client::api::convert::{self, devices};
+use slotkeeper_client::api::devices::{Device, DeviceRequest};
+use slotkeeper_client::api::resources::Profile;
+use slotkeeper_client::api::units::{DurationText, in_words_of_json};
+use slotkeeper_model::domain::{Labels, Offer, QueueName, ResourceProfile, limits};
 
 use super::{ReadError, at, lines, push};
-use crate::api::constraints::Constraint;
-use crate::api::convert::{self, devices};
-use crate::api::devices::{Device, DeviceRequest};
-use crate::api::resources::Profile;
-use crate::api::units::{DurationText, in_words_of_json};
-use crate::domain::{Labels, Offer, QueueName, ResourceProfile, limits};
 use crate::sim::trace::{Job, NodeGroup, Trace};
 
 #[derive(Deserialize)]
@@ -26,10 +26,10 @@ struct JobLine {
     priority: i32,
     profile: Option<Profile>,
     #[serde(default)]
-    #[serde(deserialize_with = "crate::api::constraints::list")]
+    #[serde(deserialize_with = "slotkeeper_client::api::constraints::list")]
     constraints: Vec<Constraint>,
     max_duration: Option<DurationText>,
-    #[serde(default, deserialize_with = "crate::api::unique_map")]
+    #[serde(default, deserialize_with = "slotkeeper_client::api::unique_map")]
     devices: DeviceRequest,
 }
 

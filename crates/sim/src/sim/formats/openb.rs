@@ -1,9 +1,11 @@
 //! The CSV files of Alibaba's GPU cluster trace ("openb"): a list of pods and a list of nodes.
 
 use csv::{ReaderBuilder, StringRecord, Trim};
+use slotkeeper_model::domain::{
+    Constraint, Device, DeviceDemand, LabelOperator, Labels, Name, QueueName, limits,
+};
 
 use super::{ReadError, at, push, quoted};
-use crate::domain::{Constraint, Device, DeviceDemand, LabelOperator, Labels, Name, QueueName, limits};
 use crate::sim::trace::{Job, NodeGroup, Trace, dynamic, gpu, profile};
 
 /// The column that both lists have.

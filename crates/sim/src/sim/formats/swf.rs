@@ -5,8 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use slotkeeper_model::domain::{Labels, Offer, QueueName, limits};
+
 use super::{ReadError, at, lines, push, quoted};
-use crate::domain::{Labels, Offer, QueueName, limits};
 use crate::sim::trace::{Job, NodeGroup, Trace, profile};
 
 const FIELDS: usize = 18;

@@ -8,14 +8,14 @@ use std::sync::Arc;
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
+use slotkeeper_client::api::pools::PoolSpec;
+use slotkeeper_client::api::settings::SettingsChange;
+use slotkeeper_client::api::units::DurationText;
+use slotkeeper_model::domain::pool::PoolConfig;
+use slotkeeper_model::domain::{Name, PoolName};
+use slotkeeper_model::scheduler::Registry;
 
 use super::{Demand, Problem, Proposal, ScalingError, require};
-use crate::api::pools::PoolSpec;
-use crate::api::settings::SettingsChange;
-use crate::api::units::DurationText;
-use crate::domain::pool::PoolConfig;
-use crate::domain::{Name, PoolName};
-use crate::scheduler::Registry;
 use crate::sim::cluster::Configuration;
 use crate::sim::pools::Pools;
 use crate::sim::replay::{Replay, ReplayError};

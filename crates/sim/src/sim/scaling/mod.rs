@@ -6,18 +6,17 @@ mod advisor;
 mod demand;
 mod model;
 
-use serde::Serialize;
-
 pub use advisor::{Training, advise};
+use demand::Arrival;
 pub use demand::{Demand, Rates};
 pub use model::{DISCOUNT, Model, Problem};
+use serde::Serialize;
+use slotkeeper_client::api::pools::{ThresholdStep, Thresholds};
+use slotkeeper_client::api::units::DurationText;
 
 use super::pools::BOOT_MS;
 use super::replay::ReplayError;
 use super::trace::{Job, Trace};
-use crate::api::pools::{ThresholdStep, Thresholds};
-use crate::api::units::DurationText;
-use demand::Arrival;
 
 /// The solver's time grows with the workers, and with the square of the slots.
 const WORKERS_MAX: u32 = 256;

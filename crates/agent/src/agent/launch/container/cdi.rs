@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 use serde_json::json;
+use slotkeeper_client::api::devices::DeviceShare;
 
 use super::{ContainerPlan, Mount};
 use crate::agent::work::GPU;
-use crate::api::devices::DeviceShare;
 
 /// The hooks that run while the runtime sets a container up. It never starts one.
 const HOOKS: [&str; 3] = ["prestart", "createRuntime", "createContainer"];

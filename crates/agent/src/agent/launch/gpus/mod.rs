@@ -15,16 +15,16 @@ use std::path::Path;
 use std::sync::Arc;
 
 use serde::Deserialize as _;
+use slotkeeper_base::logging::{info, warn};
+use slotkeeper_client::api::ids::Name;
+use slotkeeper_client::api::launchers::{GPUS_RESTRICTED_LABEL, LABELS_MAX};
+use slotkeeper_client::api::task_managers::Registration;
 
 use self::cards::Cards;
 use super::cgroup::DeviceNode;
 use super::protocol::Hello;
 use super::{LaunchConfig, Launchers, user};
 use crate::agent::work::{GPU, Work};
-use crate::api::ids::Name;
-use crate::api::launchers::{GPUS_RESTRICTED_LABEL, LABELS_MAX};
-use crate::api::task_managers::Registration;
-use crate::logging::{info, warn};
 
 /// The list of its cards that the agent gives to work. CUDA and HIP read it.
 pub const VISIBLE_GPUS: &str = "CUDA_VISIBLE_DEVICES";

@@ -6,9 +6,9 @@ use std::path::Path;
 
 use base64::Engine as _;
 use serde::Deserialize;
+use slotkeeper_client::api::images::{DOCKER_HUB, ImageName};
 
 use crate::agent::launch::Launcher;
-use crate::api::images::{DOCKER_HUB, ImageName};
 
 /// It has no `Debug`, because it holds a password.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]

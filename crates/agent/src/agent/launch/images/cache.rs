@@ -14,13 +14,13 @@ use std::time::SystemTime;
 
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
+use slotkeeper_base::files::remove_tree;
 use tokio::sync::OwnedMutexGuard;
 
 use super::LAYER_TREE;
 use crate::agent::launch::user::remove_owned;
 use crate::agent::launch::work_dir::boot_id;
 use crate::agent::launch::{kernel, locked};
-use crate::files::remove_tree;
 
 const RECORD: &str = "record";
 /// Exists once the entry would outlast a power failure.

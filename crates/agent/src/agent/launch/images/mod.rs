@@ -17,6 +17,10 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use slotkeeper_client::api::images::{
+    ImageName, PULL_DETAIL_BYTES_MAX, PullAnswer, PullReport, UNUSABLE_IMAGE,
+};
+use slotkeeper_client::api::launch::Launch;
 use tokio::time::{Instant, sleep};
 
 pub(super) use self::access::Access;
@@ -29,8 +33,6 @@ use super::token::until_answered;
 use super::user::User;
 use super::{Launches, locked};
 use crate::agent::work::Work;
-use crate::api::images::{ImageName, PULL_DETAIL_BYTES_MAX, PullAnswer, PullReport, UNUSABLE_IMAGE};
-use crate::api::launch::Launch;
 
 /// The directory with a layer's files, in its entry of the cache.
 pub(super) const LAYER_TREE: &str = "tree";

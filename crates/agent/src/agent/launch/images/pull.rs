@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, mpsc};
 
 use futures::{StreamExt as _, TryStreamExt as _};
+use slotkeeper_client::api::images::ImageName;
 use tokio::io::AsyncWriteExt as _;
 
 use super::cache::{Draft, Entry, Found};
@@ -17,7 +18,6 @@ use super::registry::{Blob, Description, PullError, Repository};
 use super::{Access, Image, Images, LAYER_TREE, unpack};
 use crate::agent::launch::locked;
 use crate::agent::launch::user::{User, as_user};
-use crate::api::images::ImageName;
 
 /// The file of a description or a blob, in its entry of the cache.
 const CONTENT: &str = "content";

@@ -16,9 +16,9 @@ use ring::digest;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde::{Deserialize, Serialize};
+use slotkeeper_client::api::images::{ImageName, is_digest};
 
 use super::Access;
-use crate::api::images::{ImageName, is_digest};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
@@ -212,7 +212,8 @@ pub(super) struct Repository {
 
 /// Blocks while it reads the machine's CAs.
 fn new_client(protocol: ClientProtocol, access: &Access) -> Result<Client, PullError> {
-    let _installed_already = std::sync::Arc::unwrap_or_clone(crate::tls::provider()).install_default();
+    let _installed_already =
+        std::sync::Arc::unwrap_or_clone(slotkeeper_base::tls::provider()).install_default();
     // The library panics without any.
     if rustls_native_certs::load_native_certs().certs.is_empty() {
         return Err(PullError::Local("this machine has no CAs; install `ca-certificates`".to_owned()));

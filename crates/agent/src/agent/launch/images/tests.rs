@@ -26,7 +26,7 @@ fn archive(entries: &[(EntryType, &str, &str)]) -> Vec<u8> {
 
 fn unpacked(base: &Path, blob: &[u8], mut room: u64) -> io::Result<bool> {
     fs::write(base.join("blob"), blob).unwrap();
-    crate::files::remove_tree(&base.join("root")).unwrap();
+    slotkeeper_base::files::remove_tree(&base.join("root")).unwrap();
     fs::create_dir(base.join("root")).unwrap();
     let mut reserve =
         |bytes| room.checked_sub(bytes).map(|left| room = left).ok_or(io::Error::other("no room"));

@@ -4,10 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 
 use serde::{Deserialize, Serialize};
+use slotkeeper_client::api::ids::JobId;
+use slotkeeper_client::api::output::{PROCESSES_PER_PAGE, Process};
 use uuid::Uuid;
-
-use crate::api::ids::JobId;
-use crate::api::output::{PROCESSES_PER_PAGE, Process};
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Entry {

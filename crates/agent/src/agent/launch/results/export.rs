@@ -7,12 +7,12 @@ use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, OFlags};
+use slotkeeper_client::api::work_files::in_work_dir;
 
 use super::super::root_dir::RootDir;
 use super::super::user::as_owner;
 use super::super::work_dir::AllocationDir;
 use super::search::{FILES_MAX, search};
-use crate::api::work_files::in_work_dir;
 
 const PROBLEMS: &str = "export-problems";
 const KERNEL_DIRS: [&str; 3] = ["/dev", "/proc", "/sys"];

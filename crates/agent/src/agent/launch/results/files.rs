@@ -13,11 +13,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{Dir, Mode, OFlags};
-
-use crate::agent::launch::log_files::read_at;
-use crate::api::output::{
+use slotkeeper_client::api::output::{
     FILE_PIECE_BYTES, FILES_PER_PAGE, FileEntry, FileKind, FileListing, LISTED_CONTENT_BYTES,
 };
+
+use crate::agent::launch::log_files::read_at;
 
 const LINKS_MAX: usize = 40;
 /// Each level takes a descriptor.

@@ -18,6 +18,10 @@ use std::io;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
+use slotkeeper_base::logging::warn;
+use slotkeeper_client::api::ids::JobId;
+use slotkeeper_client::api::output::{FileKind, Process};
+use slotkeeper_client::api::relay::{DeletedWork, Finding, Question, Topic};
 use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -32,10 +36,6 @@ use super::work_dir::WorkDir;
 use super::{locked, log_files};
 use crate::agent::message::Message;
 use crate::agent::work::Work;
-use crate::api::ids::JobId;
-use crate::api::output::{FileKind, Process};
-use crate::api::relay::{DeletedWork, Finding, Question, Topic};
-use crate::logging::warn;
 
 /// The pause between two looks at the log grows between these, while a question waits for output.
 const LOOK_PAUSE_MIN: Duration = Duration::from_millis(2);

@@ -6,14 +6,15 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use slotkeeper_client::api::output::Process;
+use slotkeeper_client::api::store::{CHUNK_BYTES_MAX, ProcessRecord, Span, StoredLog, StoredResult};
+use slotkeeper_client::client::chunks::ChunkWriter;
+
 use super::files;
 use super::survey::Survey;
 use crate::agent::launch::log_files;
 use crate::agent::launch::user::as_owner;
 use crate::agent::launch::work_dir::AllocationDir;
-use crate::api::output::Process;
-use crate::api::store::{CHUNK_BYTES_MAX, ProcessRecord, Span, StoredLog, StoredResult};
-use crate::client::chunks::ChunkWriter;
 
 const PROBLEM_CHARS_MAX: usize = 200;
 

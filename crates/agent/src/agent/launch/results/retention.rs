@@ -15,6 +15,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use slotkeeper_base::logging::{info, warn};
+use slotkeeper_client::api::relay::DeletedWork;
 use uuid::Uuid;
 
 use super::catalog::{Catalog, Entry};
@@ -24,8 +26,6 @@ use crate::agent::launch::config::LaunchConfig;
 use crate::agent::launch::locked;
 use crate::agent::launch::user::{owned_bytes, remove_owned};
 use crate::agent::launch::work_dir::{AllocationDir, WorkDir};
-use crate::api::relay::DeletedWork;
-use crate::logging::{info, warn};
 
 /// The pause before failed removals are tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(60);

@@ -7,8 +7,9 @@ use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
+use slotkeeper_client::api::work_files::ResultPattern;
+
 use super::files::is_no_file;
-use crate::api::work_files::ResultPattern;
 
 /// The most results of one attempt. A search stops after one more.
 pub(super) const FILES_MAX: usize = 10_000;

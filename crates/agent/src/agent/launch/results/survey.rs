@@ -6,12 +6,13 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use slotkeeper_client::api::launch_terms::LaunchTerms;
+use slotkeeper_client::api::work_files::{WorkFiles, in_work_dir};
+
 use super::super::user::as_owner;
 use super::super::work_dir::AllocationDir;
 use super::search::{FILES_MAX, search};
 use super::{export, files};
-use crate::api::launch_terms::LaunchTerms;
-use crate::api::work_files::{WorkFiles, in_work_dir};
 
 /// The results of one attempt. Further files stay on the machine.
 const BYTES_MAX: u64 = 32 << 30;

@@ -6,6 +6,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use slotkeeper_base::logging::{info, warn};
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::ids::{JobId, TaskManagerId};
+use slotkeeper_client::api::store::{PACK_PROCESSES_MAX, Pack};
+use slotkeeper_client::client::chunks::{ChunkWriter, upload_stream};
+use slotkeeper_client::client::{Client, ClientError};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -16,12 +22,6 @@ use super::survey::Survey;
 use super::{Results, pack};
 use crate::agent::launch::locked;
 use crate::agent::message::{Message, UploadOutcome};
-use crate::api::ProblemCode;
-use crate::api::ids::{JobId, TaskManagerId};
-use crate::api::store::{PACK_PROCESSES_MAX, Pack};
-use crate::client::chunks::{ChunkWriter, upload_stream};
-use crate::client::{Client, ClientError};
-use crate::logging::{info, warn};
 
 /// Tasks that end within it share a pack.
 const GATHER_PAUSE: Duration = Duration::from_millis(200);

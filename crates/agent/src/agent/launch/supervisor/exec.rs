@@ -20,6 +20,8 @@ use rustix::fs::{Mode, OFlags};
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags};
 use rustix::process::{Pid, Signal};
 use rustix::termios::Winsize;
+use slotkeeper_client::api::attempts::StoppedBy;
+use slotkeeper_client::api::streams::{ExecRequest, StreamEnd, Terminal};
 use uuid::Uuid;
 
 use super::process::{Event, notify_on_exit, reap};
@@ -30,8 +32,6 @@ use crate::agent::launch::protocol::{self, Reader};
 use crate::agent::launch::tree::{Pauses, Tree};
 use crate::agent::launch::user::as_user;
 use crate::agent::launch::{kernel, locked};
-use crate::api::attempts::StoppedBy;
-use crate::api::streams::{ExecRequest, StreamEnd, Terminal};
 
 /// The variable that tells the processes of one command from the others, where there are no cgroups.
 const MARKER: &str = "SLOTKEEPER_EXEC_ID";

@@ -31,6 +31,7 @@ use std::thread;
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec};
+use slotkeeper_client::api::attempts::StoppedBy;
 use uuid::Uuid;
 
 use self::exec::Commands;
@@ -42,7 +43,6 @@ use super::protocol::{
 };
 use super::user::peer_may_switch;
 use super::work_dir::{WorkDir, with_socket};
-use crate::api::attempts::StoppedBy;
 
 /// The longest time between two checks of the deadlines, of the socket, and of whether the supervisor may
 /// end.

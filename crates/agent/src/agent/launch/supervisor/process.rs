@@ -9,6 +9,11 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender};
 
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions};
+use slotkeeper_client::api::attempts::TERMINATION_MESSAGE_BYTES_MAX;
+use slotkeeper_client::api::attempts::{LEFT_PROCESSES, StoppedBy};
+use slotkeeper_client::api::launch::Exit;
+use slotkeeper_client::api::launch_terms::LaunchTerms;
+use slotkeeper_client::api::stop::StopNotice;
 
 use super::super::results::export::export;
 use super::Supervisor;
@@ -21,11 +26,6 @@ use crate::agent::launch::protocol::{End, EndDetails, Notice, Plan};
 use crate::agent::launch::tree::{KILL_TIMEOUT, Tree};
 use crate::agent::launch::user::remove_owned;
 use crate::agent::launch::work_dir::{AllocationDir, Processes, TERMINATION_MESSAGE_FILE, boot_id};
-use crate::api::attempts::TERMINATION_MESSAGE_BYTES_MAX;
-use crate::api::attempts::{LEFT_PROCESSES, StoppedBy};
-use crate::api::launch::Exit;
-use crate::api::launch_terms::LaunchTerms;
-use crate::api::stop::StopNotice;
 
 const STDERR_WITHHELD: &str = "slotkeeper: this launcher has secrets; see `slotkeeper logs --stderr`\n";
 

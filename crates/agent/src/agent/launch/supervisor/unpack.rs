@@ -10,10 +10,10 @@ use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Component, Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps};
+use slotkeeper_client::api::store::{DIR_ENTRIES_MAX, EntryAttributes, PRIVATE_PART};
 use tar::EntryType;
 
 use crate::agent::launch::start_file::close_written;
-use crate::api::store::{DIR_ENTRIES_MAX, EntryAttributes, PRIVATE_PART};
 
 const ATTRIBUTES_BYTES_MAX: u64 = 64 * DIR_ENTRIES_MAX as u64;
 const BUFFER_BYTES: usize = 256 << 10;

@@ -9,10 +9,10 @@
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
+use slotkeeper_client::api::attempts::StoppedBy;
+use slotkeeper_client::api::stop::StopNotice;
 
 use crate::agent::launch::protocol::Plan;
-use crate::api::attempts::StoppedBy;
-use crate::api::stop::StopNotice;
 
 /// What to send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

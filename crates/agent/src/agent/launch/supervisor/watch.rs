@@ -4,6 +4,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal};
+use slotkeeper_client::api::attempts::StoppedBy;
 
 use super::exec::Commands;
 use super::process::Event;
@@ -11,7 +12,6 @@ use super::warnings::{Warning, Warnings};
 use crate::agent::launch::cgroup::Cgroup;
 use crate::agent::launch::protocol::{EndDetails, Plan};
 use crate::agent::launch::tree::{Pauses, Tree};
-use crate::api::attempts::StoppedBy;
 
 /// In cgroups v1 the kernel kills only one process for lack of memory, and the supervisor kills the others.
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -17,13 +17,13 @@ use std::process::Command;
 
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use serde::{Deserialize, Serialize};
+use slotkeeper_base::files::{remove_tree, tree_bytes};
 
 pub(in crate::agent) use self::rights::withhold_capabilities;
 pub(super) use self::rights::{becoming, peer_may_switch};
 #[cfg(target_os = "linux")]
 pub(super) use self::rights::{drop_capabilities, restore_dumpable, was_dumpable};
 use super::account::Account;
-use crate::files::{remove_tree, tree_bytes};
 
 /// The file in an allocation's directory that holds the work's user. Its files can need the groups.
 pub(super) const RECORD: &str = "user";

@@ -4,20 +4,20 @@ use std::io::{BufRead as _, IsTerminal as _};
 use std::path::PathBuf;
 
 use serde::Serialize;
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::invitations::{AcceptInvitation, InvitationKind, InvitationLine, LineError};
+use slotkeeper_client::api::tokens::Role;
+use slotkeeper_client::client::Credentials;
+use slotkeeper_client::client::contexts::{Contexts, context_name};
+use slotkeeper_client::client::saved::stored_secret;
+use slotkeeper_server::server::{given_invitation, text_file};
 use utoipa::ToSchema;
 
 use super::{not_accepted, unwritable};
-use crate::api::ProblemCode;
-use crate::api::invitations::{AcceptInvitation, InvitationKind, InvitationLine, LineError};
-use crate::api::tokens::Role;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::Table;
-use crate::client::Credentials;
-use crate::client::contexts::{Contexts, context_name};
-use crate::client::saved::stored_secret;
-use crate::server::{given_invitation, text_file};
 
 /// Accept a user's invitation, and store the cluster as the current context
 ///

@@ -3,17 +3,20 @@
 pub(in crate::cli) mod login;
 pub(in crate::cli) mod worker;
 
-use crate::api::ProblemCode;
-use crate::api::ids::{Name, QueueName};
-use crate::api::invitations::{CreateInvitation, InvitationDetails, InvitationKind, InvitationLine};
-use crate::api::queues::QueueSpec;
-use crate::api::tokens::Role;
-use crate::api::units::DurationText;
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::ids::{Name, QueueName};
+use slotkeeper_client::api::invitations::{
+    CreateInvitation, InvitationDetails, InvitationKind, InvitationLine,
+};
+use slotkeeper_client::api::queues::QueueSpec;
+use slotkeeper_client::api::tokens::Role;
+use slotkeeper_client::api::units::DurationText;
+use slotkeeper_client::client::{ClientError, ConnectError};
+
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::Table;
-use crate::client::{ClientError, ConnectError};
 
 /// Print an invitation: one line with which a machine or a person joins
 #[derive(Debug, clap::Args)]

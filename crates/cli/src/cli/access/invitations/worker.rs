@@ -5,18 +5,19 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use slotkeeper_base::files::write_private;
+use slotkeeper_base::logging::{error, info, warn};
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::ids::TaskManagerId;
+use slotkeeper_client::api::invitations::{AcceptInvitation, InvitationLine, RenewToken};
+use slotkeeper_client::api::tokens::{Secret, TokenDetails};
+use slotkeeper_client::client::saved::{FOLLOW_INTERVAL, SavedCluster, stored_secret};
+use slotkeeper_client::client::{Client, ClientError, Credentials};
+
 use super::{not_accepted, unwritable};
-use crate::api::ProblemCode;
-use crate::api::ids::TaskManagerId;
-use crate::api::invitations::{AcceptInvitation, InvitationLine, RenewToken};
-use crate::api::tokens::{Secret, TokenDetails};
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::client::saved::{FOLLOW_INTERVAL, SavedCluster, stored_secret};
-use crate::client::{Client, ClientError, Credentials};
-use crate::files::write_private;
-use crate::logging::{error, info, warn};
 
 /// A start waits no longer for the cluster, because it has kept work to take over.
 const START_DEADLINE: Duration = Duration::from_secs(2);

@@ -2,13 +2,14 @@
 
 use std::path::PathBuf;
 
+use slotkeeper_agent::agent::flink::{self, AGENT_LABEL, VERSION_LABEL};
+use slotkeeper_client::api::ids::{Name, QueueName};
+use slotkeeper_client::api::pools::{PoolSpec, WORKER_ID_VALUE};
+use slotkeeper_client::api::resources::Profile;
+use slotkeeper_client::api::settings::Settings;
+use slotkeeper_client::api::units::DurationText;
+
 use super::show;
-use crate::agent::flink::{self, AGENT_LABEL, VERSION_LABEL};
-use crate::api::ids::{Name, QueueName};
-use crate::api::pools::{PoolSpec, WORKER_ID_VALUE};
-use crate::api::resources::Profile;
-use crate::api::settings::Settings;
-use crate::api::units::DurationText;
 use crate::cli::capacity::devices;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;

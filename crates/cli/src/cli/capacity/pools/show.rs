@@ -1,6 +1,7 @@
 //! Tables of pools and workers.
 
-use crate::api::pools::{Pool, Worker, WorkerCounts};
+use slotkeeper_client::api::pools::{Pool, Worker, WorkerCounts};
+
 use crate::cli::output::allocations::one_line;
 use crate::cli::output::amounts::amounts;
 use crate::cli::output::table::{Details, Table};

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde::Serialize;
+use slotkeeper_client::api::ids::{QueueName, Revision};
+use slotkeeper_client::api::queues::{ChangeQueues, QueueSpec};
 
 use super::fields::{Difference, differences};
 use super::file::{QueueFile, warn_of_empty_amounts};
 use super::warn_of_unknown_resources;
-use crate::api::ids::{QueueName, Revision};
-use crate::api::queues::{ChangeQueues, QueueSpec};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::Table;

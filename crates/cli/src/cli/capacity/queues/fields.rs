@@ -1,8 +1,9 @@
 //! The configuration of a queue: its options in `put` and `set`, and its text in `get` and `apply`.
 
-use crate::api::ids::{QueueName, StrategyName};
-use crate::api::queues::{Queue, QueueOrdering, QueueSpec, QueueState};
-use crate::api::resources::Ceiling;
+use slotkeeper_client::api::ids::{QueueName, StrategyName};
+use slotkeeper_client::api::queues::{Queue, QueueOrdering, QueueSpec, QueueState};
+use slotkeeper_client::api::resources::Ceiling;
+
 use crate::cli::output::amounts::limits;
 use crate::cli::values;
 

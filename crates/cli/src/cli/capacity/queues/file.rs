@@ -6,12 +6,12 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
+use slotkeeper_base::erased;
+use slotkeeper_client::api::ids::QueueName;
+use slotkeeper_client::api::queues::ChangeQueues;
 
-use crate::api::ids::QueueName;
-use crate::api::queues::ChangeQueues;
 use crate::cli::output::printer::Printer;
 use crate::cli::values::document::Printed;
-use crate::erased;
 
 #[derive(Default)]
 pub(in crate::cli) struct QueueFile(pub(in crate::cli) ChangeQueues);

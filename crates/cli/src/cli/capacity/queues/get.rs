@@ -1,7 +1,8 @@
 //! `slotkeeper queues get`, and the detail view of a queue.
 
+use slotkeeper_client::api::queues::{Queue, ResourceSeconds};
+
 use super::fields::{sharing_policy, state_text};
-use crate::api::queues::{Queue, ResourceSeconds};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::amounts::{held, limits};

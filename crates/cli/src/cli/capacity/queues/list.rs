@@ -1,7 +1,8 @@
 //! `slotkeeper queues list`.
 
+use slotkeeper_client::api::queues::Queue;
+
 use super::fields::state_text;
-use crate::api::queues::Queue;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::amounts::{held, limits};

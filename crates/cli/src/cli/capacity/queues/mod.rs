@@ -12,11 +12,12 @@ mod tree;
 
 use std::collections::BTreeSet;
 
-use crate::api::devices::RESOURCE_SUFFIX;
-use crate::api::queues::QueueSpec;
+use slotkeeper_client::api::devices::RESOURCE_SUFFIX;
+use slotkeeper_client::api::queues::QueueSpec;
+use slotkeeper_client::client::TaskManagerFilter;
+
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
-use crate::client::TaskManagerFilter;
 
 /// Puts, shows and deletes queues
 #[derive(Debug, clap::Subcommand)]

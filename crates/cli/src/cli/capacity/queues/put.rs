@@ -2,17 +2,18 @@
 
 use std::path::PathBuf;
 
+use slotkeeper_client::api::queues::{Queue, QueueSpec, QueueState};
+use slotkeeper_client::api::resources::Ceiling;
+use slotkeeper_client::client::ClientError;
+
 use super::fields::{Fields, sharing_policy};
 use super::get::details;
 use super::warn_of_unknown_resources;
-use crate::api::queues::{Queue, QueueSpec, QueueState};
-use crate::api::resources::Ceiling;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::amounts::limits;
 use crate::cli::values::document::{self, Printed, PutBack};
 use crate::cli::values::source::Source;
-use crate::client::ClientError;
 
 /// Create a queue, or replace its whole configuration
 #[derive(Debug, clap::Args)]

@@ -1,11 +1,12 @@
 //! `slotkeeper queues set`.
 
+use slotkeeper_client::api::queues::PatchQueue;
+use slotkeeper_client::api::queues::QueueSpec;
+
 use super::fields::Fields;
 use super::get::details;
 use super::put::dropped_limits;
 use super::warn_of_unknown_resources;
-use crate::api::queues::PatchQueue;
-use crate::api::queues::QueueSpec;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 

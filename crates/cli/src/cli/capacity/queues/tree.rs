@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::ids::QueueName;
-use crate::api::queues::{Queue, QueueState};
+use slotkeeper_client::api::ids::QueueName;
+use slotkeeper_client::api::queues::{Queue, QueueState};
+
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::amounts::{held, limits};

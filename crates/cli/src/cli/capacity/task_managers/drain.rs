@@ -1,8 +1,9 @@
 //! `slotkeeper task-managers drain`.
 
+use slotkeeper_client::api::task_managers::Drain as DrainRequest;
+use slotkeeper_client::api::units::DurationText;
+
 use super::changed;
-use crate::api::task_managers::Drain as DrainRequest;
-use crate::api::units::DurationText;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 

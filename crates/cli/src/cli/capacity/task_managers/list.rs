@@ -1,13 +1,14 @@
 //! `slotkeeper task-managers list`.
 
+use slotkeeper_client::api::constraints::selector;
+use slotkeeper_client::api::task_managers::{TaskManager, TaskManagerState};
+use slotkeeper_client::client::TaskManagerFilter;
+
 use super::get::launchers;
-use crate::api::constraints::selector;
-use crate::api::task_managers::{TaskManager, TaskManagerState};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::Table;
 use crate::cli::output::watch::{self, WatchOption};
-use crate::client::TaskManagerFilter;
 
 /// List TaskManagers
 #[derive(Debug, clap::Args)]

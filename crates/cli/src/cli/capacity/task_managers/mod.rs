@@ -9,7 +9,8 @@ mod notice;
 mod remove;
 mod uncordon;
 
-use crate::api::task_managers::TaskManagerChanged;
+use slotkeeper_client::api::task_managers::TaskManagerChanged;
+
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 

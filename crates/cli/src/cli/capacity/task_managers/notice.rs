@@ -1,8 +1,9 @@
 //! `slotkeeper task-managers notice`.
 
+use slotkeeper_client::api::pools;
+use slotkeeper_client::api::units::DurationText;
+
 use super::changed;
-use crate::api::pools;
-use crate::api::units::DurationText;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 

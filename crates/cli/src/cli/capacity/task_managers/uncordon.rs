@@ -1,9 +1,10 @@
 //! `slotkeeper task-managers uncordon`.
 
+use slotkeeper_base::terminal::printable;
+
 use super::changed;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
-use crate::terminal::printable;
 
 /// Allow new grants on a TaskManager again; also cancels a drain
 #[derive(Debug, clap::Args)]

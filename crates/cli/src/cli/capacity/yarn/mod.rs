@@ -8,13 +8,13 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
+use slotkeeper_agent::agent::flink::FlinkHome;
+use slotkeeper_client::api::units::DurationText;
+use slotkeeper_client::client::read_token;
 
 use self::java::JavaClient;
-use crate::agent::flink::FlinkHome;
-use crate::api::units::DurationText;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
-use crate::client::read_token;
 
 /// The ResourceManager stores the secret, the keytab and the variables with the application.
 const INPUT_BYTES_MAX: usize = 32 << 10;

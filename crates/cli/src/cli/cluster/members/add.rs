@@ -1,7 +1,8 @@
 //! `slotkeeper members add`.
 
+use slotkeeper_client::api::cluster::AddMember;
+
 use super::changed;
-use crate::api::cluster::AddMember;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 

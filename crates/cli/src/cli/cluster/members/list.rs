@@ -1,6 +1,7 @@
 //! `slotkeeper members list`, and the table of members.
 
-use crate::api::cluster::{Cluster, MemberRole, MemberState};
+use slotkeeper_client::api::cluster::{Cluster, MemberRole, MemberState};
+
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::monitoring::status::client_for_a_look;

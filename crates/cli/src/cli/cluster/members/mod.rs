@@ -5,7 +5,8 @@ pub(in crate::cli) mod list;
 mod promote;
 mod remove;
 
-use crate::api::cluster::{MemberChanged, MemberRole};
+use slotkeeper_client::api::cluster::{MemberChanged, MemberRole};
+
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 

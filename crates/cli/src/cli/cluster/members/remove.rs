@@ -1,10 +1,10 @@
 //! `slotkeeper members remove`.
 
 use serde::Serialize;
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::cluster::{Member, MemberChanged};
 
 use super::changed;
-use crate::api::ProblemCode;
-use crate::api::cluster::{Member, MemberChanged};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 

@@ -2,8 +2,8 @@
 
 use serde::Serialize;
 use serde_json::Value;
+use slotkeeper_client::api::settings::{SettingValuesView, SettingsView};
 
-use crate::api::settings::{SettingValuesView, SettingsView};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::Table;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde_json::{Map, Value};
+use slotkeeper_client::api::settings::SettingsChange;
 
 use super::get::table;
-use crate::api::settings::SettingsChange;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::values;
@@ -90,8 +90,9 @@ fn parameters(text: &str) -> Result<Value, String> {
 
 #[cfg(test)]
 mod tests {
+    use slotkeeper_client::api::units::DurationText;
+
     use super::*;
-    use crate::api::units::DurationText;
 
     fn change(name: &str, value: &str) -> (String, String) {
         (name.to_owned(), value.to_owned())

@@ -6,13 +6,13 @@ mod options;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value, json};
+use slotkeeper_base::terminal::printable;
+use slotkeeper_server::server::text_file;
 
 use super::tree::Tree;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::values::document;
-use crate::server::text_file;
-use crate::terminal::printable;
 
 /// The keys that come first in the printed file. The others follow by name, and the sections last.
 const FIRST_KEYS: [&str; 5] = ["name", "jar", "class", "args", "storage_dir"];

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use slotkeeper_client::api::units::{CpuCores, DurationText, MemorySize};
 
 use super::Converted;
-use crate::api::units::{CpuCores, DurationText, MemorySize};
 use crate::cli::flink::{file, unsupported};
 
 const OPERATOR: &str = "kubernetes.operator.";

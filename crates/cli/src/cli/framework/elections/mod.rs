@@ -3,9 +3,10 @@
 
 mod records;
 
-use crate::api::elections::{Campaign, Election};
-use crate::api::ids::AllocationId;
-use crate::api::units::DurationText;
+use slotkeeper_client::api::elections::{Campaign, Election};
+use slotkeeper_client::api::ids::AllocationId;
+use slotkeeper_client::api::units::DurationText;
+
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
@@ -68,7 +69,7 @@ pub(in crate::cli) struct CampaignVerb {
     allocation_id: Option<String>,
     /// The queue that owns a tenant's new election [default: that of the allocation, or the token's first]
     #[arg(long)]
-    queue: Option<crate::api::ids::QueueName>,
+    queue: Option<slotkeeper_client::api::ids::QueueName>,
 }
 
 pub(in crate::cli) async fn run(verb: &Elections, context: &Context) -> Result<(), Failure> {

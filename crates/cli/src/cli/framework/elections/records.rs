@@ -1,6 +1,7 @@
 //! `slotkeeper elections records`.
 
-use crate::api::elections::{PutRecord, Record};
+use slotkeeper_client::api::elections::{PutRecord, Record};
+
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::{Details, Table};

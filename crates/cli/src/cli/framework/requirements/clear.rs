@@ -1,8 +1,9 @@
 //! `slotkeeper requirements clear`.
 
+use slotkeeper_client::api::ids::{JobMasterId, RequirementVersion};
+use slotkeeper_client::api::requirements::Declaration;
+
 use super::show;
-use crate::api::ids::{JobMasterId, RequirementVersion};
-use crate::api::requirements::Declaration;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 

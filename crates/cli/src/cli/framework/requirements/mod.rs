@@ -4,7 +4,8 @@ mod clear;
 mod get;
 mod put;
 
-use crate::api::requirements::Requirements as Declared;
+use slotkeeper_client::api::requirements::Requirements as Declared;
+
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::allocations::reasons_text;

@@ -6,13 +6,13 @@ use std::path::PathBuf;
 use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
 use serde::de::{MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
+use slotkeeper_client::api::ids::{JobId, JobMasterId, RequirementName, RequirementVersion};
+use slotkeeper_client::api::images::ImageName;
+use slotkeeper_client::api::requirements::{self, Migrate, RequirementSpec, Requirements};
+use slotkeeper_client::api::resources::Profile;
+use slotkeeper_client::api::units::DurationText;
 
 use super::show;
-use crate::api::ids::{JobId, JobMasterId, RequirementName, RequirementVersion};
-use crate::api::images::ImageName;
-use crate::api::requirements::{self, Migrate, RequirementSpec, Requirements};
-use crate::api::resources::Profile;
-use crate::api::units::DurationText;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::framework::alloc::Rules;

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
+use slotkeeper_agent::slurm::description::{Description, Variables};
+use slotkeeper_agent::slurm::node::head::file_name;
+use slotkeeper_agent::slurm::protocol::Status;
+use slotkeeper_agent::slurm::{hostlist, text};
+use slotkeeper_base::terminal::printable;
+
 use super::jobs::{Row, State};
-use crate::slurm::description::{Description, Variables};
-use crate::slurm::node::head::file_name;
-use crate::slurm::protocol::Status;
-use crate::slurm::{hostlist, text};
-use crate::terminal::printable;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::cli::slurm) enum Field {
@@ -186,7 +187,7 @@ impl Row {
 
     fn dependency(&self) -> String {
         let open = self.job.listed.dependencies.iter().filter(|other| other.state != "met");
-        let describe = |other: &crate::api::batch_controls::BatchDependency| {
+        let describe = |other: &slotkeeper_client::api::batch_controls::BatchDependency| {
             let kind = match other.condition.as_str() {
                 "after" => "afterok",
                 "after_any" => "afterany",

@@ -2,20 +2,21 @@
 
 use std::rc::Rc;
 
+use slotkeeper_agent::slurm::accounting::Steps;
+use slotkeeper_agent::slurm::description::Description;
+use slotkeeper_agent::slurm::protocol::machines_of;
+use slotkeeper_agent::slurm::text::{self, JobName};
+use slotkeeper_base::terminal::printable;
+use slotkeeper_client::api::attempts::{Attempt, AttemptOutcome};
+use slotkeeper_client::api::batches::{BatchStatus, BatchTask};
+use slotkeeper_client::api::ids::Name;
+use slotkeeper_client::api::job_options::TaskIndexes;
+use slotkeeper_client::api::listings::{JOB_IDS_MAX, ListedBatch};
+
 use super::super::getopt::ParsedOptions;
 use super::super::refused;
-use crate::api::attempts::{Attempt, AttemptOutcome};
-use crate::api::batches::{BatchStatus, BatchTask};
-use crate::api::ids::Name;
-use crate::api::job_options::TaskIndexes;
-use crate::api::listings::{JOB_IDS_MAX, ListedBatch};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
-use crate::slurm::accounting::Steps;
-use crate::slurm::description::Description;
-use crate::slurm::protocol::machines_of;
-use crate::slurm::text::{self, JobName};
-use crate::terminal::printable;
 
 /// How long `squeue` and `scontrol` know a job after its end.
 pub(in crate::cli::slurm) const ENDED_SECONDS: u64 = 300;

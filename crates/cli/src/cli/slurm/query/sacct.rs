@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
+use slotkeeper_agent::slurm::text;
+use slotkeeper_agent::slurm::text::JobName;
+
 use super::super::getopt::{Grammar, ParsedOptions, invalid, unsupported};
 use super::super::{Cluster, show};
 use super::fields::{Field, Style, in_unit};
 use super::jobs::{ALWAYS_SECONDS, Row, Selection, State, Users};
 use super::steps;
 use crate::cli::failure::Failure;
-use crate::slurm::text;
-use crate::slurm::text::JobName;
 
 pub(in crate::cli::slurm) const GRAMMAR: Grammar = Grammar {
     supported: &[

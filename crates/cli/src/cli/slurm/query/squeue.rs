@@ -3,13 +3,14 @@
 use std::cmp::Reverse;
 use std::process::ExitCode;
 
+use slotkeeper_agent::slurm::{hostlist, text};
+
 use super::super::getopt::{Grammar, unsupported};
 use super::super::{Cluster, UNKNOWN_JOB, refused, show};
 use super::fields::{Field, Style, in_unit};
 use super::format::{Entry, Format};
 use super::jobs::{ENDED_SECONDS, Row, Selection, State};
 use crate::cli::failure::Failure;
-use crate::slurm::{hostlist, text};
 
 pub(in crate::cli::slurm) const GRAMMAR: Grammar = Grammar {
     supported: &[

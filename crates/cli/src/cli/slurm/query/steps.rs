@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use slotkeeper_agent::slurm::accounting::{StepRecord, Steps};
+use slotkeeper_agent::slurm::link::Link;
+use slotkeeper_agent::slurm::protocol::{Message, Status};
+use slotkeeper_agent::slurm::{hostlist, text};
+use slotkeeper_base::terminal::printable;
+
 use super::super::{Cluster, say};
 use super::fields::{Field, Style};
 use super::jobs::{Row, State};
-use crate::slurm::accounting::{StepRecord, Steps};
-use crate::slurm::link::Link;
-use crate::slurm::protocol::{Message, Status};
-use crate::slurm::{hostlist, text};
-use crate::terminal::printable;
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 

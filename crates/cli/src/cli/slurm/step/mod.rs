@@ -10,6 +10,13 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use rustix::process::Signal;
+use slotkeeper_agent::slurm::link::{Link, slot_command};
+use slotkeeper_agent::slurm::node::FIRST_SLOT;
+use slotkeeper_agent::slurm::node::signals::Signals;
+use slotkeeper_agent::slurm::protocol::{Launch, Message, Status, Step, StepRequest};
+use slotkeeper_agent::slurm::text::JobName;
+use slotkeeper_agent::slurm::{node_folder, variable};
+use slotkeeper_client::api::streams::ExecRequest;
 
 use self::relay::Relay;
 use super::getopt::{ParsedOptions, is_unsupported};
@@ -18,16 +25,9 @@ use super::submit::interactive::OwnedJob;
 use super::submit::options::SRUN;
 use super::submit::working_directory;
 use super::{Cluster, refused, say};
-use crate::api::streams::ExecRequest;
 use crate::cli::failure::Failure;
 use crate::cli::workload::streams::exec::{Attachment, attach};
 use crate::cli::workload::streams::terminal;
-use crate::slurm::link::{Link, slot_command};
-use crate::slurm::node::FIRST_SLOT;
-use crate::slurm::node::signals::Signals;
-use crate::slurm::protocol::{Launch, Message, Status, Step, StepRequest};
-use crate::slurm::text::JobName;
-use crate::slurm::{node_folder, variable};
 
 const SILENT_WAIT: Duration = Duration::from_secs(20);
 /// The options that variables such as `SLURM_LABELIO` set.
@@ -162,7 +162,7 @@ async fn start_tasks(
     let attachment = Attachment { passes_input: true, has_terminal: true, idle_timeout: None };
     // As in Slurm, the other tasks have no input, and their output is dropped.
     let others = links.iter_mut().map(async |link| {
-        link.send(Message::Input(crate::slurm::protocol::Data(Vec::new()))).await;
+        link.send(Message::Input(slotkeeper_agent::slurm::protocol::Data(Vec::new()))).await;
         while link.incoming.recv().await.is_some() {}
     });
     let others = async {

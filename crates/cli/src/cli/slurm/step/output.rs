@@ -5,6 +5,9 @@ use std::io;
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 
+use slotkeeper_agent::slurm::description::Variables;
+use slotkeeper_agent::slurm::node::head::{file_name, open_output};
+use slotkeeper_agent::slurm::protocol::Step;
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt as _;
 
@@ -12,9 +15,6 @@ use super::super::getopt::ParsedOptions;
 use super::super::submit::{appends, working_directory};
 use super::variables;
 use crate::cli::failure::Failure;
-use crate::slurm::description::Variables;
-use crate::slurm::node::head::{file_name, open_output};
-use crate::slurm::protocol::Step;
 
 /// A longer line is passed on in pieces.
 const LINE_BYTES_MAX: usize = 64 << 10;

@@ -7,6 +7,12 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use rustix::process::Signal;
+use slotkeeper_agent::slurm::description::Variables;
+use slotkeeper_agent::slurm::link::Link;
+use slotkeeper_agent::slurm::node::STOPPING_FILE;
+use slotkeeper_agent::slurm::node::signals::{Signals, is_stop};
+use slotkeeper_agent::slurm::protocol::{Data, Message, Status, Step};
+use slotkeeper_agent::slurm::{node_folder, text};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -17,12 +23,6 @@ use super::super::{refused, say};
 use super::output::Output;
 use super::variables::MPI_ADVICE;
 use crate::cli::failure::Failure;
-use crate::slurm::description::Variables;
-use crate::slurm::link::Link;
-use crate::slurm::node::STOPPING_FILE;
-use crate::slurm::node::signals::{Signals, is_stop};
-use crate::slurm::protocol::{Data, Message, Status, Step};
-use crate::slurm::{node_folder, text};
 
 pub(super) const CLOSE_WAIT: Duration = Duration::from_secs(2);
 /// The time between SIGTERM and SIGKILL when `srun` ends a step.

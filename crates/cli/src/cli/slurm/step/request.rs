@@ -2,11 +2,12 @@
 
 use std::num::NonZeroU32;
 
+use slotkeeper_agent::slurm::protocol::{GpuBinding, Gpus, StepRequest};
+use slotkeeper_agent::slurm::variable;
+
 use super::super::getopt::{ParsedOptions, count, unsupported};
 use super::super::submit::demand::{Demand, gpu_binding, hosts};
 use crate::cli::failure::Failure;
-use crate::slurm::protocol::{GpuBinding, Gpus, StepRequest};
-use crate::slurm::variable;
 
 /// Refuses a step that Slotkeeper cannot run with so many `tasks`.
 pub(in crate::cli::slurm) fn check(given: &ParsedOptions, tasks: Option<u32>) -> Result<(), Failure> {

@@ -1,10 +1,11 @@
 //! The variables of a step's tasks.
 
+use slotkeeper_agent::slurm::description::Variables;
+use slotkeeper_agent::slurm::protocol::{Part, Step};
+use slotkeeper_agent::slurm::{hostlist, limits, variable};
+
 use super::super::getopt::ParsedOptions;
 use crate::cli::failure::Failure;
-use crate::slurm::description::Variables;
-use crate::slurm::protocol::{Part, Step};
-use crate::slurm::{hostlist, limits, variable};
 
 /// Without a process manager interface, each task of an MPI program would be rank 0 of 1, and succeed. With
 /// these, `MPI_Init` of Open MPI and of MPICH fails, and prints the value.

@@ -3,11 +3,12 @@
 use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
 
+use slotkeeper_agent::slurm::protocol::{GpuBinding, Gpus, Memory};
+use slotkeeper_agent::slurm::{hostlist, text};
+
 use super::super::getopt::{ParsedOptions, count, invalid, unsupported};
 use super::super::refused;
 use crate::cli::failure::Failure;
-use crate::slurm::protocol::{GpuBinding, Gpus, Memory};
-use crate::slurm::{hostlist, text};
 
 #[derive(Debug, Default)]
 pub(in crate::cli::slurm) struct Demand {

@@ -4,6 +4,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal};
+use slotkeeper_agent::slurm::description::Variables;
+use slotkeeper_agent::slurm::link::Link;
+use slotkeeper_agent::slurm::node::signals::Signals;
+use slotkeeper_agent::slurm::protocol::{Message, Status};
+use slotkeeper_agent::slurm::variable;
+use slotkeeper_client::api::batches::BatchStatus;
+use slotkeeper_client::client::ClientError;
 use tokio::time::Instant;
 
 use super::super::getopt::ParsedOptions;
@@ -11,15 +18,8 @@ use super::super::query::jobs::first_slot;
 use super::super::{Cluster, refused, say};
 use super::options::{SALLOC, VARIABLES};
 use super::{submit, working_directory};
-use crate::api::batches::BatchStatus;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
-use crate::client::ClientError;
-use crate::slurm::description::Variables;
-use crate::slurm::link::Link;
-use crate::slurm::node::signals::Signals;
-use crate::slurm::protocol::{Message, Status};
-use crate::slurm::variable;
 
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How long the owner waits for the cluster to record the end, so that `sacct` shows it at once.

@@ -8,33 +8,34 @@ mod size;
 
 use std::collections::BTreeMap;
 
+use slotkeeper_agent::slurm::description::{Description, PACKED_VARIABLES, Variables, Warning, export_items};
+use slotkeeper_agent::slurm::text::JobName;
+use slotkeeper_agent::slurm::{hostlist, limits, node_folder, text};
+use slotkeeper_base::terminal::printable;
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::batches::{BatchRequest, InputFile};
+use slotkeeper_client::api::constraints::{Constraint, LabelOperator};
+use slotkeeper_client::api::devices::DeviceAmount;
+use slotkeeper_client::api::ids::{JobId, Name, QueueName};
+use slotkeeper_client::api::job_options::{Memory, TaskIndexes, TimeLimit};
+use slotkeeper_client::api::launch::{Launch, OnDisconnect};
+use slotkeeper_client::api::launchers::{COMMAND_AGENT_LABEL, LAUNCH_BYTES_MAX};
+use slotkeeper_client::api::listings::Machine;
+use slotkeeper_client::api::stop::StopSignal;
+use slotkeeper_client::api::submission::Submitted;
+use slotkeeper_client::api::units::{CpuCores, DurationText};
+use slotkeeper_client::client::ClientError;
+
 use self::demand::Demand;
 use self::size::Size;
 use super::getopt::{ParsedOptions, invalid, unsupported};
 use super::query::jobs::{Selection, Users};
 use super::refused;
-use crate::api::ProblemCode;
-use crate::api::batches::{BatchRequest, InputFile};
-use crate::api::constraints::{Constraint, LabelOperator};
-use crate::api::devices::DeviceAmount;
-use crate::api::ids::{JobId, Name, QueueName};
-use crate::api::job_options::{Memory, TaskIndexes, TimeLimit};
-use crate::api::launch::{Launch, OnDisconnect};
-use crate::api::launchers::{COMMAND_AGENT_LABEL, LAUNCH_BYTES_MAX};
-use crate::api::listings::Machine;
-use crate::api::stop::StopSignal;
-use crate::api::submission::Submitted;
-use crate::api::units::{CpuCores, DurationText};
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::cli::workload::batch::submit::{KEEP_FOR, send};
 use crate::cli::workload::new_job::NewJob;
-use crate::client::ClientError;
-use crate::slurm::description::{Description, PACKED_VARIABLES, Variables, Warning, export_items};
-use crate::slurm::text::JobName;
-use crate::slurm::{hostlist, limits, node_folder, text};
-use crate::terminal::printable;
 
 /// What the supervisor sends a node at the notice of a preemption or a drain. The node times the warning
 /// before a time limit itself, because in Slurm a job may still succeed after that.

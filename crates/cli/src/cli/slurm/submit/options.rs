@@ -1,10 +1,11 @@
 //! The options of `sbatch`, `srun` and `salloc`, and the `#SBATCH` lines of a script.
 
+use slotkeeper_base::terminal::printable;
+
 use super::super::getopt::{Grammar, ParsedOptions, is_unsupported, unsupported};
 use super::super::step::request;
 use super::super::{refused, say};
 use crate::cli::failure::Failure;
-use crate::terminal::printable;
 
 const OF_A_JOB: &str = "job-name,J= partition,p= time,t= nodes,N= ntasks,n= ntasks-per-node/tasks-per-node= \
     cpus-per-task,c= cpus-per-gpu= mincpus= mem= mem-per-cpu= mem-per-gpu= gres= gpus,G= gpus-per-node= \

@@ -4,17 +4,18 @@ use std::io::Read as _;
 use std::path::Path;
 use std::process::ExitCode;
 
+use slotkeeper_agent::slurm::COMMANDS;
+use slotkeeper_agent::slurm::description::SCRIPT_FILE;
+use slotkeeper_base::terminal::printable;
+use slotkeeper_client::api::batches::{INPUT_BYTES_MAX, InputFile};
+
 use super::super::getopt::unsupported;
 use super::super::query::jobs::{Selection, State};
 use super::super::{Cluster, refused, say, show};
 use super::options::{SBATCH, SBATCH_VARIABLES, VARIABLES, directives, unsupported_steps};
 use super::{Script, submit};
-use crate::api::batches::{INPUT_BYTES_MAX, InputFile};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
-use crate::slurm::COMMANDS;
-use crate::slurm::description::SCRIPT_FILE;
-use crate::terminal::printable;
 
 pub(in crate::cli::slurm) async fn run(arguments: &[String], cluster: &Cluster) -> Result<ExitCode, Failure> {
     let command_line = SBATCH.parse(arguments)?;

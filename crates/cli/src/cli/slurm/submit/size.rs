@@ -3,16 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
+use slotkeeper_agent::slurm::protocol::Memory;
+use slotkeeper_base::terminal::printable;
+use slotkeeper_client::api::constraints::{Constraint, LabelOperator};
+use slotkeeper_client::api::ids::Name;
+use slotkeeper_client::api::launchers::COMMAND_SIZE_LABEL;
+use slotkeeper_client::api::listings::Machine;
+
 use super::super::getopt::ParsedOptions;
 use super::super::{refused, say};
 use super::demand::{Demand, hosts};
-use crate::api::constraints::{Constraint, LabelOperator};
-use crate::api::ids::Name;
-use crate::api::launchers::COMMAND_SIZE_LABEL;
-use crate::api::listings::Machine;
 use crate::cli::failure::Failure;
-use crate::slurm::protocol::Memory;
-use crate::terminal::printable;
 
 const SIZE_OPTIONS: &str = "nodes ntasks ntasks-per-node ntasks-per-gpu cpus-per-task cpus-per-gpu mincpus \
     mem mem-per-cpu mem-per-gpu gres gpus gpus-per-node gpus-per-task sockets-per-node cores-per-socket \

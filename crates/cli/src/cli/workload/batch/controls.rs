@@ -1,8 +1,9 @@
 //! `slotkeeper jobs cancel`, `retry`, `hold`, `resume` and `signal`.
 
+use slotkeeper_client::api::batch_controls::BatchPatch;
+use slotkeeper_client::api::stop::signal_name;
+
 use super::summary;
-use crate::api::batch_controls::BatchPatch;
-use crate::api::stop::signal_name;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;

@@ -6,11 +6,12 @@ pub(in crate::cli) mod submit;
 pub(in crate::cli) mod tasks;
 pub(in crate::cli) mod wait;
 
-use crate::api::batches::{Batch, BatchProgress, BatchStatus, FailedAttempt, UnreachableMachine};
+use slotkeeper_base::terminal::printable;
+use slotkeeper_client::api::batches::{Batch, BatchProgress, BatchStatus, FailedAttempt, UnreachableMachine};
+
 use crate::cli::context::Context;
 use crate::cli::output::allocations::{exit_text, stderr_text};
 use crate::cli::output::table::Details;
-use crate::terminal::printable;
 
 pub(in crate::cli) const LEFT_BEHIND: &str =
     "left processes behind, which were killed; their output may be cut off";

@@ -2,16 +2,18 @@
 
 use std::path::PathBuf;
 
+use slotkeeper_client::api::batches::{Batch, BatchRequest, InputFile};
+use slotkeeper_client::api::ids::{JobId, Name};
+use slotkeeper_client::api::job_options::TaskIndexes;
+use slotkeeper_client::api::jobs::{Job, JobState};
+use slotkeeper_client::api::launch::{Launch, OnDisconnect};
+use slotkeeper_client::api::launchers::COMMAND_LAUNCHER;
+use slotkeeper_client::api::resources::Profile;
+use slotkeeper_client::api::submission::Submitted;
+use slotkeeper_client::api::units::DurationText;
+use slotkeeper_client::client::ClientError;
+
 use super::summary;
-use crate::api::batches::{Batch, BatchRequest, InputFile};
-use crate::api::ids::{JobId, Name};
-use crate::api::job_options::TaskIndexes;
-use crate::api::jobs::{Job, JobState};
-use crate::api::launch::{Launch, OnDisconnect};
-use crate::api::launchers::COMMAND_LAUNCHER;
-use crate::api::resources::Profile;
-use crate::api::submission::Submitted;
-use crate::api::units::DurationText;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
@@ -22,7 +24,6 @@ use crate::cli::workload::job_options::{Command, JobOptions, LAUNCHER_HELP};
 use crate::cli::workload::launch_options::{LaunchOptions, StopOptions};
 use crate::cli::workload::new_job::{NewJob, keyed_client};
 use crate::cli::workload::{input_dir, input_files};
-use crate::client::ClientError;
 
 pub(in crate::cli) const KEEP_FOR: DurationText = DurationText { ms: 600_000 };
 

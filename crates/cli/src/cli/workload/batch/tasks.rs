@@ -1,8 +1,9 @@
 //! `slotkeeper jobs tasks`.
 
-use crate::api::attempts::{Attempt, AttemptOutcome};
-use crate::api::batches::{BatchStatus, BatchTask};
-use crate::api::units::DurationText;
+use slotkeeper_client::api::attempts::{Attempt, AttemptOutcome};
+use slotkeeper_client::api::batches::{BatchStatus, BatchTask};
+use slotkeeper_client::api::units::DurationText;
+
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::Table;

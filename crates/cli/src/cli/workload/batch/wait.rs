@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use slotkeeper_client::api::batches::{Batch, BatchStatus};
+
 use super::{counts, failure_text, summary};
-use crate::api::batches::{Batch, BatchStatus};
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;

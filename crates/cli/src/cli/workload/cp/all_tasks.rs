@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 
 use futures::StreamExt as _;
 use indicatif::{HumanBytes, ProgressBar};
+use slotkeeper_client::api::batches::{BatchStatus, BatchTask};
+use slotkeeper_client::api::output::Process;
 
 use super::Cp;
 use super::copier::Copier;
-use crate::api::batches::{BatchStatus, BatchTask};
-use crate::api::output::Process;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;

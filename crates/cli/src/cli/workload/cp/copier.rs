@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 use indicatif::{HumanBytes, ProgressBar};
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::output::{FILE_PIECE_BYTES, FileEntry, FileKind};
+use slotkeeper_client::client::{ClientError, ProcessReader};
 
-use crate::api::ProblemCode;
-use crate::api::output::{FILE_PIECE_BYTES, FileEntry, FileKind};
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::cli::workload::logs::choice;
-use crate::client::{ClientError, ProcessReader};
 
 /// Pieces that are under way together.
 const WINDOW: usize = 3;

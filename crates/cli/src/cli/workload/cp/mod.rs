@@ -7,17 +7,17 @@ use std::cell::Cell;
 use std::path::PathBuf;
 
 use indicatif::HumanBytes;
+use slotkeeper_client::api::allocations::AllocationDetails;
+use slotkeeper_client::api::output::Process;
+use slotkeeper_client::client::ProcessReader;
+use slotkeeper_server::server::signals::StopSignals;
 
 use self::copier::Copier;
 use super::logs::choice::{self, Subject};
-use crate::api::allocations::AllocationDetails;
-use crate::api::output::Process;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::cli::output::printer::spinner;
-use crate::client::ProcessReader;
-use crate::server::signals::StopSignals;
 
 /// Copy a file or a directory out of the working directory of a launched process
 #[derive(Debug, clap::Args)]

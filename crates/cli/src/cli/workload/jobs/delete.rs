@@ -1,7 +1,8 @@
 //! `slotkeeper jobs delete`.
 
+use slotkeeper_client::api::ids::JobMasterId;
+
 use super::selection::{self, Selection};
-use crate::api::ids::JobMasterId;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 

@@ -1,7 +1,8 @@
 //! `slotkeeper jobs explain`.
 
-use crate::api::explain::JobExplanation;
-use crate::api::ids::AllocationId;
+use slotkeeper_client::api::explain::JobExplanation;
+use slotkeeper_client::api::ids::AllocationId;
+
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::{Details, Table};

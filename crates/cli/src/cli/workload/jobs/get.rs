@@ -1,17 +1,17 @@
 //! `slotkeeper jobs get`.
 
 use serde::Serialize;
+use slotkeeper_base::terminal::printable;
+use slotkeeper_client::api::allocations::Allocation;
+use slotkeeper_client::api::images::JobImages;
+use slotkeeper_client::api::jobs::JobView;
+use slotkeeper_client::api::usage::UsageGroup;
 
 use super::{details, usage};
-use crate::api::allocations::Allocation;
-use crate::api::images::JobImages;
-use crate::api::jobs::JobView;
-use crate::api::usage::UsageGroup;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::allocations::allocations_table;
 use crate::cli::workload::pulls;
-use crate::terminal::printable;
 
 /// Show a job, its allocations and their real use
 #[derive(Debug, clap::Args)]

@@ -1,8 +1,9 @@
 //! `slotkeeper jobs heartbeat`.
 
-use crate::api::ids::JobMasterId;
-use crate::api::jobs::JobHeartbeat;
-use crate::api::units::DurationText;
+use slotkeeper_client::api::ids::JobMasterId;
+use slotkeeper_client::api::jobs::JobHeartbeat;
+use slotkeeper_client::api::units::DurationText;
+
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 

@@ -1,8 +1,9 @@
 //! `slotkeeper jobs list`.
 
+use slotkeeper_client::api::jobs::JobView;
+
 use super::selection::Filter;
 use super::state_text;
-use crate::api::jobs::JobView;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::Table;

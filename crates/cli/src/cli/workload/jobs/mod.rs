@@ -10,9 +10,10 @@ pub(in crate::cli) mod selection;
 mod set;
 mod usage;
 
+use slotkeeper_client::api::jobs::{Job, JobEndReason, JobState, JobView};
+use slotkeeper_client::api::units::DurationText;
+
 use super::batch::controls;
-use crate::api::jobs::{Job, JobEndReason, JobState, JobView};
-use crate::api::units::DurationText;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::amounts::held;

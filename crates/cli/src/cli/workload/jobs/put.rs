@@ -3,16 +3,16 @@
 use std::path::PathBuf;
 
 use serde::Deserialize;
+use slotkeeper_client::api::ids::{JobMasterId, QueueName};
+use slotkeeper_client::api::jobs::{Job, JobSpec, JobState};
+use slotkeeper_client::api::units::DurationText;
+use slotkeeper_client::client::ClientError;
 
 use super::details;
-use crate::api::ids::{JobMasterId, QueueName};
-use crate::api::jobs::{Job, JobSpec, JobState};
-use crate::api::units::DurationText;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::values::document::{self, Printed, PutBack};
 use crate::cli::values::source::Source;
-use crate::client::ClientError;
 
 /// Create a job, or replace its whole configuration
 #[derive(Debug, clap::Args)]
@@ -52,7 +52,7 @@ struct JobFile {
     job_master_id: Option<JobMasterId>,
     lease: Option<DurationText>,
     lease_ms: Option<u64>,
-    #[serde(deserialize_with = "crate::api::settings::given")]
+    #[serde(deserialize_with = "slotkeeper_client::api::settings::given")]
     name: Option<Option<String>>,
 }
 

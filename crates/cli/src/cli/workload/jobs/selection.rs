@@ -1,12 +1,13 @@
 //! The jobs that one command acts on: by their ids, or by a filter.
 
-use crate::api::ProblemCode;
-use crate::api::batches::BatchStatus;
-use crate::api::jobs::{JobState, JobView};
-use crate::api::moment::Moment;
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::batches::BatchStatus;
+use slotkeeper_client::api::jobs::{JobState, JobView};
+use slotkeeper_client::api::moment::Moment;
+use slotkeeper_client::client::JobFilter;
+
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
-use crate::client::JobFilter;
 
 /// All of these must hold.
 #[derive(Debug, Clone, Default, clap::Args)]

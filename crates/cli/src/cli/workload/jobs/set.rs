@@ -1,10 +1,11 @@
 //! `slotkeeper jobs set`.
 
+use slotkeeper_client::api::batch_controls::BatchPatch;
+use slotkeeper_client::api::ids::{JobMasterId, QueueName};
+use slotkeeper_client::api::jobs::PatchJob;
+use slotkeeper_client::api::units::DurationText;
+
 use super::details;
-use crate::api::batch_controls::BatchPatch;
-use crate::api::ids::{JobMasterId, QueueName};
-use crate::api::jobs::PatchJob;
-use crate::api::units::DurationText;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 

@@ -1,7 +1,8 @@
 //! The real use of a job's slots as a table, with hints at better sizes.
 
-use crate::api::jobs::Job;
-use crate::api::usage::{SlotSize, UsageGroup};
+use slotkeeper_client::api::jobs::Job;
+use slotkeeper_client::api::usage::{SlotSize, UsageGroup};
+
 use crate::cli::context::Context;
 use crate::cli::output::amounts::cores;
 use crate::cli::output::table::Table;

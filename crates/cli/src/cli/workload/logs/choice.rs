@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::ProblemCode;
-use crate::api::allocations::AllocationDetails;
-use crate::api::ids::TaskManagerId;
-use crate::api::output::{Process, Processes};
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::allocations::AllocationDetails;
+use slotkeeper_client::api::ids::TaskManagerId;
+use slotkeeper_client::api::output::{Process, Processes};
+use slotkeeper_client::client::{ClientError, ProcessReader};
+
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::cli::prefix;
-use crate::client::{ClientError, ProcessReader};
 
 /// A message names so many unreachable agents, and counts the others.
 const AGENTS_NAMED_MAX: usize = 20;

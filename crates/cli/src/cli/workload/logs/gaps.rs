@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use slotkeeper_base::terminal::printable;
+use slotkeeper_client::api::batches::{Batch, BatchStatus, BatchTask};
+use slotkeeper_client::api::output::{Process, Processes};
+use slotkeeper_client::api::relay::ANSWER_TIMEOUT;
+use slotkeeper_client::client::ClientError;
+
 use super::choice;
-use crate::api::batches::{Batch, BatchStatus, BatchTask};
-use crate::api::output::{Process, Processes};
-use crate::api::relay::ANSWER_TIMEOUT;
 use crate::cli::context::Context;
-use crate::client::ClientError;
-use crate::terminal::printable;
 
 /// A sentence has so many ranges of tasks, and counts the tasks beyond them.
 const RANGES_MAX: usize = 50;

@@ -14,18 +14,18 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::allocations::{Allocation, EndedAllocation};
+use slotkeeper_client::api::jobs::JobState;
+use slotkeeper_client::api::output::{Process, Processes};
+use slotkeeper_client::client::{ClientError, LogQuery, ProcessReader};
 use tokio_util::sync::CancellationToken;
 
 use self::choice::Subject;
 use self::reading::{Log, Session};
-use crate::api::ProblemCode;
-use crate::api::allocations::{Allocation, EndedAllocation};
-use crate::api::jobs::JobState;
-use crate::api::output::{Process, Processes};
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::client::{ClientError, LogQuery, ProcessReader};
 
 /// The pause between two searches for new processes grows between these.
 const SEARCH_PAUSE_MIN: Duration = Duration::from_millis(100);

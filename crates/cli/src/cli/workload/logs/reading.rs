@@ -4,17 +4,17 @@ use std::cell::{Cell, RefCell};
 use std::io;
 use std::time::Duration;
 
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::allocations::AllocationDetails;
+use slotkeeper_client::api::output::{LOG_WAIT_MS_MAX, LogPiece, LostOutput, Processes};
+use slotkeeper_client::client::{ClientError, LogQuery, ProcessReader};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::lines::{self, BAR_INTERVAL, Held, Splitter};
 use super::{choice, not_written};
-use crate::api::ProblemCode;
-use crate::api::allocations::AllocationDetails;
-use crate::api::output::{LOG_WAIT_MS_MAX, LogPiece, LostOutput, Processes};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
-use crate::client::{ClientError, LogQuery, ProcessReader};
 
 /// Requests under way. More logs than this take turns, each with a short wait.
 const READS_MAX: usize = 64;

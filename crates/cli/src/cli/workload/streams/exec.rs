@@ -5,22 +5,22 @@ use std::io;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use slotkeeper_base::terminal::printable;
+use slotkeeper_base::terminal::status_of_process;
+use slotkeeper_client::api::ids::JobId;
+use slotkeeper_client::api::streams::{Control, ExecRequest, Frame, StreamEnd};
+use slotkeeper_client::api::units::DurationText;
+use slotkeeper_client::client::ClientError;
+use slotkeeper_client::client::stream::{Receiver, Sender, Stream};
+use slotkeeper_server::server::signals::StopSignals;
 use tokio::io::AsyncWriteExt as _;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
 use super::terminal::{self, RawMode};
-use crate::api::ids::JobId;
-use crate::api::streams::{Control, ExecRequest, Frame, StreamEnd};
-use crate::api::units::DurationText;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::client::ClientError;
-use crate::client::stream::{Receiver, Sender, Stream};
-use crate::server::signals::StopSignals;
-use crate::terminal::printable;
-use crate::terminal::status_of_process;
 
 pub(super) const TASK_HELP: &str =
     "Task or rank; outside a batch, the slot, counted from 0 [default: the only one that runs]";

@@ -7,20 +7,20 @@ use std::net::{IpAddr, SocketAddr};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use serde_json::json;
+use slotkeeper_base::terminal::printable;
+use slotkeeper_client::api::ProblemCode;
+use slotkeeper_client::api::ids::JobId;
+use slotkeeper_client::api::streams::ForwardRequest;
+use slotkeeper_client::client::ClientError;
+use slotkeeper_client::client::stream::Stream;
+use slotkeeper_server::server::signals::StopSignals;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
 use super::exec::TASK_HELP;
-use crate::api::ProblemCode;
-use crate::api::ids::JobId;
-use crate::api::streams::ForwardRequest;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::client::ClientError;
-use crate::client::stream::Stream;
-use crate::server::signals::StopSignals;
-use crate::terminal::printable;
 
 /// A burst of connections waits here, where no time limit runs, and not at the agent.
 const OPENING_AT_ONCE: usize = 16;

@@ -9,17 +9,19 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
+use slotkeeper_client::api::allocations::{AllocationDetails, AllocationState, SlotRequest};
+use slotkeeper_client::api::batches::InputFile;
+use slotkeeper_client::api::ids::{AllocationId, JobId, JobMasterId, Name};
+use slotkeeper_client::api::images::ImageName;
+use slotkeeper_client::api::jobs::{JobHeartbeat, JobSpec};
+use slotkeeper_client::api::launch_terms::LaunchTerms;
+use slotkeeper_client::api::streams::ExecRequest;
+use slotkeeper_client::api::units::DurationText;
+use slotkeeper_client::client::stream::Stream;
+use slotkeeper_server::server::signals::StopSignals;
 
 use super::exec::{Attachment, attach};
 use super::terminal;
-use crate::api::allocations::{AllocationDetails, AllocationState, SlotRequest};
-use crate::api::batches::InputFile;
-use crate::api::ids::{AllocationId, JobId, JobMasterId, Name};
-use crate::api::images::ImageName;
-use crate::api::jobs::{JobHeartbeat, JobSpec};
-use crate::api::launch_terms::LaunchTerms;
-use crate::api::streams::ExecRequest;
-use crate::api::units::DurationText;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
@@ -29,8 +31,6 @@ use crate::cli::workload::job_options::{Command, JobOptions, LAUNCHER_HELP};
 use crate::cli::workload::new_job::NewJob;
 use crate::cli::workload::pulls;
 use crate::cli::workload::run::{allocate, keep_uploaded};
-use crate::client::stream::Stream;
-use crate::server::signals::StopSignals;
 
 const LEASE: DurationText = DurationText { ms: 60_000 };
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
@@ -182,7 +182,7 @@ async fn until_started(id: AllocationId, context: &Context) -> Result<(), Failur
                     format!("the slot has ended: {}: {}", end_reason(&end), cause.unwrap_or_default());
                 let hint = "`shell` needs a launcher with `any_command`, and `sh` and `sleep` in its image";
                 let failure = Failure::new(Exit::Refused, stderr_text(message.trim_end()));
-                let is_about_image = message.contains(crate::api::images::UNUSABLE_IMAGE);
+                let is_about_image = message.contains(slotkeeper_client::api::images::UNUSABLE_IMAGE);
                 return Err(if is_about_image { failure } else { failure.with_hint(hint) });
             }
         }

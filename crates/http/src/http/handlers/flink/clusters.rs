@@ -5,9 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::api::flink::{FlinkApplication, FlinkStatus, JobManagers, is_cluster_name};
-use crate::domain::election::{Election, ElectionName, RecordKey};
-use crate::domain::{JobId, QueueName, State};
+use slotkeeper_client::api::flink::{FlinkApplication, FlinkStatus, JobManagers, is_cluster_name};
+use slotkeeper_model::domain::election::{Election, ElectionName, RecordKey};
+use slotkeeper_model::domain::{JobId, QueueName, State};
+
 use crate::http::access::Actor;
 
 const PREFIX: &str = "flink.";

@@ -1,8 +1,9 @@
 //! The metric ports that Flink's processes publish, each as the record `metrics.ALLOCATION` of their inbox.
 
-use crate::api::flink::{PrometheusTarget, is_host_and_port};
-use crate::domain::election::ElectionName;
-use crate::domain::{AllocationId, State};
+use slotkeeper_client::api::flink::{PrometheusTarget, is_host_and_port};
+use slotkeeper_model::domain::election::ElectionName;
+use slotkeeper_model::domain::{AllocationId, State};
+
 use crate::http::access::Actor;
 
 pub(super) fn all(state: &State, actor: &Actor) -> Vec<PrometheusTarget> {

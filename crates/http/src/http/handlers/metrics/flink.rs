@@ -3,12 +3,13 @@
 //! A cluster has at most one series of each metric, so the limit of elections bounds their number. Only the
 //! leader reports them, because checkpoints would look overdue on a replica that lags.
 
-use crate::api::flink::{FlinkFailedCommit, FlinkJob, FlinkState, FlinkStatus};
-use crate::domain::State;
+use slotkeeper_client::api::flink::{FlinkFailedCommit, FlinkJob, FlinkState, FlinkStatus};
+use slotkeeper_model::domain::State;
+use slotkeeper_raft::telemetry::scrape::Scrape;
+
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::handlers::flink::clusters::{Cluster, names_in_elections};
-use crate::telemetry::scrape::Scrape;
 
 /// A checkpoint is overdue after this many intervals.
 const INTERVALS_ALLOWED: f64 = 3.0;

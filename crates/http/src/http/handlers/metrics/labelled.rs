@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::domain::pool::WorkerPhase;
-use crate::domain::{Queue, QueueName, Resource, ResourceLimit, State};
+use slotkeeper_model::domain::pool::WorkerPhase;
+use slotkeeper_model::domain::{Queue, QueueName, Resource, ResourceLimit, State};
+use slotkeeper_raft::telemetry::scrape::{Labels, Scrape};
+
 use crate::http::App;
 use crate::http::handlers::overview::{KEY_ALARM, alarms, overview};
 use crate::http::response::events::worker_state;
-use crate::telemetry::scrape::{Labels, Scrape};
 
 /// Resources of one queue that get a series. Agents choose their names, so nothing else bounds them.
 const RESOURCES_MAX: usize = 24;

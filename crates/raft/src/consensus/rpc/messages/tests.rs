@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use openraft::raft;
 use serde::de::DeserializeOwned;
+use slotkeeper_model::codec;
 
 use super::*;
-use crate::codec;
 use crate::consensus::types::{self, Entry, EntryPayload, Payload, StoredMembership, log_id};
 
 /// Term 5, `Some(1)`, not committed.

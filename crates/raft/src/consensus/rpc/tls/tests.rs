@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use slotkeeper_base::tls::{ServerTls, TlsFiles, TlsMode, issue};
 use uuid::Uuid;
 
 use crate::consensus::identity::LocalNode;
@@ -14,7 +15,6 @@ use crate::consensus::types::NodeAddress;
 use crate::consensus::{TcpTransport, Transport};
 use crate::replica::Replica;
 use crate::storage::{DataDir, DataDirOptions};
-use crate::tls::{ServerTls, TlsFiles, TlsMode, issue};
 
 fn tls(folder: &std::path::Path) -> Option<Arc<ServerTls>> {
     let write = |name: &str, text: String| {

@@ -7,10 +7,10 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use slotkeeper_model::codec::{self, CodecError};
 
 use super::record::{self, Key, PurgeMark, Stamp, StoredEntry, TruncationMark, VoteRecord};
 use super::scan::{RecordSpan, Scan};
-use crate::codec::{self, CodecError};
 use crate::storage::chain::ChainHash;
 use crate::storage::log::verify;
 use crate::storage::log::wal::checkpoint::{Checkpoint, Position};

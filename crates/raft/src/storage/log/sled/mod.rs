@@ -23,9 +23,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use slotkeeper_base::logging;
 
 use self::record::Key;
-use crate::logging;
 use crate::storage::disk::Disk;
 use crate::storage::disk::{create_durably, sync_directory};
 use crate::storage::{Damage, StorageError};

@@ -7,8 +7,8 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use slotkeeper_model::codec::{self, CodecError};
 
-use crate::codec::{self, CodecError};
 use crate::storage::LogEntry;
 use crate::storage::chain::ChainHash;
 use crate::storage::format;
@@ -216,8 +216,9 @@ pub(crate) fn values_of_run(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn entry(index: u64, payload_bytes: usize) -> StoredEntry {
         let entry = LogEntry { index, term: 1, payload: Bytes::from(vec![7; payload_bytes]) };

@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 use serde::de::DeserializeOwned;
+use slotkeeper_model::codec::{self, CodecError, ENVELOPE_BYTES, Format};
 
 use super::Values;
 use super::record::{
     Chunk, Key, LogRecord, PurgeMark, RecordContent, Stamp, StoredEntry, TruncationMark, VoteRecord,
 };
-use crate::codec::{self, CodecError, ENVELOPE_BYTES, Format};
 use crate::storage::chain::ChainHash;
 use crate::storage::data_dir::owner::Owner;
 use crate::storage::{Damage, StorageError, format};

@@ -16,8 +16,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::{Deserialize, Serialize};
+use slotkeeper_model::codec::{self, CodecError, ENVELOPE_BYTES};
 
-use crate::codec::{self, CodecError, ENVELOPE_BYTES};
 use crate::storage::chain::ChainHash;
 use crate::storage::data_dir::owner::Owner;
 use crate::storage::disk::{Disk, private_file};

@@ -12,8 +12,8 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use slotkeeper_model::codec::{self, CodecError};
 
-use crate::codec::{self, CodecError};
 use crate::storage::data_dir::owner::Owner;
 use crate::storage::disk::Disk;
 use crate::storage::{Damage, StorageError, atomic_file, format};

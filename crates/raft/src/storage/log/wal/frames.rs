@@ -9,9 +9,9 @@ use std::path::Path;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use slotkeeper_model::codec::{self, CodecError, ENVELOPE_BYTES};
 
 use super::end_marker::End;
-use crate::codec::{self, CodecError, ENVELOPE_BYTES};
 use crate::storage::data_dir::owner::Owner;
 use crate::storage::{Damage, LogEntry, StorageError, format};
 

@@ -23,11 +23,12 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use slotkeeper_model::codec;
+
 use self::end_marker::{End, EndMarker};
 use self::frames::{
     Additions, BLOCK_BYTES, Frame, HALF_BYTES, additions_after, check_head, in_blocks, whole_frames,
 };
-use crate::codec;
 use crate::storage::data_dir::owner::Owner;
 use crate::storage::disk::Disk;
 use crate::storage::{Damage, LogEntry, StorageError, format};
@@ -184,12 +185,12 @@ fn interval_end(owner: Owner, tip_counter: u64) -> usize {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use uuid::Uuid;
 
     use super::*;
     use crate::storage::RealDisk;
     use crate::storage::data_dir::identity::Identity;
     use crate::storage::log::wal::frames::FILE_BYTES;
-    use uuid::Uuid;
 
     fn owner(node_id: u64) -> Owner {
         let (cluster_id, incarnation) = (Uuid::from_u128(1), Uuid::from_u128(3));
