@@ -9,20 +9,20 @@ use serde::de::DeserializeOwned;
 use tokio_util::codec::Decoder as _;
 
 pub use slotkeeper_agent::agent::fuzzing::*;
-pub use slotkeeper_base::fuzzing::*;
-pub use slotkeeper_cli::cli::fuzzing::*;
-use slotkeeper_client::api::batch_controls::{BatchPatch, Retry, SignalRequest};
-use slotkeeper_client::api::batches::InputFiles;
-use slotkeeper_client::api::images::{ImageName, PullReport, normalized_pattern};
-use slotkeeper_client::api::invitations::{
+use slotkeeper_api::batch_controls::{BatchPatch, Retry, SignalRequest};
+use slotkeeper_api::batches::InputFiles;
+use slotkeeper_api::images::{ImageName, PullReport, normalized_pattern};
+use slotkeeper_api::invitations::{
     AcceptInvitation, CreateInvitation, InvitationKind, InvitationLine, RenewToken,
 };
-use slotkeeper_client::api::jobs::JobSpec;
-use slotkeeper_client::api::relay::{DeletedWork, Finding, KeptJobs, Questions};
-use slotkeeper_client::api::store::{NewDir, Pack};
-use slotkeeper_client::api::streams::{ExecRequest, ForwardRequest, Frame, frame_codec};
-use slotkeeper_client::api::tokens::CreateAllocationToken;
-use slotkeeper_client::api::work_files::{ResultPattern, output_path};
+use slotkeeper_api::jobs::JobSpec;
+use slotkeeper_api::relay::{DeletedWork, Finding, KeptJobs, Questions};
+use slotkeeper_api::store::{NewDir, Pack};
+use slotkeeper_api::streams::{ExecRequest, ForwardRequest, Frame, frame_codec};
+use slotkeeper_api::tokens::CreateAllocationToken;
+use slotkeeper_api::work_files::{ResultPattern, output_path};
+pub use slotkeeper_base::fuzzing::*;
+pub use slotkeeper_cli::cli::fuzzing::*;
 pub use slotkeeper_client::client::event_stream_items;
 use slotkeeper_http::http::read_body;
 pub use slotkeeper_sim::sim::{ReadError, read_nodes, read_shapes, read_trace};

@@ -54,6 +54,8 @@ const CRATE_HOMES: [(&str, &[&str]); 13] = [
 /// Crates that the pure modules may not name: no clock, no I/O, no tasks, no logs, no randomness.
 const IMPURE: [&str; 6] = ["tokio", "tracing", "rand", "futures", "std::fs", "std::net"];
 
+const API_SOURCES: &str = "crates/api/src";
+
 const FILE_LINES_MAX: usize = 500;
 const TEST_FILE_LINES_MAX: usize = 800;
 const COMMENT_COLUMNS_MAX: usize = 110;
@@ -100,14 +102,20 @@ fn collect(folder: &Path, files: &mut Vec<PathBuf>) {
 }
 
 impl Source {
-    /// The top module of a file in `crates/NAME/src`.
+    /// The top module of a file in `crates/NAME/src`. The crate `api` counts as one module.
     fn module(&self) -> Option<String> {
+        if self.path.starts_with(API_SOURCES) {
+            return Some("api".to_owned());
+        }
         let first = self.path.iter().nth(3)?.to_str()?;
         self.is_in_src().then(|| first.trim_end_matches(".rs").to_owned())
     }
 
     /// The path by which other crates name the top module.
     fn module_path(&self) -> Option<String> {
+        if self.path.starts_with(API_SOURCES) {
+            return Some("slotkeeper_api".to_owned());
+        }
         let krate = self.path.iter().nth(1)?.to_str()?;
         Some(format!("slotkeeper_{krate}::{}", self.module()?))
     }
@@ -187,8 +195,8 @@ fn a_module_uses_only_the_modules_below_it() {
             for (other, path) in &modules {
                 let other = other.as_str();
                 let forbidden = other != module && other != "logging" && !allowed.contains(&other);
-                let is_used = uses(line, path) || uses(line, &format!("crate::{other}"));
-                if forbidden && is_used {
+                let is_used_locally = module != "api" && uses(line, &format!("crate::{other}"));
+                if forbidden && (is_used_locally || uses(line, path)) {
                     findings.push(format!(
                         "{}:{number}: `{module}` may not use `{other}`",
                         source.path.display()

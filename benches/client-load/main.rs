@@ -8,9 +8,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use slotkeeper_client::api::allocations::{Release, SlotRequest};
-use slotkeeper_client::api::jobs::PutJob;
-use slotkeeper_client::api::task_managers::{Heartbeat, Registration, TaskManagerRegistered};
+use slotkeeper_api::allocations::{Release, SlotRequest};
+use slotkeeper_api::jobs::PutJob;
+use slotkeeper_api::task_managers::{Heartbeat, Registration, TaskManagerRegistered};
 use slotkeeper_client::client::{Client, ClientError};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};

@@ -35,6 +35,10 @@ pub fn merge(crates: Vec<Value>) -> serde_json::Result<Crate> {
     }
 
     for summary in merged.paths.values_mut().filter(|summary| summary.path[0].starts_with("slotkeeper_")) {
+        // This crate is a module of `slotkeeper`. The others contain their modules.
+        if summary.path[0] == "slotkeeper_api" {
+            summary.path.insert(1, "api".to_owned());
+        }
         summary.path[0] = "slotkeeper".to_owned();
     }
     Ok(merged)

@@ -1,6 +1,5 @@
-//! Internal to Slotkeeper: the types of the HTTP API, their conversions, and the client.
+//! Internal to Slotkeeper: the client of the HTTP API.
 //!
 //! Any release may change this crate. Programs use the crate `slotkeeper`.
 
-pub mod api;
 pub mod client;

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
+use slotkeeper_api::allocations::Allocation;
+use slotkeeper_api::task_managers::{HeartbeatAnswer, TaskManagerRegistered};
 use slotkeeper_base::logging::{info, warn};
-use slotkeeper_client::api::allocations::Allocation;
-use slotkeeper_client::api::task_managers::{HeartbeatAnswer, TaskManagerRegistered};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
@@ -70,7 +70,7 @@ pub(super) struct ActorState {
 impl ActorState {
     pub(super) fn new(
         config: &AgentConfig,
-        devices: &[slotkeeper_client::api::devices::Device],
+        devices: &[slotkeeper_api::devices::Device],
         adopted: Adopted,
     ) -> Self {
         let mut slots = Slots::new(Amounts::total_of(&config.registration).with_devices(devices));

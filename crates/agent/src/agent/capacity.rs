@@ -4,10 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use slotkeeper_client::api::devices::{Device, DeviceAmount};
-use slotkeeper_client::api::ids::Name;
-use slotkeeper_client::api::resources::Profile;
-use slotkeeper_client::api::task_managers::RegisterTaskManager;
+use slotkeeper_api::devices::{Device, DeviceAmount};
+use slotkeeper_api::ids::Name;
+use slotkeeper_api::resources::Profile;
+use slotkeeper_api::task_managers::RegisterTaskManager;
 
 use super::work::{GPU, Work};
 

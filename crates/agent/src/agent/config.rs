@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use slotkeeper_api::task_managers::RegisterTaskManager;
 use slotkeeper_base::clock::Clock;
-use slotkeeper_client::api::task_managers::RegisterTaskManager;
 use slotkeeper_client::client::Client;
 
 /// The configuration of one agent.

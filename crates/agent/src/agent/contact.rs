@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
+use slotkeeper_api::ids::{AllocationId, Epoch, Generation, TaskManagerId};
+use slotkeeper_api::task_managers::{self, Heartbeat, StuckSlot, StuckSlots, TaskManagerRegistered};
+use slotkeeper_api::{Problem, ProblemCode};
 use slotkeeper_base::logging::{debug, info, warn};
-use slotkeeper_client::api::ids::{AllocationId, Epoch, Generation, TaskManagerId};
-use slotkeeper_client::api::task_managers::{self, Heartbeat, StuckSlot, StuckSlots, TaskManagerRegistered};
-use slotkeeper_client::api::{Problem, ProblemCode};
 use slotkeeper_client::client::{Client, ClientError};
 use tokio::sync::{mpsc, watch};
 

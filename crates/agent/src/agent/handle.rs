@@ -7,12 +7,12 @@ use std::sync::{Arc, Weak};
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use slotkeeper_client::api::Problem;
-use slotkeeper_client::api::devices::Device;
-use slotkeeper_client::api::ids::{Name, QueueName};
-use slotkeeper_client::api::launchers::COMMAND_SIZE_LABEL;
-use slotkeeper_client::api::launchers::{COMMAND_AGENT_LABEL, LABELS_MAX};
-use slotkeeper_client::api::task_managers::Registration;
+use slotkeeper_api::Problem;
+use slotkeeper_api::devices::Device;
+use slotkeeper_api::ids::{Name, QueueName};
+use slotkeeper_api::launchers::COMMAND_SIZE_LABEL;
+use slotkeeper_api::launchers::{COMMAND_AGENT_LABEL, LABELS_MAX};
+use slotkeeper_api::task_managers::Registration;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 

@@ -6,8 +6,8 @@ use std::process::Stdio;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use slotkeeper_api::task_managers::Registration;
 use slotkeeper_base::logging::{info, warn};
-use slotkeeper_client::api::task_managers::Registration;
 use tokio::process::Command;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;

@@ -2,12 +2,10 @@
 
 use std::time::Instant;
 
-use slotkeeper_client::api::Problem;
-use slotkeeper_client::api::attempts::ProcessEnd;
-use slotkeeper_client::api::launch::Exit;
-use slotkeeper_client::api::task_managers::{
-    AssignedAllocations, HeartbeatAnswer, StuckSlot, TaskManagerRegistered,
-};
+use slotkeeper_api::Problem;
+use slotkeeper_api::attempts::ProcessEnd;
+use slotkeeper_api::launch::Exit;
+use slotkeeper_api::task_managers::{AssignedAllocations, HeartbeatAnswer, StuckSlot, TaskManagerRegistered};
 use uuid::Uuid;
 
 use super::launch::EndDetails;

@@ -4,10 +4,10 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::ids::TaskManagerId;
+use slotkeeper_api::relay::{ANSWER_TIMEOUT, Finding, KEPT_JOBS_MAX, KeptJobs, Question, Topic};
 use slotkeeper_base::logging::debug;
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::ids::TaskManagerId;
-use slotkeeper_client::api::relay::{ANSWER_TIMEOUT, Finding, KEPT_JOBS_MAX, KeptJobs, Question, Topic};
 use slotkeeper_client::client::Client;
 use tokio::task::JoinSet;
 

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use slotkeeper_client::api::attempts::ProcessEnd;
-use slotkeeper_client::api::ids::{AllocationId, Epoch};
-use slotkeeper_client::api::launch::Exit;
-use slotkeeper_client::api::task_managers::{ExitedAllocation, FailedAllocation, FailureCause, StatusReport};
+use slotkeeper_api::attempts::ProcessEnd;
+use slotkeeper_api::ids::{AllocationId, Epoch};
+use slotkeeper_api::launch::Exit;
+use slotkeeper_api::task_managers::{ExitedAllocation, FailedAllocation, FailureCause, StatusReport};
 use uuid::Uuid;
 
 /// Exits in one report. Each may carry kilobytes of stderr, and a request body has a size limit.

@@ -13,11 +13,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use slotkeeper_client::api::attempts::ProcessEnd;
-use slotkeeper_client::api::ids::AllocationId;
-use slotkeeper_client::api::launch::Exit;
-use slotkeeper_client::api::stop::StopNotice;
-use slotkeeper_client::api::task_managers::{FailureCause, StuckSlot};
+use slotkeeper_api::attempts::ProcessEnd;
+use slotkeeper_api::ids::AllocationId;
+use slotkeeper_api::launch::Exit;
+use slotkeeper_api::stop::StopNotice;
+use slotkeeper_api::task_managers::{FailureCause, StuckSlot};
 use uuid::Uuid;
 
 use super::capacity::Amounts;

@@ -19,7 +19,7 @@ impl Tail {
         bytes.extend_from_slice(chunk);
         // The states of a progress bar would displace the lines that explain a failure.
         if bytes.contains(&b'\r') {
-            *bytes = slotkeeper_client::api::output::last_states(&bytes);
+            *bytes = slotkeeper_api::output::last_states(&bytes);
         }
         let excess = bytes.len().saturating_sub(self.bytes_max);
         bytes.drain(..excess);

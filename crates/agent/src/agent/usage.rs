@@ -6,9 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use slotkeeper_api::ids::Epoch;
+use slotkeeper_api::usage::UsageReport;
 use slotkeeper_base::logging::debug;
-use slotkeeper_client::api::ids::Epoch;
-use slotkeeper_client::api::usage::UsageReport;
 
 use super::contact::Contact;
 use super::launch::Meters;

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use serde::Serialize;
-use slotkeeper_client::api::resources::Profile;
+use slotkeeper_api::resources::Profile;
 use uuid::Uuid;
 
 use super::slots::{Phase, Slots};

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize as _, Serialize};
-use slotkeeper_client::api::allocations::{Allocation, AllocationState};
-use slotkeeper_client::api::batches::Task;
-use slotkeeper_client::api::devices::DeviceShare;
-use slotkeeper_client::api::launch::Launch;
-use slotkeeper_client::api::resources::Profile;
-use slotkeeper_client::api::units::{DurationText, Timestamp};
+use slotkeeper_api::allocations::{Allocation, AllocationState};
+use slotkeeper_api::batches::Task;
+use slotkeeper_api::devices::DeviceShare;
+use slotkeeper_api::launch::Launch;
+use slotkeeper_api::resources::Profile;
+use slotkeeper_api::units::{DurationText, Timestamp};
 use uuid::Uuid;
 
 /// The kind of device that `CUDA_VISIBLE_DEVICES` names.

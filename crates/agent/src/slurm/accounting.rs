@@ -2,7 +2,7 @@
 //! its attempt. The cluster stores that text, so a member keeps its name and its meaning.
 
 use serde::{Deserialize, Serialize};
-use slotkeeper_client::api::attempts::TERMINATION_MESSAGE_BYTES_MAX;
+use slotkeeper_api::attempts::TERMINATION_MESSAGE_BYTES_MAX;
 
 use super::protocol::Status;
 

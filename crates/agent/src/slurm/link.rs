@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use futures::{SinkExt as _, StreamExt as _};
 use serde::{Deserialize, Serialize};
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::batches::BatchStatus;
-use slotkeeper_client::api::streams::ExecRequest;
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::batches::BatchStatus;
+use slotkeeper_api::streams::ExecRequest;
 use slotkeeper_client::client::Client;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{UnixListener, UnixStream};

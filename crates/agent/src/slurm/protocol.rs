@@ -7,7 +7,7 @@ use std::num::NonZeroU32;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
-use slotkeeper_client::api::batches::{BatchStatus, BatchTask};
+use slotkeeper_api::batches::{BatchStatus, BatchTask};
 
 use super::accounting::Steps;
 use super::description::Variables;

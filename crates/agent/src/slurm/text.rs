@@ -6,8 +6,8 @@ use std::sync::OnceLock;
 use jiff::civil::{DateTime, Time};
 use jiff::tz::TimeZone;
 use rustix::process::Signal;
+use slotkeeper_api::job_options::{TaskIndexes, TimeLimit};
 use slotkeeper_base::clock::{Clock as _, SystemClock};
-use slotkeeper_client::api::job_options::{TaskIndexes, TimeLimit};
 
 use super::variable;
 

@@ -1,7 +1,7 @@
 //! `OMP_NUM_THREADS`. A slot has a CPU quota and no affinity, so programs learn their CPUs from it.
 //! A value that Slotkeeper has set belongs to one script or task. Only the user's own is inherited.
 
-use slotkeeper_client::api::resources::Profile;
+use slotkeeper_api::resources::Profile;
 
 use super::description::Variables;
 use super::variable;

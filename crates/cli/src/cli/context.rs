@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use slotkeeper_api::cluster::Cluster;
+use slotkeeper_api::ids::IdempotencyKey;
+use slotkeeper_api::units::DurationText;
 use slotkeeper_base::clock::{Clock as _, SystemClock};
-use slotkeeper_client::api::cluster::Cluster;
-use slotkeeper_client::api::ids::IdempotencyKey;
-use slotkeeper_client::api::units::DurationText;
 use slotkeeper_client::client::contexts::{Contexts, DEFAULT_SERVER};
 use slotkeeper_client::client::saved::SavedCluster;
 use slotkeeper_client::client::{Client, ClientDeps, ClientError, ClientOptions, Credentials};

@@ -4,7 +4,7 @@
 
 use std::error::Error as _;
 
-use slotkeeper_client::api::{Problem, ProblemCode};
+use slotkeeper_api::{Problem, ProblemCode};
 use slotkeeper_client::client::{ClientError, Failure as TryFailure};
 
 use super::exit::Exit;

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use serde::de::DeserializeOwned;
-use slotkeeper_client::api::pools::PoolSpec;
-use slotkeeper_client::api::requirements::RequirementSpec;
+use slotkeeper_api::pools::PoolSpec;
+use slotkeeper_api::requirements::RequirementSpec;
 use slotkeeper_server::server::text_file;
 
 use super::exit::Exit;

@@ -14,10 +14,10 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{self, DeserializeOwned, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
+use slotkeeper_api::constraints::{Constraint, selector};
+use slotkeeper_api::resources::{Ceiling, HEAP_AS_MEMORY, NEEDS_UNIT, Profile};
+use slotkeeper_api::units::in_words_of_json;
 use slotkeeper_base::erased;
-use slotkeeper_client::api::constraints::{Constraint, selector};
-use slotkeeper_client::api::resources::{Ceiling, HEAP_AS_MEMORY, NEEDS_UNIT, Profile};
-use slotkeeper_client::api::units::in_words_of_json;
 
 /// The spellings of each member of a profile or ceiling, in any case and with `-` for `_`. The first is the
 /// API's.
@@ -104,8 +104,7 @@ impl<'de> Visitor<'de> for TypedProfileVisitor {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, access: A) -> Result<Profile, A::Error> {
-        let given: BTreeMap<String, Value> =
-            slotkeeper_client::api::unique_map(MapAccessDeserializer::new(access))?;
+        let given: BTreeMap<String, Value> = slotkeeper_api::unique_map(MapAccessDeserializer::new(access))?;
         named_amounts(given.into_iter().collect()).map_err(de::Error::custom)
     }
 }

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use slotkeeper_api::Page;
+use slotkeeper_api::allocations::EndedAllocation;
+use slotkeeper_api::allocations::{
+    Allocation, AllocationDetails, AllocationState, AllocationsGranted, Release, Released, SlotRequest,
+};
+
 use super::call::Client;
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
-use crate::api::Page;
-use crate::api::allocations::EndedAllocation;
-use crate::api::allocations::{
-    Allocation, AllocationDetails, AllocationState, AllocationsGranted, Release, Released, SlotRequest,
-};
 
 /// Which allocations to list, and which page of them.
 #[derive(Debug, Clone, Default)]

@@ -9,6 +9,8 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 pub(super) use reqwest::Upgraded;
 use reqwest::header::{HeaderMap, HeaderName};
+use slotkeeper_api::streams::STREAM_PROTOCOL;
+use slotkeeper_api::{Problem, headers};
 use slotkeeper_base::dns::SystemResolver;
 use slotkeeper_base::tls::http_client_config;
 
@@ -17,8 +19,6 @@ use super::credentials::Credentials;
 use super::error::Failure;
 use super::names::ServerNames;
 use super::request::{Method, Request};
-use crate::api::streams::STREAM_PROTOCOL;
-use crate::api::{Problem, headers};
 
 /// The largest response that the client reads. A larger one fails the attempt.
 const ANSWER_BYTES_MAX: usize = 64 << 20;

@@ -1,18 +1,19 @@
 //! Client calls for batches and input files.
 
+use slotkeeper_api::Page;
+use slotkeeper_api::attempts::Attempt;
+use slotkeeper_api::batch_controls::{BatchPatch, JobNumber, Retry, SignalRequest, Signalled};
+use slotkeeper_api::batches::{
+    Batch, BatchRequest, BatchStatus, BatchTask, FilesUploaded, InputFile, InputFiles, StoredFiles,
+};
+use slotkeeper_api::ids::JobId;
+use slotkeeper_api::relay::ANSWER_TIMEOUT;
+use slotkeeper_api::submission::{Submission, Submitted};
+
 use super::call::Client;
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
 use super::watch::Watch;
-use crate::api::Page;
-use crate::api::attempts::Attempt;
-use crate::api::batch_controls::{BatchPatch, JobNumber, Retry, SignalRequest, Signalled};
-use crate::api::batches::{
-    Batch, BatchRequest, BatchStatus, BatchTask, FilesUploaded, InputFile, InputFiles, StoredFiles,
-};
-use crate::api::ids::JobId;
-use crate::api::relay::ANSWER_TIMEOUT;
-use crate::api::submission::{Submission, Submitted};
 
 fn batch_of(job_id: &str) -> Result<Target, ClientError> {
     Target::new(&["v1", "jobs", job_id, "batch"])

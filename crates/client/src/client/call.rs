@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
+use slotkeeper_api::ProblemCode;
 
 use super::attempt::{AttemptOutcome, RawResponse, ResponseMetadata, RetryableFailure, Transport};
 use super::backoff::Backoff;
@@ -20,7 +21,6 @@ use super::keys::{KeySequences, TakenKey};
 use super::options::{ClientDeps, ClientOptions, ServerAddressError, normalized_address};
 use super::request::{Method, Request};
 use super::servers::{ServerIndex, Servers};
-use crate::api::ProblemCode;
 
 /// The most redirects that one call follows; more indicate a loop.
 const REDIRECTIONS_MAX: u32 = 3;

@@ -4,10 +4,10 @@ use std::io::{self, Write};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
+use slotkeeper_api::store::{CHUNK_BYTES_MAX, ContentId};
 use tokio::sync::mpsc;
 
 use super::error::ClientError;
-use crate::api::store::{CHUNK_BYTES_MAX, ContentId};
 
 /// With the chunk that waits and the one that is being written, this bounds the memory.
 const UPLOADS_AT_ONCE: usize = 4;

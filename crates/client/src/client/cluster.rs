@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use super::call::Client;
-use super::error::ClientError;
-use super::request::{Method, Request, Target};
-use crate::api::cluster::{
+use slotkeeper_api::cluster::{
     AddMember, Cluster, ClusterAuthorities, LeadershipTransferred, MemberChanged, PromoteMember,
     TransferLeadership, UpgradeFinalized,
 };
+
+use super::call::Client;
+use super::error::ClientError;
+use super::request::{Method, Request, Target};
 
 /// Slightly longer than the leader waits for a learner to catch up. An earlier retry would conflict with the
 /// first attempt.

@@ -1,13 +1,14 @@
 //! Calls of the first release that have a successor.
 
+use slotkeeper_api::allocations::{AllocationRequest, AllocationsGranted};
+use slotkeeper_api::plan::{Plan, PlanRequest};
+use slotkeeper_api::queues::{PutQueue, Queue};
+use slotkeeper_api::requirements::{PutRequirements, Requirements};
+use slotkeeper_api::settings::{PatchSettings, Settings};
+use slotkeeper_api::task_managers::{Confirm, Confirmed, RegisterTaskManager, TaskManagerRegistered};
+
 use super::call::Client;
 use super::error::ClientError;
-use crate::api::allocations::{AllocationRequest, AllocationsGranted};
-use crate::api::plan::{Plan, PlanRequest};
-use crate::api::queues::{PutQueue, Queue};
-use crate::api::requirements::{PutRequirements, Requirements};
-use crate::api::settings::{PatchSettings, Settings};
-use crate::api::task_managers::{Confirm, Confirmed, RegisterTaskManager, TaskManagerRegistered};
 
 impl Client {
     /// [`Client::request_slots`] with the first release's request type.

@@ -5,9 +5,8 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use slotkeeper_api::tokens::{Secret, SecretError};
 use slotkeeper_base::tls::{Authorities, TlsError};
-
-use crate::api::tokens::{Secret, SecretError};
 
 /// A token or CA that cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use slotkeeper_api::defrag::{
+    DefragPlan, DefragRequest, Moved, Moves, TIME_LIMIT_MS_DEFAULT, TIME_LIMIT_MS_MAX,
+};
+
 use super::call::Client;
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
-use crate::api::defrag::{DefragPlan, DefragRequest, Moved, Moves, TIME_LIMIT_MS_DEFAULT, TIME_LIMIT_MS_MAX};
 
 impl Client {
     /// The fewest moves that would reach the goal of `request`. Nothing is moved.

@@ -11,11 +11,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use slotkeeper_api::store::{DIR_BYTES_MAX, DIR_ENTRIES_MAX, EntryAttributes};
 use tar::{EntryType, Header};
 
 use self::rules::Rules;
 use super::chunks::ChunkWriter;
-use crate::api::store::{DIR_BYTES_MAX, DIR_ENTRIES_MAX, EntryAttributes};
 
 const IGNORE_FILE: &str = ".slotkeeperignore";
 /// A chunk ends after one in so many files, chosen by its name. So a changed file moves no later boundary.

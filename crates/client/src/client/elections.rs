@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
+use slotkeeper_api::Page;
+use slotkeeper_api::elections::{
+    Campaign, Election, ElectionDeleted, PutRecord, RecordRead, RecordWritten, Records, Resign,
+};
+use slotkeeper_api::ids::Revision;
+use slotkeeper_api::units::DurationText;
+
 use super::call::Client;
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
-use crate::api::Page;
-use crate::api::elections::{
-    Campaign, Election, ElectionDeleted, PutRecord, RecordRead, RecordWritten, Records, Resign,
-};
-use crate::api::ids::Revision;
-use crate::api::units::DurationText;
 
 impl Client {
     /// Asks to hold an election, or renews the lease. The caller holds it if the answer names its candidate,
@@ -30,7 +31,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn resign(&self, name: &str, term: u64) -> Result<Election, ClientError> {
         let target = Target::new(&["v1", "elections", name, "resign"])?;
-        self.call(Request::new(Method::Post, target).with_body(&Resign { term })?).await
+        self.call(Request::new(Method::Post, target).with_body(&Resign::new(term))?).await
     }
 
     /// One election; term 0 if it does not exist.

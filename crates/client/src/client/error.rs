@@ -4,7 +4,7 @@
 //! - `OutcomeUnknown`: the call may have taken effect. Repeating it with the included key reveals the
 //!   outcome.
 
-use crate::api::{Problem, ProblemCode};
+use slotkeeper_api::{Problem, ProblemCode};
 
 /// Why a call has no answer.
 #[derive(Debug, Clone, thiserror::Error)]

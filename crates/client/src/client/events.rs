@@ -7,6 +7,10 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::events::{
+    EVENT_STREAM_MEDIA_TYPE, Event, EventId, EventStart, KEEP_ALIVE_MS, PROGRESS_PREFIX,
+};
 
 use super::attempt::{AttemptOutcome, RetryableFailure, Streaming};
 use super::backoff::Backoff;
@@ -14,10 +18,6 @@ use super::call::Client;
 use super::error::{ClientError, Failure};
 use super::request::{Method, Request, Target};
 use super::servers::ServerIndex;
-use crate::api::ProblemCode;
-use crate::api::events::{
-    EVENT_STREAM_MEDIA_TYPE, Event, EventId, EventStart, KEEP_ALIVE_MS, PROGRESS_PREFIX,
-};
 
 /// A server that sends nothing for this long has missed two keep-alive comments.
 const SILENCE_MAX: Duration = Duration::from_millis(2 * KEEP_ALIVE_MS + 2_000);

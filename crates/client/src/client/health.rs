@@ -1,9 +1,10 @@
 //! Health check of one specific server, without failover.
 
+use slotkeeper_api::cluster::Readiness;
+
 use super::call::Client;
 use super::error::{ClientError, Failure};
 use super::request::{Method, Request, Target};
-use crate::api::cluster::Readiness;
 
 impl Client {
     /// Asks the preferred server once whether it is ready.

@@ -1,9 +1,10 @@
 //! Client calls for the images of jobs.
 
+use slotkeeper_api::images::{JobImages, PullAnswer, PullReport};
+
 use super::call::Client;
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
-use crate::api::images::{JobImages, PullAnswer, PullReport};
 
 impl Client {
     #[doc(hidden)] // Internal.

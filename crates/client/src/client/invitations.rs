@@ -2,33 +2,32 @@
 
 use std::time::Instant;
 
+use slotkeeper_api::invitations::{
+    AcceptInvitation, CreateInvitation, InvitationAccepted, InvitationCreated, InvitationDetails,
+    InvitationLine, RenewToken,
+};
+use slotkeeper_api::tokens::{TokenDetails, TokenRevoked};
 use slotkeeper_base::tls::Authorities;
 
 use super::request::{Method, Request, Target};
 use super::{Client, ClientDeps, ClientError, ClientOptions, ConnectError, Credentials};
-use crate::api::invitations::{
-    AcceptInvitation, CreateInvitation, InvitationAccepted, InvitationCreated, InvitationDetails,
-    InvitationLine, RenewToken,
-};
-use crate::api::tokens::{TokenDetails, TokenRevoked};
 
-impl InvitationLine {
+impl Client {
     /// Sends `request` to a server that has shown the CA of this invitation.
-    pub async fn accept(
-        &self,
+    #[doc(hidden)] // Internal.
+    pub async fn accept_invitation(
+        line: &InvitationLine,
         request: &AcceptInvitation,
         deadline: std::time::Duration,
     ) -> Result<InvitationAccepted, ConnectError> {
-        let credentials = Credentials::default().with_authorities(Authorities::pinned(self.fingerprint));
-        let options = ClientOptions::new(&self.servers).with_deadline(deadline);
+        let credentials = Credentials::default().with_authorities(Authorities::pinned(line.fingerprint));
+        let options = ClientOptions::new(&line.servers).with_deadline(deadline);
         let client =
-            Client::with_credentials(options, ClientDeps::new(Instant::now, rand::random), credentials)?;
-        let target = Target::new(&["v1", "invitations", &self.secret.token_id(), "accept"])?;
+            Self::with_credentials(options, ClientDeps::new(Instant::now, rand::random), credentials)?;
+        let target = Target::new(&["v1", "invitations", &line.secret.token_id(), "accept"])?;
         Ok(client.call(Request::new(Method::Post, target).with_body(request)?.unkeyed()).await?)
     }
-}
 
-impl Client {
     #[doc(hidden)] // Internal.
     pub async fn invite(&self, request: &CreateInvitation) -> Result<InvitationCreated, ClientError> {
         self.call(

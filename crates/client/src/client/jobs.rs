@@ -1,12 +1,13 @@
 //! Client calls for jobs.
 
+use slotkeeper_api::Page;
+use slotkeeper_api::jobs::{
+    Job, JobDeleted, JobHeartbeat, JobHeartbeatAnswer, JobSpec, JobState, JobView, PatchJob, PutJob,
+};
+
 use super::call::Client;
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
-use crate::api::Page;
-use crate::api::jobs::{
-    Job, JobDeleted, JobHeartbeat, JobHeartbeatAnswer, JobSpec, JobState, JobView, PatchJob, PutJob,
-};
 
 /// Which jobs to list, and which page of them.
 #[derive(Debug, Clone, Default)]
@@ -183,7 +184,7 @@ impl Client {
     pub async fn explain_job(
         &self,
         job_id: &str,
-    ) -> Result<crate::api::explain::JobExplanation, ClientError> {
+    ) -> Result<slotkeeper_api::explain::JobExplanation, ClientError> {
         self.call(Request::new(Method::Get, Target::new(&["v1", "jobs", job_id, "explain"])?)).await
     }
 }

@@ -5,9 +5,10 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::ids::IdempotencyKey;
+
 use super::error::ClientError;
-use crate::api::ProblemCode;
-use crate::api::ids::IdempotencyKey;
 
 #[derive(Debug, Clone, Copy)]
 struct Sequence {

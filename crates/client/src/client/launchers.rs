@@ -1,13 +1,14 @@
 //! Client calls for launchers and the tokens of their processes.
 
+use slotkeeper_api::ids::QueueName;
+use slotkeeper_api::launch::Launch;
+use slotkeeper_api::launchers::LauncherOffers;
+use slotkeeper_api::task_managers::TaskManagerChanged;
+use slotkeeper_api::tokens::CreateAllocationToken;
+
 use super::call::Client;
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
-use crate::api::ids::QueueName;
-use crate::api::launch::Launch;
-use crate::api::launchers::LauncherOffers;
-use crate::api::task_managers::TaskManagerChanged;
-use crate::api::tokens::CreateAllocationToken;
 
 impl Client {
     /// What `queue` may use, or else any queue of this client's token.

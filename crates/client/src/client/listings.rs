@@ -1,9 +1,10 @@
 //! The lists of batches and of machines.
 
+use slotkeeper_api::listings::{ListedBatch, Machines};
+
 use super::call::Client;
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
-use crate::api::listings::{ListedBatch, Machines};
 
 impl Client {
     /// `parameters` are those of `GET /v1/batches`.

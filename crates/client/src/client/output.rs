@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use slotkeeper_api::ids::{AllocationId, TaskManagerId};
+use slotkeeper_api::output::{FileListing, LogPiece, Processes};
+use slotkeeper_api::relay::{ANSWER_TIMEOUT, DeletedWork, Finding, KeptJobs, POLL_WAIT_MS_MAX, Questions};
 
 use super::call::Client;
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
-use crate::api::ids::{AllocationId, TaskManagerId};
-use crate::api::output::{FileListing, LogPiece, Processes};
-use crate::api::relay::{ANSWER_TIMEOUT, DeletedWork, Finding, KeptJobs, POLL_WAIT_MS_MAX, Questions};
 
 /// Which piece of a log to read. The default is the start of standard output.
 #[derive(Debug, Clone, Copy, Default)]
@@ -96,7 +96,9 @@ impl Client {
     ) -> Result<Processes, ClientError> {
         let target =
             Target::new(&["v1", "jobs", job_id, "processes"])?.query_if("task", text(task).as_deref());
-        let mut all = Processes { next_after: Some(after), complete_up_to: u64::MAX, ..Processes::default() };
+        let mut all = Processes::default();
+        all.next_after = Some(after);
+        all.complete_up_to = u64::MAX;
         while let Some(after) = all.next_after {
             let page: Processes =
                 self.call(relayed(target.clone().query("after", &after.to_string()), Duration::ZERO)).await?;

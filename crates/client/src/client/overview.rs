@@ -1,9 +1,10 @@
 //! Client call for the cluster overview.
 
+use slotkeeper_api::overview::{Overview, OverviewView};
+
 use super::call::Client;
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
-use crate::api::overview::{Overview, OverviewView};
 
 impl Client {
     /// Counts over the whole state.

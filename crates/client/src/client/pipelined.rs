@@ -12,6 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use slotkeeper_api::headers::IDEMPOTENCY_KEY;
+use slotkeeper_api::tokens::Secret;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
@@ -19,8 +21,6 @@ use tokio::sync::{mpsc, oneshot};
 use super::credentials::Credentials;
 use super::error::Failure;
 use super::options::normalized_address;
-use crate::api::headers::IDEMPOTENCY_KEY;
-use crate::api::tokens::Secret;
 
 /// The longest head of an answer; the API's have a few hundred bytes.
 const HEAD_BYTES_MAX: usize = 16 << 10;

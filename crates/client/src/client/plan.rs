@@ -1,9 +1,10 @@
 //! Client call for a dry run of an allocation request.
 
+use slotkeeper_api::plan::{DryRun, Plan};
+
 use super::call::Client;
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
-use crate::api::plan::{DryRun, Plan};
 
 impl Client {
     /// What the leader would decide now about a request, without doing it. Has no key: nothing is remembered.

@@ -1,13 +1,13 @@
 //! Client calls for pools and workers.
 
 use serde::de::DeserializeOwned;
+use slotkeeper_api::Page;
+use slotkeeper_api::pools::{Notice, Pool, PoolDeleted, PoolSpec, PoolsResumed, Worker};
+use slotkeeper_api::task_managers::TaskManagerChanged;
 
 use super::call::Client;
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
-use crate::api::Page;
-use crate::api::pools::{Notice, Pool, PoolDeleted, PoolSpec, PoolsResumed, Worker};
-use crate::api::task_managers::TaskManagerChanged;
 
 impl Client {
     /// All pools.

@@ -1,10 +1,11 @@
 //! Client calls for queues.
 
+use slotkeeper_api::Page;
+use slotkeeper_api::queues::{ChangeQueues, PatchQueue, Queue, QueueDeleted, QueueSpec, QueuesChanged};
+
 use super::call::Client;
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
-use crate::api::Page;
-use crate::api::queues::{ChangeQueues, PatchQueue, Queue, QueueDeleted, QueueSpec, QueuesChanged};
 
 impl Client {
     /// One page of the queues; `cursor` is where it begins.

@@ -1,9 +1,10 @@
 //! Client calls for a job's declared requirements.
 
+use slotkeeper_api::requirements::{Declaration, Requirements};
+
 use super::call::Client;
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
-use crate::api::requirements::{Declaration, Requirements};
 
 impl Client {
     /// Declares all that a job wants; replaces the last declaration.

@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
+use slotkeeper_api::invitations::{ClusterServers, InvitationAccepted};
+use slotkeeper_api::tokens::Secret;
 use slotkeeper_base::files::write_private;
 use slotkeeper_base::tls::Authorities;
 
 use super::request::{Method, Request, Target};
 use super::{Client, ClientError, Credentials, CredentialsError, read_token};
-use crate::api::invitations::{ClusterServers, InvitationAccepted};
-use crate::api::tokens::Secret;
 
 /// How often a running program asks for the members.
 pub const FOLLOW_INTERVAL: Duration = Duration::from_secs(3);

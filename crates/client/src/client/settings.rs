@@ -1,9 +1,10 @@
 //! Client calls for the replicated settings.
 
+use slotkeeper_api::settings::{Settings, SettingsChange, SettingsView};
+
 use super::call::Client;
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
-use crate::api::settings::{Settings, SettingsChange, SettingsView};
 
 impl Client {
     /// All settings, with their defaults and ranges.

@@ -6,15 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::ids::QueueName;
+use slotkeeper_api::store::{CHUNK_BYTES_MAX, ChunkStatus, ContentId, Dir, NewDir, Pack, StoreStatus};
 
 use super::call::Client;
 use super::chunks::upload_stream;
 use super::dir::LocalDir;
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
-use crate::api::ProblemCode;
-use crate::api::ids::QueueName;
-use crate::api::store::{CHUNK_BYTES_MAX, ChunkStatus, ContentId, Dir, NewDir, Pack, StoreStatus};
 
 /// What a server may wait for its store.
 const STORE_WAIT: Duration = Duration::from_secs(12);

@@ -8,6 +8,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::{Bytes, BytesMut};
 use futures::{FutureExt as _, SinkExt as _, StreamExt as _};
+use slotkeeper_api::relay::ANSWER_TIMEOUT;
+use slotkeeper_api::streams::{
+    Control, DATA_BYTES_MAX, ExecRequest, ForwardRequest, Frame, PING_INTERVAL, SILENCE_MAX, StreamEnd,
+    frame_codec,
+};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
@@ -19,11 +24,6 @@ use super::attempt::Upgraded;
 use super::call::Client;
 use super::error::{ClientError, Failure};
 use super::request::{Method, Request, Target};
-use crate::api::relay::ANSWER_TIMEOUT;
-use crate::api::streams::{
-    Control, DATA_BYTES_MAX, ExecRequest, ForwardRequest, Frame, PING_INTERVAL, SILENCE_MAX, StreamEnd,
-    frame_codec,
-};
 
 /// The credit with which each direction starts.
 const WINDOW_BYTES: usize = 2 << 20;

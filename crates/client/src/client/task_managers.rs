@@ -2,17 +2,18 @@
 
 use std::time::Duration;
 
-use super::call::Client;
-use super::error::ClientError;
-use super::request::{Method, Request, Target};
-use crate::api::Page;
-use crate::api::task_managers::KeptCordon;
-use crate::api::task_managers::StuckSlots;
-use crate::api::task_managers::{
+use slotkeeper_api::Page;
+use slotkeeper_api::task_managers::KeptCordon;
+use slotkeeper_api::task_managers::StuckSlots;
+use slotkeeper_api::task_managers::{
     AssignedAllocations, Confirmed, Drain, Heartbeat, HeartbeatAnswer, Registration, StatusReport,
     TaskManager, TaskManagerChanged, TaskManagerRegistered, TaskManagerState, TaskManagerView,
 };
-use crate::api::units::DurationText;
+use slotkeeper_api::units::DurationText;
+
+use super::call::Client;
+use super::error::ClientError;
+use super::request::{Method, Request, Target};
 
 /// Which TaskManagers to list, and which page of them.
 #[derive(Debug, Clone, Default)]

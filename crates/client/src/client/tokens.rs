@@ -1,9 +1,10 @@
 //! Client calls for tokens.
 
+use slotkeeper_api::tokens::{Bootstrap, CreateToken, Secret, TokenCreated, TokenDetails, TokenRevoked};
+
 use super::call::Client;
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
-use crate::api::tokens::{Bootstrap, CreateToken, Secret, TokenCreated, TokenDetails, TokenRevoked};
 
 impl Client {
     /// Creates the first admin token. It works once.
@@ -12,10 +13,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn bootstrap_token(&self) -> Result<TokenCreated, ClientError> {
         let target = Target::new(&["v1", "tokens", "bootstrap"])?;
-        self.call(
-            Request::new(Method::Post, target).with_body(&Bootstrap { token: Some(Secret::generate()) })?,
-        )
-        .await
+        self.call(Request::new(Method::Post, target).with_body(&Bootstrap::new(Secret::generate()))?).await
     }
 
     /// Creates a token.

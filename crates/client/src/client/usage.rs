@@ -1,10 +1,11 @@
 //! Client calls for the real use of slots.
 
+use slotkeeper_api::past_use::PastUse;
+use slotkeeper_api::usage::{JobUsage, UsageReport, UsageTaken};
+
 use super::call::Client;
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
-use crate::api::past_use::PastUse;
-use crate::api::usage::{JobUsage, UsageReport, UsageTaken};
 
 impl Client {
     /// Reports what a TaskManager has measured. Reports are idempotent, so they carry no key.

@@ -1,8 +1,9 @@
 //! Client calls for people.
 
+use slotkeeper_api::users::{PatchUser, User, UserDetails};
+
 use super::request::{Method, Request, Target};
 use super::{Client, ClientError};
-use crate::api::users::{PatchUser, User, UserDetails};
 
 impl Client {
     #[doc(hidden)] // Internal.

@@ -5,13 +5,13 @@
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
+use slotkeeper_api::allocations::AllocationDetails;
+use slotkeeper_api::ids::AllocationId;
+use slotkeeper_api::units::DurationText;
 use tokio::time::Instant;
 
 use super::request::{Method, Request, Target};
 use super::{Client, ClientError};
-use crate::api::allocations::AllocationDetails;
-use crate::api::ids::AllocationId;
-use crate::api::units::DurationText;
 
 /// The wait at the start and after an early answer. Progress between two requests is likely then, and the
 /// server notices only the progress during a request.

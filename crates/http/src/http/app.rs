@@ -74,7 +74,7 @@ pub struct Shared {
     /// Set once this node has applied again what it had applied before it was started.
     pub(crate) has_recovered: OnceLock<()>,
     /// On the leader: the alarms of the other members.
-    pub(crate) alarms_of_members: watch::Sender<Vec<slotkeeper_client::api::overview::Alarm>>,
+    pub(crate) alarms_of_members: watch::Sender<Vec<slotkeeper_api::overview::Alarm>>,
     node_id: OnceLock<u64>,
     cluster_id: OnceLock<ClusterId>,
 }
@@ -269,7 +269,7 @@ impl App {
 pub(crate) fn unexpected(reply: &Reply) -> Refusal {
     logging::error!(?reply, "the state answered a command with a reply of another kind");
     Refusal::new(
-        slotkeeper_client::api::ProblemCode::InternalError,
+        slotkeeper_api::ProblemCode::InternalError,
         "the state answered with a reply of another kind",
     )
 }

@@ -5,9 +5,9 @@
 
 mod bounds;
 
-use slotkeeper_client::api::problem::PROBLEM_MEDIA_TYPE;
-use slotkeeper_client::api::tokens::Role;
-use slotkeeper_client::api::{Problem, headers};
+use slotkeeper_api::problem::PROBLEM_MEDIA_TYPE;
+use slotkeeper_api::tokens::Role;
+use slotkeeper_api::{Problem, headers};
 use utoipa::OpenApi as _;
 use utoipa::openapi::path::{Operation, Parameter, ParameterBuilder, ParameterIn};
 use utoipa::openapi::schema::{KnownFormat, ObjectBuilder, SchemaFormat, Type};

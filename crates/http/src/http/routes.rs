@@ -8,8 +8,8 @@ use std::time::Duration;
 use axum::handler::Handler;
 use axum::http::{Method, Uri};
 use axum::routing::{self, MethodFilter, MethodRouter};
-use slotkeeper_client::api::allocations::ALLOCATION_WAIT_MS_MAX;
-use slotkeeper_client::api::task_managers::LONG_POLL_WAIT_MS_MAX;
+use slotkeeper_api::allocations::ALLOCATION_WAIT_MS_MAX;
+use slotkeeper_api::task_managers::LONG_POLL_WAIT_MS_MAX;
 use utoipa::openapi::OpenApi;
 use utoipa::openapi::path::{Operation, PathItem};
 

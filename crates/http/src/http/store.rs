@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use slotkeeper_api::overview::Alarm;
+use slotkeeper_api::work_files::StoredDir;
 use slotkeeper_base::clock::Clock;
-use slotkeeper_client::api::overview::Alarm;
-use slotkeeper_client::api::work_files::StoredDir;
 use slotkeeper_model::domain::{ClusterId, FeatureLevel, Job, JobId, Name, QueueName, Rejection, State};
 use slotkeeper_raft::replica::Replica;
 

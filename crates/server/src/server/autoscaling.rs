@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::join_all;
+use slotkeeper_api::resources::Profile;
+use slotkeeper_api::tokens::Secret;
 use slotkeeper_base::clock::Clock;
 use slotkeeper_base::logging;
-use slotkeeper_client::api::resources::Profile;
-use slotkeeper_client::api::tokens::Secret;
 use slotkeeper_http::http::ClusterView;
 use slotkeeper_http::http::{AuthMode, JobFiles, Security};
 use slotkeeper_model::autoscaler::{Action, Call, CallResult, Observed, Reconciler, Scaler};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
-use slotkeeper_client::api::units::Timestamp;
+use slotkeeper_api::units::Timestamp;
 use slotkeeper_model::domain::LogicalTime;
 use slotkeeper_raft::consensus::{self, RecoveryError, RecoveryPlan};
 use slotkeeper_raft::replica::Replica;

@@ -1,7 +1,7 @@
 //! The effective configuration of a server, for `slotkeeper config check`.
 
 use serde_json::{Value, json};
-use slotkeeper_client::api::units::{DurationText, MemorySize};
+use slotkeeper_api::units::{DurationText, MemorySize};
 
 use super::config::{ClusterStart, ConfigError};
 use super::{Extensions, ServerOptions};

@@ -7,7 +7,7 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
 
-use slotkeeper_client::api::headers::NODE;
+use slotkeeper_api::headers::NODE;
 use slotkeeper_raft::consensus::ProbeResult;
 
 /// The connect timeout of a probe.

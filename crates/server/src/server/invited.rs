@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Deserialize;
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::invitations::{AcceptInvitation, INVITATION_TTL, InvitationKind, InvitationLine};
+use slotkeeper_api::tokens::Secret;
 use slotkeeper_base::clock::Clock;
 use slotkeeper_base::files::write_private;
 use slotkeeper_base::logging;
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::invitations::{AcceptInvitation, INVITATION_TTL, InvitationKind, InvitationLine};
-use slotkeeper_client::api::tokens::Secret;
 use slotkeeper_client::client::{Client, ClientError, ConnectError};
 use slotkeeper_http::http::AuthMode;
 use slotkeeper_model::domain::token::Access;
@@ -291,15 +291,16 @@ async fn accept(
         api_addr: Some(config.api.advertise.clone()),
         ..AcceptInvitation::new(&line, token.clone())
     };
-    let accepted = line.accept(&request, ACCEPT_DEADLINE).await.map_err(|error| match error {
-        ConnectError::Cluster(ClientError::Refused(problem)) => {
-            refused("the invitation", &problem.detail).into()
-        }
-        ConnectError::Cluster(error) => {
-            ServerError::Unavailable(format!("the invitation: {}", sentence(&error)))
-        }
-        other => refused("the invitation", other).into(),
-    })?;
+    let accepted =
+        Client::accept_invitation(&line, &request, ACCEPT_DEADLINE).await.map_err(|error| match error {
+            ConnectError::Cluster(ClientError::Refused(problem)) => {
+                refused("the invitation", &problem.detail).into()
+            }
+            ConnectError::Cluster(error) => {
+                ServerError::Unavailable(format!("the invitation: {}", sentence(&error)))
+            }
+            other => refused("the invitation", other).into(),
+        })?;
     let key = accepted.ca_key_pem.as_deref().unwrap_or_default();
     let stored = ca.0.save(&accepted, &token).and_then(|()| ca.store(&accepted.ca_pem, key));
     stored.map_err(|error| ServerError::Unavailable(error.to_string()))

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt};
+use slotkeeper_api::cluster::AddMember;
 use slotkeeper_base::logging;
-use slotkeeper_client::api::cluster::AddMember;
 use slotkeeper_client::client::Credentials;
 use slotkeeper_client::client::{Client, ClientDeps, ClientOptions};
 use slotkeeper_raft::consensus::{Bootstrap, RequestMembership};

@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::cluster::{AddMember, Member, MemberChanged, MemberRole, MemberState};
 use slotkeeper_base::logging;
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::cluster::{AddMember, Member, MemberChanged, MemberRole, MemberState};
 use slotkeeper_client::client::{Client, ClientError};
 
 use super::config::ConfigError;

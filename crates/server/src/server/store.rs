@@ -18,7 +18,7 @@ use super::values::{self, ByteSizeText, DurationText};
 pub(super) const KEYS: [&str; 3] = ["store", "store_size", "store_retention"];
 const SIZE_DEFAULT: u64 = 100 << 30;
 /// As long as the job of an ended batch stays.
-const RETENTION_MAX: Duration = Duration::from_millis(slotkeeper_client::api::units::DURATION_MS_MAX);
+const RETENTION_MAX: Duration = Duration::from_millis(slotkeeper_api::units::DURATION_MS_MAX);
 const RETENTION: Duration = Duration::from_millis(slotkeeper_model::domain::limits::BATCH_RETENTION_MS);
 const RETENTION_MIN: Duration = Duration::from_secs(1);
 /// The default of `free_space_floor` is at least this.

@@ -5,8 +5,8 @@ use std::io::Read;
 use std::path::Path;
 
 use serde::de::DeserializeOwned;
+use slotkeeper_api::units::in_words_of_json;
 use slotkeeper_base::erased;
-use slotkeeper_client::api::units::in_words_of_json;
 
 /// Bytes of one file.
 pub const FILE_BYTES_MAX: u64 = 16 << 20;

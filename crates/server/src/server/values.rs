@@ -1,6 +1,6 @@
 //! Parsers for configuration values: durations, sizes, paths and addresses.
 //!
-//! Flags, the environment and the file share one syntax; durations and sizes are those of `api::units`.
+//! Flags, the environment and the file share one syntax; durations and sizes are those of the API.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use serde::{Deserialize, Deserializer};
-use slotkeeper_client::api::units;
+use slotkeeper_api::units;
 
 /// A duration as people write it: `500ms`, `10 s`, `1m30s`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use slotkeeper_api::relay::{Finding, Question, Topic};
 use slotkeeper_base::logging;
-use slotkeeper_client::api::relay::{Finding, Question, Topic};
 use slotkeeper_http::http::Relay;
 use slotkeeper_model::domain::{Generation, JobId, PoolCommand, State, TaskManagerId, WorkerReport};
 use tokio_util::task::AbortOnDropHandle;

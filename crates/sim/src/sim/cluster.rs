@@ -1,8 +1,8 @@
 //! A state and its scheduler, without consensus: each command is one round.
 
-use slotkeeper_client::api::convert;
-use slotkeeper_client::api::queues::ChangeQueues;
-use slotkeeper_client::api::settings::SettingsChange;
+use slotkeeper_api::convert;
+use slotkeeper_api::queues::ChangeQueues;
+use slotkeeper_api::settings::SettingsChange;
 use slotkeeper_model::domain::{
     Capabilities, ClusterId, Command, Device, Event, ExtendedCommand, FeatureLevel, Labels, LogRecord,
     LogicalTime, Offer, Operation, PoolCommand, Record, Rejection, Round, SessionStart, SettingsPatch, State,

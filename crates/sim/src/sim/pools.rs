@@ -5,10 +5,10 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use serde::Deserialize;
-use slotkeeper_client::api::convert;
-use slotkeeper_client::api::pools::PoolSpec;
-use slotkeeper_client::api::unique_map;
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::convert;
+use slotkeeper_api::pools::PoolSpec;
+use slotkeeper_api::unique_map;
+use slotkeeper_api::units::DurationText;
 use slotkeeper_model::autoscaler::Scaler;
 use slotkeeper_model::domain::pool::{PoolConfig, WorkerPhase};
 use slotkeeper_model::domain::{

@@ -167,9 +167,7 @@ impl Summary {
                 .offered
                 .iter()
                 .map(|(name, _)| {
-                    name.to_string()
-                        .trim_end_matches(slotkeeper_client::api::devices::RESOURCE_SUFFIX)
-                        .to_owned()
+                    name.to_string().trim_end_matches(slotkeeper_api::devices::RESOURCE_SUFFIX).to_owned()
                 })
                 .zip(utilizations)
                 .collect(),

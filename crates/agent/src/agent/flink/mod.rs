@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs, io};
 
-use slotkeeper_client::api::flink::FILES_VARIABLE;
-use slotkeeper_client::api::ids::Name;
-use slotkeeper_client::api::resources::Profile;
-use slotkeeper_client::api::units::{CpuCores, MemorySize};
+use slotkeeper_api::flink::FILES_VARIABLE;
+use slotkeeper_api::ids::Name;
+use slotkeeper_api::resources::Profile;
+use slotkeeper_api::units::{CpuCores, MemorySize};
 
 pub use self::plugin::PluginBuild;
 use super::Launcher;
@@ -21,7 +21,7 @@ pub use super::launch::read_env_file;
 /// The name of the launcher.
 pub const LAUNCHER: &str = "flink";
 /// The label that holds an agent's Flink version. All processes of one Flink cluster use the same version.
-pub const VERSION_LABEL: &str = slotkeeper_client::api::launchers::FLINK_VERSION_LABEL;
+pub const VERSION_LABEL: &str = slotkeeper_api::launchers::FLINK_VERSION_LABEL;
 /// The label that holds an agent's id, by which the JobManagers of one cluster are kept apart.
 pub const AGENT_LABEL: &str = "flink.agent";
 pub(super) const PLUGIN_VARIABLE: &str = "SLOTKEEPER_FLINK_PLUGIN";

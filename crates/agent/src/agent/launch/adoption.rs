@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 use std::io;
 
 use serde::Deserialize as _;
+use slotkeeper_api::attempts::StoppedBy;
+use slotkeeper_api::batches::Task;
+use slotkeeper_api::ids::{AllocationId, TaskManagerSession};
+use slotkeeper_api::launch::Exit;
+use slotkeeper_api::launch_terms::requires_results;
+use slotkeeper_api::task_managers::Resumes;
 use slotkeeper_base::logging::{info, warn};
-use slotkeeper_client::api::attempts::StoppedBy;
-use slotkeeper_client::api::batches::Task;
-use slotkeeper_client::api::ids::{AllocationId, TaskManagerSession};
-use slotkeeper_client::api::launch::Exit;
-use slotkeeper_client::api::launch_terms::requires_results;
-use slotkeeper_client::api::task_managers::Resumes;
 use uuid::Uuid;
 
 use super::link::Link;

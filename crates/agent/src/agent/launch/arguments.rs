@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use slotkeeper_client::api::launch::{Launch, SHELLS};
+use slotkeeper_api::launch::{Launch, SHELLS};
 
 /// A word of its own that is one of these could be meant for the shell or for the program.
 const OPERATORS: [&str; 11] = ["&&", "||", "|", ";", "&", ">", ">>", "<", "2>", "2>&1", "&>"];
@@ -57,7 +57,7 @@ fn quoted(word: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use slotkeeper_client::api::ids::Name;
+    use slotkeeper_api::ids::Name;
 
     use super::*;
 

@@ -17,7 +17,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use slotkeeper_client::api::resources::Profile;
+use slotkeeper_api::resources::Profile;
 use uuid::Uuid;
 
 pub(super) use self::devices::DeviceNode;

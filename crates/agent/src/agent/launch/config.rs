@@ -7,10 +7,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use slotkeeper_client::api::ids::{Name, QueueName};
-use slotkeeper_client::api::images::{ImageRule, normalized_pattern};
-use slotkeeper_client::api::launchers::{LauncherRule, is_variable_name};
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::ids::{Name, QueueName};
+use slotkeeper_api::images::{ImageRule, normalized_pattern};
+use slotkeeper_api::launchers::{LauncherRule, is_variable_name};
+use slotkeeper_api::units::DurationText;
 
 use super::container::Mount;
 use super::link::Supervision;
@@ -247,7 +247,7 @@ pub struct LaunchConfig {
     #[doc(hidden)] // Internal.
     pub supervision: Supervision,
     /// The devices that the agent offers.
-    pub(crate) devices: Vec<slotkeeper_client::api::devices::Device>,
+    pub(crate) devices: Vec<slotkeeper_api::devices::Device>,
 }
 
 impl LaunchConfig {

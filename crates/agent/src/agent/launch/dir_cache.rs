@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use futures::{StreamExt as _, TryStreamExt as _};
-use slotkeeper_client::api::store::ContentId;
+use slotkeeper_api::store::ContentId;
 use slotkeeper_client::client::Client;
 use tokio::sync::OnceCell;
 

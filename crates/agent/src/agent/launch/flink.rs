@@ -5,8 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::OFlags;
-use slotkeeper_client::api::images::UNUSABLE_IMAGE;
-use slotkeeper_client::api::launch::Launch;
+use slotkeeper_api::images::UNUSABLE_IMAGE;
+use slotkeeper_api::launch::Launch;
 
 use super::container::Mount;
 use super::images::LAYER_TREE;

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::time::Duration;
 
-use slotkeeper_client::api::batches::StoredFile;
+use slotkeeper_api::batches::StoredFile;
 use slotkeeper_client::client::{Client, ClientError};
 use tokio::sync::Mutex;
 

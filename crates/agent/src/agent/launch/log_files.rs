@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
-use slotkeeper_client::api::output::{LOG_PIECE_BYTES, LogPiece, LostOutput};
+use slotkeeper_api::output::{LOG_PIECE_BYTES, LogPiece, LostOutput};
 
 /// How often a reader starts again because of a rotation.
 const OPEN_TRIES: usize = 1_000;

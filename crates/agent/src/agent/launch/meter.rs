@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use slotkeeper_client::api::ids::AllocationId;
-use slotkeeper_client::api::usage::SlotUsage;
+use slotkeeper_api::ids::AllocationId;
+use slotkeeper_api::usage::SlotUsage;
 use uuid::Uuid;
 
 use super::cgroup::Cgroup;

@@ -54,13 +54,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use slotkeeper_api::ids::{AllocationId, Name, TaskManagerSession};
+use slotkeeper_api::launch::Launch;
+use slotkeeper_api::launchers::{COMMAND_LAUNCHER, LauncherRule, LauncherRules};
+use slotkeeper_api::relay::Finding;
+use slotkeeper_api::stop::StopNotice;
+use slotkeeper_api::task_managers::RegisterTaskManager;
 use slotkeeper_base::logging::{info, warn};
-use slotkeeper_client::api::ids::{AllocationId, Name, TaskManagerSession};
-use slotkeeper_client::api::launch::Launch;
-use slotkeeper_client::api::launchers::{COMMAND_LAUNCHER, LauncherRule, LauncherRules};
-use slotkeeper_client::api::relay::Finding;
-use slotkeeper_client::api::stop::StopNotice;
-use slotkeeper_client::api::task_managers::RegisterTaskManager;
 use slotkeeper_client::client::Client;
 use tokio::sync::{Notify, mpsc};
 use uuid::Uuid;
@@ -252,12 +252,12 @@ impl Launches {
         Ok(adopted)
     }
 
-    pub(super) fn stop_graces(&self) -> BTreeMap<Name, slotkeeper_client::api::units::DurationText> {
+    pub(super) fn stop_graces(&self) -> BTreeMap<Name, slotkeeper_api::units::DurationText> {
         let launchers = locked(&self.launchers);
         launchers.0.iter().map(|(name, (launcher, _))| (name.clone(), launcher.stop_grace.into())).collect()
     }
 
-    pub(super) fn launcher_queues(&self) -> BTreeMap<Name, Vec<slotkeeper_client::api::ids::QueueName>> {
+    pub(super) fn launcher_queues(&self) -> BTreeMap<Name, Vec<slotkeeper_api::ids::QueueName>> {
         let launchers = locked(&self.launchers);
         let restricted = launchers.0.iter().filter(|(_, (launcher, _))| !launcher.queues.is_empty());
         restricted.map(|(name, (launcher, _))| (name.clone(), launcher.queues.clone())).collect()

@@ -1,6 +1,6 @@
 //! The Unix user of work whose launcher has `as_owner`.
 
-use slotkeeper_client::api::launch::Launch;
+use slotkeeper_api::launch::Launch;
 
 use super::account::Account;
 use super::user::User;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
-use slotkeeper_client::api::images::UNUSABLE_IMAGE;
-use slotkeeper_client::api::launch::Launch;
-use slotkeeper_client::api::work_files::{WorkFiles, output_path};
+use slotkeeper_api::images::UNUSABLE_IMAGE;
+use slotkeeper_api::launch::Launch;
+use slotkeeper_api::work_files::{WorkFiles, output_path};
 
 use super::container::start::Start;
 use super::container::{ContainerPlan, Mount, cdi};

@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use slotkeeper_client::api::attempts::StoppedBy;
-use slotkeeper_client::api::launch::Exit;
-use slotkeeper_client::api::resources::Profile;
-use slotkeeper_client::api::stop::{StopNotice, StopSignal};
-use slotkeeper_client::api::streams::ExecRequest;
+use slotkeeper_api::attempts::StoppedBy;
+use slotkeeper_api::launch::Exit;
+use slotkeeper_api::resources::Profile;
+use slotkeeper_api::stop::{StopNotice, StopSignal};
+use slotkeeper_api::streams::ExecRequest;
 use uuid::Uuid;
 
 use super::cgroup::{Cgroup, DeviceNode};

@@ -12,7 +12,7 @@ use futures::FutureExt as _;
 use rustix::fs::OFlags;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags};
 use rustix::termios::{SpecialCodeIndex, Winsize};
-use slotkeeper_client::api::streams::{
+use slotkeeper_api::streams::{
     Control, DATA_BYTES_MAX, ExecRequest, Frame, SILENCE_MAX, StreamEnd, StreamTarget,
 };
 use slotkeeper_client::client::stream::{Receiver, Sender, Stream};

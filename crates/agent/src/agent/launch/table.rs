@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rustix::process::Signal;
+use slotkeeper_api::attempts::StoppedBy;
+use slotkeeper_api::ids::Name;
+use slotkeeper_api::launch::Exit;
+use slotkeeper_api::stop::StopNotice;
 use slotkeeper_base::logging::{info, warn};
-use slotkeeper_client::api::attempts::StoppedBy;
-use slotkeeper_client::api::ids::Name;
-use slotkeeper_client::api::launch::Exit;
-use slotkeeper_client::api::stop::StopNotice;
 use tokio::sync::{Notify, mpsc, watch};
 use uuid::Uuid;
 

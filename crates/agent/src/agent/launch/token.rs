@@ -4,12 +4,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::ids::Name;
+use slotkeeper_api::launch_terms::LaunchTerms;
+use slotkeeper_api::relay::Finding;
+use slotkeeper_api::tokens::{CreateAllocationToken, Secret};
 use slotkeeper_base::logging::warn;
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::ids::Name;
-use slotkeeper_client::api::launch_terms::LaunchTerms;
-use slotkeeper_client::api::relay::Finding;
-use slotkeeper_client::api::tokens::{CreateAllocationToken, Secret};
 use slotkeeper_client::client::ClientError;
 use uuid::Uuid;
 

@@ -39,8 +39,8 @@ use std::time::{Duration, Instant, SystemTime};
 use rustix::fs::{Mode, OFlags};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use slotkeeper_api::ids::TaskManagerSession;
 use slotkeeper_base::files::{remove_tree, tree_bytes};
-use slotkeeper_client::api::ids::TaskManagerSession;
 use uuid::Uuid;
 
 use super::cgroup::Cgroup;

@@ -1,10 +1,10 @@
 //! Records the ends of launched processes, and selects those for the next report.
 
-use slotkeeper_client::api::attempts::{ProcessEnd, StoppedBy};
-use slotkeeper_client::api::ids::AllocationId;
-use slotkeeper_client::api::launch::Exit;
-use slotkeeper_client::api::launch_terms::requires_results;
-use slotkeeper_client::api::task_managers::FailureCause;
+use slotkeeper_api::attempts::{ProcessEnd, StoppedBy};
+use slotkeeper_api::ids::AllocationId;
+use slotkeeper_api::launch::Exit;
+use slotkeeper_api::launch_terms::requires_results;
+use slotkeeper_api::task_managers::FailureCause;
 use uuid::Uuid;
 
 use super::{Effect, Phase, Slots};

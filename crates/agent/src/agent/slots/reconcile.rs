@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use slotkeeper_api::task_managers::FailureCause;
 use slotkeeper_base::logging;
-use slotkeeper_client::api::task_managers::FailureCause;
 
 use super::{Effect, Phase, Slot, Slots, stop};
 use crate::agent::capacity::Amounts;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use slotkeeper_client::api::launch::Exit;
-use slotkeeper_client::api::resources::Profile;
-use slotkeeper_client::api::task_managers::FailureCause;
+use slotkeeper_api::launch::Exit;
+use slotkeeper_api::resources::Profile;
+use slotkeeper_api::task_managers::FailureCause;
 use uuid::Uuid;
 
 use super::{AssignmentResult, Effect, Phase, Registration, Slots};
@@ -328,8 +328,8 @@ fn an_exit_that_the_agent_caused_keeps_the_reason_of_the_stop() {
 
 #[test]
 fn work_waits_for_its_device_while_stopping_work_has_too_much_of_it() {
-    use slotkeeper_client::api::devices::Device;
-    use slotkeeper_client::api::ids::Name;
+    use slotkeeper_api::devices::Device;
+    use slotkeeper_api::ids::Name;
 
     use crate::agent::capacity::Amounts;
     let on_gpu = |number: u32, id: &str, share: f64| Work {

@@ -9,8 +9,8 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use rustix::process::Signal;
+use slotkeeper_api::allocations::Allocation;
 use slotkeeper_base::terminal::printable;
-use slotkeeper_client::api::allocations::Allocation;
 use tokio::sync::Notify;
 
 use super::super::accounting::{StepRecord, Steps};

@@ -19,8 +19,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal};
-use slotkeeper_client::api::attempts::AttemptOutcome;
-use slotkeeper_client::api::launch_terms::is_token_request;
+use slotkeeper_api::attempts::AttemptOutcome;
+use slotkeeper_api::launch_terms::is_token_request;
 use tokio::process::Child;
 use tokio::sync::mpsc;
 use tokio_util::task::TaskTracker;

@@ -5,8 +5,8 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
+use slotkeeper_api::ids::Name;
 use slotkeeper_base::tls::issue::{self, Issued};
-use slotkeeper_client::api::ids::Name;
 
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;

@@ -1,9 +1,9 @@
 //! `slotkeeper tokens`: creates, lists and revokes tokens.
 
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::ids::{Name, QueueName, TaskManagerId};
-use slotkeeper_client::api::tokens::{CreateToken, Role, Secret, TokenCreated, TokenDetails};
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::ids::{Name, QueueName, TaskManagerId};
+use slotkeeper_api::tokens::{CreateToken, Role, Secret, TokenCreated, TokenDetails};
+use slotkeeper_api::units::DurationText;
 
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;

@@ -1,7 +1,7 @@
 //! `slotkeeper users`: lists, changes and disables people.
 
-use slotkeeper_client::api::ids::{Name, QueueName};
-use slotkeeper_client::api::users::{PatchUser, User, UserDetails};
+use slotkeeper_api::ids::{Name, QueueName};
+use slotkeeper_api::users::{PatchUser, User, UserDetails};
 
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use slotkeeper_agent::agent::LaunchConfig;
+use slotkeeper_api::units::DurationText;
 use slotkeeper_base::logging;
 use slotkeeper_base::tls::Authorities;
-use slotkeeper_client::api::units::DurationText;
 use tokio::task::JoinSet;
 
 use crate::cli::context::Context;

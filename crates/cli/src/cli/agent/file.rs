@@ -13,8 +13,8 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, Command, CommandFactory as _, FromArgMatches as _};
 use serde::Deserialize;
 use slotkeeper_agent::agent::Launcher;
-use slotkeeper_client::api::ids::Name;
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::ids::Name;
+use slotkeeper_api::units::DurationText;
 use slotkeeper_server::server::{text_file, values};
 use toml::{Spanned, Table, Value};
 
@@ -44,7 +44,7 @@ struct LauncherKeys {
     any_command: bool,
     #[serde(default)]
     flink: bool,
-    queues: Option<Vec<slotkeeper_client::api::ids::QueueName>>,
+    queues: Option<Vec<slotkeeper_api::ids::QueueName>>,
     #[serde(default)]
     token: bool,
     #[serde(default)]

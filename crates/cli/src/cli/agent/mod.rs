@@ -20,10 +20,10 @@ use slotkeeper_agent::agent::{
     Agent, AgentConfig, AgentEnd, CommandHooks, Hooks, LaunchConfig, LaunchSetupError, Launcher, Launchers,
     NoHooks, Supervision, Surroundings, has_had_agent, new_session_id,
 };
+use slotkeeper_api::ids::{Name, TaskManagerId, TaskManagerSession};
+use slotkeeper_api::invitations::InvitationKind;
+use slotkeeper_api::task_managers::RegisterTaskManager;
 use slotkeeper_base::clock::WakingClock;
-use slotkeeper_client::api::ids::{Name, TaskManagerId, TaskManagerSession};
-use slotkeeper_client::api::invitations::InvitationKind;
-use slotkeeper_client::api::task_managers::RegisterTaskManager;
 use slotkeeper_client::client::ClientError;
 use slotkeeper_raft::telemetry::log;
 use slotkeeper_server::server::given_invitation;

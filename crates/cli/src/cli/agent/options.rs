@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use slotkeeper_client::api::ids::{QueueName, TaskManagerId};
-use slotkeeper_client::api::resources::Profile;
-use slotkeeper_client::api::units::{DurationText, MemorySize};
+use slotkeeper_api::ids::{QueueName, TaskManagerId};
+use slotkeeper_api::resources::Profile;
+use slotkeeper_api::units::{DurationText, MemorySize};
 use slotkeeper_raft::telemetry::log::LogFormat;
 
 use super::ca;

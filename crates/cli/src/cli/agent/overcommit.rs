@@ -1,9 +1,9 @@
 //! `slotkeeper agent --cpu-overcommit`: the agent offers more CPU than the machine has. It never offers more
 //! memory.
 
-use slotkeeper_client::api::resources::Profile;
-use slotkeeper_client::api::task_managers::RegisterTaskManager;
-use slotkeeper_client::api::units::CpuCores;
+use slotkeeper_api::resources::Profile;
+use slotkeeper_api::task_managers::RegisterTaskManager;
+use slotkeeper_api::units::CpuCores;
 
 use crate::cli::failure::Failure;
 

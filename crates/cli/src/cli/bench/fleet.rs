@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::json;
-use slotkeeper_client::api::task_managers::TaskManagerRegistered;
+use slotkeeper_api::task_managers::TaskManagerRegistered;
 use slotkeeper_client::client::PipelinedRequest;
 use tokio::task::JoinSet;
 

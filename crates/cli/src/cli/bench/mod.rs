@@ -26,8 +26,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use slotkeeper_api::overview::Overview;
 use slotkeeper_base::clock::{Clock as _, SystemClock};
-use slotkeeper_client::api::overview::Overview;
 use slotkeeper_client::client::Client;
 use slotkeeper_server::server::open_files;
 use slotkeeper_server::server::signals::StopSignals;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::units::DurationText;
 
 use super::super::failure::Failure;
 

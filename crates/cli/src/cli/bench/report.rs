@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use serde::Serialize;
-use slotkeeper_client::api::ProblemCode;
+use slotkeeper_api::ProblemCode;
 
 use super::hardware::Hardware;
 use super::options::BenchOptions;

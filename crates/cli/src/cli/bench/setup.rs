@@ -5,9 +5,9 @@
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::allocations::SlotRequest;
-use slotkeeper_client::api::jobs::PutJob;
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::allocations::SlotRequest;
+use slotkeeper_api::jobs::PutJob;
 use slotkeeper_client::client::Credentials;
 use slotkeeper_client::client::{Client, ClientError, PipelinedRequest};
 use slotkeeper_raft::telemetry::log::{self, LogFormat};

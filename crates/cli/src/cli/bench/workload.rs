@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use serde::Deserialize;
-use slotkeeper_client::api::ids::IdempotencyKey;
+use slotkeeper_api::ids::IdempotencyKey;
 use slotkeeper_client::client::PipelinedRequest;
 
 use super::fleet::Registered;

@@ -1,9 +1,9 @@
 //! `slotkeeper defrag`: shows the fewest moves for a goal, and makes them only with `--apply`.
 
 use serde::Serialize;
-use slotkeeper_client::api::defrag::{DefragPlan, DefragRequest, Moves};
-use slotkeeper_client::api::ids::{JobId, Revision};
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::defrag::{DefragPlan, DefragRequest, Moves};
+use slotkeeper_api::ids::{JobId, Revision};
+use slotkeeper_api::units::DurationText;
 
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;

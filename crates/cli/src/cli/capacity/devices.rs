@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use slotkeeper_agent::agent::{AMD_VISIBLE_GPUS, VISIBLE_GPUS};
-use slotkeeper_client::api::devices::{Device, DeviceAmount, DeviceRequest, DeviceShare};
-use slotkeeper_client::api::ids::Name;
-use slotkeeper_client::api::launchers::GPUS_RESTRICTED_LABEL;
+use slotkeeper_api::devices::{Device, DeviceAmount, DeviceRequest, DeviceShare};
+use slotkeeper_api::ids::Name;
+use slotkeeper_api::launchers::GPUS_RESTRICTED_LABEL;
 
 use crate::cli::failure::Failure;
 

@@ -2,8 +2,8 @@
 
 use std::io::IsTerminal as _;
 
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::cluster::UpgradeFinalized;
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::cluster::UpgradeFinalized;
 
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 use slotkeeper_agent::agent::Launcher;
-use slotkeeper_client::api::ids::Name;
+use slotkeeper_api::ids::Name;
 use slotkeeper_server::server::Extensions;
 use slotkeeper_server::server::dev::control::{self, Request};
 use slotkeeper_server::server::dev::{self, DevCluster, DevOptions};

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
-use slotkeeper_client::api::flink::FlinkApplication;
-use slotkeeper_client::api::ids::QueueName;
+use slotkeeper_api::flink::FlinkApplication;
+use slotkeeper_api::ids::QueueName;
 
 use super::cluster::Cluster;
 use super::controller::{Controller, Request};

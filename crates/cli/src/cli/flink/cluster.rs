@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::Serialize;
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::elections::Record;
+use slotkeeper_api::flink::{self, FlinkApplication, FlinkJob, FlinkState, FlinkStatus, JobManagers};
+use slotkeeper_api::jobs::{Job, JobState};
 use slotkeeper_base::terminal::printable;
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::elections::Record;
-use slotkeeper_client::api::flink::{self, FlinkApplication, FlinkJob, FlinkState, FlinkStatus, JobManagers};
-use slotkeeper_client::api::jobs::{Job, JobState};
 use slotkeeper_client::client::{Client, ClientError};
 
 use crate::cli::context::Context;

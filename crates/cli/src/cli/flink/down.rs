@@ -1,8 +1,8 @@
 //! `slotkeeper flink down`.
 
 use serde_json::json;
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::units::DurationText;
 use slotkeeper_client::client::{Client, ClientError};
 
 use super::cluster::{self, Cluster, ClusterName};

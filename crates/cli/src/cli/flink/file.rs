@@ -5,9 +5,9 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
-use slotkeeper_client::api::ids::{Name, QueueName};
-use slotkeeper_client::api::images::ImageName;
-use slotkeeper_client::api::units::{CpuCores, DurationText, MemorySize};
+use slotkeeper_api::ids::{Name, QueueName};
+use slotkeeper_api::images::ImageName;
+use slotkeeper_api::units::{CpuCores, DurationText, MemorySize};
 
 use super::artifact::{Artifact, Kind};
 use super::cluster::ClusterName;
@@ -140,7 +140,7 @@ struct Scaling {
 fn texts<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<String, String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(transparent)]
-    struct Texts(#[serde(deserialize_with = "slotkeeper_client::api::unique_map")] BTreeMap<String, String>);
+    struct Texts(#[serde(deserialize_with = "slotkeeper_api::unique_map")] BTreeMap<String, String>);
     Ok(Option::<Texts>::deserialize(deserializer)?.map(|texts| texts.0).unwrap_or_default())
 }
 

@@ -1,8 +1,8 @@
 //! `slotkeeper flink get` and `history`.
 
+use slotkeeper_api::flink::{FlinkFailedCommit, FlinkSavepoint, FlinkScaling, FlinkVersion};
+use slotkeeper_api::units::Timestamp;
 use slotkeeper_base::terminal::printable;
-use slotkeeper_client::api::flink::{FlinkFailedCommit, FlinkSavepoint, FlinkScaling, FlinkVersion};
-use slotkeeper_client::api::units::Timestamp;
 use slotkeeper_client::client::normalized_address;
 
 use super::cluster::{Cluster, ClusterName};

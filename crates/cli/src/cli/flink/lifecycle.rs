@@ -1,7 +1,7 @@
 //! `slotkeeper flink suspend`, `resume`, `restart`, `rollback` and `savepoint`.
 
+use slotkeeper_api::flink::{FlinkApplication, FlinkSavepoint, SAVEPOINT_PREFIX};
 use slotkeeper_base::terminal::printable;
-use slotkeeper_client::api::flink::{FlinkApplication, FlinkSavepoint, SAVEPOINT_PREFIX};
 
 use super::cluster::{Cluster, ClusterName};
 use super::controller::{Controller, Request};

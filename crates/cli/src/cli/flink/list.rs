@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use slotkeeper_client::api::jobs::JobState;
+use slotkeeper_api::jobs::JobState;
 use slotkeeper_client::client::JobFilter;
 
 use super::cluster::{Cluster, ClusterName};

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use slotkeeper_agent::agent::LaunchConfig;
 use slotkeeper_agent::agent::flink::{self, FlinkHome, LAUNCHER, PluginBuild};
-use slotkeeper_client::api::task_managers::RegisterTaskManager;
+use slotkeeper_api::task_managers::RegisterTaskManager;
 use slotkeeper_client::client::read_token;
 
 use crate::cli::context::Context;

@@ -1,8 +1,8 @@
 //! The options of `slotkeeper flink up`, and the JobManager's arguments that they give.
 
-use slotkeeper_client::api::flink::FlinkRestorePoint;
-use slotkeeper_client::api::ids::{Name, QueueName};
-use slotkeeper_client::api::units::{CpuCores, DurationText, MemorySize};
+use slotkeeper_api::flink::FlinkRestorePoint;
+use slotkeeper_api::ids::{Name, QueueName};
+use slotkeeper_api::units::{CpuCores, DurationText, MemorySize};
 
 use super::cluster::ClusterName;
 use super::site::Site;

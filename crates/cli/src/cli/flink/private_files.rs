@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use slotkeeper_agent::agent::flink::read_env_file;
-use slotkeeper_client::api::store::{DIR_BYTES_MAX, PRIVATE_PART};
+use slotkeeper_api::store::{DIR_BYTES_MAX, PRIVATE_PART};
 
 use super::upload::Content;
 use super::{options, unsupported};

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use slotkeeper_api::flink::FlinkApplication;
+use slotkeeper_api::ids::AllocationId;
+use slotkeeper_api::images::UNUSABLE_IMAGE;
+use slotkeeper_api::units::DurationText;
 use slotkeeper_base::terminal::printable;
-use slotkeeper_client::api::flink::FlinkApplication;
-use slotkeeper_client::api::ids::AllocationId;
-use slotkeeper_client::api::images::UNUSABLE_IMAGE;
-use slotkeeper_client::api::units::DurationText;
 
 use super::cluster::{self, Cluster};
 use super::controller::{Controller, REVISION};

@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
+use slotkeeper_api::elections::Campaign;
+use slotkeeper_api::flink::FlinkRestorePoint;
 use slotkeeper_base::terminal::printable;
-use slotkeeper_client::api::elections::Campaign;
-use slotkeeper_client::api::flink::FlinkRestorePoint;
 use slotkeeper_client::client::Client;
 
 use super::cluster::Cluster;

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use slotkeeper_agent::agent::flink::{self, LAUNCHER, VERSION_LABEL};
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::ids::{Name, QueueName};
-use slotkeeper_client::api::jobs::DEFAULT_QUEUE;
-use slotkeeper_client::api::launchers::LauncherOffers;
-use slotkeeper_client::api::task_managers::TaskManagerState;
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::ids::{Name, QueueName};
+use slotkeeper_api::jobs::DEFAULT_QUEUE;
+use slotkeeper_api::launchers::LauncherOffers;
+use slotkeeper_api::task_managers::TaskManagerState;
 use slotkeeper_client::client::{Client, TaskManagerFilter};
 
 use super::options::Up;

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use slotkeeper_api::requirements::RequirementSpec;
+use slotkeeper_api::units::DurationText;
 use slotkeeper_base::terminal::printable;
-use slotkeeper_client::api::requirements::RequirementSpec;
-use slotkeeper_client::api::units::DurationText;
 
 /// The file's keys that are Flink options.
 const OPTIONS: [(&str, &str); 22] = [

@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use slotkeeper_agent::agent::flink::{self, AGENT_LABEL, VERSION_LABEL};
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::allocations::{AllocationDetails, EndedAllocation};
-use slotkeeper_client::api::constraints::{Constraint, LabelOperator};
-use slotkeeper_client::api::flink::FlinkState;
-use slotkeeper_client::api::ids::{AllocationId, RequirementName};
-use slotkeeper_client::api::jobs::PutJob;
-use slotkeeper_client::api::launch::{Launch, OnDisconnect};
-use slotkeeper_client::api::requirements::{Declaration, Migrate, RequirementSpec};
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::allocations::{AllocationDetails, EndedAllocation};
+use slotkeeper_api::constraints::{Constraint, LabelOperator};
+use slotkeeper_api::flink::FlinkState;
+use slotkeeper_api::ids::{AllocationId, RequirementName};
+use slotkeeper_api::jobs::PutJob;
+use slotkeeper_api::launch::{Launch, OnDisconnect};
+use slotkeeper_api::requirements::{Declaration, Migrate, RequirementSpec};
+use slotkeeper_api::units::DurationText;
 use slotkeeper_client::client::{Client, ClientError};
 
 use super::cluster::{self, Cluster, ClusterName};

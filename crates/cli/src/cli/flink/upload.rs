@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
-use slotkeeper_client::api::flink::FILES_VARIABLE;
-use slotkeeper_client::api::ids::QueueName;
-use slotkeeper_client::api::requirements::RequirementSpec;
-use slotkeeper_client::api::store::{CHUNK_BYTES_MAX, ContentId, DIR_BYTES_MAX, DirAccess, NewDir};
+use slotkeeper_api::flink::FILES_VARIABLE;
+use slotkeeper_api::ids::QueueName;
+use slotkeeper_api::requirements::RequirementSpec;
+use slotkeeper_api::store::{CHUNK_BYTES_MAX, ContentId, DIR_BYTES_MAX, DirAccess, NewDir};
 use slotkeeper_client::client::Client;
 
 use super::artifact::local_folder;

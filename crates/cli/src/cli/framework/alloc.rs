@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use slotkeeper_client::api::allocations::{AllocationMode, Preference, SlotRequest};
-use slotkeeper_client::api::constraints::Constraint;
-use slotkeeper_client::api::ids::{JobId, JobMasterId, Name, StrategyName, TaskManagerId};
-use slotkeeper_client::api::plan::{DryRun, Plan, PlanDecision};
-use slotkeeper_client::api::resources::Profile;
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::allocations::{AllocationMode, Preference, SlotRequest};
+use slotkeeper_api::constraints::Constraint;
+use slotkeeper_api::ids::{JobId, JobMasterId, Name, StrategyName, TaskManagerId};
+use slotkeeper_api::plan::{DryRun, Plan, PlanDecision};
+use slotkeeper_api::resources::Profile;
+use slotkeeper_api::units::DurationText;
 
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;

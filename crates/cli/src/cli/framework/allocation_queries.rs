@@ -1,7 +1,7 @@
 //! `slotkeeper allocations`: lists and shows living and ended allocations.
 
-use slotkeeper_client::api::allocations::{Allocation, AllocationDetails, AllocationState, EndedAllocation};
-use slotkeeper_client::api::ids::{JobId, TaskManagerId};
+use slotkeeper_api::allocations::{Allocation, AllocationDetails, AllocationState, EndedAllocation};
+use slotkeeper_api::ids::{JobId, TaskManagerId};
 use slotkeeper_client::client::AllocationFilter;
 
 use crate::cli::context::Context;

@@ -1,7 +1,7 @@
 //! `slotkeeper release`: releases allocations.
 
-use slotkeeper_client::api::allocations::{Release as ReleaseRequest, Released};
-use slotkeeper_client::api::ids::{AllocationId, JobMasterId};
+use slotkeeper_api::allocations::{Release as ReleaseRequest, Released};
+use slotkeeper_api::ids::{AllocationId, JobMasterId};
 
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;

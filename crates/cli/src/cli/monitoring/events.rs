@@ -1,8 +1,8 @@
 //! `slotkeeper events`: prints recent events, and follows new ones.
 
 use serde_json::Value;
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::events::{Event, EventStart};
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::events::{Event, EventStart};
 use slotkeeper_client::client::{ClientError, EventFilter};
 
 use crate::cli::context::Context;

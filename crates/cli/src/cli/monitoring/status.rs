@@ -8,8 +8,8 @@
 use std::time::Duration;
 
 use serde::Serialize;
-use slotkeeper_client::api::cluster::{Cluster, Member, Readiness};
-use slotkeeper_client::api::overview::{Alarm, OverviewView};
+use slotkeeper_api::cluster::{Cluster, Member, Readiness};
+use slotkeeper_api::overview::{Alarm, OverviewView};
 use slotkeeper_client::client::{Client, ClientError};
 use tokio::time::Instant;
 

@@ -1,8 +1,8 @@
 //! `slotkeeper usage`: what queues and owners have held and waited for.
 
-use slotkeeper_client::api::ids::{Name, QueueName};
-use slotkeeper_client::api::moment::Moment;
-use slotkeeper_client::api::past_use::PastUseRow;
+use slotkeeper_api::ids::{Name, QueueName};
+use slotkeeper_api::moment::Moment;
+use slotkeeper_api::past_use::PastUseRow;
 
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;

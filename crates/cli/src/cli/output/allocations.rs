@@ -1,8 +1,8 @@
 //! Text formatting of allocations and refusal reasons.
 
-use slotkeeper_client::api::allocations::{Allocation, AllocationState, EndedAllocation};
-use slotkeeper_client::api::launch::Exit;
-use slotkeeper_client::api::reasons::RefusalReasonCount;
+use slotkeeper_api::allocations::{Allocation, AllocationState, EndedAllocation};
+use slotkeeper_api::launch::Exit;
+use slotkeeper_api::reasons::RefusalReasonCount;
 
 use super::amounts::amounts;
 use super::table::Table;

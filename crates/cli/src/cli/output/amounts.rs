@@ -1,7 +1,7 @@
 //! Human-readable formatting of resource amounts.
 
-use slotkeeper_client::api::resources::{Ceiling, Profile, Used};
-use slotkeeper_client::api::units::{CpuCores, MemorySize};
+use slotkeeper_api::resources::{Ceiling, Profile, Used};
+use slotkeeper_api::units::{CpuCores, MemorySize};
 
 /// `cpu=1.5 heap=1GiB gpu=1`; only what is not zero. `-` if everything is.
 pub(in crate::cli) fn amounts(profile: &Profile) -> String {

@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::time::Duration;
 
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::units::DurationText;
 
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use slotkeeper_client::api::settings::SettingsChange;
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::settings::SettingsChange;
+use slotkeeper_api::units::DurationText;
 use slotkeeper_model::scheduler::Registry;
 use slotkeeper_sim::sim::scaling::{self, Demand, Problem, Proposal, Rates, ScalingError, Training};
 use slotkeeper_sim::sim::{self, Trace};

@@ -6,8 +6,8 @@ use rustix::process::Signal;
 use slotkeeper_agent::slurm::link::Link;
 use slotkeeper_agent::slurm::protocol::{Message, Scope};
 use slotkeeper_agent::slurm::{hostlist, text, variable};
+use slotkeeper_api::batch_controls::BatchPatch;
 use slotkeeper_base::terminal::printable;
-use slotkeeper_client::api::batch_controls::BatchPatch;
 use tokio::signal::unix::SignalKind;
 
 use super::getopt::{Grammar, ParsedOptions, unsupported};

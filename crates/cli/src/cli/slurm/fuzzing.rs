@@ -4,8 +4,8 @@ use slotkeeper_agent::slurm::description::Variables;
 use slotkeeper_agent::slurm::protocol::Message;
 use slotkeeper_agent::slurm::text::JobName;
 use slotkeeper_agent::slurm::{hostlist, text};
+use slotkeeper_api::job_options::TaskIndexes;
 use slotkeeper_base::fuzzing::is_json;
-use slotkeeper_client::api::job_options::TaskIndexes;
 
 use super::getopt::{Grammar, ParsedOptions};
 use super::query::jobs::{Selection, State};

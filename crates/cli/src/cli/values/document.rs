@@ -201,7 +201,7 @@ impl<'de, K: DeserializeSeed<'de>> DeserializeSeed<'de> for Key<K> {
 
 #[cfg(test)]
 mod tests {
-    use slotkeeper_client::api::requirements::RequirementSpec as Requirement;
+    use slotkeeper_api::requirements::RequirementSpec as Requirement;
 
     use super::*;
 

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use indicatif::HumanBytes;
+use slotkeeper_api::batches::{INPUT_BYTES_MAX, INPUT_FILES_MAX, InputFile};
+use slotkeeper_api::ids::QueueName;
+use slotkeeper_api::launch::Launch;
+use slotkeeper_api::store::{ContentId, DIR_CHUNKS_MAX};
 use slotkeeper_base::terminal::printable;
-use slotkeeper_client::api::batches::{INPUT_BYTES_MAX, INPUT_FILES_MAX, InputFile};
-use slotkeeper_client::api::ids::QueueName;
-use slotkeeper_client::api::launch::Launch;
-use slotkeeper_client::api::store::{ContentId, DIR_CHUNKS_MAX};
 use slotkeeper_client::client::dir::LocalDir;
 
 use super::{input_files, warnings};

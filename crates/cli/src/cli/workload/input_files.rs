@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use indicatif::HumanBytes;
-use slotkeeper_client::api::batches::{INPUT_BYTES_MAX, INPUT_FILES_MAX, InputFile};
+use slotkeeper_api::batches::{INPUT_BYTES_MAX, INPUT_FILES_MAX, InputFile};
 use slotkeeper_client::client::dir::largest_part;
 
 use crate::cli::failure::Failure;

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use slotkeeper_client::api::allocations::SlotRequest;
-use slotkeeper_client::api::batches::InputFile;
-use slotkeeper_client::api::devices::DeviceAmount;
-use slotkeeper_client::api::ids::{Name, QueueName};
-use slotkeeper_client::api::job_options::{Memory, SlotOptions, SlotTerms, TimeLimit};
-use slotkeeper_client::api::launch::Launch;
-use slotkeeper_client::api::launch_terms::LaunchTerms;
-use slotkeeper_client::api::units::CpuCores;
+use slotkeeper_api::allocations::SlotRequest;
+use slotkeeper_api::batches::InputFile;
+use slotkeeper_api::devices::DeviceAmount;
+use slotkeeper_api::ids::{Name, QueueName};
+use slotkeeper_api::job_options::{Memory, SlotOptions, SlotTerms, TimeLimit};
+use slotkeeper_api::launch::Launch;
+use slotkeeper_api::launch_terms::LaunchTerms;
+use slotkeeper_api::units::CpuCores;
 
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;

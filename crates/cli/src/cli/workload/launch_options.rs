@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use slotkeeper_client::api::devices::{DeviceAmount, DeviceRequest};
-use slotkeeper_client::api::ids::Name;
-use slotkeeper_client::api::images::ImageName;
-use slotkeeper_client::api::launch::{Launch, OnDisconnect};
-use slotkeeper_client::api::launch_terms::LaunchTerms;
-use slotkeeper_client::api::stop::StopSignal;
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::devices::{DeviceAmount, DeviceRequest};
+use slotkeeper_api::ids::Name;
+use slotkeeper_api::images::ImageName;
+use slotkeeper_api::launch::{Launch, OnDisconnect};
+use slotkeeper_api::launch_terms::LaunchTerms;
+use slotkeeper_api::stop::StopSignal;
+use slotkeeper_api::units::DurationText;
 
 use crate::cli::capacity::devices;
 use crate::cli::failure::Failure;

@@ -5,8 +5,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use slotkeeper_agent::agent::Launcher;
-use slotkeeper_client::api::ids::{Name, QueueName};
-use slotkeeper_client::api::launchers::COMMAND_LAUNCHER;
+use slotkeeper_api::ids::{Name, QueueName};
+use slotkeeper_api::launchers::COMMAND_LAUNCHER;
 
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;

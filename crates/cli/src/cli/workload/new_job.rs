@@ -1,10 +1,10 @@
 //! Creates the job of `alloc`, `run` and `submit`.
 
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::batches::{BatchRequest, InputFile};
-use slotkeeper_client::api::ids::{JobId, JobMasterId, QueueName};
-use slotkeeper_client::api::jobs::{JobSpec, JobState};
-use slotkeeper_client::api::submission::{Submission, Submitted};
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::batches::{BatchRequest, InputFile};
+use slotkeeper_api::ids::{JobId, JobMasterId, QueueName};
+use slotkeeper_api::jobs::{JobSpec, JobState};
+use slotkeeper_api::submission::{Submission, Submitted};
 use slotkeeper_client::client::{Client, ClientError};
 
 use crate::cli::context::Context;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use slotkeeper_api::images::{JobImages, PinnedImage};
 use slotkeeper_base::terminal::printable;
-use slotkeeper_client::api::images::{JobImages, PinnedImage};
 
 use crate::cli::context::Context;
 
@@ -27,7 +27,7 @@ pub(in crate::cli) async fn note_resolved(job: &str, only: Option<&str>, context
 
 /// One line for each machine.
 pub(in crate::cli) fn lines(images: &JobImages) -> Vec<String> {
-    let line = |pull: &slotkeeper_client::api::images::Pull| {
+    let line = |pull: &slotkeeper_api::images::Pull| {
         let detail = pull.detail.as_deref().unwrap_or("starting");
         printable(&format!("`{}` pulls the image: {detail}", pull.task_manager_id))
     };

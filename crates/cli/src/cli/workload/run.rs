@@ -4,17 +4,15 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use slotkeeper_api::allocations::{Allocation, AllocationDetails, EndedAllocation, Release, SlotRequest};
+use slotkeeper_api::attempts::LEFT_PROCESSES;
+use slotkeeper_api::batches::InputFile;
+use slotkeeper_api::ids::{AllocationId, JobId};
+use slotkeeper_api::reasons::RefusalReasonCount;
+use slotkeeper_api::resources::Profile;
+use slotkeeper_api::units::DurationText;
+use slotkeeper_api::{Problem, ProblemCode};
 use slotkeeper_base::terminal::status_of_process;
-use slotkeeper_client::api::allocations::{
-    Allocation, AllocationDetails, EndedAllocation, Release, SlotRequest,
-};
-use slotkeeper_client::api::attempts::LEFT_PROCESSES;
-use slotkeeper_client::api::batches::InputFile;
-use slotkeeper_client::api::ids::{AllocationId, JobId};
-use slotkeeper_client::api::reasons::RefusalReasonCount;
-use slotkeeper_client::api::resources::Profile;
-use slotkeeper_client::api::units::DurationText;
-use slotkeeper_client::api::{Problem, ProblemCode};
 use slotkeeper_client::client::watch::Watch;
 use slotkeeper_client::client::{Client, ClientError};
 use slotkeeper_server::server::signals::StopSignals;

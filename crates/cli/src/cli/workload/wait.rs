@@ -7,11 +7,11 @@ use std::time::Instant;
 
 use clap::ValueEnum;
 use serde_json::json;
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::allocations::{AllocationDetails, AllocationState};
-use slotkeeper_client::api::events::Event;
-use slotkeeper_client::api::jobs::JobState;
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::allocations::{AllocationDetails, AllocationState};
+use slotkeeper_api::events::Event;
+use slotkeeper_api::jobs::JobState;
+use slotkeeper_api::units::DurationText;
 use slotkeeper_client::client::{Client, ClientError, EventFilter};
 
 use super::jobs::selection::{self, Selection};

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
+use slotkeeper_api::batches::InputFile;
+use slotkeeper_api::launch::{Launch, SHELLS};
 use slotkeeper_base::terminal::printable;
-use slotkeeper_client::api::batches::InputFile;
-use slotkeeper_client::api::launch::{Launch, SHELLS};
 
 use crate::cli::output::printer::Printer;
 
@@ -84,7 +84,7 @@ fn file_warning(file: &InputFile, launch: &Launch) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use slotkeeper_client::api::ids::Name;
+    use slotkeeper_api::ids::Name;
 
     use super::*;
 

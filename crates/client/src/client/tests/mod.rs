@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::allocations::AllocationRequest;
+use slotkeeper_api::jobs::PutJob;
+use slotkeeper_api::task_managers::Heartbeat;
+use slotkeeper_testkit::scripted_server::{Asked, Reply, ScriptedServer};
 
 use super::{Client, ClientDeps, ClientError, ClientOptions, Failure};
-use crate::api::ProblemCode;
-use crate::api::allocations::AllocationRequest;
-use crate::api::jobs::PutJob;
-use crate::api::task_managers::Heartbeat;
-use slotkeeper_testkit::scripted_server::{Asked, Reply, ScriptedServer};
 
 /// Randomness that counts from 0: the first server is the first of the list, and keys differ.
 fn deps() -> ClientDeps {

@@ -2,9 +2,9 @@
 //!
 //! The caller's text only names the allocation. The token that counts comes from the agent.
 
-use slotkeeper_client::api::launch_terms::LaunchTerms;
-use slotkeeper_client::api::relay::{Finding, Question, Topic};
-use slotkeeper_client::api::{Problem, ProblemCode};
+use slotkeeper_api::launch_terms::LaunchTerms;
+use slotkeeper_api::relay::{Finding, Question, Topic};
+use slotkeeper_api::{Problem, ProblemCode};
 use slotkeeper_model::domain::{AllocationId, JobId, State, TaskManagerId};
 
 use super::{Actor, AuthMode};

@@ -15,12 +15,12 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::jobs::DEFAULT_QUEUE;
+use slotkeeper_api::launch::Launch;
+use slotkeeper_api::launchers::is_set_by_cluster;
+use slotkeeper_api::tokens::Secret;
 use slotkeeper_base::tls::ServerTls;
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::jobs::DEFAULT_QUEUE;
-use slotkeeper_client::api::launch::Launch;
-use slotkeeper_client::api::launchers::is_set_by_cluster;
-use slotkeeper_client::api::tokens::Secret;
 use slotkeeper_model::domain::election::ElectionName;
 use slotkeeper_model::domain::token::{Access, Token, TokenHash};
 use slotkeeper_model::domain::{JobId, LogicalTime, Name, QueueName, State};

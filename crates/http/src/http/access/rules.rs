@@ -1,11 +1,11 @@
 //! Authorization. Every route declares one rule, and what a rule does not allow is denied.
 
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::elections::Campaign;
-use slotkeeper_client::api::jobs::{JobSpec, PatchJob};
-use slotkeeper_client::api::plan::DryRun;
-use slotkeeper_client::api::task_managers::Registration;
-use slotkeeper_client::api::tokens::Role;
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::elections::Campaign;
+use slotkeeper_api::jobs::{JobSpec, PatchJob};
+use slotkeeper_api::plan::DryRun;
+use slotkeeper_api::task_managers::Registration;
+use slotkeeper_api::tokens::Role;
 use slotkeeper_model::domain::election::ElectionName;
 use slotkeeper_model::domain::token::Access;
 use slotkeeper_model::domain::{AllocationId, JobId, QueueName, Rejection, State, TaskManagerId};

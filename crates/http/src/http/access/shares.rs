@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use slotkeeper_api::overview::Alarm;
+use slotkeeper_api::{Problem, ProblemCode};
 use slotkeeper_base::logging;
-use slotkeeper_client::api::overview::Alarm;
-use slotkeeper_client::api::{Problem, ProblemCode};
 use slotkeeper_model::domain::election::{
     ELECTIONS_MAX, ElectionName, RecordKey, TOTAL_BYTES_MAX, record_bytes,
 };

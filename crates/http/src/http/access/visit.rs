@@ -4,10 +4,10 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
 use axum::response::{IntoResponse, Response};
-use slotkeeper_client::api::render::DATES;
-use slotkeeper_client::api::render::tokens::role_of;
-use slotkeeper_client::api::tokens::Secret;
-use slotkeeper_client::api::{Problem, ProblemCode};
+use slotkeeper_api::render::DATES;
+use slotkeeper_api::render::tokens::role_of;
+use slotkeeper_api::tokens::Secret;
+use slotkeeper_api::{Problem, ProblemCode};
 use slotkeeper_model::domain::election::ElectionName;
 use slotkeeper_model::domain::token::{Access, TokenHash};
 use slotkeeper_model::domain::{

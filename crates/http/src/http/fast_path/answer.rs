@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::ops::Range;
 use std::time::{Duration, UNIX_EPOCH};
 
-use slotkeeper_client::api::headers::{LEADER, NODE, REPLAYED, REVISION};
+use slotkeeper_api::headers::{LEADER, NODE, REPLAYED, REVISION};
 use slotkeeper_model::domain::Revision;
 
 use super::serving::Answered;

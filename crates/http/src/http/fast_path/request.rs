@@ -5,7 +5,7 @@
 //! rejects a request; anything else falls back to hyper.
 
 use httparse::{Header, Status};
-use slotkeeper_client::api::headers::IDEMPOTENCY_KEY;
+use slotkeeper_api::headers::IDEMPOTENCY_KEY;
 
 use super::super::options::HttpOptions;
 use crate::http::request::trace::TraceId;

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use axum::extract::State;
 use axum::http::StatusCode;
-use slotkeeper_client::api::allocations::{Release, SlotRequest};
-use slotkeeper_client::api::task_managers::Heartbeat;
+use slotkeeper_api::allocations::{Release, SlotRequest};
+use slotkeeper_api::task_managers::Heartbeat;
 use slotkeeper_model::domain::{JobId, TaskManagerId};
 
 use super::super::App;

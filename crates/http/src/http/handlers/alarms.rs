@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use slotkeeper_client::api::overview::Alarm;
+use slotkeeper_api::overview::Alarm;
 use slotkeeper_model::domain::token::{Access, Token};
 
 use crate::http::{App, AuthMode};
@@ -64,7 +64,7 @@ fn health_alarms(app: &App) -> Vec<Alarm> {
     let living = (state.doubtful_machines())
         .filter(|(id, _)| state.task_managers().get(id).is_some_and(|known| !known.is_lost()));
     let mut details = living.filter_map(|(id, health)| {
-        Some(format!("`{id}`: {}", slotkeeper_client::api::render::machine_problem(id, health)?))
+        Some(format!("`{id}`: {}", slotkeeper_api::render::machine_problem(id, health)?))
     });
     let mut named: Vec<_> = details.by_ref().take(NAMED_MAX).collect();
     let more = details.count();
@@ -91,7 +91,7 @@ fn token_alarm(app: &App) -> Option<Alarm> {
     }
     let ends: BTreeSet<_> =
         ending.values().flatten().filter_map(|token| Some((token.expires_at?, token.hash.id()))).collect();
-    let first = slotkeeper_client::api::render::wall_timestamp(ends.first()?.0);
+    let first = slotkeeper_api::render::wall_timestamp(ends.first()?.0);
     let detail = format!(
         "tokens that end soon and have no successor: {}, the first at {first}; see `slotkeeper tokens list`",
         ends.len()

@@ -6,8 +6,8 @@ use std::ops::Bound;
 use std::str::FromStr;
 
 use axum::extract::State;
-use slotkeeper_client::api::allocations::AllocationDetails;
-use slotkeeper_client::api::{Page, render};
+use slotkeeper_api::allocations::AllocationDetails;
+use slotkeeper_api::{Page, render};
 use slotkeeper_model::domain::{
     self, AllocationId, AllocationPhase, JobId, QueueName, Rejection, TaskManagerId,
 };

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use futures::future::join_all;
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::batch_controls::{BatchPatch, Retry, SignalRequest, Signalled};
-use slotkeeper_client::api::batches::Batch;
-use slotkeeper_client::api::relay::{Finding, Question, Topic};
-use slotkeeper_client::api::stop::signal_name;
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::batch_controls::{BatchPatch, Retry, SignalRequest, Signalled};
+use slotkeeper_api::batches::Batch;
+use slotkeeper_api::relay::{Finding, Question, Topic};
+use slotkeeper_api::stop::signal_name;
 use slotkeeper_model::domain::{BatchControl, ExtendedCommand, FeatureLevel, JobId, RequestKey};
 
 use super::batches::write;

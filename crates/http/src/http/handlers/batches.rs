@@ -3,12 +3,12 @@
 use std::ops::Bound;
 
 use axum::extract::State;
-use slotkeeper_client::api::attempts::Attempt;
-use slotkeeper_client::api::batches::{Batch, BatchRequest, BatchStatus, BatchTask};
-use slotkeeper_client::api::convert::{batch, terms};
-use slotkeeper_client::api::render::{attempts, batches};
-use slotkeeper_client::api::work_files::StoredDir;
-use slotkeeper_client::api::{Page, ProblemCode, render};
+use slotkeeper_api::attempts::Attempt;
+use slotkeeper_api::batches::{Batch, BatchRequest, BatchStatus, BatchTask};
+use slotkeeper_api::convert::{batch, terms};
+use slotkeeper_api::render::{attempts, batches};
+use slotkeeper_api::work_files::StoredDir;
+use slotkeeper_api::{Page, ProblemCode, render};
 use slotkeeper_model::domain::{
     self, BatchAction, BatchCommand, BatchJob, BatchOptions, BatchSpec, Command, ExtendedCommand, JobId,
     Name, Operation, QueueName, Rejection, RequestKey,

@@ -1,10 +1,8 @@
 //! `/v1/cluster`: the members, the leader, and each member's progress.
 
 use axum::extract::State;
-use slotkeeper_client::api::cluster::{
-    Cluster, ClusterAuthorities, Member, MemberRole, MemberState, StateHash,
-};
-use slotkeeper_client::api::invitations::ClusterServers;
+use slotkeeper_api::cluster::{Cluster, ClusterAuthorities, Member, MemberRole, MemberState, StateHash};
+use slotkeeper_api::invitations::ClusterServers;
 use slotkeeper_raft::consensus::Release;
 
 use crate::http::App;

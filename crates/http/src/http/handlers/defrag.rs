@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use axum::extract::State;
-use slotkeeper_client::api::convert;
-use slotkeeper_client::api::defrag::{
+use slotkeeper_api::convert;
+use slotkeeper_api::defrag::{
     DefragPlan, DefragRequest, Moved, Moves, PlannedGrant, PlannedMove, TIME_LIMIT_MS_DEFAULT,
     TIME_LIMIT_MS_MAX,
 };

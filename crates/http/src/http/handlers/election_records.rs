@@ -1,9 +1,9 @@
 //! `/v1/elections/{name}/records`: records that only the holder of the election may write.
 
 use axum::extract::State;
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::elections::{PutRecord, Record, RecordRead, RecordWritten, Records};
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::elections::{PutRecord, Record, RecordRead, RecordWritten, Records};
+use slotkeeper_api::units::DurationText;
 use slotkeeper_model::domain::election::{
     ElectionName, FencedRecord, NAME_BYTES_MAX, RecordKey, Term, VALUE_BYTES_MAX,
 };

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use axum::extract::State;
-use slotkeeper_client::api::Page;
-use slotkeeper_client::api::elections::{Campaign, Election, ElectionDeleted, Resign};
-use slotkeeper_client::api::task_managers::LONG_POLL_WAIT_MS_MAX;
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::Page;
+use slotkeeper_api::elections::{Campaign, Election, ElectionDeleted, Resign};
+use slotkeeper_api::task_managers::LONG_POLL_WAIT_MS_MAX;
+use slotkeeper_api::units::DurationText;
 use slotkeeper_model::domain::election::{Candidacy, ElectionName, Elections, Term};
 use slotkeeper_model::domain::{
     Command, ElectionAction, ElectionCommand, ElectionReply, Reply, RequestKey, Revision,

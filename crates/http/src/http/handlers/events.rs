@@ -15,13 +15,13 @@ use axum::http::{HeaderMap, Uri, header};
 use axum::response::{IntoResponse, Response};
 use futures::StreamExt as _;
 use serde_json::json;
-use slotkeeper_base::logging;
-use slotkeeper_client::api::events::{
+use slotkeeper_api::events::{
     EVENT_STREAM_MEDIA_TYPE, Event, EventId, EventStart, KEEP_ALIVE_MS, PROGRESS_PREFIX,
 };
-use slotkeeper_client::api::problem::PROBLEM_MEDIA_TYPE;
-use slotkeeper_client::api::units::Timestamp;
-use slotkeeper_client::api::{Problem, ProblemCode, render};
+use slotkeeper_api::problem::PROBLEM_MEDIA_TYPE;
+use slotkeeper_api::units::Timestamp;
+use slotkeeper_api::{Problem, ProblemCode, render};
+use slotkeeper_base::logging;
 use slotkeeper_model::domain::token::Access;
 use slotkeeper_model::domain::{Event as Change, JobId, LogicalTime, Revision};
 use slotkeeper_raft::replica::{Compacted, EventOffset, EventPage, RecordedEvent};

@@ -9,8 +9,8 @@ mod targets;
 use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Redirect;
-use slotkeeper_client::api::flink::{FlinkStatus, PrometheusTarget, is_cluster_name};
-use slotkeeper_client::api::{Page, ProblemCode};
+use slotkeeper_api::flink::{FlinkStatus, PrometheusTarget, is_cluster_name};
+use slotkeeper_api::{Page, ProblemCode};
 
 use self::clusters::Cluster;
 use super::election_records::BYTES_PER_ITEM;

@@ -4,7 +4,7 @@
 
 use axum::extract::State;
 use axum::http::StatusCode;
-use slotkeeper_client::api::cluster::Readiness;
+use slotkeeper_api::cluster::Readiness;
 
 use crate::http::App;
 use crate::http::middleware::consistency::has_recovered;

@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
-use slotkeeper_client::api::convert;
-use slotkeeper_client::api::launch::Exit;
-use slotkeeper_client::api::render;
-use slotkeeper_client::api::task_managers::{
+use slotkeeper_api::convert;
+use slotkeeper_api::launch::Exit;
+use slotkeeper_api::render;
+use slotkeeper_api::task_managers::{
     AssignedAllocations, Confirmed, FailedAllocation, FailureCause, Heartbeat, HeartbeatAnswer,
     LONG_POLL_WAIT_MS_MAX, StatusReport,
 };
-use slotkeeper_client::api::task_managers::{ExitedAllocation, StuckSlots, TaskManagerChanged};
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::task_managers::{ExitedAllocation, StuckSlots, TaskManagerChanged};
+use slotkeeper_api::units::DurationText;
 use slotkeeper_model::domain::{
     self, Command, ExtendedCommand, FailedWork, FeatureLevel, Generation, Operation, Rejection, Reply,
     Revision, TaskManagerId, limits,
@@ -218,7 +218,7 @@ pub(crate) async fn put_stuck_slots(
     let mut slots = Vec::new();
     for slot in request.slots {
         let profile = convert::profile("slots.profile", &slot.profile)?;
-        let devices = slotkeeper_client::api::convert::devices::stuck(slot.devices)?;
+        let devices = slotkeeper_api::convert::devices::stuck(slot.devices)?;
         let stuck = domain::StuckSlot {
             allocation: slot.allocation_id,
             profile,

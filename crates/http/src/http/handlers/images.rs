@@ -1,7 +1,7 @@
 //! The digests of a job's images, and the pulls that are under way.
 
 use axum::extract::State;
-use slotkeeper_client::api::images::{
+use slotkeeper_api::images::{
     JobImages, PULL_DETAIL_BYTES_MAX, PULLS_LISTED_MAX, PinnedImage, Pull, PullAnswer, PullReport, is_digest,
 };
 use slotkeeper_model::domain::{AllocationId, ExtendedCommand, JobId, Rejection, TaskManagerId};

@@ -4,7 +4,7 @@ use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use serde::Serialize;
-use slotkeeper_client::api::ProblemCode;
+use slotkeeper_api::ProblemCode;
 use utoipa::ToSchema;
 
 use super::ui;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use slotkeeper_client::api::batches::{FilesUploaded, InputFiles, StoredFile, StoredFiles};
-use slotkeeper_client::api::{ProblemCode, convert};
+use slotkeeper_api::batches::{FilesUploaded, InputFiles, StoredFile, StoredFiles};
+use slotkeeper_api::{ProblemCode, convert};
 use slotkeeper_model::domain::{
     self, AllocationId, BatchAction, BatchCommand, Command, FilesId, TaskManagerId,
 };

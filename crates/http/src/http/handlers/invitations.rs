@@ -5,13 +5,13 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use slotkeeper_client::api::invitations::{
+use slotkeeper_api::invitations::{
     AcceptInvitation, CreateInvitation, INVITATION_TTL, InvitationAccepted, InvitationCreated,
     InvitationDetails, InvitationKind, InvitationLine, RenewToken,
 };
-use slotkeeper_client::api::render::tokens::role_of;
-use slotkeeper_client::api::tokens::{CreateToken, Role, Secret, TokenDetails};
-use slotkeeper_client::api::{Page, ProblemCode, render};
+use slotkeeper_api::render::tokens::role_of;
+use slotkeeper_api::tokens::{CreateToken, Role, Secret, TokenDetails};
+use slotkeeper_api::{Page, ProblemCode, render};
 use slotkeeper_model::domain::token::{Access, TokenId};
 use slotkeeper_model::domain::{
     Acceptor, CredentialCommand, ExtendedCommand, Invitation, Invitee, LogicalTime, Name, NewToken, Revision,

@@ -1,11 +1,11 @@
 //! `/v1/jobs/{job_id}/allocations`: requests, lists and releases a job's slots.
 
 use axum::extract::State;
-use slotkeeper_client::api::allocations::AllocationDetails;
-use slotkeeper_client::api::allocations::{AllocationsGranted, Release, Released, SlotRequest};
-use slotkeeper_client::api::convert;
-use slotkeeper_client::api::render;
-use slotkeeper_client::api::{Page, ProblemCode};
+use slotkeeper_api::allocations::AllocationDetails;
+use slotkeeper_api::allocations::{AllocationsGranted, Release, Released, SlotRequest};
+use slotkeeper_api::convert;
+use slotkeeper_api::render;
+use slotkeeper_api::{Page, ProblemCode};
 use slotkeeper_model::domain::{AllocationId, Command, JobId, Outcome, Rejection, Reply, RequestKey, limits};
 use slotkeeper_model::domain::{JobMasterId, JobWrite};
 use slotkeeper_raft::leader::Intent;
@@ -53,11 +53,8 @@ pub(crate) async fn allocate(
     }
     let request = convert::allocation(job.clone(), request, dir)?;
     if request.work.is_some() {
-        slotkeeper_client::api::convert::terms::check_level(
-            request.work.as_deref(),
-            app.state().feature_level(),
-        )
-        .map_err(|rejection| Refusal::from(&rejection))?;
+        slotkeeper_api::convert::terms::check_level(request.work.as_deref(), app.state().feature_level())
+            .map_err(|rejection| Refusal::from(&rejection))?;
         super::launchers::check_launch(&app.state(), &job, request.work.as_deref())?;
     }
 

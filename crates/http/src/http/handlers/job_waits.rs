@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use slotkeeper_client::api::render::batches;
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::render::batches;
+use slotkeeper_api::units::DurationText;
 use slotkeeper_model::domain::{AllocationId, JobId, State};
 use tokio::time::Instant;
 

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use slotkeeper_client::api::batch_controls::JobNumber;
-use slotkeeper_client::api::batches::BatchStatus;
-use slotkeeper_client::api::jobs::{
+use slotkeeper_api::batch_controls::JobNumber;
+use slotkeeper_api::batches::BatchStatus;
+use slotkeeper_api::jobs::{
     JobDeleted, JobHeartbeat, JobHeartbeatAnswer, JobSpec, JobState, JobView, PatchJob,
 };
-use slotkeeper_client::api::units::DurationText;
-use slotkeeper_client::api::{Page, render};
+use slotkeeper_api::units::DurationText;
+use slotkeeper_api::{Page, render};
 use slotkeeper_model::domain::apply::check_job_name;
 use slotkeeper_model::domain::{
     Command, ExtendedCommand, ExtendedReply, FeatureLevel, JobDetailsPatch, JobId, JobPatch, JobWrite, Name,

@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::extract::State;
-use slotkeeper_client::api::convert::terms;
-use slotkeeper_client::api::job_options::GPU;
-use slotkeeper_client::api::launch::Launch;
-use slotkeeper_client::api::launchers::{
+use slotkeeper_api::convert::terms;
+use slotkeeper_api::job_options::GPU;
+use slotkeeper_api::launch::Launch;
+use slotkeeper_api::launchers::{
     AGENT_VARIABLES, COMMAND_LAUNCHER, FLINK_VERSION_LABEL, LauncherOffer, LauncherOffers,
 };
-use slotkeeper_client::api::render;
-use slotkeeper_client::api::task_managers::TaskManagerChanged;
-use slotkeeper_client::api::tokens::CreateAllocationToken;
+use slotkeeper_api::render;
+use slotkeeper_api::task_managers::TaskManagerChanged;
+use slotkeeper_api::tokens::CreateAllocationToken;
 use slotkeeper_model::domain::{
     self, AllocationId, AllocationToken, Capabilities, Command, Condition, JobId, KeptFor, LauncherRule,
     Name, Offer, QueueName, Rejection, TaskManagerId, TokenCommand, WorkSpec,

@@ -1,6 +1,6 @@
 //! How full the tables of the state and the store are, for the metrics and the alarm `limit_near`.
 
-use slotkeeper_client::api::overview::Alarm;
+use slotkeeper_api::overview::Alarm;
 use slotkeeper_model::domain::election::{ELECTIONS_MAX, TOTAL_BYTES_MAX};
 use slotkeeper_model::domain::people::PEOPLE_MAX;
 use slotkeeper_model::domain::pool::POOLS_MAX;

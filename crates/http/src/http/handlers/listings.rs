@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use axum::extract::State;
-use slotkeeper_client::api::convert::check_count;
-use slotkeeper_client::api::devices::{DeviceAmount, DeviceStatus};
-use slotkeeper_client::api::job_options::GPU;
-use slotkeeper_client::api::listings::{JOB_IDS_MAX, ListedBatch, Machine, Machines};
-use slotkeeper_client::api::render::batches;
-use slotkeeper_client::api::resources::Profile;
-use slotkeeper_client::api::{Page, render};
+use slotkeeper_api::convert::check_count;
+use slotkeeper_api::devices::{DeviceAmount, DeviceStatus};
+use slotkeeper_api::job_options::GPU;
+use slotkeeper_api::listings::{JOB_IDS_MAX, ListedBatch, Machine, Machines};
+use slotkeeper_api::render::batches;
+use slotkeeper_api::resources::Profile;
+use slotkeeper_api::{Page, render};
 use slotkeeper_model::domain::history::Record;
 use slotkeeper_model::domain::{Device, JobId, KeptFor, LauncherRules, Name, Offer, QueueName};
 

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use axum::extract::State;
-use slotkeeper_client::api::cluster::{
+use slotkeeper_api::cluster::{
     AddMember, LeadershipTransferred, MemberChanged, PromoteMember, TransferLeadership,
 };
-use slotkeeper_client::api::convert;
+use slotkeeper_api::convert;
 
 use super::cluster::member_role;
 use crate::http::App;

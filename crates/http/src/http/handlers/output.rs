@@ -10,13 +10,13 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::output::{
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::output::{
     FileListing, LOG_WAIT_MS_MAX, LogPiece, PATH_BYTES_MAX, PROCESSES_PER_PAGE, Processes,
 };
-use slotkeeper_client::api::relay::{Finding, Question, Topic};
-use slotkeeper_client::api::units::DurationText;
-use slotkeeper_client::api::work_files::in_work_dir;
+use slotkeeper_api::relay::{Finding, Question, Topic};
+use slotkeeper_api::units::DurationText;
+use slotkeeper_api::work_files::in_work_dir;
 use slotkeeper_model::domain::{AllocationId, JobId, Rejection, TaskManagerId};
 
 use crate::http::access::Actor;

@@ -1,7 +1,7 @@
 //! `/v1/overview`: summary counts of the cluster.
 
 use axum::extract::State;
-use slotkeeper_client::api::overview::{Alarm, Overview, OverviewView, TaskManagerCounts};
+use slotkeeper_api::overview::{Alarm, Overview, OverviewView, TaskManagerCounts};
 use slotkeeper_model::domain;
 use slotkeeper_model::domain::capacity::Availability;
 

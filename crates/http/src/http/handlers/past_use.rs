@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use axum::extract::State;
-use slotkeeper_client::api::moment::Moment;
-use slotkeeper_client::api::past_use::{PastUse, PastUseRow};
-use slotkeeper_client::api::render;
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::moment::Moment;
+use slotkeeper_api::past_use::{PastUse, PastUseRow};
+use slotkeeper_api::render;
+use slotkeeper_api::units::DurationText;
 use slotkeeper_model::domain::{DAY_MS, DayUse, FeatureLevel, LogicalTime, Name, QueueName, Rejection};
 
 use crate::http::App;

@@ -1,10 +1,10 @@
 //! Questions to the scheduler: a dry run of a request, and why a job waits.
 
 use axum::extract::State;
-use slotkeeper_client::api::explain::{JobExplanation, MissingSlots};
-use slotkeeper_client::api::plan::{CandidateScore, DryRun, Plan, PlanDecision, PlannedSlot};
-use slotkeeper_client::api::resources::Profile;
-use slotkeeper_client::api::{convert, render};
+use slotkeeper_api::explain::{JobExplanation, MissingSlots};
+use slotkeeper_api::plan::{CandidateScore, DryRun, Plan, PlanDecision, PlannedSlot};
+use slotkeeper_api::resources::Profile;
+use slotkeeper_api::{convert, render};
 use slotkeeper_model::domain::check::effective_profile;
 use slotkeeper_model::domain::{JobId, Placement, Rejection, ResourceProfile, State as DomainState};
 
@@ -106,7 +106,7 @@ pub(crate) async fn explain_job(
 
 /// The scheduler sees no demand of a batch that is on hold or waits for another.
 fn kept_waiting(state: &DomainState, batch: &slotkeeper_model::domain::BatchJob) -> Option<MissingSlots> {
-    use slotkeeper_client::api::render::batches;
+    use slotkeeper_api::render::batches;
     let cause = batches::waits_for(batch)?;
     let running = u32::try_from(batch.running.len()).unwrap_or(u32::MAX);
     let slots = batch.parallel().min(batch.unfinished()).checked_sub(running).filter(|slots| *slots > 0)?;

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use slotkeeper_client::api::Page;
-use slotkeeper_client::api::convert;
-use slotkeeper_client::api::pools::{Notice, Pool, PoolDeleted, PoolSpec, PoolsResumed, Worker};
-use slotkeeper_client::api::render;
-use slotkeeper_client::api::task_managers::TaskManagerChanged;
+use slotkeeper_api::Page;
+use slotkeeper_api::convert;
+use slotkeeper_api::pools::{Notice, Pool, PoolDeleted, PoolSpec, PoolsResumed, Worker};
+use slotkeeper_api::render;
+use slotkeeper_api::task_managers::TaskManagerChanged;
 use slotkeeper_model::domain::pool::{self, PoolConfig};
 use slotkeeper_model::domain::{Command, PoolCommand, PoolName, Rejection, Reply, TaskManagerId};
 use slotkeeper_raft::leader::Intent;

@@ -4,11 +4,9 @@ use std::time::Duration;
 
 use axum::extract::State;
 use bytes::Bytes;
-use slotkeeper_client::api::convert;
-use slotkeeper_client::api::relay::{
-    DeletedWork, Finding, KEPT_JOBS_MAX, KeptJobs, POLL_WAIT_MS_MAX, Questions,
-};
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::convert;
+use slotkeeper_api::relay::{DeletedWork, Finding, KEPT_JOBS_MAX, KeptJobs, POLL_WAIT_MS_MAX, Questions};
+use slotkeeper_api::units::DurationText;
 use slotkeeper_model::domain::TaskManagerId;
 
 use crate::http::App;

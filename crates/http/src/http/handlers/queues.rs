@@ -1,12 +1,10 @@
 //! `/v1/queues`: creates, reads, updates and deletes queues.
 
 use axum::extract::State;
-use slotkeeper_client::api::convert::queues::{config, limit, ordering, phase, queue_change};
-use slotkeeper_client::api::queues::{
-    ChangeQueues, PatchQueue, Queue, QueueDeleted, QueueSpec, QueuesChanged,
-};
-use slotkeeper_client::api::resources::Ceiling;
-use slotkeeper_client::api::{Page, render};
+use slotkeeper_api::convert::queues::{config, limit, ordering, phase, queue_change};
+use slotkeeper_api::queues::{ChangeQueues, PatchQueue, Queue, QueueDeleted, QueueSpec, QueuesChanged};
+use slotkeeper_api::resources::Ceiling;
+use slotkeeper_api::{Page, render};
 use slotkeeper_model::domain::{
     self, Command, LogicalTime, QueueChange, QueueName, QueuePatch, QueuePolicy, Rejection, Reply, RequestKey,
 };

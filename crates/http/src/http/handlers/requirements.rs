@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use axum::extract::State;
-use slotkeeper_client::api::convert;
-use slotkeeper_client::api::render;
-use slotkeeper_client::api::requirements::{Declaration, RequirementStatus, Requirements};
+use slotkeeper_api::convert;
+use slotkeeper_api::render;
+use slotkeeper_api::requirements::{Declaration, RequirementStatus, Requirements};
 use slotkeeper_model::domain::{self, JobId, Rejection, Reply, Requirement, Revision};
 use slotkeeper_raft::leader::Intent;
 

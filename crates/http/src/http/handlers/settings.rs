@@ -1,9 +1,9 @@
 //! `/v1/settings`: the replicated settings.
 
 use axum::extract::State;
-use slotkeeper_client::api::settings::{SettingValuesView, SettingsChange, SettingsView};
-use slotkeeper_client::api::units::{DurationText, MemorySize};
-use slotkeeper_client::api::{convert, render};
+use slotkeeper_api::settings::{SettingValuesView, SettingsChange, SettingsView};
+use slotkeeper_api::units::{DurationText, MemorySize};
+use slotkeeper_api::{convert, render};
 use slotkeeper_model::domain::apply::check_half_life;
 use slotkeeper_model::domain::history::HistorySettings;
 use slotkeeper_model::domain::{

@@ -4,9 +4,9 @@ use axum::extract::State;
 use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::store::{ChunkStatus, Dir, DirAccess, DirChunk, NewDir, Pack, StoreStatus};
-use slotkeeper_client::api::work_files::StoredDir;
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::store::{ChunkStatus, Dir, DirAccess, DirChunk, NewDir, Pack, StoreStatus};
+use slotkeeper_api::work_files::StoredDir;
 use slotkeeper_model::domain::token::Access;
 use slotkeeper_model::domain::{AllocationId, JobId, Name, QueueName, Rejection, TaskManagerId};
 

@@ -5,10 +5,10 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::response::Response;
 use futures::FutureExt as _;
-use slotkeeper_client::api::convert::check_count;
-use slotkeeper_client::api::relay::{Finding, Question, Topic};
-use slotkeeper_client::api::streams::{ExecRequest, ForwardRequest, StreamTarget, TERM_BYTES_MAX};
-use slotkeeper_client::api::{Problem, ProblemCode};
+use slotkeeper_api::convert::check_count;
+use slotkeeper_api::relay::{Finding, Question, Topic};
+use slotkeeper_api::streams::{ExecRequest, ForwardRequest, StreamTarget, TERM_BYTES_MAX};
+use slotkeeper_api::{Problem, ProblemCode};
 use slotkeeper_model::domain::{JobId, TaskManagerId, limits};
 
 use crate::http::App;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use slotkeeper_client::api::submission::{Submission, Submitted};
-use slotkeeper_client::api::{convert, render};
+use slotkeeper_api::submission::{Submission, Submitted};
+use slotkeeper_api::{convert, render};
 use slotkeeper_model::domain::{
     self, ExtendedCommand, ExtendedReply, FilesId, JobDetailsPatch, JobId, JobSubmission, Upload,
 };

@@ -1,17 +1,17 @@
 //! `/v1/task-managers`: registration, status, removal, cordon and drain.
 
 use axum::extract::State;
-use slotkeeper_client::api::Page;
-use slotkeeper_client::api::constraints::{Constraint, LabelOperator, selector};
-use slotkeeper_client::api::convert;
-use slotkeeper_client::api::render;
-use slotkeeper_client::api::resources::Profile;
-use slotkeeper_client::api::task_managers::KeptCordon;
-use slotkeeper_client::api::task_managers::{
+use slotkeeper_api::Page;
+use slotkeeper_api::constraints::{Constraint, LabelOperator, selector};
+use slotkeeper_api::convert;
+use slotkeeper_api::render;
+use slotkeeper_api::resources::Profile;
+use slotkeeper_api::task_managers::KeptCordon;
+use slotkeeper_api::task_managers::{
     Drain, Registration, TaskManager, TaskManagerChanged, TaskManagerRegistered, TaskManagerState,
     TaskManagerView,
 };
-use slotkeeper_client::api::task_managers::{StuckSlot, TaskManagerHealth};
+use slotkeeper_api::task_managers::{StuckSlot, TaskManagerHealth};
 use slotkeeper_model::domain::Health;
 use slotkeeper_model::domain::{
     self, Command, Condition, Epoch, Generation, Name, Rejection, Reply, TaskManagerId,

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use slotkeeper_client::api::convert;
-use slotkeeper_client::api::render;
-use slotkeeper_client::api::tokens::{
+use slotkeeper_api::convert;
+use slotkeeper_api::render;
+use slotkeeper_api::tokens::{
     Bootstrap, CreateToken, Role, Secret, TokenCreated, TokenDetails, TokenRevoked,
 };
-use slotkeeper_client::api::units::DurationText;
-use slotkeeper_client::api::{Page, ProblemCode};
+use slotkeeper_api::units::DurationText;
+use slotkeeper_api::{Page, ProblemCode};
 use slotkeeper_model::domain::token::{Access, TOKEN_QUEUES_MAX, Token, TokenId};
 use slotkeeper_model::domain::{
     self, Command, CredentialCommand, ExtendedCommand, LogicalTime, Name, Operation, RequestKey, TokenCommand,

@@ -7,7 +7,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
-use slotkeeper_client::api::ProblemCode;
+use slotkeeper_api::ProblemCode;
 
 use crate::http::App;
 use crate::http::response::error::Refusal;

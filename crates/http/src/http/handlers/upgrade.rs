@@ -3,9 +3,9 @@
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::cluster::UpgradeFinalized;
 use slotkeeper_base::logging;
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::cluster::UpgradeFinalized;
 use slotkeeper_model::domain::{Command, FeatureLevel};
 use slotkeeper_raft::consensus::Release;
 use slotkeeper_raft::leader::Intent;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use axum::extract::State;
-use slotkeeper_client::api::convert;
-use slotkeeper_client::api::units::{CpuCores, INTEGER_MAX};
-use slotkeeper_client::api::usage::{JobUsage, SlotSize, SlotUsage, UsageGroup, UsageReport, UsageTaken};
+use slotkeeper_api::convert;
+use slotkeeper_api::units::{CpuCores, INTEGER_MAX};
+use slotkeeper_api::usage::{JobUsage, SlotSize, SlotUsage, UsageGroup, UsageReport, UsageTaken};
 use slotkeeper_model::domain::{JobId, Rejection, RequirementName, TaskManagerId, limits};
 use slotkeeper_raft::leader::SlotUse;
 

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use axum::extract::State;
-use slotkeeper_client::api::users::{NAMED_MAX, PatchUser, User, UserDetails};
-use slotkeeper_client::api::{Page, ProblemCode};
+use slotkeeper_api::users::{NAMED_MAX, PatchUser, User, UserDetails};
+use slotkeeper_api::{Page, ProblemCode};
 use slotkeeper_model::domain::people::{Application, Person, PersonPatch};
 use slotkeeper_model::domain::{CredentialCommand, ExtendedCommand, Name};
 use slotkeeper_raft::leader::Request;

@@ -10,10 +10,10 @@ use std::ops::{Bound, RangeBounds as _};
 use std::str::FromStr;
 use std::sync::Arc;
 
-use slotkeeper_client::api::Page;
-use slotkeeper_client::api::batches::BatchStatus;
-use slotkeeper_client::api::moment::Moment;
-use slotkeeper_client::api::render::batches;
+use slotkeeper_api::Page;
+use slotkeeper_api::batches::BatchStatus;
+use slotkeeper_api::moment::Moment;
+use slotkeeper_api::render::batches;
 use slotkeeper_model::domain::history::{Record, Segment, Summary};
 use slotkeeper_model::domain::{BatchPhase, Job, JobId, JobPhase, LogicalTime, Name, QueueName, State};
 

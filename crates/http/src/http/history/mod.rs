@@ -10,7 +10,7 @@ use std::cell::RefCell;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use slotkeeper_client::api::ProblemCode;
+use slotkeeper_api::ProblemCode;
 use slotkeeper_model::domain::history::{Record, Segment};
 use slotkeeper_model::domain::{ExtendedCommand, HistoryCommand, JobId, State};
 use slotkeeper_raft::leader::Request;

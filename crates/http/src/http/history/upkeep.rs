@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use slotkeeper_client::api::ProblemCode;
+use slotkeeper_api::ProblemCode;
 use slotkeeper_model::domain::history::Record;
 use slotkeeper_model::domain::{HistoryCommand, LogicalTime, State};
 

@@ -7,7 +7,7 @@
 
 use axum::http::Uri;
 use futures::FutureExt as _;
-use slotkeeper_client::api::{Problem, ProblemCode};
+use slotkeeper_api::{Problem, ProblemCode};
 use slotkeeper_model::domain::Revision;
 
 use crate::http::App;

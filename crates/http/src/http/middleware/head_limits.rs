@@ -4,7 +4,7 @@
 //! and the first replica that a request reaches enforces them here.
 
 use axum::extract::Request;
-use slotkeeper_client::api::headers::FORWARDED_BY;
+use slotkeeper_api::headers::FORWARDED_BY;
 
 use crate::http::options::HttpOptions;
 

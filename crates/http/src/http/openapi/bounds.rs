@@ -3,8 +3,8 @@
 //! A member's name means the same everywhere in the API, so one table covers all schemas and parameters. The
 //! numbers are the constants that the handlers check. A schema's own pattern or enum is kept.
 
-use slotkeeper_client::api::pages::PAGE_LIMIT_MAX;
-use slotkeeper_client::api::units::{INTEGER_MAX, patterns};
+use slotkeeper_api::pages::PAGE_LIMIT_MAX;
+use slotkeeper_api::units::{INTEGER_MAX, patterns};
 use slotkeeper_model::domain::{election, limits, token};
 use utoipa::openapi::RefOr;
 use utoipa::openapi::schema::{
@@ -72,7 +72,7 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         "by" => Rule::OneOf(&["queue", "owner", "day"]),
         "secret" => Rule::Bounded("^[0-9a-fA-F]{32,}$".to_owned(), 256),
         "token" | "renewal_key" => Rule::Bounded("^[!-~]{32,}$".to_owned(), 256),
-        "signal" if owner.ends_with("Request") => Rule::Text(slotkeeper_client::api::stop::SIGNAL_BYTES_MAX),
+        "signal" if owner.ends_with("Request") => Rule::Text(slotkeeper_api::stop::SIGNAL_BYTES_MAX),
         "strategy_parameters" => Rule::Text(256),
         "weight" if owner.contains("Queue") => Rule::Between(1, limits::QUEUE_WEIGHT_MAX.into()),
         "name" if in_path("/v1/queues") || owner.contains("Queue") || owner.contains("Requirement") => {
@@ -102,7 +102,7 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         "job" if in_path("/v1/events") => Rule::Pattern(patterns::list(&patterns::name(""))),
         "kind" if in_path("/v1/events") => Rule::Pattern(patterns::list(&KINDS.join("|"))),
         "job_ids" => Rule::Name(""),
-        "path" if owner.contains("/processes/") => Rule::Text(slotkeeper_client::api::output::PATH_BYTES_MAX),
+        "path" if owner.contains("/processes/") => Rule::Text(slotkeeper_api::output::PATH_BYTES_MAX),
         "Last-Event-ID" => Rule::Pattern(r"^([0-9]+(\.[0-9]+)?)?$".to_owned()),
         "strategy" => Rule::OneOf(STRATEGIES),
         "consistency" => Rule::OneOf(&["linearizable", "stale"]),
@@ -122,22 +122,15 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
 fn rule_of_work(owner: &str, member: &str) -> Option<Rule> {
     Some(match member {
         "results" | "required_results" | "chdir" | "stdout" | "stderr" if owner.ends_with("Request") => {
-            Rule::Bounded(
-                r"^[^\x00-\x1f\x7f-\x9f]+$".to_owned(),
-                slotkeeper_client::api::output::PATH_BYTES_MAX,
-            )
+            Rule::Bounded(r"^[^\x00-\x1f\x7f-\x9f]+$".to_owned(), slotkeeper_api::output::PATH_BYTES_MAX)
         }
-        "image" | "digest" => Rule::Text(slotkeeper_client::api::images::IMAGE_BYTES_MAX),
-        "detail" if owner == "PullReport" => {
-            Rule::Text(slotkeeper_client::api::images::PULL_DETAIL_BYTES_MAX)
-        }
+        "image" | "digest" => Rule::Text(slotkeeper_api::images::IMAGE_BYTES_MAX),
+        "detail" if owner == "PullReport" => Rule::Text(slotkeeper_api::images::PULL_DETAIL_BYTES_MAX),
         "command" if owner == "ExecRequest" => {
             Rule::Bounded(r"^[^\x00]*$".to_owned(), limits::LAUNCH_BYTES_MAX)
         }
-        "term" if owner == "Terminal" => Rule::Text(slotkeeper_client::api::streams::TERM_BYTES_MAX),
-        "array" if owner == "BatchRequest" => {
-            Rule::Text(slotkeeper_client::api::job_options::ARRAY_BYTES_MAX)
-        }
+        "term" if owner == "Terminal" => Rule::Text(slotkeeper_api::streams::TERM_BYTES_MAX),
+        "array" if owner == "BatchRequest" => Rule::Text(slotkeeper_api::job_options::ARRAY_BYTES_MAX),
         "job" if owner.starts_with("/v1/store") => Rule::Name(""),
         "mem" | "history_memory" => Rule::Pattern(patterns::memory()),
         "time" if owner == "BatchRequest" => Rule::Text(64),
@@ -162,7 +155,7 @@ fn items_max(owner: &str, member: &str) -> Option<usize> {
     Some(match member {
         "labels" => limits::LABELS_MAX,
         "extended_resources" if matches!(owner, "Profile" | "Ceiling") => limits::EXTENDED_RESOURCES_MAX,
-        "job_ids" if owner.contains("/v1/batches") => slotkeeper_client::api::listings::JOB_IDS_MAX,
+        "job_ids" if owner.contains("/v1/batches") => slotkeeper_api::listings::JOB_IDS_MAX,
         "constraints" => limits::CONSTRAINTS_MAX,
         "session_ids" => limits::RESUMED_SESSIONS_MAX,
         "values" | "task_managers" if matches!(owner, "Constraint" | "Preference") => {
@@ -185,7 +178,7 @@ fn items_max(owner: &str, member: &str) -> Option<usize> {
         }
         "launchers" => limits::LAUNCHERS_MAX,
         "after" | "after_any" | "after_failure" => limits::DEPENDENCIES_MAX,
-        "results" | "required_results" => slotkeeper_client::api::work_files::RESULT_PATTERNS_MAX,
+        "results" | "required_results" => slotkeeper_api::work_files::RESULT_PATTERNS_MAX,
         "args" | "env" if owner == "Launch" => limits::LAUNCH_ITEMS_MAX,
         "put" | "delete" if owner == "ChangeQueues" => limits::QUEUES_MAX,
         "slots" if owner == "StuckSlots" => limits::SLOTS_PER_TASK_MANAGER_MAX as usize,

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use slotkeeper_client::api::launch_terms::LaunchTerms;
-use slotkeeper_client::api::{Problem, ProblemCode};
+use slotkeeper_api::launch_terms::LaunchTerms;
+use slotkeeper_api::{Problem, ProblemCode};
 use slotkeeper_model::domain::allocation::{Allocation, AllocationPhase, EndedAllocation};
 use slotkeeper_model::domain::job::{Job, JobEnd, JobPhase};
 use slotkeeper_model::domain::{

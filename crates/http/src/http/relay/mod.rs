@@ -14,8 +14,8 @@ pub mod streams;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use slotkeeper_client::api::relay::{ANSWER_TIMEOUT, Finding, Question};
-use slotkeeper_client::api::{Problem, ProblemCode};
+use slotkeeper_api::relay::{ANSWER_TIMEOUT, Finding, Question};
+use slotkeeper_api::{Problem, ProblemCode};
 use slotkeeper_model::domain::TaskManagerId;
 use tokio::sync::{Notify, oneshot};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use slotkeeper_client::api::images::PullReport;
+use slotkeeper_api::images::PullReport;
 use slotkeeper_model::domain::{Allocation, AllocationId, State};
 
 #[derive(Default)]

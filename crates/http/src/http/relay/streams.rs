@@ -15,7 +15,7 @@ use futures::stream::{SplitSink, SplitStream};
 use futures::{FutureExt as _, SinkExt as _, StreamExt as _};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
-use slotkeeper_client::api::streams::{Control, Frame, SILENCE_MAX, STREAM_PROTOCOL, StreamEnd, frame_codec};
+use slotkeeper_api::streams::{Control, Frame, SILENCE_MAX, STREAM_PROTOCOL, StreamEnd, frame_codec};
 use slotkeeper_model::domain::TaskManagerId;
 use tokio::sync::oneshot;
 use tokio::time::timeout;

@@ -10,7 +10,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, header};
 use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
-use slotkeeper_client::api::{Problem, ProblemCode};
+use slotkeeper_api::{Problem, ProblemCode};
 
 use crate::http::options::HttpOptions;
 use crate::http::response::error::Refusal;

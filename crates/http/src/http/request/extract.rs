@@ -11,9 +11,9 @@ use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
 use axum::http::request::Parts;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
+use slotkeeper_api::Object;
+use slotkeeper_api::units::in_words_of_json;
 use slotkeeper_base::erased;
-use slotkeeper_client::api::Object;
-use slotkeeper_client::api::units::in_words_of_json;
 use slotkeeper_model::domain::RequestKey;
 
 use crate::http::response::error::Refusal;
@@ -81,7 +81,7 @@ pub fn read_body<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
         Ok(value) => return Some(value),
         Err(refusal) => refusal,
     };
-    assert_eq!(refusal.code(), slotkeeper_client::api::ProblemCode::InvalidRequest);
+    assert_eq!(refusal.code(), slotkeeper_api::ProblemCode::InvalidRequest);
     assert!(refusal.field().is_some_and(|field| !field.is_empty() && field.chars().count() <= 200));
     None
 }
@@ -225,9 +225,9 @@ impl FromRequestParts<crate::http::App> for Key {
 
 #[cfg(test)]
 mod tests {
-    use slotkeeper_client::api::ProblemCode;
-    use slotkeeper_client::api::allocations::AllocationRequest;
-    use slotkeeper_client::api::requirements::PutRequirements;
+    use slotkeeper_api::ProblemCode;
+    use slotkeeper_api::allocations::AllocationRequest;
+    use slotkeeper_api::requirements::PutRequirements;
 
     use super::*;
     use crate::http::response::Rendered;
@@ -290,8 +290,8 @@ mod tests {
 
     #[test]
     fn no_body_is_an_empty_object() {
-        assert!(parse_json::<slotkeeper_client::api::jobs::PutJob>(b"").is_ok());
-        assert!(parse_json::<slotkeeper_client::api::jobs::PutJob>(b" \n").is_ok());
+        assert!(parse_json::<slotkeeper_api::jobs::PutJob>(b"").is_ok());
+        assert!(parse_json::<slotkeeper_api::jobs::PutJob>(b" \n").is_ok());
         assert_eq!(field_of::<AllocationRequest>("").unwrap(), "slots");
     }
 }

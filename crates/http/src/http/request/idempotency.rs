@@ -3,7 +3,7 @@
 //! Fingerprints match only if method, path and body are byte-identical. The replicated state stores the keys.
 
 use axum::http::{HeaderMap, Method};
-use slotkeeper_client::api::headers::IDEMPOTENCY_KEY;
+use slotkeeper_api::headers::IDEMPOTENCY_KEY;
 use slotkeeper_model::domain::{IdempotencyKey, RequestKey};
 
 use crate::http::response::error::Refusal;

@@ -10,8 +10,8 @@ use std::fmt::Display;
 use std::ops::Bound;
 use std::str::FromStr;
 
-use slotkeeper_client::api::Page;
-use slotkeeper_client::api::pages::{PAGE_LIMIT_DEFAULT, PAGE_LIMIT_MAX};
+use slotkeeper_api::Page;
+use slotkeeper_api::pages::{PAGE_LIMIT_DEFAULT, PAGE_LIMIT_MAX};
 
 use super::extract::QueryParameters;
 use crate::http::response::error::Refusal;

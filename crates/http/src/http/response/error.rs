@@ -1,15 +1,15 @@
 //! Mapping of internal errors to problem responses.
 //!
-//! Every error gets a code from `api::problem`. Panic messages and other internal text go only to the log. An
+//! Every error gets a code from `ProblemCode`. Panic messages and other internal text go only to the log. An
 //! unknown outcome is always reported as unknown.
 
 use std::sync::LazyLock;
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use slotkeeper_client::api::convert::InvalidField;
-use slotkeeper_client::api::problem::{LeaderHint, PROBLEM_MEDIA_TYPE};
-use slotkeeper_client::api::{Problem, ProblemCode, render};
+use slotkeeper_api::convert::InvalidField;
+use slotkeeper_api::problem::{LeaderHint, PROBLEM_MEDIA_TYPE};
+use slotkeeper_api::{Problem, ProblemCode, render};
 use slotkeeper_model::domain::{ElectionRejection, Rejection, Revision, TokenRejection};
 use slotkeeper_raft::leader::{HeartbeatError, LeaderAddress, SubmitError};
 

@@ -3,7 +3,7 @@
 //! Kinds and members are only added. `docs/events.md` lists them, and a test compares the kinds.
 
 use serde_json::{Value, json};
-use slotkeeper_client::api::render;
+use slotkeeper_api::render;
 use slotkeeper_model::domain::pool::WorkerPhase;
 use slotkeeper_model::domain::{
     Condition, ElectionChange as Change, ElectionEvent, Event, Health, JobEnd, JobId, PoolEvent, TokenEvent,

@@ -13,7 +13,7 @@ use axum::body::Body;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
-use slotkeeper_client::api::headers;
+use slotkeeper_api::headers;
 use slotkeeper_model::domain::Revision;
 
 pub(crate) const REVISION: HeaderName = HeaderName::from_static(headers::REVISION);

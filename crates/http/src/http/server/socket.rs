@@ -3,9 +3,9 @@
 use std::io;
 use std::time::Duration;
 
+use slotkeeper_api::problem::PROBLEM_MEDIA_TYPE;
+use slotkeeper_api::{Problem, ProblemCode};
 use slotkeeper_base::tls::ServerTls;
-use slotkeeper_client::api::problem::PROBLEM_MEDIA_TYPE;
-use slotkeeper_client::api::{Problem, ProblemCode};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::MutexGuard;
 use std::time::{Duration, Instant};
 
-use slotkeeper_client::api::ProblemCode;
+use slotkeeper_api::ProblemCode;
 use slotkeeper_model::domain::{Holdings, QueueName};
 
 use super::{OpenStore, ServiceError, unavailable};

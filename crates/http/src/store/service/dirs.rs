@@ -2,12 +2,10 @@
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::launch_terms::LaunchTerms;
-use slotkeeper_client::api::store::{
-    ContentId, DIR_CHUNKS_MAX, DIR_STREAM_BYTES_MAX, Dir, DirAccess, NewDir,
-};
-use slotkeeper_client::api::work_files::StoredDir;
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::launch_terms::LaunchTerms;
+use slotkeeper_api::store::{ContentId, DIR_CHUNKS_MAX, DIR_STREAM_BYTES_MAX, Dir, DirAccess, NewDir};
+use slotkeeper_api::work_files::StoredDir;
 use slotkeeper_model::domain::{Name, QueueName, WorkSpec};
 
 use super::accounts::Payer;

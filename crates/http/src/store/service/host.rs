@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use slotkeeper_api::convert::InvalidField;
+use slotkeeper_api::{Problem, ProblemCode};
 use slotkeeper_base::clock::Clock;
-use slotkeeper_client::api::convert::InvalidField;
-use slotkeeper_client::api::{Problem, ProblemCode};
 use slotkeeper_model::domain::{ClusterId, Job, JobId, QueueName};
 use slotkeeper_raft::replica::Replica;
 

@@ -25,9 +25,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use slotkeeper_client::api::overview::Alarm;
-use slotkeeper_client::api::store::{CHUNK_BYTES_MAX, ContentId, ProcessRecord, StoreStatus};
-use slotkeeper_client::api::{Problem, ProblemCode};
+use slotkeeper_api::overview::Alarm;
+use slotkeeper_api::store::{CHUNK_BYTES_MAX, ContentId, ProcessRecord, StoreStatus};
+use slotkeeper_api::{Problem, ProblemCode};
 use slotkeeper_model::domain::{FeatureLevel, SessionNumber, State};
 
 use self::accounts::{Accounts, Payer};

@@ -5,13 +5,13 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::output::{
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::output::{
     FILE_PIECE_BYTES, FILES_PER_PAGE, FileEntry, FileKind, FileListing, LISTED_CONTENT_BYTES,
     LOG_PIECE_BYTES, LogPiece,
 };
-use slotkeeper_client::api::relay::{Finding, Topic};
-use slotkeeper_client::api::store::{ProcessRecord, Span, StoredLog, StoredResult};
+use slotkeeper_api::relay::{Finding, Topic};
+use slotkeeper_api::store::{ProcessRecord, Span, StoredLog, StoredResult};
 use slotkeeper_model::domain::{AllocationId, JobId};
 
 use super::results::Stored;

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::output::{PROCESSES_PER_PAGE, Process};
-use slotkeeper_client::api::store::{ContentId, PACK_CHUNKS_MAX, PACK_PROCESSES_MAX, Pack, Span};
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::output::{PROCESSES_PER_PAGE, Process};
+use slotkeeper_api::store::{ContentId, PACK_CHUNKS_MAX, PACK_PROCESSES_MAX, Pack, Span};
 use slotkeeper_model::domain::{AllocationId, Job, JobId, LogicalTime, TaskManagerId};
 use tokio::sync::OnceCell;
 

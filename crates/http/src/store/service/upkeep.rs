@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use slotkeeper_client::api::flink;
-use slotkeeper_client::api::launch_terms::LaunchTerms;
-use slotkeeper_client::api::work_files::WorkFiles;
+use slotkeeper_api::flink;
+use slotkeeper_api::launch_terms::LaunchTerms;
+use slotkeeper_api::work_files::WorkFiles;
 use slotkeeper_model::domain::history::Summary;
 use slotkeeper_model::domain::{BatchPhase, Holdings, LogicalTime, QueueName, SessionNumber, State, limits};
 
@@ -191,7 +191,7 @@ fn queue_and_kind(key: &str) -> Option<(QueueName, &str)> {
     let ["queues", queue, kind @ ("dirs" | "chunks"), id] = key.split('/').collect::<Vec<_>>()[..] else {
         return None;
     };
-    id.parse::<slotkeeper_client::api::store::ContentId>().ok()?;
+    id.parse::<slotkeeper_api::store::ContentId>().ok()?;
     Some((queue.parse().ok()?, kind))
 }
 

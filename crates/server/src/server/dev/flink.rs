@@ -4,7 +4,7 @@ use std::path::Path;
 
 use slotkeeper_agent::agent::flink::{self, FlinkError, FlinkHome, LAUNCHER};
 use slotkeeper_agent::agent::{LaunchConfig, Launcher};
-use slotkeeper_client::api::task_managers::RegisterTaskManager;
+use slotkeeper_api::task_managers::RegisterTaskManager;
 
 use crate::server::config::ConfigError;
 use crate::server::{DevServer, ServerError};

@@ -9,8 +9,8 @@ use slotkeeper_agent::agent::{
     Agent, AgentConfig, AgentHandle, AgentState, LaunchConfig, Launcher, NoHooks, Surroundings,
     new_session_id,
 };
-use slotkeeper_client::api::resources::Profile;
-use slotkeeper_client::api::task_managers::RegisterTaskManager;
+use slotkeeper_api::resources::Profile;
+use slotkeeper_api::task_managers::RegisterTaskManager;
 use slotkeeper_client::client::{Client, ClientDeps, ClientOptions};
 use slotkeeper_model::domain::{Name, ResourceProfile, TaskManagerId, TaskManagerSession};
 

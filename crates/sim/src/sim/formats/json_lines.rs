@@ -4,11 +4,11 @@
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
-use slotkeeper_client::api::constraints::Constraint;
-use slotkeeper_client::api::convert::{self, devices};
-use slotkeeper_client::api::devices::{Device, DeviceRequest};
-use slotkeeper_client::api::resources::Profile;
-use slotkeeper_client::api::units::{DurationText, in_words_of_json};
+use slotkeeper_api::constraints::Constraint;
+use slotkeeper_api::convert::{self, devices};
+use slotkeeper_api::devices::{Device, DeviceRequest};
+use slotkeeper_api::resources::Profile;
+use slotkeeper_api::units::{DurationText, in_words_of_json};
 use slotkeeper_model::domain::{Labels, Offer, QueueName, ResourceProfile, limits};
 
 use super::{ReadError, at, lines, push};
@@ -26,10 +26,10 @@ struct JobLine {
     priority: i32,
     profile: Option<Profile>,
     #[serde(default)]
-    #[serde(deserialize_with = "slotkeeper_client::api::constraints::list")]
+    #[serde(deserialize_with = "slotkeeper_api::constraints::list")]
     constraints: Vec<Constraint>,
     max_duration: Option<DurationText>,
-    #[serde(default, deserialize_with = "slotkeeper_client::api::unique_map")]
+    #[serde(default, deserialize_with = "slotkeeper_api::unique_map")]
     devices: DeviceRequest,
 }
 

@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
-use slotkeeper_client::api::pools::PoolSpec;
-use slotkeeper_client::api::settings::SettingsChange;
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::pools::PoolSpec;
+use slotkeeper_api::settings::SettingsChange;
+use slotkeeper_api::units::DurationText;
 use slotkeeper_model::domain::pool::PoolConfig;
 use slotkeeper_model::domain::{Name, PoolName};
 use slotkeeper_model::scheduler::Registry;

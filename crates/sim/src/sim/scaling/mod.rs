@@ -11,8 +11,8 @@ use demand::Arrival;
 pub use demand::{Demand, Rates};
 pub use model::{DISCOUNT, Model, Problem};
 use serde::Serialize;
-use slotkeeper_client::api::pools::{ThresholdStep, Thresholds};
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::pools::{ThresholdStep, Thresholds};
+use slotkeeper_api::units::DurationText;
 
 use super::pools::BOOT_MS;
 use super::replay::ReplayError;

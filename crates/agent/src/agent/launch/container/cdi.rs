@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 use serde_json::json;
-use slotkeeper_client::api::devices::DeviceShare;
+use slotkeeper_api::devices::DeviceShare;
 
 use super::{ContainerPlan, Mount};
 use crate::agent::work::GPU;

@@ -15,10 +15,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use serde::Deserialize as _;
+use slotkeeper_api::ids::Name;
+use slotkeeper_api::launchers::{GPUS_RESTRICTED_LABEL, LABELS_MAX};
+use slotkeeper_api::task_managers::Registration;
 use slotkeeper_base::logging::{info, warn};
-use slotkeeper_client::api::ids::Name;
-use slotkeeper_client::api::launchers::{GPUS_RESTRICTED_LABEL, LABELS_MAX};
-use slotkeeper_client::api::task_managers::Registration;
 
 use self::cards::Cards;
 use super::cgroup::DeviceNode;

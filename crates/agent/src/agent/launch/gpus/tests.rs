@@ -54,7 +54,7 @@ fn work(job: &str, gpus: &[&str], master_port: Option<u16>) -> Work {
         job_id: job.to_owned(),
         slot_index: 0,
         fencing_token: 1,
-        profile: slotkeeper_client::api::resources::Profile::default(),
+        profile: slotkeeper_api::resources::Profile::default(),
         confirmed: false,
         document: Arc::new(json!({"launch": {}, "devices": devices, "task": task})),
     }

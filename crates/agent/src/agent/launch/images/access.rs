@@ -6,7 +6,7 @@ use std::path::Path;
 
 use base64::Engine as _;
 use serde::Deserialize;
-use slotkeeper_client::api::images::{DOCKER_HUB, ImageName};
+use slotkeeper_api::images::{DOCKER_HUB, ImageName};
 
 use crate::agent::launch::Launcher;
 

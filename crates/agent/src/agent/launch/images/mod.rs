@@ -17,10 +17,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use slotkeeper_client::api::images::{
-    ImageName, PULL_DETAIL_BYTES_MAX, PullAnswer, PullReport, UNUSABLE_IMAGE,
-};
-use slotkeeper_client::api::launch::Launch;
+use slotkeeper_api::images::{ImageName, PULL_DETAIL_BYTES_MAX, PullAnswer, PullReport, UNUSABLE_IMAGE};
+use slotkeeper_api::launch::Launch;
 use tokio::time::{Instant, sleep};
 
 pub(super) use self::access::Access;

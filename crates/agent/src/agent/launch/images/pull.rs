@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, mpsc};
 
 use futures::{StreamExt as _, TryStreamExt as _};
-use slotkeeper_client::api::images::ImageName;
+use slotkeeper_api::images::ImageName;
 use tokio::io::AsyncWriteExt as _;
 
 use super::cache::{Draft, Entry, Found};

@@ -16,7 +16,7 @@ use ring::digest;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde::{Deserialize, Serialize};
-use slotkeeper_client::api::images::{ImageName, is_digest};
+use slotkeeper_api::images::{ImageName, is_digest};
 
 use super::Access;
 

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 
 use serde::{Deserialize, Serialize};
-use slotkeeper_client::api::ids::JobId;
-use slotkeeper_client::api::output::{PROCESSES_PER_PAGE, Process};
+use slotkeeper_api::ids::JobId;
+use slotkeeper_api::output::{PROCESSES_PER_PAGE, Process};
 use uuid::Uuid;
 
 #[derive(Clone, Serialize, Deserialize)]

@@ -7,7 +7,7 @@ use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, OFlags};
-use slotkeeper_client::api::work_files::in_work_dir;
+use slotkeeper_api::work_files::in_work_dir;
 
 use super::super::root_dir::RootDir;
 use super::super::user::as_owner;

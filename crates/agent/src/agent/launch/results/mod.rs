@@ -18,10 +18,10 @@ use std::io;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
+use slotkeeper_api::ids::JobId;
+use slotkeeper_api::output::{FileKind, Process};
+use slotkeeper_api::relay::{DeletedWork, Finding, Question, Topic};
 use slotkeeper_base::logging::warn;
-use slotkeeper_client::api::ids::JobId;
-use slotkeeper_client::api::output::{FileKind, Process};
-use slotkeeper_client::api::relay::{DeletedWork, Finding, Question, Topic};
 use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
 use uuid::Uuid;

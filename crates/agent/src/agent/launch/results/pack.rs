@@ -6,8 +6,8 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use slotkeeper_client::api::output::Process;
-use slotkeeper_client::api::store::{CHUNK_BYTES_MAX, ProcessRecord, Span, StoredLog, StoredResult};
+use slotkeeper_api::output::Process;
+use slotkeeper_api::store::{CHUNK_BYTES_MAX, ProcessRecord, Span, StoredLog, StoredResult};
 use slotkeeper_client::client::chunks::ChunkWriter;
 
 use super::files;

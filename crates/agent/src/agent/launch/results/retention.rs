@@ -15,8 +15,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use slotkeeper_api::relay::DeletedWork;
 use slotkeeper_base::logging::{info, warn};
-use slotkeeper_client::api::relay::DeletedWork;
 use uuid::Uuid;
 
 use super::catalog::{Catalog, Entry};

@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use slotkeeper_client::api::work_files::ResultPattern;
+use slotkeeper_api::work_files::ResultPattern;
 
 use super::files::is_no_file;
 

@@ -6,8 +6,8 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use slotkeeper_client::api::launch_terms::LaunchTerms;
-use slotkeeper_client::api::work_files::{WorkFiles, in_work_dir};
+use slotkeeper_api::launch_terms::LaunchTerms;
+use slotkeeper_api::work_files::{WorkFiles, in_work_dir};
 
 use super::super::user::as_owner;
 use super::super::work_dir::AllocationDir;

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::ids::{JobId, TaskManagerId};
+use slotkeeper_api::store::{PACK_PROCESSES_MAX, Pack};
 use slotkeeper_base::logging::{info, warn};
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::ids::{JobId, TaskManagerId};
-use slotkeeper_client::api::store::{PACK_PROCESSES_MAX, Pack};
 use slotkeeper_client::client::chunks::{ChunkWriter, upload_stream};
 use slotkeeper_client::client::{Client, ClientError};
 use tokio::sync::Notify;

@@ -20,8 +20,8 @@ use rustix::fs::{Mode, OFlags};
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags};
 use rustix::process::{Pid, Signal};
 use rustix::termios::Winsize;
-use slotkeeper_client::api::attempts::StoppedBy;
-use slotkeeper_client::api::streams::{ExecRequest, StreamEnd, Terminal};
+use slotkeeper_api::attempts::StoppedBy;
+use slotkeeper_api::streams::{ExecRequest, StreamEnd, Terminal};
 use uuid::Uuid;
 
 use super::process::{Event, notify_on_exit, reap};

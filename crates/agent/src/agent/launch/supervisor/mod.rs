@@ -31,7 +31,7 @@ use std::thread;
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec};
-use slotkeeper_client::api::attempts::StoppedBy;
+use slotkeeper_api::attempts::StoppedBy;
 use uuid::Uuid;
 
 use self::exec::Commands;

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender};
 
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions};
-use slotkeeper_client::api::attempts::TERMINATION_MESSAGE_BYTES_MAX;
-use slotkeeper_client::api::attempts::{LEFT_PROCESSES, StoppedBy};
-use slotkeeper_client::api::launch::Exit;
-use slotkeeper_client::api::launch_terms::LaunchTerms;
-use slotkeeper_client::api::stop::StopNotice;
+use slotkeeper_api::attempts::TERMINATION_MESSAGE_BYTES_MAX;
+use slotkeeper_api::attempts::{LEFT_PROCESSES, StoppedBy};
+use slotkeeper_api::launch::Exit;
+use slotkeeper_api::launch_terms::LaunchTerms;
+use slotkeeper_api::stop::StopNotice;
 
 use super::super::results::export::export;
 use super::Supervisor;

@@ -10,7 +10,7 @@ use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Component, Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps};
-use slotkeeper_client::api::store::{DIR_ENTRIES_MAX, EntryAttributes, PRIVATE_PART};
+use slotkeeper_api::store::{DIR_ENTRIES_MAX, EntryAttributes, PRIVATE_PART};
 use tar::EntryType;
 
 use crate::agent::launch::start_file::close_written;

@@ -9,8 +9,8 @@
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-use slotkeeper_client::api::attempts::StoppedBy;
-use slotkeeper_client::api::stop::StopNotice;
+use slotkeeper_api::attempts::StoppedBy;
+use slotkeeper_api::stop::StopNotice;
 
 use crate::agent::launch::protocol::Plan;
 

@@ -4,7 +4,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal};
-use slotkeeper_client::api::attempts::StoppedBy;
+use slotkeeper_api::attempts::StoppedBy;
 
 use super::exec::Commands;
 use super::process::Event;

@@ -4,9 +4,10 @@ use std::io::{BufRead as _, IsTerminal as _};
 use std::path::PathBuf;
 
 use serde::Serialize;
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::invitations::{AcceptInvitation, InvitationKind, InvitationLine, LineError};
-use slotkeeper_client::api::tokens::Role;
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::invitations::{AcceptInvitation, InvitationKind, InvitationLine, LineError};
+use slotkeeper_api::tokens::Role;
+use slotkeeper_client::client::Client;
 use slotkeeper_client::client::Credentials;
 use slotkeeper_client::client::contexts::{Contexts, context_name};
 use slotkeeper_client::client::saved::stored_secret;
@@ -144,7 +145,9 @@ pub(in crate::cli) async fn login(verb: &Login, context: &Context) -> Result<(),
     }
     let pending = all.0.join(format!("pending-{}", line.secret.token_id()));
     let token = stored_secret(&pending).map_err(unwritable)?;
-    let accepted = line.accept(&AcceptInvitation::new(&line, token.clone()), context.deadline).await;
+    let accepted =
+        Client::accept_invitation(&line, &AcceptInvitation::new(&line, token.clone()), context.deadline)
+            .await;
     let accepted = accepted.map_err(|error| not_accepted(error, Exit::Refused)).inspect_err(|failure| {
         if failure.exit == Exit::Refused {
             let _ = std::fs::remove_file(&pending);

@@ -3,14 +3,12 @@
 pub(in crate::cli) mod login;
 pub(in crate::cli) mod worker;
 
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::ids::{Name, QueueName};
-use slotkeeper_client::api::invitations::{
-    CreateInvitation, InvitationDetails, InvitationKind, InvitationLine,
-};
-use slotkeeper_client::api::queues::QueueSpec;
-use slotkeeper_client::api::tokens::Role;
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::ids::{Name, QueueName};
+use slotkeeper_api::invitations::{CreateInvitation, InvitationDetails, InvitationKind, InvitationLine};
+use slotkeeper_api::queues::QueueSpec;
+use slotkeeper_api::tokens::Role;
+use slotkeeper_api::units::DurationText;
 use slotkeeper_client::client::{ClientError, ConnectError};
 
 use crate::cli::context::Context;

@@ -5,12 +5,12 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::ids::TaskManagerId;
+use slotkeeper_api::invitations::{AcceptInvitation, InvitationLine, RenewToken};
+use slotkeeper_api::tokens::{Secret, TokenDetails};
 use slotkeeper_base::files::write_private;
 use slotkeeper_base::logging::{error, info, warn};
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::ids::TaskManagerId;
-use slotkeeper_client::api::invitations::{AcceptInvitation, InvitationLine, RenewToken};
-use slotkeeper_client::api::tokens::{Secret, TokenDetails};
 use slotkeeper_client::client::saved::{FOLLOW_INTERVAL, SavedCluster, stored_secret};
 use slotkeeper_client::client::{Client, ClientError, Credentials};
 
@@ -121,8 +121,7 @@ impl InvitedWorker {
             renewal_key: Some(stored_secret(&self.key_file()).map_err(unwritable)?),
             ..AcceptInvitation::new(line, token.clone())
         };
-        let accepted = line
-            .accept(&request, context.deadline)
+        let accepted = Client::accept_invitation(line, &request, context.deadline)
             .await
             .map_err(|error| not_accepted(error, Exit::Usage))?;
         let (path, text) = self.joined_with(line);

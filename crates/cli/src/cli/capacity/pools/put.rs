@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use slotkeeper_agent::agent::flink::{self, AGENT_LABEL, VERSION_LABEL};
-use slotkeeper_client::api::ids::{Name, QueueName};
-use slotkeeper_client::api::pools::{PoolSpec, WORKER_ID_VALUE};
-use slotkeeper_client::api::resources::Profile;
-use slotkeeper_client::api::settings::Settings;
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::ids::{Name, QueueName};
+use slotkeeper_api::pools::{PoolSpec, WORKER_ID_VALUE};
+use slotkeeper_api::resources::Profile;
+use slotkeeper_api::settings::Settings;
+use slotkeeper_api::units::DurationText;
 
 use super::show;
 use crate::cli::capacity::devices;

@@ -1,6 +1,6 @@
 //! Tables of pools and workers.
 
-use slotkeeper_client::api::pools::{Pool, Worker, WorkerCounts};
+use slotkeeper_api::pools::{Pool, Worker, WorkerCounts};
 
 use crate::cli::output::allocations::one_line;
 use crate::cli::output::amounts::amounts;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde::Serialize;
-use slotkeeper_client::api::ids::{QueueName, Revision};
-use slotkeeper_client::api::queues::{ChangeQueues, QueueSpec};
+use slotkeeper_api::ids::{QueueName, Revision};
+use slotkeeper_api::queues::{ChangeQueues, QueueSpec};
 
 use super::fields::{Difference, differences};
 use super::file::{QueueFile, warn_of_empty_amounts};

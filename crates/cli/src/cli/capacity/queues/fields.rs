@@ -1,8 +1,8 @@
 //! The configuration of a queue: its options in `put` and `set`, and its text in `get` and `apply`.
 
-use slotkeeper_client::api::ids::{QueueName, StrategyName};
-use slotkeeper_client::api::queues::{Queue, QueueOrdering, QueueSpec, QueueState};
-use slotkeeper_client::api::resources::Ceiling;
+use slotkeeper_api::ids::{QueueName, StrategyName};
+use slotkeeper_api::queues::{Queue, QueueOrdering, QueueSpec, QueueState};
+use slotkeeper_api::resources::Ceiling;
 
 use crate::cli::output::amounts::limits;
 use crate::cli::values;

@@ -6,9 +6,9 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
+use slotkeeper_api::ids::QueueName;
+use slotkeeper_api::queues::ChangeQueues;
 use slotkeeper_base::erased;
-use slotkeeper_client::api::ids::QueueName;
-use slotkeeper_client::api::queues::ChangeQueues;
 
 use crate::cli::output::printer::Printer;
 use crate::cli::values::document::Printed;

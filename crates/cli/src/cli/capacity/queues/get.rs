@@ -1,6 +1,6 @@
 //! `slotkeeper queues get`, and the detail view of a queue.
 
-use slotkeeper_client::api::queues::{Queue, ResourceSeconds};
+use slotkeeper_api::queues::{Queue, ResourceSeconds};
 
 use super::fields::{sharing_policy, state_text};
 use crate::cli::context::Context;

@@ -1,6 +1,6 @@
 //! `slotkeeper queues list`.
 
-use slotkeeper_client::api::queues::Queue;
+use slotkeeper_api::queues::Queue;
 
 use super::fields::state_text;
 use crate::cli::context::Context;

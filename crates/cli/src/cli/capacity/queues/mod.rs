@@ -12,8 +12,8 @@ mod tree;
 
 use std::collections::BTreeSet;
 
-use slotkeeper_client::api::devices::RESOURCE_SUFFIX;
-use slotkeeper_client::api::queues::QueueSpec;
+use slotkeeper_api::devices::RESOURCE_SUFFIX;
+use slotkeeper_api::queues::QueueSpec;
 use slotkeeper_client::client::TaskManagerFilter;
 
 use crate::cli::context::Context;

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use slotkeeper_client::api::queues::{Queue, QueueSpec, QueueState};
-use slotkeeper_client::api::resources::Ceiling;
+use slotkeeper_api::queues::{Queue, QueueSpec, QueueState};
+use slotkeeper_api::resources::Ceiling;
 use slotkeeper_client::client::ClientError;
 
 use super::fields::{Fields, sharing_policy};

@@ -1,7 +1,7 @@
 //! `slotkeeper queues set`.
 
-use slotkeeper_client::api::queues::PatchQueue;
-use slotkeeper_client::api::queues::QueueSpec;
+use slotkeeper_api::queues::PatchQueue;
+use slotkeeper_api::queues::QueueSpec;
 
 use super::fields::Fields;
 use super::get::details;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use slotkeeper_client::api::ids::QueueName;
-use slotkeeper_client::api::queues::{Queue, QueueState};
+use slotkeeper_api::ids::QueueName;
+use slotkeeper_api::queues::{Queue, QueueState};
 
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;

@@ -1,7 +1,7 @@
 //! `slotkeeper task-managers drain`.
 
-use slotkeeper_client::api::task_managers::Drain as DrainRequest;
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::task_managers::Drain as DrainRequest;
+use slotkeeper_api::units::DurationText;
 
 use super::changed;
 use crate::cli::context::Context;

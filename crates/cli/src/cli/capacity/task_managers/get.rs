@@ -1,6 +1,6 @@
 //! `slotkeeper task-managers get`.
 
-use slotkeeper_client::api::task_managers::{TaskManager, TaskManagerView};
+use slotkeeper_api::task_managers::{TaskManager, TaskManagerView};
 
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
@@ -46,7 +46,7 @@ fn stuck_table(item: &TaskManager) -> Table {
 }
 
 pub(super) fn launchers(item: &TaskManager) -> String {
-    let shown = |name: &slotkeeper_client::api::ids::Name| match item
+    let shown = |name: &slotkeeper_api::ids::Name| match item
         .launcher_queues
         .get(name)
         .and_then(|queues| names(queues))

@@ -1,7 +1,7 @@
 //! `slotkeeper task-managers list`.
 
-use slotkeeper_client::api::constraints::selector;
-use slotkeeper_client::api::task_managers::{TaskManager, TaskManagerState};
+use slotkeeper_api::constraints::selector;
+use slotkeeper_api::task_managers::{TaskManager, TaskManagerState};
 use slotkeeper_client::client::TaskManagerFilter;
 
 use super::get::launchers;

@@ -9,7 +9,7 @@ mod notice;
 mod remove;
 mod uncordon;
 
-use slotkeeper_client::api::task_managers::TaskManagerChanged;
+use slotkeeper_api::task_managers::TaskManagerChanged;
 
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;

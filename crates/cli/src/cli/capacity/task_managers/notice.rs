@@ -1,7 +1,7 @@
 //! `slotkeeper task-managers notice`.
 
-use slotkeeper_client::api::pools;
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::pools;
+use slotkeeper_api::units::DurationText;
 
 use super::changed;
 use crate::cli::context::Context;

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 use slotkeeper_agent::agent::flink::FlinkHome;
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::units::DurationText;
 use slotkeeper_client::client::read_token;
 
 use self::java::JavaClient;

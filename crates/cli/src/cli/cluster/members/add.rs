@@ -1,6 +1,6 @@
 //! `slotkeeper members add`.
 
-use slotkeeper_client::api::cluster::AddMember;
+use slotkeeper_api::cluster::AddMember;
 
 use super::changed;
 use crate::cli::context::Context;

@@ -1,6 +1,6 @@
 //! `slotkeeper members list`, and the table of members.
 
-use slotkeeper_client::api::cluster::{Cluster, MemberRole, MemberState};
+use slotkeeper_api::cluster::{Cluster, MemberRole, MemberState};
 
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;

@@ -5,7 +5,7 @@ pub(in crate::cli) mod list;
 mod promote;
 mod remove;
 
-use slotkeeper_client::api::cluster::{MemberChanged, MemberRole};
+use slotkeeper_api::cluster::{MemberChanged, MemberRole};
 
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;

@@ -1,8 +1,8 @@
 //! `slotkeeper members remove`.
 
 use serde::Serialize;
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::cluster::{Member, MemberChanged};
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::cluster::{Member, MemberChanged};
 
 use super::changed;
 use crate::cli::context::Context;

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 use serde_json::Value;
-use slotkeeper_client::api::settings::{SettingValuesView, SettingsView};
+use slotkeeper_api::settings::{SettingValuesView, SettingsView};
 
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;

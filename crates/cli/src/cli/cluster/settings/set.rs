@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde_json::{Map, Value};
-use slotkeeper_client::api::settings::SettingsChange;
+use slotkeeper_api::settings::SettingsChange;
 
 use super::get::table;
 use crate::cli::context::Context;
@@ -90,7 +90,7 @@ fn parameters(text: &str) -> Result<Value, String> {
 
 #[cfg(test)]
 mod tests {
-    use slotkeeper_client::api::units::DurationText;
+    use slotkeeper_api::units::DurationText;
 
     use super::*;
 

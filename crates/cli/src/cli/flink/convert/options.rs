@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use slotkeeper_client::api::units::{CpuCores, DurationText, MemorySize};
+use slotkeeper_api::units::{CpuCores, DurationText, MemorySize};
 
 use super::Converted;
 use crate::cli::flink::{file, unsupported};

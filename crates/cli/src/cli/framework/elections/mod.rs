@@ -3,9 +3,9 @@
 
 mod records;
 
-use slotkeeper_client::api::elections::{Campaign, Election};
-use slotkeeper_client::api::ids::AllocationId;
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::elections::{Campaign, Election};
+use slotkeeper_api::ids::AllocationId;
+use slotkeeper_api::units::DurationText;
 
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
@@ -69,7 +69,7 @@ pub(in crate::cli) struct CampaignVerb {
     allocation_id: Option<String>,
     /// The queue that owns a tenant's new election [default: that of the allocation, or the token's first]
     #[arg(long)]
-    queue: Option<slotkeeper_client::api::ids::QueueName>,
+    queue: Option<slotkeeper_api::ids::QueueName>,
 }
 
 pub(in crate::cli) async fn run(verb: &Elections, context: &Context) -> Result<(), Failure> {

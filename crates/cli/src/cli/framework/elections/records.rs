@@ -1,6 +1,6 @@
 //! `slotkeeper elections records`.
 
-use slotkeeper_client::api::elections::{PutRecord, Record};
+use slotkeeper_api::elections::{PutRecord, Record};
 
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;

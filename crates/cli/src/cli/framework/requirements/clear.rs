@@ -1,7 +1,7 @@
 //! `slotkeeper requirements clear`.
 
-use slotkeeper_client::api::ids::{JobMasterId, RequirementVersion};
-use slotkeeper_client::api::requirements::Declaration;
+use slotkeeper_api::ids::{JobMasterId, RequirementVersion};
+use slotkeeper_api::requirements::Declaration;
 
 use super::show;
 use crate::cli::context::Context;

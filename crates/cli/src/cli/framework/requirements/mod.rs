@@ -4,7 +4,7 @@ mod clear;
 mod get;
 mod put;
 
-use slotkeeper_client::api::requirements::Requirements as Declared;
+use slotkeeper_api::requirements::Requirements as Declared;
 
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;

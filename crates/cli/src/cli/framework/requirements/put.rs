@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
 use serde::de::{MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
-use slotkeeper_client::api::ids::{JobId, JobMasterId, RequirementName, RequirementVersion};
-use slotkeeper_client::api::images::ImageName;
-use slotkeeper_client::api::requirements::{self, Migrate, RequirementSpec, Requirements};
-use slotkeeper_client::api::resources::Profile;
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::ids::{JobId, JobMasterId, RequirementName, RequirementVersion};
+use slotkeeper_api::images::ImageName;
+use slotkeeper_api::requirements::{self, Migrate, RequirementSpec, Requirements};
+use slotkeeper_api::resources::Profile;
+use slotkeeper_api::units::DurationText;
 
 use super::show;
 use crate::cli::context::Context;

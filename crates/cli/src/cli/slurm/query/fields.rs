@@ -187,7 +187,7 @@ impl Row {
 
     fn dependency(&self) -> String {
         let open = self.job.listed.dependencies.iter().filter(|other| other.state != "met");
-        let describe = |other: &slotkeeper_client::api::batch_controls::BatchDependency| {
+        let describe = |other: &slotkeeper_api::batch_controls::BatchDependency| {
             let kind = match other.condition.as_str() {
                 "after" => "afterok",
                 "after_any" => "afterany",

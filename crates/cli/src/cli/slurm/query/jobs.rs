@@ -6,12 +6,12 @@ use slotkeeper_agent::slurm::accounting::Steps;
 use slotkeeper_agent::slurm::description::Description;
 use slotkeeper_agent::slurm::protocol::machines_of;
 use slotkeeper_agent::slurm::text::{self, JobName};
+use slotkeeper_api::attempts::{Attempt, AttemptOutcome};
+use slotkeeper_api::batches::{BatchStatus, BatchTask};
+use slotkeeper_api::ids::Name;
+use slotkeeper_api::job_options::TaskIndexes;
+use slotkeeper_api::listings::{JOB_IDS_MAX, ListedBatch};
 use slotkeeper_base::terminal::printable;
-use slotkeeper_client::api::attempts::{Attempt, AttemptOutcome};
-use slotkeeper_client::api::batches::{BatchStatus, BatchTask};
-use slotkeeper_client::api::ids::Name;
-use slotkeeper_client::api::job_options::TaskIndexes;
-use slotkeeper_client::api::listings::{JOB_IDS_MAX, ListedBatch};
 
 use super::super::getopt::ParsedOptions;
 use super::super::refused;

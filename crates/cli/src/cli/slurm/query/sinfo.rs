@@ -3,9 +3,9 @@
 use std::process::ExitCode;
 
 use slotkeeper_agent::slurm::{hostlist, text};
+use slotkeeper_api::launchers::{COMMAND_AGENT_LABEL, COMMAND_SIZE_LABEL, GPUS_RESTRICTED_LABEL};
+use slotkeeper_api::listings::Machine;
 use slotkeeper_base::terminal::printable;
-use slotkeeper_client::api::launchers::{COMMAND_AGENT_LABEL, COMMAND_SIZE_LABEL, GPUS_RESTRICTED_LABEL};
-use slotkeeper_client::api::listings::Machine;
 
 use super::super::getopt::{Grammar, ParsedOptions};
 use super::super::submit::demand::hosts;
@@ -212,7 +212,7 @@ impl Group {
 async fn partitions(context: &Context) -> Result<Vec<Group>, Failure> {
     let (mut fleet, offers) = tokio::try_join!(context.client.machines(), context.client.launchers(None))?;
     fleet.items.sort_by_cached_key(|machine| hostlist::order(&machine.name));
-    let group = |queue: &slotkeeper_client::api::ids::QueueName| Group {
+    let group = |queue: &slotkeeper_api::ids::QueueName| Group {
         partition: queue.to_string(),
         is_default: offers.default_queue.as_ref() == Some(queue),
         machines: fleet.items.iter().filter(|machine| machine.queues.contains(queue)).cloned().collect(),

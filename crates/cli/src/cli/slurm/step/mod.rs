@@ -16,7 +16,7 @@ use slotkeeper_agent::slurm::node::signals::Signals;
 use slotkeeper_agent::slurm::protocol::{Launch, Message, Status, Step, StepRequest};
 use slotkeeper_agent::slurm::text::JobName;
 use slotkeeper_agent::slurm::{node_folder, variable};
-use slotkeeper_client::api::streams::ExecRequest;
+use slotkeeper_api::streams::ExecRequest;
 
 use self::relay::Relay;
 use super::getopt::{ParsedOptions, is_unsupported};

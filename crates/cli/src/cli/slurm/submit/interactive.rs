@@ -9,7 +9,7 @@ use slotkeeper_agent::slurm::link::Link;
 use slotkeeper_agent::slurm::node::signals::Signals;
 use slotkeeper_agent::slurm::protocol::{Message, Status};
 use slotkeeper_agent::slurm::variable;
-use slotkeeper_client::api::batches::BatchStatus;
+use slotkeeper_api::batches::BatchStatus;
 use slotkeeper_client::client::ClientError;
 use tokio::time::Instant;
 

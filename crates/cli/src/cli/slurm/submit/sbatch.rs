@@ -6,8 +6,8 @@ use std::process::ExitCode;
 
 use slotkeeper_agent::slurm::COMMANDS;
 use slotkeeper_agent::slurm::description::SCRIPT_FILE;
+use slotkeeper_api::batches::{INPUT_BYTES_MAX, InputFile};
 use slotkeeper_base::terminal::printable;
-use slotkeeper_client::api::batches::{INPUT_BYTES_MAX, InputFile};
 
 use super::super::getopt::unsupported;
 use super::super::query::jobs::{Selection, State};

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use slotkeeper_agent::slurm::protocol::Memory;
+use slotkeeper_api::constraints::{Constraint, LabelOperator};
+use slotkeeper_api::ids::Name;
+use slotkeeper_api::launchers::COMMAND_SIZE_LABEL;
+use slotkeeper_api::listings::Machine;
 use slotkeeper_base::terminal::printable;
-use slotkeeper_client::api::constraints::{Constraint, LabelOperator};
-use slotkeeper_client::api::ids::Name;
-use slotkeeper_client::api::launchers::COMMAND_SIZE_LABEL;
-use slotkeeper_client::api::listings::Machine;
 
 use super::super::getopt::ParsedOptions;
 use super::super::{refused, say};

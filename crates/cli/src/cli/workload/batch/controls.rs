@@ -1,7 +1,7 @@
 //! `slotkeeper jobs cancel`, `retry`, `hold`, `resume` and `signal`.
 
-use slotkeeper_client::api::batch_controls::BatchPatch;
-use slotkeeper_client::api::stop::signal_name;
+use slotkeeper_api::batch_controls::BatchPatch;
+use slotkeeper_api::stop::signal_name;
 
 use super::summary;
 use crate::cli::context::Context;

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
-use slotkeeper_client::api::allocations::Preference;
-use slotkeeper_client::api::constraints::Constraint;
-use slotkeeper_client::api::devices::{DeviceAmount, DeviceRequest};
-use slotkeeper_client::api::ids::{JobId, Name, QueueName, StrategyName};
-use slotkeeper_client::api::images::ImageName;
-use slotkeeper_client::api::job_options::{Memory, TaskIndexes, TimeLimit};
-use slotkeeper_client::api::launch::OnDisconnect;
-use slotkeeper_client::api::launch_terms::LaunchTerms;
-use slotkeeper_client::api::units::{CpuCores, DurationText};
+use slotkeeper_api::allocations::Preference;
+use slotkeeper_api::constraints::Constraint;
+use slotkeeper_api::devices::{DeviceAmount, DeviceRequest};
+use slotkeeper_api::ids::{JobId, Name, QueueName, StrategyName};
+use slotkeeper_api::images::ImageName;
+use slotkeeper_api::job_options::{Memory, TaskIndexes, TimeLimit};
+use slotkeeper_api::launch::OnDisconnect;
+use slotkeeper_api::launch_terms::LaunchTerms;
+use slotkeeper_api::units::{CpuCores, DurationText};
 use slotkeeper_server::server::values;
 
 use super::submit::{Submission, empty_request};
@@ -33,13 +33,13 @@ struct File {
     #[serde(default)]
     private_env: bool,
     dir: Option<PathBuf>,
-    launch: Option<slotkeeper_client::api::Object<LaunchKeys>>,
+    launch: Option<slotkeeper_api::Object<LaunchKeys>>,
     command: Option<Vec<String>>,
     image: Option<String>,
     #[serde(default)]
     use_entrypoint: bool,
     env: Option<Variables>,
-    #[serde(default = "slotkeeper_client::api::batches::one")]
+    #[serde(default = "slotkeeper_api::batches::one")]
     tasks: u32,
     parallel: Option<u32>,
     #[serde(default)]
@@ -56,7 +56,7 @@ struct File {
     devices: Option<Devices>,
     on_disconnect: Option<OnDisconnect>,
     stop_grace: Option<DurationText>,
-    signal: Option<slotkeeper_client::api::stop::StopSignal>,
+    signal: Option<slotkeeper_api::stop::StopSignal>,
     cpus: Option<CpuCores>,
     mem: Option<Memory>,
     gpus: Option<DeviceAmount>,
@@ -87,15 +87,15 @@ struct LaunchKeys {
 
 #[derive(Default, Deserialize)]
 #[serde(transparent)]
-struct Constraints(#[serde(deserialize_with = "slotkeeper_client::api::constraints::list")] Vec<Constraint>);
+struct Constraints(#[serde(deserialize_with = "slotkeeper_api::constraints::list")] Vec<Constraint>);
 
 #[derive(Default, Deserialize)]
 #[serde(transparent)]
-struct Devices(#[serde(deserialize_with = "slotkeeper_client::api::unique_map")] DeviceRequest);
+struct Devices(#[serde(deserialize_with = "slotkeeper_api::unique_map")] DeviceRequest);
 
 #[derive(Default, Deserialize)]
 #[serde(transparent)]
-struct Variables(#[serde(deserialize_with = "slotkeeper_client::api::unique_map")] BTreeMap<String, String>);
+struct Variables(#[serde(deserialize_with = "slotkeeper_api::unique_map")] BTreeMap<String, String>);
 
 /// A relative path starts at the file's folder.
 fn input_path(folder: &Path, given: PathBuf) -> Result<PathBuf, String> {
@@ -115,7 +115,7 @@ pub(super) fn read(path: &Path) -> Result<Submission, Failure> {
     // An image has a command of its own.
     let words = file.command.or_else(|| (image.is_some() && file.launch.is_none()).then(Vec::new));
     let mut command = match (file.launch, words, file.env) {
-        (Some(slotkeeper_client::api::Object(LaunchKeys { launcher, args, env })), None, None) => Command {
+        (Some(slotkeeper_api::Object(LaunchKeys { launcher, args, env })), None, None) => Command {
             launcher: Some(launcher),
             words: args.unwrap_or_default(),
             env: env.unwrap_or_default().0,

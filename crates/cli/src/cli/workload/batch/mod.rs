@@ -6,8 +6,8 @@ pub(in crate::cli) mod submit;
 pub(in crate::cli) mod tasks;
 pub(in crate::cli) mod wait;
 
+use slotkeeper_api::batches::{Batch, BatchProgress, BatchStatus, FailedAttempt, UnreachableMachine};
 use slotkeeper_base::terminal::printable;
-use slotkeeper_client::api::batches::{Batch, BatchProgress, BatchStatus, FailedAttempt, UnreachableMachine};
 
 use crate::cli::context::Context;
 use crate::cli::output::allocations::{exit_text, stderr_text};

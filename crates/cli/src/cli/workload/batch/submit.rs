@@ -2,15 +2,15 @@
 
 use std::path::PathBuf;
 
-use slotkeeper_client::api::batches::{Batch, BatchRequest, InputFile};
-use slotkeeper_client::api::ids::{JobId, Name};
-use slotkeeper_client::api::job_options::TaskIndexes;
-use slotkeeper_client::api::jobs::{Job, JobState};
-use slotkeeper_client::api::launch::{Launch, OnDisconnect};
-use slotkeeper_client::api::launchers::COMMAND_LAUNCHER;
-use slotkeeper_client::api::resources::Profile;
-use slotkeeper_client::api::submission::Submitted;
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::batches::{Batch, BatchRequest, InputFile};
+use slotkeeper_api::ids::{JobId, Name};
+use slotkeeper_api::job_options::TaskIndexes;
+use slotkeeper_api::jobs::{Job, JobState};
+use slotkeeper_api::launch::{Launch, OnDisconnect};
+use slotkeeper_api::launchers::COMMAND_LAUNCHER;
+use slotkeeper_api::resources::Profile;
+use slotkeeper_api::submission::Submitted;
+use slotkeeper_api::units::DurationText;
 use slotkeeper_client::client::ClientError;
 
 use super::summary;

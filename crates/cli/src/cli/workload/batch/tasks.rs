@@ -1,8 +1,8 @@
 //! `slotkeeper jobs tasks`.
 
-use slotkeeper_client::api::attempts::{Attempt, AttemptOutcome};
-use slotkeeper_client::api::batches::{BatchStatus, BatchTask};
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::attempts::{Attempt, AttemptOutcome};
+use slotkeeper_api::batches::{BatchStatus, BatchTask};
+use slotkeeper_api::units::DurationText;
 
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use slotkeeper_client::api::batches::{Batch, BatchStatus};
+use slotkeeper_api::batches::{Batch, BatchStatus};
 
 use super::{counts, failure_text, summary};
 use crate::cli::context::Context;

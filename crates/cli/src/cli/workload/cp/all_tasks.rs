@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use futures::StreamExt as _;
 use indicatif::{HumanBytes, ProgressBar};
-use slotkeeper_client::api::batches::{BatchStatus, BatchTask};
-use slotkeeper_client::api::output::Process;
+use slotkeeper_api::batches::{BatchStatus, BatchTask};
+use slotkeeper_api::output::Process;
 
 use super::Cp;
 use super::copier::Copier;

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 use indicatif::{HumanBytes, ProgressBar};
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::output::{FILE_PIECE_BYTES, FileEntry, FileKind};
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::output::{FILE_PIECE_BYTES, FileEntry, FileKind};
 use slotkeeper_client::client::{ClientError, ProcessReader};
 
 use crate::cli::context::Context;

@@ -7,8 +7,8 @@ use std::cell::Cell;
 use std::path::PathBuf;
 
 use indicatif::HumanBytes;
-use slotkeeper_client::api::allocations::AllocationDetails;
-use slotkeeper_client::api::output::Process;
+use slotkeeper_api::allocations::AllocationDetails;
+use slotkeeper_api::output::Process;
 use slotkeeper_client::client::ProcessReader;
 use slotkeeper_server::server::signals::StopSignals;
 

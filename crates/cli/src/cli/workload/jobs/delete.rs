@@ -1,6 +1,6 @@
 //! `slotkeeper jobs delete`.
 
-use slotkeeper_client::api::ids::JobMasterId;
+use slotkeeper_api::ids::JobMasterId;
 
 use super::selection::{self, Selection};
 use crate::cli::context::Context;

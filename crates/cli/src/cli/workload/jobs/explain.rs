@@ -1,7 +1,7 @@
 //! `slotkeeper jobs explain`.
 
-use slotkeeper_client::api::explain::JobExplanation;
-use slotkeeper_client::api::ids::AllocationId;
+use slotkeeper_api::explain::JobExplanation;
+use slotkeeper_api::ids::AllocationId;
 
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;

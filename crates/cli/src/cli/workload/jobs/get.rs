@@ -1,11 +1,11 @@
 //! `slotkeeper jobs get`.
 
 use serde::Serialize;
+use slotkeeper_api::allocations::Allocation;
+use slotkeeper_api::images::JobImages;
+use slotkeeper_api::jobs::JobView;
+use slotkeeper_api::usage::UsageGroup;
 use slotkeeper_base::terminal::printable;
-use slotkeeper_client::api::allocations::Allocation;
-use slotkeeper_client::api::images::JobImages;
-use slotkeeper_client::api::jobs::JobView;
-use slotkeeper_client::api::usage::UsageGroup;
 
 use super::{details, usage};
 use crate::cli::context::Context;

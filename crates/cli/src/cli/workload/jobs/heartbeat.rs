@@ -1,8 +1,8 @@
 //! `slotkeeper jobs heartbeat`.
 
-use slotkeeper_client::api::ids::JobMasterId;
-use slotkeeper_client::api::jobs::JobHeartbeat;
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::ids::JobMasterId;
+use slotkeeper_api::jobs::JobHeartbeat;
+use slotkeeper_api::units::DurationText;
 
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;

@@ -1,6 +1,6 @@
 //! `slotkeeper jobs list`.
 
-use slotkeeper_client::api::jobs::JobView;
+use slotkeeper_api::jobs::JobView;
 
 use super::selection::Filter;
 use super::state_text;

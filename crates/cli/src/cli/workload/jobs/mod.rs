@@ -10,8 +10,8 @@ pub(in crate::cli) mod selection;
 mod set;
 mod usage;
 
-use slotkeeper_client::api::jobs::{Job, JobEndReason, JobState, JobView};
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::jobs::{Job, JobEndReason, JobState, JobView};
+use slotkeeper_api::units::DurationText;
 
 use super::batch::controls;
 use crate::cli::context::Context;

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use serde::Deserialize;
-use slotkeeper_client::api::ids::{JobMasterId, QueueName};
-use slotkeeper_client::api::jobs::{Job, JobSpec, JobState};
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::ids::{JobMasterId, QueueName};
+use slotkeeper_api::jobs::{Job, JobSpec, JobState};
+use slotkeeper_api::units::DurationText;
 use slotkeeper_client::client::ClientError;
 
 use super::details;
@@ -52,7 +52,7 @@ struct JobFile {
     job_master_id: Option<JobMasterId>,
     lease: Option<DurationText>,
     lease_ms: Option<u64>,
-    #[serde(deserialize_with = "slotkeeper_client::api::settings::given")]
+    #[serde(deserialize_with = "slotkeeper_api::settings::given")]
     name: Option<Option<String>>,
 }
 

@@ -1,9 +1,9 @@
 //! The jobs that one command acts on: by their ids, or by a filter.
 
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::batches::BatchStatus;
-use slotkeeper_client::api::jobs::{JobState, JobView};
-use slotkeeper_client::api::moment::Moment;
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::batches::BatchStatus;
+use slotkeeper_api::jobs::{JobState, JobView};
+use slotkeeper_api::moment::Moment;
 use slotkeeper_client::client::JobFilter;
 
 use crate::cli::context::Context;

@@ -1,9 +1,9 @@
 //! `slotkeeper jobs set`.
 
-use slotkeeper_client::api::batch_controls::BatchPatch;
-use slotkeeper_client::api::ids::{JobMasterId, QueueName};
-use slotkeeper_client::api::jobs::PatchJob;
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::batch_controls::BatchPatch;
+use slotkeeper_api::ids::{JobMasterId, QueueName};
+use slotkeeper_api::jobs::PatchJob;
+use slotkeeper_api::units::DurationText;
 
 use super::details;
 use crate::cli::context::Context;

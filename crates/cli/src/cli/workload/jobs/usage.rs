@@ -1,7 +1,7 @@
 //! The real use of a job's slots as a table, with hints at better sizes.
 
-use slotkeeper_client::api::jobs::Job;
-use slotkeeper_client::api::usage::{SlotSize, UsageGroup};
+use slotkeeper_api::jobs::Job;
+use slotkeeper_api::usage::{SlotSize, UsageGroup};
 
 use crate::cli::context::Context;
 use crate::cli::output::amounts::cores;

@@ -12,8 +12,7 @@ use crate::cli::failure::Failure;
 pub(super) async fn print(verb: &Logs, number: u32, session: &Session<'_>) -> Result<(), Failure> {
     let (client, job) = (&session.context.client, verb.subject.as_str());
     // In this order, an attempt that ends meanwhile is in one of the two lists.
-    let running =
-        client.all_batch_tasks(job, Some(slotkeeper_client::api::batches::BatchStatus::Running)).await?;
+    let running = client.all_batch_tasks(job, Some(slotkeeper_api::batches::BatchStatus::Running)).await?;
     let ended = client.all_batch_attempts(job, verb.task).await?;
     let all = running.into_iter().filter_map(|task| task.last_attempt).chain(ended);
     let wanted =

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::allocations::AllocationDetails;
-use slotkeeper_client::api::ids::TaskManagerId;
-use slotkeeper_client::api::output::{Process, Processes};
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::allocations::AllocationDetails;
+use slotkeeper_api::ids::TaskManagerId;
+use slotkeeper_api::output::{Process, Processes};
 use slotkeeper_client::client::{ClientError, ProcessReader};
 
 use crate::cli::context::Context;

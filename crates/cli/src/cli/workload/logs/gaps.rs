@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use slotkeeper_api::batches::{Batch, BatchStatus, BatchTask};
+use slotkeeper_api::output::{Process, Processes};
+use slotkeeper_api::relay::ANSWER_TIMEOUT;
 use slotkeeper_base::terminal::printable;
-use slotkeeper_client::api::batches::{Batch, BatchStatus, BatchTask};
-use slotkeeper_client::api::output::{Process, Processes};
-use slotkeeper_client::api::relay::ANSWER_TIMEOUT;
 use slotkeeper_client::client::ClientError;
 
 use super::choice;

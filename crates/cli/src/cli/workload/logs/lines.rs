@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use slotkeeper_client::api::output::last_states;
+use slotkeeper_api::output::last_states;
 
 /// A line that is held back for its end is printed when it has this length.
 const LINE_BYTES_MAX: usize = 64 << 10;

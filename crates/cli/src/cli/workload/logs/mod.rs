@@ -14,10 +14,10 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::allocations::{Allocation, EndedAllocation};
-use slotkeeper_client::api::jobs::JobState;
-use slotkeeper_client::api::output::{Process, Processes};
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::allocations::{Allocation, EndedAllocation};
+use slotkeeper_api::jobs::JobState;
+use slotkeeper_api::output::{Process, Processes};
 use slotkeeper_client::client::{ClientError, LogQuery, ProcessReader};
 use tokio_util::sync::CancellationToken;
 

@@ -4,9 +4,9 @@ use std::cell::{Cell, RefCell};
 use std::io;
 use std::time::Duration;
 
-use slotkeeper_client::api::ProblemCode;
-use slotkeeper_client::api::allocations::AllocationDetails;
-use slotkeeper_client::api::output::{LOG_WAIT_MS_MAX, LogPiece, LostOutput, Processes};
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::allocations::AllocationDetails;
+use slotkeeper_api::output::{LOG_WAIT_MS_MAX, LogPiece, LostOutput, Processes};
 use slotkeeper_client::client::{ClientError, LogQuery, ProcessReader};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;

@@ -5,11 +5,11 @@ use std::io;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use slotkeeper_api::ids::JobId;
+use slotkeeper_api::streams::{Control, ExecRequest, Frame, StreamEnd};
+use slotkeeper_api::units::DurationText;
 use slotkeeper_base::terminal::printable;
 use slotkeeper_base::terminal::status_of_process;
-use slotkeeper_client::api::ids::JobId;
-use slotkeeper_client::api::streams::{Control, ExecRequest, Frame, StreamEnd};
-use slotkeeper_client::api::units::DurationText;
 use slotkeeper_client::client::ClientError;
 use slotkeeper_client::client::stream::{Receiver, Sender, Stream};
 use slotkeeper_server::server::signals::StopSignals;

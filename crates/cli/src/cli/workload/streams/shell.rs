@@ -9,14 +9,14 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
-use slotkeeper_client::api::allocations::{AllocationDetails, AllocationState, SlotRequest};
-use slotkeeper_client::api::batches::InputFile;
-use slotkeeper_client::api::ids::{AllocationId, JobId, JobMasterId, Name};
-use slotkeeper_client::api::images::ImageName;
-use slotkeeper_client::api::jobs::{JobHeartbeat, JobSpec};
-use slotkeeper_client::api::launch_terms::LaunchTerms;
-use slotkeeper_client::api::streams::ExecRequest;
-use slotkeeper_client::api::units::DurationText;
+use slotkeeper_api::allocations::{AllocationDetails, AllocationState, SlotRequest};
+use slotkeeper_api::batches::InputFile;
+use slotkeeper_api::ids::{AllocationId, JobId, JobMasterId, Name};
+use slotkeeper_api::images::ImageName;
+use slotkeeper_api::jobs::{JobHeartbeat, JobSpec};
+use slotkeeper_api::launch_terms::LaunchTerms;
+use slotkeeper_api::streams::ExecRequest;
+use slotkeeper_api::units::DurationText;
 use slotkeeper_client::client::stream::Stream;
 use slotkeeper_server::server::signals::StopSignals;
 
@@ -182,7 +182,7 @@ async fn until_started(id: AllocationId, context: &Context) -> Result<(), Failur
                     format!("the slot has ended: {}: {}", end_reason(&end), cause.unwrap_or_default());
                 let hint = "`shell` needs a launcher with `any_command`, and `sh` and `sleep` in its image";
                 let failure = Failure::new(Exit::Refused, stderr_text(message.trim_end()));
-                let is_about_image = message.contains(slotkeeper_client::api::images::UNUSABLE_IMAGE);
+                let is_about_image = message.contains(slotkeeper_api::images::UNUSABLE_IMAGE);
                 return Err(if is_about_image { failure } else { failure.with_hint(hint) });
             }
         }

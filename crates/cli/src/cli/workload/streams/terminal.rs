@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal as _, Read as _};
 
 use bytes::Bytes;
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
-use slotkeeper_client::api::streams::{DATA_BYTES_MAX, TERM_BYTES_MAX, Terminal};
+use slotkeeper_api::streams::{DATA_BYTES_MAX, TERM_BYTES_MAX, Terminal};
 use tokio::sync::mpsc;
 
 /// Without a terminal of its own, the usual 24 rows and 80 columns.

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use slotkeeper_client::api::flink::{FlinkApplication, FlinkStatus, JobManagers, is_cluster_name};
+use slotkeeper_api::flink::{FlinkApplication, FlinkStatus, JobManagers, is_cluster_name};
 use slotkeeper_model::domain::election::{Election, ElectionName, RecordKey};
 use slotkeeper_model::domain::{JobId, QueueName, State};
 

@@ -1,6 +1,6 @@
 //! The metric ports that Flink's processes publish, each as the record `metrics.ALLOCATION` of their inbox.
 
-use slotkeeper_client::api::flink::{PrometheusTarget, is_host_and_port};
+use slotkeeper_api::flink::{PrometheusTarget, is_host_and_port};
 use slotkeeper_model::domain::election::ElectionName;
 use slotkeeper_model::domain::{AllocationId, State};
 

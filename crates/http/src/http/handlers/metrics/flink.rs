@@ -3,7 +3,7 @@
 //! A cluster has at most one series of each metric, so the limit of elections bounds their number. Only the
 //! leader reports them, because checkpoints would look overdue on a replica that lags.
 
-use slotkeeper_client::api::flink::{FlinkFailedCommit, FlinkJob, FlinkState, FlinkStatus};
+use slotkeeper_api::flink::{FlinkFailedCommit, FlinkJob, FlinkState, FlinkStatus};
 use slotkeeper_model::domain::State;
 use slotkeeper_raft::telemetry::scrape::Scrape;
 

@@ -1,0 +1,223 @@
+//! Conversion of batches and their tasks to API types.
+
+use std::collections::BTreeSet;
+
+use slotkeeper_model::domain::{
+    AttemptResult, AwaitedEnd, BatchJob, BatchPhase, Dependency, DependencyState, EndedAttempt, Grant, JobId,
+    KnownEnd, State, TaskArray,
+};
+
+use super::timestamp;
+use crate::batch_controls::BatchDependency;
+use crate::batches::{
+    AvoidedMachine, Batch, BatchProgress, BatchStatus, BatchTask, FailedAttempt, Task, UnreachableMachine,
+};
+use crate::listings::ListedBatch;
+use crate::resources::Profile;
+use crate::units::DurationText;
+
+pub fn status(phase: BatchPhase) -> BatchStatus {
+    match phase {
+        BatchPhase::Waiting => BatchStatus::Waiting,
+        BatchPhase::Running => BatchStatus::Running,
+        BatchPhase::Succeeded => BatchStatus::Succeeded,
+        BatchPhase::Failed => BatchStatus::Failed,
+        BatchPhase::Cancelled => BatchStatus::Cancelled,
+    }
+}
+
+pub fn progress(batch: &BatchJob) -> BatchProgress {
+    let (running, cancelled) = match batch.ended_at {
+        None => (u32::try_from(batch.running.len()).unwrap_or(u32::MAX), 0),
+        Some(_) => (0, batch.unfinished()),
+    };
+    BatchProgress {
+        status: status(batch.phase()),
+        tasks: batch.spec.tasks,
+        waiting: batch.unfinished() - running - cancelled,
+        running,
+        succeeded: batch.succeeded,
+        failed: batch.failed,
+        cancelled: cancelled + batch.controls.cancelled,
+        waits_for: waits_for(batch).map(str::to_owned),
+        ended: (batch.is_gang_running() && running < batch.spec.tasks).then(|| batch.spec.tasks - running),
+    }
+}
+
+pub fn waits_for(batch: &BatchJob) -> Option<&'static str> {
+    let cause = if batch.controls.is_held { "hold" } else { "dependency" };
+    (batch.ended_at.is_none() && batch.is_kept_waiting()).then_some(cause)
+}
+
+pub fn dependency((dependency, known): (&Dependency, KnownEnd)) -> BatchDependency {
+    let condition = match dependency.awaits {
+        AwaitedEnd::Success => "after",
+        AwaitedEnd::Any => "after_any",
+        AwaitedEnd::Failure => "after_failure",
+    };
+    let state = match dependency.state(known) {
+        DependencyState::Pending => "pending",
+        DependencyState::Met => "met",
+        DependencyState::Blocked => "blocked",
+        DependencyState::Impossible => "impossible",
+    };
+    BatchDependency {
+        job_id: dependency.job.clone(),
+        condition: condition.to_owned(),
+        state: state.to_owned(),
+        status: known.phase.map(status),
+    }
+}
+
+fn directly_blocked_by(batch: &BatchJob) -> Option<BatchDependency> {
+    let has_state =
+        |wanted| batch.dependencies().find(|(dependency, known)| dependency.state(*known) == wanted);
+    let blocked = || has_state(DependencyState::Blocked).filter(|_| batch.ended_at.is_none());
+    has_state(DependencyState::Impossible).or_else(blocked).map(dependency)
+}
+
+/// Searches the waiting batches up the chain.
+pub fn blocked_by(state: &State, batch: &BatchJob) -> Option<BatchDependency> {
+    let mut open = vec![batch];
+    let mut seen = BTreeSet::new();
+    while let Some(batch) = open.pop() {
+        if let Some(found) = directly_blocked_by(batch) {
+            return Some(found);
+        }
+        let others = batch.followed_jobs().filter(|job| batch.ended_at.is_none() && seen.insert(*job));
+        let others = others.filter_map(|job| state.jobs().get(job)?.batch.as_deref());
+        open.extend(others.filter(|other| other.ended_at.is_none()));
+    }
+    None
+}
+
+pub fn array_text(array: &TaskArray) -> String {
+    let run = |(first, last, step): (u32, u32, u32)| match step {
+        _ if first == last => first.to_string(),
+        1 => format!("{first}-{last}"),
+        _ if last - first == step => format!("{first},{last}"),
+        _ => format!("{first}-{last}:{step}"),
+    };
+    array.runs().map(run).collect::<Vec<_>>().join(",")
+}
+
+pub fn batch(state: &State, id: &JobId, batch: &BatchJob) -> Batch {
+    let avoided = batch.faults.avoided.iter().map(|(machine, until)| AvoidedMachine {
+        task_manager_id: machine.clone(),
+        until: timestamp(*until),
+    });
+    let lost = state.jobs().get(id).map(|job| state.unreachable_work(job)).unwrap_or_default();
+    let unreachable = lost.into_iter().map(|(machine, work)| UnreachableMachine {
+        task_manager_id: machine.clone(),
+        tasks: work.slots,
+        until: timestamp(work.until),
+    });
+    let attempts = state.attempts_of(id);
+    let mut launch = super::launch(batch.spec.requirement.work.as_deref());
+    // Unreadable files stay visible in `env`.
+    let files = launch.as_mut().and_then(|launch| launch.terms_mut().take_files().ok()).unwrap_or_default();
+    Batch {
+        job_id: id.clone(),
+        progress: progress(batch),
+        parallel: batch.parallel(),
+        retries: batch.spec.retries,
+        gang: batch.is_gang(),
+        launch,
+        submitted_at: timestamp(batch.submitted_at),
+        ended_at: batch.ended_at.map(timestamp),
+        expires_at: state.kept_until(batch).map(timestamp),
+        failures: batch.failed_attempts.iter().map(|ended| failed_attempt(ended)).collect(),
+        avoided: avoided.collect(),
+        unreachable: unreachable.collect(),
+        attempts_with_left_processes: attempts.map_or(0, |own| own.with_left_processes),
+        attempts_dropped: attempts.map_or(0, |own| own.dropped),
+        array: batch.controls.options.array.as_ref().map(array_text),
+        dependencies: batch.dependencies().map(dependency).collect(),
+        blocked_by: directly_blocked_by(batch),
+        max_failures: batch.controls.options.max_failures,
+        results: files.results,
+        required_results: files.required,
+    }
+}
+
+fn failed_attempt(ended: &EndedAttempt) -> FailedAttempt {
+    FailedAttempt {
+        task: ended.index,
+        attempt: ended.attempt,
+        allocation_id: ended.allocation,
+        task_manager_id: ended.task_manager.clone(),
+        cause: ended.exact_cause().or(ended.reason.cause()).unwrap_or(ended.reason.code()).to_owned(),
+        detail: super::reason_detail(&ended.reason),
+        exit: super::exit(&ended.reason),
+        interrupted: ended.result() == Some(AttemptResult::Interrupted),
+        ended_at: timestamp(ended.at),
+    }
+}
+
+pub fn batch_task(state: &State, batch: &BatchJob, index: u32) -> BatchTask {
+    let allocation_id = batch.running.get(&index).copied();
+    BatchTask {
+        index,
+        status: status(batch.phase_of(index)),
+        attempt: batch.open.get(&batch.unit_of(index)).map(|open| open.attempts),
+        allocation_id,
+        task_manager_id: allocation_id
+            .and_then(|id| Some(state.allocations().get(&id)?.task_manager.clone())),
+        ended: batch.is_gang_running() && allocation_id.is_none(),
+        cause: batch.cause_of(index).map(str::to_owned),
+        last_attempt: allocation_id.and_then(|id| super::attempts::running(state, id)),
+    }
+}
+
+pub(super) fn task(grant: &Grant) -> Option<Task> {
+    let task = grant.task.as_ref()?;
+    Some(Task {
+        index: task.index,
+        count: task.count,
+        attempt: task.attempt,
+        batch: grant.requirement.is_some(),
+        master_addr: task.master.as_ref().map(|master| master.host.to_string()),
+        master_port: task.master.as_ref().map(|master| master.port),
+        files_id: grant.work.as_ref().and_then(|work| work.files).map(|id| hex::encode(id.0)),
+        max_duration: grant.work.as_ref().and_then(|work| work.max_duration_ms).map(|ms| DurationText { ms }),
+        notice: None,
+    })
+}
+
+/// A batch with at most `tasks_max` tasks comes with them.
+pub fn listed(state: &State, id: &JobId, tasks_max: u32) -> Option<ListedBatch> {
+    let job = state.jobs().get(id)?;
+    let batch = job.batch.as_deref()?;
+    let details = state.job_details(id);
+    let progress = progress(batch);
+    let mut tasks = Vec::new();
+    if progress.waiting < progress.tasks && progress.tasks <= tasks_max {
+        tasks.extend(batch.tasks_from(0).map(|index| batch_task(state, batch, index)));
+        super::attempts::add_newest(state, id, &mut tasks);
+    }
+    let requirement = &batch.spec.requirement;
+    let work = requirement.work.as_deref();
+    let profile = requirement.profile.as_ref().map(Profile::from).unwrap_or_default();
+    Some(ListedBatch {
+        job_id: id.clone(),
+        name: details.name.map(|name| name.to_string()),
+        owner: details.owner.map(|owner| owner.to_string()),
+        queue: job.queue.clone(),
+        priority: job.priority,
+        progress,
+        parallel: batch.parallel(),
+        gang: batch.is_gang(),
+        array: batch.controls.options.array.as_ref().map(array_text),
+        dependencies: batch.dependencies().map(dependency).collect(),
+        args: work
+            .and_then(|work| work.launch.as_ref())
+            .map(|launch| launch.args.clone())
+            .unwrap_or_default(),
+        cpu_millis: profile.cpu_cores.millis,
+        memory_bytes: profile.task_heap_memory.bytes,
+        max_duration: work.and_then(|work| work.max_duration_ms).map(|ms| DurationText { ms }),
+        submitted_at: timestamp(batch.submitted_at),
+        ended_at: batch.ended_at.map(timestamp),
+        tasks,
+    })
+}

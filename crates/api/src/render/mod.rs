@@ -1,0 +1,476 @@
+//! Conversion of domain values to API types, shared by reads and by the responses to writes.
+
+pub mod attempts;
+pub mod batches;
+pub mod pools;
+pub mod requirements;
+pub mod tokens;
+
+use slotkeeper_model::domain;
+use slotkeeper_model::domain::{
+    AllocationPhase, Condition, EndReason, Grant, JobEnd, JobId, JobOrdering, JobPhase, JobSummary,
+    LogicalTime, Preemption, QueueName, QueuePhase, Resource, RevocationCause, WorkSpec,
+};
+
+use crate::allocations::{Allocation, AllocationState, Ended, EndedAllocation};
+use crate::constraints::{Constraint, LabelOperator};
+use crate::devices::{DeviceAmount, DeviceRequest, DeviceShare, DeviceStatus};
+use crate::jobs::{Job, JobEndReason, JobState, JobView};
+use crate::launch::{Exit, Launch, OnDisconnect};
+use crate::queues::{Queue, QueueOrdering, QueueState, ResourceSeconds};
+use crate::reasons::RefusalReasonCount;
+use crate::resources::{Ceiling, Profile, Used};
+use crate::settings::{PreemptionMode, ReclaimMode, SettingValues, Settings};
+use crate::stop::StopNotice;
+use crate::task_managers::TaskManagerState;
+use crate::units::{DurationText, Timestamp};
+
+/// A time of the state.
+pub fn timestamp(time: LogicalTime) -> Timestamp {
+    Timestamp { unix_ms: DATES.try_with(|dates| dates.of(time)).unwrap_or(time.0) }
+}
+
+tokio::task_local! {
+    /// The dates of the state that is being rendered. Released functions have no parameter for them.
+    pub static DATES: domain::Dates;
+}
+
+/// For a time that was read from a wall clock, such as a token's end.
+pub fn wall_timestamp(time: LogicalTime) -> Timestamp {
+    Timestamp { unix_ms: time.0 }
+}
+
+/// A living allocation.
+pub fn allocation(grant: &Grant) -> Allocation {
+    let (task, mut launch) = (batches::task(grant), launch(grant.work.as_deref()));
+    // An agent of release 0.2 ignores `task`. These variables make it refuse the work instead.
+    if let Some((launch, task)) =
+        launch.as_mut().zip(task.as_ref().filter(|task| task.batch || task.files_id.is_some()))
+    {
+        launch.env.extend(task.variables().map(|(name, value)| (name.to_owned(), value)));
+    }
+    Allocation {
+        allocation_id: grant.id,
+        job_id: grant.job.clone(),
+        task_manager_id: grant.task_manager.clone(),
+        address: grant.address.clone(),
+        slot_index: grant.slot_index,
+        profile: Profile::from(&*grant.profile_without_devices()),
+        devices: grant.devices.as_deref().map_or_else(Vec::new, |shares| device_shares(shares)),
+        fencing_token: grant.fencing_token,
+        state: allocation_state(grant.phase),
+        requirement: grant.requirement.clone(),
+        launch,
+        task: task.map(Box::new),
+        revoke_at: grant.deadline.map(timestamp),
+        on_disconnect: on_disconnect(grant.work.as_deref()),
+        unreachable: grant.is_unreachable,
+        stopping: grant.is_stopping,
+        draining: false,
+        drain_deadline: None,
+    }
+}
+
+pub fn device_shares(shares: &[domain::DeviceShare]) -> Vec<DeviceShare> {
+    let shown = |share: &domain::DeviceShare| DeviceShare {
+        kind: share.device.kind.clone(),
+        id: share.device.id.clone(),
+        share: DeviceAmount { millis: share.millis.into() },
+    };
+    shares.iter().map(shown).collect()
+}
+
+pub fn device_request(work: Option<&WorkSpec>) -> DeviceRequest {
+    let amounts = work.into_iter().flat_map(|work| &work.devices.0);
+    amounts.map(|(kind, millis)| (kind.clone(), DeviceAmount { millis: (*millis).into() })).collect()
+}
+
+/// The devices of a TaskManager, by kind and then in the order of its registration.
+pub fn devices(status: &domain::WorkerStatus) -> Vec<DeviceStatus> {
+    let mut shown = Vec::new();
+    for (kind, free) in status.device_room.kinds() {
+        let own = status.devices().iter().filter(|device| device.kind == *kind);
+        shown.extend(own.zip(free).map(|(device, free)| DeviceStatus {
+            kind: kind.clone(),
+            id: device.id.clone(),
+            free: DeviceAmount { millis: (*free).into() },
+        }));
+    }
+    shown
+}
+
+pub fn launch(work: Option<&WorkSpec>) -> Option<Launch> {
+    let domain::Launch { launcher, args, env } = work?.launch.clone()?;
+    Some(Launch { launcher, args, env })
+}
+
+pub fn on_disconnect(work: Option<&WorkSpec>) -> Option<OnDisconnect> {
+    let terms = work?.on_disconnect?;
+    Some(OnDisconnect::new(DurationText { ms: terms.keep_for_ms }, terms.replace))
+}
+
+/// Living allocations.
+pub fn allocations(grants: &[Grant]) -> Vec<Allocation> {
+    grants.iter().map(allocation).collect()
+}
+
+/// Names the user that owns a job to a launcher with `as_owner`.
+fn add_user(state: &domain::State, job: &JobId, launch: &mut Launch) {
+    if let Some(name) = state.person_of(job) {
+        let account = state.people().get(&name).and_then(|person| person.unix_user.as_ref());
+        launch.terms_mut().set_user(account.unwrap_or(&name).as_str());
+    }
+}
+
+/// What a TaskManager should hold, with the notices of its tasks.
+pub fn assignments(state: &domain::State, grants: &[Grant]) -> Vec<Allocation> {
+    let mut shown = DATES.sync_scope(state.dates().clone(), || allocations(grants));
+    if state.feature_level() < domain::FeatureLevel::FOUR {
+        return shown;
+    }
+    for allocation in &mut shown {
+        if let Some(launch) = &mut allocation.launch {
+            let rule =
+                state.launchers_of(&allocation.task_manager_id).and_then(|rules| rules.get(&launch.launcher));
+            if rule.is_some_and(|rule| rule.as_owner) {
+                add_user(state, &allocation.job_id, launch);
+            }
+        }
+        let Some(task) = &mut allocation.task else { continue };
+        let notice =
+            state.allocations().get(&allocation.allocation_id).and_then(|held| state.stop_notice(held));
+        task.notice = notice.map(|notice| match notice {
+            domain::StopNotice::Drain => StopNotice::Drain,
+            domain::StopNotice::Preemption => StopNotice::Preemption,
+        });
+    }
+    shown
+}
+
+/// Why work keeps away from a TaskManager, and how that ends. Every role reads it, so it names no job or
+/// queue.
+pub fn machine_problem(id: &domain::TaskManagerId, health: &domain::MachineHealth) -> Option<String> {
+    if let Some(problem) = &health.problem {
+        return Some(format!("{problem}; it gets no new work until it passes its checks"));
+    }
+    let until = timestamp(health.quarantined_until?);
+    let kept_away = if health.is_quarantined_for_all {
+        "it gets no new work"
+    } else {
+        "the batches of their queue avoid it"
+    };
+    Some(format!(
+        "tasks of {} jobs failed on it and succeeded elsewhere; {kept_away} until {until}, a restart of its agent, or \
+         `slotkeeper task-managers uncordon {id}`",
+        health.blames.len()
+    ))
+}
+
+pub(crate) fn allocation_state(phase: AllocationPhase) -> AllocationState {
+    match phase {
+        AllocationPhase::Pending => AllocationState::Pending,
+        AllocationPhase::Active => AllocationState::Active,
+    }
+}
+
+pub(super) fn exit(reason: &EndReason) -> Option<Exit> {
+    let EndReason::Exited { exit, .. } = reason else { return None };
+    let domain::Exit { code, signal, out_of_memory, stderr_tail } = (**exit).clone();
+    Some(Exit { code, signal, out_of_memory, stderr_tail })
+}
+
+/// An allocation that ended.
+pub fn ended_allocation(ended: &domain::EndedAllocation) -> EndedAllocation {
+    EndedAllocation {
+        allocation_id: ended.id,
+        job_id: ended.job.clone(),
+        task_manager_id: ended.task_manager.clone(),
+        slot_index: ended.slot_index,
+        fencing_token: ended.fencing_token,
+        state: Ended::Ended,
+        reason: ended.reason.code().to_owned(),
+        reason_detail: reason_detail(&ended.reason),
+        cause: ended.reason.cause().map(str::to_owned),
+        exit: exit(&ended.reason),
+        ended_at: timestamp(ended.ended_at),
+        ended_in_revision: ended.ended_in,
+    }
+}
+
+/// An end reason in words, where its name does not say all.
+pub fn reason_detail(reason: &EndReason) -> Option<String> {
+    Some(match reason {
+        EndReason::StartFailed(text) => text.to_string(),
+        EndReason::Exited { exit, .. } => match (exit.out_of_memory, exit.signal, exit.code) {
+            (true, _, _) => "the process ran out of memory".to_owned(),
+            (_, Some(signal), _) => format!("signal {signal} ended the process"),
+            (_, _, Some(code)) => format!("the process exited with status {code}"),
+            _ => "the process ended".to_owned(),
+        },
+        EndReason::Revoked(revocation) => match revocation.cause {
+            RevocationCause::Preempted => format!("preempted for job `{}`", revocation.for_job),
+            RevocationCause::Moved => "a planned move replaced the slot".to_owned(),
+            RevocationCause::GangIncomplete => {
+                format!("the job was below its minimum, and the slot completes job `{}`", revocation.for_job)
+            }
+        },
+        EndReason::MaxDuration => "its time limit was over".to_owned(),
+        EndReason::GangStopped(attempt) => format!("another member of the gang has ended attempt {attempt}"),
+        EndReason::SlotStuck => {
+            "work that could not be stopped occupies the slot or its resources".to_owned()
+        }
+        _ => return None,
+    })
+}
+
+pub fn task_manager_state(condition: Condition) -> TaskManagerState {
+    match condition {
+        Condition::Active => TaskManagerState::Active,
+        Condition::Cordoned => TaskManagerState::Cordoned,
+        Condition::Draining { .. } => TaskManagerState::Draining,
+        Condition::Drained => TaskManagerState::Drained,
+        Condition::Lost { .. } => TaskManagerState::Lost,
+    }
+}
+
+pub fn job_state(phase: JobPhase) -> JobState {
+    match phase {
+        JobPhase::Running => JobState::Running,
+        JobPhase::Finished { .. } => JobState::Finished,
+    }
+}
+
+/// A job.
+fn job(id: &JobId, job: &JobSummary) -> Job {
+    let (finished_at, end_reason) = match job.phase {
+        JobPhase::Running => (None, None),
+        JobPhase::Finished { at, reason: JobEnd::Deleted } => {
+            (Some(timestamp(at)), Some(JobEndReason::Deleted))
+        }
+        JobPhase::Finished { at, reason: JobEnd::LeaseExpired } => {
+            (Some(timestamp(at)), Some(JobEndReason::LeaseExpired))
+        }
+    };
+    Job {
+        job_id: id.clone(),
+        queue: job.queue.clone(),
+        priority: job.priority,
+        state: job_state(job.phase),
+        end_reason,
+        finished_at,
+        job_master_id: job.job_master_id.clone(),
+        lease_ms: job.lease_ms,
+        epoch: job.epoch,
+        requirements_version: job.requirements_version,
+        slots_allocated: job.usage.slots,
+        slots_pending: job.pending,
+        used: Used::from(&job.usage),
+        created_at: timestamp(job.created_at),
+        batch: None,
+    }
+}
+
+pub fn job_view(state: &domain::State, id: &JobId, record: &domain::Job) -> JobView {
+    let batch = record.batch.as_deref().map(batches::progress);
+    with_details(Job { batch, ..job(id, &record.summary()) }, state.job_details(id))
+}
+
+/// The answer to a write. A replayed answer may be of an earlier job with this id, and then has no details.
+pub fn written_job(state: &domain::State, id: &JobId, summary: &JobSummary) -> JobView {
+    let is_present = state.jobs().get(id).is_some_and(|present| present.created_at == summary.created_at);
+    let details = if is_present { state.job_details(id) } else { domain::JobDetails::default() };
+    with_details(job(id, summary), details)
+}
+
+fn with_details(job: Job, details: domain::JobDetails) -> JobView {
+    let domain::JobDetails { owner, name, is_owned_by_user, has_private_env, .. } = details;
+    let is_deleted = job.state == JobState::Finished;
+    let status = job.batch.as_ref().map(|batch| if is_deleted { "finished" } else { batch.status.as_str() });
+    JobView {
+        job,
+        status: status.map(str::to_owned),
+        owner_only: owner.is_some().then_some(is_owned_by_user || has_private_env),
+        owner: owner.map(|owner| owner.to_string()),
+        name: name.as_deref().map(str::to_owned),
+    }
+}
+
+pub(crate) fn queue_state(phase: QueuePhase) -> QueueState {
+    match phase {
+        QueuePhase::Running => QueueState::Running,
+        QueuePhase::Stopped => QueueState::Stopped,
+    }
+}
+
+/// A queue, metered up to `now`; `pending` is what the requirements of its jobs lack.
+pub fn queue(name: &QueueName, queue: &domain::Queue, pending: u64, now: LogicalTime) -> Queue {
+    let policy = &queue.policy;
+    let metered = queue.meter.reading(&queue.used, now);
+    let seconds = |sum: u128, unit: u128| u64::try_from(sum / unit / 1000).unwrap_or(u64::MAX);
+    let named = |(resource, sum)| match resource {
+        Resource::Extended(name) => Some((name, seconds(sum, 1))),
+        _ => None,
+    };
+    Queue {
+        parent: policy.parent.clone(),
+        weight: policy.weight,
+        guaranteed: Ceiling::from(&policy.guaranteed),
+        borrowing_limit: Ceiling::from(&policy.borrowing_limit),
+        lending_limit: Ceiling::from(&policy.lending_limit),
+        ordering: match policy.ordering {
+            JobOrdering::Fifo => QueueOrdering::Fifo,
+            JobOrdering::Fair => QueueOrdering::Fair,
+        },
+        running_jobs_max: policy.running_jobs_max,
+        pending_max: policy.pending_max,
+        priority_max: policy.priority_max,
+        strategy: policy.strategy.clone(),
+        resource_seconds: ResourceSeconds {
+            slots: seconds(metered.get(&Resource::Slots), 1),
+            cpu_cores: seconds(metered.get(&Resource::Plain(0)), 1000),
+            memory_mib: seconds(
+                (1..5).map(|index| metered.get(&Resource::Plain(index))).fold(0, u128::saturating_add),
+                1 << 20,
+            ),
+            extended_resources: metered.iter().filter_map(named).collect(),
+        },
+        name: name.clone(),
+        maximum: Ceiling::from(&queue.maximum),
+        state: queue_state(queue.phase),
+        used: Used::from(&queue.used),
+        pending,
+        jobs: queue.jobs,
+        changed_in_revision: queue.changed_in,
+    }
+}
+
+/// A constraint.
+pub fn constraint(constraint: &domain::Constraint) -> Constraint {
+    match constraint {
+        domain::Constraint::Label { label, operator, values } => {
+            let op = match operator {
+                domain::LabelOperator::Equal => LabelOperator::Equal,
+                domain::LabelOperator::NotEqual => LabelOperator::NotEqual,
+                domain::LabelOperator::In => LabelOperator::In,
+                domain::LabelOperator::NotIn => LabelOperator::NotIn,
+                domain::LabelOperator::Exists => LabelOperator::Exists,
+                domain::LabelOperator::NotExists => LabelOperator::NotExists,
+            };
+            Constraint::Label { label: label.clone(), op, values: values.clone() }
+        }
+        domain::Constraint::SpreadBy { label, per_value_max } => {
+            Constraint::SpreadBy { spread_by: label.clone(), max_per: *per_value_max }
+        }
+        domain::Constraint::TaskManager(id) => Constraint::TaskManager(id.clone()),
+    }
+}
+
+fn setting_values(settings: &domain::Settings) -> SettingValues {
+    let duration = |ms| DurationText { ms };
+    SettingValues {
+        strategy: settings.strategy.clone(),
+        heartbeat_interval: duration(settings.heartbeat_interval_ms),
+        heartbeat_timeout: duration(settings.heartbeat_timeout_ms),
+        lease_grace: duration(settings.lease_grace_ms),
+        expiries_per_second_max: settings.expiries_per_second_max,
+        mass_loss_share_percent: settings.mass_loss_share_percent,
+        confirm_timeout: settings.confirm_timeout_ms.map(duration),
+        tombstone_retention: duration(settings.tombstone_retention_ms),
+        idempotency_retention: duration(settings.idempotency_retention_ms),
+        idempotency_keys_max: settings.idempotency_keys_max,
+        preemption: match settings.scheduling.preemption {
+            Preemption::Off => PreemptionMode::Off,
+            Preemption::Observe => PreemptionMode::Observe,
+            Preemption::On => PreemptionMode::On,
+        },
+        reclaim: match settings.scheduling.reclaim {
+            domain::Reclaim::LowerPriority => ReclaimMode::LowerPriority,
+            domain::Reclaim::Any => ReclaimMode::Any,
+        },
+        preemption_slots_max: settings.scheduling.preemption_slots_max,
+        strategy_parameters: settings.scheduling.strategy_parameters.clone(),
+        preemption_grace: duration(settings.scheduling.preemption_grace_ms),
+        reservation_delay: duration(settings.scheduling.reservation_delay_ms),
+        reservation_timeout: duration(settings.scheduling.reservation_timeout_ms),
+        keep_for: duration(settings.keep_for_ms),
+    }
+}
+
+/// The ranges of the settings, in the words of `domain::Settings::patched`, which checks them. The strategy's
+/// range is the list of registered strategies.
+const SETTING_RANGES: [(&str, &str); 10] = [
+    ("keep_for", "at most 30 days"),
+    ("heartbeat_interval", "50ms to 1m"),
+    ("heartbeat_timeout", "at least three heartbeat intervals and at most 1h"),
+    ("lease_grace", "at most 10m"),
+    ("expiries_per_second_max", "at least 1"),
+    ("mass_loss_share_percent", "1 to 100"),
+    ("confirm_timeout", "at least 1s, or none"),
+    ("tombstone_retention", "any duration"),
+    ("idempotency_retention", "at least 15m"),
+    ("idempotency_keys_max", "1000 to 4000000"),
+];
+
+/// The settings with defaults, ranges and the revisions of their last `changes`; `strategies` are the names
+/// that are registered.
+pub fn settings<'a>(
+    settings: &domain::Settings,
+    changes: &domain::SettingChanges,
+    strategies: impl Iterator<Item = &'a str>,
+) -> Settings {
+    let scheduling = settings.scheduling.ranges().map(|(_, name, range)| (name, range));
+    let all = SETTING_RANGES
+        .into_iter()
+        .chain(scheduling)
+        .chain([("preemption", "off, observe or on"), ("reclaim", "lower_priority or any")]);
+    let ranges = all.clone().map(|(name, range)| (name.to_owned(), range.to_owned()));
+    let strategies = strategies.collect::<Vec<_>>().join(", ");
+    let strategy = ("strategy".to_owned(), format!("one of {strategies}"));
+    let names = all.map(|(name, _)| name).chain(["strategy"]);
+    let changed_in = names.map(|name| (name.to_owned(), changes.revision_of(name))).collect();
+    Settings {
+        values: setting_values(settings),
+        changed_in_revision: settings.changed_in,
+        changed_in_revisions: changed_in,
+        defaults: setting_values(&domain::Settings::default()),
+        ranges: ranges.chain([strategy]).collect(),
+    }
+}
+
+/// Counted reasons as answers show them.
+pub fn reasons(counts: &[domain::RefusalCount]) -> Vec<RefusalReasonCount> {
+    let shown = |count: &domain::RefusalCount| RefusalReasonCount {
+        reason: count.reason.code().to_owned(),
+        task_managers: count.task_managers,
+    };
+    counts.iter().map(shown).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use slotkeeper_model::domain::SettingsPatch;
+
+    use super::*;
+
+    #[test]
+    fn the_ranges_that_are_shown_are_those_that_are_checked() {
+        let shown =
+            settings(&domain::Settings::default(), &domain::SettingChanges::default(), std::iter::empty())
+                .ranges;
+        let nothing = SettingsPatch::default;
+        for patch in [
+            SettingsPatch { heartbeat_interval_ms: Some(1), ..nothing() },
+            SettingsPatch { heartbeat_timeout_ms: Some(1), ..nothing() },
+            SettingsPatch { keep_for_ms: Some(u64::MAX), ..nothing() },
+            SettingsPatch { lease_grace_ms: Some(u64::MAX), ..nothing() },
+            SettingsPatch { expiries_per_second_max: Some(0), ..nothing() },
+            SettingsPatch { mass_loss_share_percent: Some(0), ..nothing() },
+            SettingsPatch { confirm_timeout_ms: Some(Some(1)), ..nothing() },
+            SettingsPatch { idempotency_retention_ms: Some(1), ..nothing() },
+            SettingsPatch { idempotency_keys_max: Some(1), ..nothing() },
+        ] {
+            let error = domain::Settings::default().patched(&patch).unwrap_err();
+            assert_eq!(shown.get(&error.setting), Some(&error.range));
+        }
+    }
+}
