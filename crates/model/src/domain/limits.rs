@@ -1,7 +1,7 @@
 //! Hard limits on the state, each with the behaviour when it is exceeded.
 //!
 //! Everything in the state is bounded. These limits protect the format and the machine and are fixed for a
-//! release. Adjustable limits are settings (`model/settings.rs`).
+//! release. Adjustable limits are settings (`entities/settings.rs`).
 
 /// Bytes of a name. Beyond it: `invalid_request`.
 pub const NAME_BYTES_MAX: usize = 128;

@@ -6,7 +6,7 @@
 //! - The module uses no clock, I/O, randomness, floats, logging or iteration in hash order. The lints below
 //!   and `tests/architecture.rs` enforce this.
 //!
-//! `model` has the entities, `state` holds them, `log` has commands and outcomes, and `apply` executes the
+//! `entities` has the types, `state` holds them, `log` has commands and outcomes, and `apply` executes the
 //! commands. `indexes` and `capacity` are derived data. `check`, `limits` and `invariants` state the rules.
 //! `extension` has the containers through which level 4 and later levels extend the state and the log.
 
@@ -23,6 +23,7 @@ pub mod apply;
 pub mod capacity;
 mod charge;
 pub mod check;
+mod entities;
 mod extension;
 mod forecast;
 pub mod idempotency;
@@ -30,7 +31,6 @@ pub mod indexes;
 pub mod invariants;
 pub mod limits;
 mod log;
-mod model;
 mod queue_tree;
 pub mod quota;
 pub mod recovery;
@@ -40,11 +40,11 @@ mod state_hash;
 pub mod testing;
 
 pub use crate::collections::{cow_map as shared_map, lookup_cache as recurring};
-pub use log::{command, event, hash, outcome};
-pub use model::{
+pub use entities::{
     allocation, constraint, devices, election, ids, job, pool, queue, resources, settings, task_manager,
     token,
 };
+pub use log::{command, event, hash, outcome};
 
 pub use crate::codec::FeatureLevel;
 pub use crate::collections::cow_map::CowMap;
@@ -62,6 +62,40 @@ pub use command::{
 };
 pub use constraint::{Constraint, LabelOperator, Labels, PlacementRules, Preference};
 pub use devices::{Device, DeviceDemand, DeviceRoom, DeviceShare};
+pub(crate) use entities::attempt::Verdict;
+pub use entities::attempt::history::{AttemptOutcome, AttemptRecord, JobAttempts, ProcessExit};
+pub use entities::attempt::{AttemptCause, ProcessEnd, StopNotice, StoppedBy};
+pub use entities::batch::array::TaskArray;
+pub use entities::batch::controls::{
+    AwaitedEnd, BatchControl, BatchOptions, Dependency, DependencyState, KnownEnd,
+};
+pub use entities::batch::{
+    AttemptResult, BatchAction, BatchCommand, BatchJob, BatchPhase, BatchSpec, EndedAttempt,
+};
+pub use entities::cordons::{KeptCordon, KeptCordons};
+pub use entities::credentials::{
+    Acceptor, CredentialCommand, Invitation, Invitee, NewToken, Owner, Unaccepted,
+};
+pub use entities::dates::Dates;
+pub(crate) use entities::disconnect::{Lingering, Stopping};
+pub use entities::disconnect::{OnDisconnect, Resumption};
+pub use entities::history;
+pub use entities::job_details::JobDetails;
+pub use entities::kept_for::KeptFor;
+pub use entities::launchers::{ImageRule, LauncherRule, LauncherRules, is_variable_name};
+pub use entities::machine_health::MachineHealth;
+pub use entities::moves::{Migrate, Moves};
+pub(crate) use entities::moves::{MoveCommand, MoveStep, SlotMove};
+pub use entities::people;
+pub use entities::resource_kind::{Resource, ResourceSum};
+pub use entities::scheduling_settings::Reclaim;
+pub use entities::scheduling_settings::{Preemption, SchedulingPatch, SchedulingSettings};
+pub use entities::taken_slots::TakenSlots;
+pub(crate) use entities::task::Endpoint;
+pub use entities::task::{FilesId, InputFile, Task, Upload};
+pub use entities::usage::{Amounts, DAY_MS, DayUse, HALF_LIFE_RANGE, Payer};
+pub use entities::work::{Exit, Launch, WorkSpec};
+pub use entities::worker_status::{Capabilities, Health, StuckSlot, WorkerStatus};
 pub use event::Event;
 pub use extension::command::{ExtendedCommand, ExtendedReply, JobDetailsPatch};
 pub use extension::command::{HistoryCommand, JobSubmission};
@@ -84,38 +118,6 @@ pub use log::election::{
 pub use log::pool::{PoolCommand, PoolEvent, WorkerReport};
 pub use log::token::AllocationToken;
 pub use log::token::{TokenCommand, TokenEvent, TokenRejection};
-pub(crate) use model::attempt::Verdict;
-pub use model::attempt::history::{AttemptOutcome, AttemptRecord, JobAttempts, ProcessExit};
-pub use model::attempt::{AttemptCause, ProcessEnd, StopNotice, StoppedBy};
-pub use model::batch::array::TaskArray;
-pub use model::batch::controls::{
-    AwaitedEnd, BatchControl, BatchOptions, Dependency, DependencyState, KnownEnd,
-};
-pub use model::batch::{
-    AttemptResult, BatchAction, BatchCommand, BatchJob, BatchPhase, BatchSpec, EndedAttempt,
-};
-pub use model::cordons::{KeptCordon, KeptCordons};
-pub use model::credentials::{Acceptor, CredentialCommand, Invitation, Invitee, NewToken, Owner, Unaccepted};
-pub use model::dates::Dates;
-pub(crate) use model::disconnect::{Lingering, Stopping};
-pub use model::disconnect::{OnDisconnect, Resumption};
-pub use model::history;
-pub use model::job_details::JobDetails;
-pub use model::kept_for::KeptFor;
-pub use model::launchers::{ImageRule, LauncherRule, LauncherRules, is_variable_name};
-pub use model::machine_health::MachineHealth;
-pub use model::moves::{Migrate, Moves};
-pub(crate) use model::moves::{MoveCommand, MoveStep, SlotMove};
-pub use model::people;
-pub use model::resource_kind::{Resource, ResourceSum};
-pub use model::scheduling_settings::Reclaim;
-pub use model::scheduling_settings::{Preemption, SchedulingPatch, SchedulingSettings};
-pub use model::taken_slots::TakenSlots;
-pub(crate) use model::task::Endpoint;
-pub use model::task::{FilesId, InputFile, Task, Upload};
-pub use model::usage::{Amounts, DAY_MS, DayUse, HALF_LIFE_RANGE, Payer};
-pub use model::work::{Exit, Launch, WorkSpec};
-pub use model::worker_status::{Capabilities, Health, StuckSlot, WorkerStatus};
 pub use outcome::{
     Applied, ChainHash, Grant, Outcome, RefusalCount, RefusalReason, Rejection, Reply, RequirementStatus,
     StaleDecision,

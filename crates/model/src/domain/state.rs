@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::allocation::{Allocation, EndedAllocation};
 use super::command::RequestKey;
 use super::election::Elections;
+use super::entities::cordons::KeptCordons;
 use super::extension::state::Extension;
 use super::idempotency::IdempotencyTable;
 use super::ids::{
@@ -20,7 +21,6 @@ use super::ids::{
 };
 use super::indexes::Indexes;
 use super::job::Job;
-use super::model::cordons::KeptCordons;
 use super::outcome::{ChainHash, Grant, Outcome};
 use super::pool::Pools;
 use super::queue::Queue;
@@ -79,7 +79,7 @@ pub struct State {
     pub(super) task_managers: CowMap<TaskManagerId, Arc<TaskManager>>,
     pub(super) jobs: CowMap<JobId, Arc<Job>>,
     pub(super) queues: BTreeMap<QueueName, Queue>,
-    #[serde(deserialize_with = "super::model::interning::allocations")]
+    #[serde(deserialize_with = "super::entities::interning::allocations")]
     pub(super) allocations: CowMap<AllocationId, Arc<Allocation>>,
     pub(super) ended: CowQueue<Arc<EndedAllocation>>,
     #[serde(with = "level_2")]

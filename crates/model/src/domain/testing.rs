@@ -1,23 +1,23 @@
 //! The part of `slotkeeper::testing` that is in the state machine.
 
+pub use super::entities::attempt::{ProcessEnd, StoppedBy};
+pub use super::entities::batch::array::TaskArray;
+pub use super::entities::batch::controls::{AwaitedEnd, BatchControl, BatchOptions, Dependency};
+pub use super::entities::batch::{BatchAction, BatchCommand, BatchJob, BatchPhase, BatchSpec};
+pub use super::entities::credentials::{Acceptor, CredentialCommand, Invitation, Invitee, NewToken};
+pub use super::entities::disconnect::{Lingering, OnDisconnect, Resumption, Stopping};
+pub use super::entities::history::SegmentFile;
+pub use super::entities::job_details::JobDetails;
+pub use super::entities::kept_for::KeptFor;
+pub use super::entities::launchers::{ImageRule, LauncherRule};
+pub use super::entities::moves::{Migrate, MoveCommand, MoveStep};
+pub use super::entities::people::PersonPatch;
+pub use super::entities::scheduling_settings::Reclaim;
+pub use super::entities::task::{Endpoint, FilesId, InputFile, Task};
+pub use super::entities::usage::Amounts;
 pub use super::extension::command::{ExtendedCommand, HistoryCommand, JobDetailsPatch, JobSubmission};
 pub use super::extension::record::{LogRecord, Operation, Round, Step};
 pub use super::log::token::AllocationToken;
-pub use super::model::attempt::{ProcessEnd, StoppedBy};
-pub use super::model::batch::array::TaskArray;
-pub use super::model::batch::controls::{AwaitedEnd, BatchControl, BatchOptions, Dependency};
-pub use super::model::batch::{BatchAction, BatchCommand, BatchJob, BatchPhase, BatchSpec};
-pub use super::model::credentials::{Acceptor, CredentialCommand, Invitation, Invitee, NewToken};
-pub use super::model::disconnect::{Lingering, OnDisconnect, Resumption, Stopping};
-pub use super::model::history::SegmentFile;
-pub use super::model::job_details::JobDetails;
-pub use super::model::kept_for::KeptFor;
-pub use super::model::launchers::{ImageRule, LauncherRule};
-pub use super::model::moves::{Migrate, MoveCommand, MoveStep};
-pub use super::model::people::PersonPatch;
-pub use super::model::scheduling_settings::Reclaim;
-pub use super::model::task::{Endpoint, FilesId, InputFile, Task};
-pub use super::model::usage::Amounts;
 use super::{Applied, JobId, Outcome, QueueName, RequirementState, RoundInProgress, State};
 
 /// Like [`State::apply`], for a record of any level.

@@ -2,15 +2,15 @@
 //!
 //! - An attempt has succeeded only if its process exited with status 0 before anything told it to stop.
 //! - If its batch requires results, the store must have them too.
-//! - An end that the cluster, an operator or the machine caused uses up no retry. `model/attempt.rs` bounds
-//!   such ends.
+//! - An end that the cluster, an operator or the machine caused uses up no retry. `entities/attempt.rs`
+//!   bounds such ends.
 
 use std::sync::Arc;
 
 use super::Transaction;
 use super::shape::{check_length, invalid};
-use crate::domain::model::attempt::history::ATTEMPT_RECORDS_MAX;
-use crate::domain::model::batch::results::AttemptSummary;
+use crate::domain::entities::attempt::history::ATTEMPT_RECORDS_MAX;
+use crate::domain::entities::batch::results::AttemptSummary;
 use crate::domain::{
     Allocation, AllocationId, AttemptCause, AttemptOutcome, AttemptRecord, AttemptResult, Command, Condition,
     EndReason, EndedAttempt, Exit, FeatureLevel, JobId, LogicalTime, ProcessEnd, ProcessExit, Rejection,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::Transaction;
 use super::shape::{check_length, check_requirement, invalid};
-use crate::domain::model::batch::controls::Controls;
+use crate::domain::entities::batch::controls::Controls;
 use crate::domain::{
     AllocationId, AttemptCause, AttemptOutcome, BatchControl, BatchJob, BatchOptions, BatchPhase, BatchSpec,
     Dependency, EndReason, JobId, KnownEnd, Rejection, Reply, Requirement, limits,

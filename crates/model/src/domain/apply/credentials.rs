@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::Transaction;
 use super::shape::{check_length, check_room, invalid};
-use crate::domain::model::credentials::{INVITATIONS_MAX, InvitedWorker, MACHINE_TOKENS_MAX};
+use crate::domain::entities::credentials::{INVITATIONS_MAX, InvitedWorker, MACHINE_TOKENS_MAX};
 use crate::domain::token::{Access, TOKEN_QUEUES_MAX, Token, TokenHash, TokenId};
 use crate::domain::{
     Acceptor, CredentialCommand, FeatureLevel, Invitation, Name, NewToken, Rejection, Reply, TaskManagerId,

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Transaction;
-use crate::domain::model::machine_health::{BLAMES_MIN, Blame};
+use crate::domain::entities::machine_health::{BLAMES_MIN, Blame};
 use crate::domain::{
     BatchJob, Condition, JobId, LogicalTime, MachineHealth, QueueName, RefusalReason, TaskManager,
     TaskManagerId, WorkSpec,

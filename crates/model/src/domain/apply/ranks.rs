@@ -6,7 +6,7 @@ use uuid::Uuid;
 
 use super::Transaction;
 use super::placing::PlannedSlots;
-use crate::domain::model::batch::count;
+use crate::domain::entities::batch::count;
 use crate::domain::{AllocationId, Endpoint, FeatureLevel, JobId, OnDisconnect, Task, WorkSpec};
 
 /// Below the ephemeral ports of Linux and the node ports of Kubernetes, and without PyTorch's defaults.

@@ -1,7 +1,7 @@
 //! Enters charges, waits and processor time into the record of use. It begins at feature level 4.
 
 use super::Transaction;
-use crate::domain::model::usage::{HALF_LIFE_RANGE, HALF_LIVES_MS};
+use crate::domain::entities::usage::{HALF_LIFE_RANGE, HALF_LIVES_MS};
 use crate::domain::settings::SettingError;
 use crate::domain::{
     Allocation, Command, DayUse, Event, FeatureLevel, JobId, Payer, QueueName, Rejection, Reply,

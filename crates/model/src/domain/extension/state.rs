@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 use crate::codec::level_5;
 use crate::collections::cow_map::CowMap;
 use crate::collections::cow_set::CowSet;
+use crate::domain::entities::attempt::history::AttemptHistory;
+use crate::domain::entities::credentials::Credentials;
+use crate::domain::entities::machine_health::MachineHealth;
+use crate::domain::entities::usage::Ledger;
 use crate::domain::history::History;
-use crate::domain::model::attempt::history::AttemptHistory;
-use crate::domain::model::credentials::Credentials;
-use crate::domain::model::machine_health::MachineHealth;
-use crate::domain::model::usage::Ledger;
 use crate::domain::{
     Dates, FilesId, InputFile, JobDetails, JobId, LauncherRules, LogicalTime, PoolName, TaskManagerId,
 };

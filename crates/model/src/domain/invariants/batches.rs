@@ -1,9 +1,9 @@
 //! The invariants of batches.
 
 use super::{Checked, Finding, require};
+use crate::domain::entities::attempt::history::ATTEMPT_RECORDS_MAX;
+use crate::domain::entities::batch::count;
 use crate::domain::limits::to_u64;
-use crate::domain::model::attempt::history::ATTEMPT_RECORDS_MAX;
-use crate::domain::model::batch::count;
 use crate::domain::{
     AttemptCause, AttemptOutcome, BatchJob, BatchPhase, DependencyState, Job, JobId, ProcessExit, State,
     WorkSpec,

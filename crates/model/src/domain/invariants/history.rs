@@ -1,9 +1,9 @@
 //! The invariant of the history and the dates.
 
 use super::{Checked, Finding, require};
+use crate::domain::entities::dates::CORRECTIONS_MAX;
 use crate::domain::history::{Counts, Fingerprint};
 use crate::domain::limits::to_u64;
-use crate::domain::model::dates::CORRECTIONS_MAX;
 
 pub(super) fn a_job_is_in_one_place(state: &Checked<'_>) -> Finding {
     let history = state.history();

@@ -1,7 +1,7 @@
 //! The invariants of tokens and invitations.
 
 use super::{Checked, Finding, require};
-use crate::domain::model::credentials::{INVITATIONS_MAX, MACHINE_TOKENS_MAX};
+use crate::domain::entities::credentials::{INVITATIONS_MAX, MACHINE_TOKENS_MAX};
 use crate::domain::token::{Access, OWNED_ELECTIONS_MAX, TOKENS_MAX};
 use crate::domain::{FeatureLevel, Invitee};
 

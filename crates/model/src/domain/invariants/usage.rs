@@ -1,7 +1,7 @@
 //! The invariant of past use.
 
 use super::{Checked, Finding, require};
-use crate::domain::model::usage::DAY_ROWS_MAX;
+use crate::domain::entities::usage::DAY_ROWS_MAX;
 use crate::domain::{FeatureLevel, Usage};
 
 pub(super) fn accounts_are_the_charges(state: &Checked<'_>) -> Finding {

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::{AttemptResult, BatchJob, EndedAttempt, FailedRange, OpenTask};
 use crate::domain::Launch;
-use crate::domain::model::attempt::INTERRUPTION_POINTS_MAX;
-use crate::domain::model::batch_faults::RETRY_WAIT_MS;
+use crate::domain::entities::attempt::INTERRUPTION_POINTS_MAX;
+use crate::domain::entities::batch_faults::RETRY_WAIT_MS;
 use crate::domain::{AttemptOutcome, EndReason, LogicalTime, TaskManagerId, Verdict, limits};
 
 /// The wait before a retry. It doubles with each further failure of the task, up to the maximum.
