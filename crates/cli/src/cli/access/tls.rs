@@ -13,7 +13,7 @@ use crate::cli::failure::Failure;
 use crate::cli::output::printer::Printer;
 
 #[derive(Debug, clap::Subcommand)]
-pub(in crate::cli) enum Tls {
+pub(crate) enum Tls {
     /// Make a CA for one cluster: ca.pem and ca-key.pem
     Ca {
         /// Directory for the files
@@ -55,7 +55,7 @@ fn file_name(text: &str) -> Result<String, &'static str> {
     is_plain.then(|| text.to_owned()).ok_or("a name has 1 to 64 letters, digits, `.`, `_` or `-`")
 }
 
-pub(in crate::cli) fn run(verb: &Tls, printer: Printer) -> Result<(), Failure> {
+pub(crate) fn run(verb: &Tls, printer: Printer) -> Result<(), Failure> {
     let (dir, name, issued) = match verb {
         Tls::Ca { dir, cluster, days } => (dir, "ca", issue::authority(cluster.as_str(), *days)),
         Tls::Cert { name, hosts, dir, days } => {

@@ -10,7 +10,7 @@ use crate::cli::failure::Failure;
 use crate::cli::output::table::Table;
 
 #[derive(Debug, clap::Subcommand)]
-pub(in crate::cli) enum Tokens {
+pub(crate) enum Tokens {
     /// Create the first admin token and print it; it works once
     Bootstrap,
     /// Create a token and print it; it cannot be shown again
@@ -50,12 +50,12 @@ pub(in crate::cli) enum Tokens {
     Whoami,
 }
 
-pub(in crate::cli) fn role(text: &str) -> Result<Role, &'static str> {
+pub(crate) fn role(text: &str) -> Result<Role, &'static str> {
     let known = Role::ALL.into_iter().find(|role| role.as_str().eq_ignore_ascii_case(text));
     known.ok_or("a role is viewer, tenant, worker, operator or admin")
 }
 
-pub(in crate::cli) async fn run(verb: &Tokens, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(verb: &Tokens, context: &Context) -> Result<(), Failure> {
     let Context { client, printer, .. } = context;
     let print = |created: TokenCreated| {
         printer.data(&created, |created| format!("{}\n", created.token.expose()));

@@ -8,14 +8,14 @@ use crate::cli::failure::Failure;
 use crate::cli::output::table::Table;
 
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Named {
+pub(crate) struct Named {
     /// The person
     #[arg(value_parser = Name::of_person)]
     name: Name,
 }
 
 #[derive(Debug, clap::Subcommand)]
-pub(in crate::cli) enum Users {
+pub(crate) enum Users {
     /// List people
     List,
     /// Show a person with her tokens, jobs and applications
@@ -48,7 +48,7 @@ pub(in crate::cli) enum Users {
     Enable(Named),
 }
 
-pub(in crate::cli) async fn run(verb: &Users, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(verb: &Users, context: &Context) -> Result<(), Failure> {
     let Context { client, printer, .. } = context;
     let mut patch = PatchUser::default();
     let Named { name } = match verb {

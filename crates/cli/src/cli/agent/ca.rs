@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 
-pub(in crate::cli) fn interval(text: &str) -> Result<Duration, String> {
+pub(crate) fn interval(text: &str) -> Result<Duration, String> {
     match DurationText::parse(text)?.ms {
         0..1_000 => Err("the interval is at least 1s".to_owned()),
         ms => Ok(Duration::from_millis(ms)),
@@ -38,7 +38,7 @@ fn copy_path(launch: &LaunchConfig) -> Option<PathBuf> {
 }
 
 /// Tells Flink's processes where the copy is.
-pub(in crate::cli) fn name_copy(launch: &mut LaunchConfig, context: &Context) {
+pub(crate) fn name_copy(launch: &mut LaunchConfig, context: &Context) {
     let Some(path) = refreshed(context).and(copy_path(launch)) else { return };
     for launcher in launch.launchers.values_mut().filter(|launcher| launcher.is_flink) {
         launcher.env.insert("SLOTKEEPER_TLS_CA".to_owned(), path.display().to_string());
@@ -56,7 +56,7 @@ fn write_copy(path: Option<&Path>, pem: &str) -> io::Result<()> {
 }
 
 /// Fetches the CAs at this interval, until the returned task is dropped.
-pub(in crate::cli) fn refresh(
+pub(crate) fn refresh(
     interval: Option<Duration>,
     flink: Option<&LaunchConfig>,
     context: &Context,

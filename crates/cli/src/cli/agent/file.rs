@@ -86,7 +86,7 @@ struct File {
 }
 
 /// This process's command line, completed by the file at `path`, and the launchers of that file.
-pub(in crate::cli) fn read(path: &Path) -> Result<(Line, BTreeMap<Name, Launcher>), Failure> {
+pub(crate) fn read(path: &Path) -> Result<(Line, BTreeMap<Name, Launcher>), Failure> {
     let invalid = |problem: String| Failure::usage(format!("the file `{}`: {problem}", path.display()));
     let text = text_file::read(path).map_err(invalid)?;
     let file = parse(&text).map_err(|problem| invalid(document::with_odd_space(problem, &text)))?;
@@ -300,7 +300,7 @@ fn launcher(mut keys: LauncherKeys) -> Result<Launcher, String> {
 }
 
 #[cfg(fuzzing)]
-pub(in crate::cli) fn is_valid(text: &str) -> bool {
+pub(crate) fn is_valid(text: &str) -> bool {
     parse(text).is_ok()
 }
 

@@ -12,7 +12,7 @@ use slotkeeper_server::server::signals::StopSignals;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Runs this program again with the same arguments, passes signals on, and returns its exit status.
-pub(in crate::cli) async fn run() -> io::Result<ExitCode> {
+pub(crate) async fn run() -> io::Result<ExitCode> {
     let (mut stops, mut children) = (StopSignals::listen()?, signal(SignalKind::child())?);
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_default();

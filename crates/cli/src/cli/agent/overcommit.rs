@@ -9,12 +9,12 @@ use crate::cli::failure::Failure;
 
 /// A factor in thousandths.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::cli) struct Factor(u64);
+pub(crate) struct Factor(u64);
 
 const ONE: u64 = 1_000;
 
 impl Factor {
-    pub(in crate::cli) fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let is_decimal = text.trim().chars().all(|sign| sign.is_ascii_digit() || sign == '.');
         let thousandths =
             CpuCores::parse(text.trim()).ok().filter(|_| is_decimal).map(|factor| factor.millis);
@@ -25,7 +25,7 @@ impl Factor {
     }
 
     /// Multiplies the CPU of the total. The default slot keeps its size.
-    pub(in crate::cli) fn apply(self, registration: &mut RegisterTaskManager) -> Result<(), Failure> {
+    pub(crate) fn apply(self, registration: &mut RegisterTaskManager) -> Result<(), Failure> {
         if self.0 == ONE {
             return Ok(());
         }

@@ -12,7 +12,7 @@ use crate::cli::agent;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 
-pub(in crate::cli) struct Reload {
+pub(crate) struct Reload {
     /// The options that the agent runs with.
     verb: AgentVerb,
     context: Context,
@@ -25,15 +25,11 @@ fn has_terminal() -> bool {
 }
 
 impl Reload {
-    pub(in crate::cli) fn new(verb: &AgentVerb, context: &Context, has_work_dir: bool) -> Self {
+    pub(crate) fn new(verb: &AgentVerb, context: &Context, has_work_dir: bool) -> Self {
         Self { verb: verb.clone(), context: context.clone(), has_work_dir, had_terminal: has_terminal() }
     }
 
-    pub(in crate::cli) async fn until_end(
-        mut self,
-        mut agent: AgentHandle,
-        signals: &mut StopSignals,
-    ) -> AgentEnd {
+    pub(crate) async fn until_end(mut self, mut agent: AgentHandle, signals: &mut StopSignals) -> AgentEnd {
         loop {
             let signal = tokio::select! {
                 end = agent.ended() => return end,

@@ -15,13 +15,13 @@ use crate::cli::output::printer::Printer;
 
 /// Hold the processes that an agent launches; an agent starts its own, except under systemd
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct SupervisorVerb {
+pub(crate) struct SupervisorVerb {
     /// Start a supervisor for each agent that names this Unix socket in `--supervisor-socket`
     #[arg(long, value_name = "PATH")]
     listen: Option<PathBuf>,
 }
 
-pub(in crate::cli) fn run(verb: &SupervisorVerb, printer: Printer) -> Result<(), Failure> {
+pub(crate) fn run(verb: &SupervisorVerb, printer: Printer) -> Result<(), Failure> {
     let failed = |error| Failure::new(Exit::Unavailable, format!("the supervisor has failed: {error}"));
     if let Some(path) = &verb.listen {
         return listen(path, printer).map_err(failed);

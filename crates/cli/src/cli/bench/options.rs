@@ -13,7 +13,7 @@ use super::super::failure::Failure;
     after_help = "Creates TaskManagers and jobs named `bench-*`, and removes them at the end. \
                   They share slots with real ones, so it asks before it measures a cluster that is in use. See docs/performance.md."
 )]
-pub(in crate::cli) struct BenchOptions {
+pub(crate) struct BenchOptions {
     /// Workload to run
     #[arg(value_enum, value_name = "WORKLOAD", default_value_t = Workload::Allocate)]
     pub(super) workload: Workload,

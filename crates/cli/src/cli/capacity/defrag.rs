@@ -12,7 +12,7 @@ use crate::cli::output::table::{Details, Table};
 
 /// Show the fewest moves that would empty TaskManagers or make room for a job's minimums
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Defrag {
+pub(crate) struct Defrag {
     /// Make room for the minimums that this job lacks
     #[arg(long, value_name = "JOB", conflicts_with = "free")]
     job: Option<JobId>,
@@ -38,7 +38,7 @@ struct Shown<'a> {
     applied_in: Option<Revision>,
 }
 
-pub(in crate::cli) async fn run(verb: &Defrag, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(verb: &Defrag, context: &Context) -> Result<(), Failure> {
     let mut request = DefragRequest::default();
     request.job_id = verb.job.clone();
     request.free_max = verb.free;

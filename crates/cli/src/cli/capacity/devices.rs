@@ -11,10 +11,10 @@ use crate::cli::failure::Failure;
 
 /// The devices of one `--device KIND=ID,...`.
 #[derive(Debug, Clone)]
-pub(in crate::cli) struct Offered(Vec<Device>);
+pub(crate) struct Offered(Vec<Device>);
 
 /// Reads `gpu=0,1`.
-pub(in crate::cli) fn offered(text: &str) -> Result<Offered, String> {
+pub(crate) fn offered(text: &str) -> Result<Offered, String> {
     const FORM: &str =
         "devices are KIND=ID,ID,..., for example `gpu=0,1`; give each kind an option of its own";
     let (kind, ids) = text.split_once('=').filter(|(_, ids)| !ids.contains('=')).ok_or(FORM)?;
@@ -38,7 +38,7 @@ pub(in crate::cli) fn offered(text: &str) -> Result<Offered, String> {
 }
 
 /// The devices of all options.
-pub(in crate::cli) fn all(offered: &[Offered]) -> Result<Vec<Device>, Failure> {
+pub(crate) fn all(offered: &[Offered]) -> Result<Vec<Device>, Failure> {
     let mut all: Vec<Device> = Vec::new();
     for device in offered.iter().flat_map(|offered| &offered.0) {
         if all.contains(device) {
@@ -50,7 +50,7 @@ pub(in crate::cli) fn all(offered: &[Offered]) -> Result<Vec<Device>, Failure> {
 }
 
 /// The GPUs of this machine, without those that a variable of this process hides.
-pub(in crate::cli) fn found() -> Vec<Device> {
+pub(crate) fn found() -> Vec<Device> {
     let name = |text: &str| Name::new(text).expect("the name is valid");
     let all = (0..slotkeeper_agent::agent::gpu_count())
         .map(|number| Device::new(name("gpu"), name(&number.to_string())));
@@ -59,7 +59,7 @@ pub(in crate::cli) fn found() -> Vec<Device> {
 
 /// Refuses a GPU that this process was not given. The work's own variable replaces the agent's, so the work
 /// would use a card of the machine that belongs to another program.
-pub(in crate::cli) fn check_visible(devices: &[Device]) -> Result<(), Failure> {
+pub(crate) fn check_visible(devices: &[Device]) -> Result<(), Failure> {
     for variable in [VISIBLE_GPUS].into_iter().chain(AMD_VISIBLE_GPUS) {
         let Ok(visible) = std::env::var(variable) else { continue };
         let mut gpus = devices.iter().filter(|device| device.kind.as_str() == "gpu");
@@ -83,20 +83,20 @@ fn is_hidden(id: &str, visible: &str) -> bool {
 }
 
 /// What an agent's labels say of the GPUs that its launched work can open.
-pub(in crate::cli) fn gpu_restriction(labels: &BTreeMap<Name, String>) -> Option<&'static str> {
+pub(crate) fn gpu_restriction(labels: &BTreeMap<Name, String>) -> Option<&'static str> {
     let (_, value) = labels.iter().find(|(name, _)| name.as_str() == GPUS_RESTRICTED_LABEL)?;
     Some(if value == "true" { "restricted to their slots" } else { "not restricted" })
 }
 
 /// Reads `gpu=0.5`.
-pub(in crate::cli) fn wanted(text: &str) -> Result<(Name, DeviceAmount), String> {
+pub(crate) fn wanted(text: &str) -> Result<(Name, DeviceAmount), String> {
     let (kind, amount) =
         text.split_once('=').ok_or("expected KIND=AMOUNT, for example `gpu=2` or `gpu=0.5`")?;
     let kind = Name::new(kind.trim()).map_err(|error| format!("the kind: {error}"))?;
     Ok((kind, DeviceAmount::parse(amount.trim())?))
 }
 
-pub(in crate::cli) fn request(wanted: &[(Name, DeviceAmount)]) -> Result<DeviceRequest, Failure> {
+pub(crate) fn request(wanted: &[(Name, DeviceAmount)]) -> Result<DeviceRequest, Failure> {
     let mut request = DeviceRequest::new();
     for (kind, amount) in wanted {
         if request.insert(kind.clone(), *amount).is_some() {
@@ -107,14 +107,14 @@ pub(in crate::cli) fn request(wanted: &[(Name, DeviceAmount)]) -> Result<DeviceR
 }
 
 /// `profile`, followed by `gpu:3=0.46` for each share.
-pub(in crate::cli) fn beside(profile: String, shares: &[DeviceShare]) -> String {
+pub(crate) fn beside(profile: String, shares: &[DeviceShare]) -> String {
     let shares = shares.iter().map(|share| format!("{}:{}={}", share.kind, share.id, share.share));
     let profile = Some(profile).filter(|profile| profile != "-" || shares.len() == 0);
     profile.into_iter().chain(shares).collect::<Vec<_>>().join(" ")
 }
 
 /// `profile`, followed by `+ gpu=0.5` for each kind that a slot wants.
-pub(in crate::cli) fn with_wanted(profile: String, wanted: &DeviceRequest) -> String {
+pub(crate) fn with_wanted(profile: String, wanted: &DeviceRequest) -> String {
     wanted.iter().fold(profile, |text, (kind, amount)| format!("{text} + {kind}={amount}"))
 }
 

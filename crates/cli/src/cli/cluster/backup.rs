@@ -16,7 +16,7 @@ use crate::cli::output::table::Details;
 
 /// Write a consistent, checksummed backup of a running cluster
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Backup {
+pub(crate) struct Backup {
     /// File to write; an existing one is replaced only by a whole, verified backup
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -24,7 +24,7 @@ pub(in crate::cli) struct Backup {
 
 /// Verify a backup, or the data directory of a stopped server, and show what it holds
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Inspect {
+pub(crate) struct Inspect {
     /// Backup file or data directory
     #[arg(value_name = "PATH")]
     path: PathBuf,
@@ -37,7 +37,7 @@ impl From<BackupError> for Failure {
     }
 }
 
-pub(in crate::cli) async fn run(Backup { file }: &Backup, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(Backup { file }: &Backup, context: &Context) -> Result<(), Failure> {
     if file.as_os_str() == "-" || (file.exists() && !file.is_file()) {
         return Err(Failure::usage(format!("`{}` is not a regular file", file.display())));
     }
@@ -75,7 +75,7 @@ async fn download(partial: &Path, path: &Path, context: &Context) -> Result<Cont
     Ok(contents)
 }
 
-pub(in crate::cli) fn restore(options: &RestoreOptions, printer: Printer) -> Result<(), Failure> {
+pub(crate) fn restore(options: &RestoreOptions, printer: Printer) -> Result<(), Failure> {
     let progress = spinner("restoring");
     let contents = backup::restore(options)?;
     drop(progress);
@@ -101,7 +101,7 @@ pub(in crate::cli) fn restore(options: &RestoreOptions, printer: Printer) -> Res
     Ok(())
 }
 
-pub(in crate::cli) fn inspect(Inspect { path }: &Inspect, printer: Printer) -> Result<(), Failure> {
+pub(crate) fn inspect(Inspect { path }: &Inspect, printer: Printer) -> Result<(), Failure> {
     let progress = spinner("reading");
     let contents = backup::inspect(path)?;
     drop(progress);

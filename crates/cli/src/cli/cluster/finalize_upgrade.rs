@@ -11,9 +11,9 @@ use crate::cli::failure::Failure;
 
 /// Enable this release's features once every server runs it; there is no rollback afterwards
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct FinalizeUpgrade {}
+pub(crate) struct FinalizeUpgrade {}
 
-pub(in crate::cli) async fn run(context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(context: &Context) -> Result<(), Failure> {
     // A script needs no `--yes`: the command loses no data.
     if std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
         context.confirm("Finalize the upgrade? No server can go back to the earlier release afterwards.")?;

@@ -35,7 +35,7 @@ struct SurvivorLine {
 }
 
 /// Recovers on this machine, without any server.
-pub(in crate::cli) async fn run(options: &RecoverOptions, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(options: &RecoverOptions, context: &Context) -> Result<(), Failure> {
     context.confirm(
         "Begin a new cluster from these directories? What only the lost members knew is lost for good, and no member \
          of the old cluster can come back.",

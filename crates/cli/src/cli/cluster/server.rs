@@ -23,9 +23,9 @@ use crate::cli::output::printer::Printer;
 /// `slotkeeper dev`: starts a cluster, or controls one that runs.
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
-pub(in crate::cli) struct DevVerb {
+pub(crate) struct DevVerb {
     #[command(subcommand)]
-    pub(in crate::cli) request: Option<Request>,
+    pub(crate) request: Option<Request>,
     #[command(flatten)]
     options: DevOptions,
     /// Flink installation that the TaskManagers offer to `slotkeeper flink up`
@@ -53,7 +53,7 @@ fn launcher(text: &str) -> Result<(Name, Launcher), String> {
 }
 
 /// Kills or restarts a server of the development cluster at `--servers`.
-pub(in crate::cli) async fn control_dev(request: Request, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn control_dev(request: Request, context: &Context) -> Result<(), Failure> {
     let unavailable = |message: String| Failure::new(Exit::Unavailable, message);
     let sent = tokio::time::timeout(context.deadline, control::send(&context.servers, request)).await;
     let sent = sent.map_err(|_| unavailable("the development cluster did not answer in time".to_owned()))?;
@@ -74,7 +74,7 @@ pub(in crate::cli) async fn control_dev(request: Request, context: &Context) -> 
 
 /// The options of `slotkeeper server`.
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct ServerVerb {
+pub(crate) struct ServerVerb {
     #[command(flatten)]
     options: ServerOptions,
     #[command(flatten)]
@@ -90,24 +90,20 @@ pub(in crate::cli) struct ServerVerb {
 }
 
 #[derive(Debug, clap::Subcommand)]
-pub(in crate::cli) enum Config {
+pub(crate) enum Config {
     /// Check the options of a server without starting it, and print the effective configuration
     Check(Box<ServerVerb>),
 }
 
 /// Runs one server.
-pub(in crate::cli) fn run_server(
-    verb: ServerVerb,
-    mut extensions: Extensions,
-    printer: &Printer,
-) -> ExitCode {
+pub(crate) fn run_server(verb: ServerVerb, mut extensions: Extensions, printer: &Printer) -> ExitCode {
     (extensions.security, extensions.has_moved) = (verb.security, verb.moved);
     extensions.store = verb.store;
     extensions.invitations = verb.invitations;
     ended(server::run_with(verb.options, extensions), printer)
 }
 
-pub(in crate::cli) fn check_config(
+pub(crate) fn check_config(
     verb: ServerVerb,
     mut extensions: Extensions,
     printer: Printer,
@@ -127,7 +123,7 @@ pub(in crate::cli) fn check_config(
 }
 
 /// Runs a development cluster.
-pub(in crate::cli) fn run_dev(mut verb: DevVerb, mut extensions: Extensions, printer: &Printer) -> ExitCode {
+pub(crate) fn run_dev(mut verb: DevVerb, mut extensions: Extensions, printer: &Printer) -> ExitCode {
     extensions.store = verb.store;
     let first_command = match (&verb.flink_home, verb.allow_commands) {
         (Some(_), _) => Some("flink up demo"),

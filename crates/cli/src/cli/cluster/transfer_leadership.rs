@@ -5,13 +5,13 @@ use crate::cli::failure::Failure;
 
 /// Transfer leadership and wait until the new leader serves
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct TransferLeadership {
+pub(crate) struct TransferLeadership {
     /// Node id of the new leader [default: the most up-to-date voter]
     #[arg(long, value_name = "NODE_ID")]
     to: Option<u64>,
 }
 
-pub(in crate::cli) async fn run(transfer: &TransferLeadership, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(transfer: &TransferLeadership, context: &Context) -> Result<(), Failure> {
     let answer = context.client.transfer_leadership(transfer.to).await?;
     context.printer.done(&answer, &format!("node {} at {} leads", answer.leader_id, answer.api_addr));
     Ok(())

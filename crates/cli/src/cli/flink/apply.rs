@@ -26,7 +26,7 @@ const SUMMARY_CHARS_MAX: usize = 200;
 
 /// Create or upgrade an application from a file; it keeps its state, and a bad version is rolled back
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Apply {
+pub(crate) struct Apply {
     /// The application, as YAML or JSON; `-` is standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,

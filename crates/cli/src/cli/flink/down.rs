@@ -14,7 +14,7 @@ use crate::cli::failure::Failure;
 
 /// Stop a Flink cluster's processes and forget its jobs; files in the storage directory stay
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Down {
+pub(crate) struct Down {
     /// Name of the cluster
     #[arg(value_name = "NAME", value_parser = ClusterName::parse)]
     name: ClusterName,

@@ -12,7 +12,7 @@ use crate::cli::output::table::{Details, Table};
 use crate::cli::output::watch::{self, WatchOption};
 
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Get {
+pub(crate) struct Get {
     /// Name of the application or cluster
     #[arg(value_name = "NAME", value_parser = ClusterName::parse)]
     name: ClusterName,

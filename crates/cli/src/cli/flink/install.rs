@@ -11,7 +11,7 @@ use crate::cli::failure::Failure;
 /// Build the plug-in into a Flink installation's lib/, for standalone clusters, clients and machines without
 /// a JDK
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Install {
+pub(crate) struct Install {
     /// Flink's home directory
     #[arg(value_name = "DIR")]
     flink_home: PathBuf,

@@ -13,7 +13,7 @@ use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Named {
+pub(crate) struct Named {
     /// Name of the application
     #[arg(value_name = "NAME", value_parser = ClusterName::parse)]
     name: ClusterName,
@@ -23,7 +23,7 @@ pub(in crate::cli) struct Named {
 
 /// Return to an earlier version of an application, with the state that `flink history` names
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Rollback {
+pub(crate) struct Rollback {
     #[command(flatten)]
     named: Named,
     /// A number of `flink history` [default: the last stable one before the current]
@@ -36,7 +36,7 @@ pub(in crate::cli) struct Rollback {
 
 /// Take a savepoint of a running application, and print its path; Slotkeeper never deletes it
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Savepoint {
+pub(crate) struct Savepoint {
     #[command(flatten)]
     named: Named,
     /// Directory that all machines share [default: savepoints/NAME in the storage directory]

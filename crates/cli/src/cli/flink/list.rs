@@ -13,7 +13,7 @@ use crate::cli::output::watch::{self, WatchOption};
 
 /// List the Flink clusters, with each one's web UI, jobs and exceptions
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct List {
+pub(crate) struct List {
     #[command(flatten)]
     watch: WatchOption,
 }

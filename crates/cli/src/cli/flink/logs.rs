@@ -7,7 +7,7 @@ use crate::cli::workload::logs;
 
 /// Print the log of a Flink cluster's JobManagers, or of its other processes
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Logs {
+pub(crate) struct Logs {
     /// Name of the application or cluster
     #[arg(value_name = "NAME", value_parser = ClusterName::parse)]
     name: ClusterName,

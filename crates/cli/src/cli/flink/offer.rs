@@ -10,7 +10,7 @@ use slotkeeper_client::client::read_token;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 
-pub(in crate::cli) fn offer(
+pub(crate) fn offer(
     (flink_home, token_file): (Option<&Path>, Option<&Path>),
     build: PluginBuild,
     address: &str,

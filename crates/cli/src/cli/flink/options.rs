@@ -28,7 +28,7 @@ const RECOVERY_PATH: [&str; 2] = ["execution.state-recovery.path", "execution.sa
 
 /// Start a Flink session cluster, or with --jar an application cluster
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Up {
+pub(crate) struct Up {
     /// Name of the cluster
     #[arg(value_name = "NAME", value_parser = ClusterName::parse)]
     pub(super) name: ClusterName,

@@ -21,7 +21,7 @@ use crate::cli::workload::new_job::NewJob;
 /// Request slots for a job
 #[derive(Debug, clap::Args)]
 #[command(mut_group("NewJob", |group| group.requires("create_job")))]
-pub(in crate::cli) struct Alloc {
+pub(crate) struct Alloc {
     /// Job id
     #[arg(value_name = "JOB")]
     job: JobId,
@@ -57,7 +57,7 @@ pub(in crate::cli) struct Alloc {
 /// Where slots may go.
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Placement")]
-pub(in crate::cli) struct Rules {
+pub(crate) struct Rules {
     /// A condition that must hold, for example `zone=a,disk=ssd` or `zone in (a,b)`; may be repeated
     #[arg(long = "constraint", value_name = "CONDITION", value_parser = values::conditions)]
     constraints: Vec<values::Conditions>,
@@ -79,7 +79,7 @@ pub(in crate::cli) struct Rules {
 }
 
 impl Rules {
-    pub(in crate::cli) fn constraints(&self) -> Vec<Constraint> {
+    pub(crate) fn constraints(&self) -> Vec<Constraint> {
         let on = self.on.clone().map(Constraint::TaskManager);
         self.constraints
             .iter()
@@ -90,7 +90,7 @@ impl Rules {
             .collect()
     }
 
-    pub(in crate::cli) fn preference(&self) -> Result<Preference, Failure> {
+    pub(crate) fn preference(&self) -> Result<Preference, Failure> {
         let key = |text: &str| {
             Name::new(text).map_err(|error| Failure::usage(format!("`--prefer-label`: {error}")))
         };
@@ -103,7 +103,7 @@ impl Rules {
         Ok(Preference { task_managers: self.prefer.clone(), labels })
     }
 
-    pub(in crate::cli) fn strategy(&self) -> Option<StrategyName> {
+    pub(crate) fn strategy(&self) -> Option<StrategyName> {
         self.strategy.clone()
     }
 }
@@ -127,7 +127,7 @@ impl From<Mode> for AllocationMode {
     }
 }
 
-pub(in crate::cli) async fn run(alloc: &Alloc, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(alloc: &Alloc, context: &Context) -> Result<(), Failure> {
     let mut request = SlotRequest::new(alloc.slots);
     request.profile = alloc.profile.clone();
     request.mode = alloc.mode.into();

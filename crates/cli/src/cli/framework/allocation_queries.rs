@@ -15,7 +15,7 @@ use crate::cli::output::watch::{self, WatchOption};
 use crate::cli::prefix;
 
 #[derive(Debug, clap::Subcommand)]
-pub(in crate::cli) enum Allocations {
+pub(crate) enum Allocations {
     List(List),
     /// Show an allocation; for an ended one, the reason and the exit of its process
     Get {
@@ -27,7 +27,7 @@ pub(in crate::cli) enum Allocations {
 
 /// List the current allocations, or the ended ones with the newest first
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct List {
+pub(crate) struct List {
     /// Only those in this state [default: pending and active]
     #[arg(long, value_enum)]
     state: Option<State>,
@@ -51,7 +51,7 @@ enum State {
     Ended,
 }
 
-pub(in crate::cli) async fn run(verb: &Allocations, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(verb: &Allocations, context: &Context) -> Result<(), Failure> {
     match verb {
         Allocations::List(list) => {
             watch::show(context, list.watch, |context| async move {

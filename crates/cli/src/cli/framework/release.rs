@@ -14,7 +14,7 @@ const AT_ONCE_MAX: usize = 10_000;
 
 /// Release a job's slots
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Release {
+pub(crate) struct Release {
     /// Job id
     #[arg(value_name = "JOB")]
     job: String,
@@ -29,7 +29,7 @@ pub(in crate::cli) struct Release {
     job_master_id: Option<JobMasterId>,
 }
 
-pub(in crate::cli) async fn run(release: &Release, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(release: &Release, context: &Context) -> Result<(), Failure> {
     let master = release.job_master_id.as_ref().map(JobMasterId::as_str);
     let released = if release.all {
         release_all(&release.job, master, context).await?

@@ -22,7 +22,7 @@ const PREFIX: &str = "SLOTKEEPER_";
 const CLIENT_VARIABLES: [&str; 3] = ["SLOTKEEPER_TOKEN", "SLOTKEEPER_TLS_CA_PEM", "SLOTKEEPER_CONTEXT"];
 
 /// Warns of variables in the environment that were probably meant for this program.
-pub(in crate::cli) fn warn_of_misspelled_variables(grammar: &Command, printer: Printer) {
+pub(crate) fn warn_of_misspelled_variables(grammar: &Command, printer: Printer) {
     let known = variables(grammar);
     for name in std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
         if let Some(meant) = misspelled(&name, &known) {
@@ -49,7 +49,7 @@ pub(super) fn with_rules(command: Command) -> Command {
     command.mut_args(argument_with_rules).mut_subcommands(|verb| with_rules(describing(verb)))
 }
 
-pub(in crate::cli) fn argument_with_rules(mut argument: Arg) -> Arg {
+pub(crate) fn argument_with_rules(mut argument: Arg) -> Arg {
     if !argument.get_action().takes_values() {
         return argument;
     }

@@ -19,7 +19,7 @@ const GROUPS: [(&str, &[&str]); 10] = [
 ];
 
 /// Replaces clap's help with the grouped one, and leaves every other error as it is.
-pub(in crate::cli) fn with_groups(error: clap::Error) -> clap::Error {
+pub(crate) fn with_groups(error: clap::Error) -> clap::Error {
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
             grouped().try_get_matches().err().unwrap_or(error)

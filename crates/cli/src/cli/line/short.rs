@@ -11,7 +11,7 @@ use super::arguments::{argument_with_rules, knows_all_variables, with_rules};
 use super::{GlobalOptions, Jobs, Line, Logs, Run, Submit, Wait};
 
 /// The command line of this process, or `None` if it needs the whole grammar.
-pub(in crate::cli) fn parse() -> Option<Line> {
+pub(crate) fn parse() -> Option<Line> {
     let words: Vec<OsString> = std::env::args_os().collect();
     parse_with(grammar_for(&words).filter(knows_all_variables)?, &words)
 }

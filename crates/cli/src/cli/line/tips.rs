@@ -49,7 +49,7 @@ fn tip_for(error: &clap::Error) -> Option<&'static str> {
     }
 }
 
-pub(in crate::cli) fn with_tip(mut error: clap::Error) -> clap::Error {
+pub(crate) fn with_tip(mut error: clap::Error) -> clap::Error {
     if let Some(tip) = tip_for(&error) {
         error.remove(ContextKind::SuggestedArg);
         error.remove(ContextKind::SuggestedValue);

@@ -21,7 +21,7 @@ const FIRST_BYTES_MAX: usize = 16 << 10;
 
 /// Open the dashboard in a signed-in browser, until Ctrl-C
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Dashboard {
+pub(crate) struct Dashboard {
     /// Port on 127.0.0.1 [default: a free one]
     #[arg(long, value_name = "PORT", default_value_t = 0, hide_default_value = true)]
     port: u16,
@@ -30,7 +30,7 @@ pub(in crate::cli) struct Dashboard {
     no_browser: bool,
 }
 
-pub(in crate::cli) async fn run(verb: &Dashboard, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(verb: &Dashboard, context: &Context) -> Result<(), Failure> {
     let unavailable =
         |error: std::io::Error| Failure::new(Exit::Unavailable, format!("port {}: {error}", verb.port));
     context.client.settings().await?;

@@ -10,7 +10,7 @@ use crate::cli::failure::Failure;
 
 /// Print recent changes of the cluster, one a line
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Events {
+pub(crate) struct Events {
     /// Keep printing new events until Ctrl-C, also across fail-overs
     #[arg(long, short = 'f')]
     follow: bool,
@@ -25,7 +25,7 @@ pub(in crate::cli) struct Events {
     kind: Vec<String>,
 }
 
-pub(in crate::cli) async fn run(events: &Events, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(events: &Events, context: &Context) -> Result<(), Failure> {
     tokio::select! {
         ended = print(events, context) => ended,
         _ = tokio::signal::ctrl_c() => Ok(()),

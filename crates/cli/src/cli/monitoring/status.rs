@@ -28,7 +28,7 @@ const TRY_LIMIT: Duration = Duration::from_millis(1_300);
 
 /// Show a summary of the cluster; exit with 0 only if it has a leader and the answering server is ready
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Status {
+pub(crate) struct Status {
     /// Check only that the first server is ready
     #[arg(long)]
     local: bool,
@@ -45,7 +45,7 @@ struct Shown {
     overview: Option<OverviewView>,
 }
 
-pub(in crate::cli) async fn run(status: &Status, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(status: &Status, context: &Context) -> Result<(), Failure> {
     if status.local {
         return watch::show(context, status.watch, local).await;
     }
@@ -77,7 +77,7 @@ fn within(client: &Client, limit: Duration) -> Client {
 }
 
 /// A client with the short time limits of `status`.
-pub(in crate::cli) fn client_for_a_look(context: &Context) -> Client {
+pub(crate) fn client_for_a_look(context: &Context) -> Client {
     within(&context.client, TIME_LIMIT.min(context.deadline))
 }
 

@@ -32,7 +32,7 @@ const HEADERS: [[&str; 5]; 3] = [
 
 /// Watch jobs, queues and TaskManagers in the terminal, the busiest first
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Top {
+pub(crate) struct Top {
     /// Time between two refreshes
     #[arg(long, value_name = "DURATION", value_parser = DurationText::parse, default_value = "1s")]
     interval: DurationText,
@@ -188,7 +188,7 @@ fn interact(
     Ok(())
 }
 
-pub(in crate::cli) async fn run(top: &Top, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(top: &Top, context: &Context) -> Result<(), Failure> {
     if !std::io::stdout().is_terminal() {
         return Err(Failure::usage("`top` needs a terminal")
             .with_hint("`slotkeeper status --watch` also prints to a pipe"));

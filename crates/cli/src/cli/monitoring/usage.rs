@@ -10,7 +10,7 @@ use crate::cli::output::table::Table;
 
 /// Show the core-hours, GPU-hours and waits of past days, deleted jobs included
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Usage {
+pub(crate) struct Usage {
     /// From the start of the UTC day of this date, or that was this long ago
     #[arg(long, value_name = "WHEN", default_value = "7d")]
     since: Moment,
@@ -32,7 +32,7 @@ enum By {
     Day,
 }
 
-pub(in crate::cli) async fn run(verb: &Usage, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(verb: &Usage, context: &Context) -> Result<(), Failure> {
     let key = match verb.by {
         By::Queue => "QUEUE",
         By::Owner => "OWNER",

@@ -7,7 +7,7 @@ use slotkeeper_api::reasons::RefusalReasonCount;
 use super::amounts::amounts;
 use super::table::Table;
 
-pub(in crate::cli) fn allocations_table(allocations: &[Allocation]) -> Table {
+pub(crate) fn allocations_table(allocations: &[Allocation]) -> Table {
     let mut table =
         Table::new(&["ALLOCATION", "JOB", "TASK MANAGER", "SLOT", "ADDRESS", "TOKEN", "STATE", "PROFILE"]);
     for allocation in allocations {
@@ -30,7 +30,7 @@ pub(in crate::cli) fn allocations_table(allocations: &[Allocation]) -> Table {
     table
 }
 
-pub(in crate::cli) fn state_text(state: AllocationState) -> &'static str {
+pub(crate) fn state_text(state: AllocationState) -> &'static str {
     match state {
         AllocationState::Pending => "pending",
         AllocationState::Active => "active",
@@ -38,12 +38,12 @@ pub(in crate::cli) fn state_text(state: AllocationState) -> &'static str {
 }
 
 /// The most exact reason why an allocation ended.
-pub(in crate::cli) fn end_reason(ended: &EndedAllocation) -> &str {
+pub(crate) fn end_reason(ended: &EndedAllocation) -> &str {
     ended.cause.as_deref().unwrap_or(&ended.reason)
 }
 
 /// `status 3`, or `signal 9 (out of memory)`.
-pub(in crate::cli) fn exit_text(exit: &Exit) -> String {
+pub(crate) fn exit_text(exit: &Exit) -> String {
     let how = match (exit.code, exit.signal) {
         (Some(code), _) => format!("status {code}"),
         (None, Some(signal)) => format!("signal {signal}"),
@@ -53,17 +53,17 @@ pub(in crate::cli) fn exit_text(exit: &Exit) -> String {
 }
 
 /// A message of several lines as one cell of a table.
-pub(in crate::cli) fn one_line(text: &str) -> String {
+pub(crate) fn one_line(text: &str) -> String {
     text.lines().collect::<Vec<_>>().join(" | ")
 }
 
 /// A process's output without the control characters that a terminal would execute.
-pub(in crate::cli) fn stderr_text(text: &str) -> String {
+pub(crate) fn stderr_text(text: &str) -> String {
     text.replace("\r\n", "\n").replace(|c: char| c.is_control() && !matches!(c, '\n' | '\t'), "?")
 }
 
 /// `no_free_slot: 3, too_small: 1`.
-pub(in crate::cli) fn reasons_text(reasons: &[RefusalReasonCount]) -> String {
+pub(crate) fn reasons_text(reasons: &[RefusalReasonCount]) -> String {
     let parts: Vec<String> =
         reasons.iter().map(|counted| format!("{}: {}", counted.reason, counted.task_managers)).collect();
     parts.join(", ")

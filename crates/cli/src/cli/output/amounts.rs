@@ -4,7 +4,7 @@ use slotkeeper_api::resources::{Ceiling, Profile, Used};
 use slotkeeper_api::units::{CpuCores, MemorySize};
 
 /// `cpu=1.5 heap=1GiB gpu=1`; only what is not zero. `-` if everything is.
-pub(in crate::cli) fn amounts(profile: &Profile) -> String {
+pub(crate) fn amounts(profile: &Profile) -> String {
     let memory = |size: MemorySize| (size.bytes > 0).then(|| memory(size));
     let mut parts: Vec<(String, String)> = [
         ("cpu", (profile.cpu_cores.millis > 0).then(|| cores(profile.cpu_cores))),
@@ -23,7 +23,7 @@ pub(in crate::cli) fn amounts(profile: &Profile) -> String {
 }
 
 /// `slots=10 cpu=4`; only what is limited. `-` if nothing is.
-pub(in crate::cli) fn limits(ceiling: &Ceiling) -> String {
+pub(crate) fn limits(ceiling: &Ceiling) -> String {
     let mut parts: Vec<(String, String)> = [
         ("slots", ceiling.slots.map(|slots| slots.to_string())),
         ("cpu", ceiling.cpu_cores.map(cores)),
@@ -42,7 +42,7 @@ pub(in crate::cli) fn limits(ceiling: &Ceiling) -> String {
 }
 
 /// `slots=3 cpu=1.5`: what is held.
-pub(in crate::cli) fn held(used: &Used) -> String {
+pub(crate) fn held(used: &Used) -> String {
     let plain = &used.profile;
     let profile = Profile {
         cpu_cores: plain.cpu_cores,
@@ -66,7 +66,7 @@ fn joined(parts: Vec<(String, String)>) -> String {
     parts.join(" ")
 }
 
-pub(in crate::cli) fn cores(cpu: CpuCores) -> String {
+pub(crate) fn cores(cpu: CpuCores) -> String {
     let (whole, rest) = (cpu.millis / 1000, cpu.millis % 1000);
     if rest == 0 {
         return whole.to_string();

@@ -19,7 +19,7 @@ const FIRST: [&str; 7] =
 const LAST_OF_JOB: [&str; 4] = ["owner", "name", "status", "owner_only"];
 
 /// The rows of an answer.
-pub(in crate::cli) struct Columns {
+pub(crate) struct Columns {
     names: Vec<String>,
     rows: Vec<Map<String, Value>>,
     is_list: bool,
@@ -55,18 +55,18 @@ fn outline(schema: &Value, named: &Map<String, Value>) -> Value {
 
 impl Columns {
     /// The columns of an empty list of `T`.
-    pub(in crate::cli) fn of_schema<T: utoipa::ToSchema>() -> Self {
+    pub(crate) fn of_schema<T: utoipa::ToSchema>() -> Self {
         let mut named = Vec::new();
         T::schemas(&mut named);
         let named = named.into_iter().map(|(name, schema)| (name, serde_json::json!(schema))).collect();
         Self::of(&[outline(&serde_json::json!(T::schema()), &named)]).without_rows()
     }
 
-    pub(in crate::cli) fn without_rows(self) -> Self {
+    pub(crate) fn without_rows(self) -> Self {
         Self { rows: Vec::new(), ..self }
     }
 
-    pub(in crate::cli) fn of(value: &dyn erased_serde::Serialize) -> Self {
+    pub(crate) fn of(value: &dyn erased_serde::Serialize) -> Self {
         let (items, is_list) = match serde_json::to_value(value).unwrap_or_default() {
             Value::Array(items) => (items, true),
             // `members list` prints the cluster, whose JSON is fixed.
@@ -94,7 +94,7 @@ impl Columns {
         Self { names, rows, is_list }
     }
 
-    pub(in crate::cli) fn of_event(event: &dyn erased_serde::Serialize) -> Self {
+    pub(crate) fn of_event(event: &dyn erased_serde::Serialize) -> Self {
         let Ok(Value::Object(members)) = serde_json::to_value(event) else { return Self::of(event) };
         let (mut row, details): (Map<_, _>, Map<_, _>) =
             members.into_iter().partition(|(name, _)| EVENT_COLUMNS.contains(&name.as_str()));
@@ -104,7 +104,7 @@ impl Columns {
     }
 
     /// A table of a list with items. A nested list of objects shows its length.
-    pub(in crate::cli) fn table(&self) -> Option<String> {
+    pub(crate) fn table(&self) -> Option<String> {
         let cell = |value: Option<&Value>| match value {
             Some(Value::Array(items)) if items.iter().all(Value::is_object) => items.len().to_string(),
             other => text(other),
@@ -116,7 +116,7 @@ impl Columns {
     }
 
     /// RFC 4180, with line feeds.
-    pub(in crate::cli) fn csv(&self, with_header: bool) -> String {
+    pub(crate) fn csv(&self, with_header: bool) -> String {
         let cell = |value: Option<&Value>| match value {
             Some(Value::String(given)) => inert(given),
             other => text(other),

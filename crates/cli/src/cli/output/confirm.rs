@@ -21,7 +21,7 @@ impl Context {
     ///
     /// # Errors
     /// If the answer is not yes, or there is no terminal and `--yes` is not given.
-    pub(in crate::cli) fn confirm(&self, question: &str) -> Result<(), Failure> {
+    pub(crate) fn confirm(&self, question: &str) -> Result<(), Failure> {
         let mut input = std::io::stdin().lock();
         let answers = if self.yes {
             Answers::Yes

@@ -18,7 +18,7 @@ static HAS_HEADER: AtomicBool = AtomicBool::new(false);
 
 /// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub(in crate::cli) enum Output {
+pub(crate) enum Output {
     /// For people.
     Table,
     /// The JSON types of the HTTP API.
@@ -33,28 +33,28 @@ pub(in crate::cli) enum Output {
 
 /// Prints data and diagnostics.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::cli) struct Printer {
+pub(crate) struct Printer {
     output: Output,
     /// Whether the output repeats, as with `--watch`.
     repeats: bool,
 }
 
 impl Printer {
-    pub(in crate::cli) fn new(output: Output) -> Self {
+    pub(crate) fn new(output: Output) -> Self {
         Self { output, repeats: false }
     }
 
     /// A printer for repeated output: each JSON value takes one line, and each table a fresh screen.
-    pub(in crate::cli) fn repeating(self) -> Self {
+    pub(crate) fn repeating(self) -> Self {
         Self { repeats: true, ..self }
     }
 
-    pub(in crate::cli) fn is_for_people(&self) -> bool {
+    pub(crate) fn is_for_people(&self) -> bool {
         matches!(self.output, Output::Table | Output::Wide)
     }
 
     /// Prints data: `value` as JSON, or the text that `table` makes of it.
-    pub(in crate::cli) fn data<T: Serialize + ?Sized>(&self, value: &T, table: impl FnOnce(&T) -> String) {
+    pub(crate) fn data<T: Serialize + ?Sized>(&self, value: &T, table: impl FnOnce(&T) -> String) {
         if !self.is_for_people() {
             return self.print(&value, String::new());
         }
@@ -80,7 +80,7 @@ impl Printer {
     }
 
     /// As [`Self::data`], for a list. Its CSV has a header also without items.
-    pub(in crate::cli) fn list<T: Serialize + utoipa::ToSchema>(
+    pub(crate) fn list<T: Serialize + utoipa::ToSchema>(
         &self,
         items: &[T],
         table: impl FnOnce(&[T]) -> String,
@@ -93,14 +93,14 @@ impl Printer {
     }
 
     /// Prints what precedes the items of a stream.
-    pub(in crate::cli) fn begin_stream(&self) {
+    pub(crate) fn begin_stream(&self) {
         if self.output == Output::Csv && !HAS_HEADER.swap(true, Ordering::Relaxed) {
             write_out(&Columns::of_event(&serde_json::json!({})).without_rows().csv(true));
         }
     }
 
     /// Prints one item of a stream. Returns false once the reader has closed standard output.
-    pub(in crate::cli) fn line<T: Serialize>(&self, value: &T, line: impl FnOnce(&T) -> String) -> bool {
+    pub(crate) fn line<T: Serialize>(&self, value: &T, line: impl FnOnce(&T) -> String) -> bool {
         write_out(&match self.output {
             Output::Table | Output::Wide => format!("{}\n", line(value)),
             Output::Csv => Columns::of_event(value).csv(!HAS_HEADER.swap(true, Ordering::Relaxed)),
@@ -110,7 +110,7 @@ impl Printer {
     }
 
     /// The text of one item of a stream for programs. All items have the same members.
-    pub(in crate::cli) fn item(&self, value: &serde_json::Value) -> String {
+    pub(crate) fn item(&self, value: &serde_json::Value) -> String {
         match self.output {
             Output::Csv => Columns::of(value).csv(!HAS_HEADER.swap(true, Ordering::Relaxed)),
             Output::Yaml => format!("---\n{}", as_yaml(value)),
@@ -119,7 +119,7 @@ impl Printer {
     }
 
     /// Prints the output of a launched process as it is. A slow reader blocks no other task.
-    pub(in crate::cli) async fn bytes(self, bytes: Vec<u8>, to_stderr: bool) -> io::Result<()> {
+    pub(crate) async fn bytes(self, bytes: Vec<u8>, to_stderr: bool) -> io::Result<()> {
         if bytes.is_empty() {
             return Ok(());
         }
@@ -132,12 +132,12 @@ impl Printer {
     }
 
     /// Prints a note on standard error.
-    pub(in crate::cli) fn talk(&self, text: &str) {
+    pub(crate) fn talk(&self, text: &str) {
         write_err(&format!("{text}\n"));
     }
 
     /// Says that something was done.
-    pub(in crate::cli) fn done<T: Serialize>(&self, value: &T, sentence: &str) {
+    pub(crate) fn done<T: Serialize>(&self, value: &T, sentence: &str) {
         match self.output {
             Output::Table | Output::Wide => self.talk(sentence),
             Output::Json | Output::Yaml | Output::Csv => self.data(value, |_| String::new()),
@@ -145,12 +145,12 @@ impl Printer {
     }
 
     /// Asks a question, without a line end.
-    pub(in crate::cli) fn ask(&self, question: &str) {
+    pub(crate) fn ask(&self, question: &str) {
         write_err(question);
     }
 
     /// Prints why a verb failed.
-    pub(in crate::cli) fn failure(&self, failure: &Failure) {
+    pub(crate) fn failure(&self, failure: &Failure) {
         let label = if has_colour(&io::stderr()) { "\x1b[1;31merror:\x1b[0m" } else { "error:" };
         let mut text = format!("{label} {}\n", failure.message);
         for cause in &failure.causes {
@@ -165,7 +165,7 @@ impl Printer {
     }
 
     /// Prints what the parser of the command line has to say (help, version, or what is wrong).
-    pub(in crate::cli) fn parsed(&self, error: &clap::Error) {
+    pub(crate) fn parsed(&self, error: &clap::Error) {
         // The reader may have closed the pipe, which needs no message.
         let _ = error.print();
     }
@@ -192,14 +192,14 @@ fn highlighted(text: String) -> String {
 }
 
 /// A spinner on standard error for work of unknown length. It shows only on a terminal.
-pub(in crate::cli) fn spinner(message: &'static str) -> ProgressBar {
+pub(crate) fn spinner(message: &'static str) -> ProgressBar {
     let bar = ProgressBar::new_spinner().with_message(message).with_finish(ProgressFinish::AndClear);
     bar.enable_steady_tick(std::time::Duration::from_millis(100));
     bar
 }
 
 /// A bar on standard error. It shows only on a terminal.
-pub(in crate::cli) fn progress_bar() -> ProgressBar {
+pub(crate) fn progress_bar() -> ProgressBar {
     let style = indicatif::ProgressStyle::with_template("{bar:24} {elapsed} {wide_msg}");
     ProgressBar::no_length().with_style(style.expect("the template is valid"))
 }

@@ -7,25 +7,25 @@ use slotkeeper_base::terminal::printable;
 
 /// A table with a header.
 #[derive(Debug, Clone, Default)]
-pub(in crate::cli) struct Table {
+pub(crate) struct Table {
     header: Vec<&'static str>,
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
-    pub(in crate::cli) fn new(header: &[&'static str]) -> Self {
+    pub(crate) fn new(header: &[&'static str]) -> Self {
         Self { header: header.to_vec(), rows: Vec::new() }
     }
 
     /// Adds a row with as many cells as the header has.
-    pub(in crate::cli) fn row(&mut self, cells: impl IntoIterator<Item = impl ToString>) {
+    pub(crate) fn row(&mut self, cells: impl IntoIterator<Item = impl ToString>) {
         let cells: Vec<String> = cells.into_iter().map(|cell| printable(&cell.to_string())).collect();
         debug_assert_eq!(cells.len(), self.header.len(), "every row has a cell for each column");
         self.rows.push(cells);
     }
 
     /// The table as text, with a line end after each line.
-    pub(in crate::cli) fn render(&self) -> String {
+    pub(crate) fn render(&self) -> String {
         let header: Vec<String> = self.header.iter().map(|name| (*name).to_owned()).collect();
         render_rows(std::iter::once(&header).chain(&self.rows))
     }
@@ -33,33 +33,33 @@ impl Table {
 
 /// Names and values of one thing, one below the other.
 #[derive(Debug, Clone, Default)]
-pub(in crate::cli) struct Details {
+pub(crate) struct Details {
     rows: Vec<Vec<String>>,
 }
 
 impl Details {
     #[must_use]
-    pub(in crate::cli) fn with(mut self, name: &str, value: impl ToString) -> Self {
+    pub(crate) fn with(mut self, name: &str, value: impl ToString) -> Self {
         self.rows.push(vec![name.to_owned(), printable(&value.to_string())]);
         self
     }
 
     /// Adds a row if there is a value.
     #[must_use]
-    pub(in crate::cli) fn with_some(self, name: &str, value: Option<impl ToString>) -> Self {
+    pub(crate) fn with_some(self, name: &str, value: Option<impl ToString>) -> Self {
         match value {
             Some(value) => self.with(name, value),
             None => self,
         }
     }
 
-    pub(in crate::cli) fn render(&self) -> String {
+    pub(crate) fn render(&self) -> String {
         render_rows(&self.rows)
     }
 }
 
 /// Rows whose header is not known in advance.
-pub(in crate::cli) fn grid(rows: &[Vec<String>]) -> String {
+pub(crate) fn grid(rows: &[Vec<String>]) -> String {
     let rows: Vec<Vec<String>> =
         rows.iter().map(|row| row.iter().map(|cell| printable(cell)).collect()).collect();
     render_rows(&rows)

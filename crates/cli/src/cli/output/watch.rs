@@ -11,7 +11,7 @@ use crate::cli::failure::Failure;
 
 /// The option of verbs whose data a person would watch.
 #[derive(Debug, Clone, Copy, clap::Args)]
-pub(in crate::cli) struct WatchOption {
+pub(crate) struct WatchOption {
     /// Refresh every 2s, or at the given interval, until Ctrl-C
     #[arg(
         long,
@@ -27,7 +27,7 @@ pub(in crate::cli) struct WatchOption {
 
 /// Shows something once, or until Ctrl-C. While it is watched, servers that cannot be reached are only
 /// mentioned.
-pub(in crate::cli) async fn show<Shown>(
+pub(crate) async fn show<Shown>(
     context: &Context,
     option: WatchOption,
     show: impl Fn(Context) -> Shown,

@@ -15,7 +15,7 @@ use crate::cli::output::printer::Printer;
 use crate::cli::output::table::{Details, Table};
 
 #[derive(Debug, clap::Subcommand)]
-pub(in crate::cli) enum Autoscale {
+pub(crate) enum Autoscale {
     Plan(Box<Plan>),
     Advise(Box<Advise>),
 }
@@ -24,7 +24,7 @@ pub(in crate::cli) enum Autoscale {
 ///
 /// The load is measured from a trace, or given by --jobs-per-hour and --duration.
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Plan {
+pub(crate) struct Plan {
     #[command(flatten)]
     question: Question,
     /// Jobs that arrive in an hour, in place of a trace
@@ -40,7 +40,7 @@ pub(in crate::cli) struct Plan {
 
 /// Learn thresholds by Q-learning, in replays of a trace
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Advise {
+pub(crate) struct Advise {
     #[command(flatten)]
     question: Question,
     /// Replays of the trace
@@ -98,7 +98,7 @@ impl From<ScalingError> for Failure {
     }
 }
 
-pub(in crate::cli) fn run(verb: &Autoscale, registry: &Registry, printer: Printer) -> Result<(), Failure> {
+pub(crate) fn run(verb: &Autoscale, registry: &Registry, printer: Printer) -> Result<(), Failure> {
     let (question, proposal) = match verb {
         Autoscale::Plan(plan) => (&plan.question, demand(plan)?.plan()),
         Autoscale::Advise(advise) => (&advise.question, advice(advise, registry)?),

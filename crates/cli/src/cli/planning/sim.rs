@@ -30,7 +30,7 @@ const CONFIGURATIONS_MAX: usize = 8;
 ///
 /// Several values of --strategy, --queues, --pools or --set are compared side by side, in every combination.
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Sim {
+pub(crate) struct Sim {
     /// Standard Workload Format, openb pods as CSV, or JSON Lines; may be gzipped; `-` is standard input
     #[arg(value_name = "TRACE", required_unless_present = "generate")]
     trace: Option<PathBuf>,
@@ -75,7 +75,7 @@ pub(in crate::cli) struct Sim {
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
-pub(in crate::cli) enum Load {
+pub(crate) enum Load {
     /// Long elastic jobs without a time limit
     Streaming,
     /// Short gangs with a time limit
@@ -87,7 +87,7 @@ pub(in crate::cli) enum Load {
 }
 
 impl Load {
-    pub(in crate::cli) fn named(self) -> (&'static str, sim::Load) {
+    pub(crate) fn named(self) -> (&'static str, sim::Load) {
         match self {
             Self::Streaming => ("streaming", sim::Load::Streaming),
             Self::Batch => ("batch", sim::Load::Batch),
@@ -97,12 +97,12 @@ impl Load {
     }
 }
 
-pub(in crate::cli) fn price(text: &str) -> Result<f64, String> {
+pub(crate) fn price(text: &str) -> Result<f64, String> {
     let price = text.trim().parse().ok().filter(|price: &f64| (0.0..=PRICE_MAX).contains(price));
     price.map(f64::abs).ok_or_else(|| format!("a price is a number from 0 to {PRICE_MAX}, such as `0.42`"))
 }
 
-pub(in crate::cli) fn run(options: &Sim, registry: &Registry, printer: Printer) -> Result<(), Failure> {
+pub(crate) fn run(options: &Sim, registry: &Registry, printer: Printer) -> Result<(), Failure> {
     let configurations = configurations(options)?;
     for configuration in &configurations {
         configuration.check(registry).map_err(|error| failure(configuration, &error))?;
@@ -280,7 +280,7 @@ fn trace(options: &Sim) -> Result<(String, Trace), Failure> {
     Ok((file.file_name().unwrap_or_default().to_string_lossy().into_owned(), trace))
 }
 
-pub(in crate::cli) fn read<T>(file: &Path, parse: fn(&str) -> Result<T, ReadError>) -> Result<T, Failure> {
+pub(crate) fn read<T>(file: &Path, parse: fn(&str) -> Result<T, ReadError>) -> Result<T, Failure> {
     let refused = |problem: String| Failure::usage(format!("`{}`: {problem}", file.display()));
     let mut bytes = bytes(file).map_err(|error| refused(error.to_string()))?;
     // Archives have Latin-1 in their comments. Anywhere else, the replacement character fails with its line.

@@ -15,12 +15,12 @@ use super::source::Source;
 use crate::cli::failure::Failure;
 
 /// Reads a file as TOML if its name ends in `.toml`, otherwise as JSON or YAML. `-` is standard input.
-pub(in crate::cli) fn read<T: DeserializeOwned>(file: &Path) -> Result<T, Failure> {
+pub(crate) fn read<T: DeserializeOwned>(file: &Path) -> Result<T, Failure> {
     read_with_source(file).map(|(value, _)| value)
 }
 
 /// As [`read`], and also the source, to locate what the server refuses later.
-pub(in crate::cli) fn read_with_source<T: DeserializeOwned>(file: &Path) -> Result<(T, Source), Failure> {
+pub(crate) fn read_with_source<T: DeserializeOwned>(file: &Path) -> Result<(T, Source), Failure> {
     let refused = |problem: String| Failure::usage(format!("`{}`: {problem}", file.display()));
     let text =
         if file == Path::new("-") { text_file::read_from(std::io::stdin()) } else { text_file::read(file) };
@@ -42,7 +42,7 @@ pub(in crate::cli) fn read_with_source<T: DeserializeOwned>(file: &Path) -> Resu
 }
 
 /// Adds the first character that looks like a space and is none, as text from a web page has.
-pub(in crate::cli) fn with_odd_space(problem: String, text: &str) -> String {
+pub(crate) fn with_odd_space(problem: String, text: &str) -> String {
     let is_odd = |c: &char| !c.is_ascii() && (c.is_whitespace() || matches!(c, '\u{200b}' | '\u{feff}'));
     let odd_in = |line: &str| line.chars().take_while(|c| *c != '#').find(is_odd);
     match text.lines().zip(1..).find_map(|(line, number): (_, u32)| Some((number, odd_in(line)?))) {
@@ -55,7 +55,7 @@ pub(in crate::cli) fn with_odd_space(problem: String, text: &str) -> String {
 }
 
 /// Reads JSON or YAML.
-pub(in crate::cli) fn parse<T: DeserializeOwned>(text: &str) -> Result<T, String> {
+pub(crate) fn parse<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     let is_blank = |line: &str| matches!(line.trim(), "" | "---") || line.trim().starts_with('#');
     if text.lines().all(is_blank) {
         return Err("it is empty".to_owned());
@@ -82,7 +82,7 @@ fn from_json<T: DeserializeOwned>(text: &str) -> Result<T, String> {
 }
 
 /// Any number of aliases may share an anchor. The other budgets bound what they expand to.
-pub(in crate::cli) fn yaml_options() -> serde_saphyr::Options {
+pub(crate) fn yaml_options() -> serde_saphyr::Options {
     serde_saphyr::options! {
         with_snippet: false,
         strict_booleans: true,
@@ -126,14 +126,14 @@ pub(super) fn located(line: Option<u64>, path: &str, message: &str) -> String {
 }
 
 /// A request that can be read from what `get` prints.
-pub(in crate::cli) trait PutBack {
+pub(crate) trait PutBack {
     /// The members of the answer that only report, and are skipped. Other unknown members stay errors.
     const REPORTED: &[&str];
 }
 
 /// A `T` that is read from an object without its [`PutBack::REPORTED`] members.
 #[derive(Debug)]
-pub(in crate::cli) struct Printed<T>(pub(in crate::cli) T);
+pub(crate) struct Printed<T>(pub(in crate::cli) T);
 
 impl<'de, T: PutBack + Deserialize<'de>> Deserialize<'de> for Printed<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {

@@ -13,7 +13,7 @@ use crate::cli::failure::Failure;
 
 /// The file that a request came from. The default is a request from flags.
 #[derive(Debug, Default)]
-pub(in crate::cli) struct Source {
+pub(crate) struct Source {
     file: PathBuf,
     text: String,
 }
@@ -24,7 +24,7 @@ impl Source {
     }
 
     /// The failure that `convert` makes of `error`, with the line of the refused field.
-    pub(in crate::cli) fn failure(&self, error: ClientError, convert: fn(ClientError) -> Failure) -> Failure {
+    pub(crate) fn failure(&self, error: ClientError, convert: fn(ClientError) -> Failure) -> Failure {
         let line = match &error {
             ClientError::Refused(problem) => problem.field.as_deref().and_then(|field| self.line_of(field)),
             _ => None,
@@ -35,16 +35,16 @@ impl Source {
     }
 
     /// Refuses the file because of one field.
-    pub(in crate::cli) fn invalid(&self, field: &str, problem: &str) -> Failure {
+    pub(crate) fn invalid(&self, field: &str, problem: &str) -> Failure {
         Failure::usage(format!("`{}`: {}", self.file.display(), located(self.line_of(field), field, problem)))
     }
 
     /// The whole file as a value; `null` if it is neither JSON nor YAML.
-    pub(in crate::cli) fn value(&self) -> serde_json::Value {
+    pub(crate) fn value(&self) -> serde_json::Value {
         parse(&self.text).unwrap_or_default()
     }
 
-    pub(in crate::cli) fn text(&self) -> &str {
+    pub(crate) fn text(&self) -> &str {
         &self.text
     }
 

@@ -23,7 +23,7 @@ use crate::cli::output::printer::{Printer, progress_bar};
 const NAMED_MAX: usize = 8;
 
 /// Returns the `dir_id`. Without a store it adds the folder to `files`.
-pub(in crate::cli) async fn send(
+pub(crate) async fn send(
     folder: &Path,
     (launch, files): (&Launch, &mut Vec<InputFile>),
     queue: Option<&QueueName>,
@@ -101,7 +101,7 @@ fn paths_in<'a>(launch: &'a Launch, files: &'a [InputFile]) -> impl Iterator<Ite
 }
 
 /// For a job without `--dir`.
-pub(in crate::cli) fn hint_if_forgotten(launch: &Launch, files: &[InputFile], printer: Printer) {
+pub(crate) fn hint_if_forgotten(launch: &Launch, files: &[InputFile], printer: Printer) {
     if let Some(path) = paths_in(launch, files).find(|word| word.is_file()) {
         printer.talk(&format!(
             "hint: the task does not get your {}; `--dir .` sends this folder",

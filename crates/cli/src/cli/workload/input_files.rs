@@ -12,7 +12,7 @@ use slotkeeper_client::client::dir::largest_part;
 use crate::cli::failure::Failure;
 
 /// Each appears under its last name. A directory that is named `.` gives its content.
-pub(in crate::cli) fn read(paths: &[PathBuf]) -> Result<Vec<InputFile>, Failure> {
+pub(crate) fn read(paths: &[PathBuf]) -> Result<Vec<InputFile>, Failure> {
     let mut files = Vec::new();
     for path in paths {
         let name = path.file_name().filter(|_| !path.to_string_lossy().ends_with("/."));
@@ -21,7 +21,7 @@ pub(in crate::cli) fn read(paths: &[PathBuf]) -> Result<Vec<InputFile>, Failure>
     Ok(files)
 }
 
-pub(in crate::cli) fn add(source: &Path, target: &Path, files: &mut Vec<InputFile>) -> Result<(), Failure> {
+pub(crate) fn add(source: &Path, target: &Path, files: &mut Vec<InputFile>) -> Result<(), Failure> {
     let refused = |problem: &str| Failure::usage(format!("the input file `{}`: {problem}", source.display()));
     let unreadable = |error: io::Error| refused(&error.to_string());
     let metadata = fs::metadata(source).map_err(unreadable)?;

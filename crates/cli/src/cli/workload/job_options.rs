@@ -16,35 +16,34 @@ use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 
-pub(in crate::cli) const LAUNCHER_HELP: &str =
-    "Launcher of the agent [default: the one that runs any command]";
+pub(crate) const LAUNCHER_HELP: &str = "Launcher of the agent [default: the one that runs any command]";
 
 /// What each process gets.
 #[derive(Debug, Clone, Default, clap::Args)]
 #[command(next_help_heading = "Each task")]
-pub(in crate::cli) struct JobOptions {
+pub(crate) struct JobOptions {
     /// Cores [default: the default slot, or 1 with `--mem`]
     #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = CpuCores::parse)]
-    pub(in crate::cli) cpus: Option<CpuCores>,
+    pub(crate) cpus: Option<CpuCores>,
     /// Memory, for example `8G`
     #[arg(long, value_name = "SIZE", value_parser = Memory::parse)]
-    pub(in crate::cli) mem: Option<Memory>,
+    pub(crate) mem: Option<Memory>,
     /// GPUs, or below 1 a share of one
     #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = DeviceAmount::parse)]
-    pub(in crate::cli) gpus: Option<DeviceAmount>,
+    pub(crate) gpus: Option<DeviceAmount>,
     /// Time limit, for example `2h` or `1:30:00`; a plain number is minutes
     #[arg(long, value_name = "TIME", value_parser = TimeLimit::parse)]
-    pub(in crate::cli) time: Option<TimeLimit>,
+    pub(crate) time: Option<TimeLimit>,
     /// Start in a copy of this folder, without `.git` and what git or `.slotkeeperignore` ignores; up
     /// to 512 MiB
     #[arg(long, value_name = "FOLDER")]
-    pub(in crate::cli) dir: Option<PathBuf>,
+    pub(crate) dir: Option<PathBuf>,
     /// Put this file or directory into each working directory; may be repeated, up to 1 MiB together
     #[arg(long = "file", value_name = "PATH")]
-    pub(in crate::cli) files: Vec<PathBuf>,
+    pub(crate) files: Vec<PathBuf>,
     /// Start in this directory of the machine, as on a shared file system, or in this folder of `--dir`
     #[arg(long, value_name = "DIR")]
-    pub(in crate::cli) chdir: Option<String>,
+    pub(crate) chdir: Option<String>,
 }
 
 impl JobOptions {
@@ -53,7 +52,7 @@ impl JobOptions {
     }
 
     /// Adds these options and `command` to a request for slots. Also returns the input files that it lacks.
-    pub(in crate::cli) async fn complete(
+    pub(crate) async fn complete(
         &self,
         mut request: SlotRequest,
         command: Command,
@@ -80,14 +79,14 @@ impl JobOptions {
 
 /// A process whose launcher may still have to be found.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(in crate::cli) struct Command {
-    pub(in crate::cli) launcher: Option<Name>,
-    pub(in crate::cli) words: Vec<String>,
-    pub(in crate::cli) env: BTreeMap<String, String>,
+pub(crate) struct Command {
+    pub(crate) launcher: Option<Name>,
+    pub(crate) words: Vec<String>,
+    pub(crate) env: BTreeMap<String, String>,
 }
 
 impl Command {
-    pub(in crate::cli) async fn launch(
+    pub(crate) async fn launch(
         self,
         queue: Option<&QueueName>,
         context: &Context,

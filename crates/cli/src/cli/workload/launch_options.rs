@@ -16,10 +16,10 @@ use crate::cli::failure::Failure;
 /// What runs in the slots.
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Process")]
-pub(in crate::cli) struct LaunchOptions {
+pub(crate) struct LaunchOptions {
     /// Start a process in each slot with this launcher of the agent
     #[arg(long, value_name = "NAME", value_parser = Name::new)]
-    pub(in crate::cli) launcher: Option<Name>,
+    pub(crate) launcher: Option<Name>,
     /// Run the process in a container of this image, such as `python:3.12`; the launcher must allow it
     #[arg(long, value_name = "IMAGE", value_parser = ImageName::normalized)]
     image: Option<String>,
@@ -34,10 +34,10 @@ pub(in crate::cli) struct LaunchOptions {
     devices: Vec<(Name, DeviceAmount)>,
     /// Use only TaskManagers that no other job uses, and keep other jobs off them
     #[arg(long)]
-    pub(in crate::cli) exclusive: bool,
+    pub(crate) exclusive: bool,
     /// Revoke each slot after this time; work with a limit may backfill reserved slots
     #[arg(long, value_name = "DURATION", value_parser = DurationText::parse)]
-    pub(in crate::cli) max_duration: Option<DurationText>,
+    pub(crate) max_duration: Option<DurationText>,
     /// Keep the work this long beyond the lease of an agent that cannot reach the servers [default: the
     /// setting keep_for]
     #[arg(long, value_name = "DURATION", value_parser = DurationText::parse)]
@@ -47,32 +47,32 @@ pub(in crate::cli) struct LaunchOptions {
     replace: bool,
     /// Arguments that are appended to the launcher's command; with `any_command`, the command itself
     #[arg(last = true, value_name = "ARGS")]
-    pub(in crate::cli) args: Vec<String>,
+    pub(crate) args: Vec<String>,
 }
 
 /// How the processes of `submit` and `run` are told to stop.
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Process")]
-pub(in crate::cli) struct StopOptions {
+pub(crate) struct StopOptions {
     /// Time between SIGTERM and SIGKILL, up to the launcher's stop_grace_max [default: its stop_grace]
     #[arg(long, value_name = "DURATION", value_parser = DurationText::parse)]
-    pub(in crate::cli) stop_grace: Option<DurationText>,
+    pub(crate) stop_grace: Option<DurationText>,
     /// Signal for the first process, so long before `--max-duration` and at the notice of a preemption or drain;
     /// for example `USR1@90s`
     #[arg(long, value_name = "SIGNAL@DURATION", value_parser = StopSignal::parse)]
-    pub(in crate::cli) signal: Option<StopSignal>,
+    pub(crate) signal: Option<StopSignal>,
 }
 
 impl LaunchOptions {
-    pub(in crate::cli) fn devices(&self) -> Result<DeviceRequest, Failure> {
+    pub(crate) fn devices(&self) -> Result<DeviceRequest, Failure> {
         devices::request(&self.devices)
     }
 
-    pub(in crate::cli) fn on_disconnect(&self) -> Option<OnDisconnect> {
+    pub(crate) fn on_disconnect(&self) -> Option<OnDisconnect> {
         self.keep_for.map(|keep_for| OnDisconnect::new(keep_for, self.replace))
     }
 
-    pub(in crate::cli) fn launch(&self) -> Result<Option<Launch>, Failure> {
+    pub(crate) fn launch(&self) -> Result<Option<Launch>, Failure> {
         let env = self.env()?;
         if self.launcher.is_none() && self.image.is_some() {
             return Err(Failure::usage("`--image` needs `--launcher NAME` here"));
@@ -84,7 +84,7 @@ impl LaunchOptions {
     }
 
     /// The variables of the launch, which also carry its image.
-    pub(in crate::cli) fn env(&self) -> Result<BTreeMap<String, String>, Failure> {
+    pub(crate) fn env(&self) -> Result<BTreeMap<String, String>, Failure> {
         let mut env = BTreeMap::new();
         LaunchTerms(&mut env).add_image(self.image.clone());
         LaunchTerms(&mut env).use_entrypoint(self.use_entrypoint);

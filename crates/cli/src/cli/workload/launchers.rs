@@ -14,13 +14,13 @@ use crate::cli::output::table::Table;
 
 /// List the launchers that your queues may use
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct ListLaunchers {
+pub(crate) struct ListLaunchers {
     /// Only those that this queue may use
     #[arg(long)]
     queue: Option<QueueName>,
 }
 
-pub(in crate::cli) async fn run(verb: &ListLaunchers, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(verb: &ListLaunchers, context: &Context) -> Result<(), Failure> {
     context.printer.list(&context.client.launchers(verb.queue.as_ref()).await?.items, |items| {
         let mut table = Table::new(&["LAUNCHER", "TASK MANAGERS", "POOLS"]);
         for item in items {
@@ -32,7 +32,7 @@ pub(in crate::cli) async fn run(verb: &ListLaunchers, context: &Context) -> Resu
 }
 
 /// The launcher of `--allow-commands`.
-pub(in crate::cli) fn for_any_command() -> (Name, Launcher) {
+pub(crate) fn for_any_command() -> (Name, Launcher) {
     // A job that may run any command could fetch any image itself.
     let mut launcher = Launcher::for_any_command();
     launcher.images = vec!["*".to_owned()];
@@ -40,12 +40,12 @@ pub(in crate::cli) fn for_any_command() -> (Name, Launcher) {
 }
 
 /// The queues that something is kept for, if there are any.
-pub(in crate::cli) fn names(queues: &[QueueName]) -> Option<String> {
+pub(crate) fn names(queues: &[QueueName]) -> Option<String> {
     (!queues.is_empty()).then(|| queues.iter().map(QueueName::as_str).collect::<Vec<_>>().join(" "))
 }
 
 /// Gives the launcher's processes the agent's servers and CAs, unless its `env` names others.
-pub(in crate::cli) fn name_cluster(launcher: &mut Launcher, context: &Context) {
+pub(crate) fn name_cluster(launcher: &mut Launcher, context: &Context) {
     let mut variables = vec![("SLOTKEEPER_SERVERS", context.servers.join(","))];
     if let Some(authorities) = context.client.credentials().authorities() {
         // Clients prefer the file, and follow its changes.

@@ -13,24 +13,24 @@ use crate::cli::failure::Failure;
 
 /// What a job is created with.
 #[derive(Debug, Clone, Default, clap::Args)]
-pub(in crate::cli) struct NewJob {
+pub(crate) struct NewJob {
     /// Queue of the job [default: the first queue of a tenant, or else `default`]
     #[arg(long, value_name = "QUEUE")]
-    pub(in crate::cli) queue: Option<QueueName>,
+    pub(crate) queue: Option<QueueName>,
     /// Priority of the job; higher goes first [default: 0]
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
-    pub(in crate::cli) priority: Option<i32>,
+    pub(crate) priority: Option<i32>,
     /// Name of the job, for people; it need not be unique
     #[arg(long, value_name = "NAME")]
-    pub(in crate::cli) name: Option<String>,
+    pub(crate) name: Option<String>,
     /// Show the values of the job's variables only to you and to operators
     #[arg(long)]
-    pub(in crate::cli) private_env: bool,
+    pub(crate) private_env: bool,
 }
 
 impl NewJob {
     /// The queue that the job has or is going to have, unless that is the caller's default.
-    pub(in crate::cli) async fn queue_of(&self, id: Option<&JobId>, context: &Context) -> Option<QueueName> {
+    pub(crate) async fn queue_of(&self, id: Option<&JobId>, context: &Context) -> Option<QueueName> {
         if self.queue.is_some() {
             return self.queue.clone();
         }
@@ -45,7 +45,7 @@ impl NewJob {
 
     /// Creates the job with its work in one write. `None` if the id is in use, or the cluster is of an earlier
     /// release.
-    pub(in crate::cli) async fn submit(
+    pub(crate) async fn submit(
         &self,
         id: Option<&JobId>,
         work: Option<&(BatchRequest, Vec<InputFile>)>,
@@ -71,7 +71,7 @@ impl NewJob {
     }
 
     /// Creates the job under the cluster's next number.
-    pub(in crate::cli) async fn create_numbered(&self, context: &Context) -> Result<JobId, Failure> {
+    pub(crate) async fn create_numbered(&self, context: &Context) -> Result<JobId, Failure> {
         let id =
             keyed_client("number", context).next_job_number().await.map_err(|error| match error.code() {
                 Some(ProblemCode::NotFound | ProblemCode::UpgradeNotFinalized) => {
@@ -90,7 +90,7 @@ impl NewJob {
     }
 
     /// Returns false if the job is running already. It then stays as it is.
-    pub(in crate::cli) async fn create(
+    pub(crate) async fn create(
         &self,
         id: &JobId,
         job_master_id: Option<JobMasterId>,

@@ -11,12 +11,12 @@ const FIRST_LOOK: Duration = Duration::from_millis(1500);
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Empty if the cluster is of an earlier release, or away. The caller's own requests report that.
-pub(in crate::cli) async fn of(job: &str, context: &Context) -> JobImages {
+pub(crate) async fn of(job: &str, context: &Context) -> JobImages {
     context.client.job_images(job).await.unwrap_or_default()
 }
 
 /// Names the tags that the job has resolved, or `only` one. The user may have pushed to them since.
-pub(in crate::cli) async fn note_resolved(job: &str, only: Option<&str>, context: &Context) {
+pub(crate) async fn note_resolved(job: &str, only: Option<&str>, context: &Context) {
     let images = of(job, context).await.items;
     let tags = images.iter().filter(|pinned| !pinned.image.contains('@'));
     for PinnedImage { image, digest } in tags.filter(|pinned| only.is_none_or(|only| only == pinned.image)) {
@@ -26,7 +26,7 @@ pub(in crate::cli) async fn note_resolved(job: &str, only: Option<&str>, context
 }
 
 /// One line for each machine.
-pub(in crate::cli) fn lines(images: &JobImages) -> Vec<String> {
+pub(crate) fn lines(images: &JobImages) -> Vec<String> {
     let line = |pull: &slotkeeper_api::images::Pull| {
         let detail = pull.detail.as_deref().unwrap_or("starting");
         printable(&format!("`{}` pulls the image: {detail}", pull.task_manager_id))
@@ -37,7 +37,7 @@ pub(in crate::cli) fn lines(images: &JobImages) -> Vec<String> {
 }
 
 /// Runs `work`, and meanwhile passes each change of the pulls to `tell`, if the job has an image.
-pub(in crate::cli) async fn beside<T>(
+pub(crate) async fn beside<T>(
     job: Option<&str>,
     context: &Context,
     tell: impl Fn(&str),

@@ -36,7 +36,7 @@ const OUTAGE_PAUSE: Duration = Duration::from_millis(500);
 /// Run a process on the cluster, wait for it, and exit with its status
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("launcher", |launcher| launcher.help(LAUNCHER_HELP)))]
-pub(in crate::cli) struct Run {
+pub(crate) struct Run {
     /// Job id; the job is created unless it is running [default: a job that ends with this command, and
     /// `--follow`]
     #[arg(value_name = "JOB")]
@@ -95,7 +95,7 @@ async fn request(run: &Run, context: &Context) -> Result<(SlotRequest, Vec<Input
     run.options.complete(request, command, queue.as_ref(), context).await
 }
 
-pub(in crate::cli) async fn run(run: &Run, context: &Context) -> Result<ExitCode, Failure> {
+pub(crate) async fn run(run: &Run, context: &Context) -> Result<ExitCode, Failure> {
     if context.idempotency_key.is_some() {
         return Err(Failure::usage("`run` sends several requests, so it takes no `--idempotency-key`"));
     }
@@ -170,7 +170,7 @@ async fn run_in(
 }
 
 /// The servers drop an upload that no work has named for 10 minutes.
-pub(in crate::cli) async fn keep_uploaded(
+pub(crate) async fn keep_uploaded(
     job: &JobId,
     files: &[InputFile],
     client: &Client,
@@ -191,7 +191,7 @@ fn drop_new_member(request: &mut SlotRequest, problem: &Problem) -> bool {
 }
 
 /// Gets all slots, or none if `is_stopped` says so first.
-pub(in crate::cli) async fn allocate(
+pub(crate) async fn allocate(
     job: &JobId,
     wait: DurationText,
     mut request: SlotRequest,

@@ -21,7 +21,7 @@ use crate::cli::failure::Failure;
 
 /// What to wait for.
 #[derive(Debug, clap::Subcommand)]
-pub(in crate::cli) enum Wait {
+pub(crate) enum Wait {
     /// Wait for jobs; status 0 only if all meet the condition
     Job {
         #[command(flatten)]
@@ -59,7 +59,7 @@ enum Subject {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(in crate::cli) enum JobCondition {
+pub(crate) enum JobCondition {
     /// The job exists and has not finished
     Running,
     /// The job has declared requirements, and all their slots are granted
@@ -73,7 +73,7 @@ pub(in crate::cli) enum JobCondition {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(in crate::cli) enum AllocationCondition {
+pub(crate) enum AllocationCondition {
     /// The TaskManager has started the work
     Active,
     /// The allocation has ended, for any reason
@@ -81,7 +81,7 @@ pub(in crate::cli) enum AllocationCondition {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(in crate::cli) enum TaskManagerCondition {
+pub(crate) enum TaskManagerCondition {
     /// The TaskManager is registered and takes new slots
     Active,
     /// Its drain is complete
@@ -117,7 +117,7 @@ enum Met {
     Other(serde_json::Value),
 }
 
-pub(in crate::cli) async fn run(wait: &Wait, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(wait: &Wait, context: &Context) -> Result<(), Failure> {
     let began = Instant::now();
     let subject = match wait {
         Wait::Job { jobs, condition } => {

@@ -11,14 +11,14 @@ use crate::cli::output::printer::Printer;
 const SCRIPT_EXTENSIONS: [&str; 4] = ["sh", "bash", "sbatch", "slurm"];
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
-pub(in crate::cli) fn warn(launch: &Launch, files: &[InputFile], printer: Printer) {
+pub(crate) fn warn(launch: &Launch, files: &[InputFile], printer: Printer) {
     if let Some(warning) = command_warning(launch) {
         printer.talk(&format!("warning: {}", printable(&warning)));
     }
     warn_of_files(launch, files, printer);
 }
 
-pub(in crate::cli) fn warn_of_files(launch: &Launch, files: &[InputFile], printer: Printer) {
+pub(crate) fn warn_of_files(launch: &Launch, files: &[InputFile], printer: Printer) {
     for warning in files.iter().filter_map(|file| file_warning(file, launch)) {
         printer.talk(&format!("warning: {}", printable(&warning)));
     }

@@ -24,7 +24,7 @@ use crate::cli::output::table::Table;
 ///
 /// With `--servers`, the context keeps that address: a tunnel or a load balancer.
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Login {
+pub(crate) struct Login {
     /// File with the invitation [default: the text of SLOTKEEPER_INVITE, or else standard input]
     #[arg(long, env = "SLOTKEEPER_INVITE_FILE", value_name = "FILE")]
     invite_file: Option<PathBuf>,
@@ -38,14 +38,14 @@ pub(in crate::cli) struct Login {
 
 /// Revoke the token of a context, and remove the context
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Logout {
+pub(crate) struct Logout {
     /// The context [default: the current one]
     #[arg(value_parser = context_name)]
     name: Option<String>,
 }
 
 #[derive(Debug, clap::Subcommand)]
-pub(in crate::cli) enum ContextsVerb {
+pub(crate) enum ContextsVerb {
     /// List the clusters that you have logged in to
     List,
     /// Give the current context other addresses, as after a restore; it keeps its CA and token
@@ -121,7 +121,7 @@ fn warn_if_hidden(name: &str, context: &Context) {
     }
 }
 
-pub(in crate::cli) async fn login(verb: &Login, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn login(verb: &Login, context: &Context) -> Result<(), Failure> {
     if verb.misplaced.is_some() {
         return Err(Failure::usage("`login` takes no argument, because other users can read a command line")
             .with_hint("run `slotkeeper login`, and paste the invitation"));
@@ -169,7 +169,7 @@ pub(in crate::cli) async fn login(verb: &Login, context: &Context) -> Result<(),
     Ok(())
 }
 
-pub(in crate::cli) async fn logout(verb: &Logout, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn logout(verb: &Logout, context: &Context) -> Result<(), Failure> {
     let all = contexts()?;
     let name = verb.name.clone().map_or_else(|| current_name(&all), Ok)?;
     check_exists(&all, &name)?;
@@ -207,7 +207,7 @@ async fn revoke(context: &Context) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(in crate::cli) fn run(verb: &ContextsVerb, context: &Context) -> Result<(), Failure> {
+pub(crate) fn run(verb: &ContextsVerb, context: &Context) -> Result<(), Failure> {
     let all = contexts()?;
     match verb {
         ContextsVerb::List => {

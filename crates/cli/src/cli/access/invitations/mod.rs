@@ -1,7 +1,7 @@
 //! `slotkeeper invite` and `invitations`. `login` and `worker` accept what they make.
 
-pub(in crate::cli) mod login;
-pub(in crate::cli) mod worker;
+pub(crate) mod login;
+pub(crate) mod worker;
 
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::ids::{Name, QueueName};
@@ -18,7 +18,7 @@ use crate::cli::output::table::Table;
 
 /// Print an invitation: one line with which a machine or a person joins
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Invite {
+pub(crate) struct Invite {
     #[command(subcommand)]
     invitee: Invitee,
     /// How long it works [default: 24h]
@@ -48,7 +48,7 @@ enum Invitee {
 }
 
 #[derive(Debug, clap::Subcommand)]
-pub(in crate::cli) enum Invitations {
+pub(crate) enum Invitations {
     /// List invitations, without their secrets
     List,
     /// End an invitation; those who have joined with it stay
@@ -59,7 +59,7 @@ pub(in crate::cli) enum Invitations {
     },
 }
 
-pub(in crate::cli) async fn invite(verb: &Invite, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn invite(verb: &Invite, context: &Context) -> Result<(), Failure> {
     let (kind, user, role, queues) = match &verb.invitee {
         Invitee::Server => (InvitationKind::Server, None, None, Vec::new()),
         Invitee::Worker => (InvitationKind::Worker, None, None, Vec::new()),
@@ -103,7 +103,7 @@ pub(in crate::cli) async fn invite(verb: &Invite, context: &Context) -> Result<(
     Ok(())
 }
 
-pub(in crate::cli) async fn run(verb: &Invitations, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(verb: &Invitations, context: &Context) -> Result<(), Failure> {
     let mut all = context.client.all_invitations().await?;
     all.sort_by_key(|invitation| invitation.created_at.unix_ms);
     match verb {

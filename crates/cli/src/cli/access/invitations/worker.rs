@@ -25,9 +25,9 @@ const START_DEADLINE: Duration = Duration::from_secs(2);
 const RENEW_AFTER_ONE_IN: u32 = 3;
 
 #[derive(Debug, Clone)]
-pub(in crate::cli) struct InvitedWorker {
+pub(crate) struct InvitedWorker {
     id: TaskManagerId,
-    pub(in crate::cli) saved: SavedCluster,
+    pub(crate) saved: SavedCluster,
 }
 
 enum NotRenewed {
@@ -36,7 +36,7 @@ enum NotRenewed {
 }
 
 impl InvitedWorker {
-    pub(in crate::cli) fn new(id: TaskManagerId, work_dir: &Path) -> Self {
+    pub(crate) fn new(id: TaskManagerId, work_dir: &Path) -> Self {
         Self { id, saved: SavedCluster(work_dir.join("credentials")) }
     }
 
@@ -50,12 +50,12 @@ impl InvitedWorker {
         (self.saved.0.join("invitation"), format!("{} {}\n", line.secret.token_id(), self.id))
     }
 
-    pub(in crate::cli) fn context(&self, context: &Context) -> Result<Context, Failure> {
+    pub(crate) fn context(&self, context: &Context) -> Result<Context, Failure> {
         context.of_saved(self.saved.clone(), Credentials::default())
     }
 
     /// Makes sure that the worker has credentials. Returns how long its token is new.
-    pub(in crate::cli) async fn join(
+    pub(crate) async fn join(
         &self,
         invitation: Option<Result<InvitationLine, String>>,
         context: &Context,
@@ -151,7 +151,7 @@ impl InvitedWorker {
     }
 
     /// Follows the members and renews the token, first after `pause`. It never ends.
-    pub(in crate::cli) async fn maintain(self, client: Client, mut pause: Duration) {
+    pub(crate) async fn maintain(self, client: Client, mut pause: Duration) {
         let mut renewed_at = Instant::now();
         let mut was_revoked = false;
         loop {

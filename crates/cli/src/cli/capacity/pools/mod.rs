@@ -8,7 +8,7 @@ use crate::cli::failure::Failure;
 use crate::cli::output::watch::{self, WatchOption};
 
 #[derive(Debug, clap::Subcommand)]
-pub(in crate::cli) enum Pools {
+pub(crate) enum Pools {
     /// List pools
     List {
         #[command(flatten)]
@@ -33,7 +33,7 @@ pub(in crate::cli) enum Pools {
 }
 
 #[derive(Debug, clap::Subcommand)]
-pub(in crate::cli) enum Workers {
+pub(crate) enum Workers {
     /// List workers, with the cause of a wait or a stop
     List {
         /// Only the workers of this pool
@@ -50,7 +50,7 @@ pub(in crate::cli) enum Workers {
     },
 }
 
-pub(in crate::cli) async fn run(verb: &Pools, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(verb: &Pools, context: &Context) -> Result<(), Failure> {
     match verb {
         Pools::List { watch } => {
             watch::show(context, *watch, |context| async move {
@@ -82,7 +82,7 @@ pub(in crate::cli) async fn run(verb: &Pools, context: &Context) -> Result<(), F
     Ok(())
 }
 
-pub(in crate::cli) async fn run_workers(verb: &Workers, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run_workers(verb: &Workers, context: &Context) -> Result<(), Failure> {
     let (pool, watch) = match verb {
         Workers::List { pool, watch } => (pool, watch),
         Workers::Forget { id } => {

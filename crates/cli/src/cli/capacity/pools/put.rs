@@ -19,7 +19,7 @@ use crate::cli::values::source::Source;
 
 /// Create a pool, or replace its whole configuration
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Put {
+pub(crate) struct Put {
     /// Pool name
     #[arg(value_name = "POOL")]
     name: String,
@@ -32,7 +32,7 @@ pub(in crate::cli) struct Put {
 
 /// Read a pool, change the named fields, and put it back
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Set {
+pub(crate) struct Set {
     /// Pool name
     #[arg(value_name = "POOL")]
     name: String,

@@ -17,7 +17,7 @@ use crate::cli::values::document;
 
 /// Create, replace and delete queues from a file, all or nothing
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Apply {
+pub(crate) struct Apply {
     /// JSON or YAML: `queues` maps names to configurations, `delete` lists names; or the output of `list`;
     /// `-` is standard input
     #[arg(value_name = "FILE")]

@@ -5,7 +5,7 @@ use crate::cli::failure::Failure;
 
 /// Delete a queue that has no jobs
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Delete {
+pub(crate) struct Delete {
     /// Queue name
     #[arg(value_name = "QUEUE")]
     name: String,

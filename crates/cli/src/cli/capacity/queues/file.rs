@@ -14,10 +14,10 @@ use crate::cli::output::printer::Printer;
 use crate::cli::values::document::Printed;
 
 #[derive(Default)]
-pub(in crate::cli) struct QueueFile(pub(in crate::cli) ChangeQueues);
+pub(crate) struct QueueFile(pub(in crate::cli) ChangeQueues);
 
 /// Warns of each amount without a value, such as `cpu_cores:` under `maximum`. `path` leads to `value`.
-pub(in crate::cli) fn warn_of_empty_amounts(path: &str, value: &Value, printer: Printer) {
+pub(crate) fn warn_of_empty_amounts(path: &str, value: &Value, printer: Printer) {
     for queue in value.as_array().into_iter().flatten() {
         warn_of_empty_amounts(&format!("{}.", queue["name"].as_str().unwrap_or_default()), queue, printer);
     }

@@ -10,7 +10,7 @@ use crate::cli::output::table::Details;
 
 /// Show a queue
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Get {
+pub(crate) struct Get {
     /// Queue name
     #[arg(value_name = "QUEUE")]
     name: String,

@@ -10,7 +10,7 @@ use crate::cli::output::table::Table;
 
 /// List queues
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct List {}
+pub(crate) struct List {}
 
 pub(super) async fn run(_list: &List, context: &Context) -> Result<(), Failure> {
     let queues = context.client.all_queues().await?;

@@ -3,7 +3,7 @@
 mod apply;
 mod delete;
 mod fields;
-pub(in crate::cli) mod file;
+pub(crate) mod file;
 mod get;
 mod list;
 mod put;
@@ -21,7 +21,7 @@ use crate::cli::failure::Failure;
 
 /// Puts, shows and deletes queues
 #[derive(Debug, clap::Subcommand)]
-pub(in crate::cli) enum Queues {
+pub(crate) enum Queues {
     List(list::List),
     Tree(tree::Tree),
     Get(get::Get),
@@ -31,7 +31,7 @@ pub(in crate::cli) enum Queues {
     Delete(delete::Delete),
 }
 
-pub(in crate::cli) async fn run(verb: &Queues, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(verb: &Queues, context: &Context) -> Result<(), Failure> {
     match verb {
         Queues::List(list) => list::run(list, context).await,
         Queues::Get(get) => get::run(get, context).await,

@@ -17,7 +17,7 @@ use crate::cli::values::source::Source;
 
 /// Create a queue, or replace its whole configuration
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Put {
+pub(crate) struct Put {
     /// Queue name
     #[arg(value_name = "QUEUE")]
     name: String,

@@ -12,7 +12,7 @@ use crate::cli::failure::Failure;
 
 /// Change the named fields of a queue
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Set {
+pub(crate) struct Set {
     /// Queue name
     #[arg(value_name = "QUEUE")]
     name: String,

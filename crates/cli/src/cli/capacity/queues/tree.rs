@@ -13,7 +13,7 @@ use crate::cli::output::watch::{self, WatchOption};
 
 /// Show the queue tree, with use against guarantee
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Tree {
+pub(crate) struct Tree {
     #[command(flatten)]
     watch: WatchOption,
 }

@@ -6,7 +6,7 @@ use crate::cli::failure::Failure;
 
 /// Stop new grants on a TaskManager and keep its allocations
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Cordon {
+pub(crate) struct Cordon {
     /// TaskManager id
     #[arg(value_name = "TASK_MANAGER")]
     id: String,

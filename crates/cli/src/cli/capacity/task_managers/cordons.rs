@@ -6,7 +6,7 @@ use crate::cli::output::table::Table;
 
 /// List the cordons and drains of unregistered TaskManagers
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Cordons {}
+pub(crate) struct Cordons {}
 
 pub(super) async fn run(context: &Context) -> Result<(), Failure> {
     let items = context.client.kept_cordons().await?;

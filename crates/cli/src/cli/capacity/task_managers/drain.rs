@@ -9,7 +9,7 @@ use crate::cli::failure::Failure;
 
 /// Stop new grants on a TaskManager and let its allocations end
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Drain {
+pub(crate) struct Drain {
     /// TaskManager id
     #[arg(value_name = "TASK_MANAGER")]
     id: String,

@@ -11,7 +11,7 @@ use crate::cli::workload::launchers::names;
 
 /// Show a TaskManager and its allocations
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Get {
+pub(crate) struct Get {
     /// TaskManager id
     #[arg(value_name = "TASK_MANAGER")]
     pub(super) id: String,

@@ -12,7 +12,7 @@ use crate::cli::output::watch::{self, WatchOption};
 
 /// List TaskManagers
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct List {
+pub(crate) struct List {
     /// Filter by state: active, cordoned, draining, drained or lost
     #[arg(long, value_parser = state)]
     state: Option<TaskManagerState>,

@@ -16,7 +16,7 @@ use crate::cli::failure::Failure;
 
 /// Looks at TaskManagers and takes them out of service
 #[derive(Debug, clap::Subcommand)]
-pub(in crate::cli) enum TaskManagers {
+pub(crate) enum TaskManagers {
     List(list::List),
     Get(get::Get),
     /// As `get`, with a unique prefix of the id
@@ -34,7 +34,7 @@ pub(in crate::cli) enum TaskManagers {
     Remove(remove::Remove),
 }
 
-pub(in crate::cli) async fn run(verb: &TaskManagers, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(verb: &TaskManagers, context: &Context) -> Result<(), Failure> {
     match verb {
         TaskManagers::List(list) => list::run(list, context).await,
         TaskManagers::Get(get) => get::run(get, context).await,

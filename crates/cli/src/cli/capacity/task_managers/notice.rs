@@ -9,7 +9,7 @@ use crate::cli::failure::Failure;
 
 /// Announce the loss of a TaskManager: it drains, and its pool orders a replacement
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Notice {
+pub(crate) struct Notice {
     /// TaskManager id
     #[arg(value_name = "TASK_MANAGER")]
     id: String,

@@ -6,7 +6,7 @@ use crate::cli::failure::Failure;
 
 /// Deregister a TaskManager and end its allocations
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Remove {
+pub(crate) struct Remove {
     /// TaskManager id
     #[arg(value_name = "TASK_MANAGER")]
     id: String,

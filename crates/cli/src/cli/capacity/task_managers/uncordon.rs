@@ -8,7 +8,7 @@ use crate::cli::failure::Failure;
 
 /// Allow new grants on a TaskManager again; also cancels a drain
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Uncordon {
+pub(crate) struct Uncordon {
     /// TaskManager id
     #[arg(value_name = "TASK_MANAGER")]
     id: String,

@@ -21,7 +21,7 @@ const INPUT_BYTES_MAX: usize = 32 << 10;
 const SECRET_BYTES_MIN: usize = 16;
 
 #[derive(Debug, clap::Subcommand)]
-pub(in crate::cli) enum Yarn {
+pub(crate) enum Yarn {
     /// Submit the ApplicationMaster with this machine's Hadoop configuration, and wait until it serves
     Start(Box<Start>),
     /// End the ApplicationMaster and all its workers, and remove its files from HDFS
@@ -29,7 +29,7 @@ pub(in crate::cli) enum Yarn {
 }
 
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Application {
+pub(crate) struct Application {
     /// The `name` of a provider of the kind `yarn-master`
     #[arg(value_parser = dns_label)]
     name: String,
@@ -42,7 +42,7 @@ pub(in crate::cli) struct Application {
 }
 
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Start {
+pub(crate) struct Start {
     #[command(flatten)]
     application: Application,
     /// File with the same secret as the provider's `secret_file`
@@ -92,7 +92,7 @@ fn variable(text: &str) -> Result<(String, String), &'static str> {
     Ok((name.to_owned(), value.to_owned()))
 }
 
-pub(in crate::cli) fn run(verb: &Yarn, context: &Context) -> Result<(), Failure> {
+pub(crate) fn run(verb: &Yarn, context: &Context) -> Result<(), Failure> {
     let client = JavaClient::unpack()?;
     let (name, id, outcome) = match verb {
         Yarn::Start(start) => {

@@ -8,7 +8,7 @@ use crate::cli::failure::Failure;
 
 /// Add a running server as a learner
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Add {
+pub(crate) struct Add {
     /// The server's API address
     #[arg(long, value_name = "HOST:PORT")]
     api_addr: String,

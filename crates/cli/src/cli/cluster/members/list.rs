@@ -10,7 +10,7 @@ use crate::cli::output::watch::{self, WatchOption};
 
 /// List the members with their roles and replication progress
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct List {
+pub(crate) struct List {
     #[command(flatten)]
     watch: WatchOption,
 }
@@ -34,7 +34,7 @@ pub(super) async fn run(list: &List, context: &Context) -> Result<(), Failure> {
 }
 
 /// The members of a cluster.
-pub(in crate::cli) fn members_table(cluster: &Cluster) -> Table {
+pub(crate) fn members_table(cluster: &Cluster) -> Table {
     let mut table = Table::new(&["NODE", "ROLE", "STATE", "API", "PEER", "APPLIED", "LAG", "STATE HASH"]);
     let number = |number: Option<u64>| number.map(|number| number.to_string()).unwrap_or_default();
     for member in &cluster.members {

@@ -1,7 +1,7 @@
 //! `slotkeeper members`: lists and changes the cluster's membership, with one file per subcommand.
 
 mod add;
-pub(in crate::cli) mod list;
+pub(crate) mod list;
 mod promote;
 mod remove;
 
@@ -12,14 +12,14 @@ use crate::cli::failure::Failure;
 
 /// Show and change the cluster's membership
 #[derive(Debug, clap::Subcommand)]
-pub(in crate::cli) enum Members {
+pub(crate) enum Members {
     List(list::List),
     Add(add::Add),
     Promote(promote::Promote),
     Remove(remove::Remove),
 }
 
-pub(in crate::cli) async fn run(verb: &Members, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(verb: &Members, context: &Context) -> Result<(), Failure> {
     match verb {
         Members::List(list) => list::run(list, context).await,
         Members::Add(add) => add::run(add, context).await,

@@ -6,7 +6,7 @@ use crate::cli::failure::Failure;
 
 /// Promote a learner to a voter
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Promote {
+pub(crate) struct Promote {
     /// Node id
     node_id: u64,
     /// Lost member to replace; the same change removes it permanently

@@ -10,7 +10,7 @@ use crate::cli::failure::Failure;
 
 /// Remove a member; its id is never reused
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Remove {
+pub(crate) struct Remove {
     /// Node id
     node_id: u64,
 }

@@ -10,7 +10,7 @@ use crate::cli::output::table::Table;
 
 /// Show all settings with their defaults, ranges and last changes
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Get {}
+pub(crate) struct Get {}
 
 pub(super) async fn run(_get: &Get, context: &Context) -> Result<(), Failure> {
     let settings = context.client.settings_view(None).await?;

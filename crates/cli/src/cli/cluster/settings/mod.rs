@@ -8,12 +8,12 @@ use crate::cli::failure::Failure;
 
 /// Shows and changes the replicated settings
 #[derive(Debug, clap::Subcommand)]
-pub(in crate::cli) enum Settings {
+pub(crate) enum Settings {
     Get(get::Get),
     Set(set::Set),
 }
 
-pub(in crate::cli) async fn run(verb: &Settings, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(verb: &Settings, context: &Context) -> Result<(), Failure> {
     match verb {
         Settings::Get(get) => get::run(get, context).await,
         Settings::Set(set) => set::run(set, context).await,

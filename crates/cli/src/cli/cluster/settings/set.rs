@@ -18,7 +18,7 @@ const MAY_BE_OFF: &str = "confirm_timeout";
 
 /// Change the named settings
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Set {
+pub(crate) struct Set {
     /// For example `heartbeat_timeout=10s`; `none` switches `confirm_timeout` off;
     /// `strategy_parameters=a=1,b=2` replaces all parameters
     #[arg(value_name = "SETTING=VALUE", required_unless_present = "file", value_parser = setting)]

@@ -19,7 +19,7 @@ const FIRST_KEYS: [&str; 5] = ["name", "jar", "class", "args", "storage_dir"];
 
 /// Print the file of `flink apply` for a FlinkDeployment, and name each field that has no counterpart
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Convert {
+pub(crate) struct Convert {
     /// A manifest of Flink's Kubernetes operator, as YAML or JSON; `-` is standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,

@@ -15,7 +15,7 @@ use crate::cli::output::watch::{self, WatchOption};
 use crate::cli::prefix;
 
 #[derive(Debug, clap::Subcommand)]
-pub(in crate::cli) enum Elections {
+pub(crate) enum Elections {
     /// List elections
     List,
     /// Show one election
@@ -51,7 +51,7 @@ pub(in crate::cli) enum Elections {
 
 /// Try to win an election, or renew the lease; exit with 1 if the candidate loses
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct CampaignVerb {
+pub(crate) struct CampaignVerb {
     /// The election
     #[arg(value_name = "ELECTION")]
     name: String,
@@ -72,7 +72,7 @@ pub(in crate::cli) struct CampaignVerb {
     queue: Option<slotkeeper_api::ids::QueueName>,
 }
 
-pub(in crate::cli) async fn run(verb: &Elections, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(verb: &Elections, context: &Context) -> Result<(), Failure> {
     match verb {
         Elections::List => context.printer.list(&context.client.all_elections().await?, table),
         Elections::Get { name, watch } => {

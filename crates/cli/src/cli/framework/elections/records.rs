@@ -10,7 +10,7 @@ use crate::cli::output::table::{Details, Table};
 const PREVIEW_CHARS: usize = 60;
 
 #[derive(Debug, clap::Subcommand)]
-pub(in crate::cli) enum Records {
+pub(crate) enum Records {
     /// List the records of an election
     List {
         /// The election
@@ -41,7 +41,7 @@ pub(in crate::cli) enum Records {
 }
 
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Which {
+pub(crate) struct Which {
     /// The election
     #[arg(value_name = "ELECTION")]
     name: String,
@@ -50,7 +50,7 @@ pub(in crate::cli) struct Which {
 }
 
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Fence {
+pub(crate) struct Fence {
     /// The term in which the caller holds the election
     #[arg(long)]
     term: u64,

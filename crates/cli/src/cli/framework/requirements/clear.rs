@@ -9,7 +9,7 @@ use crate::cli::failure::Failure;
 
 /// Remove all of a job's requirements and release their slots
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Clear {
+pub(crate) struct Clear {
     /// Job id
     #[arg(value_name = "JOB")]
     job: String,

@@ -7,7 +7,7 @@ use crate::cli::output::watch::{self, WatchOption};
 
 /// Show a job's requirements with their granted and pending slots
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Get {
+pub(crate) struct Get {
     /// Job id
     #[arg(value_name = "JOB")]
     job: String,

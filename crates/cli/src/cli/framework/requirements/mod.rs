@@ -14,13 +14,13 @@ use crate::cli::output::table::Table;
 
 /// Declares and shows what a job wants
 #[derive(Debug, clap::Subcommand)]
-pub(in crate::cli) enum Requirements {
+pub(crate) enum Requirements {
     Get(get::Get),
     Put(Box<put::Put>),
     Clear(clear::Clear),
 }
 
-pub(in crate::cli) async fn run(verb: &Requirements, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(verb: &Requirements, context: &Context) -> Result<(), Failure> {
     match verb {
         Requirements::Get(get) => get::run(get, context).await,
         Requirements::Put(put) => put::run(put, context).await,

@@ -47,7 +47,7 @@ const ONE_LINE: [&str; 19] = [
 /// Declare all of a job's requirements, replacing the previous ones
 #[derive(Debug, clap::Args)]
 #[command(group(clap::ArgGroup::new("lines").required(true).args(["file", "name"])))]
-pub(in crate::cli) struct Put {
+pub(crate) struct Put {
     /// Job id
     #[arg(value_name = "JOB")]
     job: String,

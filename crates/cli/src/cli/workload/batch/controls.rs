@@ -11,7 +11,7 @@ use crate::cli::workload::jobs::selection::{self, Selection};
 
 /// Batches, or one task of each.
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Tasks {
+pub(crate) struct Tasks {
     #[command(flatten)]
     jobs: Selection,
     /// Only this task
@@ -19,7 +19,7 @@ pub(in crate::cli) struct Tasks {
     task: Option<u32>,
 }
 
-pub(in crate::cli) async fn cancel(Tasks { jobs, task }: &Tasks, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn cancel(Tasks { jobs, task }: &Tasks, context: &Context) -> Result<(), Failure> {
     let ids = jobs.ids(context).await?;
     if jobs.is_filter() {
         context.confirm(&format!("Cancel {}?", selection::named(&ids)))?;
@@ -35,7 +35,7 @@ pub(in crate::cli) async fn cancel(Tasks { jobs, task }: &Tasks, context: &Conte
     selection::for_each(jobs, &ids, context, cancel).await
 }
 
-pub(in crate::cli) async fn retry(Tasks { jobs, task }: &Tasks, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn retry(Tasks { jobs, task }: &Tasks, context: &Context) -> Result<(), Failure> {
     let retry = async |id: &str| {
         let batch = context.client.retry_batch(id, *task).await?;
         crate::cli::workload::pulls::note_resolved(id, None, context).await;
@@ -45,7 +45,7 @@ pub(in crate::cli) async fn retry(Tasks { jobs, task }: &Tasks, context: &Contex
     selection::for_each(jobs, &jobs.ids(context).await?, context, retry).await
 }
 
-pub(in crate::cli) async fn hold(jobs: &Selection, hold: bool, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn hold(jobs: &Selection, hold: bool, context: &Context) -> Result<(), Failure> {
     let mut patch = BatchPatch::default();
     patch.hold = Some(hold);
     let hold = async |id: &str| {
@@ -58,7 +58,7 @@ pub(in crate::cli) async fn hold(jobs: &Selection, hold: bool, context: &Context
 
 /// Send a signal to the first process of each running task
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Signal {
+pub(crate) struct Signal {
     /// Job id
     #[arg(value_name = "JOB")]
     id: String,
@@ -70,10 +70,7 @@ pub(in crate::cli) struct Signal {
     task: Option<u32>,
 }
 
-pub(in crate::cli) async fn signal(
-    Signal { id, name, task }: &Signal,
-    context: &Context,
-) -> Result<(), Failure> {
+pub(crate) async fn signal(Signal { id, name, task }: &Signal, context: &Context) -> Result<(), Failure> {
     let sent = context.client.signal_job(id, name, *task).await?;
     let sentence = format!("{} of the processes of job {id} have got SIG{name}", sent.processes);
     if !sent.unreachable.is_empty() {

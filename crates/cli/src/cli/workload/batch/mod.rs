@@ -1,10 +1,10 @@
 //! The verbs for batches, and how a batch is shown.
 
-pub(in crate::cli) mod controls;
+pub(crate) mod controls;
 mod file;
-pub(in crate::cli) mod submit;
-pub(in crate::cli) mod tasks;
-pub(in crate::cli) mod wait;
+pub(crate) mod submit;
+pub(crate) mod tasks;
+pub(crate) mod wait;
 
 use slotkeeper_api::batches::{Batch, BatchProgress, BatchStatus, FailedAttempt, UnreachableMachine};
 use slotkeeper_base::terminal::printable;
@@ -13,8 +13,7 @@ use crate::cli::context::Context;
 use crate::cli::output::allocations::{exit_text, stderr_text};
 use crate::cli::output::table::Details;
 
-pub(in crate::cli) const LEFT_BEHIND: &str =
-    "left processes behind, which were killed; their output may be cut off";
+pub(crate) const LEFT_BEHIND: &str = "left processes behind, which were killed; their output may be cut off";
 
 /// Such a batch waits for a machine that may come later. More often the launcher or the size is a mistake.
 async fn warn_if_never_fits(id: &str, context: &Context) {
@@ -81,7 +80,7 @@ fn blocked_text(batch: &Batch) -> Option<String> {
 }
 
 /// One line, which ends with the last line of the process's standard error.
-pub(in crate::cli) fn failure_text(failure: &FailedAttempt) -> String {
+pub(crate) fn failure_text(failure: &FailedAttempt) -> String {
     let FailedAttempt { task, attempt, task_manager_id, exit, .. } = failure;
     let cause = exit
         .as_ref()
@@ -107,12 +106,12 @@ fn left_processes_text(batch: &Batch) -> Option<String> {
     (count > 0).then(|| format!("{count} of the attempts {LEFT_BEHIND}"))
 }
 
-pub(in crate::cli) fn dropped_text(batch: &Batch) -> Option<String> {
+pub(crate) fn dropped_text(batch: &Batch) -> Option<String> {
     let count = batch.attempts_dropped;
     (count > 0).then(|| format!("the cluster has dropped the records of the {count} oldest attempts"))
 }
 
-pub(in crate::cli) fn details(batch: &Batch) -> String {
+pub(crate) fn details(batch: &Batch) -> String {
     let details = Details::default()
         .with(if batch.gang { "gang" } else { "batch" }, counts(&batch.progress))
         .with_some("array", batch.array.as_ref())
@@ -153,6 +152,6 @@ pub(in crate::cli) fn details(batch: &Batch) -> String {
 }
 
 #[cfg(fuzzing)]
-pub(in crate::cli) fn file_failure(path: &std::path::Path) -> Option<crate::cli::failure::Failure> {
+pub(crate) fn file_failure(path: &std::path::Path) -> Option<crate::cli::failure::Failure> {
     file::read(path).err()
 }

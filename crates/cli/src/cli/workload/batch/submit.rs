@@ -25,13 +25,13 @@ use crate::cli::workload::launch_options::{LaunchOptions, StopOptions};
 use crate::cli::workload::new_job::{NewJob, keyed_client};
 use crate::cli::workload::{input_dir, input_files};
 
-pub(in crate::cli) const KEEP_FOR: DurationText = DurationText { ms: 600_000 };
+pub(crate) const KEEP_FOR: DurationText = DurationText { ms: 600_000 };
 
 /// Submit a command, a batch of tasks, or a gang for distributed training, and return at once
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("keep_for", |keep_for| keep_for.help("Keep a task this long beyond the lease of an agent that cannot reach the servers [default: 10m]")))]
 #[command(mut_arg("launcher", |launcher| launcher.help(LAUNCHER_HELP)))]
-pub(in crate::cli) struct Submit {
+pub(crate) struct Submit {
     /// Job id; the job is created unless it is running [default: `name` in the file, or else the cluster's next
     /// number, which is printed]
     #[arg(value_name = "JOB")]
@@ -185,7 +185,7 @@ impl Submit {
     }
 }
 
-pub(in crate::cli) async fn run(submit: &Submit, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(submit: &Submit, context: &Context) -> Result<(), Failure> {
     let Submission { id: named, job, dir, files, command, mut request, source } = submit.submission()?;
     let mut files = input_files::read(&files)?;
     let needs_queue = command.launcher.is_none() || dir.is_some();
@@ -269,7 +269,7 @@ async fn submit_in_steps(
     })
 }
 
-pub(in crate::cli) async fn send(
+pub(crate) async fn send(
     id: &str,
     is_new: bool,
     (mut request, files): (BatchRequest, Vec<InputFile>),

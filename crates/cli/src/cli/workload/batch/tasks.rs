@@ -10,7 +10,7 @@ use crate::cli::output::table::Table;
 
 /// List the tasks of a batch, each with its newest attempt
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Tasks {
+pub(crate) struct Tasks {
     /// Job id
     #[arg(value_name = "JOB")]
     id: String,
@@ -35,7 +35,7 @@ const HEADER: [&str; 10] = [
     "ALLOCATION",
 ];
 
-pub(in crate::cli) async fn run(verb: &Tasks, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(verb: &Tasks, context: &Context) -> Result<(), Failure> {
     let tasks = context.client.all_batch_tasks(&verb.id, verb.status).await?;
     if verb.attempts {
         let mut attempts = context.client.all_batch_attempts(&verb.id, None).await?;

@@ -18,7 +18,7 @@ const FAILURES_SHOWN: usize = 5;
 
 /// What programs get.
 #[derive(serde::Serialize)]
-pub(in crate::cli) struct Ended {
+pub(crate) struct Ended {
     #[serde(flatten)]
     batch: Batch,
     #[serde(flatten)]
@@ -26,7 +26,7 @@ pub(in crate::cli) struct Ended {
 }
 
 /// Returns a batch that has succeeded, with its summary. With `is_alone`, programs also get any other.
-pub(in crate::cli) async fn run(
+pub(crate) async fn run(
     id: &str,
     (began, is_alone): (Instant, bool),
     context: &Context,

@@ -21,7 +21,7 @@ use crate::cli::output::printer::spinner;
 
 /// Copy a file or a directory out of the working directory of a launched process
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Cp {
+pub(crate) struct Cp {
     /// A job or an allocation, and a path in its working directory; `JOB:.` is all of it
     #[arg(value_name = "JOB:PATH", value_parser = source)]
     source: (String, String),
@@ -43,7 +43,7 @@ fn source(text: &str) -> Result<(String, String), &'static str> {
     Ok((job.to_owned(), path.to_owned()))
 }
 
-pub(in crate::cli) async fn run(verb: &Cp, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(verb: &Cp, context: &Context) -> Result<(), Failure> {
     let has_only_results = &Cell::new(false);
     let copy = async {
         if verb.all_tasks {

@@ -8,7 +8,7 @@ use crate::cli::failure::Failure;
 
 /// End jobs and release their slots
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Delete {
+pub(crate) struct Delete {
     #[command(flatten)]
     jobs: Selection,
     /// Do nothing unless this is the job's current master

@@ -10,7 +10,7 @@ use crate::cli::output::watch::{self, WatchOption};
 
 /// Show why each missing slot of a job is missing
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Explain {
+pub(crate) struct Explain {
     /// Job id
     #[arg(value_name = "JOB")]
     id: String,

@@ -15,7 +15,7 @@ use crate::cli::workload::pulls;
 
 /// Show a job, its allocations and their real use
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Get {
+pub(crate) struct Get {
     /// Job id
     #[arg(value_name = "JOB")]
     pub(super) id: String,

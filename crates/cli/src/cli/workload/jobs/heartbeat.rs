@@ -9,7 +9,7 @@ use crate::cli::failure::Failure;
 
 /// Renew a job's lease
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Heartbeat {
+pub(crate) struct Heartbeat {
     /// Job id
     #[arg(value_name = "JOB")]
     id: String,

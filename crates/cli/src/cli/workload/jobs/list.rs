@@ -11,7 +11,7 @@ use crate::cli::output::watch::{self, WatchOption};
 
 /// List jobs
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct List {
+pub(crate) struct List {
     #[command(flatten)]
     filter: Filter,
     #[command(flatten)]

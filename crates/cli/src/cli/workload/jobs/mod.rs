@@ -6,7 +6,7 @@ mod get;
 mod heartbeat;
 mod list;
 mod put;
-pub(in crate::cli) mod selection;
+pub(crate) mod selection;
 mod set;
 mod usage;
 
@@ -21,7 +21,7 @@ use crate::cli::output::table::Details;
 
 /// Create, show, change and end jobs
 #[derive(Debug, clap::Subcommand)]
-pub(in crate::cli) enum Jobs {
+pub(crate) enum Jobs {
     List(list::List),
     Get(get::Get),
     /// Show a job, its allocations, and why slots are missing
@@ -47,7 +47,7 @@ pub(in crate::cli) enum Jobs {
     Heartbeat(heartbeat::Heartbeat),
 }
 
-pub(in crate::cli) async fn run(verb: &Jobs, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(verb: &Jobs, context: &Context) -> Result<(), Failure> {
     match verb {
         Jobs::List(list) => list::run(list, context).await,
         Jobs::Get(get) => get::run(get, context).await,

@@ -16,7 +16,7 @@ use crate::cli::values::source::Source;
 
 /// Create a job, or replace its whole configuration
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Put {
+pub(crate) struct Put {
     /// Job id
     #[arg(value_name = "JOB")]
     id: String,

@@ -11,7 +11,7 @@ use crate::cli::failure::Failure;
 
 /// All of these must hold.
 #[derive(Debug, Clone, Default, clap::Args)]
-pub(in crate::cli) struct Filter {
+pub(crate) struct Filter {
     /// Only jobs of this queue
     #[arg(long)]
     queue: Option<String>,
@@ -116,7 +116,7 @@ async fn own_name(context: &Context) -> Result<String, Failure> {
 
 /// Ids, or a filter.
 #[derive(Debug, Clone, clap::Args)]
-pub(in crate::cli) struct Selection {
+pub(crate) struct Selection {
     /// Job ids; without any, the options choose among the jobs with a batch
     #[arg(value_name = "JOB", required_unless_present = "Filter", conflicts_with = "Filter")]
     #[arg(value_parser = plain_text)]
@@ -131,16 +131,16 @@ fn plain_text(id: &str) -> Result<String, &'static str> {
 
 impl Selection {
     /// The id, if exactly one was given.
-    pub(in crate::cli) fn only(&self) -> Option<&str> {
+    pub(crate) fn only(&self) -> Option<&str> {
         self.ids.first().filter(|_| self.ids.len() == 1).map(String::as_str)
     }
 
-    pub(in crate::cli) fn is_filter(&self) -> bool {
+    pub(crate) fn is_filter(&self) -> bool {
         self.ids.is_empty()
     }
 
     /// A filter that matches nothing is an error, because it is more often a mistake than not.
-    pub(in crate::cli) async fn ids(&self, context: &Context) -> Result<Vec<String>, Failure> {
+    pub(crate) async fn ids(&self, context: &Context) -> Result<Vec<String>, Failure> {
         if context.idempotency_key.is_some() && self.only().is_none() {
             return Err(Failure::usage("`--idempotency-key` is for one job"));
         }
@@ -164,7 +164,7 @@ impl Selection {
 }
 
 /// `job 7`, or `the 12 jobs 1, 2, ...`.
-pub(in crate::cli) fn named(ids: &[String]) -> String {
+pub(crate) fn named(ids: &[String]) -> String {
     const NAMED_MAX: usize = 10;
     let more = if ids.len() > NAMED_MAX { ", ..." } else { "" };
     match ids {
@@ -174,7 +174,7 @@ pub(in crate::cli) fn named(ids: &[String]) -> String {
 }
 
 /// Runs `act` for each job, also after a failure. For programs, several answers are printed as one list.
-pub(in crate::cli) async fn for_each<T: serde::Serialize>(
+pub(crate) async fn for_each<T: serde::Serialize>(
     selection: &Selection,
     ids: &[String],
     context: &Context,

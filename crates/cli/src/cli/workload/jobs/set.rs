@@ -12,7 +12,7 @@ use crate::cli::failure::Failure;
 /// Change the named fields of a running job
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("fields").required(true).multiple(true))]
-pub(in crate::cli) struct Set {
+pub(crate) struct Set {
     /// Job id
     #[arg(value_name = "JOB")]
     id: String,

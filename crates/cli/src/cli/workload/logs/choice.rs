@@ -15,20 +15,16 @@ use crate::cli::prefix;
 
 /// A message names so many unreachable agents, and counts the others.
 const AGENTS_NAMED_MAX: usize = 20;
-pub(in crate::cli) const STORE_UNREACHABLE: &str =
+pub(crate) const STORE_UNREACHABLE: &str =
     "the store may have more, but does not answer now; see `slotkeeper status`";
 
-pub(in crate::cli) enum Subject {
+pub(crate) enum Subject {
     Job(Processes),
     Allocation(ProcessReader),
 }
 
 /// A job goes first, because its id can look like an allocation's.
-pub(in crate::cli) async fn find(
-    given: &str,
-    task: Option<u32>,
-    context: &Context,
-) -> Result<Subject, Failure> {
+pub(crate) async fn find(given: &str, task: Option<u32>, context: &Context) -> Result<Subject, Failure> {
     let no_job = match context.client.processes(given, task, 0).await {
         Err(error) if error.code() == Some(ProblemCode::UnknownJob) => Failure::from(error)
             .with_hint("a job that was deleted has no output; `slotkeeper jobs list` shows the jobs"),
@@ -46,7 +42,7 @@ pub(in crate::cli) async fn find(
 }
 
 /// The newest attempt of each task by index, and then the processes without a task, oldest first.
-pub(in crate::cli) fn newest(listed: &[Process], task: Option<u32>) -> Vec<&Process> {
+pub(crate) fn newest(listed: &[Process], task: Option<u32>) -> Vec<&Process> {
     let mut tasks: BTreeMap<_, _> =
         listed.iter().filter_map(|process| Some((process.task?.index, process))).collect();
     let mut others = listed.iter().filter(|process| process.task.is_none());
@@ -60,7 +56,7 @@ pub(in crate::cli) fn newest(listed: &[Process], task: Option<u32>) -> Vec<&Proc
 }
 
 /// Refuses an attempt that did not succeed although its task did. The later attempt is then out of reach.
-pub(in crate::cli) async fn check_is_last(
+pub(crate) async fn check_is_last(
     job: &str,
     process: &Process,
     listed: &Processes,
@@ -86,7 +82,7 @@ pub(in crate::cli) async fn check_is_last(
         .with_hint(format!("to read the earlier attempt, give its allocation in place of the job: {id}")))
 }
 
-pub(in crate::cli) fn unreachable(agents: &[TaskManagerId]) -> Option<Failure> {
+pub(crate) fn unreachable(agents: &[TaskManagerId]) -> Option<Failure> {
     let names: Vec<_> = agents.iter().take(AGENTS_NAMED_MAX).map(|agent| format!("`{agent}`")).collect();
     let left_out = agents.len() - names.len();
     let more = if left_out > 0 { format!(" and {left_out} more") } else { String::new() };
@@ -105,7 +101,7 @@ pub(in crate::cli) fn unreachable(agents: &[TaskManagerId]) -> Option<Failure> {
 }
 
 /// Why no process was found.
-pub(in crate::cli) fn nothing(job: &str, task: Option<u32>, listed: &Processes) -> Failure {
+pub(crate) fn nothing(job: &str, task: Option<u32>, listed: &Processes) -> Failure {
     let what = task.map_or_else(|| format!("job `{job}`"), |index| format!("task {index} of job `{job}`"));
     let store = || listed.store_unreachable.then(|| Failure::new(Exit::Unavailable, STORE_UNREACHABLE));
     store().or_else(|| unreachable(&listed.unreachable)).unwrap_or_else(|| {
@@ -121,7 +117,7 @@ pub(in crate::cli) fn nothing(job: &str, task: Option<u32>, listed: &Processes) 
 }
 
 /// An unreachable agent is an outage, not a refusal.
-pub(in crate::cli) fn failure(error: ClientError) -> Failure {
+pub(crate) fn failure(error: ClientError) -> Failure {
     let is_outage = error.code() == Some(ProblemCode::AgentUnreachable);
     let failure = Failure::from(error);
     Failure { exit: if is_outage { Exit::Unavailable } else { failure.exit }, ..failure }

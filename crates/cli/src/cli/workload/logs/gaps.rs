@@ -81,7 +81,7 @@ impl Gaps {
 }
 
 /// `task 3`, or `tasks 0-2, 7`.
-pub(in crate::cli) fn named(tasks: &[u32]) -> String {
+pub(crate) fn named(tasks: &[u32]) -> String {
     let ranges: Vec<&[u32]> = tasks.chunk_by(|left, right| left + 1 == *right).collect();
     let shown = ranges.iter().take(RANGES_MAX).map(|range| match range {
         [first, .., last] => format!("{first}-{last}"),
@@ -131,21 +131,21 @@ fn of_run(last: &Process, listed: &Processes) -> Option<String> {
 
 /// Sentences on the tasks that have ended.
 #[derive(Default, serde::Serialize)]
-pub(in crate::cli) struct ResultReport {
+pub(crate) struct ResultReport {
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(in crate::cli) missing_results: Vec<String>,
+    pub(crate) missing_results: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
 }
 
 impl ResultReport {
-    pub(in crate::cli) fn lines(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn lines(&self) -> impl Iterator<Item = String> {
         self.missing_results.iter().chain(&self.warnings).map(|sentence| format!("warning: {sentence}"))
     }
 }
 
 /// What is gone of the output and the results of the tasks that have ended, for `wait` and `jobs get`.
-pub(in crate::cli) async fn of_results(batch: &Batch, context: &Context) -> ResultReport {
+pub(crate) async fn of_results(batch: &Batch, context: &Context) -> ResultReport {
     if batch.progress.succeeded + batch.progress.failed == 0 {
         return ResultReport::default();
     }

@@ -4,8 +4,8 @@
 //! names the tasks that are missing.
 
 mod attempt;
-pub(in crate::cli) mod choice;
-pub(in crate::cli) mod gaps;
+pub(crate) mod choice;
+pub(crate) mod gaps;
 mod lines;
 mod reading;
 
@@ -33,34 +33,34 @@ const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Print the output of a job's launched processes, or of one allocation
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Logs {
+pub(crate) struct Logs {
     /// Job id or allocation id
     #[arg(value_name = "JOB|ALLOCATION")]
-    pub(in crate::cli) subject: String,
+    pub(crate) subject: String,
     /// Only this task [default: all, with a prefix on each line if there are several]
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
-    pub(in crate::cli) task: Option<u32>,
+    pub(crate) task: Option<u32>,
     /// Only this attempt of a batch's tasks, counted from 1 [default: the newest]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-    pub(in crate::cli) attempt: Option<u32>,
+    pub(crate) attempt: Option<u32>,
     /// Print standard error instead of standard output
     #[arg(long)]
-    pub(in crate::cli) stderr: bool,
+    pub(crate) stderr: bool,
     /// Print standard output and standard error together
     #[arg(long, conflicts_with = "stderr")]
-    pub(in crate::cli) all_streams: bool,
+    pub(crate) all_streams: bool,
     /// Start with the last N lines of each process
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
-    pub(in crate::cli) tail: Option<u64>,
+    pub(crate) tail: Option<u64>,
     /// Wait for more output and for later attempts, until the work has ended
     #[arg(long, short)]
-    pub(in crate::cli) follow: bool,
+    pub(crate) follow: bool,
     /// Whether processes may start for as long as the job exists.
     #[arg(skip)]
-    pub(in crate::cli) is_service: bool,
+    pub(crate) is_service: bool,
     /// Leaves out the processes that have ended, unless all have.
     #[arg(skip)]
-    pub(in crate::cli) skips_ended: bool,
+    pub(crate) skips_ended: bool,
 }
 
 impl Logs {
@@ -115,7 +115,7 @@ impl Logs {
     }
 }
 
-pub(in crate::cli) async fn run(verb: &Logs, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(verb: &Logs, context: &Context) -> Result<(), Failure> {
     let session = Session::new(context, verb.follow, verb.all_streams);
     let printing = async {
         if let Some(number) = verb.attempt {
@@ -251,7 +251,7 @@ async fn search(
 }
 
 /// Awaits `work`, and with `follow` prints all output of `granted` meanwhile. Lost output is only a warning.
-pub(in crate::cli) async fn beside(
+pub(crate) async fn beside(
     follow: bool,
     granted: &[Allocation],
     context: &Context,

@@ -27,7 +27,7 @@ pub(super) const TASK_HELP: &str =
 
 /// Run a command in a running job, as its user and within its limits
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Exec {
+pub(crate) struct Exec {
     /// Job id
     #[arg(value_name = "JOB")]
     job: JobId,
@@ -46,14 +46,14 @@ pub(in crate::cli) struct Exec {
 
 /// How this program takes part in a command.
 #[derive(Clone, Copy)]
-pub(in crate::cli) struct Attachment {
-    pub(in crate::cli) passes_input: bool,
-    pub(in crate::cli) has_terminal: bool,
+pub(crate) struct Attachment {
+    pub(crate) passes_input: bool,
+    pub(crate) has_terminal: bool,
     /// Ends the command after this time without input and output.
-    pub(in crate::cli) idle_timeout: Option<DurationText>,
+    pub(crate) idle_timeout: Option<DurationText>,
 }
 
-pub(in crate::cli) async fn run(verb: &Exec, context: &Context) -> Result<ExitCode, Failure> {
+pub(crate) async fn run(verb: &Exec, context: &Context) -> Result<ExitCode, Failure> {
     let Exec { job, task, passes_input, has_terminal, command } = verb;
     let request = ExecRequest {
         outlasts_stop: false,
@@ -87,7 +87,7 @@ async fn open(job: &JobId, request: &ExecRequest, context: &Context) -> Result<S
 }
 
 /// Only the agent's last frame gives a status of 0, and it comes after all output.
-pub(in crate::cli) async fn attach(
+pub(crate) async fn attach(
     mut stream: Stream,
     attachment: Attachment,
     context: &Context,

@@ -27,7 +27,7 @@ const OPENING_AT_ONCE: usize = 16;
 
 /// Make a port of a running job reachable on this machine, until Ctrl-C
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct PortForward {
+pub(crate) struct PortForward {
     /// Job id
     #[arg(value_name = "JOB")]
     job: JobId,
@@ -48,7 +48,7 @@ fn ports(text: &str) -> Result<(u16, u16), String> {
     ports.ok_or_else(|| "write two ports as in `8080:8888`, each up to 65535".to_owned())
 }
 
-pub(in crate::cli) async fn run(verb: &PortForward, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(verb: &PortForward, context: &Context) -> Result<(), Failure> {
     let (local, remote) = verb.ports;
     let wanted = SocketAddr::new(verb.address, local);
     let unusable =

@@ -42,7 +42,7 @@ const SHELL: [&str; 3] = ["sh", "-c", "if command -v bash >/dev/null; then exec 
 
 /// Open a shell in a new slot, which ends with it
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Shell {
+pub(crate) struct Shell {
     /// Open it in a container of this image
     #[arg(long, value_name = "IMAGE", value_parser = ImageName::normalized)]
     image: Option<String>,
@@ -65,7 +65,7 @@ pub(in crate::cli) struct Shell {
     rules: Rules,
 }
 
-pub(in crate::cli) async fn run(verb: &Shell, context: &Context) -> Result<ExitCode, Failure> {
+pub(crate) async fn run(verb: &Shell, context: &Context) -> Result<ExitCode, Failure> {
     let NewJob { queue, priority, name, private_env } = verb.new_job.clone();
     let master = JobMasterId::new(&format!("shell-{:016x}", rand::random::<u64>())).expect("the id is valid");
     let mut env = BTreeMap::new();

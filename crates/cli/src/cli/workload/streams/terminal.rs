@@ -8,7 +8,7 @@ use slotkeeper_api::streams::{DATA_BYTES_MAX, TERM_BYTES_MAX, Terminal};
 use tokio::sync::mpsc;
 
 /// Without a terminal of its own, the usual 24 rows and 80 columns.
-pub(in crate::cli) fn describe() -> Terminal {
+pub(crate) fn describe() -> Terminal {
     let size = tcgetwinsize(io::stdin()).or_else(|_| tcgetwinsize(io::stdout())).ok();
     let (rows, columns) =
         size.filter(|size| size.ws_row > 0).map_or((24, 80), |size| (size.ws_row, size.ws_col));
@@ -17,7 +17,7 @@ pub(in crate::cli) fn describe() -> Terminal {
 }
 
 /// Whether a pipe or a file has data for this program.
-pub(in crate::cli) fn has_unread_input() -> bool {
+pub(crate) fn has_unread_input() -> bool {
     !io::stdin().is_terminal() && rustix::io::ioctl_fionread(io::stdin()).is_ok_and(|bytes| bytes > 0)
 }
 
