@@ -13,6 +13,7 @@ use utoipa::ToSchema;
 use super::constraints::Constraint;
 use super::devices::DeviceShare;
 use super::launch::{Exit, Launch, OnDisconnect};
+use super::launch_options::with_launch_options;
 use super::objects::{object_only, unique_map};
 use super::reasons::RefusalReasonCount;
 use super::resources::Profile;
@@ -51,6 +52,7 @@ pub struct Preference {
 
 object_only! { Preference }
 
+with_launch_options! {
 /// A request for slots of one job.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -94,26 +96,12 @@ pub struct SlotRequest {
     /// The process that the agent starts in each slot. Only TaskManagers with its launcher are candidates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub launch: Option<Launch>,
-    /// Whether the TaskManagers may hold slots of this job only.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub exclusive: bool,
+    use exclusive,
     /// The time after which each allocation is revoked. Work that ends before a reservation starts may use
     /// the reserved slots.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>)]
-    pub max_duration: Option<DurationText>,
-    /// The devices of each slot, by kind: below 1 a share of one device, otherwise 1 to 64 whole devices.
-    #[serde(
-        default,
-        deserialize_with = "super::unique_map",
-        skip_serializing_if = "std::collections::BTreeMap::is_empty"
-    )]
-    #[schema(value_type = std::collections::BTreeMap<String, f64>, example = json!({"gpu": 0.46}))]
-    pub devices: super::devices::DeviceRequest,
-    /// Whether the work outlives its TaskManager's lease; for launched work, missing is the setting
-    /// `keep_for`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub on_disconnect: Option<OnDisconnect>,
+    use max_duration,
+    use devices,
+    use on_disconnect,
     /// For a wait that goes on over several requests: the revision of its first refusal. The request takes
     /// that place in line, and keeps its reservation for 2 s after its own refusal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -122,30 +110,15 @@ pub struct SlotRequest {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ranks: bool,
     /// An upload of the job, which appears in each working directory. It implies `ranks`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub files_id: Option<String>,
-    /// The time between SIGTERM and SIGKILL, up to the launcher's `stop_grace_max`; missing is its
-    /// `stop_grace`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>)]
-    pub stop_grace: Option<DurationText>,
-    /// A signal for the first process, so long before `max_duration` and at the notice of a preemption or
-    /// drain.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>, example = "USR1@90s")]
-    pub signal: Option<super::stop::StopSignal>,
+    use files_id,
+    use stop_grace,
+    use signal,
     /// A folder that the job's queue has in the store. Each working directory begins as a copy of it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub dir_id: Option<String>,
-    /// The directory in which the processes start.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub chdir: Option<String>,
-    /// The image in which the process runs, such as `python:3.12`. Its launcher must allow it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub image: Option<String>,
-    /// Whether the command goes to the image's `ENTRYPOINT`, as in Docker.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub use_entrypoint: bool,
+    use dir_id,
+    use chdir,
+    use image,
+    use use_entrypoint,
+}
 }
 
 /// Whether the TaskManager has confirmed an allocation.
@@ -335,29 +308,6 @@ pub use super::compatibility::AllocationRequest;
 impl SlotRequest {
     /// A request for so many default slots, all or nothing, without waiting.
     pub fn new(slots: u32) -> Self {
-        Self {
-            slots,
-            profile: None,
-            mode: AllocationMode::default(),
-            wait: DurationText::default(),
-            constraints: Vec::new(),
-            prefer: Preference::default(),
-            strategy: None,
-            job_master_id: None,
-            launch: None,
-            exclusive: false,
-            max_duration: None,
-            devices: super::devices::DeviceRequest::default(),
-            on_disconnect: None,
-            waiting_since_revision: None,
-            ranks: false,
-            files_id: None,
-            stop_grace: None,
-            signal: None,
-            dir_id: None,
-            chdir: None,
-            image: None,
-            use_entrypoint: false,
-        }
+        Self { slots, ..Self::default() }
     }
 }

@@ -14,11 +14,13 @@ use super::batch_controls::BatchDependency;
 use super::constraints::Constraint;
 use super::ids::{AllocationId, JobId, StrategyName, TaskManagerId};
 use super::job_options::{Memory, TaskIndexes, TimeLimit};
-use super::launch::{Exit, Launch, OnDisconnect};
+use super::launch::{Exit, Launch};
+use super::launch_options::with_launch_options;
 use super::resources::Profile;
 use super::tolerant::{self, Fallback};
 use super::units::{CpuCores, DurationText, Timestamp};
 
+with_launch_options! {
 /// Tasks that each run until they have succeeded once.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
@@ -43,8 +45,7 @@ pub struct BatchRequest {
     #[serde(default)]
     pub gang: bool,
     /// An upload of the job, which appears in each working directory.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub files_id: Option<String>,
+    use files_id,
     /// What each slot must have; missing, null or all zeros is the default slot of the TaskManager.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub profile: Option<Profile>,
@@ -60,35 +61,13 @@ pub struct BatchRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub strategy: Option<StrategyName>,
-    /// Whether the TaskManagers may hold slots of this job only.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub exclusive: bool,
+    use exclusive,
     /// The time after which an attempt is stopped, and counts as failed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>)]
-    pub max_duration: Option<DurationText>,
-    /// The devices of each slot, by kind: below 1 a share of one device, otherwise 1 to 64 whole devices.
-    #[serde(
-        default,
-        deserialize_with = "super::unique_map",
-        skip_serializing_if = "std::collections::BTreeMap::is_empty"
-    )]
-    #[schema(value_type = std::collections::BTreeMap<String, f64>, example = json!({"gpu": 0.46}))]
-    pub devices: super::devices::DeviceRequest,
-    /// Whether the work outlives its TaskManager's lease; for launched work, missing is the setting
-    /// `keep_for`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub on_disconnect: Option<OnDisconnect>,
-    /// The time between SIGTERM and SIGKILL, up to the launcher's `stop_grace_max`; missing is its
-    /// `stop_grace`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>)]
-    pub stop_grace: Option<DurationText>,
-    /// A signal for the first process, so long before `max_duration` and at the notice of a preemption or
-    /// drain.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>, example = "USR1@90s")]
-    pub signal: Option<super::stop::StopSignal>,
+    use max_duration,
+    use devices,
+    use on_disconnect,
+    use stop_grace,
+    use signal,
     /// The cores of each task. With `mem` alone it is 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(schema_with = super::resources::optional_cpu_schema)]
@@ -129,29 +108,23 @@ pub struct BatchRequest {
     #[schema(minimum = 1)]
     pub max_failures: Option<u32>,
     /// A folder that the job's queue has in the store. Each working directory begins as a copy of it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub dir_id: Option<String>,
+    use dir_id,
     /// Patterns of the files that the store keeps of each attempt.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub results: Vec<String>,
     /// As `results`, but an attempt succeeds only once the store has a match of each.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub required_results: Vec<String>,
-    /// The directory in which the processes start.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub chdir: Option<String>,
-    /// The image in which the process runs, such as `python:3.12`. Its launcher must allow it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub image: Option<String>,
-    /// Whether the command goes to the image's `ENTRYPOINT`, as in Docker.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub use_entrypoint: bool,
+    use chdir,
+    use image,
+    use use_entrypoint,
     /// The file to which standard output is appended. `%j` is the job and `%a` the task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stdout: Option<String>,
     /// The same for standard error.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stderr: Option<String>,
+}
 }
 
 pub fn one() -> u32 {

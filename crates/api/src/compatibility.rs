@@ -61,20 +61,7 @@ impl From<AllocationRequest> for SlotRequest {
             prefer: old.prefer,
             strategy: old.strategy,
             job_master_id: old.job_master_id,
-            launch: None,
-            exclusive: false,
-            max_duration: None,
-            devices: BTreeMap::new(),
-            on_disconnect: None,
-            waiting_since_revision: None,
-            ranks: false,
-            files_id: None,
-            stop_grace: None,
-            signal: None,
-            dir_id: None,
-            chdir: None,
-            image: None,
-            use_entrypoint: false,
+            ..Self::default()
         }
     }
 }
@@ -156,22 +143,12 @@ pub struct Requirement {
 impl From<Requirement> for RequirementSpec {
     fn from(old: Requirement) -> Self {
         Self {
-            name: old.name,
             profile: old.profile,
             min: old.min,
-            desired: old.desired,
             constraints: old.constraints,
             prefer: old.prefer,
             strategy: old.strategy,
-            launch: None,
-            exclusive: false,
-            max_duration: None,
-            devices: BTreeMap::new(),
-            on_disconnect: None,
-            migrate: None,
-            image: None,
-            use_entrypoint: false,
-            dir_id: None,
+            ..Self::new(old.name, old.desired)
         }
     }
 }

@@ -29,6 +29,7 @@ pub mod invitations;
 pub mod job_options;
 pub mod jobs;
 pub mod launch;
+mod launch_options;
 pub mod launch_terms;
 pub mod launchers;
 pub mod listings;

@@ -7,11 +7,13 @@ use utoipa::ToSchema;
 use super::allocations::{AllocationMode, Preference, SlotRequest};
 use super::constraints::Constraint;
 use super::launch::Launch;
+use super::launch_options::with_launch_options;
 use super::reasons::RefusalReasonCount;
 use super::resources::Profile;
 use super::tolerant::{self, Fallback};
 use super::units::DurationText;
 
+with_launch_options! {
 /// An allocation request and the job that would make it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -54,22 +56,12 @@ pub struct DryRun {
     /// The process that the agent starts in each slot. Only TaskManagers with its launcher are candidates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub launch: Option<Launch>,
-    /// Whether the TaskManagers may hold slots of this job only.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub exclusive: bool,
+    use exclusive,
     /// The time after which each allocation is revoked. Work that ends before a reservation starts may use
     /// the reserved slots.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>)]
-    pub max_duration: Option<DurationText>,
-    /// The devices of each slot, by kind: below 1 a share of one device, otherwise 1 to 64 whole devices.
-    #[serde(
-        default,
-        deserialize_with = "super::unique_map",
-        skip_serializing_if = "std::collections::BTreeMap::is_empty"
-    )]
-    #[schema(value_type = std::collections::BTreeMap<String, f64>, example = json!({"gpu": 0.46}))]
-    pub devices: super::devices::DeviceRequest,
+    use max_duration,
+    use devices,
+}
 }
 
 impl DryRun {
@@ -108,16 +100,7 @@ impl DryRun {
             exclusive: self.exclusive,
             max_duration: self.max_duration,
             devices: self.devices,
-            on_disconnect: None,
-            waiting_since_revision: None,
-            ranks: false,
-            files_id: None,
-            stop_grace: None,
-            signal: None,
-            dir_id: None,
-            chdir: None,
-            image: None,
-            use_entrypoint: false,
+            ..SlotRequest::default()
         };
         (self.job_id, request)
     }

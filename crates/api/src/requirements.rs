@@ -7,12 +7,14 @@ use utoipa::ToSchema;
 use super::allocations::Preference;
 use super::constraints::{Constraint, ConstraintMembers};
 use super::launch::{Launch, OnDisconnect};
+use super::launch_options::with_launch_options;
 use super::objects::object_only;
 use super::reasons::RefusalReasonCount;
 use super::resources::Profile;
 use super::tolerant;
 use super::units::DurationText;
 
+with_launch_options! {
 /// One requirement of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(remote = "Self")]
@@ -49,38 +51,20 @@ pub struct RequirementSpec {
     /// The process that the agent starts in each slot. Only TaskManagers with its launcher are candidates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub launch: Option<Launch>,
-    /// Whether the TaskManagers may hold slots of this job only.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub exclusive: bool,
+    use exclusive,
     /// The time after which each allocation is revoked. Work that ends before a reservation starts may use
     /// the reserved slots.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>)]
-    pub max_duration: Option<DurationText>,
-    /// The devices of each slot, by kind: below 1 a share of one device, otherwise 1 to 64 whole devices.
-    #[serde(
-        default,
-        deserialize_with = "super::unique_map",
-        skip_serializing_if = "std::collections::BTreeMap::is_empty"
-    )]
-    #[schema(value_type = std::collections::BTreeMap<String, f64>, example = json!({"gpu": 0.46}))]
-    pub devices: super::devices::DeviceRequest,
-    /// Whether the work outlives its TaskManager's lease; for launched work, missing is the setting
-    /// `keep_for`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub on_disconnect: Option<OnDisconnect>,
+    use max_duration,
+    use devices,
+    use on_disconnect,
     /// How its slots move on a drain, a notice, a `defrag` or an edit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub migrate: Option<Migrate>,
-    /// The image in which the process runs, such as `python:3.12`. Its launcher must allow it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub image: Option<String>,
-    /// Whether the command goes to the image's `ENTRYPOINT`, as in Docker.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub use_entrypoint: bool,
+    use image,
+    use use_entrypoint,
     /// A folder of the store, which each process finds in its working directory. It needs feature level 5.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub dir_id: Option<String>,
+    use dir_id,
+}
 }
 
 impl RequirementSpec {
