@@ -50,7 +50,9 @@ fn store(number: u64, jobs: Vec<(JobId, Revision)>) -> ExtendedCommand {
 
 /// One of each variant of level 5, for the golden file.
 pub fn examples() -> Vec<ExtendedCommand> {
-    let follower = packing();
+    // A packed job names the level of its encoding.
+    let follower = Follower::at(FeatureLevel::FIVE);
+    follower.apply(settings(None, Some(0))).unwrap();
     follower.add_cancelled("job");
     let record = follower.0.read().history().record(&job("job")).unwrap();
 

@@ -31,8 +31,11 @@ impl FeatureLevel {
     pub const FOUR: Self = Self(4);
     /// The level of release 0.5.
     pub const FIVE: Self = Self(5);
+    /// The open level, whose formats may change until release 0.6.
+    #[doc(hidden)] // Internal.
+    pub const SIX: Self = Self(6);
     /// The highest level that this release supports.
-    pub const NEWEST: Self = Self::FIVE;
+    pub const NEWEST: Self = Self::SIX;
 }
 
 impl Default for FeatureLevel {
@@ -213,6 +216,11 @@ pub mod level_4 {
 /// Marks a field that level 5 added. The default of its type must mean "as at level 4".
 pub mod level_5 {
     attributes!(FeatureLevel::FIVE);
+}
+
+/// Marks a field that level 6 added. The default of its type must mean "as at level 5".
+pub mod level_6 {
+    attributes!(FeatureLevel::SIX);
 }
 
 #[cfg(test)]
