@@ -2,12 +2,11 @@
 
   rate     --tasks of /bin/true on --slots, from `submit` to the end of `wait`; xargs and HyperQueue take turns with it,
            and so does `secured`: Slotkeeper with TLS, a tenant's token and a work user, as in docs/first-cluster.md
-  nomad    a batch of 300 such tasks with one server, beside Nomad's raw_exec with one server
   scale    ten times as many tasks against --tasks, each on a new cluster
   follow   from a printed line to the output of `logs --follow`
   copy     how much the peak resident memory of any process grows during `cp`; for `cp` itself, above a copy of one byte
 
-Except in `nomad`, there are three servers and one agent. `follow` and `copy` ask a follower.
+There are three servers and one agent. `follow` and `copy` ask a follower.
 All data is below TMPDIR. The exit status is 1 if a task fails, a line is lost, or the copy differs or causes an election.
 """
 
@@ -25,12 +24,11 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import short_tasks
-from beside_nomad import Nomad, Slotkeeper, enter_namespaces, prepared, processes, read, watch_for
 from cluster import BARE_PROGRAM, Cluster, between, cluster, parser, run
 from harness import PROGRAM, clean_environment
 
 TASKS, SLOTS, LINES, MIB = 2000, 16, 100, 1024
-ROUNDS, NOMAD_TASKS = 3, 300
+ROUNDS = 3
 # Prints the time at random intervals, which cannot keep in step with a poll. It begins once the reader is there.
 CLOCK = """
 import os, random, sys, time
@@ -51,23 +49,6 @@ with open("large", "wb") as file:
 """
 
 
-def report(name: str, tasks: int, began: float) -> float:
-    seconds = time.monotonic() - began
-    print(f"  {name}: {tasks} tasks in {seconds:.2f} s, {tasks / seconds:.1f} a second", flush=True)
-    return seconds
-
-
-def batch_seconds(kind: type[Slotkeeper | Nomad], tasks: int, slots: int) -> float:
-    with prepared(kind) as (system, sandbox), sandbox.running("server", system.server):
-        watch_for("the server", system.serves)
-        with sandbox.running("agent", system.agent):
-            watch_for("the agent", system.has_agent)
-            began = time.monotonic()
-            system.submit_batch(tasks, slots)
-            watch_for("the tasks", lambda: system.succeeded() == tasks, seconds=180 + 2 * tasks, interval=0.05)
-            return report(system.version, tasks, began)
-
-
 def rate(options: Namespace) -> None:
     systems = [short_tasks.slotkeeper, short_tasks.secured, short_tasks.hyperqueue, short_tasks.xargs]
     rates: dict[str, list[float]] = {system.__name__: [] for system in systems}
@@ -82,11 +63,6 @@ def rate(options: Namespace) -> None:
         median, each = statistics.median(turns), ", ".join(f"{turn:.0f}" for turn in turns)
         ratios = f"Slotkeeper has {ours / median:.2f} times that, and secured {secured / median:.2f}"
         print(f"  {name}: {median:.0f} tasks a second ({each}); {ratios}")
-
-
-def nomad(options: Namespace) -> None:
-    ours, theirs = (batch_seconds(kind, NOMAD_TASKS, options.slots) for kind in (Slotkeeper, Nomad))
-    print(f"  {theirs / ours:.1f} times Nomad's rate")
 
 
 def scale(options: Namespace) -> None:
@@ -120,6 +96,17 @@ def follow(options: Namespace) -> None:
             sys.exit(f"`logs` ended with status {reader.returncode} after {len(delays)} lines")
     figures = f"median {statistics.median(delays):.0f} ms, slowest {max(delays):.0f} ms"
     print(f"  {len(delays)} lines: {figures}")
+
+
+def read(pid: int, name: str) -> str:
+    try:
+        return Path(f"/proc/{pid}/{name}").read_text()
+    except OSError:
+        return ""
+
+
+def processes() -> set[int]:
+    return {int(name) for name in os.listdir("/proc") if name.isdigit()}
 
 
 def peaks_mib(pids: set[int]) -> dict[int, float]:
@@ -157,16 +144,20 @@ def copy(options: Namespace) -> None:
 
 
 def main() -> None:
-    parts = {part.__name__: part for part in (rate, nomad, scale, follow, copy)}
+    parts = {part.__name__: part for part in (rate, scale, follow, copy)}
     line = parser(__doc__)
     line.add_argument("--parts", nargs="+", choices=parts, default=list(parts), help="what to measure (all)")
     line.add_argument("--tasks", type=between(1, 10_000), default=TASKS, help=f"for rate and scale ({TASKS})")
     line.add_argument("--rounds", type=between(1, 20), default=ROUNDS, help=f"for rate ({ROUNDS})")
-    line.add_argument("--slots", type=between(1, 100), default=SLOTS, help=f"for rate, nomad and scale ({SLOTS})")
+    line.add_argument("--slots", type=between(1, 100), default=SLOTS, help=f"for rate and scale ({SLOTS})")
     line.add_argument("--lines", type=between(1, 10_000), default=LINES, help=f"for follow ({LINES})")
     line.add_argument("--mib", type=between(1, 8192), default=MIB, help=f"for copy ({MIB})")
     options = line.parse_args()
-    enter_namespaces("benches/batch")
+
+    if os.getppid() != 1 or len(processes()) != 2:
+        sys.exit("run benches/batch, which makes the namespaces")
+    run(["ip", "link", "set", "lo", "up"])
+
     for name in options.parts:
         print(name, flush=True)
         parts[name](options)

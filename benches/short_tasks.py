@@ -8,10 +8,10 @@ import tempfile
 import time
 from pathlib import Path
 
-from beside_nomad import TRUE
 from cluster import BARE_PROGRAM, cluster, run
 from harness import PROGRAM, WORK_USER, Fleet, Sandbox
 
+TRUE = "/bin/true"
 # The package has the server, the worker and the client in one process, and no journal.
 HYPERQUEUE = f"""
 import os, sys, time

@@ -17,23 +17,17 @@ def wait_for(
     condition: Callable[[], Value | None],
     seconds: float = PATIENCE_SECONDS,
     interval: float = 0.2,
-    cores_max: float = 1,
 ) -> Value:
-    """Returns the first true value of `condition`. An OSError, as from a server that does not answer, counts as false.
-
-    A benchmark lowers `cores_max`, so that an expensive condition does not slow the system that it measures.
-    """
+    """Returns the first true value of `condition`. An OSError, as from a server that does not answer, counts as false."""
     deadline = time.monotonic() + seconds
     last_error = None
     while time.monotonic() < deadline:
-        cpu_before = time.process_time()
         try:
             if value := condition():
                 return value
         except OSError as error:
             last_error = error
 
-        cpu_seconds = time.process_time() - cpu_before
-        time.sleep(max(interval, cpu_seconds / cores_max - cpu_seconds))
+        time.sleep(interval)
 
     raise TimeoutError(f"waited {seconds} s for {what}; last error: {last_error}")

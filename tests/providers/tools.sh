@@ -25,7 +25,7 @@ from_conda() {
 }
 
 # Becomes a command in new namespaces. They have only loopback, and all their processes end with the command.
-# Bash stays as process 1 to reap orphans, for which Nomad waits.
+# Bash stays as process 1 to reap orphans.
 exec_in_namespaces() { exec unshare --net --pid --fork --mount-proc --kill-child bash -c '"$@"; exit' bash "$@"; }
 
 # Exports TEST_PROGRAM, the test program `real-providers`. Builds it unless that is set.
