@@ -49,7 +49,6 @@ expect_nobody_ended() {
 
 # Makes the run's folder, and starts or finds the cluster.
 open_cluster() {
-  [ -x "$CHAOS_BIN" ] || invalid "there is no program at $CHAOS_BIN (cargo build --release --bins --examples, or CHAOS_BIN)"
   open_run
   target_open
   becomes_whole "$START_SECONDS" ||

@@ -100,7 +100,7 @@ start_agents() {
 target_open() {
   local number
   [ "$(id -u)" = 0 ] || invalid "the target local needs root, for network namespaces"
-  [ -x "$SLOTKEEPER_BIN" ] || invalid "there is no program at $SLOTKEEPER_BIN (cargo build --release, or SLOTKEEPER_BIN)"
+  [ -x "$SLOTKEEPER_BIN" ] || invalid "there is no program at $SLOTKEEPER_BIN"
   at_end target_clean_up
   make_network
   for number in "${SERVERS_ALL[@]}"; do server_start "$number"; done
