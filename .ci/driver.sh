@@ -1,24 +1,26 @@
 # shellcheck shell=bash
 #
-# Runs the steps of a CI tier from a clean clone, without input. Sourced by .ci/run and .ci/full, which set the steps and the counts.
+# Runs the steps of a CI tier from a clean clone, without input. Sourced by .ci/run, .ci/full and .ci/long, which set the steps and the counts.
 #
 #   (no option)   all steps; a failed step does not stop the run
 #   --step NAME   one step
-#   --resume      the steps that have not passed on this commit, and those that prepare for them; needs a clean checkout
-#   --pending     lists the steps that have not passed on this commit
+#   --resume      the steps without a valid pass, and those that prepare for them; needs a clean checkout
+#   --pending     lists the steps without a valid pass
+#   --passed      lists the others, each with the commit and the duration of its pass
 #   --list        the names of the steps
 #
 #   CI_SEED              the seed of all random choices; by default derived from the commit id
 #   CI_ACCEPT_NOT_DONE   the checks that this machine may be unable to do; each tier has a default.
 #                        Any other such check fails the run. All of them are listed at the end.
-#   CI_BUDGET_SECONDS    the time limit of the whole run; by default 85 minutes for .ci/run, and 14 hours for .ci/full
+#   CI_BUDGET_SECONDS    the time limit of the whole run; each tier has a default
 #
 # Each line of STEPS is `NAME LIMIT [LANE NICENESS | alone]`, with the limit in seconds. Steps without a lane run in order. The steps
 # of a lane run in order in the background, at low priority, and use the processor time that waiting tests leave. A step that is
 # `alone` asserts times, so it starts after all lanes have ended.
 #
-# In a clean checkout, each step writes its latest result to ci/TIER/COMMIT/NAME in Cargo's target folder. It counts as passed only if
-# it did all its checks, the tree stayed unchanged, and the programs were those of this tier's `build-tests` on this commit.
+# In a clean checkout, each step writes its latest result to ci/TIER/NAME/FINGERPRINT in Cargo's target folder. The fingerprint covers
+# the folders that .ci/inputs.sh lists for the step, so a pass stays valid until one of them changes. A step has passed only if it did all
+# its checks, its inputs stayed unchanged meanwhile, and its programs were built from the present sources.
 #
 # Needs: bash, git or a source tree, cargo with rustfmt and clippy, root. Installs missing Debian packages and cargo-deny.
 # Exit status: 0 all steps passed, 1 one failed, could not be done or is pending (--pending), 2 usage.
@@ -29,6 +31,8 @@ BUILT="${CARGO_TARGET_DIR:-$TOP/target}"
 export CARGO_TERM_COLOR="${CARGO_TERM_COLOR:-never}"
 # An incremental build is of no use here, and writes gigabytes.
 export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
+# All tiers share the unoptimised build. Only `optimised` in .ci/steps.sh makes another.
+export TEST_OPT_LEVEL=0
 # Python's caches would make the tree dirty.
 export PYTHONDONTWRITEBYTECODE=1
 export SLOTKEEPER_PROJECT="${SLOTKEEPER_PROJECT:-slotkeeper-ci}"
@@ -43,9 +47,9 @@ export SLOTKEEPER_BIN="$BUILT/debug/slotkeeper" CHAOS_BIN="$BUILT/debug/examples
 # A source tree without history gets the seed 1.
 COMMIT=$(git rev-parse HEAD 2>/dev/null || echo 0000000)
 export CI_SEED="${CI_SEED:-$((16#${COMMIT:0:7} + 1))}"
-RECORDS="$BUILT/ci/$TIER/$COMMIT"
-# One file for all tiers and commits, because they overwrite each other's programs.
-LAST_BUILD="$BUILT/ci/last-build"
+RECORDS="$BUILT/ci/$TIER"
+# One folder for all tiers and commits, because they overwrite each other's programs.
+LAST_BUILDS="$BUILT/ci/last-builds"
 # The record of the running step, if it has one.
 RECORD=
 
@@ -67,69 +71,86 @@ not_done() {
 . chaos/lib/packages.sh
 # shellcheck source=.ci/steps.sh
 . .ci/steps.sh
+# shellcheck source=.ci/inputs.sh
+. .ci/inputs.sh
 
-# Whether the tree is exactly COMMIT. A source tree may lie inside another repository.
+# is_clean PATH...: whether these paths are as committed. A source tree may lie inside another repository.
 is_clean() {
   local changes
-  [ -e .git ] && [ "$(git rev-parse HEAD 2>/dev/null)" = "$COMMIT" ] &&
-    changes=$(git --no-optional-locks status --porcelain --untracked-files=normal) && [ -z "$changes" ]
+  [ -e .git ] && changes=$(git --no-optional-locks status --porcelain --untracked-files=normal -- "$@") && [ -z "$changes" ]
 }
+
+# on_inputs STEP COMMAND...: runs the command with the step's inputs as further arguments.
+on_inputs() {
+  local inputs
+  read -ra inputs <<<"$(inputs_of "$1")"
+  "${@:2}" "${inputs[@]}"
+}
+
+# A hash of the inputs of step $1. It fails if one does not exist, so that a renamed folder is not left out in silence.
+fingerprint() { on_inputs "$1" git ls-files --stage --error-unmatch -- | git hash-object --stdin; }
 
 # The files' times also show a change that was undone.
-tree_stamp() { git ls-files -z | xargs -0 stat -c %y | cksum; }
+input_times() { on_inputs "$1" git ls-files -z -- | xargs -0 stat -c '%n %y' | cksum; }
 
+# Identifies the sources and the programs of the build step $1.
 build_stamp() {
-  echo "$TIER $COMMIT"
-  stat -c '%n %s %.9Y' "$SLOTKEEPER_BIN" "$CHAOS_BIN" 2>/dev/null || true
+  fingerprint "$1"
+  programs_of "$1" | xargs -d '\n' stat -c '%n %s %.9Y' 2>/dev/null || true
 }
-
-needs_programs() { [[ " tools build-tests ${SOURCE_ONLY[*]} " != *" $1 "* ]]; }
 
 # Runs step $1 and records its result. Never call it in a condition, which would switch off `set -e` in the step.
 run_and_record() {
-  local unfinished="failed or interrupted" result=passed tree
-  if is_clean; then
-    mkdir -p "$RECORDS"
-    RECORD="$RECORDS/$1"
-    tree=$(tree_stamp)
+  local unfinished="failed or interrupted" result=passed times build
+  if on_inputs "$1" is_clean; then
+    mkdir -p "$RECORDS/$1" "$LAST_BUILDS"
+    RECORD="$RECORDS/$1/$(fingerprint "$1")"
+    times=$(input_times "$1")
+    for build in $(builds_of "$1"); do
+      [ "$(cat "$LAST_BUILDS/$build" 2>/dev/null)" = "$(build_stamp "$build")" ] || result="not counted: run the step $build first"
+    done
   else
-    say "$1 is not recorded: this is not a clean git checkout"
-  fi
-
-  [ "$1" != build-tests ] || rm -f "$LAST_BUILD"
-  if needs_programs "$1" && [ "$(cat "$LAST_BUILD" 2>/dev/null)" != "$(build_stamp)" ]; then
-    result="not counted: the programs are not from this tier's build-tests on this commit"
+    say "$1 is not recorded: its inputs are not those of a git commit"
   fi
 
   # Written first, so that it stands however the step dies. The trap waits for the step to clean up.
   record "$unfinished"
+  rm -f "$LAST_BUILDS/$1"
   trap 'exit 143' INT TERM
   ("step_$1")
   [ -n "$RECORD" ] && [ "$(<"$RECORD")" = "$unfinished" ] || return 0
 
-  if ! is_clean || [ "$(tree_stamp)" != "$tree" ]; then result="not counted: the tree changed during the step"; fi
-  [ "$1 $result" != "build-tests passed" ] || build_stamp >"$LAST_BUILD"
+  if ! on_inputs "$1" is_clean || [ "$(input_times "$1")" != "$times" ]; then result="not counted: its inputs changed during the step"; fi
+  if [ "$result" = passed ]; then
+    [ -z "$(programs_of "$1")" ] || build_stamp "$1" >"$LAST_BUILDS/$1"
+    result="passed on ${COMMIT:0:8} in $SECONDS s"
+  fi
   record "$result"
-  say "recorded $1 on ${COMMIT:0:8} as $result"
+  say "recorded $1 as $result"
 }
 
-# Prints each step that has not passed on this commit, with the reason.
-pending_steps() {
-  local name result clean=yes
-  is_clean || clean=no
+# Prints each step with its latest result on the present inputs.
+latest_results() {
+  local name result
   while read -r name _; do
-    result=$(cat "$RECORDS/$name" 2>/dev/null) || result="not run"
-    [ "$clean" = yes ] || result="unknown: this is not a clean git checkout"
-    [ "$result" = passed ] || printf '%-15s %s\n' "$name" "$result"
+    if on_inputs "$name" is_clean; then
+      result=$(cat "$RECORDS/$name/$(fingerprint "$name")" 2>/dev/null) || result="not run on these inputs"
+    else
+      result="unknown: its inputs are not those of a git commit"
+    fi
+    printf '%-15s %s\n' "$name" "$result"
   done <<<"$STEPS"
 }
+
+pending_steps() { latest_results | awk '$2 != "passed"'; }
+
+passed_steps() { latest_results | awk '$2 == "passed"'; }
 
 # Prints the lines of STEPS for a resume. Preparations run again, because their output may be gone or from another commit.
 remaining_steps() {
   local name rest wanted=' '
   for name in $(pending_steps | cut -d ' ' -f 1); do
-    wanted+="tools build-$name $name "
-    if needs_programs "$name"; then wanted+="build-tests "; fi
+    wanted+="tools $(builds_of "$name") build-$name $name "
   done
 
   while read -r name rest; do
@@ -211,14 +232,15 @@ run_all() {
 case "${1:-}" in
   '') run_all ;;
   --resume)
-    is_clean || { say "--resume needs a clean git checkout"; exit 2; }
+    is_clean . || { say "--resume needs a clean git checkout"; exit 2; }
     STEPS=$(remaining_steps)
-    if [ -n "$STEPS" ]; then run_all; else say "all steps have passed on ${COMMIT:0:8}"; fi
+    if [ -n "$STEPS" ]; then run_all; else say "all steps have a valid pass"; fi
     ;;
   --pending)
     PENDING=$(pending_steps)
     [ -z "$PENDING" ] || { echo "$PENDING"; exit 1; }
     ;;
+  --passed) passed_steps ;;
   --list) cut -d ' ' -f 1 <<<"$STEPS" ;;
   --step)
     grep -q "^${2:-nothing} " <<<"$STEPS" || { say "there is no step ${2:-}"; exit 2; }
@@ -227,5 +249,5 @@ case "${1:-}" in
     say "processor time of $2, user and system, of its shell and of what that ran:"
     times
     ;;
-  *) say "usage: bash .ci/$TIER [--step NAME | --resume | --pending | --list]"; exit 2 ;;
+  *) say "usage: bash .ci/$TIER [--step NAME | --resume | --pending | --passed | --list]"; exit 2 ;;
 esac

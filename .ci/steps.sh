@@ -1,19 +1,24 @@
 # shellcheck shell=bash
 #
-# The steps of both CI tiers: step NAME is the function step_NAME. Sourced by .ci/driver.sh; the counts come from .ci/run or .ci/full.
+# The steps of all CI tiers: step NAME is the function step_NAME. Sourced by .ci/driver.sh; the counts come from the tier.
 
-# The simulations of the full tier, each with its number of seeds.
+# The simulations of .ci/long, each with its number of seeds.
 declare -A SIMULATIONS=(
   [jobs_and_task_managers_get_what_they_were_told_whoever_leads]=500
   [nobody_is_told_anything_else_where_the_trouble_is_brief]=4500
   [nothing_acknowledged_is_lost_and_all_is_well_after_the_last_fault]=500
 )
 
-# The steps that use nothing of `build-tests`, so that their pass counts without it.
-SOURCE_ONLY=(format scripts workflows manual lint-flink lint-webhook lint-yarn dependencies package verify-packages lint lint-more documentation)
+# The program of the release's binary archive. No step compiles another release build.
+RELEASE_BIN="$BUILT/ci/release/slotkeeper"
 
 # Runs a test command with the seed and the counts of this tier.
 seeded() { env SLOTKEEPER_FIRST_SEED="$CI_SEED" ${COUNTS[@]+"${COUNTS[@]}"} "$@"; }
+
+# Runs a test command with Slotkeeper optimised. It has a target folder of its own, or it would replace the programs of the other steps.
+optimised() { TEST_OPT_LEVEL=1 CARGO_TARGET_DIR="$BUILT/optimised" "$@"; }
+
+on_release() { SLOTKEEPER_BIN=$RELEASE_BIN "$@"; }
 
 step_tools() {
   install_missing git:git shellcheck:shellcheck curl:curl jq:jq ping:iputils-ping ip:iproute2 nft:nftables strace:strace \
@@ -22,33 +27,25 @@ step_tools() {
   if ! cargo fmt --version || ! cargo clippy --version; then rustup component add rustfmt clippy; fi
 }
 
-# The full tier leaves the unit tests to the step `unit`.
 step_build-tests() {
-  if [ "$TIER" = run ]; then
-    cargo build --locked
-    cargo test --locked --no-run --message-format json-render-diagnostics |
-      jq --slurp --exit-status 'any(.target.kind == ["lib"] and .target.name == "slotkeeper" and (.profile.test | not) and .fresh)' >/dev/null ||
-      { say "the tests do not build, or cargo test has compiled the library of cargo build again"; return 1; }
-  else
-    cargo build --locked --config "profile.dev.opt-level=$TEST_OPT_LEVEL" --examples --test '*'
-  fi
+  cargo build --locked
+  cargo test --locked --no-run --message-format json-render-diagnostics |
+    jq --slurp --exit-status 'any(.target.kind == ["lib"] and .target.name == "slotkeeper" and (.profile.test | not) and .fresh)' >/dev/null ||
+    { say "the tests do not build, or cargo test has compiled the library of cargo build again"; return 1; }
 }
 
 # The test command of the README.
 step_cargo-test() { seeded cargo test --locked --no-fail-fast; }
 
-# Optimising the unit tests' own copies of the libraries takes four times as long as they run.
-step_unit() { seeded cargo test --locked --lib; }
-
-# All test programs of `cargo test`, without the long simulations.
-step_test() {
+# All integration tests of `cargo test`, without the simulations.
+step_large-counts() {
   local name arguments=()
   for name in $(cargo metadata --locked --no-deps --format-version 1 | jq -r '.packages[].targets[] | select(.kind == ["test"] and .test).name'); do
     arguments+=(--test "$name")
   done
   arguments+=(--no-fail-fast --)
   for name in "${!SIMULATIONS[@]}"; do arguments+=("--skip=$name"); done
-  seeded tests/run --locked "${arguments[@]}"
+  optimised seeded tests/run --locked "${arguments[@]}"
 }
 
 step_drills() { seeded tests/run --locked --test drills -- ${DRILLS[@]+"${DRILLS[@]}"}; }
@@ -60,7 +57,7 @@ step_simulation() {
   local name
   for name in "${!SIMULATIONS[@]}"; do
     grep -q "^fn $name()" tests/simulation/main.rs || { say "there is no simulation $name"; return 1; }
-    seeded SLOTKEEPER_SEEDS="${SIMULATIONS[$name]}" tests/run --locked --test simulation -- --exact "$name"
+    optimised seeded SLOTKEEPER_SEEDS="${SIMULATIONS[$name]}" tests/run --locked --test simulation -- --exact "$name"
   done
 }
 
@@ -114,13 +111,13 @@ step_dependencies() {
   fi
 }
 
-# Lints every bash script, and tests the driver. The files that the two tiers source are checked with them.
+# Lints every bash script, and tests the driver. The files that the tiers source are checked with them.
 step_scripts() {
   local scripts
   mapfile -t scripts < <(grep -rlE --exclude-dir=target '^(#!/usr/bin/env bash|# shellcheck shell=bash)' benches chaos deploy docker tests)
   shellcheck --external-sources "${scripts[@]}"
   shellcheck deploy/debian/{postinst,prerm,postrm} chaos/everything/task.sh examples/training/*.sh
-  shellcheck --external-sources --check-sourced .ci/run .ci/full .ci/test-driver
+  shellcheck --external-sources --check-sourced .ci/run .ci/full .ci/long .ci/test-driver
   .ci/test-driver
 }
 
@@ -159,15 +156,17 @@ step_package() {
 # Each package must build alone, from its own files and with only the features that it asks for.
 step_verify-packages() { cargo package --locked --workspace --allow-dirty --config profile.dev.debug=false; }
 
-step_build-install() {
+step_build-release() {
   install_missing dpkg-shlibdeps:dpkg-dev
   deploy/release
+  mkdir -p "${RELEASE_BIN%/*}"
+  tar -xf "$BUILT"/dist/slotkeeper-*-linux.tar.gz --strip-components 1 -C "${RELEASE_BIN%/*}"
 }
 
-# Installs each file of the release, and from a git URL, and runs a batch job with each.
+# Installs files of the release, and runs a batch job with each.
 step_install() {
   install_missing systemd-sysusers:systemd-standalone-sysusers
-  tests/install/run
+  tests/install/run "${INSTALLED[@]}"
 }
 
 step_metrics() { tests/check-metrics; }
@@ -184,11 +183,11 @@ step_deploy() {
 }
 
 # The shares that no test fills. It asserts no time.
-step_shares() { benches/tenants --seconds 1 records elections; }
+step_shares() { on_release benches/tenants --seconds 1 records elections; }
 
-step_ageing() { benches/ageing --jobs 20000 --history-memory 4MiB; }
+step_ageing() { on_release benches/ageing --jobs 20000 --history-memory 4MiB; }
 
-step_host() { tests/host/run; }
+step_host() { on_release tests/host/run "${HOST_PARTS[@]}"; }
 
 step_dashboard() { tests/ui/run "${DASHBOARD_TESTS[@]}"; }
 
@@ -239,8 +238,11 @@ step_flink() {
   return "$status"
 }
 
+# Random faults against a Flink job, whose result must stay exact.
+step_flink-faults() { chaos/flink --seed "$CI_SEED"; }
+
 # Flink and plain processes through an outage of all servers, and restarts of all agents.
-step_survival() { chaos/survival; }
+step_survival() { on_release chaos/survival; }
 
 # From the last release to this tree, under a running Flink job.
 step_flink-upgrade() {
@@ -252,7 +254,7 @@ step_flink-upgrade() {
 }
 
 # All features together under random faults.
-step_everything() { chaos/everything/run --seed "$CI_SEED"; }
+step_everything() { on_release chaos/everything/run --seed "$CI_SEED"; }
 
 # Real PyTorch, Lightning and Accelerate as gangs, through preemptions and the death of a rank and of the leader.
 step_training() {
@@ -260,7 +262,7 @@ step_training() {
     not_done TRAINING "the training needs root, network namespaces and micromamba"
     return
   fi
-  chaos/training
+  chaos/training "${TRAINING_CASES[@]}"
 }
 
 # Slurm's commands beside real Slurm, and with real clients.
@@ -269,8 +271,8 @@ step_slurm() {
     not_done SLURM "the tests of Slurm's commands need root, network namespaces and micromamba"
     return
   fi
-  tests/slurm/run
-  tests/slurm/run sizes
+  local part
+  for part in "${SLURM_PARTS[@]}"; do tests/slurm/run "$part"; done
 }
 
 # Images and streams on real runtimes, a real registry and real Jupyter.
@@ -279,7 +281,7 @@ step_images() {
     not_done IMAGES "the tests of images need root, network namespaces and micromamba"
     return
   fi
-  tests/containers/run
+  tests/containers/run "${IMAGE_TESTS[@]}"
 }
 
 # Flink with real Kafka, S3, HDFS, Kerberos, Prometheus and images.
@@ -288,7 +290,7 @@ step_streaming() {
     not_done STREAMING "the tests of Flink with Kafka need root, network namespaces and micromamba"
     return
   fi
-  tests/streaming/run
+  seeded tests/streaming/run "${STREAMING_TESTS[@]}"
 }
 
 # Pools on a real YARN, also with Kerberos.
@@ -297,7 +299,7 @@ step_yarn() {
     not_done YARN "the tests of YARN need root and network namespaces"
     return
   fi
-  tests/yarn/run
+  tests/yarn/run "${YARN_TESTS[@]}"
 }
 
 # The store on a real S3 server.
@@ -356,31 +358,31 @@ step_storms() {
   chaos/linearizability --ci --runs "$STORM_RUNS" --seed "$CI_SEED"
 }
 
-# The time to the next acknowledged write after the leader is killed, and after all three servers are.
+# The time to the next acknowledged write after the leader is killed, and after all three servers are. No call may fail in a handover.
 step_failover() {
   "$CHAOS_BIN" failover-time --runs "$KILLED_LEADERS" --signal kill --median-within 2s --all-within 4s
   "$CHAOS_BIN" failover-time --runs "$KILLED_CLUSTERS" --signal kill-all --all-within 5s
+  "$CHAOS_BIN" hand-over --runs "$HANDOVERS" --clients 8
 }
 
 # Callgrind's counts of a release build against benches/instructions.json. Other load would change how work is batched.
 step_instructions() {
   install_missing valgrind:valgrind
-  cargo build --locked --release
-  SLOTKEEPER_BIN="$BUILT/release/slotkeeper" benches/instructions
+  on_release benches/instructions
 }
 
-step_build-planted() { chaos/planted-bugs --build; }
+step_build-planted() { TEST_OPT_LEVEL=$PLANTED_OPT_LEVEL chaos/planted-bugs --build; }
 
 # The simulations must find known bugs. The seeds are fixed, because not every range of seeds finds every bug.
-step_planted() { chaos/planted-bugs "${PLANTED[@]}"; }
+step_planted() { TEST_OPT_LEVEL=$PLANTED_OPT_LEVEL chaos/planted-bugs "${PLANTED[@]}"; }
 
-step_build-fuzz() { chaos/fuzz --build; }
+step_build-fuzz() { TEST_OPT_LEVEL=1 chaos/fuzz --build; }
 
-step_fuzz() { chaos/fuzz --seconds "$FUZZ_SECONDS" --seed "$CI_SEED"; }
+step_fuzz() { TEST_OPT_LEVEL=1 chaos/fuzz --seconds "$FUZZ_SECONDS" --seed "$CI_SEED"; }
 
 # Twice and ten times the capacity, twelve thousand idle and slow connections, a greedy tenant: nothing is lost, broken or unbounded, and a good
 # part of the capacity is served all the time.
-step_overload() { benches/overload --clients 2000 --seconds 4 --factors 2,10 --turns 1; }
+step_overload() { on_release benches/overload --clients 2000 --seconds 4 --factors 2,10 --turns 1; }
 
 # The image, the cluster and one fault in containers.
 step_containers() {

@@ -1,4 +1,4 @@
-# Runs the quick tier. For a tag, it then builds and installs the files of a release, and keeps them as an artifact.
+# Runs .ci/run. For a tag, it then builds and installs the files of a release, and keeps them as an artifact.
 name: CI
 
 on:
@@ -25,7 +25,7 @@ jobs:
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
-      - name: Run the quick tier as root
+      - name: Run the checks as root
         run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" bash .ci/run
 
   release:

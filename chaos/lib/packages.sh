@@ -15,5 +15,5 @@ install_missing() {
   [ "${#packages[@]}" -gt 0 ] || return 0
   echo "installing ${packages[*]}" >&2
   as_root apt-get update -qq >&2 || echo "apt-get update failed; using the package lists that apt has" >&2
-  as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${packages[@]}" >&2
+  as_root env DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=600 install -y -qq --no-install-recommends "${packages[@]}" >&2
 }

@@ -1,0 +1,55 @@
+# shellcheck shell=bash
+#
+# What each step depends on. Sourced by .ci/driver.sh, which keeps a recorded pass until one of the step's inputs changes.
+# When a test begins to read another folder or a page of the manual, add it here.
+
+# All that the program is compiled from. The crates link to the last four.
+PRODUCT='Cargo.toml Cargo.lock .cargo src crates docs/errors flink ui yarn'
+# The sources of the two programs of `build-tests`. A step that runs a test program has Cargo bring that up to date.
+PROGRAMS="$PRODUCT tests/kit chaos/*.rs"
+# What the scripted suites share. They also import each other's modules.
+SUITES="$PROGRAMS clients examples tests/run tests/harness tests/python tests/providers tests/counterparts tests/flink tests/containers"
+
+# Prints the inputs of step $1 as git's pathspecs. A step that is not listed depends on the whole tree.
+inputs_of() {
+  printf '.ci chaos/lib '
+  case $1 in
+    tools) ;;
+    build-tests | failover) echo "$PROGRAMS" ;;
+    lint | lint-more | documentation | public-api) echo "$PRODUCT *.rs *.toml *.lock tests/public-api" ;;
+    simulation | build-planted | planted) echo "$PRODUCT tests/*.rs tests/kit tests/run chaos/planted chaos/planted-bugs" ;;
+    build-fuzz | fuzz) echo "$PRODUCT fuzz chaos/fuzz" ;;
+    privileged) echo "$PROGRAMS tests docs" ;;
+    partition | storms | build-upgrade | upgrade) echo "$PROGRAMS chaos" ;;
+    compatibility) echo "$PROGRAMS chaos/upgrade tests/compatibility" ;;
+    containers | compose-tls | providers | kubernetes | helm) echo "$SUITES chaos deploy docker Dockerfile .dockerignore docker-compose.yml tests/deploy" ;;
+    dashboard) echo "$SUITES ruff.toml tests/ui docs/openapi.json" ;;
+    flink) echo "$SUITES docs/first-flink-application.md" ;;
+    flink-faults | flink-upgrade | survival | training | s3) echo "$SUITES chaos" ;;
+    streaming | everything) echo "$SUITES chaos/everything tests/streaming docs/fraud-detection.md" ;;
+    yarn) echo "$SUITES tests/yarn docs/yarn.md" ;;
+    slurm) echo "$SUITES tests/slurm docs/slurm.md" ;;
+    images) echo "$SUITES chaos/upgrade tests docs" ;;
+    shares | ageing | instructions | overload) echo "$SUITES benches deploy/release" ;;
+    host) echo "$SUITES deploy tests/host CHANGELOG.md LICENSE docs/deploying.md docs/first-cluster.md" ;;
+    *) echo . ;;
+  esac
+}
+
+# Prints the build steps whose programs step $1 runs.
+builds_of() {
+  case $1 in
+    tools | build-tests | build-release | format | scripts | workflows | manual | lint* | dependencies | package | verify-packages) ;;
+    documentation | public-api | simulation | large-counts) ;;
+    install | instructions | overload | host | shares | ageing | survival | everything) echo build-release ;;
+    *) echo build-tests ;;
+  esac
+}
+
+# Prints the programs that the build step $1 makes, one on each line.
+programs_of() {
+  case $1 in
+    build-tests) printf '%s\n' "$SLOTKEEPER_BIN" "$CHAOS_BIN" ;;
+    build-release) echo "$RELEASE_BIN" ;;
+  esac
+}
