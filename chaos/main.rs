@@ -178,6 +178,7 @@ async fn main() -> ExitCode {
             let plan = workload::Plan {
                 servers,
                 stop: stop.clone(),
+                is_throttled: Arc::default(),
                 clients,
                 task_managers,
                 lose_one_after,

@@ -213,9 +213,11 @@ fn a_crate_is_named_only_in_its_home() {
     let mut findings = Vec::new();
     for source in sources_below("crates").iter().filter(|source| !source.is_test()) {
         let Some(module) = source.module() else { continue };
+        let mut foreign = CRATE_HOMES.to_vec();
+        foreign.retain(|(name, homes)| !homes.contains(&module.as_str()) && source.product.contains(name));
         for (number, line) in source.code_lines() {
-            for (name, homes) in CRATE_HOMES {
-                if names(line, name) && !homes.contains(&module.as_str()) {
+            for (name, homes) in &foreign {
+                if names(line, name) {
                     findings.push(format!("{}:{number}: `{name}` lives in {homes:?}", source.path.display()));
                 }
             }

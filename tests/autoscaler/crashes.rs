@@ -5,6 +5,7 @@ use rand::{Rng, SeedableRng};
 use slotkeeper::autoscaler::{Action, Call, CallResult, Observed};
 use slotkeeper::domain::pool::PoolConfig;
 use slotkeeper::domain::*;
+use slotkeeper_testkit::counts::count_from;
 
 use super::world::World;
 use crate::pools::{config, pool};
@@ -73,11 +74,9 @@ impl Run {
 
 #[test]
 fn no_worker_is_started_twice_or_leaked_whenever_the_leader_changes() {
-    let number =
-        |name, default| std::env::var(name).map_or(default, |text: String| text.parse::<u64>().unwrap());
-    let first = number("SLOTKEEPER_FIRST_SEED", 0);
+    let first: u64 = std::env::var("SLOTKEEPER_FIRST_SEED").map_or(0, |seed| seed.parse().unwrap());
     let (mut repeated_starts, mut orphans) = (0, 0);
-    for seed in first..first + number("SLOTKEEPER_POOL_SEEDS", 40) {
+    for seed in first..first + count_from("SLOTKEEPER_POOL_SEEDS", 4, 40) {
         println!("SLOTKEEPER_FIRST_SEED={seed}");
         let limited = |slots, cost| PoolConfig { max: 4, idle_timeout_ms: 2_000, ..config(slots, cost) };
         let mut world = World::new([("small", limited(1, 10)), ("large", limited(4, 30))]);

@@ -8,6 +8,7 @@ use slotkeeper::autoscaler::Observed;
 use slotkeeper::domain::pool::{PoolConfig, ThresholdStep, Thresholds, WORKER_ID_VALUE};
 use slotkeeper::domain::*;
 use slotkeeper::scheduler::Cause;
+use slotkeeper_testkit::counts::by_tier;
 
 use super::world::World;
 use crate::level_2::*;
@@ -38,7 +39,7 @@ fn brute_force(items: &[u64], bins: &[u64], kinds: &[(u32, u64)]) -> u64 {
 
 #[test]
 fn the_workers_for_a_small_demand_cost_the_least_and_are_ordered_once() {
-    for seed in 0..150 {
+    for seed in 0..by_tier(20, 150) {
         let mut random = StdRng::seed_from_u64(seed);
         let kinds = [1..4, 3..7, 6..12].map(|sizes| {
             let size: u32 = random.random_range(sizes);

@@ -3,6 +3,7 @@
 use std::process::{Command, Stdio};
 
 use slotkeeper::server::{ServerConfig, ServerOptions};
+use slotkeeper_testkit::counts::by_tier;
 
 use super::mutation::{Dice, cases, mutated};
 use crate::repeat::Repeat;
@@ -122,13 +123,15 @@ fn lines() -> Vec<(String, &'static str)> {
     let anywhere = RIGHT.iter().flat_map(|right| {
         WRONG_ANYWHERE.iter().map(move |(wrong, named)| (format!("{right} {wrong}"), *named))
     });
+    // A prime step, so that a quick run still has each mistake and each verb.
+    let anywhere = anywhere.step_by(by_tier(7, 1));
     anywhere.chain(WRONG.iter().map(|(line, named)| ((*line).to_owned(), *named))).collect()
 }
 
 #[test]
 fn a_command_line_that_can_not_be_meant_ends_with_2_and_one_reason() {
     let (lines, folder) = (lines(), tempfile::tempdir().unwrap());
-    assert!(lines.len() >= 300, "only {} lines", lines.len());
+    assert!(lines.len() >= by_tier(80, 300), "only {} lines", lines.len());
     for (line, named) in lines {
         let mut command = Command::new(env!("CARGO_BIN_EXE_slotkeeper"));
         command.args(line.split(' ')).stdin(Stdio::null()).env_clear().current_dir(folder.path());

@@ -1,6 +1,7 @@
 //! `slotkeeper sim --pools` on cases that can be worked out by hand, and `slotkeeper autoscale`.
 
 use serde_json::{Value, json};
+use slotkeeper_testkit::counts::by_tier;
 use tempfile::TempDir;
 
 use super::run::{Run, program, run_command};
@@ -50,9 +51,15 @@ fn assert_near(value: &Value, expected: f64) {
     assert!((value.as_f64().unwrap() - expected).abs() < 1e-9, "{value} is not {expected}");
 }
 
+fn regular_job_count() -> u32 {
+    by_tier(12, 60)
+}
+
 /// One job of a minute every five minutes.
 fn regular_jobs() -> String {
-    (0..60).map(|number| format!("{{\"submit\": \"{}min\", \"run\": \"1min\"}}\n", number * 5)).collect()
+    (0..regular_job_count())
+        .map(|number| format!("{{\"submit\": \"{}min\", \"run\": \"1min\"}}\n", number * 5))
+        .collect()
 }
 
 #[tokio::test]
@@ -97,7 +104,9 @@ async fn fixed_nodes_run_jobs_beside_a_pool_and_a_gang_above_both_stays_unfinish
 async fn both_verbs_keep_a_worker_only_if_waiting_is_dear_and_a_pool_takes_what_they_write() {
     let folder = Folder::with(&regular_jobs());
     for verb in ["plan", "advise"] {
-        for (wait_cost, start_at, wait_hours) in [(0, 1, 1.0), (1000, 0, 1.0 / 60.0)] {
+        for (wait_cost, start_at, wait_hours) in
+            [(0, 1, f64::from(regular_job_count()) / 60.0), (1000, 0, 1.0 / 60.0)]
+        {
             let words = format!("autoscale {verb} jobs {POOL} --wait-cost-per-hour {wait_cost} --write out");
             let proposal = folder.json(&words).await;
             let written: Value =

@@ -11,6 +11,7 @@ use slotkeeper::consensus::{
     Bootstrap, Consensus, MemberRole, MembershipError, RequestMembership, StopReason,
 };
 use slotkeeper::domain::{ChainHash, Revision};
+use slotkeeper_testkit::counts::by_tier;
 use slotkeeper_testkit::wait::until_some;
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
@@ -198,7 +199,7 @@ async fn progress(acknowledged: &Acknowledged, count: usize) {
 #[tokio::test(flavor = "multi_thread")]
 async fn whatever_was_acknowledged_survives_deaths_cuts_and_hand_overs() {
     let repeat = Repeat::new();
-    for seed in [repeat.seed, repeat.seed + 1] {
+    for seed in repeat.seed..repeat.seed + by_tier(1, 2) {
         churn(seed).await;
     }
 }

@@ -116,10 +116,12 @@ async fn a_follower_that_was_cut_off_comes_back_without_raising_the_term() {
     switch.isolate(&cluster.places[follower].peer_addr, &addresses(&cluster));
     // It stands for election over and over, in vain, while the others go on.
     let pre_votes_end = tokio::time::Instant::now() + std::time::Duration::from_secs(4);
+    let mut pace = tokio::time::interval(std::time::Duration::from_millis(50));
     let mut at = 2_000;
     while tokio::time::Instant::now() < pre_votes_end {
         cluster.node(leader).consensus.propose(record(at)).await.unwrap();
         at += 1;
+        pace.tick().await;
     }
     assert_eq!(cluster.node(follower).consensus.status().term, term, "it raised its term alone");
     switch.heal();

@@ -18,6 +18,7 @@ use slotkeeper::storage::{
     DataDir, DiskStores, NewBody, OpenStores, RealDisk, Snapshot, SnapshotId, SnapshotStorage, SnapshotStore,
     StorageError, Stores,
 };
+use slotkeeper_testkit::counts::by_tier;
 use slotkeeper_testkit::wait::eventually;
 
 use super::cluster::{Cluster, DEADLINE, Settings, record, session};
@@ -355,18 +356,19 @@ async fn a_snapshot_of_many_pieces_arrives_whole() {
     let follower = cluster.follower().await;
     cluster.kill(follower);
     let left_at = cluster.node(cluster.leader().await).consensus.status().last_log_index;
+    let rounds = by_tier(13, 25);
     // Repeats jobs, so that the snapshot is smaller than the log that it replaces.
-    for round in 0..100 {
-        let applied = cluster.apply(jobs(round % 25)).await;
+    for round in 0..4 * rounds {
+        let applied = cluster.apply(jobs(round % rounds)).await;
         assert!(applied.outcomes.iter().all(|outcome| outcome.result.is_ok()));
     }
     let leader = cluster.leader().await;
     let body = cluster.node(leader).replica.snapshot().encode().unwrap();
-    assert!(body.len() > 2 << 20, "{} bytes fit into too few pieces", body.len());
+    assert!(body.len() > by_tier(1, 2) << 20, "{} bytes fit into too few pieces", body.len());
     cluster.status_when(leader, "the log is purged", |status| status.purged_index > Some(left_at)).await;
     cluster.restart(follower).await;
     cluster.apply(record(5_000)).await;
     cluster.agree().await;
     assert!(cluster.node(follower).consensus.received().snapshots > 0, "no snapshot was sent");
-    assert_eq!(cluster.node(follower).replica.read().jobs().len(), 25_000);
+    assert_eq!(cluster.node(follower).replica.read().jobs().len(), rounds * 1_000);
 }

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use openraft::storage::{IOFlushed, RaftLogStorage};
@@ -14,6 +14,7 @@ use openraft::{LogState, OptionalSend, RaftLogReader, StorageError};
 use slotkeeper::consensus::{LogAdapter, StateMachine, TypeConfig};
 use slotkeeper::replica::Replica;
 use slotkeeper::storage::{DataDir, DataDirOptions, Identity, LogEntry, LogOptions, LogStore, SnapshotStore};
+use slotkeeper_testkit::counts::by_tier;
 use tempfile::TempDir;
 use tokio::sync::Mutex;
 use uuid::Uuid;
@@ -157,14 +158,17 @@ impl RaftLogStorage<TypeConfig> for Log {
 }
 
 struct Stores {
-    stay_open: bool,
+    reopens: bool,
+    built: AtomicUsize,
 }
 
 impl StoreBuilder<TypeConfig, Log, StateMachine, TempDir> for Stores {
     async fn build(&self) -> Result<(TempDir, Log, StateMachine), StorageError<TypeConfig>> {
         let (temporary, directory) = directory();
         let state_machine = state_machine(&directory);
-        Ok((temporary, Log::new(directory, self.stay_open), state_machine))
+        // Opening is costly, so a quick run reopens the stores of only some cases.
+        let is_sampled = self.built.fetch_add(1, Ordering::Relaxed).is_multiple_of(by_tier(10, 1));
+        Ok((temporary, Log::new(directory, !(self.reopens && is_sampled)), state_machine))
     }
 }
 
@@ -176,10 +180,10 @@ fn run_suite(stores: Stores) {
 
 #[test]
 fn the_store_passes_the_engines_suite() {
-    run_suite(Stores { stay_open: true });
+    run_suite(Stores { reopens: false, built: 0.into() });
 }
 
 #[test]
 fn the_store_passes_the_engines_suite_when_it_is_reopened_around_every_call() {
-    run_suite(Stores { stay_open: false });
+    run_suite(Stores { reopens: true, built: 0.into() });
 }

@@ -14,6 +14,7 @@ use rand::{Rng, SeedableRng};
 use slotkeeper::codec;
 use slotkeeper::domain::{Record, State};
 use slotkeeper::replica::{Replica, seal};
+use slotkeeper_testkit::counts::count_from;
 
 use super::generator::{play, run};
 use crate::repeat::Repeat;
@@ -21,8 +22,6 @@ use crate::repeat::Repeat;
 const LOG: &str = "SLOTKEEPER_REPLAY_LOG";
 const CUTS: &str = "SLOTKEEPER_REPLAY_CUTS";
 const MARK: &str = "replayed:";
-/// Logs that are replayed unless the environment says otherwise.
-const LOGS: usize = 50;
 
 /// The hashes after each of the logs, as one line.
 fn replayed(logs: &[Vec<Record>]) -> String {
@@ -90,7 +89,7 @@ fn hashes_of(child: Child) -> String {
 
 #[test]
 fn processes_replay_a_log_to_the_same_hash_however_it_is_cut_into_batches() {
-    let count = std::env::var("SLOTKEEPER_REPLAYS").ok().and_then(|count| count.parse().ok()).unwrap_or(LOGS);
+    let count = count_from("SLOTKEEPER_REPLAYS", 4, 50);
     let repeat = Repeat::new();
     let mut runner = TestRunner::new(Config { rng_seed: RngSeed::Fixed(repeat.seed), ..Config::default() });
     let logs: Vec<_> =

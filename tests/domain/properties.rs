@@ -7,14 +7,13 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
 use slotkeeper::codec;
 use slotkeeper::domain::{FormerTimeout, Record, SettingChanges, State};
+use slotkeeper_testkit::counts::count_from;
 
 use super::generator::{Played, play, run};
 use crate::repeat::Repeat;
 use crate::support::difference;
 
-/// Random runs that the tests here try together unless the environment says otherwise.
-const SEQUENCES: u32 = 600;
-/// How many tests share them.
+/// How many tests share the random runs.
 const TESTS: u32 = 2;
 /// The maximum number of records in an ordinary run.
 const STEPS_MAX: usize = 20;
@@ -24,8 +23,7 @@ const STEPS_OF_LONG_RUNS_MAX: usize = 49;
 /// Checks a property on random runs, each with a random position in its log. Failures are shrunk and printed,
 /// not stored.
 fn holds(property: impl Fn(&Played, usize) -> Result<(), TestCaseError>) {
-    let wanted = std::env::var("SLOTKEEPER_SEQUENCES").ok().and_then(|count| count.parse().ok());
-    let cases = wanted.unwrap_or(SEQUENCES).div_ceil(TESTS);
+    let cases = count_from::<u32>("SLOTKEEPER_SEQUENCES", 60, 600).div_ceil(TESTS);
     let repeat = Repeat::new();
     let rng_seed = RngSeed::Fixed(repeat.seed);
     let mut runner =

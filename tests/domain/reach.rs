@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use slotkeeper::domain::{Command, Event, Record, Rejection, RoundAfter, StaleDecision};
+use slotkeeper_testkit::counts::{by_tier, is_thorough};
 
 use super::examples::{variant_of, variants_of};
 use super::generator::{play, run};
@@ -56,14 +57,25 @@ fn counts(runs: usize, steps: usize) -> Counts {
 
 #[test]
 fn random_runs_reach_every_command_event_and_refusal() {
-    let counts = counts(1_000, 24);
+    let counts = counts(by_tier(60, 1_000), 24);
     let missing = |all: &[&'static str], seen: &BTreeMap<String, u32>| -> Vec<&'static str> {
-        all.iter().copied().filter(|name| seen.get(*name).is_none_or(|count| *count < 3)).collect()
+        all.iter()
+            .copied()
+            .filter(|name| seen.get(*name).is_none_or(|count| *count < by_tier(1, 3)))
+            .collect()
     };
     println!(
         "done {:?}\nrefused {:?}\nstale {:?}\ntold {:?}",
         counts.done, counts.refused, counts.stale, counts.told
     );
+    if !is_thorough() {
+        // A few runs cannot reach the rare cases, but they show a generator whose commands are mostly refused.
+        let commands = variants_of::<Command>();
+        let undone = missing(commands, &counts.done);
+        assert!(undone.len() <= commands.len() / 4, "commands that were never done: {undone:?}");
+        return;
+    }
+
     assert_eq!(
         missing(variants_of::<Command>(), &counts.done),
         [""; 0],

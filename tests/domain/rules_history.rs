@@ -7,6 +7,7 @@ use rand::{Rng, SeedableRng};
 use slotkeeper::domain::*;
 use slotkeeper::scheduler::{Blocklist, Decision, Registry, Scheduler, SlotRequest};
 use slotkeeper::testing::*;
+use slotkeeper_testkit::counts::by_tier;
 
 use super::rules_extension::Follower;
 use crate::level_2::*;
@@ -108,7 +109,7 @@ impl Follower {
 fn packing_changes_the_outcome_of_no_command() {
     const IDS: [&str; 4] = ["a", "b", "c", "d"];
     let mut packed = 0;
-    for seed in 0..100 {
+    for seed in 0..by_tier(10, 100) {
         let mut random = StdRng::seed_from_u64(seed);
         let pair = [packing(), Follower::at(FeatureLevel::NEWEST)];
         for _ in 0..36 {
@@ -134,7 +135,7 @@ fn packing_changes_the_outcome_of_no_command() {
             assert!(pair[1].0.read().history().jobs.is_empty());
         }
     }
-    assert!(packed > 200, "{packed}");
+    assert!(packed > by_tier(20, 200), "{packed}");
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! Rules of idempotency keys.
 
 use slotkeeper::domain::{
-    Batch, Command, LogicalTime, Record, Rejection, Reply, RoundAfter, SettingsPatch, StaleDecision,
+    Batch, Command, KeyedCommand, LogicalTime, Record, Rejection, Reply, RoundAfter, SettingsPatch,
+    StaleDecision,
 };
 
 use crate::support::*;
@@ -110,13 +111,18 @@ fn quiet(ledger: &mut Ledger, at: LogicalTime) {
     assert_eq!(ledger.state.now(), at);
 }
 
+/// In one round, because the ledger checks all invariants after each.
+fn fill_the_table(ledger: &mut Ledger) {
+    ledger.patch(SettingsPatch { idempotency_keys_max: Some(1_000), ..Default::default() });
+    let keys = (0..1_000).map(|number| request_key(&format!("key-{number}"), 1));
+    ledger
+        .round(keys.map(|key| KeyedCommand { key: Some(key), command: put_job("job", "default") }).collect());
+}
+
 #[test]
 fn a_table_full_of_young_keys_refuses_new_ones_until_they_age() {
     let mut ledger = Ledger::new();
-    ledger.patch(SettingsPatch { idempotency_keys_max: Some(1_000), ..Default::default() });
-    for number in 0..1_000 {
-        ledger.run(Some(request_key(&format!("key-{number}"), 1)), put_job("job", "default"));
-    }
+    fill_the_table(&mut ledger);
     let late = request_key("late", 1);
     let refused = ledger.run(Some(late.clone()), put_job("late", "default"));
     assert_eq!(*refused.result, Err(Rejection::IdempotencyTableFull));
@@ -136,10 +142,7 @@ fn a_full_table_stops_nobody_from_giving_back() {
     ledger.static_task_manager("tm", 4);
     ledger.job("job");
     let held = ledger.allocate("job", &["tm", "tm"]);
-    ledger.patch(SettingsPatch { idempotency_keys_max: Some(1_000), ..Default::default() });
-    for number in 0..1_000 {
-        ledger.run(Some(request_key(&format!("key-{number}"), 1)), put_job("job", "default"));
-    }
+    fill_the_table(&mut ledger);
     let back = || release("job", &held);
     let released = ledger.run(Some(request_key("back", 1)), back());
     assert!(matches!(&*released.result, Ok(Reply::Released { released, .. }) if released.len() == 2));

@@ -20,7 +20,7 @@ async fn servers_whose_data_directory_is_removed_end_and_say_so() {
     let said = ends_for_its_disk(&mut drill, leader);
     assert!(said.contains("finding the data directory again"), "{said}");
     std::fs::remove_dir_all(removed).unwrap();
-    drill.wait_for_acknowledgements(100).await;
+    drill.wait_for_progress().await;
     let mut caller = Caller::new(&drill.cluster.api_addrs(), 0);
     let lost_addr = drill.cluster.servers[leader].api_addr.clone();
     let (lost_id, _) = member(&cluster_document(&mut caller).await, &lost_addr).unwrap();

@@ -4,6 +4,7 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
+use slotkeeper_testkit::counts::by_tier;
 use slotkeeper_testkit::program;
 
 use crate::cluster::{Cluster, SETTLE, free_host};
@@ -56,9 +57,9 @@ fn pid_of(child: &Child) -> Pid {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_lost_when_all_are_killed_at_once_five_times() {
+async fn nothing_is_lost_when_all_are_killed_at_once() {
     let mut drill = Drill::begin(&[]).await;
-    for _ in 0..5 {
+    for _ in 0..by_tier(1, 5) {
         for number in 0..3 {
             drill.cluster.signal(number, Signal::KILL);
         }
@@ -69,7 +70,7 @@ async fn nothing_is_lost_when_all_are_killed_at_once_five_times() {
             drill.cluster.start_server(number);
         }
         drill.cluster.wait_until_ready(SETTLE).await;
-        drill.wait_for_acknowledgements(100).await;
+        drill.wait_for_progress().await;
     }
     drill.end().await;
 }

@@ -5,6 +5,7 @@
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
+use slotkeeper_testkit::counts::{by_tier, count_from};
 use slotkeeper_testkit::wait::{Polling, eventually};
 
 use crate::cluster::{Cluster, SETTLE};
@@ -12,16 +13,13 @@ use crate::drill::{Drill, cluster_document, lost_task_managers, turn};
 use crate::history::{self, Happening, Line};
 use crate::http::{Call, Caller};
 
-/// Small enough that a follower is soon further behind than the log reaches.
-const SHORT_LOG: [&str; 2] = ["--snapshot-interval", "200"];
-
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_lost_when_the_leader_is_killed() {
     let mut drill = Drill::begin(&[]).await;
-    for _ in 0..2 {
+    for _ in 0..by_tier(1, 2) {
         let leader = drill.cluster.leader().await;
         drill.cluster.kill(leader);
-        drill.wait_for_acknowledgements(100).await;
+        drill.wait_for_progress().await;
         drill.cluster.start_server(leader);
         drill.cluster.wait_until_ready(SETTLE).await;
     }
@@ -34,7 +32,7 @@ async fn a_terminated_leader_hands_over_and_ends_cleanly() {
     let leader = drill.cluster.leader().await;
     let status = drill.cluster.terminate(leader);
     assert_eq!(status, Some(0), "{}", drill.cluster.log_tail(leader));
-    drill.wait_for_acknowledgements(100).await;
+    drill.wait_for_progress().await;
     drill.cluster.start_server(leader);
     drill.end().await;
 }
@@ -42,17 +40,17 @@ async fn a_terminated_leader_hands_over_and_ends_cleanly() {
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_lost_when_all_are_killed_and_restart_in_another_order() {
     let mut drill = Drill::begin(&[]).await;
-    for [first, second, last] in [[2, 0, 1], [1, 2, 0]] {
+    for [first, second, last] in [[2, 0, 1], [1, 2, 0]].into_iter().take(by_tier(1, 2)) {
         for number in 0..3 {
             drill.cluster.kill(number);
         }
         drill.cluster.start_server(first);
         drill.cluster.start_server(second);
         // How soon two of them serve is measured by `slotkeeper-chaos failover-time --signal kill-all`.
-        drill.wait_for_acknowledgements(100).await;
+        drill.wait_for_progress().await;
         drill.cluster.start_server(last);
         drill.cluster.wait_until_ready(SETTLE).await;
-        drill.wait_for_acknowledgements(100).await;
+        drill.wait_for_progress().await;
     }
     drill.end().await;
 }
@@ -83,8 +81,7 @@ async fn a_server_that_is_started_alone_is_not_ready_whoever_led_in_its_former_l
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_restarts_faster_than_an_election_gives_nothing_twice() {
     let mut drill = Drill::begin(&[]).await;
-    let restarts = std::env::var("SLOTKEEPER_LEADER_RESTARTS");
-    for _ in 0..restarts.map_or(3, |count| count.parse::<usize>().expect("a count is a number")) {
+    for _ in 0..count_from("SLOTKEEPER_LEADER_RESTARTS", 1, 3) {
         let leader = drill.cluster.leader().await;
         drill.cluster.kill(leader);
         drill.cluster.start_server(leader);
@@ -99,9 +96,9 @@ async fn a_leader_that_sleeps_past_its_successors_election_decides_nothing_when_
     let leader = drill.cluster.leader().await;
     drill.cluster.signal(leader, Signal::STOP);
     wait_for_another_leader(&drill, leader).await;
-    drill.wait_for_acknowledgements(100).await;
+    drill.wait_for_progress().await;
     drill.cluster.signal(leader, Signal::CONT);
-    drill.wait_for_acknowledgements(100).await;
+    drill.wait_for_progress().await;
     drill.end().await;
 }
 
@@ -126,9 +123,9 @@ async fn a_leader_that_stands_still_for_any_time_loses_no_task_manager() {
         drill.cluster.signal(leader, Signal::STOP);
         wait_until_stopped(drill.cluster.pid(leader)).await;
         // The duration of the pause.
-        tokio::time::sleep(stop).await;
+        drill.at_low_load(tokio::time::sleep(stop)).await;
         drill.cluster.signal(leader, Signal::CONT);
-        drill.wait_for_acknowledgements(60).await;
+        drill.wait_for_acknowledgements(by_tier(20, 60)).await;
     }
     assert_eq!(lost_task_managers(&drill.cluster).await, 0, "{}", drill.cluster.all_logs());
     drill.end().await;
@@ -154,10 +151,12 @@ async fn wait_for_another_leader(drill: &Drill, sleeping: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_that_was_away_for_longer_than_the_log_is_kept_comes_back_by_snapshot() {
-    let mut drill = Drill::begin(&SHORT_LOG).await;
+    // Small enough that a follower is soon further behind than the log reaches.
+    let interval = by_tier(100, 200);
+    let mut drill = Drill::begin(&["--snapshot-interval", &interval.to_string()]).await;
     let follower = (drill.cluster.leader().await + 1) % 3;
     drill.cluster.kill(follower);
-    drill.wait_for_acknowledgements(1000).await;
+    drill.wait_for_acknowledgements(5 * interval).await;
     drill.cluster.start_server(follower);
     let cluster = drill.end().await;
     let log = std::fs::read_to_string(cluster.folder().join(format!("server-{follower}.log"))).unwrap();
@@ -172,7 +171,7 @@ async fn a_task_manager_lost_during_a_leader_change_loses_its_slots_once() {
     drill.cluster.kill(leader);
     drill.wait_for_acknowledgements(50).await;
     drill.cluster.start_server(leader);
-    wait_for_lost_task_manager(&drill).await;
+    drill.at_low_load(wait_for_lost_task_manager(&drill)).await;
     drill.end().await;
 }
 

@@ -1,4 +1,4 @@
-//! Failover with 1,000 TaskManagers: no punctual one is declared lost, and the new leader is not flooded.
+//! Failover with a large fleet: no punctual TaskManager is declared lost, and the new leader is not flooded.
 //!
 //! The TaskManagers only register and send heartbeats. `SLOTKEEPER_LEADER_KILLS` sets the number of
 //! failovers.
@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use serde_json::json;
+use slotkeeper_testkit::counts::by_tier;
 use slotkeeper_testkit::wait::Polling;
 use tokio::task::JoinSet;
 
@@ -18,13 +19,10 @@ use crate::http::Caller;
 use crate::processes;
 use crate::repeat::Repeat;
 
-const TASK_MANAGERS: usize = 1_000;
 /// TaskManagers that share connections.
 const LANES: usize = 20;
 /// The time between two heartbeats. Unoptimised servers on a busy machine keep up with this rate.
 const INTERVAL: Duration = Duration::from_secs(6);
-/// Heartbeats that a fail-over may add in an interval.
-const ADDED_MAX: usize = 100;
 
 /// What the whole fleet shares.
 #[derive(Default)]
@@ -93,7 +91,7 @@ async fn look(api_addrs: &[String], looks: &mut Vec<Look>) -> Infallible {
             answered += count.expect("a server counts heartbeats").parse::<usize>().unwrap();
         }
         looks.push(Look { from, until: Instant::now(), answered });
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        tokio::time::sleep(Duration::from_millis(by_tier(1_000, 50))).await;
     }
 }
 
@@ -105,7 +103,8 @@ fn most_within(length: Duration, looks: &[Look]) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_a_thousand_task_managers_none_is_lost_while_leaders_die() {
+async fn of_many_task_managers_none_is_lost_while_leaders_die() {
+    let size: usize = by_tier(60, 1_000);
     let (_turn, _repeat) = (turn().await, Repeat::new());
     let mut cluster = Cluster::start(env!("CARGO_BIN_EXE_slotkeeper").as_ref(), 3, &[]).await;
     let mut caller = Caller::new(&cluster.api_addrs(), 0);
@@ -116,12 +115,12 @@ async fn of_a_thousand_task_managers_none_is_lost_while_leaders_die() {
     let shared = Arc::new(Shared::default());
     let lanes: Vec<Caller> = (0..LANES).map(|lane| Caller::new(&cluster.api_addrs(), lane)).collect();
     let mut fleet = JoinSet::new();
-    for number in 0..TASK_MANAGERS {
+    for number in 0..size {
         // A thousand registrations at once would make the first heartbeats late.
         wait_for_count(&shared.registered, number.saturating_sub(LANES), &cluster).await;
         fleet.spawn(live(number, lanes[number % LANES].clone(), shared.clone()));
     }
-    wait_for_heartbeats(&shared, TASK_MANAGERS, &cluster).await;
+    wait_for_heartbeats(&shared, size, &cluster).await;
     let kills =
         std::env::var("SLOTKEEPER_LEADER_KILLS").ok().and_then(|kills| kills.parse().ok()).unwrap_or(1);
     for _ in 0..kills {
@@ -130,7 +129,7 @@ async fn of_a_thousand_task_managers_none_is_lost_while_leaders_die() {
         // Longer than the next leader waits before it declares a TaskManager lost.
         let (others, mut looks) = (cluster.api_addrs(), Vec::new());
         tokio::select! {
-            () = wait_for_heartbeats(&shared, 6 * TASK_MANAGERS, &cluster) => {}
+            () = wait_for_heartbeats(&shared, 6 * size, &cluster) => {}
             never = look(&others, &mut looks) => match never {},
         }
         let (second, interval) = (most_within(Duration::from_secs(1), &looks), most_within(INTERVAL, &looks));
@@ -138,7 +137,8 @@ async fn of_a_thousand_task_managers_none_is_lost_while_leaders_die() {
             "after a fail-over at most {second} heartbeats came in a second, {interval} in {INTERVAL:?}"
         );
         // Heartbeats that were due during the election come together, so only a whole interval is judged.
-        assert!(interval <= TASK_MANAGERS + ADDED_MAX, "{interval} heartbeats came in {INTERVAL:?}");
+        // A fail-over may add a tenth.
+        assert!(interval <= size + size / 10, "{interval} heartbeats came in {INTERVAL:?}");
         cluster.start_server(leader);
         cluster.wait_until_ready(SETTLE).await;
     }

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rustix::process::Signal;
+use slotkeeper_testkit::counts::by_tier;
 
 use super::storm::clients::{Client, Shared};
 use super::storm::{elections, parts};
@@ -17,9 +18,8 @@ use crate::linear::check::{SEARCH_TIME_MAX, check};
 use crate::linear::file::{self, Coverage, HistoryWriter};
 
 const CLIENTS: u16 = 4;
-/// Terms that the election goes through between two faults.
-const TERMS: u64 = 4;
 
+/// Lets the election change hands between two faults.
 async fn wait_for_terms(servers: &[String]) {
     let mut caller = Caller::new(servers, 0);
     let mut term_after = async |seen: u64| {
@@ -29,7 +29,7 @@ async fn wait_for_terms(servers: &[String]) {
     let waiting = async {
         let first = term_after(0).await;
         let mut term = first;
-        while term < first + TERMS {
+        while term < first + by_tier(1, 4) {
             term = term_after(term).await;
         }
     };

@@ -22,7 +22,7 @@ async fn a_node_is_replaced_by_a_new_one_under_load() {
         member(&cluster_document(&mut caller).await, &drill.cluster.servers[old].api_addr).unwrap().0;
     must(&mut caller, ("DELETE", &format!("/v1/cluster/members/{old_id}")), "remove", &Value::Null).await;
     drill.cluster.kill(old);
-    drill.wait_for_acknowledgements(100).await;
+    drill.wait_for_progress().await;
     assert!(new_id > 3, "node ids are never used again");
     drill.end().await;
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use rand::rngs::StdRng;
 use rand::seq::IndexedMutRandom;
 use rand::{Rng, SeedableRng};
+use slotkeeper_testkit::counts::by_tier;
 use uuid::Uuid;
 
 use super::generator;
@@ -50,8 +51,8 @@ fn alter(operation: &mut Operation, random: &mut StdRng) -> bool {
 }
 
 #[test]
-fn two_hundred_legal_histories_pass() {
-    for seed in 0..200 {
+fn legal_histories_pass() {
+    for seed in 0..by_tier(40, 200) {
         let lost = [0, 40, 15, 8][usize::try_from(seed % 4).unwrap()];
         let clients = 2 + u16::try_from(seed % 5).unwrap();
         let history = generator::legal(seed, clients, 80, lost);
@@ -60,9 +61,9 @@ fn two_hundred_legal_histories_pass() {
 }
 
 #[test]
-fn one_altered_answer_in_a_thousand_histories_is_found_and_nothing_else() {
+fn one_altered_answer_in_a_history_is_found_and_nothing_else() {
     let (mut altered, mut found) = (0, 0);
-    for seed in 1_000..2_000 {
+    for seed in 1_000..by_tier(1_200, 2_000) {
         let mut history = generator::legal(seed, 3, 50, if seed % 2 == 0 { 0 } else { 60 });
         assert_eq!(find(&history, 1_000_000), Finding::Linearizable, "a false alarm at seed {seed}");
         let mut random = StdRng::seed_from_u64(seed);
@@ -84,7 +85,7 @@ fn is_found(history: &[Operation], index: usize, altered: Operation) -> bool {
 #[test]
 fn every_other_token_in_a_read_is_found_if_any_other_answer_names_the_allocation() {
     let mut found = 0;
-    for seed in 0..200 {
+    for seed in 0..by_tier(40, 200) {
         let history = generator::legal(seed, 3, 50, if seed % 2 == 0 { 0 } else { 15 });
         let alarms = broken(&history);
         assert!(alarms.is_empty(), "false alarms at seed {seed}: {alarms:?}");
@@ -103,13 +104,13 @@ fn every_other_token_in_a_read_is_found_if_any_other_answer_names_the_allocation
             }
         }
     }
-    assert!(found > 1_000, "{found}");
+    assert!(found > by_tier(200, 1_000), "{found}");
 }
 
 #[test]
 fn every_revision_that_goes_back_is_found() {
     let mut found = 0;
-    for seed in 0..200 {
+    for seed in 0..by_tier(40, 200) {
         let history = generator::legal(seed, 3, 50, if seed % 2 == 0 { 0 } else { 15 });
         for (index, operation) in history.iter().enumerate().filter(|(_, operation)| operation.has_ended()) {
             let is_before = |other: &&Operation| other.ended_ns.is_some_and(|at| at < operation.began_ns);
@@ -120,7 +121,7 @@ fn every_revision_that_goes_back_is_found() {
             found += 1;
         }
     }
-    assert!(found > 5_000, "{found}");
+    assert!(found > by_tier(1_000, 5_000), "{found}");
 }
 
 fn slots_in(operation: &Operation) -> &[Held] {

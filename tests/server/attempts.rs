@@ -1,22 +1,29 @@
 //! What the end of an attempt means, on real processes.
 //!
 //! Each way of ending meets twelve batches: tasks that exit with 0 on SIGTERM, fail on it or ignore it; alone and
-//! in a gang; with and without `replace`. None has a retry.
+//! in a gang; with and without `replace`. None has a retry. A quick run takes three of them, which have each of
+//! these traits.
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
+use slotkeeper_testkit::counts::{by_tier, is_thorough};
 use slotkeeper_testkit::wait::until;
 
 use crate::launch_site::{Owned, Site, outcome};
 
 const REACTIONS: [(&str, &str); 3] = [("saves", "sleep 0.3; exit 0"), ("fails", "exit 1"), ("ignores", "")];
-const PROCESSES: usize = 18;
+const QUICK_BATCHES: [&str; 3] = ["saves-2-false", "fails-1-true", "ignores-1-false"];
 
 /// The first attempt waits. A later one finishes, and notes if a process of an earlier one still runs.
 const SCRIPT: &str = r#"own=$OUT.$SLOTKEEPER_JOB_ID
     if [ $SLOTKEEPER_ATTEMPT = 1 ]; then echo $$ >>$own; echo $$ $PPID >>$OUT; while :; do sleep 1 & wait; done; fi
     for pid in $(cat $own); do grep -qs '^State:.[RSD]' /proc/$pid/status && echo overlap >>$own.end; done
     echo finished >>$own.end"#;
+
+/// The tasks of all batches together.
+fn processes() -> usize {
+    by_tier(4, 18)
+}
 
 struct Batch {
     job: String,
@@ -43,7 +50,7 @@ impl Scene {
 
     /// `None` if a batch is past its first attempt: another test had its gang's port, or the lease ran out.
     fn try_start(options: &str, lease: &str) -> Option<Self> {
-        let site = Site::new(&format!("slots = {PROCESSES}\nisolation = 'off'"))
+        let site = Site::new(&format!("slots = {}\nisolation = 'off'", processes()))
             .with_launcher_keys("stop_grace = '1s'");
         site.must(&format!("settings set heartbeat_timeout={lease} preemption=on preemption_grace=2s"));
         let mut batches = Vec::new();
@@ -52,6 +59,9 @@ impl Scene {
                 for terms in ["--keep-for 3s", "--keep-for 3s --replace"] {
                     let may_overlap = terms.ends_with("replace");
                     let job = format!("{reaction}-{tasks}-{may_overlap}");
+                    if !is_thorough() && !QUICK_BATCHES.contains(&job.as_str()) {
+                        continue;
+                    }
                     site.submit(
                         &job,
                         &format!("{shape} {terms} {options}"),
@@ -64,7 +74,7 @@ impl Scene {
         let agent = site.agent(&[]);
         let restarted =
             || batches.iter().find(|batch| !site.read(&format!("out.{}.end", batch.job)).is_empty());
-        until("all tasks run", || site.read("out").lines().count() == PROCESSES || restarted().is_some());
+        until("all tasks run", || site.read("out").lines().count() == processes() || restarted().is_some());
         if let Some(batch) = restarted() {
             let shown = site.must(&format!("jobs get {}", batch.job));
             let causes = ["MASTER_PORT", "task_manager_fenced", "task_manager_lost"];
@@ -77,7 +87,7 @@ impl Scene {
     fn pids(&self, column: usize) -> Vec<Pid> {
         let pid =
             |line: &String| Pid::from_raw(line.split(' ').nth(column).unwrap().parse().unwrap()).unwrap();
-        self.site.lines(PROCESSES).iter().map(pid).collect()
+        self.site.lines(processes()).iter().map(pid).collect()
     }
 
     fn signal_supervisor(&self, signal: Signal) {
@@ -211,7 +221,7 @@ fn a_drain() {
 #[test]
 fn a_preemption() {
     let scene = Scene::with_long_lease("");
-    scene.site.submit("urgent", &format!("--priority 9 --gang --tasks {PROCESSES}"), "true");
+    scene.site.submit("urgent", &format!("--priority 9 --gang --tasks {}", processes()), "true");
     scene.all_run_again(&["preempted"]);
 }
 

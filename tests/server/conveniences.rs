@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use serde_json::Value;
+use slotkeeper_testkit::counts::by_tier;
 use slotkeeper_testkit::dev::{ask, end, servers, start};
 use slotkeeper_testkit::process::{apart, run};
 use slotkeeper_testkit::wait::until;
@@ -102,8 +103,11 @@ fn the_example_client_goes_on_through_a_leader_kill() {
     let servers = servers(&ready);
     ask(&servers, &["settings", "set", "heartbeat_timeout=10m"]);
     let example = Path::new(env!("CARGO_BIN_EXE_slotkeeper")).with_file_name("examples/client");
-    let mut client =
-        apart(example.to_str().unwrap(), &[&servers, "100"]).stdout(Stdio::piped()).spawn().unwrap();
+    let rounds = by_tier(25, 100);
+    let mut client = apart(example.to_str().unwrap(), &[&servers, &rounds.to_string()])
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut tokens = Vec::new();
     for line in BufReader::new(client.stdout.take().unwrap()).lines() {
         tokens.push(line.unwrap().split_once(' ').unwrap().1.parse::<u64>().unwrap());
@@ -112,7 +116,7 @@ fn the_example_client_goes_on_through_a_leader_kill() {
         }
     }
     assert!(client.wait().unwrap().success());
-    assert_eq!(tokens, Vec::from_iter(1..=100));
+    assert_eq!(tokens, Vec::from_iter(1..=rounds));
     assert_eq!(ask(&servers, &["jobs", "get", "example"])["slots_allocated"], 0);
     end(dev);
 }

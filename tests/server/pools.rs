@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use serde_json::{Value, json};
+use slotkeeper_testkit::counts::count_from;
 use slotkeeper_testkit::dev::{ask, end, servers, start};
 use slotkeeper_testkit::process::{Running, run};
 use slotkeeper_testkit::wait::until;
@@ -106,7 +107,7 @@ impl Drop for Starts {
 
 #[test]
 fn killed_leaders_start_each_worker_once_and_leak_none() {
-    let kills: usize = std::env::var("SLOTKEEPER_POOL_LEADER_KILLS").map_or(5, |text| text.parse().unwrap());
+    let kills: usize = count_from("SLOTKEEPER_POOL_LEADER_KILLS", 2, 5);
     let (workers, folder) = ((kills * 2).div_ceil(5), tempfile::tempdir().unwrap());
     let (dir, starts) = (folder.path().display(), Starts(folder.path().join("starts")));
     let [a, b, c, peers @ ..]: [String; 6] = free_addresses();

@@ -29,8 +29,8 @@ mod upkeep;
 mod witness;
 mod world;
 
+use slotkeeper_testkit::counts::by_tier;
 use slotkeeper_testkit::{commit, draw, sharing_rules, start_rules, tokens};
-
 use tally::Coverage;
 
 /// The allocator that the product uses.
@@ -40,17 +40,22 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[test]
 fn jobs_and_task_managers_get_what_they_were_told_whoever_leads() {
     let test = "jobs_and_task_managers_get_what_they_were_told_whoever_leads";
-    runner::run_seeds(test, 10, domain::run, &Coverage { seeds: 500, least: &domain::EFFECTS });
+    runner::run_seeds(test, by_tier(1, 10), domain::run, &Coverage { seeds: 500, least: &domain::EFFECTS });
 }
 
 #[test]
 fn nobody_is_told_anything_else_where_the_trouble_is_brief() {
     let test = "nobody_is_told_anything_else_where_the_trouble_is_brief";
-    runner::run_seeds(test, 40, domain::run_briefly, &Coverage { seeds: 4_500, least: &domain::EFFECTS });
+    runner::run_seeds(
+        test,
+        by_tier(4, 40),
+        domain::run_briefly,
+        &Coverage { seeds: 4_500, least: &domain::EFFECTS },
+    );
 }
 
 #[test]
 fn nothing_acknowledged_is_lost_and_all_is_well_after_the_last_fault() {
     let test = "nothing_acknowledged_is_lost_and_all_is_well_after_the_last_fault";
-    runner::run_seeds(test, 3, cluster::run, &Coverage { seeds: 500, least: &cluster::EFFECTS });
+    runner::run_seeds(test, by_tier(1, 3), cluster::run, &Coverage { seeds: 500, least: &cluster::EFFECTS });
 }

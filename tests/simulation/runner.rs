@@ -4,7 +4,7 @@
 //! starting at 1 or `SLOTKEEPER_FIRST_SEED`. `SLOTKEEPER_STOP_AT_FIRST` stops after a failure. A long run
 //! prints its progress and how to resume it.
 //!
-//! Every 25th seed, including the first, runs twice and must leave the same trace. A seed that hangs fails,
+//! Every 25th seed runs twice and must leave the same trace. A seed that hangs fails,
 //! and so does a run with too little fault coverage.
 
 use std::collections::BTreeMap;
@@ -15,6 +15,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
+
+use slotkeeper_testkit::counts::is_thorough;
 
 use crate::commit::commit;
 use crate::tally::{self, Coverage, Tally};
@@ -52,8 +54,14 @@ pub fn run_seeds(test: &str, usual: u64, run: Run, coverage: &Coverage) {
         // One seed is too few to check coverage.
         return;
     }
-    // A few seeds can miss a rare fault by chance, so more are run until every fault was seen.
+
     let count = asked.end - asked.start;
+    // A quick run demands only the effects that so few seeds are expected to show.
+    let mut least = coverage.least.to_vec();
+    least.retain(|(_, least)| is_thorough() || least * count >= coverage.seeds);
+    let coverage = &Coverage { seeds: coverage.seeds, least: &least };
+
+    // A few seeds can miss a rare fault by chance, so more are run until every fault was seen.
     let (mut end, end_max) = (asked.end, asked.end + coverage.extra_seeds_max(count));
     while end < end_max && !seen.too_rare(coverage, count).is_empty() {
         let extra = end..end_max.min(end + EXTRA_SEEDS_AT_ONCE);
@@ -94,6 +102,8 @@ fn seeds(usual: u64, asked: impl Fn(&str) -> Option<u64>) -> Range<u64> {
 /// Runs seeds side by side, the lowest first.
 fn run_all(test: &str, seeds: &Range<u64>, first: u64) -> Ended {
     let (next, all) = (AtomicU64::new(seeds.start), Mutex::new(Ended::new()));
+    // A quick run repeats its second seed, which only the brief simulation has.
+    let first_repeated = u64::from(!is_thorough() && number("SLOTKEEPER_SEED").is_none());
     thread::scope(|scope| {
         for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
             scope.spawn(|| {
@@ -102,7 +112,8 @@ fn run_all(test: &str, seeds: &Range<u64>, first: u64) -> Ended {
                     if seed >= seeds.end {
                         break;
                     }
-                    let ended = run_seed(test, seed, (seed - first).is_multiple_of(REPEATED_EVERY));
+                    let is_repeated = (seed - first) % REPEATED_EVERY == first_repeated;
+                    let ended = run_seed(test, seed, is_repeated);
                     if let Err(failure) = &ended {
                         println!("seed {seed} failed: {}", last_words(failure));
                         if env::var_os("SLOTKEEPER_STOP_AT_FIRST").is_some() {

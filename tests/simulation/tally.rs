@@ -77,13 +77,13 @@ pub enum Effect {
 }
 
 /// How often a run must see each effect. The minimums scale with the number of seeds and are never zero.
-pub struct Coverage {
+pub struct Coverage<'a> {
     /// The number of seeds that `least` is given for.
     pub seeds: u64,
-    pub least: &'static [(Effect, u64)],
+    pub least: &'a [(Effect, u64)],
 }
 
-impl Coverage {
+impl Coverage<'_> {
     /// How many seeds a run of `seeds` seeds may add to reach its minimums. A large sample gets none.
     pub fn extra_seeds_max(&self, seeds: u64) -> u64 {
         self.seeds.saturating_sub(seeds).min(self.seeds / 5)

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use slotkeeper::storage::{LogOptions, LogStore, RECORD_CAP_BYTES, StorageError};
+use slotkeeper_testkit::counts::by_tier;
 
 use super::quarantine::{edit_engine, record_key};
 use super::store::{
@@ -165,7 +166,7 @@ fn a_crash_at_any_disk_operation_loses_nothing_and_keeps_the_order() {
     };
     // A new vote directly before the entries of its term; truncations and purges of all shapes between them.
     let mut next = 0;
-    for term in 1..=6_u64 {
+    for term in by_tier(3..=4, 1..=6_u64) {
         store.save_vote(Bytes::from(vec![term as u8]), note(|known, term| known.vote = term as u8, term));
         for size in [100, 60_000, 100] {
             store.append(vec![entry(next, term, size)], note(|known, last| known.last = Some(last), next));
@@ -196,7 +197,7 @@ fn a_crash_at_any_disk_operation_loses_nothing_and_keeps_the_order() {
     }
     store.shutdown();
     let taken = taken.lock().unwrap().clone();
-    assert!(taken.len() > 60, "{} copies", taken.len());
+    assert!(taken.len() > by_tier(20, 60), "{} copies", taken.len());
     for (number, (event, known)) in taken.into_iter().enumerate() {
         let store = open(&copies.path().join(number.to_string()))
             .unwrap_or_else(|error| panic!("crash {number} before {event:?}: {error}"));

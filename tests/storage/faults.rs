@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use slotkeeper::server::exit;
 use slotkeeper::storage::{Identity, LogStore, SnapshotId, SnapshotStore};
+use slotkeeper_testkit::counts::count_from;
 use tempfile::TempDir;
 
 use super::child::{self, Role};
@@ -244,7 +245,7 @@ fn try_fault(subjects: &Subjects, fault: &str, place: &str, dice: &mut Dice) -> 
 
 #[test]
 fn a_single_fault_is_never_silent_and_never_a_panic() {
-    let faults = std::env::var("SLOTKEEPER_STORAGE_FAULTS").ok().and_then(|n| n.parse().ok()).unwrap_or(50);
+    let faults = count_from("SLOTKEEPER_STORAGE_FAULTS", 42, 50);
     let repeat = Repeat::new();
     let subjects = prepare(repeat.seed);
     let unharmed = outcome_of(subjects.killed.path(), &subjects.early.path().join("report"), subjects.seed);

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
 use slotkeeper::storage::{Done, LogEntry, LogStore, RECORD_CAP_BYTES, StorageError};
+use slotkeeper_testkit::counts::count_from;
 use tempfile::TempDir;
 
 use super::store::{answer, copy_directory, directory_on, entry, log_options, opaque, quick_directory};
@@ -329,8 +330,7 @@ fn open_on(home: &Path, disk: &WatchedDisk) -> LogStore {
 
 #[test]
 fn a_store_behaves_like_its_model_over_any_steps_and_reopenings() {
-    let cases: u32 =
-        std::env::var("SLOTKEEPER_MODEL_CASES").ok().and_then(|count| count.parse().ok()).unwrap_or(300);
+    let cases: u32 = count_from("SLOTKEEPER_MODEL_CASES", 40, 300);
     let crashes = AtomicUsize::new(0);
     // Fixed, so that a seed gives the same cases on every machine.
     let threads = 2_u32;

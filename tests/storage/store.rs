@@ -59,7 +59,12 @@ pub fn entry(index: u64, term: u64, payload_bytes: usize) -> LogEntry {
 /// Bytes that depend on the place of the entry.
 pub fn payload(index: u64, term: u64, payload_bytes: usize) -> Bytes {
     let seed = index.wrapping_mul(31).wrapping_add(term);
-    (0..payload_bytes as u64).map(|place| (seed.wrapping_add(place * 7) % 251) as u8).collect()
+    // The bytes repeat, and copying them is far quicker than an unoptimised loop.
+    let period: Vec<u8> =
+        (0..251).take(payload_bytes).map(|place| (seed.wrapping_add(place * 7) % 251) as u8).collect();
+    let mut bytes = period.repeat(payload_bytes.div_ceil(251));
+    bytes.truncate(payload_bytes);
+    bytes.into()
 }
 
 /// A callback and the end on which its answer arrives.

@@ -17,6 +17,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::JoinHandle;
 
 use crate::cluster::{Cluster, SETTLE};
+use crate::counts::{by_tier, is_thorough};
 use crate::http::{Answer, Caller};
 use crate::repeat::Repeat;
 use crate::wait::Polling;
@@ -41,6 +42,7 @@ pub struct Drill {
     pub cluster: Cluster,
     workload: JoinHandle<Result<usize, String>>,
     stop: Arc<AtomicBool>,
+    is_throttled: Arc<AtomicBool>,
     /// The history file.
     pub report: PathBuf,
     /// Prints the workload's seed on failure.
@@ -71,9 +73,11 @@ impl Drill {
         cluster.found(3).await;
         let report = cluster.folder().join("history.jsonl");
         let stop = Arc::new(AtomicBool::new(false));
+        let is_throttled = Arc::new(AtomicBool::new(false));
         let plan = workload::Plan {
             servers: cluster.api_addrs(),
             stop: stop.clone(),
+            is_throttled: is_throttled.clone(),
             clients: 6,
             task_managers: 6,
             lose_one_after,
@@ -81,9 +85,21 @@ impl Drill {
             seed: repeat.seed,
         };
         let workload = tokio::spawn(workload::run(plan));
-        let drill = Self { cluster, workload, stop, report, _repeat: repeat, _turn: turn };
-        drill.wait_for_acknowledgements(50).await;
+        let drill = Self { cluster, workload, stop, is_throttled, report, _repeat: repeat, _turn: turn };
+        drill.wait_for_acknowledgements(by_tier(25, 50)).await;
         (drill, prepared)
+    }
+
+    /// Waits until the clients have clearly been served again.
+    pub async fn wait_for_progress(&self) {
+        self.wait_for_acknowledgements(by_tier(25, 100)).await;
+    }
+
+    /// Awaits something that takes long at any load, such as a lease. A quick run throttles the clients meanwhile.
+    pub async fn at_low_load(&self, waiting: impl Future<Output = ()>) {
+        self.is_throttled.store(!is_thorough(), Ordering::SeqCst);
+        waiting.await;
+        self.is_throttled.store(false, Ordering::SeqCst);
     }
 
     /// Waits for `more` further acknowledged operations.
@@ -107,8 +123,8 @@ impl Drill {
     /// Waits until the cluster is whole and serves, ends the workload and asserts a clean verdict.
     pub async fn end(self) -> Cluster {
         self.cluster.wait_until_ready(SETTLE).await;
-        self.wait_for_acknowledgements(100).await;
-        let Self { mut cluster, workload, stop, report, _repeat, _turn } = self;
+        self.wait_for_progress().await;
+        let Self { mut cluster, workload, stop, report, _repeat, _turn, .. } = self;
         stop.store(true, Ordering::SeqCst);
         let live = workload.await.expect("the workload does not panic");
         let live = live.unwrap_or_else(|why| panic!("the run is invalid: {why}\n{}", cluster.all_logs()));

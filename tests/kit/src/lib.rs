@@ -31,8 +31,9 @@ pub mod strace;
 pub mod runbook;
 pub mod tutorial;
 
-// Seeds.
+// Seeds and counts.
 pub mod commit;
+pub mod counts;
 pub mod draw;
 pub mod repeat;
 
@@ -53,7 +54,7 @@ pub fn http_client() -> reqwest::ClientBuilder {
     reqwest::Client::builder().http1_only().tls_certs_only([])
 }
 
-/// How many interleavings each test with shuttle tries: `SLOTKEEPER_SCHEDULES`, or 500.
+/// How many interleavings each test with shuttle tries.
 pub fn schedules() -> usize {
-    std::env::var("SLOTKEEPER_SCHEDULES").ok().and_then(|count| count.parse().ok()).unwrap_or(500)
+    counts::count_from("SLOTKEEPER_SCHEDULES", 100, 500)
 }

@@ -7,6 +7,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::commit::commit;
+use crate::counts::by_tier;
 
 /// The seed, printed when the test fails. It does not determine how threads interleave.
 pub struct Repeat {
@@ -51,8 +52,9 @@ impl Drop for Repeat {
                 .filter(|(name, _)| name.starts_with("SLOTKEEPER_") && !name.ends_with("_SEED"))
                 .map(|(name, number)| format!("{name}={number} "))
                 .collect();
+            let tier = by_tier("", "SLOTKEEPER_TESTS=thorough ");
             eprintln!(
-                "seed {seed} failed at commit {commit}; repeat it with\n  {given}SLOTKEEPER_SEED={seed} cargo test --test {program} -- --exact {test}"
+                "seed {seed} failed at commit {commit}; repeat it with\n  {tier}{given}SLOTKEEPER_SEED={seed} cargo test --test {program} -- --exact {test}"
             );
         }
     }

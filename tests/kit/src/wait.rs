@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 /// Long enough for a loaded machine; a test that waits this long has failed.
 pub const DEADLINE: Duration = Duration::from_secs(120);
 const PAUSE_MIN: Duration = Duration::from_millis(5);
-const PAUSE_MAX: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// The deadline and the pauses of one polling loop. Use it directly where the failure should show a value.
 pub struct Polling {
-    deadline: Instant,
+    began: Instant,
+    limit: Duration,
     try_began: Instant,
 }
 
@@ -19,7 +20,7 @@ impl Polling {
     }
 
     pub fn within(limit: Duration) -> Self {
-        Self { deadline: Instant::now() + limit, try_began: Instant::now() }
+        Self { began: Instant::now(), limit, try_began: Instant::now() }
     }
 
     /// Pauses before the next try. After the deadline it panics with `failure`.
@@ -34,10 +35,10 @@ impl Polling {
         self.try_began = Instant::now();
     }
 
-    /// A costly condition is tried less often, so that it leaves the processors to the servers.
+    /// A costly or long-awaited condition is tried less often, which leaves the processors to the servers.
     fn next_pause(&self, failure: impl FnOnce() -> String) -> Duration {
-        assert!(Instant::now() < self.deadline, "{}", failure());
-        (self.try_began.elapsed() * 3).clamp(PAUSE_MIN, PAUSE_MAX)
+        assert!(self.began.elapsed() < self.limit, "{}", failure());
+        (self.try_began.elapsed() * 5).max(self.began.elapsed() / 20).clamp(PAUSE_MIN, PAUSE_MAX)
     }
 }
 

@@ -23,6 +23,7 @@ use crate::task_managers::{self, Recruit};
 /// How long an operation is retried. It must outlast a drill that stops all servers, which can take over a
 /// minute on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(180);
+const THROTTLED_PAUSE: Duration = Duration::from_secs(1);
 
 /// What to run.
 #[derive(Debug, Clone)]
@@ -31,6 +32,8 @@ pub struct Plan {
     pub servers: Vec<String>,
     /// Tells the clients to stop after their current operation.
     pub stop: Arc<AtomicBool>,
+    /// While it is set, each client pauses between its operations.
+    pub is_throttled: Arc<AtomicBool>,
     /// How many clients.
     pub clients: usize,
     /// How many TaskManagers of its own.
@@ -54,7 +57,7 @@ pub async fn run(plan: Plan) -> Result<usize, String> {
     let mut clients = Vec::new();
     for (number, job) in jobs.into_iter().enumerate() {
         let client = Client::new(&plan, number, job, recorder.clone());
-        clients.push(tokio::spawn(client.run(plan.stop.clone())));
+        clients.push(tokio::spawn(client.run(plan.stop.clone(), plan.is_throttled.clone())));
     }
     let mut violations = 0;
     for client in clients {
@@ -106,7 +109,7 @@ impl Client {
         }
     }
 
-    async fn run(mut self, stop: Arc<AtomicBool>) -> Result<usize, String> {
+    async fn run(mut self, stop: Arc<AtomicBool>, is_throttled: Arc<AtomicBool>) -> Result<usize, String> {
         let path = format!("/v1/jobs/{}", self.job);
         self.write("PUT", &path, &json!({})).await.ok_or("the job could not be put")?;
         while !stop.load(Ordering::SeqCst) {
@@ -114,6 +117,9 @@ impl Client {
                 0..50 => self.allocate().await,
                 50..85 => self.release().await,
                 _ => self.look().await,
+            }
+            if is_throttled.load(Ordering::SeqCst) {
+                tokio::time::sleep(THROTTLED_PAUSE).await;
             }
         }
         self.look().await;

@@ -191,7 +191,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(64))]
+        #![proptest_config(ProptestConfig::with_cases(slotkeeper_testkit::counts::by_tier(6, 64)))]
 
         #[test]
         fn it_holds_what_a_plain_set_holds(steps in prop::collection::vec(step(), 0..2_000)) {

@@ -312,7 +312,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(64))]
+        #![proptest_config(ProptestConfig::with_cases(slotkeeper_testkit::counts::by_tier(6, 64)))]
 
         #[test]
         fn it_holds_what_a_plain_queue_holds(steps in prop::collection::vec(step(), 0..600)) {

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
-
 use slotkeeper_model::domain::*;
 use slotkeeper_model::scheduler::{AllocationRequest, Explains, Planner};
+use slotkeeper_testkit::counts::count_from;
 
 use super::reference::{Decision, Reference};
 use super::world::{World, counts, job, labels, name, profile, tm};
@@ -230,7 +230,7 @@ fn may_need_search(world: &World, request: &AllocationRequest) -> bool {
 
 /// 200, unless `SLOTKEEPER_PLANS` sets another number.
 fn cases() -> u32 {
-    std::env::var("SLOTKEEPER_PLANS").map_or(200, |count| count.parse().expect("a count is a number"))
+    count_from("SLOTKEEPER_PLANS", 30, 200)
 }
 
 const KEPT_CASES: proptest::test_runner::FileFailurePersistence =

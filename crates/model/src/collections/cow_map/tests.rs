@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
+use slotkeeper_testkit::counts::count_from;
 
 use super::*;
 
@@ -15,6 +16,8 @@ fn check(map: &CowMap<u16, u16>, model: &BTreeMap<u16, u16>) {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(count_from("PROPTEST_CASES", 32, 256)))]
+
     #[test]
     fn it_does_what_a_btree_map_does(
         steps in prop::collection::vec((0_u16..400, any::<u16>(), 0_u8..5), 0..1500),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proptest::prelude::*;
+use slotkeeper_testkit::counts::count_from;
 
 use super::*;
 use crate::domain::ids::{AllocationId, Epoch, Generation, LogicalTime, Name, Revision, TaskManagerSession};
@@ -66,6 +67,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(count_from("PROPTEST_CASES", 32, 256)))]
+
     #[test]
     fn the_index_equals_a_rebuild_after_any_changes(steps in steps()) {
         let (mut capacity, mut task_managers) = (Capacity::default(), BTreeMap::new());

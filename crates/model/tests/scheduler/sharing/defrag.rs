@@ -8,6 +8,7 @@ use slotkeeper_model::scheduler::{
     Blocklist, DefragGoal, Defragmentation, MOVES_MAX, Rearrangement, defragment,
 };
 use slotkeeper_model::solver::TimedSolver;
+use slotkeeper_testkit::counts::by_tier;
 
 use super::cluster::*;
 use super::draw::Draw;
@@ -213,7 +214,7 @@ fn no_placement_frees_more_or_needs_fewer_moves() {
         making_room += u32::from(!found.moves.is_empty());
     }
     assert!(
-        replayed_seed().is_some() || (freeing >= 30 && making_room >= 20),
+        replayed_seed().is_some() || (freeing >= by_tier(3, 30) && making_room >= by_tier(2, 20)),
         "{freeing} and {making_room} plans"
     );
 }

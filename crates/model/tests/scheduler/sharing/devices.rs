@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use slotkeeper_model::domain::*;
 use slotkeeper_model::scheduler::{Blocklist, Cause, Plan, SlotRequest};
+use slotkeeper_testkit::counts::by_tier;
 
 use super::cluster::*;
 use super::draw::Draw;
@@ -85,7 +86,7 @@ fn plan(cluster: &mut Cluster, request: &SlotRequest) -> (Plan, Option<String>) 
 #[test]
 fn every_strategy_grants_exactly_when_the_devices_have_room() {
     let strategies = [&SCORING[..], &["any_fit", "least_utilization", "most_utilization"]].concat();
-    for seed in 0..60 {
+    for seed in 0..by_tier(8, 60) {
         let mut draw = Draw::new(seed);
         let nodes: Vec<_> = (0..4).map(|_| (draw.within(4..=16), *draw.one_of(&[0, 1, 2, 4]), "a")).collect();
         let mut cluster = fleet(&nodes, &[]);

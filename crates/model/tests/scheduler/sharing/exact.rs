@@ -2,6 +2,7 @@
 
 use slotkeeper_model::domain::*;
 use slotkeeper_model::scheduler::{Blocklist, Cause, SlotRequest};
+use slotkeeper_testkit::counts::by_tier;
 
 use super::cluster::*;
 use super::draw::Draw;
@@ -73,7 +74,7 @@ fn a_refusal_says_so_if_the_budget_ran_out() {
 
 #[test]
 fn a_gang_or_a_request_is_granted_exactly_if_brute_force_finds_a_placement() {
-    let (mut granted, mut refused) = (0, 0);
+    let (mut granted, mut refused) = (0_u32, 0);
     for seed in seeds(1_500) {
         let mut draw = Draw::new(seed);
         let cores_max = if draw.percent(30) { draw.within(6..=16) } else { 1_000 };
@@ -110,7 +111,7 @@ fn a_gang_or_a_request_is_granted_exactly_if_brute_force_finds_a_placement() {
         *(if exists { &mut granted } else { &mut refused }) += 1;
     }
     assert!(
-        replayed_seed().is_some() || (granted > 300 && refused > 300),
+        replayed_seed().is_some() || granted.min(refused) > by_tier(37, 300),
         "{granted} granted, {refused} refused"
     );
 }

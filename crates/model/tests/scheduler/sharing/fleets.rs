@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use slotkeeper_model::domain::*;
 use slotkeeper_model::solver::TimedSolver;
+use slotkeeper_testkit::counts::count_from;
 
 use super::cluster::*;
 use super::draw::Draw;
@@ -13,8 +14,8 @@ use crate::world::{labels, name, tm};
 
 /// The seeds of a property: `SLOTKEEPER_SEED` alone, or `usual` times `SLOTKEEPER_PLANS` / 200.
 pub fn seeds(usual: u64) -> std::ops::Range<u64> {
-    let plans = std::env::var("SLOTKEEPER_PLANS").map_or(200, |count| count.parse().unwrap());
-    replayed_seed().map_or(0..usual * plans.max(200) / 200, |seed| seed..seed + 1)
+    let plans: u64 = count_from("SLOTKEEPER_PLANS", 25, 200);
+    replayed_seed().map_or(0..usual * plans / 200, |seed| seed..seed + 1)
 }
 
 /// So much time that no result depends on the machine's load.

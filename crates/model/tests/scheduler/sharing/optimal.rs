@@ -4,6 +4,7 @@ use slotkeeper_model::domain::*;
 use slotkeeper_model::scheduler::{
     Blocklist, Programme, Question, Registry, Scheduler, SlotRequest, Solution, Solver,
 };
+use slotkeeper_testkit::counts::by_tier;
 
 use super::cluster::*;
 use super::draw::Draw;
@@ -135,5 +136,5 @@ fn no_job_gets_less_than_from_the_heuristic_and_all_are_placed_if_they_fit() {
             });
         }
     }
-    assert!(replayed_seed().is_some() || improved >= 10, "the solver improved {improved} cases");
+    assert!(replayed_seed().is_some() || improved >= by_tier(1, 10), "the solver improved {improved} cases");
 }

@@ -9,6 +9,7 @@ use slotkeeper_model::domain::{Preemption, Requirement, SchedulingPatch};
 use slotkeeper_model::scheduler::Cause::{
     self, Gang, NeverFits, NoCapacity, Preempting, QueueLimit, Reserved,
 };
+use slotkeeper_testkit::counts::count_from;
 
 use super::cluster::*;
 use super::draw::Draw;
@@ -20,7 +21,7 @@ pub const JOBS: [&str; 7] = ["j0", "j1", "j2", "j3", "j4", "j5", "j6"];
 /// Runs `run` for each seed. Each of `cases` must occur in a tenth of the seeds. Where those are of D1 or P2, the
 /// rule must judge at least a fifth of its cases.
 pub fn for_seeds(cases: &[Case], run: impl Fn(&mut Draw) -> Cluster) {
-    let seeds = std::env::var("SLOTKEEPER_SHARING_SEEDS").map_or(20, |seeds| seeds.parse().unwrap());
+    let seeds = count_from("SLOTKEEPER_SHARING_SEEDS", 4, 20);
     let (mut seen, mut failed) = (BTreeMap::<Case, u64>::new(), Vec::new());
     let mut totals = BTreeMap::<Case, u64>::new();
     for seed in replayed_seed().map_or(0..seeds, |seed| seed..seed + 1) {

@@ -2,6 +2,7 @@
 
 use slotkeeper_model::domain::*;
 use slotkeeper_model::scheduler::{DefragGoal, Registry, Scheduler};
+use slotkeeper_testkit::counts::by_tier;
 
 use super::cluster::*;
 use super::defrag::{after, plan};
@@ -56,7 +57,7 @@ fn a_gang_of_shares_is_granted_whole_if_it_fits_from_the_largest_share_down() {
         *(if exists { &mut granted } else { &mut refused }) += 1;
     }
     assert!(
-        replayed_seed().is_some() || (granted > 100 && refused > 100),
+        replayed_seed().is_some() || (granted > by_tier(12, 100) && refused > by_tier(12, 100)),
         "{granted} granted, {refused} refused"
     );
 }

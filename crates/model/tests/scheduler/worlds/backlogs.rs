@@ -3,6 +3,7 @@
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use slotkeeper_model::domain::*;
+use slotkeeper_testkit::counts::by_tier;
 
 use super::shorthand::fleet;
 use super::world::World;
@@ -38,7 +39,7 @@ fn drain(mut world: World, seed: u64, has_waited: bool, memory_of: impl Fn(u64) 
 
 #[test]
 fn different_sizes_cost_few_tries_for_each_end_and_do_not_change_the_order() {
-    for (seed, has_waited) in [(1, false), (2, true), (3, true)] {
+    for (seed, has_waited) in [(1, false), (2, true), (3, true)].into_iter().take(by_tier(2, 3)) {
         // No job lacks memory, and there is no choice of a TaskManager, so only the cores decide.
         let (expected, _) = drain(fleet(&[16]), seed, has_waited, |_| 1);
         let (order, tries) = drain(fleet(&[16]), seed, has_waited, |number| 1 + number);

@@ -2,6 +2,7 @@
 
 use slotkeeper_model::domain::testing::BatchPhase;
 use slotkeeper_model::domain::*;
+use slotkeeper_testkit::counts::by_tier;
 
 use super::oracle::check_purchases;
 use super::shorthand::{fleet, line};
@@ -134,7 +135,7 @@ fn the_members_of_a_gang_share_a_card_only_when_no_other_is_left() {
 
 #[test]
 fn a_gang_that_a_quota_cannot_complete_buys_ever_less_and_runs_once_the_quota_grows() {
-    for (ranks, idle_timeout_ms) in [(2, 1_000), (4, 3_000), (7, 20_000)] {
+    for (ranks, idle_timeout_ms) in [(2, 1_000), (4, 3_000), (7, 20_000)].into_iter().take(by_tier(1, 3)) {
         let mut world = World::new();
         world.quota = ranks as usize - 1;
         world.run(put("pool", pool::PoolConfig { idle_timeout_ms, ..config(1, 1) }));

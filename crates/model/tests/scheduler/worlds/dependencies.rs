@@ -8,6 +8,7 @@ use rand::{Rng, SeedableRng};
 use slotkeeper_model::codec::{at_level, decode, encode};
 use slotkeeper_model::domain::testing::*;
 use slotkeeper_model::domain::*;
+use slotkeeper_testkit::counts::by_tier;
 
 use super::world::World;
 use crate::level_3::{batch_action, submit};
@@ -139,8 +140,8 @@ fn a_batch_with_a_cancelled_task_has_not_succeeded() {
 }
 
 #[test]
-fn a_chain_of_10_000_jobs_costs_the_scheduler_nothing_while_it_waits() {
-    let tries = [2, 10_000].map(|length| {
+fn a_long_chain_of_jobs_costs_the_scheduler_nothing_while_it_waits() {
+    let tries = [2, by_tier(500, 10_000)].map(|length| {
         let mut world = world_with(4);
         world.starts.is_off = true;
         world.try_submit("0", 1, BatchOptions::default()).unwrap();
@@ -192,7 +193,7 @@ fn disturb(world: &mut World, random: &mut StdRng, step: usize) {
 
 #[test]
 fn after_any_changes_retries_finish_every_task_exactly_once() {
-    for seed in 0..150 {
+    for seed in 0..by_tier(12, 150) {
         println!("seed {seed}");
         let random = &mut StdRng::seed_from_u64(seed);
         let mut world = world_with(3);

@@ -10,6 +10,7 @@ use rand::{Rng, SeedableRng};
 use slotkeeper_model::domain::pool::{PoolConfig, Template};
 use slotkeeper_model::domain::testing::{BatchAction, ExtendedCommand};
 use slotkeeper_model::domain::*;
+use slotkeeper_testkit::counts::count_from;
 
 use super::oracle::judge;
 use super::world::World;
@@ -251,7 +252,7 @@ fn every_world_comes_to_rest_with_all_promises_kept() {
         return drop(play(seed));
     }
     let (mut shown, mut failed) = (BTreeSet::new(), Vec::new());
-    for seed in 0..number("SLOTKEEPER_WORLDS").unwrap_or(300) {
+    for seed in 0..count_from("SLOTKEEPER_WORLDS", 30, 300) {
         match std::panic::catch_unwind(|| play(seed)) {
             Ok(cases) => shown.extend(cases),
             Err(_) => {
