@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use slotkeeper_testkit::process::{slotkeeper, with_default_signals};
 use slotkeeper_testkit::wait::eventually;
 
 use super::answers::allocation;
@@ -121,14 +122,12 @@ async fn a_refused_registration_ends_the_agent_with_1() {
     assert!(refused.err.ends_with("error: detail of invalid_request (invalid_request)\n"), "{}", refused.err);
 }
 
-/// A closed terminal or a supervisor's reload sends SIGHUP. `env` resets it in case the test runner ignores
-/// it.
+/// A closed terminal or a supervisor's reload sends SIGHUP.
 #[tokio::test]
 async fn a_hang_up_ends_the_agent_in_order() {
     let server = cluster(Arc::default()).await;
-    let binary = env!("CARGO_BIN_EXE_slotkeeper");
-    let mut command = tokio::process::Command::new("env");
-    command.args(["--default-signal=HUP", binary, "agent", "--id", "tm-1", "--servers", &server.url()]);
+    let agent = slotkeeper(&["agent", "--id", "tm-1", "--servers", &server.url()]);
+    let mut command = tokio::process::Command::from(with_default_signals(agent));
     let mut child = command.kill_on_drop(true).spawn().unwrap();
     // Only a heartbeat shows that the agent has read the answer to its registration.
     eventually("it is registered", async || server.count("POST /v1/task-managers/tm-1/heartbeat") > 0).await;

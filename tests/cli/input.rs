@@ -50,7 +50,7 @@ impl Cluster {
     }
 
     async fn post(&self, path: &str, key: &str, body: &Value) -> Value {
-        let client = slotkeeper_testkit::http_client().no_proxy().build().unwrap();
+        let client = slotkeeper_testkit::http_client().build().unwrap();
         let request = client.post(format!("http://{}{path}", self.servers)).header("idempotency-key", key);
         let answer = request.json(body).send().await.unwrap();
         assert!(answer.status().is_success(), "{}", answer.text().await.unwrap());

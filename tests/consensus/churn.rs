@@ -267,7 +267,7 @@ impl Replacing {
 
     async fn kill(&mut self, place: usize) {
         self.clients.nodes.lock().await[place] = None;
-        self.cluster.kill(place);
+        self.cluster.kill_and_wait(place).await;
     }
 
     /// Replaces a voter with a new node. With `is_dead`, the voter is killed before the swap.

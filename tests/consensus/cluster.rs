@@ -269,6 +269,14 @@ impl Cluster {
         node.id()
     }
 
+    /// Like `kill`, whose node may still answer for a moment, but waits until all its tasks have ended.
+    pub async fn kill_and_wait(&mut self, place: usize) -> u64 {
+        let id = self.kill(place);
+        drop(self.places[place].listen().await);
+        drop(self.places[place].free_directory(Arc::new(RealDisk)).await);
+        id
+    }
+
     pub async fn restart(&mut self, place: usize) {
         let node = self.places[place].restart(&self.settings).await;
         self.nodes[place] = Some(node);

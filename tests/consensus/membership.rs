@@ -74,7 +74,7 @@ async fn a_node_joins_learns_votes_and_takes_part() {
     assert_eq!(again, Ok(promoted), "a retry has the same answer");
     // With four voters and one of the first three gone, the new vote is needed.
     let follower = (0..3).find(|place| *place != leader).unwrap();
-    cluster.kill(follower);
+    cluster.kill_and_wait(follower).await;
     cluster.apply(record(5_000)).await;
     cluster.agree().await;
     cluster.restart(follower).await;
@@ -96,7 +96,7 @@ async fn adding_the_same_node_again_changes_nothing() {
 async fn a_learner_whose_directory_is_lost_makes_way_for_a_new_one_at_its_address() {
     let mut cluster = of_three().await;
     let joined = join(&mut cluster).await;
-    let lost = cluster.kill(joined);
+    let lost = cluster.kill_and_wait(joined).await;
     cluster.places[joined].wipe().await;
     let listener = cluster.places[joined].listen().await;
     let node = take_in(&cluster, &cluster.places[joined], listener).await;
@@ -132,7 +132,7 @@ async fn a_removed_node_is_told_and_stops_and_its_directory_does_not_come_back()
     assert_eq!(removed.node_id, id);
     assert_eq!(cluster.node(joined).consensus.stopped().await, StopReason::Removed);
     wait_for_role(&cluster, id, None).await;
-    cluster.kill(joined);
+    cluster.kill_and_wait(joined).await;
     // It starts again with its old data and is refused a place.
     let place = &cluster.places[joined];
     let node = place.restart(&cluster.settings).await;
@@ -150,7 +150,7 @@ async fn a_removed_node_is_told_and_stops_and_its_directory_does_not_come_back()
 async fn a_node_that_was_removed_while_it_was_away_learns_it_when_it_stands_for_election() {
     let mut cluster = of_three().await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
-    let id = cluster.kill(follower);
+    let id = cluster.kill_and_wait(follower).await;
     cluster.apply(record(2_000)).await;
     until_some("the removal is allowed", async || match cluster.node(leader).consensus.remove(id).await {
         Ok(_) => Some(()),
@@ -170,7 +170,7 @@ async fn a_node_that_was_removed_while_it_was_away_learns_it_when_it_stands_for_
 async fn no_removal_leaves_fewer_answering_voters_than_a_quorum() {
     let mut cluster = of_three().await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
-    let dead = cluster.kill(follower);
+    let dead = cluster.kill_and_wait(follower).await;
     let alive = cluster.follower().await;
     let alive_id = cluster.node(alive).id();
     let consensus = cluster.node(leader).consensus.clone();
@@ -187,7 +187,7 @@ async fn no_removal_leaves_fewer_answering_voters_than_a_quorum() {
 async fn a_new_directory_at_the_address_of_a_voter_does_not_answer_for_it() {
     let mut cluster = of_three().await;
     let follower = cluster.follower().await;
-    cluster.kill(follower);
+    cluster.kill_and_wait(follower).await;
     cluster.places[follower].wipe().await;
     let alive = cluster.follower().await;
     let (leader, alive_id) = (cluster.leader().await, cluster.node(alive).id());
@@ -215,7 +215,7 @@ async fn a_leader_that_is_to_be_removed_hands_over_first() {
     until_some("the successor removes it", async || cluster.node(successor).consensus.remove(id).await.ok())
         .await;
     assert_eq!(cluster.node(leader).consensus.stopped().await, StopReason::Removed);
-    cluster.kill(leader);
+    cluster.kill_and_wait(leader).await;
     cluster.apply(record(2_000)).await;
     cluster.agree().await;
 }

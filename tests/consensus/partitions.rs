@@ -329,7 +329,7 @@ async fn a_change_of_the_voters_that_its_leader_could_not_finish_is_finished_by_
     let (mut cluster, switch) = of_three().await;
     let old = cluster.leader().await;
     let id = add_learner(&mut cluster, &switch, old).await;
-    let (follower, lost) = ((old + 1) % 3, cluster.kill((old + 2) % 3));
+    let (follower, lost) = ((old + 1) % 3, cluster.kill_and_wait((old + 2) % 3).await);
     let proposing = delay_commits(&cluster, &switch, old);
     let consensus = cluster.node(old).consensus.clone();
     let replacing = tokio::spawn(async move { consensus.replace(id, lost).await });

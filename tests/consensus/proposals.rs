@@ -49,7 +49,7 @@ async fn a_leader_without_a_quorum_refuses_at_once_and_decides_nothing() {
     cluster.apply(session(1)).await;
     let leader = cluster.leader().await;
     for place in (0..3).filter(|place| *place != leader) {
-        cluster.kill(place);
+        cluster.kill_and_wait(place).await;
     }
     let lonely = cluster.node(leader);
     until_some("the lease is over", async || match lonely.consensus.propose(record(2_000)).await {

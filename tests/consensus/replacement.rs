@@ -26,14 +26,15 @@ async fn of_two_who_want_the_place_of_a_lost_member_one_gets_it() {
     let (one, other) = (join(&mut cluster).await, join(&mut cluster).await);
     let ids = [cluster.node(one).id(), cluster.node(other).id()];
     let follower = cluster.follower().await;
-    let lost = cluster.kill(follower);
+    let lost = cluster.kill_and_wait(follower).await;
     let consensus = cluster.node(cluster.leader().await).consensus.clone();
     let outcomes = tokio::join!(consensus.replace(ids[0], lost), consensus.replace(ids[1], lost));
     let (winner, refused) = match outcomes {
         (Ok(winner), refused) | (refused, Ok(winner)) => (winner, refused),
         neither => panic!("{neither:?}"),
     };
-    assert!(refusal(refused, lost).contains("no member has this id"));
+    let reason = refusal(refused, lost);
+    assert!(reason.contains("no member has this id"), "{reason}");
     assert_eq!(role_of(&cluster, lost).await, None);
     assert_eq!(voters(&cluster).await.len(), 3);
     assert!(voters(&cluster).await.contains(&winner.node_id));
@@ -75,9 +76,9 @@ async fn a_learner_that_has_died_gets_no_vote() {
     let id = cluster.node(joined).id();
     wait_for_role(&cluster, id, Some(MemberRole::Learner)).await;
     cluster.agree().await;
-    cluster.kill(joined);
+    cluster.kill_and_wait(joined).await;
     let follower = cluster.follower().await;
-    let lost = cluster.kill(follower);
+    let lost = cluster.kill_and_wait(follower).await;
     let consensus = cluster.node(cluster.leader().await).consensus.clone();
     let silent = Err(MembershipError::Conflict(MembershipConflict::Silent(id)));
     assert_eq!(consensus.promote(id).await, silent);

@@ -65,8 +65,7 @@ async fn a_public_name_gets_the_public_certificate_whose_ca_has_a_sec1_key() {
 
     let address: std::net::SocketAddr = secured.cluster.addresses(0).0.parse().unwrap();
     let ca = reqwest::Certificate::from_pem(&fs::read(public.join("ca.pem")).unwrap()).unwrap();
-    let client =
-        slotkeeper_testkit::http_client().no_proxy().add_root_certificate(ca).resolve("public.test", address);
+    let client = slotkeeper_testkit::http_client().add_root_certificate(ca).resolve("public.test", address);
     let answer = client.build().unwrap().get(format!("https://public.test:{}/livez", address.port())).send();
     assert_eq!(answer.await.unwrap().status(), 200);
 }

@@ -1,10 +1,11 @@
 //! Server start-up: a locked data directory, an unwritable log, and restarts of a whole cluster.
 
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use slotkeeper_testkit::counts::by_tier;
+use slotkeeper_testkit::process::slotkeeper;
 use slotkeeper_testkit::program;
 
 use crate::cluster::{Cluster, SETTLE, free_host};
@@ -37,7 +38,7 @@ async fn a_server_whose_log_can_not_be_written_serves_and_stops_in_order() {
     let host = free_host();
     let (api_addr, peer_addr) = (format!("{host}1:7400"), format!("{host}1:7401"));
     let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
-    let mut server = Command::new(program::path())
+    let mut server = slotkeeper(&[])
         .args(["server", "--api-addr", &api_addr, "--peer-addr", &peer_addr, "--initial-cluster", &peer_addr])
         .args(["--free-space-floor", "16MiB", "--data-dir"])
         .arg(folder.path())

@@ -1,16 +1,16 @@
 //! An election and its records across the death of the cluster's leader, through the command line.
 
 use std::path::Path;
-use std::process::Command;
 
 use serde_json::{Value, json};
+use slotkeeper_testkit::process::slotkeeper;
 
 use crate::cluster::Cluster;
 use crate::drill::turn;
 
 /// The exit status and the JSON output of `slotkeeper elections WORDS`.
 fn elections(cluster: &Cluster, words: &str) -> (i32, Value) {
-    let output = Command::new(env!("CARGO_BIN_EXE_slotkeeper"))
+    let output = slotkeeper(&[])
         .args([
             "--servers",
             &cluster.api_addrs().join(","),

@@ -4,10 +4,11 @@
 //! starts any new work.
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
+use slotkeeper_testkit::process::slotkeeper;
 use slotkeeper_testkit::wait::Polling;
 
 use crate::cluster::{Cluster, SETTLE};
@@ -27,7 +28,7 @@ impl Agent {
             format!("echo {what} $SLOTKEEPER_FENCING_TOKEN $SLOTKEEPER_REASON >> {}", journal.display())
         };
         let log = std::fs::File::create(cluster.folder().join("agent.log")).unwrap();
-        let child = Command::new(env!("CARGO_BIN_EXE_slotkeeper"))
+        let child = slotkeeper(&[])
             .args(["agent", "--id", "sleeper", "--slots", "1"])
             .args(["--on-start", &write("start"), "--on-stop", &write("stop")])
             .env("SLOTKEEPER_SERVERS", cluster.api_addrs().join(","))

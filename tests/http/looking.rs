@@ -1,11 +1,13 @@
 //! Tests that reading the cluster status does not block other requests.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc;
-use std::time::Duration;
+use std::sync::mpsc::{self, RecvTimeoutError};
 
 use futures::future::join_all;
 use serde_json::json;
+use slotkeeper::http::HttpOptions;
+use slotkeeper_testkit::counts::by_tier;
+use slotkeeper_testkit::wait::DEADLINE;
 
 use super::cluster::Cluster;
 
@@ -13,24 +15,26 @@ const TASK_MANAGERS: usize = 400;
 /// The number of reading clients, and of writing clients. Each sends one request at a time.
 const CLIENTS: usize = 4;
 const BEATING: usize = 100;
-/// Heartbeats per client. They are answered in batches, after each confirmation of leadership.
-const HEARTBEATS: usize = 40;
-const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Each request locks the state, the leases or both. The timeout runs outside the runtime, whose threads may
 /// all deadlock.
 #[test]
 fn lists_heartbeats_and_rounds_never_wait_for_each_other_for_ever() {
-    let (ended, end) = mpsc::channel();
-    std::thread::spawn(move || {
-        tokio::runtime::Runtime::new().unwrap().block_on(look_beat_and_write());
-        let _ = ended.send(());
+    let (answered, answers) = mpsc::channel();
+    let clients = std::thread::spawn(move || {
+        tokio::runtime::Runtime::new().unwrap().block_on(look_beat_and_write(answered));
     });
-    assert_eq!(end.recv_timeout(DEADLINE), Ok(()), "they wait for each other");
+
+    // The deadline holds for each answer, because a busy machine is slow without any deadlock.
+    let end = std::iter::repeat_with(|| answers.recv_timeout(DEADLINE)).find_map(Result::err);
+    assert_eq!(end, Some(RecvTimeoutError::Disconnected), "they wait for each other");
+    clients.join().unwrap();
 }
 
-async fn look_beat_and_write() {
-    let cluster = Cluster::single().await;
+async fn look_beat_and_write(answered: mpsc::Sender<()>) {
+    // All clients share one thread, so on a busy machine one may connect long before it sends its request.
+    let options = HttpOptions { header_timeout: DEADLINE, body_timeout: DEADLINE, ..HttpOptions::default() };
+    let cluster = Cluster::start(1, options).await;
     let api = cluster.api(0);
     // A busy machine must not lose the TaskManagers.
     api.patch("/v1/settings", json!({"heartbeat_timeout": "5m"})).await.expect(200);
@@ -45,10 +49,11 @@ async fn look_beat_and_write() {
         }
     }));
     let heartbeats = join_all((0..BEATING).map(async |client| {
-        for request in 0..HEARTBEATS {
+        for request in 0..by_tier(4, 40) {
             let number = (client + request * BEATING) % TASK_MANAGERS;
             let beat = json!({"epoch": epochs[number], "generation": 0});
             api.post(&format!("/v1/task-managers/tm-{number}/heartbeat"), beat).await.expect(200);
+            answered.send(()).unwrap();
         }
     }));
     let rounds = join_all((0..CLIENTS).map(async |client| {

@@ -2,9 +2,9 @@
 
 use std::fs;
 use std::os::unix::net::UnixStream;
-use std::process::Command;
 
 use rustix::process::Signal;
+use slotkeeper_testkit::process::{apart, with_default_signals};
 use slotkeeper_testkit::wait::until;
 
 use crate::launch_site::{Owned, Site, outcome};
@@ -47,7 +47,7 @@ fn the_service_outlives_a_hangup_and_follows_the_link_to_a_new_release() {
         fs::rename(path("next"), path("slotkeeper")).unwrap();
     };
     install("1");
-    let mut listen = Command::new(path("slotkeeper"));
+    let mut listen = with_default_signals(apart(path("slotkeeper"), &[]));
     let service = Owned(listen.args(["supervisor", "--listen"]).arg(site.path("socket")).spawn().unwrap());
     until("the service listens", || UnixStream::connect(site.path("socket")).is_ok());
     service.signal(Signal::HUP);
@@ -78,7 +78,7 @@ fn every_list_of_visible_gpus_restricts_what_an_agent_offers() {
         ("HIP_VISIBLE_DEVICES", "2,3", "gpu=1,2", 2),
         ("GPU_DEVICE_ORDINAL", "2", "gpu=0", 2),
     ] {
-        let mut check = Command::new(PROGRAM);
+        let mut check = apart(PROGRAM, &[]);
         check.args(["agent", "--check", "--id", "a", "--device", offered]).env(variable, list);
         let (ended, said) = outcome(check);
         assert!(

@@ -2,6 +2,7 @@
 
 use rustix::process::Signal;
 use serde_json::json;
+use slotkeeper_testkit::process::slotkeeper;
 use slotkeeper_testkit::wait::until;
 
 use crate::launch_site::{Owned, Site, is_alive, outcome};
@@ -127,7 +128,7 @@ fn an_unusable_user_or_secret_stops_the_agent_with_the_cause() {
     ] {
         let file = format!("work_dir = 'work'\n[launchers.a]\ncommand = ['true']\n{key}");
         std::fs::write(dir.path().join("agent.toml"), file).unwrap();
-        let mut check = std::process::Command::new(env!("CARGO_BIN_EXE_slotkeeper"));
+        let mut check = slotkeeper(&[]);
         check.args(["agent", "--config", "agent.toml", "--check"]).current_dir(dir.path());
         let (status, message) = outcome(check);
         assert!(status == Some(2) && message.contains(cause), "{key}: {message}");

@@ -10,7 +10,7 @@ use std::fs::File;
 use std::net::TcpListener;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
@@ -165,7 +165,7 @@ impl Cluster {
         }
         words.extend(server.under.iter().map(OsStr::new));
         words.push(self.binary.as_os_str());
-        let child = Command::new(words[0])
+        let child = crate::process::apart(words[0], &[])
             .args(&words[1..])
             .arg("server")
             .arg("--data-dir")

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Output, Stdio};
 use rustix::process::{Pid, Signal};
 use serde_json::Value;
 
-use crate::process::{Running, apart};
+use crate::process::{Running, apart, with_default_signals};
 use crate::program;
 use crate::wait::until;
 
@@ -80,7 +80,7 @@ impl Site {
     /// Starts the agent under the command `wrapper`, and waits until it is registered.
     pub fn agent(&self, wrapper: &[&str]) -> Owned {
         let words = [wrapper, &[program::word(), "agent", "--config", "agent.toml"]].concat();
-        let mut agent = command(words[0], &words[1..]);
+        let mut agent = with_default_signals(command(words[0], &words[1..]));
         agent.current_dir(self.dir.path()).stderr(File::create(self.path("agent.log")).unwrap());
         let mut agent = Owned(agent.spawn().unwrap());
         until("the agent is registered", || {
@@ -132,7 +132,7 @@ impl Site {
         );
         let log = format!("{id}.log");
         agent.args(options).current_dir(self.dir.path()).stderr(File::create(self.path(&log)).unwrap());
-        let agent = Owned(agent.spawn().unwrap());
+        let agent = Owned(with_default_signals(agent).spawn().unwrap());
         until("the agent is registered", || self.read(&log).contains("registered"));
         agent
     }
@@ -178,7 +178,7 @@ impl Site {
         let program = program::word();
         let script =
             format!("sk() {{ {program} --servers {} --timeout 120s \"$@\"; }}\n{script}", self.server);
-        let mut shell = std::process::Command::new("sh");
+        let mut shell = apart("sh", &[]);
         shell.args(["-ec", &script]).current_dir(self.path("")).env("XDG_CACHE_HOME", self.path("cache"));
         let output = shell.output().unwrap();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();

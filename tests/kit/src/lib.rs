@@ -47,11 +47,15 @@ pub mod start_rules;
 pub mod support;
 pub mod tokens;
 
+/// A pool may open a connection that it then does not need, and a server closes that after 5 s. A request
+/// that takes it at that moment fails, so the client drops it first.
+const POOL_IDLE_MAX: std::time::Duration = std::time::Duration::from_secs(2);
+
 /// A builder of HTTP/1.1 clients that trust only the CAs that the test adds.
 pub fn http_client() -> reqwest::ClientBuilder {
     let _installed_already =
         std::sync::Arc::unwrap_or_clone(slotkeeper_base::tls::provider()).install_default();
-    reqwest::Client::builder().http1_only().tls_certs_only([])
+    reqwest::Client::builder().http1_only().tls_certs_only([]).no_proxy().pool_idle_timeout(POOL_IDLE_MAX)
 }
 
 /// How many interleavings each test with shuttle tries.

@@ -1,8 +1,10 @@
 //! A process of the program under test.
 
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Seek};
 use std::os::unix::fs::FileExt;
+use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
@@ -15,13 +17,30 @@ pub fn slotkeeper(arguments: &[&str]) -> Command {
     apart(program::word(), arguments)
 }
 
-/// A command for any program, without inherited `SLOTKEEPER_*` variables.
-pub fn apart(program: &str, arguments: &[&str]) -> Command {
+/// A command for any program, without the `SLOTKEEPER_*` variables, proxies and logins of the user who runs
+/// the tests.
+pub fn apart(program: impl AsRef<OsStr>, arguments: &[&str]) -> Command {
     let mut command = Command::new(program);
-    command.args(arguments);
-    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("SLOTKEEPER_"))
-    {
-        command.env_remove(name);
+    command.args(arguments).env("XDG_CONFIG_HOME", "/nonexistent");
+    for name in std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
+        if name.starts_with("SLOTKEEPER_") || name.to_lowercase().ends_with("_proxy") {
+            command.env_remove(name);
+        }
+    }
+    command
+}
+
+/// Resets the signals that the test run may have inherited as ignored: SIGHUP under `nohup`, and SIGINT and
+/// SIGQUIT in the background of a script. The program and its work would go on ignoring them.
+pub fn with_default_signals(mut command: Command) -> Command {
+    // SAFETY: `signal` is async-signal-safe, and the closure allocates nothing.
+    unsafe {
+        command.pre_exec(|| {
+            for signal in [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT] {
+                libc::signal(signal, libc::SIG_DFL);
+            }
+            Ok(())
+        });
     }
     command
 }

@@ -3,7 +3,7 @@
 //! For clusters under load, use `drill`.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
@@ -34,8 +34,7 @@ pub fn word() -> &'static str {
 pub fn run(folder: &Path, arguments: &[&str]) -> Ended {
     let output = folder.join("said");
     let file = std::fs::File::create(&output).unwrap();
-    let mut child = Command::new(path())
-        .args(arguments)
+    let mut child = crate::process::slotkeeper(arguments)
         .env("SLOTKEEPER_FREE_SPACE_FLOOR", "16MiB")
         .stdin(Stdio::null())
         .stdout(file.try_clone().unwrap())

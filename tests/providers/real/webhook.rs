@@ -62,7 +62,7 @@ async fn a_wrong_secret_and_an_unknown_certificate_start_nothing() {
 async fn the_receiver_refuses_an_old_timestamp() {
     let (bench, _receiver) = bench().await;
     let root = reqwest::Certificate::from_pem(&fs::read(bench.path("receiver.pem")).unwrap()).unwrap();
-    let client = slotkeeper_testkit::http_client().no_proxy().add_root_certificate(root).build().unwrap();
+    let client = slotkeeper_testkit::http_client().add_root_certificate(root).build().unwrap();
     let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, SECRET.as_bytes());
     let body = r#"{"action":"list","cluster":"a"}"#;
     for (age_seconds, status) in [(0, 200), (3600, 401)] {
