@@ -3,11 +3,15 @@
 //! Method and path are written once, in the handler's `#[utoipa::path]` attribute. The handler's file lists
 //! it in `routes!`. `router.rs` builds the router and the OpenAPI document from these declarations.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use axum::extract::Request;
 use axum::handler::Handler;
 use axum::http::{Method, Uri};
+use axum::response::Response;
 use axum::routing::{self, MethodFilter, MethodRouter};
+use futures::future::BoxFuture;
 use slotkeeper_api::allocations::ALLOCATION_WAIT_MS_MAX;
 use slotkeeper_api::task_managers::LONG_POLL_WAIT_MS_MAX;
 use utoipa::openapi::OpenApi;
@@ -40,14 +44,33 @@ pub(crate) struct Route {
     pub(crate) describe: fn() -> OpenApi,
 }
 
+type Responding = BoxFuture<'static, Response>;
+
+/// Any handler as one type, so that axum's layers around it are compiled once and not for each route.
+#[derive(Clone)]
+struct ErasedHandler(Arc<dyn Fn(Request, App) -> Responding + Send + Sync>);
+
+impl Handler<(), App> for ErasedHandler {
+    type Future = Responding;
+
+    fn call(self, request: Request, app: App) -> Responding {
+        (self.0)(request, app)
+    }
+}
+
 impl Route {
-    /// Takes the method and the path from the description.
-    pub(crate) fn new<H: Handler<T, App>, T: 'static>(
+    pub(crate) fn new<H: Handler<T, App, Future = Responding>, T: 'static>(
         handler: H,
         describe: fn() -> OpenApi,
         place: Place,
         rule: Rule,
     ) -> Self {
+        let handler = ErasedHandler(Arc::new(move |request, app| handler.clone().call(request, app)));
+        Self::of_erased(handler, describe, place, rule)
+    }
+
+    /// Takes the method and the path from the description.
+    fn of_erased(handler: ErasedHandler, describe: fn() -> OpenApi, place: Place, rule: Rule) -> Self {
         let (path, mut item) = describe().paths.paths.pop_first().expect("a handler describes its path");
         let (method, _) = sole_operation(&mut item);
         let filter = MethodFilter::try_from(method.clone()).expect("the method is a standard one");
