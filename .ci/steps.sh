@@ -28,14 +28,14 @@ step_tools() {
 }
 
 step_build-tests() {
-  cargo build --locked
-  cargo test --locked --no-run --message-format json-render-diagnostics |
+  cargo build --locked --config .cargo/checked.toml
+  tests/run --locked --no-run --message-format json-render-diagnostics |
     jq --slurp --exit-status 'any(.target.kind == ["lib"] and .target.name == "slotkeeper" and (.profile.test | not) and .fresh)' >/dev/null ||
     { say "the tests do not build, or cargo test has compiled the library of cargo build again"; return 1; }
 }
 
 # The test command of the README.
-step_cargo-test() { seeded cargo test --locked --no-fail-fast; }
+step_cargo-test() { seeded cargo test --locked --config .cargo/checked.toml --no-fail-fast; }
 
 # All integration tests of `cargo test`, without the simulations.
 step_large-counts() {

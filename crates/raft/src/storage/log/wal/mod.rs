@@ -83,8 +83,8 @@ impl Wal {
     pub(crate) fn create(directory: &Path, disk: &dyn Disk, owner: Owner) -> Result<(), StorageError> {
         EndMarker::create(directory, disk, owner, End::default())?;
         let head = codec::seal(format::JOURNAL_HEAD, &owner).expect("an owner has only plain fields");
-        let mut half = head.to_vec();
-        half.resize(HALF_BYTES, 0);
+        let mut half = vec![0; HALF_BYTES];
+        half[..head.len()].copy_from_slice(&head);
         crate::storage::atomic_file::replace(disk, &Wal::path_in(directory), &half.repeat(2))
     }
 
