@@ -124,15 +124,17 @@ async fn both_verbs_keep_a_worker_only_if_waiting_is_dear_and_a_pool_takes_what_
 async fn a_plan_from_one_bursty_load_costs_less_on_another_than_starting_on_demand() {
     let folder = Folder::with("");
     let pool = "--slots 8 --max 40 --boot-time 1min --cost-per-hour 0.4 --wait-cost-per-hour 10";
-    let plan = folder.json(&format!("autoscale plan --generate bursty --jobs 300 {pool}")).await;
+    let jobs = by_tier(100, 300);
+    let plan = folder.json(&format!("autoscale plan --generate bursty --jobs {jobs} {pool}")).await;
     let mut members = json!({"template": {"slots": 8}, "max": 40, "cost_per_hour": 0.4});
     folder.pool("on-demand", members.clone());
     members["thresholds"] = plan["thresholds"].clone();
     members["idle_timeout"] = plan["idle_timeout"].clone();
     folder.pool("planned", members);
-    let words =
-        "sim --generate bursty --jobs 300 --seed 2 --pools on-demand --pools planned --wait-cost-per-hour 10";
-    let runs = folder.json(words).await;
+    let words = format!(
+        "sim --generate bursty --jobs {jobs} --seed 2 --pools on-demand --pools planned --wait-cost-per-hour 10"
+    );
+    let runs = folder.json(&words).await;
     let [on_demand, planned] = [0, 1].map(|index| runs[index]["costs"]["total"].as_f64().unwrap());
     assert!(planned < on_demand, "{runs:#}");
 }

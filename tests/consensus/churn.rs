@@ -108,7 +108,7 @@ async fn churn(seed: u64) {
     let clients = Clients::start(&cluster);
     let (consensuses, acknowledged) = (&clients.nodes, &clients.acknowledged);
     let mut draw = Draw(seed);
-    for _ in 0..STEPS {
+    for _ in 0..by_tier(STEPS / 2, STEPS) {
         let place = draw.below(3);
         let before = acknowledged.lock().await.len();
         match draw.below(4) {

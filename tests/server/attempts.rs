@@ -268,7 +268,7 @@ fn processes_that_a_task_leaves_behind_may_finish_and_a_kill_is_reported() {
 fn every_attempt_has_a_record_and_a_log_also_after_a_leader_change() {
     let site = Site::new("slots = 2\nisolation = 'off'").with_all_servers();
     let _agent = site.agent(&[]);
-    let script = "echo attempt $SLOTKEEPER_ATTEMPT; big=$(head -c 60000000 /dev/zero | tr '\\0' x); \
+    let script = "echo attempt $SLOTKEEPER_ATTEMPT; dd if=/dev/zero of=/dev/null bs=60000000 count=1 2>/dev/null; \
                   [ $SLOTKEEPER_ATTEMPT$SLOTKEEPER_TASK_INDEX != 11 ] || exit 3";
     site.submit("sweep", "--tasks 2 --retries 1", script);
     assert_eq!(site.wait("sweep").0, Some(0));

@@ -4,6 +4,7 @@ use std::fs;
 use std::process::Output;
 
 use serde_json::json;
+use slotkeeper_testkit::counts::by_tier;
 use slotkeeper_testkit::dev::{ask, end, servers, start};
 use slotkeeper_testkit::process::{Running, slotkeeper};
 use slotkeeper_testkit::wait::until;
@@ -61,8 +62,10 @@ impl Site {
 fn each_task_runs_once_with_its_files_on_a_pool_across_a_leader_change() {
     let site = Site::start("0");
     site.expect("pools put a --provider local --max 2 --slots 2", 0, "");
-    site.write("data", (0..=255).cycle().take(1 << 20).collect::<Vec<u8>>());
-    site.write("more", "1");
+    // The two files together exceed the limit by one byte.
+    let bytes = by_tier(1 << 14, 1 << 20);
+    site.write("data", (0..=255).cycle().take(bytes).collect::<Vec<u8>>());
+    site.write("more", "1".repeat((1 << 20) + 1 - bytes));
     assert!(site.launch("submit all --file data --file more", "", 2).contains("shared storage"));
     let script = "[ \"$(cksum <data)\" = \"$(cksum <$0/data)\" ] || exit 9; echo $SLOTKEEPER_TASK_INDEX/$SLOTKEEPER_TASK_COUNT >>$0/log
         until [ $SLOTKEEPER_TASK_INDEX -lt 3 -o -e $0/go ]; do sleep 0.1; done";

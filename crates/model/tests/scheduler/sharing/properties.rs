@@ -38,7 +38,19 @@ pub fn for_seeds(cases: &[Case], run: impl Fn(&mut Draw) -> Cluster) {
     }
     println!("{seeds} seeds saw {totals:?}");
     assert!(failed.is_empty(), "these seeds failed: {failed:?}");
-    for case in cases.iter().filter(|_| replayed_seed().is_none()) {
+    if replayed_seed().is_some() {
+        return;
+    }
+    // A case may occur in only a tenth of the seeds, so fewer than ten need not show them all.
+    if seeds < 10 {
+        assert!(
+            cases.is_empty() || cases.iter().any(|case| seen.contains_key(case)),
+            "none of {cases:?} occurred"
+        );
+        return;
+    }
+
+    for case in cases {
         assert!(seen.get(case).is_some_and(|count| count * 10 >= seeds), "{case:?} is too rare: {seen:?}");
         let (judged, skipped) = match case {
             Case::ContestedGrant | Case::ContestedGrantAfterExit => {

@@ -8,7 +8,7 @@ use rand::{Rng, SeedableRng};
 use slotkeeper_model::domain::pool::Template;
 use slotkeeper_model::domain::*;
 use slotkeeper_model::scheduler::{Decision, Registry, Scheduler, SlotRequest};
-use slotkeeper_testkit::counts::by_tier;
+use slotkeeper_testkit::counts::{by_tier, is_thorough};
 
 use super::world::World;
 use crate::level_2::*;
@@ -78,7 +78,10 @@ fn a_refusal_has_the_counts_and_amounts_of_a_visit_to_every_task_manager() {
     }
     world.declare("job", "default", 0, Vec::new());
     let mut refusals = 0;
-    for _ in 0..by_tier(150, 1_500) {
+    for _ in 0..1_500 {
+        if !is_thorough() && refusals > 10 {
+            break;
+        }
         let request = request(random);
         let given = answer(&mut world.scheduler, &world.state, request.clone());
         if !given.reasons.is_empty() {
