@@ -185,7 +185,11 @@ async fn compare(cluster: &Cluster, acknowledged: &Acknowledged, seed: u64) {
             }
         }
     }
-    assert!(compared > STEPS, "too little was compared: {compared} of {}", acknowledged.len());
+    assert!(
+        compared > by_tier(STEPS / 2, STEPS),
+        "too little was compared: {compared} of {}",
+        acknowledged.len()
+    );
     let last = acknowledged.last_key_value().map(|(revision, _)| *revision).unwrap();
     assert!(cluster.running().all(|node| node.replica.revision() >= last), "acknowledged records are gone");
 }

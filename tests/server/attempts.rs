@@ -266,7 +266,7 @@ fn processes_that_a_task_leaves_behind_may_finish_and_a_kill_is_reported() {
 
 #[test]
 fn every_attempt_has_a_record_and_a_log_also_after_a_leader_change() {
-    let site = Site::new("slots = 2\nisolation = 'off'").with_all_servers();
+    let site = Site::on_dev("slots = 2\nisolation = 'off'", &[]).with_all_servers();
     let _agent = site.agent(&[]);
     let script = "echo attempt $SLOTKEEPER_ATTEMPT; dd if=/dev/zero of=/dev/null bs=60000000 count=1 2>/dev/null; \
                   [ $SLOTKEEPER_ATTEMPT$SLOTKEEPER_TASK_INDEX != 11 ] || exit 3";

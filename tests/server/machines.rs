@@ -17,7 +17,7 @@ fn machine(site: &Site, id: &str) -> Value {
 
 #[test]
 fn a_bad_machine_fails_no_task_for_good_and_stays_avoided_by_the_next_leader() {
-    let site = Site::new(KEYS).with_all_servers();
+    let site = Site::on_dev(KEYS, &[]).with_all_servers();
     let _agents = ["a", "bad"].map(|id| site.agent_named(id, &[]));
     let script =
         format!("{FAILS_ON_BAD} && until [ $SLOTKEEPER_TASK_INDEX -lt 18 -o -e $OUT ]; do sleep 0.1; done");

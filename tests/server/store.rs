@@ -4,7 +4,7 @@ use slotkeeper_testkit::wait::until;
 
 use std::fs;
 
-use super::submitting::site;
+use super::submitting::{site, site_on_dev};
 use crate::launch_site::{Site, outcome};
 
 fn has_alarm(site: &Site, code: &str) -> bool {
@@ -45,7 +45,7 @@ fn equal_content_is_stored_once_and_results_outlive_their_machine() {
 
 #[test]
 fn a_store_that_is_away_fails_no_task_and_a_pool_keeps_its_worker_meanwhile() {
-    let site = site(&[]);
+    let site = site_on_dev();
     site.must("pools put a --provider local --max 1 --idle-timeout 1s");
     site.prints("mv data/store away; sk submit job --launcher sleep -- 0; sk wait job job");
     until("the alarm is raised", || has_alarm(&site, "store_unavailable"));
@@ -66,7 +66,7 @@ fn a_store_that_is_away_fails_no_task_and_a_pool_keeps_its_worker_meanwhile() {
 
 #[test]
 fn an_agent_measures_what_waits_for_the_store_and_what_it_keeps() {
-    let site = site(&[]);
+    let site = site_on_dev();
     let _agent = site.commands_agent("w");
     let gauge = |name: &str| -> Option<u64> {
         let series = format!("slotkeeper_agent_{name}{{task_manager=\"w\"}} ");

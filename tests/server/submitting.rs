@@ -8,15 +8,24 @@ use slotkeeper_testkit::wait::until;
 
 use crate::launch_site::{Site, outcome};
 
+const KEYS: &str = "slots = 2\nisolation = 'off'";
+
 pub fn site(options: &[&str]) -> Site {
-    let site = Site::with_options("slots = 2\nisolation = 'off'", options).with_all_servers();
+    with_long_lease(Site::with_options(KEYS, options).with_all_servers())
+}
+
+pub fn site_on_dev() -> Site {
+    with_long_lease(Site::on_dev(KEYS, &[]).with_all_servers())
+}
+
+fn with_long_lease(site: Site) -> Site {
     site.must("settings set heartbeat_timeout=10m");
     site
 }
 
 #[test]
 fn a_pipeline_runs_from_a_folder_and_a_retry_mends_it_across_a_leader_change() {
-    let site = site(&[]);
+    let site = site_on_dev();
     let _agent = site.commands_agent("w");
     fs::create_dir_all(site.path("my project/.git")).unwrap();
     let train = "#!/bin/sh\n[ $SLOTKEEPER_TASK_INDEX.$SLOTKEEPER_ATTEMPT != 4.1 ]  || exit 3\n\

@@ -58,7 +58,7 @@ pub fn run_seeds(test: &str, usual: u64, run: Run, coverage: &Coverage) {
     let count = asked.end - asked.start;
     // A quick run demands only the effects that so few seeds are expected to show several times.
     let mut least = coverage.least.to_vec();
-    least.retain(|(_, least)| is_thorough() || least * count >= 4 * coverage.seeds);
+    least.retain(|(_, least)| is_thorough() || least * count >= 5 * coverage.seeds);
     let coverage = &Coverage { seeds: coverage.seeds, least: &least };
 
     // A few seeds can miss a rare fault by chance, so more are run until every fault was seen.

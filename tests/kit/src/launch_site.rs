@@ -7,7 +7,9 @@ use std::process::{Child, Command, Output, Stdio};
 use rustix::process::{Pid, Signal};
 use serde_json::Value;
 
-use crate::process::{Running, apart, with_default_signals};
+use crate::cluster::free_host;
+use crate::counts::is_thorough;
+use crate::process::{Running, apart, slotkeeper, with_default_signals};
 use crate::program;
 use crate::wait::until;
 
@@ -50,14 +52,35 @@ impl Site {
         Self::with_options(keys, &[])
     }
 
-    /// The same with options for `dev`.
+    /// The same with options for the servers. A quick run has one server, which costs far less than three.
     pub fn with_options(keys: &str, options: &[&str]) -> Self {
+        if is_thorough() {
+            return Self::on_dev(keys, options);
+        }
+
+        let dir = tempfile::tempdir().unwrap();
+        let host = free_host();
+        let [api, peer] = [7400, 7401].map(|port| format!("{host}1:{port}"));
+        let mut server = slotkeeper(&["server", "--profile", "wan", "--free-space-floor", "16MiB"]);
+        server.args(["--api-addr", &api, "--peer-addr", &peer, "--initial-cluster", &peer]);
+        server.arg("--data-dir").arg(dir.path().join("data")).args(options);
+
+        let site = Self::around(Running::start_heard(server), vec![api], dir, keys);
+        site.must("--timeout 120s settings get");
+        site
+    }
+
+    /// Always the three servers of `dev`, for a test of a leader change, of followers or of a local pool.
+    pub fn on_dev(keys: &str, options: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let data_dir = dir.path().join("data");
         let own = ["--task-managers", "0", "--data-dir", data_dir.to_str().unwrap()];
         let (cluster, ready) = crate::dev::start(&[&own, options].concat());
-        let server = ready["servers"][0].as_str().unwrap().to_owned();
+        Self::around(cluster, serde_json::from_value(ready["servers"].clone()).unwrap(), dir, keys)
+    }
 
+    fn around(cluster: Running, all_servers: Vec<String>, dir: tempfile::TempDir, keys: &str) -> Self {
+        let server = all_servers[0].clone();
         let file = format!(
             "\u{feff}servers = ['{server}']\r\nid = 'w'\r\nwork_dir = 'work'\r\n{keys}\r\n\
              [launchers.sh]\r\ncommand = ['sh', '-c']\r\nenv_allowed = ['OUT']\r\n"
@@ -65,7 +88,6 @@ impl Site {
         let mounts = format!("images = ['*']\nmounts = ['{}']\n", dir.path().display());
         fs::write(dir.path().join("agent.toml"), file + if image().is_empty() { "" } else { &mounts })
             .unwrap();
-        let all_servers = serde_json::from_value(ready["servers"].clone()).unwrap();
         Self { cluster, server, all_servers, dir }
     }
 

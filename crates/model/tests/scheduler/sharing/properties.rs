@@ -21,10 +21,16 @@ pub const JOBS: [&str; 7] = ["j0", "j1", "j2", "j3", "j4", "j5", "j6"];
 /// Runs `run` for each seed. Each of `cases` must occur in a tenth of the seeds. Where those are of D1 or P2, the
 /// rule must judge at least a fifth of its cases.
 pub fn for_seeds(cases: &[Case], run: impl Fn(&mut Draw) -> Cluster) {
-    let seeds = count_from("SLOTKEEPER_SHARING_SEEDS", 4, 20);
+    let seeds: u64 = count_from("SLOTKEEPER_SHARING_SEEDS", 3, 20);
     let (mut seen, mut failed) = (BTreeMap::<Case, u64>::new(), Vec::new());
     let mut totals = BTreeMap::<Case, u64>::new();
-    for seed in replayed_seed().map_or(0..seeds, |seed| seed..seed + 1) {
+    for seed in replayed_seed().map_or(0..seeds.max(20), |seed| seed..seed + 1) {
+        // A case may occur in only a tenth of the seeds, so a short run goes on until it has seen each.
+        let has_seen_all = cases.iter().all(|case| seen.contains_key(case));
+        if seed >= seeds && has_seen_all && replayed_seed().is_none() {
+            break;
+        }
+
         match catch_unwind(AssertUnwindSafe(|| run(&mut Draw::new(seed)))) {
             Ok(cluster) => {
                 assert_eq!(cluster.state.violations(), [], "seed {seed}");
@@ -39,14 +45,6 @@ pub fn for_seeds(cases: &[Case], run: impl Fn(&mut Draw) -> Cluster) {
     println!("{seeds} seeds saw {totals:?}");
     assert!(failed.is_empty(), "these seeds failed: {failed:?}");
     if replayed_seed().is_some() {
-        return;
-    }
-    // A case may occur in only a tenth of the seeds, so fewer than ten need not show them all.
-    if seeds < 10 {
-        assert!(
-            cases.is_empty() || cases.iter().any(|case| seen.contains_key(case)),
-            "none of {cases:?} occurred"
-        );
         return;
     }
 

@@ -9,14 +9,12 @@ use super::shorthand::fleet;
 use super::world::World;
 use crate::support::*;
 
-fn jobs() -> u64 {
-    by_tier(100, 250)
-}
+const JOBS: u64 = 250;
 
 /// Ends the oldest slot until none is left. Returns the jobs in the order of their grants, and the tries.
 fn drain(mut world: World, seed: u64, has_waited: bool, memory_of: impl Fn(u64) -> u64) -> (Vec<JobId>, u32) {
     let mut random = StdRng::seed_from_u64(seed);
-    for number in 0..jobs() {
+    for number in 0..JOBS {
         let cores = [1, 1, 2, 4][random.random_range(0..4)];
         let profile = Some(profile(cores * 1_000, memory_of(number)));
         world.declare(
@@ -45,9 +43,9 @@ fn different_sizes_cost_few_tries_for_each_end_and_do_not_change_the_order() {
         // No job lacks memory, and there is no choice of a TaskManager, so only the cores decide.
         let (expected, _) = drain(fleet(&[16]), seed, has_waited, |_| 1);
         let (order, tries) = drain(fleet(&[16]), seed, has_waited, |number| 1 + number);
-        assert_eq!(order.len() as u64, jobs());
+        assert_eq!(order.len() as u64, JOBS);
         assert_eq!(order, expected, "seed {seed}");
-        assert!(u64::from(tries) < 15 * jobs(), "{tries} tries with seed {seed}");
+        assert!(u64::from(tries) < 15 * JOBS, "{tries} tries with seed {seed}");
     }
 }
 
