@@ -1,10 +1,10 @@
 //! `slotkeeper dev`: ready, used, ended, and started again on the same folder.
 
 use std::path::Path;
-use std::process::Command;
 
-use slotkeeper_testkit::dev::{DEV, ask, end, servers, start, until_ready};
-use slotkeeper_testkit::process::{Running, run_until_it_writes};
+use slotkeeper_testkit::cluster::free_host;
+use slotkeeper_testkit::dev::{DEV, ask, end, servers, start};
+use slotkeeper_testkit::process::{Running, apart, run_until_it_writes};
 use slotkeeper_testkit::wait::until;
 
 use super::waiting::get;
@@ -34,25 +34,35 @@ fn the_commands_that_it_prints_work_as_they_stand() {
     assert_eq!(commands.len(), 3, "{printed}");
     for command in commands {
         // A replica that has just been started may not hear its leader yet.
-        until(command, || Command::new("sh").args(["-c", command]).output().unwrap().status.success());
+        until(command, || apart("sh", &["-c", command]).output().unwrap().status.success());
     }
     end(dev);
 }
 
 #[test]
-fn whoever_does_not_read_the_log_holds_nobody_up() {
-    let arguments = [DEV.as_slice(), &["--log", "trace,openraft=trace"]].concat();
-    let (dev, ready) = until_ready(Running::start_unread(&arguments));
-    let servers = servers(&ready);
-    let first = ready["servers"][0].as_str().unwrap();
+fn an_unread_log_blocks_neither_requests_nor_the_shutdown() {
+    // One server, because on a busy machine three that log this much never finish an election.
+    let folder = tempfile::tempdir().unwrap();
+    let host = free_host();
+    let [api, peer] = [7400, 7401].map(|port| format!("{host}1:{port}"));
+    let line = format!(
+        "server --api-addr {api} --peer-addr {peer} --initial-cluster {peer} --profile slow \
+         --free-space-floor 1MiB --log trace,openraft=trace --data-dir"
+    );
+    let words: Vec<&str> = line.split(' ').chain(folder.path().to_str()).collect();
+    let mut server = Running::start_unread(&words);
+    let write = || ask(&api, &["--timeout", "120s", "jobs", "put", "demo"]);
+
     until("more is said than waits for a reader", || {
-        let figures = get(first, "/metrics").unwrap();
+        write();
+        let figures = get(&api, "/metrics").unwrap();
         let lost = figures.lines().find_map(|line| line.strip_prefix("slotkeeper_stderr_lines_lost_total "));
         lost.expect("the figure is there") != "0"
     });
-    ask(&servers, &["jobs", "put", "demo"]);
-    assert_eq!(ask(&servers, &["alloc", "demo"])["allocations"].as_array().unwrap().len(), 1);
-    end(dev);
+
+    assert_eq!(write()["job_id"], "demo");
+    server.signal(rustix::process::Signal::INT);
+    assert_eq!(server.status(), Some(0));
 }
 
 #[test]

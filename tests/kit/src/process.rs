@@ -27,6 +27,14 @@ pub fn apart(program: impl AsRef<OsStr>, arguments: &[&str]) -> Command {
             command.env_remove(name);
         }
     }
+
+    // A killed `dev` leaves its sockets in the temporary folder, and only root can replace another user's.
+    let user = rustix::process::geteuid();
+    if !user.is_root() {
+        let own = std::env::temp_dir().join(format!("slotkeeper-tests-{}", user.as_raw()));
+        std::fs::create_dir_all(&own).unwrap();
+        command.env("TMPDIR", own);
+    }
     command
 }
 

@@ -21,7 +21,11 @@ pub const JOBS: [&str; 7] = ["j0", "j1", "j2", "j3", "j4", "j5", "j6"];
 /// Runs `run` for each seed. Each of `cases` must occur in a tenth of the seeds. Where those are of D1 or P2, the
 /// rule must judge at least a fifth of its cases.
 pub fn for_seeds(cases: &[Case], run: impl Fn(&mut Draw) -> Cluster) {
-    let seeds: u64 = count_from("SLOTKEEPER_SHARING_SEEDS", 3, 20);
+    for_at_least(3, cases, run);
+}
+
+fn for_at_least(quick_seeds: u64, cases: &[Case], run: impl Fn(&mut Draw) -> Cluster) {
+    let seeds: u64 = count_from("SLOTKEEPER_SHARING_SEEDS", quick_seeds, 20);
     let (mut seen, mut failed) = (BTreeMap::<Case, u64>::new(), Vec::new());
     let mut totals = BTreeMap::<Case, u64>::new();
     for seed in replayed_seed().map_or(0..seeds.max(20), |seed| seed..seed + 1) {
@@ -230,7 +234,8 @@ fn g1_g2_gangs_are_granted_whole_and_do_not_block_each_other_after_losses() {
 #[test]
 fn every_required_slot_is_held_or_has_one_cause() {
     let causes = std::cell::RefCell::new(Vec::new());
-    for_seeds(&[], |draw| {
+    // Fewer seeds do not show every cause.
+    for_at_least(20, &[], |draw| {
         let mut cluster = preempting(draw, 15);
         for _ in 0..12 {
             change_a_job(&mut cluster, draw, 3);
