@@ -1,6 +1,6 @@
 //! Assembles the router and the OpenAPI document from the declared routes.
 
-use std::sync::OnceLock;
+use std::sync::LazyLock;
 
 use axum::Router;
 use axum::body::Body;
@@ -16,15 +16,17 @@ routes! {
     get_openapi: Here, Any;
 }
 
-/// Not a `LazyLock`: a static's initialiser is always compiled, so the unit tests would build all handlers.
-fn all_routes() -> &'static [Route] {
-    static ROUTES: OnceLock<Vec<Route>> = OnceLock::new();
-    ROUTES.get_or_init(|| handlers::routes().chain(routes()).collect())
-}
+static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| handlers::routes().chain(routes()).collect());
+
+static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
+    let mut text = openapi::document(&ROUTES).to_pretty_json().expect("the document is plain data");
+    text.push('\n');
+    text
+});
 
 /// The router with its middleware.
 pub(crate) fn router(app: App) -> Router {
-    all_routes()
+    ROUTES
         .iter()
         .flat_map(|route| route.patterns.iter().map(move |pattern| (pattern, route.handler.clone())))
         .fold(handlers::ui::router(), |router, (pattern, handler)| router.route(pattern, handler))
@@ -32,16 +34,13 @@ pub(crate) fn router(app: App) -> Router {
         .method_not_allowed_fallback(method_not_allowed)
         // `dispatch` has read each body within its own limit.
         .layer(axum::extract::DefaultBodyLimit::disable())
-        .layer(from_fn_with_state((app.clone(), all_routes()), dispatch))
+        .layer(from_fn_with_state((app.clone(), ROUTES.as_slice()), dispatch))
         .with_state(app)
 }
 
 /// The OpenAPI document of this server, as it is in `docs/openapi.json`.
 pub fn openapi_json() -> &'static str {
-    static DOCUMENT: OnceLock<String> = OnceLock::new();
-    DOCUMENT.get_or_init(|| {
-        openapi::document(all_routes()).to_pretty_json().expect("the document is plain data") + "\n"
-    })
+    &DOCUMENT
 }
 
 /// The OpenAPI document of this server.
