@@ -296,3 +296,14 @@ def test_a_context_outlives_the_only_server_that_it_began_with(tmp_path):
         cluster.sandbox.kill("server-0")
         assert [client.job("job")["queue"] for client in (alice, cluster.client("alice"))] == ["lab", "lab"]
         assert "job" in command_line.output("--timeout", "2m", "jobs", "list")
+
+
+def test_a_client_starts_at_the_preferred_server_only_if_it_is_listed(root: Path, serve: Callable[..., StandIn]) -> None:
+    first, second, unlisted = serve(), serve(), serve()
+    folder = login(root, first)
+    (folder / "fixed").touch()
+    (folder / "servers").write_text(f"{first.address}\n{second.address}\n")
+    for text, expected in [(f"{second.address}\n", second), (unlisted.address, first), ("\xff\0", first), ("", first)]:
+        (folder / "preferred").write_text(text, encoding="latin-1")
+        assert answerer(Client()) == expected.address
+    assert not unlisted.seen

@@ -35,6 +35,13 @@ class Context:
             raise ValueError(f"{self._servers_file} must hold one HOST:PORT on each line")
         return servers
 
+    def preferred(self) -> str | None:
+        """The address at which a command last found the leader. It is only a hint."""
+        try:
+            return (self._folder / "preferred").read_text(encoding="utf-8-sig", errors="replace").strip()
+        except OSError:
+            return None
+
     def is_fixed(self) -> bool:
         """Whether the servers name a tunnel or a load balancer, and so do not follow the members."""
         return os.path.exists(self._folder / "fixed")

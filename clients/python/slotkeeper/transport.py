@@ -10,7 +10,7 @@ import re
 import ssl
 import time
 from collections.abc import Sequence
-from contextlib import closing, suppress
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -18,6 +18,7 @@ from urllib.parse import urlsplit
 
 from .context import Context, current_context, is_address
 from .keys import KeySequence
+from .servers import Server, Servers
 
 DEFAULT_PORT = 7400
 # Below the default `idempotency_retention`, so that the cluster still knows the key at the last try.
@@ -56,6 +57,15 @@ class Unavailable(SlotkeeperError):
 
 
 @dataclass(frozen=True)
+class Request:
+    method: str
+    path: str
+    headers: dict[str, str]
+    body: bytes | None = None
+    wait: float = 0.0
+
+
+@dataclass(frozen=True)
 class Retry:
     """A try without a final answer."""
 
@@ -63,7 +73,7 @@ class Retry:
     after: float = 0.0
 
 
-def parse_server(server: str, default_scheme: str) -> tuple[str, str, int]:
+def parse_server(server: str, default_scheme: str) -> Server:
     address = urlsplit(server if "://" in server else f"{default_scheme}://{server}")
     if address.scheme not in ("http", "https") or not address.hostname or address.path.strip("/"):
         raise ValueError(f"a server is HOST, HOST:PORT, http://HOST:PORT or https://HOST:PORT, not {server!r}")
@@ -104,6 +114,12 @@ class Authorities:
             with suppress(ValueError):
                 self._loaded = (content, trust(self._file))
         return self._loaded[1]
+
+    def connection(self, server: Server, timeout: float) -> http.client.HTTPConnection:
+        scheme, host, port = server
+        if scheme == "https":
+            return http.client.HTTPSConnection(host, port, timeout=timeout, context=self.context())
+        return http.client.HTTPConnection(host, port, timeout=timeout)
 
 
 def read_token(file: str | Path, *, must_be_private: bool = False) -> str:
@@ -156,15 +172,17 @@ class Transport:
         and its token is sent unless another is given.
         """
         names, self._context = find_servers(servers)
-        self._authorities = Authorities(self._context.ca_file if self._context else tls_ca or os.environ.get("SLOTKEEPER_TLS_CA"))
-        scheme = "https" if self._authorities.context() else "http"
-        self._servers = [parse_server(name.strip(), scheme) for name in names]
-        if not self._servers:
+        authorities = Authorities(self._context.ca_file if self._context else tls_ca or os.environ.get("SLOTKEEPER_TLS_CA"))
+        scheme = "https" if authorities.context() else "http"
+        if not (listed := [parse_server(name.strip(), scheme) for name in names]):
             raise ValueError("there are no servers")
+        self._servers = Servers(listed, authorities.connection)
+        if self._context and (preferred := self._context.preferred()) in names:
+            self._servers.current = listed[names.index(preferred)]
         if not 0 < timeout <= TIMEOUT_MAX:
             raise ValueError(f"the timeout is above 0 and at most {TIMEOUT_MAX:g} seconds, not {timeout}")
         self._timeout = timeout
-        self._current = self._failed_tries = 0
+        self._failed_tries = 0
         self._learn_at = time.monotonic()
         if token is not None and token_file is not None:
             raise ValueError("give token or token_file, not both")
@@ -208,72 +226,74 @@ class Transport:
         authorization = self._authorization()
         payload = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
         deadline, pause = time.monotonic() + self._timeout + wait, PAUSE_MIN
+        tried: list[Server] = []
         while True:
-            # Another thread may replace the list.
-            servers = self._servers
-            index = self._current % len(servers)
-            scheme, host, port = servers[index]
+            server = self._servers.current
             timeout = min(TRY_TIMEOUT + wait, max(PAUSE_MIN, deadline - time.monotonic()))
-            with closing(self._connection(scheme, host, port, timeout)) as connection:
-                answer = try_once(connection, method, path, payload, {**headers, **authorization})
+            request = Request(method, path, {**headers, **authorization}, payload, wait)
+            # A server that was left twice may only be slow, so it then gets the full time.
+            answer = self._try_once(server, request, timeout, is_patient=tried.count(server) >= 2)
             if not isinstance(answer, Retry):
                 self._failed_tries = 0
                 if self._context and time.monotonic() >= self._learn_at:
-                    self._learn_servers(self._context, servers[index], authorization)
+                    self._learn_servers(self._context, server, authorization)
                 return answer
-            self._current = (index + 1) % len(servers)
+            tried.append(server)
+            self._servers.leave(server)
             self._failed_tries += 1
-            if self._context and self._failed_tries >= len(servers):
+            if self._context and self._failed_tries >= len(self._servers.listed):
                 with suppress(ValueError):
                     # A new login may have replaced the context, and the old token must not go to the new servers.
                     authorization = self._authorization()
                     self._add_servers(self._context.servers())
             delay = answer.after + random.uniform(pause / 2, pause)
             if time.monotonic() + delay >= deadline:
+                _, host, port = server
                 raise Unavailable(f"{host}:{port}: {answer.cause}", key)
             time.sleep(delay)
             pause = min(PAUSE_MAX, 2 * pause)
 
-    def _learn_servers(self, context: Context, server: tuple[str, str, int], authorization: dict[str, str]) -> None:
+    def _learn_servers(self, context: Context, server: Server, authorization: dict[str, str]) -> None:
         """Asks the server that has just answered for the members. A failure changes nothing."""
         self._learn_at = time.monotonic() + LEARN_PAUSE
         if context.is_fixed():
             return
 
         try:
-            with closing(self._connection(*server, LEARN_TIMEOUT)) as connection:
-                answer = try_once(connection, "GET", "/v1/cluster/servers?consistency=stale", None, authorization)
+            request = Request("GET", "/v1/cluster/servers?consistency=stale", authorization)
+            answer = self._try_once(server, request, LEARN_TIMEOUT, is_patient=True)
             names = answer.get("servers") if isinstance(answer, dict) else None
             if not (isinstance(names, list) and names and all(map(is_address, names))):
                 return
             servers = [parse_server(name, "https") for name in names]
         except (Refused, ValueError):
             return
-        self._servers, self._current = servers, servers.index(server) if server in servers else 0
+        self._servers.replace(servers)
         context.save_servers(names)
 
     def _add_servers(self, names: Sequence[str]) -> None:
         """The known servers stay, because the file in a read-only folder is older than they are."""
-        self._failed_tries, known = 0, self._servers
+        self._failed_tries, known = 0, self._servers.listed
         if new := [server for name in names if (server := parse_server(name, "https")) not in known]:
-            self._servers, self._current = new + known, 0
+            self._servers.listed, self._servers.current = new + known, new[0]
 
-    def _connection(self, scheme: str, host: str, port: int, timeout: float) -> http.client.HTTPConnection:
-        if scheme == "https":
-            return http.client.HTTPSConnection(host, port, timeout=timeout, context=self._authorities.context())
-        return http.client.HTTPConnection(host, port, timeout=timeout)
+    def _try_once(self, server: Server, request: Request, timeout: float, *, is_patient: bool) -> Any:
+        """Returns the answer or a `Retry`, or raises `Refused`."""
+        try:
+            with self._servers.connect(server, timeout, request.wait, is_patient=is_patient) as connection:
+                connection.request(request.method, request.path, request.body, request.headers)
+                response = connection.getresponse()
+                text = response.read()
+        except http.client.InvalidURL as error:
+            raise ValueError(str(error)) from error
+        except (OSError, http.client.HTTPException) as error:
+            return Retry(str(error) or type(error).__name__)
+        if response.status < 500:
+            self._servers.note_answer(server, response.headers)
+        return parse_answer(response, text)
 
 
-def try_once(connection: http.client.HTTPConnection, method: str, path: str, body: bytes | None, headers: dict[str, str]) -> Any:
-    """Returns the answer or a `Retry`, or raises `Refused`."""
-    try:
-        connection.request(method, path, body, headers)
-        response = connection.getresponse()
-        text = response.read()
-    except http.client.InvalidURL as error:
-        raise ValueError(str(error)) from error
-    except (OSError, http.client.HTTPException) as error:
-        return Retry(str(error) or type(error).__name__)
+def parse_answer(response: http.client.HTTPResponse, text: bytes) -> Any:
     if response.status == 200 and response.getheader("content-type") == "application/octet-stream":
         return text
     try:
