@@ -38,7 +38,8 @@ macro_rules! sources {
 const SOURCES: &[(&str, &str)] = sources! {
     "main" "": "ApiException" "BorrowedState" "JvmOptions" "Main" "PythonRunner" "Refusal"
         "SlotkeeperHaServicesFactory" "package-info";
-    "main" "client/": "Api" "DeclaredJob" "Election" "FlinkRest" "Inbox" "Stopwatch" "Threads" "package-info";
+    "main" "client/": "Api" "DeclaredJob" "Election" "FlinkRest" "Inbox" "Servers" "Stopwatch" "Threads"
+        "package-info";
     "main" "controller/": "ApplicationState" "Cleanup" "Controller" "ControllerMain" "Deployment" "Healing"
         "RestorePoint" "Rollout" "RunCheck" "RunView" "Savepoints" "Saving" "Snapshot" "Specification"
         "Commits" "OwnJob" "StartGate" "StateChoice" "Submission" "TransactionTimes" "Trial" "package-info";

@@ -30,7 +30,6 @@ import java.util.Map;
 import java.util.Optional;
 import java.util.UUID;
 import java.util.concurrent.ThreadLocalRandom;
-import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
 import javax.net.ssl.HttpsURLConnection;
@@ -65,24 +64,22 @@ public final class Api {
     private static final int FIRST_TRY_MILLIS = 1000;
     private static final int TRY_MILLIS_MAX = 10_000;
 
-    private final List<String> servers = new ArrayList<>();
-    private final AtomicInteger current;
+    private final Servers servers;
     private final Credentials credentials;
     /** Takes the place of the calls' time limits, unless it is null. */
     private final BooleanSupplier keepsTrying;
 
     Api(Api other, BooleanSupplier keepsTrying) {
-        servers.addAll(other.servers);
-        current = other.current;
+        servers = other.servers;
         credentials = other.credentials;
         this.keepsTrying = keepsTrying;
     }
 
     public Api(Configuration configuration) {
-        current = new AtomicInteger();
         keepsTrying = null;
         credentials = new Credentials(configuration);
         String scheme = credentials.sockets() == null ? "http://" : "https://";
+        List<String> listed = new ArrayList<>();
         for (String server : configuration.getOptional(Options.SERVERS).orElse("").split(",")) {
             String address = server.trim().replaceFirst("/$", "");
             if (!address.matches("(https?://)?([\\w.-]+|\\[[0-9a-fA-F:.]+]):\\d{1,5}")) {
@@ -90,8 +87,9 @@ public final class Api {
                         "%s must list Slotkeeper's servers as HOST:PORT,HOST:PORT; found `%s`.",
                         Options.SERVERS.key(), address);
             }
-            servers.add(address.contains("://") ? address : scheme + address);
+            listed.add(address.contains("://") ? address : scheme + address);
         }
+        servers = new Servers(listed, this::probe);
     }
 
     /** The token and the CA, from the options or else from the environment. No message quotes the token. */
@@ -282,7 +280,8 @@ public final class Api {
     /** Passes the data of each server-sent event to the consumer. Returns after one to two times the duration. */
     public void follow(String path, Duration duration, Consumer<JsonNode> consumer) throws IOException {
         long end = System.nanoTime() + duration.toNanos();
-        HttpURLConnection connection = open(servers.get(current.get()) + path, duration.toMillis());
+        HttpURLConnection connection = open(servers.current() + path, duration.toMillis());
+        authorize(connection);
         connection.setRequestProperty("Accept", "text/event-stream");
         try {
             BufferedReader lines = new BufferedReader(new InputStreamReader(connection.getInputStream(), UTF_8));
@@ -306,13 +305,13 @@ public final class Api {
         boolean mayHaveApplied = false;
         String failure = "no time was left";
         for (int tries = 0; millisLeft(end) > 0; tries++) {
-            int index = current.get();
+            String server = servers.current();
             // A silent server is left quickly at first. If all are slow, each round gives them more time.
             int round = tries / servers.size();
             long patience = Math.min(FIRST_TRY_MILLIS * (round + 1L), TRY_MILLIS_MAX);
             long timeout = Math.min(millisLeft(end), request.wait.toMillis() + patience);
             try {
-                Answer answer = exchange(servers.get(index), request, timeout);
+                Answer answer = exchange(server, request, timeout);
                 if (answer.status / 100 == 2) {
                     return answer;
                 }
@@ -326,10 +325,13 @@ public final class Api {
             } catch (ApiException refusal) {
                 throw refusal;
             } catch (IOException error) {
-                failure = servers.get(index) + ": " + error;
+                failure = server + ": " + error;
+                if (error instanceof SocketTimeoutException) {
+                    servers.noteTimeout(server);
+                }
             }
             mayHaveApplied = true;
-            current.compareAndSet(index, (index + 1) % servers.size());
+            servers.leave(server);
             long backoff = Math.min(20L << Math.min(round, 4), millisLeft(end));
             if (!Threads.pause(Duration.ofMillis(ThreadLocalRandom.current().nextLong(Math.max(1, backoff))))) {
                 break;
@@ -341,6 +343,7 @@ public final class Api {
 
     private Answer exchange(String server, Request request, long timeoutMillis) throws IOException {
         HttpURLConnection connection = open(server + request.path, timeoutMillis);
+        authorize(connection);
         connection.setRequestMethod(request.method);
         connection.setRequestProperty("Accept", "application/json");
         if (request.idempotencyKey != null) {
@@ -370,11 +373,32 @@ public final class Api {
             answer.body = JSON.valueToTree(Map.of("code", "unauthenticated", "detail", advice));
             return answer;
         }
+        String leader = connection.getHeaderField("slotkeeper-leader");
+        if (answer.status < 500 && leader != null && connection.getHeaderField("slotkeeper-forwarded-by") != null) {
+            servers.noteRelayedAnswer(server, leader);
+        }
         answer.revision = connection.getHeaderFieldLong("slotkeeper-revision", 0);
         try (InputStream in = answer.status < 400 ? connection.getInputStream() : connection.getErrorStream()) {
             answer.body = JSON.readTree(in == null ? new byte[0] : in.readAllBytes());
         }
         return answer;
+    }
+
+    private Optional<String> probe(String server) {
+        try {
+            HttpURLConnection connection = open(server + "/livez", TRY_MILLIS_MAX);
+            connection.setInstanceFollowRedirects(false);
+            connection.getInputStream().close();
+            return Optional.ofNullable(connection.getHeaderField("slotkeeper-node"));
+        } catch (IOException | RuntimeException error) {
+            // A port out of range is an unchecked exception, which would end the process.
+            LoggerFactory.getLogger(Api.class).debug("Could not probe {}.", server, error);
+            return Optional.empty();
+        }
+    }
+
+    private void authorize(HttpURLConnection connection) throws IOException {
+        credentials.token().ifPresent(token -> connection.setRequestProperty("Authorization", "Bearer " + token));
     }
 
     private HttpURLConnection open(String url, long timeoutMillis) throws IOException {
@@ -383,7 +407,6 @@ public final class Api {
         if (sockets != null && connection instanceof HttpsURLConnection) {
             ((HttpsURLConnection) connection).setSSLSocketFactory(sockets);
         }
-        credentials.token().ifPresent(token -> connection.setRequestProperty("Authorization", "Bearer " + token));
         // Zero would mean no timeout.
         int timeout = (int) Math.max(1, timeoutMillis);
         connection.setConnectTimeout(Math.min(timeout, FIRST_TRY_MILLIS));
