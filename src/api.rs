@@ -35,8 +35,8 @@ pub mod batches {
 /// JSON types for cluster status, membership and leadership transfer.
 pub mod cluster {
     pub use slotkeeper_api::cluster::{
-        AddMember, Cluster, LeadershipTransferred, Member, MemberChanged, MemberRole, MemberState,
-        PromoteMember, Readiness, StateHash, TransferLeadership, UpgradeFinalized,
+        AddMember, BackupConfirmed, Cluster, LeadershipTransferred, Member, MemberChanged, MemberRole,
+        MemberState, PromoteMember, Readiness, StateHash, TransferLeadership, UpgradeFinalized,
     };
 }
 

@@ -73,6 +73,7 @@ pub fn examples() -> Vec<ExtendedCommand> {
         ExtendedCommand::History(HistoryCommand::Drop),
         settings(Some(1_000), Some(2)),
         ExtendedCommand::CorrectDate { from: LogicalTime(1), offset_ms: -2 },
+        ExtendedCommand::ConfirmBackup(()),
     ]
 }
 

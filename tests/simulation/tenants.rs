@@ -112,6 +112,10 @@ pub fn pack_ended_jobs_at_once() -> ExtendedCommand {
 
 /// Sets `history_memory` or `usage_half_life`, or invites, admits, disables or renews a person or a worker.
 pub fn extended_change(draw: &mut Draw) -> ExtendedCommand {
+    if draw.percent(10) {
+        return ExtendedCommand::ConfirmBackup(());
+    }
+
     use slotkeeper::domain::token::{Access, TokenHash};
     use slotkeeper::domain::{LogicalTime, Name, TaskManagerId};
     use slotkeeper::testing::{Acceptor, CredentialCommand, Invitation, Invitee, NewToken, PersonPatch};

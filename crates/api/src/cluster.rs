@@ -5,6 +5,7 @@ use slotkeeper_model::domain::ids::{ClusterId, Revision};
 use utoipa::ToSchema;
 
 use super::tolerant::{self, Fallback};
+use crate::units::Timestamp;
 
 /// Whether a member votes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -196,4 +197,20 @@ pub struct Readiness {
 pub struct ClusterAuthorities {
     /// Certificates as PEM, at most 32 KiB; empty without TLS.
     pub pem: String,
+}
+
+/// The cluster has noted a backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct BackupConfirmed {
+    /// The date from which the age of the last backup counts.
+    #[schema(value_type = String, format = DateTime)]
+    pub confirmed_at: Timestamp,
+}
+
+impl BackupConfirmed {
+    #[doc(hidden)] // Internal.
+    pub fn new(confirmed_at: Timestamp) -> Self {
+        Self { confirmed_at }
+    }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use slotkeeper_api::cluster::BackupConfirmed;
 
 use super::attempt::{AttemptOutcome, Streaming};
 use super::call::Client;
@@ -33,6 +34,14 @@ impl BackupStream {
 }
 
 impl Client {
+    /// Tells the cluster that a backup is stored and verified, for the metric of its age.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn confirm_backup(&self) -> Result<BackupConfirmed, ClientError> {
+        self.call(Request::new(Method::Post, Target::new(&["v1", "backup", "confirm"])?).unkeyed()).await
+    }
+
     /// Starts a backup of the latest state.
     ///
     /// # Errors

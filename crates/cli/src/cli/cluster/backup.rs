@@ -6,6 +6,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use indicatif::HumanBytes;
+use slotkeeper_api::ProblemCode;
 use slotkeeper_server::server::backup::{self, BackupError, Contents, RestoreOptions};
 
 use crate::cli::context::Context;
@@ -52,6 +53,15 @@ pub(crate) async fn run(Backup { file }: &Backup, context: &Context) -> Result<(
     // After a success the file has its final name already.
     let _ = std::fs::remove_file(&partial);
     context.printer.data(&written?, details);
+
+    // A cluster below feature level 6 keeps no such date.
+    if let Err(error) = context.client.confirm_backup().await
+        && !matches!(error.code(), Some(ProblemCode::UpgradeNotFinalized | ProblemCode::NotFound))
+    {
+        context
+            .printer
+            .talk(&format!("warning: the backup is complete, but the cluster has not noted it: {error}"));
+    }
     Ok(())
 }
 

@@ -6,16 +6,21 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse as _, Response};
+use slotkeeper_api::cluster::BackupConfirmed;
+use slotkeeper_api::units::Timestamp;
+use slotkeeper_model::domain::ExtendedCommand;
+use slotkeeper_raft::leader::Request;
 use tokio::sync::mpsc;
 
 use crate::http::App;
-use crate::http::request::extract::QueryParameters;
-use crate::http::response::REVISION;
+use crate::http::request::extract::{JsonBody, Nothing, QueryParameters};
 use crate::http::response::error::Refusal;
+use crate::http::response::{Answer, REVISION};
 use crate::http::routes::routes;
 
 routes! {
     get_backup: Read, Admin;
+    confirm_backup: Leader, Admin;
 }
 
 const PIECE_BYTES: usize = 256 << 10;
@@ -55,4 +60,16 @@ pub(crate) async fn get_backup(State(app): State<App>, query: QueryParameters) -
         [(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream")), (REVISION, revision)];
     Ok((headers, Body::from_stream(futures::stream::poll_fn(move |context| pieces.poll_recv(context))))
         .into_response())
+}
+
+/// Notes that the caller has stored and verified a backup. The age in the metrics counts from this call.
+#[utoipa::path(post, path = "/v1/backup/confirm", tag = "Cluster",
+    responses((status = 200, body = BackupConfirmed)))]
+pub(crate) async fn confirm_backup(
+    State(app): State<App>,
+    JsonBody(Nothing {}): JsonBody<Nothing>,
+) -> Result<Answer<BackupConfirmed>, Refusal> {
+    let written = app.submit_request(None, Request::Apply(ExtendedCommand::ConfirmBackup(()).into())).await?;
+    let confirmed_at = Timestamp { unix_ms: app.state().last_backup_ms().unwrap_or_default() };
+    Ok(Answer::read(written.revision, BackupConfirmed::new(confirmed_at)))
 }

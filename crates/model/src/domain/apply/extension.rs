@@ -40,6 +40,10 @@ impl Transaction<'_> {
                 self.state.extension.dates.correct(*from, *offset_ms);
                 Ok(Reply::Done)
             }
+            ExtendedCommand::ConfirmBackup(()) => {
+                self.state.extension.last_backup_at = Some(self.state.now);
+                Ok(Reply::Done)
+            }
             ExtendedCommand::NextJobNumber => Ok(ExtendedReply::JobNumber(self.next_job_number()).into()),
             ExtendedCommand::Report { command, ends } => self.report_with_ends(command, ends),
             ExtendedCommand::PinImage { allocation, digest } => {

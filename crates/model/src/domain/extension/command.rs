@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::codec::level_5;
+use crate::codec::{level_5, level_6};
 use crate::domain::history::{Record, SegmentFile};
 use crate::domain::{
     AllocationId, BatchControl, BatchOptions, BatchSpec, Command, CredentialCommand, InputFile, JobId,
@@ -104,6 +104,8 @@ pub enum ExtendedCommand {
         /// Negative if it is behind.
         offset_ms: i64,
     },
+    /// Notes that a client has stored and verified a backup.
+    ConfirmBackup(#[serde(with = "level_6::variant")] ()),
 }
 
 /// See [`ExtendedCommand::SubmitJob`].
@@ -144,6 +146,7 @@ impl ExtendedCommand {
             | Self::SubmitJob(_)
             | Self::History(_)
             | Self::CorrectDate { .. }
+            | Self::ConfirmBackup(())
             | Self::NextJobNumber
             | Self::PinImage { .. }
             | Self::Credential(_) => None,

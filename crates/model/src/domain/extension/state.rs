@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::codec::level_5;
+use crate::codec::{level_5, level_6};
 use crate::collections::cow_map::CowMap;
 use crate::collections::cow_set::CowSet;
 use crate::domain::entities::attempt::history::AttemptHistory;
@@ -38,6 +38,8 @@ pub(in crate::domain) struct Extension {
     pub(in crate::domain) history: History,
     #[serde(with = "level_5")]
     pub(in crate::domain) dates: Dates,
+    #[serde(with = "level_6")]
+    pub(in crate::domain) last_backup_at: Option<LogicalTime>,
 }
 
 impl Extension {

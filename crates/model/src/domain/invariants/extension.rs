@@ -42,5 +42,7 @@ pub(super) fn details_end_with_their_subjects(state: &Checked<'_>) -> Finding {
             format!("the health of {id} differs from its cause")
         })?;
     }
-    Ok(())
+    require(state.extension.last_backup_at <= Some(state.now()), || {
+        "the last backup is in the future".to_owned()
+    })
 }
