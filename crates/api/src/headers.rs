@@ -12,7 +12,8 @@ pub const REPLAYED: &str = "slotkeeper-replayed";
 pub const FORWARD: &str = "slotkeeper-forward";
 /// The value of [`FORWARD`] that asks for 307.
 pub const FORWARD_NEVER: &str = "never";
-/// In forwarded requests: the node that forwarded. A request that has it is never forwarded again.
+/// In forwarded requests and their answers: the node that forwarded. A request that has it is never forwarded
+/// again.
 pub const FORWARDED_BY: &str = "slotkeeper-forwarded-by";
 /// In forwarded requests: the cluster of the node that forwarded. A node of another cluster does not serve
 /// them.

@@ -7,7 +7,8 @@ use slotkeeper_api::cluster::Cluster;
 use slotkeeper_api::ids::IdempotencyKey;
 use slotkeeper_api::units::DurationText;
 use slotkeeper_base::clock::{Clock as _, SystemClock};
-use slotkeeper_client::client::contexts::{Contexts, DEFAULT_SERVER};
+use slotkeeper_client::client::contexts::Contexts;
+use slotkeeper_client::client::dev::default_servers;
 use slotkeeper_client::client::saved::SavedCluster;
 use slotkeeper_client::client::{Client, ClientDeps, ClientError, ClientOptions, Credentials};
 
@@ -19,7 +20,7 @@ use crate::cli::output::printer::{Output, Printer};
 #[command(next_help_heading = "Global options")]
 pub(super) struct GlobalOptions {
     /// Server addresses, as HOST:PORT, http://HOST:PORT or https://HOST:PORT; any server accepts any request
-    /// [default: those of the context, or 127.0.0.1:7400]
+    /// [default: those of the context or of `dev`, or 127.0.0.1:7400]
     #[arg(long, global = true, env = "SLOTKEEPER_SERVERS", value_name = "SERVER,...", value_delimiter = ',')]
     pub(super) servers: Vec<String>,
     /// Output format
@@ -104,6 +105,7 @@ impl Context {
         let servers: Vec<_> =
             saved.servers().map_err(unusable)?.iter().map(|server| credentials.with_scheme(server)).collect();
         let mut client = client_of(servers.clone(), self.deadline, credentials)?;
+        saved.start_at_preferred(&client);
         if let Some(key) = &self.idempotency_key {
             client = client.with_idempotency_key(key);
         }
@@ -115,7 +117,7 @@ impl Context {
     pub(super) fn new(mut options: GlobalOptions) -> Result<Self, Failure> {
         let named_servers = options.servers.clone();
         if options.servers.is_empty() {
-            options.servers.push(DEFAULT_SERVER.to_owned());
+            options.servers = default_servers();
         }
         let deadline = Duration::from_millis(options.timeout.map_or(10_000, |timeout| timeout.ms));
         let credentials =

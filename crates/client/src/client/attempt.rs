@@ -29,6 +29,7 @@ pub(super) struct ResponseMetadata {
     pub(super) revision: Option<u64>,
     pub(super) leader: Option<u64>,
     pub(super) node: Option<u64>,
+    pub(super) forwarded_by: Option<u64>,
 }
 
 /// An unparsed response.
@@ -283,7 +284,7 @@ fn method_of(method: Method) -> reqwest::Method {
     }
 }
 
-fn retryable(failure: Failure, may_have_executed: bool) -> RetryableFailure {
+pub(super) fn retryable(failure: Failure, may_have_executed: bool) -> RetryableFailure {
     RetryableFailure { failure, retry_after: None, may_have_executed, server_failed: true }
 }
 
@@ -371,7 +372,7 @@ fn classify_redirect(server: &str, headers: &HeaderMap) -> AttemptOutcome {
     }
 }
 
-fn read_metadata(received: &HeaderMap) -> ResponseMetadata {
+pub(super) fn read_metadata(received: &HeaderMap) -> ResponseMetadata {
     let number = |name: &'static str| {
         received.get(HeaderName::from_static(name)).and_then(|value| value.to_str().ok()?.parse().ok())
     };
@@ -379,6 +380,7 @@ fn read_metadata(received: &HeaderMap) -> ResponseMetadata {
         revision: number(headers::REVISION),
         leader: number(headers::LEADER),
         node: number(headers::NODE),
+        forwarded_by: number(headers::FORWARDED_BY),
     }
 }
 

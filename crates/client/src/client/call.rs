@@ -13,11 +13,12 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use slotkeeper_api::ProblemCode;
 
-use super::attempt::{AttemptOutcome, RawResponse, ResponseMetadata, RetryableFailure, Transport};
+use super::attempt::{AttemptOutcome, RawResponse, ResponseMetadata, RetryableFailure, Transport, retryable};
 use super::backoff::Backoff;
 use super::credentials::Credentials;
 use super::error::{ClientError, Failure};
 use super::keys::{KeySequences, TakenKey};
+use super::leader::LeaderProbes;
 use super::options::{ClientDeps, ClientOptions, ServerAddressError, normalized_address};
 use super::request::{Method, Request};
 use super::servers::{ServerIndex, Servers};
@@ -47,6 +48,7 @@ struct Shared {
     deps: ClientDeps,
     revision: AtomicU64,
     keys: KeySequences,
+    leader_probes: LeaderProbes,
 }
 
 /// A successful response whose body is not parsed yet.
@@ -96,6 +98,7 @@ impl Client {
             deps,
             revision: AtomicU64::new(0),
             keys: KeySequences::default(),
+            leader_probes: LeaderProbes::default(),
         };
         Ok(Self { shared: Arc::new(shared), options: Arc::new(options), key: None, stale_reads: false })
     }
@@ -180,7 +183,13 @@ impl Client {
         loop {
             let address = self.servers().address(server).to_owned();
             let limit = tries.begin_attempt();
-            let outcome = self.shared.transport.attempt(&address, request, tries.key_to_send(), limit).await;
+            let outcome = tokio::select! {
+                biased;
+                outcome = self.shared.transport.attempt(&address, request, tries.key_to_send(), limit) => outcome,
+                () = self.until_abandoned(&address, request.wait) => {
+                    AttemptOutcome::Retry(retryable(Failure::Timeout { server: address.clone() }, true))
+                }
+            };
 
             match outcome {
                 AttemptOutcome::Answered { status, body, metadata, connection } => {
@@ -212,10 +221,7 @@ impl Client {
         &self,
         request: &Request,
     ) -> (String, Result<RawResponse, RetryableFailure>) {
-        let address = {
-            let servers = self.servers();
-            servers.address(servers.preferred()).to_owned()
-        };
+        let address = self.preferred_address();
         let limit = self.options.try_timeout.min(self.options.deadline);
         let exchanged = self.shared.transport.exchange(&address, request, None, limit).await;
         (address, exchanged)
@@ -236,7 +242,13 @@ impl Client {
     }
 
     fn record_metadata(&self, server: ServerIndex, metadata: ResponseMetadata) {
-        self.servers().answered(server, metadata.node, metadata.leader);
+        self.servers().answered(server, metadata.forwarded_by.or(metadata.node), metadata.leader);
+        if let (Some(_), Some(leader)) = (metadata.forwarded_by, metadata.leader)
+            && self.servers().preferred() == server
+        {
+            self.search_leader(leader);
+        }
+
         if let Some(revision) = metadata.revision {
             self.shared.revision.fetch_max(revision, Ordering::Relaxed);
         }
@@ -267,6 +279,15 @@ impl Client {
     #[doc(hidden)] // Internal.
     pub fn server_list(&self) -> String {
         self.servers().addresses().join(",")
+    }
+
+    pub(super) fn preferred_address(&self) -> String {
+        let servers = self.servers();
+        servers.address(servers.preferred()).to_owned()
+    }
+
+    pub(super) fn leader_probes(&self) -> &LeaderProbes {
+        &self.shared.leader_probes
     }
 
     pub(super) fn is_last_clone(&self) -> bool {

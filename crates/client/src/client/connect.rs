@@ -2,8 +2,9 @@
 
 use std::time::Instant;
 
-use super::contexts::{Contexts, DEFAULT_SERVER};
+use super::contexts::Contexts;
 use super::credentials::variable;
+use super::dev::default_servers;
 use super::{
     Client, ClientDeps, ClientError, ClientOptions, Credentials, CredentialsError, ServerAddressError,
 };
@@ -35,13 +36,17 @@ impl Client {
         let named = Some(servers.to_owned()).filter(|servers| !servers.trim().is_empty());
         let named = named.or_else(|| variable("SLOTKEEPER_SERVERS"));
         let Some(saved) = (if named.is_none() { Contexts::current()? } else { None }) else {
-            let options = ClientOptions::new(named.as_deref().unwrap_or(DEFAULT_SERVER).split(','));
+            let options = match named {
+                Some(named) => ClientOptions::new(named.split(',')),
+                None => ClientOptions::new(default_servers()),
+            };
             let client = Self::with_credentials(options, deps, Credentials::from_env()?)?;
             client.settings().await?;
             return Ok(client);
         };
         let credentials = saved.credentials(Credentials::from_env()?)?;
         let client = Self::with_credentials(ClientOptions::new(saved.servers()?), deps, credentials)?;
+        saved.start_at_preferred(&client);
         client.settings().await?;
         // The client works without the newest list, too.
         let _ = saved.follow_once(&client).await;

@@ -6,7 +6,8 @@
 //! - [`Client::connect`] makes one. Tests inject the clock and randomness. The client logs only slow or
 //!   failing DNS.
 //!
-//! `call` is the retry loop, built on `attempt`, `backoff` and `servers`. Each API resource has its own file.
+//! `call` is the retry loop, built on `attempt`, `backoff`, `servers` and `leader`. Each API resource has its
+//! own file.
 
 mod allocations;
 mod attempt;
@@ -22,6 +23,7 @@ mod connections;
 pub mod contexts;
 mod credentials;
 mod defrag;
+pub mod dev;
 pub mod dir;
 mod elections;
 mod error;
@@ -32,6 +34,7 @@ mod invitations;
 mod jobs;
 mod keys;
 mod launchers;
+mod leader;
 mod listings;
 mod local_address;
 mod names;

@@ -1,4 +1,6 @@
 //! What an invitee keeps of its cluster: a folder with the files `servers`, `ca.pem` and `token`.
+//!
+//! The file `preferred` names the server at which the next command starts, which is usually the leader.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -112,11 +114,30 @@ impl SavedCluster {
         given.with_token_file(&path)
     }
 
+    fn preferred(&self) -> String {
+        fs::read_to_string(self.0.join("preferred")).unwrap_or_default().trim().to_owned()
+    }
+
+    pub fn start_at_preferred(&self, client: &Client) {
+        client.servers().prefer(&client.credentials().with_scheme(&self.preferred()), None);
+    }
+
+    async fn save_preferred(&self, client: &Client) {
+        client.finish_search().await;
+        let address = client.preferred_address();
+        let address = address.trim_start_matches("https://");
+        if address != self.preferred() && self.exists() {
+            // A folder that cannot be written still serves.
+            let _ = write_private(&self.0.join("preferred"), &format!("{address}\n"));
+        }
+    }
+
     /// Makes `client` and this folder name the present members.
     pub async fn follow_once(&self, client: &Client) -> Result<(), ClientError> {
         let request = Request::new(Method::Get, Target::new(&["v1", "cluster", "servers"])?);
         let reader = client.with_deadline(FOLLOW_DEADLINE);
         let ClusterServers { servers } = reader.with_stale_reads().call(request.clone()).await?;
+        self.save_preferred(client).await;
         if self.is_fixed() {
             return Ok(());
         }

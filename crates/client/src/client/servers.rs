@@ -56,8 +56,23 @@ impl Servers {
         (server + 1) % self.addresses.len()
     }
 
-    /// Records the node and the leader that a response of `server` named. A follower relays the leader's
-    /// response unchanged, so it may be mistaken for the leader. That costs only a hop.
+    /// Calls start at `address` from now on, if it is in the list. `node` is its id, if that is known.
+    pub(super) fn prefer(&mut self, address: &str, node: Option<u64>) {
+        if let Some(server) = self.position(address) {
+            self.answered(server, node, node);
+        }
+    }
+
+    pub(super) fn node_at(&self, address: &str) -> Option<u64> {
+        self.nodes[self.position(address)?]
+    }
+
+    fn position(&self, address: &str) -> Option<ServerIndex> {
+        self.addresses.iter().position(|known| known == address)
+    }
+
+    /// Records the node id of `server`, and the leader that it named. A follower of release 0.5.0 does not
+    /// mark a relayed response, so it may be mistaken for the leader. That costs only a hop.
     pub(super) fn answered(&mut self, server: ServerIndex, node: Option<u64>, leader: Option<u64>) {
         let server = server % self.count();
         if node.is_some() {
@@ -81,7 +96,7 @@ impl Servers {
 
     /// The place of `address`, which a redirection named; `None` if too many were named already.
     pub(super) fn redirected(&mut self, address: &str, configured: usize) -> Option<ServerIndex> {
-        if let Some(known) = self.addresses.iter().position(|known| known == address) {
+        if let Some(known) = self.position(address) {
             return Some(known);
         }
         if self.addresses.len() >= configured + LEARNED_MAX {

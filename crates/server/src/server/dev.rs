@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use slotkeeper_agent::agent::{AgentHandle, Launcher};
+use slotkeeper_client::client::dev::SERVERS;
 use slotkeeper_model::domain::{ClusterId, Name};
 use slotkeeper_provider::provider::Provider;
 use tempfile::TempDir;
@@ -34,8 +35,6 @@ use super::signals::StopSignals;
 use super::{config, panic_hook};
 use crate::server::Extensions;
 
-/// Replicas of a development cluster.
-const SERVERS: u16 = 3;
 /// The default log filter. It shows only problems, to keep the terminal readable.
 const QUIET_FILTER: &str = "error,slotkeeper=warn";
 /// How long the cluster may take to serve.

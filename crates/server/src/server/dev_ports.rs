@@ -8,6 +8,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use slotkeeper_client::client::dev::PORT_STEP;
 
 use super::exit::ServerError;
 
@@ -61,14 +62,13 @@ fn write_whole(folder: &Path, path: &Path, text: &str) -> io::Result<()> {
     std::fs::File::open(folder)?.sync_all()
 }
 
-/// The default ports, if all are valid and free. Each server's API and peer ports are ten above those of the
-/// previous one.
+/// The default ports, if all are valid and free.
 fn usual(count: u16, first_port: u16) -> Option<Vec<DevServer>> {
     if first_port == 0 {
         return None;
     }
     let ports = |number: u16| {
-        let api = first_port.checked_add(number.checked_mul(10)?)?;
+        let api = first_port.checked_add(number.checked_mul(PORT_STEP)?)?;
         Some((api, api.checked_add(1)?))
     };
     let ports: Vec<(u16, u16)> = (0..count).map(ports).collect::<Option<_>>()?;

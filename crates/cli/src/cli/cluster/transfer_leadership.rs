@@ -6,7 +6,7 @@ use crate::cli::failure::Failure;
 /// Transfer leadership and wait until the new leader serves
 #[derive(Debug, clap::Args)]
 pub(crate) struct TransferLeadership {
-    /// Node id of the new leader [default: the most up-to-date voter]
+    /// Node id of the new leader [default: the fittest, most up-to-date voter]
     #[arg(long, value_name = "NODE_ID")]
     to: Option<u64>,
 }

@@ -1,6 +1,7 @@
 //! Tests of retries, idempotency keys, failover and errors against scripted servers.
 
 mod lane;
+mod leader;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};

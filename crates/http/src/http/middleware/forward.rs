@@ -40,7 +40,7 @@ pub(crate) const UNDECIDED: HeaderName = HeaderName::from_static("slotkeeper-und
 const REPLACED_LEADER_GRACE: Duration = Duration::from_millis(250);
 
 /// The route that the old leader answers after it is replaced.
-const TRANSFER_LEADERSHIP_PATH: &str = "/v1/cluster/transfer-leadership";
+pub(super) const TRANSFER_LEADERSHIP_PATH: &str = "/v1/cluster/transfer-leadership";
 
 /// Hop-by-hop headers, which are not forwarded.
 const HOP_HEADERS: [HeaderName; 10] = [
@@ -180,7 +180,7 @@ impl Forwarder {
         tokio::select! {
             answer = self.client.request(request) => match answer {
                 Ok(response) if response.headers().contains_key(&UNDECIDED) => Forwarded::Undecided,
-                Ok(response) => Forwarded::Answered(downstream_response(&outgoing.head.method, response)),
+                Ok(response) => Forwarded::Answered(downstream_response(&outgoing, response)),
                 Err(error) if error.is_connect() => Forwarded::NotSent(error.to_string()),
                 Err(error) => Forwarded::Lost(error.to_string()),
             },
@@ -221,17 +221,18 @@ fn upstream_request(
 }
 
 /// Builds the response for the client from the leader's response.
-fn downstream_response(method: &Method, response: Response<hyper::body::Incoming>) -> Response<Body> {
+fn downstream_response(outgoing: &Outgoing<'_>, response: Response<hyper::body::Incoming>) -> Response<Body> {
     let (head, body) = response.into_parts();
     let mut downstream = Response::new(Body::new(body));
     *downstream.status_mut() = head.status;
     copy_headers(&head.headers, downstream.headers_mut());
+    downstream.headers_mut().insert(FORWARDED_BY, HeaderValue::from(outgoing.node_id));
     // The extensions carry the upgraded connection of a stream.
     *downstream.extensions_mut() = head.extensions;
 
     // A response without a body has its length only in this header.
     if let Some(length) = head.headers.get(header::CONTENT_LENGTH)
-        && method == Method::HEAD
+        && outgoing.head.method == Method::HEAD
     {
         downstream.headers_mut().insert(header::CONTENT_LENGTH, length.clone());
     }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use slotkeeper_base::logging;
+use slotkeeper_client::client::dev::control_socket;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::timeout;
@@ -73,10 +74,7 @@ fn socket_path(address: &str) -> Option<PathBuf> {
     let address = address.trim().trim_start_matches("http://").trim_end_matches('/');
     let address = address.replace("localhost", "127.0.0.1");
     let address: SocketAddr = address.parse().or_else(|_| format!("{address}:7400").parse()).ok()?;
-    address
-        .ip()
-        .is_loopback()
-        .then(|| std::env::temp_dir().join(format!("slotkeeper-dev-{}.sock", address.port())))
+    address.ip().is_loopback().then(|| control_socket(address.port()))
 }
 
 /// Sends `request` to the development cluster that has one of `servers`.
