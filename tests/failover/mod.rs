@@ -22,3 +22,4 @@ mod fleet;
 mod linearizable;
 mod membership;
 mod sleeping_agent;
+mod unfit;

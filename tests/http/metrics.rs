@@ -69,6 +69,7 @@ async fn the_reference_lists_what_a_server_exposes() {
     cluster.api(0).put("/v1/pools/pool", pool).await.expect(201);
     let limits = json!({"guaranteed": {"slots": 1}, "maximum": {"slots": 2}});
     cluster.api(0).put("/v1/queues/limited", limits).await.expect(201);
+    cluster.api(0).post("/v1/backup/confirm", json!({})).await.expect(200);
     let text = cluster.api(0).get("/metrics").await.expect(200).text;
     let mut reference = INTRODUCTION.to_owned();
     for (name, Family { help, kind, labels }) in families(&text) {
@@ -108,4 +109,21 @@ async fn the_kept_events_are_counted() {
     let count =
         text.lines().find_map(|line| line.strip_prefix("slotkeeper_table_entries{table=\"events\"} "));
     assert!(count.unwrap().parse::<f64>().unwrap() >= 1.0, "{text}");
+}
+
+#[tokio::test]
+async fn the_age_of_a_backup_counts_only_from_its_confirmation() {
+    let cluster = Cluster::single().await;
+    cluster.finalize_upgrade().await;
+    let api = cluster.api(0);
+    let value = async |name: &str| {
+        let text = api.get("/metrics").await.expect(200).text;
+        text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<f64>().ok())
+    };
+    assert_eq!(value("slotkeeper_backup_timestamp_seconds").await, Some(0.0));
+    assert_eq!(value("slotkeeper_backup_age_seconds").await, None);
+
+    api.post("/v1/backup/confirm", json!({})).await.expect(200);
+    assert!(value("slotkeeper_backup_timestamp_seconds").await > Some(1e9));
+    assert!(value("slotkeeper_backup_age_seconds").await.is_some_and(|age| age < 3_600.0));
 }

@@ -24,13 +24,13 @@ const PATIENT: [&str; 2] = ["--profile", "slow"];
 const STEPS: usize = 8;
 
 /// The wall clock that one server sees.
-struct WallClock {
+pub struct WallClock {
     file: PathBuf,
 }
 
 impl WallClock {
     /// Restarts a server under a clock that is right for now.
-    fn give_to(cluster: &mut Cluster, number: usize, library: &Path) -> Self {
+    pub fn give_to(cluster: &mut Cluster, number: usize, library: &Path) -> Self {
         let file = cluster.folder().join(format!("clock-{number}"));
         let clock = Self { file };
         clock.set(0);
@@ -46,7 +46,7 @@ impl WallClock {
     }
 
     /// Sets the clock's offset in seconds.
-    fn set(&self, offset: i64) {
+    pub fn set(&self, offset: i64) {
         let fresh = self.file.with_extension("fresh");
         std::fs::write(&fresh, format!("{offset:+}")).unwrap();
         std::fs::rename(fresh, &self.file).unwrap();

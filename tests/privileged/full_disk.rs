@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use slotkeeper::server::exit;
-use slotkeeper_testkit::wait::Polling;
+use slotkeeper_testkit::wait::{Polling, eventually};
 
 use super::cluster::{Cluster, SETTLE};
 use super::drill::{must, turn, wait_until_said};
@@ -160,6 +160,25 @@ async fn where_all_disks_are_full_a_leader_stays_and_declares_lost_who_is_silent
         }
         polling.pause(|| format!("no leader stays: {found}\n{}", cluster.all_logs())).await;
     }
+}
+
+/// After etcd-io/etcd#8935.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_full_disk_of_a_follower_is_an_alarm() {
+    let _turn = turn().await;
+    let mut cluster = Cluster::empty(Path::new(env!("CARGO_BIN_EXE_slotkeeper")), &[]);
+    let disks = disks(&cluster);
+    cluster.found(3).await;
+    let follower = (cluster.leader().await + 1) % 3;
+    disks[follower].fill();
+
+    let mut caller = Caller::new(&cluster.api_addrs(), 0);
+    let alarm = format!("node {}: this server's disk is full", follower + 1);
+    eventually(&alarm, async || {
+        caller.read("/v1/overview", SETTLE).await.unwrap().body["alarms"].to_string().contains(&alarm)
+    })
+    .await;
+    drop(cluster);
 }
 
 /// Writes until one server has ended; gives its exit status.

@@ -6,6 +6,7 @@
 use std::fs::File;
 use std::os::fd::AsFd;
 use std::process::Command;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
@@ -40,7 +41,9 @@ pub struct PrivateNetwork {
 
 impl PrivateNetwork {
     pub fn new() -> Self {
-        let network = Self { name: format!("slotkeeper-test-{}", std::process::id()) };
+        static NEXT: AtomicU32 = AtomicU32::new(0);
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
+        let network = Self { name: format!("slotkeeper-test-{}-{number}", std::process::id()) };
         network.run(MAKE);
         network
     }

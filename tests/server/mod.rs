@@ -26,5 +26,5 @@ mod submitting;
 mod survival;
 mod survival_of_restarts;
 pub mod tutorial;
-mod waiting;
+pub mod waiting;
 mod waiting_runs;

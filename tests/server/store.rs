@@ -45,7 +45,7 @@ fn equal_content_is_stored_once_and_results_outlive_their_machine() {
 
 #[test]
 fn a_store_that_is_away_fails_no_task_and_a_pool_keeps_its_worker_meanwhile() {
-    let site = site_on_dev();
+    let site = site_on_dev(&[]);
     site.must("pools put a --provider local --max 1 --idle-timeout 1s");
     site.prints("mv data/store away; sk submit job --launcher sleep -- 0; sk wait job job");
     until("the alarm is raised", || has_alarm(&site, "store_unavailable"));
@@ -66,7 +66,7 @@ fn a_store_that_is_away_fails_no_task_and_a_pool_keeps_its_worker_meanwhile() {
 
 #[test]
 fn an_agent_measures_what_waits_for_the_store_and_what_it_keeps() {
-    let site = site_on_dev();
+    let site = site_on_dev(&[]);
     let _agent = site.commands_agent("w");
     let gauge = |name: &str| -> Option<u64> {
         let series = format!("slotkeeper_agent_{name}{{task_manager=\"w\"}} ");
@@ -83,11 +83,13 @@ fn an_agent_measures_what_waits_for_the_store_and_what_it_keeps() {
 
 #[test]
 fn a_full_store_keeps_results_on_the_machine_until_there_is_room() {
-    let site = site(&["--store-size", "3MiB"]);
+    let site = site_on_dev(&["--store-size", "3MiB"]);
     let _agent = site.commands_agent("w");
     let submit = "sk wait job $(sk submit --result r -- sh -c 'head -c 2000000 /dev/urandom >r')";
     site.prints(submit);
     until_stored(&site, "1");
+    // A new leader must count the store before it writes.
+    site.must("transfer-leadership");
     site.prints(submit);
     until("the alarm is raised", || has_alarm(&site, "store_full"));
     site.prints("sk cp 2:r early; mkdir p; head -c 2000000 /dev/urandom >p/big");

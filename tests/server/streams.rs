@@ -12,7 +12,7 @@ use crate::launch_site::{Owned, Site, is_alive};
 
 /// A site with the running job `job`, and its agent.
 fn with_job() -> (Site, Owned) {
-    let site = site_on_dev().with_launcher_keys("exec = true\n");
+    let site = site_on_dev(&[]).with_launcher_keys("exec = true\n");
     let agent = site.agent(&[]);
     site.submit("job", "", "echo kept >note; echo $$ >$OUT; until [ -e done ]; do sleep 0.1; done");
     site.lines(1);

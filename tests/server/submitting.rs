@@ -14,8 +14,8 @@ pub fn site(options: &[&str]) -> Site {
     with_long_lease(Site::with_options(KEYS, options).with_all_servers())
 }
 
-pub fn site_on_dev() -> Site {
-    with_long_lease(Site::on_dev(KEYS, &[]).with_all_servers())
+pub fn site_on_dev(options: &[&str]) -> Site {
+    with_long_lease(Site::on_dev(KEYS, options).with_all_servers())
 }
 
 fn with_long_lease(site: Site) -> Site {
@@ -25,7 +25,7 @@ fn with_long_lease(site: Site) -> Site {
 
 #[test]
 fn a_pipeline_runs_from_a_folder_and_a_retry_mends_it_across_a_leader_change() {
-    let site = site_on_dev();
+    let site = site_on_dev(&[]);
     let _agent = site.commands_agent("w");
     fs::create_dir_all(site.path("my project/.git")).unwrap();
     let train = "#!/bin/sh\n[ $SLOTKEEPER_TASK_INDEX.$SLOTKEEPER_ATTEMPT != 4.1 ]  || exit 3\n\

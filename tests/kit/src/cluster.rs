@@ -86,7 +86,7 @@ impl Cluster {
         Self::empty_on(Ground { host: free_host(), namespaces: None }, binary, extra)
     }
 
-    fn empty_on(ground: Ground, binary: &Path, extra: &[&str]) -> Self {
+    pub fn empty_on(ground: Ground, binary: &Path, extra: &[&str]) -> Self {
         let folder =
             tempfile::Builder::new().prefix("slotkeeper-cluster-").tempdir().expect("a temporary folder");
         Self {
@@ -99,11 +99,16 @@ impl Cluster {
         }
     }
 
+    /// The value of `--initial-cluster` for the first `count` servers.
+    pub fn initial_cluster(&self, count: usize) -> String {
+        Vec::from_iter((0..count).map(|number| self.peer_addr(number))).join(",")
+    }
+
     /// Starts the first servers and waits until all are ready.
     pub async fn found(&mut self, count: usize) {
-        let peers: Vec<String> = (0..count).map(|number| self.peer_addr(number)).collect();
+        let peers = self.initial_cluster(count);
         for _ in 0..count {
-            self.add(&["--initial-cluster", &peers.join(",")]);
+            self.add(&["--initial-cluster", &peers]);
         }
         self.wait_until_ready(SETTLE).await;
     }

@@ -3,12 +3,14 @@
 //! Modules take an `Arc<dyn Clock>`, so tests and the simulation control time. The monotonic reading follows
 //! tokio's clock: under a paused runtime it advances with the timers. `processors` reads CPU times.
 
+mod cluster;
 mod processors;
 
 use std::fmt;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+pub use cluster::ClusterClock;
 pub use processors::ProcessorTimes;
 
 /// Where the time comes from.

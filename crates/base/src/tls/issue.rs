@@ -11,6 +11,7 @@ use time::{Duration, OffsetDateTime};
 
 use super::signer::CaKey;
 use super::{TlsError, pem, server_name};
+use crate::clock::{Clock, SystemClock};
 
 /// A certificate and its private key, as PEM.
 pub struct Issued {
@@ -40,7 +41,7 @@ pub(super) fn is_own_p256(ca: &TrustAnchor<'_>) -> bool {
 /// # Errors
 /// The system has no randomness.
 pub fn authority(cluster: &str, days: u16) -> Result<Issued, TlsError> {
-    let mut params = params(Vec::new(), (cluster, CA_NAME), Duration::days(days.into()))?;
+    let mut params = params(Vec::new(), (cluster, CA_NAME), Duration::days(days.into()), &SystemClock)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let key = new_key()?;
@@ -52,15 +53,16 @@ pub fn authority(cluster: &str, days: u16) -> Result<Issued, TlsError> {
 /// # Errors
 /// The CA's files cannot be used, or a host is neither a DNS name nor an IP address.
 pub fn server(name: &str, hosts: &[String], days: u16, ca: (&Path, &Path)) -> Result<Issued, TlsError> {
-    server_for(name, hosts, Duration::days(days.into()).unsigned_abs(), ca)
+    server_for(name, hosts, Duration::days(days.into()).unsigned_abs(), ca, &SystemClock)
 }
 
-/// Like [`server`], for any lifetime.
+/// Like [`server`], for any lifetime and clock.
 pub fn server_for(
     name: &str,
     hosts: &[String],
     life: std::time::Duration,
     (ca, ca_key): (&Path, &Path),
+    clock: &dyn Clock,
 ) -> Result<Issued, TlsError> {
     let life = Duration::try_from(life).map_err(|error| TlsError(error.to_string()))?;
     for host in hosts {
@@ -75,7 +77,7 @@ pub fn server_for(
     let unit =
         parsed.as_ref().and_then(|parsed| parsed.subject().iter_organizational_unit().next()?.as_str().ok());
     let hosts = hosts.iter().map(|host| host.trim_matches(['[', ']']).to_owned()).collect();
-    let mut params = params(hosts, (unit.unwrap_or("default"), name), life)?;
+    let mut params = params(hosts, (unit.unwrap_or("default"), name), life, clock)?;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
@@ -101,13 +103,14 @@ fn params(
     hosts: Vec<String>,
     (cluster, name): (&str, &str),
     life: Duration,
+    clock: &dyn Clock,
 ) -> Result<CertificateParams, TlsError> {
     let mut params = CertificateParams::new(hosts)?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::OrganizationName, "slotkeeper");
     params.distinguished_name.push(DnType::OrganizationalUnitName, cluster);
     params.distinguished_name.push(DnType::CommonName, name);
-    let now = OffsetDateTime::now_utc();
+    let now = OffsetDateTime::UNIX_EPOCH + std::time::Duration::from_millis(clock.wall_ms());
     // The clocks of other machines may be behind.
     (params.not_before, params.not_after) = (now - Duration::HOUR, now + life);
     Ok(params)
@@ -128,7 +131,7 @@ mod tests {
         };
         std::fs::write(&files.certificate, &issued.certificate).unwrap();
         std::fs::write(&files.key, &issued.key).unwrap();
-        ServerTls::load(files, TlsMode::Require).unwrap()
+        ServerTls::load(files, TlsMode::Require, std::sync::Arc::new(SystemClock)).unwrap()
     }
 
     #[tokio::test]
@@ -136,7 +139,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let [ca, ca_key] = ["ca.pem", "ca-key.pem"].map(|name| folder.path().join(name));
         let old_key = || KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap();
-        let mut ca_params = params(Vec::new(), ("c", "CA"), Duration::DAY).unwrap();
+        let mut ca_params = params(Vec::new(), ("c", "CA"), Duration::DAY, &SystemClock).unwrap();
         ca_params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         let signer = old_key();
         std::fs::write(&ca, ca_params.self_signed(&signer).unwrap().pem()).unwrap();
@@ -147,7 +150,7 @@ mod tests {
         assert_eq!(KeyPair::from_pem(&new.key).unwrap().algorithm(), &rcgen::PKCS_ECDSA_P384_SHA384);
 
         let key = old_key();
-        let mut old = params(hosts, ("c", "old"), Duration::DAY).unwrap();
+        let mut old = params(hosts, ("c", "old"), Duration::DAY, &SystemClock).unwrap();
         old.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         let certificate = old.signed_by(&key, &Issuer::new(ca_params, signer)).unwrap().pem();

@@ -1,7 +1,7 @@
 //! TLS for the API and between servers, by rustls.
 //!
 //! `ServerTls` holds a server's certificate and reloads it. `identity` checks the certificate of a peer,
-//! `pem` reads files, and `issue` makes a CA and certificates. This module depends on no other.
+//! `pem` reads files, and `issue` makes a CA and certificates. This module depends only on `clock`.
 
 mod chain;
 mod identity;
@@ -15,13 +15,17 @@ mod signer;
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
 
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
+use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, ConfigBuilder, ServerConfig, WantsVerifier};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
+
+use crate::clock::Clock;
 
 pub use chain::VARIABLE_BYTES_MAX;
 pub use identity::PeerCertificate;
@@ -71,7 +75,24 @@ pub struct TlsFiles {
 pub struct ServerTls {
     files: TlsFiles,
     mode: TlsMode,
+    time: Arc<ClockTime>,
     loaded: RwLock<Arc<Loaded>>,
+}
+
+/// Makes rustls check the validity of certificates by the server's [`Clock`].
+#[derive(Debug)]
+struct ClockTime(Arc<dyn Clock>);
+
+impl ClockTime {
+    fn now(&self) -> UnixTime {
+        UnixTime::since_unix_epoch(Duration::from_millis(self.0.wall_ms()))
+    }
+}
+
+impl TimeProvider for ClockTime {
+    fn current_time(&self) -> Option<UnixTime> {
+        Some(self.now())
+    }
 }
 
 #[derive(Debug)]
@@ -91,7 +112,11 @@ struct Loaded {
 
 impl Loaded {
     /// `None` if the files have the hash `known`.
-    fn read(files: &TlsFiles, known: Option<blake3::Hash>) -> Result<Option<Self>, TlsError> {
+    fn read(
+        files: &TlsFiles,
+        known: Option<blake3::Hash>,
+        time: &Arc<ClockTime>,
+    ) -> Result<Option<Self>, TlsError> {
         let mut texts = vec![pem::read(&files.certificate)?, pem::read(&files.key)?, pem::read(&files.ca)?];
         if let Some((certificate, key)) = &files.public {
             texts.extend([pem::read(certificate)?, pem::read(key)?]);
@@ -111,15 +136,18 @@ impl Loaded {
             .map_err(|error| unusable(&error))?;
         // Peers would refuse it, which is far harder to diagnose than an error here.
         verifier
-            .verify_client_cert(&chain[0], &chain[1..], rustls::pki_types::UnixTime::now())
+            .verify_client_cert(&chain[0], &chain[1..], time.now())
             .map_err(|error| unusable(&format!("{error}; {CERTIFICATE_RULES}")))?;
         let api = server_builder().with_no_client_auth().with_single_cert(chain.clone(), key.clone_key());
         let mut api = api
             .map_err(|error| unusable(&format!("{error}; keys are RSA, ECDSA P-256 or P-384, or Ed25519")))?;
         api.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        let peer = server_builder()
+        let mut peer = server_builder()
             .with_client_cert_verifier(verifier)
-            .with_single_cert(chain.clone(), key.clone_key());
+            .with_single_cert(chain.clone(), key.clone_key())
+            .map_err(|error| unusable(&error))?;
+        peer.time_provider = time.clone();
+
         let own = PeerCertificate::new(&chain[0]).map_err(pem::in_file(&files.certificate))?;
         if let Some(address) = files.addresses.iter().find(|address| !own.is_valid_for(address)) {
             return Err(TlsError(format!(
@@ -127,16 +155,22 @@ impl Loaded {
                 files.certificate.display()
             )));
         }
-        let issuers = chain::issuers(&chain, &authorities);
-        let mut expires_at = chain::expiry(&chain, &issuers);
+        let issuers = chain::issuers(&chain, &authorities, time.now());
+        let mut expires_at = chain::expiry(&chain, &issuers, time.now());
         if let Some((path, _)) = &files.public {
             let by_name =
                 public::ByName::new(api.cert_resolver.clone(), &files.addresses[0], &texts[3], &texts[4])
                     .map_err(pem::in_file(path))?;
-            expires_at = expires_at.min(chain::expiry(&by_name.public.cert, &[]));
+            expires_at = expires_at.min(chain::expiry(&by_name.public.cert, &[], time.now()));
             api.cert_resolver = Arc::new(by_name);
         }
-        let client = client_builder().with_root_certificates(authorities.roots.clone());
+
+        let mut client = client_builder()
+            .with_root_certificates(authorities.roots.clone())
+            .with_client_auth_cert(chain.clone(), key)
+            .map_err(|error| unusable(&error))?;
+        client.time_provider = time.clone();
+
         let is_issuer =
             |der: &&_| issuers.iter().any(|ca| pem::certificates(ca).is_ok_and(|ca| ca.contains(der)));
         Ok(Some(Self {
@@ -147,22 +181,25 @@ impl Loaded {
             workers_pem: chain::for_workers(&authorities, &issuers),
             authorities,
             api: Arc::new(api),
-            peer: Arc::new(peer.map_err(|error| unusable(&error))?),
-            client: Arc::new(client.with_client_auth_cert(chain, key).map_err(|error| unusable(&error))?),
+            peer: Arc::new(peer),
+            client: Arc::new(client),
         }))
     }
 }
 
 impl ServerTls {
-    pub fn load(files: TlsFiles, mode: TlsMode) -> Result<Self, TlsError> {
-        let loaded = Loaded::read(&files, None)?.expect("no hash is known yet");
-        Ok(Self { files, mode, loaded: RwLock::new(Arc::new(loaded)) })
+    pub fn load(files: TlsFiles, mode: TlsMode, clock: Arc<dyn Clock>) -> Result<Self, TlsError> {
+        let time = Arc::new(ClockTime(clock));
+        let loaded = Loaded::read(&files, None, &time)?.expect("no hash is known yet");
+        Ok(Self { files, mode, time, loaded: RwLock::new(Arc::new(loaded)) })
     }
 
     /// Reads the files again, and says whether they have changed. After an error the former ones stay in use.
     /// Blocks.
     pub fn reload(&self) -> Result<bool, TlsError> {
-        let Some(loaded) = Loaded::read(&self.files, Some(self.loaded().hash))? else { return Ok(false) };
+        let Some(loaded) = Loaded::read(&self.files, Some(self.loaded().hash), &self.time)? else {
+            return Ok(false);
+        };
         if loaded.own.cluster != self.loaded().own.cluster {
             return Err(TlsError(
                 "the new certificate has another O or OU, so the other servers would refuse it".to_owned(),

@@ -9,7 +9,7 @@ use slotkeeper_base::logging;
 use slotkeeper_model::domain::{
     ClusterId, JobId, Outcome, Rejection, Reply, RequestKey, Revision, State, StrategyName,
 };
-use slotkeeper_raft::consensus::SystemResolver;
+use slotkeeper_raft::consensus::{Fitness, SystemResolver};
 use slotkeeper_raft::leader::{Intent, Leader, Leadership, Request, SubmitError};
 use slotkeeper_raft::replica::Replica;
 use slotkeeper_raft::telemetry::Metrics;
@@ -173,6 +173,10 @@ impl App {
     /// Whether this node is the last known leader.
     pub(crate) fn leads(&self) -> bool {
         self.last_leader_id() == Some(self.node_id())
+    }
+
+    pub(crate) fn fitness(&self) -> Option<&Fitness> {
+        self.services.cluster.fitness()
     }
 
     /// The applied state under a read lock; never held across an await. See `history` for old jobs.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use slotkeeper_model::domain::{ClusterId, Revision, StateHash};
-use slotkeeper_raft::consensus::Release;
+use slotkeeper_raft::consensus::{Fitness, Release};
 use slotkeeper_raft::leader::{LeaderAddress, Leadership};
 use tokio::sync::watch;
 
@@ -144,6 +144,11 @@ pub trait ClusterView: Send + Sync + 'static {
     /// On the leader: the ids of the members that have not answered for some seconds.
     fn unreachable_members(&self) -> Vec<u64> {
         Vec::new()
+    }
+
+    #[doc(hidden)] // Internal.
+    fn fitness(&self) -> Option<&Fitness> {
+        None
     }
 
     /// Statistics for the metrics; all zero by default.

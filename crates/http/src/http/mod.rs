@@ -9,6 +9,7 @@
 //! `response`. `fast_path` bypasses hyper and the router for four high-volume endpoints.
 
 mod access;
+mod api_probe;
 mod app;
 mod cluster_view;
 mod fast_path;
@@ -36,6 +37,7 @@ mod sync {
 
 pub use access::AuthMode;
 pub use access::CREDENTIAL_TTL;
+pub use api_probe::ApiProbe;
 pub use app::{App, Services};
 pub use cluster_view::{
     BarrierFailure, CONTACT_AGE_MAX, ClusterFigures, ClusterMember, ClusterPicture, ClusterView,

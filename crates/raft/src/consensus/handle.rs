@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::errors::{BarrierError, MembershipError, ProposeError, StopReason};
-use super::membership::{BEHIND_MAX, Membership, NodeIdMinter, entries_behind};
+use super::membership::{Membership, NodeIdMinter, is_caught_up};
 use super::proposals::Proposals;
 use super::read_index::Barriers;
 use super::rpc::client::{Peers, Target};
@@ -162,10 +162,8 @@ impl Consensus {
     pub async fn successors_with_room(&self) -> Vec<u64> {
         let answers = self.ask_other_voters(&Request::Room).await;
         let metrics = self.metrics();
-        // A lagging voter cannot take over, and the attempt would cost an election.
-        let could_lead = |id| entries_behind(&metrics, id).is_some_and(|behind| behind <= BEHIND_MAX);
         let with_room = answers.into_iter().filter(|(_, answer)| matches!(answer, Some(Reply::Room(true))));
-        with_room.map(|(node_id, _)| node_id).filter(|node_id| could_lead(*node_id)).collect()
+        with_room.map(|(node_id, _)| node_id).filter(|node_id| is_caught_up(&metrics, *node_id)).collect()
     }
 
     async fn ask_other_voters(&self, question: &Request) -> Vec<(u64, Option<Reply>)> {
@@ -235,7 +233,7 @@ impl Consensus {
         self.change(move |membership| async move { membership.remove(node_id).await }).await
     }
 
-    /// Makes another voter the leader, that one or the one with the longest log, and gives the new leader.
+    /// Makes another voter the leader, that one or the fittest, and gives the new leader.
     ///
     /// # Errors
     /// [`MembershipError`] gives the reason.

@@ -8,11 +8,13 @@
 //! `Consensus` (`handle`, `start`) is the entry point, for `proposals`, `read_index` and `status`. `adapter`
 //! connects openraft to storage and the replica, and `rpc` to the network. `snapshot`, `election` and
 //! `membership` cover those parts of Raft. `recovery` rebuilds a cluster that lost a majority of its disks.
+//! `fitness` replaces a leader that is alive but cannot serve.
 
 mod adapter;
 mod election;
 mod engine_state;
 mod errors;
+mod fitness;
 mod handle;
 mod identity;
 mod membership;
@@ -34,6 +36,8 @@ pub use adapter::state_machine::StateMachine;
 pub use errors::{
     BarrierError, MembershipConflict, MembershipError, ProposeError, RecoveryError, StartError, StopReason,
 };
+pub use fitness::report::{Check, ProbeError};
+pub use fitness::{Fitness, FitnessProbes};
 pub use handle::Consensus;
 pub use membership::NodeIdMinter;
 pub use membership::bootstrap::{Bootstrap, FIRST_MEMBERS_MAX, RequestMembership};
@@ -48,6 +52,7 @@ pub use recovery::{Recovery, recover};
 #[cfg(fuzzing)]
 pub use rpc::connection::is_peer_message;
 pub use rpc::counters::ReceivedCounts;
+pub use rpc::dialer::Dialer;
 pub use rpc::messages::{AppliedChain, PeerReport, Refusal, Release};
 pub use rpc::server::PEER_CONNECTIONS_MAX;
 pub use rpc::transport::{BoxedStream, ByteStream, PeerListener, TcpTransport, Transport};

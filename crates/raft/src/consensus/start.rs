@@ -134,6 +134,7 @@ impl Consensus {
             minter: Mutex::default(),
             changing: Arc::default(),
             replica: replica.clone(),
+            fitness: Arc::clone(&server.fitness),
         });
         let running = Running {
             engine,

@@ -12,9 +12,10 @@ use slotkeeper_model::domain::{Applied, ClusterId, Command, FeatureLevel, Reply}
 use tokio::sync::watch;
 use uuid::Uuid;
 
-use super::handle::{Leader, WeakLeader};
+use super::handle::Leader;
 use super::intent::{Intent, Submission};
 use super::log::{BarrierFailed, LeaderAddress, Leadership, Log, NodeIdentity, ProposalError};
+use super::weak_handle::WeakLeader;
 use crate::consensus::{Consensus, NodeIdMinter, ProposeError, Status};
 
 /// The log of a running node.

@@ -3,8 +3,8 @@
 //! It exists on every node. Without an open session it reports the current leader instead. An accepted
 //! submission is answered within its deadline, which includes any wait for capacity.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::FutureExt as _;
@@ -36,24 +36,8 @@ const DISK_FULL_RETRY_AFTER_MS: u64 = 2_000;
 #[derive(Clone)]
 pub struct Leader {
     pub(super) shared: Arc<Shared>,
-    inbox: InboxReceivers,
-    stop: CancellationToken,
-}
-
-/// A weak reference to a [`Leader`].
-#[derive(Clone)]
-pub(crate) struct WeakLeader {
-    shared: Weak<Shared>,
-    inbox: InboxReceivers,
-    stop: CancellationToken,
-}
-
-impl WeakLeader {
-    /// Returns the handle, unless the node has shut down.
-    pub(crate) fn upgrade(&self) -> Option<Leader> {
-        let shared = self.shared.upgrade()?;
-        Some(Leader { shared, inbox: self.inbox.clone(), stop: self.stop.clone() })
-    }
+    pub(super) inbox: InboxReceivers,
+    pub(super) stop: CancellationToken,
 }
 
 /// The task behind a [`Leader`].
@@ -373,7 +357,7 @@ impl Leader {
 
     /// The alarms that are raised.
     pub fn alarms(&self) -> Vec<Alarm> {
-        let is_disk_full = self.is_serving() && self.shared.is_disk_full.load(Ordering::Relaxed);
+        let is_disk_full = self.is_serving() && self.is_disk_full();
         self.shared.alarms.raised().into_iter().chain(is_disk_full.then_some(Alarm::DiskFull)).collect()
     }
 
@@ -435,13 +419,9 @@ impl Leader {
         self.shared.deps.metrics.storage.is_disk_full.set(i64::from(is_full));
     }
 
-    /// A weak handle, for components that the leader itself keeps alive.
-    pub(crate) fn downgrade(&self) -> WeakLeader {
-        WeakLeader {
-            shared: Arc::downgrade(&self.shared),
-            inbox: self.inbox.clone(),
-            stop: self.stop.clone(),
-        }
+    #[doc(hidden)] // Internal.
+    pub fn is_disk_full(&self) -> bool {
+        self.shared.is_disk_full.load(Ordering::Relaxed)
     }
 
     /// Ends the round loop. Waiting callers are answered, and new submissions are refused.
@@ -452,7 +432,7 @@ impl Leader {
     /// Refuses a write unless this node leads, and has room for it on its disk.
     pub(super) fn check_accepts_write(&self, is_release: bool) -> Result<(), SubmitError> {
         self.check_leads()?;
-        if self.shared.is_disk_full.load(Ordering::Relaxed) && !is_release {
+        if self.is_disk_full() && !is_release {
             return Err(SubmitError::DiskFull { retry_after_ms: DISK_FULL_RETRY_AFTER_MS });
         }
         Ok(())

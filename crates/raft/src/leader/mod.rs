@@ -31,6 +31,7 @@ mod scheduling;
 mod session;
 mod state_clock;
 mod usage;
+mod weak_handle;
 
 pub use alarms::Alarm;
 pub use consensus_log::{ConsensusLog, LogMinter};

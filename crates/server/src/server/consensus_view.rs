@@ -20,7 +20,8 @@ use slotkeeper_http::http::{
 use slotkeeper_model::domain::ClusterId;
 use slotkeeper_raft::consensus::Release;
 use slotkeeper_raft::consensus::{
-    BarrierError, Consensus, Member, MemberRole, MembershipConflict, MembershipError, Refusal, Role, Status,
+    BarrierError, Consensus, Fitness, Member, MemberRole, MembershipConflict, MembershipError, Refusal, Role,
+    Status,
 };
 use slotkeeper_raft::leader::{LeaderAddress, Leadership, Log};
 use tokio::sync::watch;
@@ -36,6 +37,7 @@ pub(super) struct ConsensusView {
     log: Arc<dyn Log>,
     clock: Arc<dyn Clock>,
     contact: Arc<Contact>,
+    fitness: Fitness,
 }
 
 /// What this node hears of its leader.
@@ -73,10 +75,11 @@ impl ConsensusView {
         consensus: Consensus,
         log: Arc<dyn Log>,
         clock: Arc<dyn Clock>,
+        fitness: Fitness,
     ) -> (Arc<Self>, impl Future<Output = ()> + Send + 'static) {
         let contact = Arc::new(Contact::default());
         let listening = listen(consensus.clone(), log.leadership(), clock.clone(), contact.clone());
-        (Arc::new(Self { consensus, log, clock, contact }), listening)
+        (Arc::new(Self { consensus, log, clock, contact, fitness }), listening)
     }
 }
 
@@ -149,6 +152,10 @@ impl ClusterView for ConsensusView {
         self.contact.members.unreachable()
     }
 
+    fn fitness(&self) -> Option<&Fitness> {
+        Some(&self.fitness)
+    }
+
     fn figures(&self) -> ClusterFigures {
         let (status, log) = (self.consensus.status(), self.consensus.log_statistics());
         let refusals = self.consensus.refusals_given();
@@ -211,8 +218,12 @@ impl ClusterView for ConsensusView {
     }
 
     async fn transfer_leadership(&self, to: Option<u64>) -> Result<LeaderAddress, MembershipFailure> {
-        let leader = self.consensus.transfer_leadership(to).await.map_err(failure)?;
-        Ok(address(&leader))
+        let leader = if self.fitness.must_relay_transfer() {
+            self.fitness.relay_transfer(to).await
+        } else {
+            self.consensus.transfer_leadership(to).await
+        };
+        Ok(address(&leader.map_err(failure)?))
     }
 
     async fn releases(&self) -> BTreeMap<u64, Option<Release>> {

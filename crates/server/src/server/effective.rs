@@ -20,7 +20,7 @@ pub fn configuration(options: ServerOptions, mut extensions: Extensions) -> Resu
     if security.tls_cert.is_none() && (has_ca || invitations.init || invitation.is_some()) {
         security.auth.get_or_insert(slotkeeper_http::http::AuthMode::Required);
     }
-    let loaded = security.load(&config)?;
+    let loaded = security.load(&config, &super::run::system_deps().clock)?;
     security.credentials(&loaded)?;
     (security.auth, security.audit_log) =
         (Some(loaded.auth), Some(security.audit_path(&config).unwrap_or("off".into())));

@@ -29,6 +29,7 @@ pub mod open_files;
 pub mod options;
 mod own_ca;
 pub mod panic_hook;
+mod probes;
 pub mod recover;
 mod replacing;
 mod run;

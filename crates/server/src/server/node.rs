@@ -9,13 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use slotkeeper_base::clock::ClusterClock;
 use slotkeeper_base::logging;
 use slotkeeper_client::client::Credentials;
 use slotkeeper_http::http::Security;
-use slotkeeper_http::http::{self, HttpOptions, JobFiles, Services};
+use slotkeeper_http::http::{self, ApiProbe, HttpOptions, JobFiles, Services};
 use slotkeeper_model::scheduler::Registry;
-use slotkeeper_raft::consensus::StartExtras;
 use slotkeeper_raft::consensus::{Bootstrap, Consensus, ConsensusOptions, PeerListener, Timing, Transport};
+use slotkeeper_raft::consensus::{Fitness, StartExtras};
 use slotkeeper_raft::leader::{ConsensusLog, Leader, LeaderDeps, LeaderOptions, LeaderTask, Log, LogMinter};
 use slotkeeper_raft::replica::Replica;
 use slotkeeper_raft::storage::{DataDir, DataDirOptions, DiskStores};
@@ -39,6 +40,7 @@ use super::invariant_checker;
 use super::joining;
 use super::open_files;
 use super::options::ProfileOption;
+use super::probes::Probes;
 use super::replacing::Place;
 use super::{directory_watch, panic_hook, space_watch};
 use crate::server::Extensions;
@@ -149,17 +151,21 @@ impl Node {
         deps: NodeDeps,
         extensions: Extensions,
     ) -> Result<Self, ServerError> {
+        let cluster_clock = Arc::new(ClusterClock::new(deps.clock.clone()));
+        let deps = NodeDeps { clock: cluster_clock.clone(), ..deps };
+
         let Listeners { api, peer } = listeners;
         let api_addr = config.api.advertised_on(api.local_addr().map_err(unavailable)?.port());
         let peer_addr = config.peer.advertised_on(port_of(&peer.address().map_err(unavailable)?));
         let data_dir = open_data_dir(&config, &deps).await?;
         let (replica, metrics, place) = (Replica::new(), Metrics::new(), config.replace.map(Place::of));
         let (security, issuer) =
-            extensions.security.start(&config, &extensions.invitations, &metrics, deps.clock.wall_ms())?;
+            extensions.security.start(&config, &extensions.invitations, &metrics, &deps.clock)?;
         let credentials = extensions.security.credentials(&security)?;
         let files = JobFiles { store: extensions.store.start(&config).await?, ..JobFiles::default() };
         let mut watching = JoinSet::new();
         watching.spawn(extensions.security.reload(security.clone(), issuer, deps.clock.clone()).boxed());
+
         let consensus_options = ConsensusOptions {
             data_dir: data_dir.clone(),
             stores: Arc::new(DiskStores::default()),
@@ -182,17 +188,24 @@ impl Node {
         let (leader, leader_task) =
             start_leader(&config, (&log, &replica), (&deps, &metrics), extensions.strategies);
         consensus.set_node_id_minter(LogMinter::new(&leader));
-        let (cluster, looking) = ConsensusView::new(consensus.clone(), log, deps.clock.clone());
+
+        let api_probe = ApiProbe::new(security.tls.clone(), timing(config.profile).lease());
+        let probes = Probes { api: api_probe, store: files.store.clone(), leader: leader.clone() };
+        let fitness = Fitness::new(consensus.clone(), Arc::new(probes), cluster_clock);
+        watching.spawn(fitness.clone().run());
+
+        let (cluster, looking) = ConsensusView::new(consensus.clone(), log, deps.clock.clone(), fitness);
         watching.spawn(looking.boxed());
         let view = (cluster.clone() as Arc<dyn http::ClusterView>, deps.clock.clone(), security.clone());
         let autoscaling = Autoscaling::start(extensions.providers, (&leader, &replica), view, files.clone());
-        watching.spawn(space_watch::run(data_dir.clone(), consensus.clone(), leader.clone()).boxed());
+        watching.spawn(space_watch::run(data_dir.clone(), leader.clone()).boxed());
         let ids = (consensus.status().node_id, place);
         watching.spawn(joining::finish(&api_addr, (&deps, &credentials), ids, &extensions.invitations)?);
         let fingerprint = security.tls.as_ref().and_then(|tls| tls.fingerprint());
         if let Some(admin) = extensions.invitations.first_admin(&config.data_dir, &api_addr, fingerprint) {
             watching.spawn(admin.invite(leader.clone(), replica.clone(), deps.clock.clone()).boxed());
         }
+
         let stopping = CancellationToken::new();
         let clock = deps.clock;
         let services = Services { leader: leader.clone(), replica: replica.clone(), cluster, metrics, clock };

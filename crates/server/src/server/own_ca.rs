@@ -2,9 +2,11 @@
 //! its own certificates (ADR 38). No log, snapshot or backup has that folder.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
+use slotkeeper_base::clock::Clock;
 use slotkeeper_base::files::write_private;
 use slotkeeper_base::tls::issue;
 use slotkeeper_client::client::saved::SavedCluster;
@@ -81,22 +83,35 @@ pub(super) struct Issuer {
     pub(super) ca: OwnCa,
     hosts: Vec<String>,
     life: Duration,
+    clock: Arc<dyn Clock>,
 }
 
 impl Issuer {
-    pub(super) fn new(ca: OwnCa, config: &ServerConfig, names: &[String], life: Duration) -> Self {
+    pub(super) fn new(
+        ca: OwnCa,
+        config: &ServerConfig,
+        names: &[String],
+        life: Duration,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
         let advertised = [&config.api.advertise, &config.peer.advertise].into_iter();
         let advertised = advertised.filter_map(|address| Some(host_and_port(address).ok()?.0));
         let mut hosts: Vec<_> = advertised.chain(LOOPBACK).map(str::to_owned).collect();
         hosts.extend_from_slice(names);
         hosts.dedup();
-        Self { ca, hosts, life }
+        Self { ca, hosts, life, clock }
     }
 
     /// Makes a new key and its certificate. Blocks.
     pub(super) fn issue(&self) -> Result<(), String> {
         let ca_file = self.ca.0.ca_file();
-        let own = issue::server_for("server", &self.hosts, self.life, (&ca_file, &self.ca.key_file()));
+        let own = issue::server_for(
+            "server",
+            &self.hosts,
+            self.life,
+            (&ca_file, &self.ca.key_file()),
+            &*self.clock,
+        );
         let own = own.map_err(|error| error.to_string())?;
         // An invitee finds the CA in the chain.
         let ca = fs::read_to_string(&ca_file).map_err(|error| error.to_string())?;

@@ -128,8 +128,12 @@ impl SecurityOptions {
     }
 
     /// Reads and checks the files, and changes nothing.
-    pub(super) fn load(&self, config: &ServerConfig) -> Result<Security, ConfigError> {
-        let mut security = Security::new(self.auth_mode(), self.load_tls(config)?.map(Arc::new));
+    pub(super) fn load(
+        &self,
+        config: &ServerConfig,
+        clock: &Arc<dyn Clock>,
+    ) -> Result<Security, ConfigError> {
+        let mut security = Security::new(self.auth_mode(), self.load_tls(config, clock)?.map(Arc::new));
         let is_loopback = |listen: &str| {
             listen
                 .parse::<std::net::SocketAddr>()
@@ -147,7 +151,11 @@ impl SecurityOptions {
         Ok(security)
     }
 
-    fn load_tls(&self, config: &ServerConfig) -> Result<Option<ServerTls>, ConfigError> {
+    fn load_tls(
+        &self,
+        config: &ServerConfig,
+        clock: &Arc<dyn Clock>,
+    ) -> Result<Option<ServerTls>, ConfigError> {
         if self.tls_public_cert.is_some() != self.tls_public_key.is_some() {
             return Err(refused("--tls-public-cert")("it and --tls-public-key need each other"));
         }
@@ -161,7 +169,9 @@ impl SecurityOptions {
             }
             _ => return Err(refused("--tls-cert")("TLS needs all of --tls-cert, --tls-key and --tls-ca")),
         };
-        ServerTls::load(files, self.tls_mode.unwrap_or_default()).map(Some).map_err(refused("TLS"))
+        ServerTls::load(files, self.tls_mode.unwrap_or_default(), clock.clone())
+            .map(Some)
+            .map_err(refused("TLS"))
     }
 
     /// Like [`Self::load`], with the audit log open and the alarms logged. The data directory must exist.
@@ -170,10 +180,13 @@ impl SecurityOptions {
         config: &ServerConfig,
         invitations: &InvitationOptions,
         metrics: &Metrics,
-        wall_ms: u64,
+        clock: &Arc<dyn Clock>,
     ) -> Result<(Arc<Security>, Option<Issuer>), ConfigError> {
         let ttl = invitations.credential_ttl.map_or(CREDENTIAL_TTL, |ttl| ttl.0);
-        let issuer = invitations.ca.clone().map(|ca| Issuer::new(ca, config, &invitations.tls_name, ttl));
+        let issuer = invitations
+            .ca
+            .clone()
+            .map(|ca| Issuer::new(ca, config, &invitations.tls_name, ttl, clock.clone()));
         if issuer.is_none() && !invitations.tls_name.is_empty() {
             return Err(refused("--tls-name")(
                 "needs a cluster from --init; otherwise put the name into the certificate of --tls-cert",
@@ -181,7 +194,7 @@ impl SecurityOptions {
         }
         // The last certificate may have ended, or name an earlier address. If it cannot be replaced, it may still do.
         let issued = issuer.as_ref().map_or(Ok(()), Issuer::issue).map_err(refused("TLS"));
-        let mut security = self.load(config).map_err(|error| issued.err().unwrap_or(error))?;
+        let mut security = self.load(config, clock).map_err(|error| issued.err().unwrap_or(error))?;
         security.credential_ttl = Some(ttl);
         let key = issuer.as_ref().map(|issuer| std::fs::read_to_string(issuer.ca.key_file()));
         security.ca_key_pem = key.transpose().map_err(refused("TLS"))?;
@@ -190,7 +203,7 @@ impl SecurityOptions {
             security.audit =
                 Some(opened.map_err(|error| refused("--audit-log")(format!("{}: {error}", path.display())))?);
         }
-        for (alarm, detail) in security.alarms(wall_ms) {
+        for (alarm, detail) in security.alarms(clock.wall_ms()) {
             logging::warn!(alarm, "THIS SERVER IS NOT SAFE: {detail}");
         }
         Ok((Arc::new(security), issuer))

@@ -1,32 +1,25 @@
 //! Disk space monitor.
 //!
-//! It warns the operator as space runs low. Below the floor, a leader refuses new writes and transfers
-//! leadership to a voter with space, while in-flight writes still fit. If no voter has space it stays leader,
-//! because leases and timers need a stable one. The node does not exit, since sled cannot reopen on a full
+//! It warns the operator as space runs low. Below the floor, a leader refuses new writes, and the fitness
+//! monitor moves leadership to a voter with space. The node does not exit, since sled cannot reopen on a full
 //! disk.
 
 use std::time::Duration;
 
 use slotkeeper_base::logging;
-use slotkeeper_raft::consensus::Consensus;
 use slotkeeper_raft::leader::Leader;
 use slotkeeper_raft::storage::{DataDir, Space, SpaceState};
 
 /// How often free space is measured.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
-/// Measurements between two leadership transfers. When all disks are near the floor, leadership must not
-/// flap, because each new leader restarts every lease.
-const LOOKS_BETWEEN_HAND_OVERS: u32 = 30;
 
 /// Measures until it is dropped.
-pub(super) async fn run(data_dir: DataDir, consensus: Consensus, leader: Leader) {
+pub(super) async fn run(data_dir: DataDir, leader: Leader) {
     warn_of_copy_on_write(&data_dir);
 
     let mut before = SpaceState::Ok;
-    let mut looks_to_rest = 0;
     loop {
         tokio::time::sleep(MEASURE_INTERVAL).await;
-        looks_to_rest = u32::saturating_sub(looks_to_rest, 1);
         let measuring = data_dir.clone();
         let measured = tokio::task::spawn_blocking(move || measuring.space()).await;
         let Ok(Ok(space)) = measured else {
@@ -39,12 +32,6 @@ pub(super) async fn run(data_dir: DataDir, consensus: Consensus, leader: Leader)
             tell(&space, now);
         }
         before = now;
-        if now == SpaceState::Full && consensus.status().is_leader() && looks_to_rest == 0 {
-            let successors = consensus.successors_with_room().await;
-            if hand_over(&consensus, successors).await {
-                looks_to_rest = LOOKS_BETWEEN_HAND_OVERS;
-            }
-        }
     }
 }
 
@@ -78,18 +65,4 @@ fn tell(space: &Space, now: SpaceState) {
             logging::error!(free_bytes, floor_bytes, "the disk is full; this node takes no new writes");
         }
     }
-}
-
-/// Hands leadership to the first of these voters that takes it; false if none does.
-async fn hand_over(consensus: &Consensus, successors: Vec<u64>) -> bool {
-    for next in successors {
-        match consensus.transfer_leadership(Some(next)).await {
-            Ok(leader) => {
-                logging::info!(%leader, "leadership was handed over because disk space is low");
-                return true;
-            }
-            Err(error) => logging::warn!(next, %error, "leadership could not be handed over"),
-        }
-    }
-    false
 }

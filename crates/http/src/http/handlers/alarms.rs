@@ -1,5 +1,5 @@
-//! The alarms of the other members, and those for tokens that end soon, unhealthy TaskManagers and paused
-//! pools.
+//! The alarms of the other members, and those for unfit servers, tokens that end soon, unhealthy
+//! TaskManagers and paused pools.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -42,6 +42,26 @@ pub(super) fn of_state(app: &App) -> Vec<Alarm> {
         .chain(health_alarms(app))
         .chain(super::limits::alarms(app))
         .collect()
+}
+
+/// The leader names each unfit server. A follower reports what keeps itself from serving.
+pub(super) fn of_fitness(app: &App) -> Vec<Alarm> {
+    let Some(fitness) = app.fitness() else { return Vec::new() };
+    let alarm = |code: &str, detail: String| Alarm { code: code.to_owned(), detail };
+    if app.leads() {
+        return fitness.faults().into_iter().map(|fault| alarm("server_unfit", fault)).collect();
+    }
+
+    let mut alarms = Vec::new();
+    if fitness.is_disk_full() {
+        let detail =
+            "this server's disk is full, so it cannot lead and would not start again; free some space";
+        alarms.push(alarm("disk_full", detail.to_owned()));
+    }
+    if let Some(problem) = super::health::forwarding_problem(app) {
+        alarms.push(alarm("leader_unreachable", problem));
+    }
+    alarms
 }
 
 /// Each server raises it for itself, because each has its own ports and `--auth`.

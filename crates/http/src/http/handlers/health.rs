@@ -22,11 +22,12 @@ pub(crate) async fn livez() -> &'static str {
     "ok\n"
 }
 
-/// The node is fit to serve: it leads with a quorum, or it hears a leader.
+/// The node is fit to serve: it leads with a quorum, or it hears a leader and reaches its API.
 #[utoipa::path(get, path = "/readyz", tag = "Node",
     responses((status = 200, body = Readiness), (status = 503, body = Readiness)))]
 pub(crate) async fn readyz(State(app): State<App>) -> Answer<Readiness> {
     let mut reasons = reasons(&app);
+    reasons.extend(forwarding_problem(&app));
     if app.stopping.is_cancelled() {
         reasons.push("this node is shutting down".to_owned());
     }
@@ -39,6 +40,13 @@ pub(crate) async fn readyz(State(app): State<App>) -> Answer<Readiness> {
     };
     let code = if body.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     Answer::local(code, body)
+}
+
+/// Why this follower cannot get a request answered, although it hears the leader.
+pub(super) fn forwarding_problem(app: &App) -> Option<String> {
+    let leader = app.leader_id()?;
+    let error = app.fitness()?.lasting_api_error(leader)?;
+    Some(format!("this node cannot reach the API of the leader, node {leader} ({error})"))
 }
 
 fn reasons(app: &App) -> Vec<String> {

@@ -4,6 +4,7 @@ use axum::extract::State;
 use slotkeeper_api::overview::{Alarm, Overview, OverviewView, TaskManagerCounts};
 use slotkeeper_model::domain;
 use slotkeeper_model::domain::capacity::Availability;
+use slotkeeper_raft::consensus::ProbeError;
 
 use crate::http::request::extract::QueryParameters;
 use crate::http::response::Answer;
@@ -44,7 +45,7 @@ pub(super) fn alarms(app: &App) -> Vec<Alarm> {
         detail: format!("two running agents have the id `{id}`; give each agent an id of its own"),
     });
     let alarms = alarms.chain(app.shares.alarms(app.services.clock.now()));
-    let alarms = alarms.chain(super::alarms::of_open_commands(app));
+    let alarms = alarms.chain(super::alarms::of_open_commands(app)).chain(super::alarms::of_fitness(app));
     let security = app
         .security
         .alarms(app.services.clock.wall_ms())
@@ -78,11 +79,23 @@ fn member_alarms(app: &App) -> Vec<Alarm> {
     let alarm = |member: ClusterMember| Alarm {
         code: "member_unreachable".to_owned(),
         detail: format!(
-            "node {} at {} does not answer the leader; start it again, or replace it",
-            member.node_id, member.api_addr
+            "node {} at {} does not answer the leader; {}",
+            member.node_id,
+            member.api_addr,
+            remedy_for_silence(app, member.node_id)
         ),
     };
     members.filter(|member| unreachable.contains(&member.node_id)).map(alarm).collect()
+}
+
+/// A server that starts with a wrong clock signs a certificate that the others refuse.
+fn remedy_for_silence(app: &App, node_id: u64) -> String {
+    match app.fitness().and_then(|fitness| fitness.lasting_api_error(node_id)) {
+        Some(ProbeError::Answer(cause)) if cause.contains("certificate") => {
+            format!("check its clock and its certificate ({cause})")
+        }
+        _ => "start it again, or replace it".to_owned(),
+    }
 }
 
 /// Counts over `state`, without alarms, which are not part of it. It passes over no jobs and no

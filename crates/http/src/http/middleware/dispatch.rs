@@ -17,12 +17,13 @@ use bytes::Bytes;
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::headers::{FORWARD, FORWARD_NEVER, FORWARDED_BY, FORWARDED_IN};
 use slotkeeper_base::logging;
+use slotkeeper_raft::consensus::Fitness;
 use slotkeeper_raft::leader::{LeaderAddress, Leadership};
 use tokio::sync::watch;
 use tracing::Instrument as _;
 
 use super::consistency::{Freshness, freshness, wait_for_recovery, wait_for_revision};
-use super::forward::{Forwarded, Outgoing, UNDECIDED};
+use super::forward::{Forwarded, Outgoing, TRANSFER_LEADERSHIP_PATH, UNDECIDED};
 use super::{head_limits, panics};
 use crate::http::App;
 use crate::http::access::rules::Rule;
@@ -333,7 +334,10 @@ async fn serve_by_leader(app: &App, prepared: &PreparedRequest, next: Next) -> R
     loop {
         let leader = leadership.borrow_and_update().leader.clone();
         if let Some(leader) = leader {
-            let attempt = if leader.node_id == own_id {
+            let is_relayed = prepared.head.uri.path() == TRANSFER_LEADERSHIP_PATH
+                && !prepared.head.headers.contains_key(FORWARD)
+                && app.fitness().is_some_and(Fitness::must_relay_transfer);
+            let attempt = if leader.node_id == own_id || is_relayed {
                 Attempt::from(serve_here(app, prepared, next.clone()).await)
             } else {
                 forward_or_redirect(app, prepared, &leader, own_id).await

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! term                               the leader's term, by which the others see that they share the store
+//! probe                              empty; a former leader checks with it that its writes work again
 //! queues/QUEUE/chunks/ID             the chunks of that queue's folders
 //! queues/QUEUE/dirs/ID               a folder: the list of its chunks
 //! jobs/JOB@CREATED-TOKEN/chunks/ID   the chunks of one job's packs
@@ -15,6 +16,7 @@
 mod accounts;
 mod cache;
 pub(crate) mod dirs;
+mod health;
 mod host;
 pub(crate) mod reading;
 pub(crate) mod results;
@@ -29,9 +31,13 @@ use slotkeeper_api::overview::Alarm;
 use slotkeeper_api::store::{CHUNK_BYTES_MAX, ContentId, ProcessRecord, StoreStatus};
 use slotkeeper_api::{Problem, ProblemCode};
 use slotkeeper_model::domain::{FeatureLevel, SessionNumber, State};
+use slotkeeper_raft::consensus::Check;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
 
 use self::accounts::{Accounts, Payer};
 use self::cache::Cache;
+use self::health::Health;
 pub(crate) use self::host::{Host, ServiceError};
 use crate::store::{Store, StoreError};
 
@@ -43,6 +49,9 @@ const CACHED_HISTORY_BYTES: u64 = 48 << 20;
 const CACHED_PROCESSES: u64 = 300_000;
 const CACHED_ENTRIES_MAX: u64 = 1_024;
 const PROBLEM_CHARS_MAX: usize = 400;
+/// How long a new leader holds writes back for its first count. A large store takes longer, and can exceed
+/// `store_size` meanwhile.
+const FIRST_COUNT_WAIT: Duration = Duration::from_secs(3);
 
 /// The store of one server, with its limits.
 pub struct StoreService {
@@ -56,6 +65,8 @@ pub struct StoreService {
     /// Why the last write has failed.
     write_problem: Mutex<Option<String>>,
     is_not_shared: Mutex<bool>,
+    /// `None` until the cluster uses the store.
+    health: Mutex<Option<Health>>,
     /// When this server last found the term of another cluster in the store.
     other_cluster_at: Mutex<Option<std::time::Instant>>,
     session: Mutex<Option<Arc<Session>>>,
@@ -66,6 +77,9 @@ pub struct StoreService {
 struct Session {
     number: SessionNumber,
     accounts: Mutex<Accounts>,
+    /// Whether a sweep has counted what earlier leaders stored.
+    is_counted: watch::Sender<bool>,
+    began_at: Instant,
     salt: tokio::sync::OnceCell<Bytes>,
     indexes: Cache<Arc<results::JobIndex>>,
     records: Cache<Arc<ProcessRecord>>,
@@ -94,6 +108,7 @@ impl StoreService {
             read_problem: Mutex::default(),
             write_problem: Mutex::default(),
             is_not_shared: Mutex::default(),
+            health: Mutex::default(),
             other_cluster_at: Mutex::default(),
             session: Mutex::default(),
             segments: Cache::new(CACHED_HISTORY_BYTES, CACHED_ENTRIES_MAX),
@@ -124,6 +139,8 @@ impl StoreService {
             Arc::new(Session {
                 number,
                 accounts: Mutex::new(Accounts::new(host.clock().now())),
+                is_counted: watch::Sender::new(false),
+                began_at: Instant::now(),
                 salt: tokio::sync::OnceCell::new(),
                 indexes: Cache::new(CACHED_PROCESSES, CACHED_ENTRIES_MAX),
                 records: Cache::new(CACHED_RECORD_BYTES, CACHED_ENTRIES_MAX),
@@ -159,6 +176,14 @@ impl StoreService {
         away.into_iter().chain(apart).chain(full).collect()
     }
 
+    /// Whether this server could serve the store as the leader of several servers.
+    pub fn health(&self) -> Check {
+        if self.is_private {
+            return Check::Failing;
+        }
+        locked(&self.health).as_ref().map_or(Check::Unsure, |health| health.check(Instant::now()))
+    }
+
     /// The weights of the caches of history, chunks, records and processes.
     pub(crate) fn cache_weights(&self) -> [u64; 4] {
         let session = locked(&self.session).clone();
@@ -179,6 +204,12 @@ impl StoreService {
             }
             (Ok(_), Some(_)) => tracing::info!(target: LOG_TARGET, "the store answers again"),
             _ => {}
+        }
+
+        if self.problem().is_none()
+            && let Some(health) = &mut *locked(&self.health)
+        {
+            health.note_success(Instant::now());
         }
         result.map_err(|_| unavailable(&problem.unwrap_or_default()))
     }
@@ -230,6 +261,9 @@ impl OpenStore {
         if self.size_of(key).await? == Some(length) {
             return Ok(());
         }
+
+        let mut is_counted = self.session.is_counted.subscribe();
+        let _ = timeout_at(self.session.began_at + FIRST_COUNT_WAIT, is_counted.wait_for(|done| *done)).await;
         self.charge(payer, length)?;
         let written = self.service.note(true, self.service.store.put(key, bytes).await);
         written.inspect_err(|_| self.accounts().subtract(payer, length))

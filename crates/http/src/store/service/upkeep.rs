@@ -17,16 +17,18 @@ use slotkeeper_model::domain::history::Summary;
 use slotkeeper_model::domain::{BatchPhase, Holdings, LogicalTime, QueueName, SessionNumber, State, limits};
 
 use super::accounts::JobUse;
+use super::health::Health;
 use super::{Host, OpenStore, ServiceError, StoreService, chunk_key, dirs, locked, results};
 use crate::store::Object;
 
 /// Released log filters name this target.
 const LOG_TARGET: &str = "slotkeeper::http::store::upkeep";
 const TERM_KEY: &str = "term";
+const PROBE_KEY: &str = "probe";
 const PAUSE: Duration = Duration::from_secs(1);
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// So many checks in a row must miss the leader's term, because a new leader needs a moment to write it.
-const MISSES_MAX: u32 = 3;
+const MISSES_MAX: u32 = 6;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(600);
 const UNUSED_DIR_GRACE: Duration = Duration::from_secs(3_600);
 /// Another cluster that still runs writes its term again well within this time.
@@ -48,6 +50,8 @@ pub(crate) async fn check(service: Arc<StoreService>, host: Arc<dyn Host>) {
 }
 
 async fn check_once(host: &dyn Host, service: &StoreService) -> Result<bool, ServiceError> {
+    locked(&service.health).get_or_insert_with(|| Health::new(tokio::time::Instant::now()));
+
     let (cluster, term) = host.cluster_and_term();
     let cluster = cluster.map(|id| id.to_string()).unwrap_or_default();
     let term = format!("{cluster} {term}\n");
@@ -61,8 +65,11 @@ async fn check_once(host: &dyn Host, service: &StoreService) -> Result<bool, Ser
     }
     let has_failed_write = locked(&service.write_problem).is_some();
     if !host.is_leader() {
-        *locked(&service.write_problem) = None;
         *locked(&service.session) = None;
+        // If a former leader forgot its failure, leadership would circle on a store that refuses all writes.
+        if has_failed_write {
+            service.note(true, service.store.put(PROBE_KEY, "".into()).await)?;
+        }
         return Ok(has_term || !host.knows_leader());
     }
     if !has_term || has_failed_write {
@@ -88,6 +95,7 @@ pub(crate) async fn clean(service: Arc<StoreService>, host: Arc<dyn Host>) {
             let is_recent = |(number, at)| number == store.session.number && clock.now() < at + interval;
             if !swept.is_some_and(is_recent) && store.sweep().await.is_ok() {
                 swept = Some((store.session.number, clock.now()));
+                store.session.is_counted.send_replace(true);
             }
             let began = clock.now();
             let unneeded = store.unneeded_jobs().await;

@@ -7,7 +7,8 @@ use openraft::async_runtime::{Instant as _, WatchReceiver};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::consensus::errors::{MembershipConflict, MembershipError};
-use crate::consensus::membership::{Membership, entries_behind, leader_other_than};
+use crate::consensus::fitness::reports::Reports;
+use crate::consensus::membership::{Membership, entries_behind, is_caught_up, leader_other_than};
 use crate::consensus::status::Member;
 use crate::consensus::timing::Timing;
 use crate::consensus::types::Metrics;
@@ -15,8 +16,8 @@ use crate::consensus::types::Metrics;
 type Result<T> = std::result::Result<T, MembershipError>;
 
 impl Membership {
-    /// Transfers leadership to `to`, or to the voter with the longest log, and returns the new leader. Naming
-    /// the current leader succeeds, because the request may be a retry.
+    /// Transfers leadership to `to`, or to the fittest voter, and returns the new leader. Naming the current
+    /// leader succeeds, because the request may be a retry.
     pub(crate) async fn transfer(&self, to: Option<u64>) -> Result<Member> {
         let _changing = self.begin_change().await?;
         self.ensure_leader()?;
@@ -44,6 +45,10 @@ impl Membership {
             }
         });
         changed.await.unwrap_or_else(|_| {
+            // A server with a blocked peer port never hears the new leader. The caller asks another server.
+            if self.fitness.has_other_leader() {
+                return Err(MembershipError::NotLeader { leader: None });
+            }
             Err(no_successor(format!("node {successor} did not take over within {within:?}")))
         })
     }
@@ -53,7 +58,7 @@ impl Membership {
         let (mut metrics, deadline) = (self.raft.metrics(), Instant::now() + self.timing.lease());
         loop {
             let known = self.metrics();
-            let found = successor(&known, to, &self.timing);
+            let found = successor(&known, to, &self.timing, &self.fitness);
             let is_missing =
                 matches!(found, Err(MembershipError::Conflict(MembershipConflict::NoSuccessor(_))));
             let may_come = is_missing && known.membership_config.voter_ids().any(|voter| voter != known.id);
@@ -70,8 +75,8 @@ fn is_live(metrics: &Metrics, voter: u64, timing: &Timing) -> bool {
     voter == metrics.id || heard.is_some_and(|heard| heard.into_inner().elapsed() < timing.lease() * 2)
 }
 
-/// The answering voter with the longest log, or the one that was asked for.
-fn successor(metrics: &Metrics, to: Option<u64>, timing: &Timing) -> Result<u64> {
+/// The voter that was asked for, or else the fittest one that answers, and among equals the longest log.
+fn successor(metrics: &Metrics, to: Option<u64>, timing: &Timing, fitness: &Reports) -> Result<u64> {
     let voters = metrics.membership_config.voter_ids().filter(|voter| *voter != metrics.id);
     let mut live: Vec<u64> = voters.filter(|voter| is_live(metrics, *voter, timing)).collect();
     match to {
@@ -81,7 +86,11 @@ fn successor(metrics: &Metrics, to: Option<u64>, timing: &Timing) -> Result<u64>
         }
         Some(to) => Err(no_successor(format!("node {to} is no other voter that answers"))),
         None => {
-            live.sort_by_key(|voter| (entries_behind(metrics, *voter).unwrap_or(u64::MAX), *voter));
+            let assessment = fitness.assess(metrics);
+            live.sort_by_key(|voter| {
+                let behind = entries_behind(metrics, *voter).unwrap_or(u64::MAX);
+                (!is_caught_up(metrics, *voter), assessment.possible_faults(*voter), behind, *voter)
+            });
             live.first().copied().ok_or_else(|| no_successor("no other voter answers".to_owned()))
         }
     }

@@ -34,6 +34,7 @@ use uuid::Uuid;
 
 use self::bootstrap::{FIRST_MEMBERS_MAX, hello};
 use super::errors::{MembershipConflict, MembershipError};
+use super::fitness::reports::Reports;
 use super::identity::LocalNode;
 use super::proposals::leader;
 use super::rpc::client::{CallError, Peers, Target, ask_address};
@@ -54,7 +55,7 @@ const NEW_NODE_WITHIN: Duration = Duration::from_secs(5);
 const VOTER_WITHIN: Duration = Duration::from_secs(2);
 /// How long a promotion waits for the learner to catch up.
 const CATCH_UP_WITHIN: Duration = Duration::from_secs(10);
-/// Largest lag, in entries, of a learner to promote, or of a voter chosen to lead for its free disk space.
+/// Largest lag, in entries, of a learner to promote, or of a voter that takes over from an unfit leader.
 pub(crate) const BEHIND_MAX: u64 = 100;
 /// A removed node that can not be told so in this time learns it when it stands for election.
 const NOTICE_WITHIN: Duration = Duration::from_secs(5);
@@ -83,6 +84,7 @@ pub(crate) struct Membership {
     /// Held during a change.
     pub(crate) changing: Arc<tokio::sync::Mutex<()>>,
     pub(crate) replica: Replica,
+    pub(crate) fitness: Arc<Reports>,
 }
 
 impl Membership {
@@ -408,4 +410,9 @@ pub(crate) fn entries_behind(metrics: &Metrics, node_id: u64) -> Option<u64> {
     let matched = (*metrics.replication.as_ref()?.get(&node_id)?).map_or(0, |matched| matched.index + 1);
     let entries = metrics.last_log_index.map_or(0, |last| last + 1);
     Some(entries.saturating_sub(matched))
+}
+
+/// A lagging voter cannot take over, and the attempt would cost an election.
+pub(crate) fn is_caught_up(metrics: &Metrics, node_id: u64) -> bool {
+    entries_behind(metrics, node_id).is_some_and(|behind| behind <= BEHIND_MAX)
 }

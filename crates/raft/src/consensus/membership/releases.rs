@@ -29,7 +29,11 @@ impl Release {
 }
 
 impl Membership {
-    async fn release_of(&self, target: &Target, within: Duration) -> std::result::Result<Release, CallError> {
+    pub(crate) async fn release_of(
+        &self,
+        target: &Target,
+        within: Duration,
+    ) -> std::result::Result<Release, CallError> {
         if target.node_id == *self.raft.node_id() {
             return Ok(Release::own());
         }

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::tls::warn_rarely;
 use super::transport::{BoxedStream, Transport};
+use crate::consensus::ProbeError;
 use crate::consensus::types::Raft;
 
 /// Interval between two background lookups of every member.
@@ -28,14 +29,14 @@ const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(100);
 
 /// A transport with its DNS cache. Clones share both.
 #[derive(Debug, Clone)]
-pub(crate) struct Dialer {
+pub struct Dialer {
     transport: Arc<dyn Transport>,
     names: Option<NameCache>,
     tls: Option<Arc<ServerTls>>,
 }
 
 impl Dialer {
-    pub(crate) fn new(transport: Arc<dyn Transport>) -> Self {
+    pub fn new(transport: Arc<dyn Transport>) -> Self {
         Self { names: transport.resolver().map(NameCache::new), transport, tls: None }
     }
 
@@ -56,6 +57,14 @@ impl Dialer {
             )),
             None => Ok(stream),
         }
+    }
+
+    /// Opens a connection without TLS, to find out whether the port can be reached.
+    pub async fn probe(&self, address: &str, within: Duration) -> Result<BoxedStream, ProbeError> {
+        let opened = timeout(within, self.connect_plainly(address)).await;
+        opened
+            .unwrap_or_else(|elapsed| Err(elapsed.into()))
+            .map_err(|error| ProbeError::Connect(error.to_string()))
     }
 
     async fn connect_plainly(&self, address: &str) -> io::Result<BoxedStream> {

@@ -17,6 +17,7 @@ use uuid::Uuid;
 
 use super::match_index::Acknowledgement;
 use super::wire::{AppendRequest, LogId, SnapshotMeta, TransferRequest, Vote, VoteRequest, VoteResponse};
+use crate::consensus::fitness::report::Report;
 use crate::consensus::types::{NodeAddress, TypeConfig};
 
 /// A request with its addresses.
@@ -91,6 +92,8 @@ pub enum Request {
     Moved(NodeAddress),
     /// Which alarms do you raise? Sent from feature level 3 on.
     Alarms,
+    /// Exchanges fitness reports. Sent to members that support feature level 6.
+    Fitness(Report),
 }
 
 /// The head of a snapshot.
@@ -155,6 +158,8 @@ pub(crate) enum Reply {
     Release(Release, Uuid),
     /// The code and the text of each alarm.
     Alarms(Vec<(String, String)>),
+    /// The receiver's fitness report.
+    Fitness(Report),
 }
 
 /// What came of an append.

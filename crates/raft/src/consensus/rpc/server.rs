@@ -28,6 +28,7 @@ use super::tls::{self, warn_rarely};
 use super::transport::{BoxedStream, PeerListener};
 use crate::background;
 use crate::consensus::engine_state;
+use crate::consensus::fitness::reports::Reports;
 use crate::consensus::identity::LocalNode;
 use crate::consensus::membership::moves::AddressBook;
 use crate::consensus::peer_status::PeerStatus;
@@ -55,6 +56,7 @@ pub(crate) struct Server {
     book: Arc<AddressBook>,
     /// What this node answers to [`Request::Alarms`].
     pub(crate) alarms: watch::Sender<Vec<(String, String)>>,
+    pub(crate) fitness: Arc<Reports>,
 }
 
 impl Server {
@@ -76,6 +78,7 @@ impl Server {
             tls,
             book: Arc::default(),
             alarms: watch::Sender::new(Vec::new()),
+            fitness: Arc::default(),
         })
     }
 
@@ -218,6 +221,12 @@ impl Server {
                 (Request::Moved(address), Some(_)) => {
                     self.book.announce(addresses.from, address);
                     Reply::Done
+                }
+                (Request::Fitness(report), Some(_)) => {
+                    self.fitness.receive(addresses.from.node_id, report);
+                    self.fitness
+                        .to_send()
+                        .map_or_else(|| Reply::Failed("it is starting".to_owned()), Reply::Fitness)
                 }
                 (Request::Acknowledged, Some(_)) => {
                     Reply::Acknowledged(self.acknowledged.by(addresses.from.node_id))

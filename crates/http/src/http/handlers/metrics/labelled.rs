@@ -17,7 +17,9 @@ const RESOURCES_MAX: usize = 24;
 pub(super) fn of(app: &App) -> Scrape {
     let mut scrape = Scrape::default();
     scrape.add_process();
-    let wall_seconds = app.services.clock.wall_ms() as f64 / 1_000.0;
+    let machine_ms =
+        app.fitness().map_or_else(|| app.services.clock.wall_ms(), |fitness| fitness.clock().machine_ms());
+    let wall_seconds = machine_ms as f64 / 1_000.0;
     scrape.gauge("slotkeeper_time_seconds", "This server's wall clock since the Unix epoch", wall_seconds);
     // Some alarms always have a series, so that a graph tells a quiet server from a missing one.
     let quiet = ["member_unreachable", "no_authentication", "no_tls", "certificate_expires", KEY_ALARM]
@@ -37,6 +39,7 @@ pub(super) fn of(app: &App) -> Scrape {
         (labels, f64::from(!unreachable.contains(&member.node_id)))
     });
     scrape.gauges("slotkeeper_member_up", "On the leader: 1 if the member answers", members);
+    add_backup(&mut scrape, app);
     add_limits(&mut scrape, app);
     add_store_caches(&mut scrape, app);
     let state = app.state();
@@ -44,6 +47,24 @@ pub(super) fn of(app: &App) -> Scrape {
     add_pools(&mut scrape, &state);
     add_flink_names(&mut scrape, &state);
     scrape
+}
+
+fn add_backup(scrape: &mut Scrape, app: &App) {
+    let backup_ms = app.state().last_backup_ms();
+    scrape.gauge(
+        "slotkeeper_backup_timestamp_seconds",
+        "When the last backup was confirmed; 0 if there is none",
+        backup_ms.unwrap_or(0) as f64 / 1_000.0,
+    );
+
+    if let Some(backup_ms) = backup_ms {
+        let age_seconds = app.services.clock.wall_ms().saturating_sub(backup_ms) as f64 / 1_000.0;
+        scrape.gauge(
+            "slotkeeper_backup_age_seconds",
+            "The age of the last backup, if there is one",
+            age_seconds,
+        );
+    }
 }
 
 fn add_limits(scrape: &mut Scrape, app: &App) {

@@ -32,7 +32,9 @@ fn tls(folder: &std::path::Path) -> Option<Arc<ServerTls>> {
         public: None,
         addresses,
     };
-    Some(Arc::new(ServerTls::load(files, TlsMode::Require).unwrap()))
+    Some(Arc::new(
+        ServerTls::load(files, TlsMode::Require, Arc::new(slotkeeper_base::clock::SystemClock)).unwrap(),
+    ))
 }
 
 #[tokio::test]

@@ -1,0 +1,132 @@
+//! Checks this server, probes both ports of every other member, and exchanges reports with those members.
+//!
+//! Each probe opens a new connection, because a firewall often lets the established ones pass.
+
+use std::collections::BTreeMap;
+
+use futures::FutureExt as _;
+use openraft::async_runtime::WatchReceiver as _;
+use slotkeeper_model::domain::FeatureLevel;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::Fitness;
+use super::report::{Check, Debouncer, Port, PortCheck, ProbeError, Report};
+use crate::consensus::rpc::client::{CallError, Target};
+use crate::consensus::rpc::messages::{Reply, Request};
+
+/// A probe may take so many leases, of which one is for the connection.
+const PROBE_LEASES: u32 = 4;
+
+impl Fitness {
+    pub(super) async fn check_self(&self) {
+        let mut clock = Debouncer::default();
+        loop {
+            self.compare_clocks();
+            let clock_error_ms = self.clock.error_ms();
+            let store = self.probes.store();
+            let disk = if self.is_disk_full() { Check::Failing } else { Check::Passing };
+            let is_leader = self.is_leader();
+
+            {
+                let mut own = self.reports().own();
+                own.clock = clock.record(clock_error_ms == 0);
+                own.clock_error_ms = clock_error_ms;
+                own.store = store;
+                own.disk = disk;
+                own.is_leader = is_leader;
+            }
+            sleep(self.lease()).await;
+        }
+    }
+
+    fn compare_clocks(&self) {
+        let status = self.consensus.status();
+        let mut origins: Vec<_> = status.voters().filter_map(|id| self.reports().clock_origin(id)).collect();
+        if status.voters().any(|id| id == status.node_id) {
+            // First, so that a clock which agrees with a majority is never corrected.
+            origins.insert(0, self.clock.origin_of(self.clock.machine_ms()));
+        }
+        self.clock.compare(&origins, status.voters().count());
+    }
+
+    /// Keeps one task for each port of each other member, until Raft stops.
+    pub(super) async fn probe_members(&self) {
+        let raft = &self.membership().raft;
+        let mut changes = raft.server_metrics();
+        let mut running: BTreeMap<u64, (Target, JoinSet<()>)> = BTreeMap::new();
+        loop {
+            let config = changes.borrow_watched().membership_config.clone();
+            running.retain(|id, (target, _)| config.membership().get_node(id) == Some(&target.address));
+            self.reports().own().ports.retain(|(id, _), _| running.contains_key(id));
+
+            for (id, address) in config.membership().nodes().filter(|(id, _)| *id != raft.node_id()) {
+                running.entry(*id).or_insert_with(|| {
+                    let target = Target { node_id: *id, address: address.clone() };
+                    let tasks =
+                        [Port::Api, Port::Peer].map(|port| self.clone().watch(target.clone(), port).boxed());
+                    (target, JoinSet::from_iter(tasks))
+                });
+            }
+            if changes.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn watch(self, target: Target, port: Port) {
+        let key = (target.node_id, port);
+        self.reports().own().ports.insert(key, PortCheck { check: Check::Unsure, error: None });
+
+        let mut debouncer = Debouncer::default();
+        loop {
+            let began = Instant::now();
+            let error = self.probe(&target, port).await.err();
+            // A leader with blocked ports gets reports only by asking for them.
+            let is_urgent = error.is_some() || (port == Port::Peer && self.is_leader());
+
+            let check = debouncer.record(error.is_none());
+            self.reports().own().ports.insert(key, PortCheck { check, error });
+            sleep_until(began + self.lease() * if is_urgent { 1 } else { 2 }).await;
+        }
+    }
+
+    async fn probe(&self, target: &Target, port: Port) -> Result<(), ProbeError> {
+        let probe = match port {
+            Port::Api => self.probes.api(&target.address.api_addr),
+            Port::Peer => self.probe_peer_port(target).boxed(),
+        };
+        let answered = timeout(self.lease() * PROBE_LEASES, probe).await;
+        answered.unwrap_or_else(|_| Err(ProbeError::Answer("timed out".to_owned())))
+    }
+
+    async fn probe_peer_port(&self, target: &Target) -> Result<(), ProbeError> {
+        drop(self.membership().dialer.probe(&target.address.peer_addr, self.lease()).await?);
+
+        match self.exchange_reports(target).await {
+            Ok(report) => self.reports().receive(target.node_id, report),
+            // The port works, and the member may still be starting.
+            Err(CallError::Refused(_) | CallError::Failed(_)) => {}
+            Err(error) => return Err(ProbeError::Answer(error.to_string())),
+        }
+        Ok(())
+    }
+
+    async fn exchange_reports(&self, target: &Target) -> Result<Report, CallError> {
+        let membership = self.membership();
+        let within = self.lease() * PROBE_LEASES;
+
+        // An earlier release would close the connection. It reports no fault, and is no witness of the store.
+        let may_be_older = membership.replica.read().feature_level() < FeatureLevel::SIX;
+        if may_be_older && membership.release_of(target, within).await?.feature_level_max < FeatureLevel::SIX
+        {
+            return Ok(Report { store: Check::Unsure, ..Report::default() });
+        }
+
+        let request = Request::Fitness(self.reports().to_send().unwrap_or_default());
+        match membership.peers.call(target, &request, within).await? {
+            Reply::Fitness(report) => Ok(report),
+            _ => Err(CallError::Unexpected),
+        }
+    }
+}

@@ -1,0 +1,30 @@
+//! Gives the fitness monitor its checks of the API, the store and the disk.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use slotkeeper_http::http::ApiProbe;
+use slotkeeper_http::store::service::StoreService;
+use slotkeeper_raft::consensus::{Check, FitnessProbes, ProbeError};
+use slotkeeper_raft::leader::Leader;
+
+pub(super) struct Probes {
+    pub(super) api: ApiProbe,
+    pub(super) store: Option<Arc<StoreService>>,
+    pub(super) leader: Leader,
+}
+
+#[async_trait]
+impl FitnessProbes for Probes {
+    async fn api(&self, address: &str) -> Result<(), ProbeError> {
+        self.api.ask(address).await
+    }
+
+    fn store(&self) -> Check {
+        self.store.as_ref().map_or(Check::Failing, |store| store.health())
+    }
+
+    fn is_disk_full(&self) -> bool {
+        self.leader.is_disk_full()
+    }
+}
