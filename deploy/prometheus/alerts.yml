@@ -138,6 +138,22 @@ groups:
           summary: "A clock of {{ $labels.job }} is off by {{ $value | humanizeDuration }}."
           runbook_url: docs/monitoring.md#slotkeeperclockoffset
 
+      - alert: SlotkeeperBackupOld
+        expr: min by (job) (slotkeeper_backup_age_seconds) > 26 * 3600
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old."
+          runbook_url: docs/monitoring.md#slotkeeperbackupold
+
+      - alert: SlotkeeperNoBackup
+        expr: max by (job) (slotkeeper_backup_timestamp_seconds) == 0 and max by (job) (slotkeeper_feature_level) >= 6
+        for: 26h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has no backup."
+          runbook_url: docs/monitoring.md#slotkeepernobackup
+
   - name: slotkeeper-fleet
     rules:
       - alert: SlotkeeperMassLoss

@@ -455,3 +455,26 @@ tests:
       - *up
     promql_expr_test:
       - {expr: *firing, eval_time: 20m, exp_samples: []}
+
+  - name: a daily backup is missed
+    interval: 1m
+    input_series:
+      - {series: 'slotkeeper_backup_age_seconds{job="slotkeeper", instance="a"}', values: '93000+60x30'}
+      - *up
+    promql_expr_test:
+      - {expr: *firing, eval_time: 15m, exp_samples: []}
+      - expr: *firing
+        eval_time: 25m
+        exp_samples: [{labels: '{alertname="SlotkeeperBackupOld", severity="warning", job="slotkeeper"}', value: 1}]
+
+  - name: a cluster has had no backup for more than a day
+    interval: 4m
+    input_series:
+      - {series: 'slotkeeper_backup_timestamp_seconds{job="slotkeeper", instance="a"}', values: '0x410'}
+      - {series: 'slotkeeper_feature_level{job="slotkeeper", instance="a"}', values: '6x410'}
+      - {series: 'up{job="slotkeeper", instance="a"}', values: '1x410'}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 25h, exp_samples: []}
+      - expr: *firing
+        eval_time: 27h
+        exp_samples: [{labels: '{alertname="SlotkeeperNoBackup", severity="warning", job="slotkeeper"}', value: 1}]
