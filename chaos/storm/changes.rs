@@ -37,7 +37,7 @@ impl Scene {
         let join = self.cluster.servers[leader].api_addr.clone();
         let arriving = Flow::To(self.cluster.servers.len());
         self.network.slow_down(arriving).await?;
-        let new = self.cluster.add(&["--join", &join]);
+        let new = super::unfit::add_server(&mut self.cluster, ["--join", &join])?;
         let mut caller = Caller::new(&self.cluster.api_addrs(), 0);
         let new_id = self.member(&mut caller, new, "learner").await?;
         let slowed = self.speed_up_later(arriving).await?;

@@ -66,6 +66,14 @@ pub enum FaultKind {
     WrongClock,
     /// The leader gets a tenth of a processor.
     StarvedLeader,
+    /// A firewall drops the packets to both ports of the leader, whose own connections work.
+    BlockedPorts,
+    /// The same for its API port alone.
+    BlockedApi,
+    /// The same for its peer port alone.
+    BlockedPeer,
+    /// Only the leader loses the shared store.
+    LostStore,
 }
 
 impl FaultKind {

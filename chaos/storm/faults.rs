@@ -88,6 +88,10 @@ impl Scene {
                 self.give_wrong_clock(if leads { leader } else { follower }, leads).await
             }
             FaultKind::StarvedLeader => self.starve(leader).await,
+            FaultKind::BlockedPorts => self.block_ports(leader, "7400, 7401").await,
+            FaultKind::BlockedApi => self.block_ports(leader, "7400").await,
+            FaultKind::BlockedPeer => self.block_ports(leader, "7401").await,
+            FaultKind::LostStore => self.take_store(leader).await,
         }
     }
 

@@ -120,6 +120,9 @@ impl Scene {
         if leads {
             self.hand_over_to(victim).await?;
         }
+        if leads && is_wall_clock {
+            self.expect_handover(victim).await;
+        }
         self.hold_long().await;
         let due = offset + (rate - 1.0) * began.elapsed().as_secs_f64();
         // The timestamp of its last log line shows its clock.
@@ -145,7 +148,7 @@ impl Scene {
         Ok(format!("{victim} was held back {times} times by {how}"))
     }
 
-    async fn hold_long(&mut self) {
+    pub(super) async fn hold_long(&mut self) {
         tokio::time::sleep(Duration::from_millis(self.random.random_range(HOLD_MS))).await;
     }
 }

@@ -21,6 +21,7 @@ mod relay;
 mod run;
 mod samples;
 mod service;
+mod unfit;
 
 pub use fault_kind::FaultKind;
 pub use run::{Plan, run};

@@ -102,6 +102,16 @@ impl Network {
         self.run(number, &["nft", "-f", "-"], &rules).await.map(drop)
     }
 
+    /// Drops all packets that arrive at these ports of server `number`.
+    pub async fn block_ports(&self, number: usize, ports: &str) -> Result<(), String> {
+        let rules = format!(
+            "table inet {TABLE} {{\ncounter hit {{}}\ncounter passed {{}}\n\
+             chain input {{ type filter hook input priority -300;\n\
+             tcp dport {{ {ports} }} counter name hit drop\n}}\n}}\n"
+        );
+        self.run(number, &["nft", "-f", "-"], &rules).await.map(drop)
+    }
+
     /// What the rule of server `number` has counted so far.
     pub async fn counted(&self, number: usize) -> Result<Counted, String> {
         let hit = self.counter(number, "hit").await?;

@@ -19,9 +19,9 @@ use super::fault_kind::FaultKind;
 use super::faults::Scene;
 use super::leaders::Leaders;
 use super::network::Network;
-use super::parts;
 use super::samples::Samples;
 use super::service::{Dealt, Service};
+use super::{parts, unfit};
 use crate::cluster::{Cluster, Ground, SETTLE};
 use crate::history::Recorder;
 use crate::http::Caller;
@@ -102,8 +102,14 @@ pub async fn run(plan: Plan) -> std::result::Result<Result, String> {
 async fn blow(plan: &Plan, shared: &Arc<Shared>) -> std::result::Result<Result, String> {
     let network = Network { namespaces: plan.namespaces.clone(), host: HOST.to_owned() };
     let ground = Ground { host: network.host.clone(), namespaces: Some(plan.namespaces.clone()) };
-    let mut cluster = Cluster::start_on(ground, &plan.binary, plan.servers, &SERVER_OPTIONS).await;
+    let mut cluster = Cluster::empty_on(ground, &plan.binary, &SERVER_OPTIONS);
     cluster.keep_folder();
+    let peers = cluster.initial_cluster(plan.servers);
+    for _ in 0..plan.servers {
+        unfit::add_server(&mut cluster, ["--initial-cluster", &peers])?;
+    }
+    cluster.wait_until_ready(SETTLE).await;
+
     let recorder = Arc::new(Recorder::create(&plan.folder.join("fleet.jsonl")).map_err(|e| e.to_string())?);
     let over = Arc::new(AtomicBool::new(false));
     let fleet = parts::prepare(&shared.servers, &shared.setting, &recorder, &over).await?;

@@ -2,6 +2,8 @@
 //!
 //! `trouble.rs` injects faults, `operator.rs` changes the membership, and `witness.rs` checks each node.
 
+use std::sync::{Arc, Mutex};
+
 use bytes::Bytes;
 use slotkeeper::consensus::{Status, StopReason, Timing};
 use slotkeeper::domain::Revision;
@@ -13,6 +15,7 @@ use crate::operator::Operator;
 use crate::tally::Effect;
 use crate::trace;
 use crate::trouble::Cut;
+use crate::unfit::Conditions;
 use crate::witness::Witness;
 use crate::world::World;
 
@@ -52,6 +55,8 @@ pub struct Cluster {
     pub operator: Operator,
     pub seats: Vec<Seat>,
     pub cut: Option<Cut>,
+    pub conditions: Arc<Mutex<Conditions>>,
+    pub unfit_until_ms: Option<u64>,
     founding: Founding,
     witness: Witness,
     /// The committed log as far as a node has applied it: term and content.
@@ -87,12 +92,7 @@ pub fn run(seed: u64) -> String {
         }
         cluster.step(&mut world);
     }
-    world.calm_down();
-    cluster.calm_down(&mut world);
-    world.heal(|world| {
-        cluster.step(world);
-        cluster.agreement()
-    });
+    cluster.recover(&mut world);
     let terms = cluster.log.last().map_or(0, |(term, _)| *term);
     format!(
         "{size} nodes, {} ms, {} entries, {terms} terms, {} steps of the operator, {} writes acknowledged",
@@ -105,19 +105,26 @@ pub fn run(seed: u64) -> String {
 
 impl Cluster {
     fn found(world: &mut World, size: usize, is_bad: bool) -> Self {
-        // Few enough for a node that was away to find its place in the log purged.
-        let snapshot_interval_entries = world.draw.within(5..=60);
-        let list = (0..size).map(peer_addr).collect();
         // Most clusters have LAN delays and timeouts; the others have those of a WAN.
         let is_far = world.draw.percent(25);
         let (timing, delay_max_ms, usual_loss_max) =
             if is_far { (Timing::WAN, 80, 300) } else { (Timing::LAN, 15, 80) };
         let loss_max = if is_bad { BAD_LOSS_MAX } else { usual_loss_max };
+        let network = Network::new(world.draw.fork(), delay_max_ms, loss_max);
+        Self::found_with(world, size, timing, network)
+    }
+
+    pub fn found_with(world: &mut World, size: usize, timing: Timing, network: Network) -> Self {
+        // Few enough for a node that was away to find its place in the log purged.
+        let snapshot_interval_entries = world.draw.within(5..=60);
+        let list = (0..size).map(peer_addr).collect();
         let mut cluster = Self {
-            network: Network::new(world.draw.fork(), delay_max_ms, loss_max),
+            network,
             operator: Operator::new(size, world.draw.fork()),
             seats: Vec::new(),
             cut: None,
+            conditions: Arc::default(),
+            unfit_until_ms: None,
             founding: Founding { list, timing, snapshot_interval_entries },
             witness: Witness::new(),
             log: Vec::new(),
@@ -129,6 +136,16 @@ impl Cluster {
             cluster.boot(world, place);
         }
         cluster
+    }
+
+    /// Ends all faults, and runs until the cluster has recovered.
+    pub fn recover(&mut self, world: &mut World) {
+        world.calm_down();
+        self.calm_down(world);
+        world.heal(|world| {
+            self.step(world);
+            self.agreement()
+        });
     }
 
     fn add_seat(&mut self, world: &mut World) {
@@ -164,7 +181,7 @@ impl Cluster {
     }
 
     /// Advances the whole simulation by one millisecond.
-    fn step(&mut self, world: &mut World) {
+    pub fn step(&mut self, world: &mut World) {
         self.network.tick(world.now_ms);
         for seat in &self.seats {
             seat.place.disk.tick(world.now_ms);
@@ -191,7 +208,8 @@ impl Cluster {
                 Some(Err(error)) => panic!("server {place} can not start: {error}"),
                 Some(Ok(consensus)) => {
                     let booting = seat.booting.take().expect("it was just seen");
-                    let (server, running) = booting.serve(consensus, world.leader_options());
+                    let (server, running) =
+                        booting.serve(consensus, world.leader_options(), &self.conditions);
                     trace::note(&format!("server {place} runs"));
                     (world.servers[place], seat.running) = (Some(server), Some(running));
                 }

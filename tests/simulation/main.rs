@@ -25,6 +25,7 @@ mod tally;
 mod tenants;
 mod trace;
 mod trouble;
+mod unfit;
 mod upkeep;
 mod witness;
 mod world;
@@ -58,4 +59,10 @@ fn nobody_is_told_anything_else_where_the_trouble_is_brief() {
 fn nothing_acknowledged_is_lost_and_all_is_well_after_the_last_fault() {
     let test = "nothing_acknowledged_is_lost_and_all_is_well_after_the_last_fault";
     runner::run_seeds(test, by_tier(1, 3), cluster::run, &Coverage { seeds: 500, least: &cluster::EFFECTS });
+}
+
+#[test]
+fn an_unfit_leader_hands_over_and_a_fit_one_stays() {
+    let test = "an_unfit_leader_hands_over_and_a_fit_one_stays";
+    runner::run_seeds(test, by_tier(1, 6), unfit::run, &Coverage { seeds: 6, least: &[] });
 }

@@ -31,6 +31,8 @@ struct State {
     delay_max_ms: u64,
     loss_in_ten_thousand: u64,
     cut: BTreeSet<(usize, usize)>,
+    /// The nodes whose firewall drops all packets to the peer port.
+    blocked: BTreeSet<usize>,
     /// Whether the cut has held anything back.
     is_cut_felt: bool,
     listeners: BTreeMap<usize, mpsc::UnboundedSender<Stream>>,
@@ -78,6 +80,7 @@ impl Network {
             delay_max_ms: draw.within(1..=delay_max_ms),
             loss_in_ten_thousand: draw.within(0..=loss_max_in_ten_thousand),
             cut: BTreeSet::new(),
+            blocked: BTreeSet::new(),
             is_cut_felt: false,
             listeners: BTreeMap::new(),
             dials: Vec::new(),
@@ -104,6 +107,11 @@ impl Network {
         let mut state = self.state.lock().unwrap();
         state.is_cut_felt &= !pairs.is_empty();
         state.cut = pairs;
+    }
+
+    /// The connections that these nodes open themselves keep working.
+    pub fn block_ports(&self, places: BTreeSet<usize>) {
+        self.state.lock().unwrap().blocked = places;
     }
 
     /// No loss and short delays from now on.
@@ -136,8 +144,9 @@ impl Network {
             state.now_ms = now_ms;
             state.deliver();
             for dial in std::mem::take(&mut state.dials) {
-                let is_cut =
-                    state.cut.contains(&(dial.from, dial.to)) || state.cut.contains(&(dial.to, dial.from));
+                let is_cut = state.cut.contains(&(dial.from, dial.to))
+                    || state.cut.contains(&(dial.to, dial.from))
+                    || state.blocked.contains(&dial.to);
                 if dial.due_ms > now_ms || (is_cut && !dial.reply.is_closed()) {
                     state.dials.push(dial);
                 } else if let Some(listener) = state.listeners.get(&dial.to).cloned() {
@@ -182,7 +191,8 @@ impl State {
         let now_ms = self.now_ms;
         let mut broken = Vec::new();
         for (id, pipe) in &mut self.pipes {
-            if self.cut.contains(&(pipe.from, pipe.to)) {
+            let is_to_port = *id < pipe.other;
+            if self.cut.contains(&(pipe.from, pipe.to)) || (is_to_port && self.blocked.contains(&pipe.to)) {
                 pipe.was_cut |= pipe.on_its_way.front().is_some_and(|(due_ms, _)| *due_ms <= now_ms);
                 if pipe.was_cut && !std::mem::replace(&mut self.is_cut_felt, true) {
                     tally::saw(Effect::Cut);

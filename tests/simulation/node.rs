@@ -9,6 +9,8 @@ use slotkeeper::replica::Replica;
 use slotkeeper::scheduler::Registry;
 use slotkeeper::storage::{DataDir, DataDirOptions, Disk, RealDisk};
 use slotkeeper::telemetry::Metrics;
+use slotkeeper_base::clock::ClusterClock;
+use slotkeeper_raft::consensus::Fitness;
 use tempfile::TempDir;
 use tokio::sync::watch;
 use uuid::Uuid;
@@ -17,6 +19,7 @@ use crate::calls::{Server, api_addr};
 use crate::disk::SimulatedDisk;
 use crate::machine::Machine;
 use crate::network::{Network, peer_addr};
+use crate::unfit::{Conditions, Probes};
 
 /// What stays of a node when it crashes.
 pub struct Place {
@@ -30,6 +33,8 @@ pub struct Place {
 /// A node that is starting.
 pub struct Booting {
     pub machine: Machine,
+    place: usize,
+    timing: Timing,
     replica: Replica,
     started: Arc<Mutex<Option<Result<Consensus, StartError>>>>,
 }
@@ -134,7 +139,7 @@ impl Place {
             let result = Consensus::start(options, starting).await;
             *outcome.lock().unwrap() = Some(result);
         });
-        Booting { machine, replica, started }
+        Booting { machine, place: self.number, timing: founding.timing, replica, started }
     }
 }
 
@@ -150,15 +155,21 @@ impl Booting {
     }
 
     /// Connects the leader to the consensus layer, as the server does.
-    pub fn serve(self, consensus: Consensus, options: LeaderOptions) -> (Server, Running) {
-        let Self { machine, replica, .. } = self;
+    pub fn serve(
+        self,
+        consensus: Consensus,
+        options: LeaderOptions,
+        conditions: &Arc<Mutex<Conditions>>,
+    ) -> (Server, Running) {
+        let Self { machine, place, timing, replica, .. } = self;
+        let clock = machine.within(|| Arc::new(ClusterClock::new(machine.clock())));
         let ending = Arc::new(Mutex::new(None));
         let (leader, log) = machine.within(|| {
             let log = ConsensusLog::new(consensus.clone());
             let deps = LeaderDeps {
                 log: log.clone(),
                 replica: replica.clone(),
-                clock: machine.clock(),
+                clock: clock.clone(),
                 strategies: Registry::default(),
                 metrics: Metrics::new(),
             };
@@ -166,6 +177,11 @@ impl Booting {
             consensus.set_node_id_minter(LogMinter::new(&leader));
             (leader, log)
         });
+
+        let probes =
+            Probes { place, leader: leader.clone(), lease: timing.lease(), conditions: conditions.clone() };
+        machine.spawn(Fitness::new(consensus.clone(), Arc::new(probes), clock).run());
+
         let (watched, watching, noted) = (consensus.clone(), leader.clone(), Arc::clone(&ending));
         machine.spawn(async move {
             let ended = tokio::select! {

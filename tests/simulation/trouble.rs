@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use crate::cluster::Cluster;
 use crate::tally::{self, Effect};
 use crate::trace;
+use crate::unfit::FAULTS;
 use crate::world::World;
 
 /// A network partition.
@@ -25,6 +26,9 @@ impl Cluster {
         self.free_space(world, false);
         self.come_back(world, false);
         self.tend_cut(world);
+        if self.unfit_until_ms == Some(world.now_ms) {
+            self.make_all_fit(world);
+        }
         for place in 0..self.seats.len() {
             let crash_percent = self.seats[place].place.disk.take_crash_percent();
             if crash_percent > 0 && world.draw.percent(crash_percent) {
@@ -54,6 +58,12 @@ impl Cluster {
                 self.fill_disk(world, place);
             }
             11 => self.restart_the_leader(world),
+            12 if self.unfit_until_ms.is_none() => {
+                let place = self.somebody_or_the_leader(world, 80);
+                let fault = *world.draw.one_of(&FAULTS);
+                self.make_unfit(world, &[place], fault);
+                self.unfit_until_ms = Some(world.now_ms + world.draw.within(500..=4_000));
+            }
             _ => {}
         }
     }
@@ -61,6 +71,7 @@ impl Cluster {
     /// Ends all faults and restarts the crashed nodes.
     pub fn calm_down(&mut self, world: &mut World) {
         self.cut = None;
+        self.make_all_fit(world);
         self.network.calm_down();
         self.operator.is_active = false;
         for seat in &self.seats {
