@@ -28,14 +28,6 @@ as() { runuser -u "$1" -- env --ignore-environment --chdir "/home/$1" "HOME=/hom
 # holds JQ_CONDITION ARGUMENT...
 holds() { as admin slotkeeper --output json "${@:2}" | jq --exit-status "$1"; }
 
-# refused TEXT COMMAND...: the command fails, and its output matches the text.
-refused() {
-  local output status=0
-  output=$("${@:2}" 2>&1) || status=$?
-  echo "$output"
-  ((status != 0)) && grep -qiE -- "$1" <<<"$output"
-}
-
 # commands HEADING: the lines with a prompt in that section of the page.
 commands() { sed -n "/^#\+ $1\$/,/^#/p" first-cluster.md | grep -E '^[a-z0-9-]+\$ '; }
 

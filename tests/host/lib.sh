@@ -13,6 +13,14 @@ await() {
   done
 }
 
+# refused TEXT COMMAND...: the command fails, and its output matches the text.
+refused() {
+  local output status=0
+  output=$("${@:2}" 2>&1) || status=$?
+  echo "$output"
+  ((status != 0)) && grep -qiE -- "$1" <<<"$output"
+}
+
 wrong=0
 
 # check FUNCTION: its name says what must hold. The test defines `show_logs`.
