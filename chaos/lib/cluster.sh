@@ -12,8 +12,8 @@ SERVERS_ALL=(1 2 3)
 # one tells "slow machine" from "stands still".
 RECOVERY_SECONDS="${CHAOS_RECOVERY_SECONDS:-20}"
 
-# The body of GET $2 at server $1; fails when there is no answer with a status below 400 in time.
-ask() { "${CLIENT_PREFIX[@]}" curl --silent --fail --max-time 4 "$(server_url "$1")$2" 2>/dev/null; }
+# The body of GET $2 at server $1; fails when there is no answer with a status below 400 in time. The rest are options of curl.
+ask() { "${CLIENT_PREFIX[@]}" curl --silent --fail --max-time 4 "${@:3}" "$(server_url "$1")$2" 2>/dev/null; }
 
 # True when server $1 answers at all.
 answers() { ask "$1" /livez >/dev/null; }
@@ -29,10 +29,10 @@ ready() {
 # Prints the newest term that server $1 knows of; each election begins one, also a hand-over that was asked for.
 term_seen_by() { ask "$1" "/v1/cluster?consistency=stale" | jq .term; }
 
-# The number of the server that server $1 takes for the leader; fails when it knows none.
+# The number of the server that server $1 takes for the leader; fails when it knows none. With $2 `stale`, it asks no other server.
 leader_seen_by() {
   local address
-  address=$(ask "$1" /v1/cluster |
+  address=$(ask "$1" "/v1/cluster${2:+?consistency=$2}" |
     jq -r '.leader_id as $leader | .members[]? | select(.node_id == $leader and $leader != null) | .api_addr') || return 1
   [ -n "$address" ] && server_of "$address"
 }
@@ -66,6 +66,14 @@ lead_without() {
 others_of() {
   local number
   for number in "${SERVERS_ALL[@]}"; do [ "$number" = "$1" ] || echo "$number"; done
+}
+
+# One server other than $1.
+another_than() { others_of "$1" | awk 'NR == 1'; }
+
+# Prints the details of those alarms of server $1 whose code matches $2, one a line.
+alarms_of() {
+  ask "$1" "/v1/overview?consistency=stale" | jq --raw-output --arg codes "^($2)$" '.alarms[]? | select(.code | test($codes)).detail'
 }
 
 # True when all three serve and agree on a leader.

@@ -4,7 +4,7 @@
 #
 # To be sourced by chaos/scenario after a target, which gives: in_net N COMMAND (runs it inside the network of server N) and
 # server_ip N. Promises: a cut lies only inside the network of the servers it names, in a table of its own name, and leaves
-# clients alone, so that a server that was cut off can still be asked and must refuse by itself.
+# clients alone, so that a server that was cut off can still be asked and must refuse by itself. Only block_ports can shut clients out.
 # Needs: root, nft, ping.
 
 CUT_TABLE=slotkeeper_chaos
@@ -87,6 +87,32 @@ is_deaf() {
     ! hears_back "$1" "$other" || return 1
     [ "$(pings_heard "$1" "$other")" -gt "$before" ] || return 1
   done
+}
+
+# Drops what arrives at server $1 from the addresses $2 for the ports $3..., also on established connections.
+block_ports() {
+  local ports="${*:3}"
+  load_table "$1" <<RULES
+  chain arriving {
+    type filter hook input priority -300
+    iifname != "lo" ip saddr { $2 } tcp dport { ${ports// /,} } counter drop
+  }
+RULES
+}
+
+# True when server $1 can connect to port $3 of server $2 within a second.
+connects() { in_net "$1" timeout 1 bash -c ": </dev/tcp/$(server_ip "$2")/$3" 2>/dev/null; }
+
+# True when both other servers can connect to port $2 of server $1.
+port_is_open() {
+  local other
+  for other in $(others_of "$1"); do connects "$other" "$1" "$2" || return 1; done
+}
+
+# True when neither can.
+port_is_blocked() {
+  local other
+  for other in $(others_of "$1"); do ! connects "$other" "$1" "$2" || return 1; done
 }
 
 # Takes all cuts away. Never fails: the network of a server that has ended is gone by itself.

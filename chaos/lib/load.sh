@@ -50,6 +50,10 @@ expect_nobody_ended() {
 # Makes the run's folder, and starts or finds the cluster.
 open_cluster() {
   open_run
+  start_cluster
+}
+
+start_cluster() {
   target_open
   becomes_whole "$START_SECONDS" ||
     invalid "the cluster is not whole within $START_SECONDS s of its start$(and_who_ended)"
@@ -60,8 +64,8 @@ start_load() {
   AGAIN=$1
   at_end end_clients
   note "load: $CLIENTS clients for at least $DURATION s, seed $SEED"
-  "${CLIENT_PREFIX[@]}" "$CHAOS_BIN" workload --servers "$(servers_list)" --duration "$((DURATION + LOAD_SECONDS_BEYOND))s" --clients "$CLIENTS" \
-    --report "$RUN_FOLDER/report" --seed "$SEED" >"$RUN_FOLDER/workload.log" 2>&1 </dev/null &
+  "${CLIENT_PREFIX[@]}" "$CHAOS_BIN" workload --servers "$(servers_list)" --duration "$((DURATION + ${HOLD:-0} + LOAD_SECONDS_BEYOND))s" \
+    --clients "$CLIENTS" --report "$RUN_FOLDER/report" --seed "$SEED" >"$RUN_FOLDER/workload.log" 2>&1 </dev/null &
   LOAD_PID=$!
   LOAD_BEGAN=$SECONDS
   adopt "$LOAD_PID"
@@ -119,13 +123,18 @@ ask_verdict() {
   esac
 }
 
-# Waits until the cluster is whole, lets the load go on for what is left of its time and end, and ends the run with the verdict.
-judge() {
+# Waits until the cluster is whole, lets the load go on for what is left of its time and end.
+finish_load() {
   becomes_whole "$HEAL_SECONDS" ||
     violation "the cluster is not whole within $HEAL_SECONDS s after the fault$(and_who_ended)"
   note "the cluster is whole"
   runs "$LOAD_PID" || load_ended_early "before the fault was over"
   await_load
   expect_nobody_ended
+}
+
+# Ends the load, and the run with the verdict.
+judge() {
+  finish_load
   ask_verdict
 }

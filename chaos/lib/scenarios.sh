@@ -4,8 +4,10 @@
 #
 # To be sourced by chaos/scenario with a target, cluster.sh, cuts.sh and load.sh. A scenario NAME consists of
 #   needs_NAME     prints the probes of chaos/doctor that it can not do without
+#   equip_NAME     optional: prepares what the servers must start with (machines.sh)
 #   inject_NAME    makes the fault, and the run INVALID when the fault did not bite
 #   holds_NAME     true while the fault still bites; looked at again before it is healed
+#   check_NAME     optional: further checks at the end of the hold
 #   heal_NAME      takes the fault away
 # with the hyphens of the name as underscores. Promises: no scenario counts unless the effect of its fault was seen at its
 # beginning and at its end; the servers that are left must serve within RECOVERY_SECONDS, or the run is a VIOLATION.
@@ -31,7 +33,7 @@ choose_leader() {
 # Sets VICTIM to a server that does not lead.
 choose_follower() {
   choose_leader
-  VICTIM=$(others_of "$VICTIM" | awk 'NR == 1')
+  VICTIM=$(another_than "$VICTIM")
 }
 
 # The servers other than the victim must go on without it.

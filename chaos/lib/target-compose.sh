@@ -2,8 +2,9 @@
 #
 # The target `compose`: the cluster that docker/compose-up started, with its containers as servers.
 #
-# To be sourced by chaos/scenario. Promises: starts and removes no container; whatever it stopped, paused or cut is started,
-# unpaused and healed again at the end, also after a failure.
+# To be sourced by chaos/scenario. Promises: whatever it stopped, paused or cut is started, unpaused and healed again at the end,
+# also after a failure. For a run with a store or clocks (machines.sh), it replaces the servers' containers by those of chaos/compose.yml,
+# and by plain ones at the end. They keep their volumes, image, ports, memory limit and log filter.
 # Needs: a Docker engine on this machine (not a remote one), the running compose project SLOTKEEPER_PROJECT; root for cuts,
 # which are made from outside, in the container's network namespace.
 
@@ -14,6 +15,8 @@ TARGET_NEEDS=(http)
 SERVER_CONTAINERS=([1]="" [2]="" [3]="")
 SERVER_URLS=([1]="" [2]="" [3]="")
 RESTARTS_BEFORE=
+# The settings of docker-compose.yml with which the servers were found.
+COMPOSE_SETTINGS=()
 # Longer than any single call of the engine should take.
 ENGINE_SECONDS=60
 
@@ -23,6 +26,10 @@ inspect() { engine inspect --format "$2" "${SERVER_CONTAINERS[$1]}"; }
 
 server_url() { echo "${SERVER_URLS[$1]}"; }
 server_ip() { inspect "$1" '{{range .NetworkSettings.Networks}}{{.IPAddress}} {{end}}' | awk '{ print $1 }'; }
+# The API address that server $1 advertises.
+server_address() { echo "server-$1:7400"; }
+
+machines_seen_at() { echo /chaos; }
 
 # The number of the server with API address $1, which inside the project is its host name.
 server_of() {
@@ -55,9 +62,8 @@ restarts() {
   done
 }
 
-target_open() {
+find_servers() {
   local number
-  engine_answers || invalid "no Docker engine answers"
   for number in "${SERVERS_ALL[@]}"; do
     SERVER_CONTAINERS[number]=$(container_of "server-$number")
     [ -n "${SERVER_CONTAINERS[$number]}" ] ||
@@ -65,6 +71,40 @@ target_open() {
     [ "$(inspect "$number" '{{.State.Status}}')" = running ] || invalid "the container server-$number does not run"
     find_url "$number" || invalid "the container server-$number publishes no API port"
   done
+}
+
+# Replaces the servers' containers. The arguments are further options of compose.
+replace_servers() (
+  local project=(--project-name "$SLOTKEEPER_PROJECT" --file "$TOP/docker-compose.yml" "$@") services=("${SERVERS_ALL[@]/#/server-}")
+  export "${COMPOSE_SETTINGS[@]}" CHAOS_MACHINES="$RUN_FOLDER/machines"
+  exec >>"$RUN_FOLDER/compose.log" 2>&1
+  compose "${project[@]}" rm --stop --force "${services[@]}" && compose "${project[@]}" up --detach --no-build "${services[@]}"
+)
+
+equip_servers() {
+  local number
+  await "$START_SECONDS" whole || invalid "the cluster is not whole before its servers are replaced"
+  COMPOSE_SETTINGS=(
+    "$(inspect 1 'SLOTKEEPER_IMAGE={{.Config.Image}}')"
+    "$(inspect 1 'SLOTKEEPER_MEMORY_LIMIT={{.HostConfig.Memory}}')"
+    "$(inspect 1 '{{range .Config.Env}}{{println .}}{{end}}' | grep '^SLOTKEEPER_LOG=')"
+  )
+  for number in "${SERVERS_ALL[@]}"; do COMPOSE_SETTINGS+=("SLOTKEEPER_PORT_$number=${SERVER_URLS[$number]##*:}"); done
+
+  note "replace the servers' containers by those of chaos/compose.yml"
+  at_end restore_servers
+  replace_servers --file "$TOP/chaos/compose.yml" || invalid "the containers cannot be replaced: $(tail -n 1 "$RUN_FOLDER/compose.log")"
+  find_servers
+}
+
+restore_servers() {
+  if ! replace_servers || ! await "$START_SECONDS" whole; then say "the plain servers are not back; run docker/compose-up"; fi
+}
+
+target_open() {
+  engine_answers || invalid "no Docker engine answers"
+  find_servers
+  [ ! -d "$RUN_FOLDER/machines" ] || equip_servers
   at_end target_clean_up
   RESTARTS_BEFORE=$(restarts)
 }
@@ -87,6 +127,8 @@ server_terminate() {
   EXIT_STATUS=$(inspect "$1" '{{.State.ExitCode}}')
   [ "$EXIT_STATUS" != 137 ]
 }
+
+server_log() { engine logs "${SERVER_CONTAINERS[$1]}" 2>&1; }
 
 # Prints the last line of the log of server $1.
 last_words() { engine logs --tail 1 "${SERVER_CONTAINERS[$1]}" 2>&1; }

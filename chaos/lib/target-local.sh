@@ -19,6 +19,10 @@ LOCAL_NAMESPACES=()
 
 server_ip() { echo "$NET_PREFIX.$1"; }
 server_url() { echo "http://$NET_PREFIX.$1:7400"; }
+# The API address that server $1 advertises.
+server_address() { echo "$NET_PREFIX.$1:7400"; }
+
+machines_seen_at() { echo "$RUN_FOLDER/machines"; }
 
 # The number of the server with API address $1.
 server_of() {
@@ -66,13 +70,14 @@ in_clean_environment() {
 }
 
 server_start() {
-  local number=$1 peers="$NET_PREFIX.1:7401,$NET_PREFIX.2:7401,$NET_PREFIX.3:7401" extra=() end pid
+  local number=$1 peers="$NET_PREFIX.1:7401,$NET_PREFIX.2:7401,$NET_PREFIX.3:7401" extra=() variables=() end pid
+  [ ! -d "$RUN_FOLDER/machines" ] || mapfile -t variables <"$RUN_FOLDER/machines/environment-$number"
   read -r -a extra <<<"${SLOTKEEPER_SERVER_ARGS:-}"
   mkdir -p "$RUN_FOLDER/server-$number"
   # A shell between learns the exit status, and says to nobody that a server was killed.
   exec {end}< <(
     exec 2>/dev/null
-    in_clean_environment ip netns exec "slotkeeper-$$-$number" "$SLOTKEEPER_BIN" server \
+    in_clean_environment ip netns exec "slotkeeper-$$-$number" env "${variables[@]}" "$SLOTKEEPER_BIN" server \
       --data-dir "$RUN_FOLDER/server-$number" --api-addr "$(server_ip "$number"):7400" \
       --peer-addr "$(server_ip "$number"):7401" --initial-cluster "$peers" ${extra[@]+"${extra[@]}"} \
       >>"$RUN_FOLDER/server-$number.log" 2>&1 </dev/null &
@@ -126,6 +131,8 @@ server_terminate() {
   await "$2" server_gone "$1" && read -r -t 5 -u "${SERVER_ENDS[$1]}" EXIT_STATUS
 }
 
+server_log() { cat "$RUN_FOLDER/server-$1.log"; }
+
 # Prints the last line of the log of server $1.
 last_words() { tail -n 1 "$RUN_FOLDER/server-$1.log"; }
 
@@ -155,6 +162,8 @@ target_clean_up() {
   done
   for item in "${SERVER_PIDS[@]}" ${AGENT_PIDS[@]+"${AGENT_PIDS[@]}"}; do
     [ -z "$item" ] || await 5 ended "$item" || say "process $item does not end"
+    # A killed process leaves these files of libfaketime behind.
+    rm -f "/dev/shm/faketime_shm_$item" "/dev/shm/sem.faketime_sem_$item"
   done
   for item in ${LOCAL_NAMESPACES[@]+"${LOCAL_NAMESPACES[@]}"}; do ip netns delete "$item"; done
 }
