@@ -285,7 +285,7 @@ async fn what_is_not_decided_here_any_more_is_answered_by_the_next_leader() {
 /// Waits until `count` requests are in flight, besides the request for the metrics.
 pub(super) async fn until_in_flight(cluster: &Cluster, count: u32) {
     let wanted = format!("slotkeeper_http_requests_in_flight {}\n", count + 1);
-    let mut polling = Polling::within(Duration::from_secs(20));
+    let mut polling = Polling::begin();
     while !cluster.api(0).get("/metrics").await.text.contains(&wanted) {
         polling.pause(|| format!("never `{wanted}`")).await;
     }

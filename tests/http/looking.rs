@@ -7,7 +7,7 @@ use futures::future::join_all;
 use serde_json::json;
 use slotkeeper::http::HttpOptions;
 use slotkeeper_testkit::counts::by_tier;
-use slotkeeper_testkit::wait::DEADLINE;
+use slotkeeper_testkit::wait::{DEADLINE, eventually};
 
 use super::cluster::Cluster;
 
@@ -42,6 +42,8 @@ async fn look_beat_and_write(answered: mpsc::Sender<()>) {
     for number in 0..TASK_MANAGERS {
         epochs.push(api.register(&format!("tm-{number}"), 1).await);
     }
+    let first_session = cluster.replica(0).read().session();
+
     let lists = join_all((0..CLIENTS).map(async |_| {
         while !is_over.load(Ordering::Relaxed) {
             let list = api.get("/v1/task-managers?limit=1000").await.expect(200).json();
@@ -52,7 +54,14 @@ async fn look_beat_and_write(answered: mpsc::Sender<()>) {
         for request in 0..by_tier(4, 40) {
             let number = (client + request * BEATING) % TASK_MANAGERS;
             let beat = json!({"epoch": epochs[number], "generation": 0});
-            api.post(&format!("/v1/task-managers/tm-{number}/heartbeat"), beat).await.expect(200);
+            let answer = api.post(&format!("/v1/task-managers/tm-{number}/heartbeat"), beat).await;
+            // A leader that gets no processor for a while ends its session, and refuses what was waiting.
+            if answer.status == 503 {
+                let is_restarted = async || cluster.replica(0).read().session() != first_session;
+                eventually("a new session explains the refusal", is_restarted).await;
+            } else {
+                answer.expect(200);
+            }
             answered.send(()).unwrap();
         }
     }));

@@ -105,7 +105,7 @@ async fn a_node_that_is_dropped_lets_go_of_its_data_and_its_ports() {
         free_space_floor_bytes: Some(0),
         ..DataDirOptions::new(|| uuid::Uuid::from_u128(2))
     };
-    let mut polling = Polling::within(Duration::from_secs(30));
+    let mut polling = Polling::begin();
     let mut held = vec!["the API port", "the peer port", "the data directory"];
     while !held.is_empty() {
         polling.pause(|| format!("still held: {held:?}")).await;
