@@ -20,7 +20,7 @@ inputs_of() {
     simulation | build-planted | planted) echo "$PRODUCT tests/*.rs tests/kit tests/run chaos/planted chaos/planted-bugs" ;;
     build-fuzz | fuzz) echo "$PRODUCT fuzz chaos/fuzz" ;;
     privileged) echo "$PROGRAMS tests docs" ;;
-    partition | storms | build-upgrade | upgrade) echo "$PROGRAMS chaos" ;;
+    partition | unfit | storms | build-upgrade | upgrade) echo "$PROGRAMS chaos" ;;
     compatibility) echo "$PROGRAMS chaos/upgrade tests/compatibility" ;;
     containers | compose-tls | providers | kubernetes | helm) echo "$SUITES chaos deploy docker Dockerfile .dockerignore docker-compose.yml tests/deploy" ;;
     dashboard) echo "$SUITES ruff.toml tests/ui docs/openapi.json" ;;
@@ -42,6 +42,7 @@ builds_of() {
     tools | build-tests | build-release | format | scripts | workflows | manual | lint* | dependencies | package | verify-packages) ;;
     documentation | public-api | simulation | large-counts) ;;
     install | instructions | overload | host | shares | ageing | survival | everything) echo build-release ;;
+    unfit) echo build-tests build-release ;;
     *) echo build-tests ;;
   esac
 }

@@ -7,6 +7,7 @@ declare -A SIMULATIONS=(
   [jobs_and_task_managers_get_what_they_were_told_whoever_leads]=500
   [nobody_is_told_anything_else_where_the_trouble_is_brief]=4500
   [nothing_acknowledged_is_lost_and_all_is_well_after_the_last_fault]=500
+  [an_unfit_leader_hands_over_and_a_fit_one_stays]=120
 )
 
 # The program of the release's binary archive. No step compiles another release build.
@@ -200,6 +201,14 @@ step_partition() {
     return
   fi
   chaos/scenario partition-leader --target local --seed "$CI_SEED" "${SCENARIO[@]}"
+}
+
+# A leader that is alive but cannot serve.
+step_unfit() {
+  local name
+  for name in blocked-ports blocked-api blocked-peer lost-store wrong-clock shared-fault; do
+    on_release chaos/scenario "$name" --seed "$CI_SEED" "${SCENARIO[@]}"
+  done
 }
 
 # Whether there is the source of the program that a cluster is upgraded from.
