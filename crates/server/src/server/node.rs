@@ -166,18 +166,9 @@ impl Node {
         let mut watching = JoinSet::new();
         watching.spawn(extensions.security.reload(security.clone(), issuer, deps.clock.clone()).boxed());
 
-        let consensus_options = ConsensusOptions {
-            data_dir: data_dir.clone(),
-            stores: Arc::new(DiskStores::default()),
-            api_addr: api_addr.clone(),
-            peer_addr: peer_addr.clone(),
-            listener: peer,
-            bootstrap: bootstrap(&config, (&deps, &credentials), (&api_addr, &peer_addr), &place)?,
-            timing: timing(config.profile),
-            snapshot_interval_entries: config.snapshot_interval_entries,
-            transport: deps.transport.clone(),
-            mint_cluster_id: deps.mint(),
-        };
+        let addresses = (api_addr.as_str(), peer_addr.as_str());
+        let bootstrap = bootstrap(&config, (&deps, &credentials), addresses, &place)?;
+        let consensus_options = consensus_options(&config, &deps, &data_dir, addresses, peer, bootstrap);
         let http_options = http_options(&config);
         let unsettled = (&api, &metrics, (&http_options, &*security));
         let consensus =
@@ -337,6 +328,28 @@ fn bootstrap(
         }
         ClusterStart::Existing => Bootstrap::Existing,
     })
+}
+
+fn consensus_options(
+    config: &ServerConfig,
+    deps: &NodeDeps,
+    data_dir: &DataDir,
+    (api_addr, peer_addr): (&str, &str),
+    listener: Box<dyn PeerListener>,
+    bootstrap: Bootstrap,
+) -> ConsensusOptions {
+    ConsensusOptions {
+        data_dir: data_dir.clone(),
+        stores: Arc::new(DiskStores::default()),
+        api_addr: api_addr.to_owned(),
+        peer_addr: peer_addr.to_owned(),
+        listener,
+        bootstrap,
+        timing: timing(config.profile),
+        snapshot_interval_entries: config.snapshot_interval_entries,
+        transport: deps.transport.clone(),
+        mint_cluster_id: deps.mint(),
+    }
 }
 
 /// Starts consensus. Meanwhile, responses and the log explain why the server is not serving yet.
