@@ -59,7 +59,8 @@ pub(super) fn of_fitness(app: &App) -> Vec<Alarm> {
         alarms.push(alarm("disk_full", detail.to_owned()));
     }
     if let Some(problem) = super::health::forwarding_problem(app) {
-        alarms.push(alarm("leader_unreachable", problem));
+        let remedy = "check the firewall, or run `slotkeeper transfer-leadership`";
+        alarms.push(alarm("leader_unreachable", format!("{problem}; {remedy}")));
     }
     alarms
 }

@@ -94,7 +94,7 @@ fn remedy_for_silence(app: &App, node_id: u64) -> String {
         Some(ProbeError::Answer(cause)) if cause.contains("certificate") => {
             format!("check its clock and its certificate ({cause})")
         }
-        _ => "start it again, or replace it".to_owned(),
+        _ => "if it runs, check its firewall; otherwise start it again, or replace it".to_owned(),
     }
 }
 
