@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde_json::{Map, Value};
+use slotkeeper_api::ProblemCode;
 use slotkeeper_api::settings::SettingsChange;
+use slotkeeper_api::units::DurationText;
 
 use super::get::table;
 use crate::cli::context::Context;
@@ -37,10 +39,40 @@ pub(super) async fn run(set: &Set, context: &Context) -> Result<(), Failure> {
         Some(file) => document::read_with_source(file)?,
         None => (Printed(patch(&set.changes)?), Source::default()),
     };
+    if let Some(retention) = patch.job_retention {
+        confirm_deletions(retention, context).await?;
+    }
+
     let settings = context.client.settings_view(Some(&patch)).await;
     let settings = settings.map_err(|error| source.failure(error, Failure::from))?;
     context.printer.data(&settings, |settings| table(settings).render());
     Ok(())
+}
+
+/// Asks before a shorter `job_retention` deletes jobs. A slip is easy: `6m` is six minutes.
+async fn confirm_deletions(retention: DurationText, context: &Context) -> Result<(), Failure> {
+    let present = context.client.settings_view(None).await?.values.job_retention;
+    if present.is_none_or(|present| present.ms <= retention.ms) {
+        return Ok(());
+    }
+
+    // `running` leaves out the jobs that are deleted already.
+    let expiring = [("state", Some("running".to_owned())), ("before", Some(retention.to_string()))];
+    let jobs = match context.client.jobs_matching(&expiring).await.map(|jobs| jobs.len()) {
+        Ok(0) => return Ok(()),
+        Ok(1) => "1 ended job".to_owned(),
+        Ok(count) => format!("{count} ended jobs"),
+        Err(error) if error.code() == Some(ProblemCode::StoreUnavailable) => {
+            "an unknown number of ended jobs, because the store cannot list them".to_owned()
+        }
+        Err(error) => return Err(error.into()),
+    };
+
+    let effect = format!("`job_retention={retention}` deletes the records, logs and results of {jobs}");
+    if context.yes {
+        context.printer.talk(&format!("note: {effect}"));
+    }
+    context.confirm(&format!("{effect}. Go on?"))
 }
 
 /// Reads `setting=value`.
@@ -90,8 +122,6 @@ fn parameters(text: &str) -> Result<Value, String> {
 
 #[cfg(test)]
 mod tests {
-    use slotkeeper_api::units::DurationText;
-
     use super::*;
 
     fn change(name: &str, value: &str) -> (String, String) {
