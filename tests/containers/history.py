@@ -14,8 +14,8 @@ def used(fleet, what):
     return fleet.metric(f'slotkeeper_limit_used{{table="{table}"}}')
 
 
-def alarms(fleet):
-    return " ".join(alarm["detail"] for alarm in fleet.api("/v1/overview")["alarms"] if alarm["code"] == "limit_near")
+def alarms(fleet, code="limit_near"):
+    return " ".join(alarm["detail"] for alarm in fleet.api("/v1/overview")["alarms"] if alarm["code"] == code)
 
 
 def pack(fleet):
@@ -107,6 +107,68 @@ def test_history_in_a_store_that_is_away_gives_errors_and_blocks_no_work(lab):
         assert not list(lab.folder.glob("store/history/*")), "the returning mount would hide it"
     wait_for("the store", lambda: lab.user.run("jobs", "list").returncode == 0)
     assert len(lab.user.cli("jobs", "list")) == 4
+
+
+def test_history_goes_on_past_a_lost_file(lab):
+    lab.agent()
+    fleet = lab.fleet
+    fleet.api("/v1/settings", "PATCH", {"history_memory": "1KiB"})
+
+    def store(job):
+        submit(lab, job, "true", "--env", "LONG=" + "x" * 2000)
+        lab.wait(job)
+        wait_for("the job's file", lambda: fleet.metric('slotkeeper_table_entries{table="history_files"}') == int(job), 60)
+        return max(lab.folder.glob("store/**/history/*.gz"))
+
+    def lose(file):
+        file.unlink()
+        fleet.cli("transfer-leadership")
+        assert file.name in wait_for("the alarm", lambda: alarms(fleet, "history_lost"), 60)
+
+    store("1")
+    lost = store("2")
+    content = lost.read_bytes()
+    lose(lost)
+    store("3")
+    for words in ("jobs list", "slurm sacct -X -o jobid"):
+        done = lab.user.run(*words.split())
+        assert re.findall(r"(?m)^ *(\d)\b", done.stdout) == ["1", "3"], (words, done)
+        assert done.returncode != 0 and lost.name in done.stderr, (words, done)
+    assert "forbidden" in lab.user.run("store", "forget-lost", "--yes").stderr
+
+    lost.write_bytes(content)
+    assert "intact" in fleet.run("store", "forget-lost", "--yes").stderr
+    assert len(lab.user.cli("jobs", "list")) == 3 and not alarms(fleet, "history_lost")
+
+    lose(lost)
+    fleet.cli("store", "forget-lost", "--yes")
+    replace_leader(fleet)
+    assert len(lab.user.cli("jobs", "list")) == 2 and not alarms(fleet, "history_lost")
+
+
+def test_an_object_that_cannot_be_deleted_has_a_steady_alarm_and_holds_up_no_other(lab):
+    lab.agent()
+    for job in "123":
+        submit(lab, job, "printf made >out", "--require-result", "out")
+        lab.wait(job)
+
+    def objects(job):
+        return list(lab.folder.glob(f"store/**/jobs/{job}@*/chunks/*"))
+
+    stuck = objects("1")[0]
+    subprocess.run(["chattr", "+i", stuck], check=True)
+    try:
+        lab.user.cli("jobs", "delete", "1")
+        wait_for("the alarm", lambda: alarms(lab.fleet, "store_cleanup_failed"), 60)
+        for job in "23":
+            lab.user.cli("jobs", "delete", job)
+            wait_for("the removal of a later job", lambda job=job: not objects(job), 60)
+            assert stuck.name in alarms(lab.fleet, "store_cleanup_failed")
+            assert not alarms(lab.fleet, "store_unavailable")
+    finally:
+        subprocess.run(["chattr", "-i", stuck], check=True)
+    wait_for("the end of the alarm", lambda: not alarms(lab.fleet, "store_cleanup_failed"), 120)
+    assert not objects("1")
 
 
 def test_history_of_the_last_release_converts_while_it_serves(lab):

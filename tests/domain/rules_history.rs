@@ -74,6 +74,7 @@ pub fn examples() -> Vec<ExtendedCommand> {
         settings(Some(1_000), Some(2)),
         ExtendedCommand::CorrectDate { from: LogicalTime(1), offset_ms: -2 },
         ExtendedCommand::ConfirmBackup(()),
+        ExtendedCommand::History(HistoryCommand::Forget(1)),
     ]
 }
 
@@ -193,6 +194,36 @@ fn history_ends_with_its_retention_whatever_the_date() {
     follower.pass_minutes(1);
     let state = follower.0.read();
     assert_eq!((state.ended_batches().total(), state.history().bytes()), (0, 0));
+}
+
+#[test]
+fn a_forgotten_file_frees_only_its_own_ids() {
+    let follower = packing();
+    for (number, id) in [(0, "older"), (1, "lost"), (2, "newer")] {
+        follower.add_cancelled(id);
+        let packed_in = follower.0.read().history().jobs.get(&job(id)).unwrap().packed_in;
+        follower.apply(store(number, vec![(job(id), packed_in)])).unwrap();
+    }
+
+    for _ in 0..2 {
+        follower.apply(ExtendedCommand::History(HistoryCommand::Forget(1))).unwrap();
+        assert_eq!(follower.0.read().ended_batches().total(), 2);
+    }
+    let is_free = |id| {
+        follower.apply(ExtendedCommand::SubmitJob(submission(Some(id), BatchOptions::default()))).is_ok()
+    };
+    assert_eq!(["older", "lost", "newer"].map(is_free), [false, true, false]);
+}
+
+#[test]
+fn an_outage_of_the_store_drops_nothing_until_the_history_has_grown_by_384_mib() {
+    let mut history = packing().0.read().history().clone();
+    history.settings.memory_bytes = 2 << 30;
+    history.packed_bytes = history.settings.memory_bytes + (384 << 20);
+    assert!(history.must_drop() && !history.must_drop_in_outage());
+
+    history.packed_bytes += 1;
+    assert!(history.must_drop_in_outage());
 }
 
 #[test]

@@ -156,3 +156,48 @@ fn files_that_the_agent_removes_are_missed_unless_the_job_has_named_its_results(
     assert!(!site.wait("named").1.contains("warning"));
     site.prints("sk logs plain; sk cp named:r .");
 }
+
+/// Ends a job, and returns the history file that it moves to.
+fn move_to_history(site: &Site, job: &str) -> String {
+    let before = objects(site, "/history/*.gz");
+    site.prints(&format!(
+        "sk submit {job} --hold --env LONG={:02000} -- true; sk jobs cancel {job} --yes",
+        0
+    ));
+    until("the job is in the store", || objects(site, "/history/*.gz") > before);
+    site.prints("cd data/store; ls history/*.gz | tail -n 1")
+}
+
+#[test]
+fn a_damaged_history_file_costs_only_its_own_jobs() {
+    let site = site(&[]);
+    let _agent = site.commands_agent("w");
+    site.must("settings set history_memory=1KiB");
+    move_to_history(&site, "intact");
+    let file = move_to_history(&site, "damaged");
+    site.prints(&format!("echo >>data/store/{file}"));
+
+    until("a list finds the damage", || site.shell("sk jobs list").0 != Some(0));
+    let (status, listed, said) = site.shell("sk jobs list");
+    assert!(status == Some(3) && listed.contains("intact") && said.contains(&file), "{listed}{said}");
+    assert!(has_alarm(&site, "history_lost") && site.prints("sk store status").contains(&file));
+
+    site.refuses("sk settings set job_retention=1s", "an unknown number");
+    site.refuses("sk store forget-lost", "files: 1, jobs: 1");
+    site.prints("sk store forget-lost --yes; sk submit damaged --hold -- false");
+    assert!(site.prints("sk jobs list").contains("intact") && !has_alarm(&site, "history_lost"));
+}
+
+#[test]
+fn a_retention_that_deletes_jobs_needs_a_confirmation() {
+    let site = site(&[]);
+    let _agent = site.commands_agent("w");
+    site.prints("sk submit ended -- true; sk wait job ended; sk submit held --hold -- true");
+    site.prints("sk settings set job_retention=1d; echo 'job_retention: 1s' >short.yaml");
+    until("the job is old enough", || site.prints("sk jobs list --before 1s").contains("ended"));
+
+    site.refuses("sk settings set job_retention=1s", "of 1 ended job.");
+    site.refuses("sk settings set --file short.yaml", "--yes");
+    site.prints("sk jobs get ended; sk settings set job_retention=1s --yes");
+    until("the job is deleted", || site.shell("sk jobs get ended").0 == Some(1));
+}

@@ -7,12 +7,15 @@ use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
-use slotkeeper_model::domain::{JobId, Name, QueueName};
+use slotkeeper_model::domain::history::Segment;
+use slotkeeper_model::domain::{JobId, Name, QueueName, State};
 use utoipa::ToSchema;
 
 use super::output::{LostOutput, Process};
-use super::units::DurationText;
+use super::units::{DurationText, Timestamp};
 
+/// The lost files that one answer or request names.
+pub const LOST_FILES_MAX: usize = 1_000;
 pub const CHUNK_BYTES_MAX: usize = 2 << 20;
 /// The content of the files of one folder.
 pub const DIR_BYTES_MAX: u64 = 512 << 20;
@@ -94,6 +97,42 @@ pub struct StoreStatus {
     /// Whether it has refused an upload in the last minute.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub full: bool,
+    /// The files of the history that the leader has found missing or damaged; at most the oldest 1,000.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lost_files: Vec<LostFile>,
+}
+
+/// A file of the history that is missing or damaged.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct LostFile {
+    /// Its path in the store.
+    pub key: String,
+    /// How many jobs it holds.
+    pub jobs: u64,
+    /// When the first of those jobs ended.
+    #[schema(value_type = String, format = DateTime)]
+    pub first_ended_at: Timestamp,
+    /// When the last of them ended.
+    #[schema(value_type = String, format = DateTime)]
+    pub last_ended_at: Timestamp,
+}
+
+pub fn lost_file(state: &State, segment: &Segment) -> LostFile {
+    LostFile {
+        key: segment.file.key.to_string(),
+        jobs: segment.counts.total(),
+        first_ended_at: Timestamp { unix_ms: state.dates().of(segment.ends.0) },
+        last_ended_at: Timestamp { unix_ms: state.dates().of(segment.ends.1) },
+    }
+}
+
+/// The lost files to give up.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ForgetLost {
+    /// Their keys, from `lost_files` of `GET /v1/store`; at most 1,000.
+    pub keys: Vec<String>,
 }
 
 /// Whether a queue has a chunk.

@@ -21,6 +21,8 @@ pub(super) struct Failure {
 }
 
 const OTHER_SERVERS: &str = "name other servers with `--servers` or SLOTKEEPER_SERVERS";
+const LOST_HISTORY: &str = "`slotkeeper store status` lists the lost files; an admin can put them back, or run \
+                            `slotkeeper store forget-lost`";
 
 impl Failure {
     /// `--servers` would leave the context, with its CA and its token.
@@ -60,6 +62,17 @@ impl Failure {
     }
 }
 
+/// Runs `list`, and after a lost history file runs it again with `true` for `skip_lost`. The caller prints
+/// the items and then returns the second result, so that an incomplete list never has status 0.
+pub(super) async fn list_despite_lost_files<T>(
+    list: impl AsyncFn(bool) -> Result<T, Failure>,
+) -> Result<(T, Result<(), Failure>), Failure> {
+    match list(false).await {
+        Err(gap) if gap.hint.as_deref() == Some(LOST_HISTORY) => Ok((list(true).await?, Err(gap))),
+        complete => Ok((complete?, Ok(()))),
+    }
+}
+
 impl From<std::io::Error> for Failure {
     fn from(error: std::io::Error) -> Self {
         Self::new(Exit::Refused, error.to_string())
@@ -70,6 +83,11 @@ impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
         let causes = error.source().map(ToString::to_string).into_iter().collect();
         match &error {
+            ClientError::Refused(problem)
+                if problem.code == ProblemCode::StoreUnavailable && !problem.retryable =>
+            {
+                refused(problem).with_hint(LOST_HISTORY)
+            }
             ClientError::Refused(problem) => refused(problem),
             ClientError::Unavailable { last, .. } => Self {
                 exit: Exit::Unavailable,

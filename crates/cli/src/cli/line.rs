@@ -29,6 +29,7 @@ use crate::cli::cluster::finalize_upgrade::FinalizeUpgrade;
 use crate::cli::cluster::members::Members;
 use crate::cli::cluster::server::{Config, DevVerb, ServerVerb};
 use crate::cli::cluster::settings::Settings;
+use crate::cli::cluster::store::Store;
 use crate::cli::cluster::transfer_leadership::TransferLeadership;
 use crate::cli::framework::alloc::Alloc;
 use crate::cli::framework::allocation_queries::Allocations;
@@ -147,6 +148,11 @@ pub(super) enum Verb {
     Settings {
         #[command(subcommand)]
         verb: Settings,
+    },
+    /// Show the store of folders, results and history, and give up lost files
+    Store {
+        #[command(subcommand)]
+        verb: Store,
     },
     /// Show and change the cluster's membership
     Members {

@@ -177,6 +177,7 @@ async fn dispatch(verb: &Verb, context: &Context) -> Result<ExitCode, Failure> {
         Verb::Yarn(verb) => capacity::yarn::run(verb, context)?,
         Verb::Elections { verb } => framework::elections::run(verb, context).await?,
         Verb::Settings { verb } => cluster::settings::run(verb, context).await?,
+        Verb::Store { verb } => cluster::store::run(verb, context).await?,
         Verb::Members { verb } => cluster::members::run(verb, context).await?,
         Verb::TransferLeadership(transfer) => cluster::transfer_leadership::run(transfer, context).await?,
         Verb::FinalizeUpgrade(_) => cluster::finalize_upgrade::run(context).await?,

@@ -8,7 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::ids::QueueName;
-use slotkeeper_api::store::{CHUNK_BYTES_MAX, ChunkStatus, ContentId, Dir, NewDir, Pack, StoreStatus};
+use slotkeeper_api::store::{
+    CHUNK_BYTES_MAX, ChunkStatus, ContentId, Dir, ForgetLost, NewDir, Pack, StoreStatus,
+};
 
 use super::call::Client;
 use super::chunks::upload_stream;
@@ -37,6 +39,15 @@ impl Client {
             Err(error) if error.code() == Some(ProblemCode::NotFound) => Ok(StoreStatus::default()),
             answer => answer,
         }
+    }
+
+    /// Gives up these [lost files](StoreStatus::lost_files). That deletes their jobs, with logs and results.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn forget_lost_files(&self, keys: Vec<String>) -> Result<StoreStatus, ClientError> {
+        let request = Request::new(Method::Post, Target::new(&["v1", "store", "forget-lost"])?);
+        self.call(request.unkeyed().with_body(&ForgetLost { keys })?).await
     }
 
     /// Fails as an upload of so many bytes would. `payer` is `job` or `queue`, with its name.

@@ -20,6 +20,7 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path as Key;
 use object_store::{ObjectStore, ObjectStoreExt as _};
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 const CALLS_MAX: usize = 64;
 /// Below a server's limit for one request.
@@ -244,16 +245,24 @@ impl Store {
         self.call(LONG_CALL_TIMEOUT, list.boxed()).await
     }
 
-    /// A missing object is no error.
+    /// A missing object is no error. It goes on past an object that it cannot remove, and returns that error.
     pub async fn remove(&self, keys: &[String]) -> Result<(), StoreError> {
         let this = self.clone();
         let keys: Vec<_> = keys.iter().map(|key| Ok(self.key(key))).collect();
         let remove = async move {
             let mut removals = this.objects.delete_stream(futures::stream::iter(keys).boxed());
+            let began = Instant::now();
+            let mut outcome = Ok(());
             while let Some(removal) = removals.next().await {
-                this.unless_missing(removal).await?;
+                if let Err(error) = this.unless_missing(removal).await {
+                    // It must not outlast an outage, after which a new leader may need the objects.
+                    if began.elapsed() >= CALL_TIMEOUT {
+                        return Err(error);
+                    }
+                    outcome = outcome.and(Err(error));
+                }
             }
-            Ok(())
+            outcome
         };
         self.call(LONG_CALL_TIMEOUT, remove.boxed()).await
     }
@@ -300,6 +309,23 @@ mod tests {
         store.put("a", Bytes::new()).await.unwrap();
         store.prepare(base.path(), 0).await.unwrap();
         Store::new(&base.path().join("another")).unwrap().prepare(base.path(), 0).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_removal_goes_on_past_an_object_that_stays_and_names_it() {
+        let base = tempfile::tempdir().unwrap();
+        let mut store = Store::new(&base.path().join("store")).unwrap();
+        store.prepare(base.path(), 0).await.unwrap();
+        // Not even root can remove a folder as a file.
+        fs::create_dir_all(base.path().join("store/a/stuck")).unwrap();
+        let mut keys = vec!["a/stuck".to_owned()];
+        for number in 0..50 {
+            keys.push(format!("a/{number}"));
+            fs::write(base.path().join(format!("store/a/{number}")), "").unwrap();
+        }
+
+        assert!(store.remove(&keys).await.unwrap_err().0.contains("a/stuck"));
+        assert_eq!(store.list("a", 0, |count, _| *count += 1).await, Ok(0));
     }
 
     #[test]

@@ -6,4 +6,5 @@ pub(super) mod members;
 pub(super) mod recover;
 pub(super) mod server;
 pub(super) mod settings;
+pub(super) mod store;
 pub(super) mod transfer_leadership;

@@ -13,7 +13,7 @@ const GROUPS: [(&str, &[&str]); 10] = [
     ("Capacity", &["task-managers", "queues", "pools", "workers", "yarn", "defrag"]),
     ("Setup", &["dev", "server", "agent", "supervisor", "config", "tls"]),
     ("Access", &["login", "logout", "contexts", "invite", "invitations", "users", "tokens"]),
-    ("Maintenance", &["settings", "members", "transfer-leadership", "finalize-upgrade"]),
+    ("Maintenance", &["settings", "store", "members", "transfer-leadership", "finalize-upgrade"]),
     ("Backup and recovery", &["backup", "inspect", "restore", "recover"]),
     ("Other", &["sim", "autoscale", "bench", "completion", "help"]),
 ];

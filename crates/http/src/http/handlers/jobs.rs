@@ -179,6 +179,7 @@ async fn write(
         ("job_name" = Option<String>, Query, description = "Only with this name"),
         ("since" = Option<String>, Query, description = "Without those that ended before this date, or longer ago than this duration"),
         ("before" = Option<String>, Query, description = "Only those that ended before this date, or longer ago than this duration"),
+        ("skip_lost" = Option<bool>, Query, description = "Leave out the jobs of lost history files, instead of failing"),
         ("limit" = Option<u32>, Query, description = "Items of a page, 1 to 1000, default 100"),
         ("cursor" = Option<String>, Query, description = "`next_cursor` of the page before")),
     responses((status = 200, body = Page<JobView>)))]
@@ -203,6 +204,7 @@ pub(crate) async fn list_jobs(
         status,
         since_ms: listing::take_date(&app, &mut query, "since")?,
         before_ms: listing::take_date(&app, &mut query, "before")?,
+        skips_lost: query.take("skip_lost")?.unwrap_or(false),
         has_history: ended != Some(false)
             && wanted != Some(JobState::Finished)
             && status.is_none_or(BatchStatus::is_final),

@@ -33,6 +33,7 @@ routes! {
         ("job_name" = Option<String>, Query, description = "Only with this name"),
         ("owner" = Option<String>, Query, description = "Only of this owner"),
         ("since" = Option<String>, Query, description = "Also those that have ended since this date, or at most this long ago"),
+        ("skip_lost" = Option<bool>, Query, description = "Leave out the jobs of lost history files, instead of failing"),
         ("limit" = Option<u32>, Query, description = "Items of a page, 1 to 1000, default 100"),
         ("cursor" = Option<String>, Query, description = "`next_cursor` of the page before")),
     responses((status = 200, body = Page<ListedBatch>)))]
@@ -51,6 +52,7 @@ pub(crate) async fn list_batches(
         name: query.take("job_name")?,
         owner: super::jobs::take_owner(&mut query)?,
         since_ms: since_ms.or(Some(u64::MAX)),
+        skips_lost: query.take("skip_lost")?.unwrap_or(false),
         has_history: since_ms.is_some(),
         ..JobFilter::default()
     };

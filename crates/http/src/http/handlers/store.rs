@@ -5,10 +5,15 @@ use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use slotkeeper_api::ProblemCode;
-use slotkeeper_api::store::{ChunkStatus, Dir, DirAccess, DirChunk, NewDir, Pack, StoreStatus};
+use slotkeeper_api::convert::check_count;
+use slotkeeper_api::store::{
+    ChunkStatus, Dir, DirAccess, DirChunk, ForgetLost, LOST_FILES_MAX, NewDir, Pack, StoreStatus,
+};
 use slotkeeper_api::work_files::StoredDir;
 use slotkeeper_model::domain::token::Access;
-use slotkeeper_model::domain::{AllocationId, JobId, Name, QueueName, Rejection, TaskManagerId};
+use slotkeeper_model::domain::{
+    AllocationId, HistoryCommand, JobId, Name, QueueName, Rejection, TaskManagerId,
+};
 
 use crate::http::access::{Actor, ownership};
 use crate::http::request::extract::{JsonBody, PathParameters, QueryParameters};
@@ -20,6 +25,7 @@ use crate::store::service::dirs;
 
 routes! {
     get_store: Read, Any;
+    forget_lost: Leader, Admin;
     get_chunk_status: Read, Submit;
     put_chunk: Leader, Submit;
     put_dir: Leader, Submit;
@@ -75,6 +81,27 @@ pub(crate) async fn get_store(
         Err(refusal) if refusal.code() == ProblemCode::NoStore => Ok(answer(&app, StoreStatus::default())),
         opened => Ok(answer(&app, opened?.status())),
     }
+}
+
+/// Gives up lost files of the history. That deletes their jobs, with logs and results.
+///
+/// It takes the files in order, and stops with a refusal at one that is intact. It ignores unknown keys, so
+/// the request can be repeated.
+#[utoipa::path(post, path = "/v1/store/forget-lost", tag = "Store", request_body = ForgetLost,
+    responses((status = 200, body = StoreStatus)))]
+pub(crate) async fn forget_lost(
+    State(app): State<App>,
+    JsonBody(ForgetLost { keys }): JsonBody<ForgetLost>,
+) -> Result<Answer<StoreStatus>, Refusal> {
+    check_count("keys", keys.len(), LOST_FILES_MAX)?;
+    let store = store::open(&app)?;
+
+    for key in &keys {
+        if let Some(number) = store.confirm_lost(key).await? {
+            history::submit(&app, HistoryCommand::Forget(number)).await?;
+        }
+    }
+    Ok(answer(&app, store.status()))
 }
 
 /// Whether a queue has a chunk, so that it needs no upload.

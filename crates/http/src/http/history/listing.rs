@@ -71,6 +71,8 @@ pub(crate) struct JobFilter {
     pub(crate) since_ms: Option<u64>,
     pub(crate) before_ms: Option<u64>,
     pub(crate) has_history: bool,
+    /// Whether a lost file leaves its jobs out. Otherwise the list fails.
+    pub(crate) skips_lost: bool,
 }
 
 pub(crate) fn take_date(app: &App, query: &mut QueryParameters, name: &str) -> Result<Option<u64>, Refusal> {
@@ -220,7 +222,7 @@ pub(crate) async fn list<T>(
     });
     let mut reads = Vec::new();
     for segment in &segments {
-        reads.push(super::read_segment(app, segment));
+        reads.push(super::read_segment(app, segment, filter.skips_lost));
     }
     let files = futures::future::try_join_all(reads).await?;
 

@@ -11,12 +11,14 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use slotkeeper_api::ProblemCode;
+use slotkeeper_api::store::lost_file;
 use slotkeeper_model::domain::history::{Record, Segment};
 use slotkeeper_model::domain::{ExtendedCommand, HistoryCommand, JobId, State};
 use slotkeeper_raft::leader::Request;
 
 use super::App;
 use super::response::error::Refusal;
+use crate::store::service::lost;
 use crate::store::service::segments::Records;
 
 tokio::task_local! {
@@ -75,10 +77,15 @@ impl Subject {
     }
 }
 
-async fn read_segment(app: &App, segment: &Segment) -> Result<Arc<Records>, Refusal> {
+/// With `skips_lost`, a file that is missing or damaged has no jobs.
+async fn read_segment(app: &App, segment: &Segment, skips_lost: bool) -> Result<Arc<Records>, Refusal> {
     let problem = "older jobs are in the store, and this server lacks the option `store`";
     let service = app.store.as_ref().ok_or_else(|| Refusal::new(ProblemCode::StoreUnavailable, problem))?;
-    Ok(service.read_segment(&segment.file.key).await?)
+    match service.read_segment(&segment.file.key).await? {
+        Some(records) => Ok(records),
+        None if skips_lost => Ok(Arc::default()),
+        None => Err(lost::problem(&lost_file(&app.services.replica.read(), segment)).into()),
+    }
 }
 
 /// A job of the history, with the number of its segment if it is in the store.
@@ -96,7 +103,7 @@ async fn find(app: &App, id: &JobId) -> Result<Option<(Option<u64>, Record)>, Re
     let Some(segment) = segment else { return Ok(None) };
 
     // Boxed, so that other requests need no memory for it.
-    let records = Box::pin(read_segment(app, &segment)).await?;
+    let records = Box::pin(read_segment(app, &segment, false)).await?;
     Ok(records.get(id).map(|record| (Some(segment.file.number), record.clone())))
 }
 
@@ -117,6 +124,6 @@ pub(crate) async fn unpack(app: &App, id: &JobId) -> Result<(), Refusal> {
     Ok(())
 }
 
-async fn submit(app: &App, command: HistoryCommand) -> Result<(), Refusal> {
+pub(super) async fn submit(app: &App, command: HistoryCommand) -> Result<(), Refusal> {
     app.submit_request(None, Request::Apply(ExtendedCommand::History(command).into())).await.map(drop)
 }

@@ -8,11 +8,15 @@ use std::time::Duration;
 use slotkeeper_api::ProblemCode;
 use slotkeeper_model::domain::history::Record;
 use slotkeeper_model::domain::{HistoryCommand, LogicalTime, State};
+use tokio::time::{Instant, sleep};
 
 use crate::http::response::error::Refusal;
 use crate::http::{App, store};
 
 const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(15);
+/// A single failure must drop nothing while a large backlog moves to the store.
+const OUTAGE_BEFORE_DROPS: Duration = Duration::from_secs(60);
 /// A lookup reads a whole file, so files are small.
 const SEGMENT_JOBS_MAX: usize = 1_000;
 const SEGMENT_BYTES_MAX: u64 = 2 << 20;
@@ -20,10 +24,24 @@ const SEGMENT_BYTES_MAX: u64 = 2 << 20;
 const AGE_MIN_MS: u64 = 6_000;
 
 pub(crate) async fn run(app: App) {
+    let mut failing_since = None;
     loop {
-        // A failure of the store has raised its alarm.
-        while app.leads() && shrink(&app).await.is_ok_and(|may_go_on| may_go_on) {}
-        tokio::time::sleep(PAUSE).await;
+        let outcome = if app.leads() { shrink(&app).await } else { Ok(false) };
+        if let Ok(may_go_on) = outcome {
+            failing_since = None;
+            if !may_go_on {
+                sleep(PAUSE).await;
+            }
+            continue;
+        }
+
+        // The failure has raised its alarm.
+        let outage = failing_since.get_or_insert_with(Instant::now).elapsed();
+        if outage >= OUTAGE_BEFORE_DROPS {
+            let must_drop = || app.state().history().must_drop_in_outage();
+            while must_drop() && super::submit(&app, HistoryCommand::Drop).await.is_ok() {}
+        }
+        sleep(outage.clamp(PAUSE, RETRY_PAUSE_MAX)).await;
     }
 }
 
@@ -37,7 +55,10 @@ async fn shrink(app: &App) -> Result<bool, Refusal> {
         state.without_indexes()
     };
     let store = match store::open(app) {
-        Err(refusal) if refusal.code() == ProblemCode::NoStore && state.history().must_drop() => {
+        Err(refusal) if refusal.code() == ProblemCode::NoStore => {
+            if !state.history().must_drop() {
+                return Ok(false);
+            }
             return super::submit(app, HistoryCommand::Drop).await.map(|()| true);
         }
         opened => opened?,

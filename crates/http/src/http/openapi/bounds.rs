@@ -12,6 +12,7 @@ use utoipa::openapi::schema::{
 };
 
 use crate::http::response::events::KINDS;
+use crate::store::service::lost;
 
 /// The strategies of the default registry, and Flink's names for them.
 const STRATEGIES: &[&str] = &[
@@ -99,6 +100,7 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         }
         "since" | "before" if in_path("/v1/") => Rule::Text(64),
         "job_name" => Rule::Text(256),
+        "keys" if owner == "ForgetLost" => Rule::Text(lost::KEY_BYTES_MAX),
         "job" if in_path("/v1/events") => Rule::Pattern(patterns::list(&patterns::name(""))),
         "kind" if in_path("/v1/events") => Rule::Pattern(patterns::list(&KINDS.join("|"))),
         "job_ids" => Rule::Name(""),
@@ -156,6 +158,7 @@ fn items_max(owner: &str, member: &str) -> Option<usize> {
         "labels" => limits::LABELS_MAX,
         "extended_resources" if matches!(owner, "Profile" | "Ceiling") => limits::EXTENDED_RESOURCES_MAX,
         "job_ids" if owner.contains("/v1/batches") => slotkeeper_api::listings::JOB_IDS_MAX,
+        "keys" if owner == "ForgetLost" => slotkeeper_api::store::LOST_FILES_MAX,
         "constraints" => limits::CONSTRAINTS_MAX,
         "session_ids" => limits::RESUMED_SESSIONS_MAX,
         "values" | "task_managers" if matches!(owner, "Constraint" | "Preference") => {

@@ -18,17 +18,20 @@ mod cache;
 pub(crate) mod dirs;
 mod health;
 mod host;
+pub(crate) mod lost;
 pub(crate) mod reading;
 pub(crate) mod results;
+mod retries;
 pub(crate) mod segments;
 pub(crate) mod upkeep;
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use slotkeeper_api::overview::Alarm;
-use slotkeeper_api::store::{CHUNK_BYTES_MAX, ContentId, ProcessRecord, StoreStatus};
+use slotkeeper_api::store::{CHUNK_BYTES_MAX, ContentId, LOST_FILES_MAX, ProcessRecord, StoreStatus};
 use slotkeeper_api::{Problem, ProblemCode};
 use slotkeeper_model::domain::{FeatureLevel, SessionNumber, State};
 use slotkeeper_raft::consensus::Check;
@@ -39,6 +42,7 @@ use self::accounts::{Accounts, Payer};
 use self::cache::Cache;
 use self::health::Health;
 pub(crate) use self::host::{Host, ServiceError};
+use self::retries::Retries;
 use crate::store::{Store, StoreError};
 
 /// Released log filters name this target.
@@ -71,12 +75,15 @@ pub struct StoreService {
     other_cluster_at: Mutex<Option<std::time::Instant>>,
     session: Mutex<Option<Arc<Session>>>,
     segments: Cache<Arc<segments::Records>>,
+    /// The keys of the history files that were missing or damaged at their last read.
+    lost_keys: Mutex<BTreeSet<String>>,
 }
 
 /// What a leader knows of the store. Other leaders write to it too, so a new leader reads it again.
 struct Session {
     number: SessionNumber,
     accounts: Mutex<Accounts>,
+    retries: Mutex<Retries>,
     /// Whether a sweep has counted what earlier leaders stored.
     is_counted: watch::Sender<bool>,
     began_at: Instant,
@@ -111,6 +118,7 @@ impl StoreService {
             health: Mutex::default(),
             other_cluster_at: Mutex::default(),
             session: Mutex::default(),
+            lost_keys: Mutex::default(),
             segments: Cache::new(CACHED_HISTORY_BYTES, CACHED_ENTRIES_MAX),
         }
     }
@@ -139,6 +147,7 @@ impl StoreService {
             Arc::new(Session {
                 number,
                 accounts: Mutex::new(Accounts::new(host.clock().now())),
+                retries: Mutex::default(),
                 is_counted: watch::Sender::new(false),
                 began_at: Instant::now(),
                 salt: tokio::sync::OnceCell::new(),
@@ -157,7 +166,6 @@ impl StoreService {
             return Vec::new();
         }
 
-        let alarm = |code: &str, detail: String| Alarm { code: code.to_owned(), detail };
         let away = self.problem().map(|problem| {
             alarm("store_unavailable", format!("the store cannot be used, so uploads wait: {problem}"))
         });
@@ -165,15 +173,8 @@ impl StoreService {
             let detail = "this server does not see what the leader stores; give all servers the same `store`";
             alarm("store_not_shared", detail.to_owned())
         });
-        let now = host.clock().now();
-        let is_full = self.open(host).is_ok_and(|store| store.accounts().is_full(now));
-        let full = is_full.then(|| {
-            alarm(
-                "store_full",
-                "the store has reached `store_size`, so uploads wait; delete jobs, or raise it".to_owned(),
-            )
-        });
-        away.into_iter().chain(apart).chain(full).collect()
+        let of_leader = self.open(host).map(|store| store.alarms()).unwrap_or_default();
+        away.into_iter().chain(apart).chain(of_leader).collect()
     }
 
     /// Whether this server could serve the store as the leader of several servers.
@@ -214,10 +215,18 @@ impl StoreService {
         result.map_err(|_| unavailable(&problem.unwrap_or_default()))
     }
 
+    fn is_readable(&self) -> bool {
+        locked(&self.read_problem).is_none()
+    }
+
     fn problem(&self) -> Option<String> {
         let of_read = locked(&self.read_problem).clone();
         of_read.or_else(|| locked(&self.write_problem).clone())
     }
+}
+
+fn alarm(code: &str, detail: String) -> Alarm {
+    Alarm { code: code.to_owned(), detail }
 }
 
 pub(crate) fn no_store() -> ServiceError {
@@ -231,6 +240,13 @@ fn unavailable(cause: &str) -> ServiceError {
         .into()
 }
 
+/// For the clean-up, whose failures do not make the store count as unavailable.
+impl From<StoreError> for ServiceError {
+    fn from(error: StoreError) -> Self {
+        unavailable(&error.0.chars().take(PROBLEM_CHARS_MAX).collect::<String>())
+    }
+}
+
 impl OpenStore {
     pub(crate) fn status(&self) -> StoreStatus {
         let mut status = StoreStatus::default();
@@ -240,7 +256,25 @@ impl OpenStore {
         status.size_bytes = self.service.size_bytes;
         status.retention = self.service.retention.into();
         status.available = self.service.problem().is_none();
+        status.lost_files = self.lost_files();
+        status.lost_files.truncate(LOST_FILES_MAX);
         status
+    }
+
+    fn alarms(&self) -> Vec<Alarm> {
+        let mut alarms = Vec::new();
+        if self.accounts().is_full(self.host.clock().now()) {
+            let detail = "the store has reached `store_size`, so uploads wait; delete jobs, or raise it";
+            alarms.push(alarm("store_full", detail.to_owned()));
+        }
+        alarms.extend(lost::summary(&self.lost_files()).map(|detail| alarm("history_lost", detail)));
+
+        // An outage has its own alarm.
+        if self.service.is_readable() {
+            let problem = locked(&self.session.retries).problem();
+            alarms.extend(problem.map(|detail| alarm("store_cleanup_failed", detail)));
+        }
+        alarms
     }
 
     fn accounts(&self) -> MutexGuard<'_, Accounts> {

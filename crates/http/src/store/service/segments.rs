@@ -21,7 +21,7 @@ use slotkeeper_model::codec;
 use slotkeeper_model::domain::history::{PackedJob, Record, SegmentFile};
 use slotkeeper_model::domain::{FilesId, JobId, State};
 
-use super::{OpenStore, ServiceError, StoreService, id_of, unavailable};
+use super::{OpenStore, ServiceError, StoreService, unavailable};
 
 const FOLDER: &str = "history";
 const SUFFIX: &str = ".jsonl.gz";
@@ -94,25 +94,28 @@ fn cluster_of(state: &State) -> String {
     state.cluster().map(|id| id.to_string()).unwrap_or_default()
 }
 
-fn lost(key: &str) -> ServiceError {
-    unavailable(&format!("`{key}` is missing or damaged; put it back, or lower `job_retention`"))
-}
-
 impl StoreService {
-    /// Any server may read, because a file never changes.
-    pub(crate) async fn read_segment(&self, key: &str) -> Result<Arc<Records>, ServiceError> {
-        if let Some(records) = self.segments.get(key) {
-            return Ok(records);
+    /// `None` if the file is missing or damaged. Any server may read, because a file never changes.
+    pub(crate) async fn read_segment(&self, key: &str) -> Result<Option<Arc<Records>>, ServiceError> {
+        match self.segments.get(key) {
+            Some(records) if !self.is_lost(key) => Ok(Some(records)),
+            _ => self.read_segment_uncached(key).await,
         }
+    }
 
-        let lost = || lost(key);
-        let file = self.note(false, self.store.get(key).await)?.ok_or_else(lost)?;
-        if !id_of(&file).await.is_some_and(|hash| key.contains(&hash.to_string())) {
-            return Err(lost());
-        }
-        let (records, bytes) =
-            tokio::task::spawn_blocking(move || decode(&file)).await.ok().flatten().ok_or_else(lost)?;
-        Ok(self.segments.insert(key.to_owned(), Arc::new(records), bytes))
+    pub(super) async fn read_segment_uncached(
+        &self,
+        key: &str,
+    ) -> Result<Option<Arc<Records>>, ServiceError> {
+        let file = self.note(false, self.store.get(key).await)?;
+        let name = key.to_owned();
+        let decoding = tokio::task::spawn_blocking(move || {
+            decode(&file.filter(|file| name.contains(&ContentId::of(file).to_string()))?)
+        });
+        let decoded = decoding.await.map_err(|error| unavailable(&error.to_string()))?;
+
+        self.set_lost(key, decoded.is_none());
+        Ok(decoded.map(|(records, bytes)| self.segments.insert(key.to_owned(), Arc::new(records), bytes)))
     }
 }
 
@@ -123,12 +126,7 @@ impl OpenStore {
         state: State,
         records: Vec<Record>,
     ) -> Result<SegmentFile, ServiceError> {
-        // A server that starts without its mount makes an empty store, which the mount would hide again.
-        let newest =
-            state.history().segments.values().next_back().map(|segment| Arc::clone(&segment.file.key));
-        if let Some(key) = newest {
-            self.service.note(false, self.service.store.size_of(&key).await)?.ok_or_else(|| lost(&key))?;
-        }
+        self.check_holds_history(&state).await?;
 
         let number = state.history().next_segment;
         let cluster = cluster_of(&state);
@@ -151,17 +149,35 @@ impl OpenStore {
         Ok(SegmentFile { number, key: key.into(), dirs: dirs.into_iter().collect() })
     }
 
-    /// Removes expired files, and those whose leader has ended before it could enter them. No clock decides.
-    pub(super) async fn sweep_segments(&self) -> Result<(), ServiceError> {
-        if self.service.has_other_cluster(self.host.as_ref()) {
-            return Ok(());
+    /// Refuses a store that has none of the files. A server that starts without its mount makes an empty
+    /// store, which the mount would hide again.
+    async fn check_holds_history(&self, state: &State) -> Result<(), ServiceError> {
+        let mut lacks_jobs = false;
+        for segment in state.history().segments.values().rev() {
+            let key = &segment.file.key;
+            if !self.service.is_lost(key) && self.size_of(key).await?.is_some() {
+                return Ok(());
+            }
+            self.service.set_lost(key, true);
+            lacks_jobs |= segment.counts.total() > 0;
         }
-        let keys = self.service.store.list(FOLDER, Vec::new(), |all, found| all.push(found.key)).await;
-        let keys = self.service.note(false, keys)?;
+        if lacks_jobs { Err(unavailable("it has no file of the history")) } else { Ok(()) }
+    }
+
+    /// Looks for lost files. Removes expired ones, and those whose leader has ended before it could enter
+    /// them. No clock decides.
+    pub(super) async fn sweep_segments(&self) -> Result<(), ServiceError> {
+        let keys =
+            self.service.store.list(FOLDER, BTreeSet::new(), |all, found| all.extend([found.key])).await?;
 
         let state = self.host.replica().read().without_indexes();
         let files: Vec<_> = state.history().segments.values().map(|segment| &segment.file).collect();
         let needed: BTreeSet<&str> = files.iter().map(|file| &*file.key).collect();
+        self.look_for_lost_files(&needed, &keys).await?;
+        if self.service.has_other_cluster(self.host.as_ref()) {
+            return Ok(());
+        }
+
         let next = state.history().next_segment;
         let oldest = files.iter().map(|file| file.number).min().unwrap_or(next);
         let own = cluster_of(&state);

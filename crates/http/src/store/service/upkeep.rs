@@ -18,6 +18,7 @@ use slotkeeper_model::domain::{BatchPhase, Holdings, LogicalTime, QueueName, Ses
 
 use super::accounts::JobUse;
 use super::health::Health;
+use super::retries::Part;
 use super::{Host, OpenStore, ServiceError, StoreService, chunk_key, dirs, locked, results};
 use crate::store::Object;
 
@@ -84,26 +85,30 @@ impl StoreService {
     }
 }
 
-/// After a failure, which has raised the alarm, the next turn tries again.
+/// The leader's clean-up. A part that fails holds up no other part.
 pub(crate) async fn clean(service: Arc<StoreService>, host: Arc<dyn Host>) {
     let clock = host.clock();
     let mut swept: Option<(SessionNumber, Instant)> = None;
     loop {
         let mut pause = PAUSE;
-        if let Ok(store) = service.open(Arc::clone(&host)) {
+        // An outage must not lengthen the backoff.
+        if service.is_readable()
+            && let Ok(store) = service.open(Arc::clone(&host))
+        {
             let interval = SWEEP_INTERVAL.min(store.service.retention / 2);
             let is_recent = |(number, at)| number == store.session.number && clock.now() < at + interval;
-            if !swept.is_some_and(is_recent) && store.sweep().await.is_ok() {
+            let is_sweep_due = !swept.is_some_and(is_recent);
+            store.clean_part(Part::Folders, is_sweep_due).await;
+            store.clean_part(Part::History, is_sweep_due).await;
+            if is_sweep_due {
                 swept = Some((store.session.number, clock.now()));
-                store.session.is_counted.send_replace(true);
             }
+
             let began = clock.now();
             let unneeded = store.unneeded_jobs().await;
             // With very many jobs the search takes at most a hundredth of one core.
             pause = pause.max((clock.now() - began) * 100);
-            if !store.service.has_other_cluster(host.as_ref()) {
-                let _ = store.remove_jobs(unneeded).await;
-            }
+            store.remove_jobs(unneeded).await;
         }
         tokio::time::sleep(pause).await;
     }
@@ -244,18 +249,51 @@ impl OpenStore {
         self.search(search).await.unwrap_or_default()
     }
 
-    async fn remove_jobs(&self, prefixes: Vec<String>) -> Result<(), ServiceError> {
-        for prefix in prefixes {
-            // The packs go first, so that none names a missing chunk.
-            for part in ["packs", "chunks"] {
-                let below = format!("{prefix}/{part}");
-                let keys =
-                    self.service.store.list(&below, Vec::new(), |all, found| all.push(found.key)).await;
-                self.remove(&self.service.note(false, keys)?).await?;
-            }
-            self.session.indexes.remove(&prefix);
-            self.accounts().forget_job(&prefix);
+    /// After a failure, the backoff decides in place of `is_due`.
+    async fn clean_part(&self, part: Part, is_due: bool) {
+        let retry_at = locked(&self.session.retries).retry_at(&part);
+        if !retry_at.map_or(is_due, |at| at <= self.host.clock().now()) {
+            return;
         }
+
+        let outcome = match &part {
+            Part::Folders => self.sweep().await,
+            Part::History => self.sweep_segments().await,
+            Part::Job(prefix) => self.remove_job(prefix).await,
+        };
+        let mut retries = locked(&self.session.retries);
+        match outcome {
+            Ok(()) => retries.note_success(&part),
+            Err(ServiceError::Refused(problem)) => {
+                if retry_at.is_none() {
+                    tracing::warn!(target: LOG_TARGET, alarm = "store_cleanup_failed", ?part, "{}", problem.detail);
+                }
+                retries.note_failure(part, problem.detail, self.host.clock().now());
+            }
+            Err(ServiceError::NotLeader(_) | ServiceError::Stopped) => {}
+        }
+    }
+
+    async fn remove_jobs(&self, prefixes: Vec<String>) {
+        locked(&self.session.retries).retain_jobs(&prefixes);
+        for prefix in prefixes {
+            let may_remove = self.host.is_leader() && !self.service.has_other_cluster(self.host.as_ref());
+            if !may_remove || !self.service.is_readable() {
+                return;
+            }
+            self.clean_part(Part::Job(prefix), true).await;
+        }
+    }
+
+    async fn remove_job(&self, prefix: &str) -> Result<(), ServiceError> {
+        // The packs go first, so that none names a missing chunk.
+        for part in ["packs", "chunks"] {
+            let below = format!("{prefix}/{part}");
+            let keys = self.service.store.list(&below, Vec::new(), |all, found| all.push(found.key)).await?;
+            self.remove(&keys).await?;
+        }
+        self.session.indexes.remove(prefix);
+        self.accounts().forget_job(prefix);
         Ok(())
     }
 
@@ -272,7 +310,7 @@ impl OpenStore {
         {
             return Err(ServiceError::NotLeader("the leader has changed".to_owned()));
         }
-        self.service.note(true, self.service.store.remove(keys).await)
+        Ok(self.service.store.remove(keys).await?)
     }
 
     /// Removes those of `keys` that no request has named lately, also from `objects`.
@@ -289,10 +327,13 @@ impl OpenStore {
         self.accounts().begin_removal(&mut keys, now, grace);
         let removed = self.remove(&keys).await;
         self.accounts().begin_removal(&mut Vec::new(), now, grace);
+
+        // A folder that may have stayed keeps its chunks.
+        removed?;
         for key in &keys {
             objects.remove(key);
         }
-        removed
+        Ok(())
     }
 
     /// Lists the whole store, removes unused folders, and counts the rest.
@@ -301,8 +342,9 @@ impl OpenStore {
         let began_ms = self.host.clock().wall_ms();
         let objects =
             store.list("queues", BTreeMap::new(), |all, found| all.extend([(found.key, found.bytes)]));
-        let mut objects = self.service.note(false, objects.await)?;
-        let mut jobs = self.service.note(false, store.list("jobs", BTreeMap::new(), add_to_job).await)?;
+        let mut objects = objects.await?;
+        let mut jobs = store.list("jobs", BTreeMap::new(), add_to_job).await?;
+
         let retention_ms = self.retention_ms();
         let search = move |state: &State| {
             jobs.iter_mut()
@@ -319,18 +361,21 @@ impl OpenStore {
                 .cloned()
                 .collect::<Vec<_>>()
         };
-        self.remove_unused(unneeded(&objects, &needed, "dirs"), &mut objects).await?;
+
+        let removed_dirs = self.remove_unused(unneeded(&objects, &needed, "dirs"), &mut objects).await;
         for key in objects.keys() {
             let Some((queue, "dirs")) = queue_and_kind(key) else { continue };
             let ids = self.chunks_of(key).await?.unwrap_or_default();
             needed.extend(ids.into_iter().map(|id| chunk_key(&dirs::prefix_of(&queue), id)));
         }
-        self.remove_unused(unneeded(&objects, &needed, "chunks"), &mut objects).await?;
+        let removed_chunks = self.remove_unused(unneeded(&objects, &needed, "chunks"), &mut objects).await;
+
         let mut by_queue = Holdings::default();
         for (key, bytes) in &objects {
             queue_and_kind(key).iter().for_each(|(queue, _)| by_queue.add(queue, *bytes));
         }
         self.accounts().recount(by_queue, jobs, began_ms);
-        self.sweep_segments().await
+        self.session.is_counted.send_replace(true);
+        removed_dirs.and(removed_chunks)
     }
 }

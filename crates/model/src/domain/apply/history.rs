@@ -55,6 +55,7 @@ impl Transaction<'_> {
             HistoryCommand::Unpack { job, stored } => self.unpack(job, stored.as_ref())?,
             HistoryCommand::Store { file, jobs } => self.store_segment(file, jobs)?,
             HistoryCommand::Drop => self.drop_oldest(),
+            HistoryCommand::Forget(number) => self.forget_segment(*number),
         }
         Ok(Reply::Done)
     }
@@ -66,20 +67,27 @@ impl Transaction<'_> {
             return self.pack_oldest();
         }
 
-        let history = &mut self.state.extension.history;
+        let history = self.state.history();
         let Some(expires_at) = history.expires_at().filter(|at| *at <= now) else { return false };
         let is_due = |end: LogicalTime| end.after(history.settings.retention_ms) == expires_at;
         let due = history.by_end.iter().next().filter(|(end, _)| is_due(*end)).cloned();
         let oldest_segment = history.segments.keys().next().copied();
         if let Some((_, id)) = due {
             self.forget_packed(&id);
-        } else if let Some(segment) = oldest_segment.and_then(|key| history.segments.remove(&key)) {
-            history.counts.subtract(&segment.counts);
-            let awaited =
-                self.state.indexes.dependents.keys().filter(|id| segment.has(id)).cloned().collect();
-            self.note_forgotten(&segment.counts, awaited);
+        } else if let Some((_, number)) = oldest_segment {
+            self.forget_segment(number);
         }
         true
+    }
+
+    fn forget_segment(&mut self, number: u64) {
+        let history = &mut self.state.extension.history;
+        let key = history.segments.keys().find(|(_, own)| *own == number).copied();
+        let Some(segment) = key.and_then(|key| history.segments.remove(&key)) else { return };
+        history.counts.subtract(&segment.counts);
+
+        let awaited = self.state.indexes.dependents.keys().filter(|id| segment.has(id)).cloned().collect();
+        self.note_forgotten(&segment.counts, awaited);
     }
 
     /// From level 5 on, ended jobs give way to a new one.

@@ -212,6 +212,12 @@ impl History {
             && (self.has_too_many_jobs() || self.bulk_bytes > BULK_BYTES_MAX)
     }
 
+    /// Whether a cluster whose store fails must drop something. Its history was at `history_memory` when the
+    /// outage began, and can have too many jobs even there, so it first gets more room.
+    pub fn must_drop_in_outage(&self) -> bool {
+        self.must_drop() && self.packed_bytes > self.settings.memory_bytes + BULK_BYTES_MAX
+    }
+
     /// Jobs whose variables all differ reach the second bound first.
     pub(in crate::domain) fn has_too_many_jobs(&self) -> bool {
         self.jobs.len() > limits::JOBS_MAX || self.packed_bytes > MEMORY_BYTES_MAX

@@ -127,8 +127,10 @@ pub enum HistoryCommand {
     Unpack { job: JobId, stored: Option<(u64, Record)> },
     /// The store has these jobs, as they were packed in these revisions.
     Store { file: SegmentFile, jobs: Vec<(JobId, Revision)> },
-    /// Frees memory in a cluster without a store.
+    /// Frees memory in a cluster without a working store.
     Drop,
+    /// Forgets the jobs of the segment with this number, whose file is lost.
+    Forget(#[serde(with = "level_6::variant")] u64),
 }
 
 impl ExtendedCommand {

@@ -238,6 +238,8 @@ pub(in crate::cli::slurm) struct Selection {
     pub(in crate::cli::slurm) machines: Vec<String>,
     /// Also the jobs that have ended at most so many seconds ago.
     pub(in crate::cli::slurm) ended_seconds: Option<u64>,
+    /// Whether a lost history file leaves its jobs out.
+    pub(in crate::cli::slurm) skips_lost: bool,
     /// Whether a filter is empty. It matches no job, because scripts pass such lists on to `scancel`.
     pub(in crate::cli::slurm) is_empty: bool,
 }
@@ -270,6 +272,7 @@ impl Selection {
             partitions: given.list("partition"),
             machines: super::super::submit::demand::hosts(given, "nodelist")?,
             ended_seconds: None,
+            skips_lost: false,
             is_empty: ["name", "user", "partition", "nodelist"].iter().any(|name| given.is_empty(name)),
         })
     }
@@ -283,6 +286,9 @@ impl Selection {
         let owners = self.users.owners(context).await?;
         let mut common: Vec<_> =
             self.ended_seconds.iter().map(|seconds| ("since", format!("{seconds}s"))).collect();
+        if self.skips_lost {
+            common.push(("skip_lost", "true".to_owned()));
+        }
         if let [name] = &self.names[..] {
             common.push(("job_name", name.clone()));
         }

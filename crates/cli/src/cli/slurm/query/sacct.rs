@@ -11,7 +11,7 @@ use super::super::{Cluster, show};
 use super::fields::{Field, Style, in_unit};
 use super::jobs::{ALWAYS_SECONDS, Row, Selection, State, Users};
 use super::steps;
-use crate::cli::failure::Failure;
+use crate::cli::failure::{Failure, list_despite_lost_files};
 
 pub(in crate::cli::slurm) const GRAMMAR: Grammar = Grammar {
     supported: &[
@@ -186,7 +186,8 @@ pub(in crate::cli::slurm) async fn run(arguments: &[String], cluster: &Cluster) 
         return Err(unsupported(&format!("the argument `{word}`; name jobs with -j")));
     }
     let columns = columns(&given)?;
-    let rows = rows(&given, cluster).await?;
+    let (rows, completeness) =
+        list_despite_lost_files(async |skips_lost| rows(&given, cluster, skips_lost).await).await?;
     given.warn_of_ignored();
     let mut text = String::new();
     if !given.has("noheader") {
@@ -239,7 +240,8 @@ pub(in crate::cli::slurm) async fn run(arguments: &[String], cluster: &Cluster) 
             add_line(&|field| steps::value(row, step, field));
         }
     }
-    Ok(show(text))
+    let status = show(text);
+    completeness.map(|()| status)
 }
 
 /// For each job of `--jobs`, the steps after its dots. An empty one is the whole job.
@@ -254,7 +256,7 @@ fn named_steps(given: &ParsedOptions) -> BTreeMap<String, Vec<String>> {
     named
 }
 
-async fn rows(given: &ParsedOptions, cluster: &Cluster) -> Result<Vec<Row>, Failure> {
+async fn rows(given: &ParsedOptions, cluster: &Cluster, skips_lost: bool) -> Result<Vec<Row>, Failure> {
     let now = text::now();
     let ids: Vec<_> =
         given.list("jobs").iter().map(|id| id.split('.').next().unwrap_or(id).to_owned()).collect();
@@ -263,6 +265,7 @@ async fn rows(given: &ParsedOptions, cluster: &Cluster) -> Result<Vec<Row>, Fail
     let until = given.read("endtime", |time| text::date(time, now))?.filter(|until| *until != now);
     let states = State::of_option(given, "state")?;
     let mut selection = Selection::of_options(given, &ids)?;
+    selection.skips_lost = skips_lost;
     // A second more, for the clocks of the servers.
     selection.ended_seconds =
         Some(since.map_or(ALWAYS_SECONDS, |since| now.saturating_sub(since) + 1).min(ALWAYS_SECONDS));

@@ -5,7 +5,7 @@ use slotkeeper_api::jobs::JobView;
 use super::selection::Filter;
 use super::state_text;
 use crate::cli::context::Context;
-use crate::cli::failure::Failure;
+use crate::cli::failure::{Failure, list_despite_lost_files};
 use crate::cli::output::table::Table;
 use crate::cli::output::watch::{self, WatchOption};
 
@@ -20,9 +20,10 @@ pub(crate) struct List {
 
 pub(super) async fn run(list: &List, context: &Context) -> Result<(), Failure> {
     watch::show(context, list.watch, |context| async move {
-        let jobs = list.filter.jobs(&context).await?;
+        let (jobs, completeness) =
+            list_despite_lost_files(async |skips_lost| list.filter.jobs(&context, skips_lost).await).await?;
         context.printer.list(&jobs, |jobs| table(jobs).render());
-        Ok(())
+        completeness
     })
     .await
 }

@@ -66,7 +66,7 @@ impl State {
 }
 
 impl Filter {
-    pub(super) async fn jobs(&self, context: &Context) -> Result<Vec<JobView>, Failure> {
+    pub(super) async fn jobs(&self, context: &Context, skips_lost: bool) -> Result<Vec<JobView>, Failure> {
         let state = self.state.filter(|state| *state != State::Finished).map(|_| JobState::Running);
         let filter = JobFilter { queue: self.queue.clone(), state, ..JobFilter::default() };
         let owner = if self.mine { Some(own_name(context).await?) } else { self.owner.clone() };
@@ -82,6 +82,7 @@ impl Filter {
             ("job_name", self.name.clone()),
             ("since", self.since.map(|since| since.to_string())),
             ("before", self.before.map(|before| before.to_string())),
+            ("skip_lost", skips_lost.then(|| "true".to_owned())),
         ];
 
         let has_dates = self.since.is_some() || self.before.is_some();
@@ -147,7 +148,7 @@ impl Selection {
         if !self.is_filter() {
             return Ok(self.ids.clone());
         }
-        let jobs = self.filter.jobs(context).await?.into_iter();
+        let jobs = self.filter.jobs(context, false).await?.into_iter();
         // `jobs list` has always counted a waiting batch as running. To cancel it would surprise.
         let only_running = self.filter.state == Some(State::Running);
         let batches = jobs.filter(|job| job.state == JobState::Running && job.batch.is_some());
