@@ -100,7 +100,6 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         }
         "since" | "before" if in_path("/v1/") => Rule::Text(64),
         "job_name" => Rule::Text(256),
-        "keys" if owner == "ForgetLost" => Rule::Text(lost::KEY_BYTES_MAX),
         "job" if in_path("/v1/events") => Rule::Pattern(patterns::list(&patterns::name(""))),
         "kind" if in_path("/v1/events") => Rule::Pattern(patterns::list(&KINDS.join("|"))),
         "job_ids" => Rule::Name(""),
@@ -120,7 +119,7 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
     })
 }
 
-/// As [`rule`], for the options of launched work and of its streams.
+/// As [`rule`], for the options of launched work, its streams and its history.
 fn rule_of_work(owner: &str, member: &str) -> Option<Rule> {
     Some(match member {
         "results" | "required_results" | "chdir" | "stdout" | "stderr" if owner.ends_with("Request") => {
@@ -134,6 +133,7 @@ fn rule_of_work(owner: &str, member: &str) -> Option<Rule> {
         "term" if owner == "Terminal" => Rule::Text(slotkeeper_api::streams::TERM_BYTES_MAX),
         "array" if owner == "BatchRequest" => Rule::Text(slotkeeper_api::job_options::ARRAY_BYTES_MAX),
         "job" if owner.starts_with("/v1/store") => Rule::Name(""),
+        "keys" if owner == "ForgetLost" => Rule::Text(lost::KEY_BYTES_MAX),
         "mem" | "history_memory" => Rule::Pattern(patterns::memory()),
         "time" if owner == "BatchRequest" => Rule::Text(64),
         _ => return None,
