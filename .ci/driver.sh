@@ -240,10 +240,11 @@ case "${1:-}" in
     PENDING=$(pending_steps)
     [ -z "$PENDING" ] || { echo "$PENDING"; exit 1; }
     ;;
+  --help) sed -n '3,/^$/s/^# \?//p' .ci/driver.sh ;;
   --passed) passed_steps ;;
   --list) cut -d ' ' -f 1 <<<"$STEPS" ;;
   --step)
-    grep -q "^${2:-nothing} " <<<"$STEPS" || { say "there is no step ${2:-}"; exit 2; }
+    grep -q "^${2:-nothing} " <<<"$STEPS" || { say "there is no step ${2:-}; --list names the steps"; exit 2; }
     say_seed
     run_and_record "$2"
     say "processor time of $2, user and system, of its shell and of what that ran:"
