@@ -1,6 +1,5 @@
 //! `status`, `members`, `transfer-leadership`.
 
-use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
@@ -84,9 +83,8 @@ async fn without_a_leader_what_one_server_knows_is_shown_and_called_that() {
         ("GET /v1/cluster", "consistency=stale") => Reply::ok(cluster(None)),
         _ => Reply::no_leader_for(100),
     });
-    let (restarted, closed) = (restarted.await, TcpListener::bind("127.0.0.1:0").unwrap());
-    let dead = closed.local_addr().unwrap();
-    drop(closed);
+    let restarted = restarted.await;
+    let dead = "127.0.0.1:1";
     let servers = format!("{dead},{}", restarted.address());
     let status = run_alone(&["status", "--timeout", "300ms", "--servers", &servers]).await;
     status.assert_status(3);

@@ -1,7 +1,5 @@
 //! Tests of CLI output and exit status for refused, unavailable and unknown outcomes.
 
-use std::net::TcpListener;
-
 use serde_json::json;
 
 use super::answers::job;
@@ -35,8 +33,8 @@ async fn a_refused_allocation_counts_the_reasons() {
 
 #[tokio::test]
 async fn without_any_server_a_run_ends_with_3() {
-    let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-    let run = run_alone(&["jobs", "list", "--servers", &closed, "--timeout", "200ms"]).await;
+    let closed = "127.0.0.1:1";
+    let run = run_alone(&["jobs", "list", "--servers", closed, "--timeout", "200ms"]).await;
     run.assert_status(3).assert_out(&[]);
     assert!(run.err.starts_with("error: no server could serve the request ("), "{}", run.err);
     assert!(run.err.contains(&format!("  caused by: `http://{closed}` can not be reached: ")), "{}", run.err);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use slotkeeper::consensus::{Bootstrap, StartError, StopReason, TcpTransport, Transport};
+use slotkeeper::consensus::{Bootstrap, StartError, StopReason};
 use slotkeeper_testkit::wait::{eventually, until_some};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
@@ -117,7 +117,7 @@ async fn a_list_that_makes_no_sense_is_refused() {
 async fn nodes_with_different_lists_found_nothing() {
     let (places, mut listeners) = places(2).await;
     let settings = Settings::default();
-    let stranger = TcpTransport.listen("127.0.0.1:0").await.unwrap().address().unwrap();
+    let stranger = "127.0.0.1:1".to_owned();
     let with_stranger =
         Bootstrap::InitialCluster(vec![places[0].peer_addr.clone(), places[1].peer_addr.clone(), stranger]);
     let second = places[1].start(listeners.remove(1), with_stranger, &settings);

@@ -25,6 +25,7 @@ use slotkeeper::leader::{
 use slotkeeper::replica::Replica;
 use slotkeeper::scheduler::Registry;
 use slotkeeper::telemetry::Metrics;
+use slotkeeper_testkit::cluster::free_host;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -256,7 +257,7 @@ impl Cluster {
     pub async fn start(count: usize, options: HttpOptions) -> Self {
         let mut listeners = Vec::new();
         for _ in 0..count {
-            listeners.push(TcpListener::bind("127.0.0.1:0").await.unwrap());
+            listeners.push(TcpListener::bind(format!("{}1:0", free_host())).await.unwrap());
         }
         let shared = Arc::new(Shared {
             replicas: (0..count).map(|_| Replica::new()).collect(),

@@ -174,9 +174,8 @@ async fn a_request_is_sent_on_at_most_once() {
 #[tokio::test]
 async fn a_leader_that_can_not_be_reached_means_no_leader_and_nothing_is_open() {
     let cluster = Cluster::start(1, impatient()).await;
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let gone = listener.local_addr().unwrap().to_string();
-    drop(listener);
+    // Another test could get a port that this one has freed, but never port 1.
+    let gone = "127.0.0.1:1".to_owned();
     cluster.shared.mislead(0, Some(LeaderAddress { node_id: 7, api_addr: gone }));
     assert_eq!(cluster.api(0).put("/v1/jobs/job", json!({})).await.expect(503).code(), "no_leader");
 }

@@ -11,6 +11,7 @@ use slotkeeper::clock::SystemClock;
 use slotkeeper::consensus::{TcpTransport, Transport};
 use slotkeeper::server::{Listeners, Node, NodeDeps, ServerConfig, ServerOptions};
 use slotkeeper::storage::{DataDir, DataDirOptions};
+use slotkeeper_testkit::cluster::free_host;
 use slotkeeper_testkit::wait::Polling;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -24,9 +25,10 @@ struct Servers {
 }
 
 fn config(folder: &Path, initial_cluster: Vec<String>, own_peer: &str) -> ServerConfig {
+    let (host, _) = own_peer.rsplit_once(':').unwrap();
     let options = ServerOptions {
         data_dir: Some(folder.to_path_buf()),
-        api_addr: Some("127.0.0.1:0".to_owned()),
+        api_addr: Some(format!("{host}:0")),
         peer_addr: Some(own_peer.to_owned()),
         initial_cluster: Some(initial_cluster),
         ..ServerOptions::default()
@@ -39,9 +41,11 @@ impl Servers {
         let folder = tempfile::tempdir().unwrap();
         let transport: Arc<dyn Transport> = Arc::new(TcpTransport);
         let mut listeners = Vec::new();
+        // On a shared host, another test's server could get the port of a stopped node.
+        let any_port = format!("{}1:0", free_host());
         for _ in 0..3 {
-            let api = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            listeners.push(Listeners { api, peer: transport.listen("127.0.0.1:0").await.unwrap() });
+            let api = TcpListener::bind(&any_port).await.unwrap();
+            listeners.push(Listeners { api, peer: transport.listen(&any_port).await.unwrap() });
         }
         let peers: Vec<_> =
             listeners.iter().map(|listeners| listeners.peer.address().unwrap().to_string()).collect();

@@ -80,9 +80,7 @@ mod tests {
         assert_eq!(probe(&answering(head.to_owned())), Some(ProbeResult::Unnamed));
         assert_eq!(probe(&answering(format!("HTTP/1.1 200 OK\r\n\r\n{body}"))), None);
         assert_eq!(probe(&answering("SSH-2.0\r\n".to_owned())), None);
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let gone = listener.local_addr().unwrap().to_string();
-        drop(listener);
+        let gone = "127.0.0.1:1".to_owned();
         assert_eq!(probe(&gone), None);
     }
 }
