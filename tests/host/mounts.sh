@@ -122,7 +122,8 @@ a_folder_that_refuses_root_is_named_with_the_remedy() {
 
 the_server_and_the_agent_restart_while_the_file_server_hangs() {
   local work status
-  work=$(pgrep -fx 'sleep 7777') && systemctl stop nfs-server || return
+  # Without its server, nfsdcld spins and slows the emulation.
+  work=$(pgrep -fx 'sleep 7777') && systemctl stop nfs-server nfsdcld || return
   refused 'does not answer' slotkeeper-setup "${SERVER[@]}" && systemctl restart slotkeeper-{server,agent} &&
     await 120 slotkeeper queues put while-away
   status=$?

@@ -72,12 +72,13 @@ fn path_with_home(given: PathBuf, home: Option<PathBuf>) -> Result<PathBuf, Stri
         || text.contains("${");
     let has_stray_space = text.trim() != text || text.contains(char::is_control);
     match (is_shell_syntax, has_stray_space) {
+        // No look at an ordinary path, because it may be on a mount that hangs.
+        (false, false) => Ok(given),
         _ if given.exists() => Ok(given),
         (true, _) => {
             refused("has quotes, a variable or `~USER`, which only a shell expands; write the full path")
         }
         (_, true) => refused("has a control character, or a space at its start or end"),
-        _ => Ok(given),
     }
 }
 
