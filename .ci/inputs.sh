@@ -31,7 +31,7 @@ inputs_of() {
     slurm) echo "$SUITES tests/slurm docs/slurm.md" ;;
     images) echo "$SUITES chaos/upgrade tests docs" ;;
     shares | ageing | instructions | overload) echo "$SUITES benches deploy/release" ;;
-    host) echo "$SUITES deploy tests/host CHANGELOG.md LICENSE docs/deploying.md docs/first-cluster.md" ;;
+    host) echo "$SUITES deploy tests/host CHANGELOG.md LICENSE docs/deploying.md docs/first-cluster.md docs/first-job.md" ;;
     *) echo . ;;
   esac
 }

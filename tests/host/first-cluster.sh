@@ -2,8 +2,8 @@
 # The scripts in single quotes run in slots, and `check` calls the functions.
 # shellcheck disable=SC2016,SC2317
 #
-# Runs on the test host: the commands of docs/first-cluster.md on five machines, with the people on the host itself.
-# The exit status is the number of wrong results.
+# Runs on the test host: the commands of docs/first-cluster.md on five machines, and then those of docs/first-job.md.
+# The people are on the host itself, and the servers share no folder. The exit status is the number of wrong results.
 
 # shellcheck source=tests/host/lib.sh
 . ./lib.sh
@@ -49,6 +49,20 @@ follow() {
   done
 }
 
+# follow_first_job FOLDER HEADING...: Alice runs these sections in a new folder. The output goes to `printed`.
+follow_first_job() {
+  local heading lines line
+  as alice mkdir "$1" && : >printed || return
+  for heading in "${@:2}"; do
+    mapfile -t lines < <(sed -n "/^## $heading\$/,/^#/s/^\\$ //p" first-job.md)
+    ((${#lines[@]})) || return
+    for line in "${lines[@]}"; do
+      echo "$SECONDS s: alice\$ $line" >&3
+      as alice env --chdir "$1" SLOTKEEPER_TIMEOUT=5m bash -c "$line" </dev/null >>printed || return
+    done
+  done
+}
+
 prepare() {
   local person machine number=0
   prepare_host
@@ -59,11 +73,10 @@ prepare() {
   done
   # Before the machines copy the host, so that the emulator translates one program, and not five.
   dpkg --install slotkeeper_*-1_*.deb >await.log 2>&1
-  install -d -o slotkeeper /srv/store
   # The emulated host is too slow for the default timeouts.
   install -D -m 644 /dev/stdin /etc/systemd/system/slotkeeper-server.service.d/slow.conf <<<$'[Service]\nEnvironment=SLOTKEEPER_PROFILE=slow'
   install -D -m 644 /dev/stdin /etc/systemd/system/slotkeeper-agent.service.d/slow.conf <<<$'[Service]\nEnvironment=SLOTKEEPER_TIMEOUT=60s'
-  for machine in "${SERVERS[@]}"; do start_machine "$machine" "10.0.0.$((++number))" --bind /srv/store; done
+  for machine in "${SERVERS[@]}"; do start_machine "$machine" "10.0.0.$((++number))"; done
   for machine in "${WORKERS[@]}"; do start_machine "$machine" "10.0.0.$((++number))" --bind /data --bind /home; done
   : >pasted
 }
@@ -89,10 +102,18 @@ no_machine_keeps_an_invitation() {
   done
 }
 
-the_next_steps_add_keep_for_and_a_store() {
-  follow 'Let work outlive an outage of the servers' && follow 'Add a store' && await 120 is_whole || return
+the_next_step_sets_keep_for() { follow 'Let work outlive an outage of the servers'; }
+
+# all_servers_store FOLDER [TEST OF find]...
+all_servers_store() {
+  local machine
+  for machine in "${SERVERS[@]}"; do on "$machine" find "/var/lib/slotkeeper/store/$1" -type f "${@:2}" | grep . || return; done
+  holds '[.copies[].state] == ["complete", "complete", "complete"]' store status
+}
+
+each_server_keeps_a_copy_of_a_large_folder() {
   as alice sh -ec 'mkdir project; head -c 2M /dev/urandom >project/big; slotkeeper run --dir project -- test -s big' &&
-    [[ $(find /srv/store -type f -size +10k) ]]
+    await 120 all_servers_store queues -size +10k && follow 'Leave room for the store' && grep replicated printed
 }
 
 a_new_sandbox_is_refused_while_work_runs() {
@@ -149,6 +170,34 @@ the_backup_is_whole_and_the_copy_of_the_ca_is_private() {
 
 is_ready() { curl --silent --fail --cacert /run/machines/server-1/root/var/lib/slotkeeper/tls/ca.pem "https://10.0.0.${1#*-}:7400/readyz"; }
 
+# has_squares FOLDER
+has_squares() {
+  local task
+  grep -x 'squaring 7' printed || return
+  for task in {0..19}; do [[ $(<"/home/alice/$1/results/$task/result.txt") == $((task * task)) ]] || return; done
+}
+
+the_guide_to_a_first_job_works_on_this_cluster() {
+  follow_first_job first 'Run a command' 'Submit a folder' 'Fetch the results' && has_squares first
+}
+
+# Without the agents, only the other two servers can have the results.
+the_results_outlive_the_leader_with_its_store_and_both_workers() {
+  local leader machine status=0
+  leader=$(holds '.members[] | select(.state == "leader") | .api_addr | split(":")[0] | split(".")[3] | tonumber' members list) || return
+  leader=server-$leader
+  for machine in "${WORKERS[@]}"; do on "$machine" systemctl stop slotkeeper-agent || status=1; done
+  on "$leader" sh -ec 'pid=$(systemctl show --value --property MainPID slotkeeper-server); [ "$pid" -gt 0 ]; kill -KILL "$pid"
+    systemctl stop slotkeeper-server; rm -r /var/lib/slotkeeper/store' &&
+    follow_first_job again 'Fetch the results' && has_squares again || status=1
+
+  on "$leader" systemctl start slotkeeper-server || status=1
+  for machine in "${WORKERS[@]}"; do on "$machine" systemctl start slotkeeper-agent || status=1; done
+  await 120 is_ready "$leader" && await 120 is_whole && ((status == 0))
+}
+
+the_lost_copy_is_refilled() { await 120 all_servers_store jobs -path '*/squares@*'; }
+
 each_unit_is_enabled_and_restarts_without_an_invitation() {
   local machine
   for machine in "${SERVERS[@]}"; do
@@ -186,6 +235,7 @@ wrong_options_are_refused() {
     refused 'without a port' on server-3 slotkeeper-setup worker --address 10.0.0.3:7400 &&
     refused 'slotkeeper invite server' on server-3 slotkeeper-setup server --join 10.0.0.1:7400 &&
     refused 'joined already' on server-3 slotkeeper-setup server --replace 1 &&
+    refused 'takes replicated' on server-3 slotkeeper-setup server --store replica &&
     refused 'cannot write' on server-3 slotkeeper-setup server --store /srv
 }
 
@@ -209,7 +259,7 @@ after_that_an_invitation_pasted_into_a_terminal_works() {
 }
 
 init_on_a_member_founds_no_second_cluster() {
-  on server-2 slotkeeper-setup server --init --store /srv/store >printed && [[ ! -s printed ]] &&
+  on server-2 slotkeeper-setup server --init --store replicated >printed && [[ ! -s printed ]] &&
     as admin slotkeeper jobs get hello && await 120 holds '[.members[] | select(.lag == 0)] | length == 3' members list
 }
 
@@ -221,19 +271,19 @@ a_second_init_replaces_an_invitation_that_was_lost() {
 # By now worker-2 also leads a cluster of its own.
 a_foreign_invitation_fails_and_the_machine_stays_in_its_cluster() {
   on worker-2 slotkeeper invite server >foreign && refused 'another cluster' on server-2 slotkeeper-setup server <foreign &&
-    await 120 is_ready server-2 && on server-2 grep /srv/store /etc/slotkeeper/server/server.toml || return
+    await 120 is_ready server-2 && on server-2 grep -x 'store = "replicated"' /etc/slotkeeper/server/server.toml || return
   on worker-2 slotkeeper invite worker >foreign && refused 'another cluster' on worker-1 "${AS_OWNER[@]}" <foreign &&
     as alice slotkeeper run --on worker-1 -- true
 }
 
 a_worker_reaches_a_server_under_a_further_name() {
-  on server-1 slotkeeper-setup server --store /srv/store --tls-name front && on server-3 sh -c 'echo 10.0.0.1 front >>/etc/hosts' &&
+  on server-1 slotkeeper-setup server --tls-name front && on server-3 sh -c 'echo 10.0.0.1 front >>/etc/hosts' &&
     on server-3 slotkeeper-setup worker --servers front:7400 &&
     [[ $(on server-3 cat /var/lib/slotkeeper-agent/credentials/servers) == front:7400 ]]
 }
 
 a_server_moves_and_is_replaced_with_options_for_one_start() {
-  local old setup=(on server-2 slotkeeper-setup server --store /srv/store --address 10.0.0.12)
+  local old setup=(on server-2 slotkeeper-setup server --address 10.0.0.12)
   on server-2 ip address add 10.0.0.12/24 dev eth0 && refused 'add --moved' "${setup[@]}" && "${setup[@]}" --moved &&
     await 120 holds 'any(.members[]; .api_addr == "10.0.0.12:7400")' members list || return
 
@@ -241,6 +291,7 @@ a_server_moves_and_is_replaced_with_options_for_one_start() {
   on server-2 sh -c 'systemctl stop slotkeeper-server && rm -r /var/lib/slotkeeper' &&
     grep /server/ invitations | "${setup[@]}" --replace "$old" &&
     holds "[.members[] | .role == \"voter\" and .node_id != $old] == [true, true, true]" members list &&
+    await 120 all_servers_store jobs -path '*/squares@*' &&
     ! on server-2 systemctl cat slotkeeper-server | grep -E 'SLOTKEEPER_(MOVED|REPLACE)'
 }
 
@@ -255,7 +306,8 @@ check ten_commands_make_three_servers_two_workers_and_a_user
 ((wrong == 0)) || exit "$wrong"
 check the_user_runs_a_job
 check no_machine_keeps_an_invitation
-check the_next_steps_add_keep_for_and_a_store
+check the_next_step_sets_keep_for
+check each_server_keeps_a_copy_of_a_large_folder
 check a_new_sandbox_is_refused_while_work_runs
 check work_runs_as_its_owner
 check a_second_person_of_the_queue_has_his_own_user_groups_and_home
@@ -264,6 +316,9 @@ check each_person_lists_their_own_jobs
 check a_token_needs_a_user_who_is_a_person
 check a_team_gets_a_guarantee_and_a_worker_is_drained
 check the_backup_is_whole_and_the_copy_of_the_ca_is_private
+check the_guide_to_a_first_job_works_on_this_cluster
+check the_results_outlive_the_leader_with_its_store_and_both_workers
+check the_lost_copy_is_refilled
 check each_unit_is_enabled_and_restarts_without_an_invitation
 check a_package_upgrade_and_the_same_command_change_nothing
 check an_edited_file_is_never_replaced

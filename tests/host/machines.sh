@@ -7,7 +7,8 @@ declare -A init_of
 prepare_host() {
   local module
   for module in overlay veth llc stp bridge; do insmod "modules/$module.ko"; done
-  mount --mkdir -t tmpfs -o size=2G tmpfs /run/machines
+  # The size is only a limit. A store takes nothing while less than 2 GiB is free.
+  mount --mkdir -t tmpfs -o size=8G tmpfs /run/machines
   # Each would add to the boot of every machine.
   systemctl --quiet --no-reload mask systemd-logind.service timers.target
   ip link add lan up type bridge
