@@ -11,6 +11,7 @@
 #   SLOTKEEPER_BASE_IMAGE     the image below it (debian:bookworm-slim)
 #   SLOTKEEPER_PORT_1 to _3   the published API ports (7411, 7412, 7413)
 #   SLOTKEEPER_AGENT_SLOTS    slots of each agent (8)
+#   SLOTKEEPER_ALLOW_COMMANDS whether jobs may run any command in the agents' containers (false)
 #   SLOTKEEPER_MEMORY_LIMIT   memory of each container (1g)
 #   SLOTKEEPER_LOG            filter of the logs (info)
 
@@ -60,6 +61,7 @@ x-agent-environment: &agent-environment
   # The health check asks these as well: an agent that can reach no server is not healthy.
   SLOTKEEPER_SERVERS: "http://server-1:7400,http://server-2:7400,http://server-3:7400"
   SLOTKEEPER_SLOTS: "${SLOTKEEPER_AGENT_SLOTS:-8}"
+  SLOTKEEPER_ALLOW_COMMANDS: "${SLOTKEEPER_ALLOW_COMMANDS:-false}"
   # On a volume: without its earlier directory, a new container must wait for the `keep_for` of the old one's work.
   SLOTKEEPER_WORK_DIR: /var/lib/slotkeeper/work
 

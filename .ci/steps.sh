@@ -393,9 +393,10 @@ step_fuzz() { TEST_OPT_LEVEL=1 chaos/fuzz --seconds "$FUZZ_SECONDS" --seed "$CI_
 # part of the capacity is served all the time.
 step_overload() { on_release benches/overload --clients 2000 --seconds 4 --factors 2,10 --turns 1; }
 
-# The image, the cluster and one fault in containers.
+# The image, the cluster and one fault in containers, and a result that outlives the leader.
 step_containers() {
   export SLOTKEEPER_BINARY="$SLOTKEEPER_BIN"
   with_docker "the cluster in containers" bash -ec 'trap docker/compose-down EXIT; docker/compose-up; "$@"' bash \
     chaos/scenario kill --target compose --seed "$CI_SEED" "${SCENARIO[@]}"
+  with_docker "the job in containers" tests/deploy/compose-job
 }
