@@ -12,8 +12,6 @@ equip_with_store() {
   install -d -m 755 "$machines"
   # Containers run as another user. The run's folder keeps everyone else out.
   install -d -m 777 "$machines/store" "$machines/empty"
-  # A server that has used this path in an earlier run does not create the marker again.
-  install -m 666 /dev/null "$machines/store/slotkeeper-store"
   for number in "${SERVERS_ALL[@]}"; do
     mount_store "$number"
     echo "SLOTKEEPER_STORE=$(machines_seen_at)/mount-$number" >>"$machines/environment-$number"
@@ -25,7 +23,7 @@ mount_store() { ln -sfn store "$RUN_FOLDER/machines/mount-$1"; }
 # Leaves server $1 an empty mount point.
 unmount_store() { ln -sfn empty "$RUN_FOLDER/machines/mount-$1"; }
 
-# True once a leader has written to the store.
+# True once the cluster has recorded the shared store, and a leader has written to it.
 store_is_used() { [ -s "$RUN_FOLDER/machines/store/term" ]; }
 
 # True when server $1 says so of itself. The alarms that it passes on for others begin with their node.

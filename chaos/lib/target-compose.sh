@@ -4,7 +4,8 @@
 #
 # To be sourced by chaos/scenario. Promises: whatever it stopped, paused or cut is started, unpaused and healed again at the end,
 # also after a failure. For a run with a store or clocks (machines.sh), it replaces the servers' containers by those of chaos/compose.yml,
-# and by plain ones at the end. They keep their volumes, image, ports, memory limit and log filter.
+# and by plain ones at the end. They keep their volumes, image, ports, memory limit and log filter. The cluster's store moves to the
+# run's shared folder, and back.
 # Needs: a Docker engine on this machine (not a remote one), the running compose project SLOTKEEPER_PROJECT; root for cuts,
 # which are made from outside, in the container's network namespace.
 
@@ -17,6 +18,9 @@ SERVER_URLS=([1]="" [2]="" [3]="")
 RESTARTS_BEFORE=
 # The settings of docker-compose.yml with which the servers were found.
 COMPOSE_SETTINGS=()
+# The kind of store to return to; empty if the run leaves the store alone.
+STORE_BEFORE=
+MOVE_SECONDS=180
 # Longer than any single call of the engine should take.
 ENGINE_SECONDS=60
 
@@ -81,6 +85,11 @@ replace_servers() (
   compose "${project[@]}" rm --stop --force "${services[@]}" && compose "${project[@]}" up --detach --no-build "${services[@]}"
 )
 
+# Prints the kind of the cluster's store, or `off`; fails while the store is away or moving.
+store_kind() { ask 1 /v1/store | jq --raw-output 'select(.available or (.configured | not)) | .kind // "off"' | grep .; }
+
+store_is() { [ "$(store_kind)" = "$1" ]; }
+
 equip_servers() {
   local number
   await "$START_SECONDS" whole || invalid "the cluster is not whole before its servers are replaced"
@@ -90,14 +99,34 @@ equip_servers() {
     "$(inspect 1 '{{range .Config.Env}}{{println .}}{{end}}' | grep '^SLOTKEEPER_LOG=')"
   )
   for number in "${SERVERS_ALL[@]}"; do COMPOSE_SETTINGS+=("SLOTKEEPER_PORT_$number=${SERVER_URLS[$number]##*:}"); done
+  if [ -d "$RUN_FOLDER/machines/store" ]; then
+    STORE_BEFORE=$(await "$START_SECONDS" store_kind) || invalid "the cluster's store is not available"
+    [[ $STORE_BEFORE =~ ^(replicated|off)$ ]] || invalid "the cluster has a shared store already"
+  fi
 
   note "replace the servers' containers by those of chaos/compose.yml"
   at_end restore_servers
   replace_servers --file "$TOP/chaos/compose.yml" || invalid "the containers cannot be replaced: $(tail -n 1 "$RUN_FOLDER/compose.log")"
   find_servers
+  [ -z "$STORE_BEFORE" ] || await "$MOVE_SECONDS" store_is_used || invalid "the store has not moved to the shared folder"
+}
+
+# The cluster has recorded the run's folder, so plain servers would go on looking for it.
+restore_store() {
+  local number
+  for number in "${SERVERS_ALL[@]}"; do
+    mount_store "$number"
+    echo "SLOTKEEPER_STORE=$STORE_BEFORE" >"$RUN_FOLDER/machines/environment-$number"
+  done
+  replace_servers --file "$TOP/chaos/compose.yml" && await "$MOVE_SECONDS" store_is "$STORE_BEFORE"
 }
 
 restore_servers() {
+  if [ -n "$STORE_BEFORE" ] && ! restore_store; then
+    RUN_KEEP=yes
+    say "the store is still in $RUN_FOLDER; run docker/compose-up once 'slotkeeper store status' no longer shows a folder"
+    return
+  fi
   if ! replace_servers || ! await "$START_SECONDS" whole; then say "the plain servers are not back; run docker/compose-up"; fi
 }
 
