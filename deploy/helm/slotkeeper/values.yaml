@@ -40,7 +40,17 @@ replace: {}
 #  ordinal: 1
 #  nodeId: "2"
 
+# The folders, logs and results of jobs (docs/store.md). A change restarts the servers one at a time.
+store:
+  # "replicated", s3://BUCKET/PREFIX, a shared folder from extraVolumeMounts, or "off".
+  # By default the cluster keeps its store, and a new one replicates it on the servers' volumes.
+  place: ""
+  # As the server's --store-size, such as 500GiB. For a replicated store, the default is 3/4 of (storage.size - 2Gi).
+  size: ""
+
+# Each server's volume, for the log and a copy of the replicated store. Fixed at installation.
 storage:
+  # The store leaves 2Gi free, so 10Gi gives a store of 6GiB.
   size: 10Gi
   # By default the cluster's default class.
   className: ""

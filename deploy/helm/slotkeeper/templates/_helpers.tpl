@@ -44,6 +44,24 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{ .Values.auth.existingSecret | default (printf "%s-admin" (include "slotkeeper.name" .)) }}
 {{- end }}
 
+{{/*
+The MiB of a replicated store that fits the volume; the rest is for the log, the history and the server's reserve of 2 GiB.
+Empty if the store is elsewhere, or if `config` or `extraEnv` sets it up. With --reuse-values, `store` may be missing.
+*/}}
+{{- define "slotkeeper.storeRoom" -}}
+{{- $isOurs := has (dig "store" "place" "" .Values.AsMap) (list "" "replicated") }}
+{{- if regexMatch "(?m)^\\s*[\"']?store(_size)?[\"']?\\s*=" .Values.config }}{{ $isOurs = false }}{{ end }}
+{{- range .Values.extraEnv }}
+{{- if has .name (list "SLOTKEEPER_STORE" "SLOTKEEPER_STORE_SIZE") }}{{ $isOurs = false }}{{ end }}
+{{- end }}
+{{- $number := regexFind "^[0-9.]+" .Values.storage.size }}
+{{- $units := dict "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
+{{- $unit := get $units (trimPrefix $number .Values.storage.size) }}
+{{- if and $isOurs $unit }}
+{{- subf (divf (mulf $number $unit) 1048576) 2048 | mulf 0.75 | int64 | max 0 }}
+{{- end }}
+{{- end }}
+
 {{/* The head of a generated Secret; takes (list $ NAME). Like the volumes, it outlasts `helm uninstall`. */}}
 {{- define "slotkeeper.secret" -}}
 apiVersion: v1

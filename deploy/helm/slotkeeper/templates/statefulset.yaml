@@ -96,6 +96,14 @@ spec:
             - {name: SLOTKEEPER_PEER_ADDR, value: "0.0.0.0:7401"}
             - {name: SLOTKEEPER_ADVERTISE_API_ADDR, value: "$(POD).{{ $domain }}:7400"}
             - {name: SLOTKEEPER_ADVERTISE_PEER_ADDR, value: "$(POD).{{ $domain }}:7401"}
+            {{- with dig "store" "place" "" .Values.AsMap }}
+            - {name: SLOTKEEPER_STORE, value: {{ quote . }}}
+            {{- end }}
+            {{- $size := dig "store" "size" "" .Values.AsMap }}
+            {{- $room := include "slotkeeper.storeRoom" . | int64 }}
+            {{- if or $size $room }}
+            - {name: SLOTKEEPER_STORE_SIZE, value: {{ $size | default (printf "%dMiB" $room) | quote }}}
+            {{- end }}
             # For commands that `kubectl exec` runs, as is SLOTKEEPER_TOKEN_FILE.
             - {name: SLOTKEEPER_SERVERS, value: {{ include "slotkeeper.servers" . | quote }}}
             - {name: SLOTKEEPER_AUTH, value: {{ quote .Values.auth.mode }}}
