@@ -90,7 +90,7 @@ class Audit:
             "tokens of workers": [token for token in hosts.api("/v1/tokens")["items"] if "pool" in token["name"]],
             "launched processes": list(hosts.sandbox.launched()),
             "directories of deleted batches": [path for path in task_folders if path.exists()],
-            "stored results": [path for path in folder.glob("store/jobs/**/*") if path.is_file()],
+            "stored results": [path for path in folder.glob("server-*/store/jobs/**/*") if path.is_file()],
             "scratch directories": list(folder.glob("agent-*/*/scratch")),
             "directories of workers": [path for path in folder.glob("pool/*/*") if path.is_dir()],
             "cgroups": [path for path in self.cgroups if path.exists()],
@@ -112,4 +112,4 @@ class Audit:
                 assert "panicked" not in (sandbox.folder / f"{name}.log").read_text(), f"{name} has panicked"
         wait_for("every process to end", lambda: {int(process.name) for process in processes()} == {1, os.getpid()}, 30)
         hosts = self.hosts
-        hosts.unmount(hosts.store, *(hosts.folder / name for name in AGENTS))
+        hosts.unmount(*(hosts.folder / name for name in AGENTS))

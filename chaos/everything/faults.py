@@ -9,6 +9,7 @@ import subprocess
 import threading
 
 from audit import Audit, Fault
+from copies import Copies
 from harness import HUB, wait_for
 from hosts import AGENTS, DISK_BYTES, SERVERS, Hosts
 from research import Research
@@ -16,7 +17,7 @@ from streams import Streams
 
 # A round has one of each list. The first two need the servers, so they come first.
 OPERATIONS = (None, "upgrade", "upgrade_by_savepoint", "bad_release", "drain", "notice")
-WORK_FAULTS = (None, "bad_machine", "full_disk", "store_away", "registry_away")
+WORK_FAULTS = (None, "bad_machine", "full_disk", "store_away", "lose_copy", "damage_copy", "registry_away")
 MACHINE_FAULTS = (None, "kill_agent", "pause_agent", "cut_agent", "kill_machine", "pause_machine", "cut_machine", "kill_worker")
 MACHINE_FAULTS += ("stop_supervisor", "pause_supervisor")
 SERVER_FAULTS = (None, None, "kill_leader", "pause_leader", "cut_leader", "kill_servers")
@@ -29,9 +30,12 @@ def send(pids: list[int], number: int) -> None:
 
 
 class Faults:
-    def __init__(self, hosts: Hosts, audit: Audit, streams: Streams, research: Research, rng: random.Random) -> None:
+    def __init__(
+        self, hosts: Hosts, audit: Audit, streams: Streams, research: Research, copies: Copies, rng: random.Random
+    ) -> None:
         self.hosts, self.audit, self.streams, self.research = hosts, audit, streams, research
-        # A server that starts without its store would begin a new one, so `first_repairs` come before the others.
+        self.copies, self.rng = copies, rng
+        # Other repairs wait for work that needs the store and the disks, so `first_repairs` come before them.
         self.repairs, self.first_repairs = contextlib.ExitStack(), contextlib.ExitStack()
         self.leader = f"server-{hosts.leader()}"
         self.workers = wait_for("a worker of the pool", hosts.workers, 120, 1)
@@ -98,11 +102,20 @@ class Faults:
         wait_for("a full disk", lambda: os.statvfs(file).f_bavail < 256, 60)
 
     def store_away(self) -> None:
-        """A pipeline starts whose folder no agent has."""
+        """A majority of the copies fails, or all do, and a pipeline starts whose folder no agent has."""
         job = self.research.submit_pipeline("--hold")
-        self.hosts.unmount(self.hosts.store)
-        self.first_repairs.callback(self.hosts.mount_store)
+        for server in self.rng.sample(range(len(SERVERS)), self.rng.choice((2, 3))):
+            self.copies.hide(server)
+            self.first_repairs.callback(self.hosts.unmount, self.copies.stores[server])
+        wait_for("the store's alarm", lambda: "store_unavailable" in self.copies.alarms(), 60, 1)
         self.research.resume_without_input(job)
+
+    def lose_copy(self) -> None:
+        self.copies.lose(self.rng.randrange(len(SERVERS)))
+
+    def damage_copy(self) -> None:
+        """On the leader, whose copy serves the reads."""
+        self.copies.damage(self.hosts.leader(), self.rng)
 
     def registry_away(self) -> None:
         """A job starts whose image no agent has."""

@@ -1,6 +1,6 @@
 """The fleet of the scenario: three servers and three agents on hosts of their own, which join by invitations.
 
-The hub has a pool, a registry and Kafka. The store is a shared folder. The timeouts are long, because all share one machine.
+The hub has a pool, a registry and Kafka. The servers replicate the store. The timeouts are long, because all share one machine.
 """
 
 import contextlib
@@ -33,15 +33,13 @@ def processes() -> list[Path]:
 class Hosts(FlinkFleet):
     def __init__(self, sandbox: Sandbox, flink: Flink) -> None:
         self.folder = sandbox.folder
-        self.shared, self.store = self.folder / "shared", self.folder / "store"
+        self.shared = self.folder / "shared"
         self.certificates: set[str] = set()
         add_hub()
         machines = {name: add_machine(sandbox, name, address) for name, address in (SERVERS | AGENTS).items()}
         self.registry = Registry(sandbox, is_private=True, address=HUB)
-        for folder in (self.shared, self.store, self.folder / "store-files"):
-            folder.mkdir()
+        self.shared.mkdir()
         shutil.chown(self.shared, WORK_USER)
-        self.mount_store()
 
         self.write_configuration(flink)
         options = ["--config", self.folder / "server.toml"]
@@ -67,11 +65,8 @@ class Hosts(FlinkFleet):
         worker = ["nsenter", "--net=/proc/1/ns/net", PROGRAM, "agent", "--config", f"{self.folder}/agent.toml"]
         worker += ["--address", HUB, "--flink-home", str(flink.home), "--work-user", WORK_USER]
         provider = {"kind": "process", "work_dir": self.folder / "pool", "command": worker}
-        keys = {"profile": "wan", "store": self.store, "credential_ttl": f"{CREDENTIAL_TTL_SECONDS}s"}
+        keys = {"profile": "wan", "credential_ttl": f"{CREDENTIAL_TTL_SECONDS}s"}
         write_toml(self.folder / "server.toml", keys | {"providers": {"local": provider}})
-
-    def mount_store(self) -> None:
-        subprocess.run(["mount", "--bind", self.folder / "store-files", self.store], check=True)
 
     def unmount(self, *folders: Path) -> None:
         subprocess.run(["umount", "--lazy", *folders], check=True)

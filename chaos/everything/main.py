@@ -12,6 +12,7 @@ After each round:
   - The last stable Flink version commits new output. It has restarted only for a release or a fault on one of its machines.
   - Both teams get their guarantees within 60 s. Each allocation has ended for a cause that fits the round's faults.
   - The old jobs have their states, logs and results.
+  - Each server's copy of the store is complete, and has those logs and results intact. After damage, `backup --with-store` works.
 When a job has ended:
   - Its status, `wait`, `sacct` and its attempts agree with the records.
   - No task has run twice at once, after its success, or before its dependency.
@@ -19,6 +20,7 @@ When a job has ended:
     which has no retries.
   - Each log equals its record, except for the last line of a killed attempt. Each result is that of the succeeded attempt.
     Only a full disk or a lost worker excuses a gap, and only if `logs` or `cp` names it.
+  - Pipelines use `--require-result`. Nothing excuses a missing result of theirs, and a majority of the servers has each on disk.
 At the end:
   - Kafka has each output record once. The cluster has listed an attempt for each record, and one end for each grant.
   - No process, worker, token, election, cgroup or stored result is left, and no directory except logs and Flink's kept state.
@@ -36,6 +38,7 @@ from typing import Optional
 
 from audit import Audit
 from clusters import step
+from copies import Copies
 from faults import MACHINE_FAULTS, OPERATIONS, SERVER_FAULTS, WORK_FAULTS, Faults
 from harness import Sandbox
 from hosts import HEARTBEAT_TIMEOUT_SECONDS, SERVERS, Hosts
@@ -60,6 +63,7 @@ class Scenario:
         self.hosts, self.rng = Hosts(sandbox, flink), random.Random(seed)
         self.past = Past(self.hosts, seed)
         step(f"the store has {self.past.stored_jobs()} old jobs")
+        self.copies = Copies(self.hosts)
 
         self.audit = Audit(self.hosts)
         # The application starts on a full fleet.
@@ -69,7 +73,7 @@ class Scenario:
 
     def run_round(self, names: tuple[Optional[str], ...], seconds: int) -> None:
         # The choice of targets depends on the placement, and must not shift the later rounds of the seed.
-        faults = Faults(self.hosts, self.audit, self.streams, self.research, random.Random(self.rng.random()))
+        faults = Faults(self.hosts, self.audit, self.streams, self.research, self.copies, random.Random(self.rng.random()))
         if "pause_machine" in names or "pause_supervisor" in names:
             # A paused supervisor cannot enforce `keep_for`.
             seconds = min(seconds, MEDIUM)
@@ -90,6 +94,7 @@ class Scenario:
         self.hosts.wait_until_whole()
         for fault in self.audit.faults:
             fault.end = min(fault.end, time.time())
+        self.copies.check()
         self.research.submit_more()
         before, self.execution = self.execution, self.streams.wait_for_progress()
         self.audit.expect(may_restart or before == self.execution, "the Flink job restarted without a fault on its machines")

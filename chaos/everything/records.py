@@ -10,6 +10,7 @@ from datetime import datetime
 from pathlib import Path
 
 from audit import Audit
+from copies import copies_with
 from harness import Person
 
 BOOTED_AT = time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)
@@ -126,15 +127,20 @@ class Records:
                     warnings = [line for line in alone.stderr.splitlines() if not line.startswith("note:")]
                     self.check_log(attempt, log, " ".join(warnings) if printed.stderr else "")
 
-    def check_results(self, job: str, attempts: list[dict], input_hash: str) -> None:
+    def check_results(self, job: str, attempts: list[dict], input_hash: str, is_required: bool) -> None:
         with tempfile.TemporaryDirectory() as folder:
             copied = self.reader.run("cp", f"{job}:result.txt", folder, "--all-tasks")
             for attempt in (attempt for attempt in attempts if attempt["outcome"] == "succeeded"):
                 file = Path(folder, str(attempt["task"]), "result.txt")
                 found = file.read_text() if file.exists() else None
-                is_named_gap = found is None and copied.returncode != 0 and self.may_lack_output(attempt)
+                expected = f"{attempt['allocation_id']} {input_hash}\n"
+                if is_required:
+                    count = copies_with(self.audit.hosts.folder, job, expected)
+                    self.counts["acknowledged results"] += 1
+                    self.audit.expect(count >= 2, f"{count} servers have the acknowledged result of {attempt} of {job}")
+                is_named_gap = not is_required and found is None and copied.returncode != 0 and self.may_lack_output(attempt)
                 self.counts["results with a named gap"] += is_named_gap
-                agrees = found == f"{attempt['allocation_id']} {input_hash}\n" or is_named_gap
+                agrees = found == expected or is_named_gap
                 self.audit.expect(agrees, f"the result of {attempt} of {job} is {found!r}; `cp` says: {copied.stderr}")
 
     def check_all_are_known(self) -> None:

@@ -19,6 +19,7 @@ KEEP_SECONDS = 25
 RETRIES = 2
 RANKS, STEPS = 3, 200
 TASK_WITH_MISTAKE = 3
+KINDS_WITH_REQUIRED_RESULT = ("prepare", "report")
 
 
 def flock_layer() -> bytes:
@@ -67,8 +68,8 @@ class Research:
         (folder / "input").write_bytes(content)
         return folder, hashlib.sha256(content).hexdigest()
 
-    def task(self, input_path: str) -> list:
-        return ["--retries", RETRIES, "--result", "result.txt", "--", "sh", "task.sh", self.shared, input_path]
+    def task(self, input_path: str, result_option: str = "--result") -> list:
+        return ["--retries", RETRIES, result_option, "result.txt", "--", "sh", "task.sh", self.shared, input_path]
 
     def submit(self, job: Job, *options: object) -> str:
         self.submitted[job.kind] += 1
@@ -88,8 +89,9 @@ class Research:
         """One task of the first stage fails until its owner has seen that, and the report must wait."""
         folder, input_hash = self.new_folder(3 << 20)
         (self.shared / f"prepare-{self.submitted['prepare'] + 1}.{TASK_WITH_MISTAKE}.mistake").touch()
-        first = self.submit(Job("prepare", input_hash), "--array", "1-6%3", "--dir", folder, *options, *self.task("input"))
-        self.submit(Job("report", input_hash, first), "--after", first, "--dir", folder, *self.task("input"))
+        task = self.task("input", "--require-result")
+        first = self.submit(Job("prepare", input_hash), "--array", "1-6%3", "--dir", folder, *options, *task)
+        self.submit(Job("report", input_hash, first), "--after", first, "--dir", folder, *task)
         return first
 
     def submit_image(self, *options: str) -> str:
@@ -155,7 +157,7 @@ class Research:
         if job.kind != "array":
             self.records.check_logs(name, attempts)
         if job.input_hash:
-            self.records.check_results(name, attempts, job.input_hash)
+            self.records.check_results(name, attempts, job.input_hash, job.kind in KINDS_WITH_REQUIRED_RESULT)
 
     def check_array(self, name: str, attempts: list[dict]) -> None:
         """What a user of Slurm reads: `sacct`, and the output files."""
