@@ -7,6 +7,7 @@ use rand::{Rng, SeedableRng};
 use slotkeeper::domain::*;
 use slotkeeper::scheduler::{Blocklist, Decision, Registry, Scheduler, SlotRequest};
 use slotkeeper::testing::*;
+use slotkeeper_model::domain::{StorePlace, StoreRecord};
 use slotkeeper_testkit::counts::by_tier;
 
 use super::rules_extension::Follower;
@@ -75,7 +76,13 @@ pub fn examples() -> Vec<ExtendedCommand> {
         ExtendedCommand::CorrectDate { from: LogicalTime(1), offset_ms: -2 },
         ExtendedCommand::ConfirmBackup(()),
         ExtendedCommand::History(HistoryCommand::Forget(1)),
+        set_store(StorePlace::Replicated),
+        set_store(StorePlace::Shared("s3://bucket/prefix".to_owned())),
     ]
+}
+
+fn set_store(place: StorePlace) -> ExtendedCommand {
+    ExtendedCommand::SetStore(Some(StoreRecord { id: cluster().0, place, salt: [3; 32] }.into()))
 }
 
 /// It packs every batch at its end.

@@ -90,6 +90,7 @@ pub use entities::people;
 pub use entities::resource_kind::{Resource, ResourceSum};
 pub use entities::scheduling_settings::Reclaim;
 pub use entities::scheduling_settings::{Preemption, SchedulingPatch, SchedulingSettings};
+pub use entities::store::{ClusterStore, StorePlace, StoreRecord};
 pub use entities::taken_slots::TakenSlots;
 pub(crate) use entities::task::Endpoint;
 pub use entities::task::{FilesId, InputFile, Task, Upload};

@@ -117,6 +117,9 @@ impl State {
         if self.pools().mark.is_some() {
             self.level_2.pools.last_worker = jump(self.pools().last_worker)?;
         }
+        if let super::ClusterStore::Recorded { knows_jobs_since, .. } = &mut self.extension.store {
+            *knows_jobs_since = begun_at.max(self.now);
+        }
         self.register_anew();
         let mut hasher = ValueHasher::default();
         hasher.write(&(self.chain, "recovered", cluster, self.revision));

@@ -1,8 +1,13 @@
 //! Dispatches the extended commands to the files of their subjects.
 
+use std::sync::Arc;
+
 use super::Transaction;
 use super::shape::invalid;
-use crate::domain::{Command, ExtendedCommand, ExtendedReply, FeatureLevel, Rejection, Reply};
+use crate::domain::{
+    ClusterStore, Command, ExtendedCommand, ExtendedReply, FeatureLevel, LogicalTime, Rejection, Reply,
+    StoreRecord,
+};
 
 impl Transaction<'_> {
     pub(super) fn execute_extended(&mut self, command: &ExtendedCommand) -> Result<Reply, Rejection> {
@@ -44,6 +49,7 @@ impl Transaction<'_> {
                 self.state.extension.last_backup_at = Some(self.state.now);
                 Ok(Reply::Done)
             }
+            ExtendedCommand::SetStore(record) => self.set_store(record.as_ref()),
             ExtendedCommand::NextJobNumber => Ok(ExtendedReply::JobNumber(self.next_job_number()).into()),
             ExtendedCommand::Report { command, ends } => self.report_with_ends(command, ends),
             ExtendedCommand::PinImage { allocation, digest } => {
@@ -54,5 +60,16 @@ impl Transaction<'_> {
                 self.change_settings_with(command, *usage_half_life_ms)
             }
         }
+    }
+
+    fn set_store(&mut self, record: Option<&Arc<StoreRecord>>) -> Result<Reply, Rejection> {
+        // Only a restore can leave jobs in the store that the state has never seen.
+        let knows_jobs_since = if self.state.restore_epoch() == 0 { LogicalTime(0) } else { self.state.now };
+        self.state.extension.store = match record {
+            Some(record) if !record.is_valid() => return Err(invalid("store", "it has 1 to 4,096 bytes")),
+            Some(record) => ClusterStore::Recorded { record: Arc::clone(record), knows_jobs_since },
+            None => ClusterStore::Unrecorded,
+        };
+        Ok(Reply::Done)
     }
 }

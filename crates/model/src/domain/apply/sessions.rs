@@ -10,6 +10,7 @@ use uuid::Uuid;
 use super::shape::{check_length, check_room};
 use super::{RoundInProgress, Transaction};
 use crate::codec::FeatureLevel;
+use crate::domain::ClusterStore;
 use crate::domain::command::SessionStart;
 use crate::domain::event::Event;
 use crate::domain::hash::ValueHasher;
@@ -37,6 +38,9 @@ impl State {
             if self.cluster.is_none() && is_supported_raise(self.feature_level(), level) {
                 self.level_2.feature_level = level;
                 events.push(Event::FeatureLevelRaised { level });
+                if level >= FeatureLevel::SIX {
+                    self.extension.store = ClusterStore::Undecided;
+                }
             }
 
             // From here on, `apply` rejects the rounds of every earlier session.

@@ -27,6 +27,7 @@ pub mod resource_kind;
 pub mod resources;
 pub mod scheduling_settings;
 pub mod settings;
+pub(super) mod store;
 pub(crate) mod taken_slots;
 pub(super) mod task;
 pub mod task_manager;

@@ -9,7 +9,7 @@ use crate::codec::{level_5, level_6};
 use crate::domain::history::{Record, SegmentFile};
 use crate::domain::{
     AllocationId, BatchControl, BatchOptions, BatchSpec, Command, CredentialCommand, InputFile, JobId,
-    LauncherRules, LogicalTime, Name, ProcessEnd, QueueName, Reply, Revision,
+    LauncherRules, LogicalTime, Name, ProcessEnd, QueueName, Reply, Revision, StoreRecord,
 };
 
 /// A command of feature level 4 or later.
@@ -106,6 +106,8 @@ pub enum ExtendedCommand {
     },
     /// Notes that a client has stored and verified a backup.
     ConfirmBackup(#[serde(with = "level_6::variant")] ()),
+    /// Records the cluster's store, or that it has none.
+    SetStore(#[serde(with = "level_6::variant")] Option<Arc<StoreRecord>>),
 }
 
 /// See [`ExtendedCommand::SubmitJob`].
@@ -149,6 +151,7 @@ impl ExtendedCommand {
             | Self::History(_)
             | Self::CorrectDate { .. }
             | Self::ConfirmBackup(())
+            | Self::SetStore(_)
             | Self::NextJobNumber
             | Self::PinImage { .. }
             | Self::Credential(_) => None,

@@ -14,7 +14,8 @@ use crate::domain::entities::machine_health::MachineHealth;
 use crate::domain::entities::usage::Ledger;
 use crate::domain::history::History;
 use crate::domain::{
-    Dates, FilesId, InputFile, JobDetails, JobId, LauncherRules, LogicalTime, PoolName, TaskManagerId,
+    ClusterStore, Dates, FilesId, InputFile, JobDetails, JobId, LauncherRules, LogicalTime, PoolName,
+    TaskManagerId,
 };
 
 /// The parts of the state that feature level 4 added. Below it, all have their defaults.
@@ -40,6 +41,8 @@ pub(in crate::domain) struct Extension {
     pub(in crate::domain) dates: Dates,
     #[serde(with = "level_6")]
     pub(in crate::domain) last_backup_at: Option<LogicalTime>,
+    #[serde(with = "level_6")]
+    pub(in crate::domain) store: ClusterStore,
 }
 
 impl Extension {

@@ -42,6 +42,9 @@ pub(super) fn details_end_with_their_subjects(state: &Checked<'_>) -> Finding {
             format!("the health of {id} differs from its cause")
         })?;
     }
+    require(state.store().record().is_none_or(|record| record.is_valid()), || {
+        "the store has no valid place".to_owned()
+    })?;
     require(state.extension.last_backup_at <= Some(state.now()), || {
         "the last backup is in the future".to_owned()
     })
