@@ -237,8 +237,30 @@ fn messages(records: &[Vec<u8>]) -> Vec<Vec<u8>> {
     let hello = [&[4][..], &address, &[2], &id, &[1]].concat();
     let report = [&[6, 5, 6, 7][..], &[9; 32], &[1], &[8; 32]].concat();
     seeds.extend([hello, report]);
+
+    seeds.extend(STORE_OPERATIONS.map(|operation| request(&[&[19][..], &id, &[5], operation].concat())));
+    seeds.extend(STORE_REPLIES.map(|reply| [&[15][..], reply].concat()));
     seeds
 }
+
+const STORE_OPERATIONS: [&[u8]; 8] = [
+    &[1],
+    &[2, 1, b'k'],
+    &[3, 1, 1, b'k'],
+    &[4, 0, 1, b'k', 9],
+    &[5, 1, b'k', 2, 1, 2, 7],
+    &[6, 1, b'k', 0, 7],
+    &[8, 3, 1, 1, b'k'],
+    &[9, 3],
+];
+const STORE_REPLIES: [&[u8]; 6] = [
+    &[0, 0, 1, 1, 1, b's'],
+    &[0, 1, 2, 9, 1, 1, b'k'],
+    &[0, 0, 3, 1, 2, 1, 2, 7],
+    &[0, 0, 5, 2, 0, 1, 4],
+    &[0, 0, 6, 1, 1, b'k', 2, 7],
+    &[1, 4, 1, b'e'],
+];
 
 fn bytes(hexadecimal: &str) -> Vec<u8> {
     let digits = |at: usize| u8::from_str_radix(&hexadecimal[at..at + 2], 16).unwrap();

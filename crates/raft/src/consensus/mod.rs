@@ -8,7 +8,7 @@
 //! `Consensus` (`handle`, `start`) is the entry point, for `proposals`, `read_index` and `status`. `adapter`
 //! connects openraft to storage and the replica, and `rpc` to the network. `snapshot`, `election` and
 //! `membership` cover those parts of Raft. `recovery` rebuilds a cluster that lost a majority of its disks.
-//! `fitness` replaces a leader that is alive but cannot serve.
+//! `fitness` replaces a leader that is alive but cannot serve. `store` replicates objects beside the log.
 
 mod adapter;
 mod election;
@@ -28,6 +28,7 @@ mod snapshot;
 mod start;
 mod status;
 mod stop;
+pub mod store;
 mod timing;
 mod types;
 

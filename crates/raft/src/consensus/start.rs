@@ -4,7 +4,7 @@
 //! - openraft starts only with a durable identity.
 //! - Any fatal condition is reported with its cause. The caller decides when the process exits.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use futures::FutureExt as _;
@@ -94,14 +94,13 @@ impl Consensus {
         if let Bootstrap::Join(request) = &options.bootstrap {
             tasks.spawn(ask_to_join(Arc::clone(&local), Arc::clone(request)).boxed());
         }
-        let mint_cluster_id = options.mint_cluster_id.as_ref();
 
-        let settling = Bootstrapper { local: &local, dialer: &dialer, mint_cluster_id };
+        let settling =
+            Bootstrapper { local: &local, dialer: &dialer, mint_cluster_id: &*options.mint_cluster_id };
         let standing = settling.settle(&options.bootstrap).await?;
         let (store, snapshots) = open(&local, options.stores).await?;
         let started_with = store.bounds().last.map(|(index, _)| index);
-        let is_begun = started_with.is_some();
-        let founds = standing.phase == JoinPhase::Founding && standing.node_id == 1 && !is_begun;
+        let founds = standing.phase == JoinPhase::Founding && standing.node_id == 1 && started_with.is_none();
         if founds {
             settling.announce(&standing).await?;
         }
@@ -135,6 +134,7 @@ impl Consensus {
             changing: Arc::default(),
             replica: replica.clone(),
             fitness: Arc::clone(&server.fitness),
+            store: OnceLock::new(),
         });
         let running = Running {
             engine,

@@ -18,7 +18,7 @@ pub(crate) mod rollback_guard;
 pub(crate) mod superseded_guard;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -85,6 +85,7 @@ pub(crate) struct Membership {
     pub(crate) changing: Arc<tokio::sync::Mutex<()>>,
     pub(crate) replica: Replica,
     pub(crate) fitness: Arc<Reports>,
+    pub(crate) store: OnceLock<Arc<super::store::Shared>>,
 }
 
 impl Membership {
@@ -215,16 +216,26 @@ impl Membership {
         let metrics = self.metrics();
         let membership = metrics.membership_config.membership();
         let address = membership.get_node(&node_id).ok_or(MembershipError::UnknownMember(node_id))?;
-        if membership.voter_ids().all(|voter| voter != node_id) {
+        let _paused_store = if membership.voter_ids().all(|voter| voter != node_id) {
             self.wait_until_caught_up(node_id).await?;
             // A dead voter counts towards the quorum size, which could make its own removal impossible.
             self.check_answers(node_id, address).await?;
             self.check_quorum_of(membership.voter_ids().chain([node_id]).collect()).await?;
-        }
+            self.prepare_store_for(&self.voters_after(Some(node_id), None)).await?
+        } else {
+            None
+        };
         // Also for a voter: the change that gave it the vote may not be committed yet.
         self.change(Changes::AddVoterIds(BTreeSet::from([node_id])), true).await?;
         logging::info!(node = node_id, "a member was promoted to a voter");
         Ok(Member::new(node_id, address))
+    }
+
+    /// A change starts from the voters with which an interrupted one was to end.
+    fn voters_after(&self, added: Option<u64>, removed: Option<u64>) -> BTreeSet<u64> {
+        let metrics = self.metrics();
+        let voters = metrics.membership_config.membership().get_joint_config().last().into_iter().flatten();
+        voters.copied().filter(|voter| Some(*voter) != removed).chain(added).collect()
     }
 
     pub(crate) async fn wait_until_caught_up(&self, node_id: u64) -> Result<()> {
@@ -266,6 +277,7 @@ impl Membership {
         }
         let ids = BTreeSet::from([node_id]);
         if is_voter {
+            let _paused_store = self.prepare_store_for(&self.voters_after(None, Some(node_id))).await?;
             self.change(Changes::RemoveVoters(ids), false).await?;
         } else {
             self.change(Changes::RemoveNodes(ids), true).await?;

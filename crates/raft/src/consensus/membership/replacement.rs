@@ -35,6 +35,7 @@ impl Membership {
         }
         voters.remove(&old_id);
         voters.insert(node_id);
+        let _paused_store = self.prepare_store_for(&voters).await?;
         self.change(ChangeMembers::ReplaceAllVoters(voters), false).await?;
         logging::info!(node = node_id, old = old_id, "a member was replaced");
         if let Some(address) = old {

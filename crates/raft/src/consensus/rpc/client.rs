@@ -15,17 +15,20 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
-use super::connection::{Connection, ConnectionError, seal_request};
+use super::connection::{Connection, ConnectionError, MESSAGE_BYTES_MAX, seal_request};
 use super::dialer::Dialer;
 use super::log_retention::LogRetention;
 use super::match_index::MatchIndexes;
 use super::messages::{Addresses, AppendReply, Endpoint, Refusal, Reply, Request};
 use crate::consensus::membership::moves::AddressBook;
+use crate::consensus::store::messages::{CopyError, StoreReply, StoreRequest};
 use crate::consensus::timing::Timing;
 use crate::consensus::types::NodeAddress;
 
 /// Idle connections that are kept per peer and purpose.
 const IDLE_MAX: usize = 2;
+/// The requests of the store that may be under way to one peer. Their connections are all kept.
+pub(crate) const STORE_CONNECTIONS_MAX: usize = 8;
 
 /// What a connection is used for; each purpose has its own, so that none waits for another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,6 +41,8 @@ pub(crate) enum Purpose {
     Control,
     /// Snapshots.
     Snapshot,
+    /// The objects of the store.
+    Store,
 }
 
 /// Why a request to a peer was not answered.
@@ -167,7 +172,8 @@ impl Peers {
     pub(crate) fn keep(&self, target: &Target, purpose: Purpose, connection: Connection) {
         let mut idle = self.idle();
         let kept = idle.entry((target.node_id, purpose)).or_default();
-        if kept.len() < IDLE_MAX {
+        let idle_max = if purpose == Purpose::Store { STORE_CONNECTIONS_MAX } else { IDLE_MAX };
+        if kept.len() < idle_max {
             kept.push(connection);
         }
     }
@@ -198,14 +204,34 @@ impl Peers {
         self.checked(target, reply)
     }
 
+    pub(crate) async fn call_store(
+        &self,
+        target: &Target,
+        request: StoreRequest,
+        within: Duration,
+    ) -> Result<Result<StoreReply, CopyError>, CallError> {
+        match self.call(target, &Request::Store(request), within).await? {
+            Reply::Store(reply) => Ok(reply),
+            _ => Err(CallError::Unexpected),
+        }
+    }
+
     async fn exchange(&self, target: &Target, request: &Request) -> Result<Reply, CallError> {
         let message = seal_request(self.addresses_to(target), request);
+        let purpose = if matches!(request, Request::Store(_)) { Purpose::Store } else { Purpose::Control };
         loop {
-            let (mut connection, was_kept) = self.connection(target, Purpose::Control).await?;
+            let (mut connection, was_kept) = self.connection(target, purpose).await?;
+            if purpose == Purpose::Store && !was_kept {
+                let opening = seal_request(self.addresses_to(target), &Request::AllowObjects);
+                self.checked(target, ask(&mut connection, opening).await?)?;
+                connection.allow_objects();
+            }
+
             match ask(&mut connection, message.clone()).await {
                 Ok(reply) => {
-                    if !matches!(reply, Reply::Refused(_)) {
-                        self.keep(target, Purpose::Control, connection);
+                    // Both ends of a connection keep a buffer of the size of its largest message.
+                    if !matches!(reply, Reply::Refused(_)) && message.len() <= MESSAGE_BYTES_MAX {
+                        self.keep(target, purpose, connection);
                     }
                     return Ok(reply);
                 }

@@ -14,6 +14,7 @@ use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
 use super::messages::{ANSWER_FORMAT, Addresses, Envelope, REQUEST_FORMAT, Reply, Request};
 use super::transport::BoxedStream;
+use crate::consensus::store::OBJECT_BYTES_MAX;
 
 /// Bytes of one message: a full batch of entries or one piece of a snapshot, with room.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 8 << 20;
@@ -58,6 +59,11 @@ impl Connection {
         let mut frames = Framed::new(stream, codec);
         frames.set_backpressure_boundary(WRITE_BUFFER_BYTES);
         Self { frames }
+    }
+
+    /// Only for a peer that has been identified as a member.
+    pub(crate) fn allow_objects(&mut self) {
+        self.frames.codec_mut().set_max_frame_length(OBJECT_BYTES_MAX + MESSAGE_BYTES_MAX);
     }
 
     pub(crate) async fn send(&mut self, message: Bytes) -> Result<(), ConnectionError> {

@@ -18,6 +18,7 @@ use uuid::Uuid;
 use super::match_index::Acknowledgement;
 use super::wire::{AppendRequest, LogId, SnapshotMeta, TransferRequest, Vote, VoteRequest, VoteResponse};
 use crate::consensus::fitness::report::Report;
+use crate::consensus::store::messages::{CopyError, StoreReply, StoreRequest};
 use crate::consensus::types::{NodeAddress, TypeConfig};
 
 /// A request with its addresses.
@@ -94,6 +95,10 @@ pub enum Request {
     Alarms,
     /// Exchanges fitness reports. Sent to members that support feature level 6.
     Fitness(Report),
+    /// An operation on the receiver's copy of the store. Sent from feature level 6 on.
+    Store(StoreRequest),
+    /// Raises this connection's limit to the size of the largest stored object.
+    AllowObjects,
 }
 
 /// The head of a snapshot.
@@ -160,6 +165,8 @@ pub(crate) enum Reply {
     Alarms(Vec<(String, String)>),
     /// The receiver's fitness report.
     Fitness(Report),
+    /// Answers an operation on the store.
+    Store(Result<StoreReply, CopyError>),
 }
 
 /// What came of an append.

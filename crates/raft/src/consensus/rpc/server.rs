@@ -33,6 +33,7 @@ use crate::consensus::identity::LocalNode;
 use crate::consensus::membership::moves::AddressBook;
 use crate::consensus::peer_status::PeerStatus;
 use crate::consensus::snapshot::receiver;
+use crate::consensus::store::local::LocalCopy;
 use crate::consensus::types::{LogId, Raft};
 use crate::replica::Replica;
 use crate::storage::SpaceState;
@@ -57,6 +58,7 @@ pub(crate) struct Server {
     /// What this node answers to [`Request::Alarms`].
     pub(crate) alarms: watch::Sender<Vec<(String, String)>>,
     pub(crate) fitness: Arc<Reports>,
+    pub(crate) store: OnceLock<Arc<LocalCopy>>,
 }
 
 impl Server {
@@ -79,6 +81,7 @@ impl Server {
             book: Arc::default(),
             alarms: watch::Sender::new(Vec::new()),
             fitness: Arc::default(),
+            store: OnceLock::new(),
         })
     }
 
@@ -228,6 +231,10 @@ impl Server {
                         .to_send()
                         .map_or_else(|| Reply::Failed("it is starting".to_owned()), Reply::Fitness)
                 }
+                (Request::AllowObjects, Some(_)) => {
+                    connection.allow_objects();
+                    Reply::Done
+                }
                 (Request::Acknowledged, Some(_)) => {
                     Reply::Acknowledged(self.acknowledged.by(addresses.from.node_id))
                 }
@@ -338,6 +345,10 @@ impl Server {
                 Reply::Chain(applied.map(|(revision, chain)| AppliedChain { revision, chain }))
             }
             (Request::Alarms, Some(_)) => Reply::Alarms(self.alarms.borrow().clone()),
+            (Request::Store(request), Some(_)) => match self.store.get() {
+                Some(copy) => Reply::Store(Arc::clone(copy).answer(request).await),
+                None => failed(&"it is starting"),
+            },
             (Request::Room, Some(_)) => Reply::Room(self.has_room().await),
             (Request::Removed, Some(_)) => {
                 self.removed.send_replace(true);

@@ -44,7 +44,7 @@ use super::log::wal::Wal;
 use super::log::wal::checkpoint::{self, CheckpointFile};
 use super::{Damage, StorageError};
 
-/// The default store of a lone server. It does not count as the server's data.
+/// This server's copy of the store. It does not count as the server's data.
 pub const STORE_FOLDER: &str = "store";
 
 /// How a data directory is opened.

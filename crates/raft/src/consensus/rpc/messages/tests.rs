@@ -194,3 +194,16 @@ fn the_layout_of_other_replies_does_not_change() {
     golden(Reply::Acknowledged(Some(acknowledged)), &[&[10, 1, 5, 4, 9]]);
     golden(Reply::Room(true), &[&[11, 1]]);
 }
+
+#[test]
+fn the_fuzz_seeds_have_readable_messages_of_the_store() {
+    let seeds =
+        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../fuzz/seeds/raft_rpc.txt"));
+    let is_of_store = |line: &&str| {
+        let byte = |at| u8::from_str_radix(&line[at..at + 2], 16).unwrap();
+        let bytes: Vec<u8> = (0..line.len()).step_by(2).map(byte).collect();
+        matches!(codec::decode(&bytes, bytes.len()), Ok(Envelope { body: Request::Store(_), .. }))
+            || matches!(codec::decode(&bytes, bytes.len()), Ok(Reply::Store(_)))
+    };
+    assert_eq!(seeds.unwrap().lines().filter(is_of_store).count(), 14);
+}
