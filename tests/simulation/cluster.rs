@@ -104,7 +104,7 @@ pub fn run(seed: u64) -> String {
 }
 
 impl Cluster {
-    fn found(world: &mut World, size: usize, is_bad: bool) -> Self {
+    pub fn found(world: &mut World, size: usize, is_bad: bool) -> Self {
         // Most clusters have LAN delays and timeouts; the others have those of a WAN.
         let is_far = world.draw.percent(25);
         let (timing, delay_max_ms, usual_loss_max) =
@@ -267,7 +267,7 @@ impl Cluster {
     }
 
     /// A node that was removed is gone for ever.
-    fn switch_off(&mut self, world: &mut World, place: usize, why: &str) {
+    pub fn switch_off(&mut self, world: &mut World, place: usize, why: &str) {
         trace::note(&format!("server {place} was removed and {why}"));
         self.end(world, place, false);
         self.seats[place].is_gone = true;

@@ -21,6 +21,7 @@ mod operator;
 mod oracle;
 mod planted;
 mod runner;
+mod store;
 mod tally;
 mod tenants;
 mod trace;
@@ -65,4 +66,10 @@ fn nothing_acknowledged_is_lost_and_all_is_well_after_the_last_fault() {
 fn an_unfit_leader_hands_over_and_a_fit_one_stays() {
     let test = "an_unfit_leader_hands_over_and_a_fit_one_stays";
     runner::run_seeds(test, by_tier(1, 6), unfit::run, &Coverage { seeds: 6, least: &[] });
+}
+
+#[test]
+fn the_replicated_store_keeps_every_acknowledged_object() {
+    let test = "the_replicated_store_keeps_every_acknowledged_object";
+    runner::run_seeds(test, by_tier(1, 4), store::run, &Coverage { seeds: 100, least: &store::EFFECTS });
 }

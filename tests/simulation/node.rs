@@ -11,6 +11,7 @@ use slotkeeper::storage::{DataDir, DataDirOptions, Disk, RealDisk};
 use slotkeeper::telemetry::Metrics;
 use slotkeeper_base::clock::ClusterClock;
 use slotkeeper_raft::consensus::Fitness;
+use slotkeeper_raft::consensus::store::Replication;
 use tempfile::TempDir;
 use tokio::sync::watch;
 use uuid::Uuid;
@@ -19,7 +20,11 @@ use crate::calls::{Server, api_addr};
 use crate::disk::SimulatedDisk;
 use crate::machine::Machine;
 use crate::network::{Network, peer_addr};
+use crate::store::copy::MemoryCopy;
 use crate::unfit::{Conditions, Probes};
+
+/// Few enough for a listing of the store to need several pages.
+const PAGE_OBJECTS: u32 = 16;
 
 /// What stays of a node when it crashes.
 pub struct Place {
@@ -28,6 +33,7 @@ pub struct Place {
     /// Open for the whole run, because a simulated crash does not release a leaked directory lock.
     data_dir: DataDir,
     pub disk: SimulatedDisk,
+    pub store: Arc<MemoryCopy>,
 }
 
 /// A node that is starting.
@@ -36,12 +42,14 @@ pub struct Booting {
     place: usize,
     timing: Timing,
     replica: Replica,
+    store: Arc<MemoryCopy>,
     started: Arc<Mutex<Option<Result<Consensus, StartError>>>>,
 }
 
 /// A node whose consensus layer has started.
 pub struct Running {
     pub consensus: Consensus,
+    pub replication: Replication,
     /// Changes with its role, its leader, its term and the members that it knows.
     pub standing: watch::Receiver<Status>,
     pub ending: Arc<Mutex<Option<Ending>>>,
@@ -116,7 +124,7 @@ impl Place {
         options.disk = Arc::new(WithoutSync);
         options.free_space_floor_bytes = Some(0);
         let data_dir = DataDir::open(directory.path().join("data"), options).unwrap();
-        Self { number, _directory: directory, data_dir, disk }
+        Self { number, _directory: directory, data_dir, disk, store: Arc::default() }
     }
 
     /// Switches the machine on and begins to start the node.
@@ -139,7 +147,14 @@ impl Place {
             let result = Consensus::start(options, starting).await;
             *outcome.lock().unwrap() = Some(result);
         });
-        Booting { machine, place: self.number, timing: founding.timing, replica, started }
+        Booting {
+            machine,
+            place: self.number,
+            timing: founding.timing,
+            replica,
+            store: Arc::clone(&self.store),
+            started,
+        }
     }
 }
 
@@ -161,7 +176,7 @@ impl Booting {
         options: LeaderOptions,
         conditions: &Arc<Mutex<Conditions>>,
     ) -> (Server, Running) {
-        let Self { machine, place, timing, replica, .. } = self;
+        let Self { machine, place, timing, replica, store, .. } = self;
         let clock = machine.within(|| Arc::new(ClusterClock::new(machine.clock())));
         let ending = Arc::new(Mutex::new(None));
         let (leader, log) = machine.within(|| {
@@ -181,6 +196,8 @@ impl Booting {
         let probes =
             Probes { place, leader: leader.clone(), lease: timing.lease(), conditions: conditions.clone() };
         machine.spawn(Fitness::new(consensus.clone(), Arc::new(probes), clock).run());
+        let replication = Replication::new(&consensus, store, None, PAGE_OBJECTS);
+        machine.spawn(replication.clone().run());
 
         let (watched, watching, noted) = (consensus.clone(), leader.clone(), Arc::clone(&ending));
         machine.spawn(async move {
@@ -191,6 +208,6 @@ impl Booting {
             *noted.lock().unwrap() = Some(ended);
         });
         let server = Server { machine, leader, replica, log, consensus: Some(consensus.clone()) };
-        (server, Running { standing: consensus.watch_status(), consensus, ending })
+        (server, Running { standing: consensus.watch_status(), consensus, replication, ending })
     }
 }

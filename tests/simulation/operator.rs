@@ -67,6 +67,11 @@ impl Operator {
         self.leaving.contains(&place)
     }
 
+    /// The place that the present plan removes.
+    pub fn next_to_leave(&self) -> Option<usize> {
+        self.steps.iter().find_map(|step| if let Step::Remove(place) = step { Some(*place) } else { None })
+    }
+
     /// The expected voters, or `None` during a change.
     pub fn voters(&self) -> Option<Vec<u64>> {
         self.steps.is_empty().then(|| self.ids.values().copied().collect())

@@ -72,6 +72,12 @@ pub enum Effect {
     PinnedImage,
     /// A batch started a task after a dependency, a hold or a retry.
     LateStart,
+    /// A server lost its copy of the store, and kept its log.
+    LostCopy,
+    /// One copy of a stored object was damaged.
+    DamagedObject,
+    /// A voter was lost with its disk.
+    LostMachine,
     /// A round had a case of the rules of sharing.
     Sharing(#[allow(dead_code, reason = "the tally reads its name")] Case),
 }
