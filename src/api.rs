@@ -192,7 +192,7 @@ pub mod stop {
 
 /// JSON types for the store. It keeps streams of bytes as chunks, each named by its SHA-256.
 pub mod store {
-    pub use slotkeeper_api::store::{LostFile, StoreStatus};
+    pub use slotkeeper_api::store::{CopyState, LostFile, StoreCopy, StoreKind, StoreStatus};
 }
 
 /// JSON types for TaskManagers: registration, heartbeats, confirmation, status, cordon and drain.

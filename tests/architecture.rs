@@ -30,7 +30,7 @@ const MODULES: [(&str, &[&str]); 16] = [
         "leader",
         &["domain", "scheduler", "solver", "clock", "background", "replica", "consensus", "telemetry"],
     ),
-    ("store", &["api", "clock", "codec", "consensus", "domain", "files", "replica", "tls"]),
+    ("store", &["api", "clock", "codec", "consensus", "domain", "files", "replica", "storage", "tls"]),
     ("agent", &["api", "client", "clock", "files", "fuzzing", "tls"]),
 ];
 

@@ -152,6 +152,7 @@ async fn call_about_the_cluster(client: &Client) {
     client.delete_queue("q").await.unwrap();
     assert_eq!(client.pool("p").await.unwrap().thresholds.unwrap().steps[0].start_at, 1);
     client.settings().await.unwrap();
+    assert_eq!(client.store().await.unwrap().copies[0].state, slotkeeper::api::store::CopyState::Unknown);
     client.overview().await.unwrap();
     client.readiness().await.unwrap();
     assert_eq!(client.whoami().await.unwrap().role, Role::Viewer);

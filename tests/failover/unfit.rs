@@ -130,6 +130,7 @@ async fn a_leader_whose_api_refuses_new_connections_hands_over_and_is_named_unti
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_without_its_mount_hands_over() {
     let site = Site::start().await;
+    eventually("the store is recorded", async || site.get(0, "/v1/store").await["kind"] == "folder").await;
     let unfit = site.leader_seen_by(0).await;
     fs::remove_file(site.mount(unfit)).unwrap();
 

@@ -1,4 +1,5 @@
-//! The store in a folder, on real processes. `chaos/s3` has the same on an S3 server.
+//! The store on real processes. `chaos/s3` has the same on an S3 server, and `tests/containers/replication.py`
+//! has the faults of a replicated one.
 
 use slotkeeper_testkit::wait::until;
 
@@ -7,12 +8,23 @@ use std::fs;
 use super::submitting::{site, site_on_dev};
 use crate::launch_site::{Site, outcome};
 
+/// A site whose store is the folder `mount/store`.
+fn with_shared_store(start: fn(&[&str]) -> Site) -> (Site, tempfile::TempDir) {
+    let mount = tempfile::tempdir().unwrap();
+    let site = start(&["--store", mount.path().join("store").to_str().unwrap()]);
+    std::os::unix::fs::symlink(mount.path(), site.path("mount")).unwrap();
+    until("the store is in use", || site.path("mount/store/term").exists());
+    (site, mount)
+}
+
 fn has_alarm(site: &Site, code: &str) -> bool {
     site.prints("sk status || true").contains(&format!("ALARM {code}"))
 }
 
+/// Counts all copies of an object as one.
 fn objects(site: &Site, below: &str) -> usize {
-    site.prints(&format!("find data/store -type f -path '*{below}*' | wc -l")).trim().parse().unwrap()
+    let files = format!("find data mount/ -type f -path '*{below}*' 2>/dev/null");
+    site.prints(&format!("({files} || true) | sed 's|.*/store/||' | sort -u | wc -l")).trim().parse().unwrap()
 }
 
 fn until_stored(site: &Site, job: &str) {
@@ -45,9 +57,9 @@ fn equal_content_is_stored_once_and_results_outlive_their_machine() {
 
 #[test]
 fn a_store_that_is_away_fails_no_task_and_a_pool_keeps_its_worker_meanwhile() {
-    let site = site_on_dev(&[]);
+    let (site, _mount) = with_shared_store(site_on_dev);
     site.must("pools put a --provider local --max 1 --idle-timeout 1s");
-    site.prints("mv data/store away; sk submit job --launcher sleep -- 0; sk wait job job");
+    site.prints("mv mount/store away; sk submit job --launcher sleep -- 0; sk wait job job");
     until("the alarm is raised", || has_alarm(&site, "store_unavailable"));
     let folder = site.path("away").display().to_string();
     let (status, said) = outcome(site.cli(&["submit", "--launcher", "sleep", "--dir", &folder, "--", "0"]));
@@ -58,7 +70,7 @@ fn a_store_that_is_away_fails_no_task_and_a_pool_keeps_its_worker_meanwhile() {
     site.must("pools set b --min 0");
     until("one worker is left", || site.ask(&["workers", "list"]).as_array().unwrap().len() == 1);
     assert_eq!(site.ask(&["workers", "list"])[0]["pool"], "a");
-    site.prints("mv away data/store");
+    site.prints("mv away mount/store");
     until("the pool is empty", || site.ask(&["workers", "list"]).as_array().unwrap().is_empty());
     site.prints("sk logs job");
     until("the alarm has ended", || !has_alarm(&site, "store_unavailable"));
@@ -66,7 +78,7 @@ fn a_store_that_is_away_fails_no_task_and_a_pool_keeps_its_worker_meanwhile() {
 
 #[test]
 fn an_agent_measures_what_waits_for_the_store_and_what_it_keeps() {
-    let site = site_on_dev(&[]);
+    let (site, _mount) = with_shared_store(site_on_dev);
     let _agent = site.commands_agent("w");
     let gauge = |name: &str| -> Option<u64> {
         let series = format!("slotkeeper_agent_{name}{{task_manager=\"w\"}} ");
@@ -74,10 +86,10 @@ fn an_agent_measures_what_waits_for_the_store_and_what_it_keeps() {
         text.lines().find_map(|line| line.strip_prefix(&series)?.parse().ok())
     };
 
-    site.prints("mv data/store away; sk wait job $(sk submit -- echo said)");
+    site.prints("mv mount/store away; sk wait job $(sk submit -- echo said)");
     until("the upload waits", || gauge("uploads_pending") == Some(1));
 
-    site.prints("mv away data/store");
+    site.prints("mv away mount/store");
     until("the task is kept", || gauge("uploads_pending") == Some(0) && gauge("ended_kept_bytes") > Some(0));
 }
 
@@ -165,17 +177,17 @@ fn move_to_history(site: &Site, job: &str) -> String {
         0
     ));
     until("the job is in the store", || objects(site, "/history/*.gz") > before);
-    site.prints("cd data/store; ls history/*.gz | tail -n 1")
+    site.prints("cd mount/store; ls history/*.gz | tail -n 1")
 }
 
 #[test]
 fn a_damaged_history_file_costs_only_its_own_jobs() {
-    let site = site(&[]);
+    let (site, _mount) = with_shared_store(site);
     let _agent = site.commands_agent("w");
     site.must("settings set history_memory=1KiB");
     move_to_history(&site, "intact");
     let file = move_to_history(&site, "damaged");
-    site.prints(&format!("echo >>data/store/{file}"));
+    site.prints(&format!("echo >>mount/store/{file}"));
 
     until("a list finds the damage", || site.shell("sk jobs list").0 != Some(0));
     let (status, listed, said) = site.shell("sk jobs list");
@@ -200,4 +212,31 @@ fn a_retention_that_deletes_jobs_needs_a_confirmation() {
     site.refuses("sk settings set --file short.yaml", "--yes");
     site.prints("sk jobs get ended; sk settings set job_retention=1s --yes");
     until("the job is deleted", || site.shell("sk jobs get ended").0 == Some(1));
+}
+
+#[test]
+fn servers_mend_their_copies_and_a_backup_has_the_store() {
+    let site = site_on_dev(&[]);
+    let mut agent = site.commands_agent("w");
+    site.prints("sk wait job $(sk submit --require-result r -- sh -c 'echo kept >r')");
+    agent.signal(rustix::process::Signal::TERM);
+    assert_eq!(agent.status(), Some(0));
+    let comparison =
+        "for n in 2 3; do diff -r -x incoming data/server-1/store data/server-$n/store || exit; done";
+    until("each server has a copy", || site.shell(comparison).0 == Some(0));
+
+    site.prints(
+        "truncate -s 1 data/server-1/store/jobs/*/*/*; mv data/server-2/store lost; sk transfer-leadership",
+    );
+    assert_eq!(site.prints("sk cp 1:r . >&2; cat r"), "kept");
+    until("the copies are mended", || site.shell(comparison).0 == Some(0));
+    until("the leader knows it", || site.prints("sk store status").matches("complete").count() == 3);
+
+    assert!(site.shell("sk backup plain").2.contains("leaves out the store"));
+    let restore = "sk restore --data-dir restored --api-addr 127.0.0.1:1 --peer-addr 127.0.0.1:2";
+    site.refuses(
+        &format!("sk backup --with-store whole; head -c -2048 whole >cut; {restore} cut"),
+        "cut off",
+    );
+    site.prints(&format!("{restore} whole; diff -r lost/jobs restored/store/jobs"));
 }

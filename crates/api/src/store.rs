@@ -100,6 +100,98 @@ pub struct StoreStatus {
     /// The files of the history that the leader has found missing or damaged; at most the oldest 1,000.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost_files: Vec<LostFile>,
+    /// Absent below feature level 6, like `store_id` and `location`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kind: Option<StoreKind>,
+    /// What its file `slotkeeper-store` must say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store_id: Option<String>,
+    /// The folder or bucket that a server without the option `store` uses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub location: Option<String>,
+    /// Each server's copy of a replicated store.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub copies: Vec<StoreCopy>,
+    /// The keys of up to 1,000 replicated objects without an intact copy. Only an admin gets them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub damaged_objects: Vec<String>,
+}
+
+/// Where a store keeps its objects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum StoreKind {
+    /// In the data directory of every server.
+    Replicated,
+    /// In a folder that the servers share.
+    Folder,
+    /// In an S3 bucket.
+    S3,
+    /// A kind of a later release.
+    #[serde(other)]
+    Unknown,
+}
+
+/// One server's copy of a replicated store, as the leader knows it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct StoreCopy {
+    /// The server.
+    pub node_id: u64,
+    /// Whether it has all objects.
+    pub state: CopyState,
+    /// The recent writes that it has not confirmed yet.
+    pub pending_objects: u64,
+    /// What the present leader has sent to it as repairs.
+    pub copied_bytes: u64,
+    /// How much more its disk can take for the store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub room_bytes: Option<u64>,
+    /// Why it is unreachable or has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+}
+
+/// Whether a copy has all objects.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum CopyState {
+    /// It has all of them.
+    Complete,
+    /// The leader compares it with the others, or sends it objects.
+    CatchingUp,
+    /// Its server does not answer.
+    Unreachable,
+    /// Its server cannot read or write it.
+    Failed,
+    /// A state of a later release.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+/// A page of the objects of a replicated store.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct ObjectPage {
+    /// In the order of their keys.
+    pub items: Vec<StoredObject>,
+    /// Absent on the last page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_after_key: Option<String>,
+}
+
+/// An object of the store.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct StoredObject {
+    /// Its path in the store.
+    pub key: String,
+    /// Its size.
+    pub bytes: u64,
+    /// When it was stored.
+    #[schema(value_type = String, format = DateTime)]
+    pub written_at: Timestamp,
 }
 
 /// A file of the history that is missing or damaged.

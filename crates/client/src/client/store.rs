@@ -9,7 +9,7 @@ use bytes::Bytes;
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::ids::QueueName;
 use slotkeeper_api::store::{
-    CHUNK_BYTES_MAX, ChunkStatus, ContentId, Dir, ForgetLost, NewDir, Pack, StoreStatus,
+    CHUNK_BYTES_MAX, ChunkStatus, ContentId, Dir, ForgetLost, NewDir, ObjectPage, Pack, StoreStatus,
 };
 
 use super::call::Client;
@@ -48,6 +48,19 @@ impl Client {
     pub async fn forget_lost_files(&self, keys: Vec<String>) -> Result<StoreStatus, ClientError> {
         let request = Request::new(Method::Post, Target::new(&["v1", "store", "forget-lost"])?);
         self.call(request.unkeyed().with_body(&ForgetLost { keys })?).await
+    }
+
+    #[doc(hidden)] // Internal.
+    pub async fn backup_objects(&self, after_key: &str) -> Result<ObjectPage, ClientError> {
+        let target = Target::new(&["v1", "backup", "objects"])?.query("after_key", after_key);
+        self.call_store(Request::new(Method::Get, target)).await
+    }
+
+    #[doc(hidden)] // Internal.
+    pub async fn backup_object(&self, key: &str) -> Result<Bytes, ClientError> {
+        let target = Target::new(&["v1", "backup", "object"])?.query("object_key", key);
+        let request = Request::new(Method::Get, target).waiting(CHUNK_WAIT);
+        Ok(self.while_store_is_away(|| self.raw_call(request.clone())).await?.body)
     }
 
     /// Fails as an upload of so many bytes would. `payer` is `job` or `queue`, with its name.
@@ -148,13 +161,20 @@ impl Client {
         Ok(())
     }
 
-    /// Repeats the call while the store is away, for the client's deadline.
     async fn call_store<T: serde::de::DeserializeOwned>(&self, request: Request) -> Result<T, ClientError> {
         let wait = if request.method == Method::Put { CHUNK_WAIT } else { STORE_WAIT };
         let request = request.unkeyed().waiting(wait);
+        self.while_store_is_away(|| self.call(request.clone())).await
+    }
+
+    /// Repeats the call while the store is away, for the client's deadline.
+    async fn while_store_is_away<T, F>(&self, call: impl Fn() -> F) -> Result<T, ClientError>
+    where
+        F: Future<Output = Result<T, ClientError>>,
+    {
         let deadline = self.now() + self.options().deadline;
         loop {
-            match self.call(request.clone()).await {
+            match call().await {
                 Err(error)
                     if error.code() == Some(ProblemCode::StoreUnavailable) && self.now() < deadline =>
                 {

@@ -4,14 +4,19 @@ use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use slotkeeper_api::ProblemCode;
 use slotkeeper_api::overview::Alarm;
 use slotkeeper_api::work_files::StoredDir;
 use slotkeeper_base::clock::Clock;
-use slotkeeper_model::domain::{ClusterId, FeatureLevel, Job, JobId, Name, QueueName, Rejection, State};
+use slotkeeper_model::domain::{
+    ClusterId, ExtendedCommand, FeatureLevel, Job, JobId, Name, QueueName, Rejection, State, StoreRecord,
+};
+use slotkeeper_raft::leader::Request;
 use slotkeeper_raft::replica::Replica;
 
 use super::response::error::Refusal;
 use super::{App, AuthMode, BarrierFailure};
+use crate::store::StoreError;
 use crate::store::service::{Host, OpenStore, ServiceError, no_store};
 
 /// Refuses a cluster without a store, and a server that does not lead.
@@ -114,6 +119,19 @@ impl Host for App {
             })
         };
         confirmed.boxed()
+    }
+
+    fn set_store(&self, record: Option<Arc<StoreRecord>>) -> BoxFuture<'_, Result<(), StoreError>> {
+        let submitted = async {
+            match self.submit_request(None, Request::Apply(ExtendedCommand::SetStore(record).into())).await {
+                Ok(_) => Ok(()),
+                Err(refusal) if refusal.code() == ProblemCode::NoLeader => Err(StoreError::NotLeader),
+                Err(refusal) => {
+                    Err(StoreError::Unavailable(format!("the cluster cannot record it: {}", refusal.code())))
+                }
+            }
+        };
+        submitted.boxed()
     }
 
     fn enforces_shares(&self) -> bool {

@@ -11,24 +11,24 @@ use object_store::client::{
 use object_store::{ClientOptions, RetryConfig};
 use slotkeeper_base::tls::http_client_config;
 
-use super::{CALL_TIMEOUT, StoreError};
+use super::{CALL_TIMEOUT, StoreError, failure};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) fn bucket(name: &str) -> Result<AmazonS3, StoreError> {
     if name.is_empty() {
-        return Err(StoreError("it names no bucket; write `s3://BUCKET/PREFIX`".to_owned()));
+        return Err(failure("it names no bucket; write `s3://BUCKET/PREFIX`"));
     }
     let roots = rustls_native_certs::load_native_certs().certs;
-    let tls = http_client_config(roots).map_err(|error| StoreError(error.to_string()))?;
+    let tls = http_client_config(roots).map_err(failure)?;
     let builder = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
     let builder = builder.connect_timeout(CONNECT_TIMEOUT).timeout(CALL_TIMEOUT);
     let client = builder.tls_backend_preconfigured(tls).build();
-    let client = client.map_err(|error| StoreError(error.to_string()))?;
+    let client = client.map_err(failure)?;
     // Agents and clients repeat their own calls.
     let retry = RetryConfig { max_retries: 2, retry_timeout: CALL_TIMEOUT / 2, ..RetryConfig::default() };
     let builder = AmazonS3Builder::from_env().with_bucket_name(name).with_allow_http(true);
-    Ok(builder.with_retry(retry).with_http_connector(Transport(client)).build()?)
+    builder.with_retry(retry).with_http_connector(Transport(client)).build().map_err(failure)
 }
 
 #[derive(Debug, Clone)]

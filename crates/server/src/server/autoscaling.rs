@@ -104,12 +104,11 @@ impl Autoscaling {
                 let decided = tokio::task::spawn_blocking(move || (scaler.decide(&outlook), scaler)).await;
                 let Ok((mut commands, returned)) = decided else { return };
                 (scaler, cost) = (returned, self.clock.now() - deciding);
-                let level = self.replica.read().feature_level();
                 if self
                     .files
                     .store
                     .as_ref()
-                    .is_some_and(|store| store.is_in_use(level, || self.cluster.picture().members.len()))
+                    .is_some_and(|store| store.is_in_use(|| self.cluster.picture().members.len()))
                 {
                     results.postpone(&mut commands, &self.replica.read(), &self.files.relay);
                 }

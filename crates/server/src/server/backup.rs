@@ -5,11 +5,15 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use slotkeeper_api::units::Timestamp;
-use slotkeeper_model::domain::LogicalTime;
+use slotkeeper_base::files::remove_tree;
+use slotkeeper_http::store::ObjectFolder;
+use slotkeeper_model::domain::{LogicalTime, StorePlace};
 use slotkeeper_raft::consensus::{self, RecoveryError, RecoveryPlan};
 use slotkeeper_raft::replica::Replica;
+use slotkeeper_raft::storage::STORE_FOLDER;
 
 use super::run::system_deps;
+use super::store_backup::{self, ReadError};
 use super::values::{host_and_port, is_wildcard};
 
 /// Why a backup or a directory cannot be used.
@@ -23,6 +27,8 @@ pub enum BackupError {
     Damaged { path: PathBuf, problem: String },
     #[error("{} exists and is not an empty directory that can be replaced; name a new one", .0.display())]
     Taken(PathBuf),
+    #[error("the store cannot be restored: {0}")]
+    Store(std::io::Error),
     #[error(transparent)]
     Directory(#[from] RecoveryError),
 }
@@ -67,6 +73,12 @@ pub struct Contents {
     pub restore_epoch: u64,
     pub last_fencing_token: u64,
     pub counts: BTreeMap<&'static str, usize>,
+    /// Only a backup with the store has them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub store_objects: Option<usize>,
+    /// The store that the cluster has recorded.
+    #[serde(skip)]
+    pub store: Option<StorePlace>,
     #[serde(flatten)]
     pub server: Option<ServerContents>,
     /// The jobs whose batches have not ended.
@@ -103,47 +115,53 @@ fn contents(replica: &Replica) -> Contents {
             ("elections", state.elections().all().len()),
             ("tokens", state.tokens().all().len()),
         ]),
+        store_objects: None,
+        store: state.store().record().map(|record| record.place.clone()),
         server: None,
         open_batches: open.map(|(id, _)| id.to_string()).collect(),
         problems: Vec::new(),
     }
 }
 
-/// Checks the checksum and the state's hash.
-fn read_backup(path: &Path) -> Result<Replica, BackupError> {
-    let bytes =
-        std::fs::read(path).map_err(|error| BackupError::Unreadable { path: path.to_owned(), error })?;
+/// Checks the checksum and the state's hash. Also returns the number of stored objects, which go to `target`.
+fn read_backup(path: &Path, target: Option<&ObjectFolder>) -> Result<(Replica, Option<usize>), BackupError> {
+    let damaged = |problem| BackupError::Damaged { path: path.to_owned(), problem };
+    let (state, store_objects) = store_backup::read(path, target).map_err(|error| match error {
+        ReadError::Unreadable(error) => BackupError::Unreadable { path: path.to_owned(), error },
+        ReadError::Damaged(problem) => damaged(problem),
+        ReadError::Unwritable(error) => BackupError::Store(error),
+    })?;
+
     let replica = Replica::new();
-    replica
-        .install(&bytes)
-        .map_err(|error| BackupError::Damaged { path: path.to_owned(), problem: error.to_string() })?;
-    Ok(replica)
+    replica.install(&state).map_err(|error| damaged(error.to_string()))?;
+    Ok((replica, store_objects))
 }
 
 /// What a whole backup holds. Blocks.
 pub fn verify(path: &Path) -> Result<Contents, BackupError> {
-    read_backup(path).map(|replica| contents(&replica))
+    let (replica, store_objects) = read_backup(path, None)?;
+    Ok(Contents { store_objects, ..contents(&replica) })
 }
 
 /// Reads a backup, or the data directory of a stopped server, and checks the invariants. Blocks.
 pub fn inspect(path: &Path) -> Result<Contents, BackupError> {
-    let (replica, server, damage) = if path.is_dir() {
+    let ((replica, store_objects), server, damage) = if path.is_dir() {
         // Opening any other directory would put files into it.
         if !path.join("lock").exists() && !path.join("log").exists() {
             return Err(RecoveryError::NoMember(path.to_owned()).into());
         }
         let (source, voters, replica) = consensus::read_directory(path, &system_deps().random)?;
         (
-            replica,
+            (replica, None),
             Some(ServerContents { node_id: source.node_id, last_log_index: source.last_log.1, voters }),
             source.damage,
         )
     } else {
-        (read_backup(path)?, None, None)
+        (read_backup(path, None)?, None, None)
     };
     let violations = replica.read().violations();
     let problems = damage.into_iter().chain(violations.iter().map(ToString::to_string)).collect();
-    Ok(Contents { server, problems, ..contents(&replica) })
+    Ok(Contents { store_objects, server, problems, ..contents(&replica) })
 }
 
 /// Makes the new data directory, and gives what it holds. Blocks.
@@ -151,6 +169,34 @@ pub fn restore(options: &RestoreOptions) -> Result<Contents, BackupError> {
     if options.api_addr == options.peer_addr {
         return Err(BackupError::Usage("--peer-addr must differ from --api-addr".to_owned()));
     }
+    // Before a large store is unpacked.
+    if options.data_dir.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
+        return Err(BackupError::Taken(options.data_dir.clone()));
+    }
+
+    // The data directory appears only after the whole backup has been checked.
+    let data_dir = std::path::absolute(&options.data_dir).map_err(BackupError::Store)?;
+    let unpacked = data_dir.with_added_extension(format!("{:08x}.store", rand::random::<u32>()));
+    let restored = restore_with_store(options, &unpacked);
+    let _ = remove_tree(&unpacked);
+    restored
+}
+
+fn restore_with_store(options: &RestoreOptions, unpacked: &Path) -> Result<Contents, BackupError> {
+    let folder =
+        unpacked.parent().map_or(Ok(()), std::fs::create_dir_all).and_then(|()| ObjectFolder::new(unpacked));
+    let (backup, store_objects) = read_backup(&options.file, Some(&folder.map_err(BackupError::Store)?))?;
+    let contents = restore_state(options, &backup)?;
+
+    if store_objects > Some(0) {
+        std::fs::rename(unpacked, options.data_dir.join(STORE_FOLDER))
+            .and_then(|()| std::fs::File::open(&options.data_dir)?.sync_all())
+            .map_err(BackupError::Store)?;
+    }
+    Ok(Contents { store_objects, ..contents })
+}
+
+fn restore_state(options: &RestoreOptions, backup: &Replica) -> Result<Contents, BackupError> {
     let deps = system_deps();
     let plan = RecoveryPlan {
         from: Vec::new(),
@@ -162,7 +208,7 @@ pub fn restore(options: &RestoreOptions) -> Result<Contents, BackupError> {
         although_recovered: false,
         begun_at: LogicalTime(deps.clock.wall_ms()),
     };
-    match consensus::restore(&plan, &read_backup(&options.file)?, options.above_epoch.into(), &deps.random) {
+    match consensus::restore(&plan, backup, options.above_epoch.into(), &deps.random) {
         Err(RecoveryError::Taken(path)) => Err(BackupError::Taken(path)),
         restored => {
             let restored = restored?;

@@ -145,7 +145,12 @@ impl Dev {
         mut extensions: Extensions,
     ) -> Result<Self, ServerError> {
         let (data_dir, temporary) = folder(options)?;
-        extensions.store.store.get_or_insert_with(|| data_dir.join(slotkeeper_raft::storage::STORE_FOLDER));
+        extensions.store.has_default = true;
+        // The servers of an earlier release shared this folder.
+        let shared_store = data_dir.join(slotkeeper_raft::storage::STORE_FOLDER);
+        if shared_store.exists() {
+            extensions.store.store.get_or_insert(shared_store);
+        }
         let servers = dev_ports::addresses(&data_dir, SERVERS, options.port)?;
         // This may block for seconds, while nothing else runs yet.
         let flink = flink_home.map(|home| DevFlink::prepare(home, &data_dir, &servers)).transpose()?;

@@ -37,6 +37,7 @@ mod security;
 pub mod signals;
 mod space_watch;
 mod store;
+pub mod store_backup;
 pub mod text_file;
 pub mod values;
 mod worker_results;

@@ -162,7 +162,6 @@ impl Node {
         let (security, issuer) =
             extensions.security.start(&config, &extensions.invitations, &metrics, &deps.clock)?;
         let credentials = extensions.security.credentials(&security)?;
-        let files = JobFiles { store: extensions.store.start(&config).await?, ..JobFiles::default() };
         let mut watching = JoinSet::new();
         watching.spawn(extensions.security.reload(security.clone(), issuer, deps.clock.clone()).boxed());
 
@@ -175,13 +174,16 @@ impl Node {
             start_consensus((consensus_options, extensions.has_moved), &replica, &config.start, unsettled)
                 .await?;
         consensus.disk_failures().into_iter().for_each(panic_hook::watch_disk);
+        let reserve = super::store::reserve(&config);
+        let (store, repairing) = extensions.store.start(&consensus, &replica, &reserve)?;
+        let files = JobFiles { store: Some(Arc::clone(&store)), ..JobFiles::default() };
         let log: Arc<dyn Log> = ConsensusLog::new(consensus.clone());
         let (leader, leader_task) =
             start_leader(&config, (&log, &replica), (&deps, &metrics), extensions.strategies);
         consensus.set_node_id_minter(LogMinter::new(&leader));
 
         let api_probe = ApiProbe::new(security.tls.clone(), timing(config.profile).lease());
-        let probes = Probes { api: api_probe, store: files.store.clone(), leader: leader.clone() };
+        let probes = Probes { api: api_probe, store, leader: leader.clone() };
         let fitness = Fitness::new(consensus.clone(), Arc::new(probes), cluster_clock);
         watching.spawn(fitness.clone().run());
 
@@ -189,7 +191,7 @@ impl Node {
         watching.spawn(looking.boxed());
         let view = (cluster.clone() as Arc<dyn http::ClusterView>, deps.clock.clone(), security.clone());
         let autoscaling = Autoscaling::start(extensions.providers, (&leader, &replica), view, files.clone());
-        watching.spawn(space_watch::run(data_dir.clone(), leader.clone()).boxed());
+        watching.spawn(space_watch::run(data_dir.clone(), leader.clone(), reserve).boxed());
         let ids = (consensus.status().node_id, place);
         watching.spawn(joining::finish(&api_addr, (&deps, &credentials), ids, &extensions.invitations)?);
         let fingerprint = security.tls.as_ref().and_then(|tls| tls.fingerprint());
@@ -201,6 +203,7 @@ impl Node {
         let clock = deps.clock;
         let services = Services { leader: leader.clone(), replica: replica.clone(), cluster, metrics, clock };
         let threads = deps.serving.clone().unwrap_or_else(Handle::current);
+        watching.spawn_on(repairing, &threads);
         let serving =
             threads.spawn(http::serve_with(api, services, (http_options, security), files, stopping.clone()));
         let cut_off =

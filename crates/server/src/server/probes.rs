@@ -10,7 +10,7 @@ use slotkeeper_raft::leader::Leader;
 
 pub(super) struct Probes {
     pub(super) api: ApiProbe,
-    pub(super) store: Option<Arc<StoreService>>,
+    pub(super) store: Arc<StoreService>,
     pub(super) leader: Leader,
 }
 
@@ -21,7 +21,7 @@ impl FitnessProbes for Probes {
     }
 
     fn store(&self) -> Check {
-        self.store.as_ref().map_or(Check::Failing, |store| store.health())
+        self.store.health()
     }
 
     fn is_disk_full(&self) -> bool {

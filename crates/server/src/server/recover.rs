@@ -88,6 +88,16 @@ pub fn run(options: &RecoverOptions) -> Result<Result<Recovery, RecoveryError>, 
             ),
         })?;
     }
+    if recovered.is_ok() {
+        super::store_backup::merge_copies(&options.from, &options.data_dir).map_err(|error| {
+            ConfigError::Option {
+                option: "--data-dir",
+                problem: format!(
+                    "it is recovered, but lacks files of the survivors' folders `store`; copy them: {error}"
+                ),
+            }
+        })?;
+    }
     Ok(recovered)
 }
 

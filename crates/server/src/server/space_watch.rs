@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use slotkeeper_base::logging;
+use slotkeeper_http::store::Reserve;
 use slotkeeper_raft::leader::Leader;
 use slotkeeper_raft::storage::{DataDir, Space, SpaceState};
 
@@ -14,7 +15,7 @@ use slotkeeper_raft::storage::{DataDir, Space, SpaceState};
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Measures until it is dropped.
-pub(super) async fn run(data_dir: DataDir, leader: Leader) {
+pub(super) async fn run(data_dir: DataDir, leader: Leader, reserve: Reserve) {
     warn_of_copy_on_write(&data_dir);
 
     let mut before = SpaceState::Ok;
@@ -26,6 +27,7 @@ pub(super) async fn run(data_dir: DataDir, leader: Leader) {
             logging::warn!("the free space of the data directory can not be measured");
             continue;
         };
+        reserve.note_floor(space.floor_bytes);
         let now = space.state();
         leader.note_disk_full(now == SpaceState::Full);
         if now != before {

@@ -4,11 +4,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use serde::Deserialize;
-use slotkeeper_base::logging;
-use slotkeeper_http::store::Store;
-use slotkeeper_http::store::service::StoreService;
-use slotkeeper_raft::storage::STORE_FOLDER;
+use slotkeeper_http::store::service::{Setting, StoreService, Stores};
+use slotkeeper_http::store::{FolderCopy, Reserve};
+use slotkeeper_raft::consensus::Consensus;
+use slotkeeper_raft::consensus::store::{PAGE_OBJECTS_MAX, Replication};
+use slotkeeper_raft::replica::Replica;
 
 use super::config::{ConfigError, ServerConfig};
 use super::text_file;
@@ -28,8 +30,8 @@ const FLOOR_BYTES: u64 = 512 << 20;
 #[derive(Debug, Clone, Default, clap::Args, Deserialize)]
 #[serde(default)]
 pub struct StoreOptions {
-    /// Folder that all servers share, `s3://BUCKET/PREFIX`, or `off`; it keeps the folders, logs and results of
-    /// jobs [default: for a lone server and `dev`, `store` in the data directory]
+    /// Where the folders, logs and results of jobs are kept: `replicated`, a folder that all servers share,
+    /// `s3://BUCKET/PREFIX`, or `off` [default: the cluster's store; `replicated` in a new cluster]
     #[arg(long, env = "SLOTKEEPER_STORE", value_name = "PLACE")]
     #[serde(deserialize_with = "values::optional_path")]
     pub(super) store: Option<PathBuf>,
@@ -39,10 +41,10 @@ pub struct StoreOptions {
     /// How long the store keeps the results of an ended batch [default: 30d]
     #[arg(long, env = "SLOTKEEPER_STORE_RETENTION", value_name = "DURATION")]
     store_retention: Option<DurationText>,
-    /// Whether a lone server has a store without the option.
+    /// Whether a new cluster or a lone server has a store without the option.
     #[arg(skip)]
     #[serde(skip)]
-    has_default: bool,
+    pub(super) has_default: bool,
 }
 
 impl StoreOptions {
@@ -59,7 +61,7 @@ impl StoreOptions {
             store_retention: self.store_retention.or(file.store_retention),
             has_default: true,
         };
-        merged.checked_store(merged.store.as_deref()).map(|_| merged)
+        merged.checked_setting().map(|_| merged)
     }
 
     pub(super) fn size_bytes(&self) -> u64 {
@@ -70,34 +72,38 @@ impl StoreOptions {
         self.store_retention.map_or(RETENTION, |retention| retention.0)
     }
 
-    fn checked_store(&self, location: Option<&Path>) -> Result<Option<Store>, ConfigError> {
+    fn checked_setting(&self) -> Result<Option<Setting>, ConfigError> {
         if !(RETENTION_MIN..=RETENTION_MAX).contains(&self.retention()) {
             let problem = "it is 1s to 3650d".to_owned();
             return Err(ConfigError::Option { option: "--store-retention", problem });
         }
-        let store = location.filter(|location| *location != Path::new("off")).map(Store::new).transpose();
-        store.map_err(|error| ConfigError::Option { option: "--store", problem: error.to_string() })
+        self.store.as_deref().map(Setting::parse).transpose().map_err(invalid)
     }
 
-    /// A store that is away does not keep the server from starting. The data directory must exist.
-    pub(super) async fn start(
+    /// Returns the service, and the task that repairs a replicated store. It does not touch the store, so one
+    /// that is away does not keep the server from starting.
+    pub(super) fn start(
         &self,
-        config: &ServerConfig,
-    ) -> Result<Option<Arc<StoreService>>, ConfigError> {
-        let default = || self.has_default.then(|| config.data_dir.join(STORE_FOLDER));
-        let Some(mut store) = self.checked_store(self.store.clone().or_else(default).as_deref())? else {
-            return Ok(None);
-        };
-        // Well above the floor, because the default floor grows with the server's data.
-        let kept_free_bytes = config.free_space_floor_bytes.unwrap_or(FLOOR_BYTES).saturating_mul(4);
-        if let Err(error) = store.prepare(&config.data_dir, kept_free_bytes).await {
-            logging::warn!(%error, "the store cannot be opened");
-        }
-        Ok(Some(Arc::new(StoreService::new(
-            store,
-            self.size_bytes(),
-            self.retention(),
-            self.store.is_none(),
-        ))))
+        consensus: &Consensus,
+        replica: &Replica,
+        reserve: &Reserve,
+    ) -> Result<(Arc<StoreService>, BoxFuture<'static, ()>), ConfigError> {
+        let setting = self.checked_setting()?;
+        let copy = Arc::new(FolderCopy::new(reserve.clone()).map_err(invalid)?);
+        let replication =
+            Replication::new(consensus, copy, setting.as_ref().map(Setting::text), PAGE_OBJECTS_MAX);
+
+        let stores =
+            Stores::new(setting, self.has_default, replica.clone(), replication.clone(), reserve.clone());
+        Ok((Arc::new(StoreService::new(stores, self.size_bytes(), self.retention())), replication.run()))
     }
+}
+
+/// Well above the floor, so that the log can grow beside a full store.
+pub(super) fn reserve(config: &ServerConfig) -> Reserve {
+    Reserve::new(&config.data_dir, config.free_space_floor_bytes.unwrap_or(FLOOR_BYTES).saturating_mul(4))
+}
+
+fn invalid(error: impl std::error::Error) -> ConfigError {
+    ConfigError::Option { option: "--store", problem: error.to_string() }
 }

@@ -5,9 +5,13 @@ use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use indicatif::HumanBytes;
+use futures::StreamExt as _;
+use indicatif::{HumanBytes, ProgressBar};
 use slotkeeper_api::ProblemCode;
+use slotkeeper_api::store::StoreKind;
+use slotkeeper_model::domain::{FeatureLevel, StorePlace};
 use slotkeeper_server::server::backup::{self, BackupError, Contents, RestoreOptions};
+use slotkeeper_server::server::store_backup::ArchiveWriter;
 
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
@@ -15,12 +19,18 @@ use crate::cli::failure::Failure;
 use crate::cli::output::printer::{Printer, spinner};
 use crate::cli::output::table::Details;
 
+const DOWNLOADS_AT_ONCE: usize = 8;
+const STORE_CONTENT: &str = "the folders, logs and results of jobs, and the older history";
+
 /// Write a consistent, checksummed backup of a running cluster
 #[derive(Debug, clap::Args)]
 pub(crate) struct Backup {
     /// File to write; an existing one is replaced only by a whole, verified backup
     #[arg(value_name = "FILE")]
     file: PathBuf,
+    /// Include a replicated store: the folders, logs and results of jobs, and the older history
+    #[arg(long)]
+    with_store: bool,
 }
 
 /// Verify a backup, or the data directory of a stopped server, and show what it holds
@@ -38,21 +48,29 @@ impl From<BackupError> for Failure {
     }
 }
 
-pub(crate) async fn run(Backup { file }: &Backup, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(Backup { file, with_store }: &Backup, context: &Context) -> Result<(), Failure> {
     if file.as_os_str() == "-" || (file.exists() && !file.is_file()) {
         return Err(Failure::usage(format!("`{}` is not a regular file", file.display())));
+    }
+    if *with_store && context.client.store().await?.kind != Some(StoreKind::Replicated) {
+        let hint = "leave out `--with-store`, and copy a shared folder or a bucket with its own tools";
+        return Err(Failure::new(Exit::Refused, "the cluster has no replicated store").with_hint(hint));
     }
     if file.exists() {
         context.confirm(&format!("Replace {}?", file.display()))?;
     }
     let partial = file.with_added_extension(format!("{:08x}.partial", rand::random::<u32>()));
     let written = tokio::select! {
-        written = download(&partial, file, context) => written,
+        written = download(&partial, file, *with_store, context) => written,
         _ = tokio::signal::ctrl_c() => Err(Failure::new(Exit::Unavailable, "interrupted; no backup was written")),
     };
     // After a success the file has its final name already.
     let _ = std::fs::remove_file(&partial);
-    context.printer.data(&written?, details);
+    let contents = written?;
+    context.printer.data(&contents, details);
+    if let Some(note) = left_out(&contents) {
+        context.printer.talk(&format!("note: {note}"));
+    }
 
     // A cluster below feature level 6 keeps no such date.
     if let Err(error) = context.client.confirm_backup().await
@@ -65,10 +83,64 @@ pub(crate) async fn run(Backup { file }: &Backup, context: &Context) -> Result<(
     Ok(())
 }
 
-async fn download(partial: &Path, path: &Path, context: &Context) -> Result<Contents, Failure> {
-    let failed =
-        |error: std::io::Error| Failure::new(Exit::Unavailable, format!("{}: {error}", path.display()));
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(partial).map_err(failed)?;
+fn left_out(contents: &Contents) -> Option<String> {
+    let remedy = match &contents.store {
+        _ if contents.store_objects.is_some() => return None,
+        Some(StorePlace::Replicated) => "`backup --with-store` includes it".to_owned(),
+        Some(StorePlace::Shared(location)) => format!("it is at `{location}`"),
+        None if contents.feature_level < FeatureLevel::SIX.0 => "copy it too, if there is one".to_owned(),
+        None => return None,
+    };
+    Some(format!("this backup leaves out the store, with {STORE_CONTENT}; {remedy}"))
+}
+
+fn unwritable(path: &Path, error: &std::io::Error) -> Failure {
+    Failure::new(Exit::Unavailable, format!("{}: {error}", path.display()))
+}
+
+/// Returns the keys of the damaged objects, which it leaves out.
+async fn download_store(
+    archive: &mut ArchiveWriter,
+    path: &Path,
+    progress: &ProgressBar,
+    context: &Context,
+) -> Result<Vec<String>, Failure> {
+    let mut damaged = Vec::new();
+    let mut total_bytes = 0;
+    let mut next = Some(String::new());
+    while let Some(after_key) = next {
+        let page = context.client.backup_objects(&after_key).await?;
+        next = page.next_after_key;
+
+        let mut downloads = futures::stream::iter(page.items)
+            .map(|object| async { (context.client.backup_object(&object.key).await, object) })
+            .buffered(DOWNLOADS_AT_ONCE);
+        while let Some((download, object)) = downloads.next().await {
+            match download {
+                Ok(bytes) => archive
+                    .add(&object.key, object.written_at.unix_ms, &bytes)
+                    .map_err(|error| unwritable(path, &error))?,
+                // The cluster has removed it since the listing.
+                Err(error) if error.code() == Some(ProblemCode::NotFound) => {}
+                Err(error) if error.code() == Some(ProblemCode::OutputRemoved) => damaged.push(object.key),
+                Err(error) => return Err(error.into()),
+            }
+            total_bytes += object.bytes;
+            progress.set_message(format!("downloading the store: {}", HumanBytes(total_bytes)));
+        }
+    }
+    Ok(damaged)
+}
+
+async fn download(
+    partial: &Path,
+    path: &Path,
+    with_store: bool,
+    context: &Context,
+) -> Result<Contents, Failure> {
+    let failed = |error| unwritable(path, &error);
+    let create = || File::options().read(true).write(true).create_new(true).mode(0o600).open(partial);
+    let mut file = create().map_err(failed)?;
     let (progress, mut bytes) = (spinner("downloading"), 0);
     let mut stream = context.client.backup().await?;
     while let Some(piece) = stream.next().await? {
@@ -76,9 +148,28 @@ async fn download(partial: &Path, path: &Path, context: &Context) -> Result<Cont
         bytes += piece.len() as u64;
         progress.set_message(format!("downloading: {}", HumanBytes(bytes)));
     }
+
+    // The state comes first, so that the store has all that it names.
+    let mut damaged = Vec::new();
+    if with_store {
+        std::fs::remove_file(partial).map_err(failed)?;
+        let mut archive = ArchiveWriter::new(create().map_err(failed)?, file).map_err(failed)?;
+        damaged = download_store(&mut archive, path, &progress, context).await?;
+        file = archive.finish().map_err(failed)?;
+    }
+
     progress.set_message("verifying");
     file.sync_all().map_err(failed)?;
     let contents = backup::verify(partial)?;
+    if let Some(first) = damaged.first() {
+        // An earlier backup at `path` may have the last intact copies.
+        let incomplete = path.with_added_extension("incomplete");
+        std::fs::rename(partial, &incomplete).map_err(failed)?;
+        let message = format!("damaged objects in the store: {}, such as `{first}`", damaged.len());
+        let hint = format!("{} has all the rest, and can be restored", incomplete.display());
+        return Err(Failure::new(Exit::Refused, message).with_hint(hint));
+    }
+
     std::fs::rename(partial, path).map_err(failed)?;
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     File::open(folder).and_then(|folder| folder.sync_all()).map_err(failed)?;
@@ -90,6 +181,16 @@ pub(crate) fn restore(options: &RestoreOptions, printer: Printer) -> Result<(), 
     let contents = backup::restore(options)?;
     drop(progress);
     printer.data(&contents, details);
+    match &contents.store {
+        Some(StorePlace::Replicated) if contents.store_objects.is_none() => printer.talk(&format!(
+            "warning: this backup lacks the store, with {STORE_CONTENT}; the cluster starts with an empty one, \
+             unless you copy an old server's folder `store` into the new data directory"
+        )),
+        Some(StorePlace::Shared(location)) => printer.talk(&format!(
+            "note: the server is going to use the store `{location}`; for a trial, give `--store` a copy or `off`"
+        )),
+        _ => {}
+    }
     if contents.counts.get("pools").is_some_and(|count| *count > 0) {
         printer.talk(
             "note: the pools are paused; run `slotkeeper pools resume` once the old cluster is gone for good",
@@ -133,7 +234,8 @@ fn details(contents: &Contents) -> String {
         .with("written at", contents.written_at)
         .with("feature level", contents.feature_level)
         .with("restore epoch", contents.restore_epoch)
-        .with("last fencing token", contents.last_fencing_token);
+        .with("last fencing token", contents.last_fencing_token)
+        .with_some("store objects", contents.store_objects);
     contents
         .counts
         .iter()

@@ -1,7 +1,7 @@
 //! `slotkeeper store`: the state of the store, and what it has lost.
 
 use indicatif::HumanBytes;
-use slotkeeper_api::store::{LostFile, StoreStatus};
+use slotkeeper_api::store::{CopyState, LostFile, StoreCopy, StoreKind, StoreStatus};
 
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
@@ -13,7 +13,7 @@ const FILES_PER_REQUEST: usize = 20;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Store {
-    /// Show how full the store is, and the history files that it has lost
+    /// Show the store's kind and use, each server's copy, and what is lost
     Status,
     /// Give up the lost history files, and delete their jobs
     ForgetLost,
@@ -66,17 +66,57 @@ fn details(status: &StoreStatus) -> String {
         (_, _, true) => "full",
         _ => "available",
     };
+    let kind = status.kind.map(|kind| match kind {
+        StoreKind::Replicated => "replicated",
+        StoreKind::Folder => "folder",
+        StoreKind::S3 => "s3",
+        _ => "unknown",
+    });
     let summary = Details::default()
+        .with_some("kind", kind)
+        .with_some("location", status.location.as_ref())
+        .with_some("id", status.store_id.as_ref())
         .with("state", state)
         .with("used", format!("{} of {}", HumanBytes(status.used_bytes), HumanBytes(status.size_bytes)))
         .with("retention", status.retention)
         .with("lost files", status.lost_files.len())
         .render();
 
-    match &status.lost_files[..] {
-        [] => summary,
-        files => format!("{summary}\n{}", table(files).render()),
+    let mut parts = vec![summary];
+    if !status.copies.is_empty() {
+        parts.push(copies_table(&status.copies).render());
     }
+    if !status.lost_files.is_empty() {
+        parts.push(table(&status.lost_files).render());
+    }
+    if !status.damaged_objects.is_empty() {
+        let mut damaged = Table::new(&["DAMAGED OBJECT"]);
+        status.damaged_objects.iter().for_each(|key| damaged.row(std::slice::from_ref(key)));
+        parts.push(damaged.render());
+    }
+    parts.join("\n")
+}
+
+fn copies_table(copies: &[StoreCopy]) -> Table {
+    let mut table = Table::new(&["NODE", "COPY", "PENDING", "REPAIRED", "ROOM", "PROBLEM"]);
+    for copy in copies {
+        let state = match copy.state {
+            CopyState::Complete => "complete",
+            CopyState::CatchingUp => "catching up",
+            CopyState::Unreachable => "unreachable",
+            CopyState::Failed => "failed",
+            _ => "unknown",
+        };
+        table.row(&[
+            copy.node_id.to_string(),
+            state.to_owned(),
+            copy.pending_objects.to_string(),
+            HumanBytes(copy.copied_bytes).to_string(),
+            copy.room_bytes.map_or("-".to_owned(), |bytes| HumanBytes(bytes).to_string()),
+            copy.problem.clone().unwrap_or("-".to_owned()),
+        ]);
+    }
+    table
 }
 
 fn table(files: &[LostFile]) -> Table {

@@ -1,4 +1,4 @@
-//! `/v1/backup`: the whole state at one revision, in the format of a snapshot.
+//! `/v1/backup`: the whole state at one revision, in the format of a snapshot, and a replicated store.
 
 use std::io::{self, Write as _};
 
@@ -7,19 +7,22 @@ use axum::extract::State;
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse as _, Response};
 use slotkeeper_api::cluster::BackupConfirmed;
+use slotkeeper_api::store::ObjectPage;
 use slotkeeper_api::units::Timestamp;
 use slotkeeper_model::domain::ExtendedCommand;
 use slotkeeper_raft::leader::Request;
 use tokio::sync::mpsc;
 
-use crate::http::App;
 use crate::http::request::extract::{JsonBody, Nothing, QueryParameters};
 use crate::http::response::error::Refusal;
 use crate::http::response::{Answer, REVISION};
 use crate::http::routes::routes;
+use crate::http::{App, store};
 
 routes! {
     get_backup: Read, Admin;
+    list_backup_objects: Read, Admin;
+    get_backup_object: Read, Admin;
     confirm_backup: Leader, Admin;
 }
 
@@ -60,6 +63,32 @@ pub(crate) async fn get_backup(State(app): State<App>, query: QueryParameters) -
         [(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream")), (REVISION, revision)];
     Ok((headers, Body::from_stream(futures::stream::poll_fn(move |context| pieces.poll_recv(context))))
         .into_response())
+}
+
+/// A page of the objects of a replicated store, in the order of their keys.
+#[utoipa::path(get, path = "/v1/backup/objects", tag = "Cluster",
+    params(("after_key" = Option<String>, Query, description = "`next_after_key` of the page before")),
+    responses((status = 200, body = ObjectPage)))]
+pub(crate) async fn list_backup_objects(
+    State(app): State<App>,
+    mut query: QueryParameters,
+) -> Result<Answer<ObjectPage>, Refusal> {
+    let after: String = query.take("after_key")?.unwrap_or_default();
+    query.finish()?;
+    Ok(Answer::read(app.services.replica.revision(), store::open(&app)?.objects_after(&after).await?))
+}
+
+/// One of those objects. It is `not_found` if it has been removed, and `output_removed` if it is damaged.
+#[utoipa::path(get, path = "/v1/backup/object", tag = "Cluster",
+    params(("object_key" = String, Query, description = "Its key")),
+    responses((status = 200, content_type = "application/octet-stream", body = Vec<u8>, description = "The bytes")))]
+pub(crate) async fn get_backup_object(
+    State(app): State<App>,
+    mut query: QueryParameters,
+) -> Result<Response, Refusal> {
+    let key: String = query.take("object_key")?.unwrap_or_default();
+    query.finish()?;
+    Ok(super::store::binary(store::open(&app)?.object(&key).await?))
 }
 
 /// Notes that the caller has stored and verified a backup. The age in the metrics counts from this call.

@@ -79,7 +79,14 @@ pub(crate) async fn get_store(
 
     match store::open(&app) {
         Err(refusal) if refusal.code() == ProblemCode::NoStore => Ok(answer(&app, StoreStatus::default())),
-        opened => Ok(answer(&app, opened?.status())),
+        opened => {
+            let mut status = opened?.status();
+            // A key names a job or a queue.
+            if !matches!(actor.access(), Access::Admin) {
+                status.damaged_objects.clear();
+            }
+            Ok(answer(&app, status))
+        }
     }
 }
 
@@ -263,10 +270,14 @@ pub(crate) async fn get_chunk_of_allocation(
     query: QueryParameters,
 ) -> Result<Response, Refusal> {
     let dir = dir_of(&app, &actor, &path, query)?;
-    let bytes = store::open(&app)?.dir_chunk(&dir, path.get("chunk_id")?).await?;
+    Ok(binary(store::open(&app)?.dir_chunk(&dir, path.get("chunk_id")?).await?))
+}
+
+/// No browser interprets these bytes.
+pub(super) fn binary(bytes: Bytes) -> Response {
     let headers =
         [(header::CONTENT_TYPE, "application/octet-stream"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
-    Ok((headers, bytes).into_response())
+    (headers, bytes).into_response()
 }
 
 /// An agent stores a chunk of the logs and results of a job. Only `slotkeeper agent` needs this.

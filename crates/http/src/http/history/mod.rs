@@ -80,7 +80,9 @@ impl Subject {
 /// With `skips_lost`, a file that is missing or damaged has no jobs.
 async fn read_segment(app: &App, segment: &Segment, skips_lost: bool) -> Result<Arc<Records>, Refusal> {
     let problem = "older jobs are in the store, and this server lacks the option `store`";
-    let service = app.store.as_ref().ok_or_else(|| Refusal::new(ProblemCode::StoreUnavailable, problem))?;
+    let member_count = || app.services.cluster.picture().members.len();
+    let service = app.store.as_ref().filter(|service| service.is_in_use(member_count));
+    let service = service.ok_or_else(|| Refusal::new(ProblemCode::StoreUnavailable, problem))?;
     match service.read_segment(&segment.file.key).await? {
         Some(records) => Ok(records),
         None if skips_lost => Ok(Arc::default()),

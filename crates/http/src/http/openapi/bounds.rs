@@ -134,6 +134,7 @@ fn rule_of_work(owner: &str, member: &str) -> Option<Rule> {
         "array" if owner == "BatchRequest" => Rule::Text(slotkeeper_api::job_options::ARRAY_BYTES_MAX),
         "job" if owner.starts_with("/v1/store") => Rule::Name(""),
         "keys" if owner == "ForgetLost" => Rule::Text(lost::KEY_BYTES_MAX),
+        "after_key" | "object_key" => Rule::Text(crate::store::objects::KEY_BYTES_MAX),
         "mem" | "history_memory" => Rule::Pattern(patterns::memory()),
         "time" if owner == "BatchRequest" => Rule::Text(64),
         _ => return None,

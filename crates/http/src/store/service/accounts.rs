@@ -10,6 +10,7 @@ use slotkeeper_api::ProblemCode;
 use slotkeeper_model::domain::{Holdings, QueueName};
 
 use super::{OpenStore, ServiceError, unavailable};
+use crate::store::StoreError;
 
 const WHAT: &str = "bytes of the store";
 /// How long the alarm outlasts the last refusal.
@@ -63,6 +64,10 @@ impl Accounts {
 
     pub(super) fn is_full(&self, now: Instant) -> bool {
         self.refused_at.is_some_and(|at| now < at + ALARM_LASTS)
+    }
+
+    pub(super) fn note_refusal(&mut self, now: Instant) {
+        self.refused_at = Some(now);
     }
 
     pub(super) fn subtract(&mut self, payer: &Payer, bytes: u64) {
@@ -131,7 +136,14 @@ impl OpenStore {
 
     /// Fails as a write of so many bytes would.
     pub(crate) fn check_room(&self, queue: &QueueName, bytes: u64) -> Result<(), ServiceError> {
-        self.accounts_with_room(queue, bytes).map(drop)
+        drop(self.accounts_with_room(queue, bytes)?);
+        if self.service.stores.replicated().is_some_and(|store| !store.has_room(bytes)) {
+            self.accounts().note_refusal(self.host.clock().now());
+            return Err(
+                StoreError::Full(format!("no majority of the servers has room for {bytes} bytes")).into()
+            );
+        }
+        Ok(())
     }
 
     fn accounts_with_room(
@@ -152,7 +164,7 @@ impl OpenStore {
             ))
         };
         if total > limit {
-            accounts.refused_at = Some(now);
+            accounts.note_refusal(now);
             return refused(format!(
                 "the store is full, with its {limit} bytes, and has no room for {bytes}"
             ));

@@ -6,13 +6,15 @@ use slotkeeper_api::ProblemCode;
 use slotkeeper_api::launch_terms::LaunchTerms;
 use slotkeeper_api::store::{ContentId, DIR_CHUNKS_MAX, DIR_STREAM_BYTES_MAX, Dir, DirAccess, NewDir};
 use slotkeeper_api::work_files::StoredDir;
-use slotkeeper_model::domain::{Name, QueueName, WorkSpec};
+use slotkeeper_model::domain::{FeatureLevel, Name, QueueName, WorkSpec};
 
 use super::accounts::Payer;
 use super::{OpenStore, ServiceError, chunk_key};
+use crate::store::Store;
+use crate::store::objects::ChunkList;
 
 const LOOKUPS_AT_ONCE: usize = 16;
-const SALT_KEY: &str = "salt";
+pub(super) const SALT_KEY: &str = "salt";
 
 pub(super) fn prefix_of(queue: &QueueName) -> String {
     format!("queues/{queue}")
@@ -32,7 +34,7 @@ impl OpenStore {
     pub(crate) async fn has_unbound_dir(&self, dir: &StoredDir) -> Result<bool, ServiceError> {
         let key = key_of(dir);
         Ok(self.keep(&key).await?.is_some()
-            && self.get(&key).await?.is_some_and(|list| ContentId::of(&list) == dir.id))
+            && self.chunks_of(&key).await?.is_some_and(|ids| ChunkList::hash_of(&ids) == dir.id))
     }
 
     pub(crate) async fn has_dir_chunk(&self, queue: &QueueName, id: ContentId) -> Result<bool, ServiceError> {
@@ -64,13 +66,13 @@ impl OpenStore {
             ));
         }
 
-        let list = serde_json::to_vec(&chunk_ids).expect("ids are plain data");
+        let sha256 = ChunkList::hash_of(&chunk_ids);
         let id = match access {
-            None => ContentId::of(&list),
-            Some(DirAccess::Queue) => ContentId::of(&list).bound_to(&queue, None),
+            None => sha256,
+            Some(DirAccess::Queue) => sha256.bound_to(&queue, None),
             Some(DirAccess::Owner) => {
                 // Colleagues see the id, and must not be able to test a guessed password against it.
-                let own = ContentId::of(&list).bound_to(&queue, owner.as_ref()).to_string();
+                let own = sha256.bound_to(&queue, owner.as_ref()).to_string();
                 let salted = [&self.salt().await?[..], own.as_bytes()].concat();
                 ContentId::of(&salted).bound_to(&queue, owner.as_ref())
             }
@@ -90,6 +92,13 @@ impl OpenStore {
             return Err(ServiceError::invalid("chunk_ids", "a folder has at most 512 MiB of files"));
         }
 
+        let list = if self.service.stores.level() >= FeatureLevel::SIX {
+            ChunkList::Hashed { chunk_ids: chunk_ids.clone(), sha256 }
+        } else {
+            ChunkList::Plain(chunk_ids.clone())
+        };
+        let list = serde_json::to_vec(&list).expect("ids are plain data");
+
         let dir = StoredDir { queue, id };
         self.protect(&key_of(&dir))?;
         self.put_once(&Payer { queue: dir.queue.clone(), job: None }, &key_of(&dir), list.into()).await?;
@@ -99,18 +108,23 @@ impl OpenStore {
     /// A secret of the store. If it is lost, equal content gets another id, and stored folders stay usable.
     async fn salt(&self) -> Result<&Bytes, ServiceError> {
         let read_or_create = || async {
-            if let Some(salt) = self.get(SALT_KEY).await? {
+            let store = match (self.service.store(), self.service.stores.known().record()) {
+                (_, Some(record)) => return Ok(Bytes::copy_from_slice(&record.salt)),
+                (Ok(Store::Shared(store)), None) => store,
+                (store, None) => return Err(store.err().unwrap_or_else(super::no_store)),
+            };
+            if let Some(salt) = self.service.note(false, store.get(SALT_KEY).await)? {
                 return Ok(salt);
             }
             let salt = Bytes::copy_from_slice(&rand::random::<[u8; 32]>());
-            self.service.note(true, self.service.store.put(SALT_KEY, salt.clone()).await).map(|()| salt)
+            self.service.note(true, store.put(SALT_KEY, salt.clone()).await).map(|()| salt)
         };
         self.session.salt.get_or_try_init(read_or_create).await
     }
 
     /// `None` if the folder under `key` is missing or damaged.
     pub(super) async fn chunks_of(&self, key: &str) -> Result<Option<Vec<ContentId>>, ServiceError> {
-        Ok(self.get(key).await?.and_then(|list| serde_json::from_slice(&list).ok()))
+        Ok(self.get(key).await?.and_then(|list| ChunkList::read(&list)))
     }
 
     pub(crate) async fn dir(&self, dir: &StoredDir) -> Result<Dir, ServiceError> {

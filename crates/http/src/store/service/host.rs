@@ -6,8 +6,10 @@ use futures::future::BoxFuture;
 use slotkeeper_api::convert::InvalidField;
 use slotkeeper_api::{Problem, ProblemCode};
 use slotkeeper_base::clock::Clock;
-use slotkeeper_model::domain::{ClusterId, Job, JobId, QueueName};
+use slotkeeper_model::domain::{ClusterId, Job, JobId, QueueName, StoreRecord};
 use slotkeeper_raft::replica::Replica;
+
+use crate::store::StoreError;
 
 /// The server that runs the service.
 pub trait Host: Send + Sync {
@@ -22,6 +24,8 @@ pub trait Host: Send + Sync {
     fn knows_leader(&self) -> bool;
     /// Confirms with a majority that this server still leads.
     fn read_barrier(&self) -> BoxFuture<'_, Result<(), ServiceError>>;
+    /// Enters the cluster's store into the log.
+    fn set_store(&self, record: Option<Arc<StoreRecord>>) -> BoxFuture<'_, Result<(), StoreError>>;
     /// Whether each tenant gets only a share of the store.
     fn enforces_shares(&self) -> bool;
     /// Raises the alarm that `queue` has used up its share of `what`.

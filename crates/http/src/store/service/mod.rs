@@ -1,6 +1,7 @@
 //! The leader's use of the store (ADR 35). Agents and clients reach the store only through it.
 //!
 //! ```text
+//! slotkeeper-store                   the marker, with the store's id
 //! term                               the leader's term, by which the others see that they share the store
 //! probe                              empty; a former leader checks with it that its writes work again
 //! queues/QUEUE/chunks/ID             the chunks of that queue's folders
@@ -11,15 +12,20 @@
 //! ```
 //!
 //! Only the history is listed in the replicated state. `accounts` counts the rest, `dirs` and `results`
-//! write and read it, and `upkeep` checks it and removes what is no longer needed.
+//! write and read it, and `upkeep` removes what is no longer needed. `choice` and `recording` decide which
+//! store the cluster has, and `check` whether it works.
 
 mod accounts;
 mod cache;
+pub(crate) mod check;
+mod choice;
+mod copies;
 pub(crate) mod dirs;
 mod health;
 mod host;
 pub(crate) mod lost;
 pub(crate) mod reading;
+mod recording;
 pub(crate) mod results;
 mod retries;
 pub(crate) mod segments;
@@ -31,15 +37,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use slotkeeper_api::overview::Alarm;
-use slotkeeper_api::store::{CHUNK_BYTES_MAX, ContentId, LOST_FILES_MAX, ProcessRecord, StoreStatus};
+use slotkeeper_api::store::{
+    CHUNK_BYTES_MAX, ContentId, LOST_FILES_MAX, ProcessRecord, StoreKind, StoreStatus,
+};
 use slotkeeper_api::{Problem, ProblemCode};
-use slotkeeper_model::domain::{FeatureLevel, SessionNumber, State};
+use slotkeeper_model::domain::{ClusterStore, SessionNumber, State, StorePlace};
 use slotkeeper_raft::consensus::Check;
+use slotkeeper_raft::consensus::store::Lookup;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use self::accounts::{Accounts, Payer};
 use self::cache::Cache;
+pub use self::choice::{Setting, Stores};
 use self::health::Health;
 pub(crate) use self::host::{Host, ServiceError};
 use self::retries::Retries;
@@ -52,18 +62,16 @@ const CACHED_RECORD_BYTES: u64 = 8 << 20;
 const CACHED_HISTORY_BYTES: u64 = 48 << 20;
 const CACHED_PROCESSES: u64 = 300_000;
 const CACHED_ENTRIES_MAX: u64 = 1_024;
-const PROBLEM_CHARS_MAX: usize = 400;
+const PROBLEM_CHARS_MAX: usize = 600;
 /// How long a new leader holds writes back for its first count. A large store takes longer, and can exceed
 /// `store_size` meanwhile.
 const FIRST_COUNT_WAIT: Duration = Duration::from_secs(3);
 
 /// The store of one server, with its limits.
 pub struct StoreService {
-    store: Store,
+    stores: Stores,
     size_bytes: u64,
     retention: Duration,
-    /// Whether it is the default of a lone server, which no other server can reach.
-    is_private: bool,
     /// Why the last read has failed.
     read_problem: Mutex<Option<String>>,
     /// Why the last write has failed.
@@ -106,12 +114,11 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl StoreService {
-    pub fn new(store: Store, size_bytes: u64, retention: Duration, is_private: bool) -> Self {
+    pub fn new(stores: Stores, size_bytes: u64, retention: Duration) -> Self {
         Self {
-            store,
+            stores,
             size_bytes,
             retention,
-            is_private,
             read_problem: Mutex::default(),
             write_problem: Mutex::default(),
             is_not_shared: Mutex::default(),
@@ -123,13 +130,31 @@ impl StoreService {
         }
     }
 
-    pub fn is_in_use(&self, level: FeatureLevel, member_count: impl FnOnce() -> usize) -> bool {
-        level >= FeatureLevel::FOUR && !(self.is_private && member_count() > 1)
+    pub fn is_in_use(&self, member_count: impl FnOnce() -> usize) -> bool {
+        self.stores.exists(member_count)
     }
 
     fn is_used_by(&self, host: &dyn Host) -> bool {
-        let level = host.replica().read().feature_level();
-        self.is_in_use(level, || host.member_count())
+        self.is_in_use(|| host.member_count())
+    }
+
+    fn store(&self) -> Result<Store, ServiceError> {
+        match (self.stores.current(), self.problem()) {
+            (Ok(store), _) => Ok(store),
+            // It says why the leader could not record or change the store.
+            (Err(_), Some(problem)) => Err(unavailable(&problem)),
+            (error, None) => self.note(false, error),
+        }
+    }
+
+    async fn look_up(&self, key: &str) -> Result<Lookup, ServiceError> {
+        let store = self.store()?;
+        let found = store.get(key).await;
+        match store {
+            Store::Shared(_) => self.note(false, found),
+            // One copy is enough for a read, so it says nothing about the store as a whole.
+            Store::Replicated(_) => Ok(found?),
+        }
     }
 
     /// Refuses a cluster without a store, and a server that does not lead.
@@ -179,8 +204,13 @@ impl StoreService {
 
     /// Whether this server could serve the store as the leader of several servers.
     pub fn health(&self) -> Check {
-        if self.is_private {
-            return Check::Failing;
+        match self.stores.current() {
+            // A leader can serve from the copies of the others, so a handover would mend nothing.
+            Ok(Store::Replicated(_)) => return Check::Passing,
+            _ if self.stores.known() == ClusterStore::Unrecorded && self.stores.own_location().is_none() => {
+                return Check::Failing;
+            }
+            _ => {}
         }
         locked(&self.health).as_ref().map_or(Check::Unsure, |health| health.check(Instant::now()))
     }
@@ -196,7 +226,11 @@ impl StoreService {
 
     /// Raises or ends the alarm.
     fn note<T>(&self, is_write: bool, result: Result<T, StoreError>) -> Result<T, ServiceError> {
-        let problem = result.as_ref().err().map(|error| error.0.chars().take(PROBLEM_CHARS_MAX).collect());
+        let problem = match &result {
+            Ok(_) => None,
+            Err(StoreError::Unavailable(cause)) => Some(shortened(cause)),
+            Err(StoreError::Full(_) | StoreError::NotLeader) => return Ok(result?),
+        };
         let last = if is_write { &self.write_problem } else { &self.read_problem };
         let earlier = std::mem::replace(&mut *locked(last), problem.clone());
         match (&result, earlier) {
@@ -230,8 +264,12 @@ fn alarm(code: &str, detail: String) -> Alarm {
 }
 
 pub(crate) fn no_store() -> ServiceError {
-    let detail = "the cluster has no store; give all servers the option `store`, and finalize any upgrade";
+    let detail = "the cluster has no store; set the option `store` to `replicated` on all servers, and finalize any upgrade";
     ServiceError::new(ProblemCode::NoStore, detail)
+}
+
+fn shortened(cause: &str) -> String {
+    cause.chars().take(PROBLEM_CHARS_MAX).collect()
 }
 
 fn unavailable(cause: &str) -> ServiceError {
@@ -243,7 +281,15 @@ fn unavailable(cause: &str) -> ServiceError {
 /// For the clean-up, whose failures do not make the store count as unavailable.
 impl From<StoreError> for ServiceError {
     fn from(error: StoreError) -> Self {
-        unavailable(&error.0.chars().take(PROBLEM_CHARS_MAX).collect::<String>())
+        match error {
+            StoreError::Unavailable(cause) => unavailable(&shortened(&cause)),
+            StoreError::Full(cause) => {
+                let detail =
+                    format!("the store is full: {cause}; delete jobs, or enlarge the servers' disks");
+                Self::new(ProblemCode::LimitReached, detail)
+            }
+            StoreError::NotLeader => Self::NotLeader(error.to_string()),
+        }
     }
 }
 
@@ -258,13 +304,27 @@ impl OpenStore {
         status.available = self.service.problem().is_none();
         status.lost_files = self.lost_files();
         status.lost_files.truncate(LOST_FILES_MAX);
+
+        if let Some(record) = self.service.stores.known().record() {
+            status.store_id = Some(record.id.to_string());
+            (status.kind, status.location) = match &record.place {
+                StorePlace::Replicated => (Some(StoreKind::Replicated), None),
+                StorePlace::Shared(url) if url.starts_with("s3://") => {
+                    (Some(StoreKind::S3), Some(url.clone()))
+                }
+                StorePlace::Shared(path) => (Some(StoreKind::Folder), Some(path.clone())),
+            };
+        }
+        let report = self.report();
+        status.copies = report.copies.into_iter().map(copies::status_of).collect();
+        status.damaged_objects = report.damaged_keys;
         status
     }
 
     fn alarms(&self) -> Vec<Alarm> {
-        let mut alarms = Vec::new();
+        let mut alarms = copies::alarms(&self.report());
         if self.accounts().is_full(self.host.clock().now()) {
-            let detail = "the store has reached `store_size`, so uploads wait; delete jobs, or raise it";
+            let detail = "the store has reached `store_size` or filled its disks, so uploads wait; delete jobs, or give it more room";
             alarms.push(alarm("store_full", detail.to_owned()));
         }
         alarms.extend(lost::summary(&self.lost_files()).map(|detail| alarm("history_lost", detail)));
@@ -281,12 +341,13 @@ impl OpenStore {
         locked(&self.session.accounts)
     }
 
+    /// `None` if the object is missing or damaged.
     async fn get(&self, key: &str) -> Result<Option<Bytes>, ServiceError> {
-        self.service.note(false, self.service.store.get(key).await)
+        Ok(self.service.look_up(key).await?.into_bytes())
     }
 
     async fn size_of(&self, key: &str) -> Result<Option<u64>, ServiceError> {
-        self.service.note(false, self.service.store.size_of(key).await)
+        self.service.note(false, self.service.store()?.size_of(key).await)
     }
 
     /// Stores `bytes` unless the key has them, within the payer's share.
@@ -298,9 +359,13 @@ impl OpenStore {
 
         let mut is_counted = self.session.is_counted.subscribe();
         let _ = timeout_at(self.session.began_at + FIRST_COUNT_WAIT, is_counted.wait_for(|done| *done)).await;
+        let store = self.service.store()?;
         self.charge(payer, length)?;
-        let written = self.service.note(true, self.service.store.put(key, bytes).await);
-        written.inspect_err(|_| self.accounts().subtract(payer, length))
+        let written = store.put(key, bytes).await;
+        if matches!(written, Err(StoreError::Full(_))) {
+            self.accounts().note_refusal(self.host.clock().now());
+        }
+        self.service.note(true, written).inspect_err(|_| self.accounts().subtract(payer, length))
     }
 
     /// `prefix` is the folder of a queue or of a job.
@@ -327,12 +392,17 @@ impl OpenStore {
         }
         let removed =
             |what| ServiceError::new(ProblemCode::OutputRemoved, format!("the store {what} chunk {id}"));
-        let bytes = self.get(&key).await?.ok_or_else(|| removed("no longer has"))?;
-        if id_of(&bytes).await != Some(id) {
-            // The next upload of equal content then stores it again.
-            let _ = self.service.store.remove(&[key]).await;
-            return Err(removed("has damaged"));
-        }
+        let bytes = match self.service.look_up(&key).await? {
+            Lookup::Found(content) => content.bytes,
+            Lookup::Missing => return Err(removed("no longer has")),
+            Lookup::Damaged => {
+                // The next upload of equal content then stores it again. A replicated store remembers damage.
+                if let Store::Shared(store) = self.service.store()? {
+                    let _ = store.remove(&[key]).await;
+                }
+                return Err(removed("has damaged"));
+            }
+        };
         self.session.chunks.insert(key, bytes.clone(), bytes.len() as u64);
         Ok(bytes)
     }

@@ -33,6 +33,11 @@ pub(super) fn job_in(prefix: &str) -> Option<JobId> {
     prefix.strip_prefix("jobs/")?.rsplit_once('@')?.0.parse().ok()
 }
 
+/// When the job of that folder was created.
+pub(super) fn creation_in(prefix: &str) -> Option<LogicalTime> {
+    prefix.rsplit_once('@')?.1.split_once('-')?.0.parse().ok().map(LogicalTime)
+}
+
 /// One process in a pack.
 #[derive(Clone)]
 pub(super) struct Stored {
@@ -173,7 +178,8 @@ impl OpenStore {
 
     async fn read_index(&self, prefix: &str, index: &Arc<JobIndex>) -> Result<(), ServiceError> {
         let packs_prefix = format!("{prefix}/packs");
-        let keys = self.service.store.list(&packs_prefix, Vec::new(), |all, found| all.push(found.key)).await;
+        let keys =
+            self.service.store()?.list(&packs_prefix, Vec::new(), |all, found| all.push(found.key)).await;
         let keys = futures::stream::iter(self.service.note(false, keys)?);
 
         let mut packs =

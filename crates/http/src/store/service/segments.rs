@@ -107,11 +107,8 @@ impl StoreService {
         &self,
         key: &str,
     ) -> Result<Option<Arc<Records>>, ServiceError> {
-        let file = self.note(false, self.store.get(key).await)?;
-        let name = key.to_owned();
-        let decoding = tokio::task::spawn_blocking(move || {
-            decode(&file.filter(|file| name.contains(&ContentId::of(file).to_string()))?)
-        });
+        let file = self.look_up(key).await?.into_bytes();
+        let decoding = tokio::task::spawn_blocking(move || decode(&file?));
         let decoded = decoding.await.map_err(|error| unavailable(&error.to_string()))?;
 
         self.set_lost(key, decoded.is_none());
@@ -126,7 +123,10 @@ impl OpenStore {
         state: State,
         records: Vec<Record>,
     ) -> Result<SegmentFile, ServiceError> {
-        self.check_holds_history(&state).await?;
+        self.host.read_barrier().await?;
+        if state.store().record().is_none() {
+            self.check_holds_history(&state).await?;
+        }
 
         let number = state.history().next_segment;
         let cluster = cluster_of(&state);
@@ -145,12 +145,12 @@ impl OpenStore {
             .unwrap_or_else(|error| Err(error.into()))
             .map_err(|error| unavailable(&error.to_string()))?;
         let key = format!("{FOLDER}/{number:010}_{cluster}_{}{SUFFIX}", ContentId::of(&file));
-        self.service.note(true, self.service.store.put(&key, file.into()).await)?;
+        self.service.note(true, self.service.store()?.put(&key, file.into()).await)?;
         Ok(SegmentFile { number, key: key.into(), dirs: dirs.into_iter().collect() })
     }
 
-    /// Refuses a store that has none of the files. A server that starts without its mount makes an empty
-    /// store, which the mount would hide again.
+    /// Refuses a store without an id that has none of the files. A server that starts without its mount makes
+    /// an empty store, which the mount would hide again.
     async fn check_holds_history(&self, state: &State) -> Result<(), ServiceError> {
         let mut lacks_jobs = false;
         for segment in state.history().segments.values().rev() {
@@ -168,7 +168,7 @@ impl OpenStore {
     /// them. No clock decides.
     pub(super) async fn sweep_segments(&self) -> Result<(), ServiceError> {
         let keys =
-            self.service.store.list(FOLDER, BTreeSet::new(), |all, found| all.extend([found.key])).await?;
+            self.service.store()?.list(FOLDER, BTreeSet::new(), |all, found| all.extend([found.key])).await?;
 
         let state = self.host.replica().read().without_indexes();
         let files: Vec<_> = state.history().segments.values().map(|segment| &segment.file).collect();

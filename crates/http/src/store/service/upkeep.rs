@@ -1,8 +1,8 @@
-//! Checks the store on every server. The leader also removes what is no longer needed.
+//! The leader removes from the store what is no longer needed.
 //!
 //! - A job's results go when it is deleted, or when its batch has ended longer ago than the retention.
-//! - The results of a job that the leader has never seen go only by their age. It may be missing only from
-//!   the backup that the cluster was restored from.
+//! - The results of a job that the leader has never seen go only by their age, if it may be missing only
+//!   from the backup that the cluster was restored from.
 //! - A folder goes an hour after the last job or Flink version that could start a process from it.
 //! - Nothing goes while another cluster uses the store, such as the original of a trial restore.
 
@@ -14,94 +14,41 @@ use slotkeeper_api::flink;
 use slotkeeper_api::launch_terms::LaunchTerms;
 use slotkeeper_api::work_files::WorkFiles;
 use slotkeeper_model::domain::history::Summary;
-use slotkeeper_model::domain::{BatchPhase, Holdings, LogicalTime, QueueName, SessionNumber, State, limits};
+use slotkeeper_model::domain::{
+    BatchPhase, ClusterStore, Holdings, LogicalTime, QueueName, SessionNumber, State, StorePlace, limits,
+};
 
 use super::accounts::JobUse;
-use super::health::Health;
 use super::retries::Part;
 use super::{Host, OpenStore, ServiceError, StoreService, chunk_key, dirs, locked, results};
 use crate::store::Object;
 
 /// Released log filters name this target.
 const LOG_TARGET: &str = "slotkeeper::http::store::upkeep";
-const TERM_KEY: &str = "term";
-const PROBE_KEY: &str = "probe";
 const PAUSE: Duration = Duration::from_secs(1);
-const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// So many checks in a row must miss the leader's term, because a new leader needs a moment to write it.
-const MISSES_MAX: u32 = 6;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(600);
 const UNUSED_DIR_GRACE: Duration = Duration::from_secs(3_600);
-/// Another cluster that still runs writes its term again well within this time.
-const OTHER_CLUSTER_PAUSE: Duration = Duration::from_secs(120);
-
-/// Reads the leader's term from the store, which the leader first writes there.
-pub(crate) async fn check(service: Arc<StoreService>, host: Arc<dyn Host>) {
-    let mut misses = 0;
-    loop {
-        if service.is_used_by(host.as_ref())
-            && let Ok(has_term) = check_once(host.as_ref(), &service).await
-        {
-            misses = if has_term { 0 } else { misses + 1 };
-            *locked(&service.is_not_shared) = misses >= MISSES_MAX;
-        }
-        let is_well = misses == 0 && service.problem().is_none();
-        tokio::time::sleep(if is_well { CHECK_INTERVAL } else { CHECK_INTERVAL / 2 }).await;
-    }
-}
-
-async fn check_once(host: &dyn Host, service: &StoreService) -> Result<bool, ServiceError> {
-    locked(&service.health).get_or_insert_with(|| Health::new(tokio::time::Instant::now()));
-
-    let (cluster, term) = host.cluster_and_term();
-    let cluster = cluster.map(|id| id.to_string()).unwrap_or_default();
-    let term = format!("{cluster} {term}\n");
-    let stored = service.note(false, service.store.get(TERM_KEY).await)?;
-    let has_term = stored.as_ref().is_some_and(|stored| stored == term.as_bytes());
-    if stored.is_some_and(|stored| !stored.starts_with(cluster.as_bytes())) {
-        if !service.has_other_cluster(host) {
-            tracing::warn!(target: LOG_TARGET, "another cluster has used the store; this one removes nothing while that goes on");
-        }
-        *locked(&service.other_cluster_at) = Some(host.clock().now());
-    }
-    let has_failed_write = locked(&service.write_problem).is_some();
-    if !host.is_leader() {
-        *locked(&service.session) = None;
-        // If a former leader forgot its failure, leadership would circle on a store that refuses all writes.
-        if has_failed_write {
-            service.note(true, service.store.put(PROBE_KEY, "".into()).await)?;
-        }
-        return Ok(has_term || !host.knows_leader());
-    }
-    if !has_term || has_failed_write {
-        service.note(true, service.store.put(TERM_KEY, term.into()).await)?;
-    }
-    Ok(true)
-}
-
-impl StoreService {
-    pub(super) fn has_other_cluster(&self, host: &dyn Host) -> bool {
-        locked(&self.other_cluster_at).is_some_and(|at| host.clock().now() < at + OTHER_CLUSTER_PAUSE)
-    }
-}
 
 /// The leader's clean-up. A part that fails holds up no other part.
 pub(crate) async fn clean(service: Arc<StoreService>, host: Arc<dyn Host>) {
     let clock = host.clock();
-    let mut swept: Option<(SessionNumber, Instant)> = None;
+    let mut swept: Option<((SessionNumber, u64), Instant)> = None;
     loop {
         let mut pause = PAUSE;
         // An outage must not lengthen the backoff.
         if service.is_readable()
+            && service.stores.current().is_ok()
             && let Ok(store) = service.open(Arc::clone(&host))
         {
             let interval = SWEEP_INTERVAL.min(store.service.retention / 2);
-            let is_recent = |(number, at)| number == store.session.number && clock.now() < at + interval;
+            // A repair can bring back what was removed while a server was away.
+            let occasion = (store.session.number, store.report().repairs);
+            let is_recent = |(last, at)| last == occasion && clock.now() < at + interval;
             let is_sweep_due = !swept.is_some_and(is_recent);
             store.clean_part(Part::Folders, is_sweep_due).await;
             store.clean_part(Part::History, is_sweep_due).await;
             if is_sweep_due {
-                swept = Some((store.session.number, clock.now()));
+                swept = Some((occasion, clock.now()));
             }
 
             let began = clock.now();
@@ -140,6 +87,12 @@ fn job_of(state: &State, prefix: &str) -> Option<KnownJob> {
     let queues = &segment.counts.by_queue;
     let queue = if queues.len() == 1 { queues.keys().next().cloned() } else { None };
     Some(KnownJob { queue, is_deleted: false, ended_by: Some(segment.ends.1) })
+}
+
+/// For a job that the state lacks. A shared store may also have the jobs of another cluster.
+fn is_known_as_deleted(state: &State, prefix: &str) -> bool {
+    let ClusterStore::Recorded { record, knows_jobs_since } = state.store() else { return false };
+    record.place == StorePlace::Replicated && results::creation_in(prefix) >= Some(*knows_jobs_since)
 }
 
 /// The folder of a batch, and until when a task may start from it. A task that has succeeded runs again only
@@ -241,7 +194,7 @@ impl OpenStore {
                                     .ended_by
                                     .is_some_and(|end| end.after(retention_ms) <= state.time_at(wall_ms)))
                     }
-                    None => used.queue.is_some() || is_old,
+                    None => used.queue.is_some() || is_old || is_known_as_deleted(state, prefix),
                 }
             };
             jobs.into_iter().filter(is_unneeded).map(|(prefix, _)| prefix).collect()
@@ -289,7 +242,8 @@ impl OpenStore {
         // The packs go first, so that none names a missing chunk.
         for part in ["packs", "chunks"] {
             let below = format!("{prefix}/{part}");
-            let keys = self.service.store.list(&below, Vec::new(), |all, found| all.push(found.key)).await?;
+            let keys =
+                self.service.store()?.list(&below, Vec::new(), |all, found| all.push(found.key)).await?;
             self.remove(&keys).await?;
         }
         self.session.indexes.remove(prefix);
@@ -310,7 +264,7 @@ impl OpenStore {
         {
             return Err(ServiceError::NotLeader("the leader has changed".to_owned()));
         }
-        Ok(self.service.store.remove(keys).await?)
+        Ok(self.service.store()?.remove(keys).await?)
     }
 
     /// Removes those of `keys` that no request has named lately, also from `objects`.
@@ -338,7 +292,7 @@ impl OpenStore {
 
     /// Lists the whole store, removes unused folders, and counts the rest.
     async fn sweep(&self) -> Result<(), ServiceError> {
-        let store = &self.service.store;
+        let store = self.service.store()?;
         let began_ms = self.host.clock().wall_ms();
         let objects =
             store.list("queues", BTreeMap::new(), |all, found| all.extend([(found.key, found.bytes)]));

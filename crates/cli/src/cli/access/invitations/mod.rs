@@ -94,10 +94,12 @@ pub(crate) async fn invite(verb: &Invite, context: &Context) -> Result<(), Failu
         .talk(&format!("invitation {invitation_id} works {uses}, until {expires_at}; keep it secret"));
     let is_second_server = InvitationLine::parse(&created.invitation, InvitationKind::Server)
         .is_ok_and(|line| line.servers.len() == 1);
-    if is_second_server && context.client.store().await.is_ok_and(|store| store.used_bytes > 0) {
+    if is_second_server
+        && context.client.store().await.is_ok_and(|store| store.used_bytes > 0 && store.kind.is_none())
+    {
         context.printer.talk(
             "warning: a lone server's default store ends when a second one joins, and with it the folders and \
-             results of jobs; unless the option `store` is set, first move it as docs/store.md says",
+             results of jobs; unless the option `store` is set, first run `slotkeeper finalize-upgrade`",
         );
     }
     Ok(())
