@@ -10,6 +10,7 @@ import history
 import images
 import invited
 import people
+import replication
 import results
 import streams
 from harness import Sandbox
@@ -17,6 +18,7 @@ from lab import Lab
 
 parts = sys.argv[1:] or [""]
 names = vars(differential) | vars(results) | vars(history) | vars(people) | vars(invited) | vars(images) | vars(streams)
+names |= vars(replication)
 tests = [test for name, test in names.items() if name.startswith("test_") and any(part in name for part in parts)]
 failures = 0
 for test in tests:
