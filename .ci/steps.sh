@@ -8,6 +8,7 @@ declare -A SIMULATIONS=(
   [nobody_is_told_anything_else_where_the_trouble_is_brief]=4500
   [nothing_acknowledged_is_lost_and_all_is_well_after_the_last_fault]=500
   [an_unfit_leader_hands_over_and_a_fit_one_stays]=120
+  [the_replicated_store_keeps_every_acknowledged_object]=200
 )
 
 # The program of the release's binary archive. No step compiles another release build.

@@ -74,7 +74,7 @@ class Fleet(Slotkeeper):
     # Servers
 
     def _found_by_invitations(self, servers: int) -> None:
-        self.start_server(self._reserve_addresses(), "--init")
+        self.start_server(self.reserve_addresses(), "--init")
         invitation = self.folder / "server-0/admin.invite"
         self.sandbox.wait_until_ready("server-0", invitation.exists)
 
@@ -84,7 +84,7 @@ class Fleet(Slotkeeper):
 
     def _found_together(self, servers: int) -> None:
         for _ in range(servers):
-            self._reserve_addresses()
+            self.reserve_addresses()
         self.server_options += ["--initial-cluster", ",".join(self.peers)]
         if self.security is not Security.NONE:
             self._create_credentials()
@@ -111,7 +111,7 @@ class Fleet(Slotkeeper):
     def machine_of(self, name: str) -> Machine:
         return self.machines.get(name, Machine(self.host))
 
-    def _reserve_addresses(self) -> int:
+    def reserve_addresses(self) -> int:
         """Returns the index of the next server."""
         index = len(self.servers)
         api, peer = free_addresses(2, self.machine_of(f"server-{index}").address)
@@ -130,7 +130,7 @@ class Fleet(Slotkeeper):
         if count > 0:
             invitation = self.invite("server")
             for _ in range(count):
-                self.start_server(self._reserve_addresses(), "--invite-file", invitation)
+                self.start_server(self.reserve_addresses(), "--invite-file", invitation)
 
         wait_for("all servers to vote", lambda: self.voters() == len(self.servers))
         wait_for("the administrator's context to learn all servers", self._admin_knows_all_servers)

@@ -7,12 +7,13 @@
 use std::cell::Cell;
 use std::future::{Ready, ready};
 use std::io;
+use std::sync::LazyLock;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use futures::future::Either;
+use futures::future::{BoxFuture, Either};
 use slotkeeper_base::clock::{Clock as _, SystemClock, thread_time};
-use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 use tokio::sync::oneshot;
 use tokio::task::{JoinError, JoinHandle, spawn_blocking};
 
@@ -57,6 +58,31 @@ pub async fn aside<T: Send + 'static>(work: impl FnOnce(&Pace) -> T + Send + 'st
     };
     thread::Builder::new().name("aside".to_owned()).spawn(begun)?;
     done.await.map_err(io::Error::other)
+}
+
+/// Runs a task that moves much data on threads of a low priority. Encrypting and copying one chunk takes
+/// milliseconds, for which neither Raft nor a request should wait.
+pub(crate) fn spawn_bulk<T: Send + 'static>(task: BoxFuture<'static, T>) -> JoinHandle<T> {
+    static THREADS: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
+        let count = thread::available_parallelism().map_or(1, |count| count.get().div_ceil(2).min(4));
+        let mut builder = Builder::new_multi_thread();
+        builder.worker_threads(count).thread_name("bulk").enable_all();
+        // An absolute value, because a thread inherits the priority of the one that starts it.
+        #[cfg(target_os = "linux")]
+        if let Ok(nice) = rustix::process::getpriority_process(None) {
+            builder.on_thread_start(move || {
+                let _ = rustix::process::setpriority_process(None, nice.saturating_add(ASIDE_NICE));
+            });
+        }
+        builder.build()
+    });
+
+    if Handle::current().runtime_flavor() != RuntimeFlavor::CurrentThread
+        && let Ok(threads) = &*THREADS
+    {
+        return threads.spawn(task);
+    }
+    tokio::spawn(task)
 }
 
 /// Throttles background work with pauses. Low priority is not enough: the kernel lets a thread finish its

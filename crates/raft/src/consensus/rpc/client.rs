@@ -229,7 +229,7 @@ impl Peers {
 
             match ask(&mut connection, message.clone()).await {
                 Ok(reply) => {
-                    // Both ends of a connection keep a buffer of the size of its largest message.
+                    // The receiver keeps a buffer of the size of the largest message.
                     if !matches!(reply, Reply::Refused(_)) && message.len() <= MESSAGE_BYTES_MAX {
                         self.keep(target, purpose, connection);
                     }

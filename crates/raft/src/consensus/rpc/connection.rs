@@ -4,12 +4,13 @@
 
 use std::io;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use futures::{FutureExt, SinkExt, StreamExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use slotkeeper_model::codec::{self, CodecError};
 use thiserror::Error;
+use tokio::io::AsyncWriteExt as _;
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
 use super::messages::{ANSWER_FORMAT, Addresses, Envelope, REQUEST_FORMAT, Reply, Request};
@@ -21,6 +22,8 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 8 << 20;
 
 /// Bytes that may wait in the write buffer before a writer has to wait.
 const WRITE_BUFFER_BYTES: usize = 1 << 20;
+/// A message of this size is not copied into the write buffer first.
+const DIRECT_BYTES_MIN: usize = 256 << 10;
 
 pub(crate) type Frames = Framed<BoxedStream, LengthDelimitedCodec>;
 
@@ -67,7 +70,15 @@ impl Connection {
     }
 
     pub(crate) async fn send(&mut self, message: Bytes) -> Result<(), ConnectionError> {
-        Ok(self.frames.send(message).await?)
+        if !(DIRECT_BYTES_MIN..=self.frames.codec().max_frame_length()).contains(&message.len()) {
+            return Ok(self.frames.send(message).await?);
+        }
+
+        SinkExt::<Bytes>::flush(&mut self.frames).await?;
+        let length = (message.len() as u32).to_le_bytes();
+        let stream = self.frames.get_mut();
+        stream.write_all_buf(&mut Buf::chain(&length[..], message)).await?;
+        Ok(stream.flush().await?)
     }
 
     /// The next request; `None` when the other side has closed.
@@ -132,8 +143,6 @@ pub fn is_peer_message(content: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::AsyncWriteExt;
-
     use super::*;
     use crate::consensus::rpc::messages::Endpoint;
 

@@ -97,7 +97,7 @@ pub enum Request {
     Fitness(Report),
     /// An operation on the receiver's copy of the store. Sent from feature level 6 on.
     Store(StoreRequest),
-    /// Raises this connection's limit to the size of the largest stored object.
+    /// From now on, the connection carries only `Store`, in messages up to the size of the largest object.
     AllowObjects,
 }
 

@@ -8,12 +8,14 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use openraft::async_runtime::WatchReceiver;
 use slotkeeper_base::logging;
 use slotkeeper_base::tls::{PeerCertificate, ServerTls};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::append_receiver;
 use super::connection::{Connection, ConnectionError, seal_reply};
@@ -232,8 +234,8 @@ impl Server {
                         .map_or_else(|| Reply::Failed("it is starting".to_owned()), Reply::Fitness)
                 }
                 (Request::AllowObjects, Some(_)) => {
-                    connection.allow_objects();
-                    Reply::Done
+                    let serving = background::spawn_bulk(self.serve_store(connection, addresses).boxed());
+                    return AbortOnDropHandle::new(serving).await.unwrap_or(Ok(()));
                 }
                 (Request::Acknowledged, Some(_)) => {
                     Reply::Acknowledged(self.acknowledged.by(addresses.from.node_id))
@@ -242,6 +244,28 @@ impl Server {
             };
             connection.send(seal_reply(&reply)).await?;
         }
+    }
+
+    /// Answers the requests of the store from the peer that has been admitted with `admitted`.
+    async fn serve_store(
+        self: Arc<Self>,
+        mut connection: Connection,
+        admitted: Addresses,
+    ) -> Result<(), ConnectionError> {
+        connection.allow_objects();
+        connection.send(seal_reply(&Reply::Done)).await?;
+
+        while let Some(Envelope { addresses, body: Request::Store(request) }) =
+            connection.next_request().await?
+            && addresses == admitted
+        {
+            let reply = match self.store.get() {
+                Some(copy) => Reply::Store(Arc::clone(copy).answer(request).await),
+                None => Reply::Failed("it is starting".to_owned()),
+            };
+            connection.send(seal_reply(&reply)).await?;
+        }
+        Ok(())
     }
 
     /// A member's certificate must be valid for its peer address. A sender that is not known here yet has
@@ -345,10 +369,6 @@ impl Server {
                 Reply::Chain(applied.map(|(revision, chain)| AppliedChain { revision, chain }))
             }
             (Request::Alarms, Some(_)) => Reply::Alarms(self.alarms.borrow().clone()),
-            (Request::Store(request), Some(_)) => match self.store.get() {
-                Some(copy) => Reply::Store(Arc::clone(copy).answer(request).await),
-                None => failed(&"it is starting"),
-            },
             (Request::Room, Some(_)) => Reply::Room(self.has_room().await),
             (Request::Removed, Some(_)) => {
                 self.removed.send_replace(true);

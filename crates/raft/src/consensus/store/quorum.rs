@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver as _;
 use tokio::sync::Semaphore;
@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use super::messages::{CopyError, Operation, StoreReply, StoreRequest};
 use super::{ReplicatedStore, StoreError, locked};
+use crate::background;
 use crate::consensus::rpc::client::{STORE_CONNECTIONS_MAX, Target};
 use crate::consensus::types::{Metrics, StoredMembership};
 
@@ -136,6 +137,7 @@ impl ReplicatedStore {
         operation: Operation,
     ) -> Result<StoreReply, CopyError> {
         let shared = &self.shared;
+        let is_bulk = matches!(operation, Operation::Write(..) | Operation::Repair(..));
         let request = StoreRequest { store_id: self.store_id, term: view.term, operation };
         let address = view.membership.membership().get_node(&node_id).cloned();
         let turns = Arc::clone(
@@ -148,7 +150,7 @@ impl ReplicatedStore {
             let turn = turns.acquire_owned().await;
             let local = (node_id == shared.peers.node_id()).then(|| Arc::clone(&shared.local));
             let peers = shared.peers.clone();
-            let sent = tokio::spawn(async move {
+            let sending = async move {
                 let _turn = turn;
                 match (local, address) {
                     (Some(local), _) => local.answer(request).await,
@@ -159,7 +161,9 @@ impl ReplicatedStore {
                     }
                     (None, None) => Err(CopyError::Unreachable("it is no member".to_owned())),
                 }
-            });
+            };
+            let sent =
+                if is_bulk { background::spawn_bulk(sending.boxed()) } else { tokio::spawn(sending.boxed()) };
             sent.await.map_err(|error| CopyError::Failed(error.to_string()))?
         };
         let late = |_| CopyError::Unreachable(format!("no answer within {ANSWER_TIMEOUT:?}"));
