@@ -213,6 +213,24 @@ def test_replication_is_switched_on_and_moves_to_a_folder_and_back(sandbox):
         site.check()
 
 
+def test_replication_moves_only_intact_objects_to_a_folder_that_all_see(sandbox):
+    site = Site(sandbox, servers=2)
+    site.run("job")
+    shutil.copytree(site.copy(0), site.folder / "shared")
+    damage(site.folder / "shared", "jobs/*/*/*")
+
+    site.fleet.kill_servers()
+    for index in range(2):
+        site.fleet.start_server(index, "--store", site.folder / f"unmounted-{index}")
+    wait_for("the alarm", lambda: "does not see the new store" in alarms(site.fleet, "store_unavailable"), 30)
+    assert site.fleet.api("/v1/store")["kind"] == "replicated"
+
+    site.restart_with(site.folder / "shared")
+    site.wait_for_kind("folder")
+    wait_for("the count", lambda: site.fleet.api("/v1/store")["used_bytes"] > 0, 30)
+    site.check()
+
+
 def test_replication_writes_nothing_to_another_store(sandbox):
     site = Site(sandbox, server_options=["--store", sandbox.folder / "shared"], servers=2, security=Security.NONE)
     site.run("job")

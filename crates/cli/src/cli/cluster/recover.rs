@@ -46,6 +46,12 @@ pub(crate) async fn run(options: &RecoverOptions, context: &Context) -> Result<(
     let recovered = recovered.map_err(|error| Failure::usage(error.to_string()))?.map_err(refused)?;
     let report = Report::of(options, &recovered);
     context.printer.data(&report, Report::text);
+    if !options.data_dir.join(slotkeeper_raft::storage::STORE_FOLDER).exists() {
+        context.printer.talk(
+            "note: these directories have no stored objects; if the cluster had results in a replicated store, \
+             copy a folder `store` into the new data directory before you start the server",
+        );
+    }
     Ok(())
 }
 

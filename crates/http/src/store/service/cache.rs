@@ -44,6 +44,10 @@ impl<V: Clone> Cache<V> {
         locked(&self.entries).iter().map(|entry| entry.2).sum()
     }
 
+    pub(super) fn clear(&self) {
+        locked(&self.entries).clear();
+    }
+
     pub(super) fn remove(&self, key: &str) {
         locked(&self.entries).retain(|entry| entry.0 != key);
     }

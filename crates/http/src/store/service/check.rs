@@ -57,7 +57,12 @@ async fn pause_after(checked_at: (SessionNumber, FeatureLevel), pause: Duration,
 
 /// Returns whether this server sees what the leader stores.
 async fn check_once(host: &dyn Host, service: &StoreService) -> Result<bool, ServiceError> {
-    let updated = if host.is_leader() { service.stores.update_record(host).await } else { Ok(false) };
+    let updated = if host.is_leader() {
+        service.stores.update_record(host).await
+    } else {
+        service.stores.look_at_new_place().await;
+        Ok(false)
+    };
     if !host.is_leader() || updated == Ok(true) {
         *locked(&service.session) = None;
     }

@@ -104,9 +104,26 @@ impl Stores {
             if files.claim(record.id).await? != record.id {
                 return Err(failure(format!("`{}` is another store; name an empty one", files.location())));
             }
+            if place != StorePlace::Replicated
+                && let Some(node_id) = self.replication.voters_without(record.id).await.first()
+            {
+                return Err(failure(format!(
+                    "node {node_id} does not see the new store yet; check the mounts"
+                )));
+            }
             copy_objects(&source, &self.open(&place, record.id)?).await?;
         }
         Ok(StoreRecord { place, ..record.clone() })
+    }
+
+    /// A follower looks at the shared store to which its option asks to move.
+    pub(super) async fn look_at_new_place(&self) {
+        if let Some(location) = self.own_location()
+            && self.replicated().is_some()
+            && let Ok(files) = self.files_at(&StorePlace::Shared(location.to_owned()))
+        {
+            self.replication.note_seen_id(files.id().await.unwrap_or(None));
+        }
     }
 
     /// Whether the folder of a lone server has been taken away.
@@ -134,7 +151,7 @@ async fn copy_object(
     target: &Store,
     Object { key, bytes, .. }: Object,
 ) -> Result<(), StoreError> {
-    if target.size_of(&key).await? == Some(bytes) {
+    if target.size_of(&key).await? == Some(bytes) && matches!(target.get(&key).await?, Lookup::Found(_)) {
         return Ok(());
     }
     match source.get(&key).await? {

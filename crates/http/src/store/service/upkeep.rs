@@ -15,7 +15,7 @@ use slotkeeper_api::launch_terms::LaunchTerms;
 use slotkeeper_api::work_files::WorkFiles;
 use slotkeeper_model::domain::history::Summary;
 use slotkeeper_model::domain::{
-    BatchPhase, ClusterStore, Holdings, LogicalTime, QueueName, SessionNumber, State, StorePlace, limits,
+    BatchPhase, ClusterStore, Holdings, LogicalTime, QueueName, State, StorePlace, limits,
 };
 
 use super::accounts::JobUse;
@@ -32,7 +32,7 @@ const UNUSED_DIR_GRACE: Duration = Duration::from_secs(3_600);
 /// The leader's clean-up. A part that fails holds up no other part.
 pub(crate) async fn clean(service: Arc<StoreService>, host: Arc<dyn Host>) {
     let clock = host.clock();
-    let mut swept: Option<((SessionNumber, u64), Instant)> = None;
+    let mut swept: Option<((tokio::time::Instant, u64), Instant)> = None;
     loop {
         let mut pause = PAUSE;
         // An outage must not lengthen the backoff.
@@ -42,7 +42,11 @@ pub(crate) async fn clean(service: Arc<StoreService>, host: Arc<dyn Host>) {
         {
             let interval = SWEEP_INTERVAL.min(store.service.retention / 2);
             // A repair can bring back what was removed while a server was away.
-            let occasion = (store.session.number, store.report().repairs);
+            let occasion = (store.session.began_at, store.report().repairs);
+            if swept.map_or(occasion.1 > 0, |(last, _)| last != occasion) {
+                // It can also bring back results that an index lacks.
+                store.session.indexes.clear();
+            }
             let is_recent = |(last, at)| last == occasion && clock.now() < at + interval;
             let is_sweep_due = !swept.is_some_and(is_recent);
             store.clean_part(Part::Folders, is_sweep_due).await;

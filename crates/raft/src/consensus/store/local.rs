@@ -8,6 +8,7 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver as _;
 use slotkeeper_base::logging;
 use tokio::sync::Semaphore;
+use uuid::Uuid;
 
 use super::disk::{Content, StoreDisk};
 use super::messages::{Answer, CopyError, Operation, StoreReply, StoreRequest};
@@ -25,6 +26,7 @@ pub(crate) struct LocalCopy {
     raft: Raft,
     disk: Arc<dyn StoreDisk>,
     setting: Option<String>,
+    pub(super) seen_id: Mutex<Option<Uuid>>,
     requests: Arc<Semaphore>,
     /// They keep a write from being counted before it is durable, and order it with a removal.
     key_locks: Vec<Mutex<()>>,
@@ -39,6 +41,7 @@ impl LocalCopy {
             raft,
             disk,
             setting,
+            seen_id: Mutex::default(),
             requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
             key_locks: (0..KEY_LOCKS).map(|_| Mutex::default()).collect(),
             removal: Mutex::default(),
@@ -84,7 +87,7 @@ impl LocalCopy {
         let is_lost = !matches!(operation, Operation::Setting) && !self.disk.is_marked(store_id)?;
 
         let answer = match operation {
-            Operation::Setting => Answer::Setting(self.setting.clone()),
+            Operation::Setting => Answer::Setting(self.setting.clone(), *locked(&self.seen_id)),
             Operation::Status => Answer::Status {
                 room_bytes: self.disk.room_bytes()?,
                 damaged_keys: locked(&self.damaged_keys).iter().cloned().collect(),

@@ -50,7 +50,8 @@ pub(crate) struct StoreReply {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum Answer {
     Done,
-    Setting(Option<String>),
+    /// The option, and the id that the server has seen at that place.
+    Setting(Option<String>, Option<Uuid>),
     Status {
         room_bytes: u64,
         damaged_keys: Vec<String>,

@@ -130,6 +130,26 @@ impl Replication {
         self.store(Uuid::nil()).view().voters().len() == 1
     }
 
+    /// Tells the leader which store this server finds at the place of its option `store`.
+    pub fn note_seen_id(&self, id: Option<Uuid>) {
+        *locked(&self.shared.local.seen_id) = id;
+    }
+
+    /// The other voters that have not found this store at the place of their option `store`.
+    pub async fn voters_without(&self, id: Uuid) -> Vec<u64> {
+        let store = self.store(id);
+        let view = store.view();
+        let mut voters = view.voters();
+        voters.retain(|node_id| *node_id != self.shared.peers.node_id());
+
+        let replies = store.ask_all(&view, &voters, &Operation::Setting).await;
+        let answer_of = |node_id: &u64| replies.answers.get(node_id).map(|reply| &reply.answer);
+        voters.retain(
+            |node_id| !matches!(answer_of(node_id), Some(Answer::Setting(_, Some(seen))) if *seen == id),
+        );
+        voters
+    }
+
     /// Each voter's option `store`; `None` if it has none, or does not answer.
     pub async fn settings_of_voters(&self) -> Vec<Option<String>> {
         let store = self.store(Uuid::nil());
@@ -137,7 +157,7 @@ impl Replication {
         let mut replies = store.ask_all(&view, &view.voters(), &Operation::Setting).await;
 
         let setting_of = |node_id| match replies.answers.remove(&node_id)?.answer {
-            Answer::Setting(setting) => setting,
+            Answer::Setting(setting, _) => setting,
             _ => None,
         };
         view.voters().into_iter().map(setting_of).collect()
