@@ -23,7 +23,9 @@ class Site:
         project = self.folder / f"project-{job}"
         project.mkdir(exist_ok=True)
         (project / "data").write_bytes(os.urandom(size))
-        return self.user.run("submit", job, "--dir", project, "--require-result", "out", "--", "sh", "-c", "cp data out; echo done")
+        return self.user.run(
+            "submit", job, "--dir", project, "--require-result", "out", "--", "sh", "-c", "cp data out; echo done"
+        )
 
     def run(self, job):
         """Afterwards, only the store has the result."""
@@ -48,11 +50,15 @@ class Site:
         return [copy["state"] for copy in self.fleet.api("/v1/store").get("copies", [])]
 
     def wait_until_equal(self, indexes=(0, 1, 2)):
-        wait_for("equal copies", lambda: all(objects(self.copy(index)) == objects(self.copy(indexes[0])) for index in indexes), 90)
+        wait_for(
+            "equal copies", lambda: all(objects(self.copy(index)) == objects(self.copy(indexes[0])) for index in indexes), 90
+        )
         wait_for("complete copies", lambda: set(self.states()) == {"complete"}, 60)
 
     def node_id(self, index):
-        return next(one["node_id"] for one in self.fleet.api("/v1/cluster")["members"] if one["api_addr"] == self.fleet.servers[index])
+        return next(
+            one["node_id"] for one in self.fleet.api("/v1/cluster")["members"] if one["api_addr"] == self.fleet.servers[index]
+        )
 
     def restart_with(self, store):
         for index in range(len(self.fleet.servers)):
@@ -61,7 +67,9 @@ class Site:
             wait_for("the server", lambda index=index: self.fleet.ask_server(index, "/readyz"))
 
     def wait_for_kind(self, kind):
-        wait_for(f"the store {kind}", lambda: (status := self.fleet.api("/v1/store")).get("kind") == kind and status["available"], 60)
+        wait_for(
+            f"the store {kind}", lambda: (status := self.fleet.api("/v1/store")).get("kind") == kind and status["available"], 60
+        )
 
     def start_alone(self, *making):
         """Starts the server that `restore` or `recover` makes."""
