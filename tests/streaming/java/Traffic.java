@@ -18,8 +18,11 @@ import org.apache.kafka.common.serialization.StringSerializer;
  *
  * <p>A line of input is the count of records for each second, and optionally the seconds of each transaction. It is
  * answered with the number of records sent. The last of the four partitions is quiet outside transactions.
+ * Outside transactions, it also prints the time at which it sends each number.
  */
 public final class Traffic {
+    private static final int TICKS_PER_SECOND = 20;
+
     private Traffic() {}
 
     /** Runs until it is killed. */
@@ -47,7 +50,8 @@ public final class Traffic {
         BufferedReader commands = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
         int rate = 0;
         int seconds = 0;
-        for (int sent = 0; true; Thread.sleep(seconds == 0 ? 200 : seconds * 1000L)) {
+        int credit = 0;
+        for (int sent = 0; true; Thread.sleep(seconds == 0 ? 1000 / TICKS_PER_SECOND : seconds * 1000L)) {
             if (commands.ready()) {
                 String[] words = commands.readLine().split(" ");
                 rate = Integer.parseInt(words[0]);
@@ -57,7 +61,8 @@ public final class Traffic {
             }
 
             if (seconds == 0) {
-                for (int end = sent + rate / 5; sent < end; sent++) {
+                for (credit += rate; credit >= TICKS_PER_SECOND; credit -= TICKS_PER_SECOND, sent++) {
+                    System.out.println("put " + System.currentTimeMillis() + " " + sent);
                     plain.send(new ProducerRecord<>(topic, sent < 4 ? sent : sent % 3, null, Integer.toString(sent)));
                 }
             } else {
