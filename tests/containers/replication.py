@@ -76,7 +76,7 @@ class Site:
         api, peer = free_addresses(2)
         name = f"alone-{api}"
         place = ["--data-dir", self.folder / name, "--api-addr", api, "--peer-addr", peer]
-        self.fleet.output(*making, *place)
+        self.report = self.fleet.output(*making, *place)
         self.sandbox.start(name, [self.fleet.program, "server", *place])
         return Slotkeeper([api])
 
@@ -133,6 +133,7 @@ def test_replication_gives_a_returning_server_new_objects_and_takes_deleted_ones
     del site.results["deleted"]
     wait_for("the removal", lambda: not list(site.copy(1).glob("jobs/deleted*")))
     assert "does not answer" in alarms(site.fleet, "store_degraded")
+    assert "does not answer" in site.fleet.run("backup", "--with-store", site.folder / "backup").stderr
 
     site.fleet.restart_server(0)
     wait_for("the removal everywhere", lambda: not list(site.folder.glob("server-*/store/jobs/deleted*")), 60)
@@ -193,6 +194,21 @@ def test_replication_leaves_the_log_its_room_on_small_disks(sandbox):
         site.wait_until_equal()
 
 
+def test_replication_gives_no_vote_to_a_server_that_lacks_objects(sandbox):
+    site = Site(sandbox, servers=1)
+    fleet = site.fleet
+    site.run("job")
+    with mounted(site.copy(1), "tmpfs", "-t", "tmpfs", "-o", "size=1m"):
+        fleet.start_server(fleet.reserve_addresses(), "--invite-file", fleet.invite("server"))
+        wait_for("the full disk", lambda: "failed" in site.states(), 30)
+        wait_for("the refusal", lambda: "has not copied the store" in fleet.run("members", "promote", site.node_id(1)).stderr, 60)
+        assert fleet.voters() == 1
+
+        subprocess.run(["mount", "-o", "remount,size=3g", site.copy(1)], check=True)
+        wait_for("the new voter", lambda: fleet.voters() == 2, 90)
+        assert objects(site.copy(1)) == objects(site.copy(0))
+
+
 def test_replication_has_synced_what_it_acknowledges(sandbox):
     """The copy of a mounted image has what a power cut would leave."""
     image, cut = sandbox.folder / "image", sandbox.folder / "cut"
@@ -226,6 +242,9 @@ def test_replication_moves_only_intact_objects_to_a_folder_that_all_see(sandbox)
     site.run("job")
     shutil.copytree(site.copy(0), site.folder / "shared")
     damage(site.folder / "shared", "jobs/*/*/*")
+    site.run("broken")
+    del site.results["broken"]
+    damage(site.folder, "server-*/store/jobs/broken*/chunks/*")
 
     site.fleet.kill_servers()
     for index in range(2):
@@ -237,6 +256,8 @@ def test_replication_moves_only_intact_objects_to_a_folder_that_all_see(sandbox)
     site.wait_for_kind("folder")
     wait_for("the count", lambda: site.fleet.api("/v1/store")["used_bytes"] > 0, 30)
     site.check()
+    refused = site.user.run("cp", "broken:out", site.folder / "broken")
+    assert refused.returncode != 0 and "no longer has" in refused.stderr, refused.stderr
 
 
 def test_replication_writes_nothing_to_another_store(sandbox):
@@ -273,7 +294,9 @@ def test_replication_is_in_a_backup_and_in_a_recovery(sandbox):
     site.fleet.kill_servers()
 
     site.check(site.start_alone("restore", site.folder / "backup"))
+    damage(site.copy(2), "history/9999999999_*")
     site.check(site.start_alone("recover", "--from", site.folder / "server-2"))
+    assert site.report.count("no survivor has an intact copy") == 1 and "history/9999999999_" in site.report
 
 
 def upgraded(sandbox, **options):

@@ -57,6 +57,18 @@ pub struct RecoverOptions {
 /// # Errors
 /// What is wrong with an address.
 pub fn run(options: &RecoverOptions) -> Result<Result<Recovery, RecoveryError>, ConfigError> {
+    Ok(run_with_damage(options)?.map(|recovered| recovered.log))
+}
+
+/// What a recovery has found in the logs and in the store.
+pub struct Recovered {
+    pub log: Recovery,
+    /// The keys of the stored objects of which no survivor has an intact copy.
+    pub damaged_objects: BTreeSet<String>,
+}
+
+/// Like [`run`], whose released result cannot name the damaged objects.
+pub fn run_with_damage(options: &RecoverOptions) -> Result<Result<Recovered, RecoveryError>, ConfigError> {
     let checked = |option: &'static str, address: &str| match host_and_port(address) {
         Ok((_, port)) if port > 0 => Ok(address.to_owned()),
         Ok(_) => Err(ConfigError::Option { option, problem: "must name a port".to_owned() }),
@@ -77,9 +89,13 @@ pub fn run(options: &RecoverOptions) -> Result<Result<Recovery, RecoveryError>, 
     let probe = |api_addr: &str| {
         if options.although_running { None } else { former_member::probe(api_addr) }
     };
-    let recovered = consensus::recover(&plan, &deps.random, &probe);
+    let log = match consensus::recover(&plan, &deps.random, &probe) {
+        Ok(log) => log,
+        Err(error) => return Ok(Err(error)),
+    };
+
     let ca = options.from.iter().map(|from| OwnCa::in_data_dir(from)).find(OwnCa::exists);
-    if let Some(ca) = ca.filter(|_| recovered.is_ok()) {
+    if let Some(ca) = ca {
         ca.copy_to(&OwnCa::in_data_dir(&options.data_dir)).map_err(|error| ConfigError::Option {
             option: "--data-dir",
             problem: format!(
@@ -88,17 +104,15 @@ pub fn run(options: &RecoverOptions) -> Result<Result<Recovery, RecoveryError>, 
             ),
         })?;
     }
-    if recovered.is_ok() {
-        super::store_backup::merge_copies(&options.from, &options.data_dir).map_err(|error| {
-            ConfigError::Option {
-                option: "--data-dir",
-                problem: format!(
-                    "it is recovered, but lacks files of the survivors' folders `store`; copy them: {error}"
-                ),
-            }
-        })?;
-    }
-    Ok(recovered)
+
+    let merged = super::store_backup::merge_copies(&options.from, &options.data_dir);
+    let damaged_objects = merged.map_err(|error| ConfigError::Option {
+        option: "--data-dir",
+        problem: format!(
+            "it is recovered, but lacks files of the survivors' folders `store`; copy them: {error}"
+        ),
+    })?;
+    Ok(Ok(Recovered { log, damaged_objects }))
 }
 
 /// Refuses a directory that is named twice, which would count as two members.

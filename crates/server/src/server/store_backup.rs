@@ -3,6 +3,7 @@
 //! The file is a tar archive: `state` is an ordinary backup, `store/KEY` is an object, and `checksum` covers
 //! their keys. That entry comes last, so a file that was cut off lacks it.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Seek as _};
 use std::path::{Path, PathBuf};
@@ -113,8 +114,10 @@ pub(super) fn read(
     Err(damaged("it is cut off"))
 }
 
-/// Gives a recovered server an intact copy of each object that a survivor has. Blocks.
-pub(super) fn merge_copies(survivors: &[PathBuf], data_dir: &Path) -> io::Result<()> {
+/// Gives a recovered server an intact copy of each object that a survivor has. Returns the keys of the
+/// objects that have only damaged copies. Blocks.
+pub(super) fn merge_copies(survivors: &[PathBuf], data_dir: &Path) -> io::Result<BTreeSet<String>> {
+    let mut damaged = BTreeSet::new();
     let merged = data_dir.join(STORE_FOLDER);
     let target = ObjectFolder::new(&merged)?;
     for survivor in survivors {
@@ -129,11 +132,13 @@ pub(super) fn merge_copies(survivors: &[PathBuf], data_dir: &Path) -> io::Result
                 match source.read(&object.key) {
                     Ok(Some(content)) => target.write(&object.key, &content)?,
                     Err(error) if error.kind() != io::ErrorKind::InvalidData => return Err(error),
-                    // Another survivor may have it. Otherwise its readers name it.
-                    _ => {}
+                    Err(_) => drop(damaged.insert(object.key.clone())),
+                    Ok(None) => {}
                 }
             }
         }
     }
-    Ok(())
+
+    damaged.retain(|key| !merged.join(key).exists());
+    Ok(damaged)
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use futures::StreamExt as _;
 use indicatif::{HumanBytes, ProgressBar};
 use slotkeeper_api::ProblemCode;
-use slotkeeper_api::store::StoreKind;
+use slotkeeper_api::store::{CopyState, StoreKind};
 use slotkeeper_model::domain::{FeatureLevel, StorePlace};
 use slotkeeper_server::server::backup::{self, BackupError, Contents, RestoreOptions};
 use slotkeeper_server::server::store_backup::ArchiveWriter;
@@ -52,9 +52,8 @@ pub(crate) async fn run(Backup { file, with_store }: &Backup, context: &Context)
     if file.as_os_str() == "-" || (file.exists() && !file.is_file()) {
         return Err(Failure::usage(format!("`{}` is not a regular file", file.display())));
     }
-    if *with_store && context.client.store().await?.kind != Some(StoreKind::Replicated) {
-        let hint = "leave out `--with-store`, and copy a shared folder or a bucket with its own tools";
-        return Err(Failure::new(Exit::Refused, "the cluster has no replicated store").with_hint(hint));
+    if *with_store {
+        check_store(context).await?;
     }
     if file.exists() {
         context.confirm(&format!("Replace {}?", file.display()))?;
@@ -79,6 +78,23 @@ pub(crate) async fn run(Backup { file, with_store }: &Backup, context: &Context)
         context
             .printer
             .talk(&format!("warning: the backup is complete, but the cluster has not noted it: {error}"));
+    }
+    Ok(())
+}
+
+async fn check_store(context: &Context) -> Result<(), Failure> {
+    let store = context.client.store().await?;
+    if store.kind != Some(StoreKind::Replicated) {
+        let hint = "leave out `--with-store`, and copy a shared folder or a bucket with its own tools";
+        return Err(Failure::new(Exit::Refused, "the cluster has no replicated store").with_hint(hint));
+    }
+
+    for copy in store.copies.iter().filter(|copy| copy.state == CopyState::Unreachable) {
+        context.printer.talk(&format!(
+            "warning: node {} does not answer; if another server's folder `store` was replaced by an older \
+             copy, this backup can lack objects",
+            copy.node_id
+        ));
     }
     Ok(())
 }

@@ -41,10 +41,13 @@ pub(crate) async fn run(options: &RecoverOptions, context: &Context) -> Result<(
          of the old cluster can come back.",
     )?;
     let given = options.clone();
-    let recovered = tokio::task::spawn_blocking(move || recover::run(&given)).await;
+    let recovered = tokio::task::spawn_blocking(move || recover::run_with_damage(&given)).await;
     let recovered = recovered.map_err(|error| Failure::new(Exit::Bug, error.to_string()))?;
     let recovered = recovered.map_err(|error| Failure::usage(error.to_string()))?.map_err(refused)?;
-    let report = Report::of(options, &recovered);
+    let mut report = Report::of(options, &recovered.log);
+    for key in &recovered.damaged_objects {
+        report.may_be_missing.push(format!("the stored object `{key}`: no survivor has an intact copy"));
+    }
     context.printer.data(&report, Report::text);
     if !options.data_dir.join(slotkeeper_raft::storage::STORE_FOLDER).exists() {
         context.printer.talk(
