@@ -7,7 +7,9 @@ import java.nio.file.attribute.PosixFilePermissions;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.TreeMap;
+import java.util.function.UnaryOperator;
 import java.util.stream.Collectors;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.configuration.IllegalConfigurationException;
@@ -56,6 +58,25 @@ public final class Variables {
         if (configuration.contains(Options.IMAGE) && !isController && !get(BUILT_IN_PLUGINS).isBlank()) {
             enableBuiltInPlugins();
         }
+        if (configuration.contains(Options.IMAGE) && runsFlink) {
+            preloadWithJemalloc(Path.of("/usr/lib"), System.getProperty("os.arch"), this::get)
+                    .ifPresent(libraries -> added.put("LD_PRELOAD", libraries));
+        }
+    }
+
+    /**
+     * The value of LD_PRELOAD, if the entrypoint of Flink's official image would change it. With glibc's allocator,
+     * RocksDB's memory grows until the process is killed (FLINK-19125).
+     */
+    static Optional<String> preloadWithJemalloc(Path libraries, String architecture, UnaryOperator<String> variables) {
+        Path jemalloc = libraries.resolve(architecture.replace("amd64", "x86_64") + "-linux-gnu/libjemalloc.so");
+        boolean isWanted = List.of("", "false").contains(variables.apply("DISABLE_JEMALLOC"));
+        if (!isWanted || !Files.isRegularFile(jemalloc)) {
+            return Optional.empty();
+        }
+
+        String given = variables.apply("LD_PRELOAD");
+        return Optional.of(given.isEmpty() ? jemalloc.toString() : given + ":" + jemalloc);
     }
 
     /** Does what the entrypoint of Flink's official image does with this variable. */
