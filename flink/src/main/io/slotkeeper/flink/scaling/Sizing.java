@@ -107,6 +107,10 @@ public final class Sizing {
             return inputs.isEmpty() && parts > 0 ? Math.min(maxParallelism, Math.max(parts, bound)) : maxParallelism;
         }
 
+        boolean hasPartitionsAtMost(int count) {
+            return inputs.isEmpty() && parts > 0 && parts <= count;
+        }
+
         /** A transactional producer releases its records in bursts. A backlog that was just gone is one of them. */
         void discountBurst(double lowestBacklog) {
             if (lowestBacklog <= rate * BACKLOG_SECONDS_MIN && lowestBacklog < backlog) {
@@ -359,14 +363,19 @@ public final class Sizing {
     }
 
     private String limitOf(Choice choice, int most) {
+        // A source may already have more subtasks than partitions.
+        Optional<Vertex> source = choice.joined.stream().map(each -> each.vertex)
+                .filter(each -> each.hasPartitionsAtMost(most) && each.usefulMax() == most)
+                .findFirst();
         if (choice.isFixed(settings)) {
             return "it is excluded or a legacy source, or a forward edge joins it to such a vertex";
         } else if (choice.joined.stream().anyMatch(each -> each.vertex.most == most)) {
             return "the job failed with more";
-        } else if (choice.vertex.inputs.isEmpty() && choice.needed == choice.vertex.parts) {
-            return "it has only " + choice.needed + " partitions";
-        } else if (choice.joined.stream().anyMatch(each -> each.vertex.inputs.isEmpty() && each.vertex.parts == most)) {
-            return "a forward edge joins it to a source with only " + most + " partitions; add `rebalance()` between them";
+        } else if (choice.vertex.hasPartitionsAtMost(most)) {
+            return "it has only " + choice.vertex.parts + " partitions";
+        } else if (source.isPresent()) {
+            return "a forward edge joins it to a source with only " + source.get().parts
+                    + " partitions; add `rebalance()` between them";
         } else if (most < ceiling(choice)) {
             return "one step grows it at most " + STEP_FACTOR_MAX + " times";
         }

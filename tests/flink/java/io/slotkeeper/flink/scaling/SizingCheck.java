@@ -116,6 +116,20 @@ public final class SizingCheck {
         joined.run(1000, 50);
         expect(List.of(2, 2), joined.parallelism());
         expect(true, joined.choice(1).obstacle.contains("rebalance()"));
+
+        // With more subtasks than partitions, the partitions are still the limit.
+        ModelJob wide = new ModelJob();
+        wide.add(0.01).parts = 3;
+        wide.stages.get(0).parallelism = 4;
+        wide.run(1000, 50);
+        expect("it has only 3 partitions", wide.choice(0).obstacle);
+
+        ModelJob wideJoined = pair();
+        wideJoined.stages.get(0).parts = 2;
+        wideJoined.stages.get(1).isForward = true;
+        wideJoined.stages.forEach(stage -> stage.parallelism = 4);
+        wideJoined.run(1000, 50);
+        expect(joined.choice(1).obstacle, wideJoined.choice(1).obstacle);
     }
 
     private static void sourceWithoutBacklogMetricGrowsUnderBackPressure() {
