@@ -79,7 +79,7 @@ async fn private_files_reach_only_their_owners_work_and_stay_while_a_version_nee
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_store_a_program_goes_to_the_storage_directory_and_private_files_are_refused() {
-    let secured = Secured::start().await;
+    let secured = Secured::start_with(&["--store", "off"]).await;
     let file = secured.files.join("app.yaml");
     fs::write(secured.files.join("a.sql"), "-- empty").unwrap();
     let apply = |keys: &str| {
