@@ -31,7 +31,7 @@ const MODULES: [(&str, &[&str]); 16] = [
         &["domain", "scheduler", "solver", "clock", "background", "replica", "consensus", "telemetry"],
     ),
     ("store", &["api", "clock", "codec", "consensus", "domain", "files", "replica", "storage", "tls"]),
-    ("agent", &["api", "client", "clock", "files", "fuzzing", "tls"]),
+    ("agent", &["api", "client", "clock", "files", "fuzzing", "sockets", "tls"]),
 ];
 
 /// A library, and the only modules that may name it. The manifests keep it out of the other crates.

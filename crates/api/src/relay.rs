@@ -60,6 +60,13 @@ pub enum Topic {
         stream_id: uuid::Uuid,
         target: super::streams::StreamTarget,
     },
+    /// Asks for a stream to a JobManager's web UI. An agent of 0.5.0 can refuse a new topic, but could not
+    /// read a new target of `Stream`.
+    WebUi {
+        id: AllocationId,
+        stream_id: uuid::Uuid,
+        port: super::streams::WebPort,
+    },
     /// Counts the tasks of all jobs that the store does not have yet.
     Unstored,
     /// Stores the deferred token of a slot in the cluster. The answer is a count.

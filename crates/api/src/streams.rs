@@ -71,6 +71,14 @@ pub enum StreamTarget {
     Port(u16),
 }
 
+/// Where a JobManager says that it serves its web UI. A tenant can write anything there, so the host is left
+/// out, and the agent checks the port.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct WebPort {
+    pub number: u16,
+    pub uses_tls: bool,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Frame {
     /// Standard input or output, or the bytes of a port.

@@ -9,5 +9,6 @@ pub mod files;
 #[cfg(fuzzing)]
 pub mod fuzzing;
 pub mod logging;
+pub mod sockets;
 pub mod terminal;
 pub mod tls;

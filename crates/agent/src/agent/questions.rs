@@ -4,6 +4,7 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use futures::future::OptionFuture;
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::ids::TaskManagerId;
 use slotkeeper_api::relay::{ANSWER_TIMEOUT, Finding, KEPT_JOBS_MAX, KeptJobs, Question, Topic};
@@ -79,10 +80,22 @@ async fn answer(
             match launches.upgrade().map(|launches| launches.entrance(id.0)) {
                 Some(Ok(entrance)) => {
                     let stream = client.connect_stream(agent.as_str(), stream_id).await;
-                    serving = stream.ok().map(|stream| entrance.serve(stream, target));
+                    serving = stream.ok().map(|stream| entrance.serve(stream, target).boxed());
                     if serving.is_some() { Finding::Count(1) } else { Finding::Missing }
                 }
                 Some(Err(problem)) => Finding::Failed(problem),
+                None => Finding::Missing,
+            }
+        }
+        Topic::WebUi { id, stream_id, port } => {
+            let connecting = launches.upgrade().map(|launches| launches.connect_web_ui(id.0, port));
+            match OptionFuture::from(connecting).await {
+                Some(Ok(web_ui)) => {
+                    let stream = client.connect_stream(agent.as_str(), stream_id).await;
+                    serving = stream.ok().map(|stream| web_ui.serve(stream).boxed());
+                    if serving.is_some() { Finding::Count(1) } else { Finding::Missing }
+                }
+                Some(Err(error)) => Finding::Failed(error.to_string()),
                 None => Finding::Missing,
             }
         }

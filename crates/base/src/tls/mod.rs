@@ -6,6 +6,7 @@
 mod chain;
 mod identity;
 pub mod issue;
+mod local;
 mod pem;
 mod pinned;
 mod public;
@@ -29,6 +30,7 @@ use crate::clock::Clock;
 
 pub use chain::VARIABLE_BYTES_MAX;
 pub use identity::PeerCertificate;
+pub use local::connect_local;
 pub use pem::Authorities;
 
 /// Bytes that tell a TLS handshake from HTTP and from a peer's message.

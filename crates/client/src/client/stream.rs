@@ -121,7 +121,11 @@ impl Receiver {
     ) -> std::io::Result<Option<StreamEnd>> {
         loop {
             match self.next().await {
-                Ok(Frame::Data(bytes) | Frame::Stderr(bytes)) => sink.write_all(&bytes).await?,
+                Ok(Frame::Data(bytes) | Frame::Stderr(bytes)) => {
+                    sink.write_all(&bytes).await?;
+                    // A TLS connection may hold bytes back.
+                    sink.flush().await?;
+                }
                 Ok(Frame::Control(_)) => return sink.shutdown().await.map(|()| None),
                 Err(end) => return Ok(Some(end)),
             }
@@ -239,6 +243,13 @@ impl Client {
     #[doc(hidden)] // Internal.
     pub async fn forward_port(&self, job_id: &str, request: &ForwardRequest) -> Result<Stream, ClientError> {
         self.prepare_forward(job_id, request).await.map(Stream::started)
+    }
+
+    /// One HTTP connection to the leading JobManager of a Flink cluster.
+    #[doc(hidden)] // Internal.
+    pub async fn connect_flink_ui(&self, name: &str) -> Result<Stream, ClientError> {
+        let target = Target::new(&["v1", "flink", name, "ui"])?;
+        self.upgraded(Request::new(Method::Post, target)).await.map(Stream::started)
     }
 
     /// The agent's end.

@@ -16,7 +16,7 @@ use slotkeeper_api::units::{CpuCores, MemorySize};
 
 pub use self::plugin::PluginBuild;
 use super::Launcher;
-pub use super::launch::read_env_file;
+pub use super::launch::{env_file_doubt, read_env_file};
 
 /// The name of the launcher.
 pub const LAUNCHER: &str = "flink";

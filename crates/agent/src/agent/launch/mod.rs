@@ -44,6 +44,7 @@ mod table;
 mod token;
 mod tree;
 mod user;
+mod web_ui;
 mod work_dir;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -79,7 +80,7 @@ use self::owner::Identity;
 pub(super) use self::protocol::EndDetails;
 use self::protocol::{JobPaths, Request, boot_clock};
 pub(super) use self::results::Results;
-pub use self::secrets::value as read_env_file;
+pub use self::secrets::{doubt as env_file_doubt, value as read_env_file};
 pub use self::supervisor::Supervisor;
 pub(crate) use self::supervisor::warnings::signal_named;
 use self::table::{Progress, Table};

@@ -29,11 +29,32 @@ pub(super) fn check(files: &BTreeMap<String, PathBuf>) -> Result<(), String> {
     Ok(())
 }
 
-fn doubt(value: &str) -> Option<&'static str> {
+/// Why a value is probably not what its author meant.
+pub fn doubt(value: &str) -> Option<&'static str> {
     if value.is_empty() {
         return Some("the file is empty");
     }
+    if is_list_of_variables(value) {
+        return Some("the file looks like a list of variables, and all of it becomes the value");
+    }
     (value.trim() != value).then_some("the blanks at the start or the end of the file are part of the value")
+}
+
+fn is_list_of_variables(text: &str) -> bool {
+    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+    match lines.map(assignment).collect::<Option<Vec<_>>>().as_deref() {
+        None | Some([]) => false,
+        // A password may contain `=`, and Base64 may end with it.
+        Some([(name, value)]) => !name.contains(char::is_lowercase) && !value.trim_matches('=').is_empty(),
+        Some(_) => true,
+    }
+}
+
+fn assignment(line: &str) -> Option<(&str, &str)> {
+    let (name, value) = line.trim_start_matches("export ").split_once('=')?;
+    let name = name.trim();
+    let is_name = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    is_name.then_some((name, value))
 }
 
 /// The text without a byte order mark and without line ends at its end, which editors add.
@@ -75,5 +96,16 @@ mod tests {
         }
         assert_eq!(of("YQ==\n").unwrap(), "YQ==");
         assert_eq!(["", "abc ", "a b"].map(|value| doubt(value).is_some()), [true, true, false]);
+    }
+
+    #[test]
+    fn variables_with_other_names_get_a_warning_and_secrets_with_an_equals_sign_do_not() {
+        for text in ["DB_PASSWORD=abc", "# db\r\nexport USER = me\r\n\r\nKEY=", "user=me\npassword=abc"] {
+            assert!(doubt(text).is_some_and(|doubt| doubt.contains("list of variables")), "{text}");
+        }
+        for text in ["YQ==", "pass=word", "#abc", "-----BEGIN KEY-----\nYQ==", "Module required\nuser=\"a\";"]
+        {
+            assert_eq!(doubt(text), None, "{text}");
+        }
     }
 }

@@ -49,7 +49,7 @@ impl Tree {
         Self { child: Some(child), ..Self::left_behind(leader, dir, cgroup) }
     }
 
-    /// The tree of a process whose supervisor is gone.
+    /// The tree of a process that is no child of this one, as when its supervisor is gone.
     pub(super) fn left_behind(leader: Option<Identity>, dir: &Path, cgroup: Option<Cgroup>) -> Self {
         let marker = [MARKER.as_bytes(), b"=", dir.as_os_str().as_bytes()].concat();
         Self { dir: dir.to_owned(), marker, cgroup, leader, child: None, seen: BTreeSet::new() }

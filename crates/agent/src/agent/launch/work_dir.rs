@@ -442,6 +442,12 @@ impl AllocationDir {
         let _ = fs::remove_file(path);
         Ok(count)
     }
+
+    /// The processes of a running allocation.
+    pub(super) fn tree(&self) -> io::Result<Tree> {
+        let record: Processes = read(&self.0.join(RUNNING))?.unwrap_or_default();
+        Ok(Tree::left_behind(record.leader, &self.0, record.cgroup))
+    }
 }
 
 fn is_empty(dir: &Path) -> bool {

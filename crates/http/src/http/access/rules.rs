@@ -34,7 +34,7 @@ pub(crate) enum Rule {
     Job,
     /// As `Job`, and the queue in the body must be the tenant's. The job need not exist.
     PutJob,
-    /// Those who may create a job: operators and all tenants. The handler checks any queue.
+    /// Those who may create a job: operators and all tenants. The handler checks any queue or owner.
     Submit,
     /// Viewers, and the tenant of the job in the body.
     Plan,

@@ -11,6 +11,7 @@ use axum::http::{HeaderMap, Uri};
 use axum::response::Redirect;
 use slotkeeper_api::flink::{FlinkStatus, PrometheusTarget, is_cluster_name};
 use slotkeeper_api::{Page, ProblemCode};
+use slotkeeper_model::domain;
 
 use self::clusters::Cluster;
 use super::election_records::BYTES_PER_ITEM;
@@ -122,16 +123,23 @@ fn target_in_flink(uri: &Uri) -> String {
     uri.query().map_or_else(|| format!("/{path}"), |query| format!("/{path}?{query}"))
 }
 
-/// Another tenant's cluster looks like a missing one.
 fn read(app: &App, actor: &Actor, path: &PathParameters) -> Result<Answer<FlinkStatus>, Refusal> {
     let name: String = path.get("name")?;
-    if !is_cluster_name(&name) {
+    let state = app.state().clone();
+    Ok(Answer::read(state.revision(), find_cluster(&state, actor, &name)?.status()))
+}
+
+/// Another tenant's cluster looks like a missing one.
+pub(super) fn find_cluster<'a>(
+    state: &'a domain::State,
+    actor: &Actor,
+    name: &'a str,
+) -> Result<Cluster<'a>, Refusal> {
+    if !is_cluster_name(name) {
         return Err(Refusal::invalid("name", "it has 1 to 64 letters, digits, `_` and `-`"));
     }
-    let state = app.state().clone();
-    let Some(cluster) = Cluster::find(&state, actor, &name) else {
+    Cluster::find(state, actor, name).ok_or_else(|| {
         let detail = format!("there is no Flink cluster `{name}`");
-        return Err(Refusal::new(ProblemCode::UnknownJob, detail).at(state.revision()));
-    };
-    Ok(Answer::read(state.revision(), cluster.status()))
+        Refusal::new(ProblemCode::UnknownJob, detail).at(state.revision())
+    })
 }

@@ -12,6 +12,7 @@ pub(crate) mod elections;
 pub(crate) mod events;
 pub mod flink;
 pub(crate) mod flink_rest;
+mod flink_ui;
 pub(crate) mod health;
 pub(crate) mod heartbeats;
 pub mod images;
@@ -86,6 +87,7 @@ pub(super) fn routes() -> impl Iterator<Item = Route> {
         settings::routes(),
         store::routes(),
         streams::routes(),
+        flink_ui::routes(),
         task_managers::routes(),
         tokens::routes(),
         users::routes(),

@@ -27,8 +27,8 @@ routes! {
     connect_stream: Leader, Worker;
 }
 
-const STREAMS: SharedLimit = SharedLimit { what: "streams of exec and port-forward", max: 1024 };
-const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const STREAMS: SharedLimit = SharedLimit { what: "streams of exec and port-forward", max: 1024 };
+pub(super) const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A server that hears no leader for so many checks cannot know whether a token was revoked.
 const CHECKS_WITHOUT_LEADER_MAX: u32 = 120;
 
@@ -90,19 +90,7 @@ async fn open(
     let share = STREAMS.open_at_most(&app, &actor)?;
     app.services.cluster.read_barrier().await?;
     let (id, agent) = JobWork::of(&app.state(), &job_id)?.running(task)?;
-    let (stream_id, mut connected) = app.relay.streams.expect(&agent);
-    let question =
-        Question { job_id: job_id.clone(), after: 0, topic: Topic::Stream { id, stream_id, target } };
-    let finding = while_leading(&app, app.relay.ask(&agent, question)).await?;
-    let other = match (finding, connected.try_recv()) {
-        (Some(Finding::Count(_)), Ok(other)) => other,
-        (Some(Finding::Failed(problem)), _) => return Err(Refusal::new(ProblemCode::StreamRefused, problem)),
-        _ => {
-            let detail =
-                format!("the agent of `{agent}` opens no stream: it is down, cut off, or older than 0.4.0");
-            return Err(Problem::new(ProblemCode::AgentUnreachable, detail).with_retry_after_ms(500).into());
-        }
-    };
+    let other = ask_agent(&app, &agent, &job_id, |stream_id| Topic::Stream { id, stream_id, target }).await?;
     let joined = async move {
         join(&app, caller, other, end_of_right(&app, &actor, &job_id)).await;
         drop(share);
@@ -111,8 +99,29 @@ async fn open(
     Ok(Upgrade::response())
 }
 
+/// Returns the agent's connection for a new stream. `topic` gets the stream's id.
+pub(super) async fn ask_agent(
+    app: &App,
+    agent: &TaskManagerId,
+    job_id: &JobId,
+    topic: impl FnOnce(uuid::Uuid) -> Topic,
+) -> Result<Upgrade, Refusal> {
+    let (stream_id, mut connected) = app.relay.streams.expect(agent);
+    let question = Question { job_id: job_id.clone(), after: 0, topic: topic(stream_id) };
+    let finding = while_leading(app, app.relay.ask(agent, question)).await?;
+    match (finding, connected.try_recv()) {
+        (Some(Finding::Count(_)), Ok(other)) => Ok(other),
+        (Some(Finding::Failed(problem)), _) => Err(Refusal::new(ProblemCode::StreamRefused, problem)),
+        _ => {
+            let detail =
+                format!("the agent of `{agent}` opens no stream: it is down, cut off, or older than 0.4.0");
+            Err(Problem::new(ProblemCode::AgentUnreachable, detail).with_retry_after_ms(500).into())
+        }
+    }
+}
+
 /// Resolves when the caller may no longer write the job.
-async fn end_of_right(app: &App, actor: &Actor, job: &JobId) -> &'static str {
+pub(super) async fn end_of_right(app: &App, actor: &Actor, job: &JobId) -> &'static str {
     if actor.0.is_none() {
         return std::future::pending().await;
     }

@@ -191,7 +191,7 @@ impl Results {
             }
             Topic::Log { id, .. } | Topic::Files { id, .. } | Topic::Content { id, .. } => id.0,
             Topic::Unstored => return Ok(Finding::Count(self.unstored())),
-            Topic::Signal { .. } | Topic::Token { .. } | Topic::Stream { .. } => {
+            Topic::Signal { .. } | Topic::Token { .. } | Topic::Stream { .. } | Topic::WebUi { .. } => {
                 return Ok(Finding::Count(0));
             }
             Topic::Unknown => return Err(io::Error::other("the agent is too old for this request")),

@@ -6,8 +6,9 @@
 use std::collections::BTreeSet;
 
 use slotkeeper_api::flink::{FlinkApplication, FlinkStatus, JobManagers, is_cluster_name};
+use slotkeeper_api::streams::WebPort;
 use slotkeeper_model::domain::election::{Election, ElectionName, RecordKey};
-use slotkeeper_model::domain::{JobId, QueueName, State};
+use slotkeeper_model::domain::{AllocationId, JobId, QueueName, State};
 
 use crate::http::access::Actor;
 
@@ -84,6 +85,21 @@ impl<'a> Cluster<'a> {
             FlinkApplication::of(election.records.iter().map(|(key, record)| (key.as_str(), &*record.value)))
         });
         FlinkStatus::of(self.name, managers, |key| self.record(key), application)
+    }
+
+    /// The job whose owner owns the cluster: that of the JobManagers, or without them the controller's.
+    pub(crate) fn owning_job(&self) -> Option<JobId> {
+        let suffix = if self.is_declared { JOBMANAGERS } else { CONTROLLER };
+        JobId::new(&format!("{PREFIX}{}{suffix}", self.name)).ok()
+    }
+
+    /// The allocation that holds the election, and the published port, which may be an earlier leader's.
+    pub(crate) fn leader(&self) -> Option<(AllocationId, WebPort)> {
+        let allocation = self.managers?.holder()?.allocation?;
+        let (_session, address) = self.record("leader.rest")?.split_once(' ')?;
+        let number = address.rsplit_once(':')?.1.parse().ok()?;
+        self.is_declared
+            .then_some((allocation, WebPort { number, uses_tls: address.starts_with("https://") }))
     }
 
     fn record(&self, key: &str) -> Option<&'a str> {
