@@ -62,6 +62,7 @@ async fn up_refuses_bad_names_and_options_before_it_asks_a_server() {
         (&["a", "-D", "no-value"], "an option is KEY=VALUE"),
         (&["a", "-Djobmanager.memory.process.size=2g"], "use `--jobmanager-memory`"),
         (&["a", "--jobmanagers", "3"], "1..=2"),
+        (&["a", "--spare-taskmanagers", "65"], "0..=64"),
         (&["a", "--keep-for", "31d"], "at most 30 days"),
         (&["a", "-Dslotkeeper.keep-for=1s"], "use `--keep-for`"),
         (&["a", "--class", "Main"], "--jar"),
@@ -129,6 +130,18 @@ async fn apply_refuses_a_bad_file_with_its_line_and_field_before_it_asks_a_serve
         ("config:\n  a:", "line 4: `config.a`: it has no value"),
         ("config: a=b", "line 3: `config`: write each option as"),
         ("config: {execution.state-recovery.claim-mode: CLAIM}", "use `claim_mode`"),
+        ("spare_taskmanagers: 65", "line 3: `spare_taskmanagers`: must be between 0 and 64"),
+        ("spare_taskmanagers: 0\nconfig: {slotkeeper.spare-taskmanagers: 1}", "sets this option too"),
+        ("commit: late", "line 3: `commit`: unknown variant"),
+        ("placement:\n  labels: {a: b}", "line 4: `placement.labels`: unknown field"),
+        ("placement:\n  spread: a b", "line 4: `placement.spread`: "),
+        ("placement:\n  jobmanager_labels:\n    a b: c", "line 5: `placement.jobmanager_labels.a b`: "),
+        ("placement: {taskmanager_labels: {flink.version: 2.3.0}}", "use `flink_version`"),
+        ("placement: {taskmanager_labels: {a: \"b\\n\"}}", "without control characters"),
+        (
+            "placement: {taskmanager_labels: {a: b}}\nconfig: {slotkeeper.taskmanager.labels: 'c:d'}",
+            "`placement.taskmanager_labels` sets this option too",
+        ),
         ("claim_mode: own", "line 3: `claim_mode`: unknown variant"),
         ("restart:\n  stalled_after: 0s", "line 4: `restart.stalled_after`: must be between"),
         ("restart: {fail: true}", "`restart.fail`: unknown field"),
@@ -228,4 +241,35 @@ async fn convert_refuses_what_is_no_application_with_the_cause() {
         let run = convert(&DEPLOYMENT.replace(from, to), &[]).await;
         assert!(run.assert_status(2).err.contains(cause), "{to}: {}", run.err);
     }
+}
+
+#[tokio::test]
+async fn convert_maps_node_selectors_a_topology_key_and_redundant_taskmanagers() {
+    let manifest = "
+kind: FlinkDeployment
+metadata: {name: orders}
+spec:
+  job: {jarURI: 's3://b/orders.jar'}
+  flinkConfiguration:
+    slotmanager.redundant-taskmanager-num: 2
+    kubernetes.jobmanager.node-selector: 'pool:steady'
+  podTemplate:
+    spec:
+      nodeSelector: {pool: spot, generation: 1.10}
+  taskManager:
+    podTemplate:
+      spec:
+        nodeSelector: {disk: ssd}
+        topologySpreadConstraints: [{topologyKey: kubernetes.io/hostname, maxSkew: 1}]
+";
+    let run = convert(manifest, &[]).await;
+    let file: serde_json::Value = serde_saphyr::from_str(&run.assert_status(0).out).unwrap();
+    let placement = json!({
+        "spread": "machine",
+        "jobmanager_labels": {"pool": "steady", "generation": "1.10"},
+        "taskmanager_labels": {"pool": "spot", "generation": "1.10", "disk": "ssd"},
+    });
+    assert_eq!(file["placement"], placement);
+    assert_eq!(file["spare_taskmanagers"], 2);
+    assert!(!run.err.contains("no counterpart"), "{}", run.err);
 }

@@ -11,6 +11,7 @@ mod certificates;
 mod damaged_disk;
 mod damaged_majority;
 mod flink_files;
+mod flink_keys;
 mod invited;
 mod lost_member;
 mod lost_quorum;

@@ -15,6 +15,7 @@ mod cluster_view;
 mod fast_path;
 mod handlers;
 pub(crate) mod history;
+pub mod local_proxy;
 mod middleware;
 mod openapi;
 mod options;

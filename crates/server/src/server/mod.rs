@@ -50,6 +50,7 @@ pub use node::{Listeners, Node, NodeDeps};
 pub use options::ServerOptions;
 pub use run::{run, run_with};
 pub use security::SecurityOptions;
+pub use slotkeeper_http::http::local_proxy;
 
 // Names of the first release.
 #[doc(hidden)]

@@ -15,7 +15,7 @@ use super::resume::Start;
 use super::site::Site;
 use super::specification::{Change, Policy, Specification, Upgrade};
 use super::upload::Upload;
-use super::{artifact, get, lifecycle, options, up};
+use super::{artifact, get, lifecycle, options, unsupported, up};
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
@@ -270,6 +270,11 @@ fn warn(apply: &Apply, wanted: &Wanted, controller: &Controller<'_>, changes: &[
     up::warn_of_options(&wanted.up, controller.context);
     warn_of_secrets(wanted, controller.context);
     warn_of_references(wanted, controller.context);
+    warn_of_shell_references(wanted, controller.context);
+    for warning in &wanted.private.warnings {
+        printer.talk(&format!("warning: {warning}"));
+    }
+
     if apply.fresh && wanted.policy.from_savepoint.is_some() {
         printer.talk("warning: with `--fresh`, `from_savepoint` has no effect");
     }
@@ -305,6 +310,25 @@ fn warn_of_references(wanted: &Wanted, context: &Context) {
             "warning: `${{env:{}}}` stays as it is; only a name of `env_files` is filled in, and not in `args`",
             name.escape_debug()
         ));
+    }
+}
+
+/// Finds `${NAME}` in the place of `${env:NAME}`.
+fn warn_of_shell_references(wanted: &Wanted, context: &Context) {
+    // The plug-in expands JVM options as Flink's scripts do.
+    let options = wanted.up.options.iter().filter(|option| !option.starts_with("env.java."));
+    let rests = options.flat_map(|option| option.split("${").skip(1));
+    let names: BTreeSet<_> = rests.filter_map(|rest| Some(rest.split_once('}')?.0)).collect();
+
+    for name in names {
+        // Libraries have placeholders of their own, such as `${topic}`.
+        let looks_like_variable =
+            unsupported::check_variable(name).is_ok() && !name.contains(char::is_lowercase);
+        if looks_like_variable || wanted.private.variables.contains(name) {
+            context.printer.talk(&format!(
+                "warning: `${{{name}}}` stays as it is; for a value of `env_files`, write `${{env:{name}}}`"
+            ));
+        }
     }
 }
 

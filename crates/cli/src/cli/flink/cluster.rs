@@ -83,6 +83,9 @@ pub(super) struct Cluster {
     /// The options with which a Flink client finds the leader, also after a failover.
     #[schema(value_type = BTreeMap<String, String>)]
     pub(super) client_configuration: BTreeMap<&'static str, String>,
+    /// `spare_taskmanagers`, `commit` and the keys of `placement`, where they are set. Only `get` reads them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) settings: BTreeMap<String, String>,
     /// Whether the JobManagers' job is running.
     #[serde(skip)]
     pub(super) is_declared: bool,
@@ -115,6 +118,7 @@ impl Cluster {
             are_declared: jobmanagers.is_some() || controller.is_some(),
         };
         Ok(Some(Self {
+            settings: BTreeMap::new(),
             is_declared: jobmanagers.is_some(),
             has_controller: controller.is_some() || application.is_some(),
             status: FlinkStatus::of(&name.0, managers, |key| values.get(key).copied(), application),

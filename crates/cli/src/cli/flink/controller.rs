@@ -25,7 +25,7 @@ use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 
 /// `ApplicationState.REVISION` of the plug-in that knows all keys of the file.
-pub(super) const REVISION: u32 = 2;
+pub(super) const REVISION: u32 = 3;
 
 const REQUEST: &str = "request";
 const INBOX_LEASE: Duration = Duration::from_secs(60);

@@ -12,8 +12,9 @@ use slotkeeper_api::units::{CpuCores, DurationText, MemorySize};
 use super::artifact::{Artifact, Kind};
 use super::cluster::ClusterName;
 use super::options::{self, Up};
+use super::placement::Placement;
 use super::private_files::PrivateFiles;
-use super::specification::{Autoscale, Format, Mode, Policy, Upgrade, option_of};
+use super::specification::{Autoscale, Commit, Format, Mode, Policy, Upgrade, option_of};
 use super::tree::{BadOption, Tree};
 use crate::cli::failure::Failure;
 use crate::cli::values::document;
@@ -60,6 +61,7 @@ struct File {
     storage_dir: Option<String>,
     parallelism: Option<u32>,
     upgrade: Option<Upgrade>,
+    commit: Option<Commit>,
     from_savepoint: Option<String>,
     claim_mode: Option<ClaimMode>,
     checkpoint_max_age: Option<DurationText>,
@@ -79,6 +81,8 @@ struct File {
     jobmanager_cpu: Option<CpuCores>,
     taskmanager_memory: Option<MemorySize>,
     slots: Option<u32>,
+    spare_taskmanagers: Option<u32>,
+    placement: Option<Placement>,
     queue: Option<QueueName>,
     launcher: Option<Name>,
     priority: Option<i32>,
@@ -106,7 +110,7 @@ enum ClaimMode {
 }
 
 impl ClaimMode {
-    /// The default gives no option, so that naming it restarts nothing.
+    /// `no_claim` is part of the policy, so that naming it restarts nothing.
     fn option(self) -> Option<&'static str> {
         match self {
             Self::NoClaim => None,
@@ -137,7 +141,9 @@ struct Scaling {
 }
 
 /// A key whose last entry was commented out has the value null.
-fn texts<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<String, String>, D::Error> {
+pub(super) fn texts<'de, D: serde::Deserializer<'de>>(
+    deserializer: D,
+) -> Result<BTreeMap<String, String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(transparent)]
     struct Texts(#[serde(deserialize_with = "slotkeeper_api::unique_map")] BTreeMap<String, String>);
@@ -170,9 +176,9 @@ pub(super) struct Wanted {
 }
 
 /// A field, and what is wrong with it.
-struct Invalid(String, String);
+pub(super) struct Invalid(String, String);
 
-fn invalid(field: &str, problem: impl Into<String>) -> Invalid {
+pub(super) fn invalid(field: &str, problem: impl Into<String>) -> Invalid {
     Invalid(field.to_owned(), problem.into())
 }
 
@@ -237,6 +243,12 @@ impl Reader<'_> {
         up.jobmanager_cpu = file.jobmanager_cpu.unwrap_or(up.jobmanager_cpu);
         up.taskmanager_memory = memory("taskmanager_memory", file.taskmanager_memory)?;
         up.slots = within("slots", file.slots, 1..=1024)?;
+        up.spare_taskmanagers =
+            within("spare_taskmanagers", file.spare_taskmanagers, 0..=options::SPARES_MAX)?.unwrap_or(0);
+        if let Some(placement) = &file.placement {
+            up.jobmanager_constraints = placement.jobmanager_constraints()?;
+        }
+
         up.priority = within("priority", file.priority, i32::MIN..=i32::MAX - 1)?.unwrap_or(up.priority);
         let keep_for = within("keep_for", file.keep_for, DurationText::default()..=options::KEEP_FOR_MAX)?;
         up.keep_for = keep_for.unwrap_or(up.keep_for);
@@ -268,10 +280,18 @@ impl Reader<'_> {
         fields.extend(parallelism.map(|count| ("parallelism", count.to_string())));
         fields
             .extend(file.claim_mode.and_then(ClaimMode::option).map(|mode| ("claim_mode", mode.to_owned())));
+        if let Some(placement) = &file.placement {
+            fields.extend(placement.fields()?);
+        }
+
         let mut all = file.config.options().map_err(|BadOption(key, problem)| {
             invalid(format!("config.{key}").trim_end_matches('.'), problem)
         })?;
-        let sizes = [file.slots.map(|_| "slots"), file.taskmanager_memory.map(|_| "taskmanager_memory")];
+        let sizes = [
+            file.slots.map(|_| "slots"),
+            file.taskmanager_memory.map(|_| "taskmanager_memory"),
+            file.spare_taskmanagers.map(|_| "spare_taskmanagers"),
+        ];
         for (key, value) in &all {
             let refused = |problem: String| invalid(&format!("config.{key}"), problem);
             let mut given = fields.keys().chain(sizes.iter().flatten());
@@ -414,6 +434,8 @@ impl Reader<'_> {
         let restart = file.restart.unwrap_or_default();
         Ok(Policy {
             upgrade: file.upgrade.unwrap_or(default.upgrade),
+            commit: file.commit.unwrap_or(default.commit),
+            copies_state: matches!(file.claim_mode, Some(ClaimMode::NoClaim)),
             from_savepoint: self.location("from_savepoint", file.from_savepoint.as_deref())?,
             stable_after_ms: millis("stable_after", file.stable_after, 0)?.unwrap_or(default.stable_after_ms),
             start_timeout_ms: millis("start_timeout", file.start_timeout, 1000)?
@@ -422,6 +444,7 @@ impl Reader<'_> {
             savepoints_kept: within("savepoints.keep", savepoints.keep, 1..=1000)?
                 .unwrap_or(default.savepoints_kept),
             savepoint_format: savepoints.format.unwrap_or(default.savepoint_format),
+            chooses_format: savepoints.format.is_none(),
             heals: restart.failed.unwrap_or(true),
             restart_failed: restart.failed,
             stalled_after_ms: millis("restart.stalled_after", restart.stalled_after, 1000)?.unwrap_or(0),

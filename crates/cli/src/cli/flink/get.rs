@@ -1,15 +1,28 @@
 //! `slotkeeper flink get` and `history`.
 
+use slotkeeper_api::ProblemCode;
 use slotkeeper_api::flink::{FlinkFailedCommit, FlinkSavepoint, FlinkScaling, FlinkVersion};
+use slotkeeper_api::requirements::RequirementSpec;
 use slotkeeper_api::units::Timestamp;
 use slotkeeper_base::terminal::printable;
-use slotkeeper_client::client::normalized_address;
+use slotkeeper_client::client::{Client, ClientError, normalized_address};
 
-use super::cluster::{Cluster, ClusterName};
+use super::cluster::{Cluster, ClusterName, unless};
+use super::placement;
+use super::specification::{Policy, Specification};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::{Details, Table};
 use crate::cli::output::watch::{self, WatchOption};
+
+/// The file's keys that `get` shows, each with its title.
+const SETTINGS: [(&str, &str); 5] = [
+    ("spare_taskmanagers", "spares wanted"),
+    ("commit", "commit"),
+    (placement::SPREAD, "spread by"),
+    (placement::JOBMANAGER_LABELS, "JobManager labels"),
+    (placement::TASKMANAGER_LABELS, "TaskManager labels"),
+];
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Get {
@@ -22,7 +35,12 @@ pub(crate) struct Get {
 
 pub(super) async fn run(get: &Get, context: &Context) -> Result<(), Failure> {
     watch::show(context, get.watch, |context| async move {
-        let cluster = Cluster::existing(&context, &get.name).await?;
+        let mut cluster = Cluster::existing(&context, &get.name).await?;
+        if let Some(specification) = specification(&context.client, &get.name, &cluster).await? {
+            cluster.settings = specification.fields();
+            cluster.settings.retain(|field, _| SETTINGS.iter().any(|(shown, _)| shown == field));
+        }
+
         context.printer.data(&cluster, |cluster| {
             let parts = cluster.application().map(|application| {
                 savepoints(&application.savepoints)
@@ -33,6 +51,29 @@ pub(super) async fn run(get: &Get, context: &Context) -> Result<(), Failure> {
         Ok(())
     })
     .await
+}
+
+/// An application's current version, or what `flink up` has declared.
+async fn specification(
+    client: &Client,
+    name: &ClusterName,
+    cluster: &Cluster,
+) -> Result<Option<Specification>, ClientError> {
+    if let Some(application) = cluster.application() {
+        let key = format!("version.{}", application.version);
+        let read = unless(ProblemCode::UnknownRecord, client.record(&name.controller(), &key).await)?;
+        return Ok(read.and_then(|read| serde_json::from_str(&read.record.value).ok()));
+    }
+    if !cluster.is_declared {
+        return Ok(None);
+    }
+
+    let declared = client.requirements(&name.jobmanagers_job()).await?;
+    Ok(declared.requirements.into_iter().next().map(|requirement| {
+        let mut jobmanagers = RequirementSpec::new(requirement.name, requirement.desired);
+        jobmanagers.launch = requirement.launch;
+        Specification { jobmanagers, policy: Policy::default() }
+    }))
 }
 
 pub(super) async fn history(get: &Get, context: &Context) -> Result<(), Failure> {
@@ -60,6 +101,10 @@ pub(super) fn summary(cluster: &Cluster, context: &Context) -> String {
         .with_some("web UI", status.web_ui.as_ref().and(stable_address(&status.name, context)))
         .with_some("newest state", status.restore.as_ref().map(|point| &point.path))
         .with_some("next start", application.and_then(|known| known.restart_at).map(time));
+    for (field, title) in SETTINGS {
+        details = details.with_some(title, cluster.settings.get(field));
+    }
+
     let notes = application.into_iter().flat_map(|known| known.error.iter().chain(&known.warning));
     for line in notes.flat_map(|text| text.lines()) {
         details = details.with("last change", line);

@@ -19,12 +19,14 @@ mod list;
 mod logs;
 mod offer;
 mod options;
+mod placement;
 mod private_files;
 mod progress;
 mod resume;
 mod site;
 mod specification;
 mod tree;
+mod ui;
 mod unsupported;
 mod up;
 mod upload;
@@ -41,6 +43,7 @@ pub(super) enum Flink {
     /// Show an application or cluster, with its jobs, savepoints and scaling decisions
     Get(get::Get),
     Logs(logs::Logs),
+    Ui(ui::Ui),
     /// List an application's versions
     History(get::Get),
     Rollback(lifecycle::Rollback),
@@ -63,6 +66,7 @@ pub(super) async fn run(verb: &Flink, context: &Context) -> Result<(), Failure> 
         Flink::Apply(verb) => apply::run(verb, context).await,
         Flink::Get(verb) => get::run(verb, context).await,
         Flink::Logs(verb) => logs::run(verb, context).await,
+        Flink::Ui(verb) => ui::run(verb, context).await,
         Flink::History(verb) => get::history(verb, context).await,
         Flink::Rollback(verb) => lifecycle::rollback(verb, context).await,
         Flink::Savepoint(verb) => lifecycle::savepoint(verb, context).await,

@@ -1,5 +1,6 @@
 //! The options of `slotkeeper flink up`, and the JobManager's arguments that they give.
 
+use slotkeeper_api::constraints::Constraint;
 use slotkeeper_api::flink::FlinkRestorePoint;
 use slotkeeper_api::ids::{Name, QueueName};
 use slotkeeper_api::units::{CpuCores, DurationText, MemorySize};
@@ -21,6 +22,7 @@ pub(super) const RESERVED: [(&str, &str); 10] = [
     ("taskmanager.resource-id", "nothing: it is the allocation id"),
 ];
 
+pub(super) const SPARES_MAX: u32 = 64;
 pub(super) const KEEP_FOR_MAX: DurationText = DurationText { ms: 30 * 86_400_000 };
 
 /// Flink's option for the savepoint or checkpoint that a job starts from, and its older name.
@@ -57,6 +59,15 @@ pub(crate) struct Up {
     /// Flink slots of each TaskManager, which gets one core for each [default: as in the agents' Flink]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub(super) slots: Option<u32>,
+    /// Warm TaskManagers beyond those that the jobs need, up to 64; one takes over when another fails
+    #[arg(
+        long,
+        value_name = "COUNT",
+        default_value_t = 0,
+        allow_negative_numbers = true,
+        value_parser = clap::value_parser!(u32).range(..=i64::from(SPARES_MAX))
+    )]
+    pub(super) spare_taskmanagers: u32,
     /// Memory of each TaskManager process [default: as in the agents' Flink]
     #[arg(long, value_name = "SIZE", value_parser = MemorySize::parse)]
     pub(super) taskmanager_memory: Option<MemorySize>,
@@ -94,6 +105,9 @@ pub(crate) struct Up {
     /// Only the file of `flink apply` names one.
     #[arg(skip)]
     pub(super) image: Option<String>,
+    /// From `placement` in the file of `flink apply`.
+    #[arg(skip)]
+    pub(super) jobmanager_constraints: Vec<Constraint>,
 }
 
 impl Up {
@@ -125,6 +139,7 @@ impl Up {
     ) -> Vec<String> {
         let bytes = |size: MemorySize| format!("{}b", size.bytes);
         let claim_mode = restore.filter(|point| point.claim).map(|_| "CLAIM".to_owned());
+        let spares = (self.spare_taskmanagers > 0).then(|| self.spare_taskmanagers.to_string());
         let own = [
             ("slotkeeper.cluster", Some(self.name.to_string())),
             ("slotkeeper.queue", Some(site.queue.to_string())),
@@ -133,6 +148,7 @@ impl Up {
             ("slotkeeper.keep-for", Some(format!("{}ms", self.keep_for.ms))),
             ("slotkeeper.flink-version", site.version.clone()),
             ("slotkeeper.image", self.image.clone()),
+            ("slotkeeper.spare-taskmanagers", spares),
             ("slotkeeper.application.jar", self.jar.clone()),
             ("slotkeeper.application.class", self.class.clone()),
             ("high-availability.cluster-id", Some(cluster_id.to_owned())),

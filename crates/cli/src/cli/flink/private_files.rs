@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use slotkeeper_agent::agent::flink::read_env_file;
+use slotkeeper_agent::agent::flink::{env_file_doubt, read_env_file};
 use slotkeeper_api::store::{DIR_BYTES_MAX, PRIVATE_PART};
 
 use super::upload::Content;
@@ -24,6 +24,8 @@ pub(super) struct PrivateFiles {
     pub(super) bytes: u64,
     names: BTreeSet<String>,
     pub(super) variables: BTreeSet<String>,
+    /// About values that are valid but seldom meant. No warning contains a value.
+    pub(super) warnings: Vec<String>,
 }
 
 fn local_path(folder: &Path, given: &str) -> Result<PathBuf, String> {
@@ -89,6 +91,7 @@ impl PrivateFiles {
         if value.is_empty() {
             return Err(format!("`{}` is empty", source.display()));
         }
+        self.warnings.extend(env_file_doubt(&value).map(|doubt| format!("`{name}` in `env_files`: {doubt}")));
 
         let content = Content::File { bytes: value.into_bytes(), is_executable: false };
         self.entries.insert(Path::new(PRIVATE_PART).join("env").join(name), content);

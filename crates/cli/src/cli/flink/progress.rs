@@ -20,6 +20,9 @@ const OUTDATED: &str = "the controller's agent has the plug-in of 0.3.0, which i
                         the newer keys of the file; upgrade the agents, and repeat `flink install`";
 const WITHOUT_COMMIT_CHECK: &str = "the controller's agent has the plug-in of 0.4.0, which does not notice a \
     lost commit; upgrade the agents, and repeat `flink install`";
+const WITHOUT_HANDOVER: &str = "the controller's agent has the plug-in of 0.5.0, which stops the job before the \
+    new version's `main()` runs, ignores `commit` and `spare_taskmanagers`, and does not spread TaskManagers; \
+    upgrade the agents, and repeat `flink install`";
 
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(super) struct Wait {
@@ -132,7 +135,11 @@ async fn step(controller: &Controller<'_>, id: u64, seen: &mut Seen) -> Result<S
         return Err(Failure::new(Exit::Refused, format!("a later change of `{name}` has replaced this one")));
     }
     let warnings = application.warning.iter().chain(&application.problem).flat_map(|all| all.lines());
-    let outdated = if application.revision == 0 { OUTDATED } else { WITHOUT_COMMIT_CHECK };
+    let outdated = match application.revision {
+        0 => OUTDATED,
+        1 => WITHOUT_COMMIT_CHECK,
+        _ => WITHOUT_HANDOVER,
+    };
     for warning in warnings.chain((application.revision < REVISION).then_some(outdated)) {
         if seen.warnings.insert(warning.to_owned()) {
             controller.context.printer.talk(&format!("warning: {}", printable(warning)));

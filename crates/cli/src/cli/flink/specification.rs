@@ -4,12 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use slotkeeper_agent::agent::flink::AGENT_LABEL;
 use slotkeeper_api::requirements::RequirementSpec;
 use slotkeeper_api::units::DurationText;
 use slotkeeper_base::terminal::printable;
 
+use super::placement;
+
 /// The file's keys that are Flink options.
-const OPTIONS: [(&str, &str); 22] = [
+const OPTIONS: [(&str, &str); 25] = [
     ("name", "slotkeeper.cluster"),
     ("jar", "slotkeeper.application.jar"),
     ("python", "slotkeeper.application.python"),
@@ -28,6 +31,9 @@ const OPTIONS: [(&str, &str); 22] = [
     ("jobmanager_memory", "jobmanager.memory.process.size"),
     ("taskmanager_memory", "taskmanager.memory.process.size"),
     ("slots", "taskmanager.numberOfTaskSlots"),
+    ("spare_taskmanagers", "slotkeeper.spare-taskmanagers"),
+    (placement::SPREAD, "slotkeeper.spread"),
+    (placement::TASKMANAGER_LABELS, "slotkeeper.taskmanager.labels"),
     ("queue", "slotkeeper.queue"),
     ("launcher", "slotkeeper.launcher"),
     ("priority", "slotkeeper.priority"),
@@ -58,6 +64,11 @@ pub(super) struct Specification {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Policy {
     pub(super) upgrade: Upgrade,
+    #[serde(default)]
+    pub(super) commit: Commit,
+    /// Whether the file says `claim_mode: no_claim`. Otherwise an upgrade reuses the checkpoint's files.
+    #[serde(default)]
+    pub(super) copies_state: bool,
     pub(super) from_savepoint: Option<String>,
     pub(super) stable_after_ms: u64,
     pub(super) start_timeout_ms: u64,
@@ -65,6 +76,9 @@ pub(super) struct Policy {
     pub(super) savepoint_every_ms: u64,
     pub(super) savepoints_kept: u32,
     pub(super) savepoint_format: Format,
+    /// Whether the file names no format, so that an upgrade may take a native savepoint.
+    #[serde(default)]
+    pub(super) chooses_format: bool,
     /// Whether a failed application starts again. No difference shows it, so that an unchanged file leaves a
     /// version of 0.3.0 as it is.
     #[serde(default)]
@@ -90,12 +104,15 @@ impl Default for Policy {
     fn default() -> Self {
         Self {
             upgrade: Upgrade::LastState,
+            commit: Commit::default(),
+            copies_state: false,
             from_savepoint: None,
             stable_after_ms: 10_000,
             start_timeout_ms: 600_000,
             savepoint_every_ms: 0,
             savepoints_kept: 10,
             savepoint_format: Format::Canonical,
+            chooses_format: false,
             heals: false,
             restart_failed: None,
             stalled_after_ms: 0,
@@ -113,6 +130,16 @@ pub(super) enum Upgrade {
     LastState,
     Savepoint,
     Stateless,
+}
+
+/// When a new version may first checkpoint.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Commit {
+    #[default]
+    #[serde(alias = "when-safe")]
+    WhenSafe,
+    Early,
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -189,13 +216,16 @@ impl Specification {
             "args": Some(arguments).filter(|all| !all.is_empty()),
             "jobmanagers": self.jobmanagers.desired,
             "jobmanager_cpu": self.jobmanagers.profile.as_ref().map(|profile| profile.cpu_cores),
+            (placement::JOBMANAGER_LABELS): placement::labels_text(&self.jobmanagers.constraints),
             "upgrade": policy.upgrade,
+            "commit": (policy.commit != Commit::default()).then_some(policy.commit),
+            "claim_mode": policy.copies_state.then_some("no_claim"),
             "from_savepoint": policy.from_savepoint,
             "stable_after": time(policy.stable_after_ms),
             "start_timeout": time(policy.start_timeout_ms),
             "savepoints.every": unless_zero(policy.savepoint_every_ms),
             "savepoints.keep": policy.savepoints_kept,
-            "savepoints.format": policy.savepoint_format,
+            "savepoints.format": (!policy.chooses_format).then_some(policy.savepoint_format),
             "restart.failed": policy.restart_failed,
             "restart.stalled_after": unless_zero(policy.stalled_after_ms),
             "checkpoint_max_age": unless_zero(policy.checkpoint_max_age_ms),
@@ -219,7 +249,15 @@ impl Specification {
     }
 
     pub(super) fn changes_since(&self, old: Option<&Self>) -> Vec<Change> {
-        let (old, new) = (old.map(Self::fields).unwrap_or_default(), self.fields());
+        // A version of 0.5.0 has neither flag, whatever its file says. Its unchanged file must be no change.
+        let mut new = self.clone();
+        if old.is_some_and(|old| !old.policy.copies_state && !old.policy.chooses_format) {
+            new.policy.copies_state = false;
+            new.policy.chooses_format = false;
+        }
+
+        let old = old.map(Self::fields).unwrap_or_default();
+        let new = new.fields();
         let fields: BTreeSet<_> = old.keys().chain(new.keys()).collect();
         let change = |field: &String| {
             let is_hidden = SENSITIVE.iter().any(|word| field.to_lowercase().contains(word));
@@ -245,6 +283,7 @@ fn as_field(key: &str, value: &str, options: &BTreeMap<&str, &str>) -> (String, 
     };
     let number = |unit| value.strip_suffix(unit)?.parse::<u64>().ok();
     let readable = match field.as_str() {
+        placement::SPREAD if value == AGENT_LABEL => Some(placement::MACHINE.to_owned()),
         "keep_for" => number("ms").map(|ms| DurationText { ms }.to_string()),
         "jobmanager_memory" | "taskmanager_memory" => {
             number("b").filter(|bytes| bytes % (1 << 20) == 0).map(|bytes| format!("{}MiB", bytes >> 20))

@@ -116,6 +116,7 @@ pub(super) fn jobmanagers(up: &Up, site: &Site, start: Start) -> RequirementSpec
         values: vec![version],
     }));
     spec.constraints.push(Constraint::SpreadBy { spread_by: flink::name(AGENT_LABEL), max_per: 1 });
+    spec.constraints.extend_from_slice(&up.jobmanager_constraints);
     spec.image.clone_from(&up.image);
     spec.launch = Some(Launch { launcher: site.launcher.clone(), args, env: BTreeMap::new() });
     // The leader ends a move itself, once the replacements are ready and its jobs have a checkpoint.

@@ -37,14 +37,17 @@ const TEMPLATES: [(&str, &str); 3] = [
 ];
 
 /// What to do in the place of a field whose path contains the text. The first match counts.
-const ADVICE: [(&str, &str); 12] = [
+const ADVICE: [(&str, &str); 15] = [
     (".valueFrom", "give a secret to the agents' launcher, with `env_files`"),
     (".envFrom", "give a secret to the agents' launcher, with `env_files`"),
+    (".nodeSelector", "`placement` takes the labels of agents"),
+    (".affinity", "`placement` has labels and `spread`"),
+    (".topologySpreadConstraints", "`placement.spread` takes one label, for both roles"),
     (".podTemplate", "the processes run on the agents' machines, not in pods"),
     ("spec.image", "the agents' Flink installation runs the job"),
     ("spec.flinkVersion", "`flink_version` takes a full version, such as 2.3.0, if the agents offer several"),
     ("metadata.namespace", "`queue` separates teams"),
-    ("spec.ingress", "`/flink/NAME/` on any server leads to the web UI"),
+    ("spec.ingress", "`slotkeeper flink ui` opens the web UI"),
     ("spec.logConfiguration", "the agents' Flink installation configures the logs"),
     (".cpu", "a TaskManager gets one core for each slot"),
     (".restartNonce", "use `flink restart`"),
@@ -77,7 +80,8 @@ pub(super) fn convert(mut resource: Tree) -> Result<Converted, String> {
     reader.fields()?;
     TEMPLATES.into_iter().for_each(|(template, prefix)| reader.variables(template, prefix));
 
-    let Reader { spec, mut converted, .. } = reader;
+    let Reader { mut spec, mut converted, .. } = reader;
+    super::placement::convert(&mut spec, &mut converted);
     if path != "spec" {
         converted.lacks("kind: FlinkBlueGreenDeployment", "an upgrade stops the old job first");
     }

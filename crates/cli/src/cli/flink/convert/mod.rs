@@ -2,6 +2,7 @@
 
 mod deployment;
 mod options;
+mod placement;
 
 use std::path::{Path, PathBuf};
 

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use slotkeeper_api::ids::Name;
 use slotkeeper_api::units::{CpuCores, DurationText, MemorySize};
 
 use super::Converted;
-use crate::cli::flink::{file, unsupported};
+use crate::cli::flink::{file, options, placement, unsupported};
 
 const OPERATOR: &str = "kubernetes.operator.";
 const AUTOSCALER: &str = "job.autoscaler.";
@@ -28,12 +29,16 @@ pub(super) enum Kind {
     Delay,
     /// Texts with `;` between them.
     List,
+    /// Pairs as in `zone:a,disk:ssd`.
+    Labels,
+    /// A number of spare TaskManagers.
+    Spares,
 }
 
 const CLAIM_MODES: Kind = Kind::Word(&["claim", "no_claim", "legacy"]);
 
 /// Options of Flink and of the operator, without the operator's prefix, each with the file's key.
-const KEYS: [(&str, &str, Kind); 26] = [
+const KEYS: [(&str, &str, Kind); 29] = [
     ("high-availability.storageDir", "storage_dir", Kind::Text),
     ("parallelism.default", "parallelism", Kind::Count),
     ("taskmanager.numberOfTaskSlots", "slots", Kind::Count),
@@ -60,6 +65,9 @@ const KEYS: [(&str, &str, Kind); 26] = [
     ("job.autoscaler.catch-up.duration", "autoscale.catch_up", Kind::Time),
     ("job.autoscaler.vertex.exclude.ids", "autoscale.exclude", Kind::List),
     ("user.artifacts.artifact-list", "jars", Kind::List),
+    ("slotmanager.redundant-taskmanager-num", "spare_taskmanagers", Kind::Spares),
+    ("kubernetes.jobmanager.node-selector", placement::JOBMANAGER_LABELS, Kind::Labels),
+    ("kubernetes.taskmanager.node-selector", placement::TASKMANAGER_LABELS, Kind::Labels),
 ];
 
 impl Kind {
@@ -73,6 +81,10 @@ impl Kind {
                 words.contains(&word.as_str()).then(|| json!(word))
             }
             Self::Count => text.parse::<u32>().ok().filter(|count| *count > 0).map(Value::from),
+            Self::Spares => {
+                text.parse::<u32>().ok().filter(|count| *count <= options::SPARES_MAX).map(Value::from)
+            }
+            Self::Labels => text.split(',').map(label).collect(),
             Self::Share => text.parse::<f64>().ok().filter(|share| share.is_finite()).map(Value::from),
             Self::Truth => text.to_lowercase().parse::<bool>().ok().map(Value::from),
             // Flink reads a bare number as milliseconds.
@@ -92,6 +104,11 @@ impl Kind {
                 .or_else(|| Some(text.split(';').map(str::trim).filter(|item| !item.is_empty()).collect())),
         }
     }
+}
+
+fn label(pair: &str) -> Option<(String, &str)> {
+    let (key, value) = pair.split_once(':')?;
+    Some((Name::new(key.trim()).ok()?.to_string(), value.trim()))
 }
 
 /// `field` is the path of the options in the manifest.
