@@ -7,7 +7,7 @@ import socket
 import subprocess
 from pathlib import Path
 
-from harness import TARGET, TOP, wait_for
+from harness import TARGET, TOP, free_ports, http, wait_for
 from images import gpus
 from lab import Terminal
 from registry import debian_layer, pack
@@ -126,3 +126,20 @@ def test_the_notebook_of_the_manual_runs_pytorch_with_loader_workers_on_a_share_
         )
         client = [PYTORCH / "bin/python", Path(__file__).with_name("notebook.py"), str(port), token, cell]
         assert subprocess.check_output(client, text=True, timeout=600).split() == ["40000000", "True"]
+
+
+def test_flink_ui_reaches_a_container_of_another_user_through_an_agent_without_root(lab):
+    lab.agent(is_packaged=True)
+    job = "flink.demo.jobmanagers"
+    (port,) = free_ports(1)
+    lab.submit(job, f"echo 7 >config; exec busybox httpd -f -p 127.0.0.1:{port}")
+    lab.wait_for_task(job)
+
+    (allocation,) = lab.fleet.allocations(job)
+    election = "/v1/elections/flink.demo"
+    won = lab.user.api(f"{election}/campaign", "POST", {"candidate": "a", "lease": "1h", "allocation_id": allocation})
+    lab.user.api(f"{election}/records/leader.rest", "PUT", {"term": won["term"], "value": f"session http://127.0.0.1:{port}"})
+
+    command = lab.through_follower().command("--output", "json", "flink", "ui", "demo")
+    url = json.loads(lab.sandbox.start("ui", command, stdout=subprocess.PIPE).stdout.readline())["url"]
+    assert http(f"{url}config", timeout=60) == 7
