@@ -218,18 +218,3 @@ async fn a_failed_commit_counts_for_a_day() {
     put(&api, "demo.controller", "state", json!({"unconfirmed_commit": new, "problem": "no access"})).await;
     assert_eq!(gauges(&api, names).await, [Some(0.0), Some(1.0), Some(1.0)]);
 }
-
-#[tokio::test]
-async fn a_session_of_an_earlier_term_counts_once_the_leader_has_reported() {
-    let (_cluster, api, _) = start().await;
-    let web_ui = async || api.get("/v1/flink/demo").await.expect(200).json()["web_ui"].take();
-    run_application(&api).await;
-    resign(&api).await;
-    term(&api, "demo").await;
-    assert_eq!(web_ui().await, Value::Null);
-
-    report(&api, json!({})).await;
-    assert_eq!(web_ui().await, WEB_UI);
-    resign(&api).await;
-    assert_eq!(web_ui().await, Value::Null);
-}

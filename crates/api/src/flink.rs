@@ -280,15 +280,7 @@ impl FlinkStatus {
     ) -> Self {
         let description: Option<Description> = json(record("cluster"));
         let result: Option<FinalResult> = json(record("result"));
-        let jobs =
-            json::<Jobs>(record("status")).filter(|jobs| jobs.term == managers.term || result.is_some());
-
-        // After a handover, the leader keeps a session of an earlier term. Its report shows that it leads.
-        let session_term = match record("leader.rest").and_then(term_and_address) {
-            Some((term, _)) if jobs.is_some() && managers.has_leader => term,
-            _ => managers.term,
-        };
-        let address = |key| address_in_term(record(key)?, session_term);
+        let address = |key| address_in_term(record(key)?, managers.term);
         let web_ui = address("leader.dispatcher").and(address("leader.rest")).filter(|_| result.is_none());
         let state = match (&result, web_ui) {
             (Some(_), _) => FlinkState::Ended,
@@ -304,6 +296,8 @@ impl FlinkStatus {
             (None, Some(known)) => Some(known.mode.as_str()),
             (None, None) => (!managers.are_declared).then_some("standalone"),
         };
+        let jobs =
+            json::<Jobs>(record("status")).filter(|jobs| jobs.term == managers.term || result.is_some());
         let error = result.as_ref().map_or(record("failure"), |result| Some(result.diagnostics.as_str()));
         Self {
             name: name.to_owned(),
@@ -379,12 +373,7 @@ pub fn dir_in_record(key: &str, value: &str) -> Option<StoredDir> {
 
 /// A leader record is a session id and an address. The id's upper half is the term, which tells a dead
 /// leader's record from a current one.
-fn term_and_address(value: &str) -> Option<(u64, &str)> {
-    let (session, address) = value.split_once(' ')?;
-    Some((Uuid::parse_str(session).ok()?.as_u64_pair().0, address))
-}
-
 fn address_in_term(value: &str, term: u64) -> Option<&str> {
-    let (own_term, address) = term_and_address(value)?;
-    (own_term == term).then_some(address)
+    let (session, address) = value.split_once(' ')?;
+    (Uuid::parse_str(session).ok()?.as_u64_pair().0 == term).then_some(address)
 }
