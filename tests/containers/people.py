@@ -106,8 +106,8 @@ def permissions():
 # The letters of those who may see each planted text; `a` is an admin.
 SECRETS = dict.fromkeys(["planted-variable", "planted-command", "planted-folder"], "twoa")
 SECRETS |= dict.fromkeys(["planted-argument", "planted-log", "planted-file", "planted-record"], "twoavc")
-# The walk has no pool and no JobManager.
-READS_WITHOUT_OBJECT = ["GET /v1/pools/{name}", "GET /flink/{name}/{rest}"]
+# The walk has no pool, no JobManager and no replicated store.
+READS_WITHOUT_OBJECT = ["GET /v1/pools/{name}", "GET /flink/{name}/{rest}", "GET /v1/backup/object", "GET /v1/backup/objects"]
 # Each of these ends something that the routes before it need.
 LAST_WRITES = [
     "DELETE /v1/elections/{name}/records/{key}",
