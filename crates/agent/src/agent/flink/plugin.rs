@@ -42,15 +42,18 @@ const SOURCES: &[(&str, &str)] = sources! {
         "package-info";
     "main" "controller/": "ApplicationState" "Cleanup" "Controller" "ControllerMain" "Deployment" "Healing"
         "RestorePoint" "Rollout" "RunCheck" "RunView" "Savepoints" "Saving" "Snapshot" "Specification"
-        "Commits" "OwnJob" "StartGate" "StateChoice" "Submission" "TransactionTimes" "Trial" "package-info";
+        "Commits" "OwnJob" "StartGate" "StateChoice" "Submission" "TransactionTimes" "Trial" "Exits"
+        "Preparation" "Preparing" "Rescaling" "package-info";
     "main" "storage/": "StateFiles" "Storage" "StorageProcess" "VersionFolder" "package-info";
     "main" "metrics/": "CommitReporter" "FailedCommit" "PrometheusPort" "package-info";
     "main" "ha/": "Campaign" "CheckpointCounter" "CheckpointStore" "ClusterStore" "HandleStore" "LeaderWatch"
-        "Leadership" "Repair" "package-info";
-    "main" "launch/": "Arguments" "Launch" "Options" "Preload" "PrivateFiles" "Program" "ShellWords"
+        "LeaderSession" "Leadership" "Repair" "package-info";
+    "main" "launch/": "Arguments" "Defaults" "Launch" "Options" "PrivateFiles" "Program" "ShellWords"
         "Variables" "package-info";
     "main" "resourcemanager/": "Evacuation" "JobReport" "Placement" "Spares" "StatusReporter" "WorkerDriver"
-        "WorkerDriverFactory" "WorkerJob" "package-info";
+        "WorkerDriverFactory" "WorkerJob" "Admission" "RestartCheckpoints" "SourceProgress" "SparePool"
+        "DemandFloor" "package-info";
+    "main" "warmup/": "ClassList" "JobCode" "Preload" "WarmJobManager" "WarmTaskManager" "package-info";
     "main" "scaling/": "Autoscaler" "InitialSize" "JobMetrics" "ScalingRecord" "Sizing" "package-info";
     "main" "sql/": "SqlChange" "SqlStatement" "package-info";
     "sql" "": "SqlRunner";

@@ -10,17 +10,17 @@ import io.slotkeeper.flink.metrics.CommitReporter;
 import io.slotkeeper.flink.metrics.PrometheusPort;
 import io.slotkeeper.flink.resourcemanager.WorkerDriverFactory;
 import io.slotkeeper.flink.storage.StorageProcess;
+import io.slotkeeper.flink.warmup.WarmJobManager;
+import io.slotkeeper.flink.warmup.WarmTaskManager;
 import org.apache.flink.client.deployment.application.ApplicationClusterEntryPoint;
 import org.apache.flink.client.program.PackagedProgram;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.core.fs.FileSystem;
 import org.apache.flink.core.plugin.PluginUtils;
-import org.apache.flink.runtime.entrypoint.ClusterEntrypoint;
 import org.apache.flink.runtime.entrypoint.ClusterEntrypointException;
 import org.apache.flink.runtime.entrypoint.SessionClusterEntrypoint;
 import org.apache.flink.runtime.entrypoint.component.DefaultDispatcherResourceManagerComponentFactory;
 import org.apache.flink.runtime.entrypoint.component.DispatcherResourceManagerComponentFactory;
-import org.apache.flink.runtime.taskexecutor.TaskManagerRunner;
 import org.apache.flink.runtime.util.EnvironmentInformation;
 import org.apache.flink.runtime.util.JvmShutdownSafeguard;
 import org.apache.flink.runtime.util.SignalHandler;
@@ -50,15 +50,15 @@ public final class Main {
                 StorageProcess.serve(launch.configuration);
             } else if (launch.role == Launch.Role.TASKMANAGER) {
                 CommitReporter.enable(launch.configuration);
-                TaskManagerRunner.runTaskManagerProcessSecurely(launch.configuration);
+                System.exit(new WarmTaskManager(launch.configuration).run());
             } else if (launch.role == Launch.Role.CONTROLLER) {
                 ControllerMain.run(launch);
             } else if (launch.role == Launch.Role.SESSION) {
-                ClusterEntrypoint.runClusterEntrypoint(new Session(launch));
+                WarmJobManager.run(new Session(launch));
             } else {
-                ClusterEntrypoint.runClusterEntrypoint(Application.load(launch));
+                WarmJobManager.run(Application.load(launch));
             }
-        } catch (Exception error) {
+        } catch (Exception | Error error) {
             log.error("Could not start.", error);
             exitWith(error);
         }

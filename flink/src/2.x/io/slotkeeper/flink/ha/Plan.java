@@ -1,7 +1,11 @@
 package io.slotkeeper.flink.ha;
 
 import java.io.IOException;
+import java.net.URL;
+import java.util.List;
+import org.apache.flink.api.common.JobID;
 import org.apache.flink.configuration.Configuration;
+import org.apache.flink.runtime.blob.PermanentBlobKey;
 import org.apache.flink.runtime.jobgraph.JobGraph;
 import org.apache.flink.runtime.jobgraph.JobResourceRequirements;
 import org.apache.flink.runtime.jobgraph.JobType;
@@ -16,6 +20,22 @@ public final class Plan {
 
     Plan(ExecutionPlan plan) {
         this.plan = plan;
+    }
+
+    public JobID id() {
+        return plan.getJobID();
+    }
+
+    public List<PermanentBlobKey> jarKeys() {
+        return plan.getUserJarBlobKeys();
+    }
+
+    public List<URL> classPath() {
+        return plan.getClasspaths();
+    }
+
+    public boolean takesCheckpoints() {
+        return plan.isCheckpointingEnabled() && !isBatch();
     }
 
     public Configuration configuration() {

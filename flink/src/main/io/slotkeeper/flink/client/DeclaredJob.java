@@ -27,6 +27,11 @@ public final class DeclaredJob {
         return api.request("GET", path).sendUnless("unknown_job").path("state").asText().equals("running");
     }
 
+    public boolean hasPriority(int priority) throws ApiException {
+        JsonNode job = api.request("GET", path).send();
+        return job.path("state").asText().equals("running") && job.path("priority").asInt() == priority;
+    }
+
     public void put(String queue, int priority) throws ApiException {
         api.request("PUT", path).body(Map.of("queue", queue, "priority", priority)).send();
     }

@@ -2,11 +2,13 @@ package io.slotkeeper.flink.client;
 
 import io.slotkeeper.flink.ApiException;
 import io.slotkeeper.flink.launch.Launch;
-import io.slotkeeper.flink.launch.Preload;
+import io.slotkeeper.flink.resourcemanager.WorkerJob;
 import java.time.Duration;
 import java.util.Set;
+import java.util.function.Predicate;
 import java.util.stream.Collectors;
 import org.apache.flink.configuration.Configuration;
+import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -17,9 +19,13 @@ import org.slf4j.LoggerFactory;
  * and a standby JobManager or a spare TaskManager marks that its JVM has started.
  */
 public final class Inbox {
+    // The values of a mark. A JobManager of 0.5.0 is only ready.
+    public static final String READY = "ready";
+    public static final String CAN_LEAD_EARLY = "can_lead_early";
+    private static final String ADMITTED = "admitted";
+
     private static final Logger LOG = LoggerFactory.getLogger(Inbox.class);
     private static final String MARK = "ready.";
-    private static final String ADMITTED = "admitted";
     private static final Duration LEASE = Duration.ofMinutes(1);
     private static final Duration WAIT = Duration.ofSeconds(3);
 
@@ -38,9 +44,9 @@ public final class Inbox {
     }
 
     /** Marks this process as ready, unless it has a mark. */
-    public void markReady() throws ApiException {
+    public void mark(String value) throws ApiException {
         try {
-            election.replace(term(), MARK + Launch.allocationId(), Election.ABSENT, "ready");
+            election.replace(term(), MARK + Launch.allocationId(), Election.ABSENT, value);
         } catch (ApiException error) {
             if (!error.is("version_mismatch")) {
                 throw error;
@@ -50,9 +56,20 @@ public final class Inbox {
 
     /** The allocation ids of the marked processes. */
     public Set<String> ready() throws ApiException {
+        return marked(value -> true);
+    }
+
+    public Set<String> marked(Predicate<String> hasValue) throws ApiException {
         return election.list(MARK).stream()
+                .filter(record -> hasValue.test(record.path("value").asText()))
                 .map(record -> record.path("key").asText().substring(MARK.length()))
                 .collect(Collectors.toSet());
+    }
+
+    /** Tells the allocations of the spares that no leader has admitted. */
+    public Predicate<JsonNode> unusedSpares() throws ApiException {
+        Set<String> admitted = marked(ADMITTED::equals);
+        return held -> WorkerJob.hasStartedAsSpare(held) && !admitted.contains(WorkerJob.idOf(held));
     }
 
     public void unmark(String allocationId) throws ApiException {
@@ -71,10 +88,7 @@ public final class Inbox {
             try {
                 Api.Listing marks =
                         election.listAfter(MARK + Launch.allocationId(), revision, revision == 0 ? Duration.ZERO : WAIT);
-                if (marks.items.isEmpty()) {
-                    Preload.packages(Preload.TASKMANAGER);
-                    markReady();
-                } else if (marks.items.get(0).path("value").asText().equals(ADMITTED)) {
+                if (!marks.items.isEmpty() && marks.items.get(0).path("value").asText().equals(ADMITTED)) {
                     return;
                 }
                 revision = marks.revision;

@@ -11,6 +11,10 @@ public final class Stopwatch {
     }
 
     public boolean exceeds(Duration duration) {
-        return Duration.ofNanos(System.nanoTime() - startNanos).compareTo(duration) >= 0;
+        return elapsed().compareTo(duration) >= 0;
+    }
+
+    public Duration elapsed() {
+        return Duration.ofNanos(System.nanoTime() - startNanos);
     }
 }

@@ -17,7 +17,7 @@ public final class ApplicationState {
      * Rises when a controller learns keys of the file. {@code cli/flink/controller.rs} has the same
      * number.
      */
-    static final int REVISION = 2;
+    static final int REVISION = 3;
 
     private static final int HISTORY_MAX = 20;
     /** These three keep the record below its limit of 64 KiB. */
@@ -27,7 +27,7 @@ public final class ApplicationState {
 
     /** What the controller does. In the last three phases the application has no process. */
     enum Phase {
-        /** The next run's JVMs start beside the running job. */
+        /** The next run's JVMs start beside the running job, and its program submits its job. */
         PREPARING,
         /** The running job takes its last checkpoint or savepoint. */
         SAVING,
@@ -68,6 +68,20 @@ public final class ApplicationState {
         /** Whether the controller has started it after a failure, without a request. */
         boolean isAutomatic;
         int spareTaskManagers;
+        /** The allocation of the JobManager that runs the program before the earlier run ends, or null. */
+        String earlyLeader;
+        /** Whether its checkpoints build on the files of the one that it starts from. */
+        boolean reusesFiles;
+        /** Whether it follows a version with {@code commit: early}, whose state it may be unable to read. */
+        boolean mayRepeatOutput;
+        /** Whether it gives up the state of a failed version, which the run before it could not read. */
+        boolean repeatsOutput;
+        /** The agent on which a JobManager has failed during the trial, or null. */
+        String avoidedAgent;
+        /** After a rescaling in place, the parallelism in its JobManagers' arguments, or empty for none. Else null. */
+        String launchedParallelism;
+        /** The job's restarts before that rescaling. */
+        int earlierRestarts;
         /** Flink options on top of its version's. Only a controller of 0.3.0 has set any. */
         Map<String, String> options = new TreeMap<>();
     }

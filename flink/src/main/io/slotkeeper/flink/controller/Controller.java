@@ -31,7 +31,7 @@ final class Controller {
     private static final Logger LOG = LoggerFactory.getLogger(Controller.class);
     private static final Duration INTERVAL = Duration.ofSeconds(1);
     private static final Duration UPKEEP_INTERVAL = Duration.ofSeconds(5);
-    private static final Duration SWITCHING_INTERVAL = Duration.ofMillis(50);
+    private static final Duration SWITCHING_INTERVAL = Duration.ofMillis(20);
     /** It includes the start of a JVM on a busy machine. */
     private static final Duration STORAGE_TIME_LIMIT = Duration.ofSeconds(90);
     private static final String STEP = "go on";

@@ -3,25 +3,30 @@ package io.slotkeeper.flink.controller;
 import io.slotkeeper.flink.ApiException;
 import io.slotkeeper.flink.Refusal;
 import io.slotkeeper.flink.client.Api;
-import io.slotkeeper.flink.client.Stopwatch;
 import io.slotkeeper.flink.client.Threads;
 import io.slotkeeper.flink.controller.ApplicationState.Phase;
 import io.slotkeeper.flink.controller.ApplicationState.Run;
+import io.slotkeeper.flink.launch.Options;
 import io.slotkeeper.flink.resourcemanager.JobReport;
 import io.slotkeeper.flink.storage.Storage;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.Optional;
-import java.util.Set;
+import java.util.regex.Pattern;
 import org.apache.flink.configuration.CoreOptions;
 import org.apache.flink.configuration.TaskManagerOptions;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.node.MissingNode;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
 
 /** The phases that replace one run by the next. Every step can be repeated. */
 final class Rollout {
-    /** After this time without room for both runs, the old one stops first. */
-    private static final Duration ROOM_WAIT = Duration.ofSeconds(10);
+    private static final Logger LOG = LoggerFactory.getLogger(Rollout.class);
+    /** Causes which show that a job cannot read its state, in contrast to an outage of the storage. */
+    private static final Pattern UNREADABLE_STATE = Pattern.compile("StateMigration|InvalidClass|ClassNotFound|Kryo"
+            + "|(Unknown|Unrecognized|Unsupported).{0,20} version|serialized with version|Unexpected state handle"
+            + "|Failed to rollback to checkpoint");
 
     private final Deployment deployment;
     private final ApplicationState state;
@@ -29,7 +34,7 @@ final class Rollout {
     private final Saving saving;
     private final StateChoice choice;
     private final Healing healing;
-    private final Stopwatch sinceProgress = new Stopwatch();
+    private Preparing preparing;
     private Trial trial;
     private boolean hasAskedForRoom;
 
@@ -40,6 +45,7 @@ final class Rollout {
         state = deployment.state;
         runCheck = new RunCheck(deployment, storage);
         saving = new Saving(deployment, storage);
+        preparing = new Preparing(deployment);
         trial = new Trial(deployment);
     }
 
@@ -80,7 +86,7 @@ final class Rollout {
     private static int taskManagersFor(RunView next, RunView old) throws ApiException {
         int slots = next.configuration.get(CoreOptions.DEFAULT_PARALLELISM);
         if (slots == old.configuration.get(CoreOptions.DEFAULT_PARALLELISM)) {
-            slots = old.taskManagers().size() * old.configuration.get(TaskManagerOptions.NUM_TASK_SLOTS);
+            slots = old.workingTaskManagers() * old.configuration.get(TaskManagerOptions.NUM_TASK_SLOTS);
         }
         return -Math.floorDiv(-slots, next.configuration.get(TaskManagerOptions.NUM_TASK_SLOTS));
     }
@@ -105,7 +111,7 @@ final class Rollout {
     private void enter(Phase phase) throws ApiException {
         hasAskedForRoom = false;
         trial = new Trial(deployment);
-        sinceProgress.reset();
+        preparing = new Preparing(deployment);
         deployment.enter(phase);
     }
 
@@ -124,32 +130,12 @@ final class Rollout {
     }
 
     private void prepare(RunView next) throws IOException {
-        if (!declare(state.run)) {
-            return;
-        }
-        Set<String> managers = next.jobManagers();
-        // A TaskManager must not take the room of its JobManager.
-        if (!managers.isEmpty()) {
-            next.requestSpares(state.next.spareTaskManagers);
-        }
-        Set<String> workers = next.taskManagers();
-        Set<String> ready = deployment.inbox.ready();
-        boolean haveStarted = ready.containsAll(managers) && ready.containsAll(workers);
-        boolean isComplete = !managers.isEmpty() && workers.size() >= state.next.spareTaskManagers;
-        JsonNode shortage = isComplete ? MissingNode.getInstance() : next.shortage();
-        String cause = shortage.path("cause").asText();
-        if (!haveStarted || cause.matches(RunView.ROOM_IS_COMING)) {
-            sinceProgress.reset();
-        }
-        Optional<String> exit = next.repeatedExit();
-        if (exit.isPresent()) {
-            abandon(exit.get());
-        } else if (workers.isEmpty() && cause.matches("never_fits|queue_stopped") && sinceProgress.exceeds(ROOM_WAIT)) {
-            abandon("its processes cannot be placed: " + shortage.path("detail").asText());
-        } else if (haveStarted && isComplete || sinceProgress.exceeds(ROOM_WAIT)) {
-            stop();
-        } else if (next.isOverdue(deployment.inPhase, 0)) {
-            abandon("its processes did not start within `start_timeout`. " + shortage.path("detail").asText(""));
+        try {
+            if (declare(state.run) && preparing.step(next)) {
+                stop();
+            }
+        } catch (Refusal refusal) {
+            abandon(refusal.getMessage());
         }
     }
 
@@ -183,7 +169,11 @@ final class Rollout {
             }
             hasAskedForRoom = true;
             // Gives the leader time to step down. After its release, its lease would have to run out.
-            deployment.lockCluster();
+            boolean isArchiving = Options.archivesJobs(deployment.view(state.run).configuration);
+            while (deployment.lockCluster().isEmpty() && isArchiving
+                    && !deployment.inPhase.exceeds(StartGate.ARCHIVE_WAIT)) {
+                LOG.info("Waiting for Flink to archive the job.");
+            }
         }
         // The next leader only takes over the spares that are granted before it wins.
         if (!declare(null) || next != null && next.spares.waiting() > 0) {
@@ -242,7 +232,7 @@ final class Rollout {
             abandon(refusal.getMessage());
             return;
         }
-        run.holdsCheckpoints = state.stableVersion != 0 && state.stableVersion != run.version;
+        run.holdsCheckpoints = state.stableVersion != 0 && state.stableVersion != run.version && !mayCommitAtOnce(next);
         if (run.version != state.stableVersion) {
             state.entry(run.version).from = run.from;
         }
@@ -251,6 +241,12 @@ final class Rollout {
         state.next = null;
         makeCurrent(run.version, "deploying");
         enter(Phase.STARTING);
+    }
+
+    private boolean mayCommitAtOnce(RunView next) throws ApiException {
+        boolean continuesStableState = next.stored.from != null && next.stored.from.equals(state.stablePath);
+        return next.specification.commitsEarly()
+                || continuesStableState && next.specification.writesStateLike(deployment.specification(state.stableVersion));
     }
 
     private void watchStart(RunView run) throws ApiException {
@@ -296,6 +292,7 @@ final class Rollout {
         state.stableVersion = state.version;
         state.givenVersion = 0;
         state.run.holdsCheckpoints = false;
+        state.run.avoidedAgent = null;
         state.hasState |= state.run.hasCheckpoint;
         state.conclude(state.version, "stable", null);
         state.recover();
@@ -308,7 +305,7 @@ final class Rollout {
         JsonNode wanted = deployment.specification(version).jobmanagers;
         if (state.version == 0 || !state.entry(state.version).outcome.equals("stable")
                 || !deployment.specification(state.version).jobmanagers.equals(wanted)) {
-            return false;
+            return rescale(version);
         }
         if (state.run != null && !state.run.isAdopted) {
             state.run.version = version;
@@ -327,9 +324,24 @@ final class Rollout {
         return true;
     }
 
+    private boolean rescale(int version) throws ApiException {
+        if (!new Rescaling(deployment).begin(version)) {
+            return false;
+        }
+
+        state.keep(state.entry(state.version).from);
+        makeCurrent(version, "deploying");
+        enter(Phase.STARTING);
+        return true;
+    }
+
     private void rollBack(String cause) throws ApiException {
+        boolean mustRepeatOutput = state.run.mayRepeatOutput && state.stablePath != null
+                && !state.stablePath.equals(state.run.from) && !deployment.hasOwnState()
+                && UNREADABLE_STATE.matcher(cause).find();
         state.fail("version " + state.version + " failed: ", cause);
-        if (state.version == state.stableVersion) {
+        if (state.version == state.stableVersion && !mustRepeatOutput) {
+            state.run.avoidedAgent = null;
             if (state.run.dropsUnknownState) {
                 state.warn("if it cannot read the failed version's state, apply it with `--from "
                         + state.stablePath + "`");
@@ -342,6 +354,8 @@ final class Rollout {
         state.endsAs = Phase.FAILED;
         if (state.stableVersion != 0) {
             state.next = deployment.newRun(state.stableVersion);
+            state.next.repeatsOutput = mustRepeatOutput;
+            state.next.mayRepeatOutput = !mustRepeatOutput && deployment.view(state.run).specification.commitsEarly();
             state.next.spareTaskManagers = taskManagersFor(deployment.view(state.next), deployment.view(state.run));
             // Its JobManager must wait in line before the failed one frees its room.
             deployment.keepOnly(state.run, state.next);

@@ -4,9 +4,8 @@ import io.slotkeeper.flink.ApiException;
 import io.slotkeeper.flink.client.DeclaredJob;
 import io.slotkeeper.flink.client.Election;
 import io.slotkeeper.flink.client.FlinkRest;
+import io.slotkeeper.flink.client.Inbox;
 import io.slotkeeper.flink.client.Stopwatch;
-import io.slotkeeper.flink.ha.Campaign;
-import io.slotkeeper.flink.ha.ClusterStore;
 import io.slotkeeper.flink.ha.LeaderWatch;
 import io.slotkeeper.flink.launch.Launch;
 import io.slotkeeper.flink.launch.Options;
@@ -17,13 +16,13 @@ import io.slotkeeper.flink.resourcemanager.WorkerJob;
 import io.slotkeeper.flink.storage.VersionFolder;
 import java.io.IOException;
 import java.time.Duration;
-import java.util.HashSet;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.Set;
+import java.util.function.Predicate;
 import java.util.stream.Collectors;
 import org.apache.flink.configuration.CheckpointingOptions;
 import org.apache.flink.configuration.Configuration;
@@ -31,18 +30,17 @@ import org.apache.flink.configuration.HighAvailabilityOptions;
 import org.apache.flink.configuration.SecurityOptions;
 import org.apache.flink.configuration.StateBackendOptions;
 import org.apache.flink.runtime.highavailability.HighAvailabilityServicesUtils;
-import org.apache.flink.runtime.leaderelection.LeaderInformation;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.node.MissingNode;
 
 /** What the controller sees of one run: its configuration, its processes, and the reports of its leader. */
 public final class RunView {
     /** The causes of a wait that end by themselves. */
-    static final String ROOM_IS_COMING = "ready|backoff|waiting_for_workers|preempting";
+    public static final String ROOM_IS_COMING = "ready|backoff|waiting_for_workers|preempting";
+    public static final String ROOM_NEVER_COMES = "never_fits|queue_stopped";
 
     private static final Duration PATIENCE_MIN = Duration.ofMinutes(1);
-    /** One exit or restart can be a machine's fault. */
-    private static final int EXITS_MAX = 2;
+    /** Fewer restarts can be a machine's fault. */
     private static final int RESTARTS_MAX = 3;
     /** The servers explain a request only while it waits, and not until it is repeated. */
     private static final Duration BETWEEN_REQUESTS = Duration.ofSeconds(3);
@@ -53,6 +51,7 @@ public final class RunView {
     /** The options that the file gives. */
     public final Map<String, String> options;
     final Spares spares;
+    final Exits exits;
 
     private final WorkerJob workers;
     private final DeclaredJob managers;
@@ -60,10 +59,6 @@ public final class RunView {
     private final Stopwatch steady = new Stopwatch();
     private final Stopwatch sinceShortage = new Stopwatch();
     private JsonNode lastShortage = MissingNode.getInstance();
-    private Set<String> seen = Set.of();
-    private final Set<String> counted = new HashSet<>();
-    private int exits;
-    private String firstExit;
     private long runningSince;
     /** Also known once the job has stopped. */
     private String jobId;
@@ -78,6 +73,7 @@ public final class RunView {
         spares = new Spares(workers, granted -> {});
         managers = new DeclaredJob(configuration, DeclaredJob.JOBMANAGERS);
         cluster = new Election(configuration);
+        exits = new Exits(this, workers, managers);
     }
 
     Set<String> jobManagers() throws ApiException {
@@ -125,18 +121,12 @@ public final class RunView {
     }
 
     public FlinkRest rest() throws IOException {
-        String key = LeaderWatch.PREFIX + ClusterStore.REST;
-        LeaderInformation leader = LeaderWatch.ofNewestTerm(cluster.list(key)).get(key);
-        // Another cluster may have the port of an earlier leader by now.
-        if (leader == null || Campaign.termOf(leader.getLeaderSessionID()) != cluster.term()) {
-            throw new IOException("no JobManager leads");
-        }
-
+        String address = LeaderWatch.restAddress(cluster).orElseThrow(() -> new IOException("no JobManager leads"));
         Configuration complete = new Configuration(configuration);
         if (SecurityOptions.isRestSSLEnabled(configuration)) {
             new PrivateFiles(VersionFolder.of(configuration, configuration.get(Options.PRIVATE_DIR))).applyTo(complete);
         }
-        return new FlinkRest(complete, leader.getLeaderAddress());
+        return new FlinkRest(complete, address);
     }
 
     /** Asks Flink, because the plug-in of 0.2.0 reports no jobs. */
@@ -229,36 +219,16 @@ public final class RunView {
         return since != 0 && steady.exceeds(Duration.ofMillis(ms));
     }
 
-    static Optional<String> crashLoop(JsonNode job) {
+    Optional<String> crashLoop(JsonNode job) {
         return Optional.of("the job keeps restarting: " + JobReport.causeOf(job).orElse(""))
-                .filter(text -> job.path("restarts").asInt() >= RESTARTS_MAX);
+                .filter(text -> job.path("restarts").asInt() >= stored.earlierRestarts + RESTARTS_MAX);
     }
 
-    /** Says why the run's processes keep exiting, if they do. It counts the exits between its calls. */
-    Optional<String> repeatedExit() throws ApiException {
-        Set<String> alive = jobManagers();
-        Set<String> ended = new HashSet<>(seen);
-        if (counted.isEmpty()) {
-            // This one belongs to an earlier run.
-            counted.add(WorkerJob.idOf(managers.lastEnded()));
-        } else if (alive.isEmpty()) {
-            // A start can fail between two calls, as with an unusable image.
-            JsonNode last = managers.lastEnded();
-            if (last.isObject() && !last.hasNonNull("exit")) {
-                ended.add(WorkerJob.idOf(last));
-            }
-        }
-        alive.addAll(taskManagers());
-        ended.removeAll(alive);
-
-        for (String id : ended) {
-            Optional<String> failure = counted.add(id) ? workers.failureOf(id) : Optional.empty();
-            if (failure.isPresent()) {
-                exits++;
-                firstExit = Objects.requireNonNullElse(firstExit, failure.get());
-            }
-        }
-        seen = alive;
-        return exits >= EXITS_MAX ? Optional.of(firstExit) : Optional.empty();
+    /** Leaves out the spares that Flink does not use. */
+    int workingTaskManagers() throws ApiException {
+        Predicate<JsonNode> isUnused = new Inbox(configuration).unusedSpares();
+        boolean keepsSpares = configuration.get(Options.SPARE_COUNT) > 0;
+        return (int) workers.allocationsIfAny().stream()
+                .filter(held -> workers.isOwn(held) && !(keepsSpares && isUnused.test(held))).count();
     }
 }

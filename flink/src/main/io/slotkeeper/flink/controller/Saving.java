@@ -5,11 +5,15 @@ import io.slotkeeper.flink.Refusal;
 import io.slotkeeper.flink.client.FlinkRest;
 import io.slotkeeper.flink.client.Stopwatch;
 import io.slotkeeper.flink.controller.ApplicationState.Phase;
+import io.slotkeeper.flink.launch.Options;
 import io.slotkeeper.flink.storage.StateFiles;
 import io.slotkeeper.flink.storage.Storage;
 import java.io.IOException;
 import java.util.List;
+import java.util.Objects;
 import java.util.Optional;
+import java.util.stream.Stream;
+import org.apache.flink.configuration.StateBackendOptions;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -45,7 +49,7 @@ final class Saving {
             // The standby of `flink up` would not wait for the savepoint's outcome.
             if (job.has("running_since") && !job.has("batch") && !state.run.isAdopted
                     && !deployment.savepoints.isBusy()) {
-                beginSavepoint(run, changesBackend ? "canonical" : run.savepointFormat(next.specification));
+                beginSavepoint(run, changesBackend ? "canonical" : formatFor(run, next));
             } else {
                 state.warn("the job could take no savepoint, so its last checkpoint counts");
             }
@@ -56,6 +60,18 @@ final class Saving {
         state.savingTerm = deployment.cluster.term();
         sinceAnswer.reset();
         return job.has("batch") ? Phase.SWITCHING : Phase.SAVING;
+    }
+
+    /** RocksDB writes and reads its own format much faster, but no other backend can read it. */
+    private String formatFor(RunView run, RunView next) throws ApiException {
+        String oldBackend = run.submission().options.get(StateBackendOptions.STATE_BACKEND.key());
+        String newBackend = Preparation.of(deployment.inbox, next.stored).map(prepared -> prepared.backend).orElse(null);
+        boolean keepsRocksDb = "rocksdb".equalsIgnoreCase(oldBackend) && "rocksdb".equalsIgnoreCase(newBackend);
+        boolean keepsFlink = Stream.of(Options.FLINK_VERSION, Options.IMAGE)
+                .allMatch(option -> Objects.equals(run.configuration.get(option), next.configuration.get(option)));
+
+        boolean isNative = state.next != null && next.specification.choosesFormat && keepsRocksDb && keepsFlink;
+        return isNative ? "native" : run.savepointFormat(next.specification);
     }
 
     private void beginSavepoint(RunView run, String format) throws ApiException, Refusal {

@@ -6,22 +6,31 @@ import io.slotkeeper.flink.Refusal;
 import io.slotkeeper.flink.client.Api;
 import io.slotkeeper.flink.client.DeclaredJob;
 import io.slotkeeper.flink.client.Election;
+import io.slotkeeper.flink.client.FlinkRest;
 import io.slotkeeper.flink.client.Inbox;
 import io.slotkeeper.flink.client.Threads;
 import io.slotkeeper.flink.ha.Campaign;
+import io.slotkeeper.flink.ha.LeaderSession;
+import io.slotkeeper.flink.ha.LeaderWatch;
+import io.slotkeeper.flink.ha.Leadership;
 import io.slotkeeper.flink.ha.Plan;
+import io.slotkeeper.flink.launch.Defaults;
+import io.slotkeeper.flink.launch.Launch;
 import io.slotkeeper.flink.launch.Options;
-import io.slotkeeper.flink.launch.Preload;
 import io.slotkeeper.flink.resourcemanager.JobReport;
 import io.slotkeeper.flink.scaling.InitialSize;
 import io.slotkeeper.flink.scaling.ScalingRecord;
 import io.slotkeeper.flink.scaling.Sizing;
+import io.slotkeeper.flink.warmup.JobCode;
+import io.slotkeeper.flink.warmup.Preload;
+import io.slotkeeper.flink.warmup.WarmJobManager;
+import java.io.IOException;
 import java.time.Duration;
 import java.util.Map;
 import java.util.Optional;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.configuration.HighAvailabilityOptions;
-import org.apache.flink.configuration.StateChangelogOptions;
+import org.apache.flink.configuration.StateBackendOptions;
 import org.apache.flink.runtime.checkpoint.CheckpointException;
 import org.apache.flink.runtime.checkpoint.CheckpointFailureReason;
 import org.apache.flink.runtime.jobgraph.SavepointRestoreSettings;
@@ -34,6 +43,10 @@ import org.slf4j.LoggerFactory;
 public final class StartGate implements Campaign.Gate {
     private static final Logger LOG = LoggerFactory.getLogger(StartGate.class);
     private static final Duration WAIT = Duration.ofSeconds(3);
+    /** How long a standby lets the early leader campaign alone. */
+    private static final Duration HEAD_START = Duration.ofSeconds(2);
+    /** How long the end of a run waits for Flink to archive the job. */
+    static final Duration ARCHIVE_WAIT = Duration.ofSeconds(15);
 
     private final Configuration configuration;
     private final boolean isManaged;
@@ -41,10 +54,13 @@ public final class StartGate implements Campaign.Gate {
     private final Election cluster;
     private final Thread watcher = Threads.create("run-watch", this::exitWhenRunEnds);
     private boolean needsMark;
+    private boolean hasGivenHeadStart;
     private volatile boolean holdsCheckpoints;
     /** The run of the current term, and how its job must restore. */
     private volatile ApplicationState.Run entered;
     private volatile SavepointRestoreSettings order;
+    /** What the program of an early leader was told in place of the order, or null. */
+    private volatile SavepointRestoreSettings earlyOrder;
 
     public StartGate(Configuration configuration) {
         this.configuration = configuration;
@@ -60,7 +76,12 @@ public final class StartGate implements Campaign.Gate {
             return true;
         }
         long revision = controller.listAfter(ApplicationState.KEY, 0, Duration.ZERO).revision;
-        if (ownRun().isPresent()) {
+        Optional<ApplicationState.Run> run = ownRun();
+        if (run.isPresent()) {
+            if (!hasGivenHeadStart && !needsMark && run.get().earlyLeader != null && earlyOrder == null) {
+                Threads.pause(HEAD_START);
+            }
+            hasGivenHeadStart = true;
             return true;
         }
         standBy();
@@ -68,13 +89,30 @@ public final class StartGate implements Campaign.Gate {
         return false;
     }
 
+    @Override
+    public boolean leadsEarly() throws ApiException {
+        Optional<ApplicationState.Run> next = controller.read(ApplicationState.KEY, ApplicationState.class)
+                .map(state -> state.next).filter(run -> Launch.allocationId().equals(run.earlyLeader));
+        if (next.isEmpty()) {
+            return false;
+        }
+
+        ApplicationState.Run run = next.get();
+        boolean isGiven = run.from != null || run.startsEmpty;
+        setOrder(run, isGiven ? run.from : RestorePoint.read(cluster).map(point -> point.path).orElse(null));
+        earlyOrder = order;
+        // The submission lasts until the running job has saved its state. The controller limits that time.
+        configuration.setString("client.timeout", "1 d");
+        return true;
+    }
+
     /** Tells the leader and the controller that this JobManager could take over at once. */
     @Override
     public void standBy() {
         try {
             if (needsMark) {
-                Preload.packages(Preload.JOBMANAGER);
-                new Inbox(configuration).markReady();
+                WarmJobManager.standBy(configuration);
+                new Inbox(configuration).mark(Inbox.CAN_LEAD_EARLY);
                 needsMark = false;
             }
         } catch (ApiException error) {
@@ -85,22 +123,22 @@ public final class StartGate implements Campaign.Gate {
     /** Checks again after a win, and sets the path that the job starts from if Flink has no record of it. */
     @Override
     public boolean enter() throws ApiException {
+        Preload.stop();
         Optional<ApplicationState.Run> run = isManaged ? ownRun() : Optional.empty();
         if (run.isEmpty()) {
             return !isManaged;
         }
+        // An early leader has told Flink that there is no job to recover.
+        boolean isEarly = earlyOrder != null && !watcher.isAlive();
+        if (isEarly && !cluster.list(LeaderWatch.PREFIX).isEmpty()) {
+            Main.stepDown("another JobManager has started the job");
+        }
+
         Optional<String> own = RestorePoint.read(cluster).filter(point -> point.isOf(run.get())).map(point -> point.path);
         if (own.isEmpty() && run.get().hasCheckpoint) {
             Main.exitWith(new IllegalStateException(Controller.STATE_LOST));
         }
-        // Flink passes this same object to `main()`.
-        own.or(() -> Optional.ofNullable(run.get().from))
-                .ifPresent(path -> configuration.setString(Submission.PATH, path));
-        if (run.get().dropsUnknownState) {
-            configuration.setString(Submission.DROPS_STATE, "true");
-        }
-        entered = run.get();
-        order = SavepointRestoreSettings.fromConfiguration(configuration);
+        setOrder(run.get(), own.orElse(run.get().from));
         holdsCheckpoints = run.get().holdsCheckpoints;
         if (!watcher.isAlive()) {
             watcher.start();
@@ -108,21 +146,71 @@ public final class StartGate implements Campaign.Gate {
         return true;
     }
 
-    /** Examines the job that the program submits, before Flink stores and starts it. */
-    public void admit(Plan plan, Election records, long term) throws ApiException, Refusal {
-        if (!isManaged) {
-            return;
+    private void setOrder(ApplicationState.Run run, String path) {
+        // Flink passes this same object to `main()`.
+        if (path != null) {
+            configuration.setString(Submission.PATH, path);
+        } else if (earlyOrder != null) {
+            configuration.removeKey(Submission.PATH);
         }
-        boolean usesChangelog = configuration.get(StateChangelogOptions.ENABLE_STATE_CHANGE_LOG);
+        if (run.dropsUnknownState) {
+            configuration.setString(Submission.DROPS_STATE, "true");
+        }
+
+        entered = run;
+        order = SavepointRestoreSettings.fromConfiguration(configuration);
+    }
+
+    /** Examines the job that the program submits, before Flink stores and starts it. An early leader waits here. */
+    public void admit(Plan plan, Election records, Leadership leadership) throws IOException, Refusal {
+        if (configuration.get(Options.LAUNCHED)) {
+            Defaults.setRestartStrategy(plan, configuration);
+        }
+
+        if (isManaged) {
+            Submission submission = examine(plan, leadership);
+            records.putJson(leadership.term, Submission.KEY, submission);
+            if (submission.isRefused) {
+                throw new Refusal(submission.difference);
+            }
+        }
+
+        if (configuration.get(Options.LAUNCHED)) {
+            records.put(leadership.term, JobCode.KEY, JobCode.of(configuration, plan), Api.TIME_LIMIT);
+        }
+    }
+
+    private Submission examine(Plan plan, Leadership leadership) throws IOException {
         // A failover must not fail a version that has become stable meanwhile.
         boolean isStrict = entered.isStrict && !entered.hasCheckpoint;
-        Submission submission = Submission.enforce(plan, order, usesChangelog, isStrict);
-        submission.checkTransactions(plan, isStrict);
+        boolean followsEarlyOrder = leadership.isEarly() || plan.restore().equals(earlyOrder);
+        Submission submission = Submission.of(plan, followsEarlyOrder ? earlyOrder : order, isStrict);
         submission.sizeProblem = resize(plan).orElse(null);
-        records.putJson(term, Submission.KEY, submission);
-        if (submission.isRefused) {
-            throw new Refusal(submission.difference);
+        if (Options.isAdaptive(configuration) || leadership.isEarly()) {
+            // For an early leader, this also warms up the code that builds the job's graph.
+            submission.rescalable = Rescaling.verticesOf(plan, configuration);
         }
+
+        if (leadership.isEarly()) {
+            reportPrepared(plan, submission);
+            if (!leadership.awaitElection()) {
+                throw new IOException("The JobManager ends before it has been elected.");
+            }
+        }
+
+        Submission.enforce(plan, order, configuration, entered.reusesFiles);
+        return submission;
+    }
+
+    private void reportPrepared(Plan plan, Submission submission) throws IOException {
+        if (submission.isRefused) {
+            Preparation.fail(configuration, submission.difference);
+        }
+
+        new Inbox(configuration).put(JobCode.KEY, JobCode.of(configuration, plan));
+        Preparation prepared = new Preparation();
+        prepared.backend = submission.options.get(StateBackendOptions.STATE_BACKEND.key());
+        prepared.write(configuration);
     }
 
     /** Returns the problem if the job cannot be given its size. The autoscaler then rescales it later. */
@@ -155,6 +243,8 @@ public final class StartGate implements Campaign.Gate {
                 revision = listing.revision;
                 for (JsonNode record : listing.items) {
                     if (Election.parse(record, ApplicationState.class).phase == ApplicationState.Phase.SWITCHING) {
+                        archiveJob();
+                        LeaderSession.newest().ifPresent(session -> session.resign(cluster));
                         Main.stepDown("the controller ends this run");
                     }
                 }
@@ -163,6 +253,28 @@ public final class StartGate implements Campaign.Gate {
                 revision = 0;
             }
         } while (revision != 0 || Threads.pause(WAIT));
+    }
+
+    /** Flink archives only a job that has ended, and then ends this process. The job's checkpoints stay. */
+    private void archiveJob() {
+        if (!Options.archivesJobs(configuration)) {
+            return;
+        }
+
+        try {
+            FlinkRest rest = new FlinkRest(configuration, LeaderWatch.restAddress(cluster).orElseThrow(IOException::new));
+            for (JsonNode job : rest.get("/jobs").path("jobs")) {
+                // Java's HTTP client cannot send the PATCH of the usual route.
+                rest.get("/jobs/" + job.path("id").asText() + "/yarn-cancel");
+            }
+        } catch (IOException error) {
+            LOG.info("Did not cancel the job, which may have ended already: {}", error.toString());
+        }
+        Threads.pause(ARCHIVE_WAIT);
+    }
+
+    public boolean holdsCheckpoints() {
+        return holdsCheckpoints;
     }
 
     /** Refuses a checkpoint of a version that may still be rolled back. */

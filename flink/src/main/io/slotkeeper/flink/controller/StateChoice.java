@@ -14,6 +14,7 @@ import java.io.IOException;
 import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
+import org.apache.flink.configuration.CheckpointingOptions;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.configuration.HighAvailabilityOptions;
 import org.slf4j.Logger;
@@ -93,7 +94,7 @@ final class StateChoice {
     private boolean canContinue(String newest) throws ApiException {
         boolean hasOtherBackend = state.run != null
                 && !deployment.view(state.run).backend().equals(deployment.view(state.next).backend());
-        boolean isUnrelated = state.leftPath != null || hasOtherBackend;
+        boolean isUnrelated = state.leftPath != null || hasOtherBackend || state.next.repeatsOutput;
         String stable = state.stablePath;
         try {
             // With `claim_mode: claim`, Flink has deleted the earlier state.
@@ -150,12 +151,21 @@ final class StateChoice {
             run.from = newest.or(() -> Optional.ofNullable(state.givenPath))
                     .orElse(next.specification.fromSavepoint);
         }
+        run.reusesFiles = run.from != null && !next.specification.copiesState && isOwnCheckpoint(next);
         if (run.version == state.stableVersion || Objects.equals(run.from, state.leftPath)) {
             state.leftPath = null;
         }
         if (newest.isPresent() && !newest.get().equals(run.from)) {
             state.leftPath = Objects.requireNonNullElse(state.leftPath, newest.get());
         }
+    }
+
+    /** The clean-up keeps the files of such a checkpoint while they are in use. A new storage needs its own copy. */
+    private boolean isOwnCheckpoint(RunView next) {
+        String own = next.configuration.get(CheckpointingOptions.CHECKPOINTS_DIRECTORY);
+        String parent = own.substring(0, own.lastIndexOf('/') + 1);
+        return state.oldFolders.stream().anyMatch(folder ->
+                folder.startsWith(parent) && next.stored.from.contains("/" + folder.substring(parent.length()) + "/"));
     }
 
     /**

@@ -2,12 +2,15 @@ package io.slotkeeper.flink.controller;
 
 import io.slotkeeper.flink.ha.Plan;
 import java.io.IOException;
+import java.util.List;
 import java.util.Locale;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.TreeMap;
+import org.apache.flink.configuration.CheckpointingOptions;
 import org.apache.flink.configuration.Configuration;
+import org.apache.flink.configuration.StateBackendOptions;
 import org.apache.flink.configuration.StateChangelogOptions;
 import org.apache.flink.runtime.jobgraph.SavepointRestoreSettings;
 import org.apache.flink.util.TimeUtils;
@@ -44,11 +47,12 @@ public final class Submission {
     String sizeProblem;
     /** Of its Kafka sinks, or 0. */
     long transactionTimeoutMs;
+    /** The ids of the vertices that a new parallelism changes. Empty if only the program can tell. */
+    List<String> rescalable = List.of();
     Map<String, String> options = new TreeMap<>();
 
-    /** Compares a plan with the order, and makes it restore as ordered. */
-    static Submission enforce(
-            Plan plan, SavepointRestoreSettings order, boolean usesChangelog, boolean isStrict) {
+    /** Compares a plan with the order that its program was given. */
+    static Submission of(Plan plan, SavepointRestoreSettings order, boolean isStrict) {
         Submission submission = new Submission();
         plan.configuration().toMap().forEach((key, value) -> {
             if (key.matches(REPORTED) && value.length() <= VALUE_CHARS_MAX) {
@@ -57,12 +61,22 @@ public final class Submission {
         });
         submission.difference = differenceOf(plan, order);
         submission.isRefused = isStrict && submission.difference != null;
+        submission.checkTransactions(plan, isStrict);
+        return submission;
+    }
+
+    /** Makes the plan restore as ordered. */
+    static void enforce(Plan plan, SavepointRestoreSettings order, Configuration cluster, boolean reusesFiles) {
+        Configuration merged = new Configuration(cluster);
+        merged.addAll(plan.configuration());
+        // Flink deletes merged files by its own count, and ForSt uses its files in place.
+        boolean canShareFiles = !merged.get(CheckpointingOptions.FILE_MERGING_ENABLED)
+                && !merged.get(StateBackendOptions.STATE_BACKEND).toLowerCase(Locale.ROOT).contains("forst");
+
         Configuration restore = optionsOf(order);
-        boolean isChangelogOn = plan.configuration()
-                .getOptional(StateChangelogOptions.ENABLE_STATE_CHANGE_LOG)
-                .orElse(usesChangelog);
+        boolean isChangelogOn = merged.get(StateChangelogOptions.ENABLE_STATE_CHANGE_LOG);
         if (order.restoreSavepoint() && modeOf(order).equals("NO_CLAIM")
-                && (isChangelogOn || hasChangelog(order))) {
+                && (reusesFiles && canShareFiles || isChangelogOn || hasChangelog(order))) {
             // The changelog cannot take the full checkpoint that NO_CLAIM needs. LEGACY deletes nothing
             // either.
             restore.setString(CLAIM_MODE, "LEGACY");
@@ -70,11 +84,12 @@ public final class Submission {
         plan.restore(SavepointRestoreSettings.fromConfiguration(restore));
         // ForSt reads the mode from here, to decide whether it may take over files.
         plan.configuration().setString(CLAIM_MODE, restore.getString(CLAIM_MODE, ""));
-        return submission;
+        plan.configuration().removeKey(PATH);
+        Optional.ofNullable(order.getRestorePath()).ifPresent(path -> plan.configuration().setString(PATH, path));
     }
 
     /** Refuses a new version whose transactions would all expire. */
-    void checkTransactions(Plan plan, boolean isStrict) {
+    private void checkTransactions(Plan plan, boolean isStrict) {
         try {
             transactionTimeoutMs = plan.isBatch() ? 0 : TransactionTimes.timeoutInPlan(plan.serialized());
         } catch (IOException error) {

@@ -70,7 +70,7 @@ public final class TransactionTimes {
 
     static List<String> warnings(RunView run, long timeoutMs) {
         List<String> warnings = new ArrayList<>();
-        long stableAfterMs = run.specification.stableAfterMs;
+        long stableAfterMs = run.specification.commitsEarly() ? 0 : run.specification.stableAfterMs;
         if (holdMs(stableAfterMs, timeoutMs) < stableAfterMs) {
             warnings.add("`stable_after` is " + text(stableAfterMs) + ", and " + expiry(timeoutMs)
                     + "; so a new version commits before it is stable, and a rollback keeps that output");

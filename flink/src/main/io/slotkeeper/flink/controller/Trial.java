@@ -16,6 +16,7 @@ import java.util.Objects;
 import java.util.Optional;
 import java.util.Set;
 import org.apache.flink.configuration.CheckpointingOptions;
+import org.apache.flink.configuration.CoreOptions;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
 
 /**
@@ -34,6 +35,7 @@ final class Trial {
     private final ApplicationState state;
     private final Stopwatch withoutRoom = new Stopwatch();
     private final Stopwatch sinceCheckpoint = new Stopwatch();
+    private final Rescaling rescaling;
     private String lastRestore;
     private String trigger;
     private int checkpoints;
@@ -41,17 +43,20 @@ final class Trial {
     Trial(Deployment deployment) {
         this.deployment = deployment;
         state = deployment.state;
+        rescaling = new Rescaling(deployment);
     }
 
     /** Returns whether the run is stable, and throws if it has failed. */
     boolean step(RunView run) throws ApiException, Refusal {
         checkCommits();
         JsonNode job = run.job();
-        Optional<String> failure = run.repeatedExit().or(() -> RunView.crashLoop(job));
+        Optional<String> failure = run.exits.verdict(deployment).or(() -> run.crashLoop(job));
         if (failure.isPresent()) {
             throw new Refusal(failure.get());
         }
-        JsonNode shortage = state.run.holdsCheckpoints && !job.has("running_since") ? run.shortage() : null;
+        boolean hasSize = rescaling.step(run, job);
+        boolean canRollBack = state.stableVersion != 0 && state.stableVersion != state.version;
+        JsonNode shortage = canRollBack && !(hasSize && job.has("running_since")) ? run.shortage() : null;
         if (shortage == null || shortage.path("cause").asText("ready").matches(RunView.ROOM_IS_COMING)) {
             withoutRoom.reset();
         } else if (withoutRoom.exceeds(OUTAGE_WAIT)) {
@@ -60,7 +65,8 @@ final class Trial {
 
         long stableAfterMs = run.specification.stableAfterMs;
         long holdMs = TransactionTimes.holdMs(stableAfterMs, run.submission().transactionTimeoutMs);
-        if (run.isSteady(job, holdMs) && (job.has("batch") || hasCommitted(run)) && !deployment.commits.hasUndecided()) {
+        boolean isSteady = hasSize && run.isSteady(job, holdMs);
+        if (isSteady && (job.has("batch") || hasCommitted(run)) && !deployment.commits.hasUndecided()) {
             return true;
         }
 
@@ -87,6 +93,9 @@ final class Trial {
         // The plug-in adds the run's own folder to this option.
         given.replace(CheckpointingOptions.CHECKPOINTS_DIRECTORY.key(),
                 run.configuration.get(CheckpointingOptions.CHECKPOINTS_DIRECTORY));
+        if (run.stored.launchedParallelism != null) {
+            given.remove(CoreOptions.DEFAULT_PARALLELISM.key());
+        }
         submission.overridesOf(given).ifPresent(state::warn);
         TransactionTimes.warnings(run, submission.transactionTimeoutMs).forEach(state::warn);
 

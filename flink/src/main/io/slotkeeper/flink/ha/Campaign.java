@@ -1,11 +1,13 @@
 package io.slotkeeper.flink.ha;
 
 import io.slotkeeper.flink.ApiException;
+import io.slotkeeper.flink.Main;
 import io.slotkeeper.flink.client.Election;
 import io.slotkeeper.flink.client.Threads;
 import java.time.Duration;
 import java.util.Collections;
 import java.util.List;
+import java.util.Optional;
 import java.util.UUID;
 import java.util.function.Consumer;
 import org.apache.flink.runtime.leaderelection.LeaderElectionDriver;
@@ -22,6 +24,8 @@ import org.slf4j.LoggerFactory;
  *   <li>Each leadership has its own candidate name and therefore its own term. The components of an earlier leadership
  *       of this process are fenced like those of another process.
  *   <li>{@link Leadership} says what a leader may do while no server answers.
+ *   <li>An early leader has Flink's leadership before it campaigns. It publishes nothing until it wins, and exits if
+ *       it loses (ADR 52).
  * </ul>
  */
 public final class Campaign implements LeaderElectionDriver {
@@ -35,6 +39,11 @@ public final class Campaign implements LeaderElectionDriver {
         /** Waits a while for a change before it returns false. */
         default boolean mayCampaign() throws ApiException {
             return true;
+        }
+
+        /** Whether this process is to prepare its job although it may not campaign yet. */
+        default boolean leadsEarly() throws ApiException {
+            return false;
         }
 
         /** Called after a win. With false the candidate resigns. */
@@ -58,6 +67,7 @@ public final class Campaign implements LeaderElectionDriver {
     private volatile long term;
     /** The latest leadership, or null before the first. */
     private volatile Leadership leadership;
+    private volatile LeaderSession session;
     private volatile boolean closed;
     /** Until then a refused token is a fault of the set-up. Later it may be a token that is about to be replaced. */
     private boolean wasAccepted;
@@ -79,22 +89,19 @@ public final class Campaign implements LeaderElectionDriver {
         return campaign;
     }
 
-    /** Returns the term of a leader session. Flink passes the session id to each component that it starts. */
-    public static long termOf(UUID sessionId) {
-        return sessionId.getMostSignificantBits();
-    }
-
     private void run() {
         while (!closed) {
-            UUID random = UUID.randomUUID();
-            String candidate = candidateName(random);
+            String candidate = candidateName(UUID.randomUUID());
             if (!acquire(candidate)) {
                 return;
             }
             if (!closed) {
                 LOG.info("Won the election with term {}.", term);
-                onWon.accept(leadership);
-                listener.onGrantLeadership(new UUID(term, random.getLeastSignificantBits()));
+                if (session != null && session.leadership == leadership) {
+                    session.addresses.keySet().forEach(component -> publish(session, component));
+                } else {
+                    grant();
+                }
                 renewWhilePossible(candidate);
             }
             leadership.end();
@@ -111,6 +118,16 @@ public final class Campaign implements LeaderElectionDriver {
         }
     }
 
+    private void grant() {
+        session = LeaderSession.begin(leadership);
+        onWon.accept(leadership);
+        listener.onGrantLeadership(session.id);
+    }
+
+    private boolean isEarly() {
+        return leadership != null && leadership.isEarly();
+    }
+
     private static String candidateName(UUID random) {
         String host = System.getenv().getOrDefault("SLOTKEEPER_TASK_MANAGER_ID", "jobmanager");
         String suffix = "-" + ProcessHandle.current().pid() + "-" + Long.toHexString(random.getMostSignificantBits());
@@ -125,17 +142,29 @@ public final class Campaign implements LeaderElectionDriver {
             long sent = System.nanoTime();
             try {
                 if (!gate.mayCampaign()) {
+                    if (leadership == null && gate.leadsEarly()) {
+                        LOG.info("Preparing the job beside the running version.");
+                        leadership = new Leadership(Leadership.EARLY, 0, keepFor);
+                        grant();
+                    }
                     continue;
                 }
                 JsonNode answer = election.campaign(candidate, lease, wait, third);
                 wasAccepted = true;
                 if (!candidate.equals(answer.path("leader").textValue())) {
+                    if (isEarly()) {
+                        Main.stepDown("another JobManager starts the job");
+                    }
                     gate.standBy();
                 } else if (!gate.enter()) {
                     resign(answer.path("term").asLong());
                 } else {
                     term = answer.path("term").asLong();
-                    leadership = new Leadership(term, sent + lease.toNanos(), keepFor);
+                    if (isEarly()) {
+                        leadership.elect(term, sent + lease.toNanos());
+                    } else {
+                        leadership = new Leadership(term, sent + lease.toNanos(), keepFor);
+                    }
                     return true;
                 }
             } catch (ApiException error) {
@@ -203,18 +232,33 @@ public final class Campaign implements LeaderElectionDriver {
             deleteLeaderInformation(component);
             return;
         }
+
+        LeaderSession owner = LeaderSession.of(information.getLeaderSessionID());
+        owner.addresses.put(component, information.getLeaderAddress());
+        if (!owner.leadership.isEarly()) {
+            publish(owner, component);
+        }
+    }
+
+    private void publish(LeaderSession owner, String component) {
+        String address = owner.addresses.get(component);
+        if (address == null) {
+            return;
+        }
+
         try {
-            long sessionTerm = termOf(information.getLeaderSessionID());
-            election.put(sessionTerm, LeaderWatch.PREFIX + component, LeaderWatch.encode(information), lease);
+            String value = LeaderWatch.encode(LeaderInformation.known(owner.publishedId(component), address));
+            election.put(owner.leadership.term, LeaderWatch.PREFIX + component, value, lease);
         } catch (ApiException error) {
             LOG.warn("Could not publish the address of {}: {}", component, error.getMessage());
             // A leader that cannot be found is useless.
-            leadership.end();
+            owner.leadership.end();
         }
     }
 
     @Override
     public void deleteLeaderInformation(String component) {
+        Optional.ofNullable(session).ifPresent(own -> own.addresses.remove(component));
         try {
             election.delete(term, LeaderWatch.PREFIX + component, WAIT_MAX);
         } catch (ApiException error) {

@@ -13,7 +13,7 @@ import org.apache.flink.runtime.checkpoint.DefaultCompletedCheckpointStore;
 import org.apache.flink.runtime.persistence.StringResourceVersion;
 import org.apache.flink.runtime.state.SharedStateRegistry;
 
-/** A job's completed checkpoints. It restores only under a lease, and keeps the files of a failed job. */
+/** A job's completed checkpoints. It keeps the files of a failed job. */
 final class CheckpointStore extends DefaultCompletedCheckpointStore<StringResourceVersion> {
     static final CheckpointStoreUtil NAMES = new CheckpointStoreUtil() {
         @Override
@@ -27,7 +27,7 @@ final class CheckpointStore extends DefaultCompletedCheckpointStore<StringResour
         }
     };
 
-    private final Leadership leadership;
+    private final Runnable beforeRestore;
     private final Set<JobStatus> keptAfter;
 
     CheckpointStore(
@@ -36,19 +36,17 @@ final class CheckpointStore extends DefaultCompletedCheckpointStore<StringResour
             Collection<CompletedCheckpoint> recovered,
             SharedStateRegistry registry,
             Executor io,
-            Leadership leadership,
+            Runnable beforeRestore,
             Set<JobStatus> keptAfter) {
         super(retained, handles, NAMES, recovered, registry, io);
-        this.leadership = leadership;
+        this.beforeRestore = beforeRestore;
         this.keptAfter = keptAfter;
     }
 
-    /** Flink calls this to restart tasks. A restored sink would abort a newer leader's transactions. */
+    /** Flink calls this to restart tasks. */
     @Override
     public CompletedCheckpoint getLatestCheckpoint() {
-        if (!leadership.mayAct()) {
-            throw new IllegalStateException("The lease of term " + leadership.term + " has run out.");
-        }
+        beforeRestore.run();
         List<CompletedCheckpoint> all = getAllCheckpoints();
         return all.isEmpty() ? null : all.get(all.size() - 1);
     }

@@ -9,6 +9,7 @@ import io.slotkeeper.flink.controller.RestorePoint;
 import io.slotkeeper.flink.controller.Snapshot;
 import io.slotkeeper.flink.controller.StartGate;
 import io.slotkeeper.flink.launch.Options;
+import io.slotkeeper.flink.warmup.Preload;
 import java.io.IOException;
 import java.io.Serializable;
 import java.time.Duration;
@@ -42,7 +43,7 @@ import org.apache.flink.runtime.state.SharedStateRegistry;
  * <p>Flink creates its stores again for each leadership. Each store keeps the term under which it was created.
  */
 public final class ClusterStore implements AutoCloseable {
-    static final String RESOURCE_MANAGER = "resourcemanager";
+    public static final String RESOURCE_MANAGER = "resourcemanager";
     public static final String DISPATCHER = "dispatcher";
     public static final String REST = "rest";
     static final String PLAN = "plan";
@@ -54,7 +55,7 @@ public final class ClusterStore implements AutoCloseable {
     private final Election cluster;
     private final LeaderWatch watch;
     private final StartGate gate;
-    private volatile Term current;
+    private volatile Leadership newest;
 
     public ClusterStore(Configuration configuration) {
         this.configuration = configuration;
@@ -62,8 +63,12 @@ public final class ClusterStore implements AutoCloseable {
         keepFor = Options.keepFor(configuration);
         cluster = new Election(configuration);
         gate = new StartGate(configuration);
-        watch = new LeaderWatch(
-                cluster, configuration.get(Options.SPARE) ? new Inbox(configuration)::awaitAdmission : () -> {});
+        watch = new LeaderWatch(cluster, () -> {
+            if (configuration.get(Options.SPARE)) {
+                new Inbox(configuration).awaitAdmission();
+                Preload.stop();
+            }
+        });
     }
 
     static String jobComponent(JobID job) {
@@ -80,7 +85,7 @@ public final class ClusterStore implements AutoCloseable {
     }
 
     LeaderElectionDriver campaign(LeaderElectionDriver.Listener listener) {
-        return Campaign.start(cluster, lease, keepFor, listener, gate, won -> current = during(won));
+        return Campaign.start(cluster, lease, keepFor, listener, gate, won -> newest = won);
     }
 
     public Term during(Leadership leadership) {
@@ -93,7 +98,7 @@ public final class ClusterStore implements AutoCloseable {
 
     /** The stores of the term that this process won last. */
     Term current() {
-        return current;
+        return during(newest);
     }
 
     /** Creates the stores of one term. Their calls wait for the servers as long as the leadership lasts. */
@@ -115,19 +120,22 @@ public final class ClusterStore implements AutoCloseable {
 
         /** Returns a store whose record keys and file names start with the name and a dot. */
         <T extends Serializable> HandleStore<T> handles(String name) throws IOException {
-            return new HandleStore<>(election, term, name + ".", new FileSystemStateStorageHelper<>(folder, name + "."));
+            return new HandleStore<>(
+                    election, () -> leadership.term, name + ".", new FileSystemStateStorageHelper<>(folder, name + "."));
         }
 
         /** Flink asks for this store before it recovers any job. */
         <P extends Serializable> HandleStore<P> plans(Function<P, JobID> jobOf, Function<P, Plan> planOf)
                 throws Exception {
-            new Repair(this, folder).runIfRestored(jobOf);
-            // The plug-in of 0.2.0 wrote no restore point.
-            if (isApplication && !restorePoint.exists()) {
-                pointAtNewestCheckpoint();
+            if (!leadership.isEarly()) {
+                new Repair(this, folder).runIfRestored(jobOf);
+                // The plug-in of 0.2.0 wrote no restore point.
+                if (isApplication && !restorePoint.exists()) {
+                    pointAtNewestCheckpoint();
+                }
             }
             HandleStore<P> plans = handles(PLAN);
-            plans.beforeAdd(plan -> gate.admit(planOf.apply(plan), election, term));
+            plans.beforeAdd(plan -> gate.admit(planOf.apply(plan), election, leadership));
             return plans;
         }
 
@@ -184,7 +192,17 @@ public final class ClusterStore implements AutoCloseable {
             if (configuration.get(Options.MANAGED)) {
                 protectBorrowedState(handles, mark -> registerAsRestored.accept(registry, mark));
             }
-            return new CheckpointStore(retained, handles, recovered, registry, io, leadership, keptAfter);
+            return new CheckpointStore(retained, handles, recovered, registry, io, () -> beforeRestore(job), keptAfter);
+        }
+
+        private void beforeRestore(JobID job) {
+            // A restored sink would abort a newer leader's transactions.
+            if (!leadership.mayAct()) {
+                throw new IllegalStateException("The lease of term " + term + " has run out.");
+            }
+            if (configuration.get(Options.LAUNCHED) && !gate.holdsCheckpoints()) {
+                LeaderSession.newest().ifPresent(session -> session.noteRestore(job));
+            }
         }
 
         private void protectBorrowedState(

@@ -10,6 +10,7 @@ import java.util.Base64;
 import java.util.Collection;
 import java.util.List;
 import java.util.Optional;
+import java.util.function.LongSupplier;
 import java.util.stream.Collectors;
 import org.apache.flink.api.java.tuple.Tuple2;
 import org.apache.flink.runtime.persistence.PossibleInconsistentStateException;
@@ -27,17 +28,18 @@ import org.apache.flink.util.function.ThrowingConsumer;
  * <ul>
  *   <li>A file is deleted only when no record can point to it. After a write with an unknown outcome it is kept.
  *   <li>Fencing takes the place of Flink's locks, so {@code release} has nothing to do.
+ *   <li>An early leader finds the store empty, because the records are those of the running version.
  * </ul>
  */
 final class HandleStore<T extends Serializable> implements StateHandleStore<T, StringResourceVersion> {
     private final Election election;
-    private final long term;
+    private final LongSupplier term;
     private final String prefix;
     private final RetrievableStateStorageHelper<T> files;
     private ThrowingConsumer<T, Exception> beforeAdd = state -> {};
     private ThrowingConsumer<T, ApiException> afterAdd = state -> {};
 
-    HandleStore(Election election, long term, String prefix, RetrievableStateStorageHelper<T> files) {
+    HandleStore(Election election, LongSupplier term, String prefix, RetrievableStateStorageHelper<T> files) {
         this.election = election;
         this.term = term;
         this.prefix = prefix;
@@ -54,12 +56,12 @@ final class HandleStore<T extends Serializable> implements StateHandleStore<T, S
 
     /** Points a record at an existing file. */
     void adopt(String name, RetrievableStateHandle<T> handle) throws IOException {
-        election.put(term, prefix + name, encode(handle), Api.TIME_LIMIT);
+        election.put(term.getAsLong(), prefix + name, encode(handle), Api.TIME_LIMIT);
     }
 
     /** Deletes a record, and no file. */
     void forget(String name) throws ApiException {
-        election.delete(term, prefix + name, Api.TIME_LIMIT);
+        election.delete(term.getAsLong(), prefix + name, Api.TIME_LIMIT);
     }
 
     @Override
@@ -93,7 +95,7 @@ final class HandleStore<T extends Serializable> implements StateHandleStore<T, S
     private RetrievableStateHandle<T> write(String name, long version, T state) throws Exception {
         RetrievableStateHandle<T> handle = files.store(state);
         try {
-            election.replace(term, prefix + name, version, encode(handle));
+            election.replace(term.getAsLong(), prefix + name, version, encode(handle));
             return handle;
         } catch (ApiException error) {
             if (error.mayHaveApplied()) {
@@ -107,6 +109,7 @@ final class HandleStore<T extends Serializable> implements StateHandleStore<T, S
     @Override
     public StringResourceVersion exists(String name) throws ApiException {
         return election.get(prefix + name)
+                .filter(record -> !isEarly())
                 .map(record -> StringResourceVersion.valueOf(record.path("version").asText()))
                 .orElse(StringResourceVersion.notExisting());
     }
@@ -120,7 +123,7 @@ final class HandleStore<T extends Serializable> implements StateHandleStore<T, S
     @Override
     public List<Tuple2<RetrievableStateHandle<T>, String>> getAllAndLock() throws Exception {
         List<Tuple2<RetrievableStateHandle<T>, String>> all = new ArrayList<>();
-        for (JsonNode record : election.list(prefix)) {
+        for (JsonNode record : records()) {
             all.add(Tuple2.of(decode(record), nameOf(record)));
         }
         return all;
@@ -128,11 +131,15 @@ final class HandleStore<T extends Serializable> implements StateHandleStore<T, S
 
     @Override
     public Collection<String> getAllHandles() throws ApiException {
-        return election.list(prefix).stream().map(this::nameOf).collect(Collectors.toList());
+        return records().stream().map(this::nameOf).collect(Collectors.toList());
     }
 
     @Override
     public boolean releaseAndTryRemove(String name) throws Exception {
+        if (isEarly()) {
+            return true;
+        }
+
         Optional<JsonNode> record = election.get(prefix + name);
         // Also without a record: on success Flink deletes the checkpoint's data, which only the leader may do.
         forget(name);
@@ -144,7 +151,7 @@ final class HandleStore<T extends Serializable> implements StateHandleStore<T, S
 
     @Override
     public void clearEntries() throws ApiException {
-        election.deleteAll(term, prefix);
+        election.deleteAll(term.getAsLong(), prefix);
     }
 
     @Override
@@ -152,6 +159,14 @@ final class HandleStore<T extends Serializable> implements StateHandleStore<T, S
 
     @Override
     public void releaseAll() {}
+
+    private boolean isEarly() {
+        return term.getAsLong() == Leadership.EARLY;
+    }
+
+    private List<JsonNode> records() throws ApiException {
+        return isEarly() ? List.of() : election.list(prefix);
+    }
 
     private String nameOf(JsonNode record) {
         return record.path("key").asText().substring(prefix.length());

@@ -6,9 +6,11 @@ import io.slotkeeper.flink.client.Election;
 import io.slotkeeper.flink.client.Threads;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.Comparator;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.UUID;
 import org.apache.flink.runtime.leaderelection.LeaderInformation;
 import org.apache.flink.runtime.leaderretrieval.DefaultLeaderRetrievalService;
@@ -135,13 +137,25 @@ public final class LeaderWatch implements AutoCloseable {
         Map<String, LeaderInformation> all = new HashMap<>();
         records.forEach(record -> all.put(record.path("key").asText(), decode(record.path("value").asText())));
         all.values().removeIf(LeaderInformation::isEmpty);
-        long newest = all.values().stream().mapToLong(LeaderWatch::termOf).max().orElse(0);
-        all.values().removeIf(leader -> termOf(leader) != newest);
+
+        Optional<UUID> newest = all.values().stream()
+                .map(LeaderInformation::getLeaderSessionID)
+                .filter(id -> id.getMostSignificantBits() != Leadership.EARLY)
+                .max(Comparator.comparingLong(UUID::getMostSignificantBits))
+                .map(LeaderSession::idOf);
+        all.replaceAll((key, leader) ->
+                LeaderInformation.known(LeaderSession.idOf(leader.getLeaderSessionID()), leader.getLeaderAddress()));
+        all.values().removeIf(leader -> !newest.equals(Optional.of(leader.getLeaderSessionID())));
         return all;
     }
 
-    private static long termOf(LeaderInformation leader) {
-        return Campaign.termOf(leader.getLeaderSessionID());
+    /** Empty unless a JobManager leads. Another cluster may have the port of an earlier leader by now. */
+    public static Optional<String> restAddress(Election cluster) throws ApiException {
+        Optional<JsonNode> record = cluster.get(PREFIX + ClusterStore.REST);
+        long term = cluster.term();
+        return record.map(found -> decode(found.path("value").asText()))
+                .filter(leader -> !leader.isEmpty() && leader.getLeaderSessionID().getMostSignificantBits() == term)
+                .map(LeaderInformation::getLeaderAddress);
     }
 
     /** Returns whether an address has changed. */

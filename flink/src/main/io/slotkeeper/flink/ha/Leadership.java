@@ -1,6 +1,7 @@
 package io.slotkeeper.flink.ha;
 
 import java.time.Duration;
+import java.util.concurrent.CountDownLatch;
 
 /**
  * One term of this JobManager. It outlasts its lease by {@code slotkeeper.keep-for} while no server answers.
@@ -14,7 +15,12 @@ import java.time.Duration;
  * </ul>
  */
 public final class Leadership {
-    public final long term;
+    /** The term of an early leader, which prepares its job before it is elected. The servers refuse its writes. */
+    static final long EARLY = Long.MAX_VALUE;
+
+    public volatile long term;
+
+    private final CountDownLatch elected = new CountDownLatch(1);
 
     private final Duration keepFor;
     private volatile long leaseEndNanos;
@@ -24,6 +30,29 @@ public final class Leadership {
         this.term = term;
         this.leaseEndNanos = leaseEndNanos;
         this.keepFor = keepFor;
+    }
+
+    public boolean isEarly() {
+        return term == EARLY;
+    }
+
+    void elect(long wonTerm, long nanoTime) {
+        leaseEndNanos = nanoTime;
+        term = wonTerm;
+        elected.countDown();
+    }
+
+    /** Returns false if the thread is interrupted. */
+    public boolean awaitElection() {
+        try {
+            if (isEarly()) {
+                elected.await();
+            }
+            return true;
+        } catch (InterruptedException interrupted) {
+            Thread.currentThread().interrupt();
+            return false;
+        }
     }
 
     void renewUntil(long nanoTime) {
@@ -49,7 +78,7 @@ public final class Leadership {
     }
 
     private boolean endIfOverdue(Duration allowance) {
-        if (System.nanoTime() - leaseEndNanos >= allowance.toNanos()) {
+        if (!isEarly() && System.nanoTime() - leaseEndNanos >= allowance.toNanos()) {
             end();
         }
         return isOver;

@@ -74,8 +74,7 @@ public final class Launch {
         if (role == Role.MANAGED) {
             setManaged();
         }
-        // A new leader waits this long for the running TaskManagers before it asks for more.
-        setDefault("resourcemanager.previous-worker.recovery.timeout", "5 s");
+        new Defaults(configuration).setFor(role);
         if (role == Role.TASKMANAGER) {
             // The JobManager has passed every part of the memory, which this machine's totals may contradict.
             configuration.removeConfig(TaskManagerOptions.TOTAL_PROCESS_MEMORY);
@@ -161,15 +160,6 @@ public final class Launch {
         configuration.setString(
                 Submission.CLAIM_MODE, configuration.get(Options.CLAIM_MODE).toUpperCase(Locale.ROOT));
         configuration.setString("execution.shutdown-on-application-finish", "true");
-        setDefault("execution.checkpointing.interval", "1 min");
-        // Flink delays its end by this time if a killed controller has left a result unread.
-        setDefault("rest.async.store-duration", "30 s");
-    }
-
-    private void setDefault(String key, String value) {
-        if (!configuration.containsKey(key)) {
-            configuration.setString(key, value);
-        }
     }
 
     private static String environment(String name) {

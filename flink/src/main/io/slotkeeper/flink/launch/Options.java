@@ -8,6 +8,7 @@ import org.apache.flink.configuration.ConfigOptions;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.configuration.HighAvailabilityOptions;
 import org.apache.flink.configuration.IllegalConfigurationException;
+import org.apache.flink.configuration.JobManagerOptions;
 
 /** The plug-in's keys in Flink's configuration. {@code docs/flink-clusters.md} describes them. */
 public final class Options {
@@ -28,9 +29,21 @@ public final class Options {
     public static final ConfigOption<Map<String, String>> LABELS =
             ConfigOptions.key("slotkeeper.taskmanager.labels").mapType().defaultValue(Map.of());
 
+    public static final ConfigOption<Boolean> CHECKPOINT_AFTER_RESTART =
+            ConfigOptions.key("slotkeeper.checkpoint-after-restart").booleanType().defaultValue(true);
+
+    /** Whether a new version runs its {@code main()} beside the running one. */
+    public static final ConfigOption<Boolean> HANDOVER =
+            ConfigOptions.key("slotkeeper.handover").booleanType().defaultValue(true);
+
     // `slotkeeper flink up` sets the remaining keys from its own options.
     public static final ConfigOption<String> QUEUE =
             ConfigOptions.key("slotkeeper.queue").stringType().defaultValue("default");
+    public static final ConfigOption<Integer> SPARE_COUNT =
+            ConfigOptions.key("slotkeeper.spare-taskmanagers").intType().defaultValue(0);
+
+    public static final ConfigOption<String> SPREAD = ConfigOptions.key("slotkeeper.spread").stringType().noDefaultValue();
+
     public static final ConfigOption<String> LAUNCHER =
             ConfigOptions.key("slotkeeper.launcher").stringType().defaultValue("flink");
     static final ConfigOption<Duration> KEEP_FOR =
@@ -78,6 +91,15 @@ public final class Options {
 
     public static boolean isApplication(Configuration configuration) {
         return Stream.of(APPLICATION_JAR, APPLICATION_PYTHON, APPLICATION_SQL).anyMatch(configuration::contains);
+    }
+
+    public static boolean isAdaptive(Configuration configuration) {
+        return configuration.getString("jobmanager.scheduler", "").equalsIgnoreCase("adaptive");
+    }
+
+    /** Whether ended jobs go to Flink's history server. */
+    public static boolean archivesJobs(Configuration configuration) {
+        return configuration.contains(JobManagerOptions.ARCHIVE_DIR);
     }
 
     public static Duration keepFor(Configuration configuration) {

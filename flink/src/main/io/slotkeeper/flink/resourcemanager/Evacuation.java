@@ -16,11 +16,8 @@ import java.util.ArrayList;
 import java.util.Comparator;
 import java.util.HashSet;
 import java.util.List;
-import java.util.Map;
-import java.util.Objects;
 import java.util.Optional;
 import java.util.Set;
-import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.Predicate;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
@@ -39,63 +36,44 @@ import org.slf4j.LoggerFactory;
  */
 final class Evacuation {
     private static final Logger LOG = LoggerFactory.getLogger(Evacuation.class);
-    private static final Duration INTERVAL = Duration.ofSeconds(2);
     private static final int STEPS_PER_CLEAN_UP = 300;
     private static final Duration CHECKPOINT_POLL = Duration.ofMillis(50);
     private static final Duration CHECKPOINT_WAIT = Duration.ofMinutes(5);
     private static final Duration BEFORE_DEADLINE = Duration.ofSeconds(10);
-    /** Flink asks for a replacement well within this time, if it wants one. */
-    private static final Duration SPARES_KEPT = Duration.ofSeconds(15);
 
     private final Configuration configuration;
     private final String restAddress;
     private final WorkerJob workers;
     private final DeclaredJob jobManagers;
     private final Inbox inbox;
-    private final Spares requests;
+    private final SparePool spares;
     private final Set<String> known;
-    /** The spares that Flink has not asked for yet, by allocation id. */
-    private final Map<String, JsonNode> spares = new ConcurrentHashMap<>();
-    private final Stopwatch sinceNeeded = new Stopwatch();
+    private long steps;
     private Instant handledDeadline;
     private String reportedJob;
 
     /** {@code known} is a live view of the TaskManagers that Flink knows. */
-    Evacuation(Configuration configuration, String restAddress, WorkerJob workers, Set<String> known) {
+    Evacuation(Configuration configuration, String restAddress, WorkerJob workers, SparePool spares, Set<String> known) {
+        this.spares = spares;
         this.configuration = configuration;
         this.restAddress = restAddress;
         this.workers = workers;
         this.known = known;
         jobManagers = new DeclaredJob(configuration, DeclaredJob.JOBMANAGERS);
         inbox = new Inbox(configuration);
-        requests = new Spares(workers, spare -> spares.put(WorkerJob.idOf(spare), spare));
     }
 
-    /** Hands over a spare's allocation, if there is one. */
-    Optional<JsonNode> takeSpare() {
-        return spares.keySet().stream().map(spares::remove).filter(Objects::nonNull).findFirst();
-    }
-
-    /** Runs until the thread is interrupted. */
-    void run() {
-        for (long steps = 0; Threads.pause(INTERVAL); steps++) {
-            try {
-                step();
-                if (steps % STEPS_PER_CLEAN_UP == 0) {
-                    removeMarksOfEnded();
-                }
-            } catch (IOException error) {
-                LOG.info("Could not check for drained machines: {}", error.toString());
-            }
+    /** Returns how many spares the move needs. */
+    int step() throws IOException {
+        if (steps++ % STEPS_PER_CLEAN_UP == 0) {
+            removeMarksOfEnded();
         }
-    }
 
-    private void step() throws IOException {
-        Set<String> unusable = new HashSet<>(spares.keySet());
+        Set<String> unusable = new HashSet<>(spares.ids());
         List<JsonNode> taskManagers = workers.allocations().items;
         List<JsonNode> managers = jobManagers.allocations();
         unusable.removeAll(ids(taskManagers, held -> !isLeaving(held)));
-        releaseSpares(unusable);
+        spares.release(unusable);
 
         // Slotkeeper starts a JobManager's replacement by itself, also for `defrag`.
         Set<String> moving = managers.size() > 1 ? jobManagers.moving() : new HashSet<>();
@@ -105,29 +83,28 @@ final class Evacuation {
         Set<String> leaving = ids(taskManagers, held -> isLeaving(held) && known.contains(WorkerJob.idOf(held)));
         Optional<List<String>> jobs = leaving.isEmpty() && !isLeaderLeaving ? Optional.empty() : jobsIfAllResume();
         if (jobs.isEmpty()) {
-            releaseSpares(sinceNeeded.exceeds(SPARES_KEPT) ? Set.copyOf(spares.keySet()) : Set.of());
-            return;
+            return 0;
         }
-        sinceNeeded.reset();
+
         int wanted = jobs.get().isEmpty() ? 0 : leaving.size();
-        requests.request(wanted - requests.waiting() - spares.size());
+        spares.growTo(wanted);
 
         Set<String> ready = inbox.ready();
         Set<String> standbys = ids(managers, held -> workers.isOwn(held) && ready.contains(WorkerJob.idOf(held)));
         standbys.removeAll(moving);
         standbys.remove(Launch.allocationId());
-        boolean hasSpares = spares.keySet().stream().filter(ready::contains).count() >= wanted;
+        boolean hasSpares = spares.ids().stream().filter(ready::contains).count() >= wanted;
         if (hasSpares && !(isLeaderLeaving && standbys.isEmpty())) {
             checkpoint(jobs.get());
             move(leaving, isLeaderLeaving);
         } else if (isDeadlineNear(taskManagers, managers)) {
             checkpoint(jobs.get());
         }
+        return wanted;
     }
 
     private void move(Set<String> taskManagers, boolean isLeaderLeaving) throws ApiException {
         LOG.info("Moving the TaskManagers {}{}.", taskManagers, isLeaderLeaving ? " and the leader" : "");
-        sinceNeeded.reset();
         workers.release(taskManagers);
         if (isLeaderLeaving) {
             Main.stepDown("this JobManager has a replacement");
@@ -207,18 +184,6 @@ final class Evacuation {
                 .filter(time -> !time.equals(handledDeadline) && time.minus(BEFORE_DEADLINE).isBefore(Instant.now()));
         next.ifPresent(time -> handledDeadline = time);
         return next.isPresent();
-    }
-
-    private void releaseSpares(Set<String> ids) throws ApiException {
-        for (String id : ids) {
-            JsonNode spare = spares.remove(id);
-            try {
-                workers.release(spare == null ? Set.of() : Set.of(id));
-            } catch (ApiException error) {
-                spares.put(id, spare);
-                throw error;
-            }
-        }
     }
 
     private void removeMarksOfEnded() throws ApiException {

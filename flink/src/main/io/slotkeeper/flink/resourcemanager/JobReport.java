@@ -25,8 +25,8 @@ import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.node.Obje
 public final class JobReport {
     /** A job in a crash loop also runs for moments. It counts as running after a checkpoint, or this time. */
     private static final Duration STEADY_AFTER = Duration.ofSeconds(5);
-    /** The loss of a TaskManager gives an exception for each of its regions, within this time. */
-    private static final Duration ONE_FAULT = Duration.ofMillis(200);
+    /** The loss of a TaskManager gives an exception for each of its regions, and may fail the next try too. */
+    private static final Duration ONE_FAULT = Duration.ofSeconds(1);
     /**
      * After this time without a restart, the next exception is a new fault, and no symptom of an earlier one.
      */
@@ -42,10 +42,12 @@ public final class JobReport {
         ArchivedExecutionGraph graph = job.getArchivedExecutionGraph();
         ErrorInfo failure = graph.getFailureInfo();
         int restarts = previous.path("restarts").asInt();
-        long last = previous.path("last_error_at").asLong();
+        long countedAt = previous.path("restart_at").asLong(previous.path("last_error_at").asLong());
         for (ErrorInfo entry : job.getExceptionHistory()) {
-            restarts += entry.getTimestamp() > last + ONE_FAULT.toMillis() ? 1 : 0;
-            last = Math.max(last, entry.getTimestamp());
+            if (entry.getTimestamp() > countedAt + ONE_FAULT.toMillis()) {
+                restarts++;
+                countedAt = entry.getTimestamp();
+            }
             failure = failure == null || entry.getTimestamp() > failure.getTimestamp() ? entry : failure;
         }
         long since = runningSince(graph);
@@ -64,6 +66,7 @@ public final class JobReport {
                 .put("name", shorten(graph.getJobName(), NAME_CHARS_MAX))
                 .put("state", state)
                 .put("restarts", restarts)
+                .put("restart_at", countedAt)
                 .put("started_at", previous.path("started_at").asLong(graph.getStatusTimestamp(JobStatus.INITIALIZING)))
                 .put("parallelism", graph.getAllVertices().values().stream()
                         .mapToInt(AccessExecutionJobVertex::getParallelism).max().orElse(0));
@@ -122,7 +125,7 @@ public final class JobReport {
                 .put("checkpoint_duration_ms", latest.getEndToEndDuration()));
     }
 
-    private static Optional<CompletedCheckpointStats> latestCheckpoint(ArchivedExecutionGraph graph) {
+    static Optional<CompletedCheckpointStats> latestCheckpoint(ArchivedExecutionGraph graph) {
         return Optional.ofNullable(graph.getCheckpointStatsSnapshot())
                 .map(statistics -> statistics.getHistory().getLatestCompletedCheckpoint());
     }
@@ -135,7 +138,7 @@ public final class JobReport {
     }
 
     /** The time since which all tasks run, or 0. */
-    private static long runningSince(ArchivedExecutionGraph graph) {
+    static long runningSince(ArchivedExecutionGraph graph) {
         // A batch job runs its tasks in turns.
         boolean isBatch = graph.getJobType() == JobType.BATCH;
         long since = 0;

@@ -2,11 +2,11 @@ package io.slotkeeper.flink.resourcemanager;
 
 import io.slotkeeper.flink.ApiException;
 import io.slotkeeper.flink.client.Election;
+import io.slotkeeper.flink.client.Stopwatch;
 import io.slotkeeper.flink.client.Threads;
 import io.slotkeeper.flink.controller.RestorePoint;
-import io.slotkeeper.flink.ha.Campaign;
 import io.slotkeeper.flink.ha.ClusterStore;
-import io.slotkeeper.flink.ha.LeaderWatch;
+import io.slotkeeper.flink.ha.LeaderSession;
 import io.slotkeeper.flink.launch.Options;
 import java.io.IOException;
 import java.time.Duration;
@@ -17,8 +17,6 @@ import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
-import java.util.UUID;
-import java.util.concurrent.CompletableFuture;
 import java.util.function.BooleanSupplier;
 import org.apache.flink.api.common.JobID;
 import org.apache.flink.api.common.JobStatus;
@@ -29,7 +27,6 @@ import org.apache.flink.runtime.checkpoint.SavepointType;
 import org.apache.flink.runtime.dispatcher.DispatcherGateway;
 import org.apache.flink.runtime.dispatcher.DispatcherId;
 import org.apache.flink.runtime.executiongraph.ArchivedExecutionGraph;
-import org.apache.flink.runtime.leaderelection.LeaderInformation;
 import org.apache.flink.runtime.messages.webmonitor.JobDetails;
 import org.apache.flink.runtime.rpc.RpcService;
 import org.apache.flink.runtime.scheduler.ExecutionGraphInfo;
@@ -54,28 +51,28 @@ final class StatusReporter {
     /** Keeps the record below its limit of 64 KiB. */
     private static final int JOBS_MAX = 20;
 
+    final RpcService rpc;
+
     private final Election election;
-    private final RpcService rpc;
-    private final UUID session;
-    private final long term;
+    private final LeaderSession session;
     private final boolean isApplication;
     private final boolean isManaged;
-    private final RestorePoint point;
+    private final String clusterId;
 
-    private Dispatcher dispatcher;
+    private volatile Dispatcher dispatcher;
+    private boolean hasReadPrevious;
     private Map<JobID, ObjectNode> ended = Map.of();
     private List<ObjectNode> written;
     /** The last report of each job by its id, at first from the previous leader. */
     private final Map<String, JsonNode> previous = new HashMap<>();
 
-    StatusReporter(Configuration configuration, RpcService rpc, UUID session) {
+    StatusReporter(Configuration configuration, RpcService rpc, LeaderSession session) {
         this.rpc = rpc;
         this.session = session;
         election = new Election(configuration);
-        term = Campaign.termOf(session);
         isApplication = Options.isApplication(configuration);
         isManaged = configuration.get(Options.MANAGED);
-        point = new RestorePoint(election, term, configuration.get(HighAvailabilityOptions.HA_CLUSTER_ID));
+        clusterId = configuration.get(HighAvailabilityOptions.HA_CLUSTER_ID);
     }
 
     /** Reports until the thread is interrupted. */
@@ -88,7 +85,7 @@ final class StatusReporter {
                 // Where there is room, Slotkeeper grants a TaskManager well within one interval.
                 report(wanted && wants);
                 if (!isFailureCleared && intervals >= FAILURE_KEPT_INTERVALS) {
-                    election.delete(term, FAILURE, TIMEOUT);
+                    election.delete(term(), FAILURE, TIMEOUT);
                     isFailureCleared = true;
                 }
             } catch (InterruptedException closing) {
@@ -103,8 +100,10 @@ final class StatusReporter {
     /** Reports once more when the cluster ends. Returns the application's exception, which Flink omits. */
     synchronized Optional<String> finish() {
         try {
-            report(false);
-            return isApplication ? dispatcher.applicationFailure().map(JobReport::rootCause) : Optional.empty();
+            if (!session.leadership.isEarly()) {
+                report(false);
+            }
+            return isApplication ? dispatcher().applicationFailure().map(JobReport::rootCause) : Optional.empty();
         } catch (Exception error) {
             LOG.warn("Could not report the jobs' final status.", error);
             return Optional.empty();
@@ -114,18 +113,18 @@ final class StatusReporter {
     void reportFatal(Throwable error) {
         try {
             // A short limit, because the next JobManager waits for this one's exit.
-            election.put(term, FAILURE, JobReport.rootCause(ExceptionUtils.stringifyException(error)), INTERVAL);
+            election.put(term(), FAILURE, JobReport.rootCause(ExceptionUtils.stringifyException(error)), INTERVAL);
         } catch (ApiException refused) {
             LOG.debug("Could not record the failure.", refused);
         }
     }
 
     private synchronized void report(boolean lacksRoom) throws Exception {
-        if (dispatcher == null) {
+        if (!hasReadPrevious) {
             election.read("status", JsonNode.class).ifPresent(status -> remember(status.path("jobs")));
-            dispatcher = connect();
+            hasReadPrevious = true;
         }
-        List<JobDetails> jobs = new ArrayList<>(dispatcher.jobs());
+        List<JobDetails> jobs = new ArrayList<>(dispatcher().jobs());
         jobs.sort(Comparator.comparingLong(JobDetails::getStartTime).reversed());
         List<ObjectNode> reports = new ArrayList<>();
         Map<JobID, ObjectNode> endedNow = new HashMap<>();
@@ -151,7 +150,7 @@ final class StatusReporter {
         List<ObjectNode> shown = reports.subList(0, Math.min(reports.size(), JOBS_MAX));
         if (!shown.equals(written)) {
             written = null;
-            election.putJson(term, "status", Map.of("term", term, "jobs", shown));
+            election.putJson(term(), "status", Map.of("term", term(), "jobs", shown));
             written = shown;
         }
     }
@@ -166,6 +165,7 @@ final class StatusReporter {
         if (!isApplication || job.getState() != JobStatus.FINISHED || job.getCheckpointStatsSnapshot() == null) {
             return;
         }
+        RestorePoint point = new RestorePoint(election, term(), clusterId);
         CompletedCheckpointStats savepoint = job.getCheckpointStatsSnapshot().getHistory().getLatestSavepoint();
         SavepointType type = savepoint == null ? null : (SavepointType) savepoint.getProperties().getCheckpointType();
         if (type != null && type.getPostCheckpointAction() == SavepointType.PostCheckpointAction.SUSPEND) {
@@ -176,17 +176,21 @@ final class StatusReporter {
     }
 
     /** Waits for the dispatcher's address, because {@code main()} can fail before Flink publishes it. */
-    private Dispatcher connect() throws Exception {
-        String key = LeaderWatch.PREFIX + ClusterStore.DISPATCHER;
-        long end = System.nanoTime() + TIMEOUT.toNanos();
-        do {
-            LeaderInformation leader = LeaderWatch.ofNewestTerm(election.list(key)).get(key);
-            if (leader != null && session.equals(leader.getLeaderSessionID())) {
-                CompletableFuture<DispatcherGateway> gateway =
-                        rpc.connect(leader.getLeaderAddress(), DispatcherId.fromUuid(session), DispatcherGateway.class);
-                return new Dispatcher(gateway.get(), TIMEOUT);
+    Dispatcher dispatcher() throws Exception {
+        Stopwatch waited = new Stopwatch();
+        while (dispatcher == null) {
+            Optional<String> address = session.addressOf(ClusterStore.DISPATCHER);
+            if (address.isPresent()) {
+                DispatcherId id = DispatcherId.fromUuid(session.id);
+                dispatcher = new Dispatcher(rpc.connect(address.get(), id, DispatcherGateway.class).get(), TIMEOUT);
+            } else if (waited.exceeds(TIMEOUT) || !Threads.pause(Threads.RETRY_DELAY)) {
+                throw new IOException("The dispatcher has not started yet.");
             }
-        } while (System.nanoTime() - end < 0 && Threads.pause(Threads.RETRY_DELAY));
-        throw new IOException("The dispatcher has not started yet.");
+        }
+        return dispatcher;
+    }
+
+    private long term() {
+        return session.leadership.term;
     }
 }

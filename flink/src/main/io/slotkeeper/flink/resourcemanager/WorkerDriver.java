@@ -4,7 +4,11 @@ import io.slotkeeper.flink.ApiException;
 import io.slotkeeper.flink.client.Api;
 import io.slotkeeper.flink.client.Inbox;
 import io.slotkeeper.flink.client.Threads;
+import io.slotkeeper.flink.controller.Preparation;
+import io.slotkeeper.flink.ha.LeaderSession;
+import io.slotkeeper.flink.ha.Leadership;
 import io.slotkeeper.flink.launch.Options;
+import io.slotkeeper.flink.warmup.WarmJobManager;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.ArrayDeque;
@@ -20,6 +24,7 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.RejectedExecutionException;
+import java.util.function.Predicate;
 import java.util.stream.Collectors;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.runtime.clusterframework.ApplicationStatus;
@@ -36,10 +41,12 @@ import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
  *   <li>Events report the end of a TaskManager at once. A regular listing catches any end that they missed.
  *   <li>The ResourceManager's main thread owns the state and blocks on Slotkeeper only to start and to end.
  *   <li>If the answer to a request is lost for good, Flink rejects the unknown TaskManager, which then exits.
+ *   <li>The driver of an early leader does nothing until that is elected.
  * </ul>
  */
 final class WorkerDriver extends AbstractResourceManagerDriver<ResourceID> {
     private static final Duration LISTING_INTERVAL = Duration.ofSeconds(10);
+    private static final Duration UPKEEP_INTERVAL = Duration.ofSeconds(2);
     /** Each waiting request holds a thread and a connection. Further requests take turns with these. */
     private static final int WAITING_REQUESTS_MAX = 64;
 
@@ -47,7 +54,11 @@ final class WorkerDriver extends AbstractResourceManagerDriver<ResourceID> {
     private final StatusReporter reporter;
     private final Inbox inbox;
     private final Evacuation evacuation;
-    private final Thread evacuator;
+    private final Leadership leadership;
+    private final SparePool spares;
+    private final Admission admission;
+    private final RestartCheckpoints checkpoints;
+    private final Thread upkeep = Threads.create("worker-upkeep", this::keepUp);
     private final Thread reports = Threads.create("status", this::reportStatus);
     private final Thread watcher = Threads.create("worker-watch", this::watch);
     private final Thread heartbeats = Threads.create("worker-heartbeat", this::sendHeartbeats);
@@ -73,20 +84,27 @@ final class WorkerDriver extends AbstractResourceManagerDriver<ResourceID> {
         private int requestsRunning;
     }
 
-    WorkerDriver(Configuration configuration, WorkerJob job, StatusReporter reporter, String restAddress) {
+    WorkerDriver(
+            Configuration configuration, LeaderSession session, WorkerJob job, StatusReporter reporter, String restAddress) {
         super(configuration, new Configuration());
         this.job = job;
         this.reporter = reporter;
         inbox = new Inbox(configuration);
-        evacuation = new Evacuation(configuration, restAddress, job, workers.keySet());
-        evacuator = Threads.create("evacuation", evacuation::run);
+        leadership = session.leadership;
+        spares = new SparePool(job, () -> inMainThread(() -> demands.keySet().forEach(this::startRequests)));
+        evacuation = new Evacuation(configuration, restAddress, job, spares, workers.keySet());
+        admission = new Admission(configuration, job);
+        checkpoints = new RestartCheckpoints(configuration, reporter);
+        session.onRestore(checkpoints::noteRestore);
     }
 
     @Override
     protected void initializeInternal() {
         // Flink publishes its address after this call, and ends a TaskManager that registers before it is recovered.
         try {
-            recover();
+            if (!leadership.isEarly()) {
+                recover();
+            }
         } catch (ApiException error) {
             log.warn("Could not take over the TaskManagers yet: {}", error.getMessage());
         }
@@ -95,36 +113,69 @@ final class WorkerDriver extends AbstractResourceManagerDriver<ResourceID> {
     }
 
     private void reportStatus() {
-        reporter.run(() -> wantsTaskManager);
+        if (leadership.awaitElection()) {
+            WarmJobManager.lead(flinkConfig);
+            reporter.run(() -> wantsTaskManager);
+        }
+    }
+
+    private void keepUp() {
+        while (Threads.pause(UPKEEP_INTERVAL)) {
+            try {
+                // A session cluster without work needs no spare.
+                int configured = workers.isEmpty() ? 0 : flinkConfig.get(Options.SPARE_COUNT);
+                spares.shrinkTo(Math.max(configured, evacuation.step()));
+                if (!wantsTaskManager && spares.isCalm()) {
+                    spares.growTo(configured);
+                }
+                admission.step(!workers.isEmpty(), wantsTaskManager);
+            } catch (IOException error) {
+                log.info("Could not look after spares and drained machines: {}", error.toString());
+            }
+        }
     }
 
     @Override
     public CompletableFuture<ResourceID> requestResource(TaskExecutorProcessSpec spec) {
         CompletableFuture<ResourceID> future = new CompletableFuture<>();
         demands.computeIfAbsent(spec, key -> new Demand()).futures.add(future);
-        startRequests(spec);
+        // Flink must have the future before a spare completes it.
+        inMainThread(() -> startRequests(spec));
         return future;
     }
 
     private void startRequests(TaskExecutorProcessSpec spec) {
         Demand demand = demands.get(spec);
         demand.futures.removeIf(CompletableFuture::isDone);
+        giveSpares(demand);
         wantsTaskManager = demands.values().stream().anyMatch(any -> !any.futures.isEmpty());
-        job.avoid(getBlockedNodeRetriever().getAllBlockedNodeIds());
+        job.placement.block(getBlockedNodeRetriever().getAllBlockedNodeIds());
         while (recovered && !closed && demand.requestsRunning < Math.min(demand.futures.size(), WAITING_REQUESTS_MAX)) {
             demand.requestsRunning++;
             requests.execute(() -> request(spec));
         }
     }
 
+    private void giveSpares(Demand demand) {
+        while (!demand.futures.isEmpty()) {
+            Optional<JsonNode> spare = spares.take();
+            if (spare.isEmpty()) {
+                return;
+            }
+            give(demand, workerOf(spare.get()));
+            admitIfSpare(spare.get());
+        }
+    }
+
+    private void give(Demand demand, ResourceID worker) {
+        workers.put(worker.getResourceIdString(), worker);
+        demand.futures.remove().complete(worker);
+    }
+
     private void request(TaskExecutorProcessSpec spec) {
         try {
-            Optional<JsonNode> spare = evacuation.takeSpare();
-            JsonNode allocation = spare.isPresent() ? spare.get() : job.allocate(spec);
-            inMainThread(() -> {
-                finishRequest(spec, workerOf(allocation), null);
-                admitIfSpare(allocation);
-            });
+            JsonNode allocation = job.allocate(spec);
+            inMainThread(() -> finishRequest(spec, workerOf(allocation), null));
         } catch (ApiException error) {
             log.info("Still waiting for a TaskManager: {}", error.getMessage());
             Threads.pause(Threads.RETRY_DELAY);
@@ -141,8 +192,7 @@ final class WorkerDriver extends AbstractResourceManagerDriver<ResourceID> {
         if (granted != null && demand.futures.isEmpty()) {
             releaseResource(granted);
         } else if (granted != null) {
-            workers.put(granted.getResourceIdString(), granted);
-            demand.futures.remove().complete(granted);
+            give(demand, granted);
         } else if (refusal != null && !demand.futures.isEmpty()) {
             demand.futures.remove().completeExceptionally(refusal);
         }
@@ -172,7 +222,7 @@ final class WorkerDriver extends AbstractResourceManagerDriver<ResourceID> {
     }
 
     private void admitIfSpare(JsonNode allocation) {
-        if (closed || !WorkerJob.hasOption(allocation, Options.SPARE.key() + "=true")) {
+        if (closed || !WorkerJob.hasStartedAsSpare(allocation)) {
             return;
         }
         releases.execute(() -> {
@@ -187,7 +237,7 @@ final class WorkerDriver extends AbstractResourceManagerDriver<ResourceID> {
     }
 
     private void watch() {
-        while (!closed) {
+        while (!closed && leadership.awaitElection()) {
             try {
                 if (!claimed) {
                     recover();
@@ -204,8 +254,16 @@ final class WorkerDriver extends AbstractResourceManagerDriver<ResourceID> {
 
     /** Takes over the TaskManagers of the previous leader. */
     private void recover() throws ApiException {
+        // The first leader needs all spares that the controller has started for it.
+        boolean keepsSpares = flinkConfig.get(Options.SPARE_COUNT) > 0 && job.wasClaimed();
         job.claim();
         List<JsonNode> own = job.allocations().items.stream().filter(job::isOwn).collect(Collectors.toList());
+        if (keepsSpares) {
+            Predicate<JsonNode> isUnused = inbox.unusedSpares();
+            own.stream().filter(isUnused).forEach(spares::add);
+            own.removeIf(isUnused);
+        }
+
         List<ResourceID> found = own.stream().map(WorkerDriver::workerOf).collect(Collectors.toList());
         found.forEach(worker -> workers.put(worker.getResourceIdString(), worker));
         inMainThread(() -> {
@@ -216,7 +274,7 @@ final class WorkerDriver extends AbstractResourceManagerDriver<ResourceID> {
         });
         claimed = true;
         heartbeats.start();
-        evacuator.start();
+        upkeep.start();
     }
 
     /** Reports the known TaskManagers that a new listing lacks, and returns the listing's revision. */
@@ -230,7 +288,8 @@ final class WorkerDriver extends AbstractResourceManagerDriver<ResourceID> {
     }
 
     private void reportEnd(String allocationId) {
-        String diagnostics = job.describeEnd(allocationId);
+        spares.remove(allocationId);
+        String diagnostics = job.examineEnd(allocationId);
         inMainThread(() -> {
             ResourceID worker = workers.remove(allocationId);
             if (worker != null) {
@@ -252,7 +311,12 @@ final class WorkerDriver extends AbstractResourceManagerDriver<ResourceID> {
     @Override
     public void deregisterApplication(ApplicationStatus status, String diagnostics) throws ApiException {
         terminate();
-        job.endCluster(status.name(), reporter.finish().orElse(diagnostics));
+        String cause = reporter.finish().orElse(diagnostics);
+        if (leadership.isEarly()) {
+            Preparation.fail(flinkConfig, cause == null ? "its program has submitted no job" : JobReport.rootCause(cause));
+        } else {
+            job.endCluster(status.name(), cause);
+        }
     }
 
     /** Ends this leadership's work. The TaskManagers keep running for the next leader. */
@@ -262,7 +326,8 @@ final class WorkerDriver extends AbstractResourceManagerDriver<ResourceID> {
         watcher.interrupt();
         reports.interrupt();
         heartbeats.interrupt();
-        evacuator.interrupt();
+        upkeep.interrupt();
+        checkpoints.close();
         requests.shutdownNow();
         releases.shutdownNow();
     }

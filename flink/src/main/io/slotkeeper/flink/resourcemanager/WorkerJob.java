@@ -18,6 +18,7 @@ import java.util.Set;
 import java.util.TreeMap;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Consumer;
+import java.util.function.LongSupplier;
 import java.util.stream.Collectors;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.configuration.ConfigurationUtils;
@@ -35,7 +36,7 @@ import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
  */
 public final class WorkerJob {
     /** For the controller, which acts beside the job's master. */
-    public static final long NO_TERM = 0;
+    public static final LongSupplier NO_TERM = () -> 0;
 
     /** How long one request for a TaskManager waits in Slotkeeper's queue before it is repeated. */
     private static final Duration WAIT = Duration.ofSeconds(20);
@@ -43,27 +44,26 @@ public final class WorkerJob {
     private static final int STDERR_LINES = 3;
     private static final int SIGKILL = 9;
 
+    public final Placement placement;
     final Duration lease;
 
     private final Launch launch;
     private final Configuration configuration;
     private final Api api;
     private final Election election;
-    private final long term;
-    private final String master;
+    private final LongSupplier term;
     private final String id;
     private final String path;
     private final AtomicInteger waits = new AtomicInteger();
-    private volatile Set<String> blockedAgents = Set.of();
 
-    public WorkerJob(Launch launch, long term) {
+    public WorkerJob(Launch launch, LongSupplier term) {
         this.launch = launch;
         this.term = term;
         configuration = launch.configuration;
         lease = Options.lease(configuration, Options.WORKER_LEASE);
         api = new Api(configuration);
         election = new Election(configuration);
-        master = term == NO_TERM ? null : "term-" + term;
+        placement = new Placement(configuration);
         id = Options.qualifiedName(configuration) + ".taskmanagers";
         path = "/v1/jobs/" + id;
     }
@@ -71,7 +71,7 @@ public final class WorkerJob {
     /** Creates the job or takes it over, with its allocations. */
     void claim() throws ApiException {
         // Putting a job is not fenced. This write fails first if the term is over.
-        election.putJson(term, "cluster", Map.of(
+        election.putJson(term.getAsLong(), "cluster", Map.of(
                 "id", configuration.get(HighAvailabilityOptions.HA_CLUSTER_ID),
                 "mode", Options.isApplication(configuration) ? "application" : "session",
                 "reports_status", true,
@@ -80,7 +80,7 @@ public final class WorkerJob {
                 .body(Map.of(
                         "queue", configuration.get(Options.QUEUE),
                         "priority", configuration.get(Options.PRIORITY),
-                        "job_master_id", master,
+                        "job_master_id", master(),
                         "lease", Api.text(lease)))
                 .send();
     }
@@ -88,7 +88,7 @@ public final class WorkerJob {
     /** Renews the job's lease. Claims the job again if it has expired, or if a delayed earlier leader took it. */
     void heartbeat() throws ApiException {
         try {
-            api.request("POST", path + "/heartbeat").body(Map.of("job_master_id", master)).withoutKey().send();
+            api.request("POST", path + "/heartbeat").body(Map.of("job_master_id", master())).withoutKey().send();
         } catch (ApiException error) {
             if (!error.is("unknown_job", "stale_job_master")) {
                 throw error;
@@ -97,9 +97,11 @@ public final class WorkerJob {
         }
     }
 
-    /** Later requests avoid the nodes that Flink has blocked. A node's id is that of its agent. */
-    void avoid(Set<String> nodeIds) {
-        blockedAgents = Set.copyOf(nodeIds);
+    /** Whether an earlier leader of this Flink cluster id has claimed the job. */
+    boolean wasClaimed() throws ApiException {
+        String clusterId = configuration.get(HighAvailabilityOptions.HA_CLUSTER_ID);
+        return election.read("cluster", JsonNode.class)
+                .filter(last -> last.path("id").asText().equals(clusterId)).isPresent();
     }
 
     /** Returns the allocation of a new TaskManager, or fails with {@code insufficient_resources} after the wait. */
@@ -109,11 +111,8 @@ public final class WorkerJob {
 
     /** Like {@code allocate}, for one of {@link Spares}. */
     JsonNode allocateSpare(Duration wait) throws ApiException {
-        // A spare may wait for a long savepoint, and then registers with a leader that is still slow.
-        Map<String, String> options = Map.of(
-                Options.SPARE.key(), "true",
-                "taskmanager.registration.timeout", "1 h",
-                "cluster.registration.initial-timeout", "2 s");
+        // Flink's timers refuse a wait of more than 248 days.
+        Map<String, String> options = Map.of(Options.SPARE.key(), "true", "taskmanager.registration.timeout", "200 d");
         return allocate(TaskExecutorProcessUtils.processSpecFromConfig(configuration), options, wait);
     }
 
@@ -124,21 +123,47 @@ public final class WorkerJob {
                 TaskExecutorProcessUtils.generateDynamicConfigsStr(spec)));
         List<String> arguments = new ArrayList<>(List.of(Launch.Role.TASKMANAGER.word()));
         options.forEach((key, value) -> arguments.add(key + "=" + value));
-        List<Map<String, Object>> forms = new Placement(configuration).forms(spec, blockedAgents);
-        for (int index = 0; forms.size() > 1 && index < forms.size(); index++) {
+        List<Map<String, Object>> forms = placement.forms(spec, List.of());
+        boolean keepsApart = term != NO_TERM && further.containsKey(Options.SPARE.key());
+        Optional<JsonNode> granted =
+                placement.hasPreferences() || keepsApart ? allocatePreferred(arguments, spec, keepsApart) : Optional.empty();
+        if (granted.isEmpty() && forms.size() > 1) {
+            granted = allocateFirst(arguments, forms);
+        }
+        if (granted.isPresent()) {
+            return granted.get();
+        }
+
+        // A pool grows only for the form that it offers.
+        return allocate(arguments, forms.get(Math.floorMod(waits.getAndIncrement(), forms.size())), wait);
+    }
+
+    /** One request at a time, because each must see where the others were placed. */
+    private synchronized Optional<JsonNode> allocatePreferred(
+            List<String> arguments, TaskExecutorProcessSpec spec, boolean keepsApart) throws ApiException {
+        List<JsonNode> held = keepsApart || configuration.contains(Options.SPREAD) ? allocationsIfAny() : List.of();
+        List<String> agents = held.stream().filter(this::isOwn).map(WorkerJob::agentOf).collect(Collectors.toList());
+
+        List<Map<String, Object>> forms = new ArrayList<>();
+        placement.preferences(agents, held.size()).forEach(further -> forms.addAll(placement.forms(spec, further)));
+        return allocateFirst(arguments, forms);
+    }
+
+    /** Takes the first form for which there is room now. */
+    private Optional<JsonNode> allocateFirst(List<String> arguments, List<Map<String, Object>> forms) throws ApiException {
+        for (Map<String, Object> form : forms) {
             try {
-                return allocate(arguments, forms.get(index), Duration.ZERO);
+                return Optional.of(allocate(arguments, form, Duration.ZERO));
             } catch (ApiException error) {
                 if (!error.is("insufficient_resources")) {
                     throw error;
                 }
             }
         }
-        // A pool grows only for the form that it offers.
-        return allocate(arguments, forms.get(Math.floorMod(waits.getAndIncrement(), forms.size())), wait);
+        return Optional.empty();
     }
 
-    private JsonNode allocate(List<String> arguments, Map<String, Object> placement, Duration wait) throws ApiException {
+    private JsonNode allocate(List<String> arguments, Map<String, Object> form, Duration wait) throws ApiException {
         Optional<String> files = configuration.getOptional(Options.PRIVATE_DIR);
         Map<String, String> variables = files.isPresent() ? Map.of("SLOTKEEPER_FLINK_FILES", "1") : Map.of();
         Map<String, Object> body = new HashMap<>(Map.of(
@@ -148,8 +173,8 @@ public final class WorkerJob {
                 "wait", Api.text(wait)));
         files.ifPresent(dir -> body.put("dir_id", dir));
         configuration.getOptional(Options.IMAGE).ifPresent(image -> body.put("image", image));
-        body.putAll(placement);
-        body.put("job_master_id", master);
+        body.putAll(form);
+        body.put("job_master_id", master());
         Map<String, Object> kept = new HashMap<>(body);
         kept.put("on_disconnect", Map.of("keep_for", Api.text(Options.keepFor(configuration)), "replace", true));
         try {
@@ -182,7 +207,19 @@ public final class WorkerJob {
     }
 
     private String asMaster() {
-        return master == null ? "" : "?job_master_id=" + master;
+        return term == NO_TERM ? "" : "?job_master_id=" + master();
+    }
+
+    private String master() {
+        return term == NO_TERM ? null : "term-" + term.getAsLong();
+    }
+
+    public static String agentOf(JsonNode allocation) {
+        return allocation.path("task_manager_id").asText();
+    }
+
+    public static boolean hasStartedAsSpare(JsonNode allocation) {
+        return hasOption(allocation, Options.SPARE.key() + "=true");
     }
 
     public static String idOf(JsonNode allocation) {
@@ -218,9 +255,13 @@ public final class WorkerJob {
         }
     }
 
+    /** A missing node if the servers have forgotten the allocation. */
+    public JsonNode allocation(String allocationId, Duration timeLimit) throws ApiException {
+        return api.request("GET", "/v1/allocations/" + allocationId).within(timeLimit).sendUnless("unknown_allocation");
+    }
+
     /** Says why a process of the cluster has failed by itself. Empty if it was stopped, killed or lost. */
-    public Optional<String> failureOf(String allocationId) throws ApiException {
-        JsonNode ended = api.request("GET", "/v1/allocations/" + allocationId).sendUnless("unknown_allocation");
+    public static Optional<String> failureOf(JsonNode ended) {
         JsonNode exit = ended.path("exit");
         boolean wasKilled = exit.path("signal").asInt() == SIGKILL && !exit.path("out_of_memory").asBoolean();
         if (!ended.path("reason").asText().equals("start_failed") || wasKilled) {
@@ -231,7 +272,7 @@ public final class WorkerJob {
                 .collect(Collectors.toList());
         String said = String.join(" ", lines.subList(Math.max(0, lines.size() - STDERR_LINES), lines.size()));
         return Optional.of(JobReport.rootCause(said.isEmpty() ? ended.path("reason_detail").asText() : said)
-                + " (on " + ended.path("task_manager_id").asText() + "; see `slotkeeper logs " + allocationId + "`)");
+                + " (on " + agentOf(ended) + "; see `slotkeeper logs " + idOf(ended) + "`)");
     }
 
     Api.Listing allocations() throws ApiException {
@@ -248,11 +289,13 @@ public final class WorkerJob {
         });
     }
 
-    /** Says why an allocation ended, for Flink's log and exception history. */
-    String describeEnd(String allocationId) {
+    /** Says why an allocation ended, for Flink's log and exception history. Later requests avoid a failure's agent. */
+    String examineEnd(String allocationId) {
         String text = "The Slotkeeper allocation " + allocationId + " ended";
         try {
-            JsonNode ended = api.request("GET", "/v1/allocations/" + allocationId).within(Threads.RETRY_DELAY).send();
+            JsonNode ended = allocation(allocationId, Threads.RETRY_DELAY);
+            failureOf(ended).ifPresent(cause -> placement.suspect(agentOf(ended)));
+
             String reason = ended.path(ended.hasNonNull("cause") ? "cause" : "reason").asText();
             return text + " on " + ended.path("task_manager_id").asText() + ": " + reason + " "
                     + (ended.hasNonNull("exit") ? ended.get("exit") : ended.path("reason_detail").asText(""));
@@ -264,7 +307,7 @@ public final class WorkerJob {
     /** Records the cluster's result, and ends both of its jobs. Slotkeeper then stops this process too. */
     void endCluster(String status, String diagnostics) throws ApiException {
         String text = diagnostics == null ? "" : diagnostics;
-        election.putJson(term, "result", Map.of(
+        election.putJson(term.getAsLong(), "result", Map.of(
                 "status", status, "diagnostics", text.substring(0, Math.min(text.length(), DIAGNOSTICS_CHARS_MAX))));
         if (configuration.get(Options.MANAGED)) {
             // The controller decides what follows.

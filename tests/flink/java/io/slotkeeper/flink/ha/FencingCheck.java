@@ -34,14 +34,14 @@ public final class FencingCheck {
                 new FileSystemStateStorageHelper<>(new org.apache.flink.core.fs.Path(folder.toUri()), "handle");
 
         long oldTerm = win(election, "old");
-        HandleStore<String> old = new HandleStore<>(election, oldTerm, "plan.", files);
+        HandleStore<String> old = new HandleStore<>(election, () -> oldTerm, "plan.", files);
         StartGate gate = new StartGate(configuration);
         CheckpointCounter oldCounter = new CheckpointCounter(election, oldTerm, "counter", gate);
         old.addAndLock("a", "first");
         old.replace("a", old.exists("a"), "second");
         refused(() -> old.addAndLock("a", "third"), StateHandleStore.AlreadyExistException.class);
         check(oldCounter.getAndIncrement() == 1, "the counter starts at 1");
-        election.put(oldTerm, "leader.job", new UUID(oldTerm, 1) + " old", LEASE);
+        election.put(oldTerm, "leader.job", new UUID(oldTerm, -1) + " old", LEASE);
 
         election.resign(oldTerm, LEASE);
         long term = win(election, "new");
@@ -57,16 +57,20 @@ public final class FencingCheck {
                 () -> oldCounter.setCount(1))) {
             refused(write, ApiException.class);
         }
+        HandleStore<String> early = new HandleStore<>(election, () -> Leadership.EARLY, "plan.", files);
+        check(early.getAllHandles().isEmpty() && !early.exists("a").isExisting(), "an early leader recovers nothing");
+        refused(() -> early.addAndLock("b", "early"), ApiException.class);
         check(election.list("").equals(records), "the records are unchanged");
         check(filesIn(folder).containsAll(filesBefore), "no file was deleted");
 
-        HandleStore<String> store = new HandleStore<>(election, term, "plan.", files);
+        HandleStore<String> store = new HandleStore<>(election, () -> term, "plan.", files);
         check(store.getAndLock("a").retrieveState().equals("second"), "the new leader reads the old leader's state");
         check(new CheckpointCounter(election, term, "counter", gate).getAndIncrement() == 2, "the counter goes on");
         check(store.releaseAndTryRemove("a") && store.getAllHandles().isEmpty(), "the new leader can delete");
         check(!filesIn(folder).containsAll(filesBefore), "the file goes with its record");
 
-        election.put(term, "leader.rest", new UUID(term, 1) + " new", LEASE);
+        election.put(term, "leader.resourcemanager", new UUID(Leadership.EARLY, 1) + " old and early", LEASE);
+        election.put(term, "leader.rest", new UUID(term, -1) + " new", LEASE);
         Set<String> published = LeaderWatch.ofNewestTerm(election.list(LeaderWatch.PREFIX)).keySet();
         check(published.equals(Set.of("leader.rest")), "the old leader's addresses are ignored");
     }

@@ -1,0 +1,146 @@
+package io.slotkeeper.flink.warmup;
+
+import io.slotkeeper.flink.ApiException;
+import io.slotkeeper.flink.client.Election;
+import io.slotkeeper.flink.client.Inbox;
+import io.slotkeeper.flink.client.Threads;
+import io.slotkeeper.flink.ha.ClusterStore;
+import io.slotkeeper.flink.ha.LeaderWatch;
+import io.slotkeeper.flink.launch.Options;
+import java.io.IOException;
+import java.lang.reflect.Field;
+import java.net.URL;
+import java.net.URLClassLoader;
+import java.util.Arrays;
+import java.util.Map;
+import java.util.Optional;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.atomic.AtomicBoolean;
+import org.apache.flink.configuration.Configuration;
+import org.apache.flink.core.fs.FileSystem;
+import org.apache.flink.core.plugin.PluginManager;
+import org.apache.flink.core.plugin.PluginUtils;
+import org.apache.flink.core.security.FlinkSecurityManager;
+import org.apache.flink.runtime.blob.PermanentBlobService;
+import org.apache.flink.runtime.entrypoint.ClusterEntrypointUtils;
+import org.apache.flink.runtime.execution.librarycache.BlobLibraryCacheManager;
+import org.apache.flink.runtime.execution.librarycache.BlobLibraryCacheManager.ClassLoaderFactory;
+import org.apache.flink.runtime.leaderelection.LeaderInformation;
+import org.apache.flink.runtime.rpc.RpcGateway;
+import org.apache.flink.runtime.rpc.RpcService;
+import org.apache.flink.runtime.security.SecurityConfiguration;
+import org.apache.flink.runtime.security.SecurityUtils;
+import org.apache.flink.runtime.state.changelog.StateChangelogStorageLoader;
+import org.apache.flink.runtime.taskexecutor.TaskExecutor;
+import org.apache.flink.runtime.taskexecutor.TaskExecutorToServiceAdapter;
+import org.apache.flink.runtime.taskexecutor.TaskManagerRunner;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
+
+/** Runs a TaskManager. A spare first fetches the job's jars, loads its classes, and reaches the storage and the leader. */
+public final class WarmTaskManager {
+    private static final Logger LOG = LoggerFactory.getLogger(WarmTaskManager.class);
+
+    private final Configuration configuration;
+    private final ClassList classes;
+    /** By class path. A job with other jars gets a new class loader. */
+    private final Map<String, URLClassLoader> prepared = new ConcurrentHashMap<>();
+    private final AtomicBoolean hasWorked = new AtomicBoolean();
+    private ClassLoaderFactory loaders;
+
+    public WarmTaskManager(Configuration configuration) {
+        this.configuration = configuration;
+        classes = new ClassList(configuration, "taskmanager");
+    }
+
+    /** Returns the exit status. Flink's own entry point gives no access to the TaskManager's parts. */
+    public int run() throws Exception {
+        FlinkSecurityManager.setFromConfiguration(configuration);
+        ClusterEntrypointUtils.configureUncaughtExceptionHandler(configuration);
+        PluginManager plugins = PluginUtils.createPluginManagerFromRootFolder(configuration);
+        FileSystem.initialize(configuration, plugins);
+        StateChangelogStorageLoader.initialize(plugins);
+        SecurityUtils.install(new SecurityConfiguration(configuration));
+        return SecurityUtils.getInstalledContext().runSecured(() -> runWith(plugins));
+    }
+
+    private int runWith(PluginManager plugins) throws Exception {
+        TaskManagerRunner runner = new TaskManagerRunner(configuration, plugins,
+                (options, id, rpc, ha, heartbeats, metrics, blobs, isLocal, resources, folder, errors, tokens) -> {
+                    TaskExecutor executor = TaskManagerRunner.startTaskManager(
+                            options, id, rpc, ha, heartbeats, metrics, blobs, isLocal, resources, folder, errors, tokens);
+                    interceptClassLoaders(executor);
+                    if (configuration.get(Options.SPARE)) {
+                        Threads.create("warm-up", () -> standBy(rpc, blobs.getPermanentBlobService())).start();
+                    }
+                    return TaskExecutorToServiceAdapter.createFor(executor);
+                });
+        runner.start();
+        return runner.getTerminationFuture().get().getExitCode();
+    }
+
+    /** Flink has no public way to this factory. Without it, a spare loads only the classes of the installation. */
+    private void interceptClassLoaders(TaskExecutor executor) {
+        try {
+            Object libraries = Preload.field(TaskExecutor.class, "libraryCacheManager").get(executor);
+            Field factory = Preload.field(BlobLibraryCacheManager.class, "classLoaderFactory");
+            loaders = (ClassLoaderFactory) factory.get(libraries);
+            factory.set(libraries, (ClassLoaderFactory) this::classLoaderFor);
+        } catch (ReflectiveOperationException | RuntimeException error) {
+            LOG.warn("This Flink does not let a spare load the job's classes: {}", error.toString());
+        }
+    }
+
+    private URLClassLoader classLoaderFor(URL[] classPath) {
+        if (!hasWorked.getAndSet(true)) {
+            classes.saveLater();
+        }
+
+        URLClassLoader loader = prepared.remove(Arrays.toString(classPath));
+        LOG.info("The job gets a {} class loader.", loader == null ? "new" : "prepared");
+        return loader == null ? loaders.createClassLoader(classPath) : loader;
+    }
+
+    private void standBy(RpcService rpc, PermanentBlobService blobs) {
+        ClassLoader loader = getClass().getClassLoader();
+        try {
+            Optional<JobCode> code = JobCode.read(configuration);
+            if (code.isPresent() && loaders != null) {
+                URL[] classPath = code.get().fetch(blobs);
+                loader = prepared.computeIfAbsent(Arrays.toString(classPath), key -> loaders.createClassLoader(classPath));
+                leaderOf(code.get()).ifPresent(address -> rpc.connect(address, RpcGateway.class));
+            }
+            Preload.storage(configuration);
+        } catch (IOException | ClassNotFoundException | RuntimeException | LinkageError error) {
+            LOG.info("Could not warm up in full: {}", error.toString());
+        }
+
+        Preload.packages(Preload.TASKMANAGER);
+        boolean isListed = classes.load(loader);
+        Preload.exitQuicklyWhileIdle(configuration);
+        Preload.awaitQuiet();
+        markReady();
+        if (!isListed) {
+            classes.loadOnceListed(loader);
+        }
+    }
+
+    private Optional<String> leaderOf(JobCode code) throws ApiException {
+        Map<String, LeaderInformation> leaders =
+                LeaderWatch.ofNewestTerm(new Election(configuration).list(LeaderWatch.PREFIX));
+        Optional<LeaderInformation> elected =
+                Optional.ofNullable(leaders.get(LeaderWatch.PREFIX + ClusterStore.RESOURCE_MANAGER));
+        return Optional.ofNullable(code.resourceManager).or(() -> elected.map(LeaderInformation::getLeaderAddress));
+    }
+
+    private void markReady() {
+        do {
+            try {
+                new Inbox(configuration).mark(Inbox.READY);
+                return;
+            } catch (ApiException error) {
+                LOG.warn("Could not report this spare: {}", error.getMessage());
+            }
+        } while (Threads.pause(Threads.RETRY_DELAY));
+    }
+}
