@@ -37,7 +37,6 @@ class Streams:
         self.app.apply()
 
         self.stable_name, self.released_name, self.requests = "first", None, 1
-        self.kept_starts = 1
         self.outcomes: collections.Counter[str] = collections.Counter()
 
     def places(self) -> list[str]:
@@ -62,10 +61,8 @@ class Streams:
             version = self.app.verb("history")[-1]
             self.outcomes[version["outcome"]] += 1
             if version["outcome"] == "stable":
-                self.stable_name, self.kept_starts = self.released_name, 2
+                self.stable_name = self.released_name
             else:
-                # The stable version has now started from two folders, and runs in a third.
-                self.kept_starts = 3
                 # Faults can fail a good version too, but never without a stated cause.
                 print(f"    {self.released_name}: {version['outcome']}: {version['error']}", flush=True)
             self.released_name = None
@@ -86,7 +83,7 @@ class Streams:
 
     def finish(self) -> None:
         def has_only_kept_starts() -> bool:
-            return len({path.name for path in self.app.storage.glob("**/app-*")}) <= self.kept_starts
+            return all(map(self.app.needs_folder, {path.name for path in self.app.storage.glob("**/app-*")}))
 
         # The controller cleans up only while the job runs.
         wait_for("the removal of earlier starts", has_only_kept_starts, interval=1)

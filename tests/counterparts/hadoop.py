@@ -152,6 +152,10 @@ class Hdfs:
     def _url(self, path: str, operation: str) -> str:
         return f"{self.web}/webhdfs/v1{urllib.parse.quote(path)}?user.name={SUPERUSER}&op={operation}"
 
+    def text_of(self, path: str) -> str:
+        with make_opener().open(self._url(path.removeprefix(self.uri), "OPEN"), timeout=PATIENCE_SECONDS) as answer:
+            return answer.read().decode(errors="replace")
+
     def make_home(self, user: str) -> None:
         """Creates /user/USER, which only that user may write to."""
         http(self._url(f"/user/{user}", "MKDIRS"), "PUT", timeout=PATIENCE_SECONDS)

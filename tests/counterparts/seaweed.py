@@ -36,7 +36,12 @@ class Seaweed:
     def _call(self, path: str, *options: str) -> subprocess.CompletedProcess:
         signature = ["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", f"{self.key_id}:{self.key}"]
         command = ["curl", "--silent", "--fail", "--max-time", "60", "-H", "x-amz-content-sha256:UNSIGNED-PAYLOAD", *signature]
-        return subprocess.run([*command, *options, f"{self.endpoint}/bucket{path}"], capture_output=True, text=True, check=False)
+        command += [*options, f"{self.endpoint}/bucket{path}"]
+        return subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)
+
+    def text_of(self, uri: str) -> str:
+        """Empty if the file is missing."""
+        return self._call(uri.partition("//bucket")[2]).stdout
 
     def files(self, uri: str) -> list[str]:
         """The keys of the files in a top folder of the bucket."""

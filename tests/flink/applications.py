@@ -54,6 +54,34 @@ class Applied(Launched):
     def controller(self) -> dict:
         return next(iter(wait_for("the controller", self.controllers).values()))
 
+    def kept_points(self) -> list[str]:
+        """The newest state, and those from which the run and its version have started."""
+        state = self.state()
+        started_from = next(version.get("from") for version in state["history"] if version["number"] == state["version"])
+        return [path for path in (self.listed()["restore"]["path"], state["run"]["from"], started_from) if path]
+
+    def needs_folder(self, name: str) -> bool:
+        """Whether a kept point on the local file system is in the run's folder, or refers to it."""
+        files = [Path(path.removeprefix("file:"), "_metadata") for path in self.kept_points()]
+        return any(name.encode() in bytes(file) + (file.read_bytes() if file.exists() else b"") for file in files)
+
+    def marks(self) -> dict[str, str]:
+        records = self.slotkeeper.api(f"/v1/elections/flink.{self.name}.inbox/records?prefix=ready.")["items"]
+        return {record["key"].removeprefix("ready."): record["value"] for record in records}
+
+    def spares(self) -> dict:
+        """The TaskManagers that are warm, and that Flink does not use."""
+        marks = self.marks()
+        return {key: held for key, held in self.taskmanagers().items() if marks.get(key) == "ready"}
+
+    def working(self) -> list[dict]:
+        marks = self.marks()
+        return [
+            held
+            for key, held in self.taskmanagers().items()
+            if "slotkeeper.spare=true" not in held["launch"]["args"] or marks.get(key) == "admitted"
+        ]
+
     def processes(self) -> set[str]:
         return {*self.jobmanagers(), *self.taskmanagers()}
 
@@ -114,8 +142,8 @@ def test_a_tenant_upgrades_and_rolls_back_and_drains_move_it(sandbox: Sandbox, f
     assert app.running_name() == "second" and not app.processes() & before
     assert "Restoring job" in tenant.run("flink", "logs", "app").stdout
 
-    step("an exception in main() rolls back")
-    assert "rolled back; version 2" in app.fail("this version throws", args=app.named("throws"))
+    step("state that does not fit rolls back")
+    assert "rolled back; version 2" in app.fail("Cannot map checkpoint/savepoint state", args=app.named("other-uid"))
     assert [version["outcome"] for version in app.verb("history")] == ["stable", "stable", "rolled_back"]
     assert app.running_name() == "second"
 
@@ -354,6 +382,8 @@ class Faults:
                 self.run_in_slices_until(phase)
             else:
                 app.wait_for_phase(phase)
+            if phase == "preparing":
+                wait_for("the new job's submission", lambda: self.of_next_run(app.taskmanagers()))
             step(f"kill -9 of the {victim} in the phase {phase}")
             getattr(self, f"kill_{victim}")(phase)
             self.signal_controller(signal.SIGSTOP if phase == "saving" else signal.SIGCONT)
@@ -394,9 +424,14 @@ class Faults:
         election = "/v1/elections/flink.app.controller"
         wait_for("the next controller", lambda: self.fleet.api(election).get("allocation_id") not in (None, old))
 
+    def of_next_run(self, allocations: dict) -> list[str]:
+        """Those that have a process."""
+        state, running = self.app.state(), self.fleet.sandbox.launched()
+        option = f"high-availability.cluster-id={(state['next'] or state['run'])['id']}"
+        return [key for key, held in allocations.items() if key in running and option in held["launch"]["args"]]
+
     def next_jobmanager_runs(self) -> bool:
-        option, running = f"high-availability.cluster-id={self.app.state()['next']['id']}", self.fleet.sandbox.launched()
-        return any(key in running and option in held["launch"]["args"] for key, held in self.app.jobmanagers().items())
+        return bool(self.of_next_run(self.app.jobmanagers()))
 
     def kill_jobmanager(self, phase: str) -> None:
         app = self.app

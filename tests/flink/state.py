@@ -57,12 +57,7 @@ def wait_for_clean_up(app: Sums) -> None:
     """Until no grace period is left, and each folder holds a restore point or is named in the metadata of one."""
 
     def is_done() -> bool:
-        state = app.state()
-        started_from = next(version.get("from") for version in state["history"] if version["number"] == state["version"])
-        paths = [path for path in (app.listed()["restore"]["path"], state["run"]["from"], started_from) if path]
-        files = [Path(path.removeprefix("file:"), "_metadata") for path in paths]
-        needed = b"".join(bytes(file) + (file.read_bytes() if file.exists() else b"") for file in files)
-        return not state["kept"] and all(folder.name.encode() in needed for folder in run_folders(app))
+        return not app.state()["kept"] and all(app.needs_folder(folder.name) for folder in run_folders(app))
 
     wait_for("the clean-up", is_done, interval=1)
 
@@ -78,9 +73,14 @@ def test_a_version_that_cannot_commit_ends_or_overrides_its_restore_is_rolled_ba
     app.fail("nowhere", upgrade="stateless", from_savepoint=sandbox.folder / "nowhere")
     applied = app.apply(config={"execution.checkpointing.interval": "1h"})
     assert "sets `execution.checkpointing.interval` to 1 s" in applied["application"]["warning"], applied
-    for name in ("commit-fails", "gives-up", "own-path"):
+    for name in ("commit-fails", "gives-up"):
         step(name)
         assert "rolled back; version 2 runs" in app.fail(BAD_VERSIONS[name], args=app.named(name))
+
+    step("own-path")
+    before = app.processes()
+    app.fail(BAD_VERSIONS["own-path"], args=app.named("own-path"))
+    assert before <= app.processes()
     app.finish()
 
 

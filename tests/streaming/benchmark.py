@@ -272,6 +272,8 @@ def parse_arguments() -> argparse.Namespace:
 
 def main() -> None:
     arguments = parse_arguments()
+    # SIGTERM must also end the processes of the run.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     print(f"Flink {arguments.flink}, a checkpoint every {arguments.interval:g} s, {arguments.rate} records a second", flush=True)
     if arguments.logs:
         arguments.logs.mkdir(parents=True, exist_ok=True)

@@ -7,8 +7,8 @@ from pathlib import Path
 
 SAMPLE_SECONDS = 2
 CALM_LIMIT_SECONDS = 45
-# A starting JVM takes a core or more.
-CALM_CORES = 0.8
+# The running job, its JIT compilers, Kafka and S3 take about one core. A starting JVM takes another.
+CALM_CORES = 1.2
 
 
 def process_field(pid: int, number: int) -> int:

@@ -77,11 +77,16 @@ class Recipe(Defaults):
         recipe = {"jobmanagers": 2, "spare_taskmanagers": 1, "commit": "early", "config": self.job.options | QUICK_RESTART}
         return super().file_keys() | recipe
 
+    def recover(self, pid: int, is_frozen: bool, since: float) -> None:
+        """As for the tuned rival, no JVM starts during the outage. On a real fleet it has other processors."""
+        self._set_all_agents("cordon")
+        wait_for("new output", lambda: self.job.traffic.is_visible(since))
+        self._set_all_agents("uncordon")
+
+    def _set_all_agents(self, verb: str) -> None:
+        for index in range(WORKING_TASKMANAGERS + 1):
+            self.site.api(f"/v1/task-managers/agent-{index}/{verb}", "POST", {})
+
     def wait_until_complete(self) -> None:
         self.app.wait_for_standby()
-        wait_for("a ready spare", self._has_spare, interval=0.5)
-
-    def _has_spare(self) -> bool:
-        records = self.site.api(f"/v1/elections/flink.{self.app.name}.inbox/records?prefix=ready.")["items"]
-        ready = {record["key"].removeprefix("ready.") for record in records if record["value"] == "ready"}
-        return not ready.isdisjoint(self.app.taskmanagers())
+        wait_for("a ready spare", self.app.spares, interval=0.5)

@@ -34,12 +34,13 @@ class Walk:
     STEPS = ("upgrade", "bad_version", "interrupted_upgrade", "rollback", "suspend_and_resume")
     STEPS += ("kill_jobmanager", "kill_taskmanager", "restart_broker", "storage_outage")
 
-    def __init__(self, sandbox: Sandbox, systems: Systems, release: str, scheme: str):
+    def __init__(self, sandbox: Sandbox, systems: Systems, release: str, scheme: str, commit: str):
         seed = os.environ.get("CI_SEED", "1")
         step(f"seed {seed}")
         self.random, self.systems = random.Random(f"{seed} {release} {scheme}"), systems
         config = {"execution.checkpointing.timeout": "20s"}
-        _, self.app = prepared(sandbox, systems, release, scheme, parallelism=2, slots=2, config=config)
+        keys = {"parallelism": 2, "slots": 2, "spare_taskmanagers": 1, "commit": commit}
+        _, self.app = prepared(sandbox, systems, release, scheme, config=config, **keys)
 
     def upgrade(self) -> None:
         self.app.apply(args=self.app.version(), upgrade=self.random.choice(["last_state", "savepoint"]))
@@ -68,7 +69,8 @@ class Walk:
         kill(self.app, self.app.leader())
 
     def kill_taskmanager(self) -> None:
-        kill(self.app, next(iter(self.app.taskmanagers().values())))
+        wait_for("the spare", self.app.spares, interval=1)
+        kill(self.app, self.app.working()[0])
 
     def restart_broker(self) -> None:
         self.systems.kafka.kill()
@@ -104,19 +106,19 @@ class Walk:
 
 
 def test_exactly_once_on_2_with_s3(sandbox: Sandbox, systems: Systems) -> None:
-    Walk(sandbox, systems, "2.2", "s3a").run()
+    Walk(sandbox, systems, "2.3", "s3a", "early").run()
 
 
 def test_exactly_once_on_2_with_hdfs(sandbox: Sandbox, systems: Systems) -> None:
-    Walk(sandbox, systems, "2.2", "hdfs").run()
+    Walk(sandbox, systems, "2.3", "hdfs", "when_safe").run()
 
 
 def test_exactly_once_on_1_with_s3(sandbox: Sandbox, systems: Systems) -> None:
-    Walk(sandbox, systems, "1.20", "s3a").run()
+    Walk(sandbox, systems, "1.20", "s3a", "when_safe").run()
 
 
 def test_exactly_once_on_1_with_hdfs(sandbox: Sandbox, systems: Systems) -> None:
-    Walk(sandbox, systems, "1.20", "hdfs").run()
+    Walk(sandbox, systems, "1.20", "hdfs", "early").run()
 
 
 def burst_while_suspended(app: Counts) -> None:
@@ -156,5 +158,5 @@ def test_a_long_trial_loses_nothing_and_a_lost_commit_fails_its_version(sandbox:
     assert 'slotkeeper_flink_commit_lost{flink_cluster="app"} 1' in metrics
 
     step("checkpoints that are too rare are named before anything stops, and refused")
-    said = app.fail("rolled back", args=app.version(short), config={"execution.checkpointing.interval": "1min"})
+    said = app.fail("shorten", args=app.version(short), config={"execution.checkpointing.interval": "1min"})
     assert said.index("warning: checkpoints come every 1 min") < said.index("starting the new processes"), said

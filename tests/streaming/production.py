@@ -191,11 +191,11 @@ class Counts(Applied):
         return set(re.findall(f"{self.name}-[0-9a-f]{{12}}", json.dumps(self.remote.files(self.keys["storage_dir"]))))
 
     def wait_for_clean_up(self) -> None:
-        """Only the current run may stay, and those whose state its version has started from."""
+        """Only the current run may stay, and those whose state its version has started from or builds on."""
 
         def is_clean() -> bool:
             state = self.state()
-            needed = json.dumps([state["run"], [entry for entry in state["history"] if entry["number"] == state["version"]]])
+            needed = state["run"]["id"] + "".join(path + self.remote.text_of(f"{path}/_metadata") for path in self.kept_points())
             runs = self.stored_runs()
             return state["run"]["id"] in runs and all(run in needed for run in runs)
 

@@ -9,8 +9,9 @@ install_missing javac:default-jdk-headless mvn:maven krb5kdc:krb5-kdc kadmin.loc
 from_conda weed seaweedfs seaweedfs
 unpack prometheus
 PATH="$tools/prometheus/usr/bin:$PATH"
-tests/counterparts/fetch kafka hadoop hadoop-client {connector,s3}-{1.20,2.2} >/dev/null
+tests/counterparts/fetch kafka hadoop hadoop-client {connector,s3}-{1.20,2.2,2.3} >/dev/null
 flink/fetch 1.20 >/dev/null
 flink/fetch 2.2 >/dev/null
+flink/fetch 2.3 >/dev/null
 # Nothing of a real account may reach the run.
 unset "${!AWS_@}"

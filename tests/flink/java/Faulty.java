@@ -1,3 +1,4 @@
+import java.io.IOException;
 import java.time.Instant;
 import java.util.List;
 import java.util.Objects;
@@ -13,6 +14,7 @@ import org.apache.flink.api.connector.source.lib.NumberSequenceSource;
 import org.apache.flink.api.connector.source.lib.NumberSequenceSource.NumberSequenceSplit;
 import org.apache.flink.api.connector.source.lib.util.IteratorSourceReader;
 import org.apache.flink.core.io.InputStatus;
+import org.apache.flink.core.io.SimpleVersionedSerializer;
 import org.apache.flink.runtime.state.FunctionInitializationContext;
 import org.apache.flink.runtime.state.FunctionSnapshotContext;
 import org.apache.flink.streaming.api.checkpoint.CheckpointedFunction;
@@ -70,6 +72,36 @@ final class Faulty {
         @Override
         public void notifyCheckpointComplete(long checkpoint) {
             failsAt = Objects.requireNonNullElse(failsAt, Instant.now().plusSeconds(8));
+        }
+    }
+
+    /** Reads the positions of the earlier source, and writes them in a later version, as a newer connector does. */
+    static final class NewFormatSource extends NumberSequenceSource {
+        private static final long serialVersionUID = 1L;
+
+        NewFormatSource(long last) {
+            super(0, last);
+        }
+
+        @Override
+        public SimpleVersionedSerializer<NumberSequenceSplit> getSplitSerializer() {
+            SimpleVersionedSerializer<NumberSequenceSplit> earlier = super.getSplitSerializer();
+            return new SimpleVersionedSerializer<>() {
+                @Override
+                public int getVersion() {
+                    return earlier.getVersion() + 1;
+                }
+
+                @Override
+                public byte[] serialize(NumberSequenceSplit split) throws IOException {
+                    return earlier.serialize(split);
+                }
+
+                @Override
+                public NumberSequenceSplit deserialize(int version, byte[] bytes) throws IOException {
+                    return earlier.deserialize(earlier.getVersion(), bytes);
+                }
+            };
         }
     }
 

@@ -24,7 +24,8 @@ import org.apache.flink.streaming.api.functions.sink.filesystem.rollingpolicies.
  * time of each number. The names {@code throws}, {@code crashes}, {@code other-uid}, {@code commit-fails},
  * {@code commit-fails-late}, {@code gives-up}, {@code forgets}, {@code claims} and {@code own-path} give bad
  * versions. The version {@code hangs} blocks for good once the file {@code hang} exists, and
- * {@code never-restarts} sets its own restart strategy.
+ * {@code never-restarts} sets its own restart strategy. {@code new-format} writes state that the other versions
+ * cannot read, and fails at each commit.
  */
 public final class RunningSums {
     private static final int KEYS = 16;
@@ -90,14 +91,14 @@ public final class RunningSums {
     private static DataStream<Long> numbers(StreamExecutionEnvironment env, String name, long last) {
         NumberSequenceSource source = name.matches("gives-up|forgets")
                 ? new Faulty.EndingSource(last, name.equals("gives-up"))
-                : new NumberSequenceSource(0, last);
+                : name.equals("new-format") ? new Faulty.NewFormatSource(last) : new NumberSequenceSource(0, last);
         DataStream<Long> numbers =
                 env.fromSource(source, WatermarkStrategy.noWatermarks(), "numbers").uid("numbers")
                         .setParallelism(1);
         if (name.equals("commit-fails-late")) {
             return numbers.map(new Faulty.LateCommitter()).setParallelism(1);
         }
-        return name.equals("commit-fails")
+        return name.matches("commit-fails|new-format")
                 ? numbers.map(new Faulty.Committer()).uid("extra").setParallelism(1) : numbers;
     }
 
