@@ -212,8 +212,11 @@ def kill_in_handover(fleet: FlinkFleet, app: Sums, party: str, phase: str) -> No
     victims = old | {"new JobManager": [app.state()["next"]["early_leader"]], "new TaskManager": new_taskmanagers}
 
     running = fleet.sandbox.launched()
+    # Flink may have released a surplus TaskManager meanwhile.
+    alive = running.keys() & victims[party]
+    assert alive
     faults.run_in_slices_until(phase)
-    for key in victims[party]:
+    for key in alive:
         # The old leader exits by itself in a switch.
         with contextlib.suppress(ProcessLookupError):
             os.kill(running[key], signal.SIGKILL)
