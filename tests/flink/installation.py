@@ -221,7 +221,7 @@ def test_the_sql_example_is_one_job_and_an_upgrade_keeps_its_state(sandbox: Sand
     app.apply(env={"LABEL": "it's"})
     assert printed(fleet, app, r"it's> \+I\[\d, (\d+)")[0] > 9000
 
-    step("a wrong column rolls back")
+    step("a wrong column leaves the running job alone")
     file.write_text(text.replace("WHERE cents", "WHERE euros"))
     assert "rolled back" not in app.fail(f"SQL at line {len(text.splitlines())}: Column 'euros' not found")
 
