@@ -56,7 +56,7 @@ final class Admission {
         }
     }
 
-    /** A JobManager that has got its room again at the lower priority keeps nobody waiting in its own queue. */
+    /** At the lower priority, a JobManager gets only room that its queue's waiting TaskManagers cannot use. */
     private boolean mustGiveWay() throws ApiException {
         return waited.exceeds(BLIND_PATIENCE) || !jobManagers.hasPriority(priority - 1) && anotherGoesFirst();
     }
