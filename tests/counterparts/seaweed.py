@@ -24,6 +24,8 @@ class Seaweed:
         self.endpoint = f"http://127.0.0.1:{first}"
 
         keys = {"AWS_ACCESS_KEY_ID": self.key_id, "AWS_SECRET_ACCESS_KEY": self.key}
+        # Rarer garbage collections leave the processor to the processes under test.
+        keys["GOGC"] = "800"
         options = [*ports, "-master.volumeSizeLimitMB", 1024, "-volume.max", 64]
         sandbox.start("seaweed", ["weed", "server", "-dir", folder, "-ip", "127.0.0.1", "-s3", *options], env=os.environ | keys)
         sandbox.wait_until_ready("seaweed", self._takes_a_file)

@@ -111,6 +111,8 @@ class Job:
         self.parallelism = WORKING_TASKMANAGERS * workload.slots
 
         self.options = s3_options(systems.s3) | {
+            # Otherwise each write deletes the markers of all its parent folders, for which SeaweedFS takes locks.
+            "s3.directory.marker.retention": "keep",
             "state.backend.type": "rocksdb",
             "execution.checkpointing.incremental": "true",
             "execution.checkpointing.interval": f"{round(interval * 1000)}ms",
