@@ -29,6 +29,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.UUID;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
@@ -95,6 +96,8 @@ public final class Api {
     /** The token and the CA, from the options or else from the environment. No message quotes the token. */
     private static final class Credentials {
         private static final int TOKEN_CHARS_MAX = 4096;
+        /** By the CAs' text. Java reuses a connection only for the factory that has opened it. */
+        private static final Map<String, SSLSocketFactory> FACTORIES = new ConcurrentHashMap<>();
 
         /** Null without a CA. An https address is then checked against Java's own trust store. */
         private SSLSocketFactory sockets;
@@ -134,12 +137,14 @@ public final class Api {
             byte[] pem = caFile.isPresent()
                     ? Files.readAllBytes(Path.of(caFile.get()))
                     : variable("SLOTKEEPER_TLS_CA_PEM").map(text -> text.getBytes(UTF_8)).orElse(null);
-            // A new factory cannot reuse the open connections.
             if (!Arrays.equals(pem, trusted)) {
                 // The agent's file may also hold a key, which Java's parser refuses.
                 String certificates = new String(pem, UTF_8)
                         .replaceAll("(?s)-----BEGIN [A-Z ]*KEY-----.*?-----END [A-Z ]*KEY-----", "");
-                sockets = trusting(new ByteArrayInputStream(certificates.strip().getBytes(UTF_8)));
+                if (!FACTORIES.containsKey(certificates)) {
+                    FACTORIES.put(certificates, trusting(new ByteArrayInputStream(certificates.strip().getBytes(UTF_8))));
+                }
+                sockets = FACTORIES.get(certificates);
                 trusted = pem;
             }
         }
