@@ -99,6 +99,8 @@ def test_an_installation_keeps_its_variables_jars_jvm_options_and_gpus(sandbox: 
         expected |= {"AWS_REGION": "north", "AWS_SECRET_ACCESS_KEY": None}
         assert {name: seen["variables"].get(name) for name in expected} == expected, seen
         assert f"-Dtext={AWKWARD}" in seen["options"] and "null" not in seen["resources"], seen
+        # The last of two options counts, so the user's must follow.
+        assert seen["options"].index("-XX:CompileThresholdScaling=3") < seen["options"].index("-Xms200m"), seen
     # The task does not read the JobManager's files, which would be on another machine.
     (worker,) = app.taskmanagers().values()
     assert all(worker["allocation_id"] in url for url in seen["resources"][2:]), seen

@@ -1,7 +1,8 @@
 """Measures how old records are when a `read_committed` Kafka consumer sees them, through faults, upgrades and rescaling.
 
 The job is a keyed count from Kafka to Kafka on two TaskManagers, with incremental RocksDB checkpoints on S3.
-All Flink processes have Java's default options and no processor quota.
+No Flink process has a processor quota. Java has its default options, except for the compilation thresholds that
+Slotkeeper sets. The tuned rival gets those too.
 
 figures, over the records that were sent before all tasks ran again, and seen after the event began:
   age       the greatest time from the producer to the consumer. An upgrade begins with the start of the new processes,

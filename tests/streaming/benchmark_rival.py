@@ -24,6 +24,11 @@ from production import S3_VARIABLES
 
 # Faster polling would take processor time from the recovery.
 POLL_SECONDS = 0.05
+# As in the plug-in's JvmOptions.java.
+LATER_COMPILATION = (
+    "-XX:CompileThresholdScaling=3 -XX:Tier4InvocationThreshold=50000 "
+    "-XX:Tier4MinInvocationThreshold=6000 -XX:Tier4CompileThreshold=150000 -XX:Tier4BackEdgeThreshold=400000"
+)
 
 
 class Cluster:
@@ -192,6 +197,7 @@ class TunedRival(Rival):
     def __init__(self, sandbox: Sandbox, job: Job) -> None:
         super().__init__(sandbox, job)
         self.options |= TUNED | QUICK_RESTART | {"execution.state-recovery.from-local": "true"}
+        self.options |= dict.fromkeys(["env.java.opts.jobmanager", "env.java.opts.taskmanager"], LATER_COMPILATION)
         self.cluster, jar = self._start_cluster()
         self._submit(jar, {})
 

@@ -27,6 +27,9 @@ import org.apache.flink.runtime.util.config.memory.ProcessMemoryUtils;
 public final class JvmOptions {
     private static final String CONTROLLER = "-Xms16m -Xmx128m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 "
             + "-XX:ActiveProcessorCount=1 -XX:+ExitOnOutOfMemoryError";
+    /** With Java's thresholds, half of the processor time of a start or a restart compiles code that hardly runs again. */
+    private static final String LATER_COMPILATION = "-XX:CompileThresholdScaling=3 -XX:Tier4InvocationThreshold=50000 "
+            + "-XX:Tier4MinInvocationThreshold=6000 -XX:Tier4CompileThreshold=150000 -XX:Tier4BackEdgeThreshold=400000";
     private static final String MODULE_ACCESS = "--add-(opens|exports)";
     /** File systems need these, as for a trust store. The management properties would open a JobManager's port. */
     private static final String FOR_CONTROLLER = "(?s)-D(?!com\\.sun\\.management\\.).+|" + MODULE_ACCESS + "=.+/.+=.+";
@@ -98,7 +101,8 @@ public final class JvmOptions {
     }
 
     private List<String> ofFlink(String memory) {
-        List<String> options = words(variables.get("JVM_ARGS"));
+        List<String> options = words(configuration.get(Options.COMPILE_LATER) ? LATER_COMPILATION : "");
+        options.addAll(words(variables.get("JVM_ARGS")));
         options.addAll(given("", CoreOptions.FLINK_DEFAULT_JVM_OPTIONS, CoreOptions.FLINK_JVM_OPTIONS));
         options.addAll(words(memory));
         options.addAll(launch.role == Launch.Role.TASKMANAGER

@@ -32,6 +32,9 @@ public final class Options {
     public static final ConfigOption<Boolean> CHECKPOINT_AFTER_RESTART =
             ConfigOptions.key("slotkeeper.checkpoint-after-restart").booleanType().defaultValue(true);
 
+    public static final ConfigOption<Boolean> COMPILE_LATER =
+            ConfigOptions.key("slotkeeper.compile-later").booleanType().defaultValue(true);
+
     /** Whether a new version runs its {@code main()} beside the running one. */
     public static final ConfigOption<Boolean> HANDOVER =
             ConfigOptions.key("slotkeeper.handover").booleanType().defaultValue(true);
