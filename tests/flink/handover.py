@@ -6,7 +6,7 @@ import os
 import shutil
 import signal
 
-from applications import Faults, Sums, released_plug_in
+from applications import Faults, Sums, released_plug_in, secured
 from clusters import ADAPTIVE, LEASE, Flink, FlinkFleet, Launched, RunningSums, patient_fleet, step
 from harness import Sandbox, wait_for
 from recovery import INCREMENTAL
@@ -115,6 +115,31 @@ def test_a_spare_is_warm_apart_and_preempted_first(sandbox: Sandbox, flink: Flin
     fleet.api("/v1/jobs/urgent/requirements", "PUT", {"version": 1, "requirements": [wanted]})
     wait_for("the preemption", lambda: len(fleet.allocations("urgent")) == 3)
     assert list(app.taskmanagers().values()) == [second, spare] and app.checkpoint()["counts"]["restored"] == restores
+    app.finish()
+
+
+def test_the_recipe_needs_no_timer_of_the_adaptive_scheduler_and_outlives_a_server(sandbox: Sandbox, flink: Flink) -> None:
+    fleet, tenant = secured(sandbox, flink, agents=2, queue={}, servers=3)
+    config = INCREMENTAL | ADAPTIVE | {key: "1h" for key in ADAPTIVE if "stabilization" in key}
+    app = Sums(tenant, sandbox, flink, parallelism=2, jobmanagers=2, spare_taskmanagers=1, commit="early", config=config)
+    without_restart_strategy(app)
+    app.apply()
+    (spare,), (first, second) = wait_for("the spare", app.spares).values(), app.working()
+
+    step("a TaskManager fails together with the servers' leader")
+    sandbox.kill(f"server-{fleet.leader()}")
+    kill(app, first)
+    app.checkpoint()
+    app.job.wait_for_parallelism(2)
+    assert [held["allocation_id"] for held in app.working()] == [second["allocation_id"], spare["allocation_id"]]
+
+    step("the standby has loaded the job's classes")
+    leader = app.leader()
+    (standby,) = (held for key, held in app.jobmanagers().items() if key != leader["allocation_id"])
+    wait_for("the job's classes", lambda: "Warmed up" in fleet.log_of(standby))
+    kill(app, leader)
+    app.checkpoint()
+    assert "a prepared class loader" in fleet.log_of(standby)
     app.finish()
 
 

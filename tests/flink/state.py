@@ -105,10 +105,13 @@ def test_unaligned_checkpoints_are_named_and_a_savepoint_has_the_new_files_forma
     assert "takes unaligned checkpoints" in app.apply(args=app.named("second"))["application"]["warning"]
 
     step("one from a savepoint has none, and the running version's format does not count")
-    assert upgrade_is_native(args=app.named("third"), upgrade="savepoint", savepoints={"format": "native"})
+    assert not upgrade_is_native(args=app.named("third"), upgrade="savepoint", savepoints={"format": "canonical"})
+
+    step("without a format, RocksDB gets its own")
+    assert upgrade_is_native(args=app.named("fourth"), savepoints={})
 
     step("a change of the backend takes a canonical one, whatever the files say")
-    assert not upgrade_is_native(config={"state.backend.type": "hashmap"})
+    assert not upgrade_is_native(config={"state.backend.type": "hashmap"}, savepoints={"format": "native"})
     app.finish()
 
 
@@ -305,7 +308,7 @@ def test_a_job_on_a_pool_heals_restarts_and_rolls_back(sandbox: Sandbox, flink: 
     # A worker holds one TaskManager, or the JobManager and the controller.
     size = ["--total-profile", "cpu=2,heap=1300MiB", "--flink-version", flink.version]
     dev.cli("pools", "put", "flink", "--provider", "local", "--max", 6, "--idle-timeout", "2s", *size)
-    heal_restart_and_roll_back(Sums(dev, sandbox, flink))
+    heal_restart_and_roll_back(Sums(dev, sandbox, flink, spare_taskmanagers=1, commit="early"))
     wait_for("the workers to go", lambda: dev.cli("workers", "list") == [])
 
 

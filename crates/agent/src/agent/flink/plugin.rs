@@ -53,7 +53,8 @@ const SOURCES: &[(&str, &str)] = sources! {
     "main" "resourcemanager/": "Evacuation" "JobReport" "Placement" "Spares" "StatusReporter" "WorkerDriver"
         "WorkerDriverFactory" "WorkerJob" "Admission" "RestartCheckpoints" "SourceProgress" "SparePool"
         "DemandFloor" "package-info";
-    "main" "warmup/": "ClassList" "JobCode" "Preload" "WarmJobManager" "WarmTaskManager" "package-info";
+    "main" "warmup/": "ClassList" "JobCode" "JobLoaders" "Preload" "WarmJobManager" "WarmTaskManager"
+        "package-info";
     "main" "scaling/": "Autoscaler" "InitialSize" "JobMetrics" "ScalingRecord" "Sizing" "package-info";
     "main" "sql/": "SqlChange" "SqlStatement" "package-info";
     "sql" "": "SqlRunner";

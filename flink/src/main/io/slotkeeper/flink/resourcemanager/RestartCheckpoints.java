@@ -35,10 +35,12 @@ final class RestartCheckpoints {
     /** For the other subtasks, once one has read a record. */
     private static final Duration STRAGGLER_WAIT = Duration.ofMillis(500);
     private static final Duration BACKLOG_WAIT = Duration.ofMinutes(10);
+    private static final Duration RECOVERY_MAX = Duration.ofSeconds(30);
 
     private final StatusReporter reporter;
     private final boolean isEnabled;
     private final Map<JobID, Thread> watchers = new HashMap<>();
+    private final Stopwatch recovery = new Stopwatch();
     private boolean isClosed;
 
     RestartCheckpoints(Configuration configuration, StatusReporter reporter) {
@@ -51,10 +53,19 @@ final class RestartCheckpoints {
     synchronized void noteRestore(JobID job) {
         if (isEnabled && !isClosed) {
             watchers.values().removeIf(watcher -> !watcher.isAlive());
+            if (watchers.isEmpty()) {
+                recovery.reset();
+            }
+
             Thread watcher = Threads.create("restart-checkpoint", () -> watch(job));
             Optional.ofNullable(watchers.put(job, watcher)).ifPresent(Thread::interrupt);
             watcher.start();
         }
+    }
+
+    /** Whether a job that has just restarted still has to commit its backlog. */
+    synchronized boolean isRecovering() {
+        return !recovery.exceeds(RECOVERY_MAX) && watchers.values().stream().anyMatch(Thread::isAlive);
     }
 
     synchronized void close() {

@@ -125,7 +125,7 @@ final class WorkerDriver extends AbstractResourceManagerDriver<ResourceID> {
                 // A session cluster without work needs no spare.
                 int configured = workers.isEmpty() ? 0 : flinkConfig.get(Options.SPARE_COUNT);
                 spares.shrinkTo(Math.max(configured, evacuation.step()));
-                if (!wantsTaskManager && spares.isCalm()) {
+                if (!wantsTaskManager && spares.isCalm() && !checkpoints.isRecovering()) {
                     spares.growTo(configured);
                 }
                 admission.step(!workers.isEmpty(), wantsTaskManager);

@@ -9,11 +9,11 @@ import java.io.OutputStream;
 import java.lang.management.ManagementFactory;
 import java.nio.charset.StandardCharsets;
 import java.time.Duration;
-import java.util.Collections;
 import java.util.List;
 import java.util.Optional;
 import java.util.Set;
 import java.util.TreeSet;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.regex.Pattern;
 import java.util.stream.Collectors;
 import java.util.zip.GZIPInputStream;
@@ -32,8 +32,7 @@ import org.slf4j.LoggerFactory;
 final class ClassList {
     private static final Logger LOG = LoggerFactory.getLogger(ClassList.class);
     /** By then a job has usually read, written and taken a checkpoint. */
-    private static final Duration WORK_BEFORE_SAVING = Duration.ofSeconds(10);
-    private static final Duration POLL_MAX = Duration.ofMinutes(1);
+    private static final Duration WORK_BEFORE_SAVING = Duration.ofSeconds(15);
     private static final int BYTES_MAX = 16 << 20;
     /** Fewer new classes are not worth a write by every TaskManager. */
     private static final int NEW_CLASSES_MIN = 50;
@@ -43,6 +42,7 @@ final class ClassList {
 
     private final Configuration configuration;
     private final String role;
+    private final AtomicBoolean isSaving = new AtomicBoolean();
 
     ClassList(Configuration configuration, String role) {
         this.configuration = configuration;
@@ -51,6 +51,10 @@ final class ClassList {
 
     /** The process has begun to work. Does not block. */
     void saveLater() {
+        if (isSaving.getAndSet(true)) {
+            return;
+        }
+
         Threads.create("class-list", () -> {
             Threads.pause(WORK_BEFORE_SAVING);
             try {
@@ -88,6 +92,7 @@ final class ClassList {
             Optional<JsonNode> running = new Election(configuration).read("cluster", JsonNode.class);
             names = running.map(cluster -> read(cluster.path("id").asText())).orElse(names);
             names.forEach(name -> Preload.load(name, loader));
+            names.forEach(Preload::describe);
             if (names.contains("org.rocksdb.NativeLibraryLoader")) {
                 Class.forName("org.rocksdb.RocksDB").getMethod("loadLibrary").invoke(null);
             }
@@ -103,10 +108,7 @@ final class ClassList {
 
     /** Waits for the list, or until this process has work. */
     void loadOnceListed(ClassLoader loader) {
-        Duration pause = Duration.ZERO;
-        while (Threads.pause(pause) && !Preload.isStopped() && !load(loader)) {
-            pause = Collections.min(List.of(pause.plusSeconds(1), POLL_MAX));
-        }
+        Preload.repeatUntil(() -> load(loader));
     }
 
     /** Empty also while another process writes the file. */

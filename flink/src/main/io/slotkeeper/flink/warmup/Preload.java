@@ -5,9 +5,13 @@ import io.slotkeeper.flink.client.Threads;
 import io.slotkeeper.flink.storage.StateFiles;
 import java.io.File;
 import java.io.IOException;
+import java.io.ObjectStreamClass;
 import java.lang.reflect.Field;
 import java.net.URISyntaxException;
 import java.time.Duration;
+import java.util.Collections;
+import java.util.List;
+import java.util.function.BooleanSupplier;
 import java.util.jar.JarEntry;
 import java.util.jar.JarFile;
 import java.util.regex.Matcher;
@@ -39,6 +43,7 @@ public final class Preload {
     private static final Duration QUIET_SAMPLE = Duration.ofMillis(500);
     private static final Duration QUIET_CPU_TIME = Duration.ofMillis(40);
     private static final Duration QUIET_WAIT = Duration.ofSeconds(15);
+    private static final Duration POLL_MAX = Duration.ofMinutes(1);
     private static final int SIGTERM_STATUS = 143;
 
     private static volatile boolean isStopped;
@@ -52,6 +57,14 @@ public final class Preload {
 
     static boolean isStopped() {
         return isStopped;
+    }
+
+    /** Tries ever less often, until it succeeds or the process has work. */
+    static void repeatUntil(BooleanSupplier succeeds) {
+        Duration pause = Duration.ZERO;
+        while (Threads.pause(pause) && !isStopped && !succeeds.getAsBoolean()) {
+            pause = Collections.min(List.of(pause.plusMillis(500), POLL_MAX));
+        }
     }
 
     /** Runs no static initializer. */
@@ -75,6 +88,17 @@ public final class Preload {
             Class.forName(name, false, loader).getDeclaredConstructors();
         } catch (ClassNotFoundException | LinkageError | SecurityException error) {
             LOG.debug("Could not load {}.", name, error);
+        }
+    }
+
+    /** Describes one of Flink's messages for Java's serialization, which also initializes its class. */
+    static void describe(String name) {
+        try {
+            if (!isStopped && name.startsWith("org.apache.flink.runtime.")) {
+                ObjectStreamClass.lookup(Class.forName(name, false, JobID.class.getClassLoader()));
+            }
+        } catch (ClassNotFoundException | LinkageError error) {
+            LOG.debug("Could not describe {}.", name, error);
         }
     }
 

@@ -8,14 +8,8 @@ import io.slotkeeper.flink.ha.ClusterStore;
 import io.slotkeeper.flink.ha.LeaderWatch;
 import io.slotkeeper.flink.launch.Options;
 import java.io.IOException;
-import java.lang.reflect.Field;
-import java.net.URL;
-import java.net.URLClassLoader;
-import java.util.Arrays;
 import java.util.Map;
 import java.util.Optional;
-import java.util.concurrent.ConcurrentHashMap;
-import java.util.concurrent.atomic.AtomicBoolean;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.core.fs.FileSystem;
 import org.apache.flink.core.plugin.PluginManager;
@@ -23,8 +17,6 @@ import org.apache.flink.core.plugin.PluginUtils;
 import org.apache.flink.core.security.FlinkSecurityManager;
 import org.apache.flink.runtime.blob.PermanentBlobService;
 import org.apache.flink.runtime.entrypoint.ClusterEntrypointUtils;
-import org.apache.flink.runtime.execution.librarycache.BlobLibraryCacheManager;
-import org.apache.flink.runtime.execution.librarycache.BlobLibraryCacheManager.ClassLoaderFactory;
 import org.apache.flink.runtime.leaderelection.LeaderInformation;
 import org.apache.flink.runtime.rpc.RpcGateway;
 import org.apache.flink.runtime.rpc.RpcService;
@@ -43,10 +35,7 @@ public final class WarmTaskManager {
 
     private final Configuration configuration;
     private final ClassList classes;
-    /** By class path. A job with other jars gets a new class loader. */
-    private final Map<String, URLClassLoader> prepared = new ConcurrentHashMap<>();
-    private final AtomicBoolean hasWorked = new AtomicBoolean();
-    private ClassLoaderFactory loaders;
+    private JobLoaders loaders;
 
     public WarmTaskManager(Configuration configuration) {
         this.configuration = configuration;
@@ -69,7 +58,8 @@ public final class WarmTaskManager {
                 (options, id, rpc, ha, heartbeats, metrics, blobs, isLocal, resources, folder, errors, tokens) -> {
                     TaskExecutor executor = TaskManagerRunner.startTaskManager(
                             options, id, rpc, ha, heartbeats, metrics, blobs, isLocal, resources, folder, errors, tokens);
-                    interceptClassLoaders(executor);
+                    loaders = new JobLoaders(options, errors, classes::saveLater);
+                    loaders.installIn(() -> Preload.field(TaskExecutor.class, "libraryCacheManager").get(executor));
                     if (configuration.get(Options.SPARE)) {
                         Threads.create("warm-up", () -> standBy(rpc, blobs.getPermanentBlobService())).start();
                     }
@@ -79,35 +69,12 @@ public final class WarmTaskManager {
         return runner.getTerminationFuture().get().getExitCode();
     }
 
-    /** Flink has no public way to this factory. Without it, a spare loads only the classes of the installation. */
-    private void interceptClassLoaders(TaskExecutor executor) {
-        try {
-            Object libraries = Preload.field(TaskExecutor.class, "libraryCacheManager").get(executor);
-            Field factory = Preload.field(BlobLibraryCacheManager.class, "classLoaderFactory");
-            loaders = (ClassLoaderFactory) factory.get(libraries);
-            factory.set(libraries, (ClassLoaderFactory) this::classLoaderFor);
-        } catch (ReflectiveOperationException | RuntimeException error) {
-            LOG.warn("This Flink does not let a spare load the job's classes: {}", error.toString());
-        }
-    }
-
-    private URLClassLoader classLoaderFor(URL[] classPath) {
-        if (!hasWorked.getAndSet(true)) {
-            classes.saveLater();
-        }
-
-        URLClassLoader loader = prepared.remove(Arrays.toString(classPath));
-        LOG.info("The job gets a {} class loader.", loader == null ? "new" : "prepared");
-        return loader == null ? loaders.createClassLoader(classPath) : loader;
-    }
-
     private void standBy(RpcService rpc, PermanentBlobService blobs) {
         ClassLoader loader = getClass().getClassLoader();
         try {
             Optional<JobCode> code = JobCode.read(configuration);
-            if (code.isPresent() && loaders != null) {
-                URL[] classPath = code.get().fetch(blobs);
-                loader = prepared.computeIfAbsent(Arrays.toString(classPath), key -> loaders.createClassLoader(classPath));
+            if (code.isPresent()) {
+                loader = loaders.prepare(code.get().fetch(blobs));
                 leaderOf(code.get()).ifPresent(address -> rpc.connect(address, RpcGateway.class));
             }
             Preload.storage(configuration);
