@@ -120,6 +120,7 @@ def test_a_spare_is_warm_apart_and_preempted_first(sandbox: Sandbox, flink: Flin
 
 def test_the_recipe_needs_no_timer_of_the_adaptive_scheduler_and_outlives_a_server(sandbox: Sandbox, flink: Flink) -> None:
     fleet, tenant = secured(sandbox, flink, agents=2, queue={}, servers=3)
+    tenant.pid_of = fleet.pid_of
     config = INCREMENTAL | ADAPTIVE | {key: "1h" for key in ADAPTIVE if "stabilization" in key}
     app = Sums(tenant, sandbox, flink, parallelism=2, jobmanagers=2, spare_taskmanagers=1, commit="early", config=config)
     without_restart_strategy(app)
