@@ -128,6 +128,8 @@ class Rival(System):
             "taskmanager.memory.process.size": PROCESS_MEMORY,
             "taskmanager.numberOfTaskSlots": job.workload.slots,
             "parallelism.default": job.parallelism,
+            # With the longer default path, a rescaling fails on the name of RocksDB's log file.
+            "state.backend.rocksdb.localdir": str(sandbox.folder),
             "high-availability.storageDir": job.storage,
             "execution.checkpointing.dir": f"{job.storage}/checkpoints",
         }
