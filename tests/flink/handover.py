@@ -3,12 +3,15 @@
 import contextlib
 import json
 import os
+import secrets
 import shutil
 import signal
+import subprocess
+from pathlib import Path
 
 from applications import Faults, Sums, released_plug_in, secured
 from clusters import ADAPTIVE, LEASE, Flink, FlinkFleet, Launched, RunningSums, patient_fleet, step
-from harness import Sandbox, wait_for
+from harness import PATIENCE_SECONDS, Sandbox, wait_for
 from recovery import INCREMENTAL
 from state import started
 
@@ -144,6 +147,10 @@ def test_the_recipe_needs_no_timer_of_the_adaptive_scheduler_and_outlives_a_serv
     app.finish()
 
 
+def test_a_short_fall_in_the_demand_ends_no_taskmanager(sandbox: Sandbox, flink: Flink) -> None:
+    subprocess.run(flink.java("io.slotkeeper.flink.resourcemanager.DemandFloorCheck"), check=True, timeout=PATIENCE_SECONDS)
+
+
 def test_a_new_parallelism_rescales_in_place(sandbox: Sandbox, flink: Flink) -> None:
     app = started(sandbox, flink, parallelism=2, slots=2, config=ADAPTIVE)
     leader = app.leader()
@@ -160,6 +167,24 @@ def test_a_new_parallelism_rescales_in_place(sandbox: Sandbox, flink: Flink) -> 
     app.job.wait_for_parallelism(2)
     assert app.leader() == leader
     app.finish()
+
+
+def test_rocksdb_rescales_under_a_short_work_directory(sandbox: Sandbox, flink: Flink) -> None:
+    """With this operator's name, the paths are as long as those of a `map` under /var/lib/slotkeeper-agent."""
+    fleet, short = patient_fleet(sandbox, flink, agents=0, servers=1), Path("/tmp", secrets.token_hex(2))
+    short.mkdir()
+    try:
+        (fleet.folder / "agent").symlink_to(short)
+        fleet.start_agent("agent")
+        app = Sums(fleet, sandbox, flink, parallelism=3, slots=3, config=ADAPTIVE | INCREMENTAL)
+        app.apply()
+        assert f"-Djava.io.tmpdir={short}/" in fleet.log_of(app.working()[0])
+
+        app.apply(parallelism=2)
+        app.finish()
+    finally:
+        sandbox.stop("agent")
+        shutil.rmtree(short)
 
 
 def test_one_bad_machine_fails_no_version(sandbox: Sandbox, flink: Flink) -> None:

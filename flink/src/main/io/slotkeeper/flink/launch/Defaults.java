@@ -1,15 +1,20 @@
 package io.slotkeeper.flink.launch;
 
 import io.slotkeeper.flink.ha.Plan;
+import java.nio.file.Path;
 import java.util.stream.Stream;
 import org.apache.flink.configuration.CheckpointingOptions;
 import org.apache.flink.configuration.Configuration;
+import org.apache.flink.configuration.CoreOptions;
 import org.apache.flink.configuration.RestartStrategyOptions;
 import org.apache.flink.configuration.StateBackendOptions;
 import org.apache.flink.configuration.TaskManagerOptions;
 
 /** The options in which a launched Flink differs from Flink's defaults. A value of the user always wins. */
 public final class Defaults {
+    /** Flink adds at least 169 characters for the folder of a RocksDB instance, which then has more than 251. */
+    private static final int LOCAL_STATE_PATH_LENGTH = 83;
+
     private final Configuration configuration;
 
     Defaults(Configuration configuration) {
@@ -28,6 +33,9 @@ public final class Defaults {
                 "jobmanager.adaptive-scheduler.scaling-interval.min");
         if (role != Launch.Role.CONTROLLER && gainsFromLocalState()) {
             set("execution.state-recovery.from-local", "true", "state.backend.local-recovery");
+        }
+        if (role == Launch.Role.TASKMANAGER) {
+            lengthenLocalStatePath();
         }
 
         if (Options.isApplication(configuration)) {
@@ -53,6 +61,21 @@ public final class Defaults {
                 Options.isAdaptive(configuration) && configuration.get(TaskManagerOptions.NUM_TASK_SLOTS) > 1;
         return configuration.get(StateBackendOptions.STATE_BACKEND).equalsIgnoreCase("rocksdb")
                 && configuration.get(CheckpointingOptions.INCREMENTAL_CHECKPOINTS) && !blocksScalingIn;
+    }
+
+    /**
+     * Flink names RocksDB's log file after the instance's whole path, unless that exceeds 251 characters (FLINK-31743).
+     * It overlooks the longer paths of the temporary instances of a rescaling, which then fail with "File name too long".
+     */
+    private void lengthenLocalStatePath() {
+        Path scratch = Launch.scratchDirectory();
+        int missing = LOCAL_STATE_PATH_LENGTH - scratch.toString().length();
+        boolean isChosen = configuration.contains(CoreOptions.TMP_DIRS)
+                || Stream.of("process.working-dir", "state.backend.rocksdb.log.dir").anyMatch(configuration::containsKey)
+                || !scratch.toString().equals(System.getProperty("java.io.tmpdir"));
+        if (missing > 0 && !isChosen) {
+            set("process.taskmanager.working-dir", scratch.resolve("state" + "_".repeat(missing)).toString());
+        }
     }
 
     /** Set for each job, because a strategy of the cluster would also restart a job without checkpoints for ever. */
