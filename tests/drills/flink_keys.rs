@@ -69,6 +69,15 @@ async fn spares_commit_and_placement_reach_the_request_the_difference_and_get() 
         assert_eq!(difference(&secured, &keys.replace(from, to)).lines().last(), Some(last_line));
     }
 
+    let worker = json!({"task_manager_id": "a", "session_id": "s", "address": "a", "slots": 4, "labels": {"pool": "steady"}});
+    secured.json(ADMIN, "POST /v1/task-managers", &worker).await;
+    for (from, to, restarts) in [(": 2", ": 3", true), ("early", "when_safe", false)] {
+        let line = apply_line(&secured, &keys.replace(from, to), "--dry-run");
+        let (_, said) = outcome(secured.command(ADMIN, &line));
+        assert_eq!(said.contains("restarts the job"), restarts, "{said}");
+        assert!(said.contains("labels of `placement.task") && !said.contains("`placement.job"), "{said}");
+    }
+
     let shown = secured.run(ADMIN, "flink get app");
     assert!(["spares", "early", "zone", "pool:steady", "disk:ssd"].iter().all(|text| shown.contains(text)));
     secured.run(ADMIN, "flink up session --flink-version 2.3.0 --spare-taskmanagers 3 --wait 0s");

@@ -35,7 +35,7 @@ def test_a_handover_prepares_the_job_and_opens_no_task_beside_the_old_one(sandbo
     fleet, before = app.slotkeeper, app.processes()
 
     step("a main() that throws leaves the job alone")
-    app.fail("this version throws", args=app.named("throws"))
+    app.fail("this version throws, caused by java.lang.Exception: its inner cause", args=app.named("throws"))
     wait_for("the new processes to end", lambda: app.processes() == before)
     assert app.checkpoint()["counts"]["restored"] == 0
 
@@ -94,6 +94,7 @@ def test_a_spare_is_warm_apart_and_preempted_first(sandbox: Sandbox, flink: Flin
     assert {held["task_manager_id"][0] for held in (first, second)} == {"a", "b"} and app.leader()["task_manager_id"] == "b1"
     assert len({held["task_manager_id"] for held in (first, second, spare)}) == 3
     wait_for("the job's classes", lambda: "Warmed up" in fleet.log_of(spare))
+    assert app.verb("get")["spares_ready"] == 1
 
     step("it stays a spare under the next leader")
     kill(app, app.leader())

@@ -110,6 +110,10 @@ def test_an_installation_keeps_its_variables_jars_jvm_options_and_gpus(sandbox: 
     of_controller = fleet.log_file(app.controller()).with_name("jvm.options").read_text()
     assert "-Dtext=" in of_controller and "jdwp" not in of_controller
 
+    step("the thresholds for compilation can be left to Java")
+    app.apply(config={"slotkeeper.compile-later": "false"})
+    assert "CompileThresholdScaling" not in fleet.log_file(app.leader()).with_name("jvm.options").read_text()
+
     step("a missing Java is named")
     app.fail("has no bin/java", config={"env.java.home": folder / "absent"})
 

@@ -110,6 +110,9 @@ def test_unaligned_checkpoints_are_named_and_a_savepoint_has_the_new_files_forma
     step("without a format, RocksDB gets its own")
     assert upgrade_is_native(args=app.named("fourth"), savepoints={})
 
+    step("a format that the file names counts")
+    assert upgrade_is_native(args=app.named("fifth"), savepoints={"format": "native"})
+
     step("a change of the backend takes a canonical one, whatever the files say")
     assert not upgrade_is_native(config={"state.backend.type": "hashmap"}, savepoints={"format": "native"})
     app.finish()

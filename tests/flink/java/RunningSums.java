@@ -38,7 +38,7 @@ public final class RunningSums {
         failIfExists(folder, "break-main");
         String name = arguments.length > 2 ? arguments[2] : "running sums";
         if (name.equals("throws")) {
-            throw new IllegalStateException("this version throws");
+            throw new IllegalStateException("this version throws", new Exception("its inner cause"));
         }
         MapFunction<Long, Tuple2<Long, Long>> keyAndNumber = number -> {
             failIfExists(folder, "break-task");

@@ -88,7 +88,10 @@ pub(super) fn cached(home: &FlinkHome, cache: &Path, when: PluginBuild) -> Resul
     }
     check_compiler()?;
     match when {
-        PluginBuild::Blocking => build_once(&home.path, &jar)?,
+        PluginBuild::Blocking => {
+            info!("building the Flink plug-in, which can take a minute");
+            build_once(&home.path, &jar)?;
+        }
         PluginBuild::Background => build_in_background(home.path.clone(), jar.clone()),
     }
     Ok(jar)

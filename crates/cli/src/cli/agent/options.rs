@@ -107,8 +107,8 @@ pub(crate) struct AgentVerb {
     /// Socket of `slotkeeper supervisor --listen`, which then runs launched work outside this agent's service
     #[arg(long, env = "SLOTKEEPER_SUPERVISOR_SOCKET", value_name = "PATH")]
     pub(crate) supervisor_socket: Option<PathBuf>,
-    /// Flink installation that this agent offers to `slotkeeper flink up`; without a profile, it offers the
-    /// whole machine
+    /// Flink installation that this agent offers to `flink apply` and `flink up`; without a profile, it
+    /// offers the whole machine
     #[arg(long, env = "SLOTKEEPER_FLINK_HOME", value_name = "DIR")]
     pub(crate) flink_home: Option<PathBuf>,
     /// File with a tenant token that the Flink processes of its queues use [default: a token for each

@@ -28,7 +28,7 @@ pub(crate) struct DevVerb {
     pub(crate) request: Option<Request>,
     #[command(flatten)]
     options: DevOptions,
-    /// Flink installation that the TaskManagers offer to `slotkeeper flink up`
+    /// Flink installation that the TaskManagers offer to `flink apply` and `flink up`
     #[arg(long, env = "SLOTKEEPER_FLINK_HOME", value_name = "DIR")]
     flink_home: Option<PathBuf>,
     /// Add a launcher, as in `'sh=sh -c'`; may be repeated. Every user of this machine can then run it as you

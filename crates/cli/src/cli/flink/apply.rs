@@ -89,6 +89,10 @@ pub(super) async fn run(apply: &Apply, context: &Context) -> Result<(), Failure>
             .talk(&format!("nothing has changed: version {} is {}{hint}", known.version, known.phase));
     } else if !is_same {
         warn_of_retry(&controller, &new).await?;
+        warn_of_labels(&wanted, &controller).await;
+        if apply.dry_run && current.is_some_and(|old| old.jobmanagers != new.jobmanagers) {
+            context.printer.talk("this change restarts the job");
+        }
     }
     if !apply.dry_run {
         upload.send(&wanted, &context.client).await?;
@@ -345,6 +349,15 @@ fn warn_of_secrets(wanted: &Wanted, context: &Context) {
                 key.trim_start_matches("containerized.master.env.").escape_debug()
             ));
         }
+    }
+}
+
+async fn warn_of_labels(wanted: &Wanted, controller: &Controller<'_>) {
+    let (Some(placement), Ok(job)) = (&wanted.placement, controller.name.controller().parse()) else {
+        return;
+    };
+    for field in placement.unmatched(&controller.context.client, &job).await {
+        controller.context.printer.talk(&format!("warning: no available agent has the labels of `{field}`"));
     }
 }
 

@@ -86,6 +86,9 @@ pub(super) struct Cluster {
     /// `spare_taskmanagers`, `commit` and the keys of `placement`, where they are set. Only `get` reads them.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) settings: BTreeMap<String, String>,
+    /// The spare TaskManagers that are warm. Only `get` reads it, and only if spares are wanted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) spares_ready: Option<usize>,
     /// Whether the JobManagers' job is running.
     #[serde(skip)]
     pub(super) is_declared: bool,
@@ -119,6 +122,7 @@ impl Cluster {
         };
         Ok(Some(Self {
             settings: BTreeMap::new(),
+            spares_ready: None,
             is_declared: jobmanagers.is_some(),
             has_controller: controller.is_some() || application.is_some(),
             status: FlinkStatus::of(&name.0, managers, |key| values.get(key).copied(), application),

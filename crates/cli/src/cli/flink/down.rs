@@ -21,7 +21,7 @@ pub(crate) struct Down {
     /// Keep the recovery data, so that the next `flink up` resumes the jobs from their last checkpoints
     #[arg(long)]
     keep_jobs: bool,
-    /// Stop an application of `flink apply` with a savepoint first; without one it is not removed
+    /// Stop an application of `flink apply` with a savepoint first; if that fails, the application stays
     #[arg(long, conflicts_with = "keep_jobs")]
     savepoint: bool,
     /// How long to wait for that savepoint

@@ -172,6 +172,7 @@ pub(super) struct Wanted {
     /// The local files, which the options name by their copies.
     pub(super) artifacts: Vec<Artifact>,
     pub(super) private: PrivateFiles,
+    pub(super) placement: Option<Placement>,
     pub(super) source: Source,
 }
 
@@ -219,6 +220,7 @@ pub(super) fn read(path: &Path, storage_dir: Option<&str>) -> Result<Wanted, Fai
             suspended: file.suspended,
             artifacts: reader.artifacts,
             private: reader.private,
+            placement: file.placement.clone(),
             source,
         }),
         Err(Invalid(field, problem)) => Err(source.invalid(&field, &problem)),

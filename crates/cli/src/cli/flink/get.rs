@@ -40,6 +40,9 @@ pub(super) async fn run(get: &Get, context: &Context) -> Result<(), Failure> {
             cluster.settings = specification.fields();
             cluster.settings.retain(|field, _| SETTINGS.iter().any(|(shown, _)| shown == field));
         }
+        if cluster.settings.contains_key("spare_taskmanagers") {
+            cluster.spares_ready = spares_ready(&context.client, &get.name).await?;
+        }
 
         context.printer.data(&cluster, |cluster| {
             let parts = cluster.application().map(|application| {
@@ -76,6 +79,19 @@ async fn specification(
     }))
 }
 
+/// Counts the TaskManagers whose mark in the inbox is `ready`; see `Inbox.java`.
+async fn spares_ready(client: &Client, name: &ClusterName) -> Result<Option<usize>, ClientError> {
+    let Some(marks) = unless(ProblemCode::Forbidden, client.records(&name.inbox(), "ready.").await)? else {
+        return Ok(None);
+    };
+    let held =
+        unless(ProblemCode::UnknownJob, client.all_allocations_of_job(&name.taskmanagers_job()).await)?;
+
+    let keys: Vec<_> = held.iter().flatten().map(|held| format!("ready.{}", held.allocation_id)).collect();
+    let ready = marks.items.iter().filter(|mark| mark.value == "ready");
+    Ok(Some(ready.filter(|mark| keys.iter().any(|key| key == mark.key.as_str())).count()))
+}
+
 pub(super) async fn history(get: &Get, context: &Context) -> Result<(), Failure> {
     watch::show(context, get.watch, |context| async move {
         let cluster = Cluster::existing(&context, &get.name).await?;
@@ -98,7 +114,12 @@ pub(super) fn summary(cluster: &Cluster, context: &Context) -> String {
         .with_some("queue", cluster.queue.as_ref())
         .with("JobManagers", cluster.jobmanagers)
         .with("TaskManagers", cluster.taskmanagers)
+        .with_some("spares ready", cluster.spares_ready)
         .with_some("web UI", status.web_ui.as_ref().and(stable_address(&status.name, context)))
+        .with_some(
+            "  from outside",
+            status.web_ui.as_ref().map(|_| format!("slotkeeper flink ui {}", status.name)),
+        )
         .with_some("newest state", status.restore.as_ref().map(|point| &point.path))
         .with_some("next start", application.and_then(|known| known.restart_at).map(time));
     for (field, title) in SETTINGS {

@@ -12,6 +12,8 @@ use crate::cli::output::table::Table;
 use crate::cli::output::watch::{self, WatchOption};
 
 /// List the Flink clusters, with each one's web UI, jobs and exceptions
+///
+/// From outside the cluster's network, `slotkeeper flink ui NAME` opens a web UI.
 #[derive(Debug, clap::Args)]
 pub(crate) struct List {
     #[command(flatten)]

@@ -5,8 +5,11 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use slotkeeper_agent::agent::flink::{self, AGENT_LABEL, VERSION_LABEL};
+use slotkeeper_api::allocations::SlotRequest;
 use slotkeeper_api::constraints::{Constraint, LabelOperator};
-use slotkeeper_api::ids::Name;
+use slotkeeper_api::ids::{JobId, Name};
+use slotkeeper_api::plan::DryRun;
+use slotkeeper_client::client::Client;
 use slotkeeper_model::domain::limits::LABEL_VALUE_BYTES_MAX;
 
 use super::file::{Invalid, invalid, texts};
@@ -19,7 +22,7 @@ pub(super) const MACHINE: &str = "machine";
 /// Half of a requirement's constraints, because the plug-in adds its own.
 const LABELS_MAX: usize = 16;
 
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Placement {
     spread: Option<Name>,
@@ -44,6 +47,28 @@ impl Placement {
             constraints.push(Constraint::SpreadBy { spread_by, max_per: 1 });
         }
         Ok(constraints)
+    }
+
+    /// The keys whose labels no available agent has. A tenant cannot list the agents, so this plans a slot
+    /// for its existing `job`.
+    pub(super) async fn unmatched(&self, client: &Client, job: &JobId) -> Vec<&'static str> {
+        let roles =
+            [(JOBMANAGER_LABELS, &self.jobmanager_labels), (TASKMANAGER_LABELS, &self.taskmanager_labels)];
+        let mut unmatched = Vec::new();
+        for (field, labels) in roles.into_iter().filter(|(_, labels)| !labels.is_empty()) {
+            let mut request = SlotRequest::default();
+            request.slots = 1;
+            request.constraints = label_constraints(field, labels).unwrap_or_default();
+            let Ok(plan) = client.dry_run(&DryRun::of(job, request)).await else { continue };
+
+            let mut reasons = plan.reasons.iter().map(|count| count.reason.as_str());
+            if plan.missing > 0
+                && reasons.all(|reason| matches!(reason, "constraint" | "lost" | "not_accepting"))
+            {
+                unmatched.push(field);
+            }
+        }
+        unmatched
     }
 
     fn spread_label(&self) -> Option<Name> {

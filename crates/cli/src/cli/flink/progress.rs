@@ -100,6 +100,9 @@ impl Wait {
         let what = if is_rollback { "was rolled back" } else { "has failed" };
         let mut failure = Failure::new(Exit::Refused, format!("the change of `{name}` {what}; {now}"));
         failure.causes = error.lines().map(printable).collect();
+        if error.contains("its processes cannot be placed") {
+            return Err(failure);
+        }
         Err(failure.with_hint(format!("`slotkeeper flink logs {name} --all` has the JobManagers' logs")))
     }
 }

@@ -49,7 +49,8 @@ final class Preparing {
         }
 
         if (workers.isEmpty() && cause.matches(RunView.ROOM_NEVER_COMES) && sinceProgress.exceeds(ROOM_WAIT)) {
-            throw new Refusal("its processes cannot be placed: " + shortage.path("detail").asText());
+            throw new Refusal("its processes cannot be placed: " + shortage.path("detail").asText()
+                    + "; compare its sizes, `placement` and `flink_version` with the agents and the queue");
         } else if (haveStarted && isComplete || sinceProgress.exceeds(ROOM_WAIT)) {
             return true;
         } else if (next.isOverdue(deployment.inPhase, 0)) {

@@ -34,6 +34,7 @@ public final class JobReport {
     private static final int NAME_CHARS_MAX = 100;
     private static final int ERROR_CHARS_MAX = 500;
     private static final int LATER_CHARS_MAX = 200;
+    private static final String FLINKS_WRAPPER = "(org\\.apache\\.flink|java\\.util\\.concurrent)\\..*";
 
     private JobReport() {}
 
@@ -130,11 +131,21 @@ public final class JobReport {
                 .map(statistics -> statistics.getHistory().getLatestCompletedCheckpoint());
     }
 
-    /** The first line of the innermost exception of a stack trace. */
+    /** The first line of the innermost exception of a stack trace, and of the one in which a program has wrapped it. */
     public static String rootCause(String trace) {
-        String[] causes = trace.split("\nCaused by: ");
-        String line = causes[causes.length - 1].lines().findFirst().orElse("");
-        return shorten(line.replace("org.apache.flink.util.SerializedThrowable: ", ""), ERROR_CHARS_MAX);
+        String[] causes = Stream.of(trace.split("\nCaused by: "))
+                .map(cause -> cause.lines().findFirst().orElse(""))
+                .map(line -> line.replace("org.apache.flink.util.SerializedThrowable: ", ""))
+                .toArray(String[]::new);
+        String root = causes[causes.length - 1];
+
+        for (int index = 1; index < causes.length - 1; index++) {
+            boolean isThrownByMain = causes[index - 1].contains("The main method caused an error");
+            if (isThrownByMain && !causes[index].matches(FLINKS_WRAPPER) && !causes[index].contains(root)) {
+                return shorten(shorten(causes[index], LATER_CHARS_MAX) + ", caused by " + root, ERROR_CHARS_MAX);
+            }
+        }
+        return shorten(root, ERROR_CHARS_MAX);
     }
 
     /** The time since which all tasks run, or 0. */

@@ -294,11 +294,13 @@ public final class WorkerJob {
         String text = "The Slotkeeper allocation " + allocationId + " ended";
         try {
             JsonNode ended = allocation(allocationId, Threads.RETRY_DELAY);
-            failureOf(ended).ifPresent(cause -> placement.suspect(agentOf(ended)));
+            Optional<String> failure = failureOf(ended);
+            failure.ifPresent(cause -> placement.suspect(agentOf(ended)));
 
             String reason = ended.path(ended.hasNonNull("cause") ? "cause" : "reason").asText();
-            return text + " on " + ended.path("task_manager_id").asText() + ": " + reason + " "
-                    + (ended.hasNonNull("exit") ? ended.get("exit") : ended.path("reason_detail").asText(""));
+            return text + " on " + agentOf(ended) + ": " + reason
+                    + (ended.hasNonNull("reason_detail") ? ", " + ended.get("reason_detail").asText() : "")
+                    + (ended.hasNonNull("exit") && failure.isPresent() ? ": " + failure.get() : "");
         } catch (ApiException error) {
             return text + ".";
         }
