@@ -6,9 +6,11 @@ import socket
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from http.client import HTTPConnection, HTTPException, HTTPMessage
 from itertools import cycle
+
+from .connections import IdleConnections
 
 # The scheme, the host and the port.
 Server = tuple[str, str, int]
@@ -27,6 +29,7 @@ class Servers:
     def __init__(self, listed: list[Server], connection: Callable[[Server, float], HTTPConnection]) -> None:
         self.listed, self.current = listed, listed[0]
         self._connection = connection
+        self._idle = IdleConnections()
         self._connect_timeout = CONNECT_TIMEOUT_MIN
         self._node_ids: dict[Server, str | None] = {}
         self._sought_leader: str | None = None
@@ -81,20 +84,30 @@ class Servers:
     def connect(self, server: Server, timeout: float, wait: float, *, is_patient: bool) -> Iterator[HTTPConnection]:
         """The connection for one try. Unless it is patient, it fails early at a silent server if there are others."""
         others = [] if is_patient else self._others(server)
-        with closing(self._connection(server, min(timeout, self._connect_timeout) if others else timeout)) as connection:
-            started = time.monotonic()
-            try:
-                connection.connect()
-            finally:
-                # On a slow link, only the first tries run into the short timeout.
-                self._connect_timeout = min(max(CONNECT_TIMEOUT_MIN, 2 * (time.monotonic() - started)), CONNECT_TIMEOUT_MAX)
+        connect_timeout = min(timeout, self._connect_timeout) if others else timeout
+        connection = self._idle.take(server) or self._connection(server, connect_timeout)
+        witnesses = cycle(others)
+
+        try:
+            if connection.sock is None:
+                self._open(connection)
             connection.sock.settimeout(timeout)
-            if not others:
+            watching = watchdog(connection.sock, wait + LATE_AFTER, lambda: self._is_replaced(server, next(witnesses)))
+            with watching if others else nullcontext():
                 yield connection
-                return
-            witnesses = cycle(others)
-            with watchdog(connection.sock, wait + LATE_AFTER, lambda: self._is_replaced(server, next(witnesses))):
-                yield connection
+        except BaseException:
+            # The next call would read the answer to this one.
+            connection.close()
+            raise
+        self._idle.keep(server, connection)
+
+    def _open(self, connection: HTTPConnection) -> None:
+        started = time.monotonic()
+        try:
+            connection.connect()
+        finally:
+            # On a slow link, only the first tries run into the short timeout.
+            self._connect_timeout = min(max(CONNECT_TIMEOUT_MIN, 2 * (time.monotonic() - started)), CONNECT_TIMEOUT_MAX)
 
     def _is_replaced(self, server: Server, witness: Server) -> bool:
         leader = self._probe(witness, PROBE_INTERVAL)[LEADER]
@@ -112,7 +125,7 @@ def watchdog(watched: socket.socket, delay: float, should_abort: Callable[[], bo
         with duplicate, suppress(OSError):
             pause = delay
             while not done.wait(pause):
-                if should_abort():
+                if should_abort() and not done.is_set():
                     aborted.set()
                     duplicate.shutdown(socket.SHUT_RDWR)
                     return

@@ -152,7 +152,7 @@ def find_servers(named: str | Sequence[str] | None) -> tuple[Sequence[str], Cont
 
 
 class Transport:
-    """The servers of one cluster. Threads may share it, because each try has its own connection."""
+    """The servers of one cluster. Threads may share it, because each try has a connection to itself."""
 
     def __init__(
         self,
