@@ -139,3 +139,29 @@ fn as_process_1_the_agent_reaps_orphans_and_keeps_the_statuses_of_its_children()
     rustix::process::kill_process(Pid::from_raw(init.parse().unwrap()).unwrap(), Signal::TERM).unwrap();
     assert_eq!(unshare.status(), Some(0));
 }
+
+#[test]
+fn tasks_of_one_job_share_a_cgroup_in_turn_and_keep_their_own_peaks() {
+    let site = Site::new(KEYS);
+    let _agent = site.agent(&[]);
+    let script = "grep -o -m1 'slotkeeper-[0-9a-f]*$' /proc/self/cgroup >> $OUT; \
+                  [ $((SLOTKEEPER_TASK_INDEX % 2)) = 1 ] || dd if=/dev/zero of=/dev/null bs=64M count=4";
+    for (job, tasks) in [("first", 16), ("second", 1)] {
+        site.submit(job, &format!("--tasks {tasks} --parallel 1 --profile cpu=1,heap=256MiB"), script);
+        assert_eq!(site.wait(job).0, Some(0));
+    }
+
+    let names = site.lines(17);
+    assert!(!names[..16].contains(&names[16]));
+    let is_v1 = fs::exists("/sys/fs/cgroup/memory/tasks").unwrap();
+    assert!(!is_v1 || names.chunks_exact(2).any(|pair| pair[0] == pair[1]), "{names:?}");
+
+    for pair in site.attempts("first").chunks(2) {
+        let peaks_mib = [0, 1].map(|task| pair[task]["memory_peak_bytes"].as_u64().unwrap() >> 20);
+        assert!(matches!(peaks_mib, [64.., ..4]), "{pair:?}");
+    }
+    let parent = cgroup_of("self", "memory");
+    until("the cgroups are removed", || {
+        names.iter().all(|name| !fs::exists(format!("{parent}/{name}")).unwrap())
+    });
+}

@@ -6,6 +6,7 @@
 #[cfg(target_os = "linux")]
 mod device_program;
 mod devices;
+pub(super) mod reuse;
 #[cfg(test)]
 mod tests;
 
@@ -55,11 +56,11 @@ impl Parent {
                 // Most systems mount `cpuacct` together with `cpu`.
                 let accounting = own("cpuacct").filter(|dir| *dir != cpu && is_writable(dir));
                 let devices = own("devices").filter(|dir| is_writable(dir));
-                Cgroup { cpu, memory, accounting, devices, is_v2: false }
+                Cgroup { cpu, memory, accounting, devices, ..Cgroup::default() }
             }
             (_, _, Some(unified)) => {
                 let dir = enable_controllers(&unified)?;
-                Cgroup { cpu: dir.clone(), memory: dir, accounting: None, devices: None, is_v2: true }
+                Cgroup { cpu: dir.clone(), memory: dir, is_v2: true, ..Cgroup::default() }
             }
             _ => return Err(io::Error::other("no hierarchy with the cpu and memory controllers is mounted")),
         });
@@ -105,6 +106,7 @@ impl Parent {
             accounting: self.0.accounting.as_ref().map(|dir| dir.join(&name)),
             devices: self.0.devices.as_ref().map(|dir| dir.join(&name)),
             is_v2: self.0.is_v2,
+            earlier_cpu_time: Duration::ZERO,
         }
     }
 }
@@ -220,7 +222,7 @@ fn subtree(top: &Path) -> Vec<PathBuf> {
 }
 
 /// The cgroup of one allocation: two directories in v1, the same one twice in v2.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Cgroup {
     cpu: PathBuf,
     memory: PathBuf,
@@ -231,6 +233,9 @@ pub(super) struct Cgroup {
     #[serde(default)]
     devices: Option<PathBuf>,
     is_v2: bool,
+    /// The processor time of the tasks that had it before.
+    #[serde(default)]
+    earlier_cpu_time: Duration,
 }
 
 impl Cgroup {
@@ -271,10 +276,7 @@ impl Cgroup {
         let others = self.directories().skip(1).chain(self.devices.iter().filter(|dir| dir.exists()));
         let entries = [&memory].into_iter().chain(others).map(|dir| self.open_entry(dir));
         let entries = entries.collect::<io::Result<_>>()?;
-        Ok((
-            Self { cpu: memory.clone(), memory, accounting: None, devices: None, is_v2: self.is_v2 },
-            entries,
-        ))
+        Ok((Self { cpu: memory.clone(), memory, is_v2: self.is_v2, ..Self::default() }, entries))
     }
 
     fn deny(&self, nodes: &[DeviceNode]) -> io::Result<()> {
@@ -354,16 +356,22 @@ impl Cgroup {
     }
 
     pub(super) fn cpu_time(&self) -> Option<Duration> {
-        if self.is_v2 {
-            return counter(&self.cpu.join("cpu.stat"), "usage_usec ").map(Duration::from_micros);
-        }
-        counter(&self.accounting.as_ref().unwrap_or(&self.cpu).join("cpuacct.usage"), "")
-            .map(Duration::from_nanos)
+        let total = if self.is_v2 {
+            Duration::from_micros(counter(&self.cpu.join("cpu.stat"), "usage_usec ")?)
+        } else {
+            let dir = self.accounting.as_ref().unwrap_or(&self.cpu);
+            Duration::from_nanos(counter(&dir.join("cpuacct.usage"), "")?)
+        };
+        Some(total.saturating_sub(self.earlier_cpu_time))
     }
 
     /// With the file cache. In v2 it needs Linux 5.19.
     pub(super) fn memory_peak_bytes(&self) -> Option<u64> {
-        counter(&self.memory.join(if self.is_v2 { "memory.peak" } else { "memory.max_usage_in_bytes" }), "")
+        counter(&self.peak_file(), "")
+    }
+
+    fn peak_file(&self) -> PathBuf {
+        self.memory.join(if self.is_v2 { "memory.peak" } else { "memory.max_usage_in_bytes" })
     }
 
     /// The processes of this cgroup and of those that the work has created below it.

@@ -9,8 +9,8 @@ use rustix::fs::{Mode, OFlags};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use slotkeeper_base::logging::warn;
 
-/// The pipes and logs of a running process, and one more file while it starts or its log rotates.
-const FILES_OF_A_SLOT: u64 = 5;
+/// The pipes, logs, pidfd and memory peak of a running process, and one more file while its log rotates.
+const FILES_OF_A_SLOT: u64 = 7;
 const FILES_BESIDE_SLOTS: u64 = 64;
 
 /// The limit of open files with which this process started, once it has raised that limit.

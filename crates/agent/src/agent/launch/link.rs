@@ -56,7 +56,7 @@ impl Link {
         let stream = match supervision {
             Supervision::Embedded => {
                 let (ours, theirs) = UnixStream::pair()?;
-                let serve = move || Supervisor::default().run_embedded(&theirs);
+                let serve = move || Supervisor::default().serve(&theirs, true);
                 std::thread::Builder::new().name("supervisor".to_owned()).spawn(serve)?;
                 ours
             }

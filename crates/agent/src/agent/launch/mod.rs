@@ -40,6 +40,8 @@ mod secrets;
 mod start_file;
 mod streams;
 mod supervisor;
+#[cfg(test)]
+mod supervisor_tests;
 mod table;
 mod token;
 mod tree;

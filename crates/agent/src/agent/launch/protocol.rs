@@ -40,7 +40,7 @@ pub(super) struct Open {
 }
 
 /// The first message of a supervisor on each connection.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Hello {
     pub(super) version: u32,
     /// Why it cannot serve.
@@ -154,6 +154,17 @@ pub(super) struct Plan {
     pub(super) output_files_kept: usize,
 }
 
+impl Plan {
+    /// Equal for the tasks that can use one cgroup in turn.
+    pub(super) fn cgroup_key(&self) -> Option<String> {
+        let is_of_batch = self.allocation["task"]["batch"] == true;
+        if !is_of_batch || self.container.is_some() || !self.denied_devices.is_empty() {
+            return None;
+        }
+        serde_json::to_string(&(&self.allocation["job_id"], &self.user, &self.profile, self.pids_max)).ok()
+    }
+}
+
 /// The places that a job has named. They start at the working directory, and the work's user opens them.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -233,10 +244,14 @@ pub(super) fn boot_clock() -> Duration {
     Duration::try_from(rustix::time::clock_gettime(clock)).unwrap_or_default()
 }
 
-pub(super) fn write(mut stream: &UnixStream, message: &impl Serialize) -> io::Result<()> {
+pub(super) fn line(message: &impl Serialize) -> io::Result<Vec<u8>> {
     let mut line = serde_json::to_vec(message)?;
     line.push(b'\n');
-    stream.write_all(&line)
+    Ok(line)
+}
+
+pub(super) fn write(mut stream: &UnixStream, message: &impl Serialize) -> io::Result<()> {
+    stream.write_all(&line(message)?)
 }
 
 /// Writes from a thread of its own, so that a paused reader blocks no sender.

@@ -29,6 +29,7 @@ pub(super) struct Identity {
 }
 
 /// The processes of one allocation.
+#[derive(Clone)]
 pub(super) struct Tree {
     dir: PathBuf,
     /// The variable, with its value, that its processes inherit.

@@ -9,7 +9,7 @@ fn hierarchy(files: &[(&str, &str)]) -> tempfile::TempDir {
 }
 
 fn v2(dir: &Path) -> Cgroup {
-    Cgroup { cpu: dir.into(), memory: dir.into(), accounting: None, devices: None, is_v2: true }
+    Cgroup { cpu: dir.into(), memory: dir.into(), is_v2: true, ..Cgroup::default() }
 }
 
 #[test]
@@ -88,4 +88,16 @@ fn v2_is_changed_only_if_the_agent_is_alone_in_its_cgroup() {
     assert_eq!(enable_controllers(alone.path()).unwrap(), alone.path());
     let read = |name| fs::read_to_string(alone.path().join(name)).unwrap();
     assert_eq!(["slotkeeper-agent/cgroup.procs", "cgroup.subtree_control"].map(read), [&own, "+cpu +memory"]);
+}
+
+#[test]
+fn a_reused_cgroup_counts_only_later_processor_time_and_needs_a_peak_that_resets() {
+    let dir = hierarchy(&[("cpu.stat", "usage_usec 3000\n")]);
+    let idle = reuse::IdleCgroups::default();
+    assert!(!idle.keep("job", &v2(dir.path())));
+
+    fs::write(dir.path().join("memory.peak"), "").unwrap();
+    assert!(idle.keep("job", &v2(dir.path())) && idle.take("other").is_none());
+    fs::write(dir.path().join("cpu.stat"), "usage_usec 5000\n").unwrap();
+    assert_eq!(idle.take("job").unwrap().0.cpu_time(), Some(Duration::from_millis(2)));
 }

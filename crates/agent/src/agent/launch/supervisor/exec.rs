@@ -18,13 +18,12 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{Mode, OFlags};
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags};
-use rustix::process::{Pid, Signal};
+use rustix::process::{Pid, Signal, WaitIdOptions};
 use rustix::termios::Winsize;
-use slotkeeper_api::attempts::StoppedBy;
 use slotkeeper_api::streams::{ExecRequest, StreamEnd, Terminal};
 use uuid::Uuid;
 
-use super::process::{Event, notify_on_exit, reap};
+use super::child::{self, blocking, reap};
 use super::slot::Slot;
 use super::warnings::signal_named;
 use crate::agent::launch::cgroup::Cgroup;
@@ -38,6 +37,12 @@ const MARKER: &str = "SLOTKEEPER_EXEC_ID";
 /// The time between SIGHUP and SIGKILL, in which a shell saves its history.
 const HANGUP_GRACE: Duration = Duration::from_millis(500);
 pub(in crate::agent::launch) const SLOT_ENDED: &str = "the task has ended";
+
+enum Event {
+    Exited,
+    Signal(Signal),
+    Kill,
+}
 
 /// The commands of one slot. Clones share them.
 #[derive(Clone, Default)]
@@ -56,15 +61,19 @@ impl Commands {
         locked(&self.0).slot = Some(slot);
     }
 
-    /// Ends the commands, and waits for that. With `is_in_grace`, those that outlast a stop go on.
-    pub(super) fn close(&self, is_in_grace: bool) {
+    /// Ends the commands; the future waits for that. With `is_in_grace`, those that outlast a stop go on.
+    pub(super) fn close(&self, is_in_grace: bool) -> impl Future<Output = ()> + use<> {
         let State { running, .. } = std::mem::take(&mut *locked(&self.0));
         let (kept, running): (Vec<_>, Vec<_>) = running.into_iter().partition(|own| is_in_grace && own.2);
         locked(&self.0).running = kept;
         for (events, ..) in &running {
-            let _it_has_ended = events.send(Event::Kill(StoppedBy::Cluster));
+            let _it_has_ended = events.send(Event::Kill);
         }
-        running.into_iter().for_each(|(_, thread, _)| drop(thread.join()));
+        async {
+            for (_, thread, _) in running {
+                blocking(|| drop(thread.join())).await;
+            }
+        }
     }
 
     /// Without a slot it closes the connection, which tells the agent.
@@ -152,7 +161,10 @@ impl Session {
             Err(problem) => return Ok(StreamEnd { code: Some(127), ..StreamEnd::failed(problem) }),
         };
         let mut tree = Tree::of_child(pid, &slot.dir.0, cgroup.cloned()).marked_by(MARKER, id);
-        let watched = notify_on_exit(pid, self.events.clone()).and_then(|()| self.read_signals());
+        let events = self.events.clone();
+        let wait = move || child::wait(pid, WaitIdOptions::empty()).map(|_| events.send(Event::Exited));
+        let watched =
+            thread::Builder::new().name("exec-wait".to_owned()).spawn(wait).and_then(|_| self.read_signals());
         let has_exited = watched.is_ok() && self.wait(pid);
         tree.signal(Signal::HUP);
         let began = Instant::now();
@@ -194,7 +206,7 @@ impl Session {
             while let Some(name) = reader.next::<String>() {
                 let _it_has_ended = signal_named(&name).map(|signal| events.send(Event::Signal(signal)));
             }
-            let _it_has_ended = events.send(Event::Kill(StoppedBy::Agent));
+            let _it_has_ended = events.send(Event::Kill);
         };
         thread::Builder::new().name("exec-signals".to_owned()).spawn(read).map(drop)
     }
@@ -206,7 +218,7 @@ impl Session {
                 Ok(Event::Signal(signal)) => {
                     let _it_has_just_ended = rustix::process::kill_process_group(pid, signal);
                 }
-                other => return matches!(other, Ok(Event::Exited { .. })),
+                other => return matches!(other, Ok(Event::Exited)),
             }
         }
     }

@@ -5,14 +5,16 @@
 //! - It serves one agent at a time, and ends when it has neither an agent nor a process.
 //! - It kills all processes when its socket is removed, because no agent could adopt them.
 //!
+//! One event loop waits for requests, exits, output and deadlines. Threads do all that touches the disk.
 //! Each agent gets a new supervisor for new work, so an upgrade replaces supervisors as their work ends.
 
+mod child;
+mod connection;
 pub(super) mod exec;
 mod job_paths;
 mod output;
 mod process;
 mod slot;
-mod threads;
 pub(super) mod unpack;
 #[cfg(target_os = "linux")]
 mod vfork;
@@ -20,214 +22,208 @@ pub(super) mod warnings;
 mod watch;
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
-use std::os::unix::net::{UnixListener, UnixStream};
-use std::path::{Path, PathBuf};
-use std::sync::mpsc::{self, Sender};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread;
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::event::{PollFd, PollFlags, Timespec};
+use futures::FutureExt as _;
+use futures::future::OptionFuture;
 use slotkeeper_api::attempts::StoppedBy;
+use slotkeeper_api::streams::ExecRequest;
+use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
+use self::connection::{Agent, Socket};
 use self::exec::Commands;
-use self::process::{Event, Job};
-use super::cgroup;
+use self::process::Job;
+use self::watch::Event;
+use super::cgroup::reuse::IdleCgroups;
+use super::cgroup::{self, Cgroup};
 use super::container::runtime;
 use super::protocol::{
     self, End, EndDetails, Hello, Notice, Open, Plan, Reader, Request, Running, VERSION, boot_clock,
 };
-use super::user::peer_may_switch;
 use super::work_dir::{WorkDir, with_socket};
 
-/// The longest time between two checks of the deadlines, of the socket, and of whether the supervisor may
-/// end.
+/// The longest time between two checks of the deadlines. Timers do not count a suspension of the machine.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const CGROUP_IDLE_MAX: Duration = Duration::from_secs(1);
+/// Far more than all slots can block at once, so that no step waits for another one's thread.
+const THREADS_MAX: usize = 1 << 16;
 
 /// A handle of a supervisor.
 #[derive(Clone, Default)]
-pub struct Supervisor(Arc<Mutex<State>>);
-
-#[derive(Default)]
-struct State {
-    processes: BTreeMap<Uuid, Process>,
-    agent: Option<Sender<Notice>>,
-    lease_ends_at: Option<Duration>,
-    is_ending: bool,
-}
-
-struct Process {
-    events: Sender<Event>,
-    commands: Commands,
-    is_of_other_user: bool,
-    keep_for: Duration,
-    /// The description that a connecting agent gets in `Hello`.
-    summary: Running,
-    has_expired: bool,
-}
-
-/// The work directory, cgroups and container runtime that all processes of a supervisor share.
-#[derive(Clone)]
-struct Environment {
-    work_dir: WorkDir,
-    cgroups: Option<&'static cgroup::Parent>,
-    /// See [`Hello::runtime`].
-    runtime: Option<Result<PathBuf, String>>,
-}
-
-/// The socket through which later agents connect.
-struct Socket {
-    listener: UnixListener,
-    path: PathBuf,
-    inode: u64,
-    /// A shared lock of the work directory, by which others can wait for the end of all work in it.
-    _lock: File,
-}
+pub struct Supervisor(CancellationToken);
 
 impl Supervisor {
     /// Serves the agent on `stream` and then its successors, until there is nothing left to supervise.
     /// Blocks.
     pub fn run(&self, stream: &UnixStream) -> io::Result<()> {
-        let mut reader = Reader::new(stream)?;
-        let Some(open) = reader.expect::<Open>()? else { return Ok(()) };
-        let (environment, no_limits) = Environment::new(&open);
-        let socket = match Socket::open(&open, &environment.work_dir) {
-            Ok(socket) => socket,
-            Err(error) => {
-                let failure = Some(error.to_string());
-                return protocol::write(
-                    stream,
-                    &Hello {
-                        version: VERSION,
-                        failure,
-                        no_limits,
-                        denies_devices: None,
-                        runtime: None,
-                        takes_job_files: true,
-                        running: Vec::new(),
-                    },
-                );
-            }
-        };
-
-        let this = self.clone();
-        thread::Builder::new().name("deadlines".to_owned()).spawn(move || this.enforce_deadlines())?;
-
-        let mut agent = Some(self.connect(stream, reader, &environment, no_limits)?);
-        while !socket.is_removed() {
-            let has_agent = agent.as_ref().is_some_and(|serving| !serving.is_finished());
-            if self.may_end(has_agent) {
-                return std::fs::remove_file(&socket.path);
-            } else if has_agent {
-                thread::sleep(CHECK_INTERVAL);
-            } else if let Some(stream) = socket.accept() {
-                // Ignore a failure: the agent has disconnected again, and needs no answer.
-                agent = Reader::new(&stream)
-                    .and_then(|reader| self.connect(&stream, reader, &environment, None))
-                    .ok();
-            }
-        }
-
-        // Without the socket, no agent can adopt the processes.
-        self.end_all(Event::Kill(StoppedBy::Supervisor));
-        while !self.state().processes.is_empty() {
-            thread::sleep(CHECK_INTERVAL / 10);
-        }
-        Ok(())
+        self.serve(stream, false)
     }
 
-    /// Serves one agent of the same process, and kills all processes when it has gone. The agent enforces the
-    /// lease.
-    pub(super) fn run_embedded(&self, stream: &UnixStream) -> io::Result<()> {
-        let mut reader = Reader::new(stream)?;
-        let Some(open) = reader.expect::<Open>()? else { return Ok(()) };
-        let (environment, no_limits) = Environment::new(&open);
-        let _panicked = self.connect(stream, reader, &environment, no_limits)?.join();
-        self.end_all(Event::Kill(StoppedBy::Supervisor));
-        Ok(())
+    /// An embedded supervisor serves one agent of the same process, and kills all processes when it has gone.
+    pub(super) fn serve(&self, stream: &UnixStream, is_embedded: bool) -> io::Result<()> {
+        let Some(open) = Reader::new(stream)?.expect::<Open>()? else { return Ok(()) };
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .thread_name("launch")
+            .max_blocking_threads(THREADS_MAX)
+            // The kernel kills a launched process when the thread that started it ends.
+            .thread_keep_alive(Duration::MAX)
+            .build()?;
+
+        let served = runtime.block_on(async {
+            let mut event_loop = EventLoop::new(&open);
+            let socket = match (!is_embedded).then(|| Socket::open(&open)).transpose() {
+                Ok(socket) => socket,
+                Err(error) => {
+                    return protocol::write(
+                        stream,
+                        &Hello { failure: Some(error.to_string()), ..event_loop.hello },
+                    );
+                }
+            };
+            event_loop.connect(stream.try_clone()?)?;
+            event_loop.run(socket.as_ref(), &self.0).await;
+            Ok(())
+        });
+        runtime.shutdown_timeout(CHECK_INTERVAL);
+        served
     }
 
     /// Stops all processes with their grace. [`Self::run`] returns when they have ended.
     pub fn shut_down(&self) {
-        self.end_all(Event::Terminate(StoppedBy::Supervisor));
+        self.0.cancel();
     }
+}
 
-    fn end_all(&self, event: Event) {
-        let mut state = self.state();
-        state.is_ending = true;
-        for process in state.processes.values() {
-            process.send(event);
-        }
-    }
+struct EventLoop {
+    work_dir: WorkDir,
+    cgroups: Option<&'static cgroup::Parent>,
+    idle_cgroups: IdleCgroups,
+    /// Without the processes.
+    hello: Hello,
+    processes: BTreeMap<Uuid, Process>,
+    agent: Option<Agent>,
+    notices: UnboundedSender<Notice>,
+    queued_notices: UnboundedReceiver<Notice>,
+    lease_ends_at: Option<Duration>,
+    is_ending: bool,
+}
 
-    fn may_end(&self, has_agent: bool) -> bool {
-        let state = self.state();
-        state.processes.is_empty() && (state.is_ending || !has_agent)
-    }
+struct Process {
+    job: Arc<Job>,
+    events: UnboundedSender<Event>,
+    started_at: Duration,
+    has_expired: bool,
+}
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+impl EventLoop {
+    fn new(open: &Open) -> Self {
+        let work_dir = WorkDir(open.work_dir.clone());
+        let found = open.isolate.then(cgroup::Parent::of_this_process);
+        let no_limits = found.and_then(|found| found.map_or_else(Some, cgroup::Parent::missing_limit));
+        let cgroups = found.and_then(Result::ok);
 
-    /// Greets an agent, and starts the thread that serves it.
-    fn connect(
-        &self,
-        stream: &UnixStream,
-        mut reader: Reader,
-        environment: &Environment,
-        no_limits: Option<String>,
-    ) -> io::Result<thread::JoinHandle<()>> {
-        let (notices, queued) = mpsc::channel();
-        let may_switch_user = peer_may_switch(stream);
-        let denies_devices = environment.cgroups.map(cgroup::Parent::denies_devices);
-
-        // Under one lock, so that the agent either finds a process in this list or finds its exit on disk.
-        let running = {
-            let mut state = self.state();
-            state.agent = Some(notices);
-            state.processes.values().map(|process| process.summary.clone()).collect()
-        };
-
+        // The supervisor probes the runtime, because the work runs in its sandbox and not in the agent's.
+        let probe = work_dir.streams().join(Uuid::new_v4().to_string());
         let hello = Hello {
             version: VERSION,
             failure: None,
-            no_limits,
-            denies_devices,
-            runtime: environment.runtime.clone(),
+            no_limits: no_limits.map(str::to_owned),
+            denies_devices: cgroups.map(cgroup::Parent::denies_devices),
+            runtime: (!open.runtimes.is_empty()).then(|| runtime::find(&open.runtimes, &probe)),
             takes_job_files: true,
-            running,
+            running: Vec::new(),
         };
-        let stream = stream.try_clone()?;
-        thread::Builder::new().name("notices".to_owned()).spawn(move || {
-            protocol::write(&stream, &hello)?;
-            queued.iter().try_for_each(|notice: Notice| protocol::write(&stream, &notice))
-        })?;
 
-        let this = self.clone();
-        let environment = environment.clone();
-        thread::Builder::new().name("requests".to_owned()).spawn(move || {
-            while let Some(request) = reader.next() {
-                this.serve(request, &environment, may_switch_user);
-            }
-            this.state().agent = None;
-        })
-    }
-
-    /// Sends an event to the thread of a process, unless the process has ended.
-    fn send_to(&self, id: Uuid, event: Event) {
-        if let Some(process) = self.state().processes.get(&id) {
-            process.send(event);
+        let (notices, queued_notices) = mpsc::unbounded_channel();
+        Self {
+            work_dir,
+            cgroups,
+            idle_cgroups: IdleCgroups::default(),
+            hello,
+            processes: BTreeMap::new(),
+            agent: None,
+            notices,
+            queued_notices,
+            lease_ends_at: None,
+            is_ending: false,
         }
     }
 
-    /// Handles one request of the agent.
-    fn serve(&self, request: Request, environment: &Environment, may_switch_user: bool) {
+    async fn run(mut self, socket: Option<&Socket>, shutdown: &CancellationToken) {
+        let mut removed = pin!(OptionFuture::from(socket.map(Socket::removed)).fuse());
+        let mut shutdown = pin!(shutdown.cancelled().fuse());
+        let mut check = pin!(sleep(CHECK_INTERVAL));
+
+        while !self.processes.is_empty() || (self.agent.is_some() && !self.is_ending) {
+            let has_agent = self.agent.is_some();
+            tokio::select! {
+                biased;
+                () = &mut check => {
+                    check.as_mut().reset(Instant::now() + self.enforce_deadlines());
+                    let unused = self.idle_cgroups.take_older_than(CGROUP_IDLE_MAX);
+                    if !unused.is_empty() {
+                        tokio::task::spawn_blocking(|| remove_all(unused));
+                    }
+                }
+                () = &mut shutdown => self.end_all(Event::Terminate(StoppedBy::Supervisor)),
+                // Without the socket, no agent can adopt the processes.
+                Some(()) = &mut removed => self.end_all(Event::Kill(StoppedBy::Supervisor)),
+                Some(notice) = self.queued_notices.recv() => self.notify(notice),
+                Some(request) = OptionFuture::from(self.agent.as_mut().map(Agent::next_request)) => match request {
+                    Some(request) => self.serve(request),
+                    None if socket.is_some() => self.agent = None,
+                    None => {
+                        self.agent = None;
+                        self.end_all(Event::Kill(StoppedBy::Supervisor));
+                    }
+                },
+                Some(Ok(stream)) = OptionFuture::from(socket.map(Socket::accept)), if !has_agent => {
+                    let _the_agent_has_gone_again = self.connect(stream);
+                }
+            }
+        }
+
+        remove_all(self.idle_cgroups.take_older_than(Duration::ZERO));
+        if let Some(agent) = self.agent {
+            agent.flush().await;
+        }
+    }
+
+    /// The agent either finds a process in the greeting, or finds its exit on disk.
+    fn connect(&mut self, stream: UnixStream) -> io::Result<()> {
+        let running = self.processes.values().map(|Process { job, started_at, .. }| Running {
+            allocation: job.plan.allocation.clone(),
+            cgroup: job.cgroup.clone(),
+            started_at: *started_at,
+        });
+        self.agent
+            .insert(Agent::new(stream)?)
+            .send(&Hello { running: running.collect(), ..self.hello.clone() });
+        Ok(())
+    }
+
+    fn notify(&mut self, notice: Notice) {
+        if let Notice::Ended { id, .. } = &notice {
+            self.processes.remove(id);
+        }
+        // Without an agent the notice is dropped. The next agent finds what it needs in `Hello` and on disk.
+        if let Some(agent) = &self.agent {
+            agent.send(&notice);
+        }
+    }
+
+    fn serve(&mut self, request: Request) {
         match request {
-            Request::Lease(ends_at) => self.state().lease_ends_at = Some(ends_at),
+            Request::Lease(ends_at) => self.lease_ends_at = Some(ends_at),
             Request::Terminate(id) => self.send_to(id, Event::Terminate(StoppedBy::Cluster)),
             Request::Kill(id) => self.send_to(id, Event::Kill(StoppedBy::Cluster)),
             Request::Notice { id, notice } => self.send_to(id, Event::Notice(notice)),
@@ -236,169 +232,101 @@ impl Supervisor {
                     self.send_to(id, Event::Signal(signal));
                 }
             }
-            Request::Exec { id, socket, request } => {
-                // An agent that may not switch users is treated as if another user's process did not exist.
-                let commands = match self.state().processes.get(&id) {
-                    Some(process) if may_switch_user || !process.is_of_other_user => process.commands.clone(),
-                    _ => Commands::default(),
-                };
-
-                let agent = with_socket(&environment.work_dir.streams(), &socket, UnixStream::connect);
-                if let Err(error) = agent.and_then(|agent| commands.start(agent, request)) {
-                    self.notify(Notice::Warning {
-                        id,
-                        text: format!("a command cannot be started: {error}"),
-                    });
-                }
-            }
-            Request::Start(plan)
-                if plan.user.as_ref().is_some_and(|user| !(may_switch_user && user.is_ordinary())) =>
-            {
-                let end = End::NotStarted("this agent may not run work as that user".to_owned());
-                self.ended(plan.id, end, EndDetails::default());
-            }
+            Request::Exec { id, socket, request } => self.exec(id, socket, request),
             Request::Start(plan) => {
                 let id = plan.id;
-                if let Err(end) = self.start(*plan, environment) {
-                    self.ended(id, end, EndDetails::default());
+                if let Err(end) = self.start(plan.into()) {
+                    self.notify(Notice::Ended { id, end, details: EndDetails::default() });
                 }
             }
         }
     }
 
-    /// Starts the thread that runs and watches the process of `plan`.
-    fn start(&self, plan: Plan, environment: &Environment) -> Result<(), End> {
-        let mut state = self.state();
-        if state.is_ending {
+    fn may_run(&self, plan: &Plan) -> bool {
+        let may_switch_user = self.agent.as_ref().is_some_and(|agent| agent.may_switch_user);
+        plan.user.as_ref().is_none_or(|user| may_switch_user && user.is_ordinary())
+    }
+
+    fn start(&mut self, plan: Arc<Plan>) -> Result<(), End> {
+        if !self.may_run(&plan) {
+            return Err(End::NotStarted("this agent may not run work as that user".to_owned()));
+        }
+        if self.is_ending {
             return Err(End::NotStarted("the supervisor is shutting down".to_owned()));
         }
-        if state.lease_ends_at.is_some_and(|end| end + plan.keep_for <= boot_clock()) {
+        if self.lease_ends_at.is_some_and(|end| end + plan.keep_for <= boot_clock()) {
             return Err(End::Expired);
         }
 
-        let (events, inbox) = mpsc::channel();
-        let cgroup = environment.cgroups.map(cgroup::Parent::child);
-        let summary =
-            Running { allocation: plan.allocation.clone(), cgroup: cgroup.clone(), started_at: boot_clock() };
-        let id = plan.id;
-        let keep_for = plan.keep_for;
-        let dir = environment.work_dir.of(plan.id);
-        let commands = Commands::default();
-        let is_of_other_user = plan.user.is_some();
-        let job = Job {
-            plan: Arc::new(plan),
-            commands: commands.clone(),
-            dir,
-            cgroup,
-            supervisor: self.clone(),
-            events: events.clone(),
-            inbox,
-        };
-
-        let spawned = threads::run(|| job.run());
-        spawned.map_err(|error| End::NotStarted(format!("no thread for the process: {error}")))?;
-        state.processes.insert(
-            id,
-            Process { events, commands, is_of_other_user, keep_for, summary, has_expired: false },
-        );
+        let (reused, reused_peak) = plan.cgroup_key().and_then(|key| self.idle_cgroups.take(&key)).unzip();
+        let job = Arc::new(Job {
+            dir: self.work_dir.of(plan.id),
+            plan,
+            commands: Commands::default(),
+            cgroup: reused.or_else(|| self.cgroups.map(cgroup::Parent::child)),
+            reused_peak,
+            idle_cgroups: self.idle_cgroups.clone(),
+            notices: self.notices.clone(),
+        });
+        let (events, inbox) = mpsc::unbounded_channel();
+        tokio::spawn(Arc::clone(&job).run(inbox));
+        self.processes
+            .insert(job.plan.id, Process { job, events, started_at: boot_clock(), has_expired: false });
         Ok(())
     }
 
-    fn notify(&self, notice: Notice) {
-        // Without an agent the notice is dropped. The next agent finds what it needs in `Hello` and on disk.
-        if let Some(agent) = &self.state().agent {
-            let _ = agent.send(notice);
-        }
-    }
+    fn exec(&self, id: Uuid, socket: PathBuf, request: ExecRequest) {
+        // An agent that may not switch users is treated as if another user's process did not exist.
+        let job = self
+            .processes
+            .get(&id)
+            .map(|process| &process.job)
+            .filter(|job| self.may_run(&job.plan))
+            .cloned();
+        let streams = self.work_dir.streams();
 
-    fn ended(&self, id: Uuid, end: End, details: EndDetails) {
-        let mut state = self.state();
-        state.processes.remove(&id);
-        if let Some(agent) = &state.agent {
-            let _ = agent.send(Notice::Ended { id, end, details });
-        }
-    }
-
-    /// Expires each process whose lease and `keep_for` are over. Touches no file, so that a hanging disk
-    /// cannot delay it.
-    fn enforce_deadlines(&self) {
-        loop {
-            let mut pause = CHECK_INTERVAL;
-            let mut state = self.state();
-            let now = boot_clock();
-            let lease_ends_at = state.lease_ends_at;
-            for process in state.processes.values_mut().filter(|process| !process.has_expired) {
-                let Some(deadline) = lease_ends_at.map(|end| end + process.keep_for) else { continue };
-                process.has_expired = deadline <= now;
-                if process.has_expired {
-                    process.send(Event::Expire);
-                } else {
-                    pause = pause.min(deadline - now);
-                }
+        tokio::task::spawn_blocking(move || {
+            // Without a job the connection closes at once, which tells the agent.
+            let agent = with_socket(&streams, &socket, UnixStream::connect);
+            if let Some(job) = job
+                && let Err(error) = agent.and_then(|agent| job.commands.start(agent, request))
+            {
+                job.warn(format!("a command cannot be started: {error}"));
             }
+        });
+    }
 
-            drop(state);
-            thread::sleep(pause);
+    fn send_to(&self, id: Uuid, event: Event) {
+        if let Some(process) = self.processes.get(&id) {
+            let _its_tree_has_ended = process.events.send(event);
         }
+    }
+
+    fn end_all(&mut self, event: Event) {
+        self.is_ending = true;
+        self.processes.keys().for_each(|id| self.send_to(*id, event));
+    }
+
+    /// Expires each process whose lease and `keep_for` are over. Returns the time until the next check.
+    fn enforce_deadlines(&mut self) -> Duration {
+        let Some(lease_ends_at) = self.lease_ends_at else { return CHECK_INTERVAL };
+        let now = boot_clock();
+        let mut pause = CHECK_INTERVAL;
+        for process in self.processes.values_mut().filter(|process| !process.has_expired) {
+            let left = (lease_ends_at + process.job.plan.keep_for).saturating_sub(now);
+            process.has_expired = left.is_zero();
+            if process.has_expired {
+                let _its_tree_has_ended = process.events.send(Event::Expire);
+            } else {
+                pause = pause.min(left);
+            }
+        }
+        pause
     }
 }
 
-impl Process {
-    fn send(&self, event: Event) {
-        // A closed channel means that the process tree has ended.
-        let _ = self.events.send(event);
-    }
-}
-
-impl Environment {
-    /// Also returns why there are no cgroups, if the agent wants them.
-    fn new(open: &Open) -> (Self, Option<String>) {
-        let found = open.isolate.then(cgroup::Parent::of_this_process);
-        let no_limits = found.and_then(|found| found.map_or_else(Some, cgroup::Parent::missing_limit));
-        let no_limits = no_limits.map(str::to_owned);
-
-        let work_dir = WorkDir(open.work_dir.clone());
-        // The supervisor probes the runtime, because the work runs in its sandbox and not in the agent's.
-        let probe = work_dir.streams().join(Uuid::new_v4().to_string());
-        let runtime = (!open.runtimes.is_empty()).then(|| runtime::find(&open.runtimes, &probe));
-        (Self { work_dir, cgroups: found.and_then(Result::ok), runtime }, no_limits)
-    }
-}
-
-impl Socket {
-    fn open(open: &Open, work_dir: &WorkDir) -> io::Result<Self> {
-        if open.version != VERSION {
-            return Err(io::Error::other(format!(
-                "it has version {VERSION}, and the agent {}",
-                open.version
-            )));
-        }
-
-        let lock = File::open(&work_dir.0)?;
-        // On a file system without locks, other programs only lose the ability to wait for the work.
-        let _ = lock.try_lock_shared();
-
-        let name = format!("{:08x}", Uuid::new_v4().as_fields().0);
-        let listener = with_socket(&work_dir.sockets(), Path::new(&name), UnixListener::bind)?;
-        let path = work_dir.sockets().join(name);
-        Ok(Self { listener, inode: path.metadata()?.ino(), path, _lock: lock })
-    }
-
-    fn is_removed(&self) -> bool {
-        match self.path.metadata() {
-            Ok(found) => found.ino() != self.inode,
-            Err(error) => error.kind() == io::ErrorKind::NotFound,
-        }
-    }
-
-    /// Waits for a connection, for one check interval.
-    fn accept(&self) -> Option<UnixStream> {
-        let timeout = Timespec::try_from(CHECK_INTERVAL).ok()?;
-        let ready = rustix::event::poll(&mut [PollFd::new(&self.listener, PollFlags::IN)], Some(&timeout));
-        if ready.ok()? == 0 {
-            return None;
-        }
-
-        self.listener.accept().ok().map(|(stream, _)| stream)
+fn remove_all(cgroups: Vec<Cgroup>) {
+    for cgroup in cgroups {
+        let _an_empty_one_does_no_harm = cgroup.remove();
     }
 }

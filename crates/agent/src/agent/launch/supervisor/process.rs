@@ -1,27 +1,25 @@
-//! Supervises one launched process on a thread of its own, from its start until its whole tree is gone.
+//! Supervises one launched process, from its start until its whole tree is gone.
 //!
 //! The process is reaped last. Until then its id, which is also the id of its session, cannot be reused.
 
-use std::io;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender};
 
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions};
-use slotkeeper_api::attempts::TERMINATION_MESSAGE_BYTES_MAX;
-use slotkeeper_api::attempts::{LEFT_PROCESSES, StoppedBy};
+use rustix::process::{Pid, Signal};
+use slotkeeper_api::attempts::{LEFT_PROCESSES, TERMINATION_MESSAGE_BYTES_MAX};
 use slotkeeper_api::launch::Exit;
 use slotkeeper_api::launch_terms::LaunchTerms;
-use slotkeeper_api::stop::StopNotice;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 
 use super::super::results::export::export;
-use super::Supervisor;
+use super::child::{Reaped, blocking, reap, resident_peak_bytes};
 use super::exec::Commands;
-use super::output::{Output, Pipes, open_pipes};
+use super::output::Output;
 use super::slot::Slot;
-use super::watch::Watch;
+use super::watch::{Event, Outcome, Watch};
 use crate::agent::launch::cgroup::Cgroup;
+use crate::agent::launch::cgroup::reuse::{IdleCgroups, Peak};
 use crate::agent::launch::protocol::{End, EndDetails, Notice, Plan};
 use crate::agent::launch::tree::{KILL_TIMEOUT, Tree};
 use crate::agent::launch::user::remove_owned;
@@ -29,97 +27,106 @@ use crate::agent::launch::work_dir::{AllocationDir, Processes, TERMINATION_MESSA
 
 const STDERR_WITHHELD: &str = "slotkeeper: this launcher has secrets; see `slotkeeper logs --stderr`\n";
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Event {
-    Exited { is_success: bool },
-    OutOfMemory,
-    Notice(Option<StopNotice>),
-    Signal(Signal),
-    Terminate(StoppedBy),
-    Kill(StoppedBy),
-    Expire,
-}
-
 pub(super) struct Job {
     pub(super) plan: Arc<Plan>,
     pub(super) commands: Commands,
     pub(super) dir: AllocationDir,
-    /// It does not exist yet.
     pub(super) cgroup: Option<Cgroup>,
-    pub(super) supervisor: Supervisor,
-    pub(super) events: Sender<Event>,
-    pub(super) inbox: Receiver<Event>,
+    /// Set if an earlier task had the cgroup. Otherwise the start creates it.
+    pub(super) reused_peak: Option<Peak>,
+    pub(super) idle_cgroups: IdleCgroups,
+    pub(super) notices: UnboundedSender<Notice>,
 }
 
 impl Job {
-    pub(super) fn run(self) {
-        let (end, details) =
-            self.supervise().unwrap_or_else(|problem| (End::NotStarted(problem), EndDetails::default()));
-        if let Some(Err(error)) = self.cgroup.as_ref().map(Cgroup::remove) {
-            self.warn(format!("its cgroup cannot be removed: {error}"));
-        }
-        // On a full disk the scratch files may be what stands in the way. The agent removes them too.
-        let record = || self.dir.mark_exited(end.clone(), details.clone());
-        if let Err(error) = record().or_else(|_| remove_owned(&self.dir.scratch()).and_then(|()| record())) {
-            self.warn(format!("its end cannot be recorded: {error}"));
-        }
-        self.supervisor.ended(self.plan.id, end, details);
-    }
-
-    fn warn(&self, text: String) {
-        self.supervisor.notify(Notice::Warning { id: self.plan.id, text });
-    }
-
-    /// Runs the process to its end.
-    fn supervise(&self) -> Result<(End, EndDetails), String> {
-        let mut record = Processes { cgroup: self.cgroup.clone(), leader: None, boot_id: boot_id() };
-        let (slot, pid, pipes) = self.spawn(&record)?;
-        let mut tree = Tree::of_child(pid, &self.dir.0, self.cgroup.clone());
-        record.leader = tree.leader();
-        // A cgroup lists the processes without the first one's id, and replacing a file makes ext4 write it.
-        let recorded = if self.cgroup.is_some() { Ok(()) } else { self.dir.mark_running(&record) };
-        let watched = recorded.and_then(|()| {
-            notify_on_exit(pid, self.events.clone())?;
-            let supervisor = self.supervisor.clone();
-            let id = self.plan.id;
-            let warn = move |text| supervisor.notify(Notice::Warning { id, text });
-            Output::capture(pipes, &self.dir, &self.plan, warn)
-        });
-        let mut watch = Watch {
-            plan: &self.plan,
-            pid,
-            tree: &mut tree,
-            cgroup: self.cgroup.as_ref(),
-            inbox: &self.inbox,
-            commands: &self.commands,
-            details: EndDetails::default(),
-            has_expired: false,
-            ending_signal: None,
+    /// Runs on the event loop. Each step that touches the disk runs on a thread.
+    pub(super) async fn run(self: Arc<Self>, inbox: UnboundedReceiver<Event>) {
+        let (slot, pid, tree, mut output) = match self.on_thread(Self::spawn).await {
+            Ok(started) => started,
+            Err(problem) => {
+                return self
+                    .on_thread(|job| job.finish(End::NotStarted(problem), EndDetails::default()))
+                    .await;
+            }
         };
-        if watched.is_ok() {
-            self.commands.open(Arc::clone(&slot));
-            self.supervisor.notify(Notice::Started { id: self.plan.id, cgroup: self.cgroup.clone() });
-        }
-        let may_have_processes = watched.is_err() || watch.run();
-        let Watch { mut details, has_expired, ending_signal, .. } = watch;
+
+        let job = Arc::clone(&self);
+        output.copy(move |text| job.warn(text));
+        self.commands.open(Arc::clone(&slot));
+        self.notify(Notice::Started { id: self.plan.id, cgroup: self.cgroup.clone() });
+        let (outcome, left) = Watch::run(&slot, pid, tree, inbox, &self.commands).await;
+
         // A process that keeps forking can escape a search, but not a signal to its group.
         let _ = rustix::process::kill_process_group(pid, Signal::KILL);
-        while may_have_processes && let Err(left) = tree.kill() {
-            let problem = format!("{left} processes still run {KILL_TIMEOUT:?} after SIGKILL");
-            self.supervisor.notify(Notice::Stuck { id: self.plan.id, problem });
+        if let Some(tree) = left {
+            self.on_thread(|job| job.kill(tree)).await;
         }
+
+        output.drain().await;
+        self.on_thread(move |job| job.collect(slot, pid, outcome, output.close())).await;
+    }
+
+    async fn on_thread<T: Send + 'static>(
+        self: &Arc<Self>,
+        step: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> T {
+        let job = Arc::clone(self);
+        blocking(move || step(&job)).await
+    }
+
+    fn notify(&self, notice: Notice) {
+        let _the_supervisor_has_ended = self.notices.send(notice);
+    }
+
+    pub(super) fn warn(&self, text: String) {
+        self.notify(Notice::Warning { id: self.plan.id, text });
+    }
+
+    fn spawn(&self) -> Result<(Arc<Slot>, Pid, Tree, Output), String> {
+        let mut record = Processes { cgroup: self.cgroup.clone(), leader: None, boot_id: boot_id() };
+        let (slot, entries) =
+            Slot::prepare(Arc::clone(&self.plan), self.dir.clone(), &record, self.reused_peak.is_some())?;
+        let opened = Output::open(super::job_paths::open(&slot)?, &self.dir, &self.plan);
+        let (output, stdio) = opened.map_err(|error| format!("no pipe or log for the process: {error}"))?;
+        let pid = slot.spawn_first(stdio, &entries)?;
+
+        let tree = Tree::of_child(pid, &self.dir.0, self.cgroup.clone());
+        record.leader = tree.leader();
+        // A cgroup lists the processes without the first one's id, and replacing a file makes ext4 write it.
+        if self.cgroup.is_none()
+            && let Err(error) = self.dir.mark_running(&record)
+        {
+            self.kill(tree);
+            reap(pid);
+            return Err(format!("the process cannot be supervised: {error}"));
+        }
+        Ok((Arc::new(slot), pid, tree, output))
+    }
+
+    fn kill(&self, mut tree: Tree) {
+        while let Err(left) = tree.kill() {
+            let problem = format!("{left} processes still run {KILL_TIMEOUT:?} after SIGKILL");
+            self.notify(Notice::Stuck { id: self.plan.id, problem });
+        }
+    }
+
+    /// Collects the status, the use of resources and the results of a tree that has ended.
+    fn collect(&self, slot: Arc<Slot>, pid: Pid, outcome: Outcome, stderr_tail: String) {
+        let Outcome { mut details, has_expired, ending_signal } = outcome;
         let reaped = reap(pid);
-        let status = reaped.map(|reaped| reaped.status);
         details.memory_peak_bytes =
             details.memory_peak_bytes.max(reaped.map_or(0, |own| self.peak_bytes(own)));
         // A cgroup also counts the processes that no parent has waited for.
         let cpu_time = self.cgroup.as_ref().and_then(Cgroup::cpu_time);
         let cpu_time = cpu_time.max(reaped.map(|reaped| reaped.cpu_time));
         details.cpu_ms = cpu_time.and_then(|time| u64::try_from(time.as_millis()).ok());
+
         details.termination_message = self.termination_message();
         self.export_results(&slot);
-        let output = watched.map_err(|error| format!("the process cannot be supervised: {error}"))?;
-        let mut exit = self.exit(status, ending_signal, output.finish());
+        // The container must be gone before the agent removes its files.
+        drop(slot);
+
+        let mut exit = self.exit(reaped.map(|reaped| reaped.status), ending_signal, stderr_tail);
         if details.left_processes && exit.code == Some(0) {
             exit.stderr_tail.push_str(LEFT_PROCESSES);
         }
@@ -128,7 +135,27 @@ impl Job {
             Some(_) => End::Stopped(exit),
             None => End::Exited(exit),
         };
-        Ok((end, details))
+        self.finish(end, details);
+    }
+
+    fn finish(&self, end: End, details: EndDetails) {
+        // On a full disk the scratch files may be what stands in the way. The agent removes them too.
+        let record = || self.dir.mark_exited(end.clone(), details.clone());
+        let recorded = record().or_else(|_| remove_owned(&self.dir.scratch()).and_then(|()| record()));
+        if let Err(error) = &recorded {
+            self.warn(format!("its end cannot be recorded: {error}"));
+        }
+
+        // Without the record, the next agent would kill whatever runs in this cgroup.
+        let is_reusable = recorded.is_ok() && matches!(end, End::Exited(Exit { code: Some(0), .. }));
+        let keep = |cgroup| self.plan.cgroup_key().is_some_and(|key| self.idle_cgroups.keep(&key, cgroup));
+        if let Some(cgroup) = &self.cgroup
+            && !(is_reusable && keep(cgroup))
+            && let Err(error) = cgroup.remove()
+        {
+            self.warn(format!("its cgroup cannot be removed: {error}"));
+        }
+        self.notify(Notice::Ended { id: self.plan.id, end, details });
     }
 
     /// The first node of a Slurm job leaves its steps in a file, so that they outlast a kill. Such a job asks
@@ -156,7 +183,11 @@ impl Job {
         // SAFETY: the pointer is valid during the call.
         unsafe { libc::getrusage(libc::RUSAGE_SELF, &raw mut own) };
         let may_be_inherited = reaped.resident_peak_bytes <= resident_peak_bytes(&own);
-        let of_cgroup = self.cgroup.as_ref().filter(|_| may_be_inherited).and_then(Cgroup::memory_peak_bytes);
+        let of_cgroup = match &self.reused_peak {
+            _ if !may_be_inherited => None,
+            Some(peak) => peak.bytes(),
+            None => self.cgroup.as_ref().and_then(Cgroup::memory_peak_bytes),
+        };
         reaped.resident_peak_bytes.min(of_cgroup.unwrap_or(u64::MAX))
     }
 
@@ -179,58 +210,4 @@ impl Job {
         let stderr_tail = if is_withheld { STDERR_WITHHELD.to_owned() } else { stderr_tail };
         Exit { code, signal, out_of_memory, stderr_tail }
     }
-
-    fn spawn(&self, record: &Processes) -> Result<(Arc<Slot>, Pid, Pipes), String> {
-        let (slot, entries) = Slot::prepare(Arc::clone(&self.plan), self.dir.clone(), record)?;
-        let opened = open_pipes(super::job_paths::open(&slot)?, &self.plan);
-        let (pipes, stdio) = opened.map_err(|error| format!("no pipe for the process: {error}"))?;
-        let pid = slot.spawn_first(stdio, &entries)?;
-        Ok((Arc::new(slot), pid, pipes))
-    }
-}
-
-/// Sends `Exited` when the process ends, without reaping it.
-pub(super) fn notify_on_exit(pid: Pid, exits: Sender<Event>) -> io::Result<()> {
-    let wait = move || {
-        let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
-        // Any other error means that the supervisor has reaped the process already.
-        let status = rustix::io::retry_on_intr(|| rustix::process::waitid(WaitId::Pid(pid), options));
-        let is_success = status.ok().flatten().is_some_and(|status| status.exit_status() == Some(0));
-        let _ = exits.send(Event::Exited { is_success });
-    };
-    super::threads::run(wait)
-}
-
-/// An ended process. The amounts include the children that it has waited for.
-#[derive(Clone, Copy)]
-pub(super) struct Reaped {
-    pub(super) status: ExitStatus,
-    resident_peak_bytes: u64,
-    cpu_time: std::time::Duration,
-}
-
-/// Waits for the process.
-pub(super) fn reap(pid: Pid) -> Option<Reaped> {
-    let mut status = 0;
-    // SAFETY: all zeros are a valid `rusage`.
-    let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
-    // SAFETY: both pointers are valid during the call.
-    while unsafe { libc::wait4(pid.as_raw_pid(), &raw mut status, 0, &raw mut usage) } < 0 {
-        if io::Error::last_os_error().kind() != io::ErrorKind::Interrupted {
-            return None;
-        }
-    }
-    let micros = |time: libc::timeval| {
-        u64::try_from(time.tv_sec).unwrap_or(0) * 1_000_000 + u64::try_from(time.tv_usec).unwrap_or(0)
-    };
-    Some(Reaped {
-        status: ExitStatus::from_raw(status),
-        resident_peak_bytes: resident_peak_bytes(&usage),
-        cpu_time: std::time::Duration::from_micros(micros(usage.ru_utime) + micros(usage.ru_stime)),
-    })
-}
-
-fn resident_peak_bytes(usage: &libc::rusage) -> u64 {
-    let unit_bytes = if cfg!(target_os = "macos") { 1 } else { 1024 };
-    u64::try_from(usage.ru_maxrss).unwrap_or(0) * unit_bytes
 }

@@ -48,6 +48,7 @@ impl Slot {
         plan: Arc<Plan>,
         dir: AllocationDir,
         record: &Processes,
+        reuses_cgroup: bool,
     ) -> Result<(Self, Vec<File>), String> {
         let mut slot = Self { plan, dir, cgroup: record.cgroup.clone(), container: None };
         slot.create_files(record)?;
@@ -60,11 +61,11 @@ impl Slot {
         }
 
         let cgroup_files = match &slot.cgroup {
-            Some(cgroup) => cgroup
-                .create(&plan.profile, &plan.denied_devices)
-                .map_err(|error| format!("the cgroup cannot be created: {error}"))?,
-            None => Vec::new(),
+            Some(cgroup) if reuses_cgroup => cgroup.reopen(),
+            Some(cgroup) => cgroup.create(&plan.profile, &plan.denied_devices),
+            None => Ok(Vec::new()),
         };
+        let cgroup_files = cgroup_files.map_err(|error| format!("the cgroup cannot be created: {error}"))?;
         if let Some(count) = plan.pids_max
             && !slot.cgroup.as_ref().is_some_and(|cgroup| cgroup.limit_pids(count.get()))
         {

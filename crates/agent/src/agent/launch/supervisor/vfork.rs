@@ -87,7 +87,7 @@ pub(super) unsafe fn spawn(
     match child.error.load(Ordering::Acquire) {
         0 => Ok(pid),
         code => {
-            super::process::reap(pid);
+            super::child::reap(pid);
             Err(io::Error::from_raw_os_error(code))
         }
     }
@@ -192,7 +192,7 @@ mod tests {
         let pid = unsafe { spawn(Path::new(program), &args, &env, &stdio, prepare) }?;
         drop(stdio);
         let printed = io::read_to_string(printed);
-        assert!(super::super::process::reap(pid).unwrap().status.success());
+        assert!(super::super::child::reap(pid).unwrap().status.success());
         printed
     }
 
@@ -226,7 +226,7 @@ mod tests {
             || Ok(rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::ABORT)?);
         // SAFETY: the step only makes system calls.
         let pid = unsafe { spawn(Path::new("/bin/true"), &[], &BTreeMap::new(), &stdio, &signal) }.unwrap();
-        assert_eq!(super::super::process::reap(pid).unwrap().status.code(), Some(128 + libc::SIGABRT));
+        assert_eq!(super::super::child::reap(pid).unwrap().status.code(), Some(128 + libc::SIGABRT));
     }
 
     #[test]

@@ -1,13 +1,17 @@
 //! Follows a started process until it ends or must stop, and tells which of the two came first.
 
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Fuse};
 use rustix::process::{Pid, Signal};
 use slotkeeper_api::attempts::StoppedBy;
+use slotkeeper_api::stop::StopNotice;
+use tokio::sync::mpsc::UnboundedReceiver;
 
+use super::child::{blocking, exited};
 use super::exec::Commands;
-use super::process::Event;
+use super::slot::Slot;
 use super::warnings::{Warning, Warnings};
 use crate::agent::launch::cgroup::Cgroup;
 use crate::agent::launch::protocol::{EndDetails, Plan};
@@ -23,86 +27,150 @@ const LINGER_AFTER_FAILURE: Duration = Duration::from_secs(1);
 /// the supervisor waits for one twentieth of the task's time, up to this.
 const SHUTDOWN_RACE_MAX: Duration = Duration::from_millis(200);
 
-pub(super) struct Watch<'a> {
-    pub(super) plan: &'a Plan,
-    pub(super) pid: Pid,
-    pub(super) tree: &'a mut Tree,
-    pub(super) cgroup: Option<&'a Cgroup>,
-    pub(super) inbox: &'a Receiver<Event>,
-    pub(super) commands: &'a Commands,
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Event {
+    Exited { is_success: bool },
+    OutOfMemory,
+    Notice(Option<StopNotice>),
+    Signal(Signal),
+    Terminate(StoppedBy),
+    Kill(StoppedBy),
+    Expire,
+}
+
+#[derive(Default)]
+pub(super) struct Outcome {
     pub(super) details: EndDetails,
     pub(super) has_expired: bool,
     /// The signal of the job's owner for which the process has ended.
     pub(super) ending_signal: Option<Signal>,
 }
 
-impl Watch<'_> {
-    /// Returns whether processes may be left, which the caller must kill.
-    pub(super) fn run(&mut self) -> bool {
+pub(super) struct Watch<'a> {
+    plan: &'a Plan,
+    pid: Pid,
+    tree: Tree,
+    cgroup: Option<&'a Cgroup>,
+    inbox: UnboundedReceiver<Event>,
+    exit: Fuse<BoxFuture<'static, bool>>,
+    outcome: Outcome,
+}
+
+impl<'a> Watch<'a> {
+    /// Also returns the tree if processes may be left, which the caller must kill.
+    pub(super) async fn run(
+        slot: &'a Slot,
+        pid: Pid,
+        tree: Tree,
+        inbox: UnboundedReceiver<Event>,
+        commands: &Commands,
+    ) -> (Outcome, Option<Tree>) {
+        let exit = exited(pid).boxed().fuse();
+        let cgroup = slot.cgroup.as_ref();
+        let mut watch =
+            Self { plan: &slot.plan, pid, tree, cgroup, inbox, exit, outcome: Outcome::default() };
+
+        let may_have_left = watch.follow(commands).await;
+        let closing = commands.close(false);
+        if may_have_left {
+            watch.on_tree(|tree| tree.signal(Signal::KILL)).await;
+        }
+        closing.await;
+        (watch.outcome, may_have_left.then_some(watch.tree))
+    }
+
+    /// Returns whether processes may be left.
+    async fn follow(&mut self, commands: &Commands) -> bool {
         let started_at = Instant::now();
         let mut warnings = Warnings::of(self.plan, started_at);
-        let event = self.next_end(&mut warnings);
-        self.details.stopped_by = warnings.cause(Instant::now());
-        self.ending_signal = warnings.owners_stop(Instant::now());
+        let event = self.next_end(&mut warnings).await;
+        self.outcome.details.stopped_by = warnings.cause(Instant::now());
+        self.outcome.ending_signal = warnings.owners_stop(Instant::now());
+
         // A shell ignores SIGTERM, and would count as a process that the work has left behind.
-        self.commands.close(matches!(event, Event::Terminate(_)));
-        let may_have_left = match event {
-            Event::Exited { is_success } if self.details.stopped_by.is_some() => {
-                match warnings.own_signal().filter(|_| !is_success) {
-                    Some((signal, reaction)) => self.pass_on(signal, reaction),
-                    None => self.wait_for_stop(true, self.plan.stop_first || !warnings.has_terminated()),
+        if matches!(event, Event::Exited { .. } | Event::Terminate(_)) {
+            commands.close(matches!(event, Event::Terminate(_))).await;
+        }
+        match event {
+            Event::Exited { is_success } if self.outcome.details.stopped_by.is_some() => {
+                match warnings.own_signal() {
+                    Some((signal, reaction)) if !is_success => self.pass_on(signal, reaction).await,
+                    _ => self.wait_for_stop(true, self.plan.stop_first || !warnings.has_terminated()).await,
                 }
             }
-            Event::Exited { is_success } => self.linger(is_success, started_at.elapsed()),
+            Event::Exited { is_success } => self.linger(is_success, started_at.elapsed()).await,
             Event::Terminate(cause) => {
                 self.note_stop(cause);
                 if !warnings.has_terminated() {
-                    self.terminate();
+                    self.terminate().await;
                 }
-                self.wait_for_stop(false, self.plan.stop_first)
+                self.wait_for_stop(false, self.plan.stop_first).await
             }
             other => self.note_kill(other),
-        };
-        self.commands.close(false);
-        may_have_left
+        }
+    }
+
+    /// `None` after `wait`. A stop comes first, because the process may have exited for the same cause.
+    async fn next_event(&mut self, wait: Duration) -> Option<Event> {
+        tokio::select! {
+            biased;
+            Some(event) = self.inbox.recv() => Some(event),
+            is_success = &mut self.exit => Some(Event::Exited { is_success }),
+            () = tokio::time::sleep(wait) => None,
+        }
+    }
+
+    /// The kernel lists a cgroup at once, but a search of `/proc` can be slow.
+    async fn on_tree<T: Send + 'static>(&mut self, act: impl FnOnce(&mut Tree) -> T + Send + 'static) -> T {
+        if self.cgroup.is_some() {
+            return act(&mut self.tree);
+        }
+
+        let mut tree = self.tree.clone();
+        let (result, tree) = blocking(move || (act(&mut tree), tree)).await;
+        self.tree = tree;
+        result
+    }
+
+    async fn has_members(&mut self) -> bool {
+        !self.on_tree(Tree::members).await.is_empty()
     }
 
     fn note_stop(&mut self, cause: StoppedBy) {
-        self.details.stopped_by.get_or_insert(cause);
+        self.outcome.details.stopped_by.get_or_insert(cause);
     }
 
     fn note_kill(&mut self, event: Event) -> bool {
         match event {
             Event::Kill(cause) | Event::Terminate(cause) => self.note_stop(cause),
-            Event::Expire => self.has_expired = true,
+            Event::Expire => self.outcome.has_expired = true,
             Event::Exited { .. } | Event::OutOfMemory | Event::Notice(_) | Event::Signal(_) => {}
         }
         true
     }
 
     /// Sends the warnings, until the first process has ended or must stop.
-    fn next_end(&mut self, warnings: &mut Warnings) -> Event {
+    async fn next_end(&mut self, warnings: &mut Warnings) -> Event {
         loop {
             let until_warning = warnings.next_at().map(|at| at.saturating_duration_since(Instant::now()));
-            match self.inbox.recv_timeout(until_warning.unwrap_or(Duration::MAX).min(MEMORY_CHECK_INTERVAL)) {
-                Ok(Event::Notice(notice)) => warnings.note(notice, Instant::now()),
-                Ok(Event::Signal(signal)) => {
+            match self.next_event(until_warning.unwrap_or(Duration::MAX).min(MEMORY_CHECK_INTERVAL)).await {
+                Some(Event::Notice(notice)) => warnings.note(notice, Instant::now()),
+                Some(Event::Signal(signal)) => {
                     warnings.note_signal(signal, Instant::now());
                     self.signal_first(signal);
                 }
-                Ok(event) => return event,
-                Err(RecvTimeoutError::Disconnected) => return Event::Kill(StoppedBy::Supervisor),
-                Err(RecvTimeoutError::Timeout) if self.cgroup.is_some_and(Cgroup::was_out_of_memory) => {
+                Some(event) => return event,
+                None if self.cgroup.is_some_and(Cgroup::was_out_of_memory) => {
                     return Event::OutOfMemory;
                 }
-                Err(RecvTimeoutError::Timeout) => {
+                None => {
                     let used = self.cgroup.and_then(Cgroup::measure).map_or(0, |(_, bytes)| bytes);
-                    self.details.memory_peak_bytes = self.details.memory_peak_bytes.max(used);
+                    self.outcome.details.memory_peak_bytes = self.outcome.details.memory_peak_bytes.max(used);
                 }
             }
             match warnings.take_due(Instant::now()) {
                 Some(Warning::Own(signal)) => self.signal_first(signal),
-                Some(Warning::Terminate) => self.terminate(),
+                Some(Warning::Terminate) => self.terminate().await,
                 None => {}
             }
         }
@@ -113,45 +181,45 @@ impl Watch<'_> {
         let _ = rustix::process::kill_process(self.pid, signal);
     }
 
-    fn terminate(&mut self) {
+    async fn terminate(&mut self) {
         if self.plan.stop_first {
             self.signal_first(Signal::TERM);
         } else {
-            self.tree.signal(Signal::TERM);
+            self.on_tree(|tree| tree.signal(Signal::TERM)).await;
         }
     }
 
     /// A shell without a trap dies of the signal. Its children then get the signal, and the time to save.
-    fn pass_on(&mut self, signal: Signal, reaction: Duration) -> bool {
-        self.tree.signal_orphans(signal);
+    async fn pass_on(&mut self, signal: Signal, reaction: Duration) -> bool {
+        self.on_tree(move |tree| tree.signal_orphans(signal)).await;
         let began = Instant::now();
         let mut pauses = Pauses::default();
-        while began.elapsed() < reaction && !self.tree.members().is_empty() {
-            match self.inbox.recv_timeout(pauses.advance()) {
-                Ok(Event::Notice(_) | Event::Signal(_)) | Err(RecvTimeoutError::Timeout) => {}
-                Ok(Event::Terminate(_)) | Err(RecvTimeoutError::Disconnected) => break,
-                Ok(event) => return self.note_kill(event),
+        while began.elapsed() < reaction && self.has_members().await {
+            match self.next_event(pauses.advance()).await {
+                Some(Event::Notice(_) | Event::Signal(_)) | None => {}
+                Some(Event::Terminate(_)) => break,
+                Some(event) => return self.note_kill(event),
             }
         }
-        self.details.left_processes = self.wait_for_stop(true, true);
-        self.details.left_processes
+        self.outcome.details.left_processes = self.wait_for_stop(true, true).await;
+        self.outcome.details.left_processes
     }
 
     /// Waits until the tree is gone, the grace is over, or a kill is due. With `terminates_rest`, the other
     /// processes get SIGTERM once the first has ended.
-    fn wait_for_stop(&mut self, mut has_exited: bool, mut terminates_rest: bool) -> bool {
+    async fn wait_for_stop(&mut self, mut has_exited: bool, mut terminates_rest: bool) -> bool {
         let began = Instant::now();
         let mut pauses = Pauses::default();
         while let Some(left) = self.plan.stop_grace.checked_sub(began.elapsed()) {
-            if has_exited && self.tree.members().is_empty() {
+            if has_exited && !self.has_members().await {
                 return false;
             }
             if has_exited && std::mem::take(&mut terminates_rest) {
-                self.tree.signal(Signal::TERM);
+                self.on_tree(|tree| tree.signal(Signal::TERM)).await;
             }
-            match self.inbox.recv_timeout(pauses.advance().min(left)) {
-                Ok(Event::Kill(_) | Event::Expire) => break,
-                Ok(Event::Exited { .. }) => has_exited = true,
+            match self.next_event(pauses.advance().min(left)).await {
+                Some(Event::Kill(_) | Event::Expire) => break,
+                Some(Event::Exited { .. }) => has_exited = true,
                 _ => {}
             }
         }
@@ -159,7 +227,7 @@ impl Watch<'_> {
     }
 
     /// Gives the processes that the first has left behind a moment to finish, as a pipe to `gzip` needs.
-    fn linger(&mut self, is_success: bool, ran_for: Duration) -> bool {
+    async fn linger(&mut self, is_success: bool, ran_for: Duration) -> bool {
         let (patience, race) = match (self.plan.is_task, is_success) {
             (true, true) => (LINGER_AFTER_SUCCESS, SHUTDOWN_RACE_MAX.min(ran_for / 20)),
             (true, false) => (LINGER_AFTER_FAILURE, SHUTDOWN_RACE_MAX.min(ran_for / 20)),
@@ -170,21 +238,24 @@ impl Watch<'_> {
         let began = Instant::now();
         let mut pauses = Pauses::default();
         loop {
-            let has_members = !self.tree.members().is_empty();
+            let has_members = self.has_members().await;
             let wait = if has_members { pauses.advance() } else { race.saturating_sub(began.elapsed()) };
-            match self.inbox.recv_timeout(wait) {
-                Ok(Event::Notice(_) | Event::Signal(_)) => continue,
+            // A timer takes at least a millisecond, which would keep the slot of a short task idle.
+            let event =
+                if wait.as_millis() == 0 { self.inbox.try_recv().ok() } else { self.next_event(wait).await };
+            match event {
+                Some(Event::Notice(_) | Event::Signal(_)) => continue,
                 // The work was done before the cluster's stop arrived.
-                Ok(Event::Terminate(StoppedBy::Cluster) | Event::Kill(StoppedBy::Cluster))
+                Some(Event::Terminate(StoppedBy::Cluster) | Event::Kill(StoppedBy::Cluster))
                     if !has_members => {}
-                Ok(event) => return self.note_kill(event),
-                Err(_) => {}
+                Some(event) => return self.note_kill(event),
+                None => {}
             }
             if !has_members {
                 return false;
             }
             if began.elapsed() >= patience {
-                self.details.left_processes = true;
+                self.outcome.details.left_processes = true;
                 return true;
             }
         }
