@@ -38,6 +38,8 @@ const MASTERS: u32 = 3;
 pub struct Shared {
     /// The servers' API addresses.
     pub servers: Vec<String>,
+    /// If set, allocations and releases go through this client, which pipelines them.
+    pub library: Option<slotkeeper::client::Client>,
     pub setting: Setting,
     /// Seed of the choices.
     pub seed: u64,
@@ -165,7 +167,8 @@ impl Client {
         let master = self.random.random_range(0..MASTERS);
         match self.random.random_range(0..100) {
             0..40 => {
-                let all = self.random.random_ratio(2, 3);
+                // After a refusal, the library would pause its pipelining.
+                let all = self.random.random_ratio(2, 3) && self.shared.library.is_none();
                 Action::Allocate { job, slots: self.random.random_range(1..=3), all }
             }
             40..65 => self.draw_release(job).unwrap_or(Action::ReadJob { job }),
@@ -310,9 +313,9 @@ impl Client {
 
     async fn write(&mut self, call: (&str, &str), key: u64, body: &Value) -> Option<Answer> {
         let key = format!("client-{}-{key}", self.number);
-        let answer = self.caller.write(call, &key, body, self.patience).await?;
+        let answer = self.send(call, &key, body).await?;
         if answer.is_done() && self.random.random_ratio(1, 10) {
-            let again = self.caller.write(call, &key, body, self.patience).await;
+            let again = self.send(call, &key, body).await;
             if let Some(again) = again.filter(|again| again.body != answer.body) {
                 self.shared.violation(format!(
                     "the key `{key}` gave `{}` first and `{}` later",
@@ -321,6 +324,35 @@ impl Client {
             }
         }
         Some(answer)
+    }
+
+    async fn send(&mut self, call: (&str, &str), key: &str, body: &Value) -> Option<Answer> {
+        let path: Vec<_> = call.1.split('/').collect();
+        let (Some(library), [.., job, verb @ ("allocations" | "release")]) =
+            (&self.shared.library, &path[..])
+        else {
+            return self.caller.write(call, key, body, self.patience).await;
+        };
+
+        let client = library.with_limits(self.patience, TRY_TIMEOUT).with_idempotency_key(key);
+        let text = body.to_string();
+        let answer = if *verb == "release" {
+            client
+                .release(job, &serde_json::from_str(&text).expect("it is a release"))
+                .await
+                .map(|done| json!(done))
+        } else {
+            client
+                .request_slots(job, &serde_json::from_str(&text).expect("it is a request"))
+                .await
+                .map(|done| json!(done))
+        };
+        let (status, body) = match answer {
+            Ok(body) => (200, body),
+            Err(slotkeeper::client::ClientError::Refused(problem)) => (problem.status, json!(problem)),
+            Err(_) => return None,
+        };
+        Some(Answer { status, body, revision: None, replayed: false, tries: 1 })
     }
 
     /// What the answer says. `None`, and a violation, if the contract does not allow it.

@@ -163,6 +163,7 @@ fn shared(plan: &Plan, servers: Vec<String>) -> std::result::Result<Shared, Stri
     let history = HistoryWriter::create(&plan.folder.join("history.jsonl"), &setting, asks_for);
     Ok(Shared {
         servers,
+        library: None,
         seed: plan.seed,
         history: history.map_err(|error| format!("the history can not be written: {error}"))?,
         pause: plan.pause,

@@ -20,3 +20,6 @@ pub const FORWARDED_BY: &str = "slotkeeper-forwarded-by";
 pub const FORWARDED_IN: &str = "slotkeeper-forwarded-in";
 /// In writes: 1 to 128 visible ASCII characters, the same forevery try of one write.
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
+/// An option of `connection`. The fast path repeats it in its answers, and proxies remove it. So it tells a
+/// client that its pipelined requests run concurrently.
+pub const PIPELINING: &str = "slotkeeper-pipelining";

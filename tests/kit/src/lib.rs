@@ -11,6 +11,7 @@ pub mod launch_site;
 pub mod process;
 pub mod program;
 pub mod scripted_server;
+pub mod tap;
 pub mod wait;
 
 // The verifying workload and its checks.

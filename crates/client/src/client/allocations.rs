@@ -12,6 +12,9 @@ use super::call::Client;
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
 
+/// The server starts a larger request only after it has sent all earlier answers.
+const PIPELINED_SLOTS_MAX: u32 = 100;
+
 /// Which allocations to list, and which page of them.
 #[derive(Debug, Clone, Default)]
 pub struct AllocationFilter {
@@ -55,7 +58,13 @@ impl Client {
     ) -> Result<AllocationsGranted, ClientError> {
         let target = Target::new(&["v1", "jobs", job_id, "allocations"])?;
         let wait = Duration::from_millis(request.wait.ms);
-        self.call(Request::new(Method::Post, target).with_body(request)?.waiting(wait)).await
+        let call = Request::new(Method::Post, target).with_body(request)?.waiting(wait);
+
+        // A time limit leaves the fast path, and a folder needs a read from the store.
+        let is_quick = request.slots <= PIPELINED_SLOTS_MAX
+            && request.max_duration.is_none()
+            && request.dir_id.is_none();
+        self.call(if is_quick { call.pipelined() } else { call }).await
     }
 
     /// Releases one slot. Repeating the call is not an error.
@@ -64,7 +73,7 @@ impl Client {
     /// See [`ClientError`]; `unknown_allocation` if it never existed.
     pub async fn release_one(&self, job_id: &str, allocation_id: &str) -> Result<Released, ClientError> {
         let target = Target::new(&["v1", "jobs", job_id, "allocations", allocation_id])?;
-        self.call(Request::new(Method::Delete, target)).await
+        self.call(Request::new(Method::Delete, target).pipelined()).await
     }
 
     /// Releases slots. The response lists the ids that the job never held.
@@ -105,7 +114,7 @@ impl Client {
     ) -> Result<Released, ClientError> {
         let target =
             Target::new(&["v1", "jobs", job_id, "release"])?.query_if("job_master_id", job_master_id);
-        self.call(Request::new(Method::Post, target).with_body(release)?).await
+        self.call(Request::new(Method::Post, target).with_body(release)?.pipelined()).await
     }
 
     /// One page of all allocations.

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 pub(super) use reqwest::Upgraded;
-use reqwest::header::{HeaderMap, HeaderName};
+use reqwest::header::HeaderMap;
 use slotkeeper_api::streams::STREAM_PROTOCOL;
-use slotkeeper_api::{Problem, headers};
+use slotkeeper_api::{Problem, ProblemCode, headers};
 use slotkeeper_base::dns::SystemResolver;
 use slotkeeper_base::tls::http_client_config;
 
@@ -18,6 +18,8 @@ use super::connections::{Connections, Settings};
 use super::credentials::Credentials;
 use super::error::Failure;
 use super::names::ServerNames;
+use super::pipelined::PipelinedRequest;
+use super::pipelines::{Call, Pipelines};
 use super::request::{Method, Request};
 
 /// The largest response that the client reads. A larger one fails the attempt.
@@ -30,6 +32,18 @@ pub(super) struct ResponseMetadata {
     pub(super) leader: Option<u64>,
     pub(super) node: Option<u64>,
     pub(super) forwarded_by: Option<u64>,
+}
+
+impl ResponseMetadata {
+    pub(super) fn read<'a>(header: impl Fn(&str) -> Option<&'a str>) -> Self {
+        let number = |name| header(name)?.parse().ok();
+        Self {
+            revision: number(headers::REVISION),
+            leader: number(headers::LEADER),
+            node: number(headers::NODE),
+            forwarded_by: number(headers::FORWARDED_BY),
+        }
+    }
 }
 
 /// An unparsed response.
@@ -71,6 +85,7 @@ pub(super) struct RetryableFailure {
 #[derive(Debug, Clone)]
 pub(super) struct Transport {
     connections: Arc<Connections>,
+    pipelines: Arc<Pipelines>,
     pub(super) credentials: Credentials,
 }
 
@@ -86,7 +101,7 @@ impl Transport {
 
         let names = Arc::new(ServerNames::new(Arc::new(SystemResolver), servers));
         let connections = Arc::new(Connections::new(Settings { names, tls, connect_timeout }));
-        Self { connections, credentials }
+        Self { connections, pipelines: Arc::default(), credentials }
     }
 
     fn request(&self, http: &reqwest::Client, server: &str, request: &Request) -> reqwest::RequestBuilder {
@@ -99,6 +114,76 @@ impl Transport {
 
     /// Sends `request` to `server`, waits at most `timeout` for the whole response, and classifies it.
     pub(super) async fn attempt(
+        &self,
+        server: &str,
+        request: &Request,
+        key: Option<&str>,
+        timeout: Duration,
+    ) -> AttemptOutcome {
+        // The HTTP library refuses a key that is no valid header.
+        let has_plain_key = key.is_some_and(|key| key.bytes().all(|byte| byte.is_ascii_graphic()));
+        if !(request.may_pipeline && has_plain_key) {
+            // Boxed, so that pipelined calls need no memory for this future.
+            return Box::pin(self.attempt_alone(server, request, key, timeout)).await;
+        }
+
+        let outcome = self.attempt_pipelined(server, request, key, timeout).await;
+        if let AttemptOutcome::Refused { problem, .. } = &outcome
+            && problem.code == ProblemCode::InsufficientResources
+        {
+            self.pipelines.pause(server);
+        }
+        outcome
+    }
+
+    /// If the pipeline is late or breaks, sends the request again on another connection, under the same key.
+    async fn attempt_pipelined(
+        &self,
+        server: &str,
+        request: &Request,
+        key: Option<&str>,
+        timeout: Duration,
+    ) -> AttemptOutcome {
+        let began = tokio::time::Instant::now();
+        let method = method_of(request.method);
+        let body = request.body.as_deref().unwrap_or_default();
+        let pipelined = PipelinedRequest { method: method.as_str(), target: &request.target, key, body };
+        let call = Call { server, request: pipelined, timeout };
+
+        let answer = self.pipelines.send(&call, || self.credentials.token(), &self.connections).await;
+        let was_sent = answer.is_some();
+        if let Some(Ok((head, body))) = answer {
+            if (200..300).contains(&head.status) {
+                return AttemptOutcome::Answered {
+                    status: head.status,
+                    body: body.into(),
+                    metadata: head.metadata,
+                    connection: None,
+                };
+            }
+            if let (400.., Ok(problem)) = (head.status, serde_json::from_slice(&body)) {
+                return classify_problem(server, head.status, head.metadata, None, problem);
+            }
+        }
+
+        let remaining = timeout.saturating_sub(began.elapsed());
+        match Box::pin(self.attempt_alone(server, request, key, remaining)).await {
+            AttemptOutcome::Retry(failure) if was_sent => {
+                AttemptOutcome::Retry(RetryableFailure { may_have_executed: true, ..failure })
+            }
+            AttemptOutcome::Unreadable(failure) if was_sent => {
+                AttemptOutcome::Retry(retryable(failure, true))
+            }
+            // The next attempt follows the redirect, and the caller knows by then that the outcome is open.
+            AttemptOutcome::Redirect { address } if was_sent => AttemptOutcome::Retry(retryable(
+                Failure::Redirection { server: server.to_owned(), location: address },
+                true,
+            )),
+            outcome => outcome,
+        }
+    }
+
+    async fn attempt_alone(
         &self,
         server: &str,
         request: &Request,
@@ -316,21 +401,27 @@ fn classify_response(server: &str, status: u16, headers: &HeaderMap, body: Bytes
         200..=299 => AttemptOutcome::Answered { status, body, metadata, connection: None },
         307 | 308 => classify_redirect(server, headers),
         _ => match serde_json::from_slice::<Problem>(&body) {
-            Ok(problem) => classify_problem(server, status, headers, problem),
+            Ok(problem) => classify_problem(server, status, metadata, retry_after_of(headers), problem),
             Err(_) => classify_foreign_response(server, status, headers, &body),
         },
     }
 }
 
-fn classify_problem(server: &str, status: u16, headers: &HeaderMap, problem: Problem) -> AttemptOutcome {
+fn classify_problem(
+    server: &str,
+    status: u16,
+    metadata: ResponseMetadata,
+    retry_after: Option<Duration>,
+    problem: Problem,
+) -> AttemptOutcome {
     let problem = Box::new(problem);
     // A retryable conflict (too few slots, a membership change under way) is the caller's to repeat: a retry
     // with the same key might only replay the stored refusal.
     if !problem.retryable || !matches!(status, 408 | 429 | 500..) {
-        return AttemptOutcome::Refused { problem, metadata: read_metadata(headers) };
+        return AttemptOutcome::Refused { problem, metadata };
     }
 
-    let retry_after = problem.retry_after_ms.map(Duration::from_millis).or_else(|| retry_after_of(headers));
+    let retry_after = problem.retry_after_ms.map(Duration::from_millis).or(retry_after);
     AttemptOutcome::Retry(RetryableFailure {
         retry_after,
         // These statuses mean that the request was not executed. After any other, it may have been.
@@ -373,15 +464,7 @@ fn classify_redirect(server: &str, headers: &HeaderMap) -> AttemptOutcome {
 }
 
 pub(super) fn read_metadata(received: &HeaderMap) -> ResponseMetadata {
-    let number = |name: &'static str| {
-        received.get(HeaderName::from_static(name)).and_then(|value| value.to_str().ok()?.parse().ok())
-    };
-    ResponseMetadata {
-        revision: number(headers::REVISION),
-        leader: number(headers::LEADER),
-        node: number(headers::NODE),
-        forwarded_by: number(headers::FORWARDED_BY),
-    }
+    ResponseMetadata::read(|name| received.get(name)?.to_str().ok())
 }
 
 /// `Retry-After` in seconds; the form with a date is not used by the API.

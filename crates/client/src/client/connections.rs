@@ -1,4 +1,4 @@
-//! Chooses the connection of an attempt (ADR 19).
+//! Chooses the connection of an attempt that is not pipelined (ADR 19).
 //!
 //! - A few short calls at a time use HTTP/1.1, which has the server's fast path. Further ones share HTTP/2.
 //! - Heartbeats, long polls, streams and uploads never share a connection.
@@ -11,10 +11,12 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use tokio::net::TcpStream;
 use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 use super::names::ServerNames;
+use super::pipelined::PipelinedConnection;
 use super::request::Request;
 
 /// Short calls at a time that have a connection each.
@@ -108,6 +110,26 @@ impl Connections {
             place.note_failure(server);
         }
         place
+    }
+
+    /// Whether a further short call would have to share a connection.
+    pub(super) fn are_busy(&self) -> bool {
+        self.unshared_calls.available_permits() == 0
+    }
+
+    /// Takes at most a quarter of `timeout`. After a failure, an ordinary attempt names the cause.
+    pub(super) async fn open_pipelined(
+        &self,
+        server: &str,
+        timeout: Duration,
+    ) -> Option<PipelinedConnection> {
+        let Settings { names, tls, connect_timeout } = &self.settings;
+        let open = async {
+            let stream = TcpStream::connect(&names.addresses_of(server).await?[..]).await.ok()?;
+            let tls = server.starts_with("https://").then(|| tls.clone());
+            PipelinedConnection::over(stream, server, tls).await.ok()
+        };
+        tokio::time::timeout((timeout / 4).min(*connect_timeout), open).await.ok()?
     }
 
     fn shared_with_room(&self, server: &str) -> Option<Arc<Shared>> {

@@ -42,6 +42,7 @@ mod options;
 mod output;
 mod overview;
 mod pipelined;
+mod pipelines;
 mod plan;
 mod pools;
 mod queues;

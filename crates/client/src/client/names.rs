@@ -1,6 +1,6 @@
 //! Resolves the servers' names in the background, so that slow DNS delays no request after the first.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
@@ -18,6 +18,18 @@ impl ServerNames {
             .filter_map(|server| Some(reqwest::Url::parse(server).ok()?.host_str()?.to_owned()));
         let names = hosts.filter(|host| host.trim_matches(['[', ']']).parse::<IpAddr>().is_err());
         Self { cache: NameCache::new(resolver), hosts: names.collect() }
+    }
+
+    pub(super) async fn addresses_of(&self, server: &str) -> Option<Vec<SocketAddr>> {
+        let url = reqwest::Url::parse(server).ok()?;
+        let host = url.host_str()?.trim_matches(['[', ']']);
+        let port = url.port_or_known_default()?;
+        if let Ok(ip) = host.parse() {
+            return Some(vec![SocketAddr::new(ip, port)]);
+        }
+
+        let found = self.cache.cached(host).await.ok()?;
+        Some(found.into_iter().map(|found| SocketAddr::new(found.ip(), port)).collect())
     }
 }
 
@@ -38,7 +50,6 @@ impl Resolve for ServerNames {
 #[cfg(test)]
 mod tests {
     use std::io;
-    use std::net::SocketAddr;
     use std::sync::atomic::{AtomicBool, Ordering};
     use std::time::Duration;
 

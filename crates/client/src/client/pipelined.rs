@@ -1,23 +1,23 @@
-//! Pipelined HTTP/1.1 connection for the load generator, shared by any number of callers.
+//! Pipelined HTTP/1.1 connection, shared by any number of callers.
 //!
 //! - Requests are sent without waiting for earlier responses, which return in order.
 //! - Requests that are ready together go out in one write.
-//! - Responses are returned unparsed, so that a benchmark measures the server and not the client.
 //! - A connection error fails all callers. One caller's timeout does not affect the others.
 //!
-//! There are no retries and no leader discovery; ordinary programs use `Client`.
+//! There are no retries and no leader discovery; ordinary programs use `Client`, which pipelines by itself.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use slotkeeper_api::headers::IDEMPOTENCY_KEY;
+use slotkeeper_api::headers::{IDEMPOTENCY_KEY, PIPELINING};
 use slotkeeper_api::tokens::Secret;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 
+use super::attempt::ResponseMetadata;
 use super::credentials::Credentials;
 use super::error::Failure;
 use super::options::normalized_address;
@@ -68,7 +68,7 @@ pub struct PipelinedAnswer {
 #[derive(Debug)]
 struct Asked {
     bytes: Vec<u8>,
-    answer: oneshot::Sender<PipelinedAnswer>,
+    answer: oneshot::Sender<(Head, Vec<u8>)>,
 }
 
 impl PipelinedConnection {
@@ -93,33 +93,34 @@ impl PipelinedConnection {
         let address = normalized_address(&credentials.with_scheme(server))
             .map_err(|error| refused(error.to_string()))?;
         let (scheme, authority) = address.split_once("://").expect("a normalized address has a scheme");
-        let (asked, waiting) = mpsc::unbounded_channel();
-        let connect = async {
-            let stream = TcpStream::connect(authority).await?;
-            stream.set_nodelay(true)?;
-            if scheme == "https" {
-                let connector = tokio_rustls::TlsConnector::from(Arc::new(credentials.tls_config()));
-                tokio::spawn(
-                    carry(
-                        connector.connect(slotkeeper_base::tls::server_name(authority)?, stream).await?,
-                        waiting,
-                    )
-                    .boxed(),
-                );
-            } else {
-                tokio::spawn(carry(stream, waiting).boxed());
-            }
-            Ok::<_, std::io::Error>(())
-        };
+        let tls = (scheme == "https").then(|| credentials.tls_config());
+        let connect = async { Self::over(TcpStream::connect(authority).await?, &address, tls).await };
+
         let connected =
             tokio::time::timeout(limit, connect).await.map_err(|_| refused("it took too long".to_owned()))?;
-        connected.map_err(|error| refused(error.to_string()))?;
-        Ok(Self {
-            server: address.as_str().into(),
-            authority: authority.into(),
-            token: credentials.token().map(Arc::new),
-            asked,
-        })
+        let connection = connected.map_err(|error| refused(error.to_string()))?;
+        Ok(Self { token: credentials.token().map(Arc::new), ..connection })
+    }
+
+    /// Takes over a new connection to the normalized `address`.
+    pub(super) async fn over(
+        stream: TcpStream,
+        address: &str,
+        tls: Option<rustls::ClientConfig>,
+    ) -> std::io::Result<Self> {
+        let (_, authority) = address.split_once("://").expect("a normalized address has a scheme");
+        let (asked, waiting) = mpsc::unbounded_channel();
+        stream.set_nodelay(true)?;
+
+        tokio::spawn(match tls {
+            Some(tls) => {
+                let name = slotkeeper_base::tls::server_name(authority)?;
+                let stream = tokio_rustls::TlsConnector::from(Arc::new(tls)).connect(name, stream).await?;
+                carry(stream, waiting).boxed()
+            }
+            None => carry(stream, waiting).boxed(),
+        });
+        Ok(Self { server: address.into(), authority: authority.into(), token: None, asked })
     }
 
     /// Whether the connection has ended.
@@ -141,9 +142,14 @@ impl PipelinedConnection {
         request: PipelinedRequest<'_>,
         limit: Duration,
     ) -> Result<PipelinedAnswer, Failure> {
+        let (head, body) = self.send(self.bytes_of(request, self.token.as_deref(), false), limit).await?;
+        Ok(PipelinedAnswer { status: head.status, body })
+    }
+
+    pub(super) async fn send(&self, bytes: Vec<u8>, limit: Duration) -> Result<(Head, Vec<u8>), Failure> {
         let (answer, answered) = oneshot::channel();
         // If the connection has ended, the response channel closes and reports that.
-        let _ = self.asked.send(Asked { bytes: self.bytes_of(request), answer });
+        let _ = self.asked.send(Asked { bytes, answer });
         match tokio::time::timeout(limit, answered).await {
             Err(_) => Err(Failure::Timeout { server: self.server.to_string() }),
             Ok(Err(_)) => {
@@ -154,16 +160,24 @@ impl PipelinedConnection {
         }
     }
 
-    fn bytes_of(&self, request: PipelinedRequest<'_>) -> Vec<u8> {
+    pub(super) fn bytes_of(
+        &self,
+        request: PipelinedRequest<'_>,
+        token: Option<&Secret>,
+        wants_confirmation: bool,
+    ) -> Vec<u8> {
         let PipelinedRequest { method, target, key, body } = request;
-        let mut out = Vec::with_capacity(256 + body.len());
+        let mut out = Vec::with_capacity(512 + body.len());
         let mut say = |parts: &[&str]| parts.iter().for_each(|part| out.extend_from_slice(part.as_bytes()));
         say(&[method, " ", target, " HTTP/1.1\r\nhost: ", &self.authority]);
         say(&["\r\ncontent-length: ", itoa::Buffer::new().format(body.len())]);
         if let Some(key) = key {
             say(&["\r\n", IDEMPOTENCY_KEY, ": ", key]);
         }
-        if let Some(token) = &self.token {
+        if wants_confirmation {
+            say(&["\r\nconnection: ", PIPELINING]);
+        }
+        if let Some(token) = token {
             say(&["\r\nauthorization: Bearer ", token.expose()]);
         }
         if !body.is_empty() {
@@ -217,14 +231,14 @@ async fn carry(stream: impl AsyncRead + AsyncWrite, mut waiting: mpsc::Unbounded
 /// Delivers each complete response to the oldest waiting caller. Returns `None` on unexpected input.
 fn hand_out(
     incoming: &mut Vec<u8>,
-    unanswered: &mut VecDeque<oneshot::Sender<PipelinedAnswer>>,
+    unanswered: &mut VecDeque<oneshot::Sender<(Head, Vec<u8>)>>,
 ) -> Option<()> {
     let mut taken = 0;
     while let Some(head) = read_head(&incoming[taken..]).ok()? {
         let body = taken + head.head_bytes;
         let Some(body) = incoming.get(body..body + head.body_bytes) else { break };
         // The caller may have stopped waiting.
-        let _ = unanswered.pop_front()?.send(PipelinedAnswer { status: head.status, body: body.to_vec() });
+        let _ = unanswered.pop_front()?.send((head, body.to_vec()));
         taken += head.head_bytes + head.body_bytes;
     }
     incoming.drain(..taken);
@@ -232,9 +246,11 @@ fn hand_out(
 }
 
 /// What the head of an answer says.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Head {
-    status: u16,
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Head {
+    pub(super) status: u16,
+    pub(super) metadata: ResponseMetadata,
+    pub(super) confirms_pipelining: bool,
     head_bytes: usize,
     body_bytes: usize,
 }
@@ -250,10 +266,17 @@ fn read_head(bytes: &[u8]) -> Result<Option<Head>, String> {
         Err(error) => return Err(format!("the answer can not be read: {error}")),
     };
     let status = answer.code.filter(|_| answer.version == Some(1)).ok_or("the answer is not HTTP/1.1")?;
-    let length = answer.headers.iter().find(|header| header.name.eq_ignore_ascii_case("content-length"));
-    let length = length.and_then(|header| std::str::from_utf8(header.value).ok()?.trim().parse().ok());
-    match length {
-        Some(body_bytes) if body_bytes <= BODY_BYTES_MAX => Ok(Some(Head { status, head_bytes, body_bytes })),
+    let value = |name: &str| {
+        let header = answer.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name))?;
+        std::str::from_utf8(header.value).ok()
+    };
+
+    let metadata = ResponseMetadata::read(value);
+    let confirms_pipelining = value("connection") == Some(PIPELINING);
+    match value("content-length").and_then(|length| length.trim().parse().ok()) {
+        Some(body_bytes) if body_bytes <= BODY_BYTES_MAX => {
+            Ok(Some(Head { status, metadata, confirms_pipelining, head_bytes, body_bytes }))
+        }
         Some(_) => Err(format!("the answer has more than {BODY_BYTES_MAX} bytes")),
         None => Err("the answer does not say how long it is".to_owned()),
     }
@@ -269,7 +292,7 @@ mod tests {
         for cut in 0..answer.len() - 2 {
             assert_eq!(read_head(&answer[..cut]), Ok(None), "after {cut} bytes");
         }
-        let whole = Head { status: 201, head_bytes: answer.len() - 2, body_bytes: 2 };
+        let whole = Head { status: 201, head_bytes: answer.len() - 2, body_bytes: 2, ..Head::default() };
         assert_eq!(read_head(answer), Ok(Some(whole)));
     }
 

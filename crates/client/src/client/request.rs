@@ -12,6 +12,7 @@ use super::error::ClientError;
 
 /// A larger body would delay the other calls on a shared connection.
 const SHARED_BODY_BYTES_MAX: usize = 8 << 10;
+const PIPELINED_BODY_BYTES_MAX: usize = 1 << 10;
 
 /// The method of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,6 +46,8 @@ pub(super) struct Request {
     pub(super) repeatable: bool,
     /// Whether its connection becomes a stream.
     pub(super) upgrades: bool,
+    /// Whether the leader answers it on the fast path within one round, so that it delays no other.
+    pub(super) may_pipeline: bool,
 }
 
 impl Request {
@@ -58,6 +61,7 @@ impl Request {
             keyed: method.writes(),
             repeatable: matches!(method, Method::Put | Method::Patch),
             upgrades: false,
+            may_pipeline: false,
         }
     }
 
@@ -77,6 +81,13 @@ impl Request {
     /// Sets how long the server may wait before it responds.
     pub(super) fn waiting(mut self, wait: Duration) -> Self {
         self.wait = wait;
+        self
+    }
+
+    /// Lets a complete request for a route of the fast path be pipelined, if it is small and plain.
+    pub(super) fn pipelined(mut self) -> Self {
+        let is_small = self.body.as_ref().is_none_or(|body| body.len() <= PIPELINED_BODY_BYTES_MAX);
+        self.may_pipeline = is_small && self.wait.is_zero() && !self.target.contains(['?', '%', '~']);
         self
     }
 

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::ops::Range;
 use std::time::{Duration, UNIX_EPOCH};
 
-use slotkeeper_api::headers::{LEADER, NODE, REPLAYED, REVISION};
+use slotkeeper_api::headers::{LEADER, NODE, PIPELINING, REPLAYED, REVISION};
 use slotkeeper_model::domain::Revision;
 
 use super::serving::Answered;
@@ -25,6 +25,7 @@ pub(super) struct NodeHeaders {
     pub(super) node_id: u64,
     pub(super) leader_id: Option<u64>,
     pub(super) wall_ms: u64,
+    pub(super) confirms_pipelining: bool,
     /// Whether the connection ends after this answer.
     pub(super) is_last: bool,
 }
@@ -108,6 +109,8 @@ fn write(out: &mut Vec<u8>, answer: &Rendered, facts: NodeHeaders) {
     }
     if facts.is_last {
         head.text("\r\nconnection: close");
+    } else if facts.confirms_pipelining {
+        head.text("\r\nconnection: ").text(PIPELINING);
     }
 
     head.text("\r\n\r\n").bytes(&answer.body);
@@ -170,6 +173,7 @@ mod tests {
             node_id: 3,
             leader_id: Some(3),
             wall_ms: 784_111_777_999,
+            confirms_pipelining: false,
             is_last: true,
         };
         let mut out = b"earlier ".to_vec();
@@ -187,6 +191,7 @@ mod tests {
             node_id: 3,
             leader_id: None,
             wall_ms: 784_111_777_999,
+            confirms_pipelining: false,
             is_last: false,
         };
         let refused = [(10_000, false), (10_000, false), (9_999, false), (9_999, false), (9_999, true)];

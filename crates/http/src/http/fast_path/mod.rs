@@ -60,6 +60,7 @@ pub(crate) async fn serve(
         serving: None,
         partial_deadline: None,
         is_pipelining: false,
+        confirms_pipelining: false,
         is_input_closed: false,
         answers: Vec::new(),
     };
@@ -93,6 +94,8 @@ struct FastPath<'a> {
     partial_deadline: Option<Instant>,
     /// Whether the client has ever pipelined a request. hyper would serve such requests one at a time.
     is_pipelining: bool,
+    /// Whether the client has asked to learn which responses come from the fast path.
+    confirms_pipelining: bool,
     /// Whether a pipelining client has closed its sending side.
     is_input_closed: bool,
     /// The buffer of the latest responses.
@@ -176,6 +179,7 @@ impl FastPath<'_> {
                 Parsed::NeedsHyper => return NextRequest::NeedsHyper,
             };
             let bytes = request.length;
+            self.confirms_pipelining |= request.offers_pipelining;
 
             self.serving.get_or_insert_with(|| self.activity.serve());
             let time_and_leadership = || (self.app.services.clock.now(), self.app.leads());
@@ -207,7 +211,10 @@ impl FastPath<'_> {
         let mut next = Some(first);
         let mut step = Step::Continue;
         let mut answered_bytes = 0;
-        let mut batch = ResponseBatch::new(std::mem::take(&mut self.answers), node_headers(self.app));
+        let mut batch = ResponseBatch::new(
+            std::mem::take(&mut self.answers),
+            node_headers(self.app, self.confirms_pipelining),
+        );
 
         while let Some((bytes, answered)) = next {
             let is_last_started = self.in_flight.is_empty();
@@ -317,12 +324,13 @@ impl FastPath<'_> {
     }
 }
 
-fn node_headers(app: &App) -> NodeHeaders {
+fn node_headers(app: &App, confirms_pipelining: bool) -> NodeHeaders {
     NodeHeaders {
         revision: app.services.replica.revision(),
         node_id: app.node_id(),
         leader_id: app.leader_id(),
         wall_ms: app.services.clock.wall_ms(),
+        confirms_pipelining,
         is_last: false,
     }
 }

@@ -5,7 +5,7 @@
 //! rejects a request; anything else falls back to hyper.
 
 use httparse::{Header, Status};
-use slotkeeper_api::headers::IDEMPOTENCY_KEY;
+use slotkeeper_api::headers::{IDEMPOTENCY_KEY, PIPELINING};
 
 use super::super::options::HttpOptions;
 use crate::http::request::trace::TraceId;
@@ -37,6 +37,7 @@ pub(super) struct Request<'a> {
     pub(super) key: Option<&'a [u8]>,
     pub(super) authorization: Option<&'a [u8]>,
     pub(super) trace: Option<TraceId>,
+    pub(super) offers_pipelining: bool,
     pub(super) body: &'a [u8],
     /// Bytes of the whole request.
     pub(super) length: usize,
@@ -91,8 +92,18 @@ fn parse_after_head<'a>(
     }
 
     let Some(body) = bytes.get(head_bytes..length) else { return Some(Parsed::Partial) };
-    let HeaderValues { key, authorization, trace, .. } = values;
-    Some(Parsed::Complete(Request { method, path, target, key, authorization, trace, body, length }))
+    let HeaderValues { key, authorization, trace, offers_pipelining, .. } = values;
+    Some(Parsed::Complete(Request {
+        method,
+        path,
+        target,
+        key,
+        authorization,
+        trace,
+        offers_pipelining,
+        body,
+        length,
+    }))
 }
 
 impl Target<'_> {
@@ -141,6 +152,7 @@ struct HeaderValues<'a> {
     key: Option<&'a [u8]>,
     authorization: Option<&'a [u8]>,
     trace: Option<TraceId>,
+    offers_pipelining: bool,
 }
 
 impl<'a> HeaderValues<'a> {
@@ -150,6 +162,7 @@ impl<'a> HeaderValues<'a> {
         let mut key = None;
         let mut authorization = None;
         let mut trace = None;
+        let mut offers_pipelining = false;
         let mut hosts = 0;
 
         for Header { name, value } in headers {
@@ -170,6 +183,8 @@ impl<'a> HeaderValues<'a> {
                 }
             } else if is("traceparent") {
                 trace = TraceId::of(value);
+            } else if is("connection") && *value == PIPELINING.as_bytes() {
+                offers_pipelining = true;
             } else if is("connection") {
                 // Java's client offers an upgrade to HTTP/2, which hyper also declines.
                 let is_ignored = |option: &[u8]| {
@@ -187,7 +202,13 @@ impl<'a> HeaderValues<'a> {
             }
         }
 
-        (hosts == 1).then_some(Self { body_bytes: length.unwrap_or(0), key, authorization, trace })
+        (hosts == 1).then_some(Self {
+            body_bytes: length.unwrap_or(0),
+            key,
+            authorization,
+            trace,
+            offers_pipelining,
+        })
     }
 }
 
