@@ -2,6 +2,7 @@
 //! the Raft log is replaced: `cluster.rs` applies to every replica at once what the leader proposes.
 
 mod api;
+mod assignments;
 mod bad_input;
 mod changes;
 mod cluster;

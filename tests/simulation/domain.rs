@@ -17,7 +17,8 @@ const TROUBLE_MS: u64 = 20_000;
 const BRIEF_TROUBLE_MS: u64 = 3_000;
 
 /// The minimum count of each fault effect in 500 seeds, or in 4,500 brief ones.
-pub const EFFECTS: [(Effect, u64); 30] = [
+pub const EFFECTS: [(Effect, u64); 31] = [
+    (Effect::PartialList, 250),
     (Effect::CorrectedDate, 250),
     (Effect::PackedJob, 25),
     (Effect::NamedJob, 250),

@@ -4,6 +4,7 @@
 //! share clients, TaskManagers and the oracle (`world.rs`). `chaos/methods.md` says how to choose seeds.
 
 mod agents;
+mod assignments;
 mod calls;
 mod candidates;
 mod clients;

@@ -78,6 +78,8 @@ pub enum Effect {
     DamagedObject,
     /// A voter was lost with its disk.
     LostMachine,
+    /// A worker got only the changed part of its list.
+    PartialList,
     /// A round had a case of the rules of sharing.
     Sharing(#[allow(dead_code, reason = "the tally reads its name")] Case),
 }

@@ -5,6 +5,7 @@ use slotkeeper::leader::LeaderOptions;
 use slotkeeper::replica::Replica;
 
 use crate::agents::Agent;
+use crate::assignments::AssignmentPolls;
 use crate::calls::{Calls, Server, Weather};
 use crate::candidates::Candidates;
 use crate::clients::{Client, Load};
@@ -39,6 +40,7 @@ pub struct World {
     losses: Losses,
     clients: Vec<Client>,
     agents: Vec<Agent>,
+    polls: AssignmentPolls,
     candidates: Candidates,
 }
 
@@ -68,6 +70,7 @@ impl World {
             losses: Losses::new(rate_off_percent),
             clients: clients.map(|number| Client::new(number, places, draw.fork())).collect(),
             agents: agents.map(|number| Agent::new(number, places, draw.fork())).collect(),
+            polls: AssignmentPolls::new(seed),
             candidates: Candidates::new(draw.fork(), rate_off_percent),
             draw,
         }
@@ -149,6 +152,9 @@ impl World {
         }
         for agent in &mut self.agents {
             agent.step(self.now_ms, &mut self.calls, &mut self.oracle);
+        }
+        if self.now_ms.is_multiple_of(100) {
+            self.polls.step(self.oracle.state());
         }
         self.candidates.step(self.now_ms, &mut self.calls, &mut self.oracle);
         self.now_ms += 1;

@@ -10,6 +10,7 @@
 //! pagination, and `objects` the strict parsing.
 
 pub mod allocations;
+pub mod assignments;
 pub mod attempts;
 pub mod batch_controls;
 pub mod batches;

@@ -3,8 +3,9 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::allocations::{Allocation, SlotRequest};
 use super::batches::{Batch, BatchRequest, InputFile};
-use super::ids::{JobId, QueueName};
+use super::ids::{JobId, Name, QueueName};
 
 /// A job to create. After a refusal, nothing of it exists.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
@@ -26,12 +27,22 @@ pub struct Submission {
     pub name: Option<String>,
     /// Whether only its owner and operators see the values of its variables.
     pub private_env: bool,
-    /// The input files of the batch.
+    /// The input files of the work.
     #[schema(max_items = 1_000)]
     pub files: Vec<InputFile>,
     /// Its work.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub batch: Option<BatchRequest>,
+    /// Slots to request without a wait, once the job exists. If they are refused, the job stays without them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub allocation: Option<SlotRequest>,
+    /// Whether the server replaces the work's launcher by the one that runs any command for the queue.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub choose_launcher: bool,
+    /// A variable of the work that the server sets to the name of the queue.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(max_length = 256)]
+    pub queue_variable: Option<String>,
 }
 
 /// A job that was created.
@@ -46,11 +57,20 @@ pub struct Submitted {
     /// Whether the batch would fit the empty fleet. If not, the job's explanation says why. Null if the
     /// leader has changed meanwhile.
     pub could_fit: Option<bool>,
+    /// The slots that were granted for `allocation`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub allocations: Vec<Allocation>,
+    /// The launcher that the server has chosen.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub launcher: Option<Name>,
+    /// Whether the cluster has a store for logs and results.
+    pub has_store: Option<bool>,
 }
 
 impl Submitted {
     #[doc(hidden)] // Internal.
     pub fn new(job_id: JobId, batch: Option<Batch>, could_fit: Option<bool>) -> Self {
-        Self { job_id, batch, could_fit }
+        Self { job_id, batch, could_fit, allocations: Vec::new(), launcher: None, has_store: None }
     }
 }

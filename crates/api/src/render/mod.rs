@@ -1,5 +1,6 @@
 //! Conversion of domain values to API types, shared by reads and by the responses to writes.
 
+mod assignment;
 pub mod attempts;
 pub mod batches;
 pub mod pools;
@@ -21,9 +22,11 @@ use crate::queues::{Queue, QueueOrdering, QueueState, ResourceSeconds};
 use crate::reasons::RefusalReasonCount;
 use crate::resources::{Ceiling, Profile, Used};
 use crate::settings::{PreemptionMode, ReclaimMode, SettingValues, Settings};
-use crate::stop::StopNotice;
 use crate::task_managers::TaskManagerState;
 use crate::units::{DurationText, Timestamp};
+
+pub use assignment::assignments;
+pub(crate) use assignment::{AssignmentDetails, repeated_variables};
 
 /// A time of the state.
 pub fn timestamp(time: LogicalTime) -> Timestamp {
@@ -43,11 +46,8 @@ pub fn wall_timestamp(time: LogicalTime) -> Timestamp {
 /// A living allocation.
 pub fn allocation(grant: &Grant) -> Allocation {
     let (task, mut launch) = (batches::task(grant), launch(grant.work.as_deref()));
-    // An agent of release 0.2 ignores `task`. These variables make it refuse the work instead.
-    if let Some((launch, task)) =
-        launch.as_mut().zip(task.as_ref().filter(|task| task.batch || task.files_id.is_some()))
-    {
-        launch.env.extend(task.variables().map(|(name, value)| (name.to_owned(), value)));
+    if let Some(launch) = &mut launch {
+        launch.env.extend(repeated_variables(task.as_ref()));
     }
     Allocation {
         allocation_id: grant.id,
@@ -112,39 +112,6 @@ pub fn on_disconnect(work: Option<&WorkSpec>) -> Option<OnDisconnect> {
 /// Living allocations.
 pub fn allocations(grants: &[Grant]) -> Vec<Allocation> {
     grants.iter().map(allocation).collect()
-}
-
-/// Names the user that owns a job to a launcher with `as_owner`.
-fn add_user(state: &domain::State, job: &JobId, launch: &mut Launch) {
-    if let Some(name) = state.person_of(job) {
-        let account = state.people().get(&name).and_then(|person| person.unix_user.as_ref());
-        launch.terms_mut().set_user(account.unwrap_or(&name).as_str());
-    }
-}
-
-/// What a TaskManager should hold, with the notices of its tasks.
-pub fn assignments(state: &domain::State, grants: &[Grant]) -> Vec<Allocation> {
-    let mut shown = DATES.sync_scope(state.dates().clone(), || allocations(grants));
-    if state.feature_level() < domain::FeatureLevel::FOUR {
-        return shown;
-    }
-    for allocation in &mut shown {
-        if let Some(launch) = &mut allocation.launch {
-            let rule =
-                state.launchers_of(&allocation.task_manager_id).and_then(|rules| rules.get(&launch.launcher));
-            if rule.is_some_and(|rule| rule.as_owner) {
-                add_user(state, &allocation.job_id, launch);
-            }
-        }
-        let Some(task) = &mut allocation.task else { continue };
-        let notice =
-            state.allocations().get(&allocation.allocation_id).and_then(|held| state.stop_notice(held));
-        task.notice = notice.map(|notice| match notice {
-            domain::StopNotice::Drain => StopNotice::Drain,
-            domain::StopNotice::Preemption => StopNotice::Preemption,
-        });
-    }
-    shown
 }
 
 /// Why work keeps away from a TaskManager, and how that ends. Every role reads it, so it names no job or

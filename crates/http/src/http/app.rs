@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::access::Security;
 use super::access::shares::Shares;
 use super::cluster_view::ClusterView;
+use super::handlers::assignments::SentLists;
 use super::handlers::events::STREAMS_MAX;
 use super::handlers::long_polls::LongPolls;
 use super::middleware::admission::{Admission, InProgress};
@@ -63,6 +64,7 @@ pub struct Shared {
     pub(crate) forwarder: Forwarder,
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) long_polls: LongPolls,
+    pub(crate) sent_lists: SentLists,
     /// One permit for each event stream that may be opened.
     pub(crate) event_streams: Arc<Semaphore>,
     pub(crate) shares: Shares,
@@ -120,6 +122,7 @@ impl App {
             forwarder,
             leadership,
             long_polls: LongPolls::default(),
+            sent_lists: SentLists::default(),
             event_streams: Arc::new(Semaphore::new(STREAMS_MAX)),
             shares: Shares::default(),
             relay,

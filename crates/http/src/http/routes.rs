@@ -127,9 +127,15 @@ pub(crate) fn is_about_replicas(path: &str) -> bool {
     path == "/v1/cluster"
 }
 
+/// Whether the leader serves this read without a read barrier, which would cost a round trip to the followers
+/// for every few tasks. The caller orders the answers by their generations.
+pub(crate) fn is_ordered_by_caller(route: &str) -> bool {
+    route == "/v1/task-managers/{id}/assignments"
+}
+
 /// The longest time that a request may ask to wait; none if it names no wait.
 pub(crate) fn longest_wait(method: &Method, uri: &Uri, body: &[u8]) -> Duration {
-    let may_wait = ["/allocations", "/batch"].iter().any(|end| uri.path().ends_with(end))
+    let may_wait = ["/allocations", "/assignments", "/batch"].iter().any(|end| uri.path().ends_with(end))
         || ["/v1/elections/", "/v1/allocations/"].iter().any(|start| uri.path().starts_with(start));
     let waits_ms = match *method {
         // First, because other bodies can be large.
@@ -151,6 +157,7 @@ pub(crate) fn takes_parameters(method: &Method, path: &str) -> bool {
     let (resource, id, below) = (segments.next(), segments.next(), segments.next());
     let is_delete = *method == Method::DELETE;
     match (resource, id, below) {
+        (Some("task-managers"), Some(_), Some("heartbeat")) => true,
         (Some("task-managers"), Some(_), _) => is_delete,
         (Some("elections"), Some(_), Some("records")) => is_delete,
         (Some("store"), Some(_), _) => true,

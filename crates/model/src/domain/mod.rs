@@ -84,6 +84,7 @@ pub use entities::job_details::JobDetails;
 pub use entities::kept_for::KeptFor;
 pub use entities::launchers::{ImageRule, LauncherRule, LauncherRules, is_variable_name};
 pub use entities::machine_health::MachineHealth;
+pub use entities::machine_kinds::MachineKind;
 pub use entities::moves::{Migrate, Moves};
 pub(crate) use entities::moves::{MoveCommand, MoveStep, SlotMove};
 pub use entities::people;

@@ -197,9 +197,14 @@ impl Actor {
         own.is_some() && own == state.owner_of(job)
     }
 
+    /// Whether it may see the private variables of all jobs.
+    pub(crate) fn sees_private(&self) -> bool {
+        !matches!(self.access(), Access::Tenant(_) | Access::Viewer)
+    }
+
     /// Hides the values of a job's private variables, unless this actor may see them.
     pub(crate) fn hide_private(&self, state: &State, job: &JobId, launch: Option<&mut Launch>) {
-        let sees_all = !matches!(self.access(), Access::Tenant(_) | Access::Viewer);
+        let sees_all = self.sees_private();
         let Some(launch) =
             launch.filter(|_| !sees_all && state.has_private_env(job) && !self.owns(state, job))
         else {

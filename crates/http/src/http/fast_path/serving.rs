@@ -216,7 +216,7 @@ async fn handle(app: &App, call: Result<(Call, Key), Refusal>) -> Result<Rendere
     Ok(match call {
         // The actor matters only to a request that waits, and none does here.
         Call::Allocate(path, request) => {
-            job_allocations::allocate(app, Actor::default(), path, key, JsonBody(request)).await?
+            job_allocations::allocate(app, Actor::default(), path, key, JsonBody(request)).await?.into()
         }
         Call::Release(path, request) => job_allocations::release_allocations(
             app,
@@ -231,9 +231,14 @@ async fn handle(app: &App, call: Result<(Call, Key), Refusal>) -> Result<Rendere
             job_allocations::release_allocation(app, path, QueryParameters::default(), key).await?.into()
         }
         // Boxed, or every request's future would be as large as a heartbeat's.
-        Call::Heartbeat(path, request) => {
-            Box::pin(heartbeats::heartbeat_task_manager(app, path, JsonBody(request))).await?.into()
-        }
+        Call::Heartbeat(path, request) => Box::pin(heartbeats::heartbeat_task_manager(
+            app,
+            path,
+            QueryParameters::default(),
+            JsonBody(request),
+        ))
+        .await?
+        .into(),
     })
 }
 

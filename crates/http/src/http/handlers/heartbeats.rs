@@ -1,26 +1,22 @@
-//! Endpoints for running TaskManagers: heartbeats, assigned allocations and confirmations.
+//! Endpoints for running TaskManagers: heartbeats and confirmations.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::extract::State;
 use slotkeeper_api::convert;
 use slotkeeper_api::launch::Exit;
 use slotkeeper_api::render;
 use slotkeeper_api::task_managers::{
-    AssignedAllocations, Confirmed, FailedAllocation, FailureCause, Heartbeat, HeartbeatAnswer,
-    LONG_POLL_WAIT_MS_MAX, StatusReport,
+    Confirmed, FailedAllocation, FailureCause, Heartbeat, HeartbeatAnswer, StatusReport,
 };
 use slotkeeper_api::task_managers::{ExitedAllocation, StuckSlots, TaskManagerChanged};
-use slotkeeper_api::units::DurationText;
 use slotkeeper_model::domain::{
-    self, Command, ExtendedCommand, FailedWork, FeatureLevel, Generation, Operation, Rejection, Reply,
-    Revision, TaskManagerId, limits,
+    self, Command, ExtendedCommand, FailedWork, FeatureLevel, Operation, Reply, Revision, TaskManagerId,
+    limits,
 };
 use slotkeeper_raft::leader::{self, Intent, Request};
 
 use crate::http::App;
-use crate::http::access::Actor;
 use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
@@ -28,7 +24,6 @@ use crate::http::routes::routes;
 
 routes! {
     heartbeat_task_manager: Leader, Worker;
-    get_assigned_allocations: Read, Worker;
     confirm_allocations: Leader, Worker;
     put_stuck_slots: Leader, Worker;
 }
@@ -40,14 +35,18 @@ routes! {
 /// should hold, the response has the full list. A confirmed allocation that two heartbeats in a row omit from
 /// `held` is released with reason `not_held`. If it served a requirement, it is placed elsewhere.
 #[utoipa::path(post, path = "/v1/task-managers/{id}/heartbeat", tag = "TaskManagers", request_body = Heartbeat,
-    params(("id" = String, Path, description = "The TaskManager")),
+    params(("id" = String, Path, description = "The TaskManager"),
+        ("omit_allocations" = Option<bool>, Query, description = "Leave the list out. The new deadline then counts only once the TaskManager has the list of the answer's generation")),
     responses((status = 200, body = HeartbeatAnswer)))]
 pub(crate) async fn heartbeat_task_manager(
     State(app): State<App>,
     path: PathParameters,
+    mut query: QueryParameters,
     JsonBody(request): JsonBody<Heartbeat>,
 ) -> Result<Answer<HeartbeatAnswer>, Refusal> {
     let id: TaskManagerId = path.get("id")?;
+    let omits_allocations = query.take("omit_allocations")?.unwrap_or(false);
+    query.finish()?;
     let held = request.held.as_ref().map_or(0, Vec::len);
     convert::check_count("held", held, limits::ALLOCATIONS_PER_REQUEST_MAX)?;
 
@@ -59,78 +58,13 @@ pub(crate) async fn heartbeat_task_manager(
     };
     let answer = app.services.leader.heartbeat(heartbeat).await?;
 
+    let grants = if omits_allocations { None } else { answer.allocations.as_deref() };
     let body = HeartbeatAnswer {
         generation: answer.generation,
         deadline_ms: answer.deadline_ms,
-        allocations: answer.allocations.as_deref().map(|grants| render::assignments(&app.state(), grants)),
+        allocations: grants.map(|grants| render::assignments(&app.state(), grants)),
     };
     Ok(Answer::read(answer.revision, body))
-}
-
-/// Lists the allocations that a TaskManager should hold.
-///
-/// With `generation` and `wait` a long poll: it answers when the generation differs, or when the wait is
-/// over.
-#[utoipa::path(get, path = "/v1/task-managers/{id}/allocations", tag = "TaskManagers", params(
-        ("id" = String, Path, description = "The TaskManager"),
-        ("generation" = Option<u64>, Query, description = "The version that the TaskManager has seen"),
-        ("wait" = Option<String>, Query, description = "How long to wait for another version, at most `60s`; default `0s`")),
-    responses((status = 200, body = AssignedAllocations)))]
-pub(crate) async fn get_assigned_allocations(
-    State(app): State<App>,
-    path: PathParameters,
-    actor: Actor,
-    mut query: QueryParameters,
-) -> Result<Answer<AssignedAllocations>, Refusal> {
-    let id: TaskManagerId = path.get("id")?;
-    let seen = query.take::<u64>("generation")?.map(Generation);
-    let wait = query.take_with("wait", DurationText::parse)?.unwrap_or_default();
-    query.finish()?;
-    if wait.ms > LONG_POLL_WAIT_MS_MAX {
-        return Err(Refusal::invalid("wait", "at most 60s"));
-    }
-
-    if let Some(seen) = seen {
-        tokio::select! {
-            () = wait_for_new_generation(&app, &id, seen) => {}
-            () = app.stopping.cancelled() => {}
-            () = tokio::time::sleep(Duration::from_millis(wait.ms)) => {}
-        }
-    }
-    assigned(&app, &actor, &id)
-}
-
-/// Waits until the TaskManager's generation differs from `seen`, or the TaskManager is removed.
-async fn wait_for_new_generation(app: &App, id: &TaskManagerId, seen: Generation) {
-    let poll = app.long_polls.register(id);
-    loop {
-        // Subscribe before the check, so that no change is missed.
-        let touched = poll.touched();
-        tokio::pin!(touched);
-        touched.as_mut().enable();
-
-        let generation = app.state().task_managers().get(id).map(|task_manager| task_manager.generation);
-        if generation != Some(seen) {
-            return;
-        }
-        touched.await;
-    }
-}
-
-fn assigned(app: &App, actor: &Actor, id: &TaskManagerId) -> Result<Answer<AssignedAllocations>, Refusal> {
-    let state = app.state();
-    let known = state.task_managers().get(id);
-    let task_manager = known.ok_or_else(|| Refusal::from(&Rejection::UnknownTaskManager(id.clone())))?;
-
-    let mut body = AssignedAllocations {
-        epoch: task_manager.epoch,
-        generation: task_manager.generation,
-        allocations: render::assignments(&state, &state.assigned(id)),
-    };
-    for slot in &mut body.allocations {
-        actor.hide_private(&state, &slot.job_id, slot.launch.as_mut());
-    }
-    Ok(Answer::read(state.revision(), body))
 }
 
 /// Reports which allocations a TaskManager has started and which have failed.

@@ -16,8 +16,8 @@ use crate::http::access::Actor;
 use crate::http::access::shares::SharedLimit;
 use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
+use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
-use crate::http::response::{Answer, Rendered};
 use crate::http::routes::routes;
 
 routes! {
@@ -41,7 +41,7 @@ pub(crate) async fn allocate(
     path: PathParameters,
     Key(key): Key,
     JsonBody(request): JsonBody<SlotRequest>,
-) -> Result<Rendered, Refusal> {
+) -> Result<Answer<AllocationsGranted>, Refusal> {
     let job: JobId = path.get("job_id")?;
     app.check_strategy("strategy", request.strategy.as_ref())?;
 
@@ -79,7 +79,9 @@ pub(crate) async fn allocate(
     Err(if waits { refusal.after_wait() } else { refusal })
 }
 
-fn render_outcome(&Outcome { ref result, revision, replayed }: &Outcome) -> Result<Rendered, Refusal> {
+fn render_outcome(
+    &Outcome { ref result, revision, replayed }: &Outcome,
+) -> Result<Answer<AllocationsGranted>, Refusal> {
     match &**result {
         Ok(Reply::Allocated { allocations, missing, reasons }) => {
             let body = AllocationsGranted {
@@ -88,7 +90,7 @@ fn render_outcome(&Outcome { ref result, revision, replayed }: &Outcome) -> Resu
                 reasons: render::reasons(reasons),
                 revision,
             };
-            Ok(Answer::written(revision, replayed, body).into())
+            Ok(Answer::written(revision, replayed, body))
         }
         Ok(reply) => Err(crate::http::app::unexpected(reply)),
         Err(rejection) => Err(Refusal::by_state(rejection, revision, replayed)),

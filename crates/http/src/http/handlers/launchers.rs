@@ -15,7 +15,7 @@ use slotkeeper_api::task_managers::TaskManagerChanged;
 use slotkeeper_api::tokens::CreateAllocationToken;
 use slotkeeper_model::domain::{
     self, AllocationId, AllocationToken, Capabilities, Command, Condition, JobId, KeptFor, LauncherRule,
-    Name, Offer, QueueName, Rejection, TaskManagerId, TokenCommand, WorkSpec,
+    MachineKind, Name, QueueName, Rejection, TaskManagerId, TokenCommand, WorkSpec,
 };
 use slotkeeper_raft::leader::Intent;
 
@@ -93,6 +93,18 @@ fn offers(state: &domain::State, queues: &[&QueueName]) -> LauncherOffers {
         task_managers,
         pools,
     });
+    let flink_versions = versions.into_iter().collect();
+    LauncherOffers {
+        items: items.collect(),
+        pools,
+        flink_versions,
+        any_command: any_command(state, queues),
+        counts_gpus: counts_gpus(state),
+        default_queue: None,
+    }
+}
+
+fn any_command(state: &domain::State, queues: &[&QueueName]) -> Vec<Name> {
     // A pool that has never had a worker is expected to run `--allow-commands`.
     let is_any_command = |(name, rule): &(Option<&Name>, Option<&LauncherRule>)| {
         rule.map_or(name.is_none_or(|name| name.as_str() == COMMAND_LAUNCHER), |rule| rule.any_command)
@@ -102,15 +114,13 @@ fn offers(state: &domain::State, queues: &[&QueueName]) -> LauncherOffers {
     if any_command.is_empty() && !found.is_empty() {
         any_command.push(Name::new(COMMAND_LAUNCHER).expect("the name is valid"));
     }
-    let flink_versions = versions.into_iter().collect();
-    LauncherOffers {
-        items: items.collect(),
-        pools,
-        flink_versions,
-        any_command,
-        counts_gpus: counts_gpus(state),
-        default_queue: None,
-    }
+    any_command
+}
+
+/// The launcher of a job that names none.
+pub(super) fn command_launcher(state: &domain::State, queue: &QueueName) -> Result<Name, Refusal> {
+    let offers = LauncherOffers { any_command: any_command(state, &[queue]), ..LauncherOffers::default() };
+    offers.command_launcher().map_err(|problem| Refusal::invalid("choose_launcher", problem))
 }
 
 /// Each launcher that `queues` may use on a known TaskManager or in a pool, with its rule if its agent has
@@ -122,13 +132,11 @@ fn rules<'a>(
     let admits = move |kept_for: &KeptFor, launcher: Option<&Name>| {
         queues.iter().any(|queue| kept_for.admits(state.lineage(queue), launcher))
     };
-    let machines = state
-        .task_managers()
-        .iter()
-        .filter_map(|(id, known)| Some((id, known.status.capabilities.as_ref()?)));
-    let of_machines = machines.flat_map(move |(id, own)| {
+    let machines =
+        state.machine_kinds().iter().filter_map(|kind| Some((&kind.rules, kind.capabilities.as_ref()?)));
+    let of_machines = machines.flat_map(move |(rules, own)| {
         let names = own.launchers.iter().filter(move |name| admits(&own.kept_for, Some(name)));
-        names.map(move |name| (Some(name), state.launchers_of(id).and_then(|rules| rules.get(name))))
+        names.map(move |name| (Some(name), rules.as_ref().and_then(|rules| rules.get(name))))
     });
     let pools = state.pools().all().iter().filter(|(_, pool)| !pool.is_deleted);
     let of_pools = pools.flat_map(move |(id, pool)| {
@@ -194,18 +202,13 @@ pub(super) fn check_launch(
 
 /// Whether some machine has GPUs as an amount in its profile, and none has them as devices.
 pub(super) fn counts_gpus(state: &domain::State) -> bool {
-    let machines = state.task_managers().values().map(|known| (&known.offer, known.status.devices()));
     let templates = state.pools().all().values().map(|pool| &pool.config.template);
-    let mut counts = false;
-    for (offer, devices) in machines.chain(templates.map(|template| (&template.offer, &template.devices[..])))
-    {
-        if devices.iter().any(|device| device.kind.as_str() == GPU) {
-            return false;
-        }
-        let (Offer::Static { slot_profile: profile, .. } | Offer::Dynamic { total: profile, .. }) = offer;
-        counts |= profile.extended().keys().any(|name| name.as_str() == GPU);
-    }
-    counts
+    let of_pools: Vec<_> =
+        templates.map(|template| MachineKind::of_resources(&template.offer, &template.devices)).collect();
+    let kinds = || state.machine_kinds().iter().chain(&of_pools);
+
+    let has_gpu = |names: &BTreeSet<Name>| names.iter().any(|name| name.as_str() == GPU);
+    kinds().any(|kind| has_gpu(&kind.extended_resources)) && !kinds().any(|kind| has_gpu(&kind.device_kinds))
 }
 
 /// Gives a launched allocation a token, in place of its former one.

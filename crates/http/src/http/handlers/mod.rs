@@ -2,6 +2,7 @@
 
 pub(crate) mod alarms;
 pub(crate) mod allocations;
+pub(crate) mod assignments;
 pub(crate) mod backup;
 pub mod batch_controls;
 pub mod batches;
@@ -53,6 +54,7 @@ use super::routes::Route;
 pub(super) fn routes() -> impl Iterator<Item = Route> {
     [
         allocations::routes(),
+        assignments::routes(),
         backup::routes(),
         batch_controls::routes(),
         batches::routes(),

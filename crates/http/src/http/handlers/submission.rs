@@ -3,17 +3,20 @@
 use std::sync::Arc;
 
 use axum::extract::State;
+use slotkeeper_api::allocations::{AllocationsGranted, SlotRequest};
 use slotkeeper_api::submission::{Submission, Submitted};
-use slotkeeper_api::{convert, render};
+use slotkeeper_api::{ProblemCode, convert, render};
 use slotkeeper_model::domain::{
-    self, ExtendedCommand, ExtendedReply, FilesId, JobDetailsPatch, JobId, JobSubmission, Upload,
+    self, ExtendedCommand, ExtendedReply, FeatureLevel, FilesId, IdempotencyKey, JobDetailsPatch, JobId,
+    JobSubmission, Name, Rejection, RequestKey, Upload,
 };
 use slotkeeper_raft::leader::Request;
 
+use super::{job_allocations, launchers};
 use crate::http::access::{Actor, rules, shares};
-use crate::http::request::extract::{JsonBody, Key};
+use crate::http::request::extract::{JsonBody, Key, PathParameters};
 use crate::http::response::Answer;
-use crate::http::response::error::Refusal;
+use crate::http::response::error::{self, Refusal};
 use crate::http::routes::routes;
 use crate::http::{App, history, store};
 
@@ -24,18 +27,25 @@ routes! {
 /// Creates a job with its input files and its batch: all of it, or nothing. It needs feature level 5.
 ///
 /// The body may have 2 MiB. If a job that is not deleted has the id: 409 `batch_conflict`.
+/// `allocation`, `choose_launcher` and `queue_variable` need feature level 6.
 #[utoipa::path(post, path = "/v1/jobs", tag = "Batches", request_body = Submission,
     responses((status = 201, body = Submitted)))]
 pub(crate) async fn submit_job(
     State(app): State<App>,
     actor: Actor,
     Key(key): Key,
-    JsonBody(request): JsonBody<Submission>,
+    JsonBody(mut request): JsonBody<Submission>,
 ) -> Result<Answer<Submitted>, Refusal> {
     store::check_level_5(&app)?;
+    let launcher = complete_launches(&app, &actor, &mut request)?;
+    let slots = request.allocation.take();
     let submission = validate(&app, &actor, request).await?;
     let JobSubmission { id, queue, files, .. } = &submission;
     let requested_id = id.clone();
+    let slots = slots.map(|mut slots| {
+        slots.files_id = (!files.is_empty()).then(|| hex::encode(FilesId::of(files).0));
+        (slots, key.as_ref().map(key_of_allocation))
+    });
 
     // The guards count the job and its files against the caller's shares until the write is applied.
     let _job_share = if actor.is_tenant() { Some(shares::take_job(&app, queue)?) } else { None };
@@ -62,8 +72,83 @@ pub(crate) async fn submit_job(
     })
     .await?;
 
-    Ok(Answer::written(written.revision, written.replayed, Submitted::new(id, batch, could_fit))
-        .created(true))
+    let mut body = Submitted::new(id, batch, could_fit);
+    body.launcher = launcher;
+    body.has_store =
+        Some(store::open(&app).err().is_none_or(|refusal| refusal.code() != ProblemCode::NoStore));
+    let mut revision = written.revision;
+    if let Some((slots, key)) = slots {
+        match allocate(&app, &actor, &body.job_id, key, slots).await {
+            Ok(granted) => {
+                (body.allocations, revision) = (granted.body().allocations.clone(), granted.body().revision)
+            }
+            // A retry replays the job's creation, and learns the outcome.
+            Err(refusal) if matches!(refusal.code().status(), 429 | 500..) => {
+                return Err(error::outcome_unknown());
+            }
+            // The caller's own request for the slots names the cause.
+            Err(_) => {}
+        }
+    }
+    Ok(Answer::written(revision, written.replayed, body).created(true))
+}
+
+/// Fills in what the caller would otherwise have to read first. Returns the chosen launcher.
+fn complete_launches(app: &App, actor: &Actor, request: &mut Submission) -> Result<Option<Name>, Refusal> {
+    if !request.choose_launcher && request.queue_variable.is_none() && request.allocation.is_none() {
+        return Ok(None);
+    }
+
+    // A leader of an earlier release would refuse a retry, although the job may exist.
+    let state = app.state();
+    let current = state.feature_level();
+    if current < FeatureLevel::SIX {
+        return Err(Refusal::from(&Rejection::UpgradeNotFinalized { needed: FeatureLevel::SIX, current }));
+    }
+    if request.allocation.as_ref().is_some_and(|slots| slots.wait.ms > 0) {
+        return Err(Refusal::invalid(
+            "allocation.wait",
+            "only `POST /v1/jobs/{job_id}/allocations` can wait",
+        ));
+    }
+
+    let queue = request.queue.get_or_insert_with(|| actor.default_queue(&state));
+    rules::may_use(&state, actor, Some(queue))?;
+    let chosen = request.choose_launcher.then(|| launchers::command_launcher(&state, queue)).transpose()?;
+
+    let of_batch = request.batch.iter_mut().map(|batch| &mut batch.launch);
+    for launch in of_batch.chain(request.allocation.iter_mut().flat_map(|slots| &mut slots.launch)) {
+        if let Some(chosen) = &chosen {
+            launch.launcher = chosen.clone();
+        }
+        if let Some(name) = &request.queue_variable {
+            launch.env.insert(name.clone(), queue.to_string());
+        }
+    }
+    Ok(chosen)
+}
+
+/// The second write of a submission needs a key of its own, which is the same in each retry.
+fn key_of_allocation(first: &RequestKey) -> RequestKey {
+    let hash = blake3::hash(first.key.as_str().as_bytes());
+    let mut key = IdempotencyKey::new(&hash.to_hex()).expect("a hash is a valid key");
+    if let Some(tenant) = first.key.tenant() {
+        key = key.charged_to(&tenant);
+    }
+    RequestKey { key, fingerprint: first.fingerprint }
+}
+
+async fn allocate(
+    app: &App,
+    actor: &Actor,
+    id: &JobId,
+    key: Option<RequestKey>,
+    slots: SlotRequest,
+) -> Result<Answer<AllocationsGranted>, Refusal> {
+    // After a replay, the id may be another tenant's.
+    rules::is_new_id(&app.state(), actor, id)?;
+    let path = PathParameters::of([("job_id", id.as_str())]);
+    job_allocations::allocate(State(app.clone()), actor.clone(), path, Key(key), JsonBody(slots)).await
 }
 
 /// Checks the request and the caller's rights, and converts the request to the command's type.

@@ -304,7 +304,8 @@ async fn wait_until_fresh(app: &App, prepared: &PreparedRequest, actor: &Actor) 
         return Ok(());
     }
 
-    if !prepared.freshness.is_stale_enough {
+    let route = prepared.head.extensions.get::<MatchedPath>().map_or("", MatchedPath::as_str);
+    if !prepared.freshness.is_stale_enough && !routes::is_ordered_by_caller(route) {
         app.services.cluster.read_barrier().await?;
     } else if !routes::is_about_replicas(prepared.head.uri.path()) {
         wait_for_recovery(app).await?;

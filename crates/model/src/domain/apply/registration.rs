@@ -249,6 +249,7 @@ impl Transaction<'_> {
     fn note_registered_launchers(&mut self, id: &TaskManagerId, rules: Option<&Arc<LauncherRules>>) {
         let pool = self.state.pools().workers().get(id).map(|worker| worker.pool.clone());
         let extension = &mut self.state.extension;
+        extension.machine_kinds = Default::default();
         match rules {
             Some(rules) => extension.launchers.insert(id.clone(), Arc::clone(rules)),
             None => extension.launchers.remove(id),

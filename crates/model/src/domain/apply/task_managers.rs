@@ -61,6 +61,7 @@ impl Transaction<'_> {
         self.state.indexes.remove_task_manager(id, &record);
         self.set_machine_health(id, MachineHealth::default());
         self.state.extension.launchers.remove(id);
+        self.state.extension.machine_kinds = Default::default();
         if self.state.feature_level() >= FeatureLevel::TWO
             && let Some(condition) = record.condition_on_return()
         {

@@ -11,7 +11,7 @@ use crate::domain::{Launch, Name, PoolName, State, TaskManagerId};
 pub type LauncherRules = BTreeMap<Name, LauncherRule>;
 
 /// What one launcher allows. Agents send it as JSON, so its members keep their names.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LauncherRule {
     /// Whether a job names the program.

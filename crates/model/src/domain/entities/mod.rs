@@ -19,6 +19,7 @@ pub(super) mod job_details;
 pub(super) mod kept_for;
 pub(super) mod launchers;
 pub(super) mod machine_health;
+pub(super) mod machine_kinds;
 pub mod moves;
 pub mod people;
 pub mod pool;

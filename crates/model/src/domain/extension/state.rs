@@ -11,6 +11,7 @@ use crate::collections::cow_set::CowSet;
 use crate::domain::entities::attempt::history::AttemptHistory;
 use crate::domain::entities::credentials::Credentials;
 use crate::domain::entities::machine_health::MachineHealth;
+use crate::domain::entities::machine_kinds::MachineKinds;
 use crate::domain::entities::usage::Ledger;
 use crate::domain::history::History;
 use crate::domain::{
@@ -43,6 +44,8 @@ pub(in crate::domain) struct Extension {
     pub(in crate::domain) last_backup_at: Option<LogicalTime>,
     #[serde(with = "level_6")]
     pub(in crate::domain) store: ClusterStore,
+    #[serde(skip)]
+    pub(in crate::domain) machine_kinds: MachineKinds,
 }
 
 impl Extension {

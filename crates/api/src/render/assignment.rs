@@ -1,0 +1,68 @@
+//! Allocations as their TaskManager gets them.
+
+use slotkeeper_model::domain::{self, FeatureLevel, Grant, Name, State};
+
+use crate::allocations::Allocation;
+use crate::batches::Task;
+use crate::stop::StopNotice;
+use crate::units::Timestamp;
+
+/// What a TaskManager should hold, with the notices of its tasks.
+pub fn assignments(state: &State, grants: &[Grant]) -> Vec<Allocation> {
+    grants.iter().map(|grant| AssignmentDetails::of(state, grant).render(grant)).collect()
+}
+
+/// An agent of release 0.2 ignores `task`. These variables of the launch make it refuse the work instead.
+pub(crate) fn repeated_variables(task: Option<&Task>) -> impl Iterator<Item = (String, String)> {
+    let task = task.filter(|task| task.batch || task.files_id.is_some());
+    task.into_iter().flat_map(Task::variables).map(|(name, value)| (name.to_owned(), value))
+}
+
+/// What the rest of the state adds to a grant.
+#[derive(Debug, PartialEq)]
+pub(crate) struct AssignmentDetails {
+    revoke_at: Option<Timestamp>,
+    user: Option<Name>,
+    notice: Option<StopNotice>,
+}
+
+impl AssignmentDetails {
+    pub(crate) fn of(state: &State, grant: &Grant) -> Self {
+        let revoke_at = grant.deadline.map(|deadline| Timestamp { unix_ms: state.dates().of(deadline) });
+        if state.feature_level() < FeatureLevel::FOUR {
+            return Self { revoke_at, user: None, notice: None };
+        }
+        Self { revoke_at, user: unix_user(state, grant), notice: notice(state, grant) }
+    }
+
+    pub(crate) fn render(&self, grant: &Grant) -> Allocation {
+        let mut allocation = Allocation { revoke_at: self.revoke_at, ..super::allocation(grant) };
+        if let (Some(launch), Some(user)) = (&mut allocation.launch, &self.user) {
+            launch.terms_mut().set_user(user.as_str());
+        }
+        if let Some(task) = &mut allocation.task {
+            task.notice = self.notice;
+        }
+        allocation
+    }
+}
+
+/// The job's owner, for a launcher with `as_owner`.
+fn unix_user(state: &State, grant: &Grant) -> Option<Name> {
+    let launch = grant.work.as_ref()?.launch.as_ref()?;
+    if !state.launchers_of(&grant.task_manager)?.get(&launch.launcher)?.as_owner {
+        return None;
+    }
+
+    let name = state.person_of(&grant.job)?;
+    let account = state.people().get(&name).and_then(|person| person.unix_user.clone());
+    Some(account.unwrap_or(name))
+}
+
+fn notice(state: &State, grant: &Grant) -> Option<StopNotice> {
+    grant.task.as_ref()?;
+    Some(match state.stop_notice(state.allocations().get(&grant.id)?)? {
+        domain::StopNotice::Drain => StopNotice::Drain,
+        domain::StopNotice::Preemption => StopNotice::Preemption,
+    })
+}
