@@ -1,5 +1,7 @@
 //! Which allocations the agent takes, in which order it acts on them, and what it reports.
 
+use serde_json::json;
+use slotkeeper_testkit::scripted_server::Reply;
 use slotkeeper_testkit::wait::eventually;
 
 use super::stage::{Stage, allocation, id, running};
@@ -124,4 +126,23 @@ async fn a_start_that_does_not_end_holds_back_no_report() {
     stage.assign(vec![allocation(1, 0), allocation(2, 1)]);
     eventually("the other one is confirmed", async || stage.confirmed().contains(&id(2))).await;
     assert!(!stage.confirmed().contains(&id(1)));
+}
+
+#[tokio::test]
+async fn a_heartbeat_brings_the_list_when_the_poll_for_changes_hangs() {
+    let stage = Stage::with(vec![allocation(1, 0)]).await;
+    let changes = json!({
+        "epoch": 1, "generation": 10, "version": id(9), "changed": [{"allocation": allocation(1, 0)}],
+        "removed": [], "launches": {}, "removed_launches": [],
+    });
+    stage.change(|script| script.changes = Some(Reply::ok(changes)));
+    let _agent = stage.settled_agent().await;
+    eventually("a heartbeat asks for no list", async || {
+        stage.server.asked().iter().any(|asked| asked.query == "omit_allocations=true")
+    })
+    .await;
+
+    stage.assign(vec![]);
+    eventually("the work is stopped", async || stage.hooks.has("stop 1 withdrawn")).await;
+    assert_eq!(stage.server.count("GET /v1/task-managers/tm-1/allocations"), 0);
 }

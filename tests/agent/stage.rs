@@ -50,6 +50,8 @@ pub struct Script {
     pub heartbeat_generation: Option<u64>,
     /// How long the answer to a heartbeat is on its way.
     pub heartbeat_delay: Duration,
+    /// The answer to the next poll for changes. Without any, the cluster is of release 0.5.
+    pub changes: Option<Reply>,
     pub heartbeat_interval_ms: u64,
     pub lease_ms: u64,
     /// The status and code with which a list of stuck slots is refused, if any.
@@ -85,6 +87,7 @@ impl Stage {
             allocations,
             heartbeat_generation: None,
             heartbeat_delay: Duration::ZERO,
+            changes: None,
             heartbeat_interval_ms: 20,
             lease_ms: LEASE.as_millis() as u64,
             stuck_refusal: None,
@@ -227,7 +230,7 @@ fn answer(script: &mut Script, asked: &Asked) -> Reply {
         ("POST", "heartbeat") => {
             let generation = script.heartbeat_generation.unwrap_or(script.generation);
             let mut answer = json!({"generation": generation, "deadline_ms": script.lease_ms});
-            if asked.body["generation"] != json!(generation) {
+            if asked.body["generation"] != json!(generation) && asked.query.is_empty() {
                 answer["allocations"] = json!(script.allocations);
             }
             Reply::After(script.heartbeat_delay, Box::new(Reply::ok(answer)))
@@ -241,6 +244,10 @@ fn answer(script: &mut Script, asked: &Asked) -> Reply {
             }
             Reply::ok(answer)
         }
+        ("GET", "assignments") => match &mut script.changes {
+            Some(next) => std::mem::replace(next, Reply::Hang),
+            None => Reply::problem(404, "not_found", false),
+        },
         ("GET", "questions") => Reply::Hang,
         ("POST", "confirm") => Reply::ok(json!({"active": 0, "failed": 0, "unknown": 0, "revision": 1})),
         ("PUT", "stuck-slots") => match script.stuck_refusal {

@@ -121,6 +121,11 @@ impl Actor {
                 message = self.inbox.recv() => {
                     let message = message.expect("the loop itself holds a sender");
                     self.handle(message);
+                    // Publishing walks all slots, so the messages that wait share one pass.
+                    for _ in 0..self.inbox.len() {
+                        let Ok(message) = self.inbox.try_recv() else { break };
+                        self.handle(message);
+                    }
                 }
                 () = tokio::time::sleep(until_check) => self.check_lease(),
             }
@@ -172,10 +177,7 @@ impl Actor {
             Message::HeartbeatAnswered { registration, answer, .. } => {
                 self.heartbeat_answered(registration, &answer)
             }
-            Message::Assigned(assigned) => {
-                let version = Registration { epoch: assigned.epoch.0, generation: assigned.generation.0 };
-                self.apply_assignments(version, &assigned.allocations)
-            }
+            Message::Assigned { version, work } => self.apply_assignments(version, work),
             Message::RegistrationLost { epoch } => {
                 slots.registration_lost(epoch);
                 Vec::new()
@@ -257,13 +259,13 @@ impl Actor {
             None => Vec::new(),
             Some(allocations) => {
                 let version = Registration { epoch: sent.epoch, generation: answer.generation.0 };
-                self.apply_assignments(version, allocations)
+                self.apply_assignments(version, to_work_list(allocations))
             }
         }
     }
 
-    fn apply_assignments(&mut self, version: Registration, allocations: &[Allocation]) -> Vec<Effect> {
-        match self.state.slots.apply_assignments(version, to_work_list(allocations)) {
+    fn apply_assignments(&mut self, version: Registration, work: Vec<Work>) -> Vec<Effect> {
+        match self.state.slots.apply_assignments(version, work) {
             AssignmentResult::Applied(effects) => effects,
             AssignmentResult::Refused => {
                 info!(

@@ -1,8 +1,10 @@
-//! The agent's network tasks: registration, heartbeats, the long poll and reports.
+//! The agent's network tasks: registration, heartbeats and reports.
 //!
 //! A lease counts from a time read before its request was sent. Failed calls are retried with jitter for as
 //! long as the agent runs. `actor` interprets the answers.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use slotkeeper_api::ids::{AllocationId, Epoch, Generation, TaskManagerId};
@@ -17,12 +19,12 @@ use super::config::Surroundings;
 use super::message::{Message, Position};
 use super::slots::Registration;
 
-/// How long one long poll waits for a change.
-const POLL_WAIT: Duration = Duration::from_secs(30);
 /// The pause after a call that failed, before jitter.
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The pause between registrations while another process has this TaskManager's id, before jitter.
 const DISPLACED_PAUSE: Duration = Duration::from_secs(10);
+/// Short tasks often leave an agent idle, and each heartbeat costs a round trip between the servers.
+const HEARTBEAT_GAP_MIN: Duration = Duration::from_millis(100);
 /// How long the agent batches changes into one report. Each report costs a synced write on every server.
 const REPORT_DELAY_MAX: Duration = Duration::from_millis(10);
 
@@ -35,6 +37,8 @@ pub(super) struct Contact {
     pub(super) registration: watch::Receiver<task_managers::Registration>,
     pub(super) messages: mpsc::Sender<Message>,
     pub(super) position: watch::Receiver<Position>,
+    /// Whether the long poll for changes works, so that heartbeats need no list.
+    pub(super) follows_changes: Arc<AtomicBool>,
 }
 
 impl Contact {
@@ -43,7 +47,7 @@ impl Contact {
     }
 
     /// Sends a message to the event loop. Returns false if the loop has ended.
-    async fn send_to_actor(&self, message: Message) -> bool {
+    pub(super) async fn send_to_actor(&self, message: Message) -> bool {
         self.messages.send(message).await.is_ok()
     }
 
@@ -154,17 +158,23 @@ impl Contact {
         let mut client = heartbeat_client(&self.surroundings.client, timeout);
         let (mut outage, mut beat) = (Outage::default(), Beat::new(interval));
         let mut heartbeat_requests = None;
+        let mut last_generation = 0;
+        let mut needs_list = false;
 
         loop {
             let (longest, least_percent) = beat.pause();
             let pause = self.jittered(longest, least_percent);
+            let rest =
+                if heartbeat_requests.is_some() { pause.min(HEARTBEAT_GAP_MIN) } else { Duration::ZERO };
+            tokio::time::sleep(rest).await;
+
             // The agent skips the pause before the first heartbeat, and after a stop that the cluster waits
             // for.
             let is_due = |position: &Position| {
                 epoch_of(position) != Some(epoch) || heartbeat_requests != Some(position.heartbeat_requests)
             };
             let is_reloaded = tokio::select! {
-                due = tokio::time::timeout(pause, self.position.wait_for(is_due)) => match due {
+                due = tokio::time::timeout(pause - rest, self.position.wait_for(is_due)) => match due {
                     Ok(Err(_ended)) => return false,
                     _ => false,
                 },
@@ -183,8 +193,16 @@ impl Contact {
 
             let heartbeat = heartbeat(registration, &position);
             let sent_at = self.surroundings.clock.now();
-            match client.heartbeat(self.id(), &heartbeat).await {
-                Ok(answer) => {
+            // An idle agent's list is empty, and its plain heartbeat takes the server's fast path.
+            let is_busy = last_generation != registration.generation || !position.held.is_empty();
+            last_generation = registration.generation;
+            let omits_list = is_busy && !std::mem::take(&mut needs_list);
+            match self.send_heartbeat(&client, &heartbeat, omits_list, longest).await {
+                Ok(None) => {
+                    needs_list = true;
+                    heartbeat_requests = None;
+                }
+                Ok(Some(answer)) => {
                     let took = self.surroundings.clock.now().saturating_duration_since(sent_at);
                     // The settings may have changed since the registration.
                     let lease = Duration::from_millis(answer.deadline_ms);
@@ -202,41 +220,6 @@ impl Contact {
                 }
                 Err(error) => outage.note_failure("heartbeats are not answered", &error),
             }
-        }
-    }
-
-    /// Long-polls the assigned allocations, and passes each new generation to the event loop.
-    pub(super) async fn follow_assignments(mut self) {
-        loop {
-            let Ok(registration) = self.registered(|_| true).await else { return };
-            let poll =
-                self.surroundings.client.assigned_allocations(self.id(), registration.generation, POLL_WAIT);
-            let mut changes = self.position.clone();
-            let answer = tokio::select! {
-                answer = poll => answer,
-                // A heartbeat brought the change, or the registration ended, so this poll is out of date.
-                _ = changes.wait_for(|position| position.registration != Some(registration)) => continue,
-            };
-
-            let message = match answer {
-                Ok(assigned) if assigned.generation.0 == registration.generation => continue,
-                Ok(assigned) => Message::Assigned(assigned),
-                Err(error) => {
-                    // Retry even if the registration seems unknown, because a lagging replica may answer long
-                    // polls. Only the leader's answers to heartbeats and reports end a registration.
-                    debug!(%error, "the long poll failed");
-                    self.sleep_with_jitter(RETRY_PAUSE).await;
-                    continue;
-                }
-            };
-            if !self.send_to_actor(message).await {
-                return;
-            }
-
-            // If the event loop refuses the list (an older generation), the next poll would return it again
-            // at once.
-            let applied = self.position.wait_for(|position| position.registration != Some(registration));
-            let _ = tokio::time::timeout(RETRY_PAUSE, applied).await;
         }
     }
 

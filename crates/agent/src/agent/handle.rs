@@ -217,6 +217,7 @@ impl AgentBuilder {
             registration: registration.subscribe(),
             messages: messages.clone(),
             position,
+            follows_changes: Arc::default(),
         };
         network_tasks.spawn(contact.clone().stay_registered().boxed());
         network_tasks.spawn(contact.clone().follow_assignments().boxed());

@@ -5,12 +5,13 @@ use std::time::Instant;
 use slotkeeper_api::Problem;
 use slotkeeper_api::attempts::ProcessEnd;
 use slotkeeper_api::launch::Exit;
-use slotkeeper_api::task_managers::{AssignedAllocations, HeartbeatAnswer, StuckSlot, TaskManagerRegistered};
+use slotkeeper_api::task_managers::{HeartbeatAnswer, StuckSlot, TaskManagerRegistered};
 use uuid::Uuid;
 
 use super::launch::EndDetails;
 use super::report::Report;
 use super::slots::Registration;
+use super::work::Work;
 
 /// Something that happened.
 #[derive(Debug)]
@@ -24,7 +25,7 @@ pub(super) enum Message {
     /// A heartbeat that was sent at `sent_at` for this registration was answered.
     HeartbeatAnswered { registration: Registration, sent_at: Instant, answer: HeartbeatAnswer },
     /// A long poll was answered.
-    Assigned(AssignedAllocations),
+    Assigned { version: Registration, work: Vec<Work> },
     /// The cluster does not know registration `epoch` any more.
     RegistrationLost { epoch: u64 },
     /// The cluster has taken a report.

@@ -9,6 +9,7 @@
 //! in `view`. See `docs/agent.md` and `docs/fencing.md`.
 
 mod actor;
+mod assignments;
 mod beat;
 mod capacity;
 mod command_hooks;

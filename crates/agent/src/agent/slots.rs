@@ -184,7 +184,7 @@ impl Slots {
         }
         self.desired = allocations.into_iter().map(|work| (work.allocation_id, Arc::new(work))).collect();
         let desired = &self.desired;
-        self.notices = desired.iter().filter_map(|(id, work)| Some((*id, work.task()?.notice?))).collect();
+        self.notices = desired.iter().filter_map(|(id, work)| Some((*id, work.notice()?))).collect();
         self.given_up.retain(|id, _| desired.contains_key(id));
         self.exited.retain(|id, _| desired.contains_key(id));
         self.acknowledged.exited.retain(|id, _| desired.contains_key(id));

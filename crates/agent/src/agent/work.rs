@@ -10,6 +10,7 @@ use slotkeeper_api::batches::Task;
 use slotkeeper_api::devices::DeviceShare;
 use slotkeeper_api::launch::Launch;
 use slotkeeper_api::resources::Profile;
+use slotkeeper_api::stop::StopNotice;
 use slotkeeper_api::units::{DurationText, Timestamp};
 use uuid::Uuid;
 
@@ -47,6 +48,10 @@ impl Work {
 
     pub(super) fn task(&self) -> Option<Task> {
         serde::Deserialize::deserialize(self.document.get("task")?).ok()
+    }
+
+    pub(super) fn notice(&self) -> Option<StopNotice> {
+        StopNotice::deserialize(self.document.get("task")?.get("notice")?).ok()
     }
 
     /// The variables of `torch.distributed`. A job or a launcher may set its own.

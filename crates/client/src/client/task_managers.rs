@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use slotkeeper_api::Page;
+use slotkeeper_api::assignments::AssignmentChanges;
 use slotkeeper_api::task_managers::KeptCordon;
 use slotkeeper_api::task_managers::StuckSlots;
 use slotkeeper_api::task_managers::{
@@ -59,6 +60,34 @@ impl Client {
     ) -> Result<AssignedAllocations, ClientError> {
         let target = Target::new(&["v1", "task-managers", id, "allocations"])?
             .query("generation", &generation.to_string())
+            .query("wait", &DurationText::from(wait).to_string());
+        self.call(Request::new(Method::Get, target).waiting(wait)).await
+    }
+
+    /// As [`Self::heartbeat`], but the answer has no list.
+    #[doc(hidden)] // Internal.
+    pub async fn heartbeat_without_list(
+        &self,
+        id: &str,
+        heartbeat: &Heartbeat,
+    ) -> Result<HeartbeatAnswer, ClientError> {
+        let target =
+            Target::new(&["v1", "task-managers", id, "heartbeat"])?.query("omit_allocations", "true");
+        self.call(Request::new(Method::Post, target).with_body(heartbeat)?.unkeyed()).await
+    }
+
+    /// As [`Self::assigned_allocations`], but only what has changed `since` an earlier answer.
+    #[doc(hidden)] // Internal.
+    pub async fn assignment_changes(
+        &self,
+        id: &str,
+        generation: u64,
+        since: Option<&str>,
+        wait: Duration,
+    ) -> Result<AssignmentChanges, ClientError> {
+        let target = Target::new(&["v1", "task-managers", id, "assignments"])?
+            .query("generation", &generation.to_string())
+            .query_if("since", since)
             .query("wait", &DurationText::from(wait).to_string());
         self.call(Request::new(Method::Get, target).waiting(wait)).await
     }
