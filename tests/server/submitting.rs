@@ -138,3 +138,24 @@ fn a_file_takes_the_spellings_of_the_flags_and_paths_of_a_shared_file_system() {
     let (status, said) = outcome(site.cli(&["run", "--chdir", "/no/such/folder", "--", "true"]));
     assert!(status != Some(0) && said.contains("/no/such/folder"), "{said}");
 }
+
+#[test]
+fn a_submission_is_one_request() {
+    let site = with_long_lease(Site::new(KEYS));
+    let _agent = site.commands_agent("w");
+    let requests = |route: &str| {
+        let metrics = site.prints(&format!("curl -s {}/metrics", site.server));
+        let lines = metrics.lines().filter(|line| line.starts_with("slotkeeper_http_requests_total{"));
+        let counts = lines.filter(|line| line.contains(route)).map(|line| line.rsplit(' ').next().unwrap());
+        counts.map(|count| count.parse::<u32>().unwrap()).sum::<u32>()
+    };
+
+    site.prints("sk submit --hold -- true; sk submit named -- true");
+    site.prints("sk slurm sbatch -o out --wrap 'echo $SLURM_JOB_PARTITION'");
+    assert_eq!(site.lines(1), ["default"]);
+    assert_eq!(requests("/v1/jobs"), 3);
+
+    assert_eq!(site.prints("sk run --file out -- cat out"), "default");
+    let further = ["/v1/launchers", "/v1/machines", "POST\",route=\"/v1/jobs/"];
+    assert_eq!(further.map(requests), [0; 3]);
+}

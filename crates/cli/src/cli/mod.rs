@@ -143,8 +143,8 @@ fn run(line: Line, extensions: Extensions) -> Result<ExitCode, Failure> {
         tokio::spawn(saved.clone().follow(context.client.clone()).boxed());
         let result = dispatch(&line.verb, &context).await.map_err(Failure::in_context);
         if result.as_ref().err().is_none_or(|failure| failure.exit == Exit::Refused) {
-            // The next command can learn them too.
-            let _ = saved.follow_once(&context.client).await;
+            let submits = matches!(line.verb, Verb::Submit(_) | Verb::Run(_));
+            saved.follow_after_command(&context.client, submits).await;
         }
         result
     })

@@ -156,6 +156,18 @@ impl SavedCluster {
         Ok(())
     }
 
+    /// Scripts submit in loops, so a command that `submits` asks for the members only once a minute.
+    pub async fn follow_after_command(&self, client: &Client, submits: bool) {
+        let Ok(list) = fs::File::open(self.0.join("servers")) else { return };
+        let age = list.metadata().and_then(|found| found.modified()).ok().and_then(|at| at.elapsed().ok());
+        if submits && age.is_some_and(|age| age < Duration::from_secs(60)) {
+            return self.save_preferred(client).await;
+        }
+
+        let _the_next_command_tries_again = self.follow_once(client).await;
+        let _the_folder_is_read_only = list.set_modified(std::time::SystemTime::now());
+    }
+
     /// Follows the members for as long as `client` has another clone.
     pub async fn follow(self, client: Client) {
         while !client.is_last_clone() {

@@ -134,10 +134,11 @@ async fn dispatch(name: &str, arguments: &[String], cluster: &Cluster) -> Result
         _ => return Err(node::tasks::become_terminal_task(arguments).into()),
     };
     let outcome = command.await;
-    // Scripts call `sbatch` in loops, so only the other commands spend a request on the list of servers.
-    let context = cluster.context.get().filter(|_| outcome.is_ok() && name != "sbatch");
-    if let Some((context, saved)) = context.and_then(|context| Some((context, context.saved.as_ref()?))) {
-        let _the_next_command_tries_again = saved.follow_once(&context.client).await;
+    if outcome.is_ok()
+        && let Some(context) = cluster.context.get()
+        && let Some(saved) = &context.saved
+    {
+        saved.follow_after_command(&context.client, name == "sbatch").await;
     }
     outcome
 }

@@ -51,16 +51,15 @@ impl JobOptions {
         SlotOptions { cpus: self.cpus, mem: self.mem, gpus: self.gpus, time: self.time }
     }
 
-    /// Adds these options and `command` to a request for slots. Also returns the input files that it lacks.
+    /// Adds these options and `launch` to a request for slots. Also returns the input files that it lacks.
     pub(crate) async fn complete(
         &self,
         mut request: SlotRequest,
-        command: Command,
+        launch: Launch,
         queue: Option<&QueueName>,
         context: &Context,
     ) -> Result<(SlotRequest, Vec<InputFile>), Failure> {
         let mut files = super::input_files::read(&self.files)?;
-        let launch = command.launch(queue, context).await?;
         let counts_gpus = self.gpus.is_some() && context.client.launchers(queue).await?.counts_gpus;
         let SlotRequest { profile, devices, max_duration, .. } = &mut request;
         let added = self.slot().add_to(SlotTerms { profile, devices, max_duration }, counts_gpus);
@@ -86,11 +85,8 @@ pub(crate) struct Command {
 }
 
 impl Command {
-    pub(crate) async fn launch(
-        self,
-        queue: Option<&QueueName>,
-        context: &Context,
-    ) -> Result<Launch, Failure> {
+    /// Without a named launcher it has a placeholder, which the server or [`command_launcher`] replaces.
+    pub(crate) fn launch(self) -> Result<Launch, Failure> {
         let Self { launcher, words, env } = self;
         if let Some(launcher) = launcher {
             return Ok(Launch { launcher, args: words, env });
@@ -107,10 +103,17 @@ impl Command {
             return Err(Failure::usage("the command runs without a shell, and this one is a single word")
                 .with_hint(hint));
         }
-        let launcher = context.client.launchers(queue).await?.command_launcher().map_err(|problem| {
-            Failure::new(Exit::Refused, problem)
-                .with_hint("`slotkeeper launchers` lists those for `--launcher NAME`")
-        })?;
-        Ok(Launch { launcher, args: words, env })
+        Ok(Launch { launcher: placeholder_launcher(), args: words, env })
     }
+}
+
+pub(crate) fn placeholder_launcher() -> Name {
+    Name::new(slotkeeper_api::launchers::COMMAND_LAUNCHER).expect("the name is valid")
+}
+
+pub(crate) async fn command_launcher(queue: Option<&QueueName>, context: &Context) -> Result<Name, Failure> {
+    context.client.launchers(queue).await?.command_launcher().map_err(|problem| {
+        Failure::new(Exit::Refused, problem)
+            .with_hint("`slotkeeper launchers` lists those for `--launcher NAME`")
+    })
 }

@@ -43,14 +43,11 @@ impl NewJob {
         job.map(|job| job.queue)
     }
 
-    /// Creates the job with its work in one write. `None` if the id is in use, or the cluster is of an earlier
-    /// release.
-    pub(crate) async fn submit(
+    pub(crate) fn submission(
         &self,
         id: Option<&JobId>,
         work: Option<&(BatchRequest, Vec<InputFile>)>,
-        context: &Context,
-    ) -> Result<Option<Submitted>, ClientError> {
+    ) -> Submission {
         let mut submission = Submission::default();
         submission.job_id = id.cloned();
         submission.queue.clone_from(&self.queue);
@@ -61,7 +58,17 @@ impl NewJob {
             submission.batch = Some(batch.clone());
             submission.files.clone_from(files);
         }
+        submission
+    }
 
+    /// Creates the job with its work in one write. `None` if the id is in use, or the cluster is older.
+    pub(crate) async fn submit(
+        &self,
+        id: Option<&JobId>,
+        work: Option<&(BatchRequest, Vec<InputFile>)>,
+        context: &Context,
+    ) -> Result<Option<Submitted>, ClientError> {
+        let submission = self.submission(id, work);
         let needs_steps =
             [ProblemCode::BatchConflict, ProblemCode::MethodNotAllowed, ProblemCode::UpgradeNotFinalized];
         match context.client.submit_job(&submission).await {
@@ -134,6 +141,23 @@ impl NewJob {
             .await
             .map_err(Failure::of_what_stands)?;
         Ok(true)
+    }
+}
+
+/// Submits without asking the cluster anything first. Returns `None` after a refusal, which creates nothing.
+/// The caller then takes the steps that serve an existing job or an older cluster, and explain a refusal.
+pub(crate) async fn submit_directly(
+    submission: &Submission,
+    context: &Context,
+) -> Result<Option<Submitted>, ClientError> {
+    // The cluster would refuse the user's key for the different request that may follow.
+    if context.idempotency_key.is_some() {
+        return Ok(None);
+    }
+
+    match context.client.submit_job(submission).await {
+        Err(ClientError::Refused(_)) => Ok(None),
+        answer => answer.map(Some),
     }
 }
 

@@ -17,9 +17,9 @@ use slotkeeper_client::client::watch::Watch;
 use slotkeeper_client::client::{Client, ClientError};
 use slotkeeper_server::server::signals::StopSignals;
 
-use super::job_options::{Command, JobOptions, LAUNCHER_HELP};
+use super::job_options::{Command, JobOptions, LAUNCHER_HELP, command_launcher};
 use super::launch_options::{LaunchOptions, StopOptions};
-use super::new_job::NewJob;
+use super::new_job::{NewJob, submit_directly};
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
@@ -90,16 +90,16 @@ async fn request(run: &Run, context: &Context) -> Result<(SlotRequest, Vec<Input
     request.stop_grace = run.stop.stop_grace;
     request.signal = run.stop.signal.clone();
 
-    let needs_queue = command.launcher.is_none() || run.options.dir.is_some();
-    let queue = run.new_job.queue_of(run.job.as_ref().filter(|_| needs_queue), context).await;
-    run.options.complete(request, command, queue.as_ref(), context).await
+    let uploads_for = if run.options.dir.is_some() { run.job.as_ref() } else { None };
+    let queue = run.new_job.queue_of(uploads_for, context).await;
+    run.options.complete(request, command.launch()?, queue.as_ref(), context).await
 }
 
 pub(crate) async fn run(run: &Run, context: &Context) -> Result<ExitCode, Failure> {
     if context.idempotency_key.is_some() {
         return Err(Failure::usage("`run` sends several requests, so it takes no `--idempotency-key`"));
     }
-    let (request, files) = request(run, context).await?;
+    let mut work = request(run, context).await?;
     if super::streams::terminal::has_unread_input() {
         context.printer.talk("warning: the command gets no standard input; send data with `--file`");
     }
@@ -107,40 +107,79 @@ pub(crate) async fn run(run: &Run, context: &Context) -> Result<ExitCode, Failur
     // From here on, Ctrl-C leaves no job behind.
     let signals = StopSignals::listen()
         .map_err(|error| Failure::new(Exit::Unavailable, format!("signals cannot be received: {error}")))?;
-    let Some(job) = &run.job else {
-        let job = match run.new_job.submit(None, None, context).await? {
-            Some(submitted) => submitted.job_id,
-            None => run.new_job.create_numbered(context).await?,
-        };
-        let status = run_in(&job, run, (request, files), signals, context).await;
+    let mut submission = run.new_job.submission(run.job.as_ref(), None);
+    submission.allocation = Some(work.0.clone());
+    submission.files.clone_from(&work.1);
+    submission.choose_launcher = run.process.launcher.is_none();
+    let (job, granted) = match submit_directly(&submission, context).await? {
+        Some(submitted) => {
+            if let (Some(launch), Some(chosen)) = (&mut work.0.launch, submitted.launcher) {
+                launch.launcher = chosen;
+            }
+            (submitted.job_id, submitted.allocations)
+        }
+        None => (create_job(run, &mut work.0, context).await?, Vec::new()),
+    };
+
+    let status = run_in(&job, run, work, granted, signals, context).await;
+    if run.job.is_none() {
         // The user has not seen the number, and would not delete the job.
         let _ = context.client.delete_job(job.as_str()).await;
-        return status;
+    }
+    status
+}
+
+/// For a job that exists, or a cluster of an earlier release.
+async fn create_job(run: &Run, request: &mut SlotRequest, context: &Context) -> Result<JobId, Failure> {
+    // First, so that a missing launcher leaves no job.
+    if let (None, Some(launch)) = (&run.process.launcher, &mut request.launch) {
+        let queue = run.new_job.queue_of(run.job.as_ref(), context).await;
+        launch.launcher = command_launcher(queue.as_ref(), context).await?;
+    }
+
+    let Some(job) = &run.job else {
+        return match run.new_job.submit(None, None, context).await? {
+            Some(submitted) => Ok(submitted.job_id),
+            None => run.new_job.create_numbered(context).await,
+        };
     };
+
     run.new_job.create(job, None, context).await?;
     if let Some(image) = request.launch.as_ref().and_then(|launch| launch.terms().image()) {
         super::pulls::note_resolved(job.as_str(), Some(image), context).await;
     }
-    run_in(job, run, (request, files), signals, context).await
+    Ok(job.clone())
 }
 
+fn announce(granted: &[Allocation], context: &Context) {
+    for slot in granted {
+        context.printer.talk(&format!("{} runs on `{}`", slot.allocation_id, slot.task_manager_id));
+    }
+}
+
+/// Requests the slots, unless they were `granted` with the job.
 async fn run_in(
     job: &JobId,
     run: &Run,
     (mut request, files): (SlotRequest, Vec<InputFile>),
+    mut granted: Vec<Allocation>,
     mut signals: StopSignals,
     context: &Context,
 ) -> Result<ExitCode, Failure> {
-    if !files.is_empty() {
+    announce(&granted, context);
+    if granted.is_empty() && !files.is_empty() {
         request.files_id = Some(context.client.upload_inputs(job.as_str(), files.clone()).await?);
     }
     let mut signal = std::pin::pin!(futures::future::maybe_done(signals.next()));
     let is_stopped = || futures::FutureExt::now_or_never(signal.as_mut()).is_some();
     let with_image = request.launch.as_ref().and_then(|launch| launch.terms().image()).map(|_| job.as_str());
-    let granted = tokio::select! {
-        granted = allocate(job, run.wait, request, context, is_stopped) => granted?,
-        never = keep_uploaded(job, &files, &context.client), if !files.is_empty() => match never {},
-    };
+    if granted.is_empty() {
+        granted = tokio::select! {
+            granted = allocate(job, run.wait, request, context, is_stopped) => granted?,
+            never = keep_uploaded(job, &files, &context.client), if !files.is_empty() => match never {},
+        };
+    }
+
     let ids: Vec<AllocationId> = granted.iter().map(|allocation| allocation.allocation_id).collect();
     if !ids.is_empty() {
         let ends = super::logs::beside(
@@ -204,11 +243,7 @@ pub(crate) async fn allocate(
         let asked = Instant::now();
         let problem = match client.request_slots(job.as_str(), &request).await {
             Ok(granted) => {
-                for slot in &granted.allocations {
-                    context
-                        .printer
-                        .talk(&format!("{} runs on `{}`", slot.allocation_id, slot.task_manager_id));
-                }
+                announce(&granted.allocations, context);
                 return Ok(granted.allocations);
             }
             Err(ClientError::Refused(problem)) if problem.reasons.is_some() => problem,

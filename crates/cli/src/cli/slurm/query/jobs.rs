@@ -215,16 +215,21 @@ impl Users {
         Self(vec![text::unix_user()])
     }
 
-    /// Scripts pass `$USER` or `$UID` for the caller, whose token may have another name.
-    async fn owners(&self, context: &Context) -> Result<Vec<String>, Failure> {
+    /// Also returns whether the cluster has tokens. Without them, a job names its user only in its command.
+    async fn owners(&self, context: &Context) -> Result<(Vec<String>, bool), Failure> {
         let mut owners = self.0.clone();
+        if owners.is_empty() {
+            return Ok((owners, false));
+        }
+
+        // Scripts pass `$USER` or `$UID` for the caller, whose token may have another name.
+        let token = context.client.whoami().await?;
+        let has_tokens = !token.token_id.is_empty();
         let own = [text::unix_user(), rustix::process::getuid().as_raw().to_string()];
         if let Some(named) = owners.iter_mut().find(|name| own.contains(name)) {
-            let token = context.client.whoami().await?;
-            *named =
-                if token.token_id.is_empty() { own[0].clone() } else { token.user.unwrap_or(token.name) };
+            *named = if has_tokens { token.user.unwrap_or(token.name) } else { own[0].clone() };
         }
-        Ok(owners)
+        Ok((owners, has_tokens))
     }
 }
 
@@ -283,7 +288,7 @@ impl Selection {
             return Ok(Vec::new());
         }
 
-        let owners = self.users.owners(context).await?;
+        let (owners, has_tokens) = self.users.owners(context).await?;
         let mut common: Vec<_> =
             self.ended_seconds.iter().map(|seconds| ("since", format!("{seconds}s"))).collect();
         if self.skips_lost {
@@ -292,11 +297,9 @@ impl Selection {
         if let [name] = &self.names[..] {
             common.push(("job_name", name.clone()));
         }
-        // Without tokens, a job names its user only in its command.
         if let [owner] = &owners[..]
-            && self.ended_seconds.is_some()
+            && has_tokens
             && Name::of_person(owner).is_ok()
-            && !context.client.whoami().await?.token_id.is_empty()
         {
             common.push(("owner", owner.clone()));
         }

@@ -3,6 +3,7 @@
 pub(super) mod demand;
 pub(super) mod interactive;
 pub(super) mod options;
+mod partition;
 pub(super) mod sbatch;
 mod size;
 
@@ -10,23 +11,20 @@ use std::collections::BTreeMap;
 
 use slotkeeper_agent::slurm::description::{Description, PACKED_VARIABLES, Variables, Warning, export_items};
 use slotkeeper_agent::slurm::text::JobName;
-use slotkeeper_agent::slurm::{hostlist, limits, node_folder, text};
-use slotkeeper_api::ProblemCode;
+use slotkeeper_agent::slurm::{hostlist, limits, text};
 use slotkeeper_api::batches::{BatchRequest, InputFile};
 use slotkeeper_api::constraints::{Constraint, LabelOperator};
 use slotkeeper_api::devices::DeviceAmount;
-use slotkeeper_api::ids::{JobId, Name, QueueName};
+use slotkeeper_api::ids::{JobId, Name};
 use slotkeeper_api::job_options::{Memory, TaskIndexes, TimeLimit};
 use slotkeeper_api::launch::{Launch, OnDisconnect};
 use slotkeeper_api::launchers::{COMMAND_AGENT_LABEL, LAUNCH_BYTES_MAX};
-use slotkeeper_api::listings::Machine;
 use slotkeeper_api::stop::StopSignal;
-use slotkeeper_api::submission::Submitted;
 use slotkeeper_api::units::{CpuCores, DurationText};
 use slotkeeper_base::terminal::printable;
-use slotkeeper_client::client::ClientError;
 
 use self::demand::Demand;
+use self::partition::submit_to;
 use self::size::Size;
 use super::getopt::{ParsedOptions, invalid, unsupported};
 use super::query::jobs::{Selection, Users};
@@ -34,7 +32,7 @@ use super::refused;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::cli::workload::batch::submit::{KEEP_FOR, send};
+use crate::cli::workload::batch::submit::KEEP_FOR;
 use crate::cli::workload::new_job::NewJob;
 
 /// What the supervisor sends a node at the notice of a preemption or a drain. The node times the warning
@@ -94,57 +92,6 @@ async fn submit(
     Err(refused(format!("no partition takes the job; {}", refusals.join("; "))))
 }
 
-async fn submit_to(
-    partition: Option<&str>,
-    mut job: NewJob,
-    (given, demand): (&ParsedOptions, &Demand),
-    script: Option<&Script>,
-    context: &Context,
-) -> Result<JobId, Failure> {
-    job.queue =
-        partition.map(|name| QueueName::new(name).map_err(|_| invalid_partition(name))).transpose()?;
-    let offers = context.client.launchers(job.queue.as_ref()).await.map_err(|error| match error.code() {
-        Some(ProblemCode::UnknownQueue) => invalid_partition(partition.unwrap_or_default()),
-        _ => error.into(),
-    })?;
-    let queue = job.queue.as_ref().or(offers.default_queue.as_ref());
-    let queue = queue.ok_or_else(|| refused("Slurm's commands need servers of release 0.4"))?;
-    let launcher = offers.command_launcher().map_err(refused)?;
-
-    let constraints = constraints(given, demand)?;
-    let machines = async || machines_for(queue, &constraints, context).await;
-    let known = if size::needs_machines(given, demand)? { machines().await? } else { Vec::new() };
-    let size = Size::of(given, demand, &known)?;
-
-    let mut variables = variables(given, &size, job.name.as_deref().unwrap_or_default(), script.is_some())?;
-    variables.set("SLURM_JOB_PARTITION", queue);
-    let launch = launch(launcher, &describe(given, &size, script)?, variables, script)?;
-    let mut request = request(given, &size, launch, constraints.clone())?;
-    add_dependencies(given, &job, &mut request, context).await?;
-
-    let mut work = (request, script.map(|script| script.files.clone()).unwrap_or_default());
-    let Submitted { job_id: id, could_fit, .. } = match send_job(&job, &work, context).await {
-        Err(failure) if failure.message.contains("stop_grace_max") => {
-            work.0.stop_grace = None;
-            send_job(&job, &work, context).await?
-        }
-        sent => sent?,
-    };
-
-    // An empty fleet may only be starting, and a drained or lost machine may return.
-    let has_machines = offers.items.iter().any(|offer| offer.task_managers > 0) || offers.pools > 0;
-    if has_machines && could_fit != Some(true) {
-        let all = machines().await.unwrap_or_default();
-        let in_service = all.iter().filter(|machine| machine.is_active() || machine.is_pool());
-        let waits_for_machine = size.fits_on(&all) && !size.fits_on(in_service);
-        if !waits_for_machine {
-            refuse_if_never_fits(id.as_str(), given, context).await?;
-        }
-    }
-    given.warn_of_ignored();
-    Ok(id)
-}
-
 fn launch(
     launcher: Name,
     description: &Description,
@@ -168,60 +115,6 @@ fn launch(
             .with_hint("name some with --export"));
     }
     Ok(launch)
-}
-
-async fn machines_for(
-    queue: &QueueName,
-    constraints: &[Constraint],
-    context: &Context,
-) -> Result<Vec<Machine>, Failure> {
-    let mut machines = context.client.machines().await?.items;
-    // Servers of release 0.4 list no labels.
-    let has_labels = machines.iter().any(|machine| !machine.labels.is_empty());
-    machines.retain(|machine| {
-        machine.queues.contains(queue)
-            && (!has_labels || constraints.iter().all(|own| machine.satisfies(own)))
-    });
-    Ok(machines)
-}
-
-async fn send_job(
-    job: &NewJob,
-    work: &(BatchRequest, Vec<InputFile>),
-    context: &Context,
-) -> Result<Submitted, Failure> {
-    let failure = |error: ClientError| match error.code() {
-        Some(ProblemCode::UnknownJob) => refused(format!("Job dependency problem: {error}")),
-        Some(_) => error.into(),
-        None => Failure::from(error).with_hint("`sacct` shows whether it was submitted"),
-    };
-    if let Some(submitted) = job.submit(None, Some(work), context).await.map_err(failure)? {
-        return Ok(submitted);
-    }
-
-    // Earlier releases cannot defer a token.
-    let mut work = work.clone();
-    work.0.launch.terms_mut().request_token();
-    let id = job.create_numbered(context).await?;
-    send(id.as_str(), true, work, context).await.map_err(failure)?;
-    Ok(Submitted::new(id, None, None))
-}
-
-async fn refuse_if_never_fits(id: &str, given: &ParsedOptions, context: &Context) -> Result<(), Failure> {
-    let causes = context.client.explain_job(id).await.map(|explained| explained.causes).unwrap_or_default();
-    let Some(cause) = causes.iter().find(|cause| cause.cause == "never_fits") else { return Ok(()) };
-    context.client.delete_job(id).await?;
-    Err(size::unavailable(given).with_hint(printable(&cause.detail)))
-}
-
-fn invalid_partition(name: &str) -> Failure {
-    let hint = match node_folder() {
-        Some(_) => {
-            "a job's token is for its own queue; for another, `unset SLOTKEEPER_SERVERS SLOTKEEPER_TOKEN_FILE`"
-        }
-        None => "`sinfo` lists them",
-    };
-    refused(format!("invalid partition specified: {}", printable(name))).with_hint(hint)
 }
 
 fn new_job(given: &ParsedOptions, default_name: &str) -> Result<NewJob, Failure> {

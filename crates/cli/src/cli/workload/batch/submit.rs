@@ -3,11 +3,10 @@
 use std::path::PathBuf;
 
 use slotkeeper_api::batches::{Batch, BatchRequest, InputFile};
-use slotkeeper_api::ids::{JobId, Name};
+use slotkeeper_api::ids::JobId;
 use slotkeeper_api::job_options::TaskIndexes;
 use slotkeeper_api::jobs::{Job, JobState};
 use slotkeeper_api::launch::{Launch, OnDisconnect};
-use slotkeeper_api::launchers::COMMAND_LAUNCHER;
 use slotkeeper_api::resources::Profile;
 use slotkeeper_api::submission::Submitted;
 use slotkeeper_api::units::DurationText;
@@ -20,9 +19,11 @@ use crate::cli::failure::Failure;
 use crate::cli::framework::alloc::Rules;
 use crate::cli::values;
 use crate::cli::values::source::Source;
-use crate::cli::workload::job_options::{Command, JobOptions, LAUNCHER_HELP};
+use crate::cli::workload::job_options::{
+    Command, JobOptions, LAUNCHER_HELP, command_launcher, placeholder_launcher,
+};
 use crate::cli::workload::launch_options::{LaunchOptions, StopOptions};
-use crate::cli::workload::new_job::{NewJob, keyed_client};
+use crate::cli::workload::new_job::{NewJob, keyed_client, submit_directly};
 use crate::cli::workload::{input_dir, input_files};
 
 pub(crate) const KEEP_FOR: DurationText = DurationText { ms: 600_000 };
@@ -110,8 +111,7 @@ pub(super) struct Submission {
 
 /// A request whose `launch` is still to be set.
 pub(super) fn empty_request() -> BatchRequest {
-    let launcher = Name::new(COMMAND_LAUNCHER).expect("the name is valid");
-    BatchRequest::new(Launch { launcher, args: Vec::new(), env: Default::default() })
+    BatchRequest::new(Launch { launcher: placeholder_launcher(), args: Vec::new(), env: Default::default() })
 }
 
 fn replace<T: Clone>(value: &mut Option<T>, flag: &Option<T>) {
@@ -188,25 +188,35 @@ impl Submit {
 pub(crate) async fn run(submit: &Submit, context: &Context) -> Result<(), Failure> {
     let Submission { id: named, job, dir, files, command, mut request, source } = submit.submission()?;
     let mut files = input_files::read(&files)?;
-    let needs_queue = command.launcher.is_none() || dir.is_some();
-    let queue = job.queue_of(named.as_ref().filter(|_| needs_queue), context).await;
-    request.launch = command.launch(queue.as_ref(), context).await?;
+    let chooses_launcher = command.launcher.is_none();
+    request.launch = command.launch()?;
     crate::cli::workload::warnings::warn(&request.launch, &files, context.printer);
     if let Some(folder) = &dir {
+        let queue = job.queue_of(named.as_ref(), context).await;
         request.dir_id =
             input_dir::send(folder, (&request.launch, &mut files), queue.as_ref(), context).await?;
     } else if request.chdir.is_none() {
         input_dir::hint_if_forgotten(&request.launch, &files, context.printer);
     }
 
-    let work = (request, files);
-    // A job that exists has its own queue, and takes only the batch.
-    let submitted = if exists(named.as_ref(), context).await {
-        Ok(None)
-    } else {
-        job.submit(named.as_ref(), Some(&work), context).await
-    };
-    let (batch, could_fit) = match submitted.map_err(|error| source.failure(error, Failure::from))? {
+    let mut work = (request, files);
+    let mut submission = job.submission(named.as_ref(), Some(&work));
+    submission.choose_launcher = chooses_launcher;
+    let mut submitted = submit_directly(&submission, context).await;
+    if matches!(submitted, Ok(None)) {
+        if chooses_launcher {
+            let queue = job.queue_of(named.as_ref(), context).await;
+            work.0.launch.launcher = command_launcher(queue.as_ref(), context).await?;
+        }
+        // A job that exists has its own queue, and takes only the batch.
+        if !exists(named.as_ref(), context).await {
+            submitted = job.submit(named.as_ref(), Some(&work), context).await;
+        }
+    }
+
+    let submitted = submitted.map_err(|error| source.failure(error, Failure::from))?;
+    let has_store = submitted.as_ref().is_some_and(|submitted| submitted.has_store == Some(true));
+    let (batch, could_fit) = match submitted {
         Some(Submitted { batch: Some(batch), could_fit, .. }) => (batch, could_fit),
         Some(Submitted { job_id, .. }) => (context.client.batch(job_id.as_str()).await?, None),
         None => (submit_in_steps(named.as_ref(), &job, work, &source, context).await?, None),
@@ -220,7 +230,13 @@ pub(crate) async fn run(submit: &Submit, context: &Context) -> Result<(), Failur
     if could_fit != Some(true) {
         super::warn_if_never_fits(id, context).await;
     }
-    warn(&batch, &job, context).await;
+    if let Some(text) = super::blocked_text(&batch) {
+        context.printer.talk(&format!("warning: {text}"));
+    }
+    let may_lack_launcher = !chooses_launcher && batch.progress.waits_for.is_some();
+    if may_lack_launcher || !has_store {
+        warn_of_cluster(&batch, &job, context).await;
+    }
     Ok(())
 }
 
@@ -297,10 +313,7 @@ pub(crate) async fn send(
     submitted
 }
 
-async fn warn(batch: &Batch, job: &NewJob, context: &Context) {
-    if let Some(text) = super::blocked_text(batch) {
-        context.printer.talk(&format!("warning: {text}"));
-    }
+async fn warn_of_cluster(batch: &Batch, job: &NewJob, context: &Context) {
     let (store, offers) = tokio::join!(context.client.store(), context.client.launchers(job.queue.as_ref()));
     // The scheduler has no opinion on a batch that does not ask for slots yet.
     if let (Ok(offers), Some(launch), Some(_)) = (&offers, &batch.launch, &batch.progress.waits_for)

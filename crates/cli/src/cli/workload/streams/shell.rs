@@ -27,7 +27,7 @@ use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::cli::framework::alloc::Rules;
 use crate::cli::output::allocations::{end_reason, stderr_text};
-use crate::cli::workload::job_options::{Command, JobOptions, LAUNCHER_HELP};
+use crate::cli::workload::job_options::{Command, JobOptions, LAUNCHER_HELP, command_launcher};
 use crate::cli::workload::new_job::NewJob;
 use crate::cli::workload::pulls;
 use crate::cli::workload::run::{allocate, keep_uploaded};
@@ -80,7 +80,12 @@ pub(crate) async fn run(verb: &Shell, context: &Context) -> Result<ExitCode, Fai
     request.strategy = verb.rules.strategy();
     request.ranks = true;
 
-    let (request, files) = verb.options.complete(request, command, queue.as_ref(), context).await?;
+    let names_launcher = command.launcher.is_some();
+    let mut launch = command.launch()?;
+    if !names_launcher {
+        launch.launcher = command_launcher(queue.as_ref(), context).await?;
+    }
+    let (request, files) = verb.options.complete(request, launch, queue.as_ref(), context).await?;
     let mut signals = StopSignals::listen()
         .map_err(|error| Failure::new(Exit::Unavailable, format!("signals cannot be received: {error}")))?;
     let job = context.client.next_job_number().await?;
