@@ -2,6 +2,8 @@
 
   rate     --tasks of /bin/true on --slots, from `submit` to the end of `wait`; xargs and HyperQueue take turns with it,
            and so does `secured`: Slotkeeper with TLS, a tenant's token and a work user, as in docs/first-cluster.md
+  budget   the processor time of a task of `secured`, by process
+  traffic  the bytes that the leader sends to all parties, for a task of `secured` with 6 KB of variables
   scale    ten times as many tasks against --tasks, each on a new cluster
   follow   from a printed line to the output of `logs --follow`
   copy     how much the peak resident memory of any process grows during `cp`; for `cp` itself, above a copy of one byte
@@ -26,6 +28,7 @@ from pathlib import Path
 import short_tasks
 from cluster import BARE_PROGRAM, Cluster, between, cluster, parser, run
 from harness import PROGRAM, clean_environment
+from task_costs import budget, traffic
 
 TASKS, SLOTS, LINES, MIB = 2000, 16, 100, 1024
 ROUNDS = 3
@@ -144,7 +147,7 @@ def copy(options: Namespace) -> None:
 
 
 def main() -> None:
-    parts = {part.__name__: part for part in (rate, scale, follow, copy)}
+    parts = {part.__name__: part for part in (rate, budget, traffic, scale, follow, copy)}
     line = parser(__doc__)
     line.add_argument("--parts", nargs="+", choices=parts, default=list(parts), help="what to measure (all)")
     line.add_argument("--tasks", type=between(1, 10_000), default=TASKS, help=f"for rate and scale ({TASKS})")

@@ -85,11 +85,16 @@ def slotkeeper(tasks: int, slots: int) -> float:
 
 
 def secured(tasks: int, slots: int) -> float:
-    """Slotkeeper as docs/first-cluster.md sets it up: TLS, a tenant's token, and commands that run as a work user."""
     with Sandbox() as sandbox:
-        fleet = Fleet(sandbox)
-        fleet.start_agent("worker", ["--allow-commands", "--isolation", "required", *agent_size(slots)], ["env", "-i", PROGRAM])
-        alice = [*fleet.add_person("alice", "research").env, PROGRAM]
-
-        batch_seconds(alice, "warm", slots, ("--", "sh", "-c", f'[ "$(id -un)" = {WORK_USER} ]'))
+        _, alice = guide_cluster(sandbox, slots)
         return batch_seconds(alice, "job", tasks, ("--", TRUE))
+
+
+def guide_cluster(sandbox: Sandbox, slots: int) -> tuple[Fleet, list[str]]:
+    """As docs/first-cluster.md sets it up: TLS, a tenant's token, and a work user. Also returns the tenant's command."""
+    fleet = Fleet(sandbox)
+    fleet.start_agent("worker", ["--allow-commands", "--isolation", "required", *agent_size(slots)], ["env", "-i", PROGRAM])
+    alice = [*fleet.add_person("alice", "research").env, PROGRAM]
+
+    batch_seconds(alice, "warm", slots, ("--", "sh", "-c", f'[ "$(id -un)" = {WORK_USER} ]'))
+    return fleet, alice
