@@ -111,6 +111,8 @@ def test_an_installation_keeps_its_variables_jars_jvm_options_and_gpus(sandbox: 
     assert "-Dtext=" in of_controller and "jdwp" not in of_controller
 
     step("the thresholds for compilation can be left to Java")
+    for role in ("main", "task"):
+        (folder / f"{role}.json").unlink()
     app.apply(config={"slotkeeper.compile-later": "false"})
     assert "CompileThresholdScaling" not in fleet.log_file(app.leader()).with_name("jvm.options").read_text()
 
