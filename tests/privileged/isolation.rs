@@ -158,7 +158,7 @@ fn tasks_of_one_job_share_a_cgroup_in_turn_and_keep_their_own_peaks() {
 
     for pair in site.attempts("first").chunks(2) {
         let peaks_mib = [0, 1].map(|task| pair[task]["memory_peak_bytes"].as_u64().unwrap() >> 20);
-        assert!(matches!(peaks_mib, [64.., ..4]), "{pair:?}");
+        assert!(matches!(peaks_mib, [(64..), 0..4]), "{pair:?}");
     }
     let parent = cgroup_of("self", "memory");
     until("the cgroups are removed", || {
