@@ -27,21 +27,21 @@ class IdleConnections:
         for _, _, connection in self._idle:
             connection.close()
 
-    def take(self, server: object) -> HTTPConnection | None:
+    def take(self, key: object) -> HTTPConnection | None:
         with suppress(IndexError):
             while True:
                 owner, expires_at, connection = self._idle.pop()
-                if owner == (os.getpid(), server) and time.monotonic() < expires_at and not is_closed_by_peer(connection):
+                if owner == (os.getpid(), key) and time.monotonic() < expires_at and not is_closed_by_peer(connection):
                     return connection
                 connection.close()
         return None
 
-    def keep(self, server: object, connection: HTTPConnection) -> None:
+    def keep(self, key: object, connection: HTTPConnection) -> None:
         """The connection's last answer must have been read in full."""
         if connection.sock is None or len(self._idle) >= IDLE_CONNECTIONS_MAX:
             connection.close()
         else:
-            self._idle.append(((os.getpid(), server), time.monotonic() + IDLE_SECONDS_MAX, connection))
+            self._idle.append(((os.getpid(), key), time.monotonic() + IDLE_SECONDS_MAX, connection))
 
 
 def is_closed_by_peer(connection: HTTPConnection) -> bool:

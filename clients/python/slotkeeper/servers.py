@@ -26,9 +26,11 @@ LATE_AFTER, PROBE_INTERVAL = 0.5, 0.25
 class Servers:
     """It holds no lock, so that a client can be copied, pickled and forked. A race costs a probe or a detour."""
 
-    def __init__(self, listed: list[Server], connection: Callable[[Server, float], HTTPConnection]) -> None:
+    def __init__(
+        self, listed: list[Server], connection: Callable[[Server, float], HTTPConnection], trust: Callable[[], object]
+    ) -> None:
         self.listed, self.current = listed, listed[0]
-        self._connection = connection
+        self._connection, self._trust = connection, trust
         self._idle = IdleConnections()
         self._connect_timeout = CONNECT_TIMEOUT_MIN
         self._node_ids: dict[Server, str | None] = {}
@@ -85,7 +87,9 @@ class Servers:
         """The connection for one try. Unless it is patient, it fails early at a silent server if there are others."""
         others = [] if is_patient else self._others(server)
         connect_timeout = min(timeout, self._connect_timeout) if others else timeout
-        connection = self._idle.take(server) or self._connection(server, connect_timeout)
+        # A change of the CA file ends the connections that the old CAs have verified.
+        key = (server, self._trust())
+        connection = self._idle.take(key) or self._connection(server, connect_timeout)
         witnesses = cycle(others)
 
         try:
@@ -99,7 +103,7 @@ class Servers:
             # The next call would read the answer to this one.
             connection.close()
             raise
-        self._idle.keep(server, connection)
+        self._idle.keep(key, connection)
 
     def _open(self, connection: HTTPConnection) -> None:
         started = time.monotonic()

@@ -176,7 +176,7 @@ class Transport:
         scheme = "https" if authorities.context() else "http"
         if not (listed := [parse_server(name.strip(), scheme) for name in names]):
             raise ValueError("there are no servers")
-        self._servers = Servers(listed, authorities.connection)
+        self._servers = Servers(listed, authorities.connection, authorities.context)
         if self._context and (preferred := self._context.preferred()) in names:
             self._servers.current = listed[names.index(preferred)]
         if not 0 < timeout <= TIMEOUT_MAX:
