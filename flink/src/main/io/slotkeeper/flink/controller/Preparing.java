@@ -19,6 +19,8 @@ final class Preparing {
 
     private final Deployment deployment;
     private final Stopwatch sinceProgress = new Stopwatch();
+    /** A GPU is requested as a device and as a count in turn, and one of the two forms may fit nowhere. */
+    private final Stopwatch sinceCouldFit = new Stopwatch();
 
     Preparing(Deployment deployment) {
         this.deployment = deployment;
@@ -46,9 +48,12 @@ final class Preparing {
         String cause = shortage.path("cause").asText();
         if (!haveStarted || cause.matches(RunView.ROOM_IS_COMING)) {
             sinceProgress.reset();
+        } else if (!cause.isEmpty() && !cause.matches(RunView.ROOM_NEVER_COMES)) {
+            sinceCouldFit.reset();
         }
 
-        if (workers.isEmpty() && cause.matches(RunView.ROOM_NEVER_COMES) && sinceProgress.exceeds(ROOM_WAIT)) {
+        boolean neverFits = cause.matches(RunView.ROOM_NEVER_COMES) && sinceCouldFit.exceeds(ROOM_WAIT);
+        if (workers.isEmpty() && neverFits && sinceProgress.exceeds(ROOM_WAIT)) {
             throw new Refusal("its processes cannot be placed: " + shortage.path("detail").asText()
                     + "; compare its sizes, `placement` and `flink_version` with the agents and the queue");
         } else if (haveStarted && isComplete || sinceProgress.exceeds(ROOM_WAIT)) {

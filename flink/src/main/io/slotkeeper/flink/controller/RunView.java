@@ -99,10 +99,12 @@ public final class RunView {
                 return requirement;
             }
         }
-        JsonNode cause = workers.explanation().path("causes").path(0);
-        if (cause.isObject()) {
+        for (JsonNode cause : workers.explanation().path("causes")) {
             lastShortage = cause;
             sinceShortage.reset();
+            if (!cause.path("cause").asText().matches(ROOM_NEVER_COMES)) {
+                break;
+            }
         }
         return sinceShortage.exceeds(BETWEEN_REQUESTS) ? MissingNode.getInstance() : lastShortage;
     }
