@@ -79,14 +79,7 @@ pub(super) async fn run(apply: &Apply, context: &Context) -> Result<(), Failure>
         if !apply.dry_run {
             controller.cluster.iter().try_for_each(refuse_if_failing)?;
         }
-        let hint = if known.is_idle() {
-            format!("; `slotkeeper flink resume {name}` starts it")
-        } else {
-            String::new()
-        };
-        context
-            .printer
-            .talk(&format!("nothing has changed: version {} is {}{hint}", known.version, known.phase));
+        context.printer.talk(&unchanged_message(&wanted, known));
     } else if !is_same {
         warn_of_retry(&controller, &new).await?;
         warn_of_labels(&wanted, &controller).await;
@@ -127,6 +120,15 @@ pub(super) async fn run(apply: &Apply, context: &Context) -> Result<(), Failure>
         .printer
         .data(&Report { changes: &changes, cluster: Some(&cluster) }, |_| get::summary(&cluster, context));
     Ok(())
+}
+
+fn unchanged_message(wanted: &Wanted, application: &FlinkApplication) -> String {
+    let hint = if application.is_idle() {
+        format!("; `slotkeeper flink resume {}` starts it", wanted.up.name)
+    } else {
+        String::new()
+    };
+    format!("nothing has changed: version {} is {}{hint}", application.version, application.phase)
 }
 
 /// Status 0 must not stand for a job that keeps failing.
