@@ -168,15 +168,16 @@ export async function read(target, query = {}) {
 }
 
 /**
- * Reads from the leader, which alone knows heartbeats and waiting requests. Without a leader, reads this replica's copy.
+ * Reads from the leader, which alone knows heartbeats, waiting requests and the rows of tables. Without a leader, reads this replica's copy.
  * @param {string} target
+ * @param {Record<string, string>} [query]
  * @returns {Promise<any>}
  */
-export async function readFromLeader(target) {
+export async function readFromLeader(target, query) {
   try {
-    return await (await send(target)).json();
+    return await (await send(query ? `${target}?${new URLSearchParams(query)}` : target)).json();
   } catch (error) {
-    if (error instanceof ApiError && error.status >= 500) return read(target);
+    if (error instanceof ApiError && error.status >= 500) return read(target, query);
     throw error;
   }
 }

@@ -1,10 +1,11 @@
-// Turns the colour codes of a terminal into styles. All other codes are dropped.
+// Turns the colour codes of a terminal into styles, and lets progress bars redraw their lines. All other codes are dropped.
 
 import { h } from "./dom.js";
-import { plain, withoutCodes } from "./format.js";
+import { withoutCodes } from "./format.js";
 
+/** A colour, a move up, or a move to the start of the line. */
 // eslint-disable-next-line no-control-regex
-const COLOUR_CODE = /\x1b\[([\d;:]*)m/;
+const KNOWN_CODE = /(\x1b\[(?:[\d;:]*m|\d{0,2}[AF]|[01]?G)|\r(?!\n))/;
 /** The variables of the style sheet for black, red, green, yellow, blue, magenta, cyan and white. Each is readable in both themes. */
 const NAMED = ["muted", "bad", "good", "warn", "accent", "magenta", "cyan", "text"];
 
@@ -17,27 +18,53 @@ const EFFECTS = new Map()
 
 /** @typedef {{text: string, style?: Record<string, string>}} Run */
 
-/** Remembers the style from one piece of a log to the next. */
+/** Remembers the style and the cursor from one piece of a log to the next. */
 export class Painter {
   constructor() {
     /** @type {Record<string, string>} */
     this.style = {};
-    this.isAfterReturn = false;
+    /** How many lines at the end the next text replaces. They stay until it comes, so a bar's last state is shown. */
+    this.staleLines = 0;
   }
 
   /**
    * @param {string} output it must not end within a code
-   * @returns {Run[]}
+   * @param {Run[]} [runs] the earlier output, which is changed and returned
    */
-  paint(output) {
-    return output.split(COLOUR_CODE).flatMap((part, index) => {
-      if (index % 2 === 1) this.style = restyled(this.style, part);
-      const visible = index % 2 === 0 && withoutCodes(part);
-      if (!visible) return [];
-      const text = plain(this.isAfterReturn ? visible.replace(/^\n/, "") : visible);
-      this.isAfterReturn = visible.endsWith("\r");
-      return [{ text, style: Object.values(this.style).some(Boolean) ? this.style : undefined }];
+  paint(output, runs = []) {
+    output.split(KNOWN_CODE).forEach((part, index) => {
+      if (index % 2 === 0) this.write(withoutCodes(part).replaceAll("\r", ""), runs);
+      else if (part.endsWith("m")) this.style = restyled(this.style, part.slice(2, -1));
+      else this.staleLines = Math.max(1, this.staleLines) + (/[AF]$/.test(part) ? Number(part.slice(2, -1)) || 1 : 0);
     });
+    return runs;
+  }
+
+  /**
+   * @param {string} text
+   * @param {Run[]} runs
+   */
+  write(text, runs) {
+    // Above the last line, a line end only moves down.
+    for (; this.staleLines > 1 && text.startsWith("\n"); this.staleLines--) text = text.slice(1);
+    if (!text) return;
+    if (!text.startsWith("\n")) dropLines(runs, this.staleLines);
+    this.staleLines = 0;
+    runs.push({ text, style: Object.values(this.style).some(Boolean) ? this.style : undefined });
+  }
+}
+
+/**
+ * @param {Run[]} runs
+ * @param {number} lines how many to remove from the end
+ */
+function dropLines(runs, lines) {
+  while (lines > 0 && runs.length > 0) {
+    const [{ text, style }] = runs.splice(-1);
+    const end = text.lastIndexOf("\n");
+    if (end < 0) continue;
+    lines--;
+    runs.push({ text: text.slice(0, lines === 0 ? end + 1 : end), style });
   }
 }
 

@@ -48,13 +48,13 @@ export const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? "
 export const words = (name) => name.replaceAll("_", " ");
 
 /** @param {string} word */
-const quoted = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
+export const quoted = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
 
 /**
- * A launcher and its arguments, quoted so that a shell reads the same words.
+ * A launcher and its arguments, quoted so that a shell reads the same words. The launcher `command` only runs its arguments.
  * @param {{launcher: string, args?: string[]}} launch
  */
-export const commandText = ({ launcher, args = [] }) => [launcher, ...args].map(quoted).join(" ");
+export const commandText = ({ launcher, args = [] }) => (launcher === "command" ? args : [launcher, ...args]).map(quoted).join(" ");
 
 /** @param {number} value */
 export function bytes(value) {
@@ -68,6 +68,16 @@ export function duration(milliseconds) {
   if (seconds < 120) return `${seconds} s`;
   if (seconds < 7200) return `${Math.round(seconds / 60)} min`;
   return seconds < 172800 ? `${Math.round(seconds / 3600)} h` : `${Math.round(seconds / 86400)} d`;
+}
+
+/**
+ * A duration that is exact enough to choose a time limit by.
+ * @param {number} milliseconds
+ */
+export function fineDuration(milliseconds) {
+  const seconds = milliseconds / 1000;
+  if (seconds < 120) return `${short(seconds)} s`;
+  return seconds < 7200 ? `${short(seconds / 60)} min` : `${short(seconds / 3600)} h`;
 }
 
 /** @param {string | number} time */

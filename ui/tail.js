@@ -82,20 +82,20 @@ export class Tail {
   take(piece) {
     if (!this.last) this.isCut = piece.offset > 0;
     else if (piece.offset > this.last.next_offset) {
-      this.append([{ text: `${this.decoder.decode()}\n[${bytes(piece.offset - this.last.next_offset)} left out]\n` }]);
+      this.runs.push({ text: `${this.decoder.decode()}\n[${bytes(piece.offset - this.last.next_offset)} left out]\n` });
       this.painter = new Painter();
       this.unfinished = "";
     }
     this.removedBytes += piece.removed_bytes ?? 0;
     const text = this.unfinished + this.decoder.decode(fromBase64(piece.data), { stream: !piece.ended });
     this.unfinished = piece.ended ? "" : UNFINISHED_CODE.exec(text)?.[0] ?? "";
-    this.append(this.painter.paint(text.slice(0, text.length - this.unfinished.length)));
+    this.painter.paint(text.slice(0, text.length - this.unfinished.length), this.runs);
+    this.trim();
     Object.assign(this, { last: piece, state: piece.ended ? "ended" : "live", error: "" });
   }
 
-  /** @param {import("./colours.js").Run[]} added */
-  append(added) {
-    let runs = this.runs.concat(added);
+  trim() {
+    let { runs } = this;
     if (runs.length > RUNS_MAX) runs = [{ text: runs.slice(0, -RUNS_MAX / 2).map((run) => run.text).join("") }, ...runs.slice(-RUNS_MAX / 2)];
     const length = runs.reduce((sum, run) => sum + run.text.length, 0);
     if (length > CHARACTERS_MAX) {

@@ -90,7 +90,7 @@ declare namespace Api {
     release: string | null;
   }
   interface Cluster { cluster_id: string | null; leader_id: number | null; term: number; feature_level: number; members: Member[] }
-  interface Event { id: string; kind: string; time: string; job_id?: string; task_manager_id?: string; allocation_id?: string }
+  interface Event { id: string; kind: string; time: string; job_id?: string; task_manager_id?: string; allocation_id?: string; cause?: string }
   interface Allocation {
     devices?: { kind: string; id: string; share: number }[];
     allocation_id: string;
@@ -101,12 +101,13 @@ declare namespace Api {
     fencing_token: number;
     state: string;
     requirement?: string;
-    launch?: { launcher: string; args?: string[] };
+    launch?: { launcher: string; args?: string[]; env?: Record<string, string> };
     task?: TaskOfProcess;
     revoke_at?: string;
     unreachable?: boolean;
     stopping?: boolean;
   }
+  interface Exit { code: number | null; out_of_memory: boolean; stderr_tail?: string }
   interface EndedAllocation {
     allocation_id: string;
     job_id: string;
@@ -115,7 +116,7 @@ declare namespace Api {
     reason: string;
     cause?: string;
     reason_detail?: string;
-    exit?: { stderr_tail?: string };
+    exit?: Exit;
   }
   interface TaskManager {
     devices?: { kind: string; id: string; free: number }[];
@@ -176,6 +177,22 @@ declare namespace Api {
     blocked_by?: Dependency;
     max_failures?: number;
     results?: string[];
+    required_results?: string[];
+    /** Older servers lack it, and all that follows. */
+    requested?: Size;
+    devices?: Record<string, number>;
+    table_format?: string;
+    input_from?: string[];
+    never_fits?: { job_id: string; detail: string };
+  }
+  interface Size { cpu_millis: number; memory_bytes: number; max_duration?: string }
+  interface Row { line: number; text?: string }
+  interface Spread { median: number; max: number; tasks: number }
+  interface BatchUsage extends Partial<Record<"cpu_ms" | "cpu_millis" | "memory_peak_bytes" | "duration_ms", Spread>> {
+    tasks: number;
+    granted?: Size;
+    out_of_memory: number;
+    timed_out: number;
   }
   interface Attempt {
     task: number;
@@ -192,6 +209,7 @@ declare namespace Api {
     memory_peak_bytes: number | null;
     left_processes: boolean;
     pulling?: boolean;
+    granted?: Size;
   }
   interface FailedAttempt {
     task: number;
@@ -200,11 +218,12 @@ declare namespace Api {
     task_manager_id: string;
     cause: string;
     detail: string | null;
-    exit: { stderr_tail?: string } | null;
+    exit: Exit | null;
+    row?: Row;
     interrupted: boolean;
     ended_at: string;
   }
-  interface Task { index: number; status: string; attempt: number | null; cause: string | null; last_attempt?: Attempt; ended?: boolean }
+  interface Task { index: number; status: string; attempt: number | null; cause: string | null; last_attempt?: Attempt; ended?: boolean; row?: Row }
   interface TaskOfProcess { index: number; attempt: number; batch: boolean }
   interface Process {
     allocation_id: string;

@@ -36,9 +36,14 @@ export const sentence = (text) => plain(text).split("`").map((part, index) => (i
 /**
  * Why a process ended, and the end of its stderr.
  * @param {string | null | undefined} detail
- * @param {{stderr_tail?: string} | null | undefined} exit
+ * @param {Api.Exit | null | undefined} exit
  */
-export const endDetail = (detail, exit) => [detail && plain(detail), exit?.stderr_tail && h("pre", {}, spans(new Painter().paint(exit.stderr_tail)))];
+export function endDetail(detail, exit) {
+  return [detail && plain(detail), exit?.stderr_tail && h("div.stderr", {}, h("pre", {}, spans(new Painter().paint(exit.stderr_tail))))];
+}
+
+/** @param {Api.Row} row */
+export const rowName = ({ line, text }) => [`line ${line}`, text && [": ", h("code", {}, plain(text))]];
 
 /** @param {Child[]} text */
 export const warning = (...text) => h("p.notice.warn", {}, text);
@@ -51,13 +56,22 @@ export const warning = (...text) => h("p.notice.warn", {}, text);
 export const link = (section, id) => (mayOpen(section) ? h("a", { href: href(section, id) }, id) : id);
 
 /**
- * A link to the output of one process.
+ * @param {number} task
+ * @param {Route} route of the task's job
+ */
+export function taskLink(task, { id, query }) {
+  return h("a", { href: href("jobs", id, { ...Object.fromEntries(query), task: String(task) }), title: `Attempts of task ${task}` }, task);
+}
+
+/**
+ * A link to the output of one process, or to its error if it has failed.
  * @param {string} job
- * @param {{allocation_id: string, task_manager_id: string}} process
+ * @param {{allocation_id: string, task_manager_id: string, exit?: Api.Exit | null}} process
  * @param {number} [task]
  */
-export function logLink(job, { allocation_id: process, task_manager_id: on }, task) {
-  return h("a", { href: href("logs", job, { task: String(task ?? ""), process, on }) }, "Logs");
+export function logLink(job, { allocation_id: process, task_manager_id: on, exit }, task) {
+  const stream = exit?.stderr_tail && exit.code !== 0 ? "stderr" : "";
+  return h("a", { href: href("logs", job, { task: String(task ?? ""), process, on, stream }) }, "Logs");
 }
 
 /**

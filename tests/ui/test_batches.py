@@ -43,9 +43,10 @@ def test_a_batch_shows_its_progress_tasks_and_failures(page, cluster, tmp_path):
     page.get_by_role("link", name="sweep").click()
     expect(page.get_by_role("progressbar")).to_have_attribute("aria-valuenow", "23")
     expect(card(page, "Batch").get_by_role("listitem")).to_have_text(["22 succeeded", "1 failed"])
-    failures = card(page, "Latest attempts")
-    expect(failures.locator("td:nth-child(-n+2)")).to_have_text(["7", "2", "7", "1"])
-    expect(failures.locator("pre")).to_have_text([MARKUP] * 2)
+    failures = card(page, "Failures")
+    expect(failures.locator("b")).to_have_text("1 task, 2 attempts")
+    expect(failures.locator(".task")).to_contain_text("Task 7 · Logs attempt 2 on worker")
+    expect(failures.locator("pre")).to_have_text(MARKUP)
     expect(failures).to_contain_text("status 3")
     expect(main.locator("img, script")).to_have_count(0)
 
@@ -94,6 +95,8 @@ def test_a_tenant_reads_the_logs_of_each_task_and_attempt(page, tmp_path):
             page.keyboard.press("Enter")
             expect(log).to_have_text("out 1.2")
             page.get_by_label("Process").select_option(label="Task 1, attempt 1, on worker")
+            expect(log).to_have_text(MARKUP)
+            page.get_by_role("button", name="stdout").click()
             expect(log).to_have_text("out 1.1")
             page.get_by_role("button", name="stderr").click()
             expect(log).to_have_text(MARKUP)
@@ -101,7 +104,8 @@ def test_a_tenant_reads_the_logs_of_each_task_and_attempt(page, tmp_path):
             expect(main.locator("h1 .badge")).to_have_text("ended")
 
             page.get_by_role("link", name="ours").click()
-            card(page, "Latest attempts").get_by_role("link", name="Logs").first.click()
+            card(page, "Failures").get_by_role("link", name="Logs").first.click()
+            page.get_by_role("button", name="stdout").click()
             expect(log).to_have_text(re.compile(r"out [01]\.1"))
             page.goto(re.sub("process=.{8}", "process=00000000", page.url))
             expect(main.locator("h1 .badge")).to_have_text("unavailable")
@@ -224,13 +228,12 @@ def test_a_task_shows_each_attempt_with_its_log(page: Page, cluster: DevCluster,
         second = ["2", "running", "worker", DATE, DURATION, NONE, NONE, NONE, "Logs Files"]
         expect(attempts.get_by_role("cell")).to_have_text(second + first)
         expect(card(page, "Batch").locator(".notice")).to_have_text(f"1 attempt {left}. Their output may be cut off.")
-        for title in ["Latest attempts", "Recently ended"]:
-            expect(card(page, title).locator("pre")).to_have_text("red")
+        expect(card(page, "Failures").locator("pre")).to_have_text("red")
         (tmp_path / "go").touch()
         ended = ["0", "succeeded", "2", "worker", DATE, DURATION, "0", SIZE, NONE, "Logs Files", ""]
         expect(card(page, "Tasks").get_by_role("cell")).to_have_text(ended)
         attempts.get_by_role("link", name="Logs").last.click()
-        expect(page.get_by_role("log")).to_have_text("out 1")
+        expect(page.get_by_role("log")).to_contain_text("red")
 
 
 def test_a_batch_names_the_machine_that_it_avoids(page: Page, cluster: DevCluster) -> None:
@@ -253,7 +256,7 @@ def test_a_batch_names_the_lost_machine_that_it_waits_for_and_its_dropped_record
     with dev_cluster(heartbeat_timeout="5s") as cluster:
         cluster.submit("job", "sh", tasks=2, gang=True)
         cluster.register("tm-1", launchers=["sh"])
-        page.route("**/batch?*", drop_records)
+        page.route("**/batch", drop_records)
         notices = visit(page, cluster.servers[0], "jobs/job").locator(".notice")
         expect(notices.filter(has_text="dropped")).to_contain_text("1,200 attempts")
         page.unroute_all(behavior="wait")

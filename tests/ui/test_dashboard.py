@@ -102,6 +102,15 @@ def test_an_unhealthy_task_manager_shows_why(page: Page, cluster: DevCluster) ->
     expect(page.locator("#page").locator("img, script")).to_have_count(0)
 
 
+def test_a_fleet_card_shows_resources_and_no_internal_labels(page: Page, cluster: DevCluster) -> None:
+    profile = {"cpu_cores": 8, "task_heap_memory": "16GiB", "extended_resources": {"gpu": 4}}
+    cluster.register("tm-1", total_profile=profile, labels={"command.agent": "tm-1", "command.size": "8c4g", "zone": "a"})
+    cluster.put_job("job")
+    cluster.allocate("job")
+    lines = visit(page, cluster.servers[0], "fleet").locator(".machine .about small")
+    expect(lines).to_have_text(["Cores: 2 of 8", "Memory: 4 GiB of 16 GiB", "GPUs: 1 of 4", "zone=a"])
+
+
 def test_queues_open_on_the_resource_of_their_guarantees(page: Page, cluster: DevCluster) -> None:
     cluster.request("PUT", "/v1/queues/red", {"guaranteed": {"cpu_cores": 4}, "maximum": {"slots": 9}})
     main = visit(page, cluster.servers[0], "queues")

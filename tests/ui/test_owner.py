@@ -109,6 +109,7 @@ def test_a_refused_write_shows_its_reason(page: Page, cluster: DevCluster) -> No
 
 
 def test_a_job_names_the_jobs_that_it_waits_for(page: Page, cluster: DevCluster) -> None:
+    cluster.register("tm-1", launchers=["sh"])
     cluster.submit("first", "sh", hold=True)
     cluster.submit("second", "sh", after=["first"])
     cluster.submit("third", "sh", after=["second"], gang=True, tasks=2)

@@ -128,6 +128,6 @@ def test_a_command_keeps_its_words(page: Page, cluster: DevCluster) -> None:
     cluster.submit("job", "sh", words)
 
     visit(page, cluster.servers[0], "jobs/job")
-    for place in [fact(page, "Process"), card(page, "Allocations").locator("code")]:
+    for place in [fact(page, "Command"), card(page, "Allocations").locator("code")]:
         expect(place).to_contain_text("sh -c 'echo")
         assert shlex.split(place.inner_text()) == ["sh", *words]

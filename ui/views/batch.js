@@ -1,11 +1,13 @@
 // The parts of a job's view that show its batch: progress, gaps, attempts and tasks.
 
 import { taskAction } from "../actions.js";
-import { list, mayChange, messageOf, path, rarely, read, send } from "../api.js";
+import { list, mayChange, messageOf, path, rarely, read, readFromLeader, send } from "../api.js";
 import { h } from "../dom.js";
-import { bytes, commandText, count, date, duration, number, plain, words } from "../format.js";
+import { bytes, count, date, duration, number, plain, words } from "../format.js";
 import { href } from "../route.js";
-import { badge, card, choice, empty, endDetail, facts, link, logLink, outputLinks, percent, rowLimit, table, warning } from "../widgets.js";
+import { badge, card, choice, empty, facts, link, outputLinks, percent, rowName, sentence, table, taskLink, warning } from "../widgets.js";
+import { loadFailed } from "./failures.js";
+import { sizeText } from "./submission.js";
 import { estimate, lengthOf, loadTimeline } from "./timeline.js";
 
 const TASKS_PER_PAGE = 20;
@@ -29,6 +31,8 @@ const CONDITIONS = new Map([["after", "succeeds"], ["after_any", "ends"], ["afte
  * @typedef {object} BatchData
  * @property {Api.Batch} batch
  * @property {Api.Task[]} tasks
+ * @property {Api.Attempt[]} failed
+ * @property {Api.BatchUsage | null} usage null from an older server
  * @property {string} [next]
  * @property {{task: string, attempts: Api.Attempt[]} | null} opened
  * @property {import("./timeline.js").Timeline} timeline
@@ -43,19 +47,24 @@ const lookedAt = rarely();
  * @returns {Promise<BatchData>}
  */
 export async function loadBatch(job, query) {
-  const [batch, status] = [await read(`${job}/batch`), query.get("status")];
+  // Only the leader knows whether a job can ever fit.
+  const [batch, status] = [await readFromLeader(`${job}/batch`), query.get("status")];
   /** @type {Api.Task[]} */
   const tasks = [];
   let next = query.get("cursor") ?? undefined;
+  const readPage = batch.table_format ? readFromLeader : read;
   // With a filter, a page can be short or empty although more tasks match.
   do {
-    const page = await read(`${job}/batch/tasks`, { limit: String(TASKS_PER_PAGE - tasks.length), ...(status && { status }), ...(next && { cursor: next }) });
+    const limit = String(TASKS_PER_PAGE - tasks.length);
+    const page = await readPage(`${job}/batch/tasks`, { limit, ...(status && { status }), ...(next && { cursor: next }) });
     tasks.push(...page.items);
     next = page.next_cursor;
   } while (next && tasks.length < TASKS_PER_PAGE);
   const task = query.get("task");
-  const timeline = await loadTimeline(job, batch);
-  return { batch, tasks, next, timeline, opened: task ? { task, attempts: await loadAttempts(job, task) } : null };
+  const [timeline, failed, usage] = await Promise.all([
+    loadTimeline(job, batch), loadFailed(job, batch), batch.requested ? read(`${job}/batch/usage`).catch(() => null) : null,
+  ]);
+  return { batch, tasks, next, timeline, failed, usage, opened: task ? { task, attempts: await loadAttempts(job, task) } : null };
 }
 
 /**
@@ -71,6 +80,16 @@ async function loadAttempts(job, task) {
   /** @type {Api.Attempt[]} */
   const ended = await list(`${job}/batch/attempts`, { task });
   return newest && !ended.some((attempt) => attempt.allocation_id === newest.allocation_id) ? [...ended, newest] : ended;
+}
+
+/**
+ * The allocations of the attempts that ended without success. No results are expected of them.
+ * @param {string} id
+ */
+async function findUnsuccessful(id) {
+  /** @type {Api.Attempt[]} */
+  const attempts = await list(path`/v1/jobs/${id}/batch/attempts`, {}, (items) => items.length < PROCESSES_MAX);
+  return new Set(attempts.filter((attempt) => attempt.outcome !== "succeeded").map((attempt) => attempt.allocation_id));
 }
 
 /**
@@ -94,6 +113,10 @@ async function findGaps(id, batch) {
     isStoreAway ||= Boolean(page.store_unreachable);
     after = page.next_after;
   }
+  if (processes.some((process) => process.result_problem)) {
+    const unsuccessful = await findUnsuccessful(id);
+    for (const process of processes) if (unsuccessful.has(process.allocation_id)) delete process.result_problem;
+  }
   const newest = [...new Map(processes.map((process) => [process.task?.index ?? 0, process]))].sort((a, b) => a[0] - b[0]);
   const gaps = GAPS.flatMap(([member, text]) => {
     const tasks = newest.filter(([, process]) => process[member]).map(([index]) => index);
@@ -112,12 +135,22 @@ async function findGaps(id, batch) {
  * @param {Api.Batch} batch
  * @param {Api.Job} job
  */
-function warnings(batch, { job_id: id, state, created_at: created }) {
-  const { unreachable = [], avoided = [], attempts_with_left_processes: left, attempts_dropped: dropped } = batch;
+export function gapsCard(batch, { job_id: id, state, created_at: created }) {
   const hasOutput = state === "running" && batch.waiting < batch.tasks;
   const gaps = hasOutput && lookedAt(`${id} ${created} ${batch.ended_at}`, () =>
     findGaps(id, batch).catch((error) => [`It is not known whether output is missing: ${messageOf(error)}`]));
+  return gaps && gaps.length > 0 && card("Missing output", gaps.map((gap) => warning(gap)));
+}
+
+/**
+ * @param {Api.Batch} batch
+ * @param {Api.Job} job
+ */
+function warnings(batch, { job_id: id }) {
+  const { unreachable = [], avoided = [], attempts_with_left_processes: left, attempts_dropped: dropped, never_fits: unfit } = batch;
   return [
+    unfit && h("p.notice.bad", {}, unfit.job_id === id ? "It" : ["It waits for job ", link("jobs", unfit.job_id), ", which"],
+      " cannot start on the present machines: ", sentence(unfit.detail), ". It keeps waiting, because a machine may join."),
     batch.blocked_by && blockage(batch.blocked_by),
     unreachable.map(({ task_manager_id: machine, tasks, until }) =>
       warning("Waits for ", link("fleet", machine), ` until ${date(until)}: it is lost, and may still run ${count(tasks, "task")}. If it is off, `,
@@ -125,7 +158,6 @@ function warnings(batch, { job_id: id, state, created_at: created }) {
     avoided.map(({ task_manager_id: machine, until }) => warning("Avoids ", link("fleet", machine), ` until ${date(until)}, because tasks have failed there.`)),
     left > 0 && warning(`${count(left, "attempt")} ${LEFT_BEHIND}. Their output may be cut off.`),
     dropped > 0 && warning(`The cluster has dropped the oldest records: ${count(dropped, "attempt")}.`),
-    gaps && gaps.map((gap) => warning(gap)),
   ];
 }
 
@@ -154,49 +186,20 @@ export function progressBar(progress) {
  * @param {Api.Job} job
  */
 export function progressCard({ batch, timeline }, job) {
-  const { launch, submitted_at: submitted, ended_at: ended, expires_at: expires } = batch;
+  const { submitted_at: submitted, ended_at: ended, expires_at: expires } = batch;
   return card(`${batch.gang ? "Gang" : "Batch"} of ${count(batch.tasks, "task")}`,
     progressBar(batch),
     h("ul.legend.progress", {}, STATUSES.map((status) => batch[status] > 0
       && h("li", {}, h("i.swatch", { class: status }), h("b", {}, number(batch[status])), ` ${status}`))),
     facts([
-      ["Process", launch && h("pre", {}, commandText(launch))],
-      ["Indexes", batch.array],
       ["Starts once", batch.dependencies?.map(dependencyLine)],
       ["At a time", batch.parallel < batch.tasks && `at most ${number(batch.parallel)}`],
-      ["Retries", batch.retries],
-      ["Stops after", batch.max_failures && count(batch.max_failures, "failed task")],
-      ["Results", batch.results && h("code", {}, batch.results.join(" "))],
       ["Submitted", date(submitted)],
       ["Estimated end", estimate(batch, timeline)],
       ["Ended", ended && `${date(ended)}, after ${duration(Date.parse(ended) - Date.parse(submitted))}`],
       ["Kept until", expires && date(expires)],
     ]),
     warnings(batch, job));
-}
-
-/**
- * @param {Api.Batch} batch
- * @param {Route} route
- */
-export function failuresCard({ failures }, route) {
-  return failures.length > 0 && card("Latest attempts that did not succeed", table([
-    ["Task", (failure) => taskLink(failure.task, route)],
-    ["Attempt", (failure) => failure.attempt],
-    ["Ended", (failure) => date(failure.ended_at), "nowrap"],
-    ["TaskManager", (failure) => link("fleet", failure.task_manager_id)],
-    ["Cause", ({ cause, interrupted }) => [badge(cause, interrupted ? "warn" : "bad"), interrupted && h("small", {}, " uses no retry")]],
-    ["Detail", ({ detail, exit }) => endDetail(detail, exit)],
-    ["Output", (failure) => logLink(route.id, failure, failure.task), "action"],
-  ], [...failures].reverse(), rowLimit(route, 5)));
-}
-
-/**
- * @param {number} task
- * @param {Route} route
- */
-function taskLink(task, { id, query }) {
-  return h("a", { href: href("jobs", id, { ...Object.fromEntries(query), task: String(task) }), title: `Attempts of task ${task}` }, task);
 }
 
 /** @param {Api.Attempt} attempt */
@@ -216,6 +219,12 @@ const attemptColumns = [
 
 /** @type {Column<Api.Task>[]} */
 const newestAttemptColumns = attemptColumns.map(([title, cell, style]) => [title, ({ last_attempt: last }) => (last ? cell(last) : "–"), style]);
+
+/** @type {Column<Api.Task>} */
+const rowColumn = ["Row", ({ row }) => (row ? rowName(row) : "–"), "wrap"];
+
+/** @type {Column<Api.Attempt>} */
+const limitsColumn = ["Limits", ({ granted }) => (granted && sizeText(granted)) || "–"];
 
 /** The attempts that the page has last scrolled to. */
 let scrolledTo = "";
@@ -238,6 +247,7 @@ export function attemptsCard({ batch, opened }, { id, query }) {
         ["Attempt", (attempt) => attempt.attempt],
         ["Outcome", (attempt) => badge(attempt.outcome)],
         ...attemptColumns,
+        ...(opened.attempts.some(({ granted }) => granted && sizeText(granted)) ? [limitsColumn] : []),
         ["Cause", (attempt) => causeOf(attempt) || "–"],
         ["Output", ({ task, allocation_id: process, task_manager_id: on }) => outputLinks(id, { task: String(task), process, on }), "action"],
       ], [...opened.attempts].reverse()));
@@ -258,9 +268,11 @@ export function tasksCard({ batch, tasks, next }, job, route) {
     h("div.controls", {}, choice("status", query.get("status") ?? "", [["", "All"], ...options], { cursor: "" })),
     tasks.length === 0 ? empty(query.has("cursor") ? "No more tasks" : "No tasks", "None matches the filter.") : table([
       ["Task", (task) => taskLink(task.index, route)],
+      ...(batch.table_format ? [rowColumn] : []),
       ["Status", (task) => badge(task.last_attempt?.pulling ? "pulling" : task.ended ? "ended" : task.status)],
       ["Attempt", (task) => number(task.last_attempt?.attempt ?? task.attempt)],
-      ...newestAttemptColumns,
+      // With both the row and the start, the links would be out of view.
+      ...newestAttemptColumns.filter(([title]) => !batch.table_format || title !== "Started"),
       ["Cause", ({ cause, last_attempt: last }) => (cause ? plain(cause) : last && causeOf(last)) || "–"],
       ["Output", (task) => outputLinks(id, { task: String(task.index) }), "action"],
       // The tasks of a gang stop and start together.

@@ -50,6 +50,8 @@ function searchText(event) {
 
 /** @param {Api.Event} event */
 function details(event) {
-  const members = Object.entries(event).filter(([name]) => !OWN_COLUMNS.includes(name));
+  // Beside a `cause`, the `reason` is only the nearest one that old clients know.
+  const hidden = event.cause ? [...OWN_COLUMNS, "reason"] : OWN_COLUMNS;
+  const members = Object.entries(event).filter(([name]) => !hidden.includes(name));
   return Object.fromEntries(members.map(([name, value]) => [name, typeof value === "string" ? plain(value) : JSON.stringify(value)]));
 }

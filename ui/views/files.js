@@ -6,7 +6,7 @@ import { downloadButton, filePieces } from "../download.js";
 import { bytes } from "../format.js";
 import { href } from "../route.js";
 import { card, empty, heading, link, sentence, table, warning } from "../widgets.js";
-import { chosen, loadProcesses, noProcess, processControls, processWarnings } from "./processes.js";
+import { chosen, failureOf, loadProcesses, noProcess, processControls, processWarnings } from "./processes.js";
 
 /**
  * @typedef {object} FilesData
@@ -39,7 +39,9 @@ export const files = {
     heading("Files", [h("a", { href: href("jobs") }, "Jobs"), " · ", link("jobs", route.id)], processControls(listing, process, route, "logs")),
     card(null,
       processWarnings(listing),
-      process?.result_problem && warning("The store lacks a result: ", sentence(process.result_problem)),
+      process?.result_problem && warning(
+        failureOf(listing, process) ? "This attempt did not succeed, and lacks a result: " : "The store lacks a result: ",
+        sentence(process.result_problem)),
       process?.store_pending && h("small", {}, "The results still wait on their machine for the store."),
       process ? h("p", {}, place(route, "Working directory", []), folders.map((name, index) => [" / ", place(route, name, folders.slice(0, index + 1))]))
         : noProcess("No files", listing),

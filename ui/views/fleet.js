@@ -2,7 +2,7 @@
 
 import { list } from "../api.js";
 import { h } from "../dom.js";
-import { count, number, plain } from "../format.js";
+import { bytes, count, number, plain } from "../format.js";
 import { CARD_SLOTS_MAX, assignColours, colourOf, fleetMap, slotGrid } from "../grid.js";
 import { status } from "../history.js";
 import { href, matcher, setQuery } from "../route.js";
@@ -11,6 +11,8 @@ import { healthOf } from "./task-manager.js";
 
 /** Cards in the first view. A larger fleet also gets the map. */
 const CARDS = 60;
+/** Agents set these labels for placement. A TaskManager's own view shows them. */
+const INTERNAL_LABELS = ["command.agent", "command.size", "flink.agent", "gpu.restricted"];
 
 /** @typedef {{taskManagers: Api.TaskManager[], queues: Map<string, string> | null, isComplete: boolean}} Fleet */
 
@@ -82,10 +84,24 @@ function legend(largest, held, hasMap) {
  */
 function taskManagerCard(taskManager, holderOf) {
   const { task_manager_id: id, state, problem, labels, allocations, slots_total: total } = taskManager;
+  const ownLabels = Object.entries(labels).filter(([name]) => !INTERNAL_LABELS.includes(name)).map((label) => label.join("=")).join(" · ");
   const condition = state === "active" ? healthOf(taskManager) : state;
   return h("a.machine", { href: href("fleet", id), class: state },
     h("span.name", {}, h("b", { title: id }, id), condition === "healthy" ? h("small", {}, `${allocations.length}/${total}`) : badge(condition)),
     slotGrid(taskManager, holderOf, CARD_SLOTS_MAX),
     problem && h("span.problem", { title: plain(problem) }, plain(problem)),
-    h("small", {}, Object.entries(labels).map((label) => label.join("=")).join(" · ")));
+    h("span.about", {}, resourceLines(taskManager).map((line) => h("small", {}, line)), h("small", { title: ownLabels }, ownLabels)));
+}
+
+/** @param {Api.TaskManager} taskManager */
+function resourceLines({ total_profile: total, free_profile: free, devices = [] }) {
+  const gpus = devices.filter(({ kind }) => kind === "gpu");
+  const freeGpus = gpus.length > 0 ? gpus.reduce((sum, gpu) => sum + gpu.free, 0) : free.extended_resources?.gpu;
+  /** @type {(name: string, text: (value: number) => string, all?: number, rest?: number) => string[]} */
+  const line = (name, text, all = 0, rest = 0) => (all > 0 ? [`${name}: ${text(all - rest)} of ${text(all)}`] : []);
+  return [
+    ...line("Cores", number, total.cpu_cores, free.cpu_cores),
+    ...line("Memory", bytes, total.task_heap_memory, free.task_heap_memory),
+    ...line("GPUs", number, gpus.length || total.extended_resources?.gpu, freeGpus),
+  ];
 }

@@ -7,8 +7,10 @@ import { flinkCluster, webUiButton } from "../flink.js";
 import { bytes, count, date, number, profileText, words } from "../format.js";
 import { href, matcher } from "../route.js";
 import { badge, card, empty, endDetail, filter, heading, link, logLink, meter, rowLimit, sentence, table, tile } from "../widgets.js";
-import { attemptsCard, failuresCard, loadBatch, progressCard, tasksCard } from "./batch.js";
+import { attemptsCard, gapsCard, loadBatch, progressCard, tasksCard } from "./batch.js";
+import { failuresCard } from "./failures.js";
 import { jobBadge, jobDetails, neverFits } from "./jobs.js";
+import { submissionCard, usedCard } from "./submission.js";
 import { allocationColumns } from "./task-manager.js";
 import { timelineCard } from "./timeline.js";
 
@@ -54,26 +56,32 @@ export const job = {
     /** @param {Api.Allocation | Api.EndedAllocation} allocation */
     const isFound = (allocation) => matches(`${allocation.allocation_id} ${allocation.task_manager_id}`);
     const [heldFound, endedFound] = [held.filter(isFound), ended.filter(isFound)];
+    const firstFailed = batch?.failed.find((attempt) => attempt.outcome === "failed" && attempt.cause !== "gang_stopped");
     const isCut = held.length >= HELD_MAX && held.length < shown.slots_allocated;
     return [
-      heading([shown.job_id, jobBadge(shown, neverFits(explanation))],
+      heading([shown.job_id, batch?.batch.never_fits?.job_id === shown.job_id ? badge("never_fits") : jobBadge(shown, neverFits(explanation))],
         [h("a", { href: href("jobs") }, "Jobs"), jobDetails(shown) && ` · ${jobDetails(shown)}`, ` · created ${date(shown.created_at)}`],
         filter(route, "Filter by TaskManager or allocation id"),
-        h("a.button", { href: href("logs", shown.job_id) }, "Logs"),
+        h("a.button", { href: href("logs", shown.job_id, { task: String(firstFailed?.task ?? "") }) }, "Logs"),
         h("a.button", { href: href("files", shown.job_id) }, "Files"),
         batch && mayChange(shown) && batchActions(shown, batch.batch),
         cluster && [h("a.button", { href: href("flink", cluster.name) }, "Flink cluster"), webUiButton(cluster)]),
       tiles(shown, explanation?.missing ?? shown.slots_pending),
-      batch && [progressCard(batch, shown), timelineCard(batch.batch, batch.timeline, route), attemptsCard(batch, route)],
+      batch && [progressCard(batch, shown), failuresCard(batch, shown, route), gapsCard(batch.batch, shown)],
       explanation !== null && explanation.causes.length > 0 && card("Why slots are missing", explanation.causes.map(cause)),
+      batch && [
+        h("div.columns", {}, submissionCard(batch.batch), usedCard(batch.batch, batch.usage)),
+        timelineCard(batch.batch, batch.timeline, route), attemptsCard(batch, route),
+      ],
       usage.length > 0 && card(["Real use", h("small", {}, "for each slot")], table(usageColumns, usage)),
-      batch && [failuresCard(batch.batch, route), tasksCard(batch, shown, route)],
+      batch && tasksCard(batch, shown, route),
       requirements.length > 0 && card("Requirements", table(requirementColumns, requirements)),
       card(["Allocations", isCut && h("small", {}, `Only the first ${number(held.length)} are loaded`)],
         heldFound.length === 0 ? empty("No allocations", held.length > 0 ? "None matches the filter." : "The job holds no slots.")
           : table([["TaskManager", (allocation) => link("fleet", allocation.task_manager_id)], ...allocationColumns(mayChange(shown))],
             heldFound, rowLimit(route, 20))),
-      endedFound.length > 0 && card("Recently ended", table(endedColumns, endedFound)),
+      // A batch's failures tell the same, but a search for an allocation leads here.
+      (!batch || route.query.has("q")) && endedFound.length > 0 && card("Recently ended", table(endedColumns, endedFound)),
     ];
   },
 };

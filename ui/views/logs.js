@@ -3,11 +3,12 @@
 import { spans } from "../colours.js";
 import { h } from "../dom.js";
 import { downloadButton, logPieces } from "../download.js";
-import { bytes } from "../format.js";
+import { bytes, words } from "../format.js";
 import { href } from "../route.js";
 import { Tail } from "../tail.js";
-import { badge, card, choice, heading, link, sentence, warning } from "../widgets.js";
-import { chosen, loadProcesses, noProcess, processControls, processWarnings } from "./processes.js";
+import { badge, card, choice, heading, link, rowName, sentence, warning } from "../widgets.js";
+import { limitText } from "./failures.js";
+import { chosen, failureOf, loadProcesses, noProcess, processControls, processWarnings } from "./processes.js";
 
 /** @type {Tail | null} */
 let tail = null;
@@ -21,18 +22,45 @@ export const logs = {
   load: ({ id, query }) => loadProcesses(id, query),
   render: (listing, route) => {
     const { id, query } = route;
-    const [process, isStderr] = [chosen(listing, query, tail?.process), query.get("stream") === "stderr"];
+    const process = chosen(listing, query, tail?.process);
+    const failure = failureOf(listing, process);
+    const isStderr = query.has("stream") ? query.get("stream") === "stderr" : prefersStderr(process, failure);
     if (process?.allocation_id !== tail?.process.allocation_id || isStderr !== tail?.isStderr) open(process ? new Tail(id, process, isStderr) : null);
     return [
       heading(["Logs", tail && badge(tail.state)], [h("a", { href: href("jobs") }, "Jobs"), " · ", link("jobs", id)],
         processControls(listing, process, route, "files"),
-        choice("stream", isStderr ? "stderr" : "", [["", "stdout"], ["stderr", "stderr"]]),
+        choice("stream", isStderr ? "stderr" : "stdout", [["stdout", "stdout"], ["stderr", "stderr"]]),
         process && downloadButton(fileName(id, process, isStderr), () => logPieces(id, process, isStderr))),
-      card(null, processWarnings(listing), tail ? output(tail) : noProcess("No output", listing)),
+      card(null, failure && failureNotice(failure, listing.batch), processWarnings(listing), tail ? output(tail) : noProcess("No output", listing)),
     ];
   },
   leave: () => open(null),
 };
+
+/**
+ * A failed attempt opens on stderr, unless that is empty. A log that is open stays when its task fails.
+ * @param {Api.Process | undefined} process
+ * @param {Api.Attempt | undefined} failure
+ */
+function prefersStderr(process, failure) {
+  if (failure?.outcome !== "failed") return false;
+  if (!tail || tail.process.allocation_id !== process?.allocation_id) return true;
+  return tail.isStderr && tail.last?.size !== 0;
+}
+
+/**
+ * @param {Api.Attempt} attempt
+ * @param {Api.Batch | null} batch
+ */
+function failureNotice(attempt, batch) {
+  const { task, outcome, cause, exit_code: code, signal } = attempt;
+  const row = batch?.failures.find((failure) => failure.task === task)?.row;
+  const exit = cause === "exited" && (signal === null ? `exit status ${code ?? "unknown"}` : `signal ${signal}`);
+  const end = attempt.out_of_memory ? "out of memory" : exit || words(cause ?? outcome);
+  const limit = limitText(attempt);
+  return h("p.notice", { class: outcome === "failed" ? "bad" : "warn" }, `Attempt ${attempt.attempt} of task ${task}`, row && [" (", rowName(row), ")"],
+    ` ${outcome === "failed" ? "failed" : "was stopped"}: ${limit ? `it reached ${limit}` : end}.`);
+}
 
 /** @type {(job: string, process: Api.Process, isStderr: boolean) => string} */
 const fileName = (job, { task, allocation_id: id }, isStderr) =>

@@ -1,11 +1,11 @@
 // Chooses one launched process of a job, for its logs or its files.
 
-import { list, path, read, send } from "../api.js";
+import { list, path, read, readFromLeader, send } from "../api.js";
 import { h } from "../dom.js";
 import { href, setQuery } from "../route.js";
 import { empty, warning } from "../widgets.js";
 
-/** @typedef {Api.Processes & {task: string, batch: Api.Batch | null}} Listing */
+/** @typedef {Api.Processes & {task: string, batch: Api.Batch | null, ended: Api.Attempt[]}} Listing */
 
 /**
  * @param {string} id
@@ -15,13 +15,13 @@ import { empty, warning } from "../widgets.js";
 export async function loadProcesses(id, query) {
   const target = path`/v1/jobs/${id}`;
   /** @type {Api.Batch | null} */
-  const batch = (await read(target)).batch ? await read(`${target}/batch`) : null;
+  const batch = (await read(target)).batch ? await readFromLeader(`${target}/batch`) : null;
   const task = query.get("task") ?? (batch ? String(parseInt(batch.array ?? "0")) : "");
   /** @type {Api.Attempt[]} */
   const ended = batch && task ? await list(`${target}/batch/attempts`, { task }) : [];
   /** @type {Api.Processes} */
   const listing = await (await send(`${target}/processes${task && path`?task=${task}`}`)).json();
-  return { ...listing, items: withUnlisted(listing.items, ended), task, batch };
+  return { ...listing, items: withUnlisted(listing.items, ended), task, batch, ended };
 }
 
 /**
@@ -49,6 +49,13 @@ export function chosen({ items, task }, query, shown) {
   if (id && taskManager) return items.find((process) => process.allocation_id === id) ?? { allocation_id: id, task_manager_id: taskManager };
   return task ? items.filter((process) => process.task).at(-1) : shown ?? items.at(-1);
 }
+
+/**
+ * The record of a process that has ended without success.
+ * @param {Listing} listing
+ * @param {Api.Process | undefined} process
+ */
+export const failureOf = ({ ended }, process) => ended.find(({ allocation_id: id, outcome }) => id === process?.allocation_id && outcome !== "succeeded");
 
 /**
  * @param {Listing} listing
