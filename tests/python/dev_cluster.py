@@ -8,7 +8,7 @@ from pathlib import Path
 from unittest import mock
 
 from harness import PROGRAM, Fleet, Sandbox, Security, Slotkeeper, start_dev, wait_for
-from slotkeeper import Client
+from slotkeeper import Batch, Client
 
 # The tests check results, not times. This limit only ends a test that would hang.
 PATIENCE_SECONDS = 120
@@ -76,6 +76,8 @@ def shell_agent(cluster: Client, folder: Path, options: str = "") -> Iterator[su
     (folder / "agent.toml").write_text(f"{common}\n{options}")
     command = [PROGRAM, *cluster.options, "agent", "--config", "agent.toml"]
     with Sandbox(folder) as sandbox, sandbox.running("worker", command, cwd=folder, stderr=None) as process:
+        # A submission to an empty fleet gives a warning.
+        wait_for("the agent", lambda: list(cluster.items("/v1/task-managers")))
         yield process
 
 
@@ -117,3 +119,16 @@ def invited_cluster(folder: Path) -> Iterator[InvitedCluster]:
     """One server, and no work user, so that the tests need no root."""
     with Sandbox(folder) as sandbox:
         yield InvitedCluster(sandbox, servers=1, work_user=None)
+
+
+@contextmanager
+def shell_cluster(folder: Path, options: str = "") -> Iterator[DevCluster]:
+    """A development cluster with the agent of `shell_agent`."""
+    with dev_cluster() as cluster, shell_agent(cluster, folder, options):
+        yield cluster
+
+
+def outputs(client: Client, batch: Batch) -> list[str]:
+    """What each task has printed, once the batch has succeeded."""
+    assert client.wait(batch, timeout=PATIENCE_SECONDS)["status"] == "succeeded"
+    return [b"".join(client.logs(batch, task=task["index"])).decode() for task in client.tasks(batch)]

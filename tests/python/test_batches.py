@@ -26,7 +26,8 @@ def test_a_tenants_batch_gets_its_files_and_names_its_failures(tmp_path):
             (2, "hellohello"),
         ]
         assert [(task["index"], task["cause"]) for task in tenant.tasks("job", "failed")] == [(2, "exit status 3")]
-        assert tenant.submit("job", "sh", ["./task.sh"], **members) == batch
+        with pytest.warns(UserWarning, match="status failed, so nothing new runs"):
+            assert tenant.submit("job", "sh", ["./task.sh"], **members) == batch
         with pytest.raises(Refused, match="batch_conflict"):
             tenant.submit("job", "sh", ["true"])
         tenant.delete_job("job")
@@ -34,6 +35,7 @@ def test_a_tenants_batch_gets_its_files_and_names_its_failures(tmp_path):
         assert tenant.wait("job", timeout=PATIENCE_SECONDS)["status"] == "succeeded"
 
 
+@pytest.mark.filterwarnings("ignore:.*cannot start on the present machines")
 def test_a_batch_has_a_name_and_its_token_as_owner(tmp_path):
     with secure_cluster(tmp_path) as admin:
         tenant = Client(admin.server, PATIENCE_SECONDS, token=admin.tenant("team")["token"], tls_ca=admin.ca)
@@ -78,6 +80,7 @@ def test_a_wait_outlasts_an_outage_only_after_its_first_answer(monkeypatch):
     assert client.wait("job", on_progress=seen.append) == seen[-1] == {"status": "succeeded"}
 
 
+@pytest.mark.filterwarnings("ignore:.*cannot start on the present machines")
 def test_bad_input_is_refused_before_the_job_is_created(tmp_path):
     (tmp_path / "full").write_bytes(bytes(1 << 20))
     (tmp_path / "byte").write_text("x")

@@ -155,7 +155,8 @@ def test_a_submission_without_an_answer_is_repeated_under_its_number(cluster, mo
         cluster.submit(command=["true"])
     job = failure.value.job_id
     assert status(cluster, job) == "succeeded"
-    assert cluster.submit(job, command=["true"])["status"] == "succeeded"
+    with pytest.warns(UserWarning, match="nothing new runs"):
+        assert cluster.submit(job, command=["true"])["status"] == "succeeded"
 
 
 def test_a_wait_behind_a_failed_job_raises_and_a_retry_mends_the_chain(cluster, tmp_path):
@@ -241,3 +242,16 @@ def test_without_a_store_results_that_left_with_their_machine_are_named(tmp_path
         with pytest.warns(UserWarning) as caught:
             status(cluster, "job")
         assert "results of task 0 are out of reach" in str(caught[0].message)
+
+
+def test_only_an_equal_job_that_has_ended_gives_a_warning(cluster):
+    for _ in range(2):
+        shell(cluster, "true", job_id="held", hold=True)
+    assert status(cluster, shell(cluster, "true", job_id="nightly")) == "succeeded"
+
+    with pytest.warns(UserWarning, match="job `nightly` has ended already") as caught:
+        shell(cluster, "true", job_id="nightly")
+    assert [warning.filename for warning in caught] == [__file__]
+
+    # This batch ends at once, but it is new.
+    assert status(cluster, shell(cluster, "true", job_id=cluster.put_job("alert"), after_failure="nightly")) == "cancelled"

@@ -14,6 +14,7 @@ def cluster(tmp_path) -> Iterator[InvitedCluster]:
         yield started
 
 
+@pytest.mark.filterwarnings("ignore:.*cannot start on the present machines")
 def test_private_variables_are_hidden_from_a_colleague(cluster):
     def shown(client: Client, job: str) -> str:
         return client.batch(job)["launch"]["env"]["KEY"]

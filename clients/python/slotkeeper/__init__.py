@@ -1,24 +1,32 @@
 """A client for Slotkeeper. It retries across servers, and each write takes effect once."""
 
-from .batches import Attempt, Batch, Blocked, Dependency, JobAttempt, Signalled, Task
-from .client import Allocation, Client, Job, OnDisconnect, Requirement
+from .batches import Attempt, Batch, Blocked, Dependency, JobAttempt, NeverFits, Row, Signalled, Size, Task
+from .client import Allocation, Client, OnDisconnect, Requirement
+from .download import Incomplete
+from .jobs import Job
 from .transport import Refused, SlotkeeperError, Unavailable
-from .usage import Usage, UsageRow
+from .usage import BatchUsage, Spread, Usage, UsageRow
 
 __all__ = [
     "Allocation",
     "Attempt",
     "Batch",
+    "BatchUsage",
     "Blocked",
     "Client",
     "Dependency",
+    "Incomplete",
     "Job",
     "JobAttempt",
+    "NeverFits",
     "OnDisconnect",
     "Refused",
     "Requirement",
+    "Row",
     "Signalled",
+    "Size",
     "SlotkeeperError",
+    "Spread",
     "Task",
     "Unavailable",
     "Usage",

@@ -14,7 +14,40 @@ from .transport import SlotkeeperError
 INPUT_FILES_MAX, INPUT_BYTES_MAX = 1000, 1 << 20
 
 
-class FailedAttempt(TypedDict):
+class OptionalSizeMembers(TypedDict, total=False):
+    max_duration: str
+    dir_id: str
+
+
+class Size(OptionalSizeMembers):
+    """0 is no limit. In `requested`, two zeros mean the worker's default slot."""
+
+    cpu_millis: int
+    memory_bytes: int
+
+
+class OptionalRowMembers(TypedDict, total=False):
+    text: str
+
+
+class Row(OptionalRowMembers):
+    """A task's line in its table, and the start of its values unless they are private."""
+
+    line: int
+
+
+class NeverFits(TypedDict):
+    """`job_id` is the batch's own job, or one that it waits for."""
+
+    job_id: str
+    detail: str
+
+
+class OptionalFailureMembers(TypedDict, total=False):
+    row: Row
+
+
+class FailedAttempt(OptionalFailureMembers):
     task: int
     attempt: int
     allocation_id: str
@@ -25,7 +58,12 @@ class FailedAttempt(TypedDict):
     interrupted: bool
 
 
-class Attempt(TypedDict):
+class OptionalAttemptMembers(TypedDict, total=False):
+    cpu_ms: int
+    granted: Size
+
+
+class Attempt(OptionalAttemptMembers):
     task: int
     attempt: int
     allocation_id: str
@@ -74,6 +112,11 @@ class OptionalBatchMembers(TypedDict, total=False):
     unreachable: list[dict[str, Any]]
     attempts_with_left_processes: int
     attempts_dropped: int
+    requested: Size
+    devices: dict[str, float]
+    table_format: str
+    input_from: list[str]
+    never_fits: NeverFits
 
 
 class Batch(OptionalBatchMembers):
@@ -92,6 +135,7 @@ class Batch(OptionalBatchMembers):
 class OptionalTaskMembers(TypedDict, total=False):
     last_attempt: Attempt
     ended: bool
+    row: Row
 
 
 class Task(OptionalTaskMembers):
@@ -119,6 +163,18 @@ class Blocked(SlotkeeperError):
 
 def is_final(batch: Batch) -> bool:
     return batch["status"] in ("succeeded", "failed", "cancelled")
+
+
+def fit_warnings(batch: Batch, told: set[str] | None = None) -> Iterator[str]:
+    """A caller that polls keeps `told`, so that it names each job once."""
+    cause = batch.get("never_fits")
+    told = set() if told is None else told
+    if not cause or cause["job_id"] in told:
+        return
+
+    told.add(cause["job_id"])
+    through = "" if cause["job_id"] == batch["job_id"] else f" waits for job `{cause['job_id']}`, which"
+    yield f"job `{batch['job_id']}`{through} cannot start on the present machines: {cause['detail']}"
 
 
 def named_inputs(paths: Iterable[str | Path]) -> Iterator[tuple[Path, str, int]]:

@@ -24,9 +24,13 @@ def gaps(succeeded: Iterable[Task], processes: Iterable[Mapping[str, Any]]) -> l
     return [f"results of task{'s' if len(tasks) > 1 else ''} {named(tasks)} {cause}" for cause, tasks in by_cause.items()]
 
 
-def cause_of_gap(task: Task, process: Mapping[str, Any] | None) -> str | None:
+def is_last_attempt(task: Task, process: Mapping[str, Any]) -> bool:
     last = task.get("last_attempt")
-    if process is None or (last and last["allocation_id"] != process["allocation_id"]):
+    return not last or last["allocation_id"] == process["allocation_id"]
+
+
+def cause_of_gap(task: Task, process: Mapping[str, Any] | None) -> str | None:
+    if process is None or not is_last_attempt(task, process):
         return "are out of reach: no agent or store has the last attempt"
     if problem := process.get("result_problem"):
         return f"are missing: {problem}"

@@ -1,12 +1,14 @@
-"""Uploads folders to the cluster's store."""
+"""Uploads folders and tables to the cluster's store."""
 
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Iterable
 from urllib.parse import urlencode
 
-from .folder import Folder
+from .tables import Table
 from .transport import Refused, Transport
+from .values import given
 
 # Seconds for which a server may wait for its store, and which a chunk may take on a slow line.
 STORE_WAIT, CHUNK_WAIT = 12, 120
@@ -24,13 +26,24 @@ class Store(Transport):
                 return False
             raise
 
-    def _upload(self, folder: Folder, queue: str | None) -> str:
+    def _require_store(self, what: str) -> None:
+        if not self._has_store():
+            raise ValueError(f"{what} needs a store; give all servers the option `store`")
+
+    def _upload_table(self, table: Table, queue: str | None, job_id: str | None) -> dict[str, str]:
+        """Its values may be private, so it belongs to the job's owner and not to the queue."""
+        self._require_store("a task for each line or row")
+        return {"dir_id": self._upload(table.chunks(), queue, access="owner", job_id=job_id), "format": table.format}
+
+    def _upload(self, chunks: Iterable[bytes], queue: str | None, **members: object) -> str:
         """Returns the `dir_id`. Sends only the chunks that the queue lacks."""
         query = "" if queue is None else f"?{urlencode({'queue': queue})}"
         chunk_ids = []
-        for chunk in folder.chunks():
+        for chunk in chunks:
             chunk_ids.append(hashlib.sha256(chunk).hexdigest())
             path = f"/v1/store/chunks/{chunk_ids[-1]}{query}"
             if not self.request("GET", path, wait=STORE_WAIT)["stored"]:
                 self._retry("PUT", path, chunk, None, CHUNK_WAIT)
-        return str(self._retry("POST", f"/v1/store/dirs{query}", {"chunk_ids": chunk_ids}, None, STORE_WAIT)["dir_id"])
+
+        body = given(chunk_ids=chunk_ids, **members)
+        return str(self._retry("POST", f"/v1/store/dirs{query}", body, None, STORE_WAIT)["dir_id"])

@@ -12,6 +12,7 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -19,6 +20,7 @@ from urllib.parse import urlsplit
 from .context import Context, current_context, is_address
 from .keys import KeySequence
 from .servers import Server, Servers
+from .values import json_value, seconds
 
 DEFAULT_PORT = 7400
 # Below the default `idempotency_retention`, so that the cluster still knows the key at the last try.
@@ -157,7 +159,7 @@ class Transport:
     def __init__(
         self,
         servers: str | Sequence[str] | None = None,
-        timeout: float = 30.0,
+        timeout: float | timedelta = 30.0,
         *,
         token: str | None = None,
         token_file: str | Path | None = None,
@@ -179,6 +181,7 @@ class Transport:
         self._servers = Servers(listed, authorities.connection, authorities.context)
         if self._context and (preferred := self._context.preferred()) in names:
             self._servers.current = listed[names.index(preferred)]
+        timeout = seconds(timeout)
         if not 0 < timeout <= TIMEOUT_MAX:
             raise ValueError(f"the timeout is above 0 and at most {TIMEOUT_MAX:g} seconds, not {timeout}")
         self._timeout = timeout
@@ -224,7 +227,7 @@ class Transport:
         if method != "GET":
             headers["content-type"] = "application/octet-stream" if isinstance(body, bytes) else "application/json"
         authorization = self._authorization()
-        payload = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
+        payload = body if body is None or isinstance(body, bytes) else json.dumps(body, default=json_value).encode()
         deadline, pause = time.monotonic() + self._timeout + wait, PAUSE_MIN
         tried: list[Server] = []
         while True:
@@ -306,7 +309,7 @@ def parse_answer(response: http.client.HTTPResponse, text: bytes) -> Any:
     problem: dict[str, Any] = answer if is_problem else {"code": "unexpected_answer", "detail": f"status {response.status}"}
     # A proxy throttles with a plain 429, which says nothing about retries.
     if response.status >= 500 or problem.get("retryable", response.status == 429):
-        seconds = response.getheader("retry-after", "").strip()
-        after_ms = problem.get("retry_after_ms", 1000 * float(seconds) if seconds.isdecimal() else 0)
+        header = response.getheader("retry-after", "").strip()
+        after_ms = problem.get("retry_after_ms", 1000 * float(header) if header.isdecimal() else 0)
         return Retry(f"{problem['code']}: {problem.get('detail', '')}", after_ms / 1000)
     raise Refused(problem)

@@ -1,0 +1,109 @@
+"""Waits for a batch, and controls it while it runs."""
+
+from __future__ import annotations
+
+import time
+import warnings
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import timedelta
+from typing import cast
+
+from .batches import Batch, Blocked, Signalled, fit_warnings, is_final
+from .jobs import job_path, pause
+from .output import ANSWER_TIMEOUT, Output
+from .results import gaps, is_unsettled
+from .transport import SlotkeeperError, Unavailable
+from .values import (
+    JobRef,
+    given,
+    id_of,
+    seconds,
+)
+
+# Seconds for which `wait` lets the results of an ended batch reach the store.
+UPLOAD_WAIT = 10.0
+
+
+class Control(Output):
+    def wait(
+        self, job_id: JobRef, *, timeout: float | timedelta | None = None, on_progress: Callable[[Batch], object] | None = None
+    ) -> Batch:
+        """Returns the batch once it has succeeded, failed or been cancelled. `on_progress` gets each reading.
+
+        Raises `Blocked` if the batch waits for a job that has failed. Warns of `results` that a succeeded task lacks.
+        Warns once if the batch cannot start on the present machines, and waits on, because a machine may come.
+        Raises `TimeoutError` at the first reading that ends after `timeout` seconds.
+        After its first answer, the wait outlasts an outage of the servers.
+        """
+        job_id, timeout = id_of(job_id), None if timeout is None else seconds(timeout)
+        began, batch = time.monotonic(), self.batch(job_id)
+        told: set[str] = set()
+
+        while True:
+            if on_progress:
+                on_progress(batch)
+            waited = time.monotonic() - began
+            if is_final(batch):
+                patience = UPLOAD_WAIT if timeout is None else min(UPLOAD_WAIT, timeout - waited)
+                for gap in self._result_gaps(job_id, patience) if batch.get("results") else ():
+                    warnings.warn(f"job `{job_id}`: {gap}", stacklevel=2)
+                return batch
+
+            if batch.get("blocked_by"):
+                raise Blocked(batch)
+            for doubt in fit_warnings(batch, told):
+                warnings.warn(doubt, stacklevel=2)
+            if timeout is not None and waited >= timeout:
+                raise TimeoutError(f"job `{job_id}` was still {batch['status']} at the last answer within {waited:.1f} s")
+
+            pause(waited)
+            with suppress(Unavailable):
+                batch = self.batch(job_id)
+
+    def _result_gaps(self, job_id: str, patience: float) -> list[str]:
+        began = time.monotonic()
+        try:
+            succeeded = list(self.tasks(job_id, "succeeded"))
+            while True:
+                processes, outages = self._processes(job_id, None)
+                waited = time.monotonic() - began
+                # An agent says only after its upload whether a result is missing.
+                if waited >= patience or not any(map(is_unsettled, processes)):
+                    found = gaps(succeeded, processes)
+                    return found + outages if found else []
+                pause(waited)
+        except SlotkeeperError as error:
+            return [f"its results could not be checked: {error}"]
+
+    def cancel(self, job_id: JobRef, *, task: int | None = None) -> Batch:
+        """Stops the tasks of a batch, or one of them. The job stays, with its output."""
+        below = "" if task is None else f"/tasks/{task:d}"
+        return cast(Batch, self.request("DELETE", f"{job_path(job_id)}/batch{below}"))
+
+    def hold(self, job_id: JobRef) -> Batch:
+        """Starts no further task until `resume`. Running tasks go on."""
+        return self._patch_batch(job_id, hold=True)
+
+    def resume(self, job_id: JobRef) -> Batch:
+        """Ends a hold."""
+        return self._patch_batch(job_id, hold=False)
+
+    def set_parallel(self, job_id: JobRef, parallel: int) -> Batch:
+        """Changes how many tasks run at a time. A lower number stops no task."""
+        return self._patch_batch(job_id, parallel=parallel)
+
+    def _patch_batch(self, job_id: JobRef, **change: object) -> Batch:
+        return cast(Batch, self.request("PATCH", f"{job_path(job_id)}/batch", change))
+
+    def signal(self, job_id: JobRef, signal: str, *, task: int | None = None) -> Signalled:
+        """Sends a signal such as "USR1" to the first process of each running task, or of one.
+
+        Warns if an agent does not answer, or no process runs. After a change of the leader, a process may get it twice.
+        """
+        sent: Signalled = self._retry("POST", f"{job_path(job_id)}/signal", given(signal=signal, task=task), None, ANSWER_TIMEOUT)
+        if sent["unreachable"]:
+            warnings.warn(f"the signal has not reached the agents {', '.join(sent['unreachable'])}", stacklevel=2)
+        elif not sent["processes"]:
+            warnings.warn(f"no running process of job `{id_of(job_id)}` has got the signal", stacklevel=2)
+        return sent

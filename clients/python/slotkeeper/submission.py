@@ -1,0 +1,308 @@
+"""Submits a batch, and runs its failed tasks again."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import timedelta
+from pathlib import Path, PurePath
+from typing import Any, cast
+from urllib.parse import urlencode
+
+from .batches import Batch, fit_warnings, is_final, read_inputs
+from .folder import Folder
+from .jobs import Job, Jobs, job_path
+from .store import Store
+from .tables import Lines, Rows, Table, read_table
+from .transport import Refused, SlotkeeperError, Unavailable
+from .values import (
+    Indexes,
+    JobRef,
+    JobRefs,
+    Paths,
+    Word,
+    given,
+    id_of,
+    ids_of,
+    indexes_text,
+    path_texts,
+    word,
+)
+
+
+@dataclass
+class Draft:
+    """A submission on its way. `options` are those of the job, and `body` is the batch."""
+
+    job_id: str | None
+    options: dict[str, Any]
+    private_env: bool
+    body: dict[str, Any]
+    inputs: list[dict[str, object]]
+
+
+def launch_of(
+    launcher: str | None, args: Sequence[Word], command: Sequence[Word], env: Mapping[str, Word] | None, image: str | None
+) -> dict[str, object]:
+    """Leaves out the launcher, which may depend on the queue."""
+    if any(isinstance(words, (str, bytes, PurePath)) for words in (args, command)):
+        raise TypeError("`command`, `args` and `files` are lists")
+    lacks_work = launcher is None and not command and image is None
+    if lacks_work or (command and (args or launcher is not None)):
+        raise TypeError("`submit` takes either `command=[...]`, or a `launcher` and perhaps `args`")
+
+    return {
+        "args": [word(value, "`command`" if command else "`args`") for value in command or args],
+        "env": {name: word(value, f"the variable {name}") for name, value in dict(env or {}).items()},
+    }
+
+
+def read_sources(dir: str | Path | None, each_line: Lines | None, each_row: Rows | None) -> tuple[Folder | None, Table | None]:
+    folder = None if dir is None else Folder(dir)
+    for doubt in folder.doubts() if folder else ():
+        warnings.warn(doubt, stacklevel=3)
+
+    table = read_table(each_line, each_row)
+    for doubt in table.doubts if table else ():
+        warnings.warn(doubt, stacklevel=3)
+    return folder, table
+
+
+def check_options(job: Job, options: Mapping[str, object]) -> None:
+    if "name" in options and job.get("name") != options["name"]:
+        known = f"with the name {job['name']!r}" if "name" in job else "without a name"
+        raise ValueError(f"job `{job['job_id']}` exists, {known}")
+    if any(job.get(name) != value for name, value in options.items()):
+        raise ValueError(f"job `{job['job_id']}` exists, in queue `{job['queue']}` with priority {job['priority']}")
+
+
+class Submission(Jobs, Store):
+    def submit(
+        self,
+        job_id: JobRef | None = None,
+        launcher: str | None = None,
+        args: Sequence[Word] = (),
+        *,
+        command: Sequence[Word] = (),
+        env: Mapping[str, Word] | None = None,
+        private_env: bool = False,
+        dir: str | Path | None = None,
+        files: Iterable[str | Path] = (),
+        queue: str | None = None,
+        priority: int | None = None,
+        name: str | None = None,
+        cpus: float | None = None,
+        mem: str | None = None,
+        gpus: float | None = None,
+        time: str | int | timedelta | None = None,
+        array: Indexes | None = None,
+        each_line: Lines | None = None,
+        each_row: Rows | None = None,
+        input_from: JobRefs | None = None,
+        after: JobRefs | None = None,
+        after_any: JobRefs | None = None,
+        after_failure: JobRefs | None = None,
+        hold: bool = False,
+        max_failures: int | None = None,
+        results: Paths | None = None,
+        required_results: Paths | None = None,
+        image: str | None = None,
+        use_entrypoint: bool = False,
+        chdir: str | Path | None = None,
+        stdout: str | Path | None = None,
+        stderr: str | Path | None = None,
+        stop_grace: str | timedelta | None = None,
+        signal: str | None = None,
+        idempotency_key: str | None = None,
+        **members: object,
+    ) -> Batch:
+        """Stores a batch, and returns at once. Creates the job unless it is running; without `job_id` it gets a number.
+
+        The work is either a `command`, whose words run without a shell, or a `launcher` with `args`.
+        With an `image` it runs in a container, and without a command the image's own runs.
+        The options are those of `slotkeeper submit`, such as `mem="8G"`, `time="1:30:00"` and `array="0-99%4"`.
+        `each_line`, a file or a list of values, makes a task for each, with the value in SLOTKEEPER_TASK_INPUT.
+        `each_row`, a CSV file or a list of dicts, does so with the column `rate` in SLOTKEEPER_ROW_RATE.
+        `input_from` waits as `after` does, and puts the stored results of that job's task N into `inputs/JOB/N/`.
+        With `private_env`, only the job's owner and operators see the values of `env`.
+        `dir` is sent without `.git`, what git ignores, and what its `.slotkeeperignore` files name.
+        A task succeeds only once the store has a match of each of its `required_results`.
+        `stop_grace` is the time between SIGTERM and SIGKILL, such as "2m". `signal`, such as "USR1@90s", goes to the
+        first process so long before the time limit, and at the notice of a preemption or drain.
+        `members` are those of the request, such as `tasks`, `parallel`, `retries`, `gang` and `profile`.
+        An equal batch changes nothing, and warns if it has ended. After `Unavailable`, repeat the call with the error's `job_id`.
+        With an `idempotency_key` in place of `job_id`, the job gets its number in the same write. Repeat that call unchanged.
+        Warns if the batch cannot start on the present machines.
+        """
+        launch = launch_of(launcher, args, command, env, image)
+        if isinstance(files, (str, PurePath)):
+            raise TypeError("`command`, `args` and `files` are lists")
+        if idempotency_key is not None and (job_id is not None or not idempotency_key):
+            raise TypeError("`idempotency_key` must not be empty, and is for a job without `job_id`")
+        if array is None and isinstance(members.get("tasks"), range):
+            array = cast(range, members.pop("tasks"))
+
+        body = {
+            "on_disconnect": {"keep_for": "10m"},
+            **given(cpus=cpus, mem=mem, gpus=gpus, time=time, hold=hold or None, max_failures=max_failures),
+            **given(array=indexes_text(array, "array"), input_from=ids_of(input_from)),
+            **given(after=ids_of(after), after_any=ids_of(after_any), after_failure=ids_of(after_failure)),
+            **given(chdir=chdir, stdout=stdout, stderr=stderr),
+            **given(stop_grace=stop_grace, signal=signal, image=image, use_entrypoint=use_entrypoint or None),
+            **given(results=path_texts(results), required_results=path_texts(required_results)),
+            **members,
+        }
+        options = given(queue=queue, priority=priority, name=name)
+        draft = Draft(None if job_id is None else id_of(job_id), options, private_env, body, read_inputs(files))
+        folder, table = read_sources(dir, each_line, each_row)
+
+        try:
+            running = self._matching_job(draft)
+            queue = running["queue"] if running else queue
+            body.setdefault("launch", {"launcher": self._command_launcher(queue) if launcher is None else launcher, **launch})
+            self._add_sources(draft, folder, table, queue)
+            batch = self._send(draft, running, idempotency_key)
+        except Unavailable as error:
+            error.job_id = draft.job_id
+            raise
+
+        for doubt in fit_warnings(batch):
+            warnings.warn(doubt, stacklevel=2)
+        return batch
+
+    def retry(
+        self,
+        job_id: JobRef,
+        *,
+        task: int | Indexes | None = None,
+        cpus: float | None = None,
+        mem: str | None = None,
+        time: str | int | timedelta | None = None,
+        dir: str | Path | None = None,
+        each_line: Lines | None = None,
+        each_row: Rows | None = None,
+    ) -> Batch:
+        """Runs the failed and cancelled tasks again, or those of `task`, such as 6, [6, 18] or "20-25".
+
+        The other options replace those of `submit` for these tasks. A corrected table has as many rows as the first.
+        Warns if the tasks cannot start on the present machines.
+        """
+        # Older servers know only `task`.
+        chosen = given(tasks=indexes_text(task, "task")) if isinstance(task, Iterable) else given(task=task)
+        body = given(**chosen, cpus=cpus, mem=mem, time=time)
+        folder, table = read_sources(dir, each_line, each_row)
+
+        queue = self.job(job_id)["queue"] if folder or table else None
+        if folder:
+            self._require_store("a new `dir`")
+            body["dir_id"] = self._upload(folder.chunks(), queue)
+        if table:
+            body["table"] = self._upload_table(table, queue, id_of(job_id))
+
+        batch: Batch = self.request("POST", f"{job_path(job_id)}/batch/retry", body)
+        for doubt in fit_warnings(batch):
+            warnings.warn(doubt, stacklevel=2)
+        return batch
+
+    def _matching_job(self, draft: Draft) -> Job | None:
+        running = None if draft.job_id is None else self._running_job(draft.job_id)
+        if running:
+            check_options(running, draft.options)
+        return running
+
+    def _add_sources(self, draft: Draft, folder: Folder | None, table: Table | None, queue: str | None) -> None:
+        if table:
+            draft.body["table"] = self._upload_table(table, queue, draft.job_id)
+
+        has_results = "results" in draft.body
+        has_store = bool(folder or has_results) and self._has_store()
+        if folder and has_store:
+            draft.body["dir_id"] = self._upload(folder.chunks(), queue)
+        elif folder:
+            folder.add_to(draft.inputs)
+        if has_results and not has_store:
+            warnings.warn("the servers have no option `store`, so the results stay on the machines", stacklevel=3)
+
+    def _send(self, draft: Draft, running: Job | None, key: str | None) -> Batch:
+        new_job = given(**draft.options, private_env=draft.private_env or None)
+        submission = {**new_job, "files": draft.inputs, "batch": draft.body}
+        if key and (batch := self._submit_new(submission, key)):
+            return batch
+
+        # The number comes first, so that `Unavailable` can name the job and a repeated call cannot run it twice.
+        if draft.job_id is None:
+            draft.job_id = self._free_number(key)
+        if not running:
+            if batch := self._submit_new({"job_id": draft.job_id, **submission}):
+                return batch
+            running = self._matching_job(draft)
+
+        if not running:
+            self.request("PUT", job_path(draft.job_id), new_job)
+        elif draft.private_env:
+            self._hide_env(running)
+        batch = self._put_batch(draft.job_id, draft.body, draft.inputs, is_new=not running)
+
+        # A new batch can be cancelled at once by its dependency, and a key asks for the earlier answer.
+        if running and running.get("batch") and is_final(batch) and not key:
+            ended = f"job `{draft.job_id}` has ended already with the status {batch['status']}, so nothing new runs"
+            warnings.warn(f"{ended}; call `delete_job` first, or give `name` in place of the id", stacklevel=3)
+        return batch
+
+    def _submit_new(self, submission: Mapping[str, object], key: str | None = None) -> Batch | None:
+        """Creates the job with its work in one write. None if the id is in use, or the cluster is of an earlier release."""
+        try:
+            answer = self.request("POST", "/v1/jobs", submission, **given(idempotency_key=key))
+        except Refused as refusal:
+            if refusal.code not in ("batch_conflict", "method_not_allowed", "upgrade_not_finalized"):
+                raise
+            return None
+        return cast(Batch, answer["batch"] or self.batch(answer["job_id"]))
+
+    def _running_job(self, job_id: str) -> Job | None:
+        try:
+            job = self.job(job_id)
+        except Refused as refusal:
+            if refusal.code != "unknown_job":
+                raise
+            return None
+        return job if job["state"] == "running" else None
+
+    def _hide_env(self, job: Job) -> None:
+        """A put resets what it leaves out, so this one repeats the job's configuration, unless its master has changed."""
+        master, lease_ms = job.get("job_master_id"), job.get("lease_ms")
+        kept = given(queue=job["queue"], priority=job["priority"], job_master_id=master, lease=lease_ms and f"{lease_ms}ms")
+        self.request("PUT", f"{job_path(job['job_id'])}?{urlencode(given(job_master_id=master))}", {**kept, "private_env": True})
+
+    def _free_number(self, key: str | None) -> str:
+        if key:
+            return cast(str, self.request("POST", "/v1/job-numbers", idempotency_key=f"{key[:120]}-number")["job_id"])
+        while True:
+            number: str = self.request("POST", "/v1/job-numbers")["job_id"]
+            # Somebody may just have chosen it as an id.
+            if not self._running_job(number):
+                return number
+
+    def _command_launcher(self, queue: str | None) -> str:
+        names: list[str] = self.request("GET", f"/v1/launchers?{urlencode(given(queue=queue))}").get("any_command", [])
+        if not names:
+            raise LookupError("no agent runs any command for this queue; start one with `--allow-commands`, or name a launcher")
+        if len(names) > 1:
+            raise LookupError(f"several launchers run any command; name one of {', '.join(names)} as `launcher`, with `args`")
+        return names[0]
+
+    def _put_batch(self, job_id: str, body: dict[str, Any], inputs: list[dict[str, object]], *, is_new: bool) -> Batch:
+        try:
+            if inputs:
+                body["files_id"] = self.request("POST", f"{job_path(job_id)}/inputs", {"files": inputs})["files_id"]
+            return cast(Batch, self.request("PUT", f"{job_path(job_id)}/batch", body))
+        except (Refused, TypeError):
+            # An empty job would stay for ever, and keep its queue and priority from the corrected call.
+            if is_new:
+                with suppress(SlotkeeperError):
+                    job = self.job(job_id)
+                    if not (job.get("batch") or job["slots_allocated"] or job["slots_pending"]):
+                        self.delete_job(job_id)
+            raise

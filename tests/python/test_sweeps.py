@@ -1,0 +1,142 @@
+"""Tables, stages, mended retries and the use of a batch."""
+
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+from dev_cluster import PATIENCE_SECONDS, dev_cluster, invited_cluster, outputs, shell_cluster
+from slotkeeper import Refused
+
+# A warning that no test expects is a fault.
+pytestmark = pytest.mark.filterwarnings("error::UserWarning")
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with shell_cluster(tmp_path_factory.mktemp("agent"), "total_profile = 'cpu=4,heap=4GiB'") as started:
+        yield started
+
+
+PRINT_LINE = ['printf %s "$SLOTKEEPER_TASK_INPUT"']
+PRINT_ROW = ['printf %s "$SLOTKEEPER_ROW_NAME|$SLOTKEEPER_ROW_RATE"']
+
+
+def test_each_value_or_line_gets_a_task(cluster, tmp_path):
+    values = [0, Path("a b"), '$(echo x), "é"', " padded "]
+    assert outputs(cluster, cluster.submit(None, "sh", PRINT_LINE, each_line=iter(values))) == list(map(str, values))
+
+    (tmp_path / "lines").write_bytes(b"a\r\n\r\nb")
+    assert outputs(cluster, cluster.submit(None, "sh", PRINT_LINE, each_line=str(tmp_path / "lines"))) == ["a", "b"]
+
+
+def test_each_dict_gets_a_task_with_its_values_as_they_are(cluster):
+    rows = [{"name": 'a,"b"\nc', "rate": 0.1}, {"rate": None, "name": " d "}]
+    assert outputs(cluster, cluster.submit(None, "sh", PRINT_ROW, each_row=rows)) == ['a,"b"\nc|0.1', " d |"]
+    assert outputs(cluster, cluster.submit(None, "sh", PRINT_ROW, each_row=[{"name": "a;b\tc"}])) == ["a;b\tc|"]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
+def test_a_byte_order_mark_names_the_encoding(cluster, tmp_path, encoding):
+    (tmp_path / "table").write_bytes("\ufeffname;rate\r\né;0,1\r\n".encode(encoding))
+    assert outputs(cluster, cluster.submit(None, "sh", PRINT_ROW, each_row=tmp_path / "table")) == ["é|0,1"]
+
+
+def test_only_a_csv_file_falls_back_to_windows_1252(cluster, tmp_path):
+    (tmp_path / "table").write_bytes("name\n€\n".encode("cp1252"))
+    with pytest.warns(UserWarning, match="Windows-1252") as caught:
+        batch = cluster.submit(None, "sh", PRINT_ROW, each_row=tmp_path / "table")
+    assert (outputs(cluster, batch), caught[0].filename) == (["€|"], __file__)
+
+    with pytest.raises(ValueError, match="save it as UTF-8"):
+        cluster.submit(None, "sh", each_line=tmp_path / "table")
+
+
+def test_an_array_chooses_rows_of_a_table_of_several_chunks(cluster):
+    lines = [f"{index}{'€' * 10}" for index in range(100_000)]
+    assert outputs(cluster, cluster.submit(None, "sh", PRINT_LINE, each_line=lines, array=[0, 99_999])) == [lines[0], lines[-1]]
+
+
+@pytest.mark.parametrize(
+    ("options", "error", "text"),
+    [
+        ({"each_line": []}, ValueError, "empty"),
+        ({"each_line": ["a", " "]}, ValueError, "item 1"),
+        ({"each_line": ["a\nb"]}, ValueError, "several lines"),
+        ({"each_line": ["a" * (1 << 20)] * 64}, ValueError, "64 MiB"),
+        ({"each_row": [{"a": 1}, {"b": 1}]}, ValueError, "keys"),
+        ({"each_row": [{"a": None}]}, ValueError, "blank"),
+        ({"each_row": {"a": [1, 2]}}, TypeError, "list of dicts"),
+        ({"each_line": [1], "each_row": [{"a": 1}]}, TypeError, "not both"),
+    ],
+)
+def test_a_bad_table_is_refused(cluster, options, error, text):
+    with pytest.raises(error, match=text):
+        cluster.submit(None, "sh", **options)
+
+
+def test_a_table_and_a_new_folder_need_a_store(tmp_path):
+    (tmp_path / "file").touch()
+    with dev_cluster(options=["--store", "off"]) as cluster:
+        with pytest.raises(ValueError, match="needs a store"):
+            cluster.submit(None, "sh", each_line=[1])
+        with pytest.raises(ValueError, match="needs a store"):
+            cluster.retry(cluster.put_job("job"), dir=tmp_path)
+
+
+def test_a_mended_sweep_passes_its_results_to_the_next_stage(cluster, tmp_path):
+    (tmp_path / "factor").write_text("1")
+    script = "expr $SLOTKEEPER_ROW_RATE '*' $(cat factor) >out"
+    rows = [{"rate": rate} for rate in (1, "x", "y", "z")]
+    sweep = cluster.submit("sweep", "sh", [script], each_row=rows, dir=tmp_path, required_results="out")
+    merge = cluster.submit(None, "sh", ["cat inputs/sweep/*/out"], input_from=sweep)
+    assert cluster.wait(sweep, timeout=PATIENCE_SECONDS)["failed"] == 3
+    assert next(cluster.tasks(sweep, "failed"))["row"] == {"line": 3, "text": "rate=x"}
+
+    rows = [{"rate": rate} for rate in (1, 2, 3, 4)]
+    with pytest.raises(Refused, match="rows"):
+        cluster.retry(sweep, each_row=rows[1:])
+    cluster.retry(sweep, task=[1, 3], each_row=rows)
+    assert cluster.wait(sweep, timeout=PATIENCE_SECONDS)["failed"] == 1
+
+    (tmp_path / "factor").write_text("10")
+    cluster.retry(sweep, task=cluster.tasks(sweep, "failed"), each_row=rows, dir=tmp_path)
+    assert outputs(cluster, merge) == ["1\n2\n30\n4\n"]
+
+
+def test_an_administrator_corrects_the_table_of_a_person(tmp_path):
+    with invited_cluster(tmp_path) as cluster, pytest.warns(UserWarning, match="cannot start"):
+        alice = cluster.add_user("alice", "team")
+        for _ in range(2):
+            batch = alice.submit("job", "sh", each_line=["old"], private_env=True)
+
+        cluster.client().retry(alice.cancel(batch), each_line=["new"])
+        assert [task["row"]["text"] for task in alice.tasks(batch)] == ["new"]
+
+
+def test_a_retry_gets_a_new_size_and_the_usage_shows_it(cluster):
+    script = "[ $SLOTKEEPER_ATTEMPT = 2 ] || sleep 600"
+    batch = cluster.submit(None, "sh", [script], cpus=0.25, mem="64M", time=timedelta(seconds=1))
+    cluster.wait(batch, timeout=PATIENCE_SECONDS)
+    assert cluster.batch_usage(batch)["timed_out"] == 1
+
+    outputs(cluster, cluster.retry(batch, cpus=0.5, mem="128M", time=timedelta(hours=1)))
+    usage = cluster.batch_usage(batch)
+    assert usage["granted"] == {"cpu_millis": 500, "memory_bytes": 128 << 20, "max_duration": "1h"}
+    assert (usage["timed_out"], usage["duration_ms"]["tasks"]) == (0, 1)
+
+
+def test_a_job_that_never_fits_gives_one_warning_in_each_call(cluster):
+    with pytest.warns(UserWarning) as caught:
+        huge = cluster.submit("huge", "sh", mem="9000G")
+        later = cluster.submit("later", "sh", after=huge)
+        with pytest.raises(TimeoutError):
+            cluster.wait(later, timeout=0.3)
+        cluster.retry(cluster.cancel(huge), mem="8000G")
+
+    subjects = [str(warning.message).partition(" cannot start")[0] for warning in caught]
+    assert subjects == ["job `huge`", *["job `later` waits for job `huge`, which"] * 2, "job `huge`"]
+    assert {warning.filename for warning in caught} == {__file__}
+
+    # Here the filter of this file makes the warning an error, which ends the wait.
+    with pytest.raises(UserWarning, match="cannot start"):
+        cluster.logs(huge, follow=True)
