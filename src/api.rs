@@ -21,7 +21,17 @@ pub mod attempts {
 
 /// JSON types for what a batch waits for, and for its owner's changes.
 pub mod batch_controls {
-    pub use slotkeeper_api::batch_controls::{BatchDependency, BatchPatch, Signalled};
+    pub use slotkeeper_api::batch_controls::{BatchDependency, BatchPatch, NeverFits, Retry, Signalled};
+}
+
+/// JSON types for what the tasks of a batch had, and what they used.
+pub mod batch_usage {
+    pub use slotkeeper_api::batch_usage::{BatchUsage, Measurement, TaskSize};
+}
+
+/// JSON types for the table of a batch.
+pub mod tables {
+    pub use slotkeeper_api::tables::{TableFormat, TaskRow, TaskTable};
 }
 
 /// JSON types for batch jobs, their tasks, and input files.

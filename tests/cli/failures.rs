@@ -11,7 +11,7 @@ async fn a_refusal_ends_with_1_and_names_the_code_and_what_to_do() {
     let server = one("GET /v1/jobs/j", Reply::problem(404, "unknown_job", false)).await;
     run(&server, &["jobs", "get", "j"]).await.assert_status(1).assert_out(&[]).assert_err(&[
         "error: detail of unknown_job (unknown_job)",
-        "hint: `slotkeeper jobs put JOB` puts a job, `slotkeeper jobs list` shows them",
+        "hint: `slotkeeper jobs list` shows the jobs",
     ]);
 }
 

@@ -7,7 +7,7 @@ use rand::{Rng, SeedableRng};
 use slotkeeper::domain::*;
 use slotkeeper::scheduler::{Blocklist, Decision, Registry, Scheduler, SlotRequest};
 use slotkeeper::testing::*;
-use slotkeeper_model::domain::{StorePlace, StoreRecord};
+use slotkeeper_model::domain::{StorePlace, StoreRecord, TaskOverride};
 use slotkeeper_testkit::counts::by_tier;
 
 use super::rules_extension::Follower;
@@ -78,6 +78,16 @@ pub fn examples() -> Vec<ExtendedCommand> {
         ExtendedCommand::History(HistoryCommand::Forget(1)),
         set_store(StorePlace::Replicated),
         set_store(StorePlace::Shared("s3://bucket/prefix".to_owned())),
+        slotkeeper_testkit::start_rules::retry_with(
+            &job("job"),
+            &[1],
+            TaskOverride {
+                cpu_millis: Some(2),
+                memory_bytes: Some(3),
+                max_duration_ms: Some(4),
+                dir: Some("{}".into()),
+            },
+        ),
     ]
 }
 

@@ -25,6 +25,7 @@ mod streams;
 mod submitting;
 mod survival;
 mod survival_of_restarts;
+mod sweeps;
 pub mod tutorial;
 pub mod waiting;
 mod waiting_runs;

@@ -1,5 +1,4 @@
-//! Runs the `console` blocks of the tutorial and of the first job against `slotkeeper dev`, and checks their
-//! output.
+//! Runs the `console` blocks of the guides against `slotkeeper dev`, and checks their output.
 
 use crate::tutorial::{FIRST_JOB, TUTORIAL, follow, output_matches, page, steps_of};
 
@@ -12,6 +11,11 @@ fn the_tutorial_prints_what_it_shows() {
 #[test]
 fn the_first_job_prints_what_it_shows() {
     follow(&page(FIRST_JOB), &["--allow-commands"]);
+}
+
+#[test]
+fn the_sweep_prints_what_it_shows() {
+    follow(&page("docs/sweep.md"), &["--allow-commands"]);
 }
 
 #[test]

@@ -289,6 +289,11 @@ impl Client {
         }
         if has_batch && self.draw.percent(15) {
             let control = start_rules::random_control(|| self.draw.index(180));
+            if matches!(control, slotkeeper::testing::BatchControl::Retry(_))
+                && state.feature_level() >= FeatureLevel::SIX
+            {
+                return Some(start_rules::random_retry(&self.job, || self.draw.index(180)));
+            }
             return Some(ExtendedCommand::ControlBatch { job: self.job.clone(), control });
         }
 

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 pub use slotkeeper_model::domain::limits::TERMINATION_MESSAGE_BYTES_MAX;
 use utoipa::ToSchema;
 
+use super::batch_usage::TaskSize;
 use super::ids::{AllocationId, TaskManagerId};
 use super::tolerant::{self, Fallback};
 use super::units::Timestamp;
@@ -41,6 +42,12 @@ pub struct Attempt {
     pub out_of_memory: bool,
     /// The most memory that it used, if its agent has reported that.
     pub memory_peak_bytes: Option<u64>,
+    /// The processor time of its processes, if its agent has reported that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cpu_ms: Option<u64>,
+    /// What it had. It is kept from feature level 6 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub granted: Option<TaskSize>,
     /// Whether it left processes behind that had to be killed. Their output may be cut off.
     pub left_processes: bool,
     /// Whether it still waits for its image. Its time limit has not started then.

@@ -5,6 +5,9 @@ use utoipa::ToSchema;
 
 use super::batches::BatchStatus;
 use super::ids::{JobId, TaskManagerId};
+use super::job_options::{Memory, TaskIndexes, TimeLimit};
+use super::tables::TaskTable;
+use super::units::CpuCores;
 
 /// A job that a batch waits for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -52,14 +55,55 @@ pub struct BatchPatch {
     pub parallel: Option<u32>,
 }
 
-/// The tasks to run again.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+/// A job that keeps waiting until the fleet or a limit of its queue grows.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct NeverFits {
+    /// That job.
+    #[schema(value_type = String)]
+    pub job_id: JobId,
+    /// The cause in words, with amounts.
+    pub detail: String,
+}
+
+impl NeverFits {
+    #[doc(hidden)] // Internal.
+    pub fn new(job_id: JobId, detail: String) -> Self {
+        Self { job_id, detail }
+    }
+}
+
+/// The tasks to run again, and what changes for them. All members but `task` need feature level 6.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 #[schema(example = json!({}))]
+#[non_exhaustive]
 pub struct Retry {
     /// Only this one; missing is all that have failed or were cancelled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub task: Option<u32>,
+    /// Only those of these that have failed or were cancelled.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, example = "6,18-20")]
+    pub tasks: Option<TaskIndexes>,
+    /// Their new cores.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(schema_with = super::resources::optional_cpu_schema)]
+    pub cpus: Option<CpuCores>,
+    /// Their new memory, with a unit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, example = "8G")]
+    pub mem: Option<Memory>,
+    /// Their new time limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, example = "1:30:00")]
+    pub time: Option<TimeLimit>,
+    /// Their new folder.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dir_id: Option<String>,
+    /// A corrected table. It has as many rows, and keeps those of the running and succeeded tasks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub table: Option<TaskTable>,
 }
 
 /// A signal for the first process of running tasks.

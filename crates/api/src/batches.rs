@@ -10,13 +10,15 @@ pub use self::inputs::InputFile;
 pub use self::inputs::{FilesUploaded, InputFiles, StoredFile, StoredFiles};
 use super::allocations::Preference;
 use super::attempts::Attempt;
-use super::batch_controls::BatchDependency;
+use super::batch_controls::{BatchDependency, NeverFits};
+use super::batch_usage::TaskSize;
 use super::constraints::Constraint;
 use super::ids::{AllocationId, JobId, StrategyName, TaskManagerId};
 use super::job_options::{Memory, TaskIndexes, TimeLimit};
 use super::launch::{Exit, Launch};
 use super::launch_options::with_launch_options;
 use super::resources::Profile;
+use super::tables::{TableFormat, TaskRow, TaskTable};
 use super::tolerant::{self, Fallback};
 use super::units::{CpuCores, DurationText, Timestamp};
 
@@ -124,6 +126,13 @@ pub struct BatchRequest {
     /// The same for standard error.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stderr: Option<String>,
+    /// One task for each of its lines or rows, in place of `tasks`. `array` chooses some of them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub table: Option<TaskTable>,
+    /// As `after`. Each task also gets the stored results of these jobs, in `inputs/JOB/TASK/`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub input_from: Vec<JobId>,
 }
 }
 
@@ -169,6 +178,8 @@ impl BatchRequest {
             use_entrypoint: false,
             stdout: None,
             stderr: None,
+            table: None,
+            input_from: Vec::new(),
         }
     }
 }
@@ -306,6 +317,23 @@ pub struct Batch {
     /// Those of `results` that an attempt needs for its success.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub required_results: Vec<String>,
+    /// What was submitted for each task. Without cores and memory, it is the default slot of its machine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requested: Option<TaskSize>,
+    /// The devices and the extended resources of each task.
+    #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
+    #[schema(value_type = std::collections::BTreeMap<String, f64>)]
+    pub devices: super::devices::DeviceRequest,
+    /// The format of its table.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "tolerant::value_if_known")]
+    pub table_format: Option<TableFormat>,
+    /// The jobs whose results its tasks get.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub input_from: Vec<JobId>,
+    /// Why it, or a job that it waits for, cannot start on the present fleet. Only the leader knows that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub never_fits: Option<NeverFits>,
 }
 
 /// A machine that a batch keeps away from.
@@ -359,6 +387,9 @@ pub struct FailedAttempt {
     /// When it ended.
     #[schema(value_type = String, format = DateTime)]
     pub ended_at: Timestamp,
+    /// The task's line or row in the batch's table. Missing while the store is away.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub row: Option<TaskRow>,
 }
 
 /// One task of a batch.
@@ -386,6 +417,9 @@ pub struct BatchTask {
     /// Whether it is a member of a gang that has ended, and whose `status` waits for the other members.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ended: bool,
+    /// The task's line or row in the batch's table. Missing while the store is away.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub row: Option<TaskRow>,
 }
 
 /// The part that an allocation has in a batch or a ranked request.

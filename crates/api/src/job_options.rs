@@ -42,7 +42,7 @@ read_by_parse!(Memory, TimeLimit, TaskIndexes);
 /// The memory of a process, written with a unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(into = "String")]
-pub struct Memory(MemorySize);
+pub struct Memory(pub(crate) MemorySize);
 
 impl Memory {
     /// Reads `8G` or `512MiB`.

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use slotkeeper_model::domain::{self, FeatureLevel};
+use slotkeeper_model::domain::{self, FeatureLevel, InputSource};
 
 use super::launch::Launch;
 use super::stop::StopSignal;
+use super::tables::StoredTable;
 use super::units::DurationText;
 use super::work_files::WorkFiles;
 
@@ -19,10 +20,16 @@ const USER: &str = "slotkeeper:as=owner";
 const FILES: &str = domain::Launch::FILES;
 const ENTRYPOINT: &str = "slotkeeper:entrypoint";
 const REQUIRES_RESULTS: &str = domain::Launch::REQUIRES_RESULTS;
+const TABLE: &str = domain::Launch::TABLE;
+const RETRY_DIR: &str = domain::Launch::RETRY_DIR;
+const INPUT_FROM: &str = domain::Launch::INPUT_FROM;
+pub const MISSING_INPUT: &str = domain::Launch::MISSING_INPUT;
 const STOP_GRACE: &str = domain::Launch::STOP_GRACE_MS;
 const STOP_SIGNAL: &str = "SLOTKEEPER_STOP_SIGNAL";
 const WANTS_TOKEN: &str = "SLOTKEEPER_WANTS_TOKEN";
 const ON_FIRST_USE: &str = "on-first-use";
+/// The terms that the launched process does not get.
+const RESERVED: [&str; 8] = [FILES, IMAGE, USER, ENTRYPOINT, REQUIRES_RESULTS, TABLE, RETRY_DIR, INPUT_FROM];
 
 type Variables = BTreeMap<String, String>;
 
@@ -45,6 +52,31 @@ impl<'a> LaunchTerms<&'a Variables> {
     }
 
     pub fn files(&self) -> Result<WorkFiles, UnreadableFiles> {
+        let mut files = self.submitted_files()?;
+        if let Some(dir) = self.0.get(RETRY_DIR) {
+            files.dir = serde_json::from_str(dir).map_err(UnreadableFiles)?;
+        }
+        Ok(files)
+    }
+
+    /// Whether a retry has given a folder to work that had none. Its files then replace those of `--file`.
+    pub fn dir_replaces_files(&self) -> bool {
+        self.0.contains_key(RETRY_DIR) && self.submitted_files().is_ok_and(|files| files.dir.is_none())
+    }
+
+    pub fn has_table(&self) -> bool {
+        self.0.contains_key(TABLE)
+    }
+
+    pub fn table(&self) -> Option<StoredTable> {
+        serde_json::from_str(self.0.get(TABLE)?).ok()
+    }
+
+    pub fn input_sources(&self) -> Vec<InputSource> {
+        InputSource::all_in(self.0).collect()
+    }
+
+    fn submitted_files(&self) -> Result<WorkFiles, UnreadableFiles> {
         let Some(text) = self.0.get(FILES) else { return Ok(WorkFiles::default()) };
         serde_json::from_str(text).map_err(UnreadableFiles)
     }
@@ -77,7 +109,9 @@ impl<'a> LaunchTerms<&'a Variables> {
     /// A lower feature level would misjudge the work.
     pub(crate) fn needed_level(&self) -> FeatureLevel {
         let has_any = |names: &[&str]| names.iter().any(|name| self.0.contains_key(*name));
-        if has_any(&[ENTRYPOINT, REQUIRES_RESULTS]) {
+        if has_any(&[TABLE, INPUT_FROM]) {
+            FeatureLevel::SIX
+        } else if has_any(&[ENTRYPOINT, REQUIRES_RESULTS]) {
             FeatureLevel::FIVE
         } else if has_any(&[STOP_GRACE, STOP_SIGNAL, FILES, IMAGE]) {
             FeatureLevel::FOUR
@@ -118,6 +152,16 @@ impl LaunchTerms<&mut Variables> {
         }
     }
 
+    pub(crate) fn set_task_inputs(self, table: Option<&StoredTable>, sources: &[InputSource]) {
+        if let Some(table) = table {
+            self.0.insert(TABLE.to_owned(), serde_json::json!(table).to_string());
+        }
+        if !sources.is_empty() {
+            let sources: Vec<_> = sources.iter().map(ToString::to_string).collect();
+            self.0.insert(INPUT_FROM.to_owned(), sources.join(","));
+        }
+    }
+
     pub(crate) fn set_stop_grace(self, grace: DurationText) {
         self.0.insert(STOP_GRACE.to_owned(), grace.ms.to_string());
     }
@@ -138,14 +182,15 @@ impl LaunchTerms<&mut Variables> {
     /// Removes the files and returns them. An unreadable variable stays.
     pub(crate) fn take_files(self) -> Result<WorkFiles, UnreadableFiles> {
         let files = LaunchTerms(&*self.0).files()?;
-        self.0.remove(FILES);
-        self.0.remove(REQUIRES_RESULTS);
+        for name in [FILES, REQUIRES_RESULTS, TABLE, INPUT_FROM] {
+            self.0.remove(name);
+        }
         Ok(files)
     }
 
     /// Removes the terms that the launched process does not get.
     pub fn remove_reserved(self) {
-        for name in [FILES, IMAGE, USER, ENTRYPOINT, REQUIRES_RESULTS] {
+        for name in RESERVED {
             self.0.remove(name);
         }
     }
@@ -153,7 +198,7 @@ impl LaunchTerms<&mut Variables> {
 
 /// Whether every launcher takes the variable, whatever its `env_allowed` says.
 pub(super) fn is_always_allowed(variable: &str) -> bool {
-    [STOP_GRACE, STOP_SIGNAL, FILES, IMAGE, USER, ENTRYPOINT, REQUIRES_RESULTS].contains(&variable)
+    [STOP_GRACE, STOP_SIGNAL].contains(&variable) || RESERVED.contains(&variable)
 }
 
 pub fn is_token_request(variable: &str) -> bool {

@@ -1,5 +1,7 @@
 //! Where the files of launched work come from and go to.
 
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
 use std::path::{Component, Path};
 
 use globset::{GlobBuilder, GlobMatcher};
@@ -123,6 +125,35 @@ impl ResultPattern {
         };
         let parts = text.split('/').filter(|part| !matches!(*part, "" | "."));
         parts.map(matcher).collect::<Result<_, _>>().map(Self)
+    }
+
+    /// Prepares the search of a directory. `matched` has the numbers of parts that its path can have matched.
+    pub fn enter(&self, matched: &mut BTreeSet<usize>) {
+        for (number, part) in self.0.iter().enumerate() {
+            // `**` also matches no directory.
+            if part.is_none() && matched.contains(&number) {
+                matched.insert(number + 1);
+            }
+        }
+    }
+
+    /// The `matched` of an entry of that directory, and whether a part before any `**` has matched it.
+    pub fn step(&self, matched: &BTreeSet<usize>, name: &OsStr) -> (BTreeSet<usize>, bool) {
+        let mut next = BTreeSet::new();
+        let mut is_named = false;
+        for number in matched {
+            match self.0.get(*number) {
+                Some(Some(glob)) if glob.is_match(name) => {
+                    next.insert(number + 1);
+                    is_named |= self.0[..*number].iter().all(Option::is_some);
+                }
+                Some(Some(_)) => {}
+                _ => {
+                    next.insert(*number);
+                }
+            }
+        }
+        (next, is_named)
     }
 }
 

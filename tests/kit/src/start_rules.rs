@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use slotkeeper_model::domain::testing::*;
-use slotkeeper_model::domain::{Command, Event, JobId, Outcome, State};
+use slotkeeper_model::domain::{Command, Event, JobId, Outcome, State, TaskOverride, TaskRetry};
 
 #[derive(Default)]
 pub struct StartRules {
@@ -90,6 +90,12 @@ impl StartRules {
                 }
                 BatchControl::SetParallel(_) => {}
             },
+            ExtendedCommand::RetryTasks(TaskRetry { job, tasks, .. }) => {
+                self.cancelled.retain(|(of, index)| {
+                    of != job || tasks.as_ref().is_some_and(|all| !all.contains(index))
+                });
+                self.controlled.insert(job.clone());
+            }
             _ => {}
         }
     }
@@ -128,6 +134,24 @@ pub fn random_control(mut random: impl FnMut() -> usize) -> BatchControl {
         6 | 7 => BatchControl::CancelTask(index),
         _ => BatchControl::SetParallel(index % 3 + 1),
     }
+}
+
+pub fn retry_with(job: &JobId, tasks: &[u32], change: TaskOverride) -> ExtendedCommand {
+    let tasks = (!tasks.is_empty()).then(|| tasks.iter().copied().collect());
+    ExtendedCommand::RetryTasks(TaskRetry {
+        job: job.clone(),
+        tasks,
+        lost: BTreeSet::new(),
+        change,
+        table: None,
+    })
+}
+
+/// A retry of some tasks below 6, or of all, with one of three time limits.
+pub fn random_retry(job: &JobId, mut random: impl FnMut() -> usize) -> ExtendedCommand {
+    let tasks: Vec<_> = (0..random() % 3).map(|_| u32::try_from(random() % 6).unwrap()).collect();
+    let max_duration_ms = Some([3_600_000, 7_200_000, 10_800_000][random() % 3]);
+    retry_with(job, &tasks, TaskOverride { max_duration_ms, ..TaskOverride::default() })
 }
 
 /// The jobs that have a batch and are not deleted.

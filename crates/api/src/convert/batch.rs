@@ -1,19 +1,42 @@
 //! Converts a batch with its short options. `apply` checks its counts and its dependencies.
 
-use slotkeeper_model::domain::{self, AwaitedEnd, BatchOptions, BatchSpec, Dependency, TaskArray, limits};
+use slotkeeper_model::domain::{
+    self, AwaitedEnd, BatchOptions, BatchSpec, Dependency, InputSource, TaskArray, TaskOverride, limits,
+};
 
 use super::terms::Terms;
 use super::{InvalidField, rules, wanted};
+use crate::batch_controls::Retry;
 use crate::batches::BatchRequest;
 use crate::job_options::{SlotOptions, SlotTerms};
+use crate::launch_terms::LaunchTerms;
+use crate::tables::StoredTable;
 use crate::work_files::{StoredDir, WorkFiles};
+
+/// What a request names in the store. The caller has checked that the job may use it.
+#[derive(Default)]
+pub struct StoredInputs {
+    pub dir: Option<StoredDir>,
+    /// With the number of its rows.
+    pub table: Option<(StoredTable, u32)>,
+    pub sources: Vec<InputSource>,
+}
 
 /// `counts_gpus` is as in `GET /v1/launchers`.
 pub fn convert(
     mut request: BatchRequest,
-    dir: Option<StoredDir>,
+    StoredInputs { dir, table, sources }: StoredInputs,
     counts_gpus: bool,
 ) -> Result<(BatchSpec, BatchOptions), InvalidField> {
+    if let Some((_, rows)) = table {
+        set_tasks_to_rows(&mut request, rows)?;
+    }
+    for source in &sources {
+        if !request.after.contains(&source.job) {
+            request.after.push(source.job.clone());
+        }
+    }
+
     let options = options(&mut request)?;
     let BatchRequest { cpus, mem, gpus, time, mut profile, mut devices, mut max_duration, tasks, .. } =
         request;
@@ -35,6 +58,8 @@ pub fn convert(
         image: request.image,
         use_entrypoint: request.use_entrypoint,
         work_files: WorkFiles { dir, results, required, chdir, stdout, stderr },
+        table: table.map(|(table, _)| table),
+        input_sources: sources,
         ..Terms::default()
     };
     let work = terms.checked("")?;
@@ -78,4 +103,52 @@ fn options(request: &mut BatchRequest) -> Result<BatchOptions, InvalidField> {
         return Err(InvalidField::new("after_failure", format!("job `{job}` cannot both succeed and fail")));
     }
     Ok(BatchOptions { array, after, hold: request.hold, max_failures: request.max_failures })
+}
+
+fn set_tasks_to_rows(request: &mut BatchRequest, rows: u32) -> Result<(), InvalidField> {
+    match &request.array {
+        Some(array) if array.indexes.last() >= Some(&rows) => {
+            Err(InvalidField::new("array", format!("the table has only the tasks 0 to {}", rows - 1)))
+        }
+        Some(_) => Ok(()),
+        None if ![1, rows].contains(&request.tasks) => {
+            Err(InvalidField::new("tasks", format!("the table has {rows} tasks; leave `tasks` out")))
+        }
+        None => {
+            request.tasks = rows;
+            Ok(())
+        }
+    }
+}
+
+/// What a retry changes in the tasks of a batch that was submitted with `launch`.
+pub fn task_override(
+    retry: &Retry,
+    dir: Option<StoredDir>,
+    launch: Option<&domain::Launch>,
+) -> Result<TaskOverride, InvalidField> {
+    let invalid = |(field, problem): (&str, String)| InvalidField::new(field, problem);
+    let Retry { cpus, mem, time, .. } = *retry;
+    let mut max_duration = None;
+    let slot =
+        SlotTerms { profile: &mut None, devices: &mut Default::default(), max_duration: &mut max_duration };
+    SlotOptions { cpus, mem, gpus: None, time }.add_to(slot, false).map_err(invalid)?;
+
+    if let Some(terms) = launch.map(|launch| LaunchTerms(&launch.env)) {
+        let lead_ms = terms.stop_signal().map_or(0, |signal| signal.lead.ms);
+        if max_duration.is_some_and(|limit| limit.ms < 100 || limit.ms <= lead_ms) {
+            return Err(InvalidField::new(
+                "time",
+                "at least 100ms, and more than the lead of the job's `signal`",
+            ));
+        }
+        terms.files().unwrap_or_default().check(dir.is_some(), terms.image().is_some()).map_err(invalid)?;
+    }
+
+    Ok(TaskOverride {
+        cpu_millis: cpus.map(|cores| cores.millis),
+        memory_bytes: mem.map(|memory| memory.0.bytes),
+        max_duration_ms: max_duration.map(|limit| limit.ms),
+        dir: dir.map(|dir| serde_json::json!(dir).to_string().into()),
+    })
 }

@@ -248,6 +248,8 @@ pub fn allocation(
         rules: rules("", request.constraints, request.prefer, request.strategy)?,
         wait_ms: request.wait.ms,
         work: Terms {
+            table: None,
+            input_sources: Vec::new(),
             launch: request.launch,
             exclusive: request.exclusive,
             max_duration: request.max_duration,

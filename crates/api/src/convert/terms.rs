@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use slotkeeper_model::domain::{self, FeatureLevel, Rejection, WorkSpec, limits};
+use slotkeeper_model::domain::{self, FeatureLevel, InputSource, Rejection, WorkSpec, limits};
 
 use super::{InvalidField, check_count, devices};
 use crate::devices::DeviceRequest;
@@ -11,6 +11,7 @@ use crate::launch::{Launch, OnDisconnect};
 use crate::launch_terms::{LaunchTerms, RESERVED_PREFIX};
 use crate::requirements::Migrate;
 use crate::stop::StopSignal;
+use crate::tables::StoredTable;
 use crate::units::DurationText;
 use crate::work_files::WorkFiles;
 
@@ -42,6 +43,8 @@ pub(super) struct Terms {
     pub(super) work_files: WorkFiles,
     pub(super) image: Option<String>,
     pub(super) use_entrypoint: bool,
+    pub(super) table: Option<StoredTable>,
+    pub(super) input_sources: Vec<InputSource>,
 }
 
 impl Terms {
@@ -80,7 +83,7 @@ impl Terms {
         }
         let has_image = self.launch.as_ref().is_some_and(|launch| launch.terms().image().is_some());
         self.work_files
-            .check(self.files_id.is_some(), has_image)
+            .check(self.files_id.is_some() || !self.input_sources.is_empty(), has_image)
             .map_err(|(field, problem)| InvalidField::new(field, problem))?;
         let Some(launch) = &mut self.launch else {
             return Err(InvalidField::new("launch", "only a launched process has a working directory"));
@@ -107,6 +110,9 @@ impl Terms {
         self.add_stop_variables()?;
         self.add_image_variable(within)?;
         self.add_files_variable(within)?;
+        if let Some(launch) = &mut self.launch {
+            launch.terms_mut().set_task_inputs(self.table.as_ref(), &self.input_sources);
+        }
         let launch = self.launch.map(|launch| checked_launch(within, launch)).transpose()?;
         // A requirement is granted again when its allocation ends, so a shorter time would fill the log.
         if self.max_duration.is_some_and(|duration| duration.ms < 100) {

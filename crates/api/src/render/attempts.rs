@@ -1,10 +1,17 @@
 //! Conversion of attempts to API types.
 
-use slotkeeper_model::domain::{self, AllocationId, AttemptRecord, JobAttempts, JobId, ProcessExit, State};
+use std::collections::BTreeSet;
+
+use slotkeeper_model::domain::{
+    self, AllocationId, AttemptCause, AttemptRecord, AttemptSize, JobAttempts, JobId, ProcessExit, State,
+};
 
 use super::timestamp;
 use crate::attempts::{Attempt, AttemptOutcome};
+use crate::batch_usage::{BatchUsage, Measurement, TaskSize};
 use crate::batches::BatchTask;
+use crate::units::DurationText;
+use crate::work_files::StoredDir;
 
 pub fn ended(own: &JobAttempts, record: &AttemptRecord) -> Option<Attempt> {
     let (exit_code, signal) = match record.exit {
@@ -28,7 +35,9 @@ pub fn ended(own: &JobAttempts, record: &AttemptRecord) -> Option<Attempt> {
         exit_code,
         signal,
         out_of_memory: record.out_of_memory,
-        memory_peak_bytes: (record.memory_peak_kib > 0).then(|| u64::from(record.memory_peak_kib) * 1024),
+        memory_peak_bytes: memory_peak_bytes(record),
+        cpu_ms: cpu_ms(record),
+        granted: own.sizes.get(&record.size).map(size),
         left_processes: record.left_processes,
         pulling: false,
         termination_message: own.messages.get(&record.allocation).map(ToString::to_string),
@@ -51,6 +60,8 @@ pub(super) fn running(state: &State, id: AllocationId) -> Option<Attempt> {
         signal: None,
         out_of_memory: false,
         memory_peak_bytes: None,
+        cpu_ms: None,
+        granted: Some(size(&AttemptSize::of(&allocation.profile, allocation.work.as_deref()))),
         left_processes: false,
         pulling: allocation.is_pulling(),
         termination_message: None,
@@ -75,5 +86,61 @@ pub fn add_newest(state: &State, job: &JobId, tasks: &mut [BatchTask]) {
             tasks[found].last_attempt = ended(own, record);
             missing -= 1;
         }
+    }
+}
+
+fn memory_peak_bytes(record: &AttemptRecord) -> Option<u64> {
+    (record.memory_peak_kib > 0).then(|| u64::from(record.memory_peak_kib) * 1024)
+}
+
+fn cpu_ms(record: &AttemptRecord) -> Option<u64> {
+    (record.cpu_ms > 0).then_some(record.cpu_ms)
+}
+
+pub(super) fn size(size: &AttemptSize) -> TaskSize {
+    let dir = size.retry_dir.as_ref().and_then(|json| serde_json::from_str::<StoredDir>(json).ok());
+    TaskSize {
+        cpu_millis: size.cpu_millis,
+        memory_bytes: size.memory_bytes,
+        max_duration: size.max_duration_ms.map(|ms| DurationText { ms }),
+        dir_id: dir.map(|dir| dir.id.to_string()),
+    }
+}
+
+/// Takes some milliseconds for the largest batch.
+pub fn usage(own: &JobAttempts) -> BatchUsage {
+    let has_run_to_its_end = |record: &&AttemptRecord| {
+        record.outcome != domain::AttemptOutcome::Interrupted && record.cause != AttemptCause::StartFailed
+    };
+    let mut seen = BTreeSet::new();
+    let newest: Vec<_> = own
+        .records
+        .values()
+        .rev()
+        .filter(has_run_to_its_end)
+        .filter(|record| seen.insert(record.task))
+        .collect();
+
+    let measure = |value_of: fn(&AttemptRecord) -> Option<u64>| {
+        let mut values: Vec<u64> = newest.iter().copied().filter_map(value_of).collect();
+        let max = *values.iter().max()?;
+        let tasks = values.len();
+        Some(Measurement { median: *values.select_nth_unstable(tasks / 2).1, max, tasks: tasks as u64 })
+    };
+    let sizes = || newest.iter().filter_map(|record| own.sizes.get(&record.size));
+    BatchUsage {
+        tasks: newest.len() as u64,
+        granted: TaskSize {
+            cpu_millis: sizes().map(|size| size.cpu_millis).max().unwrap_or(0),
+            memory_bytes: sizes().map(|size| size.memory_bytes).max().unwrap_or(0),
+            max_duration: sizes().filter_map(|size| size.max_duration_ms).max().map(|ms| DurationText { ms }),
+            dir_id: None,
+        },
+        cpu_ms: measure(cpu_ms),
+        cpu_millis: measure(|record| cpu_ms(record)?.saturating_mul(1000).checked_div(record.duration_ms)),
+        memory_peak_bytes: measure(memory_peak_bytes),
+        duration_ms: measure(|record| Some(record.duration_ms)),
+        out_of_memory: newest.iter().filter(|record| record.out_of_memory).count() as u64,
+        timed_out: newest.iter().filter(|record| record.cause == AttemptCause::MaxDuration).count() as u64,
     }
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use slotkeeper_model::domain::{
-    AttemptResult, AwaitedEnd, BatchJob, BatchPhase, Dependency, DependencyState, EndedAttempt, Grant, JobId,
-    KnownEnd, State, TaskArray,
+    AttemptResult, AttemptSize, AwaitedEnd, BatchJob, BatchPhase, Dependency, DependencyState, EndedAttempt,
+    Grant, JobId, KnownEnd, State, TaskArray,
 };
 
 use super::timestamp;
@@ -12,6 +12,7 @@ use crate::batch_controls::BatchDependency;
 use crate::batches::{
     AvoidedMachine, Batch, BatchProgress, BatchStatus, BatchTask, FailedAttempt, Task, UnreachableMachine,
 };
+use crate::devices::DeviceAmount;
 use crate::listings::ListedBatch;
 use crate::resources::Profile;
 use crate::units::DurationText;
@@ -76,19 +77,25 @@ fn directly_blocked_by(batch: &BatchJob) -> Option<BatchDependency> {
     has_state(DependencyState::Impossible).or_else(blocked).map(dependency)
 }
 
-/// Searches the waiting batches up the chain.
-pub fn blocked_by(state: &State, batch: &BatchJob) -> Option<BatchDependency> {
-    let mut open = vec![batch];
+/// The batches that `batch` waits for, also further up the chain.
+pub fn awaited<'a>(state: &'a State, batch: &'a BatchJob) -> impl Iterator<Item = (&'a JobId, &'a BatchJob)> {
+    let mut open: Vec<_> = batch.followed_jobs().filter(|_| batch.ended_at.is_none()).collect();
     let mut seen = BTreeSet::new();
-    while let Some(batch) = open.pop() {
-        if let Some(found) = directly_blocked_by(batch) {
-            return Some(found);
+    std::iter::from_fn(move || {
+        loop {
+            let id = open.pop()?;
+            let other = state.jobs().get(id).and_then(|job| job.batch.as_deref());
+            if let Some(other) = other.filter(|other| other.ended_at.is_none() && seen.insert(id)) {
+                open.extend(other.followed_jobs());
+                return Some((id, other));
+            }
         }
-        let others = batch.followed_jobs().filter(|job| batch.ended_at.is_none() && seen.insert(*job));
-        let others = others.filter_map(|job| state.jobs().get(job)?.batch.as_deref());
-        open.extend(others.filter(|other| other.ended_at.is_none()));
-    }
-    None
+    })
+}
+
+pub fn blocked_by(state: &State, batch: &BatchJob) -> Option<BatchDependency> {
+    directly_blocked_by(batch)
+        .or_else(|| awaited(state, batch).find_map(|(_, other)| directly_blocked_by(other)))
 }
 
 pub fn array_text(array: &TaskArray) -> String {
@@ -113,9 +120,23 @@ pub fn batch(state: &State, id: &JobId, batch: &BatchJob) -> Batch {
         until: timestamp(work.until),
     });
     let attempts = state.attempts_of(id);
-    let mut launch = super::launch(batch.spec.requirement.work.as_deref());
+
+    let work = batch.spec.requirement.work.as_deref();
+    let mut launch = super::launch(work);
+    let table = launch.as_ref().and_then(|launch| launch.terms().table());
+    let sources = launch.as_ref().map(|launch| launch.terms().input_sources()).unwrap_or_default();
     // Unreadable files stay visible in `env`.
     let files = launch.as_mut().and_then(|launch| launch.terms_mut().take_files().ok()).unwrap_or_default();
+
+    let profile = batch.spec.requirement.profile.clone().unwrap_or_default();
+    let mut requested = super::attempts::size(&AttemptSize::of(&profile, work));
+    requested.dir_id = files.dir.map(|dir| dir.id.to_string());
+    let mut devices = super::device_request(work);
+    for (name, count) in profile.extended() {
+        // A reader would refuse a larger amount, which is then no number of devices.
+        devices.extend(DeviceAmount::parse(&count.to_string()).ok().map(|amount| (name.clone(), amount)));
+    }
+
     Batch {
         job_id: id.clone(),
         progress: progress(batch),
@@ -137,6 +158,11 @@ pub fn batch(state: &State, id: &JobId, batch: &BatchJob) -> Batch {
         max_failures: batch.controls.options.max_failures,
         results: files.results,
         required_results: files.required,
+        requested: Some(requested),
+        devices,
+        table_format: table.map(|table| table.format),
+        input_from: sources.into_iter().map(|source| source.job).collect(),
+        never_fits: None,
     }
 }
 
@@ -151,6 +177,7 @@ fn failed_attempt(ended: &EndedAttempt) -> FailedAttempt {
         exit: super::exit(&ended.reason),
         interrupted: ended.result() == Some(AttemptResult::Interrupted),
         ended_at: timestamp(ended.at),
+        row: None,
     }
 }
 
@@ -166,6 +193,7 @@ pub fn batch_task(state: &State, batch: &BatchJob, index: u32) -> BatchTask {
         ended: batch.is_gang_running() && allocation_id.is_none(),
         cause: batch.cause_of(index).map(str::to_owned),
         last_attempt: allocation_id.and_then(|id| super::attempts::running(state, id)),
+        row: None,
     }
 }
 

@@ -143,9 +143,7 @@ fn refused(problem: &Problem) -> Failure {
         causes.push(format!("{}: {} TaskManagers", counted.reason, counted.task_managers));
     }
     let hint = match problem.code {
-        ProblemCode::UnknownJob => {
-            Some("`slotkeeper jobs put JOB` puts a job, `slotkeeper jobs list` shows them")
-        }
+        ProblemCode::UnknownJob => Some("`slotkeeper jobs list` shows the jobs"),
         ProblemCode::UnknownTaskManager => Some("`slotkeeper task-managers list` shows the TaskManagers"),
         ProblemCode::Unauthenticated => {
             Some("give a valid token with `--token-file` or SLOTKEEPER_TOKEN, or run `slotkeeper login`")

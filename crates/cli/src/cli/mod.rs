@@ -151,6 +151,13 @@ fn run(line: Line, extensions: Extensions) -> Result<ExitCode, Failure> {
 }
 
 async fn dispatch(verb: &Verb, context: &Context) -> Result<ExitCode, Failure> {
+    match run_verb(verb, context).await {
+        Err(failure) => Err(prefix::suggest_job(failure, context).await),
+        done => done,
+    }
+}
+
+async fn run_verb(verb: &Verb, context: &Context) -> Result<ExitCode, Failure> {
     match verb {
         Verb::Status(status) => monitoring::status::run(status, context).await?,
         Verb::TaskManagers { verb } => capacity::task_managers::run(verb, context).await?,

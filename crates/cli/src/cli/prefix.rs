@@ -38,6 +38,29 @@ pub(super) async fn job(given: &str, context: &Context) -> Result<String, Failur
     unique(given, jobs.iter().map(|job| job.job_id.to_string()), |id| id.starts_with(given))
 }
 
+/// For a failure that names an unknown job, suggests one with that name or a similar id.
+pub(super) async fn suggest_job(failure: Failure, context: &Context) -> Failure {
+    const SEARCH_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(1);
+
+    let is_unknown_job = failure.message.ends_with("(unknown_job)");
+    let Some(given) = failure.message.split('`').nth(1).filter(|_| is_unknown_job) else { return failure };
+    let listing = context.client.all_job_views(Default::default());
+    let jobs =
+        tokio::time::timeout(SEARCH_TIME_MAX, listing).await.ok().and_then(Result::ok).unwrap_or_default();
+
+    // Numbers that look alike belong to unrelated jobs.
+    let edits_max = if given.parse::<u64>().is_ok() { 0 } else { (given.len() / 3).min(2) };
+    let edits = |job: &slotkeeper_api::jobs::JobView| match &job.name {
+        Some(name) if name == given => 0,
+        _ => strsim::osa_distance(given, job.job_id.as_str()),
+    };
+    let similar = jobs.iter().filter(|job| job.finished_at.is_none() && edits(job) <= edits_max);
+    match similar.min_by_key(|job| (edits(job), std::cmp::Reverse(job.created_at.unix_ms))) {
+        Some(job) => failure.with_hint(format!("did you mean job `{}`?", job.job_id)),
+        None => failure,
+    }
+}
+
 pub(super) async fn task_manager(given: &str, context: &Context) -> Result<String, Failure> {
     if exists(context.client.task_manager(given).await)? {
         return Ok(given.to_owned());

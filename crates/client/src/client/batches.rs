@@ -3,6 +3,7 @@
 use slotkeeper_api::Page;
 use slotkeeper_api::attempts::Attempt;
 use slotkeeper_api::batch_controls::{BatchPatch, JobNumber, Retry, SignalRequest, Signalled};
+use slotkeeper_api::batch_usage::BatchUsage;
 use slotkeeper_api::batches::{
     Batch, BatchRequest, BatchStatus, BatchTask, FilesUploaded, InputFile, InputFiles, StoredFiles,
 };
@@ -75,9 +76,26 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn retry_batch(&self, job_id: &str, task: Option<u32>) -> Result<Batch, ClientError> {
+        let mut retry = Retry::default();
+        retry.task = task;
+        self.retry_tasks(job_id, &retry).await
+    }
+
+    /// Runs failed or cancelled tasks again, perhaps with another size, time limit, folder or table.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn retry_tasks(&self, job_id: &str, retry: &Retry) -> Result<Batch, ClientError> {
         let target = Target::new(&["v1", "jobs", job_id, "batch", "retry"])?;
-        self.call(Request::new(Method::Post, target).with_body(&Retry { task })?.waiting(ANSWER_TIMEOUT))
-            .await
+        self.call(Request::new(Method::Post, target).with_body(retry)?.waiting(ANSWER_TIMEOUT)).await
+    }
+
+    /// What the ended tasks of a batch have used.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn batch_usage(&self, job_id: &str) -> Result<BatchUsage, ClientError> {
+        self.call(Request::new(Method::Get, Target::new(&["v1", "jobs", job_id, "batch", "usage"])?)).await
     }
 
     /// Stops one task. The others go on.

@@ -7,10 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use slotkeeper_api::ProblemCode;
-use slotkeeper_api::ids::QueueName;
+use slotkeeper_api::ids::{JobId, QueueName};
 use slotkeeper_api::store::{
-    CHUNK_BYTES_MAX, ChunkStatus, ContentId, Dir, ForgetLost, NewDir, ObjectPage, Pack, StoreStatus,
+    CHUNK_BYTES_MAX, ChunkStatus, ContentId, Dir, DirAccess, ForgetLost, NewDir, ObjectPage, Pack,
+    StoreStatus,
 };
+use slotkeeper_api::tables::{TableFormat, TaskTable};
+use slotkeeper_api::task_inputs::{ResultsPage, RowVariables};
 
 use super::call::Client;
 use super::chunks::upload_stream;
@@ -109,6 +112,27 @@ impl Client {
         Ok(self.upload_listed(Arc::new(dir), queue, &|_| ()).await?.dir_id.to_string())
     }
 
+    /// Stores a table, which a batch in `queue` must name within an hour. Only the caller's jobs can use it,
+    /// or with a running `job`, those of its owner.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn upload_table(
+        &self,
+        text: &str,
+        format: TableFormat,
+        queue: Option<&QueueName>,
+        job: Option<&JobId>,
+    ) -> Result<TaskTable, ClientError> {
+        let mut dir = NewDir { access: Some(DirAccess::Owner), job_id: job.cloned(), ..NewDir::default() };
+        for chunk in text.as_bytes().chunks(CHUNK_BYTES_MAX) {
+            let id = ContentId::of(chunk);
+            self.put_dir_chunk(id, Bytes::copy_from_slice(chunk), queue).await?;
+            dir.chunk_ids.push(id);
+        }
+        Ok(TaskTable::new(self.create_dir(&dir, queue).await?.dir_id.to_string(), format))
+    }
+
     /// `on_progress` gets the bytes of each chunk that the store then has.
     #[doc(hidden)] // Internal.
     pub async fn upload_listed(
@@ -183,6 +207,25 @@ impl Client {
                 answer => return answer,
             }
         }
+    }
+
+    #[doc(hidden)] // Internal.
+    pub async fn row_of(&self, agent: &str, allocation: &str) -> Result<RowVariables, ClientError> {
+        let target = Target::new(&["v1", "task-managers", agent, "allocations", allocation, "row"])?;
+        self.call(Request::new(Method::Get, target).waiting(STORE_WAIT)).await
+    }
+
+    #[doc(hidden)] // Internal.
+    pub async fn results_for(
+        &self,
+        agent: &str,
+        allocation: &str,
+        source: &str,
+        cursor: Option<&str>,
+    ) -> Result<ResultsPage, ClientError> {
+        let target =
+            Target::new(&["v1", "task-managers", agent, "allocations", allocation, "inputs", source])?;
+        self.call(Request::new(Method::Get, target.query_if("cursor", cursor)).waiting(CHUNK_WAIT)).await
     }
 
     #[doc(hidden)] // Internal.

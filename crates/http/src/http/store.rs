@@ -72,9 +72,13 @@ fn is_bound_to_owner(dir: &StoredDir, person: Option<&Name>) -> bool {
 
 /// An older leader would give a person's folder to the whole queue, and remove that of a requirement.
 pub(super) fn check_level_5(app: &App) -> Result<(), Refusal> {
+    check_level(app, FeatureLevel::FIVE)
+}
+
+pub(super) fn check_level(app: &App, needed: FeatureLevel) -> Result<(), Refusal> {
     let current = app.state().feature_level();
-    if current < FeatureLevel::FIVE {
-        return Err(Refusal::from(&Rejection::UpgradeNotFinalized { needed: FeatureLevel::FIVE, current }));
+    if current < needed {
+        return Err(Refusal::from(&Rejection::UpgradeNotFinalized { needed, current }));
     }
     Ok(())
 }

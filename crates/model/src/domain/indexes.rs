@@ -82,6 +82,8 @@ pub struct Indexes {
     pub(super) input_users: CowMap<super::FilesId, BTreeMap<QueueName, u32>>,
     /// For each job, the batches that have not started and depend on it.
     pub(super) dependents: CowMap<JobId, CowSet<JobId>>,
+    /// For each job, the batches that have not ended and read its results.
+    pub(super) readers: CowMap<JobId, CowSet<JobId>>,
     /// The ended batches in the working state.
     pub(super) ended_batches: Counts,
     /// Those of them that may move to the history, by their ends.
@@ -215,7 +217,7 @@ impl Indexes {
     pub(super) fn oldest_unconfirmed(&self, state: &State) -> Option<(AllocationId, LogicalTime)> {
         let timeout_ms = state.settings.confirm_timeout_ms?;
         let mut grants = self.unconfirmed.keys().filter_map(|id| Some((id, state.allocations.get(id)?)));
-        let (id, allocation) = grants.find(|(_, allocation)| !allocation.is_pulling())?;
+        let (id, allocation) = grants.find(|(_, allocation)| !allocation.is_preparing())?;
         Some((*id, allocation.granted_at.after(timeout_ms)))
     }
 
@@ -289,9 +291,10 @@ impl Indexes {
             }
         }
         for followed in job.batch.iter().flat_map(|batch| batch.followed_jobs()) {
-            let mut dependents = self.dependents.remove(followed).unwrap_or_default();
-            dependents.insert(id.clone());
-            self.dependents.insert(followed.clone(), dependents);
+            link(&mut self.dependents, followed, id);
+        }
+        if let Some(batch) = &job.batch {
+            batch.needed_inputs().for_each(|source| link(&mut self.readers, &source, id));
         }
     }
 
@@ -311,11 +314,10 @@ impl Indexes {
             }
         }
         for followed in job.batch.iter().flat_map(|batch| batch.followed_jobs()) {
-            let mut dependents = self.dependents.remove(followed).unwrap_or_default();
-            dependents.remove(id);
-            if !dependents.is_empty() {
-                self.dependents.insert(followed.clone(), dependents);
-            }
+            unlink(&mut self.dependents, followed, id);
+        }
+        if let Some(batch) = &job.batch {
+            batch.needed_inputs().for_each(|source| unlink(&mut self.readers, &source, id));
         }
     }
 
@@ -362,5 +364,19 @@ impl Indexes {
         for line in job.requirements.values().filter(|line| line.pending() > 0) {
             self.pending.remove(&PendingRequirement::of(id, job, line));
         }
+    }
+}
+
+fn link(index: &mut CowMap<JobId, CowSet<JobId>>, earlier: &JobId, later: &JobId) {
+    let mut jobs = index.remove(earlier).unwrap_or_default();
+    jobs.insert(later.clone());
+    index.insert(earlier.clone(), jobs);
+}
+
+fn unlink(index: &mut CowMap<JobId, CowSet<JobId>>, earlier: &JobId, later: &JobId) {
+    let mut jobs = index.remove(earlier).unwrap_or_default();
+    jobs.remove(later);
+    if !jobs.is_empty() {
+        index.insert(earlier.clone(), jobs);
     }
 }

@@ -110,6 +110,8 @@ pub const DEPENDENCIES_MAX: usize = 1_000;
 pub(crate) const LAUNCHER_RULES_BYTES_MAX: usize = 64 << 10;
 /// Retries of one task. Beyond it: `invalid_request`.
 pub(crate) const RETRIES_MAX: u32 = 1_000;
+/// Different sizes, time limits and folders in the retries of one batch. Beyond it: `limit_reached`.
+pub(crate) const OVERRIDES_MAX: usize = 200;
 /// Failed attempts that a batch keeps in detail. Beyond it the oldest is forgotten.
 pub(crate) const FAILED_ATTEMPTS_MAX: usize = 50;
 /// How long the job of an ended batch stays, in milliseconds: 30 days.

@@ -63,12 +63,13 @@ pub use command::{
 pub use constraint::{Constraint, LabelOperator, Labels, PlacementRules, Preference};
 pub use devices::{Device, DeviceDemand, DeviceRoom, DeviceShare};
 pub(crate) use entities::attempt::Verdict;
-pub use entities::attempt::history::{AttemptOutcome, AttemptRecord, JobAttempts, ProcessExit};
+pub use entities::attempt::history::{AttemptOutcome, AttemptRecord, AttemptSize, JobAttempts, ProcessExit};
 pub use entities::attempt::{AttemptCause, ProcessEnd, StopNotice, StoppedBy};
 pub use entities::batch::array::TaskArray;
 pub use entities::batch::controls::{
     AwaitedEnd, BatchControl, BatchOptions, Dependency, DependencyState, KnownEnd,
 };
+pub use entities::batch::overrides::TaskOverride;
 pub use entities::batch::{
     AttemptResult, BatchAction, BatchCommand, BatchJob, BatchPhase, BatchSpec, EndedAttempt,
 };
@@ -96,9 +97,11 @@ pub use entities::taken_slots::TakenSlots;
 pub(crate) use entities::task::Endpoint;
 pub use entities::task::{FilesId, InputFile, Task, Upload};
 pub use entities::usage::{Amounts, DAY_MS, DayUse, HALF_LIFE_RANGE, Payer};
+pub use entities::work::InputSource;
 pub use entities::work::{Exit, Launch, WorkSpec};
 pub use entities::worker_status::{Capabilities, Health, StuckSlot, WorkerStatus};
 pub use event::Event;
+pub use extension::command::TaskRetry;
 pub use extension::command::{ExtendedCommand, ExtendedReply, JobDetailsPatch};
 pub use extension::command::{HistoryCommand, JobSubmission};
 pub use extension::record::{LogRecord, Operation, Round, Step};

@@ -22,7 +22,29 @@ pub(super) fn describe(placer: &Placer<'_>, job: &Job, part: &Part<'_>, reasons:
     // The usual refusal of one slot needs no second walk over the fleet.
     let is_full = part.slots == 1 && !reasons.is_empty() && reasons.iter().all(has_no_room);
     let free = if is_full { 0 } else { placer.context(*part).slots_possible(u32::MAX) };
-    let mut text = format!("wants {}, {free} {} free", part.slots, if free == 1 { "is" } else { "are" });
+    let verb = if free == 1 { "is" } else { "are" };
+    cut(format!("wants {}, {free} {verb} free{}", part.slots, causes(placer, job, part, reasons)))
+}
+
+/// As [`describe`], where nothing is in use. The number of free slots would only hide the cause.
+pub(super) fn describe_on_empty_fleet(
+    placer: &Placer<'_>,
+    job: &Job,
+    part: &Part<'_>,
+    reasons: &[RefusalCount],
+) -> String {
+    let causes = causes(placer, job, part, reasons);
+    let room = placer.context(*part).slots_possible(u32::MAX);
+    cut(match causes.strip_prefix("; ") {
+        Some(causes) if room == 0 => causes.to_owned(),
+        Some(causes) if room >= part.slots => format!("wants {}; {causes}", part.slots),
+        _ => format!("wants {}, and even the empty fleet has room for only {room}{causes}", part.slots),
+    })
+}
+
+/// One clause for each reason. Each begins with a semicolon.
+fn causes(placer: &Placer<'_>, job: &Job, part: &Part<'_>, reasons: &[RefusalCount]) -> String {
+    let mut text = String::new();
     if placer.capacity.task_managers() == 0 {
         text.push_str("; no TaskManager is registered");
     }
@@ -80,7 +102,7 @@ pub(super) fn describe(placer: &Placer<'_>, job: &Job, part: &Part<'_>, reasons:
         };
         write!(text, "; {clause}").expect("a String takes any text");
     }
-    cut(text)
+    text
 }
 
 fn wanted_launcher(part: &Part<'_>) -> String {

@@ -193,10 +193,19 @@ impl Leader {
         self.ask_at_once(|answer| Work::Explain(job, answer)).await.ok()?.ok()
     }
 
-    /// Whether a job would fit the empty fleet. `None` if this node cannot tell.
+    /// Whether a batch would fit the empty fleet. `None` if this node cannot tell.
     #[doc(hidden)] // Internal.
     pub async fn could_fit(&self, job: JobId) -> Option<bool> {
-        self.ask_at_once(|answer| Work::CouldFit(job, answer)).await.ok()
+        Some(self.first_that_never_fits(vec![job]).await.ok()?.is_none())
+    }
+
+    /// The first of these batches that would not fit the empty fleet, with the cause.
+    #[doc(hidden)] // Internal.
+    pub async fn first_that_never_fits(
+        &self,
+        jobs: Vec<JobId>,
+    ) -> Result<Option<(JobId, String)>, SubmitError> {
+        self.ask_at_once(|answer| Work::FirstThatNeverFits(jobs, answer)).await
     }
 
     /// Passes a read barrier, and then queries the round loop.

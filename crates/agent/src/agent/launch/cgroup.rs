@@ -221,6 +221,13 @@ fn subtree(top: &Path) -> Vec<PathBuf> {
     dirs
 }
 
+#[derive(Debug, Clone, Copy)]
+pub(super) struct MemoryUse {
+    pub(super) needed_bytes: u64,
+    /// What the kernel drops when memory is short.
+    pub(super) cache_bytes: u64,
+}
+
 /// The cgroup of one allocation: two directories in v1, the same one twice in v2.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Cgroup {
@@ -344,15 +351,31 @@ impl Cgroup {
         Ok(())
     }
 
-    /// The processor time so far, and the bytes in use without the inactive file cache. `None` once the
-    /// cgroup is gone.
+    /// The processor time so far, and the bytes in use without the cache. `None` once the cgroup is gone.
     pub(super) fn measure(&self) -> Option<(Duration, u64)> {
-        let (used, cache) = match self.is_v2 {
-            true => ("memory.current", "inactive_file "),
-            false => ("memory.usage_in_bytes", "total_inactive_file "),
+        Some((self.cpu_time()?, self.memory_use()?.needed_bytes))
+    }
+
+    pub(super) fn memory_use(&self) -> Option<MemoryUse> {
+        let total_file =
+            self.memory.join(if self.is_v2 { "memory.current" } else { "memory.usage_in_bytes" });
+        let total_before = counter(&total_file, "")?;
+        let stat = fs::read_to_string(self.memory.join("memory.stat")).ok()?;
+        let sum = |keys: &[&str]| -> u64 {
+            let pairs = stat.lines().filter_map(|line| line.split_once(' '));
+            pairs.filter(|(key, _)| keys.contains(key)).flat_map(|(_, value)| value.parse::<u64>()).sum()
         };
-        let cache = counter(&self.memory.join("memory.stat"), cache).unwrap_or(0);
-        Some((self.cpu_time()?, counter(&self.memory.join(used), "")?.saturating_sub(cache)))
+
+        let cache_bytes = if self.is_v2 {
+            sum(&["active_file", "inactive_file", "slab_reclaimable"])
+        } else {
+            // Most of it describes cached files, and v1 does not say how much.
+            let kernel = counter(&self.memory.join("memory.kmem.usage_in_bytes"), "").unwrap_or(0);
+            sum(&["total_active_file", "total_inactive_file"]) + kernel
+        };
+        // The cache can grow or shrink between the readings.
+        let needed_bytes = counter(&total_file, "")?.min(total_before).saturating_sub(cache_bytes);
+        Some(MemoryUse { needed_bytes, cache_bytes })
     }
 
     pub(super) fn cpu_time(&self) -> Option<Duration> {
@@ -363,11 +386,6 @@ impl Cgroup {
             Duration::from_nanos(counter(&dir.join("cpuacct.usage"), "")?)
         };
         Some(total.saturating_sub(self.earlier_cpu_time))
-    }
-
-    /// With the file cache. In v2 it needs Linux 5.19.
-    pub(super) fn memory_peak_bytes(&self) -> Option<u64> {
-        counter(&self.peak_file(), "")
     }
 
     fn peak_file(&self) -> PathBuf {

@@ -1,4 +1,5 @@
 //! Fetches the folders of `--dir`, and keeps their chunks for later tasks, also across a restart.
+//! It also keeps the archives of `task_inputs`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs;
@@ -13,6 +14,7 @@ use slotkeeper_client::client::Client;
 use tokio::sync::OnceCell;
 
 use super::locked;
+use super::task_inputs::InputError;
 use super::token::until_answered;
 use crate::agent::work::Work;
 
@@ -28,6 +30,8 @@ type List = (ContentId, Arc<OnceCell<Vec<ContentId>>>);
 pub(super) struct DirCache {
     path: PathBuf,
     state: Mutex<State>,
+    /// Keeps a job from uploading a chunk with the id of another job's archive.
+    salt: uuid::Uuid,
 }
 
 #[derive(Default)]
@@ -46,12 +50,36 @@ struct Chunk {
     bytes: OnceCell<u64>,
     /// What an earlier agent has left.
     found_bytes: u64,
+    /// What an archive lacks.
+    warning: OnceCell<String>,
 }
 
 /// The cache keeps these chunks while this lives.
 pub(super) struct Fetched(Vec<Arc<Chunk>>);
 
+/// A file that is removed unless it has been renamed.
+struct Draft(PathBuf);
+
+impl Draft {
+    fn create(path: &Path) -> io::Result<(Self, fs::File)> {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(path))?;
+        // A cancelled start may still be writing the same file.
+        let draft = path.with_extension(uuid::Uuid::new_v4().to_string());
+        fs::File::create(&draft).map(|file| (Self(draft), file))
+    }
+}
+
+impl Drop for Draft {
+    fn drop(&mut self) {
+        let _has_been_renamed = fs::remove_file(&self.0);
+    }
+}
+
 impl Fetched {
+    pub(super) fn warning(&self) -> Option<String> {
+        self.0.first()?.warning.get().cloned()
+    }
+
     pub(super) fn paths(&self) -> Vec<PathBuf> {
         self.0.iter().map(|chunk| chunk.path.clone()).collect()
     }
@@ -93,11 +121,9 @@ fn read_list(path: &Path) -> Option<List> {
 }
 
 fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(path))?;
-    // A cancelled start may still be writing the same chunk.
-    let draft = path.with_extension(uuid::Uuid::new_v4().to_string());
-    let written = fs::write(&draft, bytes).and_then(|()| fs::rename(&draft, path));
-    written.inspect_err(|_| drop(fs::remove_file(&draft)))
+    let (draft, mut file) = Draft::create(path)?;
+    io::Write::write_all(&mut file, bytes)?;
+    fs::rename(&draft.0, path)
 }
 
 async fn blocking<T: Send + 'static>(
@@ -121,10 +147,16 @@ impl DirCache {
                 continue;
             };
             let found_bytes = file.metadata().map_or(0, |found| found.len());
-            let chunk = Chunk { id, path: file.path(), bytes: OnceCell::new(), found_bytes };
+            let chunk = Chunk {
+                id,
+                path: file.path(),
+                bytes: OnceCell::new(),
+                warning: OnceCell::new(),
+                found_bytes,
+            };
             state.chunks.insert(id, (0, Arc::new(chunk)));
         }
-        Self { path, state: Mutex::new(state) }
+        Self { path, state: Mutex::new(state), salt: uuid::Uuid::new_v4() }
     }
 
     /// Waits through an outage of the servers or the store. Tasks that start together share each fetch.
@@ -155,6 +187,28 @@ impl DirCache {
         Ok(Fetched(chunks))
     }
 
+    /// The archive with this name. Tasks that start together share one `write`, which returns a warning.
+    pub(super) async fn get_or_write<Writing: Future<Output = Result<Option<String>, InputError>>>(
+        &self,
+        name: &str,
+        write: impl FnOnce(fs::File) -> Writing,
+    ) -> Result<Fetched, InputError> {
+        let chunks = self.take(&[ContentId::of(format!("{} {name}", self.salt).as_bytes())]);
+        let archive = &chunks[0];
+        let create = || async {
+            let (draft, file) = Draft::create(&archive.path)?;
+            if let Some(warning) = write(file).await? {
+                let _an_earlier_try_has_set_it = archive.warning.set(warning);
+            }
+            fs::rename(&draft.0, &archive.path)?;
+            Ok::<_, InputError>(archive.path.metadata()?.len())
+        };
+
+        archive.bytes.get_or_try_init(create).await?;
+        self.shrink_to(BYTES_MAX);
+        Ok(Fetched(chunks))
+    }
+
     fn list_path(&self, id: ContentId) -> PathBuf {
         self.path.join(format!("{id}{LIST_SUFFIX}"))
     }
@@ -177,7 +231,15 @@ impl DirCache {
             let path = self.path.join(id.to_string());
             // An operator may have emptied the cache.
             let known = chunks.remove(id).filter(|(_, known)| !known.bytes.initialized() || path.exists());
-            let new = || Arc::new(Chunk { id: *id, path, bytes: OnceCell::new(), found_bytes: 0 });
+            let new = || {
+                Arc::new(Chunk {
+                    id: *id,
+                    path,
+                    bytes: OnceCell::new(),
+                    warning: OnceCell::new(),
+                    found_bytes: 0,
+                })
+            };
             let chunk = known.map_or_else(new, |(_, known)| known);
             chunks.insert(*id, (*uses, Arc::clone(&chunk)));
             chunk

@@ -1,6 +1,6 @@
 //! Launchers: the agent has a supervisor run the process that an allocation names.
 //!
-//! `config` says what may run, and `plan` how. `inputs` and `dir_cache` fetch its files.
+//! `config` says what may run, and `plan` how. `inputs`, `task_inputs` and `dir_cache` fetch its files.
 //! `link` connects to a `supervisor` by the `protocol`, and `table` follows its
 //! processes. `tree` finds their descendants, `cgroup` limits them, and `meter` reads what they use.
 //! `work_dir` and `log_files` have the files, which `results` serves and removes. `adoption` takes over from
@@ -43,6 +43,8 @@ mod supervisor;
 #[cfg(test)]
 mod supervisor_tests;
 mod table;
+mod task_inputs;
+mod temp_dir;
 mod token;
 mod tree;
 mod user;
@@ -348,12 +350,16 @@ impl Launches {
         // `image` pins its layers in the cache. The future is boxed, so that other work needs no memory for a
         // pull.
         let image = Box::pin(self.image_of(work, &launch, &identity)).await.map_err(HookFailure)?;
+        let inputs = Box::pin(self.task_inputs(work, &launch))
+            .await
+            .map_err(|error| HookFailure(error.to_string()))?;
         work.check_master_port().map_err(HookFailure)?;
 
         let mut plan = self.plan(work, &launch, &identity, image.as_ref()).map_err(HookFailure)?;
         self.prepare_flink(&mut plan, &launch).await.map_err(HookFailure)?;
         plan.files
             .extend(self.inputs.of(work, &self.client, &self.task_manager_id).await.map_err(HookFailure)?);
+        inputs.add_to(&mut plan);
 
         // `chunks` pins the job's folder in the cache.
         let mut chunks = None;
@@ -369,6 +375,9 @@ impl Launches {
         let needs_new_supervisor = chunks.is_some() || image.is_some() || plan.paths != JobPaths::default();
         if self.table.is_own_old() && needs_new_supervisor {
             return Err(HookFailure(OLD_SUPERVISOR.to_owned()));
+        }
+        if (plan.dir_replaces_files || !plan.inputs.is_empty()) && !self.table.takes_inputs() {
+            return Err(HookFailure("the supervisor is older than 0.6.0".to_owned()));
         }
 
         let warning = plan.warning.clone();

@@ -16,6 +16,7 @@ use super::owner::Identity;
 use super::protocol::{JobPaths, Plan};
 use super::{Launcher, Launches, Resolved, arguments, locked, secrets, tree};
 use crate::agent::work::{GPU, Work};
+use crate::slurm::description::Description;
 
 /// The variable that names a directory which is removed when the process has ended.
 const SCRATCH: &str = "SLOTKEEPER_SCRATCH_DIR";
@@ -43,14 +44,13 @@ impl Launches {
         let variables = job_variables(launcher, launch, &own)?;
         let terms = launch.terms();
         let files = terms.files().map_err(|error| error.to_string())?;
-        let path = if image.is_some() { IMAGE_PATH.to_owned() } else { launcher.path() };
-        let mut env = BTreeMap::from([("PATH".to_owned(), path)]);
+        // A Slurm job gets the variables that Slurm would give it.
+        let is_plain_task = work.task().is_some() && Description::of_command(&launch.args).is_none();
+        let mut env = default_variables(launcher, image.is_some(), is_plain_task);
         env.extend(["USER", "LOGNAME"].map(|variable| (variable.to_owned(), account.name.clone())));
         env.insert("HOME".to_owned(), text(self.work_dir.of(work.allocation_id).scratch())?);
         env.extend(image.iter().flat_map(|image| variables_of(&image.defaults)));
-        env.extend(work.thread_count());
-        env.extend(work.rank_variables());
-        env.extend(work.device_order());
+        env.extend(work.thread_count().into_iter().chain(work.rank_variables()).chain(work.device_order()));
         env.extend(launcher.variables(image.is_some()).chain(variables));
         env.entry("SLOTKEEPER_SERVERS".to_owned()).and_modify(|list| self.client.update_server_list(list));
         env.extend(secrets::read(&launcher.env_files)?);
@@ -69,6 +69,9 @@ impl Launches {
             program,
             args,
             dir_chunks: Vec::new(),
+            dir_replaces_files: terms.dir_replaces_files(),
+            inputs: Vec::new(),
+            wants_temp_dir: is_plain_task && !env.contains_key("TMPDIR"),
             paths: job_paths(work, &files)?,
             results: files.results.clone(),
             warning: None,
@@ -93,13 +96,7 @@ impl Launches {
             output_files_kept: self.config.output_files_kept,
         };
         if let Some(image) = image {
-            let has_upload = files.dir.is_some() || work.task().is_some_and(|task| task.files_id.is_some());
-            let start = Start {
-                launcher,
-                image: &image.defaults,
-                has_upload,
-                uses_entrypoint: launcher.use_entrypoint || terms.uses_entrypoint(),
-            };
+            let start = container_start(work, launch, &files, launcher, image);
             self.add_container(&mut plan, work, image, &start, has_own_home)?;
         }
         Ok(plan)
@@ -160,6 +157,35 @@ impl Launches {
         env.extend((!visible.is_empty()).then(|| (VISIBLE_GPUS.to_owned(), visible.join(","))));
         Ok(container)
     }
+}
+
+/// An image, the launcher and the job can replace each of them.
+fn default_variables(launcher: &Launcher, has_image: bool, is_plain_task: bool) -> BTreeMap<String, String> {
+    let path = if has_image { IMAGE_PATH.to_owned() } else { launcher.path() };
+    let mut env = BTreeMap::from([("PATH".to_owned(), path)]);
+    if is_plain_task {
+        // A kill would lose what Python has printed into its buffer.
+        env.insert("PYTHONUNBUFFERED".to_owned(), "1".to_owned());
+    }
+    if is_plain_task && has_image {
+        // A container has a `/tmp` of its own.
+        env.insert("TMPDIR".to_owned(), "/tmp".to_owned());
+    }
+    env
+}
+
+fn container_start<'a>(
+    work: &Work,
+    launch: &Launch,
+    files: &WorkFiles,
+    launcher: &'a Launcher,
+    image: &'a Image,
+) -> Start<'a> {
+    let has_upload = files.dir.is_some()
+        || work.task().is_some_and(|task| task.files_id.is_some())
+        || !launch.terms().input_sources().is_empty();
+    let uses_entrypoint = launcher.use_entrypoint || launch.terms().uses_entrypoint();
+    Start { launcher, image: &image.defaults, has_upload, uses_entrypoint }
 }
 
 fn text(path: PathBuf) -> Result<String, String> {

@@ -59,6 +59,9 @@ pub(super) struct Hello {
     /// release 0.3.
     #[serde(default)]
     pub(super) takes_job_files: bool,
+    /// Whether it obeys the `inputs` and `dir_replaces_files` of a plan. False before release 0.6.
+    #[serde(default)]
+    pub(super) takes_inputs: bool,
     #[serde(default)]
     pub(super) running: Vec<Running>,
 }
@@ -114,6 +117,14 @@ pub(super) struct Plan {
     /// Together a tar stream, which is unpacked into the working directory.
     #[serde(default)]
     pub(super) dir_chunks: Vec<PathBuf>,
+    /// Whether a file in that stream takes precedence over one of `files`.
+    #[serde(default)]
+    pub(super) dir_replaces_files: bool,
+    #[serde(default)]
+    pub(super) inputs: Vec<InputArchive>,
+    /// Whether the supervisor creates a `TMPDIR`.
+    #[serde(default)]
+    pub(super) wants_temp_dir: bool,
     #[serde(default)]
     pub(super) paths: JobPaths,
     /// The patterns of its results.
@@ -163,6 +174,15 @@ impl Plan {
         }
         serde_json::to_string(&(&self.allocation["job_id"], &self.user, &self.profile, self.pids_max)).ok()
     }
+}
+
+/// The results of an earlier job.
+#[derive(Serialize, Deserialize)]
+pub(super) struct InputArchive {
+    /// In the working directory.
+    pub(super) folder: PathBuf,
+    /// Together a tar stream of that folder and its parents.
+    pub(super) chunks: Vec<PathBuf>,
 }
 
 /// The places that a job has named. They start at the working directory, and the work's user opens them.

@@ -49,6 +49,8 @@ struct State {
     last_link: u64,
     /// The links to supervisors of release 0.3.
     old_links: BTreeSet<u64>,
+    /// The links to supervisors before release 0.6.
+    links_without_inputs: BTreeSet<u64>,
     /// The link that gets new processes.
     own: Option<u64>,
     processes: BTreeMap<Uuid, Process>,
@@ -94,6 +96,11 @@ impl Table {
     pub(super) fn is_own_old(&self) -> bool {
         let state = self.state();
         state.own.is_some_and(|own| state.old_links.contains(&own))
+    }
+
+    pub(super) fn takes_inputs(&self) -> bool {
+        let state = self.state();
+        state.own.is_none_or(|own| !state.links_without_inputs.contains(&own))
     }
 
     /// Returns how many of these processes run. `None` if a supervisor would ignore the signal.
@@ -150,6 +157,7 @@ impl Table {
             this.link_closed(number);
         })?;
         state.links.insert(number, link);
+        state.links_without_inputs.extend((!hello.takes_inputs).then_some(number));
         state.old_links.extend((!hello.takes_job_files).then_some(number));
         Ok(number)
     }

@@ -46,6 +46,7 @@ use uuid::Uuid;
 use super::cgroup::Cgroup;
 use super::log_files;
 use super::protocol::{End, EndDetails, VERSION};
+use super::temp_dir::TempDir;
 use super::tree::{Identity, Pauses, Tree};
 use super::user::{self, User, owned_bytes, remove_owned};
 
@@ -105,6 +106,8 @@ pub(super) struct Processes {
     pub(super) cgroup: Option<Cgroup>,
     pub(super) leader: Option<Identity>,
     pub(super) boot_id: Option<String>,
+    #[serde(default)]
+    pub(super) temp_dir: Option<TempDir>,
 }
 
 /// The sessions that the cluster may have registered for this directory, oldest first.
@@ -431,13 +434,16 @@ impl AllocationDir {
         }
         // Without a usable record the marker variable still finds the processes.
         let is_of_this_boot = |record: &Processes| record.boot_id.is_none() || record.boot_id == boot_id();
-        let record = read(&path)?.filter(is_of_this_boot).unwrap_or_default();
+        let record: Option<Processes> = read(&path)?;
+        let temp_dir = record.as_ref().and_then(|record| record.temp_dir.clone());
+        let record = record.filter(is_of_this_boot).unwrap_or_default();
         let mut tree = Tree::left_behind(record.leader, &self.0, record.cgroup.clone());
         let count = tree.members().len();
         tree.kill().map_err(|left| {
             io::Error::other(format!("{left} processes of `{}` survive SIGKILL", self.0.display()))
         })?;
-        // Neither an empty cgroup nor the record does harm if it stays.
+        // None of these keeps other work from starting if it stays.
+        let _ = temp_dir.iter().try_for_each(TempDir::remove);
         let _ = record.cgroup.iter().try_for_each(Cgroup::remove);
         let _ = fs::remove_file(path);
         Ok(count)

@@ -12,7 +12,7 @@ struct Summary {
 const SUMMARIES: [Summary; 10] = [
     Summary {
         command: "submit",
-        options: "spec array retries queue cpus mem gpus time dir result",
+        options: "spec array each-row retries queue cpus mem gpus time dir result",
         examples: &[
             "--cpus 4 --mem 8G --dir . --result model.pt -- python3 train.py",
             "sweep --array 1-100 --retries 2 --dir . -- ./task.sh",
@@ -29,11 +29,7 @@ const SUMMARIES: [Summary; 10] = [
         options: "task attempt stderr all-streams tail follow",
         examples: &["sweep --follow", "sweep --task 7 --stderr --tail 20"],
     },
-    Summary {
-        command: "cp",
-        options: "task all-tasks",
-        examples: &["12:model.pt .", "sweep:. results --all-tasks"],
-    },
+    Summary { command: "cp", options: "task all-tasks", examples: &["12:model.pt .", "sweep: results"] },
     Summary { command: "flink", options: "", examples: &["apply alerts.yaml", "rollback alerts"] },
     Summary {
         command: "alloc",

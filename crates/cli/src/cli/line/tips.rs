@@ -26,6 +26,13 @@ const SLURM_OPTIONS: [(&[&str], &str); 11] = [
     (&["--wrap"], COMMAND_TIP),
 ];
 
+const OTHER_COMMANDS: [(&[&str], &str); 4] = [
+    (&["cancel", "kill", "stop"], "`slotkeeper jobs cancel JOB` stops a job"),
+    (&["retry", "resubmit"], "`slotkeeper jobs retry JOB` runs failed tasks again"),
+    (&["nodes", "node", "machines"], "`slotkeeper task-managers list` shows the machines"),
+    (&["list", "ls", "ps"], "`slotkeeper jobs list` shows the jobs"),
+];
+
 const OUTPUT_TIP: &str = "`--output` is the format; `submit --stdout FILE` writes a task's output to a file";
 const COMMAND_TIP: &str = "the command follows `--`, as in `-- sh -c 'echo hello'`";
 const WAIT_TIP: &str = "`slotkeeper wait job JOB` waits for a job";
@@ -45,6 +52,10 @@ fn tip_for(error: &clap::Error) -> Option<&'static str> {
             SLURM_OPTIONS.iter().find(|(options, _)| options.contains(&given.as_str())).map(|(_, tip)| *tip)
         }
         (ErrorKind::InvalidSubcommand, Some("wait")) => Some(WAIT_TIP),
+        (ErrorKind::InvalidSubcommand, Some("[OPTIONS]" | "<COMMAND>")) => {
+            let given = text(ContextKind::InvalidSubcommand);
+            OTHER_COMMANDS.iter().find(|(names, _)| names.contains(&given.as_str())).map(|(_, tip)| *tip)
+        }
         _ => None,
     }
 }
@@ -53,6 +64,7 @@ pub(crate) fn with_tip(mut error: clap::Error) -> clap::Error {
     if let Some(tip) = tip_for(&error) {
         error.remove(ContextKind::SuggestedArg);
         error.remove(ContextKind::SuggestedValue);
+        error.remove(ContextKind::SuggestedSubcommand);
         // It has the suggested option in it.
         error.remove(ContextKind::Usage);
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
@@ -78,6 +90,8 @@ mod tests {
             ("slotkeeper run echo hello", "follows `--`", "Usage"),
             ("slotkeeper exec job ls", "follows `--`", "Usage"),
             ("slotkeeper wait squares", "wait job JOB", "Usage"),
+            ("slotkeeper cancel 7", "jobs cancel JOB", "launchers"),
+            ("slotkeeper nodes", "task-managers list", "tokens"),
         ] {
             assert!(said(line).contains(meant) && !said(line).contains(alike), "{}", said(line));
         }

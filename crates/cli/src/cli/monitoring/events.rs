@@ -62,11 +62,14 @@ async fn print(events: &Events, context: &Context) -> Result<(), Failure> {
 
 /// Time, id and kind, then the other members as `name=value`.
 fn line(event: &Event) -> String {
+    // For released clients, `reason` is only the nearest of the first reasons, such as `start_failed` for an exit.
+    let cause =
+        event.details.get("cause").and_then(Value::as_str).filter(|_| event.kind == "allocation_ended");
     let named = [
         ("job", event.job_id.as_ref().map(ToString::to_string)),
         ("task_manager", event.task_manager_id.as_ref().map(ToString::to_string)),
         ("allocation", event.allocation_id.map(|id| id.to_string())),
-        ("reason", event.reason.clone()),
+        ("reason", cause.map(str::to_owned).or_else(|| event.reason.clone())),
     ];
     let named = named.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", value?)));
     let details = event.details.iter().map(|(name, value)| match value {

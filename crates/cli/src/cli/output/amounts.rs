@@ -75,7 +75,7 @@ pub(crate) fn cores(cpu: CpuCores) -> String {
 }
 
 /// Uses the largest unit that represents the value exactly.
-fn memory(size: MemorySize) -> String {
+pub(crate) fn memory(size: MemorySize) -> String {
     let units = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
     let exact = units.into_iter().find(|(_, shift)| size.bytes > 0 && size.bytes.is_multiple_of(1 << shift));
     match exact {

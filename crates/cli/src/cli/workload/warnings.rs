@@ -18,6 +18,19 @@ pub(crate) fn warn(launch: &Launch, files: &[InputFile], printer: Printer) {
     warn_of_files(launch, files, printer);
 }
 
+/// Without a shell, the program would get the name of the variable in place of its value.
+pub(crate) fn warn_of_unexpanded_values(launch: &Launch, printer: Printer) {
+    let is_variable = |word: &&String| word.contains("$SLOTKEEPER_") || word.contains("${SLOTKEEPER_");
+    let has_shell = is_shell(launch)
+        || launch.args.iter().any(|word| word.rsplit('/').next().is_some_and(|name| SHELLS.contains(&name)));
+    if let Some(word) = launch.args.iter().find(is_variable).filter(|_| !has_shell) {
+        printer.talk(&format!(
+            "warning: only a shell expands `{}`; write `-- sh -c 'COMMAND'`",
+            printable(word)
+        ));
+    }
+}
+
 pub(crate) fn warn_of_files(launch: &Launch, files: &[InputFile], printer: Printer) {
     for warning in files.iter().filter_map(|file| file_warning(file, launch)) {
         printer.talk(&format!("warning: {}", printable(&warning)));

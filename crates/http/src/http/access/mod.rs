@@ -202,14 +202,13 @@ impl Actor {
         !matches!(self.access(), Access::Tenant(_) | Access::Viewer)
     }
 
+    pub(crate) fn sees_variables(&self, state: &State, job: &JobId) -> bool {
+        self.sees_private() || !state.has_private_env(job) || self.owns(state, job)
+    }
+
     /// Hides the values of a job's private variables, unless this actor may see them.
     pub(crate) fn hide_private(&self, state: &State, job: &JobId, launch: Option<&mut Launch>) {
-        let sees_all = self.sees_private();
-        let Some(launch) =
-            launch.filter(|_| !sees_all && state.has_private_env(job) && !self.owns(state, job))
-        else {
-            return;
-        };
+        let Some(launch) = launch.filter(|_| !self.sees_variables(state, job)) else { return };
         for (_, value) in launch.env.iter_mut().filter(|(name, _)| !is_set_by_cluster(name)) {
             HIDDEN.clone_into(value);
         }

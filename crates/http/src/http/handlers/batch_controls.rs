@@ -1,19 +1,22 @@
 //! What the owner of a job does after the submission: hold, retry, cancel a task, send a signal.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::extract::State;
 use futures::future::join_all;
-use slotkeeper_api::ProblemCode;
 use slotkeeper_api::batch_controls::{BatchPatch, Retry, SignalRequest, Signalled};
 use slotkeeper_api::batches::Batch;
+use slotkeeper_api::launch_terms::LaunchTerms;
 use slotkeeper_api::relay::{Finding, Question, Topic};
 use slotkeeper_api::stop::signal_name;
-use slotkeeper_model::domain::{BatchControl, ExtendedCommand, FeatureLevel, JobId, RequestKey};
+use slotkeeper_api::{ProblemCode, convert};
+use slotkeeper_model::domain::{
+    AllocationId, BatchControl, ExtendedCommand, FeatureLevel, JobId, RequestKey, TaskRetry,
+};
 
+use super::batch_inputs;
 use super::batches::write;
-use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::relay::job::JobWork;
 use crate::http::relay::{self, ask};
@@ -21,6 +24,7 @@ use crate::http::request::extract::{JsonBody, Key, PathParameters};
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
+use crate::http::{App, history, store};
 
 routes! {
     patch_batch: Leader, Job;
@@ -31,12 +35,13 @@ routes! {
 
 async fn control(
     app: &App,
+    actor: &Actor,
     key: Option<RequestKey>,
     path: &PathParameters,
     control: BatchControl,
 ) -> Result<Answer<Batch>, Refusal> {
     let job: JobId = path.get("job_id")?;
-    write(app, key, &job.clone(), ExtendedCommand::ControlBatch { job, control }.into()).await
+    write(app, actor, key, &job.clone(), ExtendedCommand::ControlBatch { job, control }.into()).await
 }
 
 /// Holds or resumes a batch, or changes how many of its tasks run at a time. A request does one of the two.
@@ -46,6 +51,7 @@ pub(crate) async fn patch_batch(
     State(app): State<App>,
     path: PathParameters,
     Key(key): Key,
+    actor: Actor,
     JsonBody(patch): JsonBody<BatchPatch>,
 ) -> Result<Answer<Batch>, Refusal> {
     let change = match (patch.hold, patch.parallel) {
@@ -54,7 +60,7 @@ pub(crate) async fn patch_batch(
         (None, Some(parallel)) => BatchControl::SetParallel(parallel),
         _ => return Err(Refusal::invalid("body", "it has either `hold` or `parallel`")),
     };
-    control(&app, key, &path, change).await
+    control(&app, &actor, key, &path, change).await
 }
 
 /// Runs the failed and cancelled tasks again, each with all its retries. Without any, nothing changes.
@@ -71,10 +77,54 @@ pub(crate) async fn retry_batch(
 ) -> Result<Answer<Batch>, Refusal> {
     let job: JobId = path.get("job_id")?;
     let lost = super::output::lost_results(&app, &actor, &job, retry.task).await?;
-    if lost.is_empty() || app.state().feature_level() < FeatureLevel::FIVE {
-        return control(&app, key, &path, BatchControl::Retry(retry.task)).await;
+    let mut released = Retry::default();
+    released.task = retry.task;
+    if retry != released || app.state().feature_level() >= FeatureLevel::SIX {
+        store::check_level(&app, FeatureLevel::SIX)?;
+        let command = ExtendedCommand::RetryTasks(task_retry(&app, job.clone(), retry, lost).await?);
+        return write(&app, &actor, key, &job, command.into()).await;
     }
-    write(&app, key, &job.clone(), ExtendedCommand::RetryLost { job, task: retry.task, lost }.into()).await
+
+    if lost.is_empty() || app.state().feature_level() < FeatureLevel::FIVE {
+        return control(&app, &actor, key, &path, BatchControl::Retry(retry.task)).await;
+    }
+    write(&app, &actor, key, &job.clone(), ExtendedCommand::RetryLost { job, task: retry.task, lost }.into())
+        .await
+}
+
+/// Also returns the jobs whose results the batch reads to the working state.
+async fn task_retry(
+    app: &App,
+    id: JobId,
+    retry: Retry,
+    lost: BTreeSet<AllocationId>,
+) -> Result<TaskRetry, Refusal> {
+    let (job, person) = super::batches::job_with_person(app, &id)?;
+    let launch = job.batch.as_ref().and_then(|batch| batch.launch());
+    let dir = store::named_dir(app, &id, retry.dir_id.as_deref()).await?;
+    let change = convert::batch::task_override(&retry, dir, launch)?;
+
+    let tasks = match (retry.task, retry.tasks) {
+        (task, None) => task.map(|task| BTreeSet::from([task])),
+        (None, Some(list)) if list.parallel.is_none() => Some(list.indexes),
+        _ => {
+            return Err(Refusal::invalid(
+                "tasks",
+                "it is a list such as `6,18-20`, without `%` and without `task`",
+            ));
+        }
+    };
+
+    let mut table = None;
+    if let Some((named, batch)) = retry.table.zip(job.batch.clone()) {
+        let stored = batch_inputs::corrected_table(app, (&job.queue, person.as_ref()), batch, &named).await?;
+        table = Some(serde_json::json!(stored).to_string().into());
+    }
+
+    for source in launch.map(|launch| LaunchTerms(&launch.env).input_sources()).unwrap_or_default() {
+        history::unpack(app, &source.job).await?;
+    }
+    Ok(TaskRetry { job: id, tasks, lost, change, table })
 }
 
 /// Cancels one task. A task that has ended keeps its status.
@@ -85,8 +135,9 @@ pub(crate) async fn cancel_task(
     State(app): State<App>,
     path: PathParameters,
     Key(key): Key,
+    actor: Actor,
 ) -> Result<Answer<Batch>, Refusal> {
-    control(&app, key, &path, BatchControl::CancelTask(path.get("task")?)).await
+    control(&app, &actor, key, &path, BatchControl::CancelTask(path.get("task")?)).await
 }
 
 /// Sends a signal to the first process in each launched slot of a job. Nothing enters the log.

@@ -1,21 +1,23 @@
 //! `/v1/jobs/{job_id}/batch`: submits, reads and cancels a job's batch.
 
 use std::ops::Bound;
+use std::sync::Arc;
 
 use axum::extract::State;
 use slotkeeper_api::attempts::Attempt;
+use slotkeeper_api::batch_controls::NeverFits;
+use slotkeeper_api::batch_usage::BatchUsage;
 use slotkeeper_api::batches::{Batch, BatchRequest, BatchStatus, BatchTask};
 use slotkeeper_api::convert::{batch, terms};
 use slotkeeper_api::render::{attempts, batches};
-use slotkeeper_api::work_files::StoredDir;
 use slotkeeper_api::{Page, ProblemCode, render};
 use slotkeeper_model::domain::{
     self, BatchAction, BatchCommand, BatchJob, BatchOptions, BatchSpec, Command, ExtendedCommand, JobId,
     Name, Operation, QueueName, Rejection, RequestKey,
 };
-use slotkeeper_raft::leader::Request;
+use slotkeeper_raft::leader::{Request, SubmitError};
 
-use super::{job_waits, launchers};
+use super::{batch_inputs, job_waits, launchers};
 use crate::http::access::Actor;
 use crate::http::request::extract::{JsonBody, Key, NoBody, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
@@ -30,7 +32,11 @@ routes! {
     cancel_batch: Leader, Job;
     list_batch_tasks: Read, Job;
     list_batch_attempts: Read, Job;
+    get_batch_usage: Read, Job;
 }
+
+/// The waiting batches of a pipeline that the scheduler examines for one answer.
+const FIT_CHECKS_MAX: usize = 200;
 
 /// Submits the batch of a job, and answers with its present progress.
 ///
@@ -45,13 +51,13 @@ pub(crate) async fn put_batch(
     JsonBody(request): JsonBody<BatchRequest>,
 ) -> Result<Answer<Batch>, Refusal> {
     let id: JobId = path.get("job_id")?;
-    let dir = store::named_dir(&app, &id, request.dir_id.as_deref()).await?;
-    let (spec, options) = convert(&app, request, dir)?;
+    let (job, person) = job_with_person(&app, &id)?;
+    let holder = (&job.queue, person.as_ref());
+    let inputs = batch_inputs::find(&app, &actor, holder, &request).await?;
+    let (spec, options) = convert(&app, request, inputs)?;
     // A repeated submission gets the answer of the first.
-    let queue = app.state().jobs().get(&id).filter(|job| job.batch.is_none()).map(|job| job.queue.clone());
-    if let Some(queue) = queue {
-        let person = app.state().person_of(&id);
-        check(&app, &actor, (&queue, person.as_ref()), &spec, &options).await?;
+    if job.batch.is_none() {
+        check(&app, &actor, holder, &spec, &options).await?;
     }
 
     let command = Command::Batch(BatchCommand { job: id.clone(), action: BatchAction::Submit(spec.into()) });
@@ -60,13 +66,19 @@ pub(crate) async fn put_batch(
     } else {
         ExtendedCommand::SubmitBatch { command, options: options.into() }.into()
     };
-    write(&app, key, &id, operation).await
+    write(&app, &actor, key, &id, operation).await
+}
+
+pub(super) fn job_with_person(app: &App, id: &JobId) -> Result<(Arc<domain::Job>, Option<Name>), Refusal> {
+    let state = app.state();
+    let job = state.jobs().get(id).ok_or_else(|| Refusal::from(&Rejection::UnknownJob(id.clone())))?;
+    Ok((Arc::clone(job), state.person_of(id)))
 }
 
 pub(super) fn convert(
     app: &App,
     request: BatchRequest,
-    dir: Option<StoredDir>,
+    inputs: batch::StoredInputs,
 ) -> Result<(BatchSpec, BatchOptions), Refusal> {
     app.check_strategy("strategy", request.strategy.as_ref())?;
     if !request.required_results.is_empty() {
@@ -74,7 +86,7 @@ pub(super) fn convert(
     }
 
     let counts_gpus = request.gpus.is_some() && launchers::counts_gpus(&app.state());
-    let (spec, options) = batch::convert(request, dir, counts_gpus)?;
+    let (spec, options) = batch::convert(request, inputs, counts_gpus)?;
     terms::check_level(spec.requirement.work.as_deref(), app.state().feature_level())
         .map_err(|rejection| Refusal::from(&rejection))?;
     Ok((spec, options))
@@ -110,23 +122,53 @@ pub(crate) async fn cancel_batch(
     State(app): State<App>,
     path: PathParameters,
     Key(key): Key,
+    actor: Actor,
     _body: NoBody,
 ) -> Result<Answer<Batch>, Refusal> {
     let id: JobId = path.get("job_id")?;
     let command = Command::Batch(BatchCommand { job: id.clone(), action: BatchAction::Cancel });
-    write(&app, key, &id, Operation::Released(command)).await
+    write(&app, &actor, key, &id, Operation::Released(command)).await
 }
 
 pub(super) async fn write(
     app: &App,
+    actor: &Actor,
     key: Option<RequestKey>,
     id: &JobId,
     operation: Operation,
 ) -> Result<Answer<Batch>, Refusal> {
     let written = app.submit_request(key, Request::Apply(operation)).await?;
-    let state = app.state();
-    let body = batches::batch(&state, id, batch_of(&state, id)?);
+    let mut body = {
+        let state = app.state();
+        batches::batch(&state, id, batch_of(&state, id)?)
+    };
+    body.never_fits = never_fits(app, actor, id).await.unwrap_or_default();
     Ok(Answer::written(written.revision, written.replayed, body))
+}
+
+/// Asks the scheduler about a batch and those that it waits for. Fails on a server that does not lead.
+pub(super) async fn never_fits(
+    app: &App,
+    actor: &Actor,
+    id: &JobId,
+) -> Result<Option<NeverFits>, SubmitError> {
+    let waiting: Vec<JobId> = {
+        let state = app.state();
+        let Ok(batch) = batch_of(&state, id) else { return Ok(None) };
+        // A running task shows that the others of its size fit.
+        let is_in_doubt = |batch: &BatchJob| {
+            batch.ended_at.is_none() && (batch.running.is_empty() || batch.has_overrides())
+        };
+        let chain = [(id, batch)].into_iter().chain(batches::awaited(&state, batch));
+        let chain = chain.filter(|(id, batch)| is_in_doubt(batch) && actor.sees_job(&state, id));
+        chain.take(FIT_CHECKS_MAX).map(|(id, _)| id.clone()).collect()
+    };
+    if waiting.is_empty() {
+        return Ok(None);
+    }
+
+    let found = app.services.leader.first_that_never_fits(waiting).await?;
+    Ok(found.map(|(job, detail)| NeverFits::new(job, detail)))
 }
 
 fn batch_of<'a>(state: &'a domain::State, id: &JobId) -> Result<&'a BatchJob, Refusal> {
@@ -151,12 +193,37 @@ pub(crate) async fn get_batch(
     let id: JobId = path.get("job_id")?;
     job_waits::for_batch(&app, &actor, &id, wait).await;
 
-    let state = app.state();
-    let batch = batch_of(&state, &id)?;
-    let mut body = batches::batch(&state, &id, batch);
-    body.blocked_by = batches::blocked_by(&state, batch);
-    actor.hide_private(&state, &id, body.launch.as_mut());
-    Ok(Answer::read(state.revision(), body))
+    let (revision, mut body) = {
+        let state = app.state();
+        let batch = batch_of(&state, &id)?;
+        let mut body = batches::batch(&state, &id, batch);
+        body.blocked_by = batches::blocked_by(&state, batch);
+        actor.hide_private(&state, &id, body.launch.as_mut());
+        (state.revision(), body)
+    };
+
+    body.never_fits = never_fits(&app, &actor, &id).await.unwrap_or_default();
+    let rows = body.failures.iter_mut().map(|failure| (failure.task, &mut failure.row)).collect();
+    batch_inputs::add_rows(&app, &actor, &id, rows).await;
+    Ok(Answer::read(revision, body))
+}
+
+/// What the ended tasks of a job's batch have used: processor time, peak memory and duration.
+#[utoipa::path(get, path = "/v1/jobs/{job_id}/batch/usage", tag = "Batches",
+    params(("job_id" = String, Path, description = "The job")), responses((status = 200, body = BatchUsage)))]
+pub(crate) async fn get_batch_usage(
+    State(app): State<App>,
+    path: PathParameters,
+    query: QueryParameters,
+) -> Result<Answer<BatchUsage>, Refusal> {
+    query.finish()?;
+    let id = path.get("job_id")?;
+    let (revision, own) = {
+        let state = app.state();
+        batch_of(&state, &id)?;
+        (state.revision(), state.attempts_of(&id).cloned().unwrap_or_default())
+    };
+    Ok(Answer::read(revision, attempts::usage(&own)))
 }
 
 /// Lists the tasks of a job's batch by their index.
@@ -168,15 +235,31 @@ pub(crate) async fn get_batch(
     responses((status = 200, body = Page<BatchTask>)))]
 pub(crate) async fn list_batch_tasks(
     State(app): State<App>,
+    actor: Actor,
     path: PathParameters,
     mut query: QueryParameters,
 ) -> Result<Answer<Page<BatchTask>>, Refusal> {
     let page = PageOf::<u32>::take(&mut query)?;
     let wanted = query.take_with("status", BatchStatus::parse)?;
     query.finish()?;
-    let state = app.state();
     let id = path.get("job_id")?;
-    let batch = batch_of(&state, &id)?;
+    let (revision, mut body) = {
+        let state = app.state();
+        (state.revision(), page_of_tasks(&state, &id, &page, wanted)?)
+    };
+
+    let rows = body.items.iter_mut().map(|task| (task.index, &mut task.row)).collect();
+    batch_inputs::add_rows(&app, &actor, &id, rows).await;
+    Ok(Answer::read(revision, body))
+}
+
+fn page_of_tasks(
+    state: &domain::State,
+    id: &JobId,
+    page: &PageOf<u32>,
+    wanted: Option<BatchStatus>,
+) -> Result<Page<BatchTask>, Refusal> {
+    let batch = batch_of(state, id)?;
     let first = if let (Bound::Excluded(last), _) = page.range() { last.saturating_add(1) } else { 0 };
     let candidates: Box<dyn Iterator<Item = u32>> = match wanted {
         Some(BatchStatus::Running) => Box::new(batch.running.range(first..).map(|(index, _)| *index)),
@@ -187,10 +270,10 @@ pub(crate) async fn list_batch_tasks(
     };
     let mut body = page.fill(candidates.map(|index| (index, ())), |index, ()| {
         let is_wanted = wanted.is_none_or(|wanted| batches::status(batch.phase_of(*index)) == wanted);
-        is_wanted.then(|| (batches::batch_task(&state, batch, *index), 0))
+        is_wanted.then(|| (batches::batch_task(state, batch, *index), 0))
     });
-    attempts::add_newest(&state, &id, &mut body.items);
-    Ok(Answer::read(state.revision(), body))
+    attempts::add_newest(state, id, &mut body.items);
+    Ok(body)
 }
 
 /// Lists the ended attempts of a job's batch, in the order of their ends.

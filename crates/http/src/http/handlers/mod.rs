@@ -5,6 +5,7 @@ pub(crate) mod allocations;
 pub(crate) mod assignments;
 pub(crate) mod backup;
 pub mod batch_controls;
+mod batch_inputs;
 pub mod batches;
 pub mod cluster;
 pub(crate) mod defrag;
@@ -41,6 +42,7 @@ pub(crate) mod settings;
 pub mod store;
 pub mod streams;
 mod submission;
+mod task_inputs;
 pub mod task_managers;
 pub mod tokens;
 pub(crate) mod ui;
@@ -90,6 +92,7 @@ pub(super) fn routes() -> impl Iterator<Item = Route> {
         store::routes(),
         streams::routes(),
         flink_ui::routes(),
+        task_inputs::routes(),
         task_managers::routes(),
         tokens::routes(),
         users::routes(),

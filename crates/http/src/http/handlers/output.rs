@@ -17,7 +17,7 @@ use slotkeeper_api::output::{
 use slotkeeper_api::relay::{Finding, Question, Topic};
 use slotkeeper_api::units::DurationText;
 use slotkeeper_api::work_files::in_work_dir;
-use slotkeeper_model::domain::{AllocationId, JobId, Rejection, TaskManagerId};
+use slotkeeper_model::domain::{AllocationId, AttemptRecord, JobId, Rejection, TaskManagerId};
 
 use crate::http::access::Actor;
 use crate::http::relay::job::{self, JobWork};
@@ -79,6 +79,20 @@ pub(super) async fn lost_results(
         next = page.next_after;
     }
     Ok(lost.into_keys().collect())
+}
+
+/// Whether the agent of an ended attempt may still upload its results.
+pub(super) async fn awaits_upload(
+    app: &App,
+    actor: &Actor,
+    job: &JobId,
+    record: &AttemptRecord,
+) -> Result<bool, Refusal> {
+    let page = processes(app, job.clone(), Some(record.task), 0, &relay::permit(app, actor)?).await?;
+    Ok(match page.items.iter().find(|process| process.allocation_id == record.allocation) {
+        Some(process) => !process.stored && !process.removed,
+        None => page.unreachable.iter().any(|agent| job::is_present(&app.state(), agent)),
+    })
 }
 
 async fn processes(

@@ -8,7 +8,7 @@ use slotkeeper_api::submission::{Submission, Submitted};
 use slotkeeper_api::{ProblemCode, convert, render};
 use slotkeeper_model::domain::{
     self, ExtendedCommand, ExtendedReply, FeatureLevel, FilesId, IdempotencyKey, JobDetailsPatch, JobId,
-    JobSubmission, Name, Rejection, RequestKey, Upload,
+    JobSubmission, Name, RequestKey, Upload,
 };
 use slotkeeper_raft::leader::Request;
 
@@ -61,13 +61,15 @@ pub(crate) async fn submit_job(
     let id =
         requested_id.or_else(id_from_number).ok_or_else(|| crate::http::app::unexpected(&written.reply))?;
 
-    let could_fit = app.services.leader.could_fit(id.clone()).await;
+    let never_fits = super::batches::never_fits(&app, &actor, &id).await.ok();
+    let could_fit = never_fits.as_ref().map(|found| found.as_ref().is_none_or(|found| found.job_id != id));
     let batch = history::with_job(&app, &id, async {
         let state = app.state();
         // After a replay, the id may be another tenant's.
         let job = state.jobs().get(&id).filter(|job| actor.sees_queue(&state, &job.queue))?;
         let mut batch = render::batches::batch(&state, &id, job.batch.as_ref()?);
         actor.hide_private(&state, &id, batch.launch.as_mut());
+        batch.never_fits = never_fits.flatten();
         Some(batch)
     })
     .await?;
@@ -100,11 +102,8 @@ fn complete_launches(app: &App, actor: &Actor, request: &mut Submission) -> Resu
     }
 
     // A leader of an earlier release would refuse a retry, although the job may exist.
+    store::check_level(app, FeatureLevel::SIX)?;
     let state = app.state();
-    let current = state.feature_level();
-    if current < FeatureLevel::SIX {
-        return Err(Refusal::from(&Rejection::UpgradeNotFinalized { needed: FeatureLevel::SIX, current }));
-    }
     if request.allocation.as_ref().is_some_and(|slots| slots.wait.ms > 0) {
         return Err(Refusal::invalid(
             "allocation.wait",
@@ -181,12 +180,8 @@ async fn validate(app: &App, actor: &Actor, request: Submission) -> Result<JobSu
         batch.files_id = Some(hex::encode(FilesId::of(files).0));
     }
 
-    let dir = match &batch.dir_id {
-        Some(dir) => Some(store::dir_in(app, queue.clone(), person.as_ref(), dir).await?),
-        None => None,
-    };
-
-    let (spec, options) = super::batches::convert(app, batch, dir)?;
+    let inputs = super::batch_inputs::find(app, actor, (queue, person.as_ref()), &batch).await?;
+    let (spec, options) = super::batches::convert(app, batch, inputs)?;
     super::batches::check(app, actor, (queue, person.as_ref()), &spec, &options).await?;
     submission.batch = Some((spec.into(), options.into()));
     Ok(submission)

@@ -90,7 +90,7 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         | "session_ids" | "job_master_id" => Rule::Name(":"),
         "label" | "spread_by" if owner == "Constraint" => Rule::Key,
         "labels" | "values" => Rule::LabelValue,
-        "after" | "after_any" | "after_failure" if owner == "BatchRequest" => Rule::Name(""),
+        "after" | "after_any" | "after_failure" | "input_from" if owner == "BatchRequest" => Rule::Name(""),
         "files_id" | "dir_id" | "chunk_id" | "chunk_ids" => Rule::Bounded("^[0-9a-fA-F]{64}$".to_owned(), 64),
         "host" | "address" | "api_addr" | "peer_addr" => Rule::Address,
         "time_limit" | "wait" | "lease" | "deadline" | "heartbeat_interval" | "max_duration" | "keep_for"
@@ -131,12 +131,14 @@ fn rule_of_work(owner: &str, member: &str) -> Option<Rule> {
             Rule::Bounded(r"^[^\x00]*$".to_owned(), limits::LAUNCH_BYTES_MAX)
         }
         "term" if owner == "Terminal" => Rule::Text(slotkeeper_api::streams::TERM_BYTES_MAX),
-        "array" if owner == "BatchRequest" => Rule::Text(slotkeeper_api::job_options::ARRAY_BYTES_MAX),
+        "array" | "tasks" if matches!(owner, "BatchRequest" | "Retry") => {
+            Rule::Text(slotkeeper_api::job_options::ARRAY_BYTES_MAX)
+        }
         "job" if owner.starts_with("/v1/store") => Rule::Name(""),
         "keys" if owner == "ForgetLost" => Rule::Text(lost::KEY_BYTES_MAX),
         "after_key" | "object_key" => Rule::Text(crate::store::objects::KEY_BYTES_MAX),
         "mem" | "history_memory" => Rule::Pattern(patterns::memory()),
-        "time" if owner == "BatchRequest" => Rule::Text(64),
+        "time" if matches!(owner, "BatchRequest" | "Retry") => Rule::Text(64),
         _ => return None,
     })
 }
@@ -181,7 +183,7 @@ fn items_max(owner: &str, member: &str) -> Option<usize> {
             limits::KEPT_QUEUES_MAX
         }
         "launchers" => limits::LAUNCHERS_MAX,
-        "after" | "after_any" | "after_failure" => limits::DEPENDENCIES_MAX,
+        "after" | "after_any" | "after_failure" | "input_from" => limits::DEPENDENCIES_MAX,
         "results" | "required_results" => slotkeeper_api::work_files::RESULT_PATTERNS_MAX,
         "args" | "env" if owner == "Launch" => limits::LAUNCH_ITEMS_MAX,
         "put" | "delete" if owner == "ChangeQueues" => limits::QUEUES_MAX,

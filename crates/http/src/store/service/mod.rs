@@ -29,6 +29,7 @@ mod recording;
 pub(crate) mod results;
 mod retries;
 pub(crate) mod segments;
+mod tables;
 pub(crate) mod upkeep;
 
 use std::collections::BTreeSet;
@@ -40,6 +41,7 @@ use slotkeeper_api::overview::Alarm;
 use slotkeeper_api::store::{
     CHUNK_BYTES_MAX, ContentId, LOST_FILES_MAX, ProcessRecord, StoreKind, StoreStatus,
 };
+use slotkeeper_api::tables::Table;
 use slotkeeper_api::{Problem, ProblemCode};
 use slotkeeper_model::domain::{ClusterStore, SessionNumber, State, StorePlace};
 use slotkeeper_raft::consensus::Check;
@@ -60,6 +62,7 @@ const LOG_TARGET: &str = "slotkeeper::http::store";
 const CACHED_CHUNK_BYTES: u64 = 32 << 20;
 const CACHED_RECORD_BYTES: u64 = 8 << 20;
 const CACHED_HISTORY_BYTES: u64 = 48 << 20;
+const CACHED_TABLE_BYTES: u64 = 160 << 20;
 const CACHED_PROCESSES: u64 = 300_000;
 const CACHED_ENTRIES_MAX: u64 = 1_024;
 const PROBLEM_CHARS_MAX: usize = 600;
@@ -99,6 +102,7 @@ struct Session {
     indexes: Cache<Arc<results::JobIndex>>,
     records: Cache<Arc<ProcessRecord>>,
     chunks: Cache<Bytes>,
+    tables: Cache<Arc<tokio::sync::OnceCell<Arc<Table>>>>,
 }
 
 /// The store as one request of the leader uses it.
@@ -178,6 +182,7 @@ impl StoreService {
                 salt: tokio::sync::OnceCell::new(),
                 indexes: Cache::new(CACHED_PROCESSES, CACHED_ENTRIES_MAX),
                 records: Cache::new(CACHED_RECORD_BYTES, CACHED_ENTRIES_MAX),
+                tables: Cache::new(CACHED_TABLE_BYTES, CACHED_ENTRIES_MAX),
                 chunks: Cache::new(CACHED_CHUNK_BYTES, CACHED_ENTRIES_MAX),
             })
         });

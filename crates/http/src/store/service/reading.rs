@@ -12,12 +12,14 @@ use slotkeeper_api::output::{
 };
 use slotkeeper_api::relay::{Finding, Topic};
 use slotkeeper_api::store::{ProcessRecord, Span, StoredLog, StoredResult};
+use slotkeeper_api::task_inputs::{FilePiece, TaskResults};
 use slotkeeper_model::domain::{AllocationId, JobId};
 
 use super::results::Stored;
 use super::{OpenStore, ServiceError};
 
 const RECORD_BYTES_MAX: u64 = 32 << 20;
+const PIECE_OVERHEAD_BYTES: usize = 100;
 
 /// The stream of one pack.
 struct Reader<'a> {
@@ -30,7 +32,58 @@ fn damaged() -> ServiceError {
     ServiceError::new(ProblemCode::OutputRemoved, "the store has a damaged record of this process")
 }
 
+/// A place in the results of one process.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct ResultPosition {
+    pub(crate) file: usize,
+    pub(crate) offset: u64,
+}
+
 impl OpenStore {
+    async fn reader(&self, job: &JobId, id: AllocationId) -> Result<Option<Reader<'_>>, ServiceError> {
+        let index = self.index(job).await?;
+        Ok(index.and_then(|(prefix, index)| Some(Reader { store: self, prefix, stored: index.get(id)? })))
+    }
+
+    /// Reads the results of a process from `at` on, until `bytes_left` is used up. Also returns where the
+    /// rest starts. `None` if the store does not have the process.
+    pub(crate) async fn results(
+        &self,
+        job: &JobId,
+        (task, id): (u32, AllocationId),
+        mut at: ResultPosition,
+        bytes_left: &mut u64,
+    ) -> Result<Option<(TaskResults, Option<ResultPosition>)>, ServiceError> {
+        let Some(reader) = self.reader(job, id).await? else { return Ok(None) };
+        let problem = reader.stored.process.result_problem.clone();
+        let mut results = TaskResults { task, problem, pieces: Vec::new() };
+
+        for (path, &StoredResult { span, executable, .. }) in
+            reader.record().await?.files.iter().skip(at.file)
+        {
+            if *bytes_left == 0 {
+                return Ok(Some((results, Some(at))));
+            }
+            let content = reader.read(span, at.offset, *bytes_left).await?;
+            let end = at.offset.saturating_add(content.len() as u64);
+            *bytes_left =
+                bytes_left.saturating_sub((content.len() + path.len() + PIECE_OVERHEAD_BYTES) as u64);
+            results.pieces.push(FilePiece {
+                path: path.clone(),
+                size: span.bytes,
+                executable,
+                offset: at.offset,
+                content,
+            });
+
+            if end < span.bytes {
+                return Ok(Some((results, Some(ResultPosition { offset: end, ..at }))));
+            }
+            at = ResultPosition { file: at.file + 1, offset: 0 };
+        }
+        Ok(Some((results, None)))
+    }
+
     /// `None` if the store does not have the process.
     pub(crate) async fn answer(
         &self,
@@ -38,9 +91,7 @@ impl OpenStore {
         id: AllocationId,
         topic: &Topic,
     ) -> Result<Option<Finding>, ServiceError> {
-        let found = self.index(job).await?.and_then(|(prefix, index)| Some((prefix, index.get(id)?)));
-        let Some((prefix, stored)) = found else { return Ok(None) };
-        let reader = Reader { store: self, prefix, stored };
+        let Some(reader) = self.reader(job, id).await? else { return Ok(None) };
         let record = reader.record().await?;
         Ok(Some(match topic {
             Topic::Log { stderr, offset, tail, .. } => {

@@ -19,7 +19,7 @@ use slotkeeper_api::render::{self, DATES};
 use slotkeeper_api::store::ContentId;
 use slotkeeper_model::codec;
 use slotkeeper_model::domain::history::{PackedJob, Record, SegmentFile};
-use slotkeeper_model::domain::{FilesId, JobId, State};
+use slotkeeper_model::domain::{FeatureLevel, FilesId, JobId, State};
 
 use super::{OpenStore, ServiceError, StoreService, unavailable};
 
@@ -38,11 +38,16 @@ struct Line {
     batch: ListedBatch,
     attempts: Vec<Attempt>,
     record: String,
+    /// The feature level of the encoding of `record`, unless that is 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    record_level: Option<FeatureLevel>,
 }
 
 #[derive(Deserialize)]
 struct RecordOfLine<'a> {
     record: &'a str,
+    #[serde(default)]
+    record_level: FeatureLevel,
 }
 
 /// Blocks.
@@ -61,8 +66,11 @@ fn encode(mut state: State, records: &[Record]) -> io::Result<Vec<u8>> {
         let own = state.attempts_of(&record.id).ok_or(io::ErrorKind::InvalidData)?;
         let attempts =
             own.records.values().filter_map(|attempt| render::attempts::ended(own, attempt)).collect();
-        let record = STANDARD.encode(codec::encode(&encoded).map_err(io::Error::other)?);
-        serde_json::to_writer(&mut file, &Line { batch, attempts, record })?;
+
+        let record_level = (!record.job.summary.further_dirs.is_empty()).then_some(FeatureLevel::SIX);
+        let bytes = codec::at_level(record_level.unwrap_or_default(), || codec::encode(&encoded));
+        let record = STANDARD.encode(bytes.map_err(io::Error::other)?);
+        serde_json::to_writer(&mut file, &Line { batch, attempts, record, record_level })?;
         file.write_all(b"\n")?;
     }
     file.into_inner()?.finish()
@@ -74,9 +82,11 @@ fn decode(file: &[u8]) -> Option<(Records, u64)> {
     let mut shared = BTreeMap::new();
     let mut bytes = 0;
     for line in BufReader::new(GzDecoder::new(file)).lines() {
-        let encoded =
-            STANDARD.decode(serde_json::from_str::<RecordOfLine<'_>>(&line.ok()?).ok()?.record).ok()?;
-        let (id, job, own): Encoded = codec::decode(&encoded, encoded.len()).ok()?;
+        let line = line.ok()?;
+        let RecordOfLine { record, record_level } = serde_json::from_str(&line).ok()?;
+        let encoded = STANDARD.decode(record).ok()?;
+        let (id, job, own): Encoded =
+            codec::at_level(record_level, || codec::decode(&encoded, encoded.len())).ok()?;
         bytes += job.bytes() + own.iter().map(|(_, bytes)| bytes.len() as u64).sum::<u64>();
         shared.extend(own);
         records.insert(id.clone(), Record::with_shared(id, job, |hash| shared.get(hash).cloned())?);
@@ -132,7 +142,7 @@ impl OpenStore {
         let cluster = cluster_of(&state);
         let dirs = records
             .iter()
-            .filter_map(|record| super::upkeep::dir_of_packed(&record.job.summary, self.retention_ms()));
+            .flat_map(|record| super::upkeep::dirs_of_packed(&record.job.summary, self.retention_ms()));
         let mut dirs: Vec<_> = dirs.filter(|(_, until)| *until > state.now()).collect();
         // The latest end of each folder wins.
         dirs.sort();

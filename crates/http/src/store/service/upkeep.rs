@@ -1,6 +1,7 @@
 //! The leader removes from the store what is no longer needed.
 //!
 //! - A job's results go when it is deleted, or when its batch has ended longer ago than the retention.
+//!   They stay while another batch reads them.
 //! - The results of a job that the leader has never seen go only by their age, if it may be missing only
 //!   from the backup that the cluster was restored from.
 //! - A folder goes an hour after the last job or Flink version that could start a process from it.
@@ -15,7 +16,7 @@ use slotkeeper_api::launch_terms::LaunchTerms;
 use slotkeeper_api::work_files::WorkFiles;
 use slotkeeper_model::domain::history::Summary;
 use slotkeeper_model::domain::{
-    BatchPhase, ClusterStore, Holdings, LogicalTime, QueueName, State, StorePlace, limits,
+    BatchJob, BatchPhase, ClusterStore, Holdings, LogicalTime, QueueName, State, StorePlace, limits,
 };
 
 use super::accounts::JobUse;
@@ -117,19 +118,47 @@ fn dir_of_batch(
     Some((dirs::key_of(files.dir.as_ref()?), ended_at.map_or(LogicalTime(u64::MAX), |at| at.after(kept_ms))))
 }
 
-pub(super) fn dir_of_packed(job: &Summary, retention_ms: u64) -> Option<(String, LogicalTime)> {
-    let files = serde_json::from_str(job.files.as_ref()?).ok()?;
-    dir_of_batch(&files, job.end.phase == Some(BatchPhase::Succeeded), Some(job.ended_at), retention_ms)
+/// A table names the tasks for as long as their output stays, so it also outlasts a success.
+fn further_dir(
+    json: &str,
+    ended_at: Option<LogicalTime>,
+    retention_ms: u64,
+) -> Option<(String, LogicalTime)> {
+    let files = WorkFiles { dir: serde_json::from_str(json).ok()?, ..WorkFiles::default() };
+    dir_of_batch(&files, false, ended_at, retention_ms)
+}
+
+pub(super) fn dirs_of_packed(job: &Summary, retention_ms: u64) -> Vec<(String, LogicalTime)> {
+    let ended_at = Some(job.ended_at);
+    let files = job.files.as_ref().and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default();
+    let submitted =
+        dir_of_batch(&files, job.end.phase == Some(BatchPhase::Succeeded), ended_at, retention_ms);
+    job.further_dirs
+        .iter()
+        .filter_map(|json| further_dir(json, ended_at, retention_ms))
+        .chain(submitted)
+        .collect()
+}
+
+fn dirs_of_unpacked(batch: &BatchJob, retention_ms: u64) -> Vec<(String, LogicalTime)> {
+    let ended_at = batch.ended_at;
+    let files = batch.launch().and_then(|launch| LaunchTerms(&launch.env).files().ok()).unwrap_or_default();
+    let submitted = dir_of_batch(&files, batch.phase() == BatchPhase::Succeeded, ended_at, retention_ms);
+    batch
+        .further_dirs()
+        .filter_map(|json| further_dir(json, ended_at, retention_ms))
+        .chain(submitted)
+        .collect()
+}
+
+fn batches(state: &State) -> impl Iterator<Item = &BatchJob> {
+    state.jobs().values().filter(|job| job.is_running()).filter_map(|job| job.batch.as_deref())
 }
 
 /// The keys of the folders from which a task may still start.
 fn needed_dirs(state: &State, retention_ms: u64) -> BTreeSet<String> {
-    let batches = state.jobs().values().filter(|job| job.is_running()).filter_map(|job| {
-        let batch = job.batch.as_ref()?;
-        let files = LaunchTerms(&batch.spec.requirement.work.as_ref()?.launch.as_ref()?.env).files().ok()?;
-        dir_of_batch(&files, batch.phase() == BatchPhase::Succeeded, batch.ended_at, retention_ms)
-    });
-    let packed = state.history().jobs.values().filter_map(|job| dir_of_packed(&job.summary, retention_ms));
+    let batches = batches(state).flat_map(|batch| dirs_of_unpacked(batch, retention_ms));
+    let packed = state.history().jobs.values().flat_map(|job| dirs_of_packed(&job.summary, retention_ms));
     let stored = state.history().segments.values().flat_map(|segment| segment.file.dirs.clone());
     let of_batches = batches.chain(packed).chain(stored).filter(|(_, until)| state.now() < *until);
 
@@ -201,7 +230,14 @@ impl OpenStore {
                     None => used.queue.is_some() || is_old || is_known_as_deleted(state, prefix),
                 }
             };
-            jobs.into_iter().filter(is_unneeded).map(|(prefix, _)| prefix).collect()
+            let mut unneeded: Vec<_> =
+                jobs.into_iter().filter(is_unneeded).map(|(prefix, _)| prefix).collect();
+
+            if !unneeded.is_empty() {
+                let inputs: BTreeSet<_> = batches(state).flat_map(BatchJob::needed_inputs).collect();
+                unneeded.retain(|prefix| results::job_in(prefix).is_none_or(|id| !inputs.contains(&id)));
+            }
+            unneeded
         };
         self.search(search).await.unwrap_or_default()
     }

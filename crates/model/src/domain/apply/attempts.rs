@@ -12,9 +12,9 @@ use super::shape::{check_length, invalid};
 use crate::domain::entities::attempt::history::ATTEMPT_RECORDS_MAX;
 use crate::domain::entities::batch::results::AttemptSummary;
 use crate::domain::{
-    Allocation, AllocationId, AttemptCause, AttemptOutcome, AttemptRecord, AttemptResult, Command, Condition,
-    EndReason, EndedAttempt, Exit, FeatureLevel, JobId, LogicalTime, ProcessEnd, ProcessExit, Rejection,
-    Reply, StopNotice, StoppedBy, TaskManagerId, Verdict, WorkSpec, limits,
+    Allocation, AllocationId, AttemptCause, AttemptOutcome, AttemptRecord, AttemptResult, AttemptSize,
+    Command, Condition, EndReason, EndedAttempt, Exit, FeatureLevel, JobId, LogicalTime, ProcessEnd,
+    ProcessExit, Rejection, Reply, StopNotice, StoppedBy, TaskManagerId, Verdict, WorkSpec, limits,
 };
 
 /// How many of a job's newest records are searched for one that a late report completes.
@@ -72,7 +72,12 @@ impl Transaction<'_> {
             self.note_success_on(&allocation.task_manager, job);
         }
 
+        let has_failed = ended.verdict.as_ref().is_some_and(|verdict| verdict.suspect.is_some());
         let summary = self.change_batch(job, |batch| batch.end_task(ended, end.may_run_until));
+        if has_failed && self.state.feature_level() >= FeatureLevel::SIX {
+            let ran_for_ms = self.state.now.0.saturating_sub(allocation.granted_at.0);
+            self.change_batch(job, |batch| batch.faults.note_duration(&allocation.task_manager, ran_for_ms));
+        }
         if records_attempts && let Some(AttemptSummary { outcome, blamed }) = summary {
             self.align_member_outcomes(job, task.attempt, outcome);
             for machine in &blamed {
@@ -107,6 +112,11 @@ impl Transaction<'_> {
         let is_suspect = match reason {
             _ if is_store_late => false,
             EndReason::Exited { exit, .. } => exit.code != Some(0) && !exit.out_of_memory,
+            EndReason::StartFailed(detail)
+                if allocation.launch().is_some_and(|own| own.lacks_input(detail)) =>
+            {
+                false
+            }
             EndReason::MaxDuration | EndReason::StartFailed(_) => !reason.has_unusable_image(),
             _ => false,
         };
@@ -167,8 +177,18 @@ impl Transaction<'_> {
             out_of_memory: exit.is_some_and(|exit| exit.out_of_memory),
             left_processes: false,
             results_stored,
+            cpu_ms: 0,
+            size: 0,
         };
-        self.state.extension.attempts.add(&allocation.job, &ended.task_manager, record, ATTEMPT_RECORDS_MAX);
+        let size = (self.state.feature_level() >= FeatureLevel::SIX)
+            .then(|| AttemptSize::of(&allocation.profile, allocation.work.as_deref()));
+        self.state.extension.attempts.add(
+            &allocation.job,
+            &ended.task_manager,
+            size,
+            record,
+            ATTEMPT_RECORDS_MAX,
+        );
     }
 
     /// Marks each member of a gang as interrupted if its outcome differs from that of the whole attempt.
@@ -275,6 +295,7 @@ impl Transaction<'_> {
         let ended =
             self.state.ended_allocation(end.allocation).filter(|ended| ended.task_manager == *machine);
         let Some(job) = ended.map(|ended| ended.job.clone()) else { return };
+        let cpu_ms = end.cpu_ms.filter(|_| self.state.feature_level() >= FeatureLevel::SIX);
         let Some(history) = self.state.extension.attempts.of_job_mut(&job) else { return };
 
         let found = history
@@ -291,6 +312,7 @@ impl Transaction<'_> {
             record.out_of_memory = end.out_of_memory;
         }
         record.memory_peak_kib = u32::try_from(end.memory_peak_bytes.div_ceil(1024)).unwrap_or(u32::MAX);
+        record.cpu_ms = cpu_ms.map_or(0, |ms| ms.max(1));
         // An agent may repeat its report.
         if end.left_processes && !record.left_processes {
             record.left_processes = true;

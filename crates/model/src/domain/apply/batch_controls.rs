@@ -1,17 +1,16 @@
-//! Applies the options of a batch, and its owner's changes: dependencies, holds, retries and cancelled tasks.
+//! Applies the options of a batch, and its owner's changes: dependencies, holds and cancelled tasks.
 //!
 //! A batch that waits for another has no demand, so the scheduler does not see it. The command that ends the
 //! other batch also gives it its demand, so no fail-over can come between the two.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Transaction;
 use super::shape::{check_length, check_requirement, invalid};
 use crate::domain::entities::batch::controls::Controls;
 use crate::domain::{
-    AllocationId, AttemptCause, AttemptOutcome, BatchControl, BatchJob, BatchOptions, BatchPhase, BatchSpec,
-    Dependency, EndReason, JobId, KnownEnd, Rejection, Reply, Requirement, limits,
+    BatchControl, BatchJob, BatchOptions, BatchPhase, BatchSpec, Dependency, EndReason, JobId, KnownEnd,
+    Rejection, Reply, Requirement, limits,
 };
 
 impl Transaction<'_> {
@@ -72,16 +71,15 @@ impl Transaction<'_> {
         }
     }
 
-    pub(super) fn control_batch(&mut self, id: &JobId, control: BatchControl) -> Result<Reply, Rejection> {
+    pub(super) fn required_batch(&self, id: &JobId) -> Result<&BatchJob, Rejection> {
         let batch = self.job_of(id, None)?.batch.as_deref();
-        let batch = batch.ok_or_else(|| invalid("job_id", &format!("job `{id}` has no batch")))?;
+        batch.ok_or_else(|| invalid("job_id", &format!("job `{id}` has no batch")))
+    }
+
+    pub(super) fn control_batch(&mut self, id: &JobId, control: BatchControl) -> Result<Reply, Rejection> {
+        let batch = self.required_batch(id)?;
         if let BatchControl::Retry(Some(index)) | BatchControl::CancelTask(index) = control {
-            if batch.is_gang() {
-                return Err(invalid("task", "the tasks of a gang stop and start together; name no task"));
-            }
-            if !batch.has_task(index) {
-                return Err(invalid("task", &format!("job `{id}` has no task {index}")));
-            }
+            check_task(id, batch, index)?;
         }
         match control {
             BatchControl::Hold if batch.ended_at.is_some() => {
@@ -90,9 +88,12 @@ impl Transaction<'_> {
             BatchControl::Hold => self.change_batch(id, |batch| batch.controls.is_held = true),
             BatchControl::Resume => self.change_batch(id, |batch| batch.controls.is_held = false),
             BatchControl::Retry(Some(index)) if batch.phase_of(index) == BatchPhase::Succeeded => {
-                return Err(invalid("task", &format!("task {index} has succeeded, and never runs again")));
+                return Err(has_succeeded(index));
             }
-            BatchControl::Retry(index) if batch.can_retry(index) => self.retry(id, index)?,
+            BatchControl::Retry(index) if batch.can_retry(index) => {
+                self.check_retry(id)?;
+                self.reopen(id, index.as_ref().map(std::slice::from_ref));
+            }
             BatchControl::CancelTask(index)
                 if matches!(batch.phase_of(index), BatchPhase::Waiting | BatchPhase::Running) =>
             {
@@ -105,76 +106,6 @@ impl Transaction<'_> {
             BatchControl::SetParallel(parallel) => self.set_parallel(id, parallel)?,
         }
         Ok(Reply::Done)
-    }
-
-    pub(super) fn retry_lost(
-        &mut self,
-        id: &JobId,
-        task: Option<u32>,
-        lost: &BTreeSet<AllocationId>,
-    ) -> Result<Reply, Rejection> {
-        let batch = self.job_of(id, None)?.batch.as_deref();
-        let Some(batch) = batch.filter(|batch| task.is_none() || !batch.is_gang()) else {
-            return self.control_batch(id, BatchControl::Retry(task));
-        };
-        self.check_retry(id)?;
-
-        let records = self.state.attempts_of(id).into_iter().flat_map(|own| own.records.iter());
-        let succeeded: Vec<_> = records
-            .filter(|(_, record)| {
-                let is_meant = task.is_none_or(|task| task == record.task);
-                is_meant
-                    && record.outcome == AttemptOutcome::Succeeded
-                    && batch.phase_of(record.task) == BatchPhase::Succeeded
-            })
-            .map(|(number, record)| (*number, batch.unit_of(record.task), record.allocation))
-            .collect();
-        let units: BTreeSet<u32> =
-            succeeded.iter().filter(|(.., id)| lost.contains(id)).map(|(_, unit, _)| *unit).collect();
-
-        for (number, ..) in succeeded.iter().filter(|(_, unit, _)| units.contains(unit)) {
-            let own = self.state.extension.attempts.of_job_mut(id);
-            if let Some(record) = own.and_then(|own| own.records.get_mut(number)) {
-                record.outcome = AttemptOutcome::Interrupted;
-                record.cause = AttemptCause::ResultLost;
-            }
-        }
-        for unit in units {
-            self.change_batch(id, |batch| batch.withdraw_success(unit));
-        }
-        self.control_batch(id, BatchControl::Retry(task))
-    }
-
-    fn check_retry(&self, id: &JobId) -> Result<(), Rejection> {
-        let job = self.job_of(id, None)?;
-        let batch = job.batch.as_deref().expect("the job has a batch");
-        if let Some(Dependency { job: other, .. }) = batch.impossible_dependency() {
-            let problem = format!("job `{other}` can no longer end as `{id}` needs; submit a new job");
-            return Err(invalid("job_id", &problem));
-        }
-        if super::inputs::check_uploaded(job, batch.spec.requirement.work.as_deref()).is_err() {
-            return Err(invalid("job_id", "the cluster no longer has its input files; submit a new job"));
-        }
-        Ok(())
-    }
-
-    fn retry(&mut self, id: &JobId, index: Option<u32>) -> Result<(), Rejection> {
-        self.check_retry(id)?;
-        let batch = self.batch_of(id).expect("the job has a batch");
-
-        // Failures from before level 4 have no record.
-        let failures = batch.failed_attempts.iter().map(|ended| (ended.index, ended.attempt));
-        let records = self.state.attempts_of(id).into_iter().flat_map(|own| own.records.values());
-        let mut attempts = BTreeMap::new();
-        for (task, attempt) in failures.chain(records.map(|record| (record.task, record.attempt))) {
-            if index.is_none_or(|wanted| wanted == task) {
-                let last: &mut u32 = attempts.entry(batch.unit_of(task)).or_default();
-                *last = attempt.max(*last);
-            }
-        }
-        self.change_batch(id, |batch| batch.retry(index, &attempts));
-        self.tell_dependents(id);
-        Ok(())
     }
 
     fn set_parallel(&mut self, id: &JobId, parallel: u32) -> Result<(), Rejection> {
@@ -195,4 +126,18 @@ impl Transaction<'_> {
         self.change_batch(id, |batch| batch.controls.parallel = Some(desired));
         Ok(())
     }
+}
+
+pub(super) fn check_task(id: &JobId, batch: &BatchJob, index: u32) -> Result<(), Rejection> {
+    if batch.is_gang() {
+        return Err(invalid("task", "the tasks of a gang stop and start together; name no task"));
+    }
+    if !batch.has_task(index) {
+        return Err(invalid("task", &format!("job `{id}` has no task {index}")));
+    }
+    Ok(())
+}
+
+pub(super) fn has_succeeded(index: u32) -> Rejection {
+    invalid("task", &format!("task {index} has succeeded, and never runs again"))
 }

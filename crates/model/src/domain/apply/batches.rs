@@ -47,6 +47,7 @@ impl Transaction<'_> {
         let controls = self.controls_for(id, spec, options)?;
         let job = self.job_of(id, None)?;
         super::inputs::check_uploaded(job, spec.requirement.work.as_deref())?;
+        self.check_input_sources(spec.requirement.work.as_deref())?;
 
         let version = RequirementVersion(job.requirements_version.0.saturating_add(1));
         let requirements = vec![spec.requirement.clone()];
@@ -92,6 +93,11 @@ impl Transaction<'_> {
             let evictions = self.batch_of(&id).map(|batch| self.tasks_to_stop(batch)).unwrap_or_default();
             for (allocation, reason) in evictions {
                 self.evict(allocation, reason);
+            }
+            if self.batch_of(&id).is_some_and(BatchJob::has_overrides)
+                && self.change_batch(&id, BatchJob::activate_next_override)
+            {
+                self.update_slot_terms(&id);
             }
             self.review_avoided(&id);
             // The steps above may have marked this batch as changed again.

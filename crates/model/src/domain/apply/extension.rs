@@ -27,6 +27,7 @@ impl Transaction<'_> {
             ExtendedCommand::SubmitBatch { .. } => Err(invalid("command", "only a batch has options")),
             ExtendedCommand::ControlBatch { job, control } => self.control_batch(job, *control),
             ExtendedCommand::RetryLost { job, task, lost } => self.retry_lost(job, *task, lost),
+            ExtendedCommand::RetryTasks(retry) => self.retry_tasks(retry),
             ExtendedCommand::SubmitJob(submission) => self.submit_job(submission),
             ExtendedCommand::History(command) => self.history_command(command),
             ExtendedCommand::ChangeAllSettings {

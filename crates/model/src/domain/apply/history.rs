@@ -31,6 +31,7 @@ fn named_jobs(operation: &Operation) -> Vec<&JobId> {
         ExtendedCommand::ControlBatch { job, .. } | ExtendedCommand::RetryLost { job, .. } => {
             (Some(job), None)
         }
+        ExtendedCommand::RetryTasks(retry) => (Some(&retry.job), None),
         ExtendedCommand::SubmitBatch { options, .. } => (own, Some(options)),
         ExtendedCommand::SubmitJob(submission) => {
             (None, submission.batch.as_ref().map(|(_, options)| options))
@@ -106,7 +107,10 @@ impl Transaction<'_> {
         // An unsettled batch has yet to tell its dependents.
         let is_idle = self.state.jobs.get(&id).is_some_and(|job| job.allocations.is_empty())
             && !self.changed_batches.contains(&id);
-        let record = if is_idle { Record::pack(self.state, &id, self.revision) } else { None };
+        // Only a job in the history expires, so this also keeps its results.
+        let has_readers = self.state.indexes.readers.contains_key(&id);
+        let record =
+            if is_idle && !has_readers { Record::pack(self.state, &id, self.revision) } else { None };
         let Some(record) = record else {
             self.hold(&id);
             return true;

@@ -54,6 +54,17 @@ pub fn check_files(files: &[InputFile]) -> Result<(), Rejection> {
 }
 
 impl Transaction<'_> {
+    pub(super) fn check_input_sources(&self, work: Option<&WorkSpec>) -> Result<(), Rejection> {
+        let launch = work.and_then(|work| work.launch.as_ref());
+        let mut sources = launch.into_iter().flat_map(|launch| launch.input_sources());
+        match sources.find(|source| source.batch_in(self.state).is_none()) {
+            Some(gone) => {
+                Err(invalid("input_from", &format!("job `{}` and its results were deleted", gone.job)))
+            }
+            None => Ok(()),
+        }
+    }
+
     pub(super) fn upload(&mut self, id: &JobId, files: &Arc<[InputFile]>) -> Result<(), Rejection> {
         check_files(files)?;
         let (job, files_id) = (self.job_of(id, None)?, FilesId::of(files));

@@ -147,6 +147,11 @@ impl Transaction<'_> {
     pub(super) fn delete_job(&mut self, id: &JobId) -> Result<Reply, Rejection> {
         let job = self.state.jobs.get(id).ok_or_else(|| Rejection::UnknownJob(id.clone()))?;
         if job.is_running() {
+            if let Some(reader) = self.state.indexes.readers.get(id).and_then(|all| all.iter().next()) {
+                let problem =
+                    format!("job `{reader}` still needs the results of `{id}`; cancel `{reader}` first");
+                return Err(super::shape::invalid("job_id", &problem));
+            }
             self.finish_job(id, JobEnd::Deleted);
         }
         Ok(Reply::Done)

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use super::Transaction;
 use crate::domain::entities::machine_health::{BLAMES_MIN, Blame};
 use crate::domain::{
-    BatchJob, Condition, JobId, LogicalTime, MachineHealth, QueueName, RefusalReason, TaskManager,
-    TaskManagerId, WorkSpec,
+    AllocationPhase, BatchJob, Condition, JobId, LogicalTime, MachineHealth, QueueName, RefusalReason,
+    TaskManager, TaskManagerId, WorkSpec,
 };
 
 const QUARANTINE_MS: u64 = 3_600_000;
@@ -35,7 +35,8 @@ impl Transaction<'_> {
         may_use: impl Fn(&TaskManagerId, &TaskManager) -> bool,
     ) -> bool {
         let Some((job, batch)) = self.state.jobs.get(id).zip(self.batch_of(id)) else { return false };
-        let wanted = &batch.spec.requirement;
+        let submitted = &batch.spec.requirement;
+        let wanted = job.requirements.get(&submitted.name).map_or(submitted, |line| &line.requirement);
         let work = wanted.work.as_deref();
         let mut missing = batch.unit_size();
         for (machine, known) in &self.state.task_managers {
@@ -92,16 +93,46 @@ impl Transaction<'_> {
                 && !runs_elsewhere())
     }
 
+    /// When a task of the batch will have run on a paused machine for so long that the machine is healthy.
+    fn proves_health_at(&self, id: &JobId, machine: &TaskManagerId) -> Option<LogicalTime> {
+        let batch = self.batch_of(id).filter(|batch| !batch.is_gang())?;
+        let needed_ms = batch.faults.suspects.get(machine)?.disproved_after_ms()?;
+
+        let slots = self.state.task_managers.get(machine)?.slots.allocations();
+        let running = slots
+            .filter_map(|slot| self.state.allocations.get(slot))
+            .filter(|slot| slot.job == *id && slot.phase == AllocationPhase::Active);
+        running.map(|slot| slot.granted_at.after(needed_ms)).min()
+    }
+
+    /// Ends the pauses of the machines that have proved healthy. Returns when the next one will have.
+    fn resume_healthy_machines(&mut self, id: &JobId) -> Option<LogicalTime> {
+        let paused = self.batch_of(id)?.faults.failing();
+        let (healthy, later): (Vec<_>, Vec<_>) = paused
+            .filter_map(|(machine, _)| Some((self.proves_health_at(id, machine)?, machine.clone())))
+            .partition(|(at, _)| *at <= self.state.now);
+
+        for (_, machine) in healthy {
+            self.change_batch(id, |batch| {
+                if let Some(streak) = batch.faults.suspects.get_mut(&machine) {
+                    streak.paused_until = None;
+                }
+            });
+        }
+        later.into_iter().map(|(at, _)| at).min()
+    }
+
     /// Decides which machines a changed batch avoids.
     pub(super) fn review_avoided(&mut self, id: &JobId) {
+        let next_proof_at = self.resume_healthy_machines(id);
         let Some(batch) = self.batch_of(id) else { return };
         let avoided = if batch.ended_at.is_some() { Avoided::new() } else { self.to_avoid(id, batch) };
         let is_current =
             avoided == batch.faults.avoided && avoided.is_empty() == batch.faults.review_at.is_none();
-        if is_current {
+        if is_current && next_proof_at.is_none() {
             return;
         }
-        let next_review = self.state.now.after(REVIEW_MS);
+        let next_review = self.state.now.after(REVIEW_MS).min(next_proof_at.unwrap_or(LogicalTime(u64::MAX)));
         let review_at = avoided.values().min().map(|until| next_review.min(*until));
         self.change_batch(id, |batch| {
             batch.faults.avoided = avoided;

@@ -33,6 +33,7 @@ mod queues;
 mod ranks;
 mod registration;
 mod requirements;
+mod retries;
 mod revocations;
 mod sessions;
 mod settings;

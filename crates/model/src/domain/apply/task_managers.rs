@@ -234,7 +234,7 @@ impl Transaction<'_> {
         let Some(allocation) = held else { return false };
         if allocation.phase == AllocationPhase::Pending {
             let allocation = Arc::make_mut(allocation);
-            if allocation.is_pulling() {
+            if allocation.is_preparing() {
                 // Its time limit starts now.
                 self.state.indexes.remove_allocation(id, allocation);
                 allocation.granted_at = self.state.now;

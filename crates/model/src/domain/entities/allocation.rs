@@ -83,9 +83,9 @@ impl Allocation {
         without_devices(&self.profile, self.work.as_deref())
     }
 
-    /// When its `max_duration` is over. That time does not run while its image is pulled.
+    /// When its `max_duration` is over. That time does not run while its agent fetches an image or inputs.
     pub fn expires_at(&self) -> Option<LogicalTime> {
-        Some(self.granted_at.after(self.work.as_ref()?.max_duration_ms?)).filter(|_| !self.is_pulling())
+        Some(self.granted_at.after(self.work.as_ref()?.max_duration_ms?)).filter(|_| !self.is_preparing())
     }
 
     #[doc(hidden)] // Internal.
@@ -96,6 +96,16 @@ impl Allocation {
     #[doc(hidden)] // Internal.
     pub fn is_pulling(&self) -> bool {
         self.phase == AllocationPhase::Pending && self.image().is_some()
+    }
+
+    /// Whether it waits for its image, or for the results of other jobs.
+    pub(crate) fn is_preparing(&self) -> bool {
+        let has_inputs = || self.launch().is_some_and(|launch| launch.input_sources().next().is_some());
+        self.is_pulling() || (self.phase == AllocationPhase::Pending && has_inputs())
+    }
+
+    pub(crate) fn launch(&self) -> Option<&super::work::Launch> {
+        self.work.as_ref()?.launch.as_ref()
     }
 
     /// When the cluster ends it: by its revocation or its `max_duration`, whichever is first.
@@ -243,8 +253,13 @@ impl EndReason {
     /// Whether the agent has refused what the job asked for. Released agents say so only in words.
     #[doc(hidden)] // Internal.
     pub fn is_fault_of_job(&self) -> bool {
-        let causes =
-            ["the variable `", "`stop_grace_max`", "runs work as its owner, but", super::people::IS_DISABLED];
+        let causes = [
+            "the variable `",
+            "`stop_grace_max`",
+            "runs work as its owner, but",
+            super::people::IS_DISABLED,
+            super::work::Launch::MISSING_INPUT,
+        ];
         self.has_unusable_image()
             || matches!(self, Self::StartFailed(detail) if causes.iter().any(|cause| detail.contains(cause)))
     }

@@ -6,6 +6,7 @@
 
 pub(in crate::domain) mod array;
 pub(in crate::domain) mod controls;
+pub(in crate::domain) mod overrides;
 pub(in crate::domain) mod results;
 
 use std::collections::VecDeque;
@@ -20,6 +21,7 @@ use super::batch_faults::BatchFaults;
 use super::ids::{AllocationId, FencingToken, JobId, LogicalTime, TaskManagerId};
 use super::job::Requirement;
 use super::task::InputFile;
+use super::work::Launch;
 use crate::codec::level_4;
 use crate::collections::cow_map::CowMap;
 use crate::collections::cow_set::CowSet;
@@ -222,6 +224,17 @@ impl BatchJob {
         }
     }
 
+    /// The process of each task, as it was submitted.
+    pub fn launch(&self) -> Option<&Launch> {
+        self.spec.requirement.work.as_ref()?.launch.as_ref()
+    }
+
+    /// The jobs whose results its tasks may still fetch.
+    pub fn needed_inputs(&self) -> impl Iterator<Item = JobId> {
+        let launch = self.launch().filter(|_| self.ended_at.is_none());
+        launch.into_iter().flat_map(Launch::input_sources).map(|source| source.job)
+    }
+
     /// Whether its tasks start and stop together.
     pub fn is_gang(&self) -> bool {
         self.spec.requirement.min > 0
@@ -319,8 +332,12 @@ impl BatchJob {
             let members = if running == 0 || self.is_stopping { self.spec.tasks } else { running };
             (members, members)
         } else {
+            let waiting = match self.units_with_active_override() {
+                Some(units) => count(units.count()),
+                None => count(self.ready.len()) + self.fresh(),
+            };
             // A lowered limit stops no task.
-            (0, self.parallel().min(running + count(self.ready.len()) + self.fresh()).max(running))
+            (0, self.parallel().min(running + waiting).max(running))
         }
     }
 
@@ -352,19 +369,28 @@ impl BatchJob {
         newest.failed_on.iter().filter(has_failed_all).map(|machine| (machine, newest.avoids_until)).collect()
     }
 
-    /// Begins an attempt of the next unit. Retries go first, unless they have failed on `machine`. Returns
-    /// the unit's index and the attempt's number.
-    pub(in crate::domain) fn begin_attempt(&mut self, machine: Option<&TaskManagerId>) -> (u32, u32) {
-        let is_untried = |unit: &&u32| {
+    /// Retries go first, unless they have failed on `machine`.
+    fn next_unit(&self, machine: Option<&TaskManagerId>) -> Option<u32> {
+        let is_untried = |unit: &u32| {
             self.open
                 .get(unit)
                 .zip(machine)
                 .is_none_or(|(task, machine)| !task.history.failed_on.contains(machine))
         };
-        let untried = self.ready.iter().take(RETRIES_EXAMINED_MAX).find(is_untried);
+        if let Some(units) = self.units_with_active_override() {
+            let units: Vec<_> = units.take(RETRIES_EXAMINED_MAX).collect();
+            return units.iter().copied().find(is_untried).or(units.first().copied());
+        }
+
+        let untried = self.ready.iter().copied().take(RETRIES_EXAMINED_MAX).find(is_untried);
         let is_fresh_next = self.fresh() > 0 && self.ready.len() < RETRIES_EXAMINED_MAX;
-        let retry = untried.or(self.ready.iter().next().filter(|_| !is_fresh_next)).copied();
-        let index = retry.or_else(|| self.first_unclosed(self.next)).expect("each slot has a waiting task");
+        let retry = untried.or(self.ready.iter().next().copied().filter(|_| !is_fresh_next));
+        retry.or_else(|| self.first_unclosed(self.next))
+    }
+
+    /// Begins an attempt of the next unit. Returns the unit's index and the attempt's number.
+    pub(in crate::domain) fn begin_attempt(&mut self, machine: Option<&TaskManagerId>) -> (u32, u32) {
+        let index = self.next_unit(machine).expect("each slot has a waiting task");
         if !self.ready.remove(&index) {
             self.next = index + self.unit_size();
             self.open.insert(index, OpenTask::default());

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::attempt::{AttemptCause, TaskHistory};
 use super::ids::{LogicalTime, TaskManagerId};
+use crate::codec::level_6;
 use crate::collections::cow_map::CowMap;
 
 /// The fewest different tasks that must fail in a row before their machine is paused.
@@ -17,6 +18,11 @@ const STREAK_MAX: u32 = 50;
 /// The first pause of a machine. It doubles with each further one.
 const PAUSE_MS: u64 = 30_000;
 const PAUSE_MAX_MS: u64 = 600_000;
+/// Adjacent rows of a table often fail alike, so such a batch first tests a machine after short pauses.
+const SHORT_PAUSES: u32 = 5;
+const SHORT_PAUSE_MS: u64 = 1_000;
+/// A running task is evidence against a shorter streak. One broken GPU could otherwise fail all tasks.
+const STREAK_BESIDE_RUNNING_MAX: u32 = 20;
 const PAUSES_FOR_REPLACEMENT_MAX: u32 = 4;
 /// With so many of its failed tasks completed elsewhere, a machine is known to be at fault.
 const PROOFS_MIN: u32 = 2;
@@ -40,9 +46,34 @@ pub(crate) struct Streak {
     pub(crate) cannot_start: bool,
     /// Whether the last failure was the time limit.
     has_timed_out: bool,
+    /// The longest time that one of the failed attempts has run.
+    #[serde(with = "level_6")]
+    longest_failure_ms: Option<u64>,
+    #[serde(with = "level_6")]
+    short_pauses: u32,
 }
 
 impl Streak {
+    /// How long another task must have run on the paused machine to show that it is healthy, if one can.
+    pub(crate) fn disproved_after_ms(&self) -> Option<u64> {
+        let is_in_doubt = self.paused_until.is_some()
+            && self.proofs == 0
+            && self.failures < STREAK_BESIDE_RUNNING_MAX
+            && !self.cannot_start;
+        let longest_ms = self.longest_failure_ms.filter(|_| is_in_doubt)?;
+        Some(longest_ms.saturating_mul(2).saturating_add(SHORT_PAUSE_MS))
+    }
+
+    fn pause(&mut self, may_be_short: bool, now: LogicalTime) {
+        if may_be_short && self.proofs == 0 && self.short_pauses < SHORT_PAUSES {
+            self.short_pauses += 1;
+            self.paused_until = Some(now.after(SHORT_PAUSE_MS));
+        } else {
+            self.relapses = self.relapses.saturating_add(self.paused_until.is_some().into());
+            self.paused_until = Some(now.after((PAUSE_MS << self.relapses.min(8)).min(PAUSE_MAX_MS)));
+        }
+    }
+
     /// Whether the batch still waits for a pool to replace the machine. Its provider may never deliver.
     pub(crate) fn awaits_replacement(&self) -> bool {
         self.paused_until.is_some() && self.relapses < PAUSES_FOR_REPLACEMENT_MAX
@@ -50,7 +81,8 @@ impl Streak {
 
     /// Whether a further failure at `now` is the machine's, given that others could run the batch.
     pub(crate) fn excuses(&self, now: LogicalTime) -> bool {
-        self.paused_until.is_some_and(|until| until <= now || self.relapses > 0 || self.proofs >= PROOFS_MIN)
+        let has_relapsed = self.relapses > 0 || self.short_pauses > 1;
+        self.paused_until.is_some_and(|until| until <= now || has_relapsed || self.proofs >= PROOFS_MIN)
     }
 }
 
@@ -93,6 +125,7 @@ impl BatchFaults {
         task: &mut TaskHistory,
         cause: AttemptCause,
         succeeded: u32,
+        has_rows: bool,
         now: LogicalTime,
     ) {
         let is_new_task = !task.failed_on.contains(machine);
@@ -111,10 +144,15 @@ impl BatchFaults {
         streak.has_timed_out = cause == AttemptCause::MaxDuration;
         let is_paused = streak.paused_until.is_some_and(|until| now < until);
         if !is_paused && streak.failures >= self.unlikely_streak(succeeded) {
-            streak.relapses = streak.relapses.saturating_add(streak.paused_until.is_some().into());
-            streak.paused_until = Some(now.after((PAUSE_MS << streak.relapses.min(8)).min(PAUSE_MAX_MS)));
+            streak.pause(has_rows && cause == AttemptCause::Exited, now);
         }
         self.suspects.insert(machine.clone(), streak);
+    }
+
+    pub(crate) fn note_duration(&mut self, machine: &TaskManagerId, ran_for_ms: u64) {
+        if let Some(streak) = self.suspects.get_mut(machine) {
+            streak.longest_failure_ms = streak.longest_failure_ms.max(Some(ran_for_ms));
+        }
     }
 
     /// A process has exited with status 0 on `machine`.

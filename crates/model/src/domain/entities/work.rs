@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::devices::DeviceDemand;
 use super::disconnect::OnDisconnect;
-use super::ids::Name;
+use super::ids::{JobId, LogicalTime, Name};
 use crate::codec::level_3;
+use crate::domain::{BatchJob, State};
 
 /// Optional terms of a request or requirement. Every allocation keeps the terms of its grant.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,6 +82,19 @@ impl Launch {
     #[doc(hidden)] // Internal.
     pub const REQUIRES_RESULTS: &'static str = "slotkeeper:requires-results";
 
+    /// The variable with the table of a batch: the JSON of a folder in the store, with its format.
+    #[doc(hidden)] // Internal.
+    pub const TABLE: &'static str = "slotkeeper:table";
+    /// The variable with the folder that a retry has put in place of the submitted one, as JSON.
+    #[doc(hidden)] // Internal.
+    pub const RETRY_DIR: &'static str = "slotkeeper:retry-dir";
+    /// The variable with the jobs whose results the work gets, as `ID@CREATED` with commas between them.
+    #[doc(hidden)] // Internal.
+    pub const INPUT_FROM: &'static str = "slotkeeper:input-from";
+
+    /// Begins the cause of a failed start whose table or earlier results the store has lost.
+    #[doc(hidden)] // Internal.
+    pub const MISSING_INPUT: &'static str = "missing input: ";
     /// Begins the cause of a failed start whose image the registry does not have or give.
     #[doc(hidden)] // Internal.
     pub const UNUSABLE_IMAGE: &'static str = "unusable image: ";
@@ -88,6 +102,21 @@ impl Launch {
     #[doc(hidden)] // Internal.
     pub fn image(&self) -> Option<&str> {
         self.env.get(Self::IMAGE).map(String::as_str)
+    }
+
+    pub(crate) fn table(&self) -> Option<&str> {
+        self.env.get(Self::TABLE).map(String::as_str)
+    }
+
+    #[doc(hidden)] // Internal.
+    pub fn input_sources(&self) -> impl Iterator<Item = InputSource> {
+        InputSource::all_in(&self.env)
+    }
+
+    /// Whether a start has failed for lost input. Work of an earlier feature level has no such input.
+    pub(crate) fn lacks_input(&self, cause: &str) -> bool {
+        cause.contains(Self::MISSING_INPUT)
+            && (self.table().is_some() || self.input_sources().next().is_some())
     }
 
     pub(crate) fn stop_grace_ms(&self) -> Option<u64> {
@@ -98,6 +127,36 @@ impl Launch {
     pub fn bytes(&self) -> usize {
         let texts = self.args.iter().chain(self.env.iter().flat_map(|(name, value)| [name, value]));
         texts.map(|text| text.len() + 1).sum()
+    }
+}
+
+/// A job whose results a batch reads.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InputSource {
+    pub job: JobId,
+    /// Tells it from a later job with the same id, which may be another tenant's.
+    pub created_at: LogicalTime,
+}
+
+impl InputSource {
+    pub fn all_in(variables: &BTreeMap<String, String>) -> impl Iterator<Item = Self> {
+        let items = variables.get(Launch::INPUT_FROM).into_iter().flat_map(|list| list.split(','));
+        items.filter_map(|item| {
+            let (job, created_at) = item.split_once('@')?;
+            Some(Self { job: job.parse().ok()?, created_at: LogicalTime(created_at.parse().ok()?) })
+        })
+    }
+
+    /// `None` if the job is deleted, or is not in the working state.
+    pub fn batch_in<'a>(&self, state: &'a State) -> Option<&'a BatchJob> {
+        let job = state.jobs().get(&self.job)?;
+        job.batch.as_deref().filter(|_| job.is_running() && job.created_at == self.created_at)
+    }
+}
+
+impl std::fmt::Display for InputSource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}@{}", self.job, self.created_at.0)
     }
 }
 

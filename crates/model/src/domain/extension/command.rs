@@ -9,7 +9,7 @@ use crate::codec::{level_5, level_6};
 use crate::domain::history::{Record, SegmentFile};
 use crate::domain::{
     AllocationId, BatchControl, BatchOptions, BatchSpec, Command, CredentialCommand, InputFile, JobId,
-    LauncherRules, LogicalTime, Name, ProcessEnd, QueueName, Reply, Revision, StoreRecord,
+    LauncherRules, LogicalTime, Name, ProcessEnd, QueueName, Reply, Revision, StoreRecord, TaskOverride,
 };
 
 /// A command of feature level 4 or later.
@@ -108,6 +108,21 @@ pub enum ExtendedCommand {
     ConfirmBackup(#[serde(with = "level_6::variant")] ()),
     /// Records the cluster's store, or that it has none.
     SetStore(#[serde(with = "level_6::variant")] Option<Arc<StoreRecord>>),
+    /// A retry that can name several tasks, and change what they get.
+    RetryTasks(#[serde(with = "level_6::variant")] TaskRetry),
+}
+
+/// See [`ExtendedCommand::RetryTasks`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct TaskRetry {
+    pub job: JobId,
+    /// `None` is all.
+    pub tasks: Option<BTreeSet<u32>>,
+    /// The succeeded attempts that neither the store nor an agent has.
+    pub lost: BTreeSet<AllocationId>,
+    pub change: TaskOverride,
+    /// A new value of `Launch::TABLE`, for all tasks.
+    pub table: Option<Arc<str>>,
 }
 
 /// See [`ExtendedCommand::SubmitJob`].
@@ -147,6 +162,7 @@ impl ExtendedCommand {
             | Self::SubmitBatch { command, .. } => Some(command),
             Self::ControlBatch { .. }
             | Self::RetryLost { .. }
+            | Self::RetryTasks(_)
             | Self::SubmitJob(_)
             | Self::History(_)
             | Self::CorrectDate { .. }

@@ -5,8 +5,8 @@ use crate::domain::entities::attempt::history::ATTEMPT_RECORDS_MAX;
 use crate::domain::entities::batch::count;
 use crate::domain::limits::to_u64;
 use crate::domain::{
-    AttemptCause, AttemptOutcome, BatchJob, BatchPhase, DependencyState, Job, JobId, ProcessExit, State,
-    WorkSpec,
+    AttemptCause, AttemptOutcome, BatchJob, BatchPhase, DependencyState, Job, JobId, ProcessExit,
+    Requirement, State, WorkSpec,
 };
 
 pub(super) fn tasks_finish_once(previous: &State, state: &Checked<'_>) -> Finding {
@@ -55,6 +55,9 @@ pub(super) fn batches_wait_for_their_conditions(state: &Checked<'_>) -> Finding 
                 format!("batch {id} does not know the state of job {other}")
             })?;
         }
+        require(batch.needed_inputs().all(|source| !state.history().jobs.contains_key(&source)), || {
+            format!("an input of batch {id} is in the history, where it can expire")
+        })?;
         let is_met =
             batch.dependencies().all(|(dependency, known)| dependency.state(known) == DependencyState::Met);
         require(is_met || !batch.has_started(), || format!("batch {id} has started before its condition"))?;
@@ -87,7 +90,8 @@ fn holds_its_tasks(state: &State, job: &Job, batch: &BatchJob) -> bool {
     let Some(line) = job.requirements.get(&batch.spec.requirement.name) else {
         return !job.is_running() && batch.running.is_empty();
     };
-    (line.requirement.min, line.requirement.desired) == batch.demand()
+    let (min, desired) = batch.demand();
+    line.requirement == Requirement { min, desired, ..batch.active_requirement() }
         && line.granted.len() == batch.running.len()
         && batch.running.iter().all(|(index, id)| {
             let task = state.allocations.get(id).and_then(|slot| slot.batch_task());

@@ -96,17 +96,20 @@ impl Scheduler {
     /// Whether the demand may fit if no other job held anything, and the pools were at their maximums. Needs
     /// the empty fleet.
     pub(super) fn is_feasible(&self, inputs: Inputs<'_>, demand: &Demand, job: &Job) -> bool {
+        self.fits_empty_fleet(inputs, &demand.whole_parts(inputs.state, job), job)
+    }
+
+    pub(super) fn fits_empty_fleet(&self, inputs: Inputs<'_>, parts: &[Part<'_>], job: &Job) -> bool {
         let Inputs { state, now, .. } = inputs;
-        let parts = demand.whole_parts(state, job);
         let may_fit = |capacity: &Capacity| {
             let quota = self.empty_quota(state, job, capacity);
-            Placer { capacity, ..self.placer(inputs, &quota, &[]) }.verdict(&parts) != Some(false)
+            Placer { capacity, ..self.placer(inputs, &quota, &[]) }.verdict(parts) != Some(false)
         };
         let fleet = self.empty_fleet.capacity.as_deref().expect("the caller has built it");
         let with_pools = || {
             let mut fleet = fleet.clone();
-            for supply in Supply::for_parts(state, now, &parts) {
-                supply.resize(&mut fleet, 0, supply.useful(state, &parts).min(supply.count));
+            for supply in Supply::for_parts(state, now, parts) {
+                supply.resize(&mut fleet, 0, supply.useful(state, parts).min(supply.count));
             }
             fleet
         };

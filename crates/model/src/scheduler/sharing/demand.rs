@@ -221,8 +221,15 @@ impl Demand {
             Kind::Request(request) => vec![Part { held: None, ..request.part(state, job) }],
             Kind::Growth(name) => {
                 let required = job.requirements.get(name);
+                // The running tasks of such a batch can have another size.
+                let has_overrides = job.batch.as_ref().is_some_and(|batch| batch.has_overrides());
                 required
-                    .map(|required| whole(required, required.held() - required.surge() + 1))
+                    .map(|required| {
+                        whole(
+                            required,
+                            if has_overrides { 1 } else { required.held() - required.surge() + 1 },
+                        )
+                    })
                     .into_iter()
                     .collect()
             }

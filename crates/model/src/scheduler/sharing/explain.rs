@@ -15,7 +15,7 @@ use crate::scheduler::exact::OUT_OF_BUDGET;
 use crate::scheduler::filter::Part;
 use crate::scheduler::placer::Placer;
 use crate::scheduler::planner::Explains;
-use crate::scheduler::shortfall::{describe, least_cost, tightest_limit};
+use crate::scheduler::shortfall::{describe, describe_on_empty_fleet, least_cost, tightest_limit};
 
 /// What a job has and lacks. It requires `held` plus the slots of all `missing`.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -131,6 +131,31 @@ impl Scheduler {
         self.build_empty_fleet(state);
         let inputs = Inputs { state, blocklist: &Blocklist::default(), now };
         self.backlog.of_job(id).all(|demand| self.is_feasible(inputs, demand, job))
+    }
+
+    /// Why the next task of a batch, or its gang, would not fit the empty fleet. It also judges a batch that
+    /// is on hold or waits for another job, and so asks for no slot yet.
+    #[doc(hidden)] // Internal.
+    pub fn why_never_fits(&mut self, state: &State, now: LogicalTime, id: &JobId) -> Option<String> {
+        let job = state.jobs().get(id)?;
+        let batch = job.batch.as_ref().filter(|batch| batch.ended_at.is_none())?;
+        let required = job.requirements.get(&batch.spec.requirement.name)?;
+        let is_waiting = required.pending() > 0 || batch.running.is_empty();
+        if !is_waiting || state.queue_path(&job.queue).any(|(_, queue)| queue.phase == QueuePhase::Stopped) {
+            return None;
+        }
+
+        self.build_empty_fleet(state);
+        let inputs = Inputs { state, blocklist: &Blocklist::default(), now };
+        let part = Part { held: None, ..Part::of_requirement(state, id, required, batch.unit_size()) };
+        if self.fits_empty_fleet(inputs, &[part], job) {
+            return None;
+        }
+
+        let limit =
+            exceeded_limit(state, job, &[part]).filter(|_| self.exceeds_empty_quota(state, job, &[part]));
+        let cause = limit.or_else(|| self.never_fits(inputs, job, &part))?;
+        Some([cause].into_iter().chain(describe_pools(state, part, now)).collect::<Vec<_>>().join("; "))
     }
 
     /// Explains one job.
@@ -382,7 +407,6 @@ impl Scheduler {
         let held = is_declared.map_or(0, |required| required.held() - required.surge());
         let whole = Part { held: None, slots: part.slots + held, ..*part };
         let plan = placer.plan(whole, AllocationMode::AllOrNothing, Explains::Refusals);
-        (plan.missing > 0)
-            .then(|| format!("even on the empty fleet: {}", describe(&placer, job, &whole, &plan.reasons)))
+        (plan.missing > 0).then(|| describe_on_empty_fleet(&placer, job, &whole, &plan.reasons))
     }
 }

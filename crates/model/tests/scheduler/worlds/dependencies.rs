@@ -162,6 +162,31 @@ fn a_long_chain_of_jobs_costs_the_scheduler_nothing_while_it_waits() {
     assert_eq!(tries[0], tries[1]);
 }
 
+#[test]
+fn a_retry_in_a_running_batch_resizes_only_its_own_tasks() {
+    let mut world = World::new();
+    world.run(register("tm", "session", Offer::Static { slots: 2, slot_profile: profile(1000, 1024) }));
+    world.try_submit("a", 5, BatchOptions::default()).unwrap();
+    world.pass(1);
+    world.exit(world.slots("a")[0], 1);
+    world.control("a", BatchControl::CancelTask(3)).unwrap();
+
+    let change = TaskOverride { memory_bytes: Some(512), ..TaskOverride::default() };
+    world.try_extended(start_rules::retry_with(&job("a"), &[], change)).unwrap();
+    world.change_leader();
+    let mut starts = Vec::new();
+    for _ in 0..4 {
+        let line = world.state.jobs().get(&job("a")).unwrap().requirements.values().next().unwrap();
+        let wanted = line.requirement.profile.clone();
+        world.pass(1);
+        let newest = *world.slots("a").last().unwrap();
+        starts.push((world.state.allocations().get(&newest).unwrap().task.as_ref().unwrap().index, wanted));
+        world.exit(newest, 0);
+    }
+    let resized = Some(profile(1000, 512));
+    assert_eq!(starts, [(0, resized.clone()), (2, None), (3, resized), (4, None)]);
+}
+
 fn disturb(world: &mut World, random: &mut StdRng, step: usize) {
     let state = world.state.clone();
     let batches = start_rules::batches(&state);
@@ -175,6 +200,11 @@ fn disturb(world: &mut World, random: &mut StdRng, step: usize) {
             }
         }
         (14, Some(id), _) => drop(world.try_run(batch_action(id.as_str(), BatchAction::Cancel))),
+        (16 | 17, Some(id), _) => {
+            if world.try_extended(start_rules::random_retry(id, || random.random_range(0..180))).is_err() {
+                assert_eq!(difference(&state, &world.state), None, "a retry was refused");
+            }
+        }
         (15, ..) => world.change_leader(),
         _ if batches.len() < 5 => {
             let indexes: BTreeSet<u32> = (0..4).map(|_| random.random_range(0..7)).collect();

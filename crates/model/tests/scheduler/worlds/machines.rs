@@ -284,3 +284,42 @@ fn tasks_that_resume_after_their_time_limit_quarantine_no_machine() {
     }
     assert!(world.accepts("tm-0"));
 }
+
+#[test]
+fn bad_rows_pause_a_machine_only_until_its_running_task_shows_that_it_is_healthy() {
+    let mut world = fleet(&[2, 1]);
+    world.submit_tasks("sweep", "default", 30, 0);
+    world.pass(1);
+    let on_first =
+        |slot: &AllocationId| world.state.allocations().get(slot).unwrap().task_manager.as_str() == "tm-0";
+    let slots: Vec<_> = world.slots("sweep").into_iter().filter(on_first).collect();
+    let epoch = world.state.task_managers().get(&task_manager("tm-0")).unwrap().epoch;
+    world.run(confirm("tm-0", epoch, &slots));
+    world.exit(slots[0], 1);
+
+    world.play("sweep", 5, |_, task| if (3..6).contains(&task) { Fate::Fails } else { Fate::Hangs });
+    assert_eq!((world.batch("sweep").failed, world.slots("sweep").len()), (4, 3));
+    world.play("sweep", 5, |_, task| if task >= 3 { Fate::Fails } else { Fate::Hangs });
+    assert_eq!(world.batch("sweep").failed, 20, "one broken slot must not fail all tasks");
+}
+
+#[test]
+fn a_batch_with_a_table_soon_tries_a_paused_machine_again_and_loses_no_task_by_that() {
+    let start = || {
+        let mut world = fleet(&[1, 1]);
+        let mut work = launching("sh", "");
+        work.launch.as_mut().unwrap().env.insert(Launch::TABLE.to_owned(), "{}".to_owned());
+        world.declare("sweep", "default", 0, Vec::new());
+        world.follows_avoided = true;
+        world.run(submit("sweep", line(0, 12, work), 12, 0));
+        world
+    };
+
+    let mut healthy = start();
+    healthy.play("sweep", 3, |_, task| if (1..4).contains(&task) { Fate::Fails } else { Fate::Hangs });
+    assert_eq!((healthy.batch("sweep").failed, healthy.slots("sweep").len()), (3, 2));
+
+    let mut broken = start();
+    broken.play("sweep", 100, fails_on_first);
+    assert_eq!((broken.batch("sweep").failed, broken.batch("sweep").succeeded), (3, 9));
+}

@@ -171,9 +171,12 @@ impl BatchBuilder {
                 let _ = answer.send(Ok(Box::new(outlook)));
                 Ok(())
             }
-            Work::CouldFit(job, answer) => {
+            Work::FirstThatNeverFits(jobs, answer) => {
                 let state = self.speculation.state();
-                let _ = answer.send(Ok(self.scheduler.could_fit(state, draft.time(state), &job)));
+                let judge = |job| {
+                    self.scheduler.why_never_fits(state, draft.time(state), &job).map(|cause| (job, cause))
+                };
+                let _ = answer.send(Ok(jobs.into_iter().find_map(judge)));
                 Ok(())
             }
             Work::Explain(job, answer) => {

@@ -145,7 +145,7 @@ pub(crate) enum Work {
     Outlook(oneshot::Sender<Result<Box<slotkeeper_model::scheduler::Outlook>, SubmitError>>),
     Explain(JobId, oneshot::Sender<Result<Result<Explanation, Rejection>, SubmitError>>),
     /// Whether a job would fit the empty fleet.
-    CouldFit(JobId, oneshot::Sender<Result<bool, SubmitError>>),
+    FirstThatNeverFits(Vec<JobId>, oneshot::Sender<Result<Option<(JobId, String)>, SubmitError>>),
 }
 
 impl Work {
@@ -160,7 +160,7 @@ impl Work {
             Self::Explain(_, answer) => {
                 let _ = answer.send(Err(error));
             }
-            Self::CouldFit(_, answer) => {
+            Self::FirstThatNeverFits(_, answer) => {
                 let _ = answer.send(Err(error));
             }
             Self::Plan(question) => {

@@ -4,7 +4,7 @@
 //! figures, so the kernel has to reset the memory peak. In cgroups v2 that needs Linux 6.12.
 
 use std::fs::File;
-use std::io::{self, Write as _};
+use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -21,6 +21,11 @@ const CPU_TIME_MAX: Duration = Duration::from_secs(1);
 pub(in crate::agent::launch) struct Peak(File);
 
 impl Peak {
+    /// Lowers the peak to the present use.
+    pub(in crate::agent::launch) fn reset(&self) -> io::Result<()> {
+        self.0.write_all_at(b"0", 0)
+    }
+
     pub(in crate::agent::launch) fn bytes(&self) -> Option<u64> {
         let mut text = [0; 24];
         let length = self.0.read_at(&mut text, 0).ok()?;
@@ -66,15 +71,20 @@ impl Cgroup {
         self.directories().map(|dir| self.open_entry(dir)).collect()
     }
 
+    /// With the file cache. In v2 it needs Linux 5.19.
+    pub(in crate::agent::launch) fn open_peak(&self) -> Option<Peak> {
+        let writable = File::options().read(true).write(true).open(self.peak_file());
+        writable.or_else(|_| File::open(self.peak_file())).ok().map(Peak)
+    }
+
     fn reset(&self) -> Option<(Self, Peak)> {
         let earlier_cpu_time = self.earlier_cpu_time + self.cpu_time()?;
         if earlier_cpu_time > CPU_TIME_MAX || subtree(&self.memory).len() > 1 {
             return None;
         }
 
-        // The kernel lowers the peak to the present use.
-        let mut peak = Peak(File::options().read(true).write(true).open(self.peak_file()).ok()?);
-        peak.0.write_all(b"0").ok()?;
+        let peak = self.open_peak()?;
+        peak.reset().ok()?;
         (peak.bytes()? <= LEFT_BYTES_MAX).then(|| (Self { earlier_cpu_time, ..self.clone() }, peak))
     }
 }

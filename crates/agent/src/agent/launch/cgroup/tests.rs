@@ -65,14 +65,14 @@ fn v2_gets_the_quota_and_the_sum_of_the_memory() {
 }
 
 #[test]
-fn v2_is_measured_without_the_inactive_file_cache() {
+fn v2_is_measured_without_the_file_cache() {
     let dir = hierarchy(&[
         ("cpu.stat", "usage_usec 2500000\nuser_usec 7\n"),
         ("memory.current", "9000\n"),
         ("memory.stat", "anon 5000\nactive_file 1000\ninactive_file 3000\n"),
     ]);
     let cgroup = v2(dir.path());
-    assert_eq!(cgroup.measure(), Some((Duration::from_millis(2_500), 6_000)));
+    assert_eq!(cgroup.measure(), Some((Duration::from_millis(2_500), 5_000)));
     drop(dir);
     assert_eq!(cgroup.measure(), None);
 }

@@ -79,12 +79,7 @@ impl Search<'_> {
         if path.iter().count() > DEPTH_MAX {
             return Err(io::Error::other(format!("it has more than {DEPTH_MAX} levels")));
         }
-        for (number, part) in self.pattern.0.iter().enumerate() {
-            // `**` also matches no directory.
-            if part.is_none() && matched.contains(&number) {
-                matched.insert(number + 1);
-            }
-        }
+        self.pattern.enter(&mut matched);
 
         for entry in rustix::fs::Dir::read_from(directory)? {
             let entry = entry?;
@@ -93,7 +88,7 @@ impl Search<'_> {
                 continue;
             }
 
-            let (next, is_named) = self.step(&matched, name);
+            let (next, is_named) = self.pattern.step(&matched, name);
             let may_match =
                 next.contains(&self.pattern.0.len()) || !(next.is_empty() || entry.file_type().is_file());
             if may_match && self.found.files.len() <= FILES_MAX {
@@ -102,25 +97,6 @@ impl Search<'_> {
             }
         }
         Ok(())
-    }
-
-    /// The `matched` and `is_named` of an entry.
-    fn step(&self, matched: &BTreeSet<usize>, name: &OsStr) -> (BTreeSet<usize>, bool) {
-        let mut next = BTreeSet::new();
-        let mut is_named = false;
-        for number in matched {
-            match self.pattern.0.get(*number) {
-                Some(Some(glob)) if glob.is_match(name) => {
-                    next.insert(number + 1);
-                    is_named |= self.pattern.0[..*number].iter().all(Option::is_some);
-                }
-                Some(Some(_)) => {}
-                _ => {
-                    next.insert(*number);
-                }
-            }
-        }
-        (next, is_named)
     }
 }
 

@@ -39,8 +39,23 @@ pub(super) fn wait(pid: Pid, options: WaitIdOptions) -> Option<bool> {
 #[derive(Clone, Copy)]
 pub(super) struct Reaped {
     pub(super) status: ExitStatus,
-    pub(super) resident_peak_bytes: u64,
+    resident_peak_bytes: u64,
     pub(super) cpu_time: Duration,
+}
+
+impl Reaped {
+    /// The peak of its largest process. The kernel's figure starts at the supervisor's, from the moment before
+    /// the program ran, so a lower peak is not known.
+    pub(super) fn own_peak_bytes(self) -> Option<u64> {
+        /// The kernel's counters are not exact.
+        const MARGIN_BYTES: u64 = 1 << 20;
+
+        // SAFETY: all zeros are a valid `rusage`.
+        let mut supervisor: libc::rusage = unsafe { std::mem::zeroed() };
+        // SAFETY: the pointer is valid during the call.
+        unsafe { libc::getrusage(libc::RUSAGE_SELF, &raw mut supervisor) };
+        Some(self.resident_peak_bytes).filter(|peak| *peak > resident_peak_bytes(&supervisor) + MARGIN_BYTES)
+    }
 }
 
 /// Waits for the process.
@@ -64,7 +79,7 @@ pub(super) fn reap(pid: Pid) -> Option<Reaped> {
     })
 }
 
-pub(super) fn resident_peak_bytes(usage: &libc::rusage) -> u64 {
+fn resident_peak_bytes(usage: &libc::rusage) -> u64 {
     let unit_bytes = if cfg!(target_os = "macos") { 1 } else { 1024 };
     u64::try_from(usage.ru_maxrss).unwrap_or(0) * unit_bytes
 }

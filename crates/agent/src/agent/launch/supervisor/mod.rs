@@ -12,6 +12,7 @@ mod child;
 mod connection;
 pub(super) mod exec;
 mod job_paths;
+mod memory;
 mod output;
 mod process;
 mod slot;
@@ -140,6 +141,7 @@ impl EventLoop {
             denies_devices: cgroups.map(cgroup::Parent::denies_devices),
             runtime: (!open.runtimes.is_empty()).then(|| runtime::find(&open.runtimes, &probe)),
             takes_job_files: true,
+            takes_inputs: true,
             running: Vec::new(),
         };
 
@@ -261,6 +263,7 @@ impl EventLoop {
         let (reused, reused_peak) = plan.cgroup_key().and_then(|key| self.idle_cgroups.take(&key)).unzip();
         let job = Arc::new(Job {
             dir: self.work_dir.of(plan.id),
+            temp_dir: plan.wants_temp_dir.then(|| super::temp_dir::TempDir::new(plan.user.clone())),
             plan,
             commands: Commands::default(),
             cgroup: reused.or_else(|| self.cgroups.map(cgroup::Parent::child)),

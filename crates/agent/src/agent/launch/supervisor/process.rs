@@ -13,14 +13,16 @@ use slotkeeper_api::launch_terms::LaunchTerms;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 
 use super::super::results::export::export;
-use super::child::{Reaped, blocking, reap, resident_peak_bytes};
+use super::child::{Reaped, blocking, reap};
 use super::exec::Commands;
+use super::memory::MemoryPeak;
 use super::output::Output;
 use super::slot::Slot;
 use super::watch::{Event, Outcome, Watch};
-use crate::agent::launch::cgroup::Cgroup;
 use crate::agent::launch::cgroup::reuse::{IdleCgroups, Peak};
+use crate::agent::launch::cgroup::{self, Cgroup};
 use crate::agent::launch::protocol::{End, EndDetails, Notice, Plan};
+use crate::agent::launch::temp_dir::TempDir;
 use crate::agent::launch::tree::{KILL_TIMEOUT, Tree};
 use crate::agent::launch::user::remove_owned;
 use crate::agent::launch::work_dir::{AllocationDir, Processes, TERMINATION_MESSAGE_FILE, boot_id};
@@ -34,6 +36,7 @@ pub(super) struct Job {
     pub(super) cgroup: Option<Cgroup>,
     /// Set if an earlier task had the cgroup. Otherwise the start creates it.
     pub(super) reused_peak: Option<Peak>,
+    pub(super) temp_dir: Option<TempDir>,
     pub(super) idle_cgroups: IdleCgroups,
     pub(super) notices: UnboundedSender<Notice>,
 }
@@ -54,7 +57,13 @@ impl Job {
         output.copy(move |text| job.warn(text));
         self.commands.open(Arc::clone(&slot));
         self.notify(Notice::Started { id: self.plan.id, cgroup: self.cgroup.clone() });
-        let (outcome, left) = Watch::run(&slot, pid, tree, inbox, &self.commands).await;
+        let new_peak =
+            self.cgroup.as_ref().filter(|_| self.reused_peak.is_none()).and_then(Cgroup::open_peak);
+        let peak = self.reused_peak.as_ref().or(new_peak.as_ref());
+        let (mut outcome, left) = Watch::run(&slot, peak, pid, tree, inbox, &self.commands).await;
+        if let Some(cgroup) = &self.cgroup {
+            outcome.memory.sample(cgroup, peak);
+        }
 
         // A process that keeps forking can escape a search, but not a signal to its group.
         let _ = rustix::process::kill_process_group(pid, Signal::KILL);
@@ -83,7 +92,12 @@ impl Job {
     }
 
     fn spawn(&self) -> Result<(Arc<Slot>, Pid, Tree, Output), String> {
-        let mut record = Processes { cgroup: self.cgroup.clone(), leader: None, boot_id: boot_id() };
+        let mut record = Processes {
+            cgroup: self.cgroup.clone(),
+            leader: None,
+            boot_id: boot_id(),
+            temp_dir: self.temp_dir.clone(),
+        };
         let (slot, entries) =
             Slot::prepare(Arc::clone(&self.plan), self.dir.clone(), &record, self.reused_peak.is_some())?;
         let opened = Output::open(super::job_paths::open(&slot)?, &self.dir, &self.plan);
@@ -112,10 +126,8 @@ impl Job {
 
     /// Collects the status, the use of resources and the results of a tree that has ended.
     fn collect(&self, slot: Arc<Slot>, pid: Pid, outcome: Outcome, stderr_tail: String) {
-        let Outcome { mut details, has_expired, ending_signal } = outcome;
+        let Outcome { mut details, memory, has_expired, ending_signal } = outcome;
         let reaped = reap(pid);
-        details.memory_peak_bytes =
-            details.memory_peak_bytes.max(reaped.map_or(0, |own| self.peak_bytes(own)));
         // A cgroup also counts the processes that no parent has waited for.
         let cpu_time = self.cgroup.as_ref().and_then(Cgroup::cpu_time);
         let cpu_time = cpu_time.max(reaped.map(|reaped| reaped.cpu_time));
@@ -127,6 +139,7 @@ impl Job {
         drop(slot);
 
         let mut exit = self.exit(reaped.map(|reaped| reaped.status), ending_signal, stderr_tail);
+        details.memory_peak_bytes = self.peak_bytes(&memory, reaped, exit.out_of_memory);
         if details.left_processes && exit.code == Some(0) {
             exit.stderr_tail.push_str(LEFT_PROCESSES);
         }
@@ -139,6 +152,10 @@ impl Job {
     }
 
     fn finish(&self, end: End, details: EndDetails) {
+        if let Some(Err(error)) = self.temp_dir.as_ref().map(TempDir::remove) {
+            self.warn(format!("its `TMPDIR` cannot be removed: {error}"));
+        }
+
         // On a full disk the scratch files may be what stands in the way. The agent removes them too.
         let record = || self.dir.mark_exited(end.clone(), details.clone());
         let recorded = record().or_else(|_| remove_owned(&self.dir.scratch()).and_then(|()| record()));
@@ -176,19 +193,16 @@ impl Job {
         }
     }
 
-    /// The kernel's peak of a process includes the supervisor's, from the moment before its program ran.
-    fn peak_bytes(&self, reaped: Reaped) -> u64 {
-        // SAFETY: all zeros are a valid `rusage`.
-        let mut own: libc::rusage = unsafe { std::mem::zeroed() };
-        // SAFETY: the pointer is valid during the call.
-        unsafe { libc::getrusage(libc::RUSAGE_SELF, &raw mut own) };
-        let may_be_inherited = reaped.resident_peak_bytes <= resident_peak_bytes(&own);
-        let of_cgroup = match &self.reused_peak {
-            _ if !may_be_inherited => None,
-            Some(peak) => peak.bytes(),
-            None => self.cgroup.as_ref().and_then(Cgroup::memory_peak_bytes),
-        };
-        reaped.resident_peak_bytes.min(of_cgroup.unwrap_or(u64::MAX))
+    /// 0 if it cannot be measured.
+    fn peak_bytes(&self, memory: &MemoryPeak, reaped: Option<Reaped>, was_killed: bool) -> u64 {
+        let limit = cgroup::memory_bytes(&self.plan.profile);
+        match memory.with_cache_bytes {
+            0 if was_killed && limit > 0 => limit,
+            0 => memory.needed_bytes.max(reaped.and_then(Reaped::own_peak_bytes).unwrap_or(0)),
+            // The kernel drops the cache before it kills.
+            peak if was_killed && limit > 0 => peak.min(limit),
+            _ => memory.needed_bytes,
+        }
     }
 
     fn was_out_of_memory(&self) -> bool {

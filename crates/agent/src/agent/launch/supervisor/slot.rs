@@ -40,6 +40,7 @@ pub(super) struct Slot {
     pub(super) dir: AllocationDir,
     pub(super) cgroup: Option<Cgroup>,
     pub(super) container: Option<Container>,
+    temp_dir: Option<PathBuf>,
 }
 
 impl Slot {
@@ -50,11 +51,15 @@ impl Slot {
         record: &Processes,
         reuses_cgroup: bool,
     ) -> Result<(Self, Vec<File>), String> {
-        let mut slot = Self { plan, dir, cgroup: record.cgroup.clone(), container: None };
+        let mut slot = Self { plan, dir, cgroup: record.cgroup.clone(), container: None, temp_dir: None };
         slot.create_files(record)?;
+        if let Some(wanted) = &record.temp_dir {
+            // A worker in a container may have no `/tmp` that it can write.
+            slot.temp_dir = Some(wanted.create().map_or_else(|_| slot.dir.scratch(), Path::to_owned));
+        }
 
         let plan = &slot.plan;
-        let has_upload = !(plan.files.is_empty() && plan.dir_chunks.is_empty());
+        let has_upload = !(plan.files.is_empty() && plan.dir_chunks.is_empty() && plan.inputs.is_empty());
         if has_upload && !plan.results.is_empty() {
             survey::list_uploaded(&slot.dir, &plan.results)
                 .map_err(|error| format!("the uploaded files cannot be listed: {error}"))?;
@@ -97,8 +102,18 @@ impl Slot {
             created.map_err(|error| format!("the file `{name}` cannot be created: {error}"))?;
         }
 
-        let unpacked = unpack::unpack(&plan.dir_chunks, &dir.0);
-        let unpacked = unpacked.map_err(|error| format!("the job's folder cannot be unpacked: {error}"))?;
+        let mut unpacked = Vec::new();
+        for input in &plan.inputs {
+            let paths = unpack::unpack(&input.chunks, &dir.0, &unpack::Rules::OF_INPUTS);
+            unpacked.extend(paths.map_err(|error| format!("its input cannot be unpacked: {error}"))?);
+        }
+        let rules = unpack::Rules {
+            skipped: &plan.inputs,
+            replaces_files: plan.dir_replaces_files,
+            ..unpack::Rules::OF_FOLDER
+        };
+        let paths = unpack::unpack(&plan.dir_chunks, &dir.0, &rules);
+        unpacked.extend(paths.map_err(|error| format!("the job's folder cannot be unpacked: {error}"))?);
 
         let Some(user) = &plan.user else { return Ok(()) };
         let files = plan.files.iter().map(|file| &file.path).chain(&unpacked).map(PathBuf::as_path);
@@ -151,7 +166,10 @@ impl Slot {
             None => self.plan.home.as_ref().filter(|home| is_usable_home(home, self.user())),
         };
         let planned = self.plan.env.iter().map(|(name, value)| (OsStr::new(name), OsStr::new(value)));
-        planned.chain(home.map(|home| (OsStr::new("HOME"), home.as_os_str()))).collect()
+        let folders = [("HOME", home), ("TMPDIR", self.temp_dir.as_ref())].into_iter();
+        planned
+            .chain(folders.filter_map(|(name, path)| Some((OsStr::new(name), path?.as_os_str()))))
+            .collect()
     }
 
     /// A command with the slot's variables.

@@ -1,7 +1,7 @@
 //! Unpacks a job's folder into its working directory, before any process of the work has started.
 //!
 //! The archive comes from a user. An entry is created only in a directory that this code has created or
-//! checked, and never replaces anything. So no write follows a link, and none leaves the directory.
+//! checked, and replaces at most a regular file. So no write follows a link, and none leaves the directory.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -13,6 +13,7 @@ use rustix::fs::{AtFlags, CWD, Timespec, Timestamps};
 use slotkeeper_api::store::{DIR_ENTRIES_MAX, EntryAttributes, PRIVATE_PART};
 use tar::EntryType;
 
+use crate::agent::launch::protocol::InputArchive;
 use crate::agent::launch::start_file::close_written;
 
 const ATTRIBUTES_BYTES_MAX: u64 = 64 * DIR_ENTRIES_MAX as u64;
@@ -54,8 +55,22 @@ impl<R: Read> Read for Bounded<'_, R> {
     }
 }
 
-/// Returns the paths of its entries in the allocation's directory. Files that are there take precedence.
-pub(super) fn unpack(chunks: &[PathBuf], allocation: &Path) -> io::Result<Vec<PathBuf>> {
+pub(super) struct Rules<'a> {
+    pub(super) entries_max: usize,
+    /// Entries in the folders of these archives are left out.
+    pub(super) skipped: &'a [InputArchive],
+    /// Otherwise the files that are there take precedence.
+    pub(super) replaces_files: bool,
+}
+
+impl Rules<'_> {
+    pub(super) const OF_FOLDER: Self =
+        Self { entries_max: DIR_ENTRIES_MAX, skipped: &[], replaces_files: false };
+    pub(super) const OF_INPUTS: Self = Self { entries_max: 2_000_000, ..Self::OF_FOLDER };
+}
+
+/// Returns the paths of its entries in the allocation's directory.
+pub(super) fn unpack(chunks: &[PathBuf], allocation: &Path, rules: &Rules<'_>) -> io::Result<Vec<PathBuf>> {
     if chunks.is_empty() {
         return Ok(Vec::new());
     }
@@ -71,8 +86,11 @@ pub(super) fn unpack(chunks: &[PathBuf], allocation: &Path) -> io::Result<Vec<Pa
         left.set(entry.size().saturating_add(HEADERS_BYTES_MAX));
         let path: PathBuf = entry.path()?.components().filter(|part| *part != Component::CurDir).collect();
         let at = |problem: &dyn std::fmt::Display| io::Error::other(format!("{path:?}: {problem}"));
-        if number > DIR_ENTRIES_MAX {
-            return Err(at(&format_args!("a folder has at most {DIR_ENTRIES_MAX} entries")));
+        if number > rules.entries_max {
+            return Err(at(&format_args!("a folder has at most {} entries", rules.entries_max)));
+        }
+        if rules.skipped.iter().any(|input| path.starts_with(&input.folder)) {
+            continue;
         }
         let Some(parent) = path.parent().or(path.has_root().then_some(path.as_path())) else { continue };
         if !directories.contains(parent) || path.file_name().is_none() {
@@ -81,6 +99,10 @@ pub(super) fn unpack(chunks: &[PathBuf], allocation: &Path) -> io::Result<Vec<Pa
 
         let placed = Path::new(if path.starts_with(PRIVATE_PART) { "scratch" } else { "work" }).join(&path);
         let target = allocation.join(&placed);
+        let is_file_there = || target.symlink_metadata().is_ok_and(|found| found.is_file());
+        if rules.replaces_files && entry.header().entry_type().is_file() && is_file_there() {
+            fs::remove_file(&target)?;
+        }
         match create(&mut entry, &target) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(at(&error)),
             Err(_) => {}
@@ -178,7 +200,7 @@ mod tests {
         fs::write(&chunks[1], &bytes[700..]).unwrap();
         let _ = fs::remove_dir_all(base.join("work"));
         fs::create_dir(base.join("work")).unwrap();
-        unpack(&chunks, base)
+        unpack(&chunks, base, &Rules::OF_FOLDER)
     }
 
     #[test]

@@ -11,9 +11,11 @@ use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::child::{blocking, exited};
 use super::exec::Commands;
+use super::memory::{MemoryPeak, sample_interval};
 use super::slot::Slot;
 use super::warnings::{Warning, Warnings};
 use crate::agent::launch::cgroup::Cgroup;
+use crate::agent::launch::cgroup::reuse::Peak;
 use crate::agent::launch::protocol::{EndDetails, Plan};
 use crate::agent::launch::tree::{Pauses, Tree};
 
@@ -41,6 +43,7 @@ pub(super) enum Event {
 #[derive(Default)]
 pub(super) struct Outcome {
     pub(super) details: EndDetails,
+    pub(super) memory: MemoryPeak,
     pub(super) has_expired: bool,
     /// The signal of the job's owner for which the process has ended.
     pub(super) ending_signal: Option<Signal>,
@@ -51,6 +54,7 @@ pub(super) struct Watch<'a> {
     pid: Pid,
     tree: Tree,
     cgroup: Option<&'a Cgroup>,
+    peak: Option<&'a Peak>,
     inbox: UnboundedReceiver<Event>,
     exit: Fuse<BoxFuture<'static, bool>>,
     outcome: Outcome,
@@ -60,6 +64,7 @@ impl<'a> Watch<'a> {
     /// Also returns the tree if processes may be left, which the caller must kill.
     pub(super) async fn run(
         slot: &'a Slot,
+        peak: Option<&'a Peak>,
         pid: Pid,
         tree: Tree,
         inbox: UnboundedReceiver<Event>,
@@ -68,7 +73,7 @@ impl<'a> Watch<'a> {
         let exit = exited(pid).boxed().fuse();
         let cgroup = slot.cgroup.as_ref();
         let mut watch =
-            Self { plan: &slot.plan, pid, tree, cgroup, inbox, exit, outcome: Outcome::default() };
+            Self { plan: &slot.plan, pid, tree, cgroup, peak, inbox, exit, outcome: Outcome::default() };
 
         let may_have_left = watch.follow(commands).await;
         let closing = commands.close(false);
@@ -151,9 +156,12 @@ impl<'a> Watch<'a> {
 
     /// Sends the warnings, until the first process has ended or must stop.
     async fn next_end(&mut self, warnings: &mut Warnings) -> Event {
+        let began = Instant::now();
+        let is_measured = self.plan.is_task && self.cgroup.is_some();
         loop {
+            let interval = if is_measured { sample_interval(began.elapsed()) } else { MEMORY_CHECK_INTERVAL };
             let until_warning = warnings.next_at().map(|at| at.saturating_duration_since(Instant::now()));
-            match self.next_event(until_warning.unwrap_or(Duration::MAX).min(MEMORY_CHECK_INTERVAL)).await {
+            match self.next_event(until_warning.unwrap_or(Duration::MAX).min(interval)).await {
                 Some(Event::Notice(notice)) => warnings.note(notice, Instant::now()),
                 Some(Event::Signal(signal)) => {
                     warnings.note_signal(signal, Instant::now());
@@ -164,8 +172,9 @@ impl<'a> Watch<'a> {
                     return Event::OutOfMemory;
                 }
                 None => {
-                    let used = self.cgroup.and_then(Cgroup::measure).map_or(0, |(_, bytes)| bytes);
-                    self.outcome.details.memory_peak_bytes = self.outcome.details.memory_peak_bytes.max(used);
+                    if let Some(cgroup) = self.cgroup {
+                        self.outcome.memory.sample(cgroup, self.peak);
+                    }
                 }
             }
             match warnings.take_due(Instant::now()) {

@@ -93,7 +93,11 @@ pub(crate) async fn run_workers(verb: &Workers, context: &Context) -> Result<(),
         }
     };
     watch::show(context, *watch, |context| async move {
-        context.printer.list(&context.client.all_workers(pool.as_deref()).await?, show::workers);
+        let workers = context.client.all_workers(pool.as_deref()).await?;
+        context.printer.list(&workers, show::workers);
+        if workers.is_empty() && context.printer.is_for_people() {
+            context.printer.talk("hint: this lists only the workers of pools; `slotkeeper task-managers list` shows all machines");
+        }
         Ok(())
     })
     .await

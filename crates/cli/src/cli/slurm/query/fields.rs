@@ -40,6 +40,7 @@ pub(in crate::cli::slurm) enum Field {
     Gpus,
     Resources,
     PeakMemory,
+    UsedCpu,
     Submit,
     Start,
     End,
@@ -242,6 +243,12 @@ impl Row {
             Field::End => date(self.end().or_else(expected_end)),
             Field::Elapsed => duration(self.elapsed()),
             Field::CpuTime => duration(self.elapsed() * self.cpus()),
+            Field::UsedCpu => match self.cpu_ms {
+                Some(ms @ 1..3_600_000) => {
+                    format!("{:02}:{:02}.{:03}", ms / 60_000, ms / 1000 % 60, ms % 1000)
+                }
+                ms => ms.map(|ms| duration(ms / 1000)).unwrap_or_default(),
+            },
             Field::Waited => duration(self.waited()),
             Field::Left => limited(self.elapsed()),
             _ => limited(0),
@@ -323,6 +330,7 @@ impl Row {
             | Field::End
             | Field::Elapsed
             | Field::CpuTime
+            | Field::UsedCpu
             | Field::Limit
             | Field::Waited
             | Field::Left => self.time(field, style),

@@ -128,6 +128,8 @@ pub(in crate::cli::slurm) struct Row {
     pub(super) has_processes: bool,
     /// The attempt on the first machine, which has the record of the steps.
     pub(super) first: Option<Attempt>,
+    /// The processor time on all its machines. As in Slurm, it is 0 until the end.
+    pub(super) cpu_ms: Option<u64>,
 }
 
 pub(in crate::cli::slurm) async fn first_slot(job: &str, context: &Context) -> Result<u32, Failure> {
@@ -164,6 +166,7 @@ impl Row {
             attempt,
             machines,
             first,
+            cpu_ms: if status.is_final() { attempts().map(|own| own.cpu_ms).sum() } else { Some(0) },
             has_processes: attempts().any(|own| own.outcome == AttemptOutcome::Running),
         }
     }
@@ -177,6 +180,7 @@ impl Row {
             machines: Vec::new(),
             has_processes: false,
             first: None,
+            cpu_ms: Some(0),
         }
     }
 

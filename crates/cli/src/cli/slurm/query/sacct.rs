@@ -68,7 +68,7 @@ const ENTRIES: [(&str, i32, Field); 51] = [
     ("State", 10, Field::State),
     ("Submit", 19, Field::Submit),
     ("Timelimit", 10, Field::Limit),
-    ("TotalCPU", 10, Field::Fixed("")),
+    ("TotalCPU", 10, Field::UsedCpu),
     ("User", 9, Field::User),
     ("UserCPU", 10, Field::Fixed("")),
     ("WorkDir", 20, Field::WorkDir),

@@ -154,10 +154,15 @@ async fn send_job(
 }
 
 async fn refuse_if_never_fits(id: &str, given: &ParsedOptions, context: &Context) -> Result<(), Failure> {
+    // Only the batch has the cause while the job waits for another, and only the explanation before 0.6.
+    let of_batch = context.client.batch(id).await.ok().and_then(|batch| batch.never_fits);
+    let of_batch = of_batch.filter(|found| found.job_id.as_str() == id).map(|found| found.detail);
     let causes = context.client.explain_job(id).await.map(|explained| explained.causes).unwrap_or_default();
-    let Some(cause) = causes.iter().find(|cause| cause.cause == "never_fits") else { return Ok(()) };
+    let explained = causes.into_iter().find(|cause| cause.cause == "never_fits").map(|cause| cause.detail);
+    let Some(cause) = of_batch.or(explained) else { return Ok(()) };
+
     context.client.delete_job(id).await?;
-    Err(size::unavailable(given).with_hint(printable(&cause.detail)))
+    Err(size::unavailable(given).with_hint(printable(&cause)))
 }
 
 fn invalid_partition(name: &str) -> Failure {

@@ -1,4 +1,4 @@
-//! `slotkeeper jobs cancel`, `retry`, `hold`, `resume` and `signal`.
+//! `slotkeeper jobs cancel`, `hold`, `resume` and `signal`.
 
 use slotkeeper_api::batch_controls::BatchPatch;
 use slotkeeper_api::stop::signal_name;
@@ -33,16 +33,6 @@ pub(crate) async fn cancel(Tasks { jobs, task }: &Tasks, context: &Context) -> R
         Ok((batch, sentence))
     };
     selection::for_each(jobs, &ids, context, cancel).await
-}
-
-pub(crate) async fn retry(Tasks { jobs, task }: &Tasks, context: &Context) -> Result<(), Failure> {
-    let retry = async |id: &str| {
-        let batch = context.client.retry_batch(id, *task).await?;
-        crate::cli::workload::pulls::note_resolved(id, None, context).await;
-        let sentence = summary(&batch);
-        Ok((batch, sentence))
-    };
-    selection::for_each(jobs, &jobs.ids(context).await?, context, retry).await
 }
 
 pub(crate) async fn hold(jobs: &Selection, hold: bool, context: &Context) -> Result<(), Failure> {

@@ -16,6 +16,7 @@ use slotkeeper_api::units::{CpuCores, DurationText};
 use slotkeeper_server::server::values;
 
 use super::submit::{Submission, empty_request};
+use super::table::TableOptions;
 use crate::cli::failure::Failure;
 use crate::cli::values::{TypedProfile, document};
 use crate::cli::workload::job_options::Command;
@@ -62,6 +63,9 @@ struct File {
     gpus: Option<DeviceAmount>,
     time: Option<TimeLimit>,
     array: Option<TaskIndexes>,
+    each_line: Option<PathBuf>,
+    each_row: Option<PathBuf>,
+    input_from: Option<Vec<JobId>>,
     after: Option<Vec<JobId>>,
     after_any: Option<Vec<JobId>>,
     after_failure: Option<Vec<JobId>>,
@@ -104,17 +108,30 @@ fn input_path(folder: &Path, given: PathBuf) -> Result<PathBuf, String> {
 }
 
 pub(super) fn read(path: &Path) -> Result<Submission, Failure> {
-    let (file, source) = document::read_with_source::<File>(path)?;
+    let (mut file, source) = document::read_with_source::<File>(path)?;
     let folder = path.parent().unwrap_or(Path::new(""));
-    let files = file.files.into_iter().flatten().map(|given| input_path(folder, given));
+    let files = file.files.take().into_iter().flatten().map(|given| input_path(folder, given));
     let files = files.collect::<Result<_, _>>().map_err(|problem| source.invalid("files", &problem))?;
-    let dir = file.dir.map(|given| input_path(folder, given)).transpose();
-    let dir = dir.map_err(|problem| source.invalid("dir", &problem))?;
+    let path_of = |key, given: Option<PathBuf>| {
+        given
+            .map(|given| input_path(folder, given))
+            .transpose()
+            .map_err(|problem| source.invalid(key, &problem))
+    };
+    let dir = path_of("dir", file.dir.take())?;
+    let table = TableOptions {
+        each_line: path_of("each_line", file.each_line.take())?,
+        each_row: path_of("each_row", file.each_row.take())?,
+    };
+    if table.each_line.is_some() && table.each_row.is_some() {
+        return Err(source.invalid("each_row", "the file has either `each_line` or `each_row`"));
+    }
+
     let image = file.image.as_deref().map(ImageName::normalized).transpose();
     let image = image.map_err(|problem| source.invalid("image", &problem))?;
     // An image has a command of its own.
-    let words = file.command.or_else(|| (image.is_some() && file.launch.is_none()).then(Vec::new));
-    let mut command = match (file.launch, words, file.env) {
+    let words = file.command.take().or_else(|| (image.is_some() && file.launch.is_none()).then(Vec::new));
+    let mut command = match (file.launch.take(), words, file.env.take()) {
         (Some(slotkeeper_api::Object(LaunchKeys { launcher, args, env })), None, None) => Command {
             launcher: Some(launcher),
             words: args.unwrap_or_default(),
@@ -129,6 +146,25 @@ pub(super) fn read(path: &Path) -> Result<Submission, Failure> {
     };
     LaunchTerms(&mut command.env).add_image(image);
 
+    let job = NewJob {
+        queue: file.queue.take(),
+        priority: file.priority,
+        name: None,
+        private_env: file.private_env,
+    };
+    Ok(Submission {
+        id: file.name.take(),
+        job,
+        dir,
+        files,
+        table,
+        command,
+        request: request_of(file),
+        source,
+    })
+}
+
+fn request_of(file: File) -> slotkeeper_api::batches::BatchRequest {
     let mut request = empty_request();
     request.tasks = file.tasks;
     request.parallel = file.parallel;
@@ -160,15 +196,8 @@ pub(super) fn read(path: &Path) -> Result<Submission, Failure> {
     request.after_failure = file.after_failure.unwrap_or_default();
     request.required_results = file.required_results.unwrap_or_default();
     request.results = file.results.unwrap_or_default();
-    Ok(Submission {
-        id: file.name,
-        job: NewJob { queue: file.queue, priority: file.priority, name: None, private_env: file.private_env },
-        dir,
-        files,
-        command,
-        request,
-        source,
-    })
+    request.input_from = file.input_from.unwrap_or_default();
+    request
 }
 
 #[cfg(test)]

@@ -2,11 +2,16 @@
 
 pub(crate) mod controls;
 mod file;
+pub(crate) mod retry;
+pub(crate) mod sizes;
 pub(crate) mod submit;
+mod table;
 pub(crate) mod tasks;
 pub(crate) mod wait;
 
 use slotkeeper_api::batches::{Batch, BatchProgress, BatchStatus, FailedAttempt, UnreachableMachine};
+use slotkeeper_api::launchers::COMMAND_LAUNCHER;
+use slotkeeper_api::tables::{TableFormat, TaskRow};
 use slotkeeper_base::terminal::printable;
 
 use crate::cli::context::Context;
@@ -16,7 +21,30 @@ use crate::cli::output::table::Details;
 pub(crate) const LEFT_BEHIND: &str = "left processes behind, which were killed; their output may be cut off";
 
 /// Such a batch waits for a machine that may come later. More often the launcher or the size is a mistake.
-async fn warn_if_never_fits(id: &str, context: &Context) {
+fn never_fits_text(batch: &Batch) -> Option<String> {
+    let found = batch.never_fits.as_ref()?;
+    let cause = printable(&found.detail);
+    Some(if found.job_id != batch.job_id {
+        format!(
+            "job {} waits for job {}, which cannot start on this fleet: {cause}",
+            batch.job_id, found.job_id
+        )
+    } else {
+        format!("no task can start on this fleet: {cause}")
+    })
+}
+
+async fn warn_if_never_fits(batch: &Batch, could_fit: Option<bool>, context: &Context) {
+    if let Some(text) = never_fits_text(batch) {
+        return context.printer.talk(&format!("warning: {text}"));
+    }
+
+    // A server before release 0.6 has the cause only in its explanation.
+    let is_from_older_server = batch.requested.is_none();
+    if !is_from_older_server || could_fit == Some(true) || batch.progress.status != BatchStatus::Waiting {
+        return;
+    }
+    let id = batch.job_id.as_str();
     let causes = context.client.explain_job(id).await.map(|explained| explained.causes).unwrap_or_default();
     for cause in causes.iter().filter(|cause| cause.cause == "never_fits") {
         context
@@ -79,6 +107,20 @@ fn blocked_text(batch: &Batch) -> Option<String> {
     })
 }
 
+fn table_option(batch: &Batch) -> Option<&'static str> {
+    Some(if batch.table_format? == TableFormat::Csv { "--each-row" } else { "--each-line" })
+}
+
+/// `line 7: rate=0.1, seed=3`.
+fn row_text(row: &TaskRow) -> String {
+    let values = row.text.as_ref().map(|text| format!(": {}", printable(text)));
+    format!("line {}{}", row.line, values.unwrap_or_default())
+}
+
+fn task_name(index: u32, row: Option<&TaskRow>) -> String {
+    format!("task {index}{}", row.map(|row| format!(" ({})", row_text(row))).unwrap_or_default())
+}
+
 /// One line, which ends with the last line of the process's standard error.
 pub(crate) fn failure_text(failure: &FailedAttempt) -> String {
     let FailedAttempt { task, attempt, task_manager_id, exit, .. } = failure;
@@ -89,7 +131,8 @@ pub(crate) fn failure_text(failure: &FailedAttempt) -> String {
         .unwrap_or_else(|| failure.cause.clone());
     let last = exit.as_ref().and_then(|exit| exit.stderr_tail.trim_end().lines().next_back());
     let last = last.map(|line| format!(": {line}")).unwrap_or_default();
-    stderr_text(&format!("task {task}, attempt {attempt}, on `{task_manager_id}`: {cause}{last}"))
+    let task = task_name(*task, failure.row.as_ref());
+    stderr_text(&format!("{task}, attempt {attempt}, on `{task_manager_id}`: {cause}{last}"))
 }
 
 fn unreachable_text(
@@ -111,8 +154,50 @@ pub(crate) fn dropped_text(batch: &Batch) -> Option<String> {
     (count > 0).then(|| format!("the cluster has dropped the records of the {count} oldest attempts"))
 }
 
+/// A word as a shell would need it.
+fn quoted(word: &str) -> String {
+    let is_plain = |character: char| character.is_alphanumeric() || "-_./=:,@%+".contains(character);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    }
+}
+
+/// What was submitted. The server has hidden private values.
+fn submitted(batch: &Batch) -> Details {
+    let joined = |words: Vec<String>| (!words.is_empty()).then(|| words.join(" "));
+    let Some(mut launch) = batch.launch.clone() else { return Details::default() };
+    let image = launch.terms().image().map(str::to_owned);
+    launch.terms_mut().remove_reserved();
+
+    let mut size = Vec::new();
+    if let Some(requested) = &batch.requested {
+        size.extend(sizes::is_default_slot(requested).then(|| "default slot".to_owned()));
+        size.push(sizes::size_text(requested));
+    }
+    size.extend(batch.devices.iter().map(|(kind, amount)| format!("{kind}={}", serde_json::json!(amount))));
+
+    let slurm_script = slotkeeper_agent::slurm::description::Description::of_command(&launch.args)
+        .and_then(|job| job.script);
+    Details::default()
+        .with_some("launcher", Some(&launch.launcher).filter(|name| name.as_str() != COMMAND_LAUNCHER))
+        .with_some("image", image)
+        .with_some(
+            "command",
+            slurm_script.or_else(|| joined(launch.args.iter().map(|word| quoted(word)).collect())),
+        )
+        .with_some(
+            "variables",
+            joined(launch.env.iter().map(|(name, value)| format!("{name}={}", quoted(value))).collect()),
+        )
+        .with_some("requested", joined(size))
+        .with_some("tasks from", table_option(batch))
+        .with_some("input from", joined(batch.input_from.iter().map(ToString::to_string).collect()))
+}
+
 pub(crate) fn details(batch: &Batch) -> String {
-    let details = Details::default()
+    let details = submitted(batch)
         .with(if batch.gang { "gang" } else { "batch" }, counts(&batch.progress))
         .with_some("array", batch.array.as_ref())
         .with("parallel", batch.parallel)
@@ -120,6 +205,7 @@ pub(crate) fn details(batch: &Batch) -> String {
         .with_some("max failures", batch.max_failures)
         .with_some("results", Some(batch.results.join(" ")).filter(|all| !all.is_empty()))
         .with_some("waiting", blocked_text(batch).or_else(|| wait_text(batch)))
+        .with_some("warning", never_fits_text(batch))
         .with_some("ended at", batch.ended_at)
         .with_some("kept until", batch.expires_at)
         .with_some("warning", left_processes_text(batch))

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use slotkeeper_api::batches::{Batch, BatchRequest, InputFile};
+use slotkeeper_api::batches::{Batch, BatchRequest, BatchStatus, InputFile};
 use slotkeeper_api::ids::JobId;
 use slotkeeper_api::job_options::TaskIndexes;
 use slotkeeper_api::jobs::{Job, JobState};
@@ -13,6 +13,7 @@ use slotkeeper_api::units::DurationText;
 use slotkeeper_client::client::ClientError;
 
 use super::summary;
+use super::table::TableOptions;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
@@ -41,11 +42,13 @@ pub(crate) struct Submit {
     #[arg(long, short = 'f', value_name = "FILE", conflicts_with_all = ["LaunchOptions", "Rules", "profile"])]
     spec: Option<PathBuf>,
     /// Number of tasks, up to 100,000 [default: 1]
-    #[arg(long, value_name = "COUNT", allow_negative_numbers = true, conflicts_with = "array")]
+    #[arg(long, value_name = "COUNT", allow_negative_numbers = true, conflicts_with_all = ["array", "TableOptions"])]
     tasks: Option<u32>,
     /// One task for each of these indexes, for example `0-99,200`; `0-99:5` steps, and `0-99%4` runs four at a time
     #[arg(long, value_name = "INDEXES", value_parser = TaskIndexes::parse)]
     array: Option<TaskIndexes>,
+    #[command(flatten)]
+    table: TableOptions,
     /// The most tasks that run at a time [default: as many as fit, up to 10,000]
     #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
     parallel: Option<u32>,
@@ -67,6 +70,13 @@ pub(crate) struct Submit {
     /// Start only after this job has failed; may be repeated
     #[arg(long, value_name = "JOB", value_delimiter = ',')]
     after_failure: Vec<JobId>,
+    /// Start only after this job has succeeded, with the stored results of its task N in `inputs/JOB/N/`; may
+    /// be repeated
+    #[arg(long, value_name = "JOB", value_delimiter = ',')]
+    input_from: Vec<JobId>,
+    /// Then wait for the job, as `wait job` does
+    #[arg(long)]
+    wait: bool,
     /// Start only after `jobs resume`
     #[arg(long)]
     hold: bool,
@@ -103,6 +113,7 @@ pub(super) struct Submission {
     pub(super) job: NewJob,
     pub(super) dir: Option<PathBuf>,
     pub(super) files: Vec<PathBuf>,
+    pub(super) table: TableOptions,
     /// It becomes the `launch` of the request.
     pub(super) command: Command,
     pub(super) request: BatchRequest,
@@ -122,7 +133,7 @@ impl Submit {
     /// Flags take precedence over the file, and add to its lists.
     fn submission(&self) -> Result<Submission, Failure> {
         let mut given = self.spec.as_deref().map_or_else(|| self.without_file(), super::file::read)?;
-        let Submission { id, job, dir, files, request, .. } = &mut given;
+        let Submission { id, job, dir, files, table, request, .. } = &mut given;
         replace(id, &self.job);
         replace(&mut job.queue, &self.new_job.queue);
         replace(&mut job.priority, &self.new_job.priority);
@@ -130,6 +141,9 @@ impl Submit {
         job.private_env |= self.new_job.private_env;
         replace(dir, &self.options.dir);
         files.extend_from_slice(&self.options.files);
+        if self.table.given().is_some() {
+            table.clone_from(&self.table);
+        }
         if self.tasks.is_some() || self.array.is_some() {
             request.tasks = self.tasks.unwrap_or(1);
             request.array.clone_from(&self.array);
@@ -153,6 +167,7 @@ impl Submit {
         request.after.extend_from_slice(&self.after);
         request.after_any.extend_from_slice(&self.after_any);
         request.after_failure.extend_from_slice(&self.after_failure);
+        request.input_from.extend_from_slice(&self.input_from);
         request.on_disconnect.get_or_insert(OnDisconnect::new(KEEP_FOR, false));
         Ok(given)
     }
@@ -174,6 +189,7 @@ impl Submit {
             job: NewJob::default(),
             dir: None,
             files: Vec::new(),
+            table: TableOptions::default(),
             command: Command {
                 launcher: process.launcher.clone(),
                 words: process.args.clone(),
@@ -186,11 +202,17 @@ impl Submit {
 }
 
 pub(crate) async fn run(submit: &Submit, context: &Context) -> Result<(), Failure> {
-    let Submission { id: named, job, dir, files, command, mut request, source } = submit.submission()?;
+    let Submission { id: named, job, dir, files, table, command, mut request, source } =
+        submit.submission()?;
     let mut files = input_files::read(&files)?;
     let chooses_launcher = command.launcher.is_none();
     request.launch = command.launch()?;
     crate::cli::workload::warnings::warn(&request.launch, &files, context.printer);
+    if let Some(table) = table.read(context.printer)? {
+        crate::cli::workload::warnings::warn_of_unexpanded_values(&request.launch, context.printer);
+        let queue = job.queue_of(named.as_ref(), context).await;
+        request.table = Some(table.upload(queue.as_ref(), named.as_ref(), context).await?);
+    }
     if let Some(folder) = &dir {
         let queue = job.queue_of(named.as_ref(), context).await;
         request.dir_id =
@@ -226,16 +248,23 @@ pub(crate) async fn run(submit: &Submit, context: &Context) -> Result<(), Failur
     if named.is_none() && context.printer.is_for_people() {
         context.printer.line(&id, |id| (*id).to_owned());
     }
-    context.printer.done(&batch, &format!("job {id} is submitted; `slotkeeper wait job {id}` waits for it"));
-    if could_fit != Some(true) {
-        super::warn_if_never_fits(id, context).await;
-    }
-    if let Some(text) = super::blocked_text(&batch) {
-        context.printer.talk(&format!("warning: {text}"));
+    if !submit.wait {
+        context
+            .printer
+            .done(&batch, &format!("job {id} is submitted; `slotkeeper wait job {id}` waits for it"));
+        super::warn_if_never_fits(&batch, could_fit, context).await;
+        if let Some(text) = super::blocked_text(&batch) {
+            context.printer.talk(&format!("warning: {text}"));
+        }
     }
     let may_lack_launcher = !chooses_launcher && batch.progress.waits_for.is_some();
     if may_lack_launcher || !has_store {
         warn_of_cluster(&batch, &job, context).await;
+    }
+
+    if submit.wait {
+        let (ended, sentence) = super::wait::run(id, (std::time::Instant::now(), true), context).await?;
+        context.printer.done(&ended, &sentence);
     }
     Ok(())
 }
@@ -261,20 +290,26 @@ async fn submit_in_steps(
     };
     let id = id.as_str();
     // With a key, this repeats a submission whose outcome was not known.
-    if !is_new
-        && context.idempotency_key.is_none()
-        && let Ok(earlier) = context.client.batch(id).await
-        && earlier.progress.status.is_final()
-    {
+    let may_have_batch = !is_new && context.idempotency_key.is_none();
+    let earlier = if may_have_batch { context.client.batch(id).await.ok() } else { None };
+    if let Some(earlier) = earlier.as_ref().filter(|earlier| earlier.progress.status.is_final()) {
+        let retry = match earlier.progress.status {
+            BatchStatus::Succeeded => String::new(),
+            _ => format!("run its failed tasks again with `slotkeeper jobs retry {id}`, "),
+        };
         let hint = format!(
-            "choose another id or none, run its failed tasks again with `slotkeeper jobs retry {id}`, or delete \
-             the job and its results: `slotkeeper jobs delete {id}`"
+            "choose another id or none, {retry}or delete the job and its results: `slotkeeper jobs delete {id}`"
         );
         return Err(
-            Failure::new(Exit::Refused, format!("the id is in use; {}", summary(&earlier))).with_hint(hint)
+            Failure::new(Exit::Refused, format!("the id is in use; {}", summary(earlier))).with_hint(hint)
         );
     }
-    send(id, is_new, work, context).await.map_err(|error| {
+
+    let sent = send(id, is_new, work, context).await;
+    if sent.is_ok() && earlier.is_some() {
+        context.printer.talk(&format!("note: job {id} has this very batch already, so nothing new starts"));
+    }
+    sent.map_err(|error| {
         let is_unknown = named.is_none() && matches!(error, ClientError::OutcomeUnknown { .. });
         let failure = source.failure(error, Failure::from);
         if is_unknown {

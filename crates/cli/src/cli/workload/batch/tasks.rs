@@ -22,7 +22,7 @@ pub(crate) struct Tasks {
     attempts: bool,
 }
 
-const HEADER: [&str; 10] = [
+const HEADER: [&str; 12] = [
     "TASK",
     "STATUS",
     "ATTEMPT",
@@ -33,10 +33,21 @@ const HEADER: [&str; 10] = [
     "EXIT",
     "MEMORY",
     "ALLOCATION",
+    "CPU TIME",
+    "LIMITS",
 ];
 
 pub(crate) async fn run(verb: &Tasks, context: &Context) -> Result<(), Failure> {
     let tasks = context.client.all_batch_tasks(&verb.id, verb.status).await?;
+    // New columns come last, so that scripts find the released ones in their places.
+    let has_rows = tasks.iter().any(|task| task.row.is_some());
+    let header: Vec<_> = HEADER.into_iter().chain(has_rows.then_some("ROW")).collect();
+    let with_row = |mut cells: Vec<String>, index: u32| {
+        let task = tasks.binary_search_by_key(&index, |task| task.index).ok().map(|place| &tasks[place]);
+        cells.extend(has_rows.then(|| cell(task.and_then(|task| task.row.as_ref()).map(super::row_text))));
+        cells
+    };
+
     if verb.attempts {
         let mut attempts = context.client.all_batch_attempts(&verb.id, None).await?;
         attempts.extend(tasks.iter().filter_map(|task| task.last_attempt.clone()));
@@ -45,14 +56,16 @@ pub(crate) async fn run(verb: &Tasks, context: &Context) -> Result<(), Failure> 
         attempts.sort_by_key(|attempt| (attempt.task, attempt.attempt));
         attempts.dedup_by_key(|attempt| (attempt.task, attempt.attempt));
         context.printer.list(&attempts, |attempts| {
-            let mut table = Table::new(&HEADER);
-            attempts.iter().for_each(|attempt| table.row(cells(attempt, attempt.outcome.as_str(), None)));
+            let mut table = Table::new(&header);
+            attempts.iter().for_each(|attempt| {
+                table.row(with_row(cells(attempt, attempt.outcome.as_str(), None), attempt.task))
+            });
             table.render()
         });
     } else {
         context.printer.list(&tasks, |tasks| {
-            let mut table = Table::new(&HEADER);
-            tasks.iter().for_each(|task| table.row(task_cells(task)));
+            let mut table = Table::new(&header);
+            tasks.iter().for_each(|task| table.row(with_row(task_cells(task), task.index)));
             table.render()
         });
     }
@@ -107,5 +120,7 @@ fn cells(attempt: &Attempt, status: &str, cause: Option<&str>) -> Vec<String> {
         cell(exit),
         cell(attempt.memory_peak_bytes.map(|bytes| format!("{}MiB", bytes.div_ceil(1 << 20)))),
         attempt.allocation_id.to_string(),
+        cell(attempt.cpu_ms.map(super::sizes::time)),
+        cell(attempt.granted.as_ref().map(super::sizes::size_text)),
     ]
 }

@@ -34,9 +34,10 @@ pub(crate) async fn run(
     let first = context.client.batch(id).await?;
     if first.progress.waits_for.as_deref() == Some("hold") {
         context.printer.talk(&format!("note: {}", summary(&first)));
-    } else if first.progress.status == BatchStatus::Waiting {
-        super::warn_if_never_fits(id, context).await;
     }
+    super::warn_if_never_fits(&first, None, context).await;
+
+    let mut never_fits = first.never_fits.clone().map(|found| found.job_id);
     let (bar, mut last) = (progress_bar(), summary(&first));
     let mut told = Vec::new();
     let mut avoided = BTreeSet::new();
@@ -45,6 +46,10 @@ pub(crate) async fn run(
         {
             bar.suspend(|| context.printer.talk(&format!("note: {}", super::unreachable_text(&lost))));
             told.push(lost);
+        }
+        let earlier = std::mem::replace(&mut never_fits, batch.never_fits.clone().map(|found| found.job_id));
+        if let Some(text) = super::never_fits_text(batch).filter(|_| earlier != never_fits) {
+            bar.suspend(|| context.printer.talk(&format!("warning: {text}")));
         }
         // The batch may now wait beside an idle machine.
         let is_held_up = batch.progress.status == BatchStatus::Waiting && batch.progress.succeeded == 0;
@@ -80,22 +85,26 @@ pub(crate) async fn run(
     report(batch, is_alone, context).await
 }
 
-/// Runs `wait`, and meanwhile says once that required results cannot be stored.
+/// Runs `wait`, and meanwhile says once that tasks wait for the store.
 async fn beside_store<T>(
     batch: &Batch,
     context: &Context,
     tell: impl Fn(&str),
     wait: impl Future<Output = T>,
 ) -> T {
-    if batch.required_results.is_empty() {
+    let until = if !batch.required_results.is_empty() {
+        "its results are stored"
+    } else if !batch.input_from.is_empty() || batch.table_format.is_some() {
+        "it has its input"
+    } else {
         return wait.await;
-    }
+    };
 
     let watch = async {
         while !context.client.store().await.is_ok_and(|store| store.full || !store.available) {
             tokio::time::sleep(STORE_CHECK_INTERVAL).await;
         }
-        tell("the store is full or away, and a task keeps its slot until its results are stored");
+        tell(&format!("the store is full or away, and a task keeps its slot until {until}"));
         std::future::pending().await
     };
     tokio::select! {
@@ -146,10 +155,13 @@ async fn failure(batch: &Batch, context: &Context) -> Failure {
     let given_up =
         failed.iter().find(|task| shown.iter().any(|ended| ended.interrupted && ended.task == task.index));
     let unexplained = given_up.or(failed.first().filter(|_| shown.is_empty()));
-    failure.causes.extend(
-        unexplained
-            .and_then(|task| Some(stderr_text(&format!("task {}: {}", task.index, task.cause.as_ref()?)))),
-    );
+    failure.causes.extend(unexplained.and_then(|task| {
+        Some(stderr_text(&format!(
+            "{}: {}",
+            super::task_name(task.index, task.row.as_ref()),
+            task.cause.as_ref()?
+        )))
+    }));
     if !batch.gang && failed.len() > shown.len().max(1) {
         failure.causes.push(format!("and {} more tasks", failed.len() - shown.len().max(1)));
     }
@@ -159,6 +171,13 @@ async fn failure(batch: &Batch, context: &Context) -> Failure {
         failure.causes.push(format!("the other tasks were cancelled because of `--max-failures {limit}`"));
     }
     let task = shown.iter().find(|ended| ended.cause != "start_failed").map(|ended| ended.task);
-    failure.hint = task.map(|task| format!("see `slotkeeper jobs tasks {id} --status failed` and `slotkeeper logs {id} --task {task} --stderr`; `slotkeeper jobs retry {id}` runs the failed tasks again"));
+    let raise = super::sizes::raise_hint(id, &failed);
+    let retry =
+        raise.clone().unwrap_or_else(|| format!("`slotkeeper jobs retry {id}` runs the failed tasks again"));
+    let correct = super::table_option(batch)
+        .filter(|_| raise.is_none())
+        .map(|option| format!(", and takes corrections with `{option} FILE` and `--dir FOLDER`"));
+    let look = task.map(|task| format!("see `slotkeeper jobs tasks {id} --status failed` and `slotkeeper logs {id} --task {task} --stderr`"));
+    failure.hint = look.map(|look| format!("{look}; {retry}{}", correct.unwrap_or_default())).or(raise);
     failure
 }

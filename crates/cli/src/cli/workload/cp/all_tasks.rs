@@ -10,6 +10,7 @@ use slotkeeper_api::output::Process;
 
 use super::Cp;
 use super::copier::Copier;
+use super::wanted::Wanted;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
@@ -23,10 +24,11 @@ const CAUSES_SHOWN: usize = 5;
 /// Copies what there is, and fails if any task has not succeeded or lacks the file.
 pub(super) async fn copy(
     verb: &Cp,
+    wanted: &Wanted<'_>,
     has_only_results: &Cell<bool>,
     context: &Context,
 ) -> Result<(u64, u64), Failure> {
-    let (job, path) = &verb.source;
+    let job = &verb.source.0;
     let tasks = context.client.all_batch_tasks(job, None).await?;
     let listed = context.client.processes(job, None, 0).await?;
     let newest = choice::newest(&listed.items, None).into_iter();
@@ -47,7 +49,7 @@ pub(super) async fn copy(
         let reader = context.client.process(job, process.allocation_id, &process.task_manager_id);
         let copier = Copier { reader, context, progress: ProgressBar::hidden(), has_only_results };
         // The last slash makes it a directory to copy into.
-        copier.all(path, &verb.local.join(format!("{}/", task.index))).await
+        copier.copy(wanted, &verb.local.join(format!("{}/", task.index))).await
     };
     let bar = progress_bar();
     bar.set_length(tasks.len() as u64);

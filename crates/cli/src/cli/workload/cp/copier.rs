@@ -1,5 +1,6 @@
 //! Copies a file or a directory of one process, piece by piece.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -11,8 +12,10 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use indicatif::{HumanBytes, ProgressBar};
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::output::{FILE_PIECE_BYTES, FileEntry, FileKind};
+use slotkeeper_api::work_files::ResultPattern;
 use slotkeeper_client::client::{ClientError, ProcessReader};
 
+use super::wanted::Wanted;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
@@ -48,7 +51,58 @@ fn not_written(path: &Path, error: &io::Error) -> Failure {
 
 impl Copier<'_> {
     /// Returns the numbers of files and bytes.
-    pub(super) async fn all(&self, path: &str, local: &Path) -> Result<(u64, u64), Failure> {
+    pub(super) async fn copy(&self, wanted: &Wanted<'_>, local: &Path) -> Result<(u64, u64), Failure> {
+        let patterns = match wanted {
+            Wanted::Path(path) => return self.path(path, local).await,
+            Wanted::Matches(patterns) => patterns,
+        };
+
+        let mut found = BTreeMap::new();
+        let mut is_incomplete = false;
+        for (_, pattern) in patterns {
+            is_incomplete |= self.search(pattern, &mut found).await?;
+        }
+        if found.is_empty() {
+            let texts: Vec<_> = patterns.iter().map(|(text, _)| format!("{text:?}")).collect();
+            return Err(Failure::new(Exit::Refused, format!("no file matches {}", texts.join(" or "))));
+        }
+
+        // A match in a directory that matches too is copied with that.
+        let mut tops = Vec::new();
+        for (path, entry) in &found {
+            if path.ancestors().skip(1).all(|parent| !found.contains_key(parent)) {
+                let folder = local.join(path.parent().unwrap_or(path));
+                fs::create_dir_all(&folder).map_err(|error| not_written(&folder, &error))?;
+                tops.push((path.display().to_string(), local.join(path), entry.clone()));
+            }
+        }
+        self.trees(tops, is_incomplete).await
+    }
+
+    /// Adds the matches of `pattern` to `found`. Returns whether the process has further files out of reach.
+    async fn search(
+        &self,
+        pattern: &ResultPattern,
+        found: &mut BTreeMap<PathBuf, FileEntry>,
+    ) -> Result<bool, Failure> {
+        let mut open = vec![(PathBuf::new(), BTreeSet::from([0]))];
+        let mut is_incomplete = false;
+        while let Some((directory, mut matched)) = open.pop() {
+            pattern.enter(&mut matched);
+            for entry in self.entries(&directory.display().to_string(), &mut is_incomplete).await? {
+                let (next, _) = pattern.step(&matched, entry.name.as_ref());
+                let path = directory.join(&entry.name);
+                if next.contains(&pattern.0.len()) {
+                    found.insert(path, entry);
+                } else if !next.is_empty() && entry.kind == FileKind::Directory {
+                    open.push((path, next));
+                }
+            }
+        }
+        Ok(is_incomplete)
+    }
+
+    async fn path(&self, path: &str, local: &Path) -> Result<(u64, u64), Failure> {
         let listing = self.patiently(|| self.reader.files(path, None)).await?;
         let top = listing.file;
         if top.kind == FileKind::Other {
@@ -63,10 +117,18 @@ impl Copier<'_> {
         if !listing.content.is_empty() {
             return Ok((1, self.file(path, &local, &top, Some(listing.content.into())).await?));
         }
-        let (mut open, mut files, mut bytes) = (vec![(path.to_owned(), local, top)], 0, 0);
+        self.trees(vec![(path.to_owned(), local, top)], listing.incomplete).await
+    }
+
+    /// Copies each entry from its path to its local path, a directory with all that it has.
+    async fn trees(
+        &self,
+        mut open: Vec<(String, PathBuf, FileEntry)>,
+        mut is_incomplete: bool,
+    ) -> Result<(u64, u64), Failure> {
+        let (mut files, mut bytes) = (0, 0);
         let mut small = Vec::new();
-        let mut missing =
-            listing.incomplete.then_some("some files were unreadable, or beyond the limits for results");
+        let mut missing = None;
         while let Some((path, local, entry)) = open.pop() {
             match entry.kind {
                 FileKind::File if entry.size < FILE_PIECE_BYTES => small.push((path, local, entry)),
@@ -76,7 +138,7 @@ impl Copier<'_> {
                 }
                 FileKind::Directory => {
                     fs::create_dir_all(&local).map_err(|error| not_written(&local, &error))?;
-                    for entry in self.entries(&path).await? {
+                    for entry in self.entries(&path, &mut is_incomplete).await? {
                         let inner = Path::new(&path).join(&entry.name).display().to_string();
                         open.push((inner, local.join(&entry.name), entry));
                     }
@@ -94,13 +156,15 @@ impl Copier<'_> {
         let sizes: Vec<u64> =
             futures::stream::iter(copies).buffer_unordered(SMALL_FILES).try_collect().await?;
 
-        if let Some(cause) = missing {
+        let unreadable =
+            is_incomplete.then_some("some files were unreadable, or beyond the limits for results");
+        if let Some(cause) = missing.or(unreadable) {
             return Err(Failure::new(Exit::Refused, format!("the copy is not complete: {cause}")));
         }
         Ok((files + sizes.len() as u64, bytes + sizes.iter().sum::<u64>()))
     }
 
-    async fn entries(&self, path: &str) -> Result<Vec<FileEntry>, Failure> {
+    async fn entries(&self, path: &str, is_incomplete: &mut bool) -> Result<Vec<FileEntry>, Failure> {
         let (mut entries, mut cursor) = (Vec::new(), None::<String>);
         loop {
             let page = self.patiently(|| self.reader.files(path, cursor.as_deref())).await?;
@@ -114,6 +178,7 @@ impl Copier<'_> {
                 ));
             }
             self.has_only_results.update(|earlier| earlier || page.only_results);
+            *is_incomplete |= page.incomplete;
             entries.extend(page.items);
             cursor = page.next_cursor;
             if cursor.is_none() {

@@ -2,6 +2,7 @@
 
 mod all_tasks;
 mod copier;
+mod wanted;
 
 use std::cell::Cell;
 use std::path::PathBuf;
@@ -22,7 +23,8 @@ use crate::cli::output::printer::spinner;
 /// Copy a file or a directory out of the working directory of a launched process
 #[derive(Debug, clap::Args)]
 pub(crate) struct Cp {
-    /// A job or an allocation, and a path in its working directory; `JOB:.` is all of it
+    /// A job or an allocation, and a path in its working directory; `JOB:.` is all of it. A pattern such as
+    /// `'JOB:*.json'` copies its matches, and `JOB:` the declared results, from every task of a batch
     #[arg(value_name = "JOB:PATH", value_parser = source)]
     source: (String, String),
     /// The name of the copy, or an existing directory to copy into
@@ -45,13 +47,14 @@ fn source(text: &str) -> Result<(String, String), &'static str> {
 
 pub(crate) async fn run(verb: &Cp, context: &Context) -> Result<(), Failure> {
     let has_only_results = &Cell::new(false);
+    let (wanted, is_for_all_tasks) = &wanted::of(verb, context).await?;
     let copy = async {
-        if verb.all_tasks {
-            return all_tasks::copy(verb, has_only_results, context).await;
+        if *is_for_all_tasks {
+            return all_tasks::copy(verb, wanted, has_only_results, context).await;
         }
         let reader = find(verb, context).await?;
         Copier { reader, context, progress: spinner("copying"), has_only_results }
-            .all(&verb.source.1, &verb.local)
+            .copy(wanted, &verb.local)
             .await
     };
     let mut signals = StopSignals::listen()
@@ -60,14 +63,18 @@ pub(crate) async fn run(verb: &Cp, context: &Context) -> Result<(), Failure> {
         copied = copy => copied?,
         _ = signals.next() => return Err(Failure::new(Exit::Refused, "interrupted: the copy is not complete")),
     };
-    if has_only_results.get() {
+
+    let wants_results = verb.source.1.is_empty() && matches!(wanted, wanted::Wanted::Matches(_));
+    if has_only_results.get() && !wants_results {
         context.printer.talk(
             "warning: a machine no longer has the directory, so only the files of `--result` are copied",
         );
-        if let Ok(batch) = context.client.batch(&verb.source.0).await {
-            for line in super::logs::gaps::of_results(&batch, context).await.lines() {
-                context.printer.talk(&line);
-            }
+    }
+    if (has_only_results.get() || wants_results)
+        && let Ok(batch) = context.client.batch(&verb.source.0).await
+    {
+        for line in super::logs::gaps::of_results(&batch, context).await.lines() {
+            context.printer.talk(&line);
         }
     }
     let sentence =

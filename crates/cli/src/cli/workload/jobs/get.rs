@@ -1,7 +1,11 @@
 //! `slotkeeper jobs get`.
 
+use crate::cli::workload::batch::{self, sizes};
+use crate::cli::workload::logs::gaps;
 use serde::Serialize;
 use slotkeeper_api::allocations::Allocation;
+use slotkeeper_api::batch_usage::BatchUsage;
+use slotkeeper_api::batches::{Batch, BatchStatus};
 use slotkeeper_api::images::JobImages;
 use slotkeeper_api::jobs::JobView;
 use slotkeeper_api::usage::UsageGroup;
@@ -28,33 +32,56 @@ struct Shown {
     allocations: Vec<Allocation>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     usage: Vec<UsageGroup>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    missing_results: Vec<String>,
+    #[serde(flatten)]
+    of_batch: Option<OfBatch>,
     #[serde(skip_serializing_if = "Option::is_none")]
     images: Option<JobImages>,
+}
+
+#[derive(Serialize)]
+struct OfBatch {
+    batch_details: Batch,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    batch_usage: Option<BatchUsage>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    missing_results: Vec<String>,
+    #[serde(skip)]
+    text: String,
+}
+
+async fn of_batch(id: &str, context: &Context) -> Result<OfBatch, Failure> {
+    let batch = context.client.batch(id).await?;
+    let report = gaps::of_results(&batch, context).await;
+    let mut text = format!("\n{}", batch::details(&batch));
+    text.extend(report.lines().map(|line| line + "\n"));
+
+    // A server before release 0.6 has neither `requested` nor the usage.
+    let mut batch_usage = None;
+    if let Some(requested) = &batch.requested {
+        let used = batch_usage.insert(context.client.batch_usage(id).await?);
+        if used.tasks > 0 {
+            text += &format!("\n{}", sizes::usage_table(requested, used));
+        }
+        if used.out_of_memory + used.timed_out > 0 {
+            let failed = context.client.all_batch_tasks(id, Some(BatchStatus::Failed)).await?;
+            text.extend(sizes::raise_hint(id, &failed).map(|hint| format!("hint: {hint}\n")));
+        }
+    }
+    Ok(OfBatch { batch_details: batch, batch_usage, missing_results: report.missing_results, text })
 }
 
 pub(super) async fn run(get: &Get, context: &Context) -> Result<(), Failure> {
     let job = context.client.job_view(&get.id).await?;
     let allocations = context.client.all_allocations_of_job(&get.id).await?;
     let usage = usage::fetch(context, &job).await;
-    let mut missing_results = Vec::new();
-    let batch = match job.batch {
-        Some(_) => {
-            let batch = context.client.batch(&get.id).await?;
-            let report = crate::cli::workload::logs::gaps::of_results(&batch, context).await;
-            let gaps: String = report.lines().map(|line| line + "\n").collect();
-            missing_results = report.missing_results;
-            format!("\n{}{gaps}", crate::cli::workload::batch::details(&batch))
-        }
-        None => String::new(),
-    };
+    let of_batch = if job.batch.is_some() { Some(of_batch(&get.id, context).await?) } else { None };
     let images = pulls::of(&get.id, context).await;
     let pinned = images.items.iter().map(|item| format!("image: {} is {}", item.image, item.digest));
     let of_images: String = pinned.chain(pulls::lines(&images)).map(|line| printable(&line) + "\n").collect();
     let images = (!of_images.is_empty()).then_some(images);
-    context.printer.data(&Shown { job, allocations, usage, missing_results, images }, |shown| {
-        let details = details(&shown.job).render() + &batch + &of_images;
+    context.printer.data(&Shown { job, allocations, usage, of_batch, images }, |shown| {
+        let batch = shown.of_batch.as_ref().map_or("", |batch| &batch.text);
+        let details = details(&shown.job).render() + batch + &of_images;
         if shown.allocations.is_empty() {
             return details;
         }

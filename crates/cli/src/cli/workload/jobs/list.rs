@@ -33,6 +33,10 @@ fn table(jobs: &[JobView]) -> Table {
     if jobs.iter().any(|job| job.owner.is_some() || job.name.is_some()) {
         header.extend(["OWNER", "NAME"]);
     }
+    let plain_columns = header.len();
+    let has_batches = jobs.iter().any(|job| job.batch.is_some());
+    header.extend(has_batches.then_some("SUCCEEDED"));
+
     let mut table = Table::new(&header);
     for job in jobs {
         let cells = [
@@ -46,7 +50,10 @@ fn table(jobs: &[JobView]) -> Table {
             job.owner.clone().unwrap_or_default(),
             job.name.clone().unwrap_or_default(),
         ];
-        table.row(&cells[..header.len()]);
+        let progress = job.batch.as_ref().map(|batch| format!("{}/{}", batch.succeeded, batch.tasks));
+        table.row(
+            cells.into_iter().take(plain_columns).chain(has_batches.then(|| progress.unwrap_or_default())),
+        );
     }
     table
 }

@@ -34,8 +34,7 @@ pub(crate) enum Jobs {
     Tasks(super::batch::tasks::Tasks),
     /// Stop the tasks of batches, and keep the jobs with their output
     Cancel(controls::Tasks),
-    /// Run the failed and cancelled tasks of batches again
-    Retry(controls::Tasks),
+    Retry(super::batch::retry::RetryVerb),
     /// Start no further task of batches; running ones go on
     Hold(selection::Selection),
     /// End the hold of batches
@@ -55,7 +54,7 @@ pub(crate) async fn run(verb: &Jobs, context: &Context) -> Result<(), Failure> {
         Jobs::Explain(explain) => explain::run(explain, context).await,
         Jobs::Tasks(tasks) => super::batch::tasks::run(tasks, context).await,
         Jobs::Cancel(tasks) => controls::cancel(tasks, context).await,
-        Jobs::Retry(tasks) => controls::retry(tasks, context).await,
+        Jobs::Retry(retry) => super::batch::retry::run(retry, context).await,
         Jobs::Hold(jobs) => controls::hold(jobs, true, context).await,
         Jobs::Resume(jobs) => controls::hold(jobs, false, context).await,
         Jobs::Signal(signal) => controls::signal(signal, context).await,

@@ -1,6 +1,6 @@
 //! Says which tasks of a job have no output or results within reach, and why.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use slotkeeper_api::batches::{Batch, BatchStatus, BatchTask};
@@ -174,6 +174,16 @@ async fn look_at_results(batch: &Batch, context: &Context) -> Result<ResultRepor
     }
     let mut gaps = out_of_reach(batch, &listed, context).await?;
     gaps.0.remove(&Gap::NotYet);
+
+    // A batch keeps only its latest failures.
+    let mut unsuccessful = BTreeSet::new();
+    if listed.items.iter().any(|process| process.result_problem.is_some()) {
+        for status in [BatchStatus::Failed, BatchStatus::Cancelled] {
+            let tasks = context.client.all_batch_tasks(batch.job_id.as_str(), Some(status)).await?;
+            unsuccessful.extend(tasks.iter().map(|task| task.index));
+        }
+    }
+
     let mut problems = BTreeMap::<&str, Vec<u32>>::new();
     let mut warnings = BTreeMap::<&str, Vec<u32>>::new();
     for (task, process) in by_task(&listed) {
@@ -181,7 +191,7 @@ async fn look_at_results(batch: &Batch, context: &Context) -> Result<ResultRepor
             warnings.entry(warning).or_default().push(task);
         }
         // A task that has failed is expected to lack its results.
-        let has_failed = last_failure(batch, task) >= attempt(process);
+        let has_failed = unsuccessful.contains(&task) || last_failure(batch, task) >= attempt(process);
         if let Some(problem) = process.result_problem.as_deref().filter(|_| !has_failed) {
             problems.entry(problem).or_default().push(task);
         }

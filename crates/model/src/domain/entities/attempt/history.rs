@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::codec::level_5;
+use crate::codec::{level_5, level_6};
 use crate::collections::cow_map::CowMap;
 use crate::collections::cow_set::CowSet;
 use crate::domain::limits::to_u64;
-use crate::domain::{AllocationId, AttemptCause, JobId, LogicalTime, State, TaskManagerId};
+use crate::domain::{
+    AllocationId, AttemptCause, JobId, Launch, LogicalTime, ResourceProfile, State, TaskManagerId, WorkSpec,
+};
 
 /// The most records that the cluster keeps. Beyond it, the oldest are dropped.
 pub(crate) const ATTEMPT_RECORDS_MAX: u64 = 2_000_000;
@@ -61,9 +63,38 @@ pub struct AttemptRecord {
     /// Whether the store had its required results at its end.
     #[serde(with = "level_5")]
     pub results_stored: bool,
+    /// The processor time; 0 if it is not known.
+    #[serde(with = "level_6")]
+    pub cpu_ms: u64,
+    /// A key of `JobAttempts::sizes`; 0 if it is not known.
+    #[serde(with = "level_6")]
+    pub size: u8,
 }
 
-const _: () = assert!(size_of::<(u64, AttemptRecord)>() <= 64, "a record takes at most 64 bytes");
+const _: () = assert!(size_of::<(u64, AttemptRecord)>() <= 72, "a record takes at most 72 bytes");
+
+/// What an attempt had. An amount of 0 was not limited.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AttemptSize {
+    pub cpu_millis: u64,
+    pub memory_bytes: u64,
+    pub max_duration_ms: Option<u64>,
+    /// The value of [`Launch::RETRY_DIR`].
+    pub retry_dir: Option<Arc<str>>,
+}
+
+impl AttemptSize {
+    pub fn of(profile: &ResourceProfile, work: Option<&WorkSpec>) -> Self {
+        let [cpu_millis, memory @ ..] = profile.plain();
+        let launch = work.and_then(|work| work.launch.as_ref());
+        Self {
+            cpu_millis,
+            memory_bytes: memory.into_iter().fold(0, u64::saturating_add),
+            max_duration_ms: work.and_then(|work| work.max_duration_ms),
+            retry_dir: launch.and_then(|launch| Some(launch.env.get(Launch::RETRY_DIR)?.as_str().into())),
+        }
+    }
+}
 
 /// The records of one batch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,9 +113,22 @@ pub struct JobAttempts {
     pub messages: CowMap<AllocationId, Arc<str>>,
     #[serde(with = "level_5")]
     pub(in crate::domain) message_bytes: u64,
+    #[serde(with = "level_6")]
+    pub sizes: CowMap<u8, AttemptSize>,
 }
 
 impl JobAttempts {
+    /// The key of `size`, or 0 if all keys are taken.
+    fn key_of(&mut self, size: AttemptSize) -> u8 {
+        if let Some((key, _)) = self.sizes.iter().find(|(_, known)| **known == size) {
+            return *key;
+        }
+
+        let Ok(key) = u8::try_from(self.sizes.len() + 1) else { return 0 };
+        self.sizes.insert(key, size);
+        key
+    }
+
     pub fn machine_of(&self, record: &AttemptRecord) -> Option<&TaskManagerId> {
         self.machines.get(&record.machine)
     }
@@ -122,6 +166,7 @@ impl AttemptHistory {
         &mut self,
         job: &JobId,
         machine: &TaskManagerId,
+        size: Option<AttemptSize>,
         record: AttemptRecord,
         budget: u64,
     ) {
@@ -135,7 +180,8 @@ impl AttemptHistory {
             self.oldest.insert((self.last_number, job.clone()));
         }
         let machine = own.number_of(machine);
-        own.records.insert(self.last_number, AttemptRecord { machine, ..record });
+        let size = size.map_or(0, |size| own.key_of(size));
+        own.records.insert(self.last_number, AttemptRecord { machine, size, ..record });
         if self.count > budget {
             self.drop_oldest();
         }
@@ -230,6 +276,8 @@ mod tests {
             out_of_memory: true,
             left_processes: true,
             results_stored: false,
+            cpu_ms: 0,
+            size: 0,
         }
     }
 
@@ -239,7 +287,7 @@ mod tests {
         let machine = TaskManagerId::new("a").unwrap();
         let mut history = AttemptHistory::default();
         for (job, task) in [(&first, 0), (&second, 0), (&first, 1), (&second, 1), (&second, 2)] {
-            history.add(job, &machine, record(task), 3);
+            history.add(job, &machine, None, record(task), 3);
         }
         let kept = |history: &AttemptHistory, job| {
             let own = history.by_job.get(job).unwrap();
@@ -248,7 +296,7 @@ mod tests {
         assert_eq!(kept(&history, &first), (vec![1], 1));
         assert_eq!(kept(&history, &second), (vec![1, 2], 1));
         history.remove_job(&first);
-        history.add(&second, &machine, record(3), 3);
+        history.add(&second, &machine, None, record(3), 3);
         assert_eq!(kept(&history, &second), (vec![1, 2, 3], 1));
     }
 
@@ -262,6 +310,7 @@ mod tests {
             history.add(
                 &job,
                 &TaskManagerId::new("a").unwrap(),
+                None,
                 AttemptRecord { allocation, ..record(0) },
                 2,
             );

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::array::TaskArray;
+use super::overrides::Overrides;
 use super::{BatchJob, BatchPhase, FailedRange, OpenTask};
-use crate::codec::level_5;
+use crate::codec::{level_5, level_6};
 use crate::domain::{JobId, Launch, LogicalTime};
 
 /// What a job submits beside its `BatchSpec`.
@@ -107,6 +108,8 @@ pub struct Controls {
     /// Until when it stays in the working state, also if it has ended.
     #[serde(with = "level_5")]
     pub(crate) stays_until: Option<LogicalTime>,
+    #[serde(with = "level_6")]
+    pub(crate) overrides: Option<Arc<Overrides>>,
 }
 
 impl BatchJob {
@@ -196,8 +199,7 @@ impl BatchJob {
 
     /// Whether a retry may need its input files: it has not succeeded, or has results that can be lost.
     pub(crate) fn may_run_again(&self) -> bool {
-        let launch = self.spec.requirement.work.as_ref().and_then(|work| work.launch.as_ref());
-        let files = launch.and_then(|launch| launch.env.get(Launch::FILES));
+        let files = self.launch().and_then(|launch| launch.env.get(Launch::FILES));
         self.phase() != BatchPhase::Succeeded || files.is_some_and(|json| json.contains(r#""results":"#))
     }
 
@@ -226,8 +228,8 @@ impl BatchJob {
             self.cancel_unfinished();
         }
         let is_gang = self.is_gang();
-        let stopping = self.running.keys().filter(|index| wanted.is_none_or(|wanted| wanted == **index));
-        for unit in stopping.map(|index| self.unit_of(*index)).collect::<Vec<_>>() {
+        let stopping = self.running.range(wanted.unwrap_or(0)..=wanted.unwrap_or(u32::MAX));
+        for unit in stopping.map(|(index, _)| self.unit_of(*index)).collect::<Vec<_>>() {
             let task = self.open.get_mut(&unit).expect("a running task is open");
             // Its process is being stopped, and the next attempt starts after that.
             if std::mem::take(&mut task.is_cancelled) && is_gang {

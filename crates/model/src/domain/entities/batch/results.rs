@@ -77,7 +77,8 @@ impl BatchJob {
             task.result.take().filter(|(result, _)| !is_partial || *result != AttemptResult::Succeeded);
         let verdict = task.history.verdict.take();
         if let Some(Verdict { cause, suspect: Some(machine), .. }) = &verdict {
-            self.faults.note_failure(machine, &mut task.history, *cause, self.succeeded, now);
+            let has_rows = self.launch().and_then(Launch::table).is_some();
+            self.faults.note_failure(machine, &mut task.history, *cause, self.succeeded, has_rows, now);
             task.history.avoids_until = now.after(RETRY_WAIT_MS);
         }
         let mut blamed = Vec::new();
@@ -138,13 +139,15 @@ impl BatchJob {
         cause: Arc<str>,
         now: LogicalTime,
     ) {
-        // Every task has the same image, so neither a retry nor another task can start.
-        let lacks_image = result == AttemptResult::NotStarted && cause.contains(Launch::UNUSABLE_IMAGE);
-        if result == AttemptResult::NotStarted && task.failed_starts < FREE_FAILED_STARTS && !lacks_image {
+        // Every task has the same image and inputs, so neither a retry nor another task can start.
+        let lacks_input = self.launch().is_some_and(|launch| launch.lacks_input(&cause));
+        let none_can_start =
+            result == AttemptResult::NotStarted && (cause.contains(Launch::UNUSABLE_IMAGE) || lacks_input);
+        if result == AttemptResult::NotStarted && task.failed_starts < FREE_FAILED_STARTS && !none_can_start {
             task.failed_starts += 1;
             return self.run_again(unit, task, None);
         }
-        if task.failures < self.spec.retries && !lacks_image {
+        if task.failures < self.spec.retries && !none_can_start {
             let backoff_ms = (BACKOFF_MS << task.failures.min(8)).min(BACKOFF_MAX_MS);
             task.failures += 1;
             if !task.history.failed_on.is_empty() {
@@ -156,7 +159,7 @@ impl BatchJob {
         // The other tasks would fail in the same way, with ever longer pauses. While a machine is untried, a
         // failed start is excused and does not come here.
         let starts_nowhere = result == AttemptResult::NotStarted && self.running.is_empty() && !self.has_run;
-        if starts_nowhere || lacks_image {
+        if starts_nowhere || none_can_start {
             self.close_fresh(Some(&cause));
             self.next = self.task_before(u32::MAX).map_or(self.next, |last| last + 1);
         }

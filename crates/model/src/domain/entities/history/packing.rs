@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{self, at_level};
+use crate::codec::{self, at_level, level_6};
 use crate::domain::limits::to_u64;
 use crate::domain::{
     BatchJob, FeatureLevel, FilesId, InputFile, Job, JobAttempts, JobDetails, JobId, KnownEnd, Launch,
@@ -29,6 +29,9 @@ pub struct Summary {
     pub end: KnownEnd,
     /// The variable that names its folder and its results.
     pub files: Option<Arc<str>>,
+    /// As `BatchJob::further_dirs`.
+    #[serde(with = "level_6")]
+    pub further_dirs: Box<[Arc<str>]>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -48,8 +51,12 @@ pub struct PackedJob {
 
 impl PackedJob {
     pub fn bytes(&self) -> u64 {
-        let texts: usize =
-            [&self.summary.name, &self.summary.files].into_iter().flatten().map(|text| text.len()).sum();
+        let texts: usize = [&self.summary.name, &self.summary.files]
+            .into_iter()
+            .flatten()
+            .chain(&self.summary.further_dirs)
+            .map(|text| text.len())
+            .sum();
         to_u64(OVERHEAD_BYTES + texts + self.core.len() + self.attempts.len())
     }
 
@@ -106,6 +113,7 @@ impl Record {
             }
             _ => None,
         };
+        let further_dirs = batch.further_dirs().map(Arc::from).collect();
         let variables = variables_of(batch).map(std::mem::take).unwrap_or_default();
         let details = state.job_details(id);
         let summary = Summary {
@@ -117,6 +125,7 @@ impl Record {
             ended_at: batch.ended_at?,
             end: batch.end_for_dependents(),
             files: variables.get(Launch::FILES).map(|text| text.as_str().into()),
+            further_dirs,
         };
 
         let variables = encode(level, &variables);

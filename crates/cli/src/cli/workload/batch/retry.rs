@@ -1,0 +1,97 @@
+//! `slotkeeper jobs retry`.
+
+use std::path::PathBuf;
+
+use slotkeeper_api::batch_controls::Retry;
+use slotkeeper_api::job_options::{Memory, TaskIndexes, TimeLimit};
+use slotkeeper_api::units::CpuCores;
+
+use super::table::{LocalTable, TableOptions};
+use crate::cli::context::Context;
+use crate::cli::exit::Exit;
+use crate::cli::failure::Failure;
+use crate::cli::workload::jobs::selection::{self, Selection};
+use crate::cli::workload::{input_dir, pulls};
+
+/// Run the failed and cancelled tasks of batches again
+#[derive(Debug, clap::Args)]
+#[command(mut_arg("each_line", |option| option.help("The job's file of lines, with corrections")))]
+#[command(mut_arg("each_row", |option| option.help("The job's CSV file, with corrections")))]
+pub(crate) struct RetryVerb {
+    #[command(flatten)]
+    jobs: Selection,
+    /// Only these tasks, for example `6,18-20`
+    #[arg(long, value_name = "LIST", allow_negative_numbers = true, value_parser = TaskIndexes::parse)]
+    task: Option<TaskIndexes>,
+    /// New number of cores for the tasks that run again
+    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = CpuCores::parse)]
+    cpus: Option<CpuCores>,
+    /// Their new memory, for example `8G`
+    #[arg(long, value_name = "SIZE", value_parser = Memory::parse)]
+    mem: Option<Memory>,
+    /// Their new time limit, for example `2h`
+    #[arg(long, value_name = "TIME", value_parser = TimeLimit::parse)]
+    time: Option<TimeLimit>,
+    /// Their new folder, for example with a corrected script
+    #[arg(long, value_name = "FOLDER")]
+    dir: Option<PathBuf>,
+    #[command(flatten)]
+    table: TableOptions,
+}
+
+pub(crate) async fn run(verb: &RetryVerb, context: &Context) -> Result<(), Failure> {
+    let table = verb.table.read(context.printer)?;
+    let retry = async |id: &str| {
+        let mut request = verb.request();
+        if verb.dir.is_some() || table.is_some() {
+            upload(verb, table.as_ref(), id, &mut request, context).await?;
+        }
+
+        let batch = context.client.retry_tasks(id, &request).await?;
+        pulls::note_resolved(id, None, context).await;
+        if let Some(text) = super::never_fits_text(&batch) {
+            context.printer.talk(&format!("warning: {text}"));
+        }
+        let sentence = super::summary(&batch);
+        Ok((batch, sentence))
+    };
+    selection::for_each(&verb.jobs, &verb.jobs.ids(context).await?, context, retry).await
+}
+
+impl RetryVerb {
+    fn request(&self) -> Retry {
+        let mut request = Retry::default();
+        (request.cpus, request.mem, request.time) = (self.cpus, self.mem, self.time);
+        match &self.task {
+            // Servers before release 0.6 know no list.
+            Some(list) if list.indexes.len() == 1 => request.task = list.indexes.first().copied(),
+            list => request.tasks.clone_from(list),
+        }
+        request
+    }
+}
+
+async fn upload(
+    verb: &RetryVerb,
+    table: Option<&LocalTable>,
+    id: &str,
+    request: &mut Retry,
+    context: &Context,
+) -> Result<(), Failure> {
+    let job = context.client.job(id).await?;
+    let batch = context.client.batch(id).await?;
+    if let Some(table) = table {
+        request.table = Some(table.upload(Some(&job.queue), Some(&job.job_id), context).await?);
+    } else if let Some(option) = super::table_option(&batch) {
+        context.printer.talk(&format!(
+            "note: the tasks keep their submitted values; `{option} FILE` sends corrected ones"
+        ));
+    }
+
+    if let Some((folder, launch)) = verb.dir.as_ref().zip(batch.launch.as_ref()) {
+        let sent = input_dir::send(folder, (launch, &mut Vec::new()), Some(&job.queue), context).await?;
+        let no_store = || Failure::new(Exit::Refused, "a retry with `--dir` needs a cluster with a store");
+        request.dir_id = Some(sent.ok_or_else(no_store)?);
+    }
+    Ok(())
+}

@@ -1,0 +1,122 @@
+//! Finds and checks what a batch names in the store: its folder, its table, and the results of other jobs.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use slotkeeper_api::batches::BatchRequest;
+use slotkeeper_api::convert::batch::StoredInputs;
+use slotkeeper_api::convert::check_count;
+use slotkeeper_api::launch_terms::LaunchTerms;
+use slotkeeper_api::tables::{StoredTable, Table, TaskRow, TaskTable};
+use slotkeeper_model::domain::{
+    BatchJob, BatchPhase, FeatureLevel, InputSource, JobId, Name, QueueName, Rejection, State, limits,
+};
+
+use crate::http::access::Actor;
+use crate::http::relay::job::JobWork;
+use crate::http::response::error::Refusal;
+use crate::http::{App, history, store};
+
+/// A list of tasks goes without its rows rather than wait for a store that is away.
+const ROWS_WAIT: Duration = Duration::from_secs(2);
+
+/// The queue and the owner of a job.
+pub(super) type Holder<'a> = (&'a QueueName, Option<&'a Name>);
+
+pub(super) async fn find(
+    app: &App,
+    actor: &Actor,
+    holder: Holder<'_>,
+    request: &BatchRequest,
+) -> Result<StoredInputs, Refusal> {
+    let mut inputs = StoredInputs::default();
+    if let Some(dir) = &request.dir_id {
+        inputs.dir = Some(store::dir_in(app, holder.0.clone(), holder.1, dir).await?);
+    }
+    if let Some(named) = &request.table {
+        let (stored, table) = read_table(app, holder, named).await?;
+        inputs.table = Some((stored, table.tasks()));
+    }
+
+    check_count("input_from", request.input_from.len(), limits::DEPENDENCIES_MAX)?;
+    for job in BTreeSet::from_iter(&request.input_from) {
+        store::open(app)?;
+        inputs.sources.push(history::with_job(app, job, async { source(&app.state(), actor, job) }).await??);
+    }
+    Ok(inputs)
+}
+
+fn source(state: &State, actor: &Actor, id: &JobId) -> Result<InputSource, Refusal> {
+    let job = state.jobs().get(id).filter(|job| job.is_running() && actor.sees_job(state, id));
+    let job = job.ok_or_else(|| Refusal::from(&Rejection::UnknownJob(id.clone())))?;
+    if !JobWork::of(state, id)?.names_results() {
+        let problem = format!("job `{id}` stores no files; submit it with `--require-result GLOB`");
+        return Err(Refusal::invalid("input_from", problem));
+    }
+    Ok(InputSource { job: id.clone(), created_at: job.created_at })
+}
+
+async fn read_table(
+    app: &App,
+    (queue, person): Holder<'_>,
+    named: &TaskTable,
+) -> Result<(StoredTable, Arc<Table>), Refusal> {
+    store::check_level(app, FeatureLevel::SIX)?;
+    let dir = store::dir_in(app, queue.clone(), person, &named.dir_id).await?;
+    let stored = StoredTable { dir, format: named.format };
+    Ok((stored.clone(), store::open(app)?.table(stored).await?))
+}
+
+fn table_of(batch: &BatchJob) -> Option<StoredTable> {
+    LaunchTerms(&batch.launch()?.env).table()
+}
+
+/// Refuses a table that would give a result the name of a row which has not made it.
+pub(super) async fn corrected_table(
+    app: &App,
+    holder: Holder<'_>,
+    batch: Arc<BatchJob>,
+    named: &TaskTable,
+) -> Result<StoredTable, Refusal> {
+    let earlier = table_of(&batch).filter(|earlier| earlier.format == named.format);
+    let earlier = earlier
+        .ok_or_else(|| Refusal::invalid("table", "the job was not submitted with a table of this format"))?;
+    let earlier = store::open(app)?.table(earlier).await?;
+    let (stored, table) = read_table(app, holder, named).await?;
+    if table.tasks() != earlier.tasks() {
+        let problem = format!(
+            "it has {} rows, and the job has {}; correct rows in their places, or submit a new job",
+            table.tasks(),
+            earlier.tasks()
+        );
+        return Err(Refusal::invalid("table", problem));
+    }
+
+    let compare = move || {
+        let has_used_row =
+            |task: &u32| matches!(batch.phase_of(*task), BatchPhase::Running | BatchPhase::Succeeded);
+        let task =
+            batch.tasks_from(0).filter(has_used_row).find(|task| !earlier.is_kept_by(&table, *task))?;
+        let line = table.label(task)?.line;
+        Some(format!("line {line} has changed, but its task {task} runs or has succeeded"))
+    };
+    let problem = tokio::task::spawn_blocking(compare).await.unwrap_or_else(|error| Some(error.to_string()));
+    problem.map_or(Ok(stored), |problem| Err(Refusal::invalid("table", problem)))
+}
+
+/// Fills in the row of each of these tasks, if the job has a table.
+pub(super) async fn add_rows(app: &App, actor: &Actor, id: &JobId, tasks: Vec<(u32, &mut Option<TaskRow>)>) {
+    let stored = app.state().jobs().get(id).and_then(|job| table_of(job.batch.as_ref()?));
+    let Some(stored) = stored.filter(|_| !tasks.is_empty()) else { return };
+    let is_private = !actor.sees_variables(&app.state(), id);
+    let Ok(store) = store::open(app) else { return };
+    let Ok(Ok(table)) = tokio::time::timeout(ROWS_WAIT, store.table(stored)).await else { return };
+
+    for (task, row) in tasks {
+        *row = table.label(task);
+        if let Some(row) = row.as_mut().filter(|_| is_private) {
+            row.text = None;
+        }
+    }
+}

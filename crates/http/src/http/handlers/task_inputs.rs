@@ -1,0 +1,171 @@
+//! An agent fetches the row of a task, and the results of the jobs in its `input_from`.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::launch_terms::LaunchTerms;
+use slotkeeper_api::task_inputs::{ResultsPage, RowVariables};
+use slotkeeper_model::domain::{
+    self, Allocation, AllocationId, AttemptOutcome, AttemptRecord, BatchPhase, InputSource, JobAttempts,
+    JobId, Launch, TaskManagerId,
+};
+
+use crate::http::access::Actor;
+use crate::http::request::extract::{PathParameters, QueryParameters};
+use crate::http::response::Answer;
+use crate::http::response::error::Refusal;
+use crate::http::routes::routes;
+use crate::http::{App, store};
+use crate::store::service::reading::ResultPosition;
+
+routes! {
+    get_row_of_allocation: Read, WorkerOnly;
+    get_results_for_allocation: Read, WorkerOnly;
+}
+
+const PAGE_BYTES: u64 = 2 << 20;
+const PAGE_TASKS: usize = 500;
+
+fn not_found() -> Refusal {
+    Refusal::new(ProblemCode::NotFound, "the TaskManager has no allocation with such an input")
+}
+
+fn allocation_of(app: &App, path: &PathParameters) -> Result<Arc<Allocation>, Refusal> {
+    let agent: TaskManagerId = path.get("id")?;
+    let id = AllocationId(path.get("allocation_id")?);
+    app.state()
+        .allocations()
+        .get(&id)
+        .filter(|held| held.task_manager == agent)
+        .cloned()
+        .ok_or_else(not_found)
+}
+
+fn launch_of(allocation: &Allocation) -> Result<&Launch, Refusal> {
+    allocation.work.as_ref().and_then(|work| work.launch.as_ref()).ok_or_else(not_found)
+}
+
+/// The line or row of a task that this TaskManager is to start.
+#[utoipa::path(get, path = "/v1/task-managers/{id}/allocations/{allocation_id}/row", tag = "Batches", params(
+        ("id" = String, Path, description = "The TaskManager"),
+        ("allocation_id" = uuid::Uuid, Path, description = "The allocation")),
+    responses((status = 200, body = RowVariables)))]
+pub(crate) async fn get_row_of_allocation(
+    State(app): State<App>,
+    path: PathParameters,
+    query: QueryParameters,
+) -> Result<Answer<RowVariables>, Refusal> {
+    query.finish()?;
+    let held = allocation_of(&app, &path)?;
+    let stored = LaunchTerms(&launch_of(&held)?.env).table().ok_or_else(not_found)?;
+
+    let table = store::open(&app)?.table(stored).await?;
+    let env = held.task.as_ref().and_then(|task| table.variables(task.index)).ok_or_else(not_found)?;
+    Ok(Answer::read(app.services.replica.revision(), RowVariables { env }))
+}
+
+/// The number of an attempt's record, and a place in its results.
+fn parse_cursor(text: &str) -> Option<(u64, ResultPosition)> {
+    let [record, file, offset] = text.split('-').collect::<Vec<_>>()[..] else { return None };
+    Some((record.parse().ok()?, ResultPosition { file: file.parse().ok()?, offset: offset.parse().ok()? }))
+}
+
+/// A page of the stored results of a job that this allocation names in `input_from`.
+///
+/// While a result is still on its way to the store: `store_unavailable`. If one is lost: `output_removed`.
+#[utoipa::path(get, path = "/v1/task-managers/{id}/allocations/{allocation_id}/inputs/{job_id}", tag = "Batches", params(
+        ("id" = String, Path, description = "The TaskManager"),
+        ("allocation_id" = uuid::Uuid, Path, description = "The allocation"),
+        ("job_id" = String, Path, description = "The earlier job"),
+        ("cursor" = Option<String>, Query, description = "`next_cursor` of the page before")),
+    responses((status = 200, body = ResultsPage)))]
+pub(crate) async fn get_results_for_allocation(
+    State(app): State<App>,
+    actor: Actor,
+    path: PathParameters,
+    mut query: QueryParameters,
+) -> Result<Answer<ResultsPage>, Refusal> {
+    let cursor =
+        query.take_with("cursor", |text| parse_cursor(text).ok_or("it is no `next_cursor`".to_owned()))?;
+    query.finish()?;
+    let job: JobId = path.get("job_id")?;
+    let held = allocation_of(&app, &path)?;
+    let source = launch_of(&held)?.input_sources().find(|source| source.job == job).ok_or_else(not_found)?;
+    let attempts = complete_attempts(&app.state(), &source)?;
+
+    let store = store::open(&app)?;
+    let (first, mut start) = cursor.unwrap_or_default();
+    let mut page = ResultsPage::default();
+    let mut bytes_left = PAGE_BYTES;
+    for (number, record) in attempts.records.range(first..) {
+        let start = std::mem::take(&mut start);
+        if !has_succeeded(record) {
+            continue;
+        }
+
+        let mut rest = Some(start);
+        if page.tasks.len() < PAGE_TASKS {
+            let read = store.results(&job, (record.task, record.allocation), start, &mut bytes_left).await?;
+            let Some((results, unread)) = read else {
+                return Err(not_stored(&app, &actor, &job, record).await?);
+            };
+            page.tasks.push(results);
+            rest = unread;
+        }
+        if let Some(ResultPosition { file, offset }) = rest {
+            page.next_cursor = Some(format!("{number}-{file}-{offset}"));
+            break;
+        }
+    }
+    Ok(Answer::read(app.services.replica.revision(), page))
+}
+
+fn has_succeeded(record: &AttemptRecord) -> bool {
+    record.outcome == AttemptOutcome::Succeeded
+}
+
+/// The records of a job, if they have a succeeded attempt of every task.
+fn complete_attempts(state: &domain::State, source: &InputSource) -> Result<JobAttempts, Refusal> {
+    let id = &source.job;
+    let lost = |problem: &str| Refusal::new(ProblemCode::OutputRemoved, format!("job `{id}` {problem}"));
+    let batch = source.batch_in(state).ok_or_else(|| lost("was deleted"))?;
+    // A wait could hold the very slot that the other job needs.
+    if batch.phase() != BatchPhase::Succeeded {
+        return Err(lost("has not made its lost results again yet; retry this job afterwards"));
+    }
+
+    let is_complete = |own: &&JobAttempts| {
+        let has_all = own.dropped == 0 && own.records.len() == batch.spec.tasks as usize;
+        has_all
+            || own.records.values().filter(|record| has_succeeded(record)).count()
+                == batch.spec.tasks as usize
+    };
+    state
+        .attempts_of(id)
+        .filter(is_complete)
+        .cloned()
+        .ok_or_else(|| lost("no longer has the records of all its tasks"))
+}
+
+/// A task with only optional results succeeds before their upload.
+async fn not_stored(
+    app: &App,
+    actor: &Actor,
+    job: &JobId,
+    record: &AttemptRecord,
+) -> Result<Refusal, Refusal> {
+    let results = format!("the results of task {} of job `{job}`", record.task);
+    let is_on_its_way = super::output::awaits_upload(app, actor, job, record).await?;
+    let has_arrived =
+        store::open(app)?.index(job).await?.is_some_and(|(_, index)| index.has(record.allocation));
+
+    Ok(if is_on_its_way || has_arrived {
+        Refusal::new(ProblemCode::StoreUnavailable, format!("{results} are not in the store yet"))
+    } else {
+        let problem = format!(
+            "{results} are lost or have expired; `slotkeeper jobs retry {job}` makes lost ones again"
+        );
+        Refusal::new(ProblemCode::OutputRemoved, problem)
+    })
+}
