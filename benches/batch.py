@@ -5,6 +5,7 @@
   budget   the processor time of a task of `secured`, by process
   traffic  the bytes that the leader sends to all parties, for a task of `secured` with 6 KB of variables
   scale    ten times as many tasks against --tasks, each on a new cluster
+  rows     `submit --each-row` and `jobs get` with 10,000 and 100,000 rows, on the cluster of `secured`
   follow   from a printed line to the output of `logs --follow`
   copy     how much the peak resident memory of any process grows during `cp`; for `cp` itself, above a copy of one byte
 
@@ -28,6 +29,7 @@ from pathlib import Path
 import short_tasks
 from cluster import BARE_PROGRAM, Cluster, between, cluster, parser, run
 from harness import PROGRAM, clean_environment
+from tables import rows
 from task_costs import budget, traffic
 
 TASKS, SLOTS, LINES, MIB = 2000, 16, 100, 1024
@@ -147,7 +149,7 @@ def copy(options: Namespace) -> None:
 
 
 def main() -> None:
-    parts = {part.__name__: part for part in (rate, budget, traffic, scale, follow, copy)}
+    parts = {part.__name__: part for part in (rate, budget, traffic, scale, rows, follow, copy)}
     line = parser(__doc__)
     line.add_argument("--parts", nargs="+", choices=parts, default=list(parts), help="what to measure (all)")
     line.add_argument("--tasks", type=between(1, 10_000), default=TASKS, help=f"for rate and scale ({TASKS})")
