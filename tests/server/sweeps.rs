@@ -19,6 +19,7 @@ fn values_arrive_unchanged_and_a_corrected_table_keeps_the_succeeded_rows() {
     site.refuses(r"printf 'name,code\na,0\nb,0' | sk jobs retry job --each-row -", "line 2 has changed");
     site.refuses(r"printf 'name,code\nb,0' | sk jobs retry job --each-row -", "it has 1 rows");
     site.prints("LC_ALL=C sed 's/;3/;0/' t.csv | sk jobs retry job --each-row -; sk wait job job");
+    assert!(site.prints("sk jobs get job").contains("task 1 (line 5), attempt 1"));
 
     let some = "seq 5 9 | sk submit some --each-line - --array 3 --wait -- printenv SLOTKEEPER_TASK_INPUT";
     assert_eq!(site.prints(&format!("{some} >&2; sk logs some")), "8");

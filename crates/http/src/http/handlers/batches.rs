@@ -193,18 +193,22 @@ pub(crate) async fn get_batch(
     let id: JobId = path.get("job_id")?;
     job_waits::for_batch(&app, &actor, &id, wait).await;
 
-    let (revision, mut body) = {
+    let (revision, mut body, corrected_at) = {
         let state = app.state();
         let batch = batch_of(&state, &id)?;
         let mut body = batches::batch(&state, &id, batch);
         body.blocked_by = batches::blocked_by(&state, batch);
         actor.hide_private(&state, &id, body.launch.as_mut());
-        (state.revision(), body)
+        (state.revision(), body, batch.controls.table_corrected_at.map(render::timestamp))
     };
 
     body.never_fits = never_fits(&app, &actor, &id).await.unwrap_or_default();
     let rows = body.failures.iter_mut().map(|failure| (failure.task, &mut failure.row)).collect();
     batch_inputs::add_rows(&app, &actor, &id, rows).await;
+
+    // An attempt before the table was corrected may have had other values.
+    let earlier = body.failures.iter_mut().filter(|failure| Some(failure.ended_at) <= corrected_at);
+    earlier.filter_map(|failure| failure.row.as_mut()).for_each(|row| row.text = None);
     Ok(Answer::read(revision, body))
 }
 

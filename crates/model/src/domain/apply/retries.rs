@@ -64,6 +64,7 @@ impl Transaction<'_> {
         self.check_retry(id)?;
         let overrides = if has_change { Some(self.overrides_after(id, &units, change)?) } else { None };
 
+        let now = self.state.now;
         self.withdraw_successes(id, lost);
         self.change_batch(id, |batch| {
             if let Some(overrides) = overrides {
@@ -74,6 +75,7 @@ impl Transaction<'_> {
                 && let Some(launch) = &mut Arc::make_mut(work).launch
             {
                 launch.env.insert(Launch::TABLE.to_owned(), table.to_string());
+                batch.controls.table_corrected_at = Some(now);
             }
         });
         self.update_slot_terms(id);

@@ -110,6 +110,9 @@ pub struct Controls {
     pub(crate) stays_until: Option<LogicalTime>,
     #[serde(with = "level_6")]
     pub(crate) overrides: Option<Arc<Overrides>>,
+    /// When a retry last replaced its table.
+    #[serde(with = "level_6")]
+    pub table_corrected_at: Option<LogicalTime>,
 }
 
 impl BatchJob {
