@@ -46,8 +46,8 @@ def test_a_required_result_must_be_new_and_whole(lab):
     (lab.folder / "project/out/model").write_text("old")
     cases = [
         ("true", "missing", 1, "no file matches `missing`"),
-        ("true", "out", 1, "came with `--dir`"),
-        ("echo x >out/log", "out", 0, "`out/model` came with `--dir`"),
+        ("true", "out", 1, "came with the upload"),
+        ("echo x >out/log", "out", 0, "`out/model` came with the upload"),
         ("printf old >out/model", "out", 0, ""),
         ("gzip out/model", "out/*.gz", 0, ""),
         ("touch out/a out/b; chmod 0 out/b", "out", 1, "`out/b` cannot be read"),

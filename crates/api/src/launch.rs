@@ -31,6 +31,14 @@ object_only! { Launch }
 /// The shells that take a script after `-c`.
 pub const SHELLS: [&str; 7] = ["sh", "bash", "dash", "ash", "ksh", "mksh", "zsh"];
 
+/// The JSON with a Slurm job's options, if these arguments are those of such a job.
+pub fn slurm_description(arguments: &[String]) -> Option<&str> {
+    match arguments {
+        [_, _, _, _, slurm, node, json, ..] if slurm == "slurm" && node == "node" => Some(json),
+        _ => None,
+    }
+}
+
 impl Launch {
     /// The first argument, if `sh -c` would run it as a script that reads none of the further ones.
     #[doc(hidden)] // Internal.

@@ -84,12 +84,7 @@ impl Description {
 
     /// `None` for a batch that `slotkeeper submit` has made.
     pub fn of_command(words: &[String]) -> Option<Self> {
-        match words {
-            [_, _, _, _, slurm, node, json, ..] if slurm == "slurm" && node == "node" => {
-                serde_json::from_str(json).ok()
-            }
-            _ => None,
-        }
+        serde_json::from_str(slotkeeper_api::launch::slurm_description(words)?).ok()
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use slotkeeper_api::images::UNUSABLE_IMAGE;
 use slotkeeper_api::launch::Launch;
+use slotkeeper_api::launch::slurm_description;
 use slotkeeper_api::work_files::{WorkFiles, output_path};
 
 use super::container::start::Start;
@@ -16,7 +17,6 @@ use super::owner::Identity;
 use super::protocol::{JobPaths, Plan};
 use super::{Launcher, Launches, Resolved, arguments, locked, secrets, tree};
 use crate::agent::work::{GPU, Work};
-use crate::slurm::description::Description;
 
 /// The variable that names a directory which is removed when the process has ended.
 const SCRATCH: &str = "SLOTKEEPER_SCRATCH_DIR";
@@ -45,7 +45,7 @@ impl Launches {
         let terms = launch.terms();
         let files = terms.files().map_err(|error| error.to_string())?;
         // A Slurm job gets the variables that Slurm would give it.
-        let is_plain_task = work.task().is_some() && Description::of_command(&launch.args).is_none();
+        let is_plain_task = work.task().is_some() && slurm_description(&launch.args).is_none();
         let mut env = default_variables(launcher, image.is_some(), is_plain_task);
         env.extend(["USER", "LOGNAME"].map(|variable| (variable.to_owned(), account.name.clone())));
         env.insert("HOME".to_owned(), text(self.work_dir.of(work.allocation_id).scratch())?);

@@ -114,7 +114,7 @@ impl Survey {
             .iter()
             .filter(|(path, found)| uploaded.contains(&(path.to_string(), stamp_of(found))))
             .collect();
-        let as_old = |path: &str| format!("`{path}` came with `--dir`, and the task has not written it");
+        let as_old = |path: &str| format!("`{path}` came with the upload, and the task has not written it");
         if found.files.is_empty() {
             return self.note_absent(format!("no file matches `{pattern}`"), is_required);
         }

@@ -44,8 +44,8 @@ pub(super) struct Reaped {
 }
 
 impl Reaped {
-    /// The peak of its largest process. The kernel's figure starts at the supervisor's, from the moment before
-    /// the program ran, so a lower peak is not known.
+    /// The peak of its largest process. The kernel's figure starts at the supervisor's, from the moment
+    /// before the program ran, so a lower peak is not known.
     pub(super) fn own_peak_bytes(self) -> Option<u64> {
         /// The kernel's counters are not exact.
         const MARGIN_BYTES: u64 = 1 << 20;
