@@ -70,6 +70,9 @@ async fn a_worker_forgets_the_oldest_unused_launches() {
 
     let mut sent = Vec::new();
     for job in 2..=35 {
+        // On a slow machine, the loop outlasts the worker's lease.
+        let heartbeat = json!({"epoch": last["epoch"], "generation": 0});
+        api.post("/v1/task-managers/tm/heartbeat?omit_allocations=true", heartbeat).await.expect(200);
         api.post("/v1/jobs", submission(1, &job.to_string())).await.expect(201);
         last = changes(&api, &last).await;
         sent.push(last["changed"][0]["launch_id"].clone());

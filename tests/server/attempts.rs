@@ -268,7 +268,8 @@ fn processes_that_a_task_leaves_behind_may_finish_and_a_kill_is_reported() {
 fn every_attempt_has_a_record_and_a_log_also_after_a_leader_change() {
     let site = Site::on_dev("slots = 2\nisolation = 'off'", &[]).with_all_servers();
     let _agent = site.agent(&[]);
-    let script = "echo attempt $SLOTKEEPER_ATTEMPT; dd if=/dev/zero of=/dev/null bs=60000000 count=1 2>/dev/null; \
+    // Without a cgroup, only a peak above the supervisor's own is known.
+    let script = "echo attempt $SLOTKEEPER_ATTEMPT; dd if=/dev/zero of=/dev/null bs=200000000 count=1 2>/dev/null; \
                   [ $SLOTKEEPER_ATTEMPT$SLOTKEEPER_TASK_INDEX != 11 ] || exit 3";
     site.submit("sweep", "--tasks 2 --retries 1", script);
     assert_eq!(site.wait("sweep").0, Some(0));
@@ -278,7 +279,7 @@ fn every_attempt_has_a_record_and_a_log_also_after_a_leader_change() {
         attempts.iter().map(|end| json!([end["task"], end["outcome"], end["exit_code"]])).collect();
     assert_eq!(ends, [json!([0, "succeeded", 0]), json!([1, "failed", 3]), json!([1, "succeeded", 0])]);
     for attempt in &attempts {
-        assert!(attempt["memory_peak_bytes"].as_u64().unwrap() >= 60_000_000, "{attempt}");
+        assert!(attempt["memory_peak_bytes"].as_u64().unwrap() >= 200_000_000, "{attempt}");
         assert!(
             attempt["task_manager_id"] == "w"
                 && attempt["started_at"].as_str() < attempt["ended_at"].as_str()

@@ -166,6 +166,10 @@ fn has_all(answer: &Value, stored: &Value, deadlines: &[&str]) -> bool {
         (Value::Number(answer), Value::Number(stored)) if answer.is_f64() => {
             answer.as_f64() == stored.as_f64()
         }
+        // Releases before 0.6 put these words before the cause of `never_fits`.
+        (Value::String(answer), Value::String(stored)) if stored.starts_with("even on the empty fleet: ") => {
+            stored.split_once(" are free; ").is_some_and(|(_, cause)| cause == answer)
+        }
         (answer, stored) => answer == stored,
     }
 }
