@@ -12,12 +12,15 @@ from harness import PATIENCE_SECONDS, PROGRAM, TOP, Fleet, Security, free_ports,
 HA_FACTORY = "io.slotkeeper.flink.SlotkeeperHaServicesFactory"
 # These options save about a third of a short-lived JVM's processor time.
 CHEAP_JVM = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xshare:auto"
-# Small processes on free ports. The fixed restart delay does not grow over repeated faults, as the default one does.
-FLINK_OPTIONS = {
+# Small processes on free ports.
+SMALL_PROCESSES = {
     "env.java.opts.jobmanager": CHEAP_JVM,
     "env.java.opts.taskmanager": CHEAP_JVM,
     "rest.bind-port": "0",
     "taskmanager.memory.managed.size": "16m",
+}
+# The fixed restart delay does not grow over repeated faults, as the default one does.
+FLINK_OPTIONS = SMALL_PROCESSES | {
     "restart-strategy.type": "fixed-delay",
     "restart-strategy.fixed-delay.attempts": "1000",
     "restart-strategy.fixed-delay.delay": "1s",
@@ -134,12 +137,12 @@ def dashed(options):
 class Launched:
     """A cluster that `slotkeeper flink up` starts."""
 
-    def __init__(self, slotkeeper, name):
-        self.slotkeeper, self.name = slotkeeper, name
+    def __init__(self, slotkeeper, name, base_options=FLINK_OPTIONS):
+        self.slotkeeper, self.name, self.base_options = slotkeeper, name, base_options
 
     def up_arguments(self, *arguments, options=()):
         memory = ["--jobmanager-memory", "900m", "--taskmanager-memory", "1g"]
-        return ["flink", "up", self.name, *memory, *dashed({**FLINK_OPTIONS, **dict(options)}), *arguments]
+        return ["flink", "up", self.name, *memory, *dashed({**self.base_options, **dict(options)}), *arguments]
 
     def up(self, *arguments, options=()):
         return self.slotkeeper.cli(*self.up_arguments(*arguments, options=options))

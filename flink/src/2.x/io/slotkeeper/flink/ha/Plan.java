@@ -10,11 +10,17 @@ import org.apache.flink.runtime.jobgraph.JobGraph;
 import org.apache.flink.runtime.jobgraph.JobResourceRequirements;
 import org.apache.flink.runtime.jobgraph.JobType;
 import org.apache.flink.runtime.jobgraph.SavepointRestoreSettings;
+import org.apache.flink.runtime.jobgraph.tasks.CheckpointCoordinatorConfiguration;
 import org.apache.flink.streaming.api.graph.ExecutionPlan;
 import org.apache.flink.streaming.api.graph.StreamGraph;
 import org.apache.flink.util.InstantiationUtil;
 
-/** A job as a program submits it to Flink 2. */
+/**
+ * A job as a program submits it to Flink 2.
+ *
+ * <p>A {@link StreamGraph} that has come over REST has no nodes, execution config or state backend until its
+ * job starts. Flink's methods that read those work only on the copy in {@link #graph}.
+ */
 public final class Plan {
     private final ExecutionPlan plan;
 
@@ -35,7 +41,7 @@ public final class Plan {
     }
 
     public boolean takesCheckpoints() {
-        return plan.isCheckpointingEnabled() && !isBatch();
+        return checkpointIntervalMs() > 0 && !isBatch();
     }
 
     public Configuration configuration() {
@@ -48,8 +54,15 @@ public final class Plan {
 
     /** 0 without periodic checkpoints. */
     public long checkpointIntervalMs() {
-        return plan instanceof StreamGraph && plan.isCheckpointingEnabled()
-                ? ((StreamGraph) plan).getCheckpointConfig().getCheckpointInterval()
+        if (plan instanceof StreamGraph) {
+            // Its `isCheckpointingEnabled` and `getCheckpointingSettings` read the nodes. These are their limits.
+            long intervalMs = ((StreamGraph) plan).getCheckpointConfig().getCheckpointInterval();
+            boolean isEnabled = intervalMs >= CheckpointCoordinatorConfiguration.MINIMAL_CHECKPOINT_TIME
+                    && intervalMs < CheckpointCoordinatorConfiguration.DISABLED_CHECKPOINT_INTERVAL;
+            return isEnabled ? intervalMs : 0;
+        }
+        return plan.isCheckpointingEnabled()
+                ? plan.getCheckpointingSettings().getCheckpointCoordinatorConfiguration().getCheckpointInterval()
                 : 0;
     }
 
