@@ -143,6 +143,8 @@ public final class ApplicationState {
     /** The automatic starts since then, and the time of the next one or null. */
     int failures;
     Long restartAt;
+    /** The newest text of {@link Notifications}, or null. */
+    String notification;
 
     /** The trigger id of the checkpoint or savepoint of {@code SAVING}, and the term of the JobManager that takes it. */
     String trigger;

@@ -50,6 +50,7 @@ public final class Deployment {
     public final Savepoints savepoints;
     final DeclaredJob jobManagers;
     final Commits commits = new Commits(this);
+    final Notifications notifications = new Notifications(this);
     final Stopwatch inPhase = new Stopwatch();
     public final long term;
 
@@ -76,10 +77,13 @@ public final class Deployment {
                 save();
             }
         }
+        // The last controller may have ended between the two writes of `save`.
+        notifications.publish();
     }
 
     void save() throws ApiException {
         election.putJson(term, ApplicationState.KEY, state);
+        notifications.publish();
     }
 
     void enter(ApplicationState.Phase phase) throws ApiException {

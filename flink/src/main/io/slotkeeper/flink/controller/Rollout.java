@@ -346,11 +346,20 @@ final class Rollout {
                 state.warn("if it cannot read the failed version's state, apply it with `--from "
                         + state.stablePath + "`");
             }
+            // If the job has ended, `stopIfEnded` reports this same failure in the next step.
+            if (deployment.cluster.get("result").isEmpty()) {
+                deployment.notifications.noteFailure(state.version, "Flink keeps trying to run it");
+            }
             // This version has worked before, so the cause may be outside it. Flink keeps trying.
             answer(Phase.RUNNING);
             return;
         }
         state.conclude(state.version, state.stableVersion == 0 ? "failed" : "rolled_back", cause);
+        // Otherwise a rollback that has been reported goes on from earlier state.
+        if (state.version != state.stableVersion) {
+            deployment.notifications.noteFailure(state.version,
+                    state.stableVersion == 0 ? "is stopped" : "is rolled back to version " + state.stableVersion);
+        }
         state.endsAs = Phase.FAILED;
         if (state.stableVersion != 0) {
             state.next = deployment.newRun(state.stableVersion);
@@ -369,6 +378,8 @@ final class Rollout {
         state.fail(version == 0 ? "" : "version " + version + " failed: ", cause);
         if (version != 0) {
             state.conclude(version, "failed", cause);
+            deployment.notifications.noteFailure(
+                    version, state.run == null ? "is not started" : "does not replace the running job");
         }
         state.pendingVersion = 0;
         state.next = null;
@@ -401,11 +412,7 @@ final class Rollout {
             state.endsAs = Phase.FINISHED;
             choice.finish(run);
         } else {
-            state.endsAs = Phase.FAILED;
-            state.fail("", causeOf(result.get()));
-            if (run.specification.heals) {
-                healing.schedule();
-            }
+            failRun(causeOf(result.get()), run.specification.heals);
         }
         enter(Phase.SWITCHING);
         return true;
@@ -415,12 +422,19 @@ final class Rollout {
     boolean stopIfStalled(RunView run) throws ApiException {
         Optional<String> stall = healing.stall(run);
         if (stall.isPresent()) {
-            state.endsAs = Phase.FAILED;
-            state.fail("", stall.get());
-            healing.schedule();
+            failRun(stall.get(), true);
             enter(Phase.SWITCHING);
         }
         return stall.isPresent();
+    }
+
+    private void failRun(String cause, boolean startsAgain) throws ApiException {
+        state.endsAs = Phase.FAILED;
+        state.fail("", cause);
+        deployment.notifications.noteFailure(state.version, startsAgain ? "will be restarted" : "is stopped");
+        if (startsAgain) {
+            healing.schedule();
+        }
     }
 
     private boolean hasStoppedWithSavepoint() throws ApiException {

@@ -46,6 +46,8 @@ public final class Specification {
     boolean heals;
     /** The file's own word on that, or null. Only the command line reads it. */
     Boolean restartFailed;
+    /** Whether a failure or a rollback sends a notification. */
+    boolean notifiesFailure;
     /** 0 if a stalled job is left alone. */
     long stalledAfterMs;
     /** 0 if an upgrade may start from a checkpoint of any age. */
