@@ -125,6 +125,11 @@ pub mod launch {
     pub use slotkeeper_api::launch::{Exit, Launch, OnDisconnect};
 }
 
+/// The events of a job that can be reported.
+pub mod notifications {
+    pub use slotkeeper_api::notifications::{NotifyEvent, UnknownEvent};
+}
+
 /// The output and the files of launched processes, which the leader reads from their agents.
 pub mod output {
     pub use slotkeeper_api::output::{
@@ -164,6 +169,7 @@ pub mod problem {
 
 /// JSON types for queues.
 pub mod queues {
+    pub use slotkeeper_api::queue_limits::{QueueLimits, QueueView};
     pub use slotkeeper_api::queues::{
         ChangeQueues, PatchQueue, PutQueue, Queue, QueueDeleted, QueueOrdering, QueueSpec, QueueState,
         QueuesChanged, ResourceSeconds,

@@ -35,7 +35,7 @@ const MODULES: [(&str, &[&str]); 16] = [
 ];
 
 /// A library, and the only modules that may name it. The manifests keep it out of the other crates.
-const CRATE_HOMES: [(&str, &[&str]); 13] = [
+const CRATE_HOMES: [(&str, &[&str]); 15] = [
     ("bincode", &["codec"]),
     ("lz4_flex", &["codec"]),
     ("microlp", &["solver"]),
@@ -45,7 +45,9 @@ const CRATE_HOMES: [(&str, &[&str]); 13] = [
     ("hyper", &["http"]),
     ("hyper_util", &["http"]),
     ("httparse", &["http", "client"]),
-    ("reqwest", &["client", "provider", "store"]),
+    ("reqwest", &["client", "oidc", "provider", "store"]),
+    ("croner", &["leader"]),
+    ("jsonwebtoken", &["http"]),
     ("object_store", &["store"]),
     ("tracing_subscriber", &["telemetry"]),
     ("prometheus_client", &["telemetry"]),

@@ -58,6 +58,7 @@ pub fn examples() -> Vec<ExtendedCommand> {
         after: vec![Dependency { job: job("other"), awaits: AwaitedEnd::Failure }],
         hold: true,
         max_failures: Some(2),
+        ..BatchOptions::default()
     };
     vec![
         with_details(put("job"), Some("alice"), Some(Some("nightly run"))),

@@ -18,6 +18,7 @@ mod own_strategy;
 mod packing;
 mod pools;
 mod saving;
+mod schedules;
 mod sharing;
 mod store;
 mod stored_directories;

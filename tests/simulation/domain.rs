@@ -12,7 +12,7 @@ use crate::tally::{self, Effect};
 use crate::trace;
 use crate::world::World;
 
-const PLACES: usize = 3;
+pub const PLACES: usize = 3;
 const TROUBLE_MS: u64 = 20_000;
 const BRIEF_TROUBLE_MS: u64 = 3_000;
 
@@ -51,8 +51,8 @@ pub const EFFECTS: [(Effect, u64); 31] = [
     (Effect::Sharing(Case::GangPreempted), 10),
 ];
 
-struct Domain {
-    world: World,
+pub struct Domain {
+    pub world: World,
     log: IdealLog,
     /// When each crashed node restarts.
     back_at_ms: [Option<u64>; PLACES],
@@ -77,11 +77,8 @@ fn run_for(seed: u64, trouble_ms: u64) -> String {
     } else if seed.is_multiple_of(5) {
         world.compete_for_the_quota();
     }
-    let log = IdealLog::new(PLACES, world.draw.fork());
-    let mut domain = Domain { world, log, back_at_ms: [None; PLACES], elect_at_ms: Some(5) };
-    for place in 0..PLACES {
-        domain.boot(place);
-    }
+
+    let mut domain = Domain::new(world);
     while domain.world.now_ms < trouble_ms {
         domain.trouble();
         domain.step();
@@ -114,7 +111,26 @@ fn step(world: &mut World, log: &IdealLog, elect_at_ms: &mut Option<u64>) {
 }
 
 impl Domain {
-    fn step(&mut self) {
+    pub fn new(mut world: World) -> Self {
+        let log = IdealLog::new(PLACES, world.draw.fork());
+        let mut domain = Self { world, log, back_at_ms: [None; PLACES], elect_at_ms: Some(5) };
+        for place in 0..PLACES {
+            domain.boot(place);
+        }
+        domain
+    }
+
+    /// Crashes every server for this time.
+    pub fn outage(&mut self, for_ms: u64) {
+        for place in 0..PLACES {
+            if self.world.servers[place].is_some() {
+                self.crash(place);
+            }
+            self.back_at_ms[place] = Some(self.world.now_ms + for_ms);
+        }
+    }
+
+    pub fn step(&mut self) {
         step(&mut self.world, &self.log, &mut self.elect_at_ms);
     }
 
@@ -160,7 +176,7 @@ impl Domain {
         self.back_at_ms[place] = Some(self.world.now_ms + self.world.draw.within(5..=3_000));
     }
 
-    fn trouble(&mut self) {
+    pub fn trouble(&mut self) {
         self.world.trouble_outside();
         self.come_back();
         let draw = &mut self.world.draw;
@@ -187,7 +203,7 @@ impl Domain {
         }
     }
 
-    fn calm_down(&mut self) {
+    pub fn calm_down(&mut self) {
         for place in 0..PLACES {
             if self.back_at_ms[place].take().is_some() {
                 self.boot(place);

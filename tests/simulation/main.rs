@@ -22,6 +22,7 @@ mod operator;
 mod oracle;
 mod planted;
 mod runner;
+mod schedules;
 mod store;
 mod tally;
 mod tenants;
@@ -73,4 +74,15 @@ fn an_unfit_leader_hands_over_and_a_fit_one_stays() {
 fn the_replicated_store_keeps_every_acknowledged_object() {
     let test = "the_replicated_store_keeps_every_acknowledged_object";
     runner::run_seeds(test, by_tier(1, 4), store::run, &Coverage { seeds: 100, least: &store::EFFECTS });
+}
+
+#[test]
+fn no_scheduled_run_is_repeated_and_none_comes_in_a_burst() {
+    let test = "no_scheduled_run_is_repeated_and_none_comes_in_a_burst";
+    runner::run_seeds(
+        test,
+        by_tier(1, 4),
+        schedules::run,
+        &Coverage { seeds: 100, least: &schedules::EFFECTS },
+    );
 }

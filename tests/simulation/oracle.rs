@@ -14,6 +14,7 @@ use slotkeeper::replica::Replica;
 use slotkeeper::testing::{self, BatchControl, BatchPhase, ExtendedCommand, Operation, Round};
 
 use crate::losses::Loss;
+use crate::schedules::ScheduleRules;
 use crate::sharing_rules::Rules;
 use crate::start_rules::StartRules;
 use crate::tally::{self, Effect};
@@ -50,6 +51,7 @@ pub struct Oracle {
     cancelled: BTreeSet<AllocationId>,
     pub rules: Rules,
     starts: StartRules,
+    pub schedules: ScheduleRules,
     pub records: u64,
 }
 
@@ -70,6 +72,7 @@ impl Oracle {
             cancelled: BTreeSet::new(),
             rules: Rules::default(),
             starts: StartRules::default(),
+            schedules: ScheduleRules::default(),
             records: 0,
         }
     }
@@ -97,6 +100,7 @@ impl Oracle {
             self.answered(step.key.as_ref().map(|key| &key.key), outcome);
             self.check_details(&step.operation, outcome);
             self.check_digest(&step.operation, outcome, &previous);
+            self.schedules.check(&step.operation, outcome, &self.state);
             self.note_cancellation(&step.operation, outcome, &previous);
             if let Some(Command::RegisterTaskManager { id, .. }) = step.operation.released()
                 && let Err(Rejection::TaskManagerIdInUse(_) | Rejection::WorkMayStillRun(_)) =

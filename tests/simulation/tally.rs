@@ -80,6 +80,12 @@ pub enum Effect {
     LostMachine,
     /// A worker got only the changed part of its list.
     PartialList,
+    /// A schedule submitted a run.
+    ScheduledRun,
+    /// One run stood for several dates, after an outage or a jump of the clock.
+    MadeUpRun,
+    /// A schedule's next run was moved after a jump of the clock.
+    Rescheduled,
     /// A round had a case of the rules of sharing.
     Sharing(#[allow(dead_code, reason = "the tally reads its name")] Case),
 }

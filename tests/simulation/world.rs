@@ -85,6 +85,13 @@ impl World {
         self.agents.iter_mut().for_each(|agent| agent.failed_starts_percent = 1);
     }
 
+    /// Leaves one agent, and no client or candidate, so that long times pass quickly.
+    pub fn keep_quiet(&mut self) {
+        self.clients.clear();
+        self.agents.truncate(1);
+        self.candidates.is_active = false;
+    }
+
     pub fn compete_for_the_quota(&mut self) {
         for client in &mut self.clients {
             client.load = Load::Competing;
@@ -223,6 +230,7 @@ impl World {
                     - WALL_OFFSET_MAX_MS.cast_signed();
                 trace::note(&format!("the wall clock of server {place} is off by {offset_ms} ms"));
                 tally::saw(Effect::ClockJump);
+                self.oracle.schedules.note_clock_jump();
                 self.servers[place].as_ref().expect("it runs").machine.set_wall_offset_ms(offset_ms);
             }
         }

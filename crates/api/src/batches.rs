@@ -17,6 +17,7 @@ use super::ids::{AllocationId, JobId, StrategyName, TaskManagerId};
 use super::job_options::{Memory, TaskIndexes, TimeLimit};
 use super::launch::{Exit, Launch};
 use super::launch_options::with_launch_options;
+use super::notifications::NotifyEvent;
 use super::resources::Profile;
 use super::tables::{TableFormat, TaskRow, TaskTable};
 use super::tolerant::{self, Fallback};
@@ -133,6 +134,18 @@ pub struct BatchRequest {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub input_from: Vec<JobId>,
+    /// No task starts before this date. It needs feature level 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub begin: Option<Timestamp>,
+    /// The events to report to the operator's receiver. The cluster ignores them if it has none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(max_items = 16)]
+    pub notify: Vec<NotifyEvent>,
+    /// An address that each notification passes on. The receiver decides whether to use it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(max_length = 256)]
+    pub mail_user: Option<String>,
 }
 }
 
@@ -180,6 +193,9 @@ impl BatchRequest {
             stderr: None,
             table: None,
             input_from: Vec::new(),
+            begin: None,
+            notify: Vec::new(),
+            mail_user: None,
         }
     }
 }
@@ -248,7 +264,7 @@ pub struct BatchProgress {
     pub failed: u32,
     /// Tasks that were cancelled, alone or with the batch.
     pub cancelled: u32,
-    /// Why no task starts: `hold` or `dependency`.
+    /// Why no task starts: `hold`, `begin` or `dependency`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<String>,
     /// Those of `waiting` that are members of a running gang, and have ended.
@@ -334,6 +350,13 @@ pub struct Batch {
     /// Why it, or a job that it waits for, cannot start on the present fleet. Only the leader knows that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub never_fits: Option<NeverFits>,
+    /// The date before which no task starts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub begin: Option<Timestamp>,
+    /// The events that it reports. It is empty if the cluster had no receiver at the submission.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notify: Vec<String>,
 }
 
 /// A machine that a batch keeps away from.

@@ -256,20 +256,7 @@ pub struct PutQueue {
 
 impl From<PutQueue> for QueueSpec {
     fn from(old: PutQueue) -> Self {
-        Self {
-            maximum: old.maximum,
-            state: old.state,
-            parent: None,
-            weight: None,
-            guaranteed: None,
-            borrowing_limit: None,
-            lending_limit: None,
-            ordering: None,
-            running_jobs_max: None,
-            pending_max: None,
-            priority_max: None,
-            strategy: None,
-        }
+        Self { maximum: old.maximum, state: old.state, ..Self::default() }
     }
 }
 

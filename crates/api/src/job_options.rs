@@ -53,6 +53,11 @@ impl Memory {
         let size = MemorySize::parse(text)?;
         if text.contains(char::is_alphabetic) { Ok(Self(size)) } else { Err(NEEDS_UNIT.to_owned()) }
     }
+
+    /// The amount.
+    pub fn bytes(self) -> u64 {
+        self.0.bytes
+    }
 }
 
 impl From<Memory> for String {

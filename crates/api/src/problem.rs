@@ -165,6 +165,8 @@ problem_codes! {
     NoStore = "no_store", 409, false, "The cluster has no store";
     /// The store is slow, full or away.
     StoreUnavailable = "store_unavailable", 409, true, "The store cannot be used now";
+    /// The identity provider of single sign-on does not answer as it should.
+    IdentityProviderUnavailable = "identity_provider_unavailable", 409, true, "The identity provider cannot be used now";
     /// More bytes than the limit.
     BodyTooLarge = "body_too_large", 413, false, "The request is too large";
     /// The idempotency key was used for a different request.

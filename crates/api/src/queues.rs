@@ -7,6 +7,7 @@ use slotkeeper_model::domain::ids::Name;
 use slotkeeper_model::domain::ids::{QueueName, Revision, StrategyName};
 use utoipa::ToSchema;
 
+use super::job_options::{Memory, TimeLimit};
 use super::objects::unique_map;
 use super::resources::{Ceiling, Used};
 use super::tolerant::{self, Fallback};
@@ -71,6 +72,21 @@ pub struct QueueSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub strategy: Option<StrategyName>,
+    /// The time limit of a batch, `run` or `shell` that names none; missing is the parent's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, example = "1h")]
+    pub time_default: Option<TimeLimit>,
+    /// The longest time limit that a batch, `run` or `shell` in its subtree may name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, example = "2d")]
+    pub time_max: Option<TimeLimit>,
+    /// The memory for each core of work that names cores and no memory; missing is the parent's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, example = "2GiB")]
+    pub memory_per_core_default: Option<Memory>,
+    /// The most that the jobs of one owner hold in its subtree at a time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub owner_maximum: Option<Ceiling>,
 }
 
 impl QueueSpec {
@@ -89,6 +105,7 @@ impl QueueSpec {
             pending_max: queue.pending_max,
             priority_max: queue.priority_max,
             strategy: queue.strategy.clone(),
+            ..Self::default()
         }
     }
 }
@@ -261,6 +278,22 @@ pub struct PatchQueue {
     #[serde(deserialize_with = "super::settings::given", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub strategy: Option<Option<StrategyName>>,
+    /// See [`QueueSpec::time_default`].
+    #[serde(deserialize_with = "super::settings::given", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, example = "1h")]
+    pub time_default: Option<Option<TimeLimit>>,
+    /// See [`QueueSpec::time_max`].
+    #[serde(deserialize_with = "super::settings::given", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, example = "2d")]
+    pub time_max: Option<Option<TimeLimit>>,
+    /// See [`QueueSpec::memory_per_core_default`].
+    #[serde(deserialize_with = "super::settings::given", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, example = "2GiB")]
+    pub memory_per_core_default: Option<Option<Memory>>,
+    /// See [`QueueSpec::owner_maximum`].
+    #[serde(deserialize_with = "super::settings::given", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Ceiling>)]
+    pub owner_maximum: Option<Option<Ceiling>>,
 }
 
 /// Changes several queues, all or nothing.

@@ -18,49 +18,59 @@ pub(super) fn optional_name<'de, D: Deserializer<'de>>(deserializer: D) -> Resul
 /// A person.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct User {
-    /// The owner of her jobs.
+    /// The name, which is the owner of the user's jobs.
     pub name: String,
-    /// The queues of her logins as a tenant. The first is her default.
+    /// The queues of the user's logins as a tenant. The first is the default.
     pub queues: Vec<String>,
-    /// The account under which a launcher with `as_owner` runs her work.
+    /// The account under which a launcher with `as_owner` runs the user's work.
     pub unix_user: String,
-    /// Whether she can have no token.
+    /// Whether the user is disabled, and so can have no token.
     pub disabled: bool,
 }
 
-/// A person, and what acts for her.
+/// A user, and everything that acts for that user.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct UserDetails {
-    /// Her record.
+    /// The user's record.
     #[serde(flatten)]
     pub user: User,
-    /// The ids of her tokens, without those of her work.
+    /// The ids of the user's tokens, without the tokens of running work.
     pub tokens: Vec<String>,
-    /// The ids of her open invitations.
+    /// The ids of the user's open invitations.
     pub invitations: Vec<String>,
-    /// The number of her jobs that wait or run.
+    /// The number of the user's jobs that wait or run.
     pub jobs_active: u64,
     /// The first 1,000 of them.
     pub jobs: Vec<String>,
-    /// Her running Flink clusters.
+    /// The user's running Flink clusters.
     pub applications: Vec<String>,
-    /// Her first 1,000 elections.
+    /// The user's first 1,000 elections.
     pub elections: Vec<String>,
+    /// The user's first 1,000 schedules.
+    #[serde(default)]
+    pub schedules: Vec<String>,
+    /// The subject with which the user signs in at the identity provider.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sso_subject: Option<String>,
 }
 
 /// A change of a person. An absent member stays as it is.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct PatchUser {
-    /// 1 to 64 queues. Her logins get them, and her other tokens lose all others.
+    /// 1 to 64 queues. The user's logins get them, and the user's other tokens lose all other queues.
     #[schema(value_type = Option<Vec<String>>)]
     pub queues: Option<Vec<QueueName>>,
-    /// Her account on the machines.
+    /// The user's account on the machines.
     #[serde(deserialize_with = "optional_name")]
     #[schema(value_type = Option<String>)]
     pub unix_user: Option<Name>,
-    /// `true` ends her tokens, her invitations and the tokens of her work. `false` brings none of them back.
+    /// `true` revokes the user's tokens and invitations, and pauses the user's schedules. `false` undoes none of that.
     pub disabled: Option<bool>,
-    /// Whether to cancel her batches and delete her other jobs.
+    /// Whether to cancel the user's batches and delete the user's other jobs.
     pub cancel_jobs: bool,
+    /// Lets the user sign in as this subject of the identity provider. It cannot be combined with other members.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(max_length = 1_024)]
+    pub sso_subject: Option<String>,
 }

@@ -9,6 +9,7 @@ pub mod files;
 #[cfg(fuzzing)]
 pub mod fuzzing;
 pub mod logging;
+pub mod oidc;
 pub mod sockets;
 pub mod terminal;
 pub mod tls;

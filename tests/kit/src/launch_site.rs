@@ -54,10 +54,11 @@ impl Site {
 
     /// The same with options for the servers. A quick run has one server, which costs far less than three.
     pub fn with_options(keys: &str, options: &[&str]) -> Self {
-        if is_thorough() {
-            return Self::on_dev(keys, options);
-        }
+        if is_thorough() { Self::on_dev(keys, options) } else { Self::on_one_server(keys, options) }
+    }
 
+    /// Always one server, for options that `dev` lacks.
+    pub fn on_one_server(keys: &str, options: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let host = free_host();
         let [api, peer] = [7400, 7401].map(|port| format!("{host}1:{port}"));

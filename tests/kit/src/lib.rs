@@ -43,6 +43,7 @@ mod batches;
 pub mod level_2;
 pub mod level_3;
 pub mod pools;
+pub mod schedules;
 pub mod sharing_rules;
 pub mod start_rules;
 pub mod support;

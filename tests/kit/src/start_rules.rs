@@ -119,7 +119,7 @@ pub fn random_options(mut random: impl FnMut() -> usize, earlier: &[&JobId]) -> 
         after: (0..count).map(dependency).collect(),
         hold: random().is_multiple_of(5),
         max_failures: random().is_multiple_of(4).then_some(1),
-        array: None,
+        ..BatchOptions::default()
     }
 }
 

@@ -1,7 +1,6 @@
 //! Slurm's spellings of sizes, times, signals, job ids and file names.
 
 use std::collections::BTreeSet;
-use std::sync::OnceLock;
 
 use jiff::civil::{DateTime, Time};
 use jiff::tz::TimeZone;
@@ -74,17 +73,6 @@ pub fn duration_text(seconds: u64, is_short: bool) -> String {
     }
 }
 
-fn local_zone() -> &'static TimeZone {
-    static ZONE: OnceLock<TimeZone> = OnceLock::new();
-    ZONE.get_or_init(|| {
-        let name = variable("TZ").unwrap_or_else(|| "/etc/localtime".to_owned());
-        let file =
-            std::fs::read(std::path::Path::new("/usr/share/zoneinfo").join(name.trim_start_matches(':')));
-        let zone = file.ok().and_then(|bytes| TimeZone::tzif(&name, &bytes).ok());
-        zone.or_else(|| TimeZone::posix(&name).ok()).unwrap_or(TimeZone::UTC)
-    })
-}
-
 /// Seconds since 1970.
 pub fn now() -> u64 {
     SystemClock.wall_ms() / 1000
@@ -92,7 +80,7 @@ pub fn now() -> u64 {
 
 fn local(seconds: u64) -> DateTime {
     let time = i64::try_from(seconds).ok().and_then(|seconds| jiff::Timestamp::from_second(seconds).ok());
-    local_zone().to_datetime(time.unwrap_or_default())
+    TimeZone::system().to_datetime(time.unwrap_or_default())
 }
 
 pub fn date_text(seconds: u64) -> String {
@@ -127,7 +115,7 @@ pub fn date(text: &str, now: u64) -> Option<u64> {
         _ if text.contains(':') => today.to_datetime(text.parse::<Time>().ok()?),
         _ => jiff::civil::Date::strptime("%m%d%y", text).ok()?.into(),
     };
-    Some(local_zone().to_timestamp(time).ok()?.as_second().try_into().unwrap_or(0))
+    Some(TimeZone::system().to_timestamp(time).ok()?.as_second().try_into().unwrap_or(0))
 }
 
 pub fn signal(text: &str) -> Option<Signal> {

@@ -1,5 +1,6 @@
 //! Converts a batch with its short options. `apply` checks its counts and its dependencies.
 
+use slotkeeper_model::domain::notifications::Notify;
 use slotkeeper_model::domain::{
     self, AwaitedEnd, BatchOptions, BatchSpec, Dependency, InputSource, TaskArray, TaskOverride, limits,
 };
@@ -10,6 +11,7 @@ use crate::batch_controls::Retry;
 use crate::batches::BatchRequest;
 use crate::job_options::{SlotOptions, SlotTerms};
 use crate::launch_terms::LaunchTerms;
+use crate::notifications::NotifyEvent;
 use crate::tables::StoredTable;
 use crate::work_files::{StoredDir, WorkFiles};
 
@@ -102,7 +104,26 @@ fn options(request: &mut BatchRequest) -> Result<BatchOptions, InvalidField> {
     if let Some(job) = request.after.iter().find(|job| request.after_failure.contains(job)) {
         return Err(InvalidField::new("after_failure", format!("job `{job}` cannot both succeed and fail")));
     }
-    Ok(BatchOptions { array, after, hold: request.hold, max_failures: request.max_failures })
+    Ok(BatchOptions {
+        array,
+        after,
+        hold: request.hold,
+        max_failures: request.max_failures,
+        begin_ms: request.begin.map(|date| date.unix_ms),
+        notify: notify(request),
+    })
+}
+
+fn notify(request: &BatchRequest) -> Notify {
+    if request.notify.is_empty() {
+        return Notify::default();
+    }
+    Notify {
+        on_begin: request.notify.contains(&NotifyEvent::Begin),
+        on_end: request.notify.contains(&NotifyEvent::End),
+        on_fail: request.notify.contains(&NotifyEvent::Fail),
+        mail_user: request.mail_user.as_deref().map(Into::into),
+    }
 }
 
 fn set_tasks_to_rows(request: &mut BatchRequest, rows: u32) -> Result<(), InvalidField> {

@@ -1,11 +1,12 @@
 //! Validation of queues, and their conversion to the domain's types.
 
 use slotkeeper_model::domain::{
-    JobOrdering, QueueChange, QueueConfig, QueuePhase, QueuePolicy, ResourceLimit, limits,
+    JobOrdering, QueueChange, QueueConfig, QueueLimits, QueueLimitsPatch, QueueName, QueuePhase, QueuePolicy,
+    ResourceLimit, limits,
 };
 
 use super::InvalidField;
-use crate::queues::{ChangeQueues, QueueOrdering, QueueSpec, QueueState};
+use crate::queues::{ChangeQueues, PatchQueue, QueueOrdering, QueueSpec, QueueState};
 use crate::resources::Ceiling;
 
 /// The domain's form of a change of the tree.
@@ -35,6 +36,38 @@ pub fn config(within: &str, spec: QueueSpec) -> Result<QueueConfig, InvalidField
         strategy: spec.strategy,
     };
     Ok(QueueConfig { maximum: limit(within, "maximum", spec.maximum)?, phase: phase(spec.state), policy })
+}
+
+/// The limits of those queues in a change that have any.
+pub fn limits_of_all(request: &ChangeQueues) -> Result<Vec<(QueueName, QueueLimits)>, InvalidField> {
+    let mut all = Vec::new();
+    for (name, spec) in &request.put {
+        all.extend(limits_of(&format!("put.{name}."), spec)?.map(|limits| (name.clone(), limits)));
+    }
+    Ok(all)
+}
+
+/// `None` if the queue has no limits on time, memory or owners.
+pub fn limits_of(within: &str, spec: &QueueSpec) -> Result<Option<QueueLimits>, InvalidField> {
+    let limits = QueueLimits {
+        time_default_ms: spec.time_default.map(|time| time.0.ms),
+        time_max_ms: spec.time_max.map(|time| time.0.ms),
+        memory_per_core_default_bytes: spec.memory_per_core_default.map(|memory| memory.0.bytes),
+        owner_maximum: limit(within, "owner_maximum", spec.owner_maximum.clone())?,
+    };
+    Ok((limits != QueueLimits::default()).then_some(limits))
+}
+
+pub fn limits_patch(request: &PatchQueue) -> Result<QueueLimitsPatch, InvalidField> {
+    let owner_maximum = request.owner_maximum.clone().map(|given| limit("", "owner_maximum", given));
+    Ok(QueueLimitsPatch {
+        time_default_ms: request.time_default.map(|given| given.map(|time| time.0.ms)),
+        time_max_ms: request.time_max.map(|given| given.map(|time| time.0.ms)),
+        memory_per_core_default_bytes: request
+            .memory_per_core_default
+            .map(|given| given.map(|memory| memory.0.bytes)),
+        owner_maximum: owner_maximum.transpose()?,
+    })
 }
 
 pub fn limit(within: &str, field: &str, given: Option<Ceiling>) -> Result<ResourceLimit, InvalidField> {

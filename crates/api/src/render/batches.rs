@@ -15,7 +15,7 @@ use crate::batches::{
 use crate::devices::DeviceAmount;
 use crate::listings::ListedBatch;
 use crate::resources::Profile;
-use crate::units::DurationText;
+use crate::units::{DurationText, Timestamp};
 
 pub fn status(phase: BatchPhase) -> BatchStatus {
     match phase {
@@ -46,7 +46,11 @@ pub fn progress(batch: &BatchJob) -> BatchProgress {
 }
 
 pub fn waits_for(batch: &BatchJob) -> Option<&'static str> {
-    let cause = if batch.controls.is_held { "hold" } else { "dependency" };
+    let cause = match batch.awaited_begin_ms() {
+        _ if batch.controls.is_held => "hold",
+        Some(_) => "begin",
+        None => "dependency",
+    };
     (batch.ended_at.is_none() && batch.is_kept_waiting()).then_some(cause)
 }
 
@@ -163,6 +167,8 @@ pub fn batch(state: &State, id: &JobId, batch: &BatchJob) -> Batch {
         table_format: table.map(|table| table.format),
         input_from: sources.into_iter().map(|source| source.job).collect(),
         never_fits: None,
+        begin: batch.controls.options.begin_ms.map(|unix_ms| Timestamp { unix_ms }),
+        notify: crate::notifications::event_names(&batch.controls.options.notify),
     }
 }
 

@@ -87,13 +87,20 @@ impl<'de, V: DeserializeSeed<'de>> Visitor<'de> for WithUnit<V> {
         if !text.contains(char::is_alphabetic) {
             return Err(E::custom(NEEDS_UNIT));
         }
-        self.0.deserialize(StrDeserializer::new(text))
+        // Unlike a `StrDeserializer`, a JSON value can also fill an optional member.
+        self.0.deserialize(serde_json::Value::from(text)).map_err(E::custom)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::resources::Profile;
+    use crate::resources::{Ceiling, Profile};
+
+    #[test]
+    fn a_ceiling_takes_memory_too() {
+        let read = |json| serde_json::from_str::<Ceiling>(json).unwrap();
+        assert_eq!(read(r#"{"memory": "2Ki"}"#), read(r#"{"task_heap_memory": 2048}"#));
+    }
 
     #[test]
     fn memory_with_a_unit_is_the_heap() {

@@ -32,6 +32,7 @@ pub use chain::VARIABLE_BYTES_MAX;
 pub use identity::PeerCertificate;
 pub use local::connect_local;
 pub use pem::Authorities;
+pub use pinned::sent_ca_fingerprint;
 
 /// Bytes that tell a TLS handshake from HTTP and from a peer's message.
 pub const HELLO_BYTES: usize = 6;

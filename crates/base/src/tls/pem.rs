@@ -119,7 +119,9 @@ impl Authorities {
     pub fn client_config(&self) -> ClientConfig {
         let builder = if self.are_own_p256() { client_builder_without_p384() } else { client_builder() };
         match (self.pin, Reloading::new(self)) {
-            (Some(pin), _) => builder.dangerous().with_custom_certificate_verifier(Arc::new(Pinned(pin))),
+            (Some(pin), _) => {
+                builder.dangerous().with_custom_certificate_verifier(Arc::new(Pinned::new(Some(pin))))
+            }
             (None, Some(verifier)) => {
                 builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier))
             }

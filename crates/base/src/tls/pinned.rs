@@ -1,7 +1,8 @@
 //! Verifies a server against the CA that an invitation names by its fingerprint. The server sends that CA in
 //! its chain, so nothing is sent before the check.
 
-use std::sync::Arc;
+use std::io;
+use std::sync::{Arc, OnceLock};
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -24,7 +25,30 @@ fn algorithms() -> WebPkiSupportedAlgorithms {
 }
 
 #[derive(Debug)]
-pub(super) struct Pinned(pub(super) [u8; 32]);
+pub(super) struct Pinned {
+    /// `None` trusts no server.
+    pin: Option<[u8; 32]>,
+    /// The fingerprint of the last certificate in the first server's chain.
+    sent: OnceLock<[u8; 32]>,
+}
+
+impl Pinned {
+    pub(super) fn new(pin: Option<[u8; 32]>) -> Self {
+        Self { pin, sent: OnceLock::new() }
+    }
+}
+
+/// The fingerprint of the CA that the server at `address` sends, for a user to confirm. Nothing is verified,
+/// and nothing is sent after the handshake. `None` if the server sends no CA.
+pub async fn sent_ca_fingerprint(address: &str) -> io::Result<Option<[u8; 32]>> {
+    let verifier = Arc::new(Pinned::new(None));
+    let builder = super::client_builder().dangerous().with_custom_certificate_verifier(verifier.clone());
+    let connector = tokio_rustls::TlsConnector::from(Arc::new(builder.with_no_client_auth()));
+
+    let stream = tokio::net::TcpStream::connect(address).await?;
+    let _always_refused = connector.connect(super::server_name(address)?, stream).await;
+    Ok(verifier.sent.get().copied())
+}
 
 impl ServerCertVerifier for Pinned {
     fn verify_server_cert(
@@ -35,8 +59,14 @@ impl ServerCertVerifier for Pinned {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let ca =
-            intermediates.iter().find(|certificate| fingerprint(certificate) == self.0).ok_or_else(|| {
+        if let Some(last) = intermediates.last() {
+            self.sent.get_or_init(|| fingerprint(last));
+        }
+
+        let ca = intermediates
+            .iter()
+            .find(|certificate| Some(fingerprint(certificate)) == self.pin)
+            .ok_or_else(|| {
                 Error::General(
                     "its CA's certificate lacks the invitation's fingerprint, so the secret was not sent"
                         .to_owned(),
@@ -93,7 +123,9 @@ mod tests {
         let ([own, ca], [other, other_ca]) = (chain(), chain());
         let trusts = |server: &CertificateDer<'_>, sent: &[CertificateDer<'_>], host: &'static str| {
             let host = ServerName::try_from(host).unwrap();
-            Pinned(fingerprint(&ca)).verify_server_cert(server, sent, &host, &[], UnixTime::now()).is_ok()
+            Pinned::new(Some(fingerprint(&ca)))
+                .verify_server_cert(server, sent, &host, &[], UnixTime::now())
+                .is_ok()
         };
         assert!(trusts(&own, std::slice::from_ref(&ca), "a"));
         assert!(!trusts(&own, std::slice::from_ref(&ca), "b"));

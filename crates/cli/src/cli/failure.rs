@@ -145,9 +145,9 @@ fn refused(problem: &Problem) -> Failure {
     let hint = match problem.code {
         ProblemCode::UnknownJob => Some("`slotkeeper jobs list` shows the jobs"),
         ProblemCode::UnknownTaskManager => Some("`slotkeeper task-managers list` shows the TaskManagers"),
-        ProblemCode::Unauthenticated => {
-            Some("give a valid token with `--token-file` or SLOTKEEPER_TOKEN, or run `slotkeeper login`")
-        }
+        ProblemCode::Unauthenticated => Some(
+            "give a valid token with `--token-file` or SLOTKEEPER_TOKEN, or run `slotkeeper login`, with `--sso` if your cluster has single sign-on",
+        ),
         ProblemCode::Forbidden => Some("`slotkeeper tokens whoami` shows what the token may do"),
         ProblemCode::UnknownPool => Some("`slotkeeper pools list` shows the pools"),
         ProblemCode::UnknownQueue => Some("`slotkeeper queues list` shows the queues"),

@@ -90,6 +90,9 @@ pub(super) enum Verb {
         verb: Jobs,
     },
     Submit(Box<Submit>),
+    /// Show, pause and delete the schedules of `submit --every`
+    #[command(subcommand)]
+    Schedules(crate::cli::workload::schedules::Schedules),
     Alloc(Box<Alloc>),
     Run(Box<Run>),
     Slurm(super::slurm::Slurm),
@@ -173,6 +176,9 @@ pub(super) enum Verb {
     /// List, change and disable people
     #[command(subcommand)]
     Users(Users),
+    /// Set up single sign-on with OpenID Connect
+    #[command(subcommand)]
+    Sso(crate::cli::access::sso::Sso),
     /// Create, list and revoke access tokens
     #[command(subcommand)]
     Tokens(Tokens),

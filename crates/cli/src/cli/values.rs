@@ -69,6 +69,7 @@ fn named_amounts<T: DeserializeOwned>(given: Vec<(String, Value)>) -> Result<T, 
             (None, Value::Object(inner)) if name == EXTENDED => {
                 inner.into_iter().any(|(name, amount)| extended.insert(name, amount).is_some())
             }
+            (None, Value::Null) if name == EXTENDED => false,
             (None, amount) => extended.insert(name.clone(), amount).is_some(),
             (Some(key), amount) => members.insert(key.to_owned(), amount).is_some(),
         };
@@ -81,31 +82,31 @@ fn named_amounts<T: DeserializeOwned>(given: Vec<(String, Value)>) -> Result<T, 
     from_members(members)
 }
 
-/// A profile in a file that people write: the text of `--profile`, or an object with its spellings.
-pub(super) struct TypedProfile(pub(super) Profile);
+/// A profile or a ceiling in a file that people write: the text of the option, or an object with its spellings.
+pub(super) struct TypedAmounts<T>(pub(super) T);
 
-impl<'de> Deserialize<'de> for TypedProfile {
+impl<'de, T: DeserializeOwned + Default> Deserialize<'de> for TypedAmounts<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(TypedProfileVisitor).map(Self)
+        deserializer.deserialize_any(Self(T::default()))
     }
 }
 
-struct TypedProfileVisitor;
-
-impl<'de> Visitor<'de> for TypedProfileVisitor {
-    type Value = Profile;
+impl<'de, T: DeserializeOwned + Default> Visitor<'de> for TypedAmounts<T> {
+    type Value = Self;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a profile such as `{cpu: 4, memory: 8GiB}`")
+        f.write_str("amounts such as `{cpu: 4, memory: 8GiB}`")
     }
 
-    fn visit_str<E: de::Error>(self, text: &str) -> Result<Profile, E> {
-        profile(text).map_err(E::custom)
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<Self, E> {
+        amounts(text)
+            .map(Self)
+            .map_err(|problem| E::custom(format!("{problem}; for example `cpu=4,memory=8GiB`")))
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, access: A) -> Result<Profile, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, access: A) -> Result<Self, A::Error> {
         let given: BTreeMap<String, Value> = slotkeeper_api::unique_map(MapAccessDeserializer::new(access))?;
-        named_amounts(given.into_iter().collect()).map_err(de::Error::custom)
+        named_amounts(given.into_iter().collect()).map(Self).map_err(de::Error::custom)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Client calls for queues.
 
 use slotkeeper_api::Page;
+use slotkeeper_api::queue_limits::QueueView;
 use slotkeeper_api::queues::{ChangeQueues, PatchQueue, Queue, QueueDeleted, QueueSpec, QueuesChanged};
 
 use super::call::Client;
@@ -22,15 +23,23 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn all_queues(&self) -> Result<Vec<Queue>, ClientError> {
-        let (mut all, mut cursor) = (Vec::new(), None);
-        loop {
-            let page = self.queues(cursor.as_deref()).await?;
-            all.extend(page.items);
-            match page.next_cursor {
-                Some(next) => cursor = Some(next),
-                None => return Ok(all),
-            }
-        }
+        self.all_pages("queues", None).await
+    }
+
+    /// All queues, with their limits on time, memory and owners.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn all_queue_views(&self) -> Result<Vec<QueueView>, ClientError> {
+        self.all_pages("queues", None).await
+    }
+
+    /// One queue, with its limits on time, memory and owners.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn queue_view(&self, name: &str) -> Result<QueueView, ClientError> {
+        self.call(Request::new(Method::Get, Target::new(&["v1", "queues", name])?)).await
     }
 
     /// One queue.
@@ -52,6 +61,16 @@ impl Client {
         queue: &QueueSpec,
         force: bool,
     ) -> Result<Queue, ClientError> {
+        Ok(self.replace_queue_view(name, queue, force).await?.queue)
+    }
+
+    #[doc(hidden)] // Internal.
+    pub async fn replace_queue_view(
+        &self,
+        name: &str,
+        queue: &QueueSpec,
+        force: bool,
+    ) -> Result<QueueView, ClientError> {
         let target = Target::new(&["v1", "queues", name])?.query_if("force", force.then_some("true"));
         self.call(Request::new(Method::Put, target).with_body(queue)?).await
     }
@@ -74,6 +93,16 @@ impl Client {
         patch: &PatchQueue,
         force: bool,
     ) -> Result<Queue, ClientError> {
+        Ok(self.patch_queue_view(name, patch, force).await?.queue)
+    }
+
+    #[doc(hidden)] // Internal.
+    pub async fn patch_queue_view(
+        &self,
+        name: &str,
+        patch: &PatchQueue,
+        force: bool,
+    ) -> Result<QueueView, ClientError> {
         let target = Target::new(&["v1", "queues", name])?.query_if("force", force.then_some("true"));
         self.call(Request::new(Method::Patch, target).with_body(patch)?).await
     }

@@ -25,6 +25,7 @@ use super::handlers::long_polls::LongPolls;
 use super::middleware::admission::{Admission, InProgress};
 use super::middleware::forward::Forwarder;
 use super::middleware::refusal_throttle::RefusalThrottle;
+use super::notifications::Notifier;
 use super::options::HttpOptions;
 use super::relay::Relay;
 use super::response::error::Refusal;
@@ -70,6 +71,7 @@ pub struct Shared {
     pub(crate) shares: Shares,
     pub(crate) relay: Arc<Relay>,
     pub(crate) store: Option<Arc<StoreService>>,
+    pub(crate) notifier: Notifier,
     admission: Admission,
     throttle: RefusalThrottle,
     pub(crate) stopping: CancellationToken,
@@ -100,7 +102,14 @@ pub struct Written {
 impl App {
     /// Shares `services` under `options`; `stopping` is cancelled when the server stops.
     pub fn new(services: Services, options: HttpOptions, stopping: CancellationToken) -> Self {
-        Self::with_security(services, options, Arc::default(), JobFiles::default(), stopping)
+        Self::with_security(
+            services,
+            options,
+            Arc::default(),
+            JobFiles::default(),
+            Notifier::default(),
+            stopping,
+        )
     }
 
     pub(crate) fn with_security(
@@ -108,6 +117,7 @@ impl App {
         options: HttpOptions,
         security: Arc<Security>,
         JobFiles { relay, store }: JobFiles,
+        notifier: Notifier,
         stopping: CancellationToken,
     ) -> Self {
         let forwarder =
@@ -127,6 +137,7 @@ impl App {
             shares: Shares::default(),
             relay,
             store,
+            notifier,
             admission,
             throttle,
             stopping,

@@ -17,6 +17,7 @@ mod handlers;
 pub(crate) mod history;
 pub mod local_proxy;
 mod middleware;
+pub mod notifications;
 mod openapi;
 mod options;
 mod relay;

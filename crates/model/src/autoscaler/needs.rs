@@ -53,9 +53,10 @@ impl Needs {
             for assigned in content(&id) {
                 let (part, shape) = (assigned.part, &supplies[supply].shape);
                 // A default slot of another size could exceed the job's limits.
-                let is_limited = state.jobs().get(assigned.job).is_some_and(|job| {
-                    state.queue_path(&job.queue).any(|(_, queue)| queue.ceilings().next().is_some())
-                });
+                let is_limited = state
+                    .jobs()
+                    .get(assigned.job)
+                    .is_some_and(|job| state.limited_resources(job).next().is_some());
                 let eligible: Vec<_> = supplies
                     .iter()
                     .map(|other| {

@@ -32,7 +32,7 @@ impl Charging {
         }
         let mut omitted = [false; 5];
         if let Some(wanted) = wanted.filter(|_| work.is_some_and(|work| work.launch.is_some())) {
-            for (_, resource, _) in state.queue_path(&job.queue).flat_map(|(_, queue)| queue.ceilings()) {
+            for resource in state.limited_resources(job) {
                 if let Resource::Plain(position) = resource {
                     omitted[position] = wanted.amount(&resource) == 0;
                 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::allocation::EndedAllocation;
 use super::capacity::Capacity;
 use super::history::Counts;
-use super::ids::{AllocationId, JobId, LogicalTime, RequirementName, Revision, TaskManagerId};
+use super::ids::{AllocationId, Epoch, JobId, LogicalTime, RequirementName, Revision, TaskManagerId};
 use super::job::{Job, JobPhase, RequirementState};
 use super::state::State;
 use super::task_manager::{Condition, TaskManager};
@@ -92,6 +92,13 @@ pub struct Indexes {
     pub(super) masters: CowSet<(super::Endpoint, AllocationId)>,
     /// The queues with a lending limit.
     pub(super) lenders: Vec<QueueName>,
+    /// The released functions of the quota get a job without its id, and need its owner.
+    pub(super) ids_by_epoch: CowMap<Epoch, JobId>,
+    /// The batches that wait for a date, by that date.
+    pub(super) begins: CowSet<(u64, JobId)>,
+    /// The batches without a running task whose owners want to hear of a failure.
+    pub(super) watched_batches: CowSet<JobId>,
+    pub(super) schedules: super::schedules::ScheduleIndex,
 }
 
 impl Indexes {
@@ -174,6 +181,10 @@ impl Indexes {
             rest();
         }
         indexes.lenders = state.lenders();
+        for (name, schedule) in state.schedules() {
+            indexes.schedules.add(name, schedule);
+            rest();
+        }
         for (id, allocation) in &state.allocations {
             indexes.add_allocation(*id, allocation);
             rest();
@@ -196,6 +207,7 @@ impl Indexes {
         let flapping = self.flapping.first().map(|(until, _)| *until);
         let job = self.job_timers.first().map(|(at, _)| *at);
         let quarantine = state.extension.quarantines.iter().next().map(|(until, _)| *until);
+        let begin = self.begins.iter().next().map(|(date_ms, _)| state.dates().time_of(*date_ms));
         [
             drain,
             lost,
@@ -205,8 +217,10 @@ impl Indexes {
             flapping,
             job,
             quarantine,
+            begin,
             state.packs_at(),
             state.history().expires_at(),
+            state.outbox().expires_at(),
         ]
         .into_iter()
         .flatten()
@@ -295,6 +309,10 @@ impl Indexes {
         }
         if let Some(batch) = &job.batch {
             batch.needed_inputs().for_each(|source| link(&mut self.readers, &source, id));
+            self.begins.extend(batch.awaited_begin_ms().map(|date_ms| (date_ms, id.clone())));
+            if batch.is_watched() {
+                self.watched_batches.insert(id.clone());
+            }
         }
     }
 
@@ -318,6 +336,12 @@ impl Indexes {
         }
         if let Some(batch) = &job.batch {
             batch.needed_inputs().for_each(|source| unlink(&mut self.readers, &source, id));
+            if let Some(date_ms) = batch.awaited_begin_ms() {
+                self.begins.remove(&(date_ms, id.clone()));
+            }
+            if batch.is_watched() {
+                self.watched_batches.remove(id);
+            }
         }
     }
 
@@ -336,6 +360,7 @@ impl Indexes {
     /// Lists a job as it is.
     pub(super) fn add_job(&mut self, id: &JobId, job: &Job) {
         self.add_work_of(id, job);
+        self.ids_by_epoch.insert(job.epoch, id.clone());
         self.change_load(&job.queue, |load| {
             load.running_jobs += u64::from(job.usage.slots > 0);
             load.pending_slots += job.pending();
@@ -352,6 +377,7 @@ impl Indexes {
     /// Undoes [`Self::add_job`] for a job that has not changed since.
     pub(super) fn remove_job(&mut self, id: &JobId, job: &Job) {
         self.remove_work_of(id, job);
+        self.ids_by_epoch.remove(&job.epoch);
         self.change_load(&job.queue, |load| {
             load.running_jobs -= u64::from(job.usage.slots > 0);
             load.pending_slots -= job.pending();

@@ -19,6 +19,7 @@ mod history;
 mod membership;
 mod pools;
 mod sharing;
+mod teams;
 mod tokens;
 mod usage;
 
@@ -284,6 +285,30 @@ const LATER_INVARIANTS: &[Invariant] = &[
         name: "a job is in one place",
         description: "A job is in the working state, packed in memory or in the store, and is counted once. Corrections of the date are in order.",
         check: Check::State(history::a_job_is_in_one_place),
+    },
+    Invariant {
+        number: 37,
+        name: "queue limits are valid",
+        description: "Only a known queue has limits on time, memory and owners, and its default time is within its maximum.",
+        check: Check::State(teams::queue_limits_are_valid),
+    },
+    Invariant {
+        number: 38,
+        name: "schedules serve each date once",
+        description: "A schedule has a known queue and bounded records, and is never due at a date that it has served. That of a disabled person is paused.",
+        check: Check::State(teams::schedules_serve_each_date_once),
+    },
+    Invariant {
+        number: 39,
+        name: "notifications never change",
+        description: "The outbox is bounded. A notification keeps its number and its content, and never returns once it has left.",
+        check: Check::Step(teams::notifications_never_change),
+    },
+    Invariant {
+        number: 40,
+        name: "identities name one person each",
+        description: "An identity of single sign-on names a known person, and no person has two.",
+        check: Check::State(teams::identities_name_one_person_each),
     },
 ];
 

@@ -115,6 +115,10 @@ impl State {
             if queue.jobs > 0 {
                 return Err(Rejection::QueueInUse(name.clone()));
             }
+            if let Some((schedule, _)) = self.schedules().iter().find(|(_, own)| own.queue() == name) {
+                let problem = format!("schedule `{schedule}` uses queue `{name}`; delete the schedule first");
+                return Err(invalid("queues", &problem));
+            }
         }
         let mut seen: BTreeSet<&QueueName> = change.delete.iter().collect();
         for (name, config) in &change.put {

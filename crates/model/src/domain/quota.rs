@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::{
-    AllocationId, Job, Queue, QueueName, QueuePhase, QueuePolicy, Rejection, Resource, ResourceLimit, State,
-    StrategyName,
+    AllocationId, Job, Name, Queue, QueueName, QueuePhase, QueuePolicy, Rejection, Resource, ResourceLimit,
+    State, StrategyName,
 };
 
 /// The setting of a queue that a [`Headroom`] comes from.
@@ -56,6 +56,39 @@ impl fmt::Display for Headroom<'_> {
             }
             LimitKind::RunningJobs => write!(f, "queue `{queue}` is at its running_jobs_max"),
         }
+    }
+}
+
+/// A [`Headroom`] that also tells an `owner_maximum` from a `maximum`, which the released type cannot.
+#[derive(Debug)]
+pub(crate) struct Limit<'a> {
+    headroom: Headroom<'a>,
+    /// The person whom an `owner_maximum` limits.
+    pub(crate) owner: Option<&'a Name>,
+}
+
+impl Limit<'_> {
+    /// Whether other jobs can have room under it while this job has none. Such a limit is no reason to reserve
+    /// or to preempt.
+    pub(crate) fn spares_other_jobs(&self) -> bool {
+        self.kind == LimitKind::RunningJobs || self.owner.is_some()
+    }
+}
+
+impl<'a> std::ops::Deref for Limit<'a> {
+    type Target = Headroom<'a>;
+
+    fn deref(&self) -> &Headroom<'a> {
+        &self.headroom
+    }
+}
+
+impl fmt::Display for Limit<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Some(owner) = self.owner else { return self.headroom.fmt(f) };
+        let Headroom { queue, resource, left, .. } = &self.headroom;
+        let left = resource.format(*left);
+        write!(f, "the owner_maximum of queue `{queue}` leaves {left} {resource} to `{owner}`")
     }
 }
 
@@ -107,6 +140,25 @@ impl<'a> Withheld<'a> {
 impl State {
     /// Every limit on a further grant to `job`.
     pub fn headrooms<'a>(&'a self, job: &'a Job) -> Vec<Headroom<'a>> {
+        self.limits(job).into_iter().map(|limit| limit.headroom).collect()
+    }
+
+    /// As [`Self::headrooms`]. Those of the job's owner come first.
+    pub(crate) fn limits<'a>(&'a self, job: &'a Job) -> Vec<Limit<'a>> {
+        let mut found = Vec::new();
+        if let Some(owner) = self.limited_owner(job) {
+            for (queue, resource, ceiling) in self.owner_ceilings(job) {
+                let left = ceiling.saturating_sub(self.held_by_owner(owner, (queue, &job.queue), &resource));
+                let headroom = Headroom { queue, kind: LimitKind::Maximum, resource, left };
+                found.push(Limit { headroom, owner: Some(owner) });
+            }
+        }
+
+        found.extend(self.queue_headrooms(job).into_iter().map(|headroom| Limit { headroom, owner: None }));
+        found
+    }
+
+    fn queue_headrooms<'a>(&'a self, job: &'a Job) -> Vec<Headroom<'a>> {
         let mut found = Vec::new();
         for (name, queue) in self.queue_path(&job.queue) {
             found.extend(queue.ceilings().map(|(kind, resource, limit)| {
@@ -136,6 +188,13 @@ impl State {
             }
         }
         found
+    }
+
+    /// The resources on which the job's queues have a ceiling, for all their jobs or for its owner.
+    pub(crate) fn limited_resources<'a>(&'a self, job: &Job) -> impl Iterator<Item = Resource> + use<'a> {
+        let ceilings = self.queue_path(&job.queue).flat_map(|(_, queue)| queue.ceilings());
+        let of_owner = self.owner_ceilings(job).map(|(_, resource, _)| resource);
+        ceilings.map(|(_, resource, _)| resource).chain(of_owner)
     }
 
     /// Whether some queue has a lending limit.
@@ -184,7 +243,9 @@ impl State {
     pub fn quota_of(&self, job: &Job) -> Option<Cow<'_, Queue>> {
         let queue = self.queues.get(&job.queue)?;
         let policy = &queue.policy;
-        let has_own_limits = policy.running_jobs_max.is_some() || !policy.borrowing_limit.is_empty();
+        let has_own_limits = policy.running_jobs_max.is_some()
+            || !policy.borrowing_limit.is_empty()
+            || self.limited_owner(job).is_some();
         if policy.parent.is_none() && !has_own_limits && self.indexes.lenders.is_empty() {
             return Some(Cow::Borrowed(queue));
         }

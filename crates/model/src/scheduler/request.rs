@@ -30,6 +30,17 @@ pub struct SlotRequest {
 }
 
 impl SlotRequest {
+    /// Applies the limits of the job's queue to `run` and `shell`, whose slots have ranks. Those of Flink and
+    /// other services have none.
+    #[doc(hidden)] // Internal.
+    pub fn apply_queue_limits(&mut self, state: &State) -> Result<(), crate::domain::Rejection> {
+        let is_task = self.work.as_ref().is_some_and(|work| work.is_ranked && work.launch.is_some());
+        if is_task && let Some(job) = state.jobs().get(&self.job) {
+            state.apply_queue_limits(&job.queue, &mut self.profile, &mut self.work)?;
+        }
+        Ok(())
+    }
+
     pub(super) fn part<'a>(&'a self, state: &'a State, job: &'a Job) -> Part<'a> {
         Part::new(
             state,

@@ -20,6 +20,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
+pub use self::webhook::Webhook;
+
 /// The kind of device that providers ask their systems for.
 const GPU: &str = "gpu";
 

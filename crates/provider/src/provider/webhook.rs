@@ -25,7 +25,8 @@ struct Keys {
     ca_file: Option<PathBuf>,
 }
 
-pub(super) struct Webhook {
+/// Sends signed requests. Notifications use it too.
+pub struct Webhook {
     /// The receiver's name in errors.
     pub(super) system: &'static str,
     pub(super) client: reqwest::Client,
@@ -55,11 +56,7 @@ enum State {
 
 pub(super) fn create(keys: toml::Table) -> Result<Arc<dyn Provider>, ProviderError> {
     let Keys { url, secret_file, ca_file } = input::keys(keys)?;
-    let url = web::url("url", &url)?;
-    signing_key(&secret_file)?;
-    // A redirect would hand a signed request to another host.
-    let client = web::client(std::slice::from_ref(&url), ca_file.as_deref(), Policy::none())?;
-    Ok(Arc::new(Webhook { system: SYSTEM, client, url, secret_file }))
+    Ok(Arc::new(Webhook::new(&url, secret_file, ca_file.as_deref())?))
 }
 
 pub(super) fn signing_key(path: &Path) -> Result<hmac::Key, ProviderError> {
@@ -72,7 +69,17 @@ pub(super) fn signing_key(path: &Path) -> Result<hmac::Key, ProviderError> {
 }
 
 impl Webhook {
-    async fn post(&self, body: Value) -> Result<String, ProviderError> {
+    /// Checks the URL and the files. It makes no connection.
+    pub fn new(url: &str, secret_file: PathBuf, ca_file: Option<&Path>) -> Result<Self, ProviderError> {
+        let url = web::url("url", url)?;
+        signing_key(&secret_file)?;
+        // A redirect would hand a signed request to another host.
+        let client = web::client(std::slice::from_ref(&url), ca_file, Policy::none())?;
+        Ok(Self { system: SYSTEM, client, url, secret_file })
+    }
+
+    /// Returns the body of a successful answer.
+    pub async fn post(&self, body: Value) -> Result<String, ProviderError> {
         // Read for each call, so that a new secret needs no restart.
         let key = signing_key(&self.secret_file)?;
         let body = body.to_string();

@@ -27,6 +27,7 @@ mod liveness;
 mod log;
 mod read_index;
 mod round;
+pub mod schedules;
 mod scheduling;
 mod session;
 mod state_clock;

@@ -203,6 +203,7 @@ fn in_file(flags: &ServerOptions, error: &ConfigError) -> Option<ConfigError> {
                 .iter()
                 .chain(&super::store::KEYS)
                 .chain(&super::invited::KEYS)
+                .chain(&super::notifications::KEYS)
                 .any(|own| own == key)
     });
     let others: toml::Table = values.into_iter().map(|(key, value)| (key, value.into_inner())).collect();

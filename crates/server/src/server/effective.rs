@@ -49,6 +49,8 @@ pub fn configuration(options: ServerOptions, mut extensions: Extensions) -> Resu
         "store": extensions.store.store,
         "store_size": MemorySize { bytes: extensions.store.size_bytes() },
         "store_retention": duration(extensions.store.retention()),
+        // A URL or a command can hold a secret.
+        "notifications": extensions.receiver.as_ref().map(|receiver| receiver.key),
         "init": invitations.init.then_some(true),
         "invite_file": invitations.invite_file,
         "tls_name": (!invitations.tls_name.is_empty()).then_some(&invitations.tls_name),

@@ -33,6 +33,7 @@ pub struct Extensions {
     /// Whether the server may run at other addresses than before.
     pub has_moved: bool,
     pub(super) providers: BTreeMap<Name, Configured>,
+    pub(super) receiver: Option<super::notifications::Configured>,
     #[doc(hidden)] // Internal.
     pub store: super::StoreOptions,
     #[doc(hidden)] // Internal.
@@ -76,12 +77,15 @@ impl Extensions {
         self.invitations.config(options)
     }
 
-    /// Adds the providers, the store and the security options of a server's configuration file.
+    /// Adds the providers, the store, the receiver and the security options of a server's configuration file.
     pub(super) fn read_file(&mut self, path: Option<&Path>) -> Result<(), ConfigError> {
         self.security = self.security.clone().with_file(path)?;
         self.store = self.store.clone().with_file(path)?;
         self.invitations = self.invitations.clone().with_file(path)?;
-        path.map_or(Ok(()), |path| self.read_providers(path))
+
+        let Some(path) = path else { return Ok(()) };
+        self.receiver = super::notifications::read(path)?;
+        self.read_providers(path)
     }
 
     fn read_providers(&mut self, path: &Path) -> Result<(), ConfigError> {

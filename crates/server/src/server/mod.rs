@@ -25,6 +25,7 @@ mod invariant_checker;
 mod invited;
 mod joining;
 pub mod node;
+mod notifications;
 pub mod open_files;
 pub mod options;
 mod own_ca;

@@ -13,6 +13,7 @@ use slotkeeper_base::clock::ClusterClock;
 use slotkeeper_base::logging;
 use slotkeeper_client::client::Credentials;
 use slotkeeper_http::http::Security;
+use slotkeeper_http::http::notifications::Notifier;
 use slotkeeper_http::http::{self, ApiProbe, HttpOptions, JobFiles, Services};
 use slotkeeper_model::scheduler::Registry;
 use slotkeeper_raft::consensus::{Bootstrap, Consensus, ConsensusOptions, PeerListener, Timing, Transport};
@@ -147,14 +148,13 @@ impl Node {
     /// As for [`Node::start`].
     pub async fn start_with(
         config: ServerConfig,
-        listeners: Listeners,
+        Listeners { api, peer }: Listeners,
         deps: NodeDeps,
         extensions: Extensions,
     ) -> Result<Self, ServerError> {
         let cluster_clock = Arc::new(ClusterClock::new(deps.clock.clone()));
         let deps = NodeDeps { clock: cluster_clock.clone(), ..deps };
 
-        let Listeners { api, peer } = listeners;
         let api_addr = config.api.advertised_on(api.local_addr().map_err(unavailable)?.port());
         let peer_addr = config.peer.advertised_on(port_of(&peer.address().map_err(unavailable)?));
         let data_dir = open_data_dir(&config, &deps).await?;
@@ -168,12 +168,13 @@ impl Node {
         let addresses = (api_addr.as_str(), peer_addr.as_str());
         let bootstrap = bootstrap(&config, (&deps, &credentials), addresses, &place)?;
         let consensus_options = consensus_options(&config, &deps, &data_dir, addresses, peer, bootstrap);
-        let http_options = http_options(&config);
-        let unsettled = (&api, &metrics, (&http_options, &*security));
+        let options = http_options(&config);
+        let unsettled = (&api, &metrics, (&options, &*security));
         let consensus =
             start_consensus((consensus_options, extensions.has_moved), &replica, &config.start, unsettled)
                 .await?;
         consensus.disk_failures().into_iter().for_each(panic_hook::watch_disk);
+
         let reserve = super::store::reserve(&config);
         let (store, repairing) = extensions.store.start(&consensus, &replica, &reserve)?;
         let files = JobFiles { store: Some(Arc::clone(&store)), ..JobFiles::default() };
@@ -204,8 +205,9 @@ impl Node {
         let services = Services { leader: leader.clone(), replica: replica.clone(), cluster, metrics, clock };
         let threads = deps.serving.clone().unwrap_or_else(Handle::current);
         watching.spawn_on(repairing, &threads);
-        let serving =
-            threads.spawn(http::serve_with(api, services, (http_options, security), files, stopping.clone()));
+        let notifier = Notifier::new(extensions.receiver.map(|configured| configured.receiver));
+        let serving = http::serve_with(api, services, (options, security), files, notifier, stopping.clone());
+        let serving = threads.spawn(serving);
         let cut_off =
             CutOff { stopping: stopping.clone(), leader: leader.clone(), serving: serving.abort_handle() };
         logging::info!(api = %api_addr, peer = %peer_addr, node = consensus.status().node_id, "this node serves");

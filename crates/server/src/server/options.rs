@@ -118,6 +118,7 @@ impl ServerOptions {
             &super::security::KEYS[..],
             &super::store::KEYS,
             &super::invited::KEYS,
+            &super::notifications::KEYS,
             &[super::extensions::PROVIDERS],
         ]
         .concat();

@@ -59,6 +59,7 @@ impl Configuration {
         }
         let mut queues =
             convert::queues::queue_change(self.queues.clone()).map_err(|error| error.to_string())?;
+        let limits = convert::queues::limits_of_all(&self.queues).map_err(|error| error.to_string())?;
         for (_, queue) in &queues.put {
             registry
                 .requested(queue.policy.strategy.as_ref(), state.settings())
@@ -69,7 +70,7 @@ impl Configuration {
         let usage_half_life_ms = self.settings.usage_half_life.map_or(0, |half_life| half_life.ms);
         let settings =
             ExtendedCommand::ChangeSettings { command: Command::ChangeSettings(patch), usage_half_life_ms };
-        Ok([settings.into(), Operation::Released(Command::ChangeQueues(queues))])
+        Ok([settings.into(), queues.with_limits(limits)])
     }
 }
 

@@ -13,6 +13,8 @@ pub(super) struct Finished<'a> {
     pub(super) job: &'a Job,
     pub(super) at: LogicalTime,
     /// The slots that it held, summed over time.
+    /// Its run time, cut to its time limit.
+    pub(super) run_ms: u64,
     pub(super) slot_ms: f64,
 }
 

@@ -65,6 +65,8 @@ struct Present<'a> {
     held: u32,
     /// Since when it holds that many.
     since: LogicalTime,
+    /// Its run time, cut to its time limit.
+    run_ms: u64,
     left_ms: u64,
     slot_ms: f64,
 }
@@ -221,7 +223,8 @@ impl<'a> Replay<'a> {
             && let Some(mut present) = self.present.remove(&id)
         {
             present.advance(now);
-            self.measures.finish(Finished { job: present.job, at: now, slot_ms: present.slot_ms });
+            let Present { job, run_ms, slot_ms, .. } = present;
+            self.measures.finish(Finished { job, at: now, run_ms, slot_ms });
             self.apply(Command::DeleteJob { id })?;
         }
         while self.cluster.state.due_at().is_some_and(|at| at <= now) {
@@ -240,6 +243,17 @@ impl<'a> Replay<'a> {
             self.measures.reject(job, format!("a gang has at most {} slots", limits::SLOTS_PER_REQUEST_MAX));
             return Ok(());
         }
+
+        let mut requirement = job.requirement();
+        if let Err(rejection) =
+            state.apply_queue_limits(&queue, &mut requirement.profile, &mut requirement.work)
+        {
+            self.measures.reject(job, rejection.to_string());
+            return Ok(());
+        }
+        let limit_ms = requirement.work.as_ref().and_then(|work| work.max_duration_ms);
+        let run_ms = job.run_ms.min(limit_ms.unwrap_or(u64::MAX));
+
         let put = Command::PutJob {
             id: id.clone(),
             queue,
@@ -260,13 +274,13 @@ impl<'a> Replay<'a> {
             job: id.clone(),
             job_master_id: None,
             version: RequirementVersion(1),
-            requirements: vec![job.requirement()],
+            requirements: vec![requirement],
         };
         if let Err(rejection) = self.cluster.apply(Command::PutRequirements(declaration)) {
             self.measures.reject(job, rejection.to_string());
             return self.apply(Command::DeleteJob { id });
         }
-        self.present.insert(id, Present { job, held: 0, since, left_ms: job.cut_run_ms(), slot_ms: 0.0 });
+        self.present.insert(id, Present { job, held: 0, since, run_ms, left_ms: run_ms, slot_ms: 0.0 });
         Ok(())
     }
 

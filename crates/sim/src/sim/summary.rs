@@ -121,11 +121,11 @@ impl Finished<'_> {
     }
 
     fn wait_s(&self) -> f64 {
-        (self.present_ms() - self.job.cut_run_ms() as f64) / 1000.0
+        (self.present_ms() - self.run_ms as f64) / 1000.0
     }
 
     fn slowdown(&self) -> f64 {
-        (self.present_ms() / self.job.cut_run_ms().max(SLOWDOWN_RUN_MIN_MS) as f64).max(1.0)
+        (self.present_ms() / self.run_ms.max(SLOWDOWN_RUN_MIN_MS) as f64).max(1.0)
     }
 }
 

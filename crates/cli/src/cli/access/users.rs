@@ -18,33 +18,36 @@ pub(crate) struct Named {
 pub(crate) enum Users {
     /// List people
     List,
-    /// Show a person with her tokens, jobs and applications
+    /// Show a user, with the tokens, jobs, schedules and applications of that user
     Get(Named),
-    /// Change the queues or the Unix account of a person
+    /// Change the queues, the Unix account or the single sign-on identity of a user
     Set {
         #[command(flatten)]
         person: Named,
-        /// All her queues, the default one first; repeatable. Her logins get them, and her other tokens lose all others
+        /// All queues of the user, the default one first; repeatable. Logins get them, and other tokens lose all other queues
         #[arg(
             long = "queue",
             value_name = "QUEUE",
             value_delimiter = ',',
-            required_unless_present = "unix_user"
+            required_unless_present_any = ["unix_user", "sso_subject"]
         )]
         queues: Option<Vec<QueueName>>,
-        /// The account under which a launcher with `as_owner` runs her work
+        /// The account under which a launcher with `as_owner` runs the user's work
         #[arg(long, value_name = "USER", value_parser = Name::of_person)]
         unix_user: Option<Name>,
+        /// Let the user sign in as this subject of the identity provider, which a refused `login --sso` names
+        #[arg(long, value_name = "SUBJECT", conflicts_with_all = ["queues", "unix_user"])]
+        sso_subject: Option<String>,
     },
-    /// End a person's tokens, invitations and streams, and the tokens of her work
+    /// Revoke a user's tokens and invitations, close the user's streams, and pause the user's schedules
     Disable {
         #[command(flatten)]
         person: Named,
-        /// Also cancel her batches, and stop her other jobs and applications
+        /// Also cancel the user's batches, and stop the user's other jobs and applications
         #[arg(long)]
         cancel_jobs: bool,
     },
-    /// Let a disabled person be invited again
+    /// Let a disabled user be invited or sign in again
     Enable(Named),
 }
 
@@ -60,14 +63,15 @@ pub(crate) async fn run(verb: &Users, context: &Context) -> Result<(), Failure> 
             printer.data(&client.user(person.name.as_str()).await?, described);
             return Ok(());
         }
-        Users::Set { person, queues, unix_user } => {
+        Users::Set { person, queues, unix_user, sso_subject } => {
+            patch.sso_subject.clone_from(sso_subject);
             patch.queues.clone_from(queues);
             patch.unix_user.clone_from(unix_user);
             person
         }
         Users::Disable { person, cancel_jobs } => {
             context.confirm(&format!(
-                "End all tokens of `{}`? Her Flink applications cannot run without them.",
+                "Revoke all tokens of `{}`? The user's Flink applications cannot run without them.",
                 person.name
             ))?;
             patch.disabled = Some(true);
@@ -86,17 +90,17 @@ pub(crate) async fn run(verb: &Users, context: &Context) -> Result<(), Failure> 
         Some(true) if changed.jobs_active == 0 => {}
         Some(true) if patch.cancel_jobs => printer.talk("these jobs are cancelled"),
         Some(true) => printer.talk(&format!(
-            "these jobs go on, without tokens; `slotkeeper users disable {name} --cancel-jobs` ends them"
+            "these jobs go on, without tokens; `slotkeeper users disable {name} --cancel-jobs` cancels them"
         )),
         Some(false) if changed.tokens.is_empty() => {
-            printer.talk("she needs a new invitation from `slotkeeper invite user`")
+            printer.talk("the user needs a new invitation from `slotkeeper invite user`, or `login --sso`")
         }
         _ => {}
     }
     Ok(())
 }
 
-/// For the revocation of one of her tokens.
+/// For the revocation of one of a user's tokens.
 pub(super) async fn warn_of_remaining_access(name: &str, context: &Context) {
     let remaining = match context.client.user(name).await {
         Ok(user) => acting_for(&user),
@@ -119,13 +123,17 @@ fn acting_for(user: &UserDetails) -> String {
         line("tokens", &user.tokens),
         line("invitations", &user.invitations),
         line(&format!("jobs ({})", user.jobs_active), &user.jobs),
+        line("schedules", &user.schedules),
         line("Flink applications", &user.applications),
     ]
     .concat()
 }
 
 fn described(user: &UserDetails) -> String {
-    [table(std::slice::from_ref(&user.user)), acting_for(user), line("elections", &user.elections)].concat()
+    let subject = Vec::from_iter(user.sso_subject.as_deref().map(slotkeeper_base::terminal::printable));
+    let record = table(std::slice::from_ref(&user.user));
+    [record, line("single sign-on subject", &subject), acting_for(user), line("elections", &user.elections)]
+        .concat()
 }
 
 fn table(users: &[User]) -> String {

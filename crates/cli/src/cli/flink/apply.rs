@@ -65,6 +65,7 @@ pub(super) async fn run(apply: &Apply, context: &Context) -> Result<(), Failure>
     let is_same = changes.is_empty() && adopted.is_none() && apply.from.is_none() && !apply.fresh;
     let change = (!is_same).then(|| summary(apply, &changes, current.is_none() && adopted.is_none()));
     warn(apply, &wanted, &controller, &changes);
+    warn_if_not_notified(&new, context).await;
     if controller.cluster.is_none() && apply.from.is_none() && !apply.fresh {
         warn_of_savepoints(&wanted, context);
     }
@@ -269,6 +270,14 @@ async fn adopt(controller: &Controller<'_>, new: &Specification) -> Result<Optio
     jobmanagers.dir_id = None;
     jobmanagers.image = None;
     Ok(Some(Specification { jobmanagers, policy: Policy::default() }))
+}
+
+async fn warn_if_not_notified(new: &Specification, context: &Context) {
+    let has_receiver =
+        async { context.client.notification_status().await.is_ok_and(|status| status.has_receiver) };
+    if new.policy.notifies_failure && !has_receiver.await {
+        context.printer.talk(&format!("warning: {}", crate::cli::workload::batch::submit::NO_RECEIVER));
+    }
 }
 
 fn warn(apply: &Apply, wanted: &Wanted, controller: &Controller<'_>, changes: &[Change]) {

@@ -68,6 +68,7 @@ struct File {
     keep_state_for: Option<DurationText>,
     suspended: Option<bool>,
     restart: Option<Restart>,
+    notify: Option<Vec<Event>>,
     stable_after: Option<DurationText>,
     start_timeout: Option<DurationText>,
     savepoints: Option<Savepoints>,
@@ -96,6 +97,13 @@ struct Savepoints {
     every: Option<DurationText>,
     keep: Option<u32>,
     format: Option<Format>,
+}
+
+/// An application has only this event to report.
+#[derive(Clone, Copy, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Event {
+    Fail,
 }
 
 #[derive(Clone, Copy, Deserialize)]
@@ -449,6 +457,7 @@ impl Reader<'_> {
             chooses_format: savepoints.format.is_none(),
             heals: restart.failed.unwrap_or(true),
             restart_failed: restart.failed,
+            notifies_failure: file.notify.as_ref().is_some_and(|events| !events.is_empty()),
             stalled_after_ms: millis("restart.stalled_after", restart.stalled_after, 1000)?.unwrap_or(0),
             checkpoint_max_age_ms: millis("checkpoint_max_age", file.checkpoint_max_age, 1000)?.unwrap_or(0),
             keep_state_for_ms: millis("keep_state_for", file.keep_state_for, 1000)?

@@ -21,8 +21,8 @@ const OUTDATED: &str = "the controller's agent has the plug-in of 0.3.0, which i
 const WITHOUT_COMMIT_CHECK: &str = "the controller's agent has the plug-in of 0.4.0, which does not notice a \
     lost commit; upgrade the agents, and repeat `flink install`";
 const WITHOUT_HANDOVER: &str = "the controller's agent has the plug-in of 0.5.0, which stops the job before the \
-    new version's `main()` runs, ignores `commit` and `spare_taskmanagers`, and does not spread TaskManagers; \
-    upgrade the agents, and repeat `flink install`";
+    new version's `main()` runs, ignores `commit`, `notify` and `spare_taskmanagers`, and does not spread \
+    TaskManagers; upgrade the agents, and repeat `flink install`";
 
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(super) struct Wait {

@@ -85,6 +85,9 @@ pub(super) struct Policy {
     pub(super) heals: bool,
     /// The file's own word on that.
     pub(super) restart_failed: Option<bool>,
+    /// Whether a failure or a rollback sends a notification.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) notifies_failure: bool,
     /// 0 if a stalled job is left alone.
     #[serde(default)]
     pub(super) stalled_after_ms: u64,
@@ -115,6 +118,7 @@ impl Default for Policy {
             chooses_format: false,
             heals: false,
             restart_failed: None,
+            notifies_failure: false,
             stalled_after_ms: 0,
             checkpoint_max_age_ms: 0,
             keep_state_for_ms: keep_state_for_ms(),
@@ -226,6 +230,7 @@ impl Specification {
             "savepoints.every": unless_zero(policy.savepoint_every_ms),
             "savepoints.keep": policy.savepoints_kept,
             "savepoints.format": (!policy.chooses_format).then_some(policy.savepoint_format),
+            "notify": policy.notifies_failure.then_some(["fail"]),
             "restart.failed": policy.restart_failed,
             "restart.stalled_after": unless_zero(policy.stalled_after_ms),
             "checkpoint_max_age": unless_zero(policy.checkpoint_max_age_ms),

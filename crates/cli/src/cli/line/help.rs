@@ -6,13 +6,16 @@ use clap::{Command, CommandFactory as _};
 use super::Line;
 
 const GROUPS: [(&str, &[&str]); 10] = [
-    ("Workload", &["flink", "submit", "run", "slurm", "jobs", "logs", "cp", "wait", "launchers"]),
+    (
+        "Workload",
+        &["flink", "submit", "run", "slurm", "jobs", "schedules", "logs", "cp", "wait", "launchers"],
+    ),
     ("Interactive", &["shell", "exec", "port-forward"]),
     ("Monitoring", &["status", "top", "events", "dashboard", "usage"]),
     ("Framework", &["alloc", "release", "allocations", "requirements", "elections"]),
     ("Capacity", &["task-managers", "queues", "pools", "workers", "yarn", "defrag"]),
     ("Setup", &["dev", "server", "agent", "supervisor", "config", "tls"]),
-    ("Access", &["login", "logout", "contexts", "invite", "invitations", "users", "tokens"]),
+    ("Access", &["login", "logout", "contexts", "invite", "invitations", "users", "sso", "tokens"]),
     ("Maintenance", &["settings", "store", "members", "transfer-leadership", "finalize-upgrade"]),
     ("Backup and recovery", &["backup", "inspect", "restore", "recover"]),
     ("Other", &["sim", "autoscale", "bench", "completion", "help"]),

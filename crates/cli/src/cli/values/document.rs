@@ -5,13 +5,14 @@ use std::marker::PhantomData;
 use std::path::Path;
 
 use serde::de::value::{MapAccessDeserializer, StrDeserializer};
-use serde::de::{DeserializeOwned, DeserializeSeed, IgnoredAny, MapAccess, Visitor};
+use serde::de::{DeserializeOwned, DeserializeSeed, Error as _, IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
+use slotkeeper_api::resources::Ceiling;
 use slotkeeper_base::erased;
 use slotkeeper_server::server::text_file;
 
-use super::bare_memory;
 use super::source::Source;
+use super::{TypedAmounts, bare_memory};
 use crate::cli::failure::Failure;
 
 /// Reads a file as TOML if its name ends in `.toml`, otherwise as JSON or YAML. `-` is standard input.
@@ -129,6 +130,8 @@ pub(super) fn located(line: Option<u64>, path: &str, message: &str) -> String {
 pub(crate) trait PutBack {
     /// The members of the answer that only report, and are skipped. Other unknown members stay errors.
     const REPORTED: &[&str];
+    /// The members that hold a queue's amounts, which may be written as on the command line.
+    const AMOUNTS: &[&str] = &[];
 }
 
 /// A `T` that is read from an object without its [`PutBack::REPORTED`] members.
@@ -151,24 +154,30 @@ impl<'de, T: PutBack + Deserialize<'de>> Visitor<'de> for PrintedVisitor<T> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, access: A) -> Result<Printed<T>, A::Error> {
-        T::deserialize(MapAccessDeserializer::new(Skipping { access, skipped: T::REPORTED })).map(Printed)
+        let members = Members { access, skipped: T::REPORTED, amounts: T::AMOUNTS, is_at_amounts: false };
+        T::deserialize(MapAccessDeserializer::new(members)).map(Printed)
     }
 }
 
-/// The members of an object, less some.
-struct Skipping<A> {
+/// The members of an object without the skipped ones, and with amounts in the API's form.
+struct Members<A> {
     access: A,
     skipped: &'static [&'static str],
+    amounts: &'static [&'static str],
+    is_at_amounts: bool,
 }
 
-impl<'de, A: MapAccess<'de>> MapAccess<'de> for Skipping<A> {
+impl<'de, A: MapAccess<'de>> MapAccess<'de> for Members<A> {
     type Error = A::Error;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, mut seed: K) -> Result<Option<K::Value>, A::Error> {
         loop {
             match self.access.next_key_seed(Key { seed, skipped: self.skipped })? {
                 None => return Ok(None),
-                Some(Ok(key)) => return Ok(Some(key)),
+                Some(Ok((key, name))) => {
+                    self.is_at_amounts = self.amounts.contains(&name.as_str());
+                    return Ok(Some(key));
+                }
                 Some(Err(unused)) => seed = unused,
             }
             self.access.next_value::<IgnoredAny>()?;
@@ -176,7 +185,11 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Skipping<A> {
     }
 
     fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, A::Error> {
-        self.access.next_value_seed(seed)
+        if !self.is_at_amounts {
+            return self.access.next_value_seed(seed);
+        }
+        let amounts = self.access.next_value::<Option<TypedAmounts<Ceiling>>>()?.map(|typed| typed.0);
+        serde_json::to_value(amounts).and_then(|json| seed.deserialize(json)).map_err(A::Error::custom)
     }
 }
 
@@ -188,14 +201,15 @@ struct Key<K> {
 }
 
 impl<'de, K: DeserializeSeed<'de>> DeserializeSeed<'de> for Key<K> {
-    type Value = Result<K::Value, K>;
+    type Value = Result<(K::Value, String), K>;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
         let key = String::deserialize(deserializer)?;
         if self.skipped.contains(&key.as_str()) {
             return Ok(Err(self.seed));
         }
-        self.seed.deserialize(StrDeserializer::<D::Error>::new(&key)).map(Ok)
+        let read = self.seed.deserialize(StrDeserializer::<D::Error>::new(&key))?;
+        Ok(Ok((read, key)))
     }
 }
 

@@ -12,6 +12,7 @@ pub(super) mod logs;
 pub(super) mod new_job;
 pub(super) mod pulls;
 pub(super) mod run;
+pub(super) mod schedules;
 pub(super) mod streams;
 pub(super) mod wait;
 pub(super) mod warnings;

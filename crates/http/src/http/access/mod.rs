@@ -5,10 +5,12 @@
 
 mod audit;
 mod deferred_token;
+pub(crate) mod id_tokens;
 pub(crate) mod ownership;
 mod rate_limit;
 pub(crate) mod rules;
 pub(crate) mod shares;
+mod signatures;
 mod visit;
 
 use std::sync::{Arc, PoisonError, RwLock};
@@ -23,7 +25,7 @@ use slotkeeper_api::tokens::Secret;
 use slotkeeper_base::tls::ServerTls;
 use slotkeeper_model::domain::election::ElectionName;
 use slotkeeper_model::domain::token::{Access, Token, TokenHash};
-use slotkeeper_model::domain::{JobId, LogicalTime, Name, QueueName, State};
+use slotkeeper_model::domain::{JobId, LogicalTime, Name, Owner, QueueName, State};
 
 pub use self::audit::AuditLog;
 use self::rate_limit::RateLimits;
@@ -65,6 +67,7 @@ pub struct Security {
     unusable_file: RwLock<Option<String>>,
     rate_limits: RateLimits,
     job_locks: visit::JobLocks,
+    pub(crate) signing_keys: id_tokens::SigningKeys,
 }
 
 impl Security {
@@ -193,8 +196,11 @@ impl Actor {
     }
 
     pub(crate) fn owns(&self, state: &State, job: &JobId) -> bool {
-        let own = self.0.as_ref().and_then(|token| state.owner_behind(token));
-        own.is_some() && own == state.owner_of(job)
+        self.is_owner(state, state.owner_of(job))
+    }
+
+    pub(crate) fn is_owner(&self, state: &State, owner: Option<Owner>) -> bool {
+        owner.is_some() && owner == self.0.as_ref().and_then(|token| state.owner_behind(token))
     }
 
     /// Whether it may see the private variables of all jobs.
@@ -208,9 +214,10 @@ impl Actor {
 
     /// Hides the values of a job's private variables, unless this actor may see them.
     pub(crate) fn hide_private(&self, state: &State, job: &JobId, launch: Option<&mut Launch>) {
-        let Some(launch) = launch.filter(|_| !self.sees_variables(state, job)) else { return };
-        for (_, value) in launch.env.iter_mut().filter(|(name, _)| !is_set_by_cluster(name)) {
-            HIDDEN.clone_into(value);
+        if let Some(launch) = launch
+            && !self.sees_variables(state, job)
+        {
+            hide_variables(launch);
         }
     }
 
@@ -230,6 +237,12 @@ impl Actor {
         let owners = state.tokens().owner_of(name);
         !self.is_tenant()
             || owners.is_some_and(|queues| queues.iter().any(|queue| self.sees_queue(state, queue)))
+    }
+}
+
+pub(crate) fn hide_variables(launch: &mut Launch) {
+    for (_, value) in launch.env.iter_mut().filter(|(name, _)| !is_set_by_cluster(name)) {
+        HIDDEN.clone_into(value);
     }
 }
 

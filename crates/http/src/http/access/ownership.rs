@@ -1,12 +1,13 @@
-//! The rule of ownership: among tenants, only a person and her work change what is hers.
+//! The rule of ownership: among tenants, only a user and that user's work change the user's objects.
 //!
-//! It covers jobs with their stored files, and elections with their records. A change of any of them can run
-//! a program as her.
+//! It covers jobs with their stored files, schedules, and elections with their records. A change of any of them
+//! can run a program as that user.
 
 use std::fmt::Arguments;
 
 use slotkeeper_model::domain::election::ElectionName;
 use slotkeeper_model::domain::people::Application;
+use slotkeeper_model::domain::schedules::{Schedule, ScheduleName};
 use slotkeeper_model::domain::{JobId, Owner, State};
 
 use super::Actor;
@@ -29,6 +30,17 @@ fn protecting_owner(state: &State, job: &JobId) -> Option<Owner> {
 
 pub(crate) fn may_change(state: &State, actor: &Actor, job: &JobId) -> Result<(), Refusal> {
     check(state, actor, protecting_owner(state, job), format_args!("job `{job}`"))
+}
+
+pub(crate) fn may_change_schedule(
+    state: &State,
+    actor: &Actor,
+    name: &ScheduleName,
+    schedule: &Schedule,
+) -> Result<(), Refusal> {
+    let has_private_env = schedule.spec.submission.details.hides_env;
+    let owner = schedule.spec.owner().filter(|owner| owner.is_user || has_private_env);
+    check(state, actor, owner, format_args!("schedule `{name}`"))
 }
 
 /// While a Flink cluster runs, its elections follow its jobs, which an operator may have made.

@@ -61,7 +61,7 @@ pub(super) enum Verdict {
     Claim(ElectionName, QueueName),
 }
 
-pub(super) fn forbidden(detail: impl Into<String>) -> Refusal {
+pub(crate) fn forbidden(detail: impl Into<String>) -> Refusal {
     Refusal::new(ProblemCode::Forbidden, detail)
 }
 

@@ -13,6 +13,7 @@ use slotkeeper_base::logging;
 use slotkeeper_model::domain::election::{
     ELECTIONS_MAX, ElectionName, RecordKey, TOTAL_BYTES_MAX, record_bytes,
 };
+use slotkeeper_model::domain::schedules::{SCHEDULE_BYTES_MAX, SCHEDULES_MAX, ScheduleName, ScheduleSpec};
 use slotkeeper_model::domain::{FeatureLevel, FilesId, Holdings, QueueName, RequestKey, State, limits};
 
 use super::Actor;
@@ -156,6 +157,29 @@ pub(crate) fn take_job(app: &App, queue: &QueueName) -> Result<Taken, Refusal> {
     let (limit, state) = (SharedLimit { what: "jobs", max: limits::JOBS_MAX }, app.state());
     let counted = state.jobs_by_queue().map(|(_, jobs)| jobs as usize).sum();
     limit.store(app, &state, queue, 1, counted, state.jobs_by_queue())
+}
+
+/// Takes a place and the additional bytes for a tenant's schedule.
+pub(crate) fn take_schedule(
+    app: &App,
+    name: &ScheduleName,
+    spec: &ScheduleSpec,
+) -> Result<[Taken; 2], Refusal> {
+    let bytes = spec.bytes();
+    let queue = &spec.submission.queue;
+    let state = app.state();
+    let index = state.schedule_index();
+    let replaced = state.schedules().get(name).filter(|known| known.queue() == queue);
+
+    let count = SharedLimit { what: "schedules", max: SCHEDULES_MAX };
+    let added = usize::from(replaced.is_none());
+    let place =
+        count.store(app, &state, queue, added, state.schedules().len(), index.count_by_queue.iter())?;
+
+    let size = SharedLimit { what: "bytes of schedules", max: SCHEDULE_BYTES_MAX };
+    let growth = bytes.saturating_sub(replaced.map_or(0, |known| known.spec.bytes()));
+    let room = size.store(app, &state, queue, growth, index.bytes() as usize, index.bytes_by_queue.iter())?;
+    Ok([place, room])
 }
 
 pub(super) fn take_election(app: &App, queue: &QueueName) -> Result<Taken, Refusal> {

@@ -41,6 +41,7 @@ pub(super) fn of_state(app: &App) -> Vec<Alarm> {
         .chain(token_alarm(app))
         .chain(health_alarms(app))
         .chain(super::limits::alarms(app))
+        .chain(crate::http::notifications::alarms(app))
         .collect()
 }
 

@@ -24,7 +24,7 @@ use crate::http::request::pagination::PageOf;
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
-use crate::http::{App, history, store};
+use crate::http::{App, history, notifications, store};
 
 routes! {
     put_batch: Leader, Job;
@@ -77,9 +77,14 @@ pub(super) fn job_with_person(app: &App, id: &JobId) -> Result<(Arc<domain::Job>
 
 pub(super) fn convert(
     app: &App,
-    request: BatchRequest,
+    mut request: BatchRequest,
     inputs: batch::StoredInputs,
 ) -> Result<(BatchSpec, BatchOptions), Refusal> {
+    // Many Slurm scripts ask for mail, and must also run where none is sent. The answer shows it.
+    if !request.notify.is_empty() && !notifications::has_receiver(app) {
+        request.notify.clear();
+    }
+
     app.check_strategy("strategy", request.strategy.as_ref())?;
     if !request.required_results.is_empty() {
         store::open(app)?;
@@ -147,7 +152,7 @@ pub(super) async fn write(
 }
 
 /// Asks the scheduler about a batch and those that it waits for. Fails on a server that does not lead.
-pub(super) async fn never_fits(
+pub(crate) async fn never_fits(
     app: &App,
     actor: &Actor,
     id: &JobId,

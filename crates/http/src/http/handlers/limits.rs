@@ -2,8 +2,10 @@
 
 use slotkeeper_api::overview::Alarm;
 use slotkeeper_model::domain::election::{ELECTIONS_MAX, TOTAL_BYTES_MAX};
+use slotkeeper_model::domain::notifications::NOTIFICATIONS_MAX;
 use slotkeeper_model::domain::people::PEOPLE_MAX;
 use slotkeeper_model::domain::pool::POOLS_MAX;
+use slotkeeper_model::domain::schedules::{SCHEDULE_BYTES_MAX, SCHEDULES_MAX};
 use slotkeeper_model::domain::token::TOKENS_MAX;
 use slotkeeper_model::domain::{QueueName, State, limits};
 
@@ -42,6 +44,7 @@ fn shared_table(state: &State, what: &'static str, held: Vec<(&QueueName, u64)>,
 pub(super) fn tables(app: &App) -> Vec<Table> {
     let store = store::open(app).ok().map(|store| store.status());
     let state = app.state();
+    let schedules = state.schedule_index();
     let mut tables = vec![
         shared_table(&state, "jobs", state.jobs_by_queue().collect(), limits::JOBS_MAX as u64),
         shared_table(
@@ -50,6 +53,14 @@ pub(super) fn tables(app: &App) -> Vec<Table> {
             state.input_bytes_by_queue().collect(),
             limits::INPUT_BYTES_TOTAL_MAX,
         ),
+        shared_table(&state, "schedules", schedules.count_by_queue.iter().collect(), SCHEDULES_MAX as u64),
+        shared_table(
+            &state,
+            "bytes of schedules",
+            schedules.bytes_by_queue.iter().collect(),
+            SCHEDULE_BYTES_MAX as u64,
+        ),
+        table("notifications", state.outbox().pending.len(), NOTIFICATIONS_MAX),
         table("TaskManagers", state.task_managers().len(), limits::TASK_MANAGERS_MAX),
         table("queues", state.queues().len(), limits::QUEUES_MAX),
         table("pools", state.pools().all().len(), POOLS_MAX),

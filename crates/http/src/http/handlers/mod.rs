@@ -30,6 +30,7 @@ pub(crate) mod listings;
 pub(crate) mod long_polls;
 pub(crate) mod members;
 pub(crate) mod metrics;
+mod notifications;
 pub(crate) mod output;
 pub(crate) mod overview;
 pub(crate) mod past_use;
@@ -38,7 +39,9 @@ pub(crate) mod pools;
 pub(crate) mod questions;
 pub(crate) mod queues;
 pub(crate) mod requirements;
+mod schedules;
 pub(crate) mod settings;
+mod sso;
 pub mod store;
 pub mod streams;
 mod submission;
@@ -80,6 +83,7 @@ pub(super) fn routes() -> impl Iterator<Item = Route> {
         submission::routes(),
         members::routes(),
         metrics::routes(),
+        notifications::routes(),
         output::routes(),
         overview::routes(),
         past_use::routes(),
@@ -88,7 +92,9 @@ pub(super) fn routes() -> impl Iterator<Item = Route> {
         questions::routes(),
         queues::routes(),
         requirements::routes(),
+        schedules::routes(),
         settings::routes(),
+        sso::routes(),
         store::routes(),
         streams::routes(),
         flink_ui::routes(),

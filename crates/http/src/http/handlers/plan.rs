@@ -104,16 +104,17 @@ pub(crate) async fn explain_job(
     Ok(Answer::read(state.revision(), body))
 }
 
-/// The scheduler sees no demand of a batch that is on hold or waits for another.
+/// The scheduler sees no demand of a batch that is on hold, or waits for a date or another job.
 fn kept_waiting(state: &DomainState, batch: &slotkeeper_model::domain::BatchJob) -> Option<MissingSlots> {
     use slotkeeper_api::render::batches;
     let cause = batches::waits_for(batch)?;
     let running = u32::try_from(batch.running.len()).unwrap_or(u32::MAX);
     let slots = batch.parallel().min(batch.unfinished()).checked_sub(running).filter(|slots| *slots > 0)?;
     let unmet = || batch.dependencies().map(batches::dependency).find(|other| other.state != "met");
-    let detail = match batches::blocked_by(state, batch).or_else(unmet).filter(|_| !batch.controls.is_held) {
-        Some(other) => format!("it waits for {}", other.describe()),
-        None => "it is on hold; `slotkeeper jobs resume` ends that".to_owned(),
+    let detail = match batch.awaited_begin_ms() {
+        _ if batch.controls.is_held => "it is on hold; `slotkeeper jobs resume` releases it".to_owned(),
+        Some(unix_ms) => format!("it begins at {}", slotkeeper_api::units::Timestamp { unix_ms }),
+        None => format!("it waits for {}", batches::blocked_by(state, batch).or_else(unmet)?.describe()),
     };
     let requirement = Some(batch.spec.requirement.name.clone());
     Some(MissingSlots {

@@ -1,14 +1,18 @@
 //! `/v1/queues`: creates, reads, updates and deletes queues.
 
 use axum::extract::State;
-use slotkeeper_api::convert::queues::{config, limit, ordering, phase, queue_change};
-use slotkeeper_api::queues::{ChangeQueues, PatchQueue, Queue, QueueDeleted, QueueSpec, QueuesChanged};
+use slotkeeper_api::convert::queues::{
+    config, limit, limits_of, limits_of_all, limits_patch, ordering, phase, queue_change,
+};
+use slotkeeper_api::queue_limits::QueueView;
+use slotkeeper_api::queues::{ChangeQueues, PatchQueue, QueueDeleted, QueueSpec, QueuesChanged};
 use slotkeeper_api::resources::Ceiling;
 use slotkeeper_api::{Page, render};
 use slotkeeper_model::domain::{
-    self, Command, LogicalTime, QueueChange, QueueName, QueuePatch, QueuePolicy, Rejection, Reply, RequestKey,
+    self, Command, ExtendedCommand, LogicalTime, Operation, QueueChange, QueueLimitsPatch, QueueName,
+    QueuePatch, QueuePolicy, Rejection, Reply, RequestKey,
 };
-use slotkeeper_raft::leader::Intent;
+use slotkeeper_raft::leader::{Intent, Request};
 
 use crate::http::App;
 use crate::http::access::Actor;
@@ -31,12 +35,12 @@ routes! {
 #[utoipa::path(get, path = "/v1/queues", tag = "Queues", params(
         ("limit" = Option<u32>, Query, description = "Items of a page, 1 to 1000, default 100"),
         ("cursor" = Option<String>, Query, description = "`next_cursor` of the page before")),
-    responses((status = 200, body = Page<Queue>)))]
+    responses((status = 200, body = Page<QueueView>)))]
 pub(crate) async fn list_queues(
     State(app): State<App>,
     actor: Actor,
     mut query: QueryParameters,
-) -> Result<Answer<Page<Queue>>, Refusal> {
+) -> Result<Answer<Page<QueueView>>, Refusal> {
     let page = PageOf::<QueueName>::take(&mut query)?;
     query.finish()?;
     let state = app.state();
@@ -49,12 +53,12 @@ pub(crate) async fn list_queues(
 
 /// One queue.
 #[utoipa::path(get, path = "/v1/queues/{name}", tag = "Queues",
-    params(("name" = String, Path, description = "The queue")), responses((status = 200, body = Queue)))]
+    params(("name" = String, Path, description = "The queue")), responses((status = 200, body = QueueView)))]
 pub(crate) async fn get_queue(
     State(app): State<App>,
     path: PathParameters,
     query: QueryParameters,
-) -> Result<Answer<Queue>, Refusal> {
+) -> Result<Answer<QueueView>, Refusal> {
     query.finish()?;
     let name: QueueName = path.get("name")?;
     let state = app.state();
@@ -67,40 +71,48 @@ pub(crate) async fn get_queue(
 #[utoipa::path(put, path = "/v1/queues/{name}", tag = "Queues", request_body = QueueSpec,
     params(("name" = String, Path, description = "The queue"),
         ("force" = Option<bool>, Query, description = "Allow a maximum below the use")),
-    responses((status = 201, body = Queue), (status = 200, body = Queue)))]
+    responses((status = 201, body = QueueView), (status = 200, body = QueueView)))]
 pub(crate) async fn put_queue(
     State(app): State<App>,
     path: PathParameters,
     query: QueryParameters,
     Key(key): Key,
     JsonBody(request): JsonBody<QueueSpec>,
-) -> Result<Answer<Queue>, Refusal> {
+) -> Result<Answer<QueueView>, Refusal> {
     let name: QueueName = path.get("name")?;
     app.check_strategy("strategy", request.strategy.as_ref())?;
-    let (config, force) = (config("", request)?, force(query)?);
+    let limits = Vec::from_iter(limits_of("", &request)?.map(|limits| (name.clone(), limits)));
+    let config = config("", request)?;
+    let force = force(query)?;
+
     // The older command works at every feature level.
-    let command = if config.policy == QueuePolicy::default() && !force {
-        Command::PutQueue { name: name.clone(), maximum: config.maximum, phase: config.phase }
+    let operation = if config.policy == QueuePolicy::default() && limits.is_empty() && !force {
+        Operation::Released(Command::PutQueue {
+            name: name.clone(),
+            maximum: config.maximum,
+            phase: config.phase,
+        })
     } else {
-        Command::ChangeQueues(QueueChange { put: vec![(name.clone(), config)], delete: Vec::new(), force })
+        QueueChange { put: vec![(name.clone(), config)], delete: Vec::new(), force }.with_limits(limits)
     };
-    write(&app, key, &name, command).await
+    write(&app, key, &name, operation).await
 }
 
 /// Changes the named fields of a queue.
 #[utoipa::path(patch, path = "/v1/queues/{name}", tag = "Queues", request_body = PatchQueue,
     params(("name" = String, Path, description = "The queue"),
         ("force" = Option<bool>, Query, description = "Allow a maximum below the use")),
-    responses((status = 200, body = Queue)))]
+    responses((status = 200, body = QueueView)))]
 pub(crate) async fn patch_queue(
     State(app): State<App>,
     path: PathParameters,
     query: QueryParameters,
     Key(key): Key,
     JsonBody(request): JsonBody<PatchQueue>,
-) -> Result<Answer<Queue>, Refusal> {
+) -> Result<Answer<QueueView>, Refusal> {
     let name: QueueName = path.get("name")?;
     app.check_strategy("strategy", request.strategy.as_ref().and_then(Option::as_ref))?;
+    let limits = limits_patch(&request)?;
     let amount =
         |field, given: Option<Option<Ceiling>>| given.map(|given| limit("", field, given)).transpose();
     let patch = QueuePatch {
@@ -117,8 +129,14 @@ pub(crate) async fn patch_queue(
         priority_max: request.priority_max,
         strategy: request.strategy,
     };
+
     let command = Command::PatchQueue { name: name.clone(), patch: Box::new(patch), force: force(query)? };
-    write(&app, key, &name, command).await
+    let operation = if limits == QueueLimitsPatch::default() {
+        Operation::Released(command)
+    } else {
+        ExtendedCommand::PatchQueue(command, limits).into()
+    };
+    write(&app, key, &name, operation).await
 }
 
 /// Puts and deletes several queues, all or nothing. The resulting tree is validated as a whole.
@@ -133,14 +151,21 @@ pub(crate) async fn change_queues(
         app.check_strategy(&format!("put.{name}.strategy"), spec.strategy.as_ref())?;
     }
     let is_dry_run = request.dry_run;
+    let limits = limits_of_all(&request)?;
     let change = queue_change(request)?;
+
     if is_dry_run {
+        for (name, own) in &limits {
+            crate::http::store::check_level(&app, domain::FeatureLevel::SIX)?;
+            own.check(name).map_err(|rejection| Refusal::from(&rejection))?;
+        }
         app.services.cluster.read_barrier().await?;
         let state = app.state();
         state.changed_queues(&change).map_err(|rejection| Refusal::from(&rejection))?;
         return Ok(Answer::read(state.revision(), QueuesChanged { revision: state.revision() }));
     }
-    let written = app.submit(key, Intent::Command(Command::ChangeQueues(change))).await?;
+
+    let written = app.submit_request(key, Request::Apply(change.with_limits(limits))).await?;
     Ok(Answer::written(written.revision, written.replayed, QueuesChanged { revision: written.revision }))
 }
 
@@ -148,15 +173,17 @@ async fn write(
     app: &App,
     key: Option<RequestKey>,
     name: &QueueName,
-    command: Command,
-) -> Result<Answer<Queue>, Refusal> {
-    let written = app.submit(key, Intent::Command(command)).await?;
+    operation: Operation,
+) -> Result<Answer<QueueView>, Refusal> {
+    let written = app.submit_request(key, Request::Apply(operation)).await?;
     let Reply::QueuePut { created, queue } = written.reply else {
         return Err(crate::http::app::unexpected(&written.reply));
     };
+
     // The meter stays as it was stored, so that a replay gives the same reading.
-    let body =
-        render::queue(name, &queue, app.state().queue_load(name).pending_slots, LogicalTime::default());
+    let state = app.state();
+    let queue = render::queue(name, &queue, state.queue_load(name).pending_slots, LogicalTime::default());
+    let body = QueueView::new(queue, &state);
     Ok(Answer::written(written.revision, written.replayed, body).created(created))
 }
 
@@ -174,9 +201,9 @@ pub(crate) async fn delete_queue(
     Ok(Answer::written(written.revision, written.replayed, body))
 }
 
-fn shown(app: &App, state: &domain::State, name: &QueueName, queue: &domain::Queue) -> Queue {
+fn shown(app: &App, state: &domain::State, name: &QueueName, queue: &domain::Queue) -> QueueView {
     let now = state.time_at(app.services.clock.wall_ms());
-    render::queue(name, queue, state.queue_load(name).pending_slots, now)
+    QueueView::new(render::queue(name, queue, state.queue_load(name).pending_slots, now), state)
 }
 
 fn force(mut query: QueryParameters) -> Result<bool, Refusal> {

@@ -96,7 +96,11 @@ pub(crate) async fn submit_job(
 }
 
 /// Fills in what the caller would otherwise have to read first. Returns the chosen launcher.
-fn complete_launches(app: &App, actor: &Actor, request: &mut Submission) -> Result<Option<Name>, Refusal> {
+pub(super) fn complete_launches(
+    app: &App,
+    actor: &Actor,
+    request: &mut Submission,
+) -> Result<Option<Name>, Refusal> {
     if !request.choose_launcher && request.queue_variable.is_none() && request.allocation.is_none() {
         return Ok(None);
     }
@@ -151,7 +155,11 @@ async fn allocate(
 }
 
 /// Checks the request and the caller's rights, and converts the request to the command's type.
-async fn validate(app: &App, actor: &Actor, request: Submission) -> Result<JobSubmission, Refusal> {
+pub(super) async fn validate(
+    app: &App,
+    actor: &Actor,
+    request: Submission,
+) -> Result<JobSubmission, Refusal> {
     let Submission { job_id: id, queue, priority, name, private_env, files, batch, .. } = request;
     let queue = queue.unwrap_or_else(|| actor.default_queue(&app.state()));
     let must_be_new = match &id {

@@ -7,6 +7,7 @@ use axum::extract::State;
 use slotkeeper_api::users::{NAMED_MAX, PatchUser, User, UserDetails};
 use slotkeeper_api::{Page, ProblemCode};
 use slotkeeper_model::domain::people::{Application, Person, PersonPatch};
+use slotkeeper_model::domain::sso::SsoCommand;
 use slotkeeper_model::domain::{CredentialCommand, ExtendedCommand, Name};
 use slotkeeper_raft::leader::Request;
 
@@ -52,7 +53,7 @@ pub(crate) async fn list_users(
     Ok(Answer::read(state.revision(), body))
 }
 
-/// A person, with her tokens, jobs and applications.
+/// A user, with the tokens, jobs, schedules and applications of that user.
 #[utoipa::path(get, path = "/v1/users/{user}", tag = "Tokens", params(("user" = String, Path, description = "The person")),
     responses((status = 200, body = UserDetails)))]
 pub(crate) async fn get_user(
@@ -77,7 +78,7 @@ pub(crate) async fn patch_user(
     JsonBody(request): JsonBody<PatchUser>,
 ) -> Result<Answer<UserDetails>, Refusal> {
     let name = parsed("user", &path.get::<String>("user")?)?;
-    let PatchUser { queues, unix_user, disabled, cancel_jobs } = request;
+    let PatchUser { queues, unix_user, disabled, cancel_jobs, sso_subject } = request;
     if disabled == Some(true) && actor.person(&app.state()).as_ref() == Some(&name) {
         return Err(Refusal::invalid(
             "disabled",
@@ -88,7 +89,13 @@ pub(crate) async fn patch_user(
     let before = details(&app, &name)?;
 
     let patch = PersonPatch { queues, unix_user, is_disabled: disabled, cancels_jobs: cancel_jobs };
-    let command = ExtendedCommand::Credential(CredentialCommand::ChangePerson(name.clone(), patch));
+    let command = match sso_subject {
+        None => ExtendedCommand::Credential(CredentialCommand::ChangePerson(name.clone(), patch)),
+        Some(subject) if patch == PersonPatch::default() => {
+            ExtendedCommand::Sso(SsoCommand::Link(name.clone(), subject.into()))
+        }
+        Some(_) => return Err(Refusal::invalid("sso_subject", "change it in a request of its own")),
+    };
     let written = app.submit_request(key, Request::Apply(command.into())).await?;
 
     let mut body = details(&app, &name)?;
@@ -133,6 +140,8 @@ fn details(app: &App, name: &Name) -> Result<UserDetails, Refusal> {
     invitations.retain(|id| {
         state.invitations().get(id).is_some_and(|own| app.services.clock.wall_ms() < own.expires_at.0)
     });
+    let identity = state.sso().people.iter().find(|(_, person)| *person == name);
+
     Ok(UserDetails {
         user: shown(name, person),
         tokens: texts(state.tokens_of(name).iter().map(|token| token.hash.id())),
@@ -141,5 +150,7 @@ fn details(app: &App, name: &Name) -> Result<UserDetails, Refusal> {
         jobs: texts(jobs.iter().take(NAMED_MAX)),
         applications: texts(applications),
         elections: texts(elections.take(NAMED_MAX)),
+        schedules: texts(state.schedules_of(name).iter().take(NAMED_MAX)),
+        sso_subject: identity.map(|((_, subject), _)| subject.to_string()),
     })
 }

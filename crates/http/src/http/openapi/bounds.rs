@@ -5,7 +5,7 @@
 
 use slotkeeper_api::pages::PAGE_LIMIT_MAX;
 use slotkeeper_api::units::{INTEGER_MAX, patterns};
-use slotkeeper_model::domain::{election, limits, token};
+use slotkeeper_model::domain::{election, limits, schedules, sso, token};
 use utoipa::openapi::RefOr;
 use utoipa::openapi::schema::{
     AdditionalProperties, ArrayItems, KnownFormat, Object, Schema, SchemaFormat, SchemaType, Type,
@@ -137,8 +137,13 @@ fn rule_of_work(owner: &str, member: &str) -> Option<Rule> {
         "job" if owner.starts_with("/v1/store") => Rule::Name(""),
         "keys" if owner == "ForgetLost" => Rule::Text(lost::KEY_BYTES_MAX),
         "after_key" | "object_key" => Rule::Text(crate::store::objects::KEY_BYTES_MAX),
-        "mem" | "history_memory" => Rule::Pattern(patterns::memory()),
         "time" if matches!(owner, "BatchRequest" | "Retry") => Rule::Text(64),
+        "time_default" | "time_max" => Rule::Text(64),
+        "name" if owner.starts_with("/v1/schedules") => {
+            Rule::Bounded(patterns::name(""), schedules::SCHEDULE_NAME_BYTES_MAX)
+        }
+        "groups" if owner == "SsoSettings" => Rule::Name(""),
+        "mem" | "history_memory" | "memory_per_core_default" => Rule::Pattern(patterns::memory()),
         _ => return None,
     })
 }
@@ -150,6 +155,7 @@ fn key_rule(member: &str) -> Option<Rule> {
         "devices" => Rule::Bounded(patterns::key(), limits::DEVICE_KIND_BYTES_MAX),
         "launcher_queues" => Rule::Key,
         "put" => Rule::Name(""),
+        "groups" => Rule::Text(sso::SSO_TEXT_BYTES_MAX),
         "env" => Rule::Pattern(r"^[^=\x00]+$".to_owned()),
         _ => return None,
     })
@@ -189,6 +195,7 @@ fn items_max(owner: &str, member: &str) -> Option<usize> {
         "put" | "delete" if owner == "ChangeQueues" => limits::QUEUES_MAX,
         "slots" if owner == "StuckSlots" => limits::SLOTS_PER_TASK_MANAGER_MAX as usize,
         "strategy_parameters" => 64,
+        "groups" if owner == "SsoSettings" => sso::SSO_GROUPS_MAX,
         _ => return None,
     })
 }

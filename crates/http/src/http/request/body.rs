@@ -29,8 +29,10 @@ pub(crate) async fn read(head: &Parts, body: Body, options: &HttpOptions) -> Res
     let announced =
         headers.get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
     // Base64 makes input files a third longer.
-    let is_upload = head.uri.path().split('/').nth(4) == Some("inputs") || head.uri.path() == "/v1/jobs";
-    let mut segments = head.uri.path().split('/');
+    let path = head.uri.path();
+    let is_upload =
+        path.split('/').nth(4) == Some("inputs") || path == "/v1/jobs" || path.starts_with("/v1/schedules/");
+    let mut segments = path.split('/');
     let is_for_store = segments.nth(2) == Some("store") || segments.nth(1) == Some("results");
     let factor = if is_for_store { STORE_SIZE_FACTOR } else { 1 + usize::from(is_upload) };
     let limit = options.body_bytes_max.saturating_mul(factor);

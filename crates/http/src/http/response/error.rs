@@ -270,6 +270,8 @@ pub(crate) fn way_out(what: &str) -> &'static str {
             "; give the servers a working `store`, raise `history_memory`, or lower `job_retention`"
         }
         "bytes of the store" => "; delete jobs, as with `jobs delete --before 7d`, or raise `store_size`",
+        "schedules" | "bytes of schedules" => "; delete some with `schedules delete`",
+        "notifications" => "; fix the receiver, or the oldest ones are dropped",
         "pools" => "; delete some with `pools delete`",
         _ => "",
     }

@@ -29,6 +29,7 @@ use super::socket::{self, Socket};
 use super::write_tracking::Answer;
 use crate::http::access::{AuditLog, Security};
 use crate::http::middleware::head_limits::{FORWARDING_BYTES, FORWARDING_HEADERS};
+use crate::http::notifications::{self, Notifier};
 use crate::http::options::HttpOptions;
 use crate::http::{App, JobFiles, Services, fast_path, router};
 use crate::store::service;
@@ -43,7 +44,15 @@ pub async fn serve(
     options: HttpOptions,
     stopping: CancellationToken,
 ) {
-    serve_with(listener, services, (options, Arc::default()), JobFiles::default(), stopping).await;
+    serve_with(
+        listener,
+        services,
+        (options, Arc::default()),
+        JobFiles::default(),
+        Notifier::default(),
+        stopping,
+    )
+    .await;
 }
 
 /// Like [`serve`], with TLS and tokens.
@@ -53,9 +62,10 @@ pub fn serve_with(
     services: Services,
     settings: (HttpOptions, Arc<Security>),
     files: JobFiles,
+    notifier: Notifier,
     stopping: CancellationToken,
 ) -> BoxFuture<'static, ()> {
-    Box::pin(serve_until_stopped(listener, services, settings, files, stopping))
+    Box::pin(serve_until_stopped(listener, services, settings, files, notifier, stopping))
 }
 
 async fn serve_until_stopped(
@@ -63,9 +73,10 @@ async fn serve_until_stopped(
     services: Services,
     (options, security): (HttpOptions, Arc<Security>),
     files: JobFiles,
+    notifier: Notifier,
     stopping: CancellationToken,
 ) {
-    let app = App::with_security(services, options, security, files, stopping.clone());
+    let app = App::with_security(services, options, security, files, notifier, stopping.clone());
     let server = Server { router: router::router(app.clone()), app, limiter: ConnectionLimiter::default() };
     let mut connections = JoinSet::new();
     let overdue = (server.limiter.clone(), server.app.options.clone());
@@ -74,6 +85,7 @@ async fn serve_until_stopped(
     upkeep.spawn(server.app.long_polls.clone().follow(server.app.services.replica.clone()).boxed());
     upkeep.spawn(crate::http::handlers::alarms::exchange(server.app.clone()).boxed());
     upkeep.spawn(crate::http::history::upkeep::run(server.app.clone()).boxed());
+    upkeep.spawn(notifications::run(server.app.clone()).boxed());
     if let Some(store) = &server.app.store {
         let host = Arc::new(server.app.clone());
         upkeep.spawn(service::check::run(Arc::clone(store), host.clone()).boxed());

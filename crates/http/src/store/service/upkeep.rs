@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 
 use slotkeeper_api::flink;
 use slotkeeper_api::launch_terms::LaunchTerms;
-use slotkeeper_api::work_files::WorkFiles;
+use slotkeeper_api::work_files::{StoredDir, WorkFiles};
 use slotkeeper_model::domain::history::Summary;
 use slotkeeper_model::domain::{
-    BatchJob, BatchPhase, ClusterStore, Holdings, LogicalTime, QueueName, State, StorePlace, limits,
+    BatchJob, BatchPhase, ClusterStore, Holdings, Launch, LogicalTime, QueueName, State, StorePlace, limits,
 };
 
 use super::accounts::JobUse;
@@ -172,7 +172,18 @@ fn needed_dirs(state: &State, retention_ms: u64) -> BTreeSet<String> {
     let records = elections.flat_map(|(_, election)| election.records.iter());
     let of_flink = records.filter_map(|(key, record)| flink::dir_in_record(key.as_str(), &record.value));
 
-    of_work.chain(of_flink).map(|dir| dirs::key_of(&dir)).chain(of_batches.map(|(key, _)| key)).collect()
+    let of_schedules =
+        state.schedules().values().filter_map(|schedule| schedule.spec.launch()).flat_map(dirs_of_launch);
+
+    let others = of_work.chain(of_flink).chain(of_schedules);
+    others.map(|dir| dirs::key_of(&dir)).chain(of_batches.map(|(key, _)| key)).collect()
+}
+
+/// The folder and the table of a schedule's runs.
+fn dirs_of_launch(launch: &Launch) -> impl Iterator<Item = StoredDir> + use<> {
+    let terms = LaunchTerms(&launch.env);
+    let folder = terms.files().ok().and_then(|files| files.dir);
+    folder.into_iter().chain(terms.table().map(|table| table.dir))
 }
 
 fn add_to_job(jobs: &mut BTreeMap<String, JobUse>, found: Object) {

@@ -21,25 +21,11 @@ impl Transaction<'_> {
         spec: &BatchSpec,
         options: &Arc<BatchOptions>,
     ) -> Result<Controls, Rejection> {
-        if let Some(array) = &options.array {
-            check_length("array", array.run_count(), limits::ARRAY_RANGES_MAX)?;
-            if spec.requirement.min > 0 {
-                return Err(invalid("array", "the ranks of a gang count from 0; give it `tasks`"));
-            }
-            if array.len() != spec.tasks || array.last() > Some(limits::TASK_INDEX_MAX) {
-                let problem = format!("it has an index of at most {} for each task", limits::TASK_INDEX_MAX);
-                return Err(invalid("array", &problem));
-            }
-        }
-        if options.max_failures == Some(0) {
-            return Err(invalid(
-                "max_failures",
-                "at least 1, which stops the batch at its first failed task",
-            ));
-        }
-        check_length("after", options.after.len(), limits::DEPENDENCIES_MAX)?;
+        check_options(spec, options)?;
         let known_ends = options.after.iter().map(|dependency| self.end_of(id, dependency));
+        let has_passed = |date_ms: u64| self.state.dates().time_of(date_ms) <= self.state.now;
         Ok(Controls {
+            has_begin_passed: options.begin_ms.is_some_and(has_passed),
             known_ends: Arc::new(known_ends.collect::<Result<_, _>>()?),
             is_held: options.hold,
             options: Arc::clone(options),
@@ -126,6 +112,24 @@ impl Transaction<'_> {
         self.change_batch(id, |batch| batch.controls.parallel = Some(desired));
         Ok(())
     }
+}
+
+pub(super) fn check_options(spec: &BatchSpec, options: &BatchOptions) -> Result<(), Rejection> {
+    if let Some(array) = &options.array {
+        check_length("array", array.run_count(), limits::ARRAY_RANGES_MAX)?;
+        if spec.requirement.min > 0 {
+            return Err(invalid("array", "the ranks of a gang count from 0; give it `tasks`"));
+        }
+        if array.len() != spec.tasks || array.last() > Some(limits::TASK_INDEX_MAX) {
+            let problem = format!("it has an index of at most {} for each task", limits::TASK_INDEX_MAX);
+            return Err(invalid("array", &problem));
+        }
+    }
+    if options.max_failures == Some(0) {
+        return Err(invalid("max_failures", "at least 1, which stops the batch at its first failed task"));
+    }
+    check_length("after", options.after.len(), limits::DEPENDENCIES_MAX)?;
+    options.notify.check()
 }
 
 pub(super) fn check_task(id: &JobId, batch: &BatchJob, index: u32) -> Result<(), Rejection> {

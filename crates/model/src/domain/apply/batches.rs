@@ -9,7 +9,7 @@ use super::Transaction;
 use super::shape::{check_requirement, invalid};
 use crate::domain::{
     AllocationId, BatchAction, BatchCommand, BatchJob, BatchOptions, BatchSpec, EndReason, Event, Job,
-    JobEnd, JobId, PutRequirements, Rejection, Reply, RequirementVersion, limits,
+    JobEnd, JobId, PutRequirements, QueueName, Rejection, Reply, RequirementVersion, limits,
 };
 
 impl Transaction<'_> {
@@ -23,7 +23,7 @@ impl Transaction<'_> {
             (BatchAction::Upload(files), _) => self.upload(id, files)?,
             // Submitting the same batch again changes nothing.
             (BatchAction::Submit(spec), Some(batch))
-                if batch.spec == *spec && batch.controls.options == *options => {}
+                if batch.controls.options == *options && self.is_same_spec(job, &batch.spec, spec) => {}
             (BatchAction::Submit(spec), None) if job.requirements.is_empty() => {
                 self.submit_batch(id, spec, options)?
             }
@@ -37,12 +37,33 @@ impl Transaction<'_> {
         Ok(Reply::Done)
     }
 
+    /// Whether `given` became `stored` at its submission.
+    fn is_same_spec(&self, job: &Job, stored: &Arc<BatchSpec>, given: &Arc<BatchSpec>) -> bool {
+        stored == given || self.within_queue_limits(&job.queue, given).is_ok_and(|given| *stored == given)
+    }
+
+    /// `spec` with the default time and memory of `queue`.
+    pub(super) fn within_queue_limits(
+        &self,
+        queue: &QueueName,
+        spec: &Arc<BatchSpec>,
+    ) -> Result<Arc<BatchSpec>, Rejection> {
+        if self.state.extension.queue_limits.is_empty() {
+            return Ok(Arc::clone(spec));
+        }
+
+        let mut spec = BatchSpec::clone(spec);
+        self.state.apply_queue_limits(queue, &mut spec.requirement.profile, &mut spec.requirement.work)?;
+        Ok(Arc::new(spec))
+    }
+
     pub(super) fn submit_batch(
         &mut self,
         id: &JobId,
         spec: &Arc<BatchSpec>,
         options: &Arc<BatchOptions>,
     ) -> Result<(), Rejection> {
+        let spec = &self.within_queue_limits(&self.job_of(id, None)?.queue, spec)?;
         check_spec(spec)?;
         let controls = self.controls_for(id, spec, options)?;
         let job = self.job_of(id, None)?;
@@ -100,6 +121,7 @@ impl Transaction<'_> {
                 self.update_slot_terms(&id);
             }
             self.review_avoided(&id);
+            self.notify_of_progress(&id);
             // The steps above may have marked this batch as changed again.
             self.changed_batches.remove(&id);
 
@@ -137,6 +159,16 @@ impl Transaction<'_> {
         self.state.jobs.get(id)?.batch.as_deref()
     }
 
+    /// Lets the batch with the earliest `begin` start. Returns false if none is due.
+    pub(super) fn expire_begin(&mut self) -> bool {
+        let is_due = |(date_ms, _): &&(u64, JobId)| self.state.dates().time_of(*date_ms) <= self.state.now;
+        let Some((_, id)) = self.state.indexes.begins.iter().next().filter(is_due).cloned() else {
+            return false;
+        };
+        self.change_batch(&id, |batch| batch.controls.has_begin_passed = true);
+        true
+    }
+
     /// Fires the earliest job timer, such as a backoff, an upload's expiry or the retention. Returns false if
     /// none is due.
     pub(super) fn expire_job_timer(&mut self) -> bool {
@@ -166,7 +198,7 @@ impl Transaction<'_> {
     }
 }
 
-fn check_spec(BatchSpec { requirement, tasks, retries }: &BatchSpec) -> Result<(), Rejection> {
+pub(super) fn check_spec(BatchSpec { requirement, tasks, retries }: &BatchSpec) -> Result<(), Rejection> {
     let is_gang = requirement.min > 0;
     let tasks_max = if is_gang { limits::SLOTS_PER_REQUEST_MAX } else { limits::TASKS_MAX };
     if !(1..=tasks_max).contains(tasks) {

@@ -40,7 +40,11 @@ impl Transaction<'_> {
     }
 
     /// Returns whether the token is new.
-    fn create_token_of(&mut self, token: &Arc<Token>, user: Option<&Name>) -> Result<bool, Rejection> {
+    pub(super) fn create_token_of(
+        &mut self,
+        token: &Arc<Token>,
+        user: Option<&Name>,
+    ) -> Result<bool, Rejection> {
         let is_new = self.state.tokens().find(&token.hash).is_none();
         if !is_new && self.state.user_of(token) != user {
             return Err(invalid("token", "another token has this text"));

@@ -196,11 +196,14 @@ impl Transaction<'_> {
         check_room("bytes of records in one election", after(election.bytes) - 1, ELECTION_BYTES_MAX)?;
         check_room("bytes of records in all elections", after(total) - 1, TOTAL_BYTES_MAX)?;
         let version = election.last_version + 1;
-        election.records.insert(key.clone(), FencedRecord { value: value.clone(), version });
+        let earlier = election.records.insert(key.clone(), FencedRecord { value: value.clone(), version });
         (election.last_version, election.bytes) = (version, after(election.bytes));
         self.elections().bytes = after(total);
         self.election_mut(name).changed_in = self.revision;
         self.tell_election(name, ElectionChange::RecordPut(key.clone()));
+        if earlier.is_none_or(|earlier| earlier.value != *value) {
+            self.notify_of_record(name, key, value);
+        }
         Ok(version)
     }
 

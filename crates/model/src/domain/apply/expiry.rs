@@ -27,8 +27,10 @@ impl Transaction<'_> {
             || self.expire_deadline()
             || self.expire_hold_back()
             || self.expire_job_timer()
+            || self.expire_begin()
             || self.expire_quarantine()
             || self.expire_history()
+            || self.expire_notification()
     }
 
     fn expire_drain(&mut self) -> bool {

@@ -29,6 +29,11 @@ impl Transaction<'_> {
             ExtendedCommand::RetryLost { job, task, lost } => self.retry_lost(job, *task, lost),
             ExtendedCommand::RetryTasks(retry) => self.retry_tasks(retry),
             ExtendedCommand::SubmitJob(submission) => self.submit_job(submission),
+            ExtendedCommand::ChangeQueues(change, limits) => self.change_queues_with_limits(change, limits),
+            ExtendedCommand::PatchQueue(command, limits) => self.patch_queue_with_limits(command, limits),
+            ExtendedCommand::Schedule(name, action) => self.schedule_command(name, action),
+            ExtendedCommand::Notification(command) => Ok(self.notification_command(command)),
+            ExtendedCommand::Sso(command) => self.sso_command(command),
             ExtendedCommand::History(command) => self.history_command(command),
             ExtendedCommand::ChangeAllSettings {
                 command,

@@ -30,30 +30,16 @@ pub(super) struct JobPut<'a> {
 
 impl Transaction<'_> {
     pub(super) fn put_job(&mut self, id: &JobId, put: JobPut<'_>) -> Result<Reply, Rejection> {
-        if !self.state.queues.contains_key(put.queue) {
-            return Err(Rejection::UnknownQueue(put.queue.clone()));
-        }
-        if self.state.has_child_queues(put.queue) {
-            return Err(invalid(
-                "queue",
-                &format!("`{}` has child queues; only leaves have jobs", put.queue),
-            ));
-        }
+        self.check_leaf(put.queue)?;
         let known = self.state.jobs.get(id).cloned();
         // A job keeps the priority that it had before the limit was lowered.
         let is_unchanged = |known: &Arc<Job>| {
             known.is_running() && known.queue == *put.queue && known.priority >= put.priority
         };
-        for (name, queue) in
-            self.state.queue_path(put.queue).filter(|_| !known.as_ref().is_some_and(is_unchanged))
-        {
-            if let Some(max) = queue.policy.priority_max.filter(|max| put.priority > *max) {
-                return Err(invalid(
-                    "priority",
-                    &format!("at most {max}, the priority_max of queue `{name}`"),
-                ));
-            }
+        if !known.as_ref().is_some_and(is_unchanged) {
+            self.check_priority(put.queue, put.priority)?;
         }
+
         let created = !known.as_ref().is_some_and(|known| known.is_running());
         match &known {
             None if self.state.history().has(id) => {
@@ -62,6 +48,11 @@ impl Transaction<'_> {
             None => self.make_room_for_job()?,
             Some(known) if known.queue != *put.queue && known.usage.slots > 0 => {
                 return Err(Rejection::JobHoldsSlots(id.clone()));
+            }
+            Some(known) if known.queue != *put.queue && !created => {
+                if let Some(batch) = &known.batch {
+                    self.state.check_time_limit(put.queue, batch.longest_time_limit_ms())?;
+                }
             }
             Some(_) => {}
         }
@@ -82,6 +73,29 @@ impl Transaction<'_> {
         self.state.jobs.insert(id.clone(), Arc::new(job));
         self.events.push(Event::JobPut { id: id.clone() });
         Ok(Reply::JobPut { created, job: Box::new(summary) })
+    }
+
+    /// Refuses a queue that cannot have jobs.
+    pub(super) fn check_leaf(&self, queue: &QueueName) -> Result<(), Rejection> {
+        if !self.state.queues.contains_key(queue) {
+            return Err(Rejection::UnknownQueue(queue.clone()));
+        }
+        if self.state.has_child_queues(queue) {
+            return Err(invalid("queue", &format!("`{queue}` has child queues; only leaves have jobs")));
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_priority(&self, leaf: &QueueName, priority: i32) -> Result<(), Rejection> {
+        for (name, queue) in self.state.queue_path(leaf) {
+            if let Some(max) = queue.policy.priority_max.filter(|max| priority > *max) {
+                return Err(invalid(
+                    "priority",
+                    &format!("at most {max}, the priority_max of queue `{name}`"),
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// The job's record after a put, merged with that of a running job. A finished job keeps only its

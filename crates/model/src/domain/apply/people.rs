@@ -108,9 +108,13 @@ impl Transaction<'_> {
         if let Some(queues) = &patch.queues {
             self.update_logins(name);
             self.narrow_tokens(name, &queues.iter().cloned().collect());
+            self.pause_schedules_of(name, "because its owner may no longer use its queue", |this, queue| {
+                queues.iter().any(|own| this.state.is_within_queue(queue, own))
+            });
         }
         if patch.is_disabled == Some(true) {
             self.end_access_of(name);
+            self.pause_schedules_of(name, "because its owner was disabled", |_, _| false);
         }
         if patch.cancels_jobs {
             self.state.active_jobs_of(name).iter().for_each(|job| self.cancel_job(job));

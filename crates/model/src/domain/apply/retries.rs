@@ -91,8 +91,21 @@ impl Transaction<'_> {
         change: &TaskOverride,
     ) -> Result<Overrides, Rejection> {
         let batch = self.required_batch(id)?;
+        let queue = &self.job_of(id, None)?.queue;
+        if change.max_duration_ms.is_some() {
+            self.state.check_time_limit(queue, change.max_duration_ms)?;
+        }
+
         let mut wanted = Requirement { desired: batch.unit_size(), ..batch.spec.requirement.clone() };
+        let change = &mut change.clone();
         change.apply_to(&mut wanted);
+        if let Some(profile) = &wanted.profile
+            && change.cpu_millis.is_some()
+            && let Some(bytes) = self.state.effective_queue_limits(queue).default_memory_bytes(profile)
+        {
+            change.memory_bytes = Some(bytes);
+            change.apply_to(&mut wanted);
+        }
         check_requirement(&wanted)?;
 
         wanted.desired = batch.parallel().min(batch.demand().1 + count(units.len()) * batch.unit_size());

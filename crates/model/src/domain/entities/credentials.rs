@@ -85,12 +85,12 @@ pub struct NewToken {
     pub hash: TokenHash,
     /// The leader's wall clock.
     pub at: LogicalTime,
-    /// Its life, if it is a worker's.
+    /// Its life, if it is a worker's or comes from single sign-on.
     pub life_ms: u64,
 }
 
 impl NewToken {
-    fn token(self, name: Name, access: Access, life_ms: Option<u64>) -> Token {
+    pub(in crate::domain) fn token(self, name: Name, access: Access, life_ms: Option<u64>) -> Token {
         let expires_at = life_ms.map(|life_ms| self.at.after(life_ms));
         Token { hash: self.hash, name, access, created_at: self.at, expires_at, rate_limit: None }
     }

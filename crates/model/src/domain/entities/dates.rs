@@ -24,6 +24,11 @@ impl Dates {
         self.0.last().map_or(0, |(_, offset)| *offset)
     }
 
+    /// The time that has this date, if the present correction stays.
+    pub(in crate::domain) fn time_of(&self, date_ms: u64) -> LogicalTime {
+        LogicalTime(date_ms.saturating_sub_signed(self.offset_ms()))
+    }
+
     /// No earlier time has this date or a later one.
     pub fn first_time_at(&self, date_ms: u64) -> LogicalTime {
         let mut found = LogicalTime(date_ms);
@@ -62,8 +67,7 @@ impl State {
     /// The state's time at `wall_ms`. Its clock stands still between two records, for up to one step.
     #[doc(hidden)] // Internal.
     pub fn time_at(&self, wall_ms: u64) -> LogicalTime {
-        LogicalTime(wall_ms.saturating_sub_signed(self.dates().offset_ms()))
-            .clamp(self.now, self.now.after(limits::TIME_STEP_MAX_MS))
+        self.dates().time_of(wall_ms).clamp(self.now, self.now.after(limits::TIME_STEP_MAX_MS))
     }
 }
 

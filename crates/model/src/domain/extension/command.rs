@@ -7,9 +7,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{level_5, level_6};
 use crate::domain::history::{Record, SegmentFile};
+use crate::domain::notifications::NotificationCommand;
+use crate::domain::schedules::{ScheduleAction, ScheduleName};
+use crate::domain::sso::SsoCommand;
 use crate::domain::{
     AllocationId, BatchControl, BatchOptions, BatchSpec, Command, CredentialCommand, InputFile, JobId,
-    LauncherRules, LogicalTime, Name, ProcessEnd, QueueName, Reply, Revision, StoreRecord, TaskOverride,
+    LauncherRules, LogicalTime, Name, ProcessEnd, QueueChange, QueueLimits, QueueLimitsPatch, QueueName,
+    Reply, Revision, StoreRecord, TaskOverride,
 };
 
 /// A command of feature level 4 or later.
@@ -110,6 +114,16 @@ pub enum ExtendedCommand {
     SetStore(#[serde(with = "level_6::variant")] Option<Arc<StoreRecord>>),
     /// A retry that can name several tasks, and change what they get.
     RetryTasks(#[serde(with = "level_6::variant")] TaskRetry),
+    /// Puts and deletes queues, and gives some of the former their limits.
+    ChangeQueues(#[serde(with = "level_6::variant")] QueueChange, Vec<(QueueName, QueueLimits)>),
+    /// A `PatchQueue` that also changes the queue's limits.
+    PatchQueue(#[serde(with = "level_6::variant")] Command, QueueLimitsPatch),
+    /// Changes a schedule, or submits its run.
+    Schedule(#[serde(with = "level_6::variant")] ScheduleName, ScheduleAction),
+    /// Changes the outbox of notifications.
+    Notification(#[serde(with = "level_6::variant")] NotificationCommand),
+    /// Configures single sign-on, or signs a person in.
+    Sso(#[serde(with = "level_6::variant")] SsoCommand),
 }
 
 /// See [`ExtendedCommand::RetryTasks`].
@@ -159,10 +173,15 @@ impl ExtendedCommand {
             | Self::Report { command, .. }
             | Self::ChangeSettings { command, .. }
             | Self::ChangeAllSettings { command, .. }
+            | Self::PatchQueue(command, _)
             | Self::SubmitBatch { command, .. } => Some(command),
             Self::ControlBatch { .. }
             | Self::RetryLost { .. }
             | Self::RetryTasks(_)
+            | Self::ChangeQueues(..)
+            | Self::Schedule(..)
+            | Self::Notification(_)
+            | Self::Sso(_)
             | Self::SubmitJob(_)
             | Self::History(_)
             | Self::CorrectDate { .. }

@@ -14,9 +14,12 @@ use crate::domain::entities::machine_health::MachineHealth;
 use crate::domain::entities::machine_kinds::MachineKinds;
 use crate::domain::entities::usage::Ledger;
 use crate::domain::history::History;
+use crate::domain::notifications::Outbox;
+use crate::domain::schedules::{Schedule, ScheduleName};
+use crate::domain::sso::Sso;
 use crate::domain::{
     ClusterStore, Dates, FilesId, InputFile, JobDetails, JobId, LauncherRules, LogicalTime, PoolName,
-    TaskManagerId,
+    QueueLimits, QueueName, TaskManagerId,
 };
 
 /// The parts of the state that feature level 4 added. Below it, all have their defaults.
@@ -44,6 +47,15 @@ pub(in crate::domain) struct Extension {
     pub(in crate::domain) last_backup_at: Option<LogicalTime>,
     #[serde(with = "level_6")]
     pub(in crate::domain) store: ClusterStore,
+    /// A queue without an entry has none.
+    #[serde(with = "level_6")]
+    pub(in crate::domain) queue_limits: CowMap<QueueName, Arc<QueueLimits>>,
+    #[serde(with = "level_6")]
+    pub(in crate::domain) schedules: CowMap<ScheduleName, Arc<Schedule>>,
+    #[serde(with = "level_6")]
+    pub(in crate::domain) outbox: Outbox,
+    #[serde(with = "level_6")]
+    pub(in crate::domain) sso: Sso,
     #[serde(skip)]
     pub(in crate::domain) machine_kinds: MachineKinds,
 }

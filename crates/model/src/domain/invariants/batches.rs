@@ -61,7 +61,7 @@ pub(super) fn batches_wait_for_their_conditions(state: &Checked<'_>) -> Finding 
         let is_met =
             batch.dependencies().all(|(dependency, known)| dependency.state(known) == DependencyState::Met);
         require(is_met || !batch.has_started(), || format!("batch {id} has started before its condition"))?;
-        let may_start = is_met && !batch.controls.is_held;
+        let may_start = is_met && !batch.controls.is_held && batch.awaited_begin_ms().is_none();
         require(may_start || job.pending() == 0, || format!("batch {id} asks for slots while it must wait"))?;
     }
     Ok(())

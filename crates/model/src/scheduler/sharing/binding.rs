@@ -114,11 +114,13 @@ impl Scheduler {
                 quota.to_mut().maximum.set(resource, limit);
             }
         };
-        for limit in state.headrooms(job) {
+        let owner_of = |holder| state.limited_owner(state.jobs().get(&self.backlog.get(holder)?.job)?);
+        for limit in state.limits(job) {
             let is_lending = limit.kind == LimitKind::Lending;
             let resource = &limit.resource;
             let within = reserved()
-                .filter(|(known, _)| is_lending || state.is_within_queue(&known.queue, limit.queue));
+                .filter(|(known, _)| is_lending || state.is_within_queue(&known.queue, limit.queue))
+                .filter(|(known, _)| limit.owner.is_none() || limit.owner == owner_of(known.holder));
             let left = within.map(|(_, cost)| cost.amount(resource)).fold(limit.left, u64::saturating_sub);
             let kept =
                 if is_lending { leaf.kept(resource).saturating_sub(leaf.used.amount(resource)) } else { 0 };

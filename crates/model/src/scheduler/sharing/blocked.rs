@@ -62,6 +62,11 @@ impl Scheduler {
                 limit(None, resource, offered);
             }
         }
+        for (_, resource, ceiling) in state.owner_ceilings(job) {
+            quota
+                .maximum
+                .set(&resource, quota.maximum.get(&resource).map_or(ceiling, |known| known.min(ceiling)));
+        }
         if state.queue_path(&job.queue).any(|(_, queue)| queue.phase == QueuePhase::Stopped) {
             quota.phase = QueuePhase::Stopped;
         }
@@ -209,10 +214,10 @@ impl Scheduler {
         let scope = match (tightest_limit(state, job, &parts), &demand.needs) {
             (None, Some(needs)) => Scope::Fleet(needs.affinity.clone()),
             (Some(limit), _) if limit.kind == LimitKind::Lending => {
-                self.lending_scope(state, job, &parts, limit.resource)
+                self.lending_scope(state, job, &parts, limit.resource.clone())
             }
-            (Some(limit), _) if limit.kind != LimitKind::RunningJobs => {
-                Scope::Quota(Some(limit.queue.clone()), limit.resource)
+            (Some(limit), _) if !limit.spares_other_jobs() => {
+                Scope::Quota(Some(limit.queue.clone()), limit.resource.clone())
             }
             _ => return false,
         };

@@ -26,6 +26,8 @@ pub(super) struct ClassKey {
     pub(super) strategy: Option<StrategyName>,
     /// Whether the jobs hold slots, so that `running_jobs_max` does not apply.
     pub(super) is_running: bool,
+    /// Set if an `owner_maximum` applies.
+    pub(super) owner: Option<Name>,
     /// Set if the result of this demand says nothing of any other.
     pub(super) only: Option<Ticket>,
 }

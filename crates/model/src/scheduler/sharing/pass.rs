@@ -356,6 +356,8 @@ impl Scheduler {
         let job = state.jobs().get(&request.job).filter(|job| job.is_running());
         let job = job.ok_or_else(|| Rejection::UnknownJob(request.job.clone()))?;
         self.registry.requested(request.rules.strategy.as_ref(), state.settings())?;
+        let request = &mut request.clone();
+        request.apply_queue_limits(state)?;
 
         let inputs = Inputs { state, blocklist, now };
         let mut demand = Demand::of_request(request.clone(), state.revision().next(), now);

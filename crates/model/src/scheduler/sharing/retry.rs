@@ -180,6 +180,7 @@ impl Scheduler {
             lacks_person: part.queue.lacks_person,
             strategy: part.rules.strategy.clone(),
             is_running: job.usage.slots > 0,
+            owner: state.limited_owner(job).cloned(),
             only: is_special.then_some(ticket),
         };
         let id = (demand.needs.as_ref()?.affinity.clone(), Arc::new(key));

@@ -263,10 +263,9 @@ impl<'a> Search<'a> {
     fn for_quota(&self, step: &Step<'_>, id: &TaskManagerId) -> Option<Unit> {
         let working = step.working;
         let cost = step.part.cost_on(&working.indexes().capacity().seat(id)?.shape, 1)?;
-        let mut exceeded = working.headrooms(working.jobs().get(step.part.job)?);
+        let mut exceeded = working.limits(working.jobs().get(step.part.job)?);
         exceeded.retain(|limit| limit.left < cost.amount(&limit.resource));
-        let limit =
-            exceeded.first().filter(|_| exceeded.iter().all(|limit| limit.kind != LimitKind::RunningJobs))?;
+        let limit = exceeded.first().filter(|_| exceeded.iter().all(|limit| !limit.spares_other_jobs()))?;
         let shortage = self.shortage(step, &cost, vec![limit.resource.clone()]);
         let mut leaves = self.leaves(step, &shortage);
         leaves.retain(|leaf| limit.kind == LimitKind::Lending || working.is_within_queue(leaf, limit.queue));

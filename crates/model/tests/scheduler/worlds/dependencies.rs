@@ -201,7 +201,8 @@ fn disturb(world: &mut World, random: &mut StdRng, step: usize) {
         }
         (14, Some(id), _) => drop(world.try_run(batch_action(id.as_str(), BatchAction::Cancel))),
         (16 | 17, Some(id), _) => {
-            if world.try_extended(start_rules::random_retry(id, || random.random_range(0..180))).is_err() {
+            let retry = start_rules::random_retry(id, || random.random_range(0..180));
+            if world.try_extended(retry).is_err() {
                 assert_eq!(difference(&state, &world.state), None, "a retry was refused");
             }
         }

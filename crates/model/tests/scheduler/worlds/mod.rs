@@ -8,6 +8,7 @@ mod kept;
 mod machines;
 mod moves;
 mod oracle;
+mod queue_limits;
 mod random;
 mod requests;
 mod shorthand;

@@ -268,7 +268,7 @@ impl BatchBuilder {
         &mut self,
         draft: &Draft,
         key: Option<RequestKey>,
-        request: AllocationRequest,
+        mut request: AllocationRequest,
         reply_to: ReplyChannel,
         arrived: Instant,
         waiting_since: Option<slotkeeper_model::domain::Revision>,
@@ -281,9 +281,9 @@ impl BatchBuilder {
         }
 
         let state = self.speculation.state();
-        if let Err(rejection) =
-            self.shared.deps.strategies.requested(request.rules.strategy.as_ref(), state.settings())
-        {
+        let strategy =
+            self.shared.deps.strategies.requested(request.rules.strategy.as_ref(), state.settings());
+        if let Err(rejection) = strategy.map(drop).and_then(|()| request.apply_queue_limits(state)) {
             return reply_to.answer(Ok(self.speculation.refusal(rejection)));
         }
 

@@ -26,6 +26,7 @@ use crate::leader::internal_queue::InternalQueue;
 use crate::leader::liveness::{LeaseTracker, failure_detector, timers};
 use crate::leader::log::Leadership;
 use crate::leader::read_index::Barriers;
+use crate::leader::schedules;
 use crate::leader::session::{Session, SessionEnd};
 use crate::leader::state_clock::{LastApplied, StateClock};
 use crate::{background, replica};
@@ -139,6 +140,9 @@ impl Supervisor {
             ),
             tokio::spawn(
                 timers::run(self.shared.clone(), session.clone(), self.internal_queue.clone()).boxed(),
+            ),
+            tokio::spawn(
+                schedules::run(self.shared.clone(), session.clone(), self.internal_queue.clone()).boxed(),
             ),
         ];
 

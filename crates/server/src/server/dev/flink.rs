@@ -26,6 +26,7 @@ impl DevFlink {
         let storage = std::path::absolute(data_dir.join("flink"))
             .map_err(|error| ServerError::Unavailable(format!("no folder for Flink's data: {error}")))?;
         launcher.env.insert("SLOTKEEPER_FLINK_STORAGE".to_owned(), storage.display().to_string());
+        launcher.is_flink = true;
         Ok(Self { home, launcher })
     }
 

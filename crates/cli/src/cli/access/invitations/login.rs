@@ -5,7 +5,9 @@ use std::path::PathBuf;
 
 use serde::Serialize;
 use slotkeeper_api::ProblemCode;
-use slotkeeper_api::invitations::{AcceptInvitation, InvitationKind, InvitationLine, LineError};
+use slotkeeper_api::invitations::{
+    AcceptInvitation, InvitationAccepted, InvitationKind, InvitationLine, LineError,
+};
 use slotkeeper_api::tokens::Role;
 use slotkeeper_client::client::Client;
 use slotkeeper_client::client::Credentials;
@@ -20,11 +22,14 @@ use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::Table;
 
-/// Accept a user's invitation, and store the cluster as the current context
+/// Log in with an invitation or with single sign-on, and store the cluster as the current context
 ///
-/// With `--servers`, the context keeps that address: a tunnel or a load balancer.
+/// With an invitation and `--servers`, the context keeps that address: a tunnel or a load balancer.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Login {
+    /// Sign in at the cluster's identity provider, for one day; the first login needs `--servers`
+    #[arg(long)]
+    sso: bool,
     /// File with the invitation [default: the text of SLOTKEEPER_INVITE, or else standard input]
     #[arg(long, env = "SLOTKEEPER_INVITE_FILE", value_name = "FILE")]
     invite_file: Option<PathBuf>,
@@ -72,7 +77,7 @@ struct Listed {
     servers: Vec<String>,
 }
 
-fn contexts() -> Result<Contexts, Failure> {
+pub(super) fn contexts() -> Result<Contexts, Failure> {
     Contexts::of_user().ok_or_else(|| Failure::usage("contexts need HOME or XDG_CONFIG_HOME"))
 }
 
@@ -126,6 +131,10 @@ pub(crate) async fn login(verb: &Login, context: &Context) -> Result<(), Failure
         return Err(Failure::usage("`login` takes no argument, because other users can read a command line")
             .with_hint("run `slotkeeper login`, and paste the invitation"));
     }
+    if verb.sso {
+        return super::sso_login::run(verb.name.as_deref(), context).await;
+    }
+
     let file = verb.invite_file.as_deref();
     let given = given_invitation(file, InvitationKind::User)
         .filter(|_| file.is_none_or(|file| file.as_os_str() != "-"));
@@ -153,20 +162,38 @@ pub(crate) async fn login(verb: &Login, context: &Context) -> Result<(), Failure
             let _ = std::fs::remove_file(&pending);
         }
     })?;
-    let person = &accepted.details.name;
-    let cluster = hex::encode(&line.fingerprint[..4]);
-    let default = context_name(&format!("{person}-{cluster}").replace('@', "-")).unwrap_or(cluster);
+
     // A second token of the same person may have fewer rights than the first.
-    let mut free = std::iter::once(default.clone()).chain((2..).map(|number| format!("{default}-{number}")));
-    let name = verb.name.clone().or_else(|| free.find(|name| !all.named(name).exists())).unwrap_or(default);
+    let free = || default_names(&accepted, &line.fingerprint).find(|name| !all.named(name).exists());
+    let name = verb.name.clone().or_else(free).unwrap_or_default();
     all.named(&name).set_servers(&line.servers, is_fixed).map_err(unwritable)?;
     all.named(&name).save(&accepted, &token).and_then(|()| all.choose(&name)).map_err(unwritable)?;
     std::fs::remove_file(&pending).map_err(unwritable)?;
-    let sentence =
-        format!("logged in as `{person}` ({}); the context is `{name}`", accepted.details.role.as_str());
-    warn_if_hidden(&name, context);
-    context.printer.done(&listed(&all, name), &sentence);
+    report_login(&all, name, &accepted, context);
     Ok(())
+}
+
+/// `alice-1a2b3c4d`, `alice-1a2b3c4d-2` and so on, without an end.
+pub(super) fn default_names(
+    accepted: &InvitationAccepted,
+    fingerprint: &[u8; 32],
+) -> impl Iterator<Item = String> + use<> {
+    let person = &accepted.details.name;
+    let cluster = hex::encode(&fingerprint[..4]);
+    let first = context_name(&format!("{person}-{cluster}").replace('@', "-")).unwrap_or(cluster);
+    std::iter::once(first.clone()).chain((2..).map(move |number| format!("{first}-{number}")))
+}
+
+pub(super) fn report_login(all: &Contexts, name: String, accepted: &InvitationAccepted, context: &Context) {
+    let details = &accepted.details;
+    let until = details.expires_at.map(|date| format!(" until {date}")).unwrap_or_default();
+    let sentence = format!(
+        "logged in as `{}` ({}){until}; the context is `{name}`",
+        details.name,
+        details.role.as_str()
+    );
+    warn_if_hidden(&name, context);
+    context.printer.done(&listed(all, name), &sentence);
 }
 
 pub(crate) async fn logout(verb: &Logout, context: &Context) -> Result<(), Failure> {

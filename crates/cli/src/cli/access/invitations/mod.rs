@@ -1,6 +1,8 @@
 //! `slotkeeper invite` and `invitations`. `login` and `worker` accept what they make.
 
+mod device_flow;
 pub(crate) mod login;
+mod sso_login;
 pub(crate) mod worker;
 
 use slotkeeper_api::ProblemCode;

@@ -51,9 +51,8 @@ pub(super) async fn run(apply: &Apply, context: &Context) -> Result<(), Failure>
     let (QueueFile(mut request), source) = document::read_with_source(&apply.file)?;
     warn_of_empty_amounts("", &source.value(), context.printer);
     let failed = |error| source.failure(error, Failure::from);
-    let queues = context.client.all_queues().await?;
-    let before: BTreeMap<_, _> =
-        queues.iter().map(|queue| (queue.name.clone(), QueueSpec::of(queue))).collect();
+    let queues = context.client.all_queue_views().await?;
+    let before: BTreeMap<_, _> = queues.iter().map(|queue| (queue.name.clone(), queue.spec())).collect();
     let is_pruned =
         |name: &QueueName| apply.prune && name.as_str() != "default" && !request.put.contains_key(name);
     // A queue that is gone already is no error, so that a file can be applied twice.

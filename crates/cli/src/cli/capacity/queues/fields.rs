@@ -1,10 +1,13 @@
 //! The configuration of a queue: its options in `put` and `set`, and its text in `get` and `apply`.
 
 use slotkeeper_api::ids::{QueueName, StrategyName};
-use slotkeeper_api::queues::{Queue, QueueOrdering, QueueSpec, QueueState};
+use slotkeeper_api::job_options::{Memory, TimeLimit};
+use slotkeeper_api::queue_limits::QueueView;
+use slotkeeper_api::queues::{QueueOrdering, QueueSpec, QueueState};
 use slotkeeper_api::resources::Ceiling;
+use slotkeeper_api::units::MemorySize;
 
-use crate::cli::output::amounts::limits;
+use crate::cli::output::amounts::{self, limits};
 use crate::cli::values;
 
 /// A count, or `None` for no limit.
@@ -17,6 +20,22 @@ pub(super) struct PriorityLimit(pub(super) Option<i32>);
 fn priority_limit(text: &str) -> Result<PriorityLimit, &'static str> {
     let number = Some(text.trim()).filter(|text| !text.eq_ignore_ascii_case("none"));
     number.map(str::parse).transpose().map(PriorityLimit).map_err(|_| "expected a whole number or `none`")
+}
+
+/// A value, or `None` for `none`.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct OrNone<T>(pub(super) Option<T>);
+
+fn is_none(text: &str) -> bool {
+    matches!(text.trim(), "none" | "-")
+}
+
+fn time(text: &str) -> Result<OrNone<TimeLimit>, String> {
+    if is_none(text) { Ok(OrNone(None)) } else { TimeLimit::parse(text).map(|time| OrNone(Some(time))) }
+}
+
+fn memory(text: &str) -> Result<OrNone<Memory>, String> {
+    if is_none(text) { Ok(OrNone(None)) } else { Memory::parse(text).map(|memory| OrNone(Some(memory))) }
 }
 
 /// The options that `put` and `set` share.
@@ -59,6 +78,18 @@ pub(super) struct Fields {
     /// The strategy for its jobs; `none` is the parent's, or that of the settings
     #[arg(long, value_name = "NAME")]
     strategy: Option<StrategyName>,
+    /// The time limit of a batch, `run` or `shell` that names none; `none` is the parent's
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    pub(super) time_default: Option<OrNone<TimeLimit>>,
+    /// The longest time limit that such work may name; `none` is no limit
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    pub(super) time_max: Option<OrNone<TimeLimit>>,
+    /// The memory for each core of work that names cores and no memory, for example `2G`; `none` is the parent's
+    #[arg(long, value_name = "SIZE", value_parser = memory)]
+    pub(super) memory_per_core_default: Option<OrNone<Memory>>,
+    /// The most that one user holds at a time, for example `cpu=32`; `none` is no limit
+    #[arg(long, value_name = "LIMITS", value_parser = values::ceiling)]
+    pub(super) owner_maximum: Option<Ceiling>,
 }
 
 impl Fields {
@@ -82,6 +113,10 @@ impl Fields {
         spec.pending_max = self.pending_max.and_then(|limit| limit.0);
         spec.priority_max = self.priority_max.and_then(|limit| limit.0);
         spec.strategy = self.strategy().flatten();
+        spec.time_default = self.time_default.and_then(|given| given.0);
+        spec.time_max = self.time_max.and_then(|given| given.0);
+        spec.memory_per_core_default = self.memory_per_core_default.and_then(|given| given.0);
+        spec.owner_maximum = self.owner_maximum.clone();
         spec
     }
 }
@@ -104,13 +139,21 @@ pub(super) fn differences(before: &QueueSpec, after: &QueueSpec) -> impl Iterato
 }
 
 /// The fields that are not at their defaults, other than `state` and `maximum`.
-pub(super) fn sharing_policy(queue: &Queue) -> impl Iterator<Item = (&'static str, String)> + use<> {
-    differences(&QueueSpec::default(), &QueueSpec::of(queue))
+pub(super) fn sharing_policy(queue: &QueueView) -> impl Iterator<Item = (&'static str, String)> + use<> {
+    differences(&QueueSpec::default(), &queue.spec())
         .filter(|difference| !matches!(difference.field, "state" | "maximum"))
         .map(|difference| (difference.field, difference.after))
 }
 
-fn texts(spec: &QueueSpec) -> [(&'static str, String); 12] {
+/// The limits that apply to its jobs, where they differ from its own.
+pub(super) fn inherited_limits(queue: &QueueView) -> impl Iterator<Item = (&'static str, String)> + use<> {
+    let mut effective = queue.clone();
+    effective.limits = queue.effective_limits.clone();
+    differences(&queue.spec(), &effective.spec()).map(|difference| (difference.field, difference.after))
+}
+
+fn texts(spec: &QueueSpec) -> [(&'static str, String); 16] {
+    let time = |given: Option<TimeLimit>| given.map_or("-".to_owned(), |time| time.0.to_string());
     let amount = |given: &Option<Ceiling>| limits(&given.clone().unwrap_or_default());
     let count = |given: Option<u64>| given.map_or("-".to_owned(), |count| count.to_string());
     [
@@ -126,6 +169,14 @@ fn texts(spec: &QueueSpec) -> [(&'static str, String); 12] {
         ("pending_max", count(spec.pending_max)),
         ("priority_max", spec.priority_max.map_or_else(|| count(None), |max| max.to_string())),
         ("strategy", spec.strategy.as_ref().map_or("-".to_owned(), StrategyName::to_string)),
+        ("time_default", time(spec.time_default)),
+        ("time_max", time(spec.time_max)),
+        (
+            "memory_per_core_default",
+            spec.memory_per_core_default
+                .map_or("-".to_owned(), |size| amounts::memory(MemorySize { bytes: size.bytes() })),
+        ),
+        ("owner_maximum", amount(&spec.owner_maximum)),
     ]
 }
 

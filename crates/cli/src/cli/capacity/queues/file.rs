@@ -1,5 +1,6 @@
 //! The file of `queues apply`: the body of the API, or the output of `queues list`.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::de::value::MapAccessDeserializer;
@@ -7,14 +8,39 @@ use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use slotkeeper_api::ids::QueueName;
-use slotkeeper_api::queues::ChangeQueues;
+use slotkeeper_api::queues::{ChangeQueues, QueueSpec};
 use slotkeeper_base::erased;
 
 use crate::cli::output::printer::Printer;
-use crate::cli::values::document::Printed;
+use crate::cli::values::document::{Printed, PutBack};
+
+/// The members of a queue that hold amounts.
+pub(super) const AMOUNTS: &[&str] =
+    &["maximum", "guaranteed", "borrowing_limit", "lending_limit", "owner_maximum"];
 
 #[derive(Default)]
 pub(crate) struct QueueFile(pub(in crate::cli) ChangeQueues);
+
+/// It repeats the members of `ChangeQueues`, so that its queues take the amounts of the command line.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Body {
+    #[serde(alias = "queues", deserialize_with = "slotkeeper_api::unique_map")]
+    put: BTreeMap<QueueName, Printed<WrittenQueue>>,
+    delete: Vec<QueueName>,
+    force: bool,
+    dry_run: bool,
+}
+
+/// A queue that a user has written. A key such as `jobs` is a mistake there, and is not skipped.
+#[derive(Deserialize)]
+#[serde(transparent)]
+struct WrittenQueue(QueueSpec);
+
+impl PutBack for WrittenQueue {
+    const REPORTED: &[&str] = &[];
+    const AMOUNTS: &[&str] = AMOUNTS;
+}
 
 /// Warns of each amount without a value, such as `cpu_cores:` under `maximum`. `path` leads to `value`.
 pub(crate) fn warn_of_empty_amounts(path: &str, value: &Value, printer: Printer) {
@@ -22,7 +48,7 @@ pub(crate) fn warn_of_empty_amounts(path: &str, value: &Value, printer: Printer)
         warn_of_empty_amounts(&format!("{}.", queue["name"].as_str().unwrap_or_default()), queue, printer);
     }
     for (key, member) in value.as_object().into_iter().flatten() {
-        if !["maximum", "guaranteed", "borrowing_limit", "lending_limit"].contains(&key.as_str()) {
+        if !AMOUNTS.contains(&key.as_str()) {
             warn_of_empty_amounts(&format!("{path}{key}."), member, printer);
             continue;
         }
@@ -47,8 +73,13 @@ impl<'de> Visitor<'de> for QueueFile {
         f.write_str("an object with `queues`, or a list of queues")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, access: A) -> Result<Self, A::Error> {
-        ChangeQueues::deserialize(MapAccessDeserializer::new(access)).map(Self)
+    fn visit_map<A: MapAccess<'de>>(mut self, access: A) -> Result<Self, A::Error> {
+        let body = Body::deserialize(MapAccessDeserializer::new(access))?;
+        self.0.put = body.put.into_iter().map(|(name, Printed(WrittenQueue(spec)))| (name, spec)).collect();
+        self.0.delete = body.delete;
+        self.0.force = body.force;
+        self.0.dry_run = body.dry_run;
+        Ok(self)
     }
 
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut access: A) -> Result<Self, A::Error> {
@@ -62,5 +93,46 @@ impl<'de> Visitor<'de> for QueueFile {
             }
         }
         Ok(self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::values::{ceiling, document};
+
+    fn research(keys: &str) -> Result<QueueSpec, String> {
+        let QueueFile(change) =
+            document::parse(&format!("queues:\n  research:\n    weight: 2\n    {keys}\n"))?;
+        Ok(change.put.into_values().next().unwrap())
+    }
+
+    #[test]
+    fn amounts_have_the_spellings_of_the_command_line() {
+        let meant = ceiling("cpu=80,heap=64GiB,gpu=4").ok();
+        for amounts in [
+            "cpu=80,mem=64G,gpu=4",
+            "{cpus: 80, memory: 64GiB, gpu: 4}",
+            "{cpu_cores: 80, task_heap_memory: 68719476736, extended_resources: {gpu: 4}}",
+        ] {
+            assert_eq!(
+                research(&format!("owner_maximum: {amounts}")).unwrap().owner_maximum,
+                meant,
+                "{amounts}"
+            );
+        }
+        assert_eq!(research("maximum:").unwrap().maximum, None);
+    }
+
+    #[test]
+    fn a_mistake_is_refused_with_its_line() {
+        for (keys, cause) in [
+            ("maximum: {mem: 64}", "add a unit"),
+            ("maximum: {cpuu: 1}", "misspelling"),
+            ("jobs: 5", "unknown field"),
+        ] {
+            let problem = research(keys).unwrap_err();
+            assert!(problem.starts_with("line 4") && problem.contains(cause), "{keys}: {problem}");
+        }
     }
 }

@@ -1,8 +1,9 @@
 //! `slotkeeper queues get`, and the detail view of a queue.
 
-use slotkeeper_api::queues::{Queue, ResourceSeconds};
+use slotkeeper_api::queue_limits::QueueView;
+use slotkeeper_api::queues::ResourceSeconds;
 
-use super::fields::{sharing_policy, state_text};
+use super::fields::{inherited_limits, sharing_policy, state_text};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::amounts::{held, limits};
@@ -17,12 +18,12 @@ pub(crate) struct Get {
 }
 
 pub(super) async fn run(get: &Get, context: &Context) -> Result<(), Failure> {
-    let queue = context.client.queue(&get.name).await?;
+    let queue = context.client.queue_view(&get.name).await?;
     context.printer.data(&queue, |queue| details(queue).render());
     Ok(())
 }
 
-pub(super) fn details(queue: &Queue) -> Details {
+pub(super) fn details(queue: &QueueView) -> Details {
     let details = Details::default()
         .with("queue", &queue.name)
         .with("state", state_text(queue.state))
@@ -30,7 +31,10 @@ pub(super) fn details(queue: &Queue) -> Details {
         .with("pending", queue.pending)
         .with("holds", held(&queue.used))
         .with("maximum", limits(&queue.maximum));
-    sharing_policy(queue)
+
+    let own = sharing_policy(queue).map(|(field, value)| (field.to_owned(), value));
+    let inherited = inherited_limits(queue).map(|(field, value)| (format!("effective {field}"), value));
+    own.chain(inherited)
         .fold(details, |details, (field, value)| details.with(&field.replace('_', " "), value))
         .with_some("metered", metered(&queue.resource_seconds))
         .with("changed in", format!("revision {}", queue.changed_in_revision))

@@ -45,9 +45,9 @@ pub(crate) async fn run(verb: &Queues, context: &Context) -> Result<(), Failure>
 
 /// A limit on a misspelled resource limits nothing. It is allowed, because the TaskManagers may come later.
 async fn warn_of_unknown_resources<'a>(specs: impl IntoIterator<Item = &'a QueueSpec>, context: &Context) {
-    let amounts = specs
-        .into_iter()
-        .flat_map(|spec| [&spec.maximum, &spec.guaranteed, &spec.borrowing_limit, &spec.lending_limit]);
+    let amounts = specs.into_iter().flat_map(|spec| {
+        [&spec.maximum, &spec.guaranteed, &spec.borrowing_limit, &spec.lending_limit, &spec.owner_maximum]
+    });
     let names: BTreeSet<_> = amounts.flatten().flat_map(|amount| amount.extended_resources.keys()).collect();
     if names.is_empty() {
         return;

@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use slotkeeper_api::queues::{Queue, QueueSpec, QueueState};
+use slotkeeper_api::queue_limits::QueueView;
+use slotkeeper_api::queues::{QueueSpec, QueueState};
 use slotkeeper_api::resources::Ceiling;
 use slotkeeper_client::client::ClientError;
 
@@ -32,7 +33,9 @@ pub(crate) struct Put {
 }
 
 impl PutBack for QueueSpec {
-    const REPORTED: &[&str] = &["name", "used", "pending", "jobs", "changed_in_revision", "resource_seconds"];
+    const REPORTED: &[&str] =
+        &["name", "used", "pending", "jobs", "changed_in_revision", "resource_seconds", "effective_limits"];
+    const AMOUNTS: &[&str] = super::file::AMOUNTS;
 }
 
 pub(super) async fn run(put: &Put, context: &Context) -> Result<(), Failure> {
@@ -41,23 +44,23 @@ pub(super) async fn run(put: &Put, context: &Context) -> Result<(), Failure> {
         None => (Printed(put.fields.spec()), Source::default()),
     };
     super::file::warn_of_empty_amounts("", &source.value(), context.printer);
-    let before = match context.client.queue(&put.name).await {
+    let before = match context.client.queue_view(&put.name).await {
         Ok(queue) => Some(queue),
         Err(ClientError::Refused(problem)) if problem.status == 404 => None,
         Err(error) => return Err(error.into()),
     };
-    let queue = context.client.replace_queue(&put.name, &request, put.force).await;
+    let queue = context.client.replace_queue_view(&put.name, &request, put.force).await;
     let queue = queue.map_err(|error| source.failure(error, Failure::from))?;
     context.printer.data(&queue, |queue| details(queue).render());
     for change in before.iter().flat_map(|before| side_effects(before, &queue)) {
         context.printer.talk(&format!("note: {change}; `queues set` changes only what it names"));
     }
-    warn_of_unknown_resources([&QueueSpec::of(&queue)], context).await;
+    warn_of_unknown_resources([&queue.spec()], context).await;
     Ok(())
 }
 
 /// What a put has reset.
-fn side_effects(before: &Queue, after: &Queue) -> Vec<String> {
+fn side_effects(before: &QueueView, after: &QueueView) -> Vec<String> {
     let dropped = dropped_limits(&before.maximum, &after.maximum);
     let dropped = dropped.map(|limits| format!("queue `{}` no longer has the ceiling {limits}", after.name));
     let is_resumed = (before.state, after.state) == (QueueState::Stopped, QueueState::Running);

@@ -1,7 +1,6 @@
 //! `slotkeeper queues set`.
 
 use slotkeeper_api::queues::PatchQueue;
-use slotkeeper_api::queues::QueueSpec;
 
 use super::fields::Fields;
 use super::get::details;
@@ -42,15 +41,20 @@ pub(super) async fn run(set: &Set, context: &Context) -> Result<(), Failure> {
     patch.pending_max = fields.pending_max.map(|limit| limit.0);
     patch.priority_max = fields.priority_max.map(|limit| limit.0);
     patch.strategy = fields.strategy();
+    patch.time_default = fields.time_default.map(|given| given.0);
+    patch.time_max = fields.time_max.map(|given| given.0);
+    patch.memory_per_core_default = fields.memory_per_core_default.map(|given| given.0);
+    patch.owner_maximum = fields.owner_maximum.clone().map(Some);
     if patch == PatchQueue::default() {
         return Err(Failure::usage("no field to change is named").with_hint("for example `--weight 2`"));
     }
+
     let before = context.client.queue(&set.name).await?;
-    let queue = context.client.patch_queue(&set.name, &patch, set.force).await?;
+    let queue = context.client.patch_queue_view(&set.name, &patch, set.force).await?;
     context.printer.data(&queue, |queue| details(queue).render());
     if let Some(limits) = dropped_limits(&before.maximum, &queue.maximum) {
         context.printer.talk(&format!("note: queue `{}` no longer has the ceiling {limits}", queue.name));
     }
-    warn_of_unknown_resources([&QueueSpec::of(&queue)], context).await;
+    warn_of_unknown_resources([&queue.spec()], context).await;
     Ok(())
 }

@@ -175,6 +175,7 @@ impl Row {
         let is_blocked = listed.dependencies.iter().any(|other| other.state == "blocked");
         match (self.state, listed.progress.waits_for.as_deref()) {
             (State::Pending, Some("hold")) => "JobHeldUser",
+            (State::Pending, Some("begin")) => "BeginTime",
             (State::Pending, Some(_)) if is_blocked => "DependencyNeverSatisfied",
             (State::Pending, Some(_)) => "Dependency",
             (State::Pending, None) if listed.progress.running >= listed.parallel => "JobArrayTaskLimit",

@@ -3,8 +3,10 @@
 use std::process::ExitCode;
 
 use slotkeeper_agent::slurm::{hostlist, text};
+use slotkeeper_api::job_options::TimeLimit;
 use slotkeeper_api::launchers::{COMMAND_AGENT_LABEL, COMMAND_SIZE_LABEL, GPUS_RESTRICTED_LABEL};
 use slotkeeper_api::listings::Machine;
+use slotkeeper_api::queue_limits::QueueLimits;
 use slotkeeper_base::terminal::printable;
 
 use super::super::getopt::{Grammar, ParsedOptions};
@@ -41,6 +43,8 @@ enum Field {
     BusyAndIdle,
     Features,
     Topology,
+    TimeLimit,
+    DefaultTime,
     Fixed(&'static str),
 }
 
@@ -62,8 +66,8 @@ const ENTRIES: &[Entry<Field>] = &[
     ('O', "CPUsLoad", "CPU_LOAD", Field::Fixed("N/A")),
     ('E', "Reason", "REASON", Field::Fixed("N/A")),
     ('a', "Available", "AVAIL", Field::Fixed("up")),
-    ('l', "Time", "TIMELIMIT", Field::Fixed("infinite")),
-    ('L', "DefaultTime", "DEFAULTTIME", Field::Fixed("n/a")),
+    ('l', "Time", "TIMELIMIT", Field::TimeLimit),
+    ('L', "DefaultTime", "DEFAULTTIME", Field::DefaultTime),
     ('f', "Features", "AVAIL_FEATURES", Field::Features),
     ('b', "features_act", "ACTIVE_FEATURES", Field::Features),
     ('V', "Cluster", "CLUSTER", Field::Fixed("slotkeeper")),
@@ -100,6 +104,7 @@ const ENTRIES: &[Entry<Field>] = &[
 struct Group {
     partition: String,
     is_default: bool,
+    limits: QueueLimits,
     machines: Vec<Machine>,
 }
 
@@ -196,6 +201,8 @@ impl Group {
             }
             Field::Features => of_first(features),
             Field::Topology => of_first(|machine| format!("1:{}:1", machine.cpus)),
+            Field::TimeLimit => time_text(self.limits.time_max, true).unwrap_or("infinite".to_owned()),
+            Field::DefaultTime => time_text(self.limits.time_default, true).unwrap_or("n/a".to_owned()),
             Field::Fixed(text) => text.to_owned(),
         }
     }
@@ -204,17 +211,28 @@ impl Group {
         Self {
             partition: self.partition.clone(),
             is_default: self.is_default,
+            limits: self.limits.clone(),
             machines: vec![machine.clone()],
         }
     }
 }
 
+fn time_text(time: Option<TimeLimit>, is_short: bool) -> Option<String> {
+    Some(text::duration_text(time?.0.ms.div_ceil(1000), is_short))
+}
+
 async fn partitions(context: &Context) -> Result<Vec<Group>, Failure> {
-    let (mut fleet, offers) = tokio::try_join!(context.client.machines(), context.client.launchers(None))?;
+    let client = &context.client;
+    let (mut fleet, offers, queues) =
+        tokio::try_join!(client.machines(), client.launchers(None), client.all_queue_views())?;
+    let limits: std::collections::BTreeMap<_, _> =
+        queues.into_iter().map(|view| (view.queue.name, view.effective_limits)).collect();
+
     fleet.items.sort_by_cached_key(|machine| hostlist::order(&machine.name));
     let group = |queue: &slotkeeper_api::ids::QueueName| Group {
         partition: queue.to_string(),
         is_default: offers.default_queue.as_ref() == Some(queue),
+        limits: limits.get(queue).cloned().unwrap_or_default(),
         machines: fleet.items.iter().filter(|machine| machine.queues.contains(queue)).cloned().collect(),
     };
     Ok(fleet.queues.iter().map(group).collect())
@@ -316,16 +334,22 @@ pub(in crate::cli::slurm) async fn partition_records(
             0 => String::new(),
             count => format!(",gres/gpu={count}"),
         };
+        let default_memory = match group.limits.memory_per_core_default {
+            Some(memory) => format!("DefMemPerCPU={}", memory.bytes() >> 20),
+            None => "DefMemPerNode=UNLIMITED".to_owned(),
+        };
 
         vec![
             format!("PartitionName={}", group.partition),
             format!(
-                "Default={} DefaultTime=NONE MaxTime=UNLIMITED MaxNodes=UNLIMITED",
-                if group.is_default { "YES" } else { "NO" }
+                "Default={} DefaultTime={} MaxTime={} MaxNodes=UNLIMITED",
+                if group.is_default { "YES" } else { "NO" },
+                time_text(group.limits.time_default, false).unwrap_or("NONE".to_owned()),
+                time_text(group.limits.time_max, false).unwrap_or("UNLIMITED".to_owned()),
             ),
             format!("Nodes={}", group.value(Field::NodeList)),
             format!("State=UP TotalCPUs={cpus} TotalNodes={}", group.value(Field::Count)),
-            "DefMemPerNode=UNLIMITED MaxMemPerNode=UNLIMITED".to_owned(),
+            format!("{default_memory} MaxMemPerNode=UNLIMITED"),
             "AllowGroups=ALL AllowAccounts=ALL AllowQos=ALL QoS=N/A MinNodes=0 MaxCPUsPerNode=UNLIMITED"
                 .to_owned(),
             format!("TRES=cpu={cpus},mem={memory},node={}{gpus}", group.value(Field::Count)),

@@ -2,6 +2,7 @@
 
 pub(super) mod demand;
 pub(super) mod interactive;
+mod mail;
 pub(super) mod options;
 mod partition;
 pub(super) mod sbatch;
@@ -20,7 +21,7 @@ use slotkeeper_api::job_options::{Memory, TaskIndexes, TimeLimit};
 use slotkeeper_api::launch::{Launch, OnDisconnect};
 use slotkeeper_api::launchers::{COMMAND_AGENT_LABEL, LAUNCH_BYTES_MAX};
 use slotkeeper_api::stop::StopSignal;
-use slotkeeper_api::units::{CpuCores, DurationText};
+use slotkeeper_api::units::{CpuCores, DurationText, Timestamp};
 use slotkeeper_base::terminal::printable;
 
 use self::demand::Demand;
@@ -33,6 +34,7 @@ use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::cli::workload::batch::submit::KEEP_FOR;
+use crate::cli::workload::batch::timing;
 use crate::cli::workload::new_job::NewJob;
 
 /// What the supervisor sends a node at the notice of a preemption or a drain. The node times the warning
@@ -118,9 +120,6 @@ fn launch(
 }
 
 fn new_job(given: &ParsedOptions, default_name: &str) -> Result<NewJob, Failure> {
-    if given.get("begin").is_some_and(|time| time != "now") {
-        return Err(unsupported("--begin with another time than `now`"));
-    }
     if let Some(binding) = given.get("gpu-bind") {
         demand::gpu_binding(binding)?;
     }
@@ -292,9 +291,19 @@ fn request(
     request.constraints = constraints;
     request.stop_grace = Some(STOP_GRACE);
     request.hold = given.has("hold");
+    request.begin = begin(given)?;
+    mail::add_to(&mut request, given);
     request.signal = given.has("signal").then_some(notice);
     request.on_disconnect = Some(OnDisconnect::new(KEEP_FOR, false));
     Ok(request)
+}
+
+/// `now` needs no server of release 0.6.
+fn begin(given: &ParsedOptions) -> Result<Option<Timestamp>, Failure> {
+    if given.get("begin") == Some("now") {
+        return Ok(None);
+    }
+    given.read("begin", |text| timing::begin_date(text, jiff::tz::TimeZone::system()))
 }
 
 /// All that a submission does with its options, without a cluster.

@@ -11,11 +11,11 @@ const OF_A_JOB: &str = "job-name,J= partition,p= time,t= nodes,N= ntasks,n= ntas
     cpus-per-task,c= cpus-per-gpu= mincpus= mem= mem-per-cpu= mem-per-gpu= gres= gpus,G= gpus-per-node= \
     gpus-per-task= exclusive? overcommit,O constraint,C= nodelist,w= exclude,x= dependency,d= hold,H nice? \
     priority= begin,b= signal= chdir/workdir,D= comment= wckey= quiet,Q verbose,v clusters/cluster,M= \
-    kill-on-invalid-dep= no-kill,k? propagate? get-user-env?";
+    kill-on-invalid-dep= no-kill,k? propagate? get-user-env? mail-type= mail-user=";
 const OF_FILES: &str = "output,o= error,e= input,i= open-mode= export=";
 const OF_THE_LAYOUT: &str = "ntasks-per-gpu= gpu-bind= sockets-per-node= cores-per-socket= threads-per-core= \
     spread-job use-min-nodes";
-const IGNORED: &str = "account,A= qos,q= mail-type= mail-user= cpu-bind/cpu_bind= mem-bind= gpu-freq= \
+const IGNORED: &str = "account,A= qos,q= cpu-bind/cpu_bind= mem-bind= gpu-freq= \
     cpu-freq= gres-flags= hint= ntasks-per-core= ntasks-per-socket= oversubscribe/share,s time-min= tmp= \
     prefer= switches= contiguous network= profile= acctg-freq= wait-all-nodes=";
 const REFUSED: &str = "deadline= licenses,L= reservation= gpus-per-socket= extra-node-info,B= nodefile,F= \

@@ -13,7 +13,7 @@ use slotkeeper_client::client::ClientError;
 
 use super::demand::Demand;
 use super::size::{self, Size};
-use super::{Script, add_dependencies, constraints, describe, launch, request, variables};
+use super::{Script, add_dependencies, constraints, describe, launch, mail, request, variables};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::slurm::getopt::ParsedOptions;
@@ -57,13 +57,18 @@ pub(super) async fn submit_to(
         submission.queue_variable = Some(PARTITION_VARIABLE.to_owned());
         submitted = submit_directly(&submission, context).await.map_err(failure)?;
     }
-    let Submitted { job_id: id, could_fit, .. } = match submitted {
+    let Submitted { job_id: id, could_fit, batch, .. } = match submitted {
         Some(submitted) => submitted,
         None => {
             let (queue, offers) = offers(&job, context).await?;
             variables.set(PARTITION_VARIABLE, queue);
             work.0.launch =
                 launch(offers.command_launcher().map_err(refused)?, &description, variables, script)?;
+            // A server before release 0.6 refuses the members.
+            if !work.0.notify.is_empty() && is_without_notifications(context).await {
+                work.0.notify.clear();
+                work.0.mail_user = None;
+            }
             send_with_allowed_grace(&job, work, context).await?
         }
     };
@@ -72,7 +77,12 @@ pub(super) async fn submit_to(
         refuse_if_never_fits(id.as_str(), given, context).await?;
     }
     given.warn_of_ignored();
+    mail::warn_of_missing_mail(given, batch.is_some_and(|batch| !batch.notify.is_empty()));
     Ok(id)
+}
+
+async fn is_without_notifications(context: &Context) -> bool {
+    context.client.notification_status().await.is_err_and(|error| error.code() == Some(ProblemCode::NotFound))
 }
 
 /// The job's queue, and what it may use.

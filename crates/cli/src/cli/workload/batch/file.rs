@@ -12,13 +12,16 @@ use slotkeeper_api::images::ImageName;
 use slotkeeper_api::job_options::{Memory, TaskIndexes, TimeLimit};
 use slotkeeper_api::launch::OnDisconnect;
 use slotkeeper_api::launch_terms::LaunchTerms;
+use slotkeeper_api::notifications::NotifyEvent;
+use slotkeeper_api::resources::Profile;
 use slotkeeper_api::units::{CpuCores, DurationText};
 use slotkeeper_server::server::values;
 
 use super::submit::{Submission, empty_request};
 use super::table::TableOptions;
+use super::timing::Timing;
 use crate::cli::failure::Failure;
-use crate::cli::values::{TypedProfile, document};
+use crate::cli::values::{TypedAmounts, document};
 use crate::cli::workload::job_options::Command;
 use crate::cli::workload::new_job::NewJob;
 
@@ -47,7 +50,7 @@ struct File {
     retries: u32,
     #[serde(default)]
     gang: bool,
-    profile: Option<TypedProfile>,
+    profile: Option<TypedAmounts<Profile>>,
     constraints: Option<Constraints>,
     prefer: Option<Preference>,
     strategy: Option<StrategyName>,
@@ -79,6 +82,10 @@ struct File {
     chdir: Option<String>,
     stdout: Option<String>,
     stderr: Option<String>,
+    every: Option<String>,
+    zone: Option<String>,
+    begin: Option<String>,
+    notify: Option<Vec<NotifyEvent>>,
 }
 
 #[derive(Deserialize)]
@@ -159,6 +166,7 @@ pub(super) fn read(path: &Path) -> Result<Submission, Failure> {
         files,
         table,
         command,
+        timing: Timing { every: file.every.take(), zone: file.zone.take(), begin: file.begin.take() },
         request: request_of(file),
         source,
     })
@@ -196,6 +204,7 @@ fn request_of(file: File) -> slotkeeper_api::batches::BatchRequest {
     request.after_failure = file.after_failure.unwrap_or_default();
     request.required_results = file.required_results.unwrap_or_default();
     request.results = file.results.unwrap_or_default();
+    request.notify = file.notify.unwrap_or_default();
     request.input_from = file.input_from.unwrap_or_default();
     request
 }

@@ -7,6 +7,7 @@ pub(crate) mod sizes;
 pub(crate) mod submit;
 mod table;
 pub(crate) mod tasks;
+pub(crate) mod timing;
 pub(crate) mod wait;
 
 use slotkeeper_api::batches::{Batch, BatchProgress, BatchStatus, FailedAttempt, UnreachableMachine};
@@ -86,9 +87,12 @@ fn summary(batch: &Batch) -> String {
 /// Why no task starts.
 fn wait_text(batch: &Batch) -> Option<String> {
     let id = &batch.job_id;
-    if batch.progress.waits_for.as_deref()? == "hold" {
-        return Some(format!("it is on hold until `slotkeeper jobs resume {id}`"));
+    match batch.progress.waits_for.as_deref()? {
+        "hold" => return Some(format!("it is on hold until `slotkeeper jobs resume {id}`")),
+        "begin" => return Some(format!("it begins at {}", batch.begin?)),
+        _ => {}
     }
+
     let mut unmet = batch.dependencies.iter().filter(|other| other.state != "met");
     let first = batch.blocked_by.as_ref().or(unmet.clone().next())?.describe();
     let more = unmet.nth(1).map(|_| format!(", and for {} more", unmet.count() + 1));
@@ -155,7 +159,7 @@ pub(crate) fn dropped_text(batch: &Batch) -> Option<String> {
 }
 
 /// A word as a shell would need it.
-fn quoted(word: &str) -> String {
+pub(super) fn quoted(word: &str) -> String {
     let is_plain = |character: char| character.is_alphanumeric() || "-_./=:,@%+".contains(character);
     if !word.is_empty() && word.chars().all(is_plain) {
         word.to_owned()
@@ -204,6 +208,7 @@ pub(crate) fn details(batch: &Batch) -> String {
         .with("retries", batch.retries)
         .with_some("max failures", batch.max_failures)
         .with_some("results", Some(batch.results.join(" ")).filter(|all| !all.is_empty()))
+        .with_some("notify", Some(batch.notify.join(",")).filter(|all| !all.is_empty()))
         .with_some("waiting", blocked_text(batch).or_else(|| wait_text(batch)))
         .with_some("warning", never_fits_text(batch))
         .with_some("ended at", batch.ended_at)

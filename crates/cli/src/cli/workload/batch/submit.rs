@@ -7,13 +7,16 @@ use slotkeeper_api::ids::JobId;
 use slotkeeper_api::job_options::TaskIndexes;
 use slotkeeper_api::jobs::{Job, JobState};
 use slotkeeper_api::launch::{Launch, OnDisconnect};
+use slotkeeper_api::notifications::NotifyEvent;
 use slotkeeper_api::resources::Profile;
+use slotkeeper_api::schedules::ScheduleRequest;
 use slotkeeper_api::submission::Submitted;
 use slotkeeper_api::units::DurationText;
 use slotkeeper_client::client::ClientError;
 
 use super::summary;
 use super::table::TableOptions;
+use super::timing::Timing;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
@@ -25,8 +28,10 @@ use crate::cli::workload::job_options::{
 };
 use crate::cli::workload::launch_options::{LaunchOptions, StopOptions};
 use crate::cli::workload::new_job::{NewJob, keyed_client, submit_directly};
-use crate::cli::workload::{input_dir, input_files};
+use crate::cli::workload::{input_dir, input_files, schedules};
 
+pub(crate) const NO_RECEIVER: &str =
+    "no notification will be sent, because the cluster's operator has not set up a receiver";
 pub(crate) const KEEP_FOR: DurationText = DurationText { ms: 600_000 };
 
 /// Submit a command, a batch of tasks, or a gang for distributed training, and return at once
@@ -80,6 +85,11 @@ pub(crate) struct Submit {
     /// Start only after `jobs resume`
     #[arg(long)]
     hold: bool,
+    #[command(flatten)]
+    timing: Timing,
+    /// Send a notification at these events: `begin`, `end` or `fail`, as in `end,fail`
+    #[arg(long, value_name = "EVENTS", value_delimiter = ',')]
+    notify: Vec<NotifyEvent>,
     /// Resources of each task, for example `cpu=1,heap=1GiB` [default: the default slot]
     #[arg(long, value_name = "PROFILE", value_parser = values::profile)]
     profile: Option<Profile>,
@@ -116,6 +126,7 @@ pub(super) struct Submission {
     pub(super) table: TableOptions,
     /// It becomes the `launch` of the request.
     pub(super) command: Command,
+    pub(super) timing: Timing,
     pub(super) request: BatchRequest,
     pub(super) source: Source,
 }
@@ -133,7 +144,7 @@ impl Submit {
     /// Flags take precedence over the file, and add to its lists.
     fn submission(&self) -> Result<Submission, Failure> {
         let mut given = self.spec.as_deref().map_or_else(|| self.without_file(), super::file::read)?;
-        let Submission { id, job, dir, files, table, request, .. } = &mut given;
+        let Submission { id, job, dir, files, table, timing, request, .. } = &mut given;
         replace(id, &self.job);
         replace(&mut job.queue, &self.new_job.queue);
         replace(&mut job.priority, &self.new_job.priority);
@@ -168,6 +179,11 @@ impl Submit {
         request.after_any.extend_from_slice(&self.after_any);
         request.after_failure.extend_from_slice(&self.after_failure);
         request.input_from.extend_from_slice(&self.input_from);
+        request.notify.extend_from_slice(&self.notify);
+        replace(&mut timing.every, &self.timing.every);
+        replace(&mut timing.zone, &self.timing.zone);
+        replace(&mut timing.begin, &self.timing.begin);
+        request.begin = timing.begin_date()?;
         request.on_disconnect.get_or_insert(OnDisconnect::new(KEEP_FOR, false));
         Ok(given)
     }
@@ -195,33 +211,80 @@ impl Submit {
                 words: process.args.clone(),
                 env: process.env()?,
             },
+            timing: Timing::default(),
             request,
             source: Source::default(),
         })
     }
 }
 
-pub(crate) async fn run(submit: &Submit, context: &Context) -> Result<(), Failure> {
-    let Submission { id: named, job, dir, files, table, command, mut request, source } =
-        submit.submission()?;
-    let mut files = input_files::read(&files)?;
-    let chooses_launcher = command.launcher.is_none();
-    request.launch = command.launch()?;
-    crate::cli::workload::warnings::warn(&request.launch, &files, context.printer);
-    if let Some(table) = table.read(context.printer)? {
-        crate::cli::workload::warnings::warn_of_unexpanded_values(&request.launch, context.printer);
-        let queue = job.queue_of(named.as_ref(), context).await;
-        request.table = Some(table.upload(queue.as_ref(), named.as_ref(), context).await?);
-    }
-    if let Some(folder) = &dir {
-        let queue = job.queue_of(named.as_ref(), context).await;
-        request.dir_id =
-            input_dir::send(folder, (&request.launch, &mut files), queue.as_ref(), context).await?;
-    } else if request.chdir.is_none() {
-        input_dir::hint_if_forgotten(&request.launch, &files, context.printer);
-    }
+impl Submission {
+    /// Completes the request, and uploads its table and its folder. `job_id` names a job that may exist.
+    async fn prepare(
+        &self,
+        job_id: Option<&JobId>,
+        context: &Context,
+    ) -> Result<(BatchRequest, Vec<InputFile>), Failure> {
+        let mut request = self.request.clone();
+        let mut files = input_files::read(&self.files)?;
+        request.launch = self.command.clone().launch()?;
+        crate::cli::workload::warnings::warn(&request.launch, &files, context.printer);
 
-    let mut work = (request, files);
+        if let Some(table) = self.table.read(context.printer)? {
+            crate::cli::workload::warnings::warn_of_unexpanded_values(&request.launch, context.printer);
+            let queue = self.job.queue_of(job_id, context).await;
+            request.table = Some(table.upload(queue.as_ref(), job_id, context).await?);
+        }
+
+        if let Some(folder) = &self.dir {
+            let queue = self.job.queue_of(job_id, context).await;
+            request.dir_id =
+                input_dir::send(folder, (&request.launch, &mut files), queue.as_ref(), context).await?;
+        } else if request.chdir.is_none() {
+            input_dir::hint_if_forgotten(&request.launch, &files, context.printer);
+        }
+        Ok((request, files))
+    }
+}
+
+pub(crate) async fn run(submit: &Submit, context: &Context) -> Result<(), Failure> {
+    let given = submit.submission()?;
+    match given.timing.every.clone() {
+        Some(_) if submit.wait => Err(Failure::usage("`--wait` cannot wait for a schedule")),
+        Some(every) => put_schedule(given, every, context).await,
+        None => submit_once(submit, given, context).await,
+    }
+}
+
+async fn put_schedule(given: Submission, every: String, context: &Context) -> Result<(), Failure> {
+    let unnamed = || {
+        Failure::usage("a schedule needs a name")
+            .with_hint("for example `slotkeeper submit nightly --every …`")
+    };
+    let name = given.id.as_ref().ok_or_else(unnamed)?;
+    let work = given.prepare(None, context).await?;
+    let mut job = given.job.submission(None, Some(&work));
+    job.choose_launcher = given.command.launcher.is_none();
+
+    let request = ScheduleRequest { every, zone: given.timing.zone.clone(), job };
+    let schedule = context.client.put_schedule(name.as_str(), &request).await;
+    let schedule = schedule.map_err(|error| given.source.failure(error, schedules::failure))?;
+    context.printer.done(&schedule, &schedules::summary(&schedule));
+    warn_if_not_notified(&given.request, &schedule.notify, context);
+    Ok(())
+}
+
+fn warn_if_not_notified(request: &BatchRequest, accepted: &[String], context: &Context) {
+    if !request.notify.is_empty() && accepted.is_empty() {
+        context.printer.talk(&format!("warning: {NO_RECEIVER}"));
+    }
+}
+
+async fn submit_once(submit: &Submit, given: Submission, context: &Context) -> Result<(), Failure> {
+    let mut work = given.prepare(given.id.as_ref(), context).await?;
+    let Submission { id: named, job, command, request, source, .. } = given;
+    let chooses_launcher = command.launcher.is_none();
+
     let mut submission = job.submission(named.as_ref(), Some(&work));
     submission.choose_launcher = chooses_launcher;
     let mut submitted = submit_directly(&submission, context).await;
@@ -256,6 +319,10 @@ pub(crate) async fn run(submit: &Submit, context: &Context) -> Result<(), Failur
         if let Some(text) = super::blocked_text(&batch) {
             context.printer.talk(&format!("warning: {text}"));
         }
+    }
+    warn_if_not_notified(&request, &batch.notify, context);
+    if batch.progress.waits_for.as_deref() == Some("begin") {
+        context.printer.talk(&format!("note: {}", summary(&batch)));
     }
     let may_lack_launcher = !chooses_launcher && batch.progress.waits_for.is_some();
     if may_lack_launcher || !has_store {

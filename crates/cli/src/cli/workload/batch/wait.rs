@@ -32,7 +32,7 @@ pub(crate) async fn run(
     context: &Context,
 ) -> Result<(Ended, String), Failure> {
     let first = context.client.batch(id).await?;
-    if first.progress.waits_for.as_deref() == Some("hold") {
+    if matches!(first.progress.waits_for.as_deref(), Some("hold" | "begin")) {
         context.printer.talk(&format!("note: {}", summary(&first)));
     }
     super::warn_if_never_fits(&first, None, context).await;

@@ -83,6 +83,7 @@ fn state_text(job: &Job) -> &'static str {
             job.batch.as_ref().map_or("running", |batch| match batch.waits_for.as_deref() {
                 Some("hold") if batch.running > 0 => "running (hold)",
                 Some("hold") => "waiting (hold)",
+                Some("begin") => "waiting (begin)",
                 Some(_) => "waiting (dependency)",
                 None => batch.status.as_str(),
             })

@@ -9,6 +9,7 @@ use super::array::TaskArray;
 use super::overrides::Overrides;
 use super::{BatchJob, BatchPhase, FailedRange, OpenTask};
 use crate::codec::{level_5, level_6};
+use crate::domain::notifications::{Notified, Notify};
 use crate::domain::{JobId, Launch, LogicalTime};
 
 /// What a job submits beside its `BatchSpec`.
@@ -22,6 +23,12 @@ pub struct BatchOptions {
     pub hold: bool,
     /// It stops when so many tasks have failed.
     pub max_failures: Option<u32>,
+    /// The date before which no task starts, in milliseconds since the Unix epoch.
+    #[serde(with = "level_6")]
+    pub begin_ms: Option<u64>,
+    /// What its owner wants to hear of.
+    #[serde(with = "level_6")]
+    pub notify: Notify,
 }
 
 /// A condition on the end of another job's batch.
@@ -113,6 +120,11 @@ pub struct Controls {
     /// When a retry last replaced its table.
     #[serde(with = "level_6")]
     pub table_corrected_at: Option<LogicalTime>,
+    /// A clock that is set back later does not stop the batch again.
+    #[serde(with = "level_6")]
+    pub(crate) has_begin_passed: bool,
+    #[serde(with = "level_6")]
+    pub notified: Notified,
 }
 
 impl BatchJob {
@@ -130,11 +142,26 @@ impl BatchJob {
         self.controls.options.after.iter().zip(self.controls.known_ends.iter().copied())
     }
 
-    /// Whether a hold or a dependency keeps its tasks from starting.
+    /// The date for which it waits.
+    pub fn awaited_begin_ms(&self) -> Option<u64> {
+        if self.controls.has_begin_passed || self.ended_at.is_some() {
+            return None;
+        }
+        self.controls.options.begin_ms
+    }
+
+    /// Whether the leader must look out for a cause that keeps it waiting for ever.
+    pub(crate) fn is_watched(&self) -> bool {
+        self.controls.options.notify.on_fail && self.ended_at.is_none() && self.running.is_empty()
+    }
+
+    /// Whether a hold, a date or a dependency keeps its tasks from starting.
     pub fn is_kept_waiting(&self) -> bool {
         let is_unmet =
             |(dependency, known): (&Dependency, _)| dependency.state(known) != DependencyState::Met;
-        self.controls.is_held || (!self.has_started() && self.dependencies().any(is_unmet))
+        self.controls.is_held
+            || self.awaited_begin_ms().is_some()
+            || (!self.has_started() && self.dependencies().any(is_unmet))
     }
 
     /// A dependency that nothing can meet any more.

@@ -134,6 +134,13 @@ impl BatchJob {
         is_other
     }
 
+    /// The longest time limit of any of its tasks. `None` if it was submitted without one.
+    pub(crate) fn longest_time_limit_ms(&self) -> Option<u64> {
+        let submitted_ms = self.spec.requirement.work.as_ref()?.max_duration_ms?;
+        let of_retries = self.controls.overrides.iter().flat_map(|overrides| &overrides.all);
+        Some(of_retries.filter_map(|own| own.max_duration_ms).fold(submitted_ms, u64::max))
+    }
+
     /// Its table and the folders of its retries, each as the JSON of a folder in the store.
     pub fn further_dirs(&self) -> impl Iterator<Item = &str> {
         let of_retries = self.controls.overrides.iter().flat_map(|overrides| &overrides.all);

@@ -1,0 +1,104 @@
+//! JSON types for single sign-on.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use slotkeeper_model::domain::sso as domain;
+use utoipa::ToSchema;
+
+use super::ids::QueueName;
+use super::tokens::Secret;
+
+/// The most bytes of an ID token. One with 200 groups has about 12,000.
+pub const ID_TOKEN_BYTES_MAX: usize = 128 << 10;
+
+/// The OpenID Connect provider that the cluster trusts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(example = json!({"issuer": "https://id.example.org/realms/staff", "client_id": "slotkeeper", "groups": {"research": ["default"]}}))]
+pub struct SsoSettings {
+    /// The provider's URL, exactly as its ID tokens have it in `iss`.
+    #[schema(max_length = 1_024)]
+    pub issuer: String,
+    /// The id of a public client with the device flow.
+    #[schema(max_length = 1_024)]
+    pub client_id: String,
+    /// The queues that each group gives. A user without any of these groups cannot sign in.
+    #[serde(deserialize_with = "super::unique_map")]
+    #[schema(value_type = BTreeMap<String, Vec<String>>)]
+    pub groups: BTreeMap<String, Vec<QueueName>>,
+    /// The claim of the ID token that lists the groups; missing is `groups`.
+    #[serde(default = "groups_claim")]
+    #[schema(max_length = 1_024)]
+    pub groups_claim: String,
+    /// The scopes to request, separated by spaces; missing is `openid profile email`.
+    #[serde(default = "scope")]
+    #[schema(max_length = 1_024)]
+    pub scope: String,
+    /// The CAs of the provider as PEM; missing is those of the system.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(max_length = 65_536)]
+    pub ca_pem: Option<String>,
+}
+
+pub fn groups_claim() -> String {
+    "groups".to_owned()
+}
+
+pub fn scope() -> String {
+    "openid profile email".to_owned()
+}
+
+impl From<SsoSettings> for domain::SsoSettings {
+    fn from(SsoSettings { issuer, client_id, groups, groups_claim, scope, ca_pem }: SsoSettings) -> Self {
+        Self { issuer: issuer.into(), client_id: client_id.into(), groups, groups_claim, scope, ca_pem }
+    }
+}
+
+impl From<domain::SsoSettings> for SsoSettings {
+    fn from(settings: domain::SsoSettings) -> Self {
+        let domain::SsoSettings { issuer, client_id, groups, groups_claim, scope, ca_pem } = settings;
+        Self {
+            issuer: issuer.to_string(),
+            client_id: client_id.to_string(),
+            groups,
+            groups_claim,
+            scope,
+            ca_pem,
+        }
+    }
+}
+
+/// The state of single sign-on.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct Sso {
+    /// Null if single sign-on is off.
+    pub settings: Option<SsoSettings>,
+    /// The SHA-256 of the cluster's CA, which `login --sso` asks each user to confirm.
+    pub ca_fingerprint: Option<String>,
+}
+
+/// What a client needs to get an ID token with the device flow.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct SsoProvider {
+    /// The provider's URL.
+    pub issuer: String,
+    /// The id of the client.
+    pub client_id: String,
+    /// The scopes to request.
+    pub scope: String,
+    /// The CAs of the provider; null is those of the system.
+    pub ca_pem: Option<String>,
+}
+
+/// Exchanges an ID token for a login of one day.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SsoLogin {
+    /// The ID token from the provider.
+    #[schema(max_length = 131_072)]
+    pub id_token: String,
+    /// The new token, made from at least 128 random bits.
+    #[schema(value_type = String)]
+    pub token: Secret,
+}

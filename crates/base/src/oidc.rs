@@ -1,0 +1,122 @@
+//! Requests to an OpenID Connect provider. Servers read its keys, and `login --sso` runs its device flow.
+
+use std::time::Duration;
+
+use reqwest::redirect::Policy;
+use reqwest::{Client, RequestBuilder, StatusCode, Url};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use crate::terminal::printable;
+use crate::tls::Authorities;
+
+/// Below the time limit of a command's request, so that the user learns the cause.
+const TIMEOUT: Duration = Duration::from_secs(4);
+const ANSWER_BYTES_MAX: usize = 1 << 20;
+
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum OidcError {
+    #[error("`{0}` is not an https:// URL; plain http:// is allowed only on loopback")]
+    InvalidUrl(String),
+    #[error("the CAs of the identity provider cannot be used: {0}")]
+    InvalidCa(String),
+    #[error("the identity provider does not answer at {url}: {cause}")]
+    Unreachable { url: String, cause: String },
+    #[error("the identity provider has answered {status} at {url}, and not as OpenID Connect requires")]
+    InvalidAnswer { url: String, status: StatusCode },
+    #[error("the identity provider calls itself `{0}`; the issuer must be exactly that")]
+    OtherIssuer(String),
+    #[error("the identity provider does not offer the device flow")]
+    NoDeviceFlow,
+}
+
+/// The provider's configuration.
+#[derive(Debug, Clone, Deserialize)]
+pub struct Discovery {
+    issuer: String,
+    pub jwks_uri: String,
+    pub token_endpoint: String,
+    #[serde(default)]
+    pub device_authorization_endpoint: String,
+}
+
+pub struct IdentityProvider {
+    issuer: String,
+    client: Client,
+}
+
+fn is_loopback(url: &Url) -> bool {
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|address| address.is_loopback())
+}
+
+fn checked_url(text: &str) -> Result<Url, OidcError> {
+    let is_safe = |url: &Url| url.scheme() == "https" || (url.scheme() == "http" && is_loopback(url));
+    Url::parse(text).ok().filter(is_safe).ok_or_else(|| OidcError::InvalidUrl(printable(text)))
+}
+
+impl IdentityProvider {
+    /// Without `ca_pem`, the client trusts the CAs of the system. It makes no connection yet.
+    pub fn new(issuer: &str, ca_pem: Option<&str>) -> Result<Self, OidcError> {
+        let url = checked_url(issuer)?;
+        let authorities = match ca_pem {
+            Some(pem) => {
+                Authorities::from_pem(pem).map_err(|error| OidcError::InvalidCa(error.to_string()))?
+            }
+            None => Authorities::of_system(),
+        };
+
+        // A redirect could lead to a URL without TLS.
+        let mut builder = Client::builder()
+            .tls_backend_preconfigured(authorities.client_config())
+            .redirect(Policy::none())
+            .timeout(TIMEOUT);
+        if is_loopback(&url) {
+            builder = builder.no_proxy();
+        }
+        let client = builder.build().map_err(|error| OidcError::InvalidCa(error.to_string()))?;
+        Ok(Self { issuer: issuer.to_owned(), client })
+    }
+
+    pub async fn discover(&self) -> Result<Discovery, OidcError> {
+        let url = format!("{}/.well-known/openid-configuration", self.issuer.trim_end_matches('/'));
+        let discovery: Discovery = self.get(&url).await?;
+        if discovery.issuer != self.issuer {
+            return Err(OidcError::OtherIssuer(printable(&discovery.issuer)));
+        }
+        if discovery.device_authorization_endpoint.is_empty() {
+            return Err(OidcError::NoDeviceFlow);
+        }
+        Ok(discovery)
+    }
+
+    pub async fn get<T: DeserializeOwned>(&self, url: &str) -> Result<T, OidcError> {
+        read_json(url, self.client.get(checked_url(url)?)).await
+    }
+
+    /// `T` must also fit the provider's errors, which have the status 400 or 401.
+    pub async fn post<T: DeserializeOwned>(&self, url: &str, form: &[(&str, &str)]) -> Result<T, OidcError> {
+        read_json(url, self.client.post(checked_url(url)?).form(form)).await
+    }
+}
+
+async fn read_json<T: DeserializeOwned>(url: &str, request: RequestBuilder) -> Result<T, OidcError> {
+    let (status, body) = read(request).await.map_err(|error| {
+        let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |cause| cause.source());
+        let cause = causes.last().map(ToString::to_string).unwrap_or_default();
+        OidcError::Unreachable { url: printable(url), cause }
+    })?;
+    serde_json::from_slice(&body).map_err(|_| OidcError::InvalidAnswer { url: printable(url), status })
+}
+
+/// Stops reading at the limit. The body is then no valid JSON.
+async fn read(request: RequestBuilder) -> reqwest::Result<(StatusCode, Vec<u8>)> {
+    let mut response = request.header("accept", "application/json").send().await?;
+    let mut body = Vec::new();
+    while body.len() < ANSWER_BYTES_MAX
+        && let Some(chunk) = response.chunk().await?
+    {
+        body.extend_from_slice(&chunk);
+    }
+    Ok((response.status(), body))
+}

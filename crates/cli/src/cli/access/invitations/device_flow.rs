@@ -1,0 +1,97 @@
+//! Gets an ID token with OAuth's device flow (RFC 8628): the user confirms a code in any browser.
+
+use std::time::Duration;
+
+use serde::Deserialize;
+use slotkeeper_api::sso::SsoProvider;
+use slotkeeper_base::oidc::{IdentityProvider, OidcError};
+use slotkeeper_base::terminal::printable;
+use tokio::time::Instant;
+
+use crate::cli::exit::Exit;
+use crate::cli::failure::Failure;
+use crate::cli::output::printer::Printer;
+
+const GRANT_TYPE: &str = "urn:ietf:params:oauth:grant-type:device_code";
+/// The default pause between two polls, and what `slow_down` adds to it.
+const INTERVAL_SECONDS: u32 = 5;
+
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Answer<T> {
+    Refused { error: String, error_description: Option<String> },
+    Granted(T),
+}
+
+#[derive(Deserialize)]
+struct Authorization {
+    device_code: String,
+    user_code: String,
+    /// The alias is Google's name.
+    #[serde(alias = "verification_url")]
+    verification_uri: String,
+    verification_uri_complete: Option<String>,
+    expires_in: u32,
+    interval: Option<u32>,
+}
+
+#[derive(Deserialize)]
+struct Tokens {
+    id_token: String,
+}
+
+impl From<OidcError> for Failure {
+    fn from(error: OidcError) -> Self {
+        Self::new(Exit::Unavailable, error.to_string())
+            .with_hint("existing logins and invitations do not need the identity provider")
+    }
+}
+
+fn refused(error: &str, description: Option<&str>) -> Failure {
+    let cause = printable(description.unwrap_or(error));
+    Failure::new(Exit::Refused, format!("the identity provider has refused the login: {cause}"))
+}
+
+pub(super) async fn id_token(settings: &SsoProvider, printer: Printer) -> Result<String, Failure> {
+    let provider = IdentityProvider::new(&settings.issuer, settings.ca_pem.as_deref())?;
+    let endpoints = provider.discover().await?;
+
+    let form = [("client_id", settings.client_id.as_str()), ("scope", &settings.scope)];
+    let authorization: Authorization =
+        match provider.post(&endpoints.device_authorization_endpoint, &form).await? {
+            Answer::Granted(authorization) => authorization,
+            Answer::Refused { error, error_description } => {
+                return Err(refused(&error, error_description.as_deref()));
+            }
+        };
+
+    let page = authorization.verification_uri_complete.as_ref().unwrap_or(&authorization.verification_uri);
+    let code = printable(&authorization.user_code);
+    printer.talk(&format!("Open {} in a browser, and confirm the code {code}", printable(page)));
+    poll(&provider, &endpoints.token_endpoint, &settings.client_id, &authorization).await
+}
+
+async fn poll(
+    provider: &IdentityProvider,
+    endpoint: &str,
+    client_id: &str,
+    authorization: &Authorization,
+) -> Result<String, Failure> {
+    let form =
+        [("grant_type", GRANT_TYPE), ("client_id", client_id), ("device_code", &authorization.device_code)];
+    let deadline = Instant::now() + Duration::from_secs(authorization.expires_in.into());
+    let mut interval_seconds = authorization.interval.unwrap_or(INTERVAL_SECONDS).max(1);
+
+    while Instant::now() < deadline {
+        tokio::time::sleep(Duration::from_secs(interval_seconds.into())).await;
+        match provider.post(endpoint, &form).await? {
+            Answer::Granted(Tokens { id_token }) => return Ok(id_token),
+            Answer::Refused { error, error_description } => match error.as_str() {
+                "authorization_pending" => {}
+                "slow_down" => interval_seconds = interval_seconds.saturating_add(INTERVAL_SECONDS),
+                _ => return Err(refused(&error, error_description.as_deref())),
+            },
+        }
+    }
+    Err(Failure::new(Exit::Refused, "the code has expired").with_hint("run the command again"))
+}

@@ -1,0 +1,56 @@
+//! `--mail-type` and `--mail-user` become notifications. They never keep a job from being submitted.
+
+use slotkeeper_api::batches::BatchRequest;
+use slotkeeper_api::notifications::NotifyEvent::{self, Begin, End, Fail};
+use slotkeeper_base::terminal::printable;
+
+use crate::cli::slurm::getopt::ParsedOptions;
+use crate::cli::slurm::say;
+use crate::cli::workload::batch::submit::NO_RECEIVER;
+
+const MAIL_USER_BYTES_MAX: usize = 256;
+
+/// `None` for a type that Slotkeeper cannot report.
+fn events_of(mail_type: &str) -> Option<&'static [NotifyEvent]> {
+    match mail_type.trim().to_uppercase().as_str() {
+        "NONE" => Some(&[]),
+        "BEGIN" => Some(&[Begin]),
+        "END" => Some(&[End]),
+        "FAIL" | "INVALID_DEPEND" | "TIME_LIMIT" => Some(&[Fail]),
+        "ALL" => Some(&[Begin, End, Fail]),
+        _ => None,
+    }
+}
+
+fn wanted_events(given: &ParsedOptions) -> Vec<NotifyEvent> {
+    let all: Vec<_> = given.list("mail-type").iter().filter_map(|name| events_of(name)).flatten().collect();
+    [Begin, End, Fail].into_iter().filter(|event| all.contains(&event)).collect()
+}
+
+pub(super) fn add_to(request: &mut BatchRequest, given: &ParsedOptions) {
+    request.notify = wanted_events(given);
+    if request.notify.is_empty() {
+        return;
+    }
+
+    let text = given.get("mail-user").unwrap_or_default();
+    let addresses = text.split(|letter: char| letter == ',' || letter.is_whitespace() || letter.is_control());
+    let addresses = addresses.filter(|address| !address.is_empty()).collect::<Vec<_>>().join(",");
+    request.mail_user = (1..=MAIL_USER_BYTES_MAX).contains(&addresses.len()).then_some(addresses);
+}
+
+/// Also warns without a terminal, because a user who relies on a mail would otherwise wait for it.
+pub(super) fn warn_of_missing_mail(given: &ParsedOptions, is_accepted: bool) {
+    if !is_accepted && !wanted_events(given).is_empty() {
+        return say(&format!("warning: --mail-type has no effect: {NO_RECEIVER}"));
+    }
+
+    let mut unsupported = given.list("mail-type");
+    unsupported.retain(|name| events_of(name).is_none());
+    if !unsupported.is_empty() {
+        say(&format!(
+            "warning: Slotkeeper sends no mail for --mail-type={}",
+            printable(&unsupported.join(","))
+        ));
+    }
+}

@@ -1,0 +1,35 @@
+//! Client calls for single sign-on.
+
+use slotkeeper_api::invitations::InvitationAccepted;
+use slotkeeper_api::sso::{Sso, SsoLogin, SsoProvider, SsoSettings};
+
+use super::request::{Method, Request, Target};
+use super::{Client, ClientError};
+
+impl Client {
+    #[doc(hidden)] // Internal.
+    pub async fn sso(&self) -> Result<Sso, ClientError> {
+        self.call(Request::new(Method::Get, Target::new(&["v1", "sso"])?)).await
+    }
+
+    #[doc(hidden)] // Internal.
+    pub async fn set_sso(&self, settings: &SsoSettings) -> Result<Sso, ClientError> {
+        self.call(Request::new(Method::Put, Target::new(&["v1", "sso"])?).with_body(settings)?).await
+    }
+
+    #[doc(hidden)] // Internal.
+    pub async fn remove_sso(&self) -> Result<Sso, ClientError> {
+        self.call(Request::new(Method::Delete, Target::new(&["v1", "sso"])?)).await
+    }
+
+    #[doc(hidden)] // Internal.
+    pub async fn sso_provider(&self) -> Result<SsoProvider, ClientError> {
+        self.call(Request::new(Method::Get, Target::new(&["v1", "sso", "login"])?)).await
+    }
+
+    #[doc(hidden)] // Internal.
+    pub async fn sso_login(&self, request: &SsoLogin) -> Result<InvitationAccepted, ClientError> {
+        let target = Target::new(&["v1", "sso", "login"])?;
+        self.call(Request::new(Method::Post, target).with_body(request)?.unkeyed()).await
+    }
+}

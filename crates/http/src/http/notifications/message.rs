@@ -1,0 +1,52 @@
+//! The JSON of a notification. `docs/notifications.md` lists its members.
+
+use serde_json::{Value, json};
+use slotkeeper_api::notifications::NotifyEvent;
+use slotkeeper_api::render::batches::status;
+use slotkeeper_api::units::Timestamp;
+use slotkeeper_model::domain::notifications::{Notification, NotificationEvent};
+use slotkeeper_model::domain::{BatchPhase, ClusterId};
+
+pub(super) fn of(cluster: Option<ClusterId>, number: u64, notification: &Notification) -> Value {
+    let Notification { event, job, name, owner, queue, mail_user, counts, detail, date_ms, .. } =
+        notification;
+    let cluster = cluster.map(|id| id.0).unwrap_or_default();
+    let event = match event {
+        NotificationEvent::Begin => NotifyEvent::Begin,
+        NotificationEvent::End => NotifyEvent::End,
+        NotificationEvent::Fail => NotifyEvent::Fail,
+    };
+
+    json!({
+        // A restored cluster gives its numbers again, so the id also has the date.
+        "id": format!("{cluster}-{date_ms}-{number}"),
+        "event": event,
+        "job_id": job,
+        "owner": owner,
+        "name": name,
+        "queue": queue,
+        "mail_user": mail_user,
+        "at": Timestamp { unix_ms: *date_ms },
+        "status": counts.map(|counts| status(counts.phase)),
+        "tasks": counts.map(|counts| counts.tasks),
+        "succeeded": counts.map(|counts| counts.succeeded),
+        "failed": counts.map(|counts| counts.failed),
+        "detail": detail,
+        "text": summary(notification),
+    })
+}
+
+/// One line for a subject or a chat. Only the job's id comes from a user, and an id has no markup.
+fn summary(notification: &Notification) -> String {
+    let job = &notification.job;
+    let Some(counts) = notification.counts else { return format!("Job {job} has failed") };
+
+    let outcome = match (notification.event, counts.phase) {
+        (NotificationEvent::Begin, _) => return format!("Job {job} has started"),
+        (_, BatchPhase::Waiting | BatchPhase::Running) => return format!("Job {job} cannot start"),
+        (_, BatchPhase::Succeeded) => "has succeeded",
+        (_, BatchPhase::Failed) => "has failed",
+        (_, BatchPhase::Cancelled) => "was cancelled",
+    };
+    format!("Job {job} {outcome}: {} of {} tasks succeeded", counts.succeeded, counts.tasks)
+}

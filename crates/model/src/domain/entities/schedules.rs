@@ -1,0 +1,240 @@
+//! Schedules: batches that the leader submits again and again (ADR 53).
+//!
+//! All dates are milliseconds since the Unix epoch. The state knows no calendar, so the leader names each date.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::collections::cow_map::CowMap;
+use crate::collections::cow_set::CowSet;
+use crate::domain::{Holdings, JobId, JobSubmission, Launch, LogicalTime, Owner, QueueName, State, limits};
+
+/// Beyond it: `limit_reached`.
+pub const SCHEDULES_MAX: usize = 20_000;
+/// The commands, variables and input files of all schedules. Beyond it: `limit_reached`.
+pub const SCHEDULE_BYTES_MAX: usize = 256 << 20;
+pub const PERIOD_MIN_MS: u64 = 5_000;
+/// It leaves room for the date in the id of a run.
+pub const SCHEDULE_NAME_BYTES_MAX: usize = limits::NAME_BYTES_MAX - 28;
+/// A schedule remembers so many runs, and as many skipped ones.
+pub const RUNS_KEPT: usize = 10;
+const CAUSE_BYTES_MAX: usize = 256;
+pub(in crate::domain) const SPANS_MAX: usize = 8;
+/// So long a schedule remembers the dates that it has served under a wrong clock.
+const SPAN_KEPT_MS: u64 = 7 * 86_400_000;
+
+/// The start of the ids of its runs.
+pub type ScheduleName = JobId;
+
+/// When a schedule runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Recurrence {
+    Period {
+        ms: u64,
+    },
+    /// The five fields of crontab, in the time zone with this name.
+    Cron {
+        fields: Arc<str>,
+        zone: Arc<str>,
+    },
+}
+
+/// What the owner of a schedule has submitted.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct ScheduleSpec {
+    pub recurrence: Recurrence,
+    /// No run is earlier.
+    pub begin_ms: Option<u64>,
+    /// Each run gets an id of its own.
+    pub submission: JobSubmission,
+}
+
+impl ScheduleSpec {
+    pub fn bytes(&self) -> usize {
+        let level = crate::codec::FeatureLevel::SIX;
+        crate::codec::at_level(level, || crate::codec::encode(self)).map_or(0, |bytes| bytes.len())
+    }
+
+    pub fn launch(&self) -> Option<&Launch> {
+        self.submission.batch.as_ref()?.0.requirement.work.as_ref()?.launch.as_ref()
+    }
+
+    pub fn owner(&self) -> Option<Owner> {
+        let details = &self.submission.details;
+        Some(Owner { name: details.owner.clone()?, is_user: details.is_owned_by_user })
+    }
+}
+
+/// Consecutive dates for which a schedule has had its run, or has skipped it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServedSpan {
+    pub from_ms: u64,
+    /// The first date that it does not include.
+    pub until_ms: u64,
+    noted_at: LogicalTime,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Schedule {
+    pub spec: Arc<ScheduleSpec>,
+    pub(in crate::domain) bytes: u64,
+    pub created_ms: u64,
+    /// The date of its next run. A pause keeps it, so that a period keeps its phase.
+    pub next_ms: u64,
+    /// Why it is paused.
+    pub pause: Option<Arc<str>>,
+    /// In the order of their dates. There are several only after an outage, a pause or a jump of the clock.
+    pub(in crate::domain) served: Vec<ServedSpan>,
+    /// The latest runs with their dates, oldest first.
+    pub runs: VecDeque<(u64, JobId)>,
+    /// The latest dates without a run, each with its cause, oldest first.
+    pub skips: VecDeque<(u64, Arc<str>)>,
+    pub run_count: u64,
+    pub skip_count: u64,
+}
+
+impl Schedule {
+    pub fn queue(&self) -> &QueueName {
+        &self.spec.submission.queue
+    }
+
+    /// The span that has this date, if the schedule has served it.
+    pub fn served_span(&self, date_ms: u64) -> Option<&ServedSpan> {
+        self.served.iter().find(|span| (span.from_ms..span.until_ms).contains(&date_ms))
+    }
+
+    pub(in crate::domain) fn note_served(&mut self, from_ms: u64, until_ms: u64, now: LogicalTime) {
+        let mut new = ServedSpan { from_ms, until_ms, noted_at: now };
+        self.served.retain(|span| {
+            let touches = span.from_ms <= new.until_ms && new.from_ms <= span.until_ms;
+            if touches {
+                new.from_ms = new.from_ms.min(span.from_ms);
+                new.until_ms = new.until_ms.max(span.until_ms);
+            }
+            let is_from_old_fault = span.from_ms > until_ms && span.noted_at.after(SPAN_KEPT_MS) <= now;
+            !touches && !is_from_old_fault
+        });
+        self.served.insert(self.served.partition_point(|span| span.from_ms < new.from_ms), new);
+
+        // The dates between the two earliest spans then count as served too.
+        if self.served.len() > SPANS_MAX {
+            let earliest = self.served.remove(0);
+            self.served[0].from_ms = earliest.from_ms;
+        }
+    }
+
+    pub(in crate::domain) fn note_run(&mut self, date_ms: u64, job: JobId) {
+        self.run_count += 1;
+        push_bounded(&mut self.runs, (date_ms, job));
+    }
+
+    pub(in crate::domain) fn note_skip(&mut self, date_ms: u64, cause: &str) {
+        self.skip_count += 1;
+        push_bounded(&mut self.skips, (date_ms, shortened(cause)));
+    }
+}
+
+pub(in crate::domain) fn shortened(cause: &str) -> Arc<str> {
+    cause[..cause.floor_char_boundary(CAUSE_BYTES_MAX)].into()
+}
+
+fn push_bounded<T>(latest: &mut VecDeque<T>, item: T) {
+    if latest.len() == RUNS_KEPT {
+        latest.pop_front();
+    }
+    latest.push_back(item);
+}
+
+/// One due date of a schedule, as the leader has computed it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DueRun {
+    /// It must be the schedule's `next_ms`, so no date is served twice.
+    pub due_ms: u64,
+    /// The schedule's date after `due_ms`.
+    pub following_ms: u64,
+    /// The date of the next run. After an outage it is later than `following_ms`.
+    pub next_ms: u64,
+    pub job: JobId,
+}
+
+/// A change of a schedule. Append only.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum ScheduleAction {
+    /// Creates or replaces it. `must_be_new` says that the caller's rights were checked for a free name.
+    Put {
+        spec: Arc<ScheduleSpec>,
+        next_ms: u64,
+        must_be_new: bool,
+    },
+    /// With its cause.
+    Pause(Arc<str>),
+    Resume {
+        next_ms: u64,
+    },
+    Delete,
+    /// Submits a run now. The reply has the number in its id.
+    RunNow,
+    /// Submits or skips a run, and advances the schedule.
+    Fire(DueRun),
+    /// Moves the next run after a step of the clock, if that is still at `from_ms`.
+    Reschedule {
+        from_ms: u64,
+        next_ms: u64,
+    },
+}
+
+/// The id of a run that was started by hand.
+pub fn manual_run_id(name: &ScheduleName, number: u64) -> Option<JobId> {
+    JobId::new(&format!("{name}-{number}")).ok()
+}
+
+/// What is derived from the schedules.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ScheduleIndex {
+    /// Those that are not paused, by their next run.
+    pub due: CowSet<(u64, ScheduleName)>,
+    pub count_by_queue: Holdings,
+    pub bytes_by_queue: Holdings,
+}
+
+impl ScheduleIndex {
+    pub(in crate::domain) fn add(&mut self, name: &ScheduleName, schedule: &Schedule) {
+        if schedule.pause.is_none() {
+            self.due.insert((schedule.next_ms, name.clone()));
+        }
+        self.count_by_queue.add(schedule.queue(), 1);
+        self.bytes_by_queue.add(schedule.queue(), schedule.bytes);
+    }
+
+    pub(in crate::domain) fn remove(&mut self, name: &ScheduleName, schedule: &Schedule) {
+        self.due.remove(&(schedule.next_ms, name.clone()));
+        self.count_by_queue.subtract(schedule.queue(), 1);
+        self.bytes_by_queue.subtract(schedule.queue(), schedule.bytes);
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.bytes_by_queue.iter().map(|(_, bytes)| bytes).sum()
+    }
+}
+
+impl State {
+    #[doc(hidden)] // Internal.
+    pub fn schedules(&self) -> &CowMap<ScheduleName, Arc<Schedule>> {
+        &self.extension.schedules
+    }
+
+    #[doc(hidden)] // Internal.
+    pub fn schedule_index(&self) -> &ScheduleIndex {
+        &self.indexes.schedules
+    }
+
+    /// The schedules of a person.
+    #[doc(hidden)] // Internal.
+    pub fn schedules_of(&self, person: &crate::domain::Name) -> Vec<ScheduleName> {
+        let owner = Some(Owner { name: person.clone(), is_user: true });
+        let own = self.schedules().iter().filter(|(_, schedule)| schedule.spec.owner() == owner);
+        own.map(|(name, _)| name.clone()).collect()
+    }
+}

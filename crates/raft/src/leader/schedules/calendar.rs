@@ -1,0 +1,155 @@
+//! The dates of a schedule. All dates are milliseconds since the Unix epoch.
+//!
+//! Only the leader computes them, because servers can have different time zone data.
+
+use std::cmp::Ordering;
+
+use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
+use croner::{CivilDate, CivilDateTime, CivilTime, Cron, CronDateTime, CronError, Resolution, Weekday};
+use jiff::tz::{AmbiguousOffset, TimeZone, TimeZoneDatabase};
+use jiff::{SignedDuration, Timestamp, Zoned};
+use slotkeeper_model::domain::JobId;
+use slotkeeper_model::domain::schedules::{PERIOD_MIN_MS, Recurrence, Schedule, ScheduleName};
+
+/// Why a schedule has no dates.
+#[derive(Debug, thiserror::Error)]
+pub enum CalendarError {
+    #[error("the period is shorter than 5s")]
+    ShortPeriod,
+    #[error("it is neither a period such as `15m` nor crontab's five fields, such as `0 2 * * *`: {0}")]
+    InvalidFields(CronError),
+    #[error("the time zone is unknown; use an IANA name such as `Europe/Berlin` or `UTC`")]
+    UnknownZone,
+    #[error("no future date matches the schedule")]
+    NoDate,
+}
+
+/// The zone with this IANA name. The system's data come first, because they get updates.
+pub fn time_zone(name: &str) -> Result<TimeZone, CalendarError> {
+    let zone = TimeZone::get(name).or_else(|_| TimeZoneDatabase::bundled().get(name));
+    zone.ok().filter(|zone| !zone.is_unknown()).ok_or(CalendarError::UnknownZone)
+}
+
+pub enum Calendar {
+    Period { ms: u64 },
+    Cron { cron: Box<Cron>, zone: TimeZone },
+}
+
+impl Calendar {
+    pub fn of(recurrence: &Recurrence) -> Result<Self, CalendarError> {
+        match recurrence {
+            Recurrence::Period { ms: ..PERIOD_MIN_MS } => Err(CalendarError::ShortPeriod),
+            Recurrence::Period { ms } => Ok(Self::Period { ms: *ms }),
+            Recurrence::Cron { fields, zone } => {
+                // As in cron, a fixed time runs once on the day of a clock change, and `*` follows the clock.
+                let parser = CronParser::builder()
+                    .seconds(Seconds::Disallowed)
+                    .year(Year::Disallowed)
+                    .fixed_time_rule(FixedTimeRule::NoWildcard);
+                let cron = parser.build().parse(fields).map_err(CalendarError::InvalidFields)?;
+                Ok(Self::Cron { cron: Box::new(cron), zone: time_zone(zone)? })
+            }
+        }
+    }
+
+    /// The first date after `after_ms`. A period has `phase_ms` among its dates.
+    pub fn date_after(&self, after_ms: u64, phase_ms: u64) -> Result<u64, CalendarError> {
+        match self {
+            Self::Period { ms } => {
+                let since_last_ms = (after_ms % ms + ms - phase_ms % ms) % ms;
+                after_ms.checked_add(ms - since_last_ms).ok_or(CalendarError::NoDate)
+            }
+            Self::Cron { cron, zone } => {
+                let start = LocalTime(instant(after_ms - after_ms % 1_000)?.to_zoned(zone.clone()));
+                let LocalTime(next) =
+                    cron.find_next_occurrence(&start, false).map_err(|_| CalendarError::NoDate)?;
+                u64::try_from(next.timestamp().as_millisecond()).map_err(|_| CalendarError::NoDate)
+            }
+        }
+    }
+
+    /// The date of a new schedule's first run. A period starts at `begin_ms`, or else now.
+    pub fn first_run(&self, begin_ms: Option<u64>, now_ms: u64) -> Result<u64, CalendarError> {
+        let phase_ms = begin_ms.unwrap_or(now_ms - now_ms % 1_000);
+        self.date_after(not_before(begin_ms, now_ms), phase_ms)
+    }
+
+    /// The first date after `now_ms` that the schedule has not served.
+    pub fn upcoming_run(&self, schedule: &Schedule, now_ms: u64) -> Result<u64, CalendarError> {
+        let mut after_ms = not_before(schedule.spec.begin_ms, now_ms);
+        loop {
+            let date_ms = self.date_after(after_ms, schedule.next_ms)?;
+            match schedule.served_span(date_ms) {
+                Some(span) => after_ms = span.until_ms - 1,
+                None => return Ok(date_ms),
+            }
+        }
+    }
+}
+
+/// The date after which the search for a run starts.
+fn not_before(begin_ms: Option<u64>, now_ms: u64) -> u64 {
+    now_ms.max(begin_ms.unwrap_or(0).saturating_sub(1))
+}
+
+fn instant(date_ms: u64) -> Result<Timestamp, CalendarError> {
+    let instant = i64::try_from(date_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+    instant.ok_or(CalendarError::NoDate)
+}
+
+/// `nightly-20270103T010000Z`. The date is in UTC, so that no hour occurs twice.
+pub(super) fn run_id(name: &ScheduleName, date_ms: u64) -> Result<JobId, CalendarError> {
+    let date = instant(date_ms)?.strftime("%Y%m%dT%H%M%SZ");
+    Ok(JobId::new(&format!("{name}-{date}")).expect("the name leaves room for a date"))
+}
+
+/// Lets croner search in a time zone of our version of jiff.
+#[derive(Clone)]
+struct LocalTime(Zoned);
+
+impl CronDateTime for LocalTime {
+    fn to_civil(&self) -> CivilDateTime {
+        let time = &self.0;
+        let [month, day, hour, minute, second] =
+            [time.month(), time.day(), time.hour(), time.minute(), time.second()]
+                .map(|part| part.unsigned_abs().into());
+        CivilDateTime::new(
+            CivilDate::from_parts_unchecked(time.year().into(), month, day),
+            CivilTime::from_parts_unchecked(hour, minute, second),
+        )
+    }
+
+    fn civil_weekday(&self) -> Weekday {
+        Weekday::from_days_from_sunday(self.0.weekday().to_sunday_zero_offset().unsigned_abs().into())
+    }
+
+    fn resolve_civil(&self, civil: CivilDateTime) -> Result<Resolution<Self>, CronError> {
+        let zone = self.0.time_zone();
+        let candidates = zone.to_ambiguous_timestamp(date_time(civil).ok_or(CronError::InvalidDate)?);
+        let local = |found: Result<Timestamp, jiff::Error>| {
+            found.map(|instant| Self(instant.to_zoned(zone.clone()))).map_err(|_| CronError::InvalidTime)
+        };
+
+        Ok(match candidates.offset() {
+            AmbiguousOffset::Gap { .. } => Resolution::Gap,
+            AmbiguousOffset::Unambiguous { .. } => Resolution::Single(local(candidates.earlier())?),
+            AmbiguousOffset::Fold { .. } => {
+                Resolution::Ambiguous(local(candidates.earlier())?, local(candidates.later())?)
+            }
+        })
+    }
+
+    fn checked_add_seconds(&self, seconds: i64) -> Option<Self> {
+        self.0.checked_add(SignedDuration::from_secs(seconds)).ok().map(Self)
+    }
+
+    fn cmp_instant(&self, other: &Self) -> Ordering {
+        self.0.cmp(&other.0)
+    }
+}
+
+fn date_time(civil: CivilDateTime) -> Option<jiff::civil::DateTime> {
+    let parts = [civil.month(), civil.day(), civil.hour(), civil.minute(), civil.second()];
+    let [month, day, hour, minute, second] = parts.map(|part| i8::try_from(part).ok());
+    jiff::civil::DateTime::new(civil.year().try_into().ok()?, month?, day?, hour?, minute?, second?, 0).ok()
+}
