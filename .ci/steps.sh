@@ -5,10 +5,11 @@
 # The simulations of .ci/long, each with its number of seeds.
 declare -A SIMULATIONS=(
   [jobs_and_task_managers_get_what_they_were_told_whoever_leads]=500
-  [nobody_is_told_anything_else_where_the_trouble_is_brief]=4500
+  [brief_faults_are_invisible_to_clients]=4500
   [nothing_acknowledged_is_lost_and_all_is_well_after_the_last_fault]=500
   [an_unfit_leader_hands_over_and_a_fit_one_stays]=120
   [the_replicated_store_keeps_every_acknowledged_object]=200
+  [no_scheduled_run_is_repeated_and_none_comes_in_a_burst]=200
 )
 
 # The program of the release's binary archive. No step compiles another release build.

@@ -48,8 +48,8 @@ fn jobs_and_task_managers_get_what_they_were_told_whoever_leads() {
 }
 
 #[test]
-fn nobody_is_told_anything_else_where_the_trouble_is_brief() {
-    let test = "nobody_is_told_anything_else_where_the_trouble_is_brief";
+fn brief_faults_are_invisible_to_clients() {
+    let test = "brief_faults_are_invisible_to_clients";
     runner::run_seeds(
         test,
         by_tier(4, 40),
