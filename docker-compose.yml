@@ -1,12 +1,12 @@
 # Three servers and three agents on one private network.
 #
-#   docker/compose-up                  builds what is missing, starts this and waits until all are healthy
-#   docker compose up --build --wait   the same by hand, where a registry can be reached
+#   docker compose up   builds the image if it is missing, and starts the cluster
+#   docker/compose-up   needs no registry, and waits until all containers are healthy
 #
-# Works with docker-compose 1.29.2 and with Compose v2. Only the three API ports are published, on 127.0.0.1.
+# Works with docker-compose 1.29.2, and with Compose v2 and later. Only the three API ports are published, on 127.0.0.1.
 #
 # Settings, all optional:
-#   SLOTKEEPER_IMAGE          the image to run and to build (slotkeeper:local)
+#   SLOTKEEPER_IMAGE          the image to run and to build; never pulled (slotkeeper:local)
 #   SLOTKEEPER_BUILD_TARGET   the target of the Dockerfile (runtime)
 #   SLOTKEEPER_BASE_IMAGE     the image below it (debian:bookworm-slim)
 #   SLOTKEEPER_PORT_1 to _3   the published API ports (7411, 7412, 7413)
@@ -17,11 +17,8 @@
 
 x-slotkeeper: &slotkeeper
   image: "${SLOTKEEPER_IMAGE:-slotkeeper:local}"
-  build:
-    context: .
-    target: "${SLOTKEEPER_BUILD_TARGET:-runtime}"
-    args:
-      BASE_IMAGE: "${SLOTKEEPER_BASE_IMAGE:-debian:bookworm-slim}"
+  # server-1 builds the image. Compose v2 would first ask Docker Hub for its name.
+  pull_policy: never
   init: true
   user: "10001:10001"
   read_only: true
@@ -68,6 +65,12 @@ x-agent-environment: &agent-environment
 services:
   server-1:
     <<: *server
+    # Only here, because parallel builds of one tag fail. docker-compose 1.29 needs this service to be the first.
+    build:
+      context: .
+      target: "${SLOTKEEPER_BUILD_TARGET:-runtime}"
+      args:
+        BASE_IMAGE: "${SLOTKEEPER_BASE_IMAGE:-debian:bookworm-slim}"
     hostname: server-1
     environment:
       <<: *server-environment
