@@ -11,6 +11,8 @@ image:
 # 1, 3, 5 or 7. Fixed at installation.
 replicas: 3
 clusterDomain: cluster.local
+# Set "::" if a pod's only or first address is IPv6. It accepts IPv4 too, but fails on a node that boots with ipv6.disable=1.
+listenAddress: 0.0.0.0
 
 tls:
   # "require", "prefer" or "allow" as the server's --tls-mode, or "off".

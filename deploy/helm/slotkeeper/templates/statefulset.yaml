@@ -92,8 +92,9 @@ spec:
             - {name: SLOTKEEPER_CONFIG, value: "/etc/slotkeeper/config/$(POD).toml"}
             # Not the top of the volume, which may hold lost+found.
             - {name: SLOTKEEPER_DATA_DIR, value: /var/lib/slotkeeper/data}
-            - {name: SLOTKEEPER_API_ADDR, value: "0.0.0.0:7400"}
-            - {name: SLOTKEEPER_PEER_ADDR, value: "0.0.0.0:7401"}
+            {{- $host := ternary "[::]" "0.0.0.0" (eq (dig "listenAddress" "" .Values.AsMap) "::") }}
+            - {name: SLOTKEEPER_API_ADDR, value: "{{ $host }}:7400"}
+            - {name: SLOTKEEPER_PEER_ADDR, value: "{{ $host }}:7401"}
             - {name: SLOTKEEPER_ADVERTISE_API_ADDR, value: "$(POD).{{ $domain }}:7400"}
             - {name: SLOTKEEPER_ADVERTISE_PEER_ADDR, value: "$(POD).{{ $domain }}:7401"}
             {{- with dig "store" "place" "" .Values.AsMap }}
