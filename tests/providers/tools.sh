@@ -18,6 +18,21 @@ unpack() {
   )
 }
 
+# download_from_debian RELEASE PACKAGE...: puts packages of any release into $tools/debian-RELEASE. The machine's apt stays as it is.
+download_from_debian() (
+  local folder=$tools/debian-$1 package missing=() mirror options
+  mkdir -p "$folder/lists/partial"
+  cd "$folder" || exit
+  for package in "${@:2}"; do compgen -G "${package}_*.deb" >/dev/null || missing+=("$package"); done
+  [ "${#missing[@]}" -gt 0 ] || return 0
+
+  # shellcheck disable=SC2016
+  mirror=$(apt-get indextargets --no-release-info --format '$(REPO_URI)' | grep '/debian/$' | sed -n 1p)
+  echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror $1 main" >sources.list
+  options=(-qq -o "Dir::Etc::SourceList=$folder/sources.list" -o Dir::Etc::SourceParts=- -o "Dir::State::Lists=$folder/lists" -o "Dir::Cache=$folder")
+  apt-get "${options[@]}" update && apt-get "${options[@]}" download "${missing[@]}"
+)
+
 # from_conda PROGRAM FOLDER PACKAGE...: puts $tools/FOLDER/bin on the path, after installing the packages there if it lacks the program.
 from_conda() {
   [ -x "$tools/$2/bin/$1" ] || micromamba create --yes --quiet --prefix "$tools/$2" --channel conda-forge "${@:3}"
