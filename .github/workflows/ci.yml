@@ -1,4 +1,4 @@
-# Runs .ci/run. For a tag, it then builds and installs the files of a release, and keeps them as an artifact.
+# Runs .ci/run. For a tag, it then builds and tries the files and the image, and attaches the files to a GitHub release.
 name: CI
 
 on:
@@ -28,7 +28,7 @@ jobs:
       - name: Run the checks as root
         run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" bash .ci/run
 
-  release:
+  files:
     if: github.ref_type == 'tag'
     needs: test
     runs-on: ubuntu-24.04
@@ -47,3 +47,41 @@ jobs:
           name: slotkeeper-${{ github.ref_name }}
           path: target/dist
           if-no-files-found: error
+
+  image:
+    if: github.ref_type == 'tag'
+    needs: test
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: docker build --tag slotkeeper:local .
+      - name: Start a cluster from the image
+        run: docker compose up --no-build --wait --wait-timeout 180
+
+  # A job of its own, so that no code of the build runs with the right to write.
+  publish:
+    if: github.ref_type == 'tag'
+    needs: [files, image]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v7
+        with:
+          name: slotkeeper-${{ github.ref_name }}
+      - run: sha256sum --check --strict SHA256SUMS
+      # gh publishes the release only after it has attached all files, as an immutable release requires.
+      - name: Attach the archives, the Debian package, the wheel and the checksums to a release
+        env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+          IS_PRERELEASE: ${{ contains(github.ref_name, '-') }}
+          DOCUMENTS: ${{ github.server_url }}/${{ github.repository }}/blob/${{ github.ref_name }}
+        run: |
+          gh release create "$GITHUB_REF_NAME" --verify-tag --prerelease="$IS_PRERELEASE" --title "Slotkeeper ${GITHUB_REF_NAME#v}" \
+            --notes "See the [changelog]($DOCUMENTS/CHANGELOG.md) and [how to install these files]($DOCUMENTS/docs/installing.md)." \
+            slotkeeper-*-linux.tar.gz slotkeeper-*-source.tar.gz slotkeeper_*.deb slotkeeper-*.whl SHA256SUMS
