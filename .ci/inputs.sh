@@ -22,7 +22,7 @@ inputs_of() {
     privileged) echo "$PROGRAMS tests docs" ;;
     partition | unfit | storms | build-upgrade | upgrade) echo "$PROGRAMS chaos" ;;
     compatibility) echo "$PROGRAMS chaos/upgrade tests/compatibility" ;;
-    containers | compose-tls | providers | kubernetes | helm) echo "$SUITES chaos deploy docker Dockerfile .dockerignore docker-compose.yml tests/deploy" ;;
+    containers | compose-* | providers | kubernetes | helm*) echo "$SUITES chaos deploy docker Dockerfile .dockerignore docker-compose.yml tests/deploy" ;;
     dashboard) echo "$SUITES ruff.toml tests/ui docs/openapi.json" ;;
     flink) echo "$SUITES docs/first-flink-application.md" ;;
     flink-faults | flink-upgrade | survival | training | s3) echo "$SUITES chaos" ;;

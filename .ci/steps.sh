@@ -174,9 +174,9 @@ step_install() {
 
 step_metrics() { tests/check-metrics; }
 
-# The alert rules, the Grafana dashboard, the systemd units and the Helm chart, without Kubernetes.
+# The alert rules, the Grafana dashboard, the systemd units, the AppArmor profile and the Helm chart, without Kubernetes.
 step_deploy() {
-  tests/deploy/lint rules grid units
+  tests/deploy/lint rules grid units apparmor
   tests/deploy/monitoring
   if ! command -v micromamba >/dev/null; then
     not_done CONTAINERS "Helm is installed with micromamba, which is missing; the chart was not linted"
@@ -354,6 +354,17 @@ with_kubernetes() {
 step_kubernetes() { with_kubernetes tests/providers/run kubernetes; }
 
 step_helm() { with_kubernetes tests/deploy/kubernetes; }
+
+step_helm-ipv6() { IP_FAMILY=IPv6 with_kubernetes tests/deploy/kubernetes; }
+
+# A user's first `docker compose up`, with three versions of Compose.
+step_compose-first() {
+  if [ "$(id -u)" != 0 ] || ! command -v micromamba >/dev/null || ! chaos/doctor --need netns; then
+    not_done CONTAINERS "the first start with Compose needs root, network namespaces and micromamba"
+    return
+  fi
+  tests/deploy/compose-first
+}
 
 step_compose-tls() {
   install_missing jq:jq curl:curl openssl:openssl
