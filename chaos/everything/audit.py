@@ -32,6 +32,8 @@ class Audit:
     def __init__(self, hosts: Hosts) -> None:
         self.hosts, self.file, self.checked = hosts, hosts.folder / "events.json", 0
         self.causes: collections.Counter[str] = collections.Counter()
+        # What the run has exercised, for its last line.
+        self.counts: collections.Counter[str] = collections.Counter()
         self.cgroups: set[Path] = set()
         self.violations: list[str] = []
         self.faults: list[Fault] = []
@@ -60,8 +62,8 @@ class Audit:
             cause, place, job = event.get("cause", event["reason"]), event["task_manager_id"], event["job_id"]
             self.causes[cause] += 1
             if cause in ("exited", "start_failed"):
-                # `Records` judges each attempt of a task.
-                is_explained = is_research(job) or may_restart
+                # `Records` judges each attempt of a task. A spare can fail without a restart of the Flink job.
+                is_explained = is_research(job) or may_restart or place in disturbed
             elif cause in ("preempted", "gang_stopped"):
                 is_explained = is_research(job)
             elif cause in ("drain_deadline", "moved"):
@@ -85,7 +87,7 @@ class Audit:
         ends = collections.Counter(event["allocation_id"] for event in self.events("allocation_ended"))
         tasks = [event for event in granted if is_research(event["job_id"])]
         task_folders = (folder / event["task_manager_id"] / event["allocation_id"] for event in tasks)
-        found = {name: hosts.api(f"/v1/{name}")["items"] for name in ("allocations", "workers", "elections")} | {
+        found = {name: hosts.api(f"/v1/{name}")["items"] for name in ("allocations", "workers", "elections", "schedules")} | {
             "grants without exactly one end": [event for event in granted if ends[event["allocation_id"]] != 1],
             "tokens of workers": [token for token in hosts.api("/v1/tokens")["items"] if "pool" in token["name"]],
             "launched processes": list(hosts.sandbox.launched()),

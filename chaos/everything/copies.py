@@ -8,7 +8,8 @@ import subprocess
 from pathlib import Path
 from typing import Optional
 
-from harness import Fleet, wait_for
+from harness import wait_for
+from hosts import Hosts
 
 REPAIR_SECONDS = 120
 
@@ -35,7 +36,7 @@ def copies_with(folder: Path, job: str, result: str) -> int:
 class Copies:
     """The logs and results that the store has at the start must stay on every server."""
 
-    def __init__(self, fleet: Fleet) -> None:
+    def __init__(self, fleet: Hosts) -> None:
         self.fleet = fleet
         self.stores = [fleet.folder / f"server-{index}/store" for index in range(len(fleet.servers))]
         self.kept = {file.relative_to(store): hash_of(file) for store in self.stores for file in store.glob("jobs/*/*/*")}
@@ -67,7 +68,7 @@ class Copies:
                 self.damaged[file] = hashlib.sha256(content).digest()
 
     def alarms(self) -> set[str]:
-        return {alarm["code"] for alarm in self.fleet.api("/v1/overview").get("alarms", []) if alarm["code"].startswith("store_")}
+        return {code for code in self.fleet.alarm_codes() if code.startswith("store_")}
 
     def read_all_on(self, server: int) -> None:
         """Only a read finds a flipped bit, and the leader reads its own copy. A backup fails if an object is beyond repair."""

@@ -7,20 +7,25 @@ import re
 import signal
 import subprocess
 import threading
+from collections.abc import Iterator
+from pathlib import Path
 
 from audit import Audit, Fault
 from copies import Copies
 from harness import HUB, wait_for
-from hosts import AGENTS, DISK_BYTES, SERVERS, Hosts
+from hosts import AGENTS, DISK_BYTES, HEARTBEAT_TIMEOUT_SECONDS, SERVERS, Hosts
 from research import Research
 from streams import Streams
 
 # A round has one of each list. The first two need the servers, so they come first.
 OPERATIONS = (None, "upgrade", "upgrade_by_savepoint", "bad_release", "drain", "notice")
 WORK_FAULTS = (None, "bad_machine", "full_disk", "store_away", "lose_copy", "damage_copy", "registry_away")
+WORK_FAULTS += ("receiver_away", "hide_copy_of_leader")
 MACHINE_FAULTS = (None, "kill_agent", "pause_agent", "cut_agent", "kill_machine", "pause_machine", "cut_machine", "kill_worker")
 MACHINE_FAULTS += ("stop_supervisor", "pause_supervisor")
-SERVER_FAULTS = (None, None, "kill_leader", "pause_leader", "cut_leader", "kill_servers")
+SERVER_FAULTS = (None, None, "kill_leader", "pause_leader", "cut_leader", "block_leader", "kill_servers")
+UNFIT_FAULTS = ("block_leader", "hide_copy_of_leader")
+HANDOVER_SECONDS = 60
 
 
 def send(pids: list[int], number: int) -> None:
@@ -37,7 +42,6 @@ class Faults:
         self.copies, self.rng = copies, rng
         # Other repairs wait for work that needs the store and the disks, so `first_repairs` come before them.
         self.repairs, self.first_repairs = contextlib.ExitStack(), contextlib.ExitStack()
-        self.leader = f"server-{hosts.leader()}"
         self.workers = wait_for("a worker of the pool", hosts.workers, 120, 1)
         self.worker = rng.choice(sorted(self.workers))
         # An agent with Flink processes is hit more often.
@@ -52,6 +56,10 @@ class Faults:
         if machine := targets.get(name, self.agent if name in MACHINE_FAULTS else None):
             self.audit.faults.append(Fault(name, machine))
         getattr(self, name)()
+
+    def leader(self) -> str:
+        """An earlier fault of the round may have changed it."""
+        return f"server-{self.hosts.leader()}"
 
     def upgrade(self) -> None:
         self.streams.release("last_state")
@@ -105,10 +113,43 @@ class Faults:
         """A majority of the copies fails, or all do, and a pipeline starts whose folder no agent has."""
         job = self.research.submit_pipeline("--hold")
         for server in self.rng.sample(range(len(SERVERS)), self.rng.choice((2, 3))):
-            self.copies.hide(server)
-            self.first_repairs.callback(self.hosts.unmount, self.copies.stores[server])
+            self.hide_copy(server)
         wait_for("the store's alarm", lambda: "store_unavailable" in self.copies.alarms(), 60, 1)
         self.research.resume_without_input(job)
+
+    def hide_copy(self, server: int) -> None:
+        self.copies.hide(server)
+        self.first_repairs.callback(self.hosts.unmount, self.copies.stores[server])
+
+    def hide_copy_of_leader(self) -> None:
+        """A handover needs a majority that has the store, so this fault is in the same list as the store's other faults."""
+        with self.expecting_handover("hide_copy_of_leader", "store") as leader:
+            self.hide_copy(leader)
+
+    @contextlib.contextmanager
+    def expecting_handover(self, fault: str, cause: str) -> Iterator[int]:
+        """Gives the leader's index. After the block, another server must lead, and its alarm must name `cause`."""
+        hosts, unfit = self.hosts, self.hosts.leader()
+
+        def handovers() -> int:
+            return hosts.sandbox.log(f"server-{unfit}").count("unfit to lead, and hands over")
+
+        def is_replaced() -> bool:
+            # The unfit server may not answer.
+            cluster = hosts.ask_server((unfit + 1) % len(SERVERS), "/v1/cluster?consistency=stale")
+            leaders = [member["api_addr"] for member in cluster["members"] if member["node_id"] == cluster.get("leader_id")]
+            if leaders in ([], [hosts.servers[unfit]]):
+                return False
+
+            alarms = hosts.ask_server(hosts.servers.index(leaders[0]), "/v1/overview").get("alarms", [])
+            sentence = f"{re.escape(hosts.servers[unfit])} is unfit to lead: .*{cause}"
+            return any(alarm["code"] == "server_unfit" and re.search(sentence, alarm["detail"]) for alarm in alarms)
+
+        before = handovers()
+        yield unfit
+        wait_for(f"another leader than server-{unfit}, and an alarm about its {cause}", is_replaced, HANDOVER_SECONDS, 0.5)
+        # An election can come first, and then the fault has not tested the handover.
+        self.audit.counts[f"handovers at {fault}"] += handovers() > before
 
     def lose_copy(self) -> None:
         self.copies.lose(self.rng.randrange(len(SERVERS)))
@@ -123,6 +164,12 @@ class Faults:
         self.hosts.registry.stop()
         self.first_repairs.callback(self.hosts.registry.start)
         self.research.resume_without_input(job)
+
+    def receiver_away(self) -> None:
+        """Returns once a message waits, so that it meets the other faults of the round in the outbox."""
+        self.hosts.receiver.stop()
+        self.first_repairs.callback(self.hosts.receiver.start)
+        wait_for("the receiver's alarm", lambda: "notifications_failing" in self.hosts.alarm_codes(), 120, 1)
 
     def stop_supervisor(self) -> None:
         self.disturbed.add(self.agent)
@@ -154,21 +201,36 @@ class Faults:
         self.cut(self.agent, [HUB, *SERVERS.values(), *AGENTS.values()])
 
     def kill_worker(self) -> None:
+        """A pool never restarts an agent, so the supervisor must kill the work without waiting for the lease."""
         self.disturbed.add(self.worker)
         # The pool drains a worker that has failed.
         self.drained.add(self.worker)
+        work = self.hosts.work_of_worker(self.worker)
         send([self.workers[self.worker]], signal.SIGKILL)
         self.repairs.callback(self.wait_for_removal)
 
+        def has_ended() -> bool:
+            return not any(Path(f"/proc/{pid}").exists() for pid in work)
+
+        wait_for(f"the end of the processes {work} of {self.worker}", has_ended, HEARTBEAT_TIMEOUT_SECONDS)
+        self.audit.counts["processes killed with a worker"] += len(work)
+
     def kill_leader(self) -> None:
-        self.kill(self.leader)
+        self.kill(self.leader())
 
     def pause_leader(self) -> None:
-        self.pause(self.leader, [self.hosts.sandbox.processes[self.leader].pid])
+        leader = self.leader()
+        self.pause(leader, [self.hosts.sandbox.processes[leader].pid])
 
     def cut_leader(self) -> None:
         """Clients still reach the deposed leader."""
-        self.cut(self.leader, list(SERVERS.values()))
+        self.cut(self.leader(), list(SERVERS.values()))
+
+    def block_leader(self) -> None:
+        """Nothing reaches the leader's two ports. Its own connections work, so its heartbeats prevent an election."""
+        with self.expecting_handover("block_leader", "API port") as leader:
+            ports = ", ".join(addresses[leader].split(":")[1] for addresses in (self.hosts.servers, self.hosts.peers))
+            self.drop_packets(f"server-{leader}", {"input": f"iif eth0 tcp dport {{ {ports} }}"})
 
     def kill_servers(self) -> None:
         for name in SERVERS:
@@ -185,6 +247,10 @@ class Faults:
         self.repairs.callback(send, pids, signal.SIGCONT)
 
     def cut(self, name: str, addresses: list[str]) -> None:
+        others = f"{{ {', '.join(addresses)} }}"
+        self.drop_packets(name, {"input": f"iif eth0 ip saddr {others}", "output": f"oif eth0 ip daddr {others}"})
+
+    def drop_packets(self, name: str, match_of_hook: dict[str, str]) -> None:
         def nft(command: str) -> str:
             return subprocess.check_output([*self.hosts.machines[name].prefix, "nft", command], text=True)
 
@@ -195,9 +261,9 @@ class Faults:
 
         self.disturbed.add(name)
         nft("add table cut")
-        for hook, match in (("input", "iif eth0 ip saddr"), ("output", "oif eth0 ip daddr")):
+        for hook, match in match_of_hook.items():
             nft(f"add chain cut {hook} {{ type filter hook {hook} priority 0; }}")
-            nft(f"add rule cut {hook} {match} {{ {', '.join(addresses)} }} counter drop")
+            nft(f"add rule cut {hook} {match} counter drop")
         self.repairs.callback(reconnect)
 
     def wait_for_removal(self) -> None:

@@ -1,6 +1,7 @@
 """The fleet of the scenario: three servers and three agents on hosts of their own, which join by invitations.
 
-The hub has a pool, a registry and Kafka. The servers replicate the store. The timeouts are long, because all share one machine.
+The hub has a pool, a registry, Kafka and the receiver of notifications. The servers replicate the store.
+The timeouts are long, because all share one machine.
 """
 
 import contextlib
@@ -12,6 +13,7 @@ from pathlib import Path
 
 from clusters import Flink, FlinkFleet
 from harness import HUB, PROGRAM, WORK_USER, Person, Sandbox, add_hub, add_machine, http, wait_for, write_toml
+from receiver import Receiver
 from registry import Registry
 
 SERVERS = {f"server-{index}": f"10.78.0.{index + 1}" for index in range(3)}
@@ -23,6 +25,7 @@ HEARTBEAT_TIMEOUT_SECONDS = 15
 # Shorter than the longest fault, so that certificates and tokens also end during one.
 CREDENTIAL_TTL_SECONDS = 40
 DISK_BYTES = 4 << 30
+UNFIT_ALARMS = {"server_unfit", "leader_unreachable"}
 
 
 def processes() -> list[Path]:
@@ -38,6 +41,7 @@ class Hosts(FlinkFleet):
         add_hub()
         machines = {name: add_machine(sandbox, name, address) for name, address in (SERVERS | AGENTS).items()}
         self.registry = Registry(sandbox, is_private=True, address=HUB)
+        self.receiver = Receiver(self.folder)
         self.shared.mkdir()
         shutil.chown(self.shared, WORK_USER)
 
@@ -66,7 +70,7 @@ class Hosts(FlinkFleet):
         worker += ["--address", HUB, "--flink-home", str(flink.home), "--work-user", WORK_USER]
         provider = {"kind": "process", "work_dir": self.folder / "pool", "command": worker}
         keys = {"profile": "wan", "credential_ttl": f"{CREDENTIAL_TTL_SECONDS}s"}
-        write_toml(self.folder / "server.toml", keys | {"providers": {"local": provider}})
+        write_toml(self.folder / "server.toml", keys | self.receiver.server_keys | {"providers": {"local": provider}})
 
     def unmount(self, *folders: Path) -> None:
         subprocess.run(["umount", "--lazy", *folders], check=True)
@@ -100,6 +104,10 @@ class Hosts(FlinkFleet):
             return set(AGENTS) <= {agent["task_manager_id"] for agent in known if agent["health"] != "suspect"}
 
         wait_for("all agents", are_active, 60, 1)
+        wait_for("all servers to be fit to lead", lambda: not UNFIT_ALARMS & self.alarm_codes(), 120, 1)
+
+    def alarm_codes(self) -> set[str]:
+        return {alarm["code"] for alarm in self.api("/v1/overview").get("alarms", [])}
 
     def pids_on(self, name: str) -> list[int]:
         """All processes of a host, except the one that holds its namespace."""
@@ -117,6 +125,11 @@ class Hosts(FlinkFleet):
             ]
 
         return wait_for(f"the supervisor of {name}", find, 60)[0]
+
+    def work_of_worker(self, name: str) -> list[int]:
+        """The first process of each of its allocations."""
+        held = {one["allocation_id"] for one in self.api("/v1/allocations")["items"] if one["task_manager_id"] == name}
+        return [pid for key, pid in self.sandbox.launched().items() if key in held]
 
     def workers(self) -> dict[str, int]:
         """The process id of the agent of each running worker."""

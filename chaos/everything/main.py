@@ -1,21 +1,30 @@
-"""A team's week: Flink, pipelines, images, Slurm arrays, gangs and batches on a full fleet, under random faults.
+"""A team's week: Flink, pipelines, images, Slurm arrays, gangs, batches and a schedule on a full fleet, under random faults.
 
 Three servers, three agents and three people join by invitations, and all work runs as a work user. Before the first fault,
-1,200 jobs age the cluster, and most of them move to the store. One person then runs a Flink job from Kafka to Kafka. Another
-keeps the fleet full, and is preempted. Each attempt of a task also writes its output and its end into a record outside the
-cluster.
+1,200 jobs age the cluster, and most of them move to the store. One person then runs a Flink job from Kafka to Kafka, with a
+spare TaskManager. Another keeps the fleet full, has a schedule, and is preempted. Each of that person's jobs notifies a
+webhook, which leaves every tenth request unanswered. Each attempt of a task also writes its output and its end into a record
+outside the cluster.
 
 A round has at most one fault of each list in faults.py. Its faults end within the lease, within `keep_for`, or after both.
 The seed fixes their order and timing, but not the placement of the work.
 
+During a fault:
+  - A leader whose ports are blocked, or whose copy of the store has failed, hands over. An alarm names it and the cause.
+  - An unavailable receiver of notifications raises an alarm.
+  - If the agent of a pool's worker is killed, its work is killed before the lease expires.
 After each round:
-  - The last stable Flink version commits new output. It has restarted only for a release or a fault on one of its machines.
+  - No server is unfit to lead.
+  - The last stable Flink version commits new output, and has one spare. It has restarted only for a release or a fault on one
+    of its machines. The spare's machine does not count.
+  - The schedule runs again. No date has two runs, and an outage is followed by at most one run for all missed dates.
+  - The receiver has a notification for each end of a job that the owner has seen.
   - Both teams get their guarantees within 60 s. Each allocation has ended for a cause that fits the round's faults.
   - The old jobs have their states, logs and results.
   - Each server's copy of the store is complete, and has those logs and results intact. After damage, `backup --with-store` works.
 When a job has ended:
   - Its status, `wait`, `sacct` and its attempts agree with the records.
-  - No task has run twice at once, after its success, or before its dependency.
+  - No task has run twice at once, after its success, or before its dependency. No two runs of the schedule overlap.
   - Each failure has a fault on its machine or on that of another rank. Faults may fail a task for good only in a Slurm array,
     which has no retries.
   - Each log equals its record, except for the last line of a killed attempt. Each result is that of the succeeded attempt.
@@ -23,6 +32,7 @@ When a job has ended:
   - Pipelines use `--require-result`. Nothing excuses a missing result of theirs, and a majority of the servers has each on disk.
 At the end:
   - Kafka has each output record once. The cluster has listed an attempt for each record, and one end for each grant.
+  - Each end of a job has exactly one notification. It is signed, and each repeat has the same id and content.
   - No process, worker, token, election, cgroup or stored result is left, and no directory except logs and Flink's kept state.
 """
 
@@ -39,12 +49,13 @@ from typing import Optional
 from audit import Audit
 from clusters import step
 from copies import Copies
-from faults import MACHINE_FAULTS, OPERATIONS, SERVER_FAULTS, WORK_FAULTS, Faults
+from faults import MACHINE_FAULTS, OPERATIONS, SERVER_FAULTS, UNFIT_FAULTS, WORK_FAULTS, Faults
 from harness import Sandbox
 from hosts import HEARTBEAT_TIMEOUT_SECONDS, SERVERS, Hosts
 from past import Past
 from production import Installation
 from research import KEEP_SECONDS, Research
+from schedule import Schedule
 from streams import Streams
 
 # A fault ends within the lease, within `keep_for`, or after the cluster has placed the work again.
@@ -70,6 +81,8 @@ class Scenario:
         self.research = Research(self.hosts, self.audit)
         self.streams = Streams(self.hosts, flink)
         self.execution = self.streams.wait_for_progress()
+        self.spare = self.streams.wait_for_spare()
+        self.schedule = Schedule(self.research, self.audit)
 
     def run_round(self, names: tuple[Optional[str], ...], seconds: int) -> None:
         # The choice of targets depends on the placement, and must not shift the later rounds of the seed.
@@ -78,7 +91,7 @@ class Scenario:
             # A paused supervisor cannot enforce `keep_for`.
             seconds = min(seconds, MEDIUM)
         self.audit.note_cgroups()
-        places = set(self.streams.places())
+        places = set(self.streams.places(without=self.spare))
         # These pauses are the timing of the faults, and wait for no condition.
         for name, pause in zip(names, (self.rng.uniform(0, 20), self.rng.uniform(0, 10), self.rng.uniform(0, 2), 0)):
             if name:
@@ -89,19 +102,28 @@ class Scenario:
         time.sleep(seconds)
         faults.first_repairs.close()
         faults.repairs.close()
+        repaired_at = time.time()
         may_restart = bool(self.streams.released_name or places & (faults.disturbed | faults.drained))
+        self.check_round(faults, may_restart, repaired_at, outage_seconds=seconds if "kill_servers" in names else 0)
 
+    def check_round(self, faults: Faults, may_restart: bool, repaired_at: float, outage_seconds: int) -> None:
         self.hosts.wait_until_whole()
         for fault in self.audit.faults:
             fault.end = min(fault.end, time.time())
         self.copies.check()
         self.research.submit_more()
+
         before, self.execution = self.execution, self.streams.wait_for_progress()
         self.audit.expect(may_restart or before == self.execution, "the Flink job restarted without a fault on its machines")
+        self.audit.counts["used spares"] += self.streams.uses(self.spare)
+        self.spare = self.streams.wait_for_spare()
+
+        self.schedule.check(repaired_at, outage_seconds)
         self.streams.check_guarantee()
         self.research.check_guarantee()
+        self.research.notifications.check_delivery()
         self.past.check(self.audit)
-        self.audit.check_ends(faults.disturbed, faults.drained, may_restart, "kill_servers" in names and seconds == LONG)
+        self.audit.check_ends(faults.disturbed, faults.drained, may_restart, is_long_outage=outage_seconds == LONG)
 
     def run(self, minutes: int) -> str:
         lists = (OPERATIONS, WORK_FAULTS, MACHINE_FAULTS, SERVER_FAULTS, (SHORT, MEDIUM, MEDIUM, LONG))
@@ -113,6 +135,7 @@ class Scenario:
             *names, seconds = next(plans)
             self.run_round(tuple(names), seconds)
         step("all work runs to its end")
+        self.schedule.finish()
         self.research.finish()
         self.audit.check_ends((), (), may_restart=False, is_long_outage=False)
         self.streams.finish()
@@ -124,10 +147,12 @@ class Scenario:
         assert not self.audit.violations, self.audit.violations
         if not self.audit.causes["preempted"] or not self.streams.outcomes["stable"]:
             raise RuntimeError("the run had no preemption or no successful upgrade")
+        if untested := [fault for fault in UNFIT_FAULTS if not self.audit.counts[f"handovers at {fault}"]]:
+            raise RuntimeError(f"an election came before each handover at {untested}")
         if len(self.hosts.certificates) < len(SERVERS) * rounds // 2:
             raise RuntimeError("the servers have not renewed their certificates")
         counts = {"jobs": self.research.submitted, "releases": self.streams.outcomes, "ends": self.audit.causes}
-        counts["attempts"] = self.research.records.counts
+        counts |= {"attempts": self.research.records.counts, "others": self.audit.counts}
         return f"{rounds} rounds; {len(self.hosts.certificates)} certificates; " + "; ".join(
             f"{name} {dict(count)}" for name, count in counts.items()
         )

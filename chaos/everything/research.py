@@ -2,6 +2,7 @@
 
 import collections
 import hashlib
+import math
 import os
 import shutil
 import subprocess
@@ -11,6 +12,7 @@ from pathlib import Path
 from audit import Audit
 from harness import WORK_USER, wait_for
 from hosts import GUARANTEE_SECONDS, GUARANTEES, Hosts
+from notifications import Notifications
 from records import Records
 from registry import base_layer, entry, layer
 
@@ -42,6 +44,7 @@ class Research:
         self.hosts, self.audit, self.shared = hosts, audit, hosts.shared
         self.tenant = hosts.add_tenant("research")
         self.records = Records(self.shared, audit, self.tenant)
+        self.notifications = Notifications(hosts, audit, owner="research")
         self.base_layers = [base_layer(), flock_layer()]
         self.open: dict[str, Job] = {}
         self.done_at: dict[str, float] = {}
@@ -71,12 +74,16 @@ class Research:
     def task(self, input_path: str, result_option: str = "--result") -> list:
         return ["--retries", RETRIES, result_option, "result.txt", "--", "sh", "task.sh", self.shared, input_path]
 
+    def send(self, kind: str, *options: object) -> str:
+        """Runs `submit` for a job or a schedule, and returns its name."""
+        self.submitted[kind] += 1
+        name, priority = f"{kind}-{self.submitted[kind]}", int(kind != "batch")
+        common = ["--cpus", 1, "--mem", "128M", "--keep-for", f"{KEEP_SECONDS}s", "--priority", priority, "--notify", "end,fail"]
+        self.tenant.cli("submit", name, *common, *options)
+        return name
+
     def submit(self, job: Job, *options: object) -> str:
-        self.submitted[job.kind] += 1
-        name, priority = f"{job.kind}-{self.submitted[job.kind]}", int(job.kind != "batch")
-        self.tenant.cli(
-            "submit", name, "--cpus", 1, "--mem", "128M", "--keep-for", f"{KEEP_SECONDS}s", "--priority", priority, *options
-        )
+        name = self.send(job.kind, *options)
         self.open[name] = job
         return name
 
@@ -109,7 +116,8 @@ class Research:
     def submit_array(self) -> None:
         folder, _ = self.new_folder(1000)
         directives = f"#SBATCH --array=10-20:2%2 --mem=128M --nice=-1\n#SBATCH --chdir={folder} --open-mode=append\n"
-        (folder / "job.sh").write_text(f"#!/bin/sh\n{directives}#SBATCH --error=errors\nsrun sh task.sh {self.shared} input\n")
+        directives += "#SBATCH --error=errors --mail-type=END,FAIL\n"
+        (folder / "job.sh").write_text(f"#!/bin/sh\n{directives}srun sh task.sh {self.shared} input\n")
         self.submitted["array"] += 1
         self.open[self.slurm("sbatch", "--parsable", folder / "job.sh").strip()] = Job("array")
 
@@ -124,6 +132,8 @@ class Research:
             batch = self.tenant.api(f"/v1/jobs/{name}/batch")
             if batch["status"] in ("waiting", "running"):
                 continue
+
+            self.notifications.note_end(name, batch)
             attempts = self.records.attempts(name)
             self.records.check_statuses(name, batch, attempts)
             if job.kind == "array":
@@ -149,7 +159,7 @@ class Research:
         records = [record for record in map(self.records.of, attempts) if record.lines]
         self.done_at[name] = max(record.time_of(-1) for record in records)
         if job.after:
-            is_in_order = min(record.time_of(0) for record in records) >= self.done_at[job.after]
+            is_in_order = min(record.time_of(0) for record in records) >= self.done_at.get(job.after, math.inf)
             self.audit.expect(is_in_order, f"{name} has started before the end of {job.after}")
         if job.kind == "gang":
             found = (self.shared / f"{name}.checkpoint").read_text()
@@ -184,3 +194,4 @@ class Research:
         (self.shared / "hurry").touch()
         wait_for("all tasks", self.collect, interval=1)
         self.records.check_all_are_known()
+        self.notifications.finish()

@@ -13,13 +13,14 @@ from production import CONFIG, Installation, Traffic
 
 # The value of this key of the running job tells the versions apart.
 NAME_KEY = "pipeline.global-job-parameters.version"
+SPARE_SECONDS = 180
 
 
 class Streams:
-    """A Flink application from Kafka to Kafka, whose queue lends the rest of its guarantee."""
+    """A Flink application from Kafka to Kafka with a spare TaskManager, whose queue lends the rest of its guarantee."""
 
     def __init__(self, hosts: Hosts, flink: Installation) -> None:
-        self.tenant = hosts.add_tenant("streams")
+        self.hosts, self.tenant = hosts, hosts.add_tenant("streams")
         kafka = Kafka(hosts.sandbox, HUB)
         self.traffic = Traffic(hosts.sandbox, kafka, flink)
         self.traffic.set_rate(10)
@@ -30,7 +31,8 @@ class Streams:
         program = {"jar": flink.jobs, "jars": flink.connector, "class": "Counts", "args": self.arguments}
         access = {"files": [kafka.certificate], "env_files": {"KAFKA_PASSWORD": password}}
         retention = {"savepoints": {"every": "2m", "keep": 1}, "keep_state_for": "1s"}
-        self.app = Applied(self.tenant, hosts.folder, config=CONFIG | {NAME_KEY: "first"}, **program, **access, **retention)
+        keys = {"config": CONFIG | {NAME_KEY: "first"}, "spare_taskmanagers": 1}
+        self.app = Applied(self.tenant, hosts.folder, **keys, **program, **access, **retention)
 
         self.app.storage.mkdir()
         shutil.chown(self.app.storage, WORK_USER)
@@ -39,9 +41,23 @@ class Streams:
         self.stable_name, self.released_name, self.requests = "first", None, 1
         self.outcomes: collections.Counter[str] = collections.Counter()
 
-    def places(self) -> list[str]:
+    def places(self, without: str = "") -> list[str]:
+        """The machine of each process, except that of the allocation `without`."""
         processes = self.app.jobmanagers() | self.app.taskmanagers() | self.app.controllers()
-        return [held["task_manager_id"] for held in processes.values()]
+        return [held["task_manager_id"] for key, held in processes.items() if key != without]
+
+    def wait_for_spare(self) -> str:
+        """Returns the allocation of the only spare, once its process runs and `flink get` counts it."""
+
+        def ready() -> list[str]:
+            spares = list(self.app.spares())
+            is_running = len(spares) == 1 and spares[0] in self.hosts.sandbox.launched()
+            return spares if is_running and self.app.verb("get").get("spares_ready") == 1 else []
+
+        return wait_for("one spare TaskManager", ready, SPARE_SECONDS, 1)[0]
+
+    def uses(self, allocation: str) -> bool:
+        return any(held["allocation_id"] == allocation for held in self.app.working())
 
     def release(self, mode: str, is_bad: bool = False) -> None:
         self.requests += 1
@@ -74,7 +90,7 @@ class Streams:
 
     def check_guarantee(self) -> None:
         """Asks for all that the queue has lent, except room for a move of the application."""
-        job, cores = f"reclaim-{uuid.uuid4()}", GUARANTEES["streams"] - 4
+        job, cores = f"reclaim-{uuid.uuid4()}", GUARANTEES["streams"] - 5
         wanted = {"name": "lent", "min": cores, "desired": cores, "profile": {"cpu_cores": 1}}
         self.tenant.cli("jobs", "put", job, "--queue", "streams")
         self.tenant.api(f"/v1/jobs/{job}/requirements", "PUT", {"version": 1, "requirements": [wanted]})

@@ -1,0 +1,62 @@
+"""Checks that the receiver gets one notification for each end of a batch."""
+
+import collections
+import contextlib
+
+from audit import Audit
+from harness import wait_for
+from hosts import Hosts
+
+# The leader's backoff is a quarter of a message's age, and a receiver can be unavailable for a whole round.
+DELIVERY_SECONDS = 120
+
+
+class Notifications:
+    """For the batches of one owner, which all have `--notify end,fail`. No other job asks for a message."""
+
+    def __init__(self, hosts: Hosts, audit: Audit, owner: str) -> None:
+        self.hosts, self.audit, self.owner, self.receiver = hosts, audit, owner, hosts.receiver
+        self.ends: dict[str, list[tuple]] = collections.defaultdict(list)
+
+    def note_end(self, job: str, batch: dict) -> None:
+        """A job that is retried ends more than once."""
+        event = "fail" if batch["status"] == "failed" else "end"
+        self.ends[job].append((event, batch["status"], batch["succeeded"]))
+
+    def distinct(self) -> dict[str, dict]:
+        """The messages by id, in the order of their first arrival."""
+        return {message["id"]: message for message in list(self.receiver.messages)}
+
+    def reported_ends(self) -> dict[str, list[tuple]]:
+        """Leaves out the messages about a job that cannot start, which depend on how long it has waited."""
+        ends = collections.defaultdict(list)
+        for key, message in self.distinct().items():
+            if key in self.receiver.answered_ids and message["status"] not in ("waiting", "running"):
+                ends[message["job_id"]].append((message["event"], message["status"], message["succeeded"]))
+        return ends
+
+    def unreported(self) -> dict[str, list[tuple]]:
+        reported = self.reported_ends()
+        return {job: ends for job, ends in self.ends.items() if reported[job][: len(ends)] != ends}
+
+    def check_delivery(self) -> None:
+        with contextlib.suppress(TimeoutError):
+            wait_for("the notifications", lambda: not self.unreported(), DELIVERY_SECONDS, 1)
+        assert not (missing := self.unreported()), f"these ends have no fitting notification: {missing}"
+
+    def finish(self) -> None:
+        """A surplus message shows only after all jobs have ended and the outbox is empty."""
+        self.check_delivery()
+        wait_for("an empty outbox", lambda: not self.hosts.api("/v1/notifications")["pending"], DELIVERY_SECONDS, 1)
+        expect, distinct = self.audit.expect, self.distinct()
+
+        surplus = {job: ends for job, ends in self.reported_ends().items() if ends != self.ends.get(job)}
+        expect(not surplus, f"these jobs have more notifications than ends: {surplus}")
+        for message in self.receiver.messages:
+            expect(message == distinct[message["id"]], f"{message} has the id of {distinct[message['id']]}")
+            expect(message["job_id"] in self.ends and message["owner"] == self.owner, f"nobody has asked for {message}")
+
+        unanswered = distinct.keys() - self.receiver.answered_ids
+        expect(not unanswered, f"the leader has not repeated the unanswered notifications {unanswered}")
+        expect(not self.receiver.wrong_signatures, f"{self.receiver.wrong_signatures} notifications have a wrong signature")
+        self.audit.counts.update({"notifications": len(distinct), "repeats": len(self.receiver.messages) - len(distinct)})
