@@ -7,7 +7,7 @@ import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
-from harness import HUB, free_port
+from harness import HUB, free_ports
 
 # The receiver takes every tenth message without answering, so that the leader has to repeat it.
 REQUESTS_PER_LOST_ANSWER = 10
@@ -17,7 +17,7 @@ class Receiver:
     """A webhook on the hub. `server_keys` belong into the servers' file."""
 
     def __init__(self, folder: Path) -> None:
-        self.port, self.secret = free_port(), secrets.token_hex(16)
+        self.port, self.secret = free_ports(1)[0], secrets.token_hex(16)
         secret_file = folder / "notify.secret"
         secret_file.write_text(self.secret)
         self.server_keys = {"notify_url": f"http://{HUB}:{self.port}/", "notify_secret_file": secret_file}
