@@ -9,11 +9,12 @@ import contextlib
 import json
 import os
 import shutil
+import subprocess
 import urllib.request
 from pathlib import Path
 
 from hadoop import JVM_OPTIONS, SUPERUSER, Hdfs, fetch, is_listening, write_site
-from harness import free_ports, make_opener, wait_for
+from harness import PATIENCE_SECONDS, free_ports, make_opener, wait_for
 
 NOBODY = {"user": 65534, "group": 65534, "extra_groups": []}
 NODES = ("nodemanager-0", "nodemanager-1")
@@ -41,15 +42,29 @@ def give_to_nobody(path: Path) -> Path:
 
 
 class Yarn:
-    """Only addresses and folders differ from Hadoop's defaults, besides `settings` and `queues`."""
+    """Only addresses and folders differ from Hadoop's defaults, besides `settings` and `queues`.
 
-    def __init__(self, hdfs: Hdfs, managers: int = 1, settings: dict | None = None, queues=DEFAULT_QUEUES, jars="hadoop"):
+    YARN decommissions hosts, so a test of one node needs different `hosts`, such as 127.0.0.2 and 127.0.0.3.
+    """
+
+    def __init__(
+        self,
+        hdfs: Hdfs,
+        managers: int = 1,
+        settings: dict | None = None,
+        queues=DEFAULT_QUEUES,
+        jars="hadoop",
+        hosts=("localhost", "localhost"),
+    ):
         self.hdfs, self.sandbox, self.folder = hdfs, hdfs.sandbox, hdfs.sandbox.folder / "yarn"
         self._install(jars)
 
         self.webs: dict[str, str] = {}
         (self.zookeeper_port,) = free_ports(1)
-        site = self._addresses(managers) | self._principals() | DISK_CHECKS | (settings or {})
+        self.excluded = self.folder / "excluded"
+        self.excluded.touch()
+        site = self._addresses(managers) | self._principals() | DISK_CHECKS
+        site |= {"yarn.resourcemanager.nodes.exclude-path": self.excluded} | (settings or {})
         write_site(hdfs.conf_dir / "yarn-site.xml", site)
         write_site(hdfs.conf_dir / "capacity-scheduler.xml", {f"yarn.scheduler.capacity.{key}": queues[key] for key in queues})
 
@@ -57,7 +72,8 @@ class Yarn:
             self.start_zookeeper()
         for name in self.webs:
             self.start_manager(name)
-        self.node_ids = {name: f"localhost:{port}" for name, port in zip(NODES, free_ports(2))}
+        self.hosts = dict(zip(NODES, hosts))
+        self.node_ids = {name: f"{self.hosts[name]}:{port}" for name, port in zip(NODES, free_ports(2))}
         for name in NODES:
             self.start_node(name)
         for name in [*self.webs, *NODES]:
@@ -124,15 +140,32 @@ class Yarn:
 
     def start_manager(self, name: str) -> None:
         main = "org.apache.hadoop.yarn.server.resourcemanager.ResourceManager"
-        self._start(name, f"-Dservice.libdir={self.jars}", main, f"-Dyarn.resourcemanager.ha.id={name}")
+        # `rest` needs no certificate, even if the nodes' pages do.
+        own = [f"-Dyarn.resourcemanager.ha.id={name}", "-Dyarn.http.policy=HTTP_ONLY"]
+        self._start(name, f"-Dservice.libdir={self.jars}", main, *own)
 
     def start_node(self, name: str) -> None:
-        own = {"address": self.node_ids[name], "hostname": "localhost"}
-        own |= {f"{service}.address": f"localhost:{port}" for service, port in zip(("localizer", "webapp"), free_ports(2))}
+        host, services = self.hosts[name], ("localizer", "webapp", "webapp.https")
+        own = {"address": self.node_ids[name], "hostname": host}
+        own |= {f"{service}.address": f"{host}:{port}" for service, port in zip(services, free_ports(3))}
         main = "org.apache.hadoop.yarn.server.nodemanager.NodeManager"
         # A node's pages fail if they cannot choose between two ResourceManagers on their own machine.
         manager = "-Dyarn.resourcemanager.ha.id=resourcemanager-0"
         self._start(name, main, manager, *(f"-Dyarn.nodemanager.{key}={value}" for key, value in own.items()))
+
+    def decommission(self, nodes: list[str], seconds: int) -> None:
+        """Starts a graceful decommission of these nodes, and recommissions all others. -1 sets no timeout."""
+        self.excluded.write_text("".join(f"{self.hosts[node]}\n" for node in nodes))
+        env = dict(self.env)
+        if self.hdfs.kdc:
+            principal = f"{SUPERUSER}/localhost"
+            env |= {"KRB5PRINCIPAL": principal, "KRB5KEYTAB": str(self.hdfs.kdc.keytab(principal))}
+
+        java = ["java", *JVM_OPTIONS, self.hdfs.identity, "-cp", f"{self.hdfs.conf_dir}:{self.jars}/*"]
+        refresh = ["org.apache.hadoop.yarn.client.cli.RMAdminCLI", "-refreshNodes", "-g", str(seconds), "-server"]
+        done = subprocess.run([*java, *refresh], env=env, capture_output=True, text=True, timeout=PATIENCE_SECONDS, check=False)
+        assert done.returncode == 0, done.stderr
+        wait_for("the nodes' new states", lambda: self.metrics()["decommissioningNodes"] == len(nodes))
 
     def active(self) -> str:
         """The name of the active ResourceManager."""

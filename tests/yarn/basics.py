@@ -1,6 +1,5 @@
 """The ApplicationMaster on a YARN with default settings, whose memory checks are in force."""
 
-import datetime
 import json
 import os
 import re
@@ -11,9 +10,9 @@ import time
 from pathlib import Path
 
 from clusters import fetch, step
-from deployment import MEMORY_CHECKS, USER, Deployment, assert_refused
+from deployment import MEMORY_CHECKS, USER, Deployment, assert_refused, unix_time
 from hadoop import Hdfs
-from harness import PATIENCE_SECONDS, TOP, wait_for
+from harness import PATIENCE_SECONDS, TOP, make_opener, wait_for
 
 from yarn import NOBODY, Yarn
 
@@ -114,14 +113,15 @@ def test_a_worker_beyond_its_memory_ends_with_its_work_and_shows_the_reason(clus
     cluster.put_pool("pool", "--max", 1)
     script = "import mmap, time; held = mmap.mmap(-1, 3 << 30); time.sleep(900)"
     cluster.fleet.cli("submit", "large", "--cpus", 1, "--", "python3", "-c", script)
-    cluster.wait_for_cause("pool", "beyond the 'VIRTUAL' memory limit")
+    address = cluster.wait_for_log_address("pool", "beyond the 'VIRTUAL' memory limit")
+    assert b"registered" in make_opener().open(address, timeout=PATIENCE_SECONDS).read()
 
     cluster.clear()
     wait_for("the work to end", lambda: not any(script in words for words in cluster.yarn.processes().values()))
 
 
 def test_speed_and_size(cluster):
-    """Prints the figures of docs/yarn.md."""
+    """Checks that the ApplicationMaster fits its container, and prints its peak memory and the time that a start takes."""
     cluster.ensure_master()
     fleet, yarn, rounds = cluster.fleet, cluster.yarn, 15
     cluster.put_pool("many", "--min", 15, "--max", 15)
@@ -139,7 +139,7 @@ def test_speed_and_size(cluster):
         began = time.time()
         fleet.cli("submit", f"job-{index}", "--cpus", 1, "--", "true")
         (agent,) = wait_for("the worker", lambda: fleet.api("/v1/task-managers")["items"], interval=0.5)
-        ours.append(datetime.datetime.strptime(agent["registered_at"], "%Y-%m-%dT%H:%M:%S.%f%z").timestamp() - began)
+        ours.append(unix_time(agent["registered_at"]) - began)
         wait_for("an empty pool", lambda: not cluster.workers() and not fleet.epochs())
     cluster.clear()
 

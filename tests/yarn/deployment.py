@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import datetime
 import json
+import re
 import secrets
 import shutil
 import subprocess
@@ -83,14 +85,54 @@ class Deployment:
     def put_pool(self, name: str, *options, profile: str = "cpu=1,heap=1GiB", provider: str = "hadoop") -> None:
         self.fleet.cli("pools", "put", name, "--provider", provider, "--total-profile", profile, "--idle-timeout", "1s", *options)
 
-    def workers(self, state: str | None = None) -> set[str]:
-        return {worker["worker_id"] for worker in self.fleet.api("/v1/workers")["items"] if state in (None, worker["state"])}
+    def workers(self, state: str | None = None, pool: str | None = None) -> set[str]:
+        listed = self.fleet.api("/v1/workers")["items"]
+        return {worker["worker_id"] for worker in listed if state in (None, worker["state"]) and pool in (None, worker["pool"])}
 
-    def wait_for_cause(self, pool: str, text: str) -> None:
+    def order(self, pool: str, profile: str, count: int = 1) -> None:
+        self.put_pool(pool, "--min", count, "--max", count, profile=profile)
+
+    def wait_for_workers(self, pool: str, count: int = 1) -> None:
+        wait_for(f"{count} running workers of `{pool}`", lambda: len(self.workers("running", pool)) == count, interval=0.5)
+
+    def submit_work(self, tasks: int, profile: str) -> None:
+        """Submits tasks that take a worker each. A task leaves the file `saved` a second after SIGTERM."""
+        self.put_pool("pool", "--max", 8, profile=profile)
+        script = f"trap 'sleep 1; touch {self.home}/saved; exit 1' TERM; sleep 3000 & wait"
+        self.fleet.cli("submit", "work", "--tasks", tasks, "--cpus", 1, "--", "sh", "-c", script)
+
+    def start_work(self, tasks: int, profile: str = "cpu=1,heap=1GiB") -> set[int]:
+        """As `submit_work`, and returns the tasks' processes."""
+        self.submit_work(tasks, profile)
+        wait_for("the tasks", lambda: len(self.work()) == tasks, interval=0.5)
+        (self.home / "saved").unlink(missing_ok=True)
+        return self.work()
+
+    def work(self, node: str = "") -> set[int]:
+        return {pid for pid, words in self.yarn.processes(node).items() if words == ["sleep", "3000"]}
+
+    def workers_of(self, processes: set[int]) -> set[str]:
+        """The workers in whose containers the processes run."""
+        folders = [Path(f"/proc/{pid}/cwd").readlink() for pid in processes]
+        found = {env["SLOTKEEPER_ID"] for env in self.agents().values() for cwd in folders if env["CONTAINER_ID"] in cwd.parts}
+        assert len(found) == len(processes), (found, folders)
+        return found
+
+    def wait_for_deadline(self, worker: str) -> float:
+        """Waits for the notice of a busy worker, and returns the Unix time at which its work gets SIGTERM."""
+        date = wait_for("the notice", lambda: self.fleet.api(f"/v1/task-managers/{worker}").get("drain_deadline"), interval=0.5)
+        return unix_time(date)
+
+    def wait_for_log_address(self, pool: str, text: str) -> str:
+        return re.search(r"\(log: (\S+)\)", self.wait_for_cause(pool, text))[1]
+
+    def wait_for_cause(self, pool: str, text: str) -> str:
         def shown():
             return [line for line in self.fleet.run("pools", "get", pool).stdout.splitlines() if text in line]
 
-        print(" ", wait_for(f"`{text}` in `pools get`", shown, interval=1)[0][:400], flush=True)
+        line = wait_for(f"`{text}` in `pools get`", shown, interval=1)[0]
+        print(" ", line[:400], flush=True)
+        return line
 
     def agents(self, node: str = "") -> dict[int, dict]:
         """The variables of each agent's process."""
@@ -100,6 +142,9 @@ class Deployment:
 
     def masters(self, node: str = "") -> list[int]:
         return [pid for pid, words in self.yarn.processes(node).items() if "io.slotkeeper.yarn.Master" in words]
+
+    def masters_log(self) -> str:
+        return "".join(file.read_text() for file in self.yarn.folder.glob(f"*/userlogs/{self.application}/*_000001/stderr"))
 
     def wait_for_containers(self, count: int) -> None:
         """Waits until YARN has so many containers and no request, and as many of our processes run."""
@@ -121,6 +166,10 @@ class Deployment:
 
         wait_for("the pools to go", lambda: not self.fleet.api("/v1/pools")["items"])
         self.wait_for_containers(1 if self.application else 0)
+
+
+def unix_time(date: str) -> float:
+    return datetime.datetime.strptime(date, "%Y-%m-%dT%H:%M:%S.%f%z").timestamp()
 
 
 def assert_refused(done: subprocess.CompletedProcess, status: int, cause: str) -> None:

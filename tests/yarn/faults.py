@@ -50,23 +50,9 @@ def start_cluster(sandbox) -> Deployment:
     return Deployment(Yarn(hdfs, managers=2, settings=SETTINGS | MEMORY_CHECKS, queues=QUEUES), servers=3)
 
 
-def start_work(cluster, tasks: int = 2, profile: str = "cpu=1,heap=1GiB") -> set[int]:
-    """Starts tasks that take a worker each, and returns their processes. A task leaves a file at SIGTERM."""
+def start_work(cluster, profile: str = "cpu=1,heap=1GiB") -> set[int]:
     cluster.ensure_master("--queue", "team")
-    cluster.put_pool("pool", "--max", 8, profile=profile)
-    script = f"trap 'sleep 1; touch {cluster.home}/saved; exit 1' TERM; sleep 3000 & wait"
-    cluster.fleet.cli("submit", "work", "--tasks", tasks, "--cpus", 1, "--", "sh", "-c", script)
-    wait_for("the tasks", lambda: len(work(cluster)) == tasks, interval=0.5)
-    (cluster.home / "saved").unlink(missing_ok=True)
-    return work(cluster)
-
-
-def work(cluster) -> set[int]:
-    return {pid for pid, words in cluster.yarn.processes().items() if words == ["sleep", "3000"]}
-
-
-def masters_log(cluster) -> str:
-    return "".join(file.read_text() for file in cluster.yarn.folder.glob(f"*/userlogs/{cluster.application}/*_000001/stderr"))
+    return cluster.start_work(2, profile)
 
 
 def check_one_container_each(cluster, count: int) -> None:
@@ -74,7 +60,7 @@ def check_one_container_each(cluster, count: int) -> None:
     cluster.wait_for_containers(count + 1)
     assert {env["SLOTKEEPER_ID"] for env in cluster.agents().values()} == cluster.workers()
 
-    launched = re.findall(r"\.(worker-\S+) starts in", masters_log(cluster))
+    launched = re.findall(r"\.(worker-\S+) starts in", cluster.masters_log())
     assert launched and len(launched) == len(set(launched)), launched
 
 
@@ -87,7 +73,7 @@ def growing_pool(cluster):
     yield
 
     check_one_container_each(cluster, 6)
-    assert work(cluster) == before
+    assert cluster.work() == before
     cluster.clear()
 
 
@@ -170,11 +156,11 @@ def test_a_full_queue_is_shown_and_a_preemption_arrives_as_a_notice(cluster):
     wait_for("the notice", lambda: "its loss was announced" in json.dumps(cluster.fleet.api("/v1/workers")))
     wait_for("the task to save its state", (cluster.home / "saved").exists)
     wait_for("the other container", lambda: ["sleep", "600"] in cluster.yarn.processes().values(), interval=0.5)
-    assert len(work(cluster) & before) == 1
+    assert len(cluster.work() & before) == 1
     assert cluster.yarn.application(cluster.application)["numNonAMContainerPreempted"] == 0
 
     cluster.yarn.kill(other)
-    wait_for("the task's next attempt", lambda: len(work(cluster)) == 2, interval=0.5)
+    wait_for("the task's next attempt", lambda: len(cluster.work()) == 2, interval=0.5)
     check_one_container_each(cluster, 2)
     cluster.clear()
 
@@ -183,7 +169,7 @@ def test_work_outlasts_the_active_resourcemanager_after_all_first_tickets_and_to
     cluster.ensure_master("--queue", "team")
     active = cluster.yarn.active()
     log = cluster.sandbox.folder / f"{active}.log"
-    wait_for("a new token", lambda: "replaced this attempt's token" in masters_log(cluster), interval=2)
+    wait_for("a new token", lambda: "replaced this attempt's token" in cluster.masters_log(), interval=2)
     wait_for("the old key's end", lambda: "AMRMTokenSecretManager: Activating next master key" in log.read_text(), interval=2)
     wait_for_expiry(cluster)
 
@@ -221,15 +207,27 @@ def test_a_lost_node_with_the_applicationmaster_and_workers_is_replaced(cluster)
     for pid in sorted(lost):
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
-    wait_for("the task's next attempt", lambda: work(cluster) - before, interval=1)
+    wait_for("the task's next attempt", lambda: cluster.work() - before, interval=1)
     check_one_container_each(cluster, 2)
-    assert len(work(cluster) & before) == 1
+    assert len(cluster.work() & before) == 1
 
     step("a node without files fetches them with a new token")
     cluster.yarn.start_node(node)
     cluster.put_pool("large", "--min", 1, "--max", 1, profile="cpu=1,heap=5GiB")
     check_one_container_each(cluster, 3)
     assert cluster.agents(node)
+    cluster.clear()
+
+
+def test_a_decommission_without_a_timeout_arrives_as_a_notice_of_a_day(cluster):
+    """After the tests above, the ApplicationMaster must ask the second ResourceManager, with a new ticket."""
+    before = start_work(cluster)
+    cluster.yarn.decommission(list(NODES), -1)
+    for worker in cluster.workers_of(before):
+        assert 23 * 3600 < cluster.wait_for_deadline(worker) - time.time() < 24 * 3600
+    assert cluster.work() == before
+
+    cluster.yarn.decommission([], -1)
     cluster.clear()
 
 

@@ -7,7 +7,9 @@ import traceback
 
 import basics
 import faults
+import nodes
 import services
+import sizes
 from harness import Sandbox
 
 
@@ -37,7 +39,8 @@ def main() -> int:
     parser.add_argument("parts", nargs="*", default=[""])
     arguments = parser.parse_args()
 
-    selected = {module: tests for module in (basics, faults, services) if (tests := select(module, arguments.parts))}
+    modules = (basics, sizes, nodes, faults, services)
+    selected = {module: tests for module in modules if (tests := select(module, arguments.parts))}
     if arguments.parts == ["shell"]:
         selected = {basics: [basics.open_shell]}
     if not selected:

@@ -8,6 +8,7 @@ import java.nio.file.Paths;
 import java.util.Collections;
 import java.util.EnumSet;
 import java.util.List;
+import java.util.Optional;
 import java.util.concurrent.TimeUnit;
 import java.util.stream.Collectors;
 import org.apache.hadoop.fs.FileSystem;
@@ -15,6 +16,8 @@ import org.apache.hadoop.fs.Path;
 import org.apache.hadoop.security.AccessControlException;
 import org.apache.hadoop.security.KerberosAuthException;
 import org.apache.hadoop.security.UserGroupInformation;
+import org.apache.hadoop.util.VersionInfo;
+import org.apache.hadoop.yarn.api.records.ApplicationAttemptId;
 import org.apache.hadoop.yarn.api.records.ApplicationId;
 import org.apache.hadoop.yarn.api.records.ApplicationReport;
 import org.apache.hadoop.yarn.api.records.ApplicationSubmissionContext;
@@ -61,6 +64,11 @@ public final class Client {
 
     /** Takes the verb, and the folder of {@code yarn/run}. */
     public static void main(String[] arguments) throws IOException, InterruptedException {
+        checkJava("set JAVA_HOME to a JDK of version 11").ifPresent(problem -> {
+            System.err.println(problem);
+            System.exit(2);
+        });
+
         Object result;
         try {
             Client client = new Client(Settings.JSON.readValue(System.in, Settings.class), arguments[1]);
@@ -74,6 +82,21 @@ public final class Client {
 
         Settings.JSON.writeValue(new File(arguments[1], "result.json"), result);
         System.exit(0);
+    }
+
+    /**
+     * Says why Hadoop does not run on this Java. The remedy ends with the oldest version that is supported.
+     *
+     * <p>Before 3.4.3, Hadoop finds the user with a method that Java 23 has disabled. Vendors may have fixed that earlier.
+     */
+    static Optional<String> checkJava(String remedy) throws IOException {
+        try {
+            UserGroupInformation.getCurrentUser();
+            return Optional.empty();
+        } catch (UnsupportedOperationException error) {
+            return Optional.of(String.format("Hadoop %s does not run on Java %s (%s): %s to 22", VersionInfo.getVersion(),
+                    System.getProperty("java.specification.version"), System.getProperty("java.home"), remedy));
+        }
     }
 
     private List<ApplicationId> running() throws IOException, YarnException {
@@ -173,6 +196,7 @@ public final class Client {
             if (!LIVE.contains(state)) {
                 throw new Refusal(status);
             }
+            checkFirstAttempt(report);
             if (!status.equals(shown)) {
                 System.err.println(status);
                 election.put(Election.STATUS, status);
@@ -181,6 +205,18 @@ public final class Client {
             Thread.sleep(500);
         }
         throw new Refusal("the ApplicationMaster did not start within `--wait`: " + shown);
+    }
+
+    /** An attempt that fails before it registers cannot end the application, and YARN would start others for ever. */
+    private void checkFirstAttempt(ApplicationReport report) throws IOException, YarnException {
+        ApplicationAttemptId current = report.getCurrentApplicationAttemptId();
+        if (current != null && current.getAttemptId() > 1) {
+            ApplicationAttemptId first = ApplicationAttemptId.newInstance(report.getApplicationId(), 1);
+            // YARN quotes the end of stderr twice, and adds a link.
+            String output = yarn.getApplicationAttemptReport(first).getDiagnostics()
+                    .replaceFirst("(?s).*bytes of stderr :", "").replaceFirst("(?s)For more detailed output.*", "");
+            throw new Refusal("the ApplicationMaster has failed: " + output.replaceAll("\n\\s+at .*", "").trim());
+        }
     }
 
     private void undo(ApplicationId id, Folder folder, Election election, String cause) throws InterruptedException {

@@ -4,11 +4,15 @@ import java.io.File;
 import java.io.IOException;
 import java.io.InputStream;
 import java.io.OutputStream;
+import java.net.URLDecoder;
+import java.net.URLEncoder;
 import java.nio.file.FileVisitOption;
 import java.nio.file.Files;
 import java.nio.file.Paths;
 import java.security.PrivilegedExceptionAction;
+import java.util.ArrayList;
 import java.util.HashMap;
+import java.util.List;
 import java.util.Map;
 import java.util.TreeMap;
 import java.util.stream.Stream;
@@ -32,8 +36,9 @@ import org.apache.hadoop.yarn.client.util.YarnClientUtils;
 /**
  * The application's folder on HDFS.
  *
- * <p>{@code files} has what YARN ships to the workers. The empty folders {@code workers/KEY/CONTAINER} tell the next
- * attempt which worker runs in which container.
+ * <p>{@code files} has what YARN ships to the workers. The empty folders {@code workers/KEY/CONTAINER@LOG} tell the next
+ * attempt which worker runs in which container, and where its log is. The date of the empty folder {@code nodes} is no
+ * later than the start of any decommission that is under way.
  */
 final class Folder {
     private static final String PROGRAM = "slotkeeper";
@@ -44,6 +49,7 @@ final class Folder {
     private final Path top;
     private final Path files;
     private final Path workers;
+    private final Path nodes;
 
     Folder(Configuration configuration, UserGroupInformation user, Path top) {
         this.configuration = configuration;
@@ -51,6 +57,7 @@ final class Folder {
         this.top = top;
         files = new Path(top, "files");
         workers = new Path(top, "workers");
+        nodes = new Path(top, "nodes");
     }
 
     /** One use of the file system. */
@@ -64,7 +71,8 @@ final class Folder {
     }
 
     void create(Settings settings) throws IOException, InterruptedException {
-        call(system -> FileSystem.mkdirs(system, top, new FsPermission("700")) && system.mkdirs(workers));
+        call(system -> FileSystem.mkdirs(system, top, new FsPermission("700")));
+        call(system -> system.mkdirs(workers) && system.mkdirs(nodes));
 
         upload(settings.program, PROGRAM);
         if (settings.agentConfig != null) {
@@ -144,22 +152,37 @@ final class Folder {
         call(system -> system.mkdirs(new Path(workers, key)));
     }
 
-    void recordContainer(String key, ContainerId container) throws IOException, InterruptedException {
-        call(system -> system.mkdirs(new Path(workers, key + "/" + container)));
+    void recordContainer(Worker worker) throws IOException, InterruptedException {
+        String name = worker.container + "@" + URLEncoder.encode(worker.logAddress, "UTF-8");
+        call(system -> system.mkdirs(new Path(workers, worker.key + "/" + name)));
     }
 
     void forgetWorker(String key) throws IOException, InterruptedException {
         call(system -> system.delete(new Path(workers, key), true));
     }
 
-    /** Each worker's key with its container, or with null. */
-    Map<String, ContainerId> recordedWorkers() throws IOException, InterruptedException {
-        Map<String, ContainerId> recorded = new HashMap<>();
-        for (FileStatus worker : call(system -> system.listStatus(workers))) {
-            FileStatus[] inside = call(system -> system.listStatus(worker.getPath()));
-            ContainerId container = inside.length == 0 ? null : ContainerId.fromString(inside[0].getPath().getName());
-            recorded.put(worker.getPath().getName(), container);
+    List<Worker> recordedWorkers() throws IOException, InterruptedException {
+        List<Worker> recorded = new ArrayList<>();
+        for (FileStatus entry : call(system -> system.listStatus(workers))) {
+            Worker worker = new Worker(entry.getPath().getName(), null, null);
+            for (FileStatus inside : call(system -> system.listStatus(entry.getPath()))) {
+                String[] parts = inside.getPath().getName().split("@");
+                worker.container = ContainerId.fromString(parts[0]);
+                worker.logAddress = URLDecoder.decode(parts[1], "UTF-8");
+            }
+            recorded.add(worker);
         }
         return recorded;
+    }
+
+    void recordEarliestDecommission(long wallMillis) throws IOException, InterruptedException {
+        call(system -> {
+            system.setTimes(nodes, wallMillis, -1);
+            return null;
+        });
+    }
+
+    long recordedEarliestDecommission() throws IOException, InterruptedException {
+        return call(system -> system.getFileStatus(nodes)).getModificationTime();
     }
 }

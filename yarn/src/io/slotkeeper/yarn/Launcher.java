@@ -88,9 +88,9 @@ final class Launcher {
                 node.init(configuration);
                 node.start();
 
-                folder.recordContainer(worker.key, container.getId());
+                folder.recordContainer(worker);
                 node.startContainer(container, script.toContext(configuration, folder.shippedFiles(), folder.newTokens()));
-                LOG.info("{} starts in {} on {}", worker.key, container.getId(), container.getNodeId());
+                LOG.info("{} starts in {}, and its log is at {}", worker.key, container.getId(), worker.logAddress);
             } catch (IOException | YarnException | InterruptedException | RuntimeException error) {
                 workers.fail(worker, "it did not start on " + container.getNodeId() + ": " + Refusal.describe(error));
             }

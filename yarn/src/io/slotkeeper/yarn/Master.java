@@ -7,6 +7,7 @@ import java.io.IOException;
 import java.lang.management.ManagementFactory;
 import java.nio.file.Files;
 import java.nio.file.Paths;
+import java.util.Optional;
 import org.apache.hadoop.fs.Path;
 import org.apache.hadoop.security.UserGroupInformation;
 import org.apache.hadoop.yarn.api.records.ApplicationAttemptId;
@@ -35,6 +36,11 @@ public final class Master {
         ApplicationAttemptId attempt = ContainerId.fromString(System.getenv("CONTAINER_ID")).getApplicationAttemptId();
         Thread.setDefaultUncaughtExceptionHandler((thread, error) -> exit(error));
 
+        Optional<String> problem = Client.checkJava("this node's JAVA_HOME must have Java 8");
+        if (problem.isPresent()) {
+            throw new Refusal(problem.get());
+        }
+
         Settings settings = Settings.JSON.readValue(new File(SETTINGS), Settings.class);
         UserGroupInformation user = UserGroupInformation.getCurrentUser();
         Files.delete(Paths.get(SETTINGS));
@@ -57,6 +63,7 @@ public final class Master {
             folder.recordedWorkers().forEach(workers::recover);
             launcher = new Launcher(configuration, settings, folder, workers);
             heartbeats.register();
+            new Heartbeats.Decommissions(configuration, user, folder, workers).watch();
 
             Program program = new Program(folder.downloadProgram(), settings.connection);
             String address = new Receiver(new Signer(settings.secret), launcher, workers).listen(program, settings.port);
