@@ -4,6 +4,7 @@ from .batches import Attempt, Batch, Blocked, Dependency, JobAttempt, NeverFits,
 from .client import Allocation, Client, OnDisconnect, Requirement
 from .download import Incomplete
 from .jobs import Job
+from .schedules import Schedule, ScheduledRun, SkippedRun
 from .transport import Refused, SlotkeeperError, Unavailable
 from .usage import BatchUsage, Spread, Usage, UsageRow
 
@@ -23,8 +24,11 @@ __all__ = [
     "Refused",
     "Requirement",
     "Row",
+    "Schedule",
+    "ScheduledRun",
     "Signalled",
     "Size",
+    "SkippedRun",
     "SlotkeeperError",
     "Spread",
     "Task",

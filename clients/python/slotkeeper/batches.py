@@ -117,6 +117,8 @@ class OptionalBatchMembers(TypedDict, total=False):
     table_format: str
     input_from: list[str]
     never_fits: NeverFits
+    begin: str
+    notify: list[str]
 
 
 class Batch(OptionalBatchMembers):

@@ -11,7 +11,7 @@ from .control import Control
 from .download import Download
 from .jobs import Job as Job  # Released programs may import it from here.
 from .jobs import job_path
-from .submission import Submission
+from .schedules import Schedules
 from .usage import BatchUsage, Usage
 from .values import (
     JobRef,
@@ -68,7 +68,7 @@ class Requirement(RequiredMembers, total=False):
     on_disconnect: OnDisconnect
 
 
-class Client(Submission, Control, Download):
+class Client(Schedules, Control, Download):
     """A cluster's API. Each call raises `Refused` or `Unavailable`; `request` and `items` reach the other endpoints.
 
     Where a job's id is wanted, an answer of `submit`, `batch` or `job` will do. A duration may be a `timedelta`.

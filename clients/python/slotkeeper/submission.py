@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import warnings
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import date, timedelta
 from pathlib import Path, PurePath
 from typing import Any, cast
 from urllib.parse import urlencode
@@ -23,6 +23,8 @@ from .values import (
     JobRefs,
     Paths,
     Word,
+    date_text,
+    event_names,
     given,
     id_of,
     ids_of,
@@ -30,6 +32,15 @@ from .values import (
     path_texts,
     word,
 )
+
+# The options of a batch that the API takes in another form. A conversion gives None for an option to leave out.
+CONVERSIONS: dict[str, Callable[[Any], object]] = {
+    "array": lambda indexes: indexes_text(indexes, "array"),
+    "begin": date_text,
+    "notify": event_names,
+    **dict.fromkeys(["input_from", "after", "after_any", "after_failure"], ids_of),
+    **dict.fromkeys(["results", "required_results"], path_texts),
+}
 
 
 @dataclass
@@ -41,6 +52,38 @@ class Draft:
     private_env: bool
     body: dict[str, Any]
     inputs: list[dict[str, object]]
+    launcher: str | None
+    launch: dict[str, object]
+
+    def new_job(self) -> dict[str, Any]:
+        return given(**self.options, private_env=self.private_env or None)
+
+    def submission(self) -> dict[str, Any]:
+        return {**self.new_job(), "files": self.inputs, "batch": self.body}
+
+
+def draft_of(
+    job: JobRef | None,
+    launcher: str | None,
+    args: Sequence[Word],
+    *,
+    command: Sequence[Word] = (),
+    env: Mapping[str, Word] | None = None,
+    private_env: bool = False,
+    files: Iterable[str | Path] = (),
+    **members: Any,
+) -> Draft:
+    """Takes the options of `submit`, except those that need the store."""
+    launch = launch_of(launcher, args, command, env, members.get("image"))
+    if isinstance(files, (str, PurePath)):
+        raise TypeError("`command`, `args` and `files` are lists")
+    if members.get("array") is None and isinstance(members.get("tasks"), range):
+        members["array"] = members.pop("tasks")
+
+    options = given(**{name: members.pop(name, None) for name in ("queue", "priority", "name")})
+    converted = given(**{name: convert(members.pop(name, None)) for name, convert in CONVERSIONS.items()})
+    body = {"on_disconnect": {"keep_for": "10m"}, **converted, **members}
+    return Draft(None if job is None else id_of(job), options, private_env, body, read_inputs(files), launcher, launch)
 
 
 def launch_of(
@@ -68,6 +111,11 @@ def read_sources(dir: str | Path | None, each_line: Lines | None, each_row: Rows
     for doubt in table.doubts if table else ():
         warnings.warn(doubt, stacklevel=3)
     return folder, table
+
+
+def warn_if_not_notified(draft: Draft, accepted: Sequence[str]) -> None:
+    if "notify" in draft.body and not accepted:
+        warnings.warn("no notification will be sent, because the cluster's operator has not set up a receiver", stacklevel=3)
 
 
 def check_options(job: Job, options: Mapping[str, object]) -> None:
@@ -105,6 +153,8 @@ class Submission(Jobs, Store):
         after_any: JobRefs | None = None,
         after_failure: JobRefs | None = None,
         hold: bool = False,
+        begin: str | date | timedelta | None = None,
+        notify: str | Iterable[str] | None = None,
         max_failures: int | None = None,
         results: Paths | None = None,
         required_results: Paths | None = None,
@@ -126,6 +176,8 @@ class Submission(Jobs, Store):
         `each_line`, a file or a list of values, makes a task for each, with the value in SLOTKEEPER_TASK_INPUT.
         `each_row`, a CSV file or a list of dicts, does so with the column `rate` in SLOTKEEPER_ROW_RATE.
         `input_from` waits as `after` does, and puts the stored results of that job's task N into `inputs/JOB/N/`.
+        No task starts before `begin`: a `datetime`, a `timedelta` from now, or a text such as "2027-01-31T08:00:00Z".
+        `notify` names the events to report, of "begin", "end" and "fail". Warns if the cluster has no receiver for them.
         With `private_env`, only the job's owner and operators see the values of `env`.
         `dir` is sent without `.git`, what git ignores, and what its `.slotkeeperignore` files name.
         A task succeeds only once the store has a match of each of its `required_results`.
@@ -136,38 +188,29 @@ class Submission(Jobs, Store):
         With an `idempotency_key` in place of `job_id`, the job gets its number in the same write. Repeat that call unchanged.
         Warns if the batch cannot start on the present machines.
         """
-        launch = launch_of(launcher, args, command, env, image)
-        if isinstance(files, (str, PurePath)):
-            raise TypeError("`command`, `args` and `files` are lists")
         if idempotency_key is not None and (job_id is not None or not idempotency_key):
             raise TypeError("`idempotency_key` must not be empty, and is for a job without `job_id`")
-        if array is None and isinstance(members.get("tasks"), range):
-            array = cast(range, members.pop("tasks"))
 
-        body = {
-            "on_disconnect": {"keep_for": "10m"},
+        options = {
+            **given(queue=queue, priority=priority, name=name, begin=begin, notify=notify),
             **given(cpus=cpus, mem=mem, gpus=gpus, time=time, hold=hold or None, max_failures=max_failures),
-            **given(array=indexes_text(array, "array"), input_from=ids_of(input_from)),
-            **given(after=ids_of(after), after_any=ids_of(after_any), after_failure=ids_of(after_failure)),
-            **given(chdir=chdir, stdout=stdout, stderr=stderr),
+            **given(array=array, input_from=input_from, after=after, after_any=after_any, after_failure=after_failure),
+            **given(chdir=chdir, stdout=stdout, stderr=stderr, results=results, required_results=required_results),
             **given(stop_grace=stop_grace, signal=signal, image=image, use_entrypoint=use_entrypoint or None),
-            **given(results=path_texts(results), required_results=path_texts(required_results)),
             **members,
         }
-        options = given(queue=queue, priority=priority, name=name)
-        draft = Draft(None if job_id is None else id_of(job_id), options, private_env, body, read_inputs(files))
+        draft = draft_of(job_id, launcher, args, command=command, env=env, private_env=private_env, files=files, **options)
         folder, table = read_sources(dir, each_line, each_row)
 
         try:
             running = self._matching_job(draft)
-            queue = running["queue"] if running else queue
-            body.setdefault("launch", {"launcher": self._command_launcher(queue) if launcher is None else launcher, **launch})
-            self._add_sources(draft, folder, table, queue)
+            self._complete(draft, folder, table, running["queue"] if running else queue)
             batch = self._send(draft, running, idempotency_key)
         except Unavailable as error:
             error.job_id = draft.job_id
             raise
 
+        warn_if_not_notified(draft, batch.get("notify", ()))
         for doubt in fit_warnings(batch):
             warnings.warn(doubt, stacklevel=2)
         return batch
@@ -212,7 +255,11 @@ class Submission(Jobs, Store):
             check_options(running, draft.options)
         return running
 
-    def _add_sources(self, draft: Draft, folder: Folder | None, table: Table | None, queue: str | None) -> None:
+    def _complete(self, draft: Draft, folder: Folder | None, table: Table | None, queue: str | None) -> None:
+        """Adds what depends on the queue: the launcher, and the uploaded table and folder."""
+        launcher = self._command_launcher(queue) if draft.launcher is None else draft.launcher
+        draft.body.setdefault("launch", {"launcher": launcher, **draft.launch})
+
         if table:
             draft.body["table"] = self._upload_table(table, queue, draft.job_id)
 
@@ -226,8 +273,7 @@ class Submission(Jobs, Store):
             warnings.warn("the servers have no option `store`, so the results stay on the machines", stacklevel=3)
 
     def _send(self, draft: Draft, running: Job | None, key: str | None) -> Batch:
-        new_job = given(**draft.options, private_env=draft.private_env or None)
-        submission = {**new_job, "files": draft.inputs, "batch": draft.body}
+        submission = draft.submission()
         if key and (batch := self._submit_new(submission, key)):
             return batch
 
@@ -240,7 +286,7 @@ class Submission(Jobs, Store):
             running = self._matching_job(draft)
 
         if not running:
-            self.request("PUT", job_path(draft.job_id), new_job)
+            self.request("PUT", job_path(draft.job_id), draft.new_job())
         elif draft.private_env:
             self._hide_env(running)
         batch = self._put_batch(draft.job_id, draft.body, draft.inputs, is_new=not running)
@@ -288,7 +334,8 @@ class Submission(Jobs, Store):
     def _command_launcher(self, queue: str | None) -> str:
         names: list[str] = self.request("GET", f"/v1/launchers?{urlencode(given(queue=queue))}").get("any_command", [])
         if not names:
-            raise LookupError("no agent runs any command for this queue; start one with `--allow-commands`, or name a launcher")
+            advice = "start one with `--allow-commands`, or name a launcher"
+            raise LookupError(f"no agent allows arbitrary commands for this queue; {advice}")
         if len(names) > 1:
             raise LookupError(f"several launchers run any command; name one of {', '.join(names)} as `launcher`, with `args`")
         return names[0]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import operator
 import os
 from collections.abc import Iterable, Mapping
-from datetime import date, timedelta
+from datetime import date, datetime, timedelta, timezone
 from numbers import Number
 from pathlib import PurePath
 from typing import Any, SupportsIndex, Union
@@ -75,6 +75,22 @@ def duration_text(span: timedelta) -> str:
     # Rounds up, so that a short limit does not become 0.
     total_ms = -(-span // timedelta(milliseconds=1))
     return next(f"{total_ms // size}{unit}" for unit, size in UNITS_MS.items() if total_ms % size == 0)
+
+
+def date_text(when: str | date | timedelta | None) -> str | None:
+    """A `timedelta` counts from now. A day means its start, and a time without a zone is local."""
+    if isinstance(when, timedelta):
+        when = datetime.now(timezone.utc) + when
+    if not isinstance(when, date):
+        return when
+
+    moment = when if isinstance(when, datetime) else datetime(when.year, when.month, when.day)
+    return moment.astimezone(timezone.utc).isoformat()
+
+
+def event_names(events: str | Iterable[str] | None) -> list[str] | None:
+    listed = events.split(",") if isinstance(events, str) and events else events or ()
+    return [event.strip() for event in listed] or None
 
 
 def indexes_text(indexes: Indexes | None, option: str) -> str | None:
