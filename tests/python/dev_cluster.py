@@ -8,10 +8,12 @@ from pathlib import Path
 from unittest import mock
 
 from harness import PROGRAM, Fleet, Sandbox, Security, Slotkeeper, start_dev, wait_for
-from slotkeeper import Batch, Client
+from slotkeeper import Batch, Client, control
 
 # The tests check results, not times. This limit only ends a test that would hang.
 PATIENCE_SECONDS = 120
+# On a busy machine, `wait` would otherwise warn of results that are still on their way to the store.
+control.UPLOAD_WAIT = PATIENCE_SECONDS
 
 
 class DevCluster(Client):
