@@ -7,7 +7,6 @@ import re
 import signal
 import subprocess
 import threading
-from collections.abc import Iterator
 from pathlib import Path
 
 from audit import Audit, Fault
@@ -24,8 +23,7 @@ WORK_FAULTS += ("receiver_away", "hide_copy_of_leader")
 MACHINE_FAULTS = (None, "kill_agent", "pause_agent", "cut_agent", "kill_machine", "pause_machine", "cut_machine", "kill_worker")
 MACHINE_FAULTS += ("stop_supervisor", "pause_supervisor")
 SERVER_FAULTS = (None, None, "kill_leader", "pause_leader", "cut_leader", "block_leader", "kill_servers")
-UNFIT_FAULTS = ("block_leader", "hide_copy_of_leader")
-HANDOVER_SECONDS = 60
+HANDOVER_MESSAGE = "this server is unfit to lead, and hands over"
 
 
 def send(pids: list[int], number: int) -> None:
@@ -122,34 +120,10 @@ class Faults:
         self.first_repairs.callback(self.hosts.unmount, self.copies.stores[server])
 
     def hide_copy_of_leader(self) -> None:
-        """A handover needs a majority that has the store, so this fault is in the same list as the store's other faults."""
-        with self.expecting_handover("hide_copy_of_leader", "store") as leader:
-            self.hide_copy(leader)
-
-    @contextlib.contextmanager
-    def expecting_handover(self, fault: str, cause: str) -> Iterator[int]:
-        """Gives the leader's index. After the block, another server must lead, and its alarm must name `cause`."""
-        hosts, unfit = self.hosts, self.hosts.leader()
-
-        def handovers() -> int:
-            return hosts.sandbox.log(f"server-{unfit}").count("unfit to lead, and hands over")
-
-        def is_replaced() -> bool:
-            # The unfit server may not answer.
-            cluster = hosts.ask_server((unfit + 1) % len(SERVERS), "/v1/cluster?consistency=stale")
-            leaders = [member["api_addr"] for member in cluster["members"] if member["node_id"] == cluster.get("leader_id")]
-            if leaders in ([], [hosts.servers[unfit]]):
-                return False
-
-            alarms = hosts.ask_server(hosts.servers.index(leaders[0]), "/v1/overview").get("alarms", [])
-            sentence = f"{re.escape(hosts.servers[unfit])} is unfit to lead: .*{cause}"
-            return any(alarm["code"] == "server_unfit" and re.search(sentence, alarm["detail"]) for alarm in alarms)
-
-        before = handovers()
-        yield unfit
-        wait_for(f"another leader than server-{unfit}, and an alarm about its {cause}", is_replaced, HANDOVER_SECONDS, 0.5)
-        # An election can come first, and then the fault has not tested the handover.
-        self.audit.counts[f"handovers at {fault}"] += handovers() > before
+        """The leader needs no handover, because it must take and serve a new folder with the copies of the others."""
+        self.hide_copy(self.hosts.leader())
+        self.research.wait_for_start(self.research.submit_pipeline())
+        wait_for("the copy's alarm", lambda: "store_degraded" in self.copies.alarms(), 60, 1)
 
     def lose_copy(self) -> None:
         self.copies.lose(self.rng.randrange(len(SERVERS)))
@@ -228,9 +202,28 @@ class Faults:
 
     def block_leader(self) -> None:
         """Nothing reaches the leader's two ports. Its own connections work, so its heartbeats prevent an election."""
-        with self.expecting_handover("block_leader", "API port") as leader:
-            ports = ", ".join(addresses[leader].split(":")[1] for addresses in (self.hosts.servers, self.hosts.peers))
-            self.drop_packets(f"server-{leader}", {"input": f"iif eth0 tcp dport {{ {ports} }}"})
+        hosts, unfit = self.hosts, self.hosts.leader()
+        name = f"server-{unfit}"
+        before = hosts.sandbox.log(name).count(HANDOVER_MESSAGE)
+
+        ports = ", ".join(addresses[unfit].split(":")[1] for addresses in (hosts.servers, hosts.peers))
+        self.drop_packets(name, {"input": f"iif eth0 tcp dport {{ {ports} }}"})
+        wait_for(f"a successor of {name} whose alarm names the blocked port", lambda: self.is_replaced(unfit), 60, 0.5)
+
+        # An election can come first, and then the fault has not tested the handover.
+        self.audit.counts["handovers"] += hosts.sandbox.log(name).count(HANDOVER_MESSAGE) > before
+
+    def is_replaced(self, unfit: int) -> bool:
+        """Avoids `Hosts.api`, which could wait for the blocked server."""
+        hosts, address = self.hosts, self.hosts.servers[unfit]
+        cluster = hosts.ask_server((unfit + 1) % len(SERVERS), "/v1/cluster?consistency=stale")
+        leaders = [member["api_addr"] for member in cluster["members"] if member["node_id"] == cluster.get("leader_id")]
+        if leaders in ([], [address]):
+            return False
+
+        alarms = hosts.ask_server(hosts.servers.index(leaders[0]), "/v1/overview").get("alarms", [])
+        sentence = f"{re.escape(address)} is unfit to lead: .*API port"
+        return any(alarm["code"] == "server_unfit" and re.search(sentence, alarm["detail"]) for alarm in alarms)
 
     def kill_servers(self) -> None:
         for name in SERVERS:

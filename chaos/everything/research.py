@@ -113,6 +113,14 @@ class Research:
         self.tenant.cli("jobs", "resume", job)
         wait_for(f"a slot for {job}", lambda: self.tenant.api(f"/v1/jobs/{job}/allocations")["items"], 120, 1)
 
+    def wait_for_start(self, job: str) -> None:
+        """Returns once a task has its folder, and runs."""
+
+        def has_started() -> bool:
+            return any(self.records.of(attempt).lines for attempt in self.records.attempts(job))
+
+        wait_for(f"a running task of {job}", has_started, 120, 1)
+
     def submit_array(self) -> None:
         folder, _ = self.new_folder(1000)
         directives = f"#SBATCH --array=10-20:2%2 --mem=128M --nice=-1\n#SBATCH --chdir={folder} --open-mode=append\n"
