@@ -91,13 +91,15 @@ impl Api {
         headers: &[(&str, &str)],
         body: impl Into<reqwest::Body>,
     ) -> Answered {
-        let mut request = self.client.request(method, format!("{}{path}", self.base)).body(body);
+        let mut request = self.client.request(method.clone(), format!("{}{path}", self.base)).body(body);
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
         let response = request.send().await.unwrap();
         let (status, headers) = (response.status().as_u16(), response.headers().clone());
-        Answered { status, headers, text: response.text().await.unwrap() }
+        let answer = Answered { status, headers, text: response.text().await.unwrap() };
+        super::conformance::check(method.as_str(), path, &answer);
+        answer
     }
 
     /// Registers a TaskManager with `slots` slots of one core and gives its epoch.

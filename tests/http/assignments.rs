@@ -100,5 +100,5 @@ async fn the_server_chooses_the_present_launcher_and_a_retry_takes_no_second_slo
 
     api.delete("/v1/task-managers/tm").await.expect(200);
     let refusal = api.post("/v1/jobs", submission(1, "true")).await.expect(400);
-    assert!(refusal.text.contains("no agent runs any command"));
+    assert!(refusal.text.contains("no agent allows arbitrary commands"));
 }

@@ -222,7 +222,7 @@ async fn a_leader_that_hands_over_may_answer_later_than_its_successor_leads() {
     cluster.elect(Some(0)).await;
     // The test needs a late answer.
     tokio::time::sleep(Duration::from_millis(500)).await;
-    let answer = "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ncontent-length: 2\r\n\r\n{}";
+    let answer = "HTTP/1.1 200 OK\r\ncontent-type: text/plain\r\ncontent-length: 2\r\n\r\n{}";
     stream.write_all(answer.as_bytes()).await.unwrap();
     handing_over.await.unwrap().expect(200);
 }
@@ -271,7 +271,7 @@ async fn a_server_that_stops_ends_long_polls_that_wait_at_the_leader_and_passes_
     let _waiting = listener.accept().await.unwrap();
     cluster.stop();
     assert_eq!(polling.await.unwrap().expect(503).code(), "shutting_down");
-    let answer = "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ncontent-length: 2\r\n\r\n{}";
+    let answer = "HTTP/1.1 200 OK\r\ncontent-type: text/plain\r\ncontent-length: 2\r\n\r\n{}";
     leader.write_all(answer.as_bytes()).await.unwrap();
     writing.await.unwrap().expect(200);
 }

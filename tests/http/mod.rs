@@ -6,6 +6,7 @@ mod assignments;
 mod bad_input;
 mod changes;
 mod cluster;
+mod conformance;
 mod devices;
 mod elections;
 mod events;

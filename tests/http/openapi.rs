@@ -94,7 +94,8 @@ fn codes_pages_and_document_agree() {
     let codes: BTreeSet<String> = ProblemCode::ALL.iter().map(|code| code.as_str().to_owned()).collect();
     assert_eq!(pages(&root().join("docs/errors")), codes, "the pages in docs/errors");
     let document = document();
-    let listed = document["components"]["schemas"]["ProblemCode"]["enum"].as_array().unwrap().clone();
+    let listed =
+        document["components"]["schemas"]["ProblemCode"]["x-extensible-enum"].as_array().unwrap().clone();
     let listed: BTreeSet<String> = listed.iter().map(|code| code.as_str().unwrap().to_owned()).collect();
     assert_eq!(listed, codes, "the schema of ProblemCode");
 }
@@ -210,7 +211,7 @@ fn collect_unbounded(document: &Value, place: &str, schema: &Value, into: &mut B
     }
     let is = |kind: &str| schema["type"] == kind || schema["type"][0] == kind;
     let has = |words: &[&str]| words.iter().any(|word| schema.get(word).is_some());
-    if (is("string") && !has(&["pattern", "enum", "format", "maxLength"]))
+    if (is("string") && !has(&["pattern", "enum", "x-extensible-enum", "format", "maxLength"]))
         || (is("array") && !has(&["maxItems"]))
         || (schema["additionalProperties"].is_object() && !has(&["maxProperties"]))
     {
@@ -231,8 +232,12 @@ fn collect_unbounded(document: &Value, place: &str, schema: &Value, into: &mut B
 fn the_strategies_and_the_ranges_of_settings_are_those_of_the_server() {
     let (document, registry) = (document(), Registry::default());
     let settings = &document["components"]["schemas"]["PatchSettings"]["properties"];
-    let listed: Vec<&str> =
-        settings["strategy"]["enum"].as_array().unwrap().iter().filter_map(Value::as_str).collect();
+    let listed: Vec<&str> = settings["strategy"]["x-extensible-enum"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter_map(Value::as_str)
+        .collect();
     assert!(registry.names().all(|name| listed.contains(&name)), "{listed:?}");
     assert!(
         listed.iter().all(|name| registry.get(&StrategyName::new(name).unwrap()).is_some()),
@@ -249,5 +254,55 @@ fn the_strategies_and_the_ranges_of_settings_are_those_of_the_server() {
         };
         let [least, most] = ["minimum", "maximum"].map(|bound| settings[name][bound].as_u64().unwrap());
         assert_eq!([least - 1, least, most, most + 1].map(is_taken), [false, true, true, false], "{name}");
+    }
+}
+
+/// Every object in `value`, at any depth.
+fn objects(value: &Value) -> Vec<&Value> {
+    match value {
+        Value::Object(members) => members.values().flat_map(objects).chain([value]).collect(),
+        Value::Array(items) => items.iter().flat_map(objects).collect(),
+        _ => Vec::new(),
+    }
+}
+
+#[test]
+fn descriptions_and_patterns_hold_nothing_that_only_rust_reads() {
+    let nested_class = Regex::new(r"\[[^\]]*\[").unwrap();
+    for object in objects(&document()) {
+        for text in ["description", "summary"].iter().filter_map(|key| object[key].as_str()) {
+            assert!(!text.contains("[`") && !text.contains("::"), "{text}");
+        }
+        assert!(object["pattern"].as_str().is_none_or(|pattern| !nested_class.is_match(pattern)), "{object}");
+    }
+}
+
+#[test]
+fn a_generated_client_sends_no_member_of_a_patch_that_its_caller_has_not_set() {
+    let document = document();
+    let patches = operations(&document).into_iter().filter(|(name, _)| name.starts_with("PATCH"));
+    for (name, operation) in patches {
+        let reference =
+            operation["requestBody"]["content"]["application/json"]["schema"]["$ref"].as_str().unwrap();
+        for (member, schema) in document.pointer(&reference[1..]).unwrap()["properties"].as_object().unwrap()
+        {
+            let may_be_null =
+                [&schema["type"], &schema["oneOf"]].iter().any(|part| part.to_string().contains(r#""null""#));
+            assert_eq!(schema["x-omitempty"] == true, may_be_null, "{name} {member}");
+            assert_ne!(schema.get("default"), Some(&Value::Null), "{name} {member}");
+        }
+    }
+}
+
+#[test]
+fn a_generated_client_reads_values_that_a_later_release_adds() {
+    let document = document();
+    for name in ["ProblemCode", "BatchStatus", "TaskManagerState", "Queue", "Profile"] {
+        for schema in objects(&document["components"]["schemas"][name]) {
+            assert!(
+                schema.get("enum").is_none() && schema["additionalProperties"] != false,
+                "{name}: {schema}"
+            );
+        }
     }
 }

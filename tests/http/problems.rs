@@ -12,9 +12,10 @@ use slotkeeper::http::HttpOptions;
 use super::api::{Answered, Api};
 use super::cluster::Cluster;
 
-/// Codes that other tests provoke (`elections`, `forwarding`, `limits`, the drills), or that only a fault
-/// inside the server can.
-const ELSEWHERE: [&str; 25] = [
+/// Codes that other tests provoke (`elections`, `forwarding`, `limits`, the drills, `tests/sso`), or that only
+/// a fault inside the server can.
+const ELSEWHERE: [&str; 26] = [
+    "identity_provider_unavailable",
     "store_unavailable",
     "file_unavailable",
     "agent_unreachable",

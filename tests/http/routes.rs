@@ -37,7 +37,10 @@ async fn the_router_takes_what_is_described_and_nothing_else() {
             let is_described = methods.iter().any(|described| described == method);
             assert_eq!(answer.status != 405, is_described, "{method} {path}: {answer:?}");
             if is_described && answer.status == 404 {
-                assert_ne!(answer.code(), "not_found", "{method} {path}");
+                // These two have the code of a missing route, and only their text differs.
+                let texts = ["there is no schedule `x`", "has no single sign-on"];
+                let is_from_handler = texts.iter().any(|text| answer.text.contains(text));
+                assert!(answer.code() != "not_found" || is_from_handler, "{method} {path}");
             }
         }
     }

@@ -241,7 +241,7 @@ pub struct EndedAllocation {
     pub exit: Option<Exit>,
 }
 
-/// The one state of an [`EndedAllocation`].
+/// The one state of an ended allocation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Ended {
@@ -265,7 +265,7 @@ pub enum AllocationDetails {
     Living(Allocation),
 }
 
-/// The answer to a [`SlotRequest`].
+/// The answer to a request for slots.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AllocationsGranted {
     /// The slots.
@@ -289,7 +289,7 @@ pub struct Release {
     pub allocation_ids: Vec<AllocationId>,
 }
 
-/// The answer to a [`Release`].
+/// The answer to a release of slots.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Released {
     /// The allocations that are released, now or earlier.

@@ -23,7 +23,7 @@ use super::settings::{SettingsChange, given};
 use super::task_managers::{FailedAllocation, Registration, StatusReport};
 use super::units::DurationText;
 
-/// The first release's form of [`SlotRequest`].
+/// A request for slots, with only the members of the first release.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AllocationRequest {
@@ -220,7 +220,7 @@ impl From<RegisterTaskManager> for Registration {
     }
 }
 
-/// The first release's form of [`StatusReport`].
+/// A TaskManager's report of its slots, with only the members of the first release.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Confirm {

@@ -79,7 +79,7 @@ pub struct JobHeartbeat {
     pub job_master_id: JobMasterId,
 }
 
-/// The answer to a [`JobHeartbeat`].
+/// The answer to a job's heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct JobHeartbeatAnswer {
     /// The job's id.

@@ -315,7 +315,7 @@ pub struct ChangeQueues {
     pub dry_run: bool,
 }
 
-/// The answer to [`ChangeQueues`].
+/// The answer to a change of several queues.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct QueuesChanged {
     /// The revision of the change, or the one that a dry run looked at.

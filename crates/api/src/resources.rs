@@ -196,7 +196,7 @@ pub struct Used {
     pub profile: UsedProfile,
 }
 
-/// The sum of profiles: like [`Profile`], for answers only and without its bounds.
+/// The sum of several profiles. It is only in answers, and can exceed the bounds of one profile.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct UsedProfile {
     /// CPU cores.

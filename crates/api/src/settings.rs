@@ -106,7 +106,7 @@ pub struct SettingValuesView {
 super::view::view_of!(SettingValuesView, values: SettingValues, [
     ("usage_half_life", String, "After this time, past use counts half in the order of queues and owners; `0s` is off."),
     ("job_retention", String, "How long an ended batch can be looked up."),
-    ("history_memory", String, "What ended batches may take in a server. Beyond it, the oldest move to the store."),
+    ("history_memory", Integer, "The bytes that ended batches may take in a server. Beyond it, the oldest move to the store."),
 ]);
 
 /// All settings, with their defaults and ranges.
@@ -159,7 +159,7 @@ pub struct SettingsChange {
     /// See [`SettingValues::mass_loss_share_percent`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mass_loss_share_percent: Option<u32>,
-    /// See [`SettingValues::confirm_timeout`]; null switches it off.
+    /// See [`SettingValues::confirm_timeout`].
     #[serde(deserialize_with = "given", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub confirm_timeout: Option<Option<DurationText>>,

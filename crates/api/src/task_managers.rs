@@ -241,7 +241,7 @@ impl StatusReport {
     }
 }
 
-/// The answer to a [`StatusReport`].
+/// The answer to a TaskManager's report of its slots.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Confirmed {
     /// How many reported allocations are active, including those that already were.

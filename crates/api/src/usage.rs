@@ -39,7 +39,7 @@ pub struct SlotUsage {
 
 object_only! { SlotUsage }
 
-/// The answer to a [`UsageReport`].
+/// The answer to a report of usage.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct UsageTaken {
     /// The slots of the report that the TaskManager holds. The others were ignored.

@@ -53,11 +53,12 @@ pub fn memory() -> String {
 /// A duration.
 pub fn duration() -> String {
     let number = r"[0-9]+(\.[0-9]+)?";
-    let iso = format!("p([0-9]+[wd])*([0-9]+[wd]|t({number}[hms])+)");
+    let iso = format!("p([0-9]+(w|d))*([0-9]+(w|d)|t({number}(h|m|s))+)");
     in_any_case(&format!("^ *(0|({number} *({}) *)+|{iso}|{}) *$", TIME_UNITS.join("|"), clock_time::PATTERN))
 }
 
-/// JSON Schema has no flag for case-insensitive patterns.
+/// JSON Schema has no flag for case-insensitive patterns. `pattern` has no letter inside a character class,
+/// because JavaScript and Python do not nest classes.
 fn in_any_case(pattern: &str) -> String {
     let both = |letter: char| match letter {
         'a'..='z' => format!("[{letter}{}]", letter.to_ascii_uppercase()),

@@ -1,9 +1,11 @@
 //! The OpenAPI document, generated from the handlers' annotations.
 //!
 //! Common parts (read consistency, idempotency keys, problems) are added here, according to where each route
-//! is served; `bounds` adds patterns and limits. A test compares the result with `docs/openapi.json`.
+//! is served; `bounds` adds patterns and limits, and `generators` fits the result to client generators. A
+//! test compares it with `docs/openapi.json`.
 
 mod bounds;
+mod generators;
 
 use slotkeeper_api::problem::PROBLEM_MEDIA_TYPE;
 use slotkeeper_api::tokens::Role;
@@ -24,7 +26,13 @@ use super::routes::{Place, Route, sole_operation};
 struct Base;
 
 /// The document that describes `routes`.
-pub(super) fn document(routes: &[Route]) -> OpenApi {
+pub(super) fn document(routes: &[Route]) -> serde_json::Value {
+    let mut document = serde_json::to_value(from_annotations(routes)).expect("the document is JSON");
+    generators::adapt(&mut document);
+    document
+}
+
+fn from_annotations(routes: &[Route]) -> OpenApi {
     let mut document = Base::openapi();
     document.info.title = "Slotkeeper".to_owned();
     document.info.description = Some(

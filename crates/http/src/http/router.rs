@@ -18,11 +18,7 @@ routes! {
 
 static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| handlers::routes().chain(routes()).collect());
 
-static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
-    let mut text = openapi::document(&ROUTES).to_pretty_json().expect("the document is plain data");
-    text.push('\n');
-    text
-});
+static DOCUMENT: LazyLock<String> = LazyLock::new(|| format!("{:#}\n", openapi::document(&ROUTES)));
 
 /// The router with its middleware.
 pub(crate) fn router(app: App) -> Router {

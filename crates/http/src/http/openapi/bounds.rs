@@ -14,8 +14,8 @@ use utoipa::openapi::schema::{
 use crate::http::response::events::KINDS;
 use crate::store::service::lost;
 
-/// The strategies of the default registry, and Flink's names for them.
-const STRATEGIES: &[&str] = &[
+/// The strategies of the default registry, and Flink's names for them. A program can add its own.
+pub(super) const STRATEGIES: &[&str] = &[
     "any_fit",
     "best_fit",
     "dot_product",
@@ -105,7 +105,7 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         "job_ids" => Rule::Name(""),
         "path" if owner.contains("/processes/") => Rule::Text(slotkeeper_api::output::PATH_BYTES_MAX),
         "Last-Event-ID" => Rule::Pattern(r"^([0-9]+(\.[0-9]+)?)?$".to_owned()),
-        "strategy" => Rule::OneOf(STRATEGIES),
+        "strategy" => Rule::Name(""),
         "consistency" => Rule::OneOf(&["linearizable", "stale"]),
         "slotkeeper-forward" => Rule::OneOf(&["never"]),
         "Idempotency-Key" => Rule::Pattern(patterns::IDEMPOTENCY_KEY.to_owned()),
