@@ -35,6 +35,12 @@ def act(call: dict[str, Any]) -> dict[str, Any]:
         process, _ = workers.pop(call["worker_id"])
         if process.poll() is None:
             os.killpg(process.pid, signal.SIGTERM)
+        # The cluster starts a worker's tasks again once it is no longer listed, so it must have exited by then.
+        try:
+            process.wait(timeout=5)
+        except subprocess.TimeoutExpired:
+            os.killpg(process.pid, signal.SIGKILL)
+            process.wait()
     return {"workers": {name: state(*worker) for name, worker in workers.items()}}
 
 

@@ -147,3 +147,15 @@ fn killed_leaders_start_each_worker_once_and_leak_none() {
     assert_eq!(started.len(), workers, "{started:?}");
     until("no process remains", || !started.iter().any(|(_, pid)| is_alive(pid)));
 }
+
+#[test]
+fn the_work_of_a_pools_worker_stops_with_its_agent() {
+    let site = super::submitting::site(&[]);
+    let mut agent = site.agent_named("w", &["--pool-worker", "--on-exit", "keep"]);
+    site.submit("job", "", "setsid sleep 600 & echo $! >>$OUT; wait");
+    let child = site.lines(1).remove(0);
+
+    agent.signal(rustix::process::Signal::KILL);
+    agent.status();
+    until("the task's child is gone", || !is_alive(&child));
+}

@@ -42,8 +42,8 @@ pub struct WorkerSpec {
     /// The ids of its devices by kind. The provider must give no other worker the same physical device.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub devices: BTreeMap<String, Vec<String>>,
-    /// `SLOTKEEPER_ID`, `SLOTKEEPER_SERVERS`, the template as the agent's variables, and in a secured cluster
-    /// `SLOTKEEPER_TLS_CA_PEM` and the secret `SLOTKEEPER_TOKEN`.
+    /// `SLOTKEEPER_ID`, `SLOTKEEPER_SERVERS`, `SLOTKEEPER_POOL_WORKER`, the template as the agent's
+    /// variables, and in a secured cluster `SLOTKEEPER_TLS_CA_PEM` and the secret `SLOTKEEPER_TOKEN`.
     pub env: BTreeMap<String, String>,
 }
 

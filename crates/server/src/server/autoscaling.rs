@@ -20,7 +20,9 @@ use slotkeeper_model::domain::TokenCommand;
 use slotkeeper_model::domain::election::{ElectionName, RecordKey};
 use slotkeeper_model::domain::pool::{Worker, WorkerPhase};
 use slotkeeper_model::domain::token::{Access, Token};
-use slotkeeper_model::domain::{Command, LogicalTime, Name, Offer, PoolCommand, TaskManagerId, WorkerReport};
+use slotkeeper_model::domain::{
+    Command, Condition, LogicalTime, Name, Offer, PoolCommand, TaskManagerId, WorkerReport,
+};
 use slotkeeper_provider::provider::{InstanceState, ProviderError, WorkerSpec};
 use slotkeeper_raft::leader::{Intent, Leader, Submission};
 use slotkeeper_raft::replica::Replica;
@@ -29,6 +31,8 @@ use tokio::task::JoinSet;
 use super::extensions::Configured;
 use super::worker_results::WorkerResults;
 
+/// A provider names the time that is left, so the same deadline varies a little between its lists.
+const NOTICE_JITTER_MS: u64 = 2_000;
 /// The pause between decisions. It grows with their cost, so that a large backlog takes at most a tenth of
 /// one core.
 const PAUSE: Duration = Duration::from_millis(25);
@@ -227,13 +231,19 @@ impl Autoscaling {
         Some(self.replica.read().elections().get(&election)?.records.get(&key)?.value.clone())
     }
 
-    /// A notice ends the phase `Running`, so a worker gets only one.
+    /// A notice ends the phase `Running`. After that, only an earlier deadline gives a worker another one.
     fn notices(&self, provider: &Name, notices_ms: &BTreeMap<String, u64>) -> Vec<PoolCommand> {
         let state = self.replica.read();
+        let now = state.time_at(self.clock.wall_ms());
         let commands = notices_ms.iter().filter_map(|(id, &deadline_ms)| {
             let id = TaskManagerId::new(id).ok()?;
             let worker = state.pools().workers().get(&id)?;
-            let is_due = worker.provider == *provider && worker.phase == WorkerPhase::Running;
+            let announced = now.after(deadline_ms.saturating_add(NOTICE_JITTER_MS));
+            let is_earlier = match state.task_managers().get(&id)?.condition {
+                Condition::Draining { deadline } => deadline.is_none_or(|known| announced < known),
+                _ => false,
+            };
+            let is_due = worker.provider == *provider && (worker.phase == WorkerPhase::Running || is_earlier);
             is_due.then_some(PoolCommand::Notice { id, deadline_ms })
         });
         commands.collect()
@@ -293,6 +303,7 @@ fn worker_spec(id: &TaskManagerId, worker: &Worker, servers: &[String]) -> Worke
     let labels: Vec<_> = template.labels_of(id).map(|(key, value)| format!("{key}={value}")).collect();
     let mut env = vec![
         ("ID", id.to_string()),
+        ("POOL_WORKER", "true".to_owned()),
         ("SERVERS", servers.join(",")),
         ("SLOTS", template.slots.to_string()),
         ("LABELS", labels.join(",")),

@@ -43,7 +43,7 @@ const SOURCES: &[(&str, &str)] = sources! {
     "main" "controller/": "ApplicationState" "Cleanup" "Controller" "ControllerMain" "Deployment" "Healing"
         "RestorePoint" "Rollout" "RunCheck" "RunView" "Savepoints" "Saving" "Snapshot" "Specification"
         "Commits" "OwnJob" "StartGate" "StateChoice" "Submission" "TransactionTimes" "Trial" "Exits"
-        "Preparation" "Preparing" "Rescaling" "package-info";
+        "Notifications" "Preparation" "Preparing" "Rescaling" "package-info";
     "main" "storage/": "StateFiles" "Storage" "StorageProcess" "VersionFolder" "package-info";
     "main" "metrics/": "CommitReporter" "FailedCommit" "PrometheusPort" "package-info";
     "main" "ha/": "Campaign" "CheckpointCounter" "CheckpointStore" "ClusterStore" "HandleStore" "LeaderWatch"

@@ -246,6 +246,9 @@ pub struct LaunchConfig {
     pub requires_isolation: bool,
     #[doc(hidden)] // Internal.
     pub supervision: Supervision,
+    /// A pool never restarts an agent, so the work must stop with this one.
+    #[doc(hidden)] // Internal.
+    pub is_pool_worker: bool,
     /// The devices that the agent offers.
     pub(crate) devices: Vec<slotkeeper_api::devices::Device>,
 }
@@ -267,6 +270,7 @@ impl LaunchConfig {
             min_free_disk_bytes: None,
             requires_isolation: false,
             supervision: Supervision::Embedded,
+            is_pool_worker: false,
             devices: Vec::new(),
         }
     }

@@ -52,7 +52,7 @@ impl Link {
         work_dir: &WorkDir,
         runtimes: Vec<PathBuf>,
     ) -> io::Result<Connected> {
-        let LaunchConfig { supervision, isolate, .. } = config;
+        let &LaunchConfig { ref supervision, isolate, is_pool_worker, .. } = config;
         let stream = match supervision {
             Supervision::Embedded => {
                 let (ours, theirs) = UnixStream::pair()?;
@@ -62,7 +62,7 @@ impl Link {
             }
             Supervision::Child => {
                 let (ours, theirs) = UnixStream::pair()?;
-                if *isolate {
+                if isolate {
                     prepare_cgroups();
                 }
                 // The link in `/proc` names this very program, also after an upgrade has replaced its file.
@@ -73,10 +73,10 @@ impl Link {
             Supervision::Service(socket) => UnixStream::connect(socket)
                 .map_err(|error| io::Error::new(error.kind(), format!("`{}`: {error}", socket.display())))?,
         };
-        protocol::write(
-            &stream,
-            &Open { version: VERSION, work_dir: work_dir.0.clone(), isolate: *isolate, runtimes },
-        )?;
+
+        let work_dir = work_dir.0.clone();
+        let open = Open { version: VERSION, work_dir, isolate, runtimes, stops_with_agent: is_pool_worker };
+        protocol::write(&stream, &open)?;
         let connected = Self::greeted(stream, *supervision != Supervision::Embedded)?;
         connected.ok_or_else(|| io::Error::other("it has ended without an answer"))
     }

@@ -37,6 +37,9 @@ pub(super) struct Open {
     /// The container runtimes to try, best first.
     #[serde(default)]
     pub(super) runtimes: Vec<PathBuf>,
+    /// Whether to kill all processes when the agent has gone, because no other agent will adopt them.
+    #[serde(default)]
+    pub(super) stops_with_agent: bool,
 }
 
 /// The first message of a supervisor on each connection.

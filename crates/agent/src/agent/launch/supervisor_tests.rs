@@ -31,8 +31,13 @@ fn an_unpacking_that_hangs_delays_no_start_signal_or_deadline() {
     agent.set_read_timeout(Some(PATIENCE)).unwrap();
     std::thread::spawn(move || Supervisor::default().serve(&theirs, true));
 
-    let open =
-        Open { version: VERSION, work_dir: dir.path().to_owned(), isolate: false, runtimes: Vec::new() };
+    let open = Open {
+        version: VERSION,
+        work_dir: dir.path().to_owned(),
+        isolate: false,
+        runtimes: Vec::new(),
+        stops_with_agent: false,
+    };
     protocol::write(&agent, &open).unwrap();
     let mut notices = Reader::new(&agent).unwrap();
     notices.expect::<Hello>().unwrap();

@@ -243,6 +243,7 @@ fn launch_config(
     }
     config.isolate = verb.isolation != Isolation::Off;
     config.requires_isolation = verb.isolation == Isolation::Required;
+    config.is_pool_worker = verb.pool_worker;
     config.supervision = verb.supervisor_socket.clone().map_or(Supervision::Child, Supervision::Service);
     Ok(Some(config))
 }

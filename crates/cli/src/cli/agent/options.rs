@@ -92,7 +92,7 @@ pub(crate) struct AgentVerb {
         default_value = "30s"
     )]
     pub(crate) hook_timeout: DurationText,
-    /// How long the work may take to stop when the agent ends, before it deregisters anyway
+    /// How long the work may take to stop when the agent exits, before it deregisters anyway
     #[arg(
         long,
         env = "SLOTKEEPER_STOP_DEADLINE",
@@ -104,6 +104,9 @@ pub(crate) struct AgentVerb {
     /// What SIGTERM does to launched work
     #[arg(long, env = "SLOTKEEPER_ON_EXIT", value_enum, value_name = "ACTION", default_value_t = OnExit::Stop)]
     pub(crate) on_exit: OnExit,
+    /// Stop all launched work whenever the agent exits, also if it is killed; pools set it
+    #[arg(long, env = "SLOTKEEPER_POOL_WORKER", value_parser = clap::builder::BoolishValueParser::new())]
+    pub(crate) pool_worker: bool,
     /// Socket of `slotkeeper supervisor --listen`, which then runs launched work outside this agent's service
     #[arg(long, env = "SLOTKEEPER_SUPERVISOR_SOCKET", value_name = "PATH")]
     pub(crate) supervisor_socket: Option<PathBuf>,

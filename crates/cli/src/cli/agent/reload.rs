@@ -40,8 +40,8 @@ impl Reload {
             let Some(path) = self.verb.config.clone().filter(|_| is_reload) else {
                 info!(signal, "the agent is asked to end");
                 return match self.verb.on_exit {
-                    OnExit::Stop => agent.leave().await,
-                    OnExit::Keep => agent.detach().await,
+                    OnExit::Keep if !self.verb.pool_worker => agent.detach().await,
+                    OnExit::Keep | OnExit::Stop => agent.leave().await,
                 };
             };
             match self.reload(&path, &agent) {

@@ -20,6 +20,7 @@ use crate::agent::launch::root_dir::RootDir;
 use crate::agent::launch::user::{User, as_user, remove_owned};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+const APPARMOR_SETTING: &str = "/proc/sys/kernel/apparmor_restrict_unprivileged_userns";
 const LOG: &str = "log";
 const PID: &str = "pid";
 /// The id of the process that holds the nested user namespace.
@@ -213,8 +214,25 @@ impl Setup<'_> {
         }
         let log = as_user(self.user, || fs::read_to_string(&path)).unwrap_or_default();
         let mut lines = log.lines().filter(|line| !line.contains("level=warning"));
-        Err(io::Error::other(lines.next().map_or_else(|| status.to_string(), str::to_owned)))
+        let cause = lines.next().map_or_else(|| status.to_string(), str::to_owned);
+        Err(io::Error::other(with_remedy(cause, fs::read_to_string(APPARMOR_SETTING).ok().as_deref())))
     }
+}
+
+/// Under AppArmor's restriction, a new user namespace has no capabilities, and the tools name only the
+/// symptom.
+fn with_remedy(cause: String, apparmor_setting: Option<&str>) -> String {
+    let is_restricted = apparmor_setting.is_some_and(|value| value.trim() == "1");
+    let is_denied =
+        ["uid_map", "not permitted", "ermission denied"].iter().any(|words| cause.contains(words));
+    if !(is_restricted && is_denied) {
+        return cause;
+    }
+    format!(
+        "`kernel.apparmor_restrict_unprivileged_userns` is 1, so load the AppArmor profile `slotkeeper` and \
+         install the current drop-in containers.conf, or start the agent with `aa-exec -p slotkeeper --` \
+         (docs/containers.md#ubuntu-and-apparmor): {cause}"
+    )
 }
 
 /// Returns the options of the overlay. They have at most 4 KiB, so each layer gets a link with a short name.
@@ -255,4 +273,21 @@ fn open_and_end(pid_file: &Path, names: &[&str]) -> io::Result<Vec<File>> {
     process.kill()?;
     process.wait(TIMEOUT)?;
     Ok(files)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_denied_user_namespace_names_the_apparmor_setting_only_where_that_is_on() {
+        let denied = "unshare: write failed /proc/self/uid_map: Operation not permitted";
+        assert!(
+            with_remedy(denied.to_owned(), Some("1\n"))
+                .starts_with("`kernel.apparmor_restrict_unprivileged_userns`")
+        );
+        for (cause, setting) in [(denied, Some("0\n")), (denied, None), ("no such image", Some("1\n"))] {
+            assert_eq!(with_remedy(cause.to_owned(), setting), cause);
+        }
+    }
 }

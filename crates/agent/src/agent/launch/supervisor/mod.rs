@@ -3,7 +3,8 @@
 //! - It stores their output and their exit status, whether or not an agent is connected.
 //! - It kills each process when the last lease that it was told of, and the process's `keep_for`, are over.
 //! - It serves one agent at a time, and ends when it has neither an agent nor a process.
-//! - It kills all processes when its socket is removed, because no agent could adopt them.
+//! - It kills all processes when its socket is removed, because no agent could adopt them. It also
+//!   does so when the agent of a pool's worker has gone.
 //!
 //! One event loop waits for requests, exits, output and deadlines. Threads do all that touches the disk.
 //! Each agent gets a new supervisor for new work, so an upgrade replaces supervisors as their work ends.
@@ -116,6 +117,7 @@ struct EventLoop {
     queued_notices: UnboundedReceiver<Notice>,
     lease_ends_at: Option<Duration>,
     is_ending: bool,
+    stops_with_agent: bool,
 }
 
 struct Process {
@@ -157,6 +159,7 @@ impl EventLoop {
             queued_notices,
             lease_ends_at: None,
             is_ending: false,
+            stops_with_agent: open.stops_with_agent,
         }
     }
 
@@ -182,7 +185,7 @@ impl EventLoop {
                 Some(notice) = self.queued_notices.recv() => self.notify(notice),
                 Some(request) = OptionFuture::from(self.agent.as_mut().map(Agent::next_request)) => match request {
                     Some(request) => self.serve(request),
-                    None if socket.is_some() => self.agent = None,
+                    None if socket.is_some() && !self.stops_with_agent => self.agent = None,
                     None => {
                         self.agent = None;
                         self.end_all(Event::Kill(StoppedBy::Supervisor));
