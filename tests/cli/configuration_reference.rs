@@ -14,6 +14,7 @@ in [settings.md](settings.md).
 
 The file can also have a table `[providers.NAME]` for each provider of pools. These tables have no flags or variables, and
 [providers.md](providers.md#providers) lists their keys. [store.md](store.md#set-up) has the options `store`, `store_size` and `store_retention`.
+The keys `notify_url`, `notify_secret_file` and `notify_command` name the [receiver of notifications](notifications.md#setting-up-a-receiver). They have no flags or variables either.
 
 ```toml
 data_dir = \"/var/lib/slotkeeper\"

@@ -29,6 +29,7 @@ fn the_subject_identifies_a_user_and_the_name_does_not() {
     assert!(refusal.to_string().contains("--sso-subject"), "{refusal}");
 
     follower.apply(ExtendedCommand::Sso(SsoCommand::Link(name("alice"), "2".into()))).unwrap();
+    assert_eq!(logins(&follower, "alice"), 0, "the earlier subject has lost its logins");
     follower.apply(sign_in("2", "alice", &["default"], 3)).unwrap();
     assert!(follower.apply(sign_in("1", "alice", &["default"], 4)).is_err());
 }

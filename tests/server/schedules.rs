@@ -59,6 +59,21 @@ fn a_wrong_schedule_is_refused_with_its_cause() {
 }
 
 #[test]
+fn a_schedule_whose_runs_cannot_start_says_so_at_once() {
+    let site = site(&[]);
+    let _agent = site.commands_agent("w");
+    let (_, _, said) = site.shell("sk submit huge --every 1h --cpus 999 -- true");
+    assert!(said.contains("warning: no run can start on this fleet"), "{said}");
+
+    site.prints("sk submit small --every 1h --time 2h -- true");
+    assert_eq!(site.ask(&["schedules", "get", "small"])["cannot_start"], Value::Null);
+    assert_eq!(site.prints("sk jobs list -o csv | wc -l"), "1");
+
+    site.prints("sk queues set default --time-max 1h");
+    assert!(site.must("schedules get small").contains("the time_max of queue `default`"));
+}
+
+#[test]
 fn a_command_gets_one_message_for_each_batch_and_none_is_lost_while_it_fails() {
     let folder = tempfile::tempdir().unwrap();
     let [config, messages, is_up] = ["server.toml", "messages", "up"].map(|name| folder.path().join(name));
@@ -98,6 +113,9 @@ fn a_cluster_without_a_receiver_says_so() {
         let (status, _, said) = site.shell(command);
         assert!(status == Some(0) && said.contains("no notification will be sent"), "{command}: {said}");
     }
+
+    let both_streams = site.prints("sk slurm sbatch --parsable --mail-type=FAIL --wrap true 2>&1");
+    assert!(both_streams.parse::<u64>().is_ok(), "{both_streams}");
 }
 
 #[test]

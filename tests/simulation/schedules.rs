@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use slotkeeper::domain::{Command, JobId, LogicalTime, Outcome, State};
+use slotkeeper::domain::{Command, FeatureLevel, JobId, LogicalTime, Outcome, State};
 use slotkeeper::testing::{BatchAction, BatchCommand, ExtendedCommand, Operation};
 use slotkeeper_model::domain::notifications::NotificationCommand;
 use slotkeeper_model::domain::schedules::{Recurrence, ScheduleAction};
@@ -135,6 +135,11 @@ fn step(domain: &mut Domain) {
 /// Users create the schedules, sign in and cancel each run. A receiver takes the oldest notification.
 fn requests_of_users(world: &mut World) -> Vec<Request> {
     let state = world.oracle.state();
+    if state.feature_level() < FeatureLevel::NEWEST {
+        let level = FeatureLevel::NEWEST;
+        return vec![released(Command::RaiseFeatureLevel { level, confirmed_in: state.session() })];
+    }
+
     let mut commands = Vec::new();
     for (phase_ms, name) in [0, PERIOD_MS / 2].into_iter().zip(SCHEDULES) {
         if !state.schedules().contains_key(&JobId::new(name).unwrap()) {
@@ -157,13 +162,16 @@ fn requests_of_users(world: &mut World) -> Vec<Request> {
     let active =
         state.jobs().iter().filter(|(_, job)| job.batch.as_ref().is_some_and(|own| own.ended_at.is_none()));
     let cancellations = active.map(|(id, _)| {
-        let command = Command::Batch(BatchCommand { job: id.clone(), action: BatchAction::Cancel });
-        let intent = slotkeeper::leader::Intent::Command(command);
-        Request::Submit(Box::new(slotkeeper::leader::Submission { key: None, intent }))
+        released(Command::Batch(BatchCommand { job: id.clone(), action: BatchAction::Cancel }))
     });
     commands
         .into_iter()
         .map(|command| Request::SubmitExtended(None, Box::new(command)))
         .chain(cancellations)
         .collect()
+}
+
+fn released(command: Command) -> Request {
+    let intent = slotkeeper::leader::Intent::Command(command);
+    Request::Submit(Box::new(slotkeeper::leader::Submission { key: None, intent }))
 }

@@ -22,8 +22,8 @@ pub struct ScheduleRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(max_length = 64)]
     pub zone: Option<String>,
-    /// What each run submits. It has a `batch`, whose `begin` is the earliest date of the first run. It has no
-    /// `job_id`, `allocation`, hold or dependency.
+    /// What each run submits. It has a `batch`, whose `begin` is the earliest date of the first run. It has
+    /// no `job_id`, `allocation`, hold or dependency.
     pub job: Submission,
 }
 
@@ -47,6 +47,9 @@ pub struct Schedule {
     /// The date of its next run; null while it is paused.
     #[schema(value_type = Option<String>, format = DateTime)]
     pub next_run_at: Option<Timestamp>,
+    /// Why a run could not start now, even on an empty fleet. A list and a stale read leave it out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cannot_start: Option<String>,
     /// The process of each task.
     pub launch: Option<Launch>,
     /// The events that each run reports.
@@ -130,6 +133,7 @@ impl Schedule {
             owner: schedule.spec.owner().map(|owner| owner.name.to_string()),
             paused: schedule.pause.as_ref().map(ToString::to_string),
             next_run_at: schedule.pause.is_none().then_some(Timestamp { unix_ms: schedule.next_ms }),
+            cannot_start: None,
             launch: batch.and_then(|(spec, _)| render::launch(spec.requirement.work.as_deref())),
             notify: batch
                 .map(|(_, options)| crate::notifications::event_names(&options.notify))

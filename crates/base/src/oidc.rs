@@ -10,8 +10,8 @@ use serde::de::DeserializeOwned;
 use crate::terminal::printable;
 use crate::tls::Authorities;
 
-/// Below the time limit of a command's request, so that the user learns the cause.
-const TIMEOUT: Duration = Duration::from_secs(4);
+/// A server gives up before the command that waits for it, so that the user learns the cause.
+pub const SERVER_TIMEOUT: Duration = Duration::from_secs(4);
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug, Clone, thiserror::Error)]
@@ -57,7 +57,7 @@ fn checked_url(text: &str) -> Result<Url, OidcError> {
 
 impl IdentityProvider {
     /// Without `ca_pem`, the client trusts the CAs of the system. It makes no connection yet.
-    pub fn new(issuer: &str, ca_pem: Option<&str>) -> Result<Self, OidcError> {
+    pub fn new(issuer: &str, ca_pem: Option<&str>, timeout: Duration) -> Result<Self, OidcError> {
         let url = checked_url(issuer)?;
         let authorities = match ca_pem {
             Some(pem) => {
@@ -70,7 +70,7 @@ impl IdentityProvider {
         let mut builder = Client::builder()
             .tls_backend_preconfigured(authorities.client_config())
             .redirect(Policy::none())
-            .timeout(TIMEOUT);
+            .timeout(timeout);
         if is_loopback(&url) {
             builder = builder.no_proxy();
         }

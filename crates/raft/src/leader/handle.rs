@@ -208,6 +208,12 @@ impl Leader {
         self.ask_at_once(|answer| Work::FirstThatNeverFits(jobs, answer)).await
     }
 
+    /// Why a run of the schedule would be refused, or would not fit the empty fleet.
+    #[doc(hidden)] // Internal.
+    pub async fn why_run_cannot_start(&self, schedule: JobId) -> Result<Option<String>, SubmitError> {
+        self.ask_at_once(|answer| Work::WhyRunCannotStart(schedule, answer)).await
+    }
+
     /// Passes a read barrier, and then queries the round loop.
     async fn ask<T>(
         &self,

@@ -128,6 +128,7 @@ fn described(schedule: &Schedule) -> String {
         .with_some("notify", (!schedule.notify.is_empty()).then(|| schedule.notify.join(",")))
         .with_some("next run", schedule.next_run_at.map(|date| local_date(schedule, date)))
         .with_some("paused", schedule.paused.as_ref())
+        .with_some("cannot start", schedule.cannot_start.as_ref())
         .with("runs", schedule.run_count)
         .with("skipped", schedule.skip_count);
     let mut parts = vec![details.render()];

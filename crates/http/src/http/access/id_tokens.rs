@@ -8,7 +8,7 @@ use jsonwebtoken::jwk::{Jwk, PublicKeyUse};
 use jsonwebtoken::{AlgorithmFamily, DecodingKey, Header, Validation};
 use serde::Deserialize;
 use serde_json::{Map, Value};
-use slotkeeper_base::oidc::{IdentityProvider, OidcError};
+use slotkeeper_base::oidc::{IdentityProvider, OidcError, SERVER_TIMEOUT};
 use slotkeeper_model::domain::sso::SsoSettings;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -138,7 +138,7 @@ async fn fetch(settings: &SsoSettings) -> Result<Vec<Jwk>, OidcError> {
         keys: Vec<Value>,
     }
 
-    let provider = IdentityProvider::new(&settings.issuer, settings.ca_pem.as_deref())?;
+    let provider = IdentityProvider::new(&settings.issuer, settings.ca_pem.as_deref(), SERVER_TIMEOUT)?;
     let KeySet { keys } = provider.get(&provider.discover().await?.jwks_uri).await?;
     // A key of an unknown kind must not hide the others.
     Ok(keys.into_iter().filter_map(|key| serde_json::from_value(key).ok()).collect())

@@ -1,7 +1,7 @@
 //! The rule of ownership: among tenants, only a user and that user's work change the user's objects.
 //!
-//! It covers jobs with their stored files, schedules, and elections with their records. A change of any of them
-//! can run a program as that user.
+//! It covers jobs with their stored files, schedules, and elections with their records. A change of any of
+//! them can run a program as that user.
 
 use std::fmt::Arguments;
 

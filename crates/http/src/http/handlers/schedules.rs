@@ -68,9 +68,8 @@ pub(crate) async fn get_schedule(
     query.finish()?;
     let name = path.get("name")?;
 
-    let state = app.state();
-    let schedule = visible(&state, &actor, &name)?;
-    Ok(Answer::read(state.revision(), shown(&state, &actor, &name, &schedule)))
+    let revision = app.state().revision();
+    Ok(Answer::read(revision, described(&app, &actor, &name).await?))
 }
 
 /// Creates a schedule (201), or replaces it for its future runs (200). It needs feature level 6.
@@ -105,7 +104,7 @@ pub(crate) async fn put_schedule(
     let _shares = if actor.is_tenant() { Some(shares::take_schedule(&app, &name, &spec)?) } else { None };
     let action = ScheduleAction::Put { spec: Arc::new(spec), next_ms, must_be_new: is_new };
     let written = submit(&app, key, &name, action).await?;
-    Ok(answer(&app, &actor, &name, &written)?.created(is_new))
+    Ok(answer(&app, &actor, &name, &written).await?.created(is_new))
 }
 
 async fn spec_of(app: &App, actor: &Actor, request: ScheduleRequest) -> Result<ScheduleSpec, Refusal> {
@@ -186,7 +185,7 @@ pub(crate) async fn pause_schedule(
     changeable(&app, &actor, &name).await?;
 
     let written = submit(&app, key, &name, ScheduleAction::Pause("by `schedules pause`".into())).await?;
-    answer(&app, &actor, &name, &written)
+    answer(&app, &actor, &name, &written).await
 }
 
 /// Resumes a schedule at its next date. The dates of the pause get no run.
@@ -205,7 +204,7 @@ pub(crate) async fn resume_schedule(
     let next_ms = calendar.upcoming_run(&schedule, app.services.clock.wall_ms())?;
 
     let written = submit(&app, key, &name, ScheduleAction::Resume { next_ms }).await?;
-    answer(&app, &actor, &name, &written)
+    answer(&app, &actor, &name, &written).await
 }
 
 /// Submits a run now, also while the schedule is paused. It is refused while another run is active.
@@ -257,15 +256,23 @@ async fn submit(
     app.submit_request(key, Request::Apply(ExtendedCommand::Schedule(name.clone(), action).into())).await
 }
 
-fn answer(
+async fn answer(
     app: &App,
     actor: &Actor,
     name: &ScheduleName,
     written: &Written,
 ) -> Result<Answer<Schedule>, Refusal> {
-    let state = app.state();
-    let schedule = visible(&state, actor, name)?;
-    Ok(Answer::written(written.revision, written.replayed, shown(&state, actor, name, &schedule)))
+    Ok(Answer::written(written.revision, written.replayed, described(app, actor, name).await?))
+}
+
+/// One schedule, with the scheduler's opinion of its next run.
+async fn described(app: &App, actor: &Actor, name: &ScheduleName) -> Result<Schedule, Refusal> {
+    let mut body = {
+        let state = app.state();
+        shown(&state, actor, name, &*visible(&state, actor, name)?)
+    };
+    body.cannot_start = app.services.leader.why_run_cannot_start(name.clone()).await.unwrap_or_default();
+    Ok(body)
 }
 
 fn shown(state: &DomainState, actor: &Actor, name: &ScheduleName, schedule: &domain::Schedule) -> Schedule {

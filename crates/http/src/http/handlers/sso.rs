@@ -8,7 +8,7 @@ use axum::extract::State;
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::invitations::InvitationAccepted;
 use slotkeeper_api::sso::{ID_TOKEN_BYTES_MAX, Sso, SsoLogin, SsoProvider, SsoSettings};
-use slotkeeper_base::oidc::{IdentityProvider, OidcError};
+use slotkeeper_base::oidc::{IdentityProvider, OidcError, SERVER_TIMEOUT};
 use slotkeeper_model::domain::sso::{self as domain, SSO_LOGIN_MS, SignIn, SsoCommand};
 use slotkeeper_model::domain::{ExtendedCommand, FeatureLevel, LogicalTime, Name, NewToken, RequestKey};
 use slotkeeper_raft::leader::Request;
@@ -59,7 +59,8 @@ pub(crate) async fn put_sso(
         settings(&app).is_ok_and(|old| old.issuer == new.issuer && old.ca_pem == new.ca_pem);
     if !is_same_provider {
         let invalid = |error: OidcError| Refusal::invalid("issuer", error.to_string());
-        let provider = IdentityProvider::new(&new.issuer, new.ca_pem.as_deref()).map_err(invalid)?;
+        let provider =
+            IdentityProvider::new(&new.issuer, new.ca_pem.as_deref(), SERVER_TIMEOUT).map_err(invalid)?;
         provider.discover().await.map_err(invalid)?;
     }
 

@@ -1,7 +1,7 @@
 //! Applies the commands of schedules. One command submits a run and advances its schedule, so no failover can
 //! come between the two.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::Transaction;
@@ -13,11 +13,30 @@ use crate::domain::schedules::{
 };
 use crate::domain::{
     BatchOptions, ExtendedReply, JobId, JobSubmission, Name, QueueName, Rejection, Reply, StaleDecision,
-    limits,
+    State, limits,
 };
 
 const MISSED: &str =
     "the cluster was unavailable, or its clock jumped; one run was made up for all missed dates";
+
+impl State {
+    /// A copy of the state in which the schedule has just submitted a run, and the job of that run.
+    pub(crate) fn with_trial_run(&self, schedule: &Schedule) -> Result<(Self, JobId), Rejection> {
+        let mut state = self.clone();
+        let mut transaction = Transaction {
+            state: &mut state,
+            revision: self.revision(),
+            events: &mut Vec::new(),
+            changed_batches: BTreeSet::new(),
+            changed_notices: BTreeSet::new(),
+        };
+
+        let job = JobId::new(&transaction.next_job_number().to_string()).expect("a number is an id");
+        transaction.submit_run(schedule, &job)?;
+        transaction.settle_batches();
+        Ok((state, job))
+    }
+}
 
 impl Transaction<'_> {
     pub(super) fn schedule_command(

@@ -104,11 +104,17 @@ impl Transaction<'_> {
 
         let identity: Identity = (Arc::clone(&settings.issuer), Arc::clone(subject));
         let earlier = sso.people.iter().find(|(_, known)| *known == name).map(|(earlier, _)| earlier.clone());
-        let people = &mut self.state.extension.sso.people;
-        if let Some(earlier) = earlier {
-            people.remove(&earlier);
+        if earlier.as_ref() == Some(&identity) {
+            return Ok(());
         }
-        people.insert(identity, name.clone());
+
+        // A subject that has signed in under a replaced link must not go on as that person.
+        for replaced in earlier.iter().chain([&identity]) {
+            if let Some(person) = self.state.extension.sso.people.remove(replaced) {
+                self.revoke_logins(&person, 0, self.state.now);
+            }
+        }
+        self.state.extension.sso.people.insert(identity, name.clone());
         Ok(())
     }
 }

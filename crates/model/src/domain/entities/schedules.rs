@@ -1,6 +1,7 @@
 //! Schedules: batches that the leader submits again and again (ADR 53).
 //!
-//! All dates are milliseconds since the Unix epoch. The state knows no calendar, so the leader names each date.
+//! All dates are milliseconds since the Unix epoch. The state knows no calendar, so the leader names each
+//! date.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,7 +22,8 @@ pub const SCHEDULE_NAME_BYTES_MAX: usize = limits::NAME_BYTES_MAX - 28;
 /// A schedule remembers so many runs, and as many skipped ones.
 pub const RUNS_KEPT: usize = 10;
 const CAUSE_BYTES_MAX: usize = 256;
-pub(in crate::domain) const SPANS_MAX: usize = 8;
+/// A schedule loses present dates only if wrong clocks have left this many spans in the future.
+pub(in crate::domain) const SPANS_MAX: usize = 64;
 /// So long a schedule remembers the dates that it has served under a wrong clock.
 const SPAN_KEPT_MS: u64 = 7 * 86_400_000;
 

@@ -8,7 +8,7 @@ use super::pass::Inputs;
 use super::preemption::victims_for;
 use crate::domain::{
     AllocationId, AllocationMode, Job, JobId, LogicalTime, Preemption, Queue, QueuePhase, Reclaim,
-    RefusalCount, Rejection, RequirementName, State,
+    RefusalCount, Rejection, RequirementName, Resource, State,
 };
 use crate::scheduler::blocklist::Blocklist;
 use crate::scheduler::exact::OUT_OF_BUDGET;
@@ -96,6 +96,14 @@ impl Cause {
 type Finding = (Cause, String, Vec<RefusalCount>);
 
 fn exceeded_limit(state: &State, job: &Job, parts: &[Part<'_>]) -> Option<String> {
+    // What such a maximum leaves now would suggest that the job only has to wait.
+    let is_too_low = |(_, resource, ceiling): &(_, Resource, u64)| *ceiling < least_cost(parts, resource);
+    if let Some((queue, resource, ceiling)) = state.owner_ceilings(job).find(is_too_low) {
+        let wanted = resource.format(least_cost(parts, &resource));
+        let ceiling = resource.format(ceiling);
+        return Some(format!("wants {wanted} {resource}; the owner_maximum of queue `{queue}` is {ceiling}"));
+    }
+
     let limit = tightest_limit(state, job, parts)?;
     Some(format!(
         "wants {} {}; {limit}",
@@ -156,6 +164,15 @@ impl Scheduler {
             exceeded_limit(state, job, &[part]).filter(|_| self.exceeds_empty_quota(state, job, &[part]));
         let cause = limit.or_else(|| self.never_fits(inputs, job, &part))?;
         Some([cause].into_iter().chain(describe_pools(state, part, now)).collect::<Vec<_>>().join("; "))
+    }
+
+    /// Why a run of the schedule would be refused now, or would not fit the empty fleet.
+    #[doc(hidden)] // Internal.
+    pub fn why_run_cannot_start(&mut self, state: &State, now: LogicalTime, name: &JobId) -> Option<String> {
+        match state.with_trial_run(state.schedules().get(name)?) {
+            Ok((trial, job)) => self.why_never_fits(&trial, now, &job),
+            Err(rejection) => Some(rejection.to_string()),
+        }
     }
 
     /// Explains one job.

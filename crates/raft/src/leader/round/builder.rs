@@ -179,6 +179,11 @@ impl BatchBuilder {
                 let _ = answer.send(Ok(jobs.into_iter().find_map(judge)));
                 Ok(())
             }
+            Work::WhyRunCannotStart(name, answer) => {
+                let state = self.speculation.state();
+                let _ = answer.send(Ok(self.scheduler.why_run_cannot_start(state, draft.time(state), &name)));
+                Ok(())
+            }
             Work::Explain(job, answer) => {
                 let (failures, state) = (self.session.start_failures(), self.speculation.state());
                 let explanation =

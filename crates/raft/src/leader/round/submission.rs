@@ -146,6 +146,8 @@ pub(crate) enum Work {
     Explain(JobId, oneshot::Sender<Result<Result<Explanation, Rejection>, SubmitError>>),
     /// Whether a job would fit the empty fleet.
     FirstThatNeverFits(Vec<JobId>, oneshot::Sender<Result<Option<(JobId, String)>, SubmitError>>),
+    /// Whether a run of the schedule with this name could start.
+    WhyRunCannotStart(JobId, oneshot::Sender<Result<Option<String>, SubmitError>>),
 }
 
 impl Work {
@@ -161,6 +163,9 @@ impl Work {
                 let _ = answer.send(Err(error));
             }
             Self::FirstThatNeverFits(_, answer) => {
+                let _ = answer.send(Err(error));
+            }
+            Self::WhyRunCannotStart(_, answer) => {
                 let _ = answer.send(Err(error));
             }
             Self::Plan(question) => {

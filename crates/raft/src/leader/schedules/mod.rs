@@ -1,7 +1,7 @@
 //! The leader submits the runs of schedules when they are due (ADR 53).
 //!
-//! It only proposes. The state accepts a run only for the schedule's next date, so a command that is repeated,
-//! or that comes from a deposed leader, changes nothing.
+//! It only proposes. The state accepts a run only for the schedule's next date, so a command that is
+//! repeated, or that comes from a deposed leader, changes nothing.
 
 mod calendar;
 

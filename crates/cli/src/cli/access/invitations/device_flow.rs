@@ -8,13 +8,15 @@ use slotkeeper_base::oidc::{IdentityProvider, OidcError};
 use slotkeeper_base::terminal::printable;
 use tokio::time::Instant;
 
+use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::cli::output::printer::Printer;
 
 const GRANT_TYPE: &str = "urn:ietf:params:oauth:grant-type:device_code";
 /// The default pause between two polls, and what `slow_down` adds to it.
 const INTERVAL_SECONDS: u32 = 5;
+/// The poll that gets the tokens uses up the code, so it must not be given up early.
+const TIMEOUT_MIN: Duration = Duration::from_secs(30);
 
 #[derive(Deserialize)]
 #[serde(untagged)]
@@ -52,8 +54,9 @@ fn refused(error: &str, description: Option<&str>) -> Failure {
     Failure::new(Exit::Refused, format!("the identity provider has refused the login: {cause}"))
 }
 
-pub(super) async fn id_token(settings: &SsoProvider, printer: Printer) -> Result<String, Failure> {
-    let provider = IdentityProvider::new(&settings.issuer, settings.ca_pem.as_deref())?;
+pub(super) async fn id_token(settings: &SsoProvider, context: &Context) -> Result<String, Failure> {
+    let timeout = context.deadline.max(TIMEOUT_MIN);
+    let provider = IdentityProvider::new(&settings.issuer, settings.ca_pem.as_deref(), timeout)?;
     let endpoints = provider.discover().await?;
 
     let form = [("client_id", settings.client_id.as_str()), ("scope", &settings.scope)];
@@ -67,7 +70,7 @@ pub(super) async fn id_token(settings: &SsoProvider, printer: Printer) -> Result
 
     let page = authorization.verification_uri_complete.as_ref().unwrap_or(&authorization.verification_uri);
     let code = printable(&authorization.user_code);
-    printer.talk(&format!("Open {} in a browser, and confirm the code {code}", printable(page)));
+    context.printer.talk(&format!("Open {} in a browser, and confirm the code {code}", printable(page)));
     poll(&provider, &endpoints.token_endpoint, &settings.client_id, &authorization).await
 }
 
@@ -82,16 +85,25 @@ async fn poll(
     let deadline = Instant::now() + Duration::from_secs(authorization.expires_in.into());
     let mut interval_seconds = authorization.interval.unwrap_or(INTERVAL_SECONDS).max(1);
 
+    let mut outage = None;
     while Instant::now() < deadline {
         tokio::time::sleep(Duration::from_secs(interval_seconds.into())).await;
-        match provider.post(endpoint, &form).await? {
-            Answer::Granted(Tokens { id_token }) => return Ok(id_token),
-            Answer::Refused { error, error_description } => match error.as_str() {
+        outage = None;
+        match provider.post(endpoint, &form).await {
+            // The code stays valid during a short outage, and the user may be confirming it.
+            Err(error) => {
+                outage = Some(error);
+                interval_seconds = interval_seconds.saturating_add(1);
+            }
+            Ok(Answer::Granted(Tokens { id_token })) => return Ok(id_token),
+            Ok(Answer::Refused { error, error_description }) => match error.as_str() {
                 "authorization_pending" => {}
                 "slow_down" => interval_seconds = interval_seconds.saturating_add(INTERVAL_SECONDS),
                 _ => return Err(refused(&error, error_description.as_deref())),
             },
         }
     }
-    Err(Failure::new(Exit::Refused, "the code has expired").with_hint("run the command again"))
+
+    let expired = || Failure::new(Exit::Refused, "the code has expired").with_hint("run the command again");
+    Err(outage.map_or_else(expired, Failure::from))
 }

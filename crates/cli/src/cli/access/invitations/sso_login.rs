@@ -15,7 +15,8 @@ use crate::cli::context::{Context, client_of};
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 
-/// The file in a context that names its user, if single sign-on has made it. A later login replaces its token.
+/// The file in a context that names its user, if single sign-on has made it. A later login replaces its
+/// token.
 const SSO_USER_FILE: &str = "sso";
 
 /// Where the cluster is, and whom to trust there.
@@ -36,7 +37,7 @@ pub(super) async fn run(name: Option<&str>, context: &Context) -> Result<(), Fai
     let addresses = target.servers.iter().map(|server| credentials.with_scheme(server)).collect();
     let client = client_of(addresses, context.deadline, credentials)?;
 
-    let id_token = device_flow::id_token(&client.sso_provider().await?, context.printer).await?;
+    let id_token = device_flow::id_token(&client.sso_provider().await?, context).await?;
     let token = Secret::generate();
     let accepted = client.sso_login(&SsoLogin { id_token, token: token.clone() }).await;
     let mut accepted = accepted.map_err(|error| Failure { hint: None, ..error.into() })?;

@@ -1,5 +1,8 @@
 //! `--mail-type` and `--mail-user` become notifications. They never keep a job from being submitted.
 
+use std::io::{IsTerminal as _, stderr, stdout};
+
+use rustix::fs::fstat;
 use slotkeeper_api::batches::BatchRequest;
 use slotkeeper_api::notifications::NotifyEvent::{self, Begin, End, Fail};
 use slotkeeper_base::terminal::printable;
@@ -41,6 +44,9 @@ pub(super) fn add_to(request: &mut BatchRequest, given: &ParsedOptions) {
 
 /// Also warns without a terminal, because a user who relies on a mail would otherwise wait for it.
 pub(super) fn warn_of_missing_mail(given: &ParsedOptions, is_accepted: bool) {
+    if program_reads_both_streams() {
+        return;
+    }
     if !is_accepted && !wanted_events(given).is_empty() {
         return say(&format!("warning: --mail-type has no effect: {NO_RECEIVER}"));
     }
@@ -53,4 +59,10 @@ pub(super) fn warn_of_missing_mail(given: &ParsedOptions, is_accepted: bool) {
             printable(&unsupported.join(","))
         ));
     }
+}
+
+/// Some clients read the job's id from standard output and standard error together.
+fn program_reads_both_streams() -> bool {
+    let (Ok(output), Ok(errors)) = (fstat(stdout()), fstat(stderr())) else { return false };
+    (output.st_dev, output.st_ino) == (errors.st_dev, errors.st_ino) && !stderr().is_terminal()
 }

@@ -369,7 +369,7 @@ async fn add_dependencies(
             _ if item == "singleton" => {
                 let selection = Selection {
                     names: job.name.iter().cloned().collect(),
-                    users: Users::own(),
+                    users: Users::caller(),
                     ..Selection::default()
                 };
                 request

@@ -63,7 +63,7 @@ pub(crate) struct Submit {
     /// How often a failed task, or a failed gang, runs again [default: 0]
     #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
     retries: Option<u32>,
-    /// Stop the batch when so many tasks have failed
+    /// Stop the batch when this many tasks have failed
     #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
     max_failures: Option<u32>,
     /// Start only after this job has succeeded; may be repeated
@@ -270,6 +270,10 @@ async fn put_schedule(given: Submission, every: String, context: &Context) -> Re
     let schedule = context.client.put_schedule(name.as_str(), &request).await;
     let schedule = schedule.map_err(|error| given.source.failure(error, schedules::failure))?;
     context.printer.done(&schedule, &schedules::summary(&schedule));
+    if let Some(cause) = &schedule.cannot_start {
+        let cause = slotkeeper_base::terminal::printable(cause);
+        context.printer.talk(&format!("warning: no run can start on this fleet: {cause}"));
+    }
     warn_if_not_notified(&given.request, &schedule.notify, context);
     Ok(())
 }
