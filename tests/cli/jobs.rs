@@ -122,7 +122,7 @@ async fn delete_says_what_it_did_and_leaves_standard_output_to_data() {
     let answer = json!({"job_id": "wordcount", "revision": 21});
     let server = one("DELETE /v1/jobs/wordcount", Reply::ok(answer.clone())).await;
     let deleted = run(&server, &["jobs", "delete", "wordcount", "--yes"]).await;
-    deleted.assert_status(0).assert_out(&[]).assert_err(&["job `wordcount` is ended (revision 21)"]);
+    deleted.assert_status(0).assert_out(&[]).assert_err(&["job `wordcount` is terminated (revision 21)"]);
     let in_json = run(&server, &["jobs", "delete", "wordcount", "--yes", "--output", "json"]).await;
     in_json.assert_status(0).assert_err(&[]);
     assert_eq!(in_json.json(), answer);

@@ -19,7 +19,7 @@ async fn help_with(verb: &str, flag: &str) -> String {
 }
 
 fn verbs_in(help: &str) -> Vec<&str> {
-    let is_heading = |line: &str| line == "Commands:" || line.ends_with(" commands:");
+    let is_heading = |line: &str| line.starts_with("Commands") && line.ends_with(':');
     let lists = help.split("\n\n").filter(|section| section.lines().next().is_some_and(is_heading));
     let listed = lists.flat_map(str::lines);
     // A wrapped description is indented further.

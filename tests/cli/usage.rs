@@ -41,7 +41,7 @@ async fn what_can_not_be_meant_ends_with_2_and_says_why_on_standard_error() {
 async fn help_and_version_are_what_was_asked_for() {
     let help = run_alone(&["--help"]).await;
     help.assert_status(0).assert_err(&[]);
-    assert!(help.out.contains("\nMonitoring commands:\n  status "), "{}", help.out);
+    assert!(help.out.contains("\nCommands for anyone who monitors the cluster:\n  status "), "{}", help.out);
     assert!(help.out.contains("Exit status: 0 done, 1 refused, 2 usage, 3 unavailable"));
     run_alone(&["--version"])
         .await

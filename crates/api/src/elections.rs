@@ -17,7 +17,7 @@ pub struct Campaign {
     /// How long the lease lasts without a renewal, `100ms` to `1h`. Within a term it only gets longer.
     #[schema(value_type = String)]
     pub lease: DurationText,
-    /// How long to wait for another candidate's lease to end, at most `60s`; default `0s`.
+    /// How long to wait for another candidate's lease to expire, at most `60s`; default `0s`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub wait: Option<DurationText>,

@@ -52,7 +52,7 @@ pub struct CreateInvitation {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub queues: Vec<QueueName>,
-    /// How long it works; by default 24 hours.
+    /// How long the invitation is valid; by default 24 hours.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub ttl: Option<DurationText>,

@@ -110,7 +110,7 @@ impl LauncherOffers {
     pub fn command_launcher(&self) -> Result<Name, String> {
         match self.any_command.as_slice() {
             [only] => Ok(only.clone()),
-            [] => Err("no agent runs any command for this queue; start one with `--allow-commands`, or name a launcher"
+            [] => Err("no agent allows arbitrary commands for this queue; start one with `--allow-commands`, or name a launcher"
                 .to_owned()),
             several => {
                 let names: Vec<_> = several.iter().map(Name::as_str).collect();

@@ -65,11 +65,13 @@ pub struct PatchUser {
     #[serde(deserialize_with = "optional_name")]
     #[schema(value_type = Option<String>)]
     pub unix_user: Option<Name>,
-    /// `true` revokes the user's tokens and invitations, and pauses the user's schedules. `false` undoes none of that.
+    /// `true` revokes the user's tokens and invitations, and pauses the user's schedules. `false` undoes none
+    /// of that.
     pub disabled: Option<bool>,
     /// Whether to cancel the user's batches and delete the user's other jobs.
     pub cancel_jobs: bool,
-    /// Lets the user sign in as this subject of the identity provider. It cannot be combined with other members.
+    /// Lets the user sign in as this subject of the identity provider. It cannot be combined with other
+    /// members.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(max_length = 1_024)]
     pub sso_subject: Option<String>,

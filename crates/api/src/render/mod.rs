@@ -181,7 +181,7 @@ pub fn reason_detail(reason: &EndReason) -> Option<String> {
                 format!("the job was below its minimum, and the slot completes job `{}`", revocation.for_job)
             }
         },
-        EndReason::MaxDuration => "its time limit was over".to_owned(),
+        EndReason::MaxDuration => "it exceeded its time limit".to_owned(),
         EndReason::GangStopped(attempt) => format!("another member of the gang has ended attempt {attempt}"),
         EndReason::SlotStuck => {
             "work that could not be stopped occupies the slot or its resources".to_owned()

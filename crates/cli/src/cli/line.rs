@@ -48,7 +48,7 @@ use crate::cli::workload::logs::Logs;
 use crate::cli::workload::run::Run;
 use crate::cli::workload::wait::Wait;
 
-/// A highly available resource manager: TaskManagers offer slots, jobs hold them
+/// Slotkeeper is a highly available ResourceManager, modelled on Apache Flink's, with an openraft log in sled
 #[derive(Debug, clap::Parser)]
 #[command(
     name = "slotkeeper",
@@ -84,7 +84,7 @@ pub(super) enum Verb {
         verb: TaskManagers,
     },
     Launchers(crate::cli::workload::launchers::ListLaunchers),
-    /// Create, show and end jobs
+    /// Create, show, cancel and delete jobs
     Jobs {
         #[command(subcommand)]
         verb: Jobs,

@@ -82,7 +82,8 @@ fn named_amounts<T: DeserializeOwned>(given: Vec<(String, Value)>) -> Result<T, 
     from_members(members)
 }
 
-/// A profile or a ceiling in a file that people write: the text of the option, or an object with its spellings.
+/// A profile or a ceiling in a file that people write: the text of the option, or an object with its
+/// spellings.
 pub(super) struct TypedAmounts<T>(pub(super) T);
 
 impl<'de, T: DeserializeOwned + Default> Deserialize<'de> for TypedAmounts<T> {

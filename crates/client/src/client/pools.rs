@@ -64,7 +64,7 @@ impl Client {
         self.call(Request::new(Method::Put, Target::new(&["v1", "pools", name])?).with_body(pool)?).await
     }
 
-    /// Deletes a pool; its workers drain and end.
+    /// Deletes a pool; its workers are drained and terminated.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -81,7 +81,7 @@ impl Client {
         self.call(Request::new(Method::Post, target).repeatable()).await
     }
 
-    /// Forgets a stopping worker that its provider cannot end.
+    /// Forgets a stopping worker that its provider cannot terminate.
     ///
     /// # Errors
     /// See [`ClientError`].

@@ -68,8 +68,8 @@ pub(crate) struct Limit<'a> {
 }
 
 impl Limit<'_> {
-    /// Whether other jobs can have room under it while this job has none. Such a limit is no reason to reserve
-    /// or to preempt.
+    /// Whether other jobs can have room under it while this job has none. Such a limit is no reason to
+    /// reserve or to preempt.
     pub(crate) fn spares_other_jobs(&self) -> bool {
         self.kind == LimitKind::RunningJobs || self.owner.is_some()
     }

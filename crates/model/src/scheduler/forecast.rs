@@ -36,12 +36,21 @@ impl<'a> Placer<'a> {
     ) -> Vec<AllocationId> {
         let mut spared = Vec::new();
         for index in (0..units.len()).rev() {
-            let slots = units[index].iter().filter_map(|id| self.state.allocations().get(id));
-            let restored: Vec<_> = slots.take_while(|slot| future.undo_end(slot)).collect();
-            if restored.len() == units[index].len() && self.fits_in(future, parts) {
+            let mut restored = Vec::new();
+            for allocation in units[index].iter().filter_map(|id| self.state.allocations().get(id)) {
+                if !future.undo_end(allocation) {
+                    break;
+                }
+                restored.push(allocation);
+            }
+
+            let is_whole_unit_restored = restored.len() == units[index].len();
+            if is_whole_unit_restored && self.fits_in(future, parts) {
                 spared.extend(units.remove(index));
             } else {
-                restored.into_iter().for_each(|slot| future.assume_end(slot));
+                for allocation in restored {
+                    future.assume_end(allocation);
+                }
             }
         }
         spared

@@ -75,7 +75,7 @@ pub struct LeaseMetrics {
     pub heartbeats_refused: Counter,
     /// TaskManagers that were declared lost.
     pub task_managers_expired: Counter,
-    /// Jobs that were ended by their lease.
+    /// Jobs that were terminated because their lease expired.
     pub jobs_expired: Counter,
     /// 1 while so many TaskManagers are due at once that none is declared lost.
     pub mass_loss_guard: Gauge,
@@ -90,7 +90,7 @@ impl LeaseMetrics {
             heartbeats_refused: to.counter("heartbeats_refused", "Heartbeats that were refused"),
             task_managers_expired: to
                 .counter("task_managers_expired", "TaskManagers that were declared lost"),
-            jobs_expired: to.counter("jobs_expired", "Jobs that were ended by their lease"),
+            jobs_expired: to.counter("jobs_expired", "Jobs that were terminated because their lease expired"),
             mass_loss_guard: to.gauge(
                 "mass_loss_guard_active",
                 "1 while too many TaskManagers are due at once and none is declared lost",

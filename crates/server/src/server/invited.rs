@@ -43,7 +43,7 @@ pub(crate) type GivenInvitation = Option<Result<InvitationLine, String>>;
 #[derive(Debug, Clone, Default, clap::Args, Deserialize)]
 #[serde(default)]
 pub struct InvitationOptions {
-    /// Found a secured cluster with its own CA, and write `admin.invite` into the data directory
+    /// Create a secured cluster with its own CA, and write `admin.invite` into the data directory
     #[arg(long, env = "SLOTKEEPER_INIT", value_parser = clap::builder::BoolishValueParser::new())]
     pub(super) init: bool,
     /// File with an invitation from `slotkeeper invite server`; SLOTKEEPER_INVITE may hold the invitation itself
@@ -181,11 +181,12 @@ impl InvitationOptions {
                 || refused("--tls-cert", "excludes --init and an invitation, which make the certificates");
             return if conflicts { Err(conflict().into()) } else { Ok(()) };
         }
+
         match invitation {
-            _ if self.init => self.found(&ca, is_new, config)?,
+            _ if self.init => self.create_cluster(&ca, is_new, config)?,
             // An earlier start has accepted an invitation, and may not have joined yet.
             Some(invitation) if is_new => match accept(invitation, &ca, config).await {
-                Err(error) if ca.exists() && ca.0.exists() => {
+                Err(error) if ca.exists() && ca.has_join_token() => {
                     logging::warn!(%error, "joining as at the earlier start")
                 }
                 accepted => accepted?,
@@ -202,6 +203,7 @@ impl InvitationOptions {
             }
             _ => {}
         }
+
         if !ca.exists() {
             let problem = format!(
                 "this cluster is secured; copy its ca.pem and ca-key.pem into {}, or make a new CA with --init \
@@ -214,7 +216,8 @@ impl InvitationOptions {
                 Ok(())
             };
         }
-        if ca.0.exists() {
+
+        if ca.has_join_token() {
             let servers = ca.0.servers().map_err(|error| refused("--data-dir", error))?;
             config.start = ClusterStart::Join(servers.join(","));
             security.join_token_file = Some(ca.0.token_file());
@@ -222,6 +225,7 @@ impl InvitationOptions {
             // The replacement is done.
             config.replace = None;
         }
+
         security.auth.get_or_insert(AuthMode::Required);
         security.tls_ca = Some(ca.0.ca_file());
         security.tls_cert = Some(ca.server_file());
@@ -230,7 +234,12 @@ impl InvitationOptions {
         Ok(())
     }
 
-    fn found(&mut self, ca: &OwnCa, is_new: bool, config: &mut ServerConfig) -> Result<(), ServerError> {
+    fn create_cluster(
+        &mut self,
+        ca: &OwnCa,
+        is_new: bool,
+        config: &mut ServerConfig,
+    ) -> Result<(), ServerError> {
         if is_new {
             config.start = ClusterStart::InitialCluster(vec![config.peer.advertise.clone()]);
         }

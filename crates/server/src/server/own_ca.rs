@@ -48,6 +48,11 @@ impl OwnCa {
         self.key_file().exists()
     }
 
+    /// Whether the server has accepted an invitation, and still holds the token with which it joins.
+    pub(super) fn has_join_token(&self) -> bool {
+        self.0.exists()
+    }
+
     /// Whether the server must not start without a CA.
     pub(super) fn is_needed(&self) -> bool {
         self.marker().exists()

@@ -79,7 +79,7 @@ pub fn install() {
             http::is_contained() || slotkeeper_model::solver::is_contained(),
         ) {
             Reaction::EndForDisk(error) => {
-                logging::error!(%error, status = error.exit_status(), "the server ends");
+                logging::error!(%error, status = error.exit_status(), "the server exits");
                 end(error.exit_status());
             }
             Reaction::GoOn(what) => {

@@ -43,7 +43,7 @@ pub fn run_with(options: ServerOptions, mut extensions: Extensions) -> Result<()
     let ended = runtime.block_on(serve(config, invitation, deps, extensions));
     match &ended {
         Ok(()) => logging::info!(status = exit::CLEAN, "the server has stopped"),
-        Err(error) => logging::error!(%error, status = error.exit_status(), "the server ends"),
+        Err(error) => logging::error!(%error, status = error.exit_status(), "the server exits"),
     }
     serving.shutdown_timeout(THREADS_DEADLINE);
     runtime.shutdown_timeout(THREADS_DEADLINE);

@@ -39,7 +39,7 @@ pub(crate) enum Tokens {
     },
     /// List tokens, without their texts
     List,
-    /// Revoke a token, and end its open streams
+    /// Revoke a token, and close its open streams
     #[command(alias = "delete")]
     Revoke {
         /// The token's id, or at least four digits of its start

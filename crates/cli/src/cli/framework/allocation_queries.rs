@@ -19,7 +19,7 @@ pub(crate) enum Allocations {
     List(List),
     /// Show an allocation; for an ended one, the reason and the exit of its process
     Get {
-        /// Allocation id, or the unique start or end of a current one
+        /// Allocation id, or a unique prefix or suffix of a current one
         #[arg(value_name = "ALLOCATION", value_parser = prefix::allocation_text)]
         id: String,
     },

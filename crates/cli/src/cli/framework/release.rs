@@ -18,7 +18,7 @@ pub(crate) struct Release {
     /// Job id
     #[arg(value_name = "JOB")]
     job: String,
-    /// Allocation ids, or their unique starts or ends
+    /// Allocation ids, or their unique prefixes or suffixes
     #[arg(value_name = "ALLOCATION", required_unless_present = "all", value_parser = prefix::allocation_text)]
     allocations: Vec<String>,
     /// Release all of the job's allocations

@@ -1,4 +1,4 @@
-//! The program's help, with the commands grouped by task. clap itself has one heading for all commands.
+//! The program's help, with the commands grouped by who needs them. clap itself has one heading for all commands.
 
 use clap::error::ErrorKind;
 use clap::{Command, CommandFactory as _};
@@ -6,19 +6,38 @@ use clap::{Command, CommandFactory as _};
 use super::Line;
 
 const GROUPS: [(&str, &[&str]); 10] = [
+    ("Commands for users who log in", &["login", "logout", "contexts"]),
+    ("Commands for users who start jobs", &["submit", "run", "flink", "slurm", "schedules", "launchers"]),
     (
-        "Workload",
-        &["flink", "submit", "run", "slurm", "jobs", "schedules", "logs", "cp", "wait", "launchers"],
+        "Commands for users with running or finished jobs",
+        &["jobs", "wait", "logs", "cp", "shell", "exec", "port-forward"],
     ),
-    ("Interactive", &["shell", "exec", "port-forward"]),
-    ("Monitoring", &["status", "top", "events", "dashboard", "usage"]),
-    ("Framework", &["alloc", "release", "allocations", "requirements", "elections"]),
-    ("Capacity", &["task-managers", "queues", "pools", "workers", "yarn", "defrag"]),
-    ("Setup", &["dev", "server", "agent", "supervisor", "config", "tls"]),
-    ("Access", &["login", "logout", "contexts", "invite", "invitations", "users", "sso", "tokens"]),
-    ("Maintenance", &["settings", "store", "members", "transfer-leadership", "finalize-upgrade"]),
-    ("Backup and recovery", &["backup", "inspect", "restore", "recover"]),
-    ("Other", &["sim", "autoscale", "bench", "completion", "help"]),
+    ("Commands for anyone who monitors the cluster", &["status", "top", "events", "dashboard", "usage"]),
+    (
+        "Commands for operators who set up a cluster",
+        &["dev", "server", "agent", "supervisor", "config", "tls"],
+    ),
+    ("Commands for operators who manage access", &["invite", "invitations", "users", "sso", "tokens"]),
+    (
+        "Commands for operators who manage capacity",
+        &["task-managers", "queues", "pools", "workers", "yarn", "defrag"],
+    ),
+    (
+        "Commands for operators who maintain or recover a cluster",
+        &[
+            "settings",
+            "store",
+            "members",
+            "transfer-leadership",
+            "finalize-upgrade",
+            "backup",
+            "inspect",
+            "restore",
+            "recover",
+        ],
+    ),
+    ("Commands for authors of frameworks", &["alloc", "release", "allocations", "requirements", "elections"]),
+    ("Commands for planning, and other tools", &["sim", "autoscale", "bench", "completion", "help"]),
 ];
 
 /// Replaces clap's help with the grouped one, and leaves every other error as it is.
@@ -36,14 +55,14 @@ fn grouped() -> Command {
     let mut plain = Line::command();
     // Building adds the command `help`.
     plain.build();
-    let sections = GROUPS.map(|(task, names)| section(&plain, task, names)).join("\n");
+    let sections = GROUPS.map(|(heading, names)| section(&plain, heading, names)).join("\n");
     let usage = plain.render_usage();
     plain
         .mut_subcommands(|command| super::summaries::summarize(command).hide(true))
         .help_template(format!("{{about}}\n\n{}\n\n{sections}\n{{all-args}}{{after-help}}", usage.ansi()))
 }
 
-fn section(program: &Command, task: &str, names: &[&'static str]) -> String {
+fn section(program: &Command, heading: &str, names: &[&'static str]) -> String {
     let commands = names.iter().filter_map(|&name| {
         Some(Command::new(name).about(program.find_subcommand(name)?.get_about()?.clone()))
     });
@@ -51,7 +70,7 @@ fn section(program: &Command, task: &str, names: &[&'static str]) -> String {
     let mut list = Command::new("group")
         .disable_help_subcommand(true)
         .subcommands(commands)
-        .help_template(format!("{style}{task} commands:{style:#}\n{{subcommands}}"));
+        .help_template(format!("{style}{heading}:{style:#}\n{{subcommands}}"));
     list.render_help().ansi().to_string()
 }
 

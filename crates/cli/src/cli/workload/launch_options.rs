@@ -42,7 +42,7 @@ pub(crate) struct LaunchOptions {
     /// setting keep_for]
     #[arg(long, value_name = "DURATION", value_parser = DurationText::parse)]
     keep_for: Option<DurationText>,
-    /// End the allocation of a lost agent at once, although its work may run for `--keep-for`
+    /// Revoke the allocation of a lost agent at once, although its work may run for `--keep-for`
     #[arg(long, requires = "keep_for")]
     replace: bool,
     /// Arguments that are appended to the launcher's command; with `any_command`, the command itself

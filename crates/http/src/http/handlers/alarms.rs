@@ -1,4 +1,4 @@
-//! The alarms of the other members, and those for unfit servers, tokens that end soon, unhealthy
+//! The alarms of the other members, and those for unfit servers, tokens that expire soon, unhealthy
 //! TaskManagers and paused pools.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -115,7 +115,7 @@ fn token_alarm(app: &App) -> Option<Alarm> {
         ending.values().flatten().filter_map(|token| Some((token.expires_at?, token.hash.id()))).collect();
     let first = slotkeeper_api::render::wall_timestamp(ends.first()?.0);
     let detail = format!(
-        "tokens that end soon and have no successor: {}, the first at {first}; see `slotkeeper tokens list`",
+        "tokens that expire soon and have no successor: {}, the first at {first}; see `slotkeeper tokens list`",
         ends.len()
     );
     Some(Alarm { code: "token_expires".to_owned(), detail })

@@ -193,8 +193,8 @@ pub(crate) async fn list_workers(
     Ok(Answer::read(state.revision(), body))
 }
 
-/// Forgets a stopping worker that its provider cannot end. If the provider lists it later, it is ended as an
-/// orphan.
+/// Forgets a stopping worker that its provider cannot terminate. If the provider lists it later, it is
+/// terminated as an orphan.
 #[utoipa::path(delete, path = "/v1/workers/{worker_id}", tag = "Pools",
     params(("worker_id" = String, Path, description = "The worker")),
     responses((status = 200, body = TaskManagerChanged)))]

@@ -3,7 +3,7 @@
 //! A list takes the store's files in groups, oldest first, and each group in the order of the ids. The last
 //! group includes memory and all later files. So a job that moves to the store meanwhile is listed once.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::iter::Peekable;
 use std::ops::{Bound, RangeBounds as _};
@@ -34,6 +34,31 @@ pub(crate) struct Cursor {
     first: u64,
     end: Option<u64>,
     after: Option<JobId>,
+}
+
+impl Cursor {
+    /// Sets the end of the cursor's group, and returns those of its segments that still have jobs to list.
+    fn limit_to_group<'a>(&mut self, mut segments: Vec<&'a Arc<Segment>>) -> Vec<&'a Arc<Segment>> {
+        // The last group may grow while it is being listed.
+        let group_size = if self.after.is_none() { SEGMENTS_PER_GROUP } else { 8 * SEGMENTS_PER_GROUP };
+        let start_of_next_group = segments.get(group_size).map(|segment| segment.file.number);
+        self.end = self.end.into_iter().chain(start_of_next_group).min();
+
+        segments.retain(|segment| {
+            let is_in_group = self.end.is_none_or(|end| segment.file.number < end);
+            let has_later_ids = self.after.as_ref() < Some(&segment.ids.1);
+            is_in_group && has_later_ids
+        });
+        segments
+    }
+
+    /// Where the next page starts: after the last job of a full page, or else at the next group.
+    fn next(&self, last_of_full_page: Option<String>) -> Option<Self> {
+        match last_of_full_page {
+            Some(last) => Some(Self { after: last.parse().ok(), ..*self }),
+            None => self.end.map(|first| Self { first, ..Self::default() }),
+        }
+    }
 }
 
 impl FromStr for Cursor {
@@ -162,6 +187,17 @@ impl Found<'_> {
 type Source<'a> = Box<dyn Iterator<Item = (&'a JobId, Found<'a>)> + 'a>;
 type Ids<'a> = (Bound<&'a JobId>, Bound<&'a JobId>);
 
+fn in_file<'a>(
+    segment: &'a Segment,
+    file: &'a BTreeMap<JobId, Record>,
+    filter: &'a JobFilter,
+    ids: Ids<'a>,
+) -> Source<'a> {
+    let is_wanted = move |id: &JobId| (filter.ids.is_empty() || filter.ids.contains(id)) && segment.has(id);
+    let records = file.range::<JobId, _>(ids).filter(move |(id, _)| is_wanted(id));
+    Box::new(records.map(|(id, record)| (id, Found::Stored(record))))
+}
+
 fn in_memory<'a>(state: &'a State, filter: &'a JobFilter, ids: Ids<'a>) -> Vec<Source<'a>> {
     let history = state.history();
     let packed = |id| Some((id, Found::Packed(&history.jobs.get(id)?.summary)));
@@ -213,13 +249,8 @@ pub(crate) async fn list<T>(
     let state = app.state().without_indexes();
     let mut cursor =
         if let (Bound::Excluded(cursor), _) = page.range() { cursor.clone() } else { Cursor::default() };
-    let mut segments = filter.segments(&state, actor, cursor.first);
-    // The last group may grow while it is being listed.
-    let most = if cursor.after.is_none() { SEGMENTS_PER_GROUP } else { 8 * SEGMENTS_PER_GROUP };
-    cursor.end = cursor.end.into_iter().chain(segments.get(most).map(|next| next.file.number)).min();
-    segments.retain(|segment| {
-        cursor.end.is_none_or(|end| segment.file.number < end) && cursor.after.as_ref() < Some(&segment.ids.1)
-    });
+    let segments = cursor.limit_to_group(filter.segments(&state, actor, cursor.first));
+
     let mut reads = Vec::new();
     for segment in &segments {
         reads.push(super::read_segment(app, segment, filter.skips_lost));
@@ -227,13 +258,10 @@ pub(crate) async fn list<T>(
     let files = futures::future::try_join_all(reads).await?;
 
     let ids = (cursor.after.as_ref().map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-    let mut sources = if cursor.end.is_none() { in_memory(&state, filter, ids) } else { Vec::new() };
+    let is_last_group = cursor.end.is_none();
+    let mut sources = if is_last_group { in_memory(&state, filter, ids) } else { Vec::new() };
     for (segment, file) in segments.iter().zip(&files) {
-        let named =
-            file.range::<JobId, _>(ids).filter(|(id, _)| filter.ids.is_empty() || filter.ids.contains(*id));
-        sources.push(Box::new(
-            named.filter(|(id, _)| segment.has(id)).map(|(id, record)| (id, Found::Stored(record))),
-        ));
+        sources.push(in_file(segment, file, filter, ids));
     }
 
     let mut shown = None;
@@ -250,10 +278,6 @@ pub(crate) async fn list<T>(
         show(shown, id, shown.jobs().get(id)?)
     });
 
-    let next = match body.next_cursor {
-        Some(last) => Some(Cursor { after: last.parse().ok(), ..cursor }),
-        None => cursor.end.map(|first| Cursor { first, ..Cursor::default() }),
-    };
-    body.next_cursor = next.map(|next| next.to_string());
+    body.next_cursor = cursor.next(body.next_cursor).map(|next| next.to_string());
     Ok(Answer::read(state.revision(), body))
 }

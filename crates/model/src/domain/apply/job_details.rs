@@ -42,7 +42,7 @@ impl Transaction<'_> {
         if let Some(Some(name)) = &patch.name {
             check_job_name(name)?;
         }
-        // Her request may have been on its way when she was disabled.
+        // The request may have been on its way when the user was disabled.
         if let (Some(owner), true) = (&patch.owner, patch.is_owned_by_user) {
             self.check_enabled(owner)?;
         }

@@ -1,7 +1,7 @@
 //! Keeps the records of people, and their tokens in step with them.
 //!
-//! A *login* is a tenant's token that has the name of its user. It follows her queues; her other tokens only
-//! lose some.
+//! A *login* is a tenant's token that has the name of its user. It follows the user's queues; other tokens
+//! only lose some.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ impl Transaction<'_> {
         }
     }
 
-    /// Her record with the queues of `access` added.
+    /// The person's record with the queues of `access` added.
     pub(super) fn person_with(&self, name: &Name, access: &Access) -> Person {
         let mut person = self.state.people().get(name).map(|known| Person::clone(known)).unwrap_or_default();
         if let Access::Tenant(queues) = access {

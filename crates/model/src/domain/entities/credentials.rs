@@ -114,7 +114,7 @@ pub enum CredentialCommand {
     Accept(TokenHash, Acceptor, NewToken),
     /// Gives a token to the worker whose key has this hash.
     Renew(TaskManagerId, TokenHash, NewToken),
-    /// Changes a person, and her tokens, invitations and jobs with her.
+    /// Changes a person, together with that person's tokens, invitations and jobs.
     ChangePerson(#[serde(with = "level_5::variant")] Name, PersonPatch),
     /// Gives a free election name to a queue and a person.
     ClaimElection(#[serde(with = "level_5::variant")] ElectionName, QueueName, Name),

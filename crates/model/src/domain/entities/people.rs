@@ -16,9 +16,9 @@ pub(in crate::domain) const IS_DISABLED: &str = "is disabled; an admin ends that
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Person {
-    /// The first is her default.
+    /// The first is the default.
     pub queues: Vec<QueueName>,
-    /// `None` is her own name.
+    /// `None` stands for the person's name.
     pub unix_user: Option<Name>,
     pub is_disabled: bool,
 }
@@ -65,7 +65,7 @@ impl<'a> Application<'a> {
 }
 
 impl Invitation {
-    /// The person that it invites, with her rights.
+    /// The person that it invites, with that person's rights.
     pub fn person(&self) -> Option<(&Name, &Access)> {
         match &self.invitee {
             Invitee::Person { name, is_user: true, access } => Some((name, access)),

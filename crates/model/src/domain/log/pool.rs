@@ -39,7 +39,7 @@ pub enum PoolCommand {
         /// The time until the loss.
         deadline_ms: u64,
     },
-    /// Removes a stopping worker that its provider cannot end. If it still exists, it is an orphan.
+    /// Removes a stopping worker that its provider cannot terminate. If it still exists, it is an orphan.
     Forget(TaskManagerId),
 }
 

@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn each_further_failure_doubles_the_rest_up_to_the_most() {
+    fn blocking_backs_off_exponentially_up_to_the_maximum() {
         let (mut failures, mut now) = (StartFailures::default(), Instant::now());
         let mut rests = Vec::new();
         for _ in 0..11 {

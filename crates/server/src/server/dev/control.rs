@@ -45,7 +45,7 @@ impl FromStr for Target {
 /// What a second terminal asks for.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize, clap::Subcommand)]
 pub enum Request {
-    /// End one server of a running development cluster abruptly, as a crash would
+    /// Kill one server of a running development cluster, as a crash would
     Kill {
         /// Node id, as `status` shows it, or `leader`
         #[arg(value_name = "NODE")]

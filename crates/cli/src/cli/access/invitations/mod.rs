@@ -23,7 +23,7 @@ use crate::cli::output::table::Table;
 pub(crate) struct Invite {
     #[command(subcommand)]
     invitee: Invitee,
-    /// How long it works [default: 24h]
+    /// How long the invitation is valid [default: 24h]
     #[arg(long, global = true, value_name = "DURATION", value_parser = DurationText::parse)]
     ttl: Option<DurationText>,
 }
@@ -40,7 +40,7 @@ enum Invitee {
         /// The owner of the person's jobs; with `as_owner`, also the Unix user
         #[arg(value_parser = Name::of_person)]
         name: Name,
-        /// A queue, with the queues below it; repeatable. It joins her other queues, and is created if missing
+        /// A queue, with the queues below it; repeatable. The user keeps all other queues; a missing queue is created
         #[arg(long = "queue", value_name = "QUEUE", value_delimiter = ',', required_unless_present = "role")]
         queues: Vec<QueueName>,
         /// viewer, tenant, operator or admin [default: tenant]
@@ -53,7 +53,7 @@ enum Invitee {
 pub(crate) enum Invitations {
     /// List invitations, without their secrets
     List,
-    /// End an invitation; those who have joined with it stay
+    /// Revoke an invitation; those who have joined with it stay
     Revoke {
         /// The invitation's id, or at least four digits of its start
         #[arg(value_name = "INVITATION_ID")]

@@ -22,9 +22,9 @@ pub(crate) enum Pools {
     },
     Put(Box<put::Put>),
     Set(Box<put::Set>),
-    /// Let the pools of a restored cluster start and end workers again
+    /// Let the pools of a restored cluster start and terminate workers again
     Resume,
-    /// Delete a pool; each of its workers ends when its last slot has ended
+    /// Delete a pool; each of its workers is terminated when its last slot is released
     Delete {
         /// Pool name
         #[arg(value_name = "POOL")]
@@ -42,7 +42,7 @@ pub(crate) enum Workers {
         #[command(flatten)]
         watch: WatchOption,
     },
-    /// Forget a stopping worker that its provider cannot end
+    /// Forget a stopping worker that its provider cannot terminate
     Forget {
         /// Worker id
         #[arg(value_name = "WORKER")]
@@ -73,7 +73,7 @@ pub(crate) async fn run(verb: &Pools, context: &Context) -> Result<(), Failure> 
             context.confirm(&format!("Delete pool `{name}` and end its workers?"))?;
             let deleted = context.client.delete_pool(name).await?;
             let sentence = format!(
-                "pool `{}` is deleted; its workers drain and end (revision {})",
+                "pool `{}` is deleted; its workers are drained and terminated (revision {})",
                 deleted.name, deleted.revision
             );
             context.printer.done(&deleted, &sentence);

@@ -61,16 +61,16 @@ struct Fields {
     /// Keep the workers for this queue and those below it; may be repeated
     #[arg(long = "queue", value_name = "QUEUE", value_delimiter = ',')]
     queues: Vec<QueueName>,
-    /// Workers that run without demand; 0 at first
+    /// Workers that run without demand; a new pool has 0
     #[arg(long, value_name = "COUNT")]
     min: Option<u32>,
     /// Maximum number of workers
     #[arg(long, value_name = "COUNT")]
     max: Option<u32>,
-    /// Idle workers that are kept ready; 0 at first
+    /// Idle workers that are kept ready; a new pool has 0
     #[arg(long, value_name = "COUNT")]
     spare: Option<u32>,
-    /// Default slots of each worker; 1 at first
+    /// Default slots of each worker; a new pool has 1
     #[arg(long, value_name = "COUNT")]
     slots: Option<u32>,
     /// All resources of each worker, for example `cpu=4,heap=8GiB`
@@ -85,13 +85,13 @@ struct Fields {
     /// Add the labels of agents with this Flink, such as 2.3.0, so that Flink clusters start workers here
     #[arg(long, value_name = "VERSION")]
     flink_version: Option<String>,
-    /// How long a worker is idle before it stops; 1min at first
+    /// How long a worker is idle before it stops; a new pool has 1min
     #[arg(long, value_name = "DURATION", value_parser = DurationText::parse)]
     idle_timeout: Option<DurationText>,
-    /// How long a worker may take to register; 5min at first
+    /// How long a worker may take to register; a new pool has 5min
     #[arg(long, value_name = "DURATION", value_parser = DurationText::parse)]
     start_timeout: Option<DurationText>,
-    /// Price of one worker for an hour; 0 at first
+    /// Price of one worker for an hour; a new pool has 0
     #[arg(long, value_name = "PRICE", value_parser = price)]
     cost_per_hour: Option<f64>,
     /// JSON or YAML with thresholds, as `autoscale plan` writes them

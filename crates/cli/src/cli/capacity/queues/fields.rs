@@ -180,21 +180,21 @@ fn texts(spec: &QueueSpec) -> [(&'static str, String); 16] {
     ]
 }
 
-fn count_limit(text: &str) -> Result<CountLimit, String> {
+fn count_limit(text: &str) -> Result<CountLimit, &'static str> {
     match text.trim() {
         "none" | "-" => Ok(CountLimit(None)),
         count => count
             .parse()
             .map(|count| CountLimit(Some(count)))
-            .map_err(|_| "a limit is a whole number or `none`".to_owned()),
+            .map_err(|_| "a limit is a whole number or `none`"),
     }
 }
 
-fn state(text: &str) -> Result<QueueState, String> {
+fn state(text: &str) -> Result<QueueState, &'static str> {
     let named = [QueueState::Running, QueueState::Stopped]
         .into_iter()
         .find(|state| state_text(*state).eq_ignore_ascii_case(text));
-    named.ok_or_else(|| "a state is running or stopped".to_owned())
+    named.ok_or("a state is running or stopped")
 }
 
 pub(super) fn state_text(state: QueueState) -> &'static str {
@@ -204,9 +204,9 @@ pub(super) fn state_text(state: QueueState) -> &'static str {
     }
 }
 
-fn ordering(text: &str) -> Result<QueueOrdering, String> {
+fn ordering(text: &str) -> Result<QueueOrdering, &'static str> {
     let named = [QueueOrdering::Fifo, QueueOrdering::Fair]
         .into_iter()
         .find(|ordering| ordering.as_str().eq_ignore_ascii_case(text));
-    named.ok_or_else(|| "an ordering is fifo or fair".to_owned())
+    named.ok_or("an ordering is fifo or fair")
 }

@@ -7,13 +7,13 @@ use super::changed;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 
-/// Stop new grants on a TaskManager and let its allocations end
+/// Stop new grants on a TaskManager and let its work finish
 #[derive(Debug, clap::Args)]
 pub(crate) struct Drain {
     /// TaskManager id
     #[arg(value_name = "TASK_MANAGER")]
     id: String,
-    /// End the remaining allocations after this long [default: no deadline]
+    /// Revoke the remaining allocations after this long [default: no deadline]
     #[arg(long, value_name = "DURATION", value_parser = DurationText::parse)]
     deadline: Option<DurationText>,
 }

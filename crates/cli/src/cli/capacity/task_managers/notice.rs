@@ -13,7 +13,7 @@ pub(crate) struct Notice {
     /// TaskManager id
     #[arg(value_name = "TASK_MANAGER")]
     id: String,
-    /// The time until the loss; the remaining allocations end then
+    /// The time until the loss; the remaining allocations are revoked then
     #[arg(long, value_name = "DURATION", value_parser = DurationText::parse)]
     deadline: DurationText,
 }

@@ -4,7 +4,7 @@ use super::changed;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 
-/// Deregister a TaskManager and end its allocations
+/// Deregister a TaskManager and revoke its allocations
 #[derive(Debug, clap::Args)]
 pub(crate) struct Remove {
     /// TaskManager id

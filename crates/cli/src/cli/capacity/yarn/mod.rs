@@ -24,7 +24,7 @@ const SECRET_BYTES_MIN: usize = 16;
 pub(crate) enum Yarn {
     /// Submit the ApplicationMaster with this machine's Hadoop configuration, and wait until it serves
     Start(Box<Start>),
-    /// End the ApplicationMaster and all its workers, and remove its files from HDFS
+    /// Stop the ApplicationMaster and all its workers, and remove its files from HDFS
     Stop(Application),
 }
 

@@ -27,7 +27,7 @@ pub(crate) enum Elections {
         watch: WatchOption,
     },
     Campaign(CampaignVerb),
-    /// End the lease of a term, so that another candidate can win at once
+    /// Give up the lease of a term, so that another candidate can win at once
     Resign {
         /// The election
         #[arg(value_name = "ELECTION")]
@@ -61,7 +61,7 @@ pub(crate) struct CampaignVerb {
     /// How long the lease lasts unless this command is repeated
     #[arg(long, value_name = "DURATION", value_parser = DurationText::parse, default_value = "10s")]
     lease: DurationText,
-    /// How long to wait for another candidate's lease to end, at most 60s
+    /// How long to wait for another candidate's lease to expire, at most 60s
     #[arg(long, value_name = "DURATION", value_parser = DurationText::parse)]
     wait: Option<DurationText>,
     /// Lose the election when this allocation ends

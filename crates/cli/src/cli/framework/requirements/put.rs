@@ -77,7 +77,7 @@ pub(crate) struct Put {
     /// --ready-after: 1]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1000))]
     max_parallel: Option<u32>,
-    /// End a moved slot when its replacement has run this long [default with --max-parallel: 10s]
+    /// Release a moved slot when its replacement has run this long [default with --max-parallel: 10s]
     #[arg(long, value_name = "DURATION", value_parser = DurationText::parse)]
     ready_after: Option<DurationText>,
     #[command(flatten)]

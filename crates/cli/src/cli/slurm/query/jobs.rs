@@ -97,7 +97,7 @@ pub(in crate::cli::slurm) struct Job {
 
 impl Job {
     pub(in crate::cli::slurm) fn is_array(&self) -> bool {
-        let is_by_sbatch = self.description.as_ref().is_some_and(|own| own.is_array);
+        let is_by_sbatch = self.description.as_ref().is_some_and(|description| description.is_array);
         is_by_sbatch || self.listed.array.is_some() || (self.listed.progress.tasks > 1 && !self.listed.gang)
     }
 
@@ -112,7 +112,7 @@ impl Job {
         self.listed
             .owner
             .as_deref()
-            .or(self.description.as_ref().map(|own| own.user.as_str()))
+            .or(self.description.as_ref().map(|description| description.user.as_str()))
             .unwrap_or("unknown")
     }
 }
@@ -144,19 +144,23 @@ impl Row {
     fn of(job: &Rc<Job>, tasks: &[BatchTask], status: BatchStatus) -> Self {
         let machines = machines_of(tasks);
         let attempts = || tasks.iter().filter_map(|task| task.last_attempt.as_ref());
-        let failed = attempts().filter(|own| own.outcome == AttemptOutcome::Failed);
-        let first = || attempts().find(|own| machines.first().is_some_and(|first| first.slot == own.task));
-        let attempt = failed.min_by_key(|own| own.ended_at.map(|end| end.unix_ms)).or_else(first);
-        let attempt = attempt.filter(|_| status != BatchStatus::Waiting).cloned();
+        let failed = attempts().filter(|attempt| attempt.outcome == AttemptOutcome::Failed);
+        let first = || {
+            attempts().find(|attempt| machines.first().is_some_and(|machine| machine.slot == attempt.task))
+        };
+        let attempt = failed.min_by_key(|attempt| attempt.ended_at.map(|end| end.unix_ms)).or_else(first);
+        let attempt = if status == BatchStatus::Waiting { None } else { attempt.cloned() };
+
         let state = match (status, &attempt) {
             (BatchStatus::Waiting, _) => State::Pending,
             (BatchStatus::Running, _) => State::Running,
             (BatchStatus::Succeeded, _) => State::Completed,
             (BatchStatus::Cancelled, _) => State::Cancelled,
-            (_, Some(own)) if own.out_of_memory => State::OutOfMemory,
-            (_, Some(own)) if own.cause.as_deref() == Some("max_duration") => State::Timeout,
+            (_, Some(attempt)) if attempt.out_of_memory => State::OutOfMemory,
+            (_, Some(attempt)) if attempt.cause.as_deref() == Some("max_duration") => State::Timeout,
             _ => State::Failed,
         };
+
         let first = first().cloned();
         let machines = machines.into_iter().map(|machine| machine.id).collect();
         Self {
@@ -166,8 +170,8 @@ impl Row {
             attempt,
             machines,
             first,
-            cpu_ms: if status.is_final() { attempts().map(|own| own.cpu_ms).sum() } else { Some(0) },
-            has_processes: attempts().any(|own| own.outcome == AttemptOutcome::Running),
+            cpu_ms: if status.is_final() { attempts().map(|attempt| attempt.cpu_ms).sum() } else { Some(0) },
+            has_processes: attempts().any(|attempt| attempt.outcome == AttemptOutcome::Running),
         }
     }
 
@@ -194,7 +198,10 @@ impl Row {
 
     /// The status and the signal. A failure is never `0:0`.
     pub(in crate::cli::slurm) fn exit(&self) -> (i32, i32) {
-        let ended = self.attempt.as_ref().map(|own| (own.exit_code.unwrap_or(0), own.signal.unwrap_or(0)));
+        let ended = self
+            .attempt
+            .as_ref()
+            .map(|attempt| (attempt.exit_code.unwrap_or(0), attempt.signal.unwrap_or(0)));
         match self.state {
             State::Failed => ended.filter(|exit| *exit != (0, 0)).unwrap_or((1, 0)),
             State::OutOfMemory => (0, 125),
@@ -215,7 +222,7 @@ impl Row {
 pub(in crate::cli::slurm) struct Users(Vec<String>);
 
 impl Users {
-    pub(in crate::cli::slurm) fn own() -> Self {
+    pub(in crate::cli::slurm) fn caller() -> Self {
         Self(vec![text::unix_user()])
     }
 
@@ -229,9 +236,9 @@ impl Users {
         // Scripts pass `$USER` or `$UID` for the caller, whose token may have another name.
         let token = context.client.whoami().await?;
         let has_tokens = !token.token_id.is_empty();
-        let own = [text::unix_user(), rustix::process::getuid().as_raw().to_string()];
-        if let Some(named) = owners.iter_mut().find(|name| own.contains(name)) {
-            *named = if has_tokens { token.user.unwrap_or(token.name) } else { own[0].clone() };
+        let names_of_caller = [text::unix_user(), rustix::process::getuid().as_raw().to_string()];
+        if let Some(named) = owners.iter_mut().find(|name| names_of_caller.contains(name)) {
+            *named = if has_tokens { token.user.unwrap_or(token.name) } else { text::unix_user() };
         }
         Ok((owners, has_tokens))
     }
@@ -245,7 +252,7 @@ pub(in crate::cli::slurm) struct Selection {
     pub(in crate::cli::slurm) users: Users,
     pub(in crate::cli::slurm) partitions: Vec<String>,
     pub(in crate::cli::slurm) machines: Vec<String>,
-    /// Also the jobs that have ended at most so many seconds ago.
+    /// Also the jobs that have ended at most this many seconds ago.
     pub(in crate::cli::slurm) ended_seconds: Option<u64>,
     /// Whether a lost history file leaves its jobs out.
     pub(in crate::cli::slurm) skips_lost: bool,
@@ -274,7 +281,7 @@ impl Selection {
             ids: job_names(ids)?,
             names: given.list("name"),
             users: if given.last_of(&["me", "user"]) == Some(("me", "")) {
-                Users::own()
+                Users::caller()
             } else {
                 Users(given.list("user"))
             },
@@ -307,6 +314,7 @@ impl Selection {
         {
             common.push(("owner", owner.clone()));
         }
+
         let mut ids: Vec<_> = self.ids.iter().map(|id| ("job_ids", id.job.clone())).collect();
         ids.sort();
         ids.dedup();
@@ -316,7 +324,9 @@ impl Selection {
         }
         all.sort_by_cached_key(|listed| (listed.job_id.as_str().parse::<u64>().ok(), listed.job_id.clone()));
         all.dedup_by(|left, right| left.job_id == right.job_id);
-        let admits = |wanted: &[String], own: &str| wanted.is_empty() || wanted.iter().any(|one| one == own);
+
+        let admits =
+            |wanted: &[String], value: &str| wanted.is_empty() || wanted.iter().any(|one| one == value);
         let jobs =
             all.into_iter().map(|listed| Job { description: Description::of_command(&listed.args), listed });
         let is_wanted = |job: &Job| {
@@ -362,12 +372,12 @@ impl Selection {
 
             let is_wanted = |task: u32| {
                 self.ids.is_empty()
-                    || named.clone().any(|id| id.tasks.as_ref().is_none_or(|own| own.contains(&task)))
+                    || named.clone().any(|id| id.tasks.as_ref().is_none_or(|tasks| tasks.contains(&task)))
             };
             rows.extend(rows_of(&job, self, is_wanted, context).await?);
         }
         rows.retain(|row| {
-            self.machines.is_empty() || row.machines.iter().any(|own| self.machines.contains(own))
+            self.machines.is_empty() || row.machines.iter().any(|machine| self.machines.contains(machine))
         });
         Ok(rows)
     }
@@ -385,10 +395,12 @@ async fn rows_of(
         all.retain(|task| is_wanted(*task));
         return Ok(if all.is_empty() { Vec::new() } else { vec![Row::unstarted(job, all, State::Pending)] });
     }
+
     let mut tasks = if tasks.is_empty() { selection.tasks_of(job, context).await? } else { tasks.clone() };
     if !job.is_array() {
         return Ok(vec![Row::of(job, &tasks, progress.status)]);
     }
+
     tasks.retain(|task| is_wanted(task.index));
     let unstarted_state = |task: &BatchTask| match task.status {
         BatchStatus::Waiting => Some(State::Pending),
@@ -398,10 +410,13 @@ async fn rows_of(
     let started = tasks.iter().filter(|task| unstarted_state(task).is_none());
     let mut rows: Vec<_> =
         started.map(|task| Row::of(job, std::slice::from_ref(task), task.status)).collect();
+
     for state in [State::Cancelled, State::Pending] {
-        let own: Vec<_> =
+        let indexes: Vec<_> =
             tasks.iter().filter(|task| unstarted_state(task) == Some(state)).map(|task| task.index).collect();
-        rows.extend((!own.is_empty()).then(|| Row::unstarted(job, own, state)));
+        if !indexes.is_empty() {
+            rows.push(Row::unstarted(job, indexes, state));
+        }
     }
     Ok(rows)
 }

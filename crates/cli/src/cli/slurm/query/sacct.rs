@@ -271,7 +271,7 @@ async fn rows(given: &ParsedOptions, cluster: &Cluster, skips_lost: bool) -> Res
         Some(since.map_or(ALWAYS_SECONDS, |since| now.saturating_sub(since) + 1).min(ALWAYS_SECONDS));
     if ids.is_empty() && !given.has("user") && !given.has("allusers") && !rustix::process::getuid().is_root()
     {
-        selection.users = Users::own();
+        selection.users = Users::caller();
     }
     let mut rows = selection.rows(cluster.context()?).await?;
     rows.retain(|row| {

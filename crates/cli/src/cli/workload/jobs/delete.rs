@@ -6,7 +6,7 @@ use super::selection::{self, Selection};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 
-/// End jobs and release their slots
+/// Terminate jobs and release their slots
 #[derive(Debug, clap::Args)]
 pub(crate) struct Delete {
     #[command(flatten)]
@@ -32,7 +32,7 @@ pub(super) async fn run(delete: &Delete, context: &Context) -> Result<(), Failur
     let master = delete.job_master_id.as_ref().map(JobMasterId::as_str);
     let end = async |id: &str| {
         let deleted = context.client.delete_job_as(id, master).await?;
-        let sentence = format!("job `{}` is ended (revision {})", deleted.job_id, deleted.revision);
+        let sentence = format!("job `{}` is terminated (revision {})", deleted.job_id, deleted.revision);
         Ok((deleted, sentence))
     };
     selection::for_each(&delete.jobs, &ids, context, end).await

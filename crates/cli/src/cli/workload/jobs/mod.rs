@@ -37,7 +37,7 @@ pub(crate) enum Jobs {
     Retry(super::batch::retry::RetryVerb),
     /// Start no further task of batches; running ones go on
     Hold(selection::Selection),
-    /// End the hold of batches
+    /// Resume batches that are on hold
     Resume(selection::Selection),
     Signal(controls::Signal),
     Put(put::Put),

@@ -29,7 +29,7 @@ pub(crate) struct Put {
     /// Id of the job's master
     #[arg(long, value_name = "ID")]
     job_master_id: Option<JobMasterId>,
-    /// End the job after this long without a heartbeat of its job master; without it the job never expires
+    /// Terminate the job after this long without a heartbeat of its job master; without it the job never expires
     #[arg(long, value_name = "DURATION", value_parser = DurationText::parse, requires = "job_master_id")]
     lease: Option<DurationText>,
     /// A name for people, which need not be unique; without it a running job keeps its name

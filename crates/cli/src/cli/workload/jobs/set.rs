@@ -34,7 +34,7 @@ pub(crate) struct Set {
     /// Make this the job's master
     #[arg(long, group = "fields", value_name = "ID")]
     job_master_id: Option<JobMasterId>,
-    /// End the job after this long without a heartbeat of its master
+    /// Terminate the job after this long without a heartbeat of its master
     #[arg(long, group = "fields", value_name = "DURATION", value_parser = DurationText::parse)]
     lease: Option<DurationText>,
     /// Remove the lease

@@ -40,7 +40,7 @@ const OPENING_MAX: Duration = Duration::from_secs(5);
 const FIRST_PROCESS: [&str; 2] = ["sleep", "2147483647"];
 const SHELL: [&str; 3] = ["sh", "-c", "if command -v bash >/dev/null; then exec bash; fi; exec sh"];
 
-/// Open a shell in a new slot, which ends with it
+/// Open a shell in a new slot, which is released when the shell exits
 #[derive(Debug, clap::Args)]
 pub(crate) struct Shell {
     /// Open it in a container of this image
@@ -48,7 +48,7 @@ pub(crate) struct Shell {
     image: Option<String>,
     #[arg(long, value_name = "NAME", value_parser = Name::new, help = LAUNCHER_HELP)]
     launcher: Option<Name>,
-    /// End after this time without input and output; 0s is never
+    /// Close the shell after this time without input or output; 0s is never
     #[arg(long, value_name = "DURATION", value_parser = DurationText::parse, default_value = "1h")]
     idle_timeout: DurationText,
     /// How long to wait for the slot
