@@ -19,6 +19,7 @@ import { jobs } from "./views/jobs.js";
 import { logs } from "./views/logs.js";
 import { pools } from "./views/pools.js";
 import { queues } from "./views/queues.js";
+import { schedule, schedules } from "./views/schedules.js";
 import { taskManager } from "./views/task-manager.js";
 import { usage } from "./views/usage.js";
 import { empty, sentence } from "./widgets.js";
@@ -39,6 +40,7 @@ const SECTIONS = [
   { name: "events", title: "Events", list: events, icon: "M1.5 8h3l2-5 3 10 2-5h3" },
   { name: "flink", title: "Flink", list: flinkList, item: flinkItem, icon: "M1.5 3.5h3L9 8h5.5M1.5 12.5h3L9 8M12 5.5L14.5 8 12 10.5" },
   { name: "usage", title: "Usage", list: usage, icon: "M2 14h12M4 11.5V8M8 11.5v-9M12 11.5v-6" },
+  { name: "schedules", title: "Schedules", list: schedules, item: schedule, icon: "M8 2a6 6 0 1 0 0 12A6 6 0 0 0 8 2zM8 4.5V8l2.5 1.5" },
 ];
 
 /** @type {Section[]} They are reached from a job, so the sidebar leaves them out. */

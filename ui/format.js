@@ -105,11 +105,14 @@ export const resourceName = (resource) => RESOURCES.get(resource) ?? resource;
  */
 export const amount = (resource, value) => (value && RESOURCES.has(resource) && resource.endsWith("_memory") ? bytes(value) : number(value));
 
+/** @param {[string, number]} part a resource and its amount */
+export function amountText([resource, value]) {
+  if (resource === "slots") return count(value, "slot");
+  return resource === "cpu_cores" ? count(value, "core") : `${amount(resource, value)} ${RESOURCES.get(resource)?.toLowerCase() ?? resource}`;
+}
+
 /** @param {Api.Amounts} profile */
 export function profileText(profile) {
   const parts = [...amounts(profile)].filter(([resource, value]) => value > 0 && resource !== "slots");
-  /** @type {(part: [string, number]) => string} */
-  const text = ([resource, value]) =>
-    resource === "cpu_cores" ? count(value, "core") : `${amount(resource, value)} ${RESOURCES.get(resource)?.toLowerCase() ?? resource}`;
-  return parts.map(text).join(" · ") || "–";
+  return parts.map(amountText).join(" · ") || "–";
 }

@@ -1,4 +1,4 @@
-// The search dialog: goes to a job, TaskManager, queue, pool or allocation by name.
+// The search dialog: goes to a job, TaskManager, queue, pool, schedule or allocation by name.
 
 import { mayOpen, path, read } from "./api.js";
 import { byId, h, render } from "./dom.js";
@@ -16,6 +16,7 @@ const SOURCES = [
   ["TaskManager", "fleet", "/v1/task-managers", "task_manager_id", (name) => href("fleet", name)],
   ["Queue", "queues", "/v1/queues", "name", (name) => href("queues", "", { q: name })],
   ["Pool", "pools", "/v1/pools", "name", (name) => href("pools", "", { q: name })],
+  ["Schedule", "schedules", "/v1/schedules", "name", (name) => href("schedules", name)],
 ];
 
 const dialog = /** @type {HTMLDialogElement} */ (byId("search"));
@@ -97,7 +98,7 @@ function show() {
   render(dialog,
     h("input", {
       role: "combobox", "aria-label": "Search", "aria-controls": "results", "aria-expanded": "true", "aria-activedescendant": `result-${state.selected}`,
-      placeholder: mayOpen("fleet") ? "Job, TaskManager, queue, pool or allocation id" : "Job, queue or allocation id",
+      placeholder: mayOpen("fleet") ? "Job, TaskManager, queue, pool, schedule or allocation id" : "Job, queue, schedule or allocation id",
       maxlength: 256, value: state.text, oninput, onkeydown,
     }),
     h("div", { id: "results", role: "listbox" }, options),

@@ -184,6 +184,8 @@ declare namespace Api {
     table_format?: string;
     input_from?: string[];
     never_fits?: { job_id: string; detail: string };
+    begin?: string;
+    notify?: string[];
   }
   interface Size { cpu_millis: number; memory_bytes: number; max_duration?: string }
   interface Row { line: number; text?: string }
@@ -287,7 +289,28 @@ declare namespace Api {
     maximum: Amounts;
     pending: number;
     jobs: number;
+    effective_limits?: QueueLimits;
   }
+  interface QueueLimits { time_default?: string; time_max?: string; memory_per_core_default?: string; owner_maximum?: Amounts }
+  interface Schedule {
+    name: string;
+    every: string;
+    zone: string | null;
+    queue: string;
+    owner: string | null;
+    paused: string | null;
+    next_run_at: string | null;
+    cannot_start?: string;
+    launch: Allocation["launch"] | null;
+    notify: string[];
+    created_at: string;
+    run_count: number;
+    runs: ScheduledRun[];
+    skip_count: number;
+    skipped: SkippedRun[];
+  }
+  interface ScheduledRun { at: string; job_id: string; status: string | null }
+  interface SkippedRun { at: string; reason: string }
   interface Pool {
     name: string;
     provider: string;

@@ -13,7 +13,7 @@ const ROWS_MAX = 5000;
 const TONES = [
   ["good", ["active", "running", "leader", "healthy", "succeeded", "live", "stable"]],
   ["warn", ["cordoned", "draining", "pending", "suspect", "flapping", "candidate", "stopped", "requested", "starting", "stopping", "waiting", "retrying",
-    "preparing", "saving", "switching", "deploying", "interrupted", "quarantined", "held", "waits_for_job", "pulling"]],
+    "preparing", "saving", "switching", "deploying", "interrupted", "quarantined", "held", "waits_for_job", "waits_for_begin_date", "pulling", "paused"]],
   ["bad", ["lost", "unreachable", "start_failed", "task_manager_lost", "slot_stuck", "failed", "unavailable", "restarting", "rolled_back", "unhealthy",
     "never_fits"]],
 ];
@@ -141,10 +141,11 @@ export function meter(held, whole, missing = 0) {
  * The input for the filter `q`.
  * @param {Route} route
  * @param {string} label
+ * @param {Record<string, string>} [resets] what typing also sets
  */
-export function filter(route, label) {
+export function filter(route, label, resets = {}) {
   /** @param {{target: HTMLInputElement}} event */
-  const oninput = (event) => setQuery({ q: event.target.value, rows: "" });
+  const oninput = (event) => setQuery({ ...resets, q: event.target.value, rows: "" });
   return h("input.filter", { type: "search", placeholder: label, "aria-label": label, maxlength: 256, value: route.query.get("q") ?? "", oninput });
 }
 
@@ -176,6 +177,17 @@ export const rowLimit = (route, first = ROWS) => Math.min(ROWS_MAX, Math.max(fir
 export function more(shown, total) {
   const button = h("button", { onclick: () => setQuery({ rows: String(2 * shown) }) }, "Show more");
   return shown < total && h("p.more", {}, `The first ${number(shown)} of ${number(total)}`, shown < ROWS_MAX && button);
+}
+
+/**
+ * The links of a list that the server pages, which set the parameter `cursor`.
+ * @param {Route} route
+ * @param {string} [next] the cursor of the next page
+ */
+export function pageLinks({ section, id, query }, next) {
+  /** @type {(label: string, cursor: string) => Tree} */
+  const pageLink = (label, cursor) => h("a.button", { href: href(section, id, { ...Object.fromEntries(query), cursor }) }, label);
+  return (query.has("cursor") || next) && h("p.more", {}, query.has("cursor") && pageLink("First page", ""), next && pageLink("Next page", next));
 }
 
 /**

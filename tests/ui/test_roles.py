@@ -15,7 +15,7 @@ from test_dashboard import visit
 from test_owner import fact, sign_in
 from test_sign_in import start_dashboard
 
-MENU = ["Cluster", "Fleet", "Queues", "Jobs", "Pools", "Events", "Flink", "Usage"]
+MENU = ["Cluster", "Fleet", "Queues", "Jobs", "Pools", "Events", "Flink", "Usage", "Schedules"]
 ACTIONS = "main button[aria-haspopup]"
 JOB_ACTIONS = ["Hold", "Cancel", "Cancel", "Release"]
 

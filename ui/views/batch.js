@@ -5,7 +5,7 @@ import { list, mayChange, messageOf, path, rarely, read, readFromLeader, send } 
 import { h } from "../dom.js";
 import { bytes, count, date, duration, number, plain, words } from "../format.js";
 import { href } from "../route.js";
-import { badge, card, choice, empty, facts, link, outputLinks, percent, rowName, sentence, table, taskLink, warning } from "../widgets.js";
+import { badge, card, choice, empty, facts, link, outputLinks, pageLinks, percent, rowName, sentence, table, taskLink, warning } from "../widgets.js";
 import { loadFailed } from "./failures.js";
 import { sizeText } from "./submission.js";
 import { estimate, lengthOf, loadTimeline } from "./timeline.js";
@@ -192,6 +192,7 @@ export function progressCard({ batch, timeline }, job) {
     h("ul.legend.progress", {}, STATUSES.map((status) => batch[status] > 0
       && h("li", {}, h("i.swatch", { class: status }), h("b", {}, number(batch[status])), ` ${status}`))),
     facts([
+      ["Begin date", batch.begin && date(batch.begin)],
       ["Starts once", batch.dependencies?.map(dependencyLine)],
       ["At a time", batch.parallel < batch.tasks && `at most ${number(batch.parallel)}`],
       ["Submitted", date(submitted)],
@@ -260,8 +261,6 @@ export function attemptsCard({ batch, opened }, { id, query }) {
  */
 export function tasksCard({ batch, tasks, next }, job, route) {
   const { id, query } = route;
-  /** @type {(label: string, cursor: string) => Tree} */
-  const pageLink = (label, cursor) => h("a.button", { href: href("jobs", id, { ...Object.fromEntries(query), cursor }) }, label);
   /** @type {[string, string][]} */
   const options = STATUSES.map((status) => [status, status[0].toUpperCase() + status.slice(1)]);
   return card("Tasks",
@@ -278,5 +277,5 @@ export function tasksCard({ batch, tasks, next }, job, route) {
       // The tasks of a gang stop and start together.
       ["", (task) => job.state === "running" && !batch.gang && mayChange(job) && taskAction(id, task), "action"],
     ], tasks),
-    (query.has("cursor") || next) && h("p.more", {}, query.has("cursor") && pageLink("First page", ""), next && pageLink("Next page", next)));
+    pageLinks(route, next));
 }

@@ -19,6 +19,9 @@ const PERIODS = [["1h", "Last hour"], ["1d", "Day"], ["7d", "Week"], ["30d", "Mo
 /** A list with ended jobs asks for no further page once it has so many. */
 const LOADED_MAX = 20000;
 
+/** The badge for each value of a batch's `waits_for`. */
+const WAITS = new Map([["hold", "held"], ["begin", "waits_for_begin_date"], ["dependency", "waits_for_job"]]);
+
 /** @param {URLSearchParams} query */
 const periodOf = (query) => query.get("since") || "1d";
 
@@ -94,7 +97,7 @@ export const jobDetails = ({ name, owner }) => [name, owner && `by ${owner}`].fi
  */
 export function jobBadge(job, isUnfit) {
   if (isUnfit && job.slots_pending > 0 && job.slots_allocated === 0) return badge("never_fits");
-  if (job.batch?.waits_for) return badge(job.batch.waits_for === "hold" ? "held" : "waits_for_job");
+  if (job.batch?.waits_for) return badge(WAITS.get(job.batch.waits_for) ?? "waiting");
   return badge(job.end_reason ?? (!job.batch && job.slots_pending > 0 ? "waiting" : job.status ?? job.state));
 }
 

@@ -1,8 +1,8 @@
-// The tree of queues, with each queue's use against its guarantee and its maximum.
+// The tree of queues, with each queue's use against its guarantee and its maximum, and the limits of its jobs.
 
 import { list } from "../api.js";
 import { h } from "../dom.js";
-import { amount, amounts, count, number, resourceName } from "../format.js";
+import { amount, amounts, amountText, bytes, count, number, resourceName } from "../format.js";
 import { href, matcher } from "../route.js";
 import { badge, card, choice, empty, filter, heading, percent, rowLimit, table } from "../widgets.js";
 
@@ -24,6 +24,7 @@ export const queues = {
     const named = all.flatMap(({ used, guaranteed, maximum }) => [used, guaranteed, maximum].flatMap((profile) => [...amounts(profile)]));
     const resources = new Set(["slots", resource, ...named.filter(([, value]) => value > 0).map(([name]) => name)]);
     const rows = tree(all, resource).filter((row) => matches(row.path.join(" ")));
+    const limited = rows.flatMap(({ queue }) => (queue.effective_limits ? [{ name: queue.name, ...queue.effective_limits }] : []));
     const scale = rows.reduce((most, row) => Math.max(most, row.used, row.guaranteed ?? 0, row.maximum ?? 0), 0);
     const legend = [["c0", "used"], ["c1", "used above the guarantee"], ["guarantee", "guarantee"], ["maximum", "maximum"]];
     return [
@@ -40,9 +41,21 @@ export const queues = {
         ["Jobs", ({ queue }) => (queue.jobs > 0 ? h("a", { href: href("jobs", "", { q: `"queue=${queue.name}"` }) }, number(queue.jobs)) : "–"), "number"],
         ["Missing slots", (row) => number(row.queue.pending || null), "number"],
       ], rows, rowLimit(route))),
+      limited.length > 0 && card(["Limits", h("small", {}, "including inherited ones")], table(limitColumns, limited, rowLimit(route))),
     ];
   },
 };
+
+/** @type {Column<Api.QueueLimits & {name: string}>[]} */
+const limitColumns = [
+  ["Queue", (limits) => limits.name, "nowrap"],
+  ["Default time", (limits) => limits.time_default ?? "–", "number"],
+  ["Maximum time", (limits) => limits.time_max ?? "–", "number"],
+  // The server writes it in bytes, as in `1024B`.
+  ["Default memory per core", ({ memory_per_core_default: size }) => (size ? bytes(parseInt(size, 10)) : "–"), "number"],
+  // A maximum of 0 is a limit too.
+  ["Maximum per owner", (limits) => [...amounts(limits.owner_maximum ?? {})].map(amountText).join(" · ") || "–"],
+];
 
 /**
  * The resource that most guarantees name, or else most maximums. Slots win a tie.

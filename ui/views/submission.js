@@ -33,6 +33,7 @@ export function submissionCard(batch) {
     ["Input from", batch.input_from?.map((id, index) => [index > 0 && ", ", link("jobs", id)])],
     ["Retries", batch.retries],
     ["Stops after", batch.max_failures && count(batch.max_failures, "failed task")],
+    ["Notifications", batch.notify?.join(", ")],
     ["Results", literal("code", batch.results?.join(" "))],
     ["Required results", literal("code", batch.required_results?.join(" "))],
   ]));
