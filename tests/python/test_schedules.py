@@ -86,6 +86,12 @@ def test_notify_warns_without_a_receiver(cluster):
     assert [warning.filename for warning in caught] == [__file__] * 2
 
 
+def test_a_schedule_whose_runs_cannot_start_gives_a_warning(cluster):
+    with pytest.warns(UserWarning, match="no run of schedule `odd` can start.*absent") as caught:
+        cluster.put_schedule("odd", "absent", every="365d")
+    assert [warning.filename for warning in caught] == [__file__]
+
+
 def test_a_schedule_is_created_paused_run_replaced_resumed_and_deleted(cluster, tmp_path):
     (tmp_path / "word").write_text("first")
     script = 'echo "$(cat word) $SLOTKEEPER_TASK_INPUT $KEY"'
@@ -125,7 +131,7 @@ def test_an_active_run_causes_skips_and_refuses_another(cluster):
         cluster.run_schedule(slow)
 
     for kind, answer in [(Schedule, slow), (ScheduledRun, run), (SkippedRun, slow["skipped"][0])]:
-        assert set(kind.__annotations__) <= set(answer)
+        assert kind.__required_keys__ <= set(answer)
     cluster.cancel(run)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Iterator, Sequence
 from datetime import timedelta
 from pathlib import Path
@@ -26,7 +27,11 @@ class SkippedRun(TypedDict):
     reason: str
 
 
-class Schedule(TypedDict):
+class OptionalScheduleMembers(TypedDict, total=False):
+    cannot_start: str
+
+
+class Schedule(OptionalScheduleMembers):
     """`paused` says why it is paused, and `next_run_at` is then None. `runs` and `skipped` have the latest ten, newest first."""
 
     name: str
@@ -65,7 +70,7 @@ class Schedules(Submission):
 
         `every` is a period of at least 5 s, or crontab's five fields in the time zone `zone`, which defaults to UTC.
         The other options are those of `submit`, except `hold`, dependencies and `idempotency_key`.
-        No run is earlier than `begin`.
+        No run is earlier than `begin`. Warns if no run can start on the present machines.
         """
         path, draft = schedule_path(schedule), draft_of(None, launcher, args, **options)
         folder, table = read_sources(dir, each_line, each_row)
@@ -73,6 +78,8 @@ class Schedules(Submission):
 
         stored: Schedule = self.request("PUT", path, given(every=every, zone=zone, job=draft.submission()))
         warn_if_not_notified(draft, stored["notify"])
+        if cause := stored.get("cannot_start"):
+            warnings.warn(f"no run of schedule `{stored['name']}` can start at present: {cause}", stacklevel=2)
         return stored
 
     def schedules(self) -> Iterator[Schedule]:
