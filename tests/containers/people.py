@@ -104,12 +104,16 @@ def permissions():
 
 
 # The letters of those who may see each planted text; `a` is an admin.
-SECRETS = dict.fromkeys(["planted-variable", "planted-command", "planted-folder"], "twoa")
-SECRETS |= dict.fromkeys(["planted-argument", "planted-log", "planted-file", "planted-record"], "twoavc")
-# The walk has no pool, no JobManager and no replicated store.
+SECRETS = dict.fromkeys(["planted-variable", "planted-command", "planted-folder", "planted-row", "planted-run-variable"], "twoa")
+SECRETS |= dict.fromkeys(["planted-argument", "planted-log", "planted-file", "planted-record", "planted-run-argument"], "twoavc")
+# The walk has no pool, no JobManager, no replicated store and no identity provider.
 READS_WITHOUT_OBJECT = ["GET /v1/pools/{name}", "GET /flink/{name}/{rest}", "GET /v1/backup/object", "GET /v1/backup/objects"]
+READS_WITHOUT_OBJECT += ["GET /v1/sso/login"]
 # Each of these ends something that the routes before it need.
 LAST_WRITES = [
+    "DELETE /v1/schedules/{name}",
+    # An operator who replaces a schedule becomes its owner.
+    "PUT /v1/schedules/{name}",
     "DELETE /v1/elections/{name}/records/{key}",
     "POST /v1/elections/{name}/resign",
     "DELETE /v1/elections/{name}",
@@ -124,7 +128,7 @@ LAST_WRITES = [
 
 
 class Walk:
-    """Alice's running job with its folder, her election and her application, and every kind of caller."""
+    """Alice's running job with its folder, table and input, her schedule, election and application, and every kind of caller."""
 
     def __init__(self, lab):
         self.lab, self.fleet, self.table = lab, lab.fleet, permissions()
@@ -133,6 +137,7 @@ class Walk:
         self.alice = person(self.fleet, "alice")
         self.store_folder()
         self.start_work()
+        self.create_schedule()
         self.callers = self.create_callers()
         self.secrets = SECRETS | {client.token: "" for _, client in self.callers.values()}
 
@@ -153,17 +158,32 @@ class Walk:
         soon("the store", lambda: call(self.alice, f"PUT /v1/store/chunks/{self.chunk_id}", self.chunk)[0] == 200)
         self.dir_id = self.alice.api("/v1/store/dirs", "POST", {"chunk_ids": [self.chunk_id], "access": "owner"})["dir_id"]
 
+    def store_table(self):
+        content = b"planted-row\n"
+        chunk_id = hashlib.sha256(content).hexdigest()
+        assert call(self.alice, f"PUT /v1/store/chunks/{chunk_id}", content)[0] == 200
+        stored = self.alice.api("/v1/store/dirs", "POST", {"chunk_ids": [chunk_id], "access": "owner"})
+        return {"dir_id": stored["dir_id"], "format": "lines"}
+
     def start_work(self):
+        self.alice.cli("submit", "earlier", "--require-result", "out", "--wait", "--", "touch", "out")
+
         script = "printf planted-%s file >out; printf 'planted-%s\\n' log; sleep 600"
         launch = {"launcher": "box", "args": ["sh", "-c", script, "planted-argument"], "env": {"KEY": "planted-variable"}}
         self.alice.api("/v1/jobs/hers", "PUT", {"private_env": True})
         self.files = [{"path": "input", "content": "AAAA"}]
         files_id = self.alice.api("/v1/jobs/hers/inputs", "POST", {"files": self.files})["files_id"]
         self.batch = {"launch": launch, "dir_id": self.dir_id, "files_id": files_id}
+        self.batch |= {"table": self.store_table(), "input_from": ["earlier"]}
         self.alice.api("/v1/jobs/hers/batch", "PUT", self.batch)
         self.allocation = next(iter(soon("her slot", lambda: self.fleet.allocations("hers"))))
         apply_application(self.alice, self.lab.folder)
         publish_state(self.alice)
+
+    def create_schedule(self):
+        launch = {"launcher": "box", "args": ["echo", "planted-run-argument"], "env": {"KEY": "planted-run-variable"}}
+        self.schedule = {"every": "365d", "job": {"queue": "team", "private_env": True, "batch": {"launch": launch}}}
+        self.alice.api("/v1/schedules/yearly", "PUT", self.schedule)
 
     def create_callers(self):
         fleet = self.fleet
@@ -192,7 +212,7 @@ class Walk:
         """A parameter is told by the segment before it."""
         values = {"jobs": "hers", "results": "hers", "elections": "vote", "records": "key", "flink": "app", "queues": "team"}
         values |= {"task-managers": "agent", "taskmanagers": "agent", "users": "alice", "errors": "forbidden", "tasks": "0"}
-        values |= {"dirs": self.dir_id, "dir": self.chunk_id, "chunks": self.chunk_id}
+        values |= {"dirs": self.dir_id, "dir": self.chunk_id, "chunks": self.chunk_id, "schedules": "yearly", "inputs": "earlier"}
         values |= dict.fromkeys(["allocations", "processes", "pulls"], self.allocation)
         line = re.sub(r"{\w+}", lambda found: values.get(route[: found.start()].split("/")[-2], "99"), route)
 
@@ -228,6 +248,8 @@ class Walk:
             "/signal": {"signal": "CONT"},
             "/exec": {"command": ["true"]},
             "/port-forward": {"port": 1},
+            "/schedules/{name}": self.schedule,
+            **dict.fromkeys(["/schedules/{name}/pause", "/schedules/{name}/resume", "/schedules/{name}/run"]),
             "/campaign": CAMPAIGN,
             "/resign": {"term": self.term},
             "/records/{key}": {"term": self.term, "value": "changed"},
@@ -279,7 +301,7 @@ class Walk:
         agent.send_signal(signal.SIGCONT)
 
     def her_objects(self):
-        paths = ["jobs/hers", "jobs/hers/allocations", "elections/vote/records"]
+        paths = ["jobs/hers", "jobs/hers/allocations", "elections/vote/records", "schedules/yearly"]
         return [self.fleet.api(f"/v1/{path}") | {"revision": None} for path in paths]
 
 
