@@ -286,6 +286,15 @@ step_slurm() {
   for part in "${SLURM_PARTS[@]}"; do tests/slurm/run "$part"; done
 }
 
+# Schedules, notifications and the limits of queues, with a real SMTP server and beside systemd's calendar.
+step_teams() {
+  if [ "$(id -u)" != 0 ] || ! chaos/doctor --need netns; then
+    not_done TEAMS "the tests of schedules and notifications need root and network namespaces"
+    return
+  fi
+  tests/teams/run ${TEAM_TESTS[@]+"${TEAM_TESTS[@]}"}
+}
+
 # Images and streams on real runtimes, a real registry and real Jupyter.
 step_images() {
   if [ "$(id -u)" != 0 ] || ! command -v micromamba >/dev/null || ! chaos/doctor --need netns; then

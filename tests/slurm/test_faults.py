@@ -92,7 +92,7 @@ def test_a_teammate_sees_the_job_but_not_its_variables_and_cannot_touch_it(clust
 @pytest.mark.parametrize(
     ("options", "named"),
     [
-        ("--begin=now+1hour", "--begin"),
+        ("--begin=soon", "--begin"),
         ("--dependency=aftercorr:1", "aftercorr"),
         ("--dependency=afterok:99999", "99999"),
         ("--array=0-1 -N2", "--array"),
@@ -111,9 +111,9 @@ def test_an_option_that_would_change_the_result_is_refused_by_name_and_leaves_no
 
 
 def test_harmless_options_get_one_warning_and_only_on_a_terminal(cluster):
-    line = "sbatch -Q --mail-type=ALL --mail-user=a -A physics --wrap true"
+    line = "sbatch -Q --qos=high -A physics --wrap true"
     assert not cluster.output(f"{line} 2>&1")
-    warning = "sbatch: warning: Slotkeeper ignores --account, --mail-type, --mail-user"
+    warning = "sbatch: warning: Slotkeeper ignores --account, --qos"
     assert cluster.output(f"script -qec '{line}' /dev/null") == warning
 
 
