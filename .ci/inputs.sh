@@ -29,6 +29,7 @@ inputs_of() {
     streaming | everything) echo "$SUITES chaos/everything tests/streaming docs/fraud-detection.md" ;;
     yarn) echo "$SUITES tests/yarn docs/yarn.md" ;;
     slurm) echo "$SUITES tests/slurm docs/slurm.md" ;;
+    sso) echo "$SUITES ruff.toml tests/sso docs/sso.md" ;;
     teams) echo "$SUITES tests/teams docs/notifications.md" ;;
     images) echo "$SUITES chaos/upgrade tests docs" ;;
     shares | ageing | instructions | overload) echo "$SUITES benches deploy/release" ;;

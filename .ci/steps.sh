@@ -295,6 +295,15 @@ step_teams() {
   tests/teams/run ${TEAM_TESTS[@]+"${TEAM_TESTS[@]}"}
 }
 
+# Single sign-on with a real Keycloak.
+step_sso() {
+  if [ "$(id -u)" != 0 ] || ! chaos/doctor --need netns,nft; then
+    not_done SSO "the tests of single sign-on need root, network namespaces and nftables"
+    return
+  fi
+  tests/sso/run
+}
+
 # Images and streams on real runtimes, a real registry and real Jupyter.
 step_images() {
   if [ "$(id -u)" != 0 ] || ! command -v micromamba >/dev/null || ! chaos/doctor --need netns; then

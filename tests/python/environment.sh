@@ -23,10 +23,15 @@ lint_python() {
   ruff format --no-cache --check "$@"
 }
 
-run_pytest() {
+use_pytest() {
   use_packages pytest==9.2.0
   # This folder has no context, so the tests do not find the user's.
-  XDG_CONFIG_HOME="${CARGO_TARGET_DIR:-$PWD/target}/tools/config" python3 -m pytest -p no:cacheprovider "$@"
+  export XDG_CONFIG_HOME="${CARGO_TARGET_DIR:-$PWD/target}/tools/config"
+}
+
+run_pytest() {
+  use_pytest
+  python3 -m pytest -p no:cacheprovider "$@"
 }
 
 use_browser() {
