@@ -351,8 +351,9 @@ with_docker() {
   fi
 }
 
-# The providers' contract against the example receiver and a real Docker engine.
+# The providers' contract and real agents, with local processes, the example receiver and a real Docker engine.
 step_providers() {
+  tests/providers/run process
   tests/providers/run webhook
 
   # The image's content is downloaded while there is a network.
