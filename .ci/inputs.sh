@@ -23,6 +23,7 @@ inputs_of() {
     partition | unfit | storms | build-upgrade | upgrade) echo "$PROGRAMS chaos" ;;
     compatibility) echo "$PROGRAMS chaos/upgrade tests/compatibility" ;;
     containers | compose-* | providers | kubernetes | helm*) echo "$SUITES chaos deploy docker Dockerfile .dockerignore docker-compose.yml tests/deploy" ;;
+    clients | schemathesis) echo "$SUITES tests/clients docs/api.md" ;;
     dashboard) echo "$SUITES ruff.toml tests/ui docs/openapi.json" ;;
     flink) echo "$SUITES docs/first-flink-application.md" ;;
     flink-faults | flink-upgrade | survival | training | s3) echo "$SUITES chaos" ;;

@@ -146,6 +146,8 @@ step_lint-yarn() { tests/yarn/lint; }
 
 step_lint-webhook() { tests/providers/lint; }
 
+step_lint-clients() { tests/clients/lint; }
+
 # `cargo install --git` reads every manifest in the repository and refuses if more than one package has a binary.
 step_package() {
   local binaries
@@ -195,6 +197,10 @@ step_host() { on_release tests/host/run "${HOST_PARTS[@]}"; }
 step_dashboard() { tests/ui/run "${DASHBOARD_TESTS[@]}"; }
 
 step_python() { tests/python/run; }
+
+step_clients() { tests/clients/run generated; }
+
+step_schemathesis() { seeded tests/clients/run schemathesis; }
 
 # One fault on real processes in network namespaces.
 step_partition() {

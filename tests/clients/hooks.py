@@ -1,0 +1,27 @@
+"""Schemathesis loads these hooks. They keep each request short, and lead many requests to objects that exist."""
+
+import zlib
+
+import schemathesis
+
+# test_schemathesis.py creates a job, a queue, a TaskManager, an election and a schedule of this name.
+EXISTING = "existing"
+
+
+@schemathesis.hook
+def before_call(_context, case, _options):
+    for members in (case.query, case.body):
+        if isinstance(members, dict) and isinstance(members.get("wait"), str):
+            members["wait"] = "10ms"
+
+    # A read waits 10 s for a revision that does not come.
+    if "min_revision" in case.query:
+        case.query["min_revision"] = 1
+    # Without `until`, the stream of events never ends.
+    if case.path == "/v1/events":
+        case.query["until"] = 1
+
+    for name, value in case.path_parameters.items():
+        is_chosen = zlib.crc32(ascii(value).encode()) % 3 > 0
+        if is_chosen and name in ("job_id", "name", "id") and case.method.upper() != "DELETE":
+            case.path_parameters[name] = EXISTING
