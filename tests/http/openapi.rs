@@ -57,10 +57,8 @@ fn every_operation_says_what_it_does_and_what_can_go_wrong() {
         let responses = operation["responses"].as_object().unwrap();
         let succeeds = |status: &String| status.starts_with(['2', '3']) || status == "101";
         assert!(responses.keys().any(succeeds), "{name} never succeeds");
-        if name.contains(" /v1/") {
-            let problem = &responses["default"]["content"]["application/problem+json"]["schema"]["$ref"];
-            assert_eq!(problem, "#/components/schemas/Problem", "{name}");
-        }
+        let problem = &responses["default"]["content"]["application/problem+json"]["schema"]["$ref"];
+        assert_eq!(problem, "#/components/schemas/Problem", "{name}");
     }
 }
 

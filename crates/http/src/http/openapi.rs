@@ -75,6 +75,11 @@ fn complete(operation: &mut Operation, route: &Route) {
             response.description = description.to_owned();
         }
     }
+    let problem = ContentBuilder::new().schema(Some(Ref::from_schema_name("Problem"))).build();
+    let response =
+        ResponseBuilder::new().description("A problem").content(PROBLEM_MEDIA_TYPE, problem).build();
+    operation.responses.responses.insert("default".to_owned(), RefOr::T(response));
+
     if route.rule != Rule::Public {
         let roles = Role::ALL.into_iter().filter(|role| route.rule.admits(*role, route.method == "GET"));
         // The empty requirement is for a server without `--auth required`.
@@ -97,10 +102,6 @@ fn complete(operation: &mut Operation, route: &Route) {
         }
     }
     parameters.push(parameter(headers::FORWARD, ParameterIn::Header, text(), FORWARD));
-    let problem = ContentBuilder::new().schema(Some(Ref::from_schema_name("Problem"))).build();
-    let response =
-        ResponseBuilder::new().description("A problem").content(PROBLEM_MEDIA_TYPE, problem).build();
-    operation.responses.responses.insert("default".to_owned(), RefOr::T(response));
 }
 
 const CONSISTENCY: &str = "`linearizable` (default) or `stale`: this replica's applied state, at once";

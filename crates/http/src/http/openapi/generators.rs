@@ -19,12 +19,48 @@ pub(super) fn adapt(document: &mut Value) {
         let is_in_answers = in_answers.contains(name);
         for_each_schema(schema, &mut |schema| {
             omit_unset_members(schema);
-            list_strategies(schema);
             copy_linked_description(schema, &original);
+            describe_default(schema);
+            list_strategies(schema);
             if is_in_answers {
                 admit_additions(schema);
             }
         });
+    }
+    correct_formats(document);
+}
+
+/// Gives numbers a format that holds all their values, and makes a body of bytes a binary string.
+fn correct_formats(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(correct_formats),
+        Value::Object(members) => {
+            let is_set = |keyword: &str, text: &str| members.get(keyword).is_some_and(|own| own == text);
+            let maximum = members.get("maximum").and_then(Value::as_f64);
+            if is_set("format", "int32") && maximum > Some(i32::MAX.into()) {
+                members.insert("format".to_owned(), json!("int64"));
+            } else if is_set("type", "number") {
+                members.entry("format").or_insert(json!("double"));
+            }
+
+            if let Some(body) = members.get_mut("application/octet-stream") {
+                body["schema"] = json!({"type": "string", "format": "binary"});
+            }
+            members.values_mut().for_each(correct_formats);
+        }
+        _ => {}
+    }
+}
+
+/// Moves the keyword `default` into the description. With it, TypeScript's generator requires the member, and
+/// Python's leaves out some models.
+fn describe_default(schema: &mut Value) {
+    let Some(default) = schema.as_object_mut().and_then(|keywords| keywords.remove("default")) else {
+        return;
+    };
+    if default.is_boolean() || default.is_number() || default.is_string() {
+        let description = schema["description"].as_str().unwrap_or_default();
+        schema["description"] = json!(format!("{description} The default is `{default}`.").trim_start());
     }
 }
 
@@ -69,8 +105,8 @@ fn schemas_in_answers(document: &Value) -> BTreeSet<String> {
     found
 }
 
-/// In a patch, null resets a member. Without these changes, generated clients send null for every member that
-/// their caller has not set.
+/// In a patch, null resets a member. Without this keyword, a Go client sends null for every member that its
+/// caller has not set.
 fn omit_unset_members(schema: &mut Value) {
     let required = schema["required"].as_array().cloned().unwrap_or_default();
     let Some(Value::Object(members)) = schema.get_mut("properties") else { return };
@@ -78,11 +114,6 @@ fn omit_unset_members(schema: &mut Value) {
     for (name, member) in members {
         if may_be_null(member) && !required.contains(&json!(name)) {
             member["x-omitempty"] = json!(true);
-        }
-        if let Value::Object(keywords) = member
-            && keywords.get("default") == Some(&Value::Null)
-        {
-            keywords.remove("default");
         }
     }
 }
