@@ -42,7 +42,9 @@ pub use launch::fuzzing;
 pub use launch::inherited::{raise_open_files, raise_open_files_for};
 pub use launch::{AMD_VISIBLE_GPUS, VISIBLE_GPUS, gpu_count};
 pub use launch::{LaunchConfig, LaunchSetupError, Launcher};
-pub use launch::{Launchers, Supervision, Supervisor, has_had_agent, prepare_cgroups, spawn_supervisor};
+pub use launch::{
+    Launchers, Supervision, Supervisor, has_had_agent, kill_launched_work, prepare_cgroups, spawn_supervisor,
+};
 pub(crate) use launch::{TERMINATION_MESSAGE_FILE, signal_named, until_answered, with_socket};
 pub use view::{AgentState, AgentView, SlotState, SlotView};
 pub use work::{StopReason, Work};

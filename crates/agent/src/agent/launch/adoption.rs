@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::path::Path;
 
 use serde::Deserialize as _;
 use slotkeeper_api::attempts::StoppedBy;
@@ -46,6 +47,12 @@ pub(in crate::agent) struct Adopted {
     /// Killed because the lease was over.
     pub(in crate::agent) expired: Vec<Uuid>,
     pub(super) sessions: Vec<TaskManagerSession>,
+}
+
+/// Kills all work that agents have launched in `work_dir`, also if their supervisors are dead.
+pub fn kill_launched_work(work_dir: &Path) -> io::Result<()> {
+    let work_dir = WorkDir(work_dir.canonicalize()?);
+    work_dir.allocations().try_for_each(|id| work_dir.of(id).kill_abandoned().map(drop))
 }
 
 impl Adopted {

@@ -71,6 +71,7 @@ use tokio::sync::{Notify, mpsc};
 use uuid::Uuid;
 
 use self::account::Account;
+pub use self::adoption::kill_launched_work;
 pub(super) use self::adoption::{Adopted, Exited};
 pub(super) use self::cgroup::memory_limit;
 pub use self::config::{LaunchConfig, LaunchSetupError, Launcher};

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use serde::Deserialize;
+use slotkeeper_agent::agent::kill_launched_work;
 use slotkeeper_base::files::remove_tree;
 
 use self::record::{Lock, Record};
@@ -111,6 +112,9 @@ fn launch(lock: Lock, folder: &Path, mut command: Command) -> io::Result<()> {
 
 /// The record goes last, so that an interrupted removal is listed and repeated.
 fn remove(lock: Lock, folder: &Path) -> io::Result<()> {
+    // The supervisor may have been killed together with the agent.
+    if_found(kill_launched_work(&folder.join("work")))?;
+
     let work = if_found(File::open(folder.join("work")))?;
     let removed = remove_tree(folder);
     work.iter().try_for_each(wait_for_supervisors)?;
