@@ -140,6 +140,22 @@ def test_a_decommission_lets_work_save_and_starts_no_worker_on_the_node(cluster)
     cluster.clear()
 
 
+def test_a_decommission_with_a_shortened_timeout_gives_an_earlier_deadline(cluster):
+    ensure_master(cluster)
+    work = cluster.start_work(1)
+    node, (worker,) = next(node for node in NODES if cluster.work(node)), cluster.workers()
+    cluster.yarn.decommission([node], 2 * HOUR)
+    latest = time.time() + HOUR
+    first = cluster.wait_for_deadline(worker)
+    assert first > latest
+
+    cluster.yarn.decommission([node], HOUR)
+    wait_for("another deadline", lambda: cluster.wait_for_deadline(worker) != first, interval=0.5)
+    check_deadline(cluster, work, latest)
+    cluster.yarn.decommission([], HOUR)
+    cluster.clear()
+
+
 def test_a_decommission_without_an_applicationmaster_reaches_the_adopted_worker(cluster):
     ensure_master(cluster)
     cluster.start_work(2, OVER_HALF_A_NODE)
@@ -245,3 +261,26 @@ def test_each_end_of_the_range_of_java_starts_a_worker(cluster):
             cluster.order("pool", "cpu=1,heap=1GiB")
             cluster.wait_for_workers("pool")
             cluster.clear()
+
+
+def test_the_work_of_a_killed_agent_is_gone_before_its_next_attempt(cluster):
+    """With `delete.debug-delay-sec`, YARN neither signals the work nor removes its folder."""
+    ensure_master(cluster)
+    cluster.put_pool("pool", "--max", 2)
+    # Every process of an attempt holds the lock, and none ends at SIGTERM.
+    attempts = cluster.write("attempts", "")
+    note = f"exec 9>>{attempts}; if flock -n 9; then echo alone; else echo overlapping; fi >&9"
+    cluster.fleet.cli("submit", "work", "--cpus", 1, "--", "sh", "-c", f"trap '' TERM; {note}; sleep 3000 & wait")
+    first = wait_for("the task", cluster.work, interval=0.5)
+
+    (agent,), (supervisor,) = cluster.agents(), [parent_of(parent_of(pid)) for pid in first]
+    os.kill(agent, signal.SIGKILL)
+    wait_for("the task's next attempt", lambda: cluster.work() - first, interval=0.5)
+    assert attempts.read_text().split() == ["alone", "alone"]
+    assert not cluster.work() & first
+    wait_for("the supervisor to end", lambda: not Path(f"/proc/{supervisor}").exists())
+    cluster.clear()
+
+
+def parent_of(pid: int) -> int:
+    return int(Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].split()[1])
