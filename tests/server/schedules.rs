@@ -67,6 +67,7 @@ fn a_schedule_whose_runs_cannot_start_says_so_at_once() {
 
     site.prints("sk submit small --every 1h --time 2h -- true");
     assert_eq!(site.ask(&["schedules", "get", "small"])["cannot_start"], Value::Null);
+    assert!(site.must("schedules get small").contains("time=2h"));
     assert_eq!(site.prints("sk jobs list -o csv | wc -l"), "1");
 
     site.prints("sk queues set default --time-max 1h");
@@ -129,6 +130,9 @@ fn the_time_limits_of_a_queue_reach_submit_run_retry_and_slurm() {
 
     site.refuses("sk submit hangs --wait -- sleep 600", "time limit");
     site.refuses("sk run -- sleep 600", "time limit");
+    site.prints("sk jobs retry hangs --time 2s");
+    site.refuses("sk wait job hangs", "`slotkeeper jobs retry hangs --time 4s`");
+    assert_eq!(site.prints("sk slurm sacct -nXP -o JobID,Timelimit | grep hangs"), "hangs|00:00:02");
     for command in [
         "submit --time 2h -- true",
         "run --time 2h -- true",
@@ -142,4 +146,9 @@ fn the_time_limits_of_a_queue_reach_submit_run_retry_and_slurm() {
     let reason = site
         .prints("sk slurm squeue -h -o %r -j $(sk slurm sbatch --parsable --begin now+1hour --wrap true)");
     assert_eq!(reason, "BeginTime");
+
+    site.prints("sk queues set default --time-max 3s");
+    site.refuses("sk wait job hangs", "`slotkeeper jobs retry hangs --time 3s`");
+    site.prints("sk queues set default --time-max 2s");
+    site.refuses("sk wait job hangs", "the time_max of the job's queue allows no more");
 }

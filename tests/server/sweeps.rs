@@ -1,6 +1,7 @@
 //! Tables, mended retries and stages, on real processes. `tests/containers/sweeps.py` has tokens and cgroups.
 
 use serde_json::json;
+use slotkeeper_testkit::process::Running;
 use slotkeeper_testkit::wait::until;
 
 use super::submitting::site;
@@ -120,4 +121,22 @@ fn a_task_has_unbuffered_python_and_a_short_tmpdir_that_goes_with_it() {
         site.prints("sk run --env TMPDIR=/own --env PYTHONUNBUFFERED=x -- printenv TMPDIR PYTHONUNBUFFERED"),
         "/own\nx"
     );
+}
+
+#[test]
+fn wait_names_a_mistyped_program_while_the_other_rows_still_wait() {
+    let site = site(&[]);
+    let _agent = site.commands_agent("w");
+    site.prints("sk submit typo --tasks 1000 -- pythn");
+
+    let waiting = Running::start_heard(site.cli(&["wait", "job", "typo"]));
+    until("the cause is named", || waiting.said().contains("`pythn` did not start"));
+}
+
+#[test]
+fn a_table_without_column_names_gets_a_warning() {
+    let site = site(&[]);
+    let _agent = site.commands_agent("w");
+    let (_, _, said) = site.shell("printf 'A,0.5\\nB,0.1\\n' | sk submit --hold --each-row - -- true");
+    assert!(said.contains("that row names the columns"), "{said}");
 }

@@ -5,6 +5,7 @@ use slotkeeper_model::domain::schedules::{self as domain, Recurrence};
 use slotkeeper_model::domain::{JobId, QueueName, State};
 use utoipa::ToSchema;
 
+use super::batch_usage::TaskSize;
 use super::launch::Launch;
 use super::render;
 use super::submission::Submission;
@@ -52,6 +53,12 @@ pub struct Schedule {
     pub cannot_start: Option<String>,
     /// The process of each task.
     pub launch: Option<Launch>,
+    /// The cores, memory and time limit that each task requests.
+    pub requested: Option<TaskSize>,
+    /// The number of tasks of each run.
+    pub tasks: u32,
+    /// How often a failed task is run again.
+    pub retries: u32,
     /// The events that each run reports.
     pub notify: Vec<String>,
     /// When it was created.
@@ -135,6 +142,9 @@ impl Schedule {
             next_run_at: schedule.pause.is_none().then_some(Timestamp { unix_ms: schedule.next_ms }),
             cannot_start: None,
             launch: batch.and_then(|(spec, _)| render::launch(spec.requirement.work.as_deref())),
+            requested: batch.map(|(spec, _)| render::batches::requested(spec)),
+            tasks: batch.map_or(0, |(spec, _)| spec.tasks),
+            retries: batch.map_or(0, |(spec, _)| spec.retries),
             notify: batch
                 .map(|(_, options)| crate::notifications::event_names(&options.notify))
                 .unwrap_or_default(),

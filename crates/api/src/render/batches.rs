@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 
 use slotkeeper_model::domain::{
-    AttemptResult, AttemptSize, AwaitedEnd, BatchJob, BatchPhase, Dependency, DependencyState, EndedAttempt,
-    Grant, JobId, KnownEnd, State, TaskArray,
+    AttemptResult, AttemptSize, AwaitedEnd, BatchJob, BatchPhase, BatchSpec, Dependency, DependencyState,
+    EndedAttempt, Grant, JobId, KnownEnd, State, TaskArray,
 };
 
 use super::timestamp;
 use crate::batch_controls::BatchDependency;
+use crate::batch_usage::TaskSize;
 use crate::batches::{
     AvoidedMachine, Batch, BatchProgress, BatchStatus, BatchTask, FailedAttempt, Task, UnreachableMachine,
 };
@@ -132,10 +133,10 @@ pub fn batch(state: &State, id: &JobId, batch: &BatchJob) -> Batch {
     // Unreadable files stay visible in `env`.
     let files = launch.as_mut().and_then(|launch| launch.terms_mut().take_files().ok()).unwrap_or_default();
 
-    let profile = batch.spec.requirement.profile.clone().unwrap_or_default();
-    let mut requested = super::attempts::size(&AttemptSize::of(&profile, work));
+    let mut requested = requested(&batch.spec);
     requested.dir_id = files.dir.map(|dir| dir.id.to_string());
     let mut devices = super::device_request(work);
+    let profile = batch.spec.requirement.profile.clone().unwrap_or_default();
     for (name, count) in profile.extended() {
         // A reader would refuse a larger amount, which is then no number of devices.
         devices.extend(DeviceAmount::parse(&count.to_string()).ok().map(|amount| (name.clone(), amount)));
@@ -254,4 +255,10 @@ pub fn listed(state: &State, id: &JobId, tasks_max: u32) -> Option<ListedBatch> 
         ended_at: batch.ended_at.map(timestamp),
         tasks,
     })
+}
+
+/// The size of each task, without its folder.
+pub(crate) fn requested(spec: &BatchSpec) -> TaskSize {
+    let profile = spec.requirement.profile.clone().unwrap_or_default();
+    super::attempts::size(&AttemptSize::of(&profile, spec.requirement.work.as_deref()))
 }

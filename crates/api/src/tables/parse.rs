@@ -34,7 +34,8 @@ pub enum TableError {
     #[error("line {0} opens a quote that does not close at the end of a value")]
     OpenQuote(u64),
     #[error(
-        "line {line} has {values} values, and the first row has {columns}; a value with {delimiter:?} needs quotes"
+        "line {line} has {values} values, and the first row has {columns}; remove any lines above the \
+         column names, and note that a value with {delimiter:?} needs quotes"
     )]
     OtherLength { line: u64, values: usize, columns: usize, delimiter: char },
 }

@@ -106,6 +106,11 @@ fn from_yaml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
         let message = message.replacen("expected mapping start", "expected an object (`key: value`)", 1);
         let message =
             message.replacen("expected sequence start", "expected a list (`- item` or `[a, b]`)", 1);
+        let message = message.replacen(
+            "reference to unknown value",
+            "reference to unknown value; a text that begins with `*` needs quotes",
+            1,
+        );
         let message = match message.split(' ').collect::<Vec<_>>().as_slice() {
             ["invalid", number @ ("u16" | "u32" | "u64" | "i32"), ..] => {
                 format!("invalid number, expected {number}")

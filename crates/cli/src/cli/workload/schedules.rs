@@ -7,6 +7,7 @@ use slotkeeper_client::client::ClientError;
 use slotkeeper_raft::leader::schedules::time_zone;
 
 use super::batch::quoted;
+use super::batch::sizes::size_text;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::{Details, Table};
@@ -125,6 +126,9 @@ fn described(schedule: &Schedule) -> String {
         .with_some("owner", schedule.owner.as_ref())
         .with("queue", &schedule.queue)
         .with("command", words.collect::<Vec<_>>().join(" "))
+        .with_some("requested", schedule.requested.as_ref().map(size_text).filter(|text| !text.is_empty()))
+        .with("tasks", schedule.tasks)
+        .with("retries", schedule.retries)
         .with_some("notify", (!schedule.notify.is_empty()).then(|| schedule.notify.join(",")))
         .with_some("next run", schedule.next_run_at.map(|date| local_date(schedule, date)))
         .with_some("paused", schedule.paused.as_ref())

@@ -20,7 +20,7 @@ pub(super) fn adapt(document: &mut Value) {
         for_each_schema(schema, &mut |schema| {
             omit_unset_members(schema);
             copy_linked_description(schema, &original);
-            describe_default(schema);
+            remove_default(schema, !is_in_answers);
             list_strategies(schema);
             if is_in_answers {
                 admit_additions(schema);
@@ -52,13 +52,13 @@ fn correct_formats(value: &mut Value) {
     }
 }
 
-/// Moves the keyword `default` into the description. With it, TypeScript's generator requires the member, and
-/// Python's leaves out some models.
-fn describe_default(schema: &mut Value) {
+/// With the keyword `default`, TypeScript's generator requires the member, and Python's leaves out some
+/// models. In a request, the description names the value instead.
+fn remove_default(schema: &mut Value, is_only_in_requests: bool) {
     let Some(default) = schema.as_object_mut().and_then(|keywords| keywords.remove("default")) else {
         return;
     };
-    if default.is_boolean() || default.is_number() || default.is_string() {
+    if is_only_in_requests && (default.is_boolean() || default.is_number() || default.is_string()) {
         let description = schema["description"].as_str().unwrap_or_default();
         schema["description"] = json!(format!("{description} The default is `{default}`.").trim_start());
     }

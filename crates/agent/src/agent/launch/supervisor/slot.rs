@@ -241,7 +241,7 @@ impl Slot {
         let hint = match error.kind() {
             io::ErrorKind::NotFound if self.container.is_some() => "; the image lacks it, or its interpreter",
             io::ErrorKind::PermissionDenied if self.user().is_some() => {
-                "; its user must reach the program and `work_dir`"
+                "; the program must be executable, and its user must reach the program and `work_dir`"
             }
             _ => "",
         };

@@ -9,6 +9,7 @@ use slotkeeper_agent::slurm::description::{Description, Variables};
 use slotkeeper_agent::slurm::node::head::file_name;
 use slotkeeper_agent::slurm::protocol::Status;
 use slotkeeper_agent::slurm::{hostlist, text};
+use slotkeeper_api::batch_usage::TaskSize;
 use slotkeeper_base::terminal::printable;
 
 use super::jobs::{Row, State};
@@ -143,8 +144,26 @@ impl Row {
         self.job.description.as_ref()?.options.get(name).map(String::as_str)
     }
 
+    /// What the attempt had, which `jobs retry` may have changed.
+    fn granted(&self) -> Option<&TaskSize> {
+        self.attempt.as_ref()?.granted.as_ref()
+    }
+
     fn limit(&self) -> Option<u64> {
-        self.job.listed.max_duration.map(|limit| limit.ms / 1000)
+        let limit = self.granted().and_then(|size| size.max_duration).or(self.job.listed.max_duration);
+        limit.map(|limit| limit.ms / 1000)
+    }
+
+    /// A first attempt can have got more than it requested, such as a default slot or a whole machine.
+    fn memory_bytes(&self) -> u64 {
+        match self.granted() {
+            Some(size) if self.is_retry() => size.memory_bytes,
+            _ => self.job.listed.memory_bytes,
+        }
+    }
+
+    fn is_retry(&self) -> bool {
+        self.attempt.as_ref().is_some_and(|attempt| attempt.attempt > 1)
     }
 
     fn nodes(&self) -> u64 {
@@ -152,7 +171,8 @@ impl Row {
     }
 
     fn cpus(&self) -> u64 {
-        self.job.listed.cpu_millis.div_ceil(1000).max(1) * self.nodes()
+        let retried = self.granted().filter(|_| self.is_retry()).map(|size| size.cpu_millis);
+        retried.unwrap_or(self.job.listed.cpu_millis).div_ceil(1000).max(1) * self.nodes()
     }
 
     fn array_tasks(&self) -> String {
@@ -205,7 +225,7 @@ impl Row {
     }
 
     fn resources(&self, gpus_per_node: u32) -> String {
-        let mebibytes = (self.job.listed.memory_bytes >> 20) * self.nodes();
+        let mebibytes = (self.memory_bytes() >> 20) * self.nodes();
         let gpus = u64::from(gpus_per_node) * self.nodes();
         let parts = [
             Some(format!("cpu={}", self.cpus())),
@@ -315,8 +335,8 @@ impl Row {
             }
             Field::Nodes => self.nodes().to_string(),
             Field::Cpus => self.cpus().to_string(),
-            Field::Memory if listed.memory_bytes == 0 => "0".to_owned(),
-            Field::Memory => text::memory_text(listed.memory_bytes >> 20),
+            Field::Memory if self.memory_bytes() == 0 => "0".to_owned(),
+            Field::Memory => text::memory_text(self.memory_bytes() >> 20),
             Field::Gpus if gpus == 0 => "N/A".to_owned(),
             Field::Gpus => format!("gres:gpu:{gpus}"),
             Field::Resources => self.resources(gpus),

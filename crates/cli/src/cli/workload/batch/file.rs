@@ -12,7 +12,7 @@ use slotkeeper_api::images::ImageName;
 use slotkeeper_api::job_options::{Memory, TaskIndexes, TimeLimit};
 use slotkeeper_api::launch::OnDisconnect;
 use slotkeeper_api::launch_terms::LaunchTerms;
-use slotkeeper_api::notifications::NotifyEvent;
+use slotkeeper_api::notifications::{NotifyEvent, UnknownEvent};
 use slotkeeper_api::resources::Profile;
 use slotkeeper_api::units::{CpuCores, DurationText};
 use slotkeeper_server::server::values;
@@ -85,7 +85,7 @@ struct File {
     every: Option<String>,
     zone: Option<String>,
     begin: Option<String>,
-    notify: Option<Vec<NotifyEvent>>,
+    notify: Option<Events>,
 }
 
 #[derive(Deserialize)]
@@ -107,6 +107,30 @@ struct Devices(#[serde(deserialize_with = "slotkeeper_api::unique_map")] DeviceR
 #[derive(Default, Deserialize)]
 #[serde(transparent)]
 struct Variables(#[serde(deserialize_with = "slotkeeper_api::unique_map")] BTreeMap<String, String>);
+
+/// A list of events, or a text as `--notify` takes it.
+#[derive(Default, Deserialize)]
+#[serde(try_from = "ListOrText")]
+struct Events(Vec<NotifyEvent>);
+
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "expected events such as `[end, fail]`")]
+enum ListOrText {
+    List(Vec<String>),
+    Text(String),
+}
+
+impl TryFrom<ListOrText> for Events {
+    type Error = UnknownEvent;
+
+    fn try_from(given: ListOrText) -> Result<Self, UnknownEvent> {
+        let text = match given {
+            ListOrText::List(names) => names.join(","),
+            ListOrText::Text(text) => text,
+        };
+        text.split_terminator(',').map(str::parse).collect::<Result<_, _>>().map(Self)
+    }
+}
 
 /// A relative path starts at the file's folder.
 fn input_path(folder: &Path, given: PathBuf) -> Result<PathBuf, String> {
@@ -204,7 +228,7 @@ fn request_of(file: File) -> slotkeeper_api::batches::BatchRequest {
     request.after_failure = file.after_failure.unwrap_or_default();
     request.required_results = file.required_results.unwrap_or_default();
     request.results = file.results.unwrap_or_default();
-    request.notify = file.notify.unwrap_or_default();
+    request.notify = file.notify.unwrap_or_default().0;
     request.input_from = file.input_from.unwrap_or_default();
     request
 }
@@ -243,6 +267,14 @@ mod tests {
     }
 
     #[test]
+    fn events_are_a_list_or_the_text_of_the_flag() {
+        for events in ["[end, fail]", "END,FAIL", "end, fail"] {
+            let read = read_text(&format!("command: [date]\nnotify: {events}")).unwrap();
+            assert_eq!(read.request.notify, [NotifyEvent::End, NotifyEvent::Fail], "{events}");
+        }
+    }
+
+    #[test]
     fn a_mistake_is_refused_with_its_cause() {
         for (line, cause) in [
             ("profile: {mem: 8000}", "add a unit"),
@@ -250,6 +282,8 @@ mod tests {
             ("profile: {heep: 1G}", "misspelling"),
             ("tasks:\u{a0}2", "line 2 has a no-break"),
             ("files: [$HOME/x]", "only a shell expands"),
+            ("notify: failure", "`begin`, `end` or `fail`"),
+            ("every: */15 * * * *", "needs quotes"),
         ] {
             let problem = read_text(&format!("launch: {{launcher: sh}}\n{line}\n")).err().unwrap();
             assert!(problem.contains("line 2") && problem.contains(cause), "{line}: {problem}");

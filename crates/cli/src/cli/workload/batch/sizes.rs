@@ -5,6 +5,7 @@ use slotkeeper_api::batch_usage::{BatchUsage, Measurement, TaskSize};
 use slotkeeper_api::batches::BatchTask;
 use slotkeeper_api::units::{CpuCores, DurationText, MemorySize};
 
+use crate::cli::context::Context;
 use crate::cli::output::amounts;
 use crate::cli::output::table::Table;
 
@@ -38,7 +39,7 @@ fn limits(size: &TaskSize) -> [Option<String>; 3] {
 }
 
 /// `cpus=1 mem=512MiB time=1h dir=3f9a01bc`.
-pub(super) fn size_text(size: &TaskSize) -> String {
+pub(crate) fn size_text(size: &TaskSize) -> String {
     let dir = size.dir_id.as_ref().map(|id| id.chars().take(8).collect());
     let parts = ["cpus", "mem", "time", "dir"].into_iter().zip(limits(size).into_iter().chain([dir]));
     parts.filter_map(|(name, value)| Some(format!("{name}={}", value?))).collect::<Vec<_>>().join(" ")
@@ -81,7 +82,7 @@ pub(crate) fn usage_table(requested: &TaskSize, used: &BatchUsage) -> String {
 }
 
 /// Names the limits that the `failed` tasks have reached, and the command that doubles them.
-pub(crate) fn raise_hint(id: &str, failed: &[BatchTask]) -> Option<String> {
+pub(crate) async fn raise_hint(id: &str, failed: &[BatchTask], context: &Context) -> Option<String> {
     let sizes = |has_reached: fn(&&Attempt) -> bool| {
         let attempts = failed.iter().filter_map(|task| task.last_attempt.as_ref());
         attempts.filter(has_reached).filter_map(|attempt| attempt.granted.as_ref())
@@ -94,12 +95,18 @@ pub(crate) fn raise_hint(id: &str, failed: &[BatchTask]) -> Option<String> {
         0 => ("the machine ran out of memory".to_owned(), "--mem SIZE".to_owned()),
         _ => (format!("the memory limit was {}", memory(bytes)), format!("--mem {}", memory(bytes * 2))),
     });
-    let of_time = ms.map(|ms| {
-        (
-            format!("the time limit was {}", DurationText { ms }),
-            format!("--time {}", DurationText { ms: ms * 2 }),
-        )
-    });
+
+    let mut of_time = None;
+    if let Some(ms) = ms {
+        let limit = format!("the time limit was {}", DurationText { ms });
+        let raised_ms = (ms * 2).min(time_max_ms(id, context).await.unwrap_or(u64::MAX));
+        if raised_ms > ms {
+            of_time = Some((limit, format!("--time {}", DurationText { ms: raised_ms })));
+        } else if of_memory.is_none() {
+            return Some(format!("{limit}, and the time_max of the job's queue allows no more"));
+        }
+    }
+
     let (limits, options): (Vec<_>, Vec<_>) = of_memory.into_iter().chain(of_time).unzip();
     (!limits.is_empty()).then(|| {
         format!(
@@ -108,4 +115,10 @@ pub(crate) fn raise_hint(id: &str, failed: &[BatchTask]) -> Option<String> {
             options.join(" ")
         )
     })
+}
+
+async fn time_max_ms(id: &str, context: &Context) -> Option<u64> {
+    let job = context.client.job(id).await.ok()?;
+    let queue = context.client.queue_view(job.queue.as_str()).await.ok()?;
+    Some(queue.effective_limits.time_max?.0.ms)
 }

@@ -60,6 +60,11 @@ impl TableOptions {
 
         let table = Table::parse(text.as_bytes(), format).map_err(|error| refuse(&error))?;
         let mut variables: Vec<_> = table.variable_names().collect();
+        if variables.iter().any(|name| is_from_number(name)) {
+            printer.talk(&format!(
+                "warning: the first row of `{name}` has a number; that row names the columns, and gets no task"
+            ));
+        }
         if variables.len() > VARIABLES_NAMED_MAX {
             variables.splice(VARIABLES_NAMED_MAX.., ["…"]);
         }
@@ -67,6 +72,12 @@ impl TableOptions {
         printer.talk(&format!("`{name}` gives {} {tasks}, with {}", table.tasks(), variables.join(", ")));
         Ok(Some(LocalTable { text, format }))
     }
+}
+
+/// Whether the column of a variable is named like `1` or `0.5`.
+fn is_from_number(variable: &str) -> bool {
+    let column = variable.strip_prefix("SLOTKEEPER_ROW_");
+    column.is_some_and(|column| column.chars().all(|letter| letter.is_ascii_digit() || letter == '_'))
 }
 
 fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {

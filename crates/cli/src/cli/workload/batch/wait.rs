@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use slotkeeper_api::batches::{Batch, BatchStatus};
+use slotkeeper_api::ids::TaskManagerId;
 
 use super::{counts, failure_text, summary};
 use crate::cli::context::Context;
@@ -41,6 +42,7 @@ pub(crate) async fn run(
     let (bar, mut last) = (progress_bar(), summary(&first));
     let mut told = Vec::new();
     let mut avoided = BTreeSet::new();
+    let mut has_named_start_failure = false;
     let ended = context.client.wait_for_batch(id, |batch| {
         for lost in batch.unreachable.iter().filter(|lost| !told.contains(*lost)).cloned().collect::<Vec<_>>()
         {
@@ -51,15 +53,15 @@ pub(crate) async fn run(
         if let Some(text) = super::never_fits_text(batch).filter(|_| earlier != never_fits) {
             bar.suspend(|| context.printer.talk(&format!("warning: {text}")));
         }
-        // The batch may now wait beside an idle machine.
-        let is_held_up = batch.progress.status == BatchStatus::Waiting && batch.progress.succeeded == 0;
-        for machine in batch.avoided.iter().filter(|_| is_held_up).map(|machine| &machine.task_manager_id) {
-            let failure = batch.failures.iter().find(|failure| failure.task_manager_id == *machine);
-            if let Some(failure) = failure.filter(|_| avoided.insert(machine.clone())) {
-                let note =
-                    format!("note: the batch waits for another machine after {}", failure_text(failure));
-                bar.suspend(|| context.printer.talk(&note));
-            }
+        for note in notes_on_avoided_machines(batch, &mut avoided) {
+            bar.suspend(|| context.printer.talk(&note));
+        }
+        // Starts are retried with a growing backoff, so a mistyped program would look like a long wait.
+        let start_failure = batch.failures.iter().find(|failure| failure.cause == "start_failed");
+        if let Some(failure) = start_failure.filter(|_| !batch.progress.status.is_final())
+            && !std::mem::replace(&mut has_named_start_failure, true)
+        {
+            bar.suspend(|| context.printer.talk(&format!("warning: {}", failure_text(failure))));
         }
         bar.set_length(batch.progress.tasks.into());
         bar.set_position((batch.progress.succeeded + batch.progress.failed).into());
@@ -83,6 +85,25 @@ pub(crate) async fn run(
             .with_hint(format!("`slotkeeper jobs describe {id}` shows what runs and what waits"))
     })??;
     report(batch, is_alone, context).await
+}
+
+/// The batch may wait beside an idle machine. `named` has the machines of earlier notes.
+fn notes_on_avoided_machines(batch: &Batch, named: &mut BTreeSet<TaskManagerId>) -> Vec<String> {
+    let is_held_up = batch.progress.status == BatchStatus::Waiting && batch.progress.succeeded == 0;
+    if !is_held_up {
+        return Vec::new();
+    }
+
+    let mut notes = Vec::new();
+    for machine in batch.avoided.iter().map(|machine| &machine.task_manager_id) {
+        let failure = batch.failures.iter().find(|failure| failure.task_manager_id == *machine);
+        if let Some(failure) = failure
+            && named.insert(machine.clone())
+        {
+            notes.push(format!("note: the batch waits for another machine after {}", failure_text(failure)));
+        }
+    }
+    notes
 }
 
 /// Runs `wait`, and meanwhile says once that tasks wait for the store.
@@ -171,7 +192,7 @@ async fn failure(batch: &Batch, context: &Context) -> Failure {
         failure.causes.push(format!("the other tasks were cancelled because of `--max-failures {limit}`"));
     }
     let task = shown.iter().find(|ended| ended.cause != "start_failed").map(|ended| ended.task);
-    let raise = super::sizes::raise_hint(id, &failed);
+    let raise = super::sizes::raise_hint(id, &failed, context).await;
     let retry =
         raise.clone().unwrap_or_else(|| format!("`slotkeeper jobs retry {id}` runs the failed tasks again"));
     let correct = super::table_option(batch)

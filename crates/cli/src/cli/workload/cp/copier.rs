@@ -64,7 +64,14 @@ impl Copier<'_> {
         }
         if found.is_empty() {
             let texts: Vec<_> = patterns.iter().map(|(text, _)| format!("{text:?}")).collect();
-            return Err(Failure::new(Exit::Refused, format!("no file matches {}", texts.join(" or "))));
+            let failure = Failure::new(Exit::Refused, format!("no file matches {}", texts.join(" or ")));
+            return Err(if is_incomplete {
+                failure.with_hint(
+                    "some files were not searched: they were unreadable, or beyond the limits for results",
+                )
+            } else {
+                failure
+            });
         }
 
         // A match in a directory that matches too is copied with that.

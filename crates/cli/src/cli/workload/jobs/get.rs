@@ -64,7 +64,7 @@ async fn of_batch(id: &str, context: &Context) -> Result<OfBatch, Failure> {
         }
         if used.out_of_memory + used.timed_out > 0 {
             let failed = context.client.all_batch_tasks(id, Some(BatchStatus::Failed)).await?;
-            text.extend(sizes::raise_hint(id, &failed).map(|hint| format!("hint: {hint}\n")));
+            text.extend(sizes::raise_hint(id, &failed, context).await.map(|hint| format!("hint: {hint}\n")));
         }
     }
     Ok(OfBatch { batch_details: batch, batch_usage, missing_results: report.missing_results, text })
