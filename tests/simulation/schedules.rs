@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use slotkeeper::clock::Clock;
 use slotkeeper::domain::{Command, FeatureLevel, JobId, LogicalTime, Outcome, State};
 use slotkeeper::testing::{BatchAction, BatchCommand, ExtendedCommand, Operation};
 use slotkeeper_model::domain::notifications::NotificationCommand;
@@ -102,7 +103,11 @@ pub fn run(seed: u64) -> String {
 fn expect_recovery(domain: &mut Domain) {
     let calm_since_ms = domain.world.now_ms;
     let has_recovered = |world: &World, name: &str| {
-        let present = START_WALL_MS + calm_since_ms..START_WALL_MS + world.now_ms + PERIOD_MS;
+        // A clock that runs fast is ahead again soon after it was set.
+        let machines = world.servers.iter().flatten().map(|server| &server.machine);
+        let latest_clock_ms = machines.map(|machine| machine.within(|| machine.clock().wall_ms())).max();
+        let present = START_WALL_MS + calm_since_ms..=latest_clock_ms.unwrap();
+
         let schedule = world.oracle.state().schedules().get(&JobId::new(name).unwrap());
         schedule
             .and_then(|schedule| schedule.runs.back())
