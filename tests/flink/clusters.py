@@ -75,9 +75,9 @@ class FlinkFleet(Fleet):
         return file.read_text() if file.exists() else ""
 
 
-def patient_fleet(sandbox, flink, agents, security=Security.NONE, servers=3):
+def patient_fleet(sandbox, flink, agents, security=Security.NONE, servers=3, server_options=()):
     """A fleet with long timeouts. It has no work user, so that its tests need no root."""
-    options = ["--profile", "wan"]
+    options = ["--profile", "wan", *server_options]
     fleet = FlinkFleet(sandbox, flink.home, servers=servers, security=security, work_user=None, server_options=options)
     fleet.api("/v1/settings", "PATCH", {"heartbeat_timeout": "30s"})
     for index in range(agents):
