@@ -50,12 +50,18 @@ fn a_wrong_schedule_is_refused_with_its_cause() {
         ("s --every 1h --hold", "on hold"),
         ("--every 1h", "needs a name"),
         ("--begin soon", "is no time"),
+        ("--begin 01/02/27", "is no time"),
+        ("s --every '*/90 * * * *'", "larger than its field"),
+        ("s --every '0 1,2-23/36 * * *'", "larger than its field"),
     ] {
         site.refuses(&format!("sk submit {options} -- true"), cause);
     }
 
     site.prints("echo \"{name: s, every: '0 2 * * MON', zone: Asia/Tokyo, begin: 2100-01-01, command: [date]}\" | sk submit -f -");
     assert_eq!(site.ask(&["schedules", "get", "s"])["next_run_at"], "2100-01-03T17:00:00.000Z");
+    site.refuses("sk logs s", "`s` is a schedule");
+    assert!(site.prints("sk submit s --every '*/60 * * * *' -- true 2>&1").contains("has replaced"));
+    assert!(site.prints("sk submit --begin 2026-01-31 -- true 2>&1").contains("has passed"));
 }
 
 #[test]
@@ -141,6 +147,7 @@ fn the_time_limits_of_a_queue_reach_submit_run_retry_and_slurm() {
     ] {
         site.refuses(&format!("sk {command}"), "at most 90m, the time_max of queue `default`");
     }
+    site.refuses("sk slurm sbatch -t UNLIMITED --wrap true", "the time_max of queue `default` is 90m");
     assert_eq!(site.prints("sk slurm sinfo -h -o '%l %L'"), "1:30:00 0:01");
 
     let reason = site

@@ -44,6 +44,12 @@ pub(super) async fn suggest_job(failure: Failure, context: &Context) -> Failure 
 
     let is_unknown_job = failure.message.ends_with("(unknown_job)");
     let Some(given) = failure.message.split('`').nth(1).filter(|_| is_unknown_job) else { return failure };
+    if let Ok(Ok(_)) = tokio::time::timeout(SEARCH_TIME_MAX, context.client.schedule(given)).await {
+        let hint =
+            format!("`{given}` is a schedule; `slotkeeper schedules get {given}` lists the jobs of its runs");
+        return failure.with_hint(hint);
+    }
+
     let listing = context.client.all_job_views(Default::default());
     let jobs =
         tokio::time::timeout(SEARCH_TIME_MAX, listing).await.ok().and_then(Result::ok).unwrap_or_default();

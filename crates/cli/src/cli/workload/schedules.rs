@@ -85,6 +85,13 @@ pub(super) fn summary(schedule: &Schedule) -> String {
     }
 }
 
+pub(super) fn replacement_note(earlier: &Schedule, new: &Schedule) -> String {
+    match earlier.owner.as_ref().filter(|_| earlier.owner != new.owner) {
+        Some(owner) => format!("warning: this has replaced the schedule of `{owner}`, and you now own it"),
+        None => "note: this has replaced the schedule's earlier command and options".to_owned(),
+    }
+}
+
 /// `2027-01-04 02:00:00 CET`, in the schedule's time zone.
 fn local_date(schedule: &Schedule, date: Timestamp) -> String {
     let local = || {

@@ -128,6 +128,7 @@ fn recurrence(every: &str, zone: Option<&str>) -> Result<Recurrence, Refusal> {
     let zone = time_zone(zone.unwrap_or("UTC").trim())?;
     let is_crontab = every.contains(['*', '@']) || fields.len() >= 5;
     if is_crontab {
+        check_steps(&fields)?;
         return Ok(Recurrence::Cron {
             fields: fields.join(" ").into(),
             zone: zone.iana_name().unwrap_or("UTC").into(),
@@ -141,6 +142,21 @@ fn recurrence(every: &str, zone: Option<&str>) -> Result<Recurrence, Refusal> {
     period
         .map(|period| Recurrence::Period { ms: period.ms })
         .ok_or_else(|| Refusal::invalid("every", problem))
+}
+
+/// Cron would run `*/90 * * * *` once an hour.
+fn check_steps(fields: &[&str]) -> Result<(), Refusal> {
+    const FIELD_SIZES: [u32; 5] = [60, 24, 31, 12, 7];
+
+    for (field, size) in fields.iter().zip(FIELD_SIZES) {
+        let mut steps = field.split(',').filter_map(|part| part.split_once('/')?.1.parse::<u32>().ok());
+        if let Some(step) = steps.find(|step| *step > size) {
+            let problem =
+                format!("the step {step} is larger than its field; use a period such as `90m` or `36h`");
+            return Err(Refusal::invalid("every", problem));
+        }
+    }
+    Ok(())
 }
 
 impl From<CalendarError> for Refusal {

@@ -61,9 +61,10 @@ async fn warn_of_unknown_resources<'a>(specs: impl IntoIterator<Item = &'a Queue
         if name.as_str().strip_suffix(RESOURCE_SUFFIX).is_some_and(has_devices) {
             continue;
         }
-        if has_devices(name.as_str()) {
+        let singular = name.as_str().strip_suffix('s').unwrap_or(name.as_str());
+        if let Some(kind) = [name.as_str(), singular].into_iter().find(|kind| has_devices(kind)) {
             context.printer.talk(&format!(
-                "warning: `{name}` does not limit devices; `{name}{RESOURCE_SUFFIX}` does, in thousandths"
+                "warning: `{name}` does not limit devices; `{kind}{RESOURCE_SUFFIX}` does, in thousandths"
             ));
         } else if all
             .iter()

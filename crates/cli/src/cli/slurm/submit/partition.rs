@@ -1,10 +1,11 @@
 //! Submits a job to one partition, and takes it back if it can never run there.
 
-use slotkeeper_agent::slurm::node_folder;
+use slotkeeper_agent::slurm::{node_folder, text};
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::batches::{BatchRequest, InputFile};
 use slotkeeper_api::constraints::Constraint;
 use slotkeeper_api::ids::{JobId, QueueName};
+use slotkeeper_api::job_options::TimeLimit;
 use slotkeeper_api::launchers::LauncherOffers;
 use slotkeeper_api::listings::Machine;
 use slotkeeper_api::submission::Submitted;
@@ -33,6 +34,10 @@ pub(super) async fn submit_to(
 ) -> Result<JobId, Failure> {
     job.queue =
         partition.map(|name| QueueName::new(name).map_err(|_| invalid_partition(name))).transpose()?;
+    if given.read("time", text::time_limit)? == Some(0) {
+        refuse_if_time_is_limited(&job, context).await?;
+    }
+
     let constraints = constraints(given, demand)?;
     let mut machines = Vec::new();
     if size::needs_machines(given, demand)? {
@@ -79,6 +84,18 @@ pub(super) async fn submit_to(
     given.warn_of_ignored();
     mail::warn_of_missing_mail(given, batch.is_some_and(|batch| !batch.notify.is_empty()));
     Ok(id)
+}
+
+/// A job that asks for no time limit would otherwise get the queue's, and be stopped unexpectedly.
+async fn refuse_if_time_is_limited(job: &NewJob, context: &Context) -> Result<(), Failure> {
+    let (queue, _) = offers(job, context).await?;
+    let limits = context.client.queue_view(queue.as_str()).await?.effective_limits;
+    let hint = match (limits.time_max, limits.time_default) {
+        (Some(TimeLimit(maximum)), _) => format!("the time_max of queue `{queue}` is {maximum}"),
+        (None, Some(_)) => format!("queue `{queue}` has a time_default, so give `--time` a duration"),
+        (None, None) => return Ok(()),
+    };
+    Err(refused("Requested time limit is invalid (missing or exceeds some limit)").with_hint(hint))
 }
 
 async fn is_without_notifications(context: &Context) -> bool {

@@ -267,9 +267,13 @@ async fn put_schedule(given: Submission, every: String, context: &Context) -> Re
     job.choose_launcher = given.command.launcher.is_none();
 
     let request = ScheduleRequest { every, zone: given.timing.zone.clone(), job };
+    let replaced = context.client.schedule(name.as_str()).await.ok();
     let schedule = context.client.put_schedule(name.as_str(), &request).await;
     let schedule = schedule.map_err(|error| given.source.failure(error, schedules::failure))?;
     context.printer.done(&schedule, &schedules::summary(&schedule));
+    if let Some(replaced) = replaced {
+        context.printer.talk(&schedules::replacement_note(&replaced, &schedule));
+    }
     if let Some(cause) = &schedule.cannot_start {
         let cause = slotkeeper_base::terminal::printable(cause);
         context.printer.talk(&format!("warning: no run can start on this fleet: {cause}"));
@@ -327,6 +331,10 @@ async fn submit_once(submit: &Submit, given: Submission, context: &Context) -> R
     warn_if_not_notified(&request, &batch.notify, context);
     if batch.progress.waits_for.as_deref() == Some("begin") {
         context.printer.talk(&format!("note: {}", summary(&batch)));
+    } else if let Some(date) = request.begin.filter(|date| date.unix_ms <= batch.submitted_at.unix_ms) {
+        context
+            .printer
+            .talk(&format!("note: the time of `--begin`, {date}, has passed, and does not delay the job"));
     }
     let may_lack_launcher = !chooses_launcher && batch.progress.waits_for.is_some();
     if may_lack_launcher || !has_store {

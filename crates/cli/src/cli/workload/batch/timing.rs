@@ -44,7 +44,8 @@ impl Timing {
         };
         let Some(text) = &self.begin else { return Ok(None) };
 
-        let date = begin_date(text, zone).ok_or_else(|| {
+        // Slurm's `01/02/27` is another day in most countries.
+        let date = begin_date(text, zone).filter(|_| !text.contains('/')).ok_or_else(|| {
             Failure::usage(format!("`--begin`: `{}` is no time", printable(text)))
                 .with_hint("write a delay such as `2h`, a time of day such as `22:00`, or a date such as `2027-01-31T08:00`")
         })?;
