@@ -132,6 +132,9 @@ class FirstAttempt:
         is_any_agent = (folder / "cmdline").read_bytes() == f"{PROGRAM}\0agent\0".encode()
         return is_any_agent and f"SLOTKEEPER_ID={self.worker}\0".encode() in (folder / "environ").read_bytes()
 
+    def is_supervisor(self, folder):
+        return parent_of(folder.name) == self.agent and b"supervisor" in (folder / "cmdline").read_bytes().split(b"\0")
+
     def attempts(self):
         return (self.fleet.folder / "attempts").read_text().split()
 
@@ -153,6 +156,18 @@ def test_the_work_stops_with_its_agent(fleet, ending):
     attempt = FirstAttempt(fleet, keep_for="1h")
 
     os.kill(attempt.agent, ending)
+    attempt.assert_gone_before_the_next()
+
+
+@pytest.mark.parametrize("fleet", [process, docker, kubernetes], indirect=True)
+def test_the_work_stops_when_the_supervisor_dies_with_its_agent(fleet):
+    attempt = FirstAttempt(fleet, keep_for="1h")
+    (supervisor,) = processes_where(attempt.is_supervisor)
+
+    # The agent must not notice the supervisor's death.
+    os.kill(attempt.agent, signal.SIGSTOP)
+    os.kill(supervisor, signal.SIGKILL)
+    os.kill(attempt.agent, signal.SIGKILL)
     attempt.assert_gone_before_the_next()
 
 
