@@ -124,7 +124,7 @@ def test_mail_user_can_name_only_addresses_of_the_domain(team, relay, named, exp
     "name",
     [
         "=?utf-8?q?x=0D=0ABcc:_a@example.net?=",
-        "x\u2028Bcc: a@example.net",
+        "x" * 70 + " Bcc: a@example.net",
         "$(touch {ran}) `touch {ran}` '; touch {ran}; '",
         "<b>Größe</b> " + "語" * 75,
     ],
@@ -135,12 +135,11 @@ def test_a_users_text_stays_text_in_the_headers_and_the_body(team, relay, name):
     job = team.alice.output("submit", "--name", name, "--notify", "fail", "--", "/missing\r\n.\r\nowner: bob", "x").strip()
 
     ((recipients, mail),) = all_mails(team, relay, job)
-    shown = name.replace("\u2028", " ")
     assert recipients == ["alice@example.org"] and sorted(mail) == sorted(HEADERS) and not ran.exists()
-    assert mail["Subject"] == f"Job {job} has failed: 0 of 1 tasks succeeded ({shown})"
+    assert mail["Subject"] == f"Job {job} has failed: 0 of 1 tasks succeeded ({name})"
 
     lines = mail.get_content().splitlines()
-    assert mail.get_content_type() == "text/plain" and f"name: {shown}" in lines
+    assert mail.get_content_type() == "text/plain" and f"name: {name}" in lines
     assert [line for line in lines if line.startswith("owner:")] == ["owner: alice"] and "/missing" in mail.get_content()
 
 
