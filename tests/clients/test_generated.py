@@ -31,7 +31,7 @@ LANGUAGES = {
     "Python": Language("main.py", "", [".venv/bin/python", "main.py"]),
     "TypeScript": Language(
         "main.mts",
-        "npm install @types/node@20.19.0 && npx tsc --strict --target es2022 --module nodenext main.mts",
+        "npx tsc --strict --target es2022 --module nodenext main.mts",
         ["node", "main.mjs"],
     ),
 }
