@@ -1,5 +1,6 @@
 """Schemathesis loads these hooks. They keep each request short, and lead many requests to objects that exist."""
 
+import re
 import zlib
 
 import schemathesis
@@ -17,6 +18,11 @@ def before_call(_context, case, _options):
     # A read waits 10 s for a revision that does not come.
     if "min_revision" in case.query:
         case.query["min_revision"] = 1
+    if case.path == "/v1/events":
+        for members, name in ((case.query, "after"), (case.headers, "Last-Event-ID")):
+            if name in members:
+                members[name] = re.sub(r"^\s*\+?\d+", "1", str(members[name]))
+
     # Without `until`, the stream of events never ends.
     if case.path == "/v1/events":
         case.query["until"] = 1
