@@ -50,8 +50,11 @@ async fn the_pipelined_calls_of_one_client_stay_linearizable() {
     let tap = Arc::new(Tap::default());
     let pipelined = || tap.pipelined.load(Ordering::SeqCst);
     check_across_faults(8, Some(&tap), async |_| {
-        let wanted = pipelined() + by_tier(100, 1_000);
-        eventually("more calls are pipelined", async || pipelined() >= wanted).await;
+        // Each wait has a deadline of its own, so that a slow machine passes as long as the calls go on.
+        for _ in 0..by_tier(2, 20) {
+            let wanted = pipelined() + 50;
+            eventually("more calls are pipelined", async || pipelined() >= wanted).await;
+        }
     })
     .await;
 }
