@@ -15,7 +15,7 @@
 #   CI_BUDGET_SECONDS    the time limit of the whole run; each tier has a default
 #
 # Each line of STEPS is `NAME LIMIT [LANE NICENESS | alone]`, with the limit in seconds. Steps without a lane run in order. The steps
-# of a lane run in order in the background, at low priority, and use the processor time that waiting tests leave. A step that is
+# of a lane run in order in the background. With a high niceness, they use the processor time that waiting tests leave. A step that is
 # `alone` asserts times, so it starts after all lanes have ended.
 #
 # In a clean checkout, each step writes its latest result to ci/TIER/NAME/FINGERPRINT in Cargo's target folder. The fingerprint covers
