@@ -33,11 +33,12 @@ async fn nothing_is_acknowledged_before_a_majority_has_synced_it() {
     let worker =
         json!({"task_manager_id": "worker", "session_id": "s", "address": "127.0.0.1:1", "slots": 200});
     must(&mut caller, ("POST", "/v1/task-managers"), "worker", &worker).await;
-    let traced: Vec<Traced> = (0..3).map(|number| traced(&cluster, number)).collect();
     let trace = cluster.folder().join("trace");
     let pids: Vec<u32> = (0..3).map(|number| cluster.pid(number)).collect();
     let options = [&TRACING[..], &["-o", trace.to_str().unwrap()]].concat();
     let tracer = Strace::attach(&pids, &options, cluster.folder()).unwrap();
+    // Read after the tracer has attached, so that each entry is either on disk by now or in the trace.
+    let traced: Vec<Traced> = (0..3).map(|number| traced(&cluster, number)).collect();
     let mut clients = Vec::new();
     for client in 0..CLIENTS {
         clients.push(tokio::spawn(allocate(Caller::new(&cluster.api_addrs(), client), client)));
