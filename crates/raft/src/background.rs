@@ -15,7 +15,8 @@ use futures::future::{BoxFuture, Either};
 use slotkeeper_base::clock::{Clock as _, SystemClock, thread_time};
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 use tokio::sync::oneshot;
-use tokio::task::{JoinError, JoinHandle, spawn_blocking};
+use tokio::task::{JoinError, JoinHandle, JoinSet, spawn_blocking};
+use tokio::time::sleep;
 
 /// Resolves to the result of the work, or to an error if it panicked.
 pub(crate) type Working<T> = Either<JoinHandle<T>, Ready<Result<T, JoinError>>>;
@@ -63,6 +64,33 @@ pub async fn aside<T: Send + 'static>(work: impl FnOnce(&Pace) -> T + Send + 'st
 /// Runs a task that moves much data on threads of a low priority. Encrypting and copying one chunk takes
 /// milliseconds, for which neither Raft nor a request should wait.
 pub(crate) fn spawn_bulk<T: Send + 'static>(task: BoxFuture<'static, T>) -> JoinHandle<T> {
+    match bulk_threads() {
+        Some(threads) => threads.spawn(task),
+        None => tokio::spawn(task),
+    }
+}
+
+/// Starts the threads of `spawn_bulk`, and keeps a thread for `run` in each runtime until the result is
+/// dropped. If the system refuses a thread, Tokio queues the work for another one, but panics without one.
+pub(crate) fn reserve_threads() -> JoinSet<()> {
+    let mut tasks = JoinSet::new();
+    if let Some(bulk) = bulk_threads() {
+        tasks.spawn(keep_a_blocking_thread());
+        tasks.spawn_on(keep_a_blocking_thread(), bulk.handle());
+    }
+    tasks
+}
+
+async fn keep_a_blocking_thread() {
+    // Tokio stops a thread that has been idle for 10 seconds.
+    const INTERVAL: Duration = Duration::from_secs(3);
+
+    while spawn_blocking(|| ()).await.is_ok() {
+        sleep(INTERVAL).await;
+    }
+}
+
+fn bulk_threads() -> Option<&'static Runtime> {
     static THREADS: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
         let count = thread::available_parallelism().map_or(1, |count| count.get().div_ceil(2).min(4));
         let mut builder = Builder::new_multi_thread();
@@ -77,12 +105,10 @@ pub(crate) fn spawn_bulk<T: Send + 'static>(task: BoxFuture<'static, T>) -> Join
         builder.build()
     });
 
-    if Handle::current().runtime_flavor() != RuntimeFlavor::CurrentThread
-        && let Ok(threads) = &*THREADS
-    {
-        return threads.spawn(task);
+    if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
+        return None;
     }
-    tokio::spawn(task)
+    THREADS.as_ref().ok()
 }
 
 /// Throttles background work with pauses. Low priority is not enough: the kernel lets a thread finish its

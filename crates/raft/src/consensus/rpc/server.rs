@@ -126,6 +126,8 @@ impl Server {
     /// Accepts connections until the listener fails, which ends the node. Dropping the future closes them
     /// all.
     pub(crate) async fn run(self: Arc<Self>, mut listener: Box<dyn PeerListener>) -> std::io::Error {
+        let _threads = background::reserve_threads();
+
         let (mut connections, mut handshakes) = (JoinSet::new(), HandshakeLimit::default());
         loop {
             tokio::select! {
