@@ -54,6 +54,10 @@ class Audit:
         assert self.hosts.sandbox.processes["events"].poll() is None, "`events --follow` has ended"
         return [event for event in map(json.loads, self.file.read_text().split("\n")[:-1]) if event["kind"] == kind]
 
+    def was_notice_withdrawn(self, allocation: str) -> bool:
+        notices = [event for event in self.events("allocation_revoking") if event["allocation_id"] == allocation]
+        return bool(notices) and "revoke_at" not in notices[-1]
+
     def check_ends(self, disturbed: Container[str], drained: Container[str], may_restart: bool, is_long_outage: bool) -> None:
         """Judges the allocations that have ended since the last call."""
         ended = self.events("allocation_ended")[self.checked :]
@@ -66,6 +70,9 @@ class Audit:
                 is_explained = is_research(job) or may_restart or place in disturbed
             elif cause in ("preempted", "gang_stopped"):
                 is_explained = is_research(job)
+            elif cause == "drain_deadline" and is_research(job) and self.was_notice_withdrawn(event["allocation_id"]):
+                # The agent had obeyed the notice of a preemption before the leader withdrew it.
+                is_explained = True
             elif cause in ("drain_deadline", "moved"):
                 is_explained = place in drained
             elif cause.startswith("task_manager_"):
