@@ -60,6 +60,11 @@ class Site:
             one["node_id"] for one in self.fleet.api("/v1/cluster")["members"] if one["api_addr"] == self.fleet.servers[index]
         )
 
+    def has_three_voters_without(self, node_id):
+        """Reads the members once, because a replacement has only two voters for a moment."""
+        voters = [one["node_id"] for one in self.fleet.api("/v1/cluster")["members"] if one["role"] == "voter"]
+        return len(voters) == 3 and node_id not in voters
+
     def restart_with(self, store):
         for index in range(len(self.fleet.servers)):
             self.sandbox.stop(f"server-{index}")
@@ -119,7 +124,7 @@ def test_replication_grows_from_one_server_and_outlives_all_of_them(sandbox):
         shutil.rmtree(site.folder / f"server-{index}")
         site.run(f"without-{index}")
         fleet.start_server(index, "--invite-file", fleet.invite("server"), "--replace", old)
-        wait_for("the new voter", lambda old=old: fleet.voters() == 3 and old not in map(site.node_id, range(3)), 90)
+        wait_for("the new voter", lambda old=old: site.has_three_voters_without(old), 90)
     site.check()
 
 
