@@ -39,6 +39,11 @@ def test_a_handover_prepares_the_job_and_opens_no_task_beside_the_old_one(sandbo
     wait_for("the new processes to end", lambda: app.processes() == before)
     assert app.checkpoint()["counts"]["restored"] == 0
 
+    step("the clean-up knows the folders of the failed version")
+    state = app.state()
+    known = {state["run"]["id"], *(Path(folder).name for folder in state["old_folders"])}
+    assert {folder.name for folder in app.storage.glob("**/app-*")} <= known, state
+
     step("while the old job saves, the new one is submitted, and has a TaskManager without tasks")
     (app.job.folder / "stall").touch()
     app.apply("--wait", "0s", args=app.named("second"), config={"client.timeout": "1s"})

@@ -154,7 +154,7 @@ final class Controller {
         state.failures = 0;
         if (state.next != null) {
             state.conclude(state.next.version, "superseded", null);
-            state.next = null;
+            deployment.discardNext();
         }
         if (request.adopted != null && state.history.isEmpty()) {
             adopt(request);

@@ -135,6 +135,14 @@ public final class Deployment {
         return run;
     }
 
+    /** Gives up the next run. An early leader has already made its folders, so the clean-up must know them. */
+    void discardNext() throws ApiException {
+        if (state.next != null && state.next.earlyLeader != null) {
+            state.addOldFolders(view(state.next).folders(), false);
+        }
+        state.next = null;
+    }
+
     /** The path in the record {@code restore}. */
     Optional<String> newestState() throws ApiException {
         return RestorePoint.read(cluster).map(point -> point.path);

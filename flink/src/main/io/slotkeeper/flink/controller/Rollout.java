@@ -382,7 +382,7 @@ final class Rollout {
                     version, state.run == null ? "is not started" : "does not replace the running job");
         }
         state.pendingVersion = 0;
-        state.next = null;
+        deployment.discardNext();
         state.trigger = null;
         if (state.version != 0 && (state.phase == Phase.SUSPENDED || state.phase == Phase.FINISHED)) {
             answer(state.phase);
