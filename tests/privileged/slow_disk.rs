@@ -7,6 +7,8 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use slotkeeper_testkit::wait::Polling;
+
 use super::cluster::SETTLE;
 use super::drill::{Drill, cluster_document};
 use super::http::Caller;
@@ -34,29 +36,51 @@ fn slow_syncs(trace: &Path) -> usize {
     std::fs::read_to_string(trace).unwrap().matches("(DELAYED)").count()
 }
 
+/// How many leadership sessions have ended on all servers.
+fn ended_sessions(drill: &Drill) -> usize {
+    (0..3).map(|number| drill.cluster.log(number).matches("the leadership session is over").count()).sum()
+}
+
+/// Slows all syncs for one observation window, and returns how many were slow. The window closes early if a
+/// session ends, because no election can finish while each vote takes longer than the election timeout.
+async fn observe_slow_syncs(drill: &Drill) -> usize {
+    let ended_before = ended_sessions(drill);
+    let (tracer, trace) = slow_down(drill, &[0, 1, 2], LONGER_THAN_AN_ELECTION);
+
+    let session_ends = async {
+        let mut polling = Polling::begin();
+        while ended_sessions(drill) == ended_before {
+            polling.pause(|| format!("nothing is acknowledged\n{}", drill.cluster.all_logs())).await;
+        }
+    };
+    tokio::select! {
+        () = drill.wait_for_acknowledgements(LOOK) => {}
+        () = session_ends => {}
+    }
+
+    tracer.detach().unwrap();
+    slow_syncs(&trace)
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn no_leader_and_no_session_changes_while_every_sync_takes_longer_than_an_election() {
     let drill = Drill::begin(&[]).await;
-    let (tracer, trace) = slow_down(&drill, &[0, 1, 2], LONGER_THAN_AN_ELECTION);
     let mut caller = Caller::new(&drill.cluster.api_addrs(), 0);
-    let mut look = async || {
-        let logs = (0..3).map(|number| drill.cluster.log(number));
-        let sessions: usize = logs.map(|log| log.matches("a leadership session begins").count()).sum();
-        (cluster_document(&mut caller).await["term"].as_u64(), sessions)
-    };
+    let mut look = async || (cluster_document(&mut caller).await["term"].as_u64(), ended_sessions(&drill));
+
     let mut looks = vec![look().await];
-    loop {
-        drill.wait_for_acknowledgements(LOOK).await;
+    let delayed = loop {
+        let delayed = observe_slow_syncs(&drill).await;
+        drill.wait_for_progress().await;
         looks.push(look().await);
         if looks[looks.len() - 2] == looks[looks.len() - 1] && looks[looks.len() - 1].0.is_some() {
-            break;
+            break delayed;
         }
         assert!(looks.len() <= LOOKS_MAX, "the leader, or its session, changes all the time: {looks:?}");
-    }
-    tracer.detach().unwrap();
-    let delayed = slow_syncs(&trace);
+    };
+
     assert!(delayed >= 20, "only {delayed} syncs were slow: this proves nothing");
-    println!("{delayed} slow syncs, terms and sessions {looks:?}");
+    println!("{delayed} slow syncs, terms and ended sessions {looks:?}");
     drill.end().await;
 }
 
