@@ -29,6 +29,8 @@ pub enum Ending {
     Kill,
     /// SIGTERM of the leader
     Term,
+    /// SIGSTOP of the leader, which is then silent like a machine without power
+    Stop,
     /// kill -9 of all servers at once
     KillAll,
 }
@@ -56,6 +58,7 @@ pub async fn run(
         gaps.push(match ending {
             Ending::Kill => longest_silence(&mut cluster, leader, Signal::KILL, run).await?,
             Ending::Term => longest_silence(&mut cluster, leader, Signal::TERM, run).await?,
+            Ending::Stop => longest_silence(&mut cluster, leader, Signal::STOP, run).await?,
             Ending::KillAll => until_two_serve(&mut cluster, run).await?,
         });
         for client in load {
@@ -113,7 +116,7 @@ async fn longest_silence(
     cluster.signal(leader, signal);
     for number in 0.. {
         // Checked before the writes, so that a new leader must have acknowledged the last ones.
-        let is_last = cluster.has_ended(leader);
+        let is_last = signal == Signal::STOP || cluster.has_ended(leader);
         if !is_last && began.elapsed() > SETTLE {
             return Err(format!("server {leader} does not end within {SETTLE:?}"));
         }
@@ -131,6 +134,9 @@ async fn longest_silence(
         if is_last {
             break;
         }
+    }
+    if signal == Signal::STOP {
+        cluster.signal(leader, Signal::KILL);
     }
     cluster.wait_exit(leader);
     cluster.start_server(leader);
