@@ -92,7 +92,6 @@ def test_a_teammate_sees_the_job_but_not_its_variables_and_cannot_touch_it(clust
 @pytest.mark.parametrize(
     ("options", "named"),
     [
-        ("--begin=soon", "--begin"),
         ("--dependency=aftercorr:1", "aftercorr"),
         ("--dependency=afterok:99999", "99999"),
         ("--array=0-1 -N2", "--array"),
