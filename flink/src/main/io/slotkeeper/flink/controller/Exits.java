@@ -9,7 +9,9 @@ import java.util.HashSet;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.Queue;
 import java.util.Set;
+import java.util.concurrent.ConcurrentLinkedQueue;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
 
 /**
@@ -23,7 +25,8 @@ final class Exits {
     private final WorkerJob workers;
     private final DeclaredJob managers;
     private final Set<String> counted = new HashSet<>();
-    private Set<String> seen = Set.of();
+    private final Queue<String> granted = new ConcurrentLinkedQueue<>();
+    private Set<String> seen = new HashSet<>();
     private String firstCause;
     private String firstAgent;
     /** For each job with an exit, the processes that were placed before it. */
@@ -36,8 +39,17 @@ final class Exits {
         this.managers = managers;
     }
 
+    /** Any thread can call this. A JVM with a wrong option starts and exits between two calls of {@link #verdict}. */
+    void noteGranted(JsonNode allocation) {
+        granted.add(WorkerJob.idOf(allocation));
+    }
+
     /** Says why the version has failed, if it has. It counts the exits between its calls. */
     Optional<String> verdict(Deployment deployment) throws ApiException {
+        while (!granted.isEmpty()) {
+            seen.add(granted.remove());
+        }
+
         Set<String> alive = run.jobManagers();
         Set<String> ended = new HashSet<>(seen);
         if (counted.isEmpty()) {
@@ -85,7 +97,7 @@ final class Exits {
         workers.placement.suspect(agent);
 
         String job = ended.path("job_id").asText();
-        Set<String> earlier = placedBefore.putIfAbsent(job, seen);
+        Set<String> earlier = placedBefore.putIfAbsent(job, Set.copyOf(seen));
         if (!job.endsWith(DeclaredJob.JOBMANAGERS)) {
             hasFailed |= earlier != null && !earlier.contains(WorkerJob.idOf(ended));
         } else if (earlier == null) {

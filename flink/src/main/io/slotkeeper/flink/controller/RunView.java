@@ -70,10 +70,10 @@ public final class RunView {
         configuration = launch.configuration;
         options = launch.options;
         workers = new WorkerJob(launch, WorkerJob.NO_TERM);
-        spares = new Spares(workers, granted -> {});
         managers = new DeclaredJob(configuration, DeclaredJob.JOBMANAGERS);
         cluster = new Election(configuration);
         exits = new Exits(this, workers, managers);
+        spares = new Spares(workers, exits::noteGranted);
     }
 
     Set<String> jobManagers() throws ApiException {
