@@ -11,6 +11,9 @@ use super::world::World;
 use crate::pools::{config, pool};
 use crate::support::*;
 
+/// Only one seed in three starts an orphan, so a short run adds at most this many seeds until it has seen one.
+const EXTRA_SEEDS_MAX: u64 = 50;
+
 #[derive(Default)]
 struct Run {
     decided: Vec<PoolCommand>,
@@ -75,8 +78,14 @@ impl Run {
 #[test]
 fn no_worker_is_started_twice_or_leaked_whenever_the_leader_changes() {
     let first: u64 = std::env::var("SLOTKEEPER_FIRST_SEED").map_or(0, |seed| seed.parse().unwrap());
+    let end = first + count_from("SLOTKEEPER_POOL_SEEDS", 4, 40);
     let (mut repeated_starts, mut orphans) = (0, 0);
-    for seed in first..first + count_from("SLOTKEEPER_POOL_SEEDS", 4, 40) {
+    for seed in first..end + EXTRA_SEEDS_MAX {
+        let has_seen_both_faults = repeated_starts > 0 && orphans > 0;
+        if seed >= end && has_seen_both_faults {
+            break;
+        }
+
         println!("SLOTKEEPER_FIRST_SEED={seed}");
         let limited = |slots, cost| PoolConfig { max: 4, idle_timeout_ms: 2_000, ..config(slots, cost) };
         let mut world = World::new([("small", limited(1, 10)), ("large", limited(4, 30))]);

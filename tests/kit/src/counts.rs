@@ -1,6 +1,7 @@
 //! How many seeds, cases and repetitions a test runs.
 //!
-//! Plain `cargo test` uses the quick counts. `SLOTKEEPER_TESTS=thorough` selects the larger ones, as CI does.
+//! Plain `cargo test` uses the quick counts. `SLOTKEEPER_TESTS=thorough` selects the larger ones, as
+//! `.ci/full` does.
 
 use std::env;
 use std::str::FromStr;
