@@ -43,6 +43,9 @@ step_cargo-test() { seeded cargo test --locked --config .cargo/checked.toml --no
 # All integration tests of `cargo test`, without the simulations.
 step_large-counts() {
   local name arguments=()
+  # Some tests run these examples, and `cargo test --test NAME` does not build them.
+  optimised cargo build --locked --config .cargo/checked.toml --config profile.dev.opt-level=1 --example client --example keep_together
+
   for name in $(cargo metadata --locked --no-deps --format-version 1 | jq -r '.packages[].targets[] | select(.kind == ["test"] and .test).name'); do
     arguments+=(--test "$name")
   done
