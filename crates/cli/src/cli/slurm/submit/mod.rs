@@ -309,6 +309,8 @@ fn begin(given: &ParsedOptions) -> Result<Option<Timestamp>, Failure> {
 /// All that a submission does with its options, without a cluster.
 #[cfg(fuzzing)]
 pub(super) fn offline_request(given: &ParsedOptions) -> Result<BatchRequest, Failure> {
+    use slotkeeper_api::listings::Machine;
+
     let machine = Machine { cpus: 8, gpus: 2, memory_bytes: 16 << 30, count: 4, ..Default::default() };
     let demand = Demand::of(given)?;
     let size = Size::of(given, &demand, &[machine])?;
