@@ -98,8 +98,8 @@ impl Table {
 
     /// The first line of the CSV file that tells a later job which row has made each input.
     pub fn csv_header(&self, with_values: bool) -> String {
-        let columns = self.columns.iter().filter(|_| with_values);
-        let names = columns.map(|column| if column.name.is_empty() { "input" } else { &column.name });
+        let columns = if with_values { &self.columns[..] } else { &[] };
+        let names = columns.iter().map(|column| if column.name.is_empty() { "input" } else { &column.name });
         csv_line(["slotkeeper_task", "slotkeeper_line"].into_iter().chain(names))
     }
 

@@ -42,7 +42,10 @@ pub(super) async fn job(given: &str, context: &Context) -> Result<String, Failur
 pub(super) async fn suggest_job(failure: Failure, context: &Context) -> Failure {
     const SEARCH_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(1);
 
-    let Some(given) = failure.message.split('`').nth(1).filter(|_| failure.is_unknown_job()) else {
+    if !failure.is_unknown_job() {
+        return failure;
+    }
+    let Some(given) = failure.message.split('`').nth(1) else {
         return failure;
     };
     if let Ok(Ok(_)) = tokio::time::timeout(SEARCH_TIME_MAX, context.client.schedule(given)).await {

@@ -115,7 +115,10 @@ impl Client {
     pub(super) async fn admitted_upload(&self, target: Target, bytes: Bytes) -> Result<Request, ClientError> {
         let is_small = bytes.len() <= SMALL_BODY_BYTES_MAX;
         let upload = Request { body: Some(bytes), ..self.transfer(Method::Put, target) };
-        let Some(number) = upload.transfer.filter(|_| !is_small) else { return Ok(upload) };
+        if is_small {
+            return Ok(upload);
+        }
+        let Some(number) = upload.transfer else { return Ok(upload) };
 
         let turn = Request::new(Method::Get, Target::new(&["v1", "transfers", &number.to_string(), "turn"])?);
         loop {

@@ -16,16 +16,22 @@ const PARAMETER: &str = "topology";
 pub(super) fn preferring_one_rack(placer: &Placer<'_>, part: Part<'_>) -> Option<PlacementRules> {
     let parameters = &placer.state.settings().scheduling.strategy_parameters;
     let (_, label) = parameters.iter().find(|(key, _)| key.as_str() == PARAMETER)?;
-    let label = Name::new(label).ok().filter(|_| part.rules.prefer.labels.is_empty())?;
+    let label = Name::new(label).ok()?;
+    if !part.rules.prefer.labels.is_empty() {
+        return None;
+    }
 
     let context = placer.context(part);
     let mut rooms = BTreeMap::<&String, u32>::new();
     for (shape, group) in placer.capacity.open().iter() {
         let each = part.fits(shape);
-        for (labels, members) in group.by_labels().filter(|_| each > 0) {
-            let Some(rack) = labels.get(&label).filter(|_| context.filter.admits_labels(labels)) else {
-                continue;
-            };
+        if each == 0 {
+            continue;
+        }
+
+        for (labels, members) in group.by_labels().filter(|(labels, _)| context.filter.admits_labels(labels))
+        {
+            let Some(rack) = labels.get(&label) else { continue };
             let usable = members.keys().filter(|member| !context.avoided.contains(&member.task_manager));
             let room = rooms.entry(rack).or_default();
             *room = usable.fold(*room, |room, _| room.saturating_add(each));

@@ -86,7 +86,7 @@ pub(super) async fn run(apply: &Apply, context: &Context) -> Result<(), Failure>
         controller.pending().is_none() && application.is_some_and(|known| known.phase != "failed");
     let is_done = is_same && is_settled && switch.is_none();
     let has_new_processes = current.is_some_and(|old| old.jobmanagers != new.jobmanagers);
-    if let Some(known) = application.filter(|_| is_done) {
+    if is_done && let Some(known) = application {
         if !apply.dry_run && apply.until.is_none() {
             controller.cluster.iter().try_for_each(refuse_if_failing)?;
         }
@@ -103,12 +103,17 @@ pub(super) async fn run(apply: &Apply, context: &Context) -> Result<(), Failure>
     if !apply.dry_run {
         upload.send(&wanted, &context.client).await?;
     }
-    if let Some(known) = application.filter(|_| is_done && apply.until.is_some()) {
+    if is_done
+        && apply.until.is_some()
+        && let Some(known) = application
+    {
         return follow(apply, &controller, Awaited::Answered(known.request), &changes).await;
     }
     if apply.dry_run || is_done {
         let cluster = controller.cluster.as_ref();
-        cluster.iter().filter(|_| is_done).for_each(|cluster| batch::say_if_running(cluster, context));
+        if is_done && let Some(cluster) = cluster {
+            batch::say_if_running(cluster, context);
+        }
         context.printer.data(&Report { changes: &changes, cluster }, |_| difference);
         return Ok(());
     }

@@ -139,13 +139,17 @@ pub(super) async fn table_variables(app: &App, stored: Option<StoredTable>) -> V
 
 /// Fills in the row of each of these tasks, if the job has a table.
 pub(super) async fn add_rows(app: &App, actor: &Actor, id: &JobId, tasks: Vec<(u32, &mut Option<TaskRow>)>) {
+    if tasks.is_empty() {
+        return;
+    }
+
     let stored = app.state().jobs().get(id).and_then(|job| table_of(job.batch.as_ref()?));
     let is_private = !actor.sees_variables(&app.state(), id);
-    let Some(table) = table_if_available(app, stored.filter(|_| !tasks.is_empty())).await else { return };
+    let Some(table) = table_if_available(app, stored).await else { return };
 
     for (task, row) in tasks {
         *row = table.label(task);
-        if let Some(row) = row.as_mut().filter(|_| is_private) {
+        if is_private && let Some(row) = row.as_mut() {
             row.text = None;
         }
     }

@@ -224,7 +224,7 @@ fn merged(stored: FileListing, of_agent: Option<Finding>) -> FileListing {
     let has_more = has_more || by_name.len() > FILES_PER_PAGE;
 
     listing.items = by_name.into_values().take(FILES_PER_PAGE).collect();
-    listing.next_cursor = listing.items.last().filter(|_| has_more).map(|last| last.name.clone());
+    listing.next_cursor = if has_more { listing.items.last().map(|last| last.name.clone()) } else { None };
     listing
 }
 

@@ -69,7 +69,9 @@ pub(crate) async fn get_batch_problems(
     let filter = if names_results { ProcessFilter::Unstored } else { ProcessFilter::UnstoredOrRemoved };
     let mut found = Vec::new();
     let mut next = Some(0);
-    while let Some(after) = next.filter(|_| found.len() <= PROBLEMS_MAX) {
+    while let Some(after) = next
+        && found.len() <= PROBLEMS_MAX
+    {
         let question =
             Question { job_id: job_id.clone(), after, topic: Topic::Processes { task: None, filter } };
         let holders = JobWork::of(&app.state(), &job_id)?.holders(after);
@@ -292,7 +294,10 @@ async fn ask_agents(
 fn with_stored(of_agent: Process, index: &JobIndex, names_results: bool) -> Process {
     let has_lost_files = of_agent.removed || of_agent.work_removed;
     let is_outdated = has_lost_files || of_agent.store_pending || of_agent.unsynced;
-    let Some(mut stored) = index.process(of_agent.allocation_id).filter(|_| is_outdated) else {
+    if !is_outdated {
+        return of_agent;
+    }
+    let Some(mut stored) = index.process(of_agent.allocation_id) else {
         return of_agent;
     };
 

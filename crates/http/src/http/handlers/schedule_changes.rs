@@ -117,7 +117,7 @@ async fn write(
 
     let mut body = described(app, actor, name).await?;
     // After a replay, `earlier` was the new version already.
-    body.changes = changes.filter(|_| !written.replayed);
+    body.changes = if written.replayed { None } else { changes };
     Ok(Answer::written(written.revision, written.replayed, body))
 }
 
@@ -126,7 +126,7 @@ async fn spec_of(app: &App, actor: &Actor, request: ScheduleRequest) -> Result<S
     let recurrence = recurrence(&every, zone.as_deref())?;
     // Below level 7, the runs of a period have no date.
     let keeps_zone = app.state().feature_level() >= FeatureLevel::SEVEN;
-    let period_zone = period_zone(&recurrence, zone.as_deref().filter(|_| keeps_zone))?;
+    let period_zone = period_zone(&recurrence, if keeps_zone { zone.as_deref() } else { None })?;
 
     let first = job.as_mut().or(stages.first_mut()).and_then(|first| first.batch.as_mut());
     let begin_ms = first.and_then(|batch| batch.begin.take()).map(|date| date.unix_ms);
@@ -251,7 +251,7 @@ fn recurrence(every: &str, zone: Option<&str>) -> Result<Recurrence, Refusal> {
     }
 
     // `02:00` reads as a duration, but means a time of day.
-    let period = DurationText::parse(every).ok().filter(|_| !every.contains(':'));
+    let period = if every.contains(':') { None } else { DurationText::parse(every).ok() };
     let problem =
         "it is a period such as `15m`, or crontab's five fields, such as `0 2 * * *` for 02:00 each day";
     period

@@ -154,9 +154,11 @@ pub(crate) async fn run_schedule(
     let name = path.get("name")?;
     let schedule = changeable(&app, &actor, &name).await?;
     let mut guards = Vec::new();
-    for job in schedule.spec.jobs().filter(|_| actor.is_tenant()) {
-        rules::may_use(&app.state(), &actor, Some(&job.queue))?;
-        guards.push(shares::take_job(&app, &job.queue)?);
+    if actor.is_tenant() {
+        for job in schedule.spec.jobs() {
+            rules::may_use(&app.state(), &actor, Some(&job.queue))?;
+            guards.push(shares::take_job(&app, &job.queue)?);
+        }
     }
 
     let (action, dated_id) = manual_run(&app, &name, &schedule, at.as_deref())?;

@@ -168,7 +168,8 @@ impl InputSource {
     /// `None` if the job is deleted, or is not in the working state.
     pub fn batch_in<'a>(&self, state: &'a State) -> Option<&'a BatchJob> {
         let job = state.jobs().get(&self.job)?;
-        job.batch.as_deref().filter(|_| job.is_registered() && job.created_at == self.created_at)
+        let is_same_job = job.is_registered() && job.created_at == self.created_at;
+        if is_same_job { job.batch.as_deref() } else { None }
     }
 }
 

@@ -43,9 +43,10 @@ pub(super) fn schedules_serve_each_date_once(state: &Checked<'_>) -> Finding {
 fn runs_never_overlap(state: &Checked<'_>) -> Finding {
     for (id, job) in state.each(&state.jobs) {
         let Some(batch) = job.batch.as_ref().filter(|batch| batch.ended_at.is_none()) else { continue };
-        let Some(run) = batch.controls.options.run.as_ref().filter(|_| !batch.is_kept_waiting()) else {
+        if batch.is_kept_waiting() {
             continue;
-        };
+        }
+        let Some(run) = &batch.controls.options.run else { continue };
         let Some((name, created_ms)) = &run.schedule else { continue };
 
         let schedule = state.schedules().get(name).filter(|schedule| schedule.created_ms == *created_ms);

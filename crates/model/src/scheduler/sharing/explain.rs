@@ -194,7 +194,10 @@ impl Scheduler {
             preempting: victims_for(state, id).collect(),
             ..Explanation::default()
         };
-        let demands: Vec<Demand> = self.backlog.of_job(id).filter(|_| job.is_registered()).cloned().collect();
+        if !job.is_registered() {
+            return Ok(explanation);
+        }
+        let demands: Vec<Demand> = self.backlog.of_job(id).cloned().collect();
         let Some(first) = demands.first() else { return Ok(explanation) };
         self.build_empty_fleet(state);
         let leaf = self.backlog.tree.find(&job.queue);

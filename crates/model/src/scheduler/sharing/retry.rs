@@ -247,7 +247,10 @@ impl Scheduler {
         };
         let has_start = |known: &&Reservation| known.plan.start.is_some();
         let passable: Vec<_> = self.reservations.iter().filter(has_start).filter(is_in_the_way).collect();
-        let class = self.backlog.blocked.get(id).filter(|_| !passable.is_empty())?;
+        if passable.is_empty() {
+            return None;
+        }
+        let class = self.backlog.blocked.get(id)?;
 
         let limits = state.limits(job);
         let by_limits =

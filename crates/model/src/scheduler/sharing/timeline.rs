@@ -62,7 +62,11 @@ pub(super) fn slots_in_the_way(placer: &Placer<'_>, parts: &[Part<'_>]) -> Vec<A
     for (shape, group) in placer.capacity.open().iter().chain(placer.capacity.full().iter()) {
         let empty = shape.emptied();
         let rooms: Vec<u32> = parts.iter().map(|part| part.fits(&empty)).collect();
-        for (labels, members) in group.by_labels().filter(|_| rooms.iter().any(|room| *room > 0)) {
+        if rooms.iter().all(|room| *room == 0) {
+            continue;
+        }
+
+        for (labels, members) in group.by_labels() {
             for id in members.keys().map(|member| &member.task_manager) {
                 let has_enough = slots.len() >= SLOTS_EXAMINED;
                 let mut is_useful = false;

@@ -265,8 +265,11 @@ impl<'a> Search<'a> {
         let cost = step.part.cost_on(&working.indexes().capacity().seat(id)?.shape, 1)?;
         let mut exceeded = working.limits(working.jobs().get(step.part.job)?);
         exceeded.retain(|limit| limit.left < cost.amount(&limit.resource));
-        let limit =
-            exceeded.first().filter(|_| exceeded.iter().all(|limit| limit.kind != LimitKind::RunningJobs))?;
+        if exceeded.iter().any(|limit| limit.kind == LimitKind::RunningJobs) {
+            return None;
+        }
+
+        let limit = exceeded.first()?;
         let shortage = self.shortage(step, &cost, vec![limit.resource.clone()]);
         let mut leaves = self.leaves(step, &shortage);
         leaves.retain(|leaf| limit.kind == LimitKind::Lending || working.is_within_queue(leaf, limit.queue));

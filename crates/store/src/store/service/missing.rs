@@ -124,7 +124,9 @@ impl OpenStore {
         let known = &mut *locked(&self.session.missing);
         let is_new = known.keys.remove(owner).is_none();
         known.due.remove(owner);
-        if let Some(key) = missing.first().filter(|_| known.keys.len() < OWNERS_MAX) {
+        if let Some(key) = missing.first()
+            && known.keys.len() < OWNERS_MAX
+        {
             if is_new {
                 tracing::warn!(target: LOG_TARGET, alarm = "store_damaged", key, "an object is missing");
             }

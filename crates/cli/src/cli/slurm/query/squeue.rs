@@ -198,7 +198,9 @@ pub(in crate::cli::slurm) async fn run(arguments: &[String], cluster: &Cluster) 
     if given.has("start") || (!ids.is_empty() && format.fields().any(|field| field == Field::Start)) {
         let notes = super::jobs::add_expected_starts(&mut rows, context).await;
         let is_for_people = !["noheader", "format", "Format"].into_iter().any(|option| given.has(option));
-        notes.iter().filter(|_| is_for_people).for_each(|note| context.printer.talk(note));
+        if is_for_people {
+            notes.iter().for_each(|note| context.printer.talk(note));
+        }
     }
     let last_index = rows.first().and_then(|row| row.job.indexes().pop());
     sort(&mut rows, given.get("sort").unwrap_or("P,t,-p"))?;

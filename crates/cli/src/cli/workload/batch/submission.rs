@@ -83,7 +83,7 @@ pub(super) async fn prepare_all(
     let mut requests = Vec::new();
     for given in all {
         let work = given.prepare(None, &secret_files, context).await?;
-        let stage = given.id.as_ref().filter(|_| all.len() > 1);
+        let stage = if all.len() > 1 { given.id.as_ref() } else { None };
         let mut request = given.job.submission(stage, Some(&work));
         request.choose_launcher = given.command.launcher.is_none();
         requests.push(request);

@@ -46,8 +46,8 @@ pub(crate) async fn run(verb: &Tasks, context: &Context) -> Result<(), Failure> 
     let with_row = |mut cells: Vec<String>, index: u32, attempt: Option<&Attempt>| {
         let task = tasks.binary_search_by_key(&index, |task| task.index).ok().map(|place| &tasks[place]);
         let mut row = task.and_then(|task| task.row.clone());
-        if let Some(row) =
-            row.as_mut().filter(|_| attempt.is_some_and(|own| may_have_had_other_values(own, &batch)))
+        if let Some(row) = &mut row
+            && attempt.is_some_and(|own| may_have_had_other_values(own, &batch))
         {
             row.text = None;
         }
