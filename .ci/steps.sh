@@ -253,10 +253,10 @@ step_compatibility() {
 
 # Real Flink, downloaded with pip. Each entry of FLINK_RUNS is a version and parts of the names of its tests.
 step_flink() {
-  local run words status=0
+  local run version names status=0
   for run in "${FLINK_RUNS[@]}"; do
-    read -ra words <<<"$run"
-    tests/flink/run --flink "${words[@]}" || status=$?
+    read -r version names <<<"$run"
+    tests/flink/run --flink="$version" -k "${names// / or }" || status=$?
   done
   return "$status"
 }

@@ -64,7 +64,7 @@ class Paced(Applied):
         return any(metric["sum"] < self.arrivals[2] for metric in metrics)
 
 
-def test_the_autoscalers_decisions_hold_on_a_model(_sandbox: Sandbox, flink: Flink) -> None:
+def test_the_autoscalers_decisions_hold_on_a_model(flink: Flink) -> None:
     command = [*flink.java("io.slotkeeper.flink.scaling.SizingCheck"), os.environ.get("CI_SEED", "1")]
     subprocess.run(command, check=True, timeout=PATIENCE_SECONDS)
 

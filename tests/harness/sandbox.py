@@ -161,4 +161,5 @@ def sandbox_of(request: Any) -> Iterator[Sandbox]:
         yield sandbox
         if request.session.testsfailed > failures:
             sandbox.is_temporary = False
+            sandbox.print_last_lines()
             print(f"logs and data are in {sandbox.folder}")
