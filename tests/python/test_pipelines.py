@@ -50,12 +50,17 @@ def test_a_failed_pipeline_is_retried_as_a_whole(cluster):
 def test_a_stage_goes_on_without_the_failed_rows(cluster):
     merge = {"args": ["cat inputs/grid/*/score inputs/grid.rows"], "input_from": "grid", "after_any": "grid"}
     pipeline = cluster.submit_pipeline("partial", {"grid": GRID, "merge": merge}, launcher="sh")
-    assert statuses(finished(cluster, pipeline)) == ("failed", ["failed", "succeeded"])
+    missing_input = "`partial-merge` has succeeded without the failed tasks"
+    with pytest.warns(UserWarning, match=missing_input):
+        assert statuses(finished(cluster, pipeline)) == ("failed", ["failed", "succeeded"])
     assert outputs(cluster, "partial-merge") == ["1\nslotkeeper_task,slotkeeper_line,rate\n0,2,1\n"]
 
-    with pytest.warns(UserWarning, match="`partial-merge` has succeeded without the failed tasks") as caught:
+    with pytest.warns(UserWarning, match=missing_input) as caught:
         cluster.retry_pipeline(pipeline)
     assert [warning.filename for warning in caught] == [__file__]
+
+    with pytest.warns(UserWarning, match=missing_input):
+        assert statuses(finished(cluster, pipeline)) == ("succeeded", ["succeeded", "succeeded"])
 
 
 def test_a_wait_ends_at_its_timeout_a_cancellation_or_a_failure_outside(cluster):

@@ -82,6 +82,7 @@ class Pipelines(Submission, Control):
         """Returns the pipeline once each stage has finished, or waits for a stage that has failed.
 
         Warns and raises as `wait` does, but raises `Blocked` only for a job outside the pipeline.
+        Also warns of a stage that has succeeded without some of its input.
         """
         deadline = None if timeout is None else time.monotonic() + seconds(timeout)
         jobs = [stage["job_id"] for stage in self.pipeline(pipeline)["stages"]]
@@ -92,7 +93,10 @@ class Pipelines(Submission, Control):
             except Blocked as blocked:
                 if blocked.blocked_by not in jobs:
                     raise
-        return self.pipeline(pipeline)
+
+        finished = self.pipeline(pipeline)
+        self._warn_of_missing_inputs(finished)
+        return finished
 
     def cancel_pipeline(self, pipeline: str | Pipeline) -> Pipeline:
         """Cancels all stages that have not finished."""
@@ -104,9 +108,14 @@ class Pipelines(Submission, Control):
         Warns of a stage that has succeeded without some of its input, because it does not run again.
         """
         retried: Pipeline = self.request("POST", f"{pipeline_path(pipeline)}/retry")
-
-        for batch in (self.batch(stage) for stage in retried["stages"] if stage["status"] == "succeeded"):
-            unfinished = {other["job_id"] for other in batch.get("dependencies", ()) if other["status"] != "succeeded"}
-            for source in sorted(unfinished.intersection(batch.get("input_from", ()))):
-                warn(f"job `{batch['job_id']}` has succeeded without the failed tasks of job `{source}`, and does not run again")
+        self._warn_of_missing_inputs(retried)
         return retried
+
+    def _warn_of_missing_inputs(self, pipeline: Pipeline) -> None:
+        """With `after_any`, a stage can succeed on a part of its input. A later retry of its source does not repeat it."""
+        batches = {stage["job_id"]: self.batch(stage) for stage in pipeline["stages"] if stage["status"] == "succeeded"}
+        for job, batch in batches.items():
+            unfinished = {other["job_id"] for other in batch.get("dependencies", ()) if other["status"] != "succeeded"}
+            finished_later = {other for other in batches if (batches[other]["ended_at"] or "") > (batch["ended_at"] or "")}
+            for source in sorted((unfinished | finished_later).intersection(batch.get("input_from", ()))):
+                warn(f"job `{job}` has succeeded without the failed tasks of job `{source}`, and does not run again")
