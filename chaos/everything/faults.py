@@ -1,28 +1,33 @@
 """The faults of one round. Each method injects one, and leaves its repair on `repairs`."""
 
 import contextlib
+import itertools
 import os
 import random
 import re
 import signal
 import subprocess
+import sys
 import threading
 from pathlib import Path
 
 from audit import Audit, Fault
 from copies import Copies
-from harness import HUB, wait_for
+from harness import HUB, throttle, wait_for
 from hosts import AGENTS, DISK_BYTES, HEARTBEAT_TIMEOUT_SECONDS, SERVERS, Hosts
 from research import Research
 from streams import Streams
 
-# A round has one of each list. The first two need the servers, so they come first.
+# A round has one of each list. The first three need the servers, so they come first.
 OPERATIONS = (None, "upgrade", "upgrade_by_savepoint", "bad_release", "drain", "notice")
+SLOWNESS = (None, None, "slow_disks", "slow_links", "slow_agent_link")
 WORK_FAULTS = (None, "bad_machine", "full_disk", "store_away", "lose_copy", "damage_copy", "registry_away")
 WORK_FAULTS += ("receiver_away", "hide_copy_of_leader")
 MACHINE_FAULTS = (None, "kill_agent", "pause_agent", "cut_agent", "kill_machine", "pause_machine", "cut_machine", "kill_worker")
 MACHINE_FAULTS += ("stop_supervisor", "pause_supervisor")
-SERVER_FAULTS = (None, None, "kill_leader", "pause_leader", "cut_leader", "block_leader", "kill_servers")
+OUTAGES = ("kill_servers", "pause_servers")
+SERVER_FAULTS = (None, None, "kill_leader", "pause_leader", "cut_leader", "block_leader", *OUTAGES)
+SYNC_MS, ROUND_TRIP_MS, AGENT_MEGABITS = 300, 320, 4
 HANDOVER_MESSAGE = "this server is unfit to lead, and hands over"
 
 
@@ -79,6 +84,39 @@ class Faults:
         self.drained.add(self.worker)
         self.hosts.cli("task-managers", "notice", self.worker, "--deadline", "30s")
         self.repairs.callback(self.wait_for_removal)
+
+    def slow_disks(self) -> None:
+        """No slowness counts as a disturbance, so it excuses no lost work."""
+        delay = ["--trace", "fsync,fdatasync", "--inject", f"fsync,fdatasync:delay_enter={SYNC_MS}ms"]
+        for name in SERVERS:
+            server = self.hosts.sandbox.processes[name].pid
+            self.run_during_round(f"tracer-of-{name}", ["strace", "--follow-forks", "--quiet=all", "--attach", server, *delay])
+        self.hosts.wait_for_alarm("slow_disk")
+
+    def slow_links(self) -> None:
+        """All packets between the servers pass through the relay. Its devices and their routes vanish with it."""
+        devices = [f"slow-{name}={address}" for name, address in SERVERS.items()]
+        self.run_during_round("relay", [sys.executable, Path(__file__).parents[1] / "lib/delay.py", ROUND_TRIP_MS // 2, *devices])
+        for name in SERVERS:
+            move = ["ip", "link", "set", f"slow-{name}", "netns", str(self.hosts.namespace_holder(name)), "up"]
+            wait_for("the relay's device", lambda move=move: subprocess.call(move, stderr=subprocess.DEVNULL) == 0)
+
+        for name, other in itertools.permutations(SERVERS, 2):
+            subprocess.check_call(
+                [*self.hosts.machines[name].prefix, "ip", "route", "add", SERVERS[other], "dev", f"slow-{name}"]
+            )
+        self.hosts.wait_for_alarm("slow_link")
+
+    def slow_agent_link(self) -> None:
+        """Limits both directions, and a pipeline starts whose folder no agent has."""
+        name = self.rng.choice(sorted(AGENTS))
+        for link in (throttle(name, AGENT_MEGABITS), throttle("eth0", AGENT_MEGABITS, self.hosts.machines[name].prefix)):
+            self.first_repairs.callback(subprocess.check_call, [*link.prefix, "tc", "qdisc", "del", "dev", link.device, "root"])
+        self.research.submit_pipeline()
+
+    def run_during_round(self, name: str, command: list[object]) -> None:
+        self.hosts.sandbox.start(name, command)
+        self.first_repairs.callback(self.hosts.sandbox.terminate, name)
 
     def bad_machine(self) -> None:
         """Each task that starts there fails at once."""
@@ -143,7 +181,7 @@ class Faults:
         """Returns once a message waits, so that it meets the other faults of the round in the outbox."""
         self.hosts.receiver.stop()
         self.first_repairs.callback(self.hosts.receiver.start)
-        wait_for("the receiver's alarm", lambda: "notifications_failing" in self.hosts.alarm_codes(), 120, 1)
+        self.hosts.wait_for_alarm("notifications_failing")
 
     def stop_supervisor(self) -> None:
         self.disturbed.add(self.agent)
@@ -207,7 +245,7 @@ class Faults:
         before = hosts.sandbox.log(name).count(HANDOVER_MESSAGE)
 
         ports = ", ".join(addresses[unfit].split(":")[1] for addresses in (hosts.servers, hosts.peers))
-        self.drop_packets(name, {"input": f"iif eth0 tcp dport {{ {ports} }}"})
+        self.drop_packets(name, {"input": f"iif != lo tcp dport {{ {ports} }}"})
         wait_for(f"a successor of {name} whose alarm names the blocked port", lambda: self.is_replaced(unfit), 60, 0.5)
 
         # An election can come first, and then the fault has not tested the handover.
@@ -229,6 +267,10 @@ class Faults:
         for name in SERVERS:
             self.kill(name)
 
+    def pause_servers(self) -> None:
+        for name in SERVERS:
+            self.pause(name, [self.hosts.sandbox.processes[name].pid])
+
     def kill(self, name: str) -> None:
         self.disturbed.add(name)
         self.hosts.sandbox.kill(name)
@@ -241,7 +283,7 @@ class Faults:
 
     def cut(self, name: str, addresses: list[str]) -> None:
         others = f"{{ {', '.join(addresses)} }}"
-        self.drop_packets(name, {"input": f"iif eth0 ip saddr {others}", "output": f"oif eth0 ip daddr {others}"})
+        self.drop_packets(name, {"input": f"iif != lo ip saddr {others}", "output": f"oif != lo ip daddr {others}"})
 
     def drop_packets(self, name: str, match_of_hook: dict[str, str]) -> None:
         def nft(command: str) -> str:

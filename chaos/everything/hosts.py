@@ -1,7 +1,7 @@
 """The fleet of the scenario: three servers and three agents on hosts of their own, which join by invitations.
 
 The hub has a pool, a registry, Kafka and the receiver of notifications. The servers replicate the store.
-The timeouts are long, because all share one machine.
+All timeouts and the strategy are those of a new cluster.
 """
 
 import contextlib
@@ -21,7 +21,8 @@ AGENTS = {f"agent-{index}": f"10.78.0.{index + 11}" for index in range(3)}
 # In cores. The agents have 12 together, and the pool adds 4.
 GUARANTEES = {"streams": 8, "research": 4}
 GUARANTEE_SECONDS = 60
-HEARTBEAT_TIMEOUT_SECONDS = 15
+# The default.
+HEARTBEAT_TIMEOUT_SECONDS = 5
 # Shorter than the longest fault, so that certificates and tokens also end during one.
 CREDENTIAL_TTL_SECONDS = 40
 DISK_BYTES = 4 << 30
@@ -48,8 +49,7 @@ class Hosts(FlinkFleet):
         self.write_configuration(flink)
         options = ["--config", self.folder / "server.toml"]
         super().__init__(sandbox, flink.home, machines=machines, server_options=options)
-        settings = {"heartbeat_timeout": f"{HEARTBEAT_TIMEOUT_SECONDS}s", "preemption": "on", "preemption_grace": "2s"}
-        self.api("/v1/settings", "PATCH", settings | {"reclaim": "any"})
+        self.api("/v1/settings", "PATCH", {"preemption": "on", "reclaim": "any"})
 
         for name in AGENTS:
             self.add_agent(name)
@@ -69,7 +69,7 @@ class Hosts(FlinkFleet):
         worker = ["nsenter", "--net=/proc/1/ns/net", PROGRAM, "agent", "--config", f"{self.folder}/agent.toml"]
         worker += ["--address", HUB, "--flink-home", str(flink.home), "--work-user", WORK_USER]
         provider = {"kind": "process", "work_dir": self.folder / "pool", "command": worker}
-        keys = {"profile": "wan", "credential_ttl": f"{CREDENTIAL_TTL_SECONDS}s"}
+        keys = {"credential_ttl": f"{CREDENTIAL_TTL_SECONDS}s"}
         write_toml(self.folder / "server.toml", keys | self.receiver.server_keys | {"providers": {"local": provider}})
 
     def unmount(self, *folders: Path) -> None:
@@ -109,9 +109,15 @@ class Hosts(FlinkFleet):
     def alarm_codes(self) -> set[str]:
         return {alarm["code"] for alarm in self.api("/v1/overview").get("alarms", [])}
 
+    def wait_for_alarm(self, code: str) -> None:
+        wait_for(f"the alarm {code}", lambda: code in self.alarm_codes(), 120, 1)
+
+    def namespace_holder(self, name: str) -> int:
+        return self.sandbox.processes[f"network-of-{name}"].pid
+
     def pids_on(self, name: str) -> list[int]:
         """All processes of a host, except the one that holds its namespace."""
-        holder, found = self.sandbox.processes[f"network-of-{name}"].pid, []
+        holder, found = self.namespace_holder(name), []
         for process in processes():
             with contextlib.suppress(OSError):
                 if int(process.name) != holder and os.path.samefile(process / "ns/net", f"/proc/{holder}/ns/net"):

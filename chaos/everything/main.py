@@ -1,8 +1,8 @@
-"""A team's week: Flink, pipelines, images, Slurm arrays, gangs, batches and a schedule on a full fleet, under random faults.
+"""A team's week: Flink, images, Slurm arrays, gangs, batches, and scheduled and other pipelines, under random faults.
 
 Three servers, three agents and three people join by invitations, and all work runs as a work user. Before the first fault,
 1,200 jobs age the cluster, and most of them move to the store. One person then runs a Flink job from Kafka to Kafka, with a
-spare TaskManager. Another keeps the fleet full, has a schedule, and is preempted. Each of that person's jobs notifies a
+spare TaskManager. Another keeps the fleet full, has the schedule, and is preempted. Each of that person's jobs notifies a
 webhook, which leaves every tenth request unanswered. Each attempt of a task also writes its output and its end into a record
 outside the cluster.
 
@@ -12,7 +12,7 @@ The seed fixes their order and timing, but not the placement of the work.
 During a fault:
   - A leader whose ports are blocked hands over. An alarm names it and the cause.
   - A leader whose own copy of the store has failed raises an alarm, and takes and serves a new folder with the other copies.
-  - An unavailable receiver of notifications raises an alarm.
+  - An unavailable receiver of notifications raises an alarm. So do slow disks and slow links of the servers.
   - If the agent of a pool's worker is killed, its work is killed before the lease expires.
 After each round:
   - No server is unfit to lead.
@@ -21,6 +21,7 @@ After each round:
   - The schedule runs again. No date has two runs, and an outage is followed by at most one run for all missed dates.
   - The receiver has a notification for each end of a job that the owner has seen.
   - Both teams get their guarantees within 60 s. Each allocation has ended for a cause that fits the round's faults.
+    Slowness is no such cause.
   - The old jobs have their states, logs and results.
   - Each server's copy of the store is complete, and has those logs and results intact. After damage, `backup --with-store` works.
 When a job has ended:
@@ -34,6 +35,7 @@ When a job has ended:
 At the end:
   - Kafka has each output record once. The cluster has listed an attempt for each record, and one end for each grant.
   - Each end of a job has exactly one notification. It is signed, and each repeat has the same id and content.
+    Skipped runs of the schedule have notifications too, and at most one between two runs.
   - No process, worker, token, election, cgroup or stored result is left, and no directory except logs and Flink's kept state.
 """
 
@@ -50,7 +52,7 @@ from typing import Optional
 from audit import Audit
 from clusters import step
 from copies import Copies
-from faults import MACHINE_FAULTS, OPERATIONS, SERVER_FAULTS, WORK_FAULTS, Faults
+from faults import MACHINE_FAULTS, OPERATIONS, OUTAGES, SERVER_FAULTS, SLOWNESS, WORK_FAULTS, Faults
 from harness import Sandbox
 from hosts import HEARTBEAT_TIMEOUT_SECONDS, SERVERS, Hosts
 from past import Past
@@ -60,7 +62,7 @@ from schedule import Schedule
 from streams import Streams
 
 # A fault ends within the lease, within `keep_for`, or after the cluster has placed the work again.
-SHORT, MEDIUM, LONG = 4, HEARTBEAT_TIMEOUT_SECONDS + 7, HEARTBEAT_TIMEOUT_SECONDS + KEEP_SECONDS * 5 // 4 + 10
+SHORT, MEDIUM, LONG = 2, HEARTBEAT_TIMEOUT_SECONDS + 7, HEARTBEAT_TIMEOUT_SECONDS + KEEP_SECONDS * 5 // 4 + 10
 
 
 def shuffled(choices: tuple, rng: random.Random) -> Iterator:
@@ -94,7 +96,7 @@ class Scenario:
         self.audit.note_cgroups()
         places = set(self.streams.places(without=self.spare))
         # These pauses are the timing of the faults, and wait for no condition.
-        for name, pause in zip(names, (self.rng.uniform(0, 20), self.rng.uniform(0, 10), self.rng.uniform(0, 2), 0)):
+        for name, pause in zip(names, (self.rng.uniform(0, 20), 0, self.rng.uniform(0, 10), self.rng.uniform(0, 2), 0)):
             if name:
                 faults.inject(name)
                 step(name)
@@ -105,7 +107,7 @@ class Scenario:
         faults.repairs.close()
         repaired_at = time.time()
         may_restart = bool(self.streams.released_name or places & (faults.disturbed | faults.drained))
-        self.check_round(faults, may_restart, repaired_at, outage_seconds=seconds if "kill_servers" in names else 0)
+        self.check_round(faults, may_restart, repaired_at, outage_seconds=seconds if set(OUTAGES) & set(names) else 0)
 
     def check_round(self, faults: Faults, may_restart: bool, repaired_at: float, outage_seconds: int) -> None:
         self.hosts.wait_until_whole()
@@ -127,7 +129,7 @@ class Scenario:
         self.audit.check_ends(faults.disturbed, faults.drained, may_restart, is_long_outage=outage_seconds == LONG)
 
     def run(self, minutes: int) -> str:
-        lists = (OPERATIONS, WORK_FAULTS, MACHINE_FAULTS, SERVER_FAULTS, (SHORT, MEDIUM, MEDIUM, LONG))
+        lists = (OPERATIONS, SLOWNESS, WORK_FAULTS, MACHINE_FAULTS, SERVER_FAULTS, (SHORT, MEDIUM, MEDIUM, LONG))
         plans = zip(*(shuffled(choices, self.rng) for choices in lists))
         rounds, end = 0, time.monotonic() + 60 * minutes
         while time.monotonic() < end or rounds < max(map(len, lists)):

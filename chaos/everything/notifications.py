@@ -17,6 +17,11 @@ class Notifications:
     def __init__(self, hosts: Hosts, audit: Audit, owner: str) -> None:
         self.hosts, self.audit, self.owner, self.receiver = hosts, audit, owner, hosts.receiver
         self.ends: dict[str, list[tuple]] = collections.defaultdict(list)
+        self.schedule, self.run_count = "", 0
+
+    def note_schedule(self, name: str, run_count: int) -> None:
+        """Each run of the schedule outlasts the next date, so the schedule skips at least one run after each."""
+        self.schedule, self.run_count = name, run_count
 
     def note_end(self, job: str, batch: dict) -> None:
         """A job that is retried ends more than once."""
@@ -28,12 +33,15 @@ class Notifications:
         return {message["id"]: message for message in list(self.receiver.messages)}
 
     def reported_ends(self) -> dict[str, list[tuple]]:
-        """Leaves out the messages about a job that cannot start, which depend on how long it has waited."""
+        """Leaves out skipped runs, and the messages about a job that cannot start, which depend on how long it has waited."""
         ends = collections.defaultdict(list)
         for key, message in self.distinct().items():
-            if key in self.receiver.answered_ids and message["status"] not in ("waiting", "running"):
+            if key in self.receiver.answered_ids and message["status"] not in (None, "waiting", "running"):
                 ends[message["job_id"]].append((message["event"], message["status"], message["succeeded"]))
         return ends
+
+    def is_about_skipped_run(self, message: dict) -> bool:
+        return (message["event"], message["status"]) == ("fail", None) and message["job_id"].startswith(self.schedule)
 
     def unreported(self) -> dict[str, list[tuple]]:
         reported = self.reported_ends()
@@ -54,7 +62,14 @@ class Notifications:
         expect(not surplus, f"these jobs have more notifications than ends: {surplus}")
         for message in self.receiver.messages:
             expect(message == distinct[message["id"]], f"{message} has the id of {distinct[message['id']]}")
-            expect(message["job_id"] in self.ends and message["owner"] == self.owner, f"nobody has asked for {message}")
+            is_asked_for = message["job_id"] in self.ends or self.is_about_skipped_run(message)
+            expect(is_asked_for and message["owner"] == self.owner, f"nobody has asked for {message}")
+
+        # The pause can come before the last run's first skipped date.
+        skips = sum(map(self.is_about_skipped_run, distinct.values()))
+        expect(
+            skips in (self.run_count - 1, self.run_count), f"{skips} notifications of skipped runs follow {self.run_count} runs"
+        )
 
         unanswered = distinct.keys() - self.receiver.answered_ids
         expect(not unanswered, f"the leader has not repeated the unanswered notifications {unanswered}")

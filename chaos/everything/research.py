@@ -21,7 +21,7 @@ KEEP_SECONDS = 25
 RETRIES = 2
 RANKS, STEPS = 3, 200
 TASK_WITH_MISTAKE = 3
-KINDS_WITH_REQUIRED_RESULT = ("prepare", "report")
+KINDS_WITH_REQUIRED_RESULT = ("prepare", "report", "scheduled")
 
 
 def flock_layer() -> bytes:

@@ -1,10 +1,11 @@
-"""A schedule of the queue `research`. `Research` checks each of its runs as it checks any other job."""
+"""A scheduled pipeline of the queue `research`. `Research` checks each stage of a run as it checks any other job."""
 
+import json
 from datetime import datetime, timezone
 
 from audit import Audit
 from harness import wait_for
-from research import Job, Research
+from research import RETRIES, Job, Research
 
 # A run takes longer than that, so some dates are skipped. A medium outage misses several dates.
 PERIOD_SECONDS = 5
@@ -24,10 +25,16 @@ class Schedule:
     def __init__(self, research: Research, audit: Audit) -> None:
         self.research, self.audit, self.tenant = research, audit, research.tenant
         folder, self.input_hash = research.new_folder(1000)
-        options = ["--every", f"{PERIOD_SECONDS}s", "--file", f"{folder}/.", *research.task("input")]
+        # The second stage hashes the input that the first one passes on.
+        task = ["sh", "task.sh", str(research.shared)]
+        first = {"name": "first", "command": [*task, "input"], "required_results": ["result.txt", "input"]}
+        second = {"name": "second", "command": [*task, "inputs/first/0/input"], "required_results": ["result.txt"]}
+        file = research.shared / "pipeline.yaml"
+        file.write_text(json.dumps(first) + "\n---\n" + json.dumps(second | {"input_from": ["first"]}))
+        options = ["--every", f"{PERIOD_SECONDS}s", "--file", f"{folder}/.", "--retries", RETRIES, "--spec", file]
         self.name = research.send("schedule", *options)
 
-        self.runs: list[str] = []
+        self.stages: list[str] = []
         self.checked = self.read()
 
     def read(self) -> dict:
@@ -51,25 +58,28 @@ class Schedule:
         self.audit.expect(is_calm, f"the schedule has served {served} of {dates} dates, and an outage covered {missed}: {now}")
         self.audit.counts["dates in outages"] += missed
 
-        self.hand_runs_to_research(now)
+        self.hand_runs_to_research(now, without_newest=True)
 
-    def date_of(self, run: str) -> float:
-        return datetime.strptime(run, f"{self.name}-%Y%m%dT%H%M%SZ").replace(tzinfo=timezone.utc).timestamp()
+    def date_of(self, job: str) -> float:
+        date = job.removeprefix(f"{self.name}-").partition("-")[0]
+        return datetime.strptime(date, "%Y%m%dT%H%M%SZ").replace(tzinfo=timezone.utc).timestamp()
 
-    def hand_runs_to_research(self, schedule: dict) -> None:
-        """`after` makes `Research` check that no two runs overlap."""
+    def hand_runs_to_research(self, schedule: dict, without_newest: bool) -> None:
+        """`Research` deletes each finished job, which an active run still needs. `after` makes it check that none overlap."""
         listed = {job["job_id"] for job in self.tenant.cli("jobs", "list") if job["job_id"].startswith(f"{self.name}-")}
-        newest = seconds_of(schedule["runs"][0]["at"])
-        for run in sorted(run for run in listed - set(self.runs) if self.date_of(run) <= newest):
-            self.research.open[run] = Job("scheduled", self.input_hash, after=self.runs[-1] if self.runs else "")
-            self.runs.append(run)
+        last_date = seconds_of(schedule["runs"][0]["at"]) - without_newest
+        for job in sorted(job for job in listed - set(self.stages) if self.date_of(job) <= last_date):
+            self.research.open[job] = Job("scheduled", self.input_hash, after=self.stages[-1] if self.stages else "")
+            self.stages.append(job)
 
         # The id of a run is its date, so a second run for a date would only raise the count.
-        count = schedule["run_count"]
-        self.audit.expect(count == len(self.runs), f"the schedule has submitted {count} runs for {len(self.runs)} dates")
+        count = schedule["run_count"] - without_newest
+        self.audit.expect(2 * count == len(self.stages), f"{count} runs of two stages have made {len(self.stages)} jobs")
 
     def finish(self) -> None:
         self.tenant.cli("schedules", "pause", self.name)
-        self.hand_runs_to_research(schedule := self.read())
+        wait_for("the last run", lambda: self.read()["runs"][0]["status"] == "succeeded", RUN_SECONDS_MAX, 1)
+        self.hand_runs_to_research(schedule := self.read(), without_newest=False)
         self.tenant.cli("schedules", "delete", self.name)
+        self.research.notifications.note_schedule(self.name, schedule["run_count"])
         self.audit.counts.update({"scheduled runs": schedule["run_count"], "skipped runs": schedule["skip_count"]})
