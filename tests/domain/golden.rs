@@ -15,7 +15,7 @@ use slotkeeper::domain::*;
 use super::{examples, story};
 
 /// The files of released levels, with the BLAKE3 hash of each. Never change a line of this table.
-const FROZEN: [(&str, &str); 7] = [
+const FROZEN: [(&str, &str); 8] = [
     ("values.txt", "d948c1eddba7780441af0756f031c32e150e446cb435846335d9941ef4427df4"),
     ("log-1.txt", "1f75e056a5e20f12bfb28be96b98f1217c608768930b18c2380f4fdac50a96d8"),
     ("values-2.txt", "992ddc6beaca08d91cc531c3f20b117a89a014b4cd9378bf8f0fb592e3a4cf0e"),
@@ -23,6 +23,7 @@ const FROZEN: [(&str, &str); 7] = [
     ("values-4.txt", "9151d4aaad2c50119c04343a8eecae9972b0a3517a947d08b3cfcd8dc60a6099"),
     ("values-5.txt", "57898fa85811bb02a8fb8136583e37d733154aeacc9918a8ca0511d1ca80d697"),
     ("values-6.txt", "4b772e18e462d23e4daf125d50ca1f4ef020bdcd9e748c4a54ae4c12614c4052"),
+    ("values-7.txt", "45ddc7760f8247c18da4b2e9bcc46cc3e08e71dbb999f9dc1cbdb00f190218a5"),
 ];
 
 const HOW_TO_CHANGE: &str =

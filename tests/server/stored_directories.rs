@@ -238,6 +238,12 @@ fn the_directories_of_level_6_open_whole_and_go_on() {
 }
 
 #[test]
+fn the_directories_of_level_7_open_whole_and_go_on() {
+    opens_whole_and_goes_on("0.7.0-killed");
+    opens_whole_and_goes_on("0.7.0-stopped");
+}
+
+#[test]
 fn a_directory_of_the_first_release_stays_at_level_1_until_it_is_finalized() {
     let server = Stored::open("bdb4f87-killed").kill_and_restart();
     assert_eq!(server.read("/v1/cluster")["feature_level"], 1);

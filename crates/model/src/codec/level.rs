@@ -34,7 +34,7 @@ impl FeatureLevel {
     /// The level of release 0.6.
     #[doc(hidden)] // Internal.
     pub const SIX: Self = Self(6);
-    /// The open level, whose formats may change until release 0.7.
+    /// The level of release 0.7.
     #[doc(hidden)] // Internal.
     pub const SEVEN: Self = Self(7);
     /// The highest level that this release supports.
