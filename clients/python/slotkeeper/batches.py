@@ -134,6 +134,7 @@ class Batch(OptionalBatchMembers):
     failed: int
     cancelled: int
     failures: list[FailedAttempt]
+    ended_at: str | None
 
 
 class OptionalTaskMembers(TypedDict, total=False):
