@@ -17,13 +17,18 @@ TASK = """
 PATH=/usr/bin:/bin
 trap '' TERM
 exec 9>>"$1/lock"
-if flock --nonblock 9; then company=alone; else company=beside-the-last-attempt; fi
+company=alone
+if ! flock --nonblock 9; then
+  ticks=$(wc -l <"$1/ticks")
+  sleep 1
+  if [ "$(wc -l <"$1/ticks")" = "$ticks" ]; then company=beside-frozen-work; else company=beside-running-work; fi
+fi
 if [ -e "$1/attempts" ]; then
   echo $company >>"$1/attempts"
   exit
 fi
 
-setsid sleep 600 &
+setsid sh -c 'for tick in $(seq 6000); do echo >>"$0/ticks"; sleep 0.1; done' "$1" &
 (setsid sleep 600 &)
 echo $company >>"$1/attempts"
 exec sleep 600
@@ -142,8 +147,11 @@ class FirstAttempt:
         return processes_where(lambda folder: (folder / "fd/9").samefile(self.fleet.folder / "lock"))
 
     def assert_gone_before_the_next(self):
+        self.assert_the_next_runs("alone")
+
+    def assert_the_next_runs(self, company):
         wait_for("the task to succeed", lambda: self.fleet.api("/v1/jobs/job/batch")["status"] == "succeeded")
-        assert self.attempts() == ["alone", "alone"]
+        assert self.attempts() == ["alone", company]
 
         # An attempt in between can end before its script runs.
         first, *_, last = self.fleet.api("/v1/jobs/job/batch/attempts")["items"]
@@ -195,5 +203,7 @@ def test_the_work_stops_when_the_pool_terminates_a_drained_worker(fleet):
 def test_the_work_stops_when_the_pool_terminates_a_worker_whose_agent_hangs(fleet):
     attempt = FirstAttempt(fleet, keep_for="0s")
 
+    # The supervisor freezes the work when the lease expires, and frozen work keeps its locks.
     os.kill(attempt.agent, signal.SIGSTOP)
-    attempt.assert_gone_before_the_next()
+    attempt.assert_the_next_runs("beside-frozen-work")
+    wait_for("the frozen processes to end", lambda: not attempt.processes(), 60)
