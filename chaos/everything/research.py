@@ -78,12 +78,12 @@ class Research:
         """Runs `submit` for a job or a schedule, and returns its name."""
         self.submitted[kind] += 1
         name, priority = f"{kind}-{self.submitted[kind]}", int(kind != "batch")
-        common = ["--cpus", 1, "--mem", "128M", "--keep-for", f"{KEEP_SECONDS}s", "--priority", priority, "--notify", "end,fail"]
+        common = ["--cpus", 1, "--mem", "128M", "--priority", priority, "--notify", "end,fail"]
         self.tenant.cli("submit", name, *common, *options)
         return name
 
     def submit(self, job: Job, *options: object) -> str:
-        name = self.send(job.kind, *options)
+        name = self.send(job.kind, "--keep-for", f"{KEEP_SECONDS}s", *options)
         self.open[name] = job
         return name
 

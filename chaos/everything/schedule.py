@@ -5,7 +5,7 @@ from datetime import datetime, timezone
 
 from audit import Audit
 from harness import wait_for
-from research import RETRIES, Job, Research
+from research import KEEP_SECONDS, RETRIES, Job, Research
 
 # A run takes longer than that, so some dates are skipped. A medium outage misses several dates.
 PERIOD_SECONDS = 5
@@ -29,8 +29,10 @@ class Schedule:
         task = ["sh", "task.sh", str(research.shared)]
         first = {"name": "first", "command": [*task, "input"], "required_results": ["result.txt", "input"]}
         second = {"name": "second", "command": [*task, "inputs/first/0/input"], "required_results": ["result.txt"]}
+        second["input_from"] = ["first"]
+        common = {"on_disconnect": {"keep_for": f"{KEEP_SECONDS}s"}}
         file = research.shared / "pipeline.yaml"
-        file.write_text(json.dumps(first) + "\n---\n" + json.dumps(second | {"input_from": ["first"]}))
+        file.write_text("\n---\n".join(json.dumps(stage | common) for stage in (first, second)))
         options = ["--every", f"{PERIOD_SECONDS}s", "--file", f"{folder}/.", "--retries", RETRIES, "--spec", file]
         self.name = research.send("schedule", *options)
 
