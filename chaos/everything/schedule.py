@@ -26,9 +26,13 @@ class Schedule:
         self.research, self.audit, self.tenant = research, audit, research.tenant
         folder, self.input_hash = research.new_folder(1000)
         # The second stage hashes the input that the first one passes on.
-        task = ["sh", "task.sh", str(research.shared)]
-        first = {"name": "first", "command": [*task, "input"], "required_results": ["result.txt", "input"]}
-        second = {"name": "second", "command": [*task, "inputs/first/0/input"], "required_results": ["result.txt"]}
+        task = f"exec sh task.sh {research.shared}"
+        first = {
+            "name": "first",
+            "command": ["sh", "-c", f"cp input copy; {task} input"],
+            "required_results": ["result.txt", "copy"],
+        }
+        second = {"name": "second", "command": ["sh", "-c", f"{task} inputs/first/0/copy"], "required_results": ["result.txt"]}
         second["input_from"] = ["first"]
         common = {"on_disconnect": {"keep_for": f"{KEEP_SECONDS}s"}}
         file = research.shared / "pipeline.yaml"
