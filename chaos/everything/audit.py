@@ -34,7 +34,8 @@ class Audit:
         self.causes: collections.Counter[str] = collections.Counter()
         # What the run has exercised, for its last line.
         self.counts: collections.Counter[str] = collections.Counter()
-        self.cgroups: set[Path] = set()
+        # The network namespace of each cgroup's work names its machine.
+        self.cgroups: dict[Path, str] = {}
         self.violations: list[str] = []
         self.faults: list[Fault] = []
         # One command follows the events through all faults.
@@ -87,7 +88,15 @@ class Audit:
                 for line in Path(f"/proc/{pid}/cgroup").read_text().splitlines():
                     _, controller, path = line.split(":", 2)
                     if "/slotkeeper-" in path:
-                        self.cgroups.add(Path(f"/sys/fs/cgroup/{controller}{path}"))
+                        self.cgroups[Path(f"/sys/fs/cgroup/{controller}{path}")] = os.readlink(f"/proc/{pid}/ns/net")
+
+    def remove_idle_cgroups(self, machine: str) -> None:
+        """A supervisor keeps an empty cgroup for a second, and no record names it. The end of a real machine removes it."""
+        network = os.readlink(f"/proc/{self.hosts.namespace_holder(machine)}/ns/net")
+        for path in (path for path, owner in self.cgroups.items() if owner == network):
+            # The kernel refuses to remove a cgroup that has a process.
+            with contextlib.suppress(OSError):
+                path.rmdir()
 
     def leftovers(self) -> dict[str, list]:
         hosts, folder, granted = self.hosts, self.hosts.folder, self.events("allocation_granted")

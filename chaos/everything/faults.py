@@ -202,8 +202,9 @@ class Faults:
 
     def kill_machine(self) -> None:
         # No process may see another one end.
-        for number in (signal.SIGSTOP, signal.SIGKILL):
-            send(self.hosts.pids_on(self.agent), number)
+        send(self.hosts.pids_on(self.agent), signal.SIGSTOP)
+        self.audit.remove_idle_cgroups(self.agent)
+        send(self.hosts.pids_on(self.agent), signal.SIGKILL)
         self.kill(self.agent)
 
     def pause_machine(self) -> None:
