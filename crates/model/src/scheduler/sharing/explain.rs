@@ -200,20 +200,8 @@ impl Scheduler {
         let demands: Vec<Demand> = self.backlog.of_job(id).cloned().collect();
         let Some(first) = demands.first() else { return Ok(explanation) };
         self.build_empty_fleet(state);
-        let leaf = self.backlog.tree.find(&job.queue);
-        let in_leaf = self
-            .backlog
-            .iter()
-            .filter(|other| other.needs.as_ref().is_none_or(|needs| needs.queue == job.queue));
-        let places: Vec<_> = in_leaf.filter_map(|other| self.backlog.place(state, other)).collect();
-        let in_order = places.iter().filter(|(own, _)| Some(*own) == leaf);
-        let mut ranks: Vec<_> = in_order.map(|(_, key)| key.rank(state, &job.queue)).collect();
-        ranks.sort();
-        for demand in &demands {
-            let place = self.backlog.place(state, demand);
-            let rank = place.as_ref().map(|(_, key)| key.rank(state, &job.queue));
-            let position =
-                u32::try_from(ranks.partition_point(|other| Some(*other) < rank) + 1).unwrap_or(u32::MAX);
+
+        for (demand, position) in demands.iter().zip(self.positions_in_queue(state, job, &demands)) {
             let mut add =
                 |requirement: Option<&RequirementName>, slots: u32, (cause, detail, reasons): Finding| {
                     if slots > 0 {
@@ -257,6 +245,28 @@ impl Scheduler {
         }
         explanation.would_preempt = self.observed_victims(inputs, first, job).unwrap_or_default();
         Ok(explanation)
+    }
+
+    /// The place of each demand among the waiting demands of the job's queue, counted from 1.
+    fn positions_in_queue(&self, state: &State, job: &Job, demands: &[Demand]) -> Vec<u32> {
+        let leaf = self.backlog.tree.find(&job.queue);
+        let in_leaf = self
+            .backlog
+            .iter()
+            .filter(|other| other.needs.as_ref().is_none_or(|needs| needs.queue == job.queue));
+        let places: Vec<_> = in_leaf.filter_map(|other| self.backlog.place(state, other)).collect();
+        let in_order = places.iter().filter(|(own, _)| Some(*own) == leaf);
+        let mut ranks: Vec<_> = in_order.map(|(_, key)| key.rank(state, &job.queue)).collect();
+        ranks.sort();
+
+        let mut positions = Vec::new();
+        for demand in demands {
+            let place = self.backlog.place(state, demand);
+            let rank = place.as_ref().map(|(_, key)| key.rank(state, &job.queue));
+            let position = ranks.partition_point(|other| Some(*other) < rank) + 1;
+            positions.push(u32::try_from(position).unwrap_or(u32::MAX));
+        }
+        positions
     }
 
     fn observed_victims(&self, inputs: Inputs<'_>, demand: &Demand, job: &Job) -> Option<Vec<AllocationId>> {
