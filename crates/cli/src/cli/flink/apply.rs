@@ -75,9 +75,7 @@ pub(super) async fn run(apply: &Apply, context: &Context) -> Result<(), Failure>
     let change = (!is_same).then(|| summary(apply, &changes, current.is_none() && adopted.is_none()));
     warn(apply, &wanted, &controller, &changes);
     warn_if_not_notified(&new, context).await;
-    if controller.cluster.is_none() && apply.from.is_none() && !apply.fresh {
-        warn_of_savepoints(&wanted, context);
-    }
+    warn_of_savepoints(apply, &wanted, &controller);
     let switch = wanted.suspended.filter(|is_suspended| is_switch(*is_suspended, application));
     changes.extend(switch.map(Change::of_suspension));
     let difference: String = changes.iter().map(Change::lines).collect();
@@ -103,17 +101,14 @@ pub(super) async fn run(apply: &Apply, context: &Context) -> Result<(), Failure>
     if !apply.dry_run {
         upload.send(&wanted, &context.client).await?;
     }
-    if is_done
-        && apply.until.is_some()
-        && let Some(known) = application
-    {
-        return follow(apply, &controller, Awaited::Answered(known.request), &changes).await;
+    if is_done && let Some(known) = application {
+        if apply.until.is_some() {
+            return follow(apply, &controller, Awaited::Answered(known.request), &changes).await;
+        }
+        controller.cluster.iter().for_each(|cluster| batch::say_if_running(cluster, context));
     }
     if apply.dry_run || is_done {
         let cluster = controller.cluster.as_ref();
-        if is_done && let Some(cluster) = cluster {
-            batch::say_if_running(cluster, context);
-        }
         context.printer.data(&Report { changes: &changes, cluster }, |_| difference);
         return Ok(());
     }
@@ -189,12 +184,16 @@ fn refuse_if_failing(cluster: &Cluster) -> Result<(), Failure> {
 }
 
 /// After `flink down`, only the storage directory knows that the application had state.
-fn warn_of_savepoints(wanted: &Wanted, context: &Context) {
-    let storage = wanted.up.storage_dir.as_deref().filter(|_| wanted.policy.from_savepoint.is_none());
-    let Some(storage) = storage.and_then(artifact::local_folder) else { return };
+fn warn_of_savepoints(apply: &Apply, wanted: &Wanted, controller: &Controller<'_>) {
+    let has_chosen_state = apply.from.is_some() || apply.fresh || wanted.policy.from_savepoint.is_some();
+    if controller.cluster.is_some() || has_chosen_state {
+        return;
+    }
+
+    let Some(storage) = wanted.up.storage_dir.as_deref().and_then(artifact::local_folder) else { return };
     let folder = Path::new(storage).join("savepoints").join(wanted.up.name.to_string());
     if std::fs::read_dir(&folder).is_ok_and(|mut entries| entries.next().is_some()) {
-        context.printer.talk(&format!(
+        controller.context.printer.talk(&format!(
             "warning: the application starts without state, although {} has savepoints of that name; \
              `--from` starts from one",
             folder.display()
