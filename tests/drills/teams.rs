@@ -150,7 +150,8 @@ async fn a_tenant_in_a_nested_queue_follows_the_batch_chapter() {
     let ([red, blue], home) = (teams(&secured), tempfile::tempdir().unwrap());
     let config = "total_profile = 'cpu=4,heap=4GiB'\n[launchers.command]\nany_command = true";
     let _agent = agent(&secured, "tm", config).await;
-    let yaml = CHAPTER.split_once("```yaml\n").unwrap().1.split_once("```").unwrap().0;
+    let (_, section) = CHAPTER.split_once("## A batch in a file").unwrap();
+    let yaml = section.split_once("```yaml\n").unwrap().1.split_once("```").unwrap().0;
     std::fs::write(home.path().join("job.yaml"), yaml).unwrap();
     let last = (
         "slotkeeper submit --spec job.yaml && slotkeeper logs squares-2 --task 19 --follow",
