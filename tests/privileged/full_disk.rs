@@ -210,7 +210,7 @@ async fn a_server_that_ran_into_the_end_of_its_disk_comes_back_by_the_steps_of_t
     assert_eq!(status, Some(i32::from(exit::STORAGE)), "{}", cluster.log_tail(victim));
 
     let steps = steps_after(status);
-    let [free, used, make_room, start, look] = &steps[..] else {
+    let [free, inodes, used, make_room, start, look] = &steps[..] else {
         panic!("the runbook has other steps: {steps:?}")
     };
     let (api_addr, peer_addr) = cluster.addresses(victim);
@@ -220,6 +220,7 @@ async fn a_server_that_ran_into_the_end_of_its_disk_comes_back_by_the_steps_of_t
     hands.fill("HOST:7400", api_addr);
     hands.fill("HOST:7401", peer_addr);
     assert!(hands.run(free).contains("100%"), "`{free}` does not show that the disk is full");
+    assert!(hands.run(inodes).contains("IFree"), "`{inodes}` does not show the free inodes");
     assert!(hands.run(used).contains(&kept.display().to_string()), "`{used}` does not show what is kept");
     let log = cluster.folder().join(format!("server-{victim}.log"));
     cluster.adopt(victim, hands.start(start, &log));
