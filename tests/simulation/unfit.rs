@@ -94,6 +94,9 @@ pub fn run(seed: u64) -> String {
     cluster.recover(world);
     // The probes of a server that started late have failed.
     cluster.pass_leases(world, HANDOVER_LEASES);
+    if matches!(fault, Fault::ApiPort | Fault::BothPorts | Fault::PeerPort) {
+        cluster.slow_links_briefly(world);
+    }
 
     let leases = if fault == Fault::Overload { SLOW_HANDOVER_LEASES } else { HANDOVER_LEASES };
     let (first, term) = cluster.leader_and_term();
@@ -141,6 +144,14 @@ impl Cluster {
         *self.conditions.lock().unwrap() = Conditions::default();
         self.network.block_ports(BTreeSet::new());
         world.calls.unreachable.clear();
+    }
+
+    /// Slow answers that are over must not delay the detection of a blocked port.
+    fn slow_links_briefly(&mut self, world: &mut World) {
+        self.network.add_delay(Timing::LAN.election_max_ms * 2, None);
+        self.pass_leases(world, HANDOVER_LEASES * 2);
+        self.network.add_delay(0, None);
+        self.pass_leases(world, HANDOVER_LEASES * 2);
     }
 
     fn share_fault(&mut self, world: &mut World, fault: Fault, leases: u64) {

@@ -135,19 +135,27 @@ impl Fitness {
     }
 
     async fn probe(&self, target: &Target, port: Port) -> Result<(), ProbeError> {
-        let connect_timeout = self.lease() + self.slowness().round_trip_to(target.node_id) * 2;
+        // The kernel accepts a connection, so only the link's present latency delays it. With the peak, a
+        // delay that is over would hide a blocked port for seconds.
+        let latency = self.slowness().last_round_trip_to(target.node_id).unwrap_or_default();
+        let connect_timeout = self.lease() + latency * 2;
+
         let probe = match port {
             Port::Api => self.probes.api(&target.address.api_addr, connect_timeout),
             Port::Peer => self.probe_peer_port(target, connect_timeout).boxed(),
         };
-        let answered = timeout(connect_timeout * PROBE_LEASES, probe).await;
+        let answered = timeout(self.probe_timeout(target), probe).await;
         answered.unwrap_or_else(|_| Err(ProbeError::timed_out()))
+    }
+
+    fn probe_timeout(&self, target: &Target) -> Duration {
+        (self.lease() + self.slowness().round_trip_to(target.node_id) * 2) * PROBE_LEASES
     }
 
     async fn probe_peer_port(&self, target: &Target, connect_timeout: Duration) -> Result<(), ProbeError> {
         drop(self.membership().dialer.probe(&target.address.peer_addr, connect_timeout).await?);
 
-        match self.exchange_reports(target, connect_timeout * PROBE_LEASES).await {
+        match self.exchange_reports(target, self.probe_timeout(target)).await {
             Ok(report) => self.reports().receive(target.node_id, report),
             // The port works, and the member may still be starting.
             Err(CallError::Refused(_) | CallError::Failed(_)) => {}
