@@ -137,9 +137,15 @@ def test_a_large_batch_reports_its_problems_without_listing_its_tasks(lab):
     expected = ["a result of task 900 is missing: no file matches `out`"]
     assert lab.user.cli("wait", "job", "sweep", "--timeout", "2m")["missing_results"] == expected
 
-    for _machine in ("present", "gone"):
+    def lists_only_problems():
         problems = lab.user.api("/v1/jobs/sweep/batch/problems")
+        assert all(process["stored"] for process in problems["items"])
         listed = {(process["task"]["index"], process["task"]["attempt"]) for process in problems["items"]}
-        assert (listed, problems["other_tasks"]) == ({(7, 2), (900, 1)}, 1098)
+        return (listed, problems["other_tasks"]) == ({(7, 2), (900, 1)}, 1098)
+
+    # The tasks of the last upload are listed until their agent has noted that the store has them.
+    wait_for("the list of problems", lists_only_problems)
+    for _machine in ("present", "gone"):
+        assert lists_only_problems()
         assert lab.user.cli("jobs", "get", "sweep")["missing_results"] == expected
         lab.sandbox.kill("agent")
