@@ -112,6 +112,10 @@ fn d1_a_job_whose_processes_exit_keeps_to_the_order() {
     for_seeds(&[Case::ContestedGrantAfterExit], |draw| {
         let mut cluster = at_newest_level(cluster(draw, 5));
         run_load(&mut cluster, draw, 0);
+
+        // The rule cannot judge a batch that may backfill, so the second half ends before any reservation.
+        cluster.configure(SchedulingPatch { reservation_delay_ms: Some(600_000), ..Default::default() });
+        run_load(&mut cluster, draw, 0);
         cluster
     });
 }
