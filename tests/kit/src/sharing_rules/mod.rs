@@ -275,8 +275,12 @@ impl Rules {
         let is_due = |other: &PendingRequirement| {
             other.priority.0 > job.priority || other.pending_since.after(delay_ms) <= state.now()
         };
+        // In a crash loop, such a gang has no claim, and yet reserves the slots that it lacks.
+        let is_broken_gang_in_backoff =
+            |(id, other): (&JobId, &Arc<Job>)| is_broken(other) && self.claims.may_be_delayed(state, id);
         self.claims.has_any_request()
             || state.jobs().keys().any(|id| self.claims.may_claim(state, id))
+            || state.jobs().iter().any(is_broken_gang_in_backoff)
             || state.indexes().pending().iter().any(is_due)
     }
 

@@ -83,6 +83,22 @@ fn a_new_scheduler_keeps_room_only_for_a_crash_whose_delay_lasts() {
 }
 
 #[test]
+fn in_a_crash_loop_only_a_gang_keeps_its_room_from_later_demand() {
+    for (line, expected) in [(gang(2), [1, 0]), (up_to(2), [1, 1])] {
+        let mut cluster = at_newest_level(Cluster::new(&[2], &["q"]));
+        cluster.start("crashing", "q", 0, &[launched(line)]);
+        for backoff_seconds in [1, 2, 4] {
+            cluster.exit(newest_slot(&cluster, "crashing"), 1);
+            cluster.wait(backoff_seconds);
+        }
+
+        cluster.exit(newest_slot(&cluster, "crashing"), 1);
+        cluster.start("later", "q", 0, &[up_to(1)]);
+        assert_eq!(cluster.held(["crashing", "later"]), expected);
+    }
+}
+
+#[test]
 fn a_preempted_gang_does_not_take_its_slots_back_for_a_restart() {
     for grace_seconds in [0, 2] {
         let mut cluster = at_newest_level(Cluster::new(&[3], &["q"]));
