@@ -238,7 +238,7 @@ impl Rules {
                 (&state.queues()[&rival.queue], &rival.requirements[&pending.requirement].requirement);
             let competes = rival.queue != job.queue
                 && other.policy.parent == queue.policy.parent
-                && (wanted.min == 0 || is_whole(rival))
+                && (wanted.min == 0 || (is_whole(rival) && !is_giving_way(state, rival)))
                 && wanted.rules.constraints.is_empty()
                 && !has_devices(wanted)
                 && room_on(state, worker, wanted) > 0
@@ -504,6 +504,12 @@ fn gang(job: &Job) -> impl Iterator<Item = &AllocationId> {
 
 fn is_whole(job: &Job) -> bool {
     job.requirements.values().all(|line| line.below_minimum() == 0)
+}
+
+/// Whether the whole gang has notice, and so does not grow.
+fn is_giving_way(state: &State, job: &Job) -> bool {
+    let members = || gang(job).map(|id| slot_of(state, *id));
+    members().all(is_ending) && members().any(|slot| slot.revocation.is_some())
 }
 
 fn is_broken(job: &Job) -> bool {

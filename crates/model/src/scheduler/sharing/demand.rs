@@ -186,6 +186,14 @@ impl Demand {
         })
     }
 
+    /// Whether it completes or grows the job's gang. The replacement of a moving slot does neither.
+    pub(super) fn adds_gang_member(&self, job: &Job) -> bool {
+        let grows_gang = |required: &crate::domain::RequirementState| {
+            required.requirement.min > 0 && required.moves.under_way.is_empty()
+        };
+        self.kind == Kind::Gang || self.requirements(job).any(grows_gang)
+    }
+
     /// Whether it is a gang that holds some of its slots.
     pub(super) fn is_broken_gang(&self) -> bool {
         self.kind == Kind::Gang && self.arrival.0 == Revision(0)

@@ -190,7 +190,7 @@ impl Scheduler {
 
         // A member that started now would be left alone when the others end.
         let is_giving_way =
-            demand.kind == Kind::Gang && self.claim_of(ticket).is_none() && is_gang_revoked(state, job);
+            demand.adds_gang_member(job) && is_gang_revoked(state, job) && self.claim_of(ticket).is_none();
         if is_giving_way {
             self.reconsider(state, ticket);
             self.block(inputs, ticket, false, true);

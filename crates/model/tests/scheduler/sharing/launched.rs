@@ -113,6 +113,24 @@ fn a_preempted_gang_does_not_take_its_slots_back_for_a_restart() {
 }
 
 #[test]
+fn a_gang_that_is_preempted_whole_grows_only_if_its_notices_are_withdrawn() {
+    let mut cluster = at_newest_level(Cluster::new(&[2], &["q"]));
+    cluster.preempt(Preemption::On, 5);
+    cluster.start("low", "q", 0, &[slots(2, 3)]);
+    cluster.start("high", "q", 1, &[gang(1).of(2, 0)]);
+    cluster.wait(1);
+    assert_eq!(cluster.victims.len(), 2);
+
+    cluster.register("tm-1", size(1, 0));
+    cluster.wait(1);
+    assert_eq!(cluster.held(["low"]), [2], "a third member would be left alone");
+
+    cluster.finish("high");
+    cluster.wait(10);
+    assert_eq!(cluster.held(["low"]), [3]);
+}
+
+#[test]
 fn growth_passes_a_reservation_only_while_its_queue_is_ahead() {
     let mut cluster = at_newest_level(Cluster::new(&[8], &["a", "b"]));
     cluster.start("small", "a", 0, &[up_to(2)]);
