@@ -56,7 +56,8 @@ pub fn run(seed: u64) -> String {
     let size = if seed % 4 == 3 { 5 } else { 3 };
     let mut world = World::new(seed, size);
     let cluster = Cluster::found(&mut world, size, false);
-    if seed % 3 == 2 {
+    let has_slow_links = seed % 3 == 2;
+    if has_slow_links {
         cluster.network.throttle(user::LARGE_BYTES, SLOW_TRANSFER_MS);
     }
     let mut run = Run { world, cluster, ledger: Arc::default(), harmed: None, last_term: 0 };
@@ -72,6 +73,9 @@ pub fn run(seed: u64) -> String {
         }
     }
     run.repair();
+    if has_slow_links {
+        run.store_large_object();
+    }
 
     let acknowledged = run.ledger.lock().unwrap().acknowledged;
     format!(
@@ -225,6 +229,28 @@ impl Run {
         while let Some(place) = voters.iter().find(|place| !self.is_complete(**place)) {
             assert!(self.world.now_ms < until_ms, "server {place} does not catch up");
             (0..100).for_each(|_| self.cluster.step(&mut self.world));
+        }
+    }
+
+    /// During the faults, few leaders last as long as a slow transfer. After them, it must succeed.
+    fn store_large_object(&mut self) {
+        let mut seats = self.cluster.seats.iter().enumerate();
+        let (place, running) = seats
+            .find_map(|(place, seat)| {
+                Some((place, seat.running.as_ref().filter(|running| running.standing.borrow().is_leader())?))
+            })
+            .expect("the cluster has recovered");
+        let store = running.replication.current().expect("the cluster has a store");
+        let user = User { store, consensus: running.consensus.clone(), ledger: Arc::clone(&self.ledger) };
+
+        let earlier = self.ledger.lock().unwrap().acknowledged;
+        let machine = &self.world.servers[place].as_ref().unwrap().machine;
+        machine.spawn(async move { user.put(user::LARGE_KEY, false).await });
+
+        let until_ms = self.world.now_ms + 2 * SLOW_TRANSFER_MS;
+        while self.ledger.lock().unwrap().acknowledged == earlier {
+            assert!(self.world.now_ms < until_ms, "the slow transfer is not acknowledged");
+            self.cluster.step(&mut self.world);
         }
     }
 

@@ -11,7 +11,7 @@ use crate::tally::{self, Effect};
 use crate::trace;
 
 /// The one object that a slow link delays.
-const LARGE_KEY: &str = "k39";
+pub const LARGE_KEY: &str = "k39";
 pub const LARGE_BYTES: usize = 100_000;
 
 #[derive(Default)]
