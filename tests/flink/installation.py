@@ -238,7 +238,9 @@ def python_with_pyflink(version: str) -> Path:
     folder = TARGET / f"flink/python-{version}"
     if not (folder / "complete").exists():
         subprocess.run([sys.executable, "-m", "venv", "--clear", folder], check=True)
-        subprocess.run([folder / "bin/pip", "install", "--quiet", "--no-compile", f"apache-flink=={version}"], check=True)
+        # Without -I, pip leaves out the dependencies that pytest has on PYTHONPATH.
+        pip = [folder / "bin/python", "-I", "-m", "pip"]
+        subprocess.run([*pip, "install", "--quiet", "--no-compile", f"apache-flink=={version}"], check=True)
         (folder / "complete").touch()
     return folder.resolve() / "bin/python"
 
