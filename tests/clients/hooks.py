@@ -25,9 +25,10 @@ def before_call(_context, case, _options):
             if name in members:
                 members[name] = re.sub(r"^\s*\+?\d+", "1", str(members[name]))
 
-    # Without `until`, the stream of events never ends.
+    # Without `until`, the stream of events never ends. Without `after`, it has no event to check.
     if case.path == "/v1/events":
         case.query["until"] = 1
+        case.query.setdefault("after", "earliest")
 
     for name, value in case.path_parameters.items():
         is_chosen = zlib.crc32(ascii(value).encode()) % 3 > 0

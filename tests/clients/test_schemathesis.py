@@ -67,6 +67,13 @@ def create_objects(fleet):
     fleet.output("submit", "existing", "--every", "24h", "--launcher", "command", "--", "true")
 
 
+def describe_whole_events(document):
+    """The document describes the `data` of each server-sent event. Schemathesis expects a schema of the whole event."""
+    stream = document["paths"]["/v1/events"]["get"]["responses"]["200"]["content"]["text/event-stream"]
+    data = {"type": "string", "contentMediaType": "application/json", "contentSchema": stream["schema"]}
+    stream["schema"] = {"type": "object", "required": ["id", "event", "data"], "properties": {"data": data}}
+
+
 def run_schemathesis(fleet, operations):
     """Returns the method and path of each operation that it has tested."""
     report = fleet.folder / "report.xml"
@@ -86,6 +93,7 @@ def run_schemathesis(fleet, operations):
 @pytest.mark.parametrize("is_alone", [False, True], ids=["most_routes", "settings"])
 def test_every_answer_agrees_with_the_document(fleet, is_alone):
     document = fleet.api("/openapi.json")
+    describe_whole_events(document)
     (fleet.folder / "openapi.json").write_text(json.dumps(document))
 
     paths = document["paths"]
