@@ -14,7 +14,7 @@
 # the compiler's image, and its COPY is written so that a missing program fails nothing for those who want `runtime`.
 
 ARG BASE_IMAGE=debian:bookworm-slim
-ARG RUST_IMAGE=rust:1.95-slim-bookworm
+ARG RUST_IMAGE=rust:1.100-slim-bookworm
 
 FROM ${BASE_IMAGE} AS base
 # Plain lines in place of useradd: a base image of libraries only has no such program. A named volume takes over owner and

@@ -1,6 +1,6 @@
 //! What the clients of a nemesis run ask of their part's election, and how they read its answers.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use serde_json::Value;
 

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// The buffer's capacity, about 6 MB. Further frames are dropped.
 pub const FRAMES_MAX: usize = 4_096;

@@ -1,7 +1,7 @@
 //! Exactly once: the leader changes at any step, and the calls of former leaders arrive late.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use slotkeeper::autoscaler::{Action, Call, CallResult, Observed};
 use slotkeeper::domain::pool::PoolConfig;
 use slotkeeper::domain::*;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use slotkeeper::autoscaler::Observed;
 use slotkeeper::domain::pool::{PoolConfig, ThresholdStep, Thresholds, WORKER_ID_VALUE};
 use slotkeeper::domain::*;

@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::{Config, RngSeed, TestRunner};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use slotkeeper::codec;
 use slotkeeper::domain::{Record, State};
 use slotkeeper::replica::{Replica, seal};

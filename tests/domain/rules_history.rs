@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use slotkeeper::domain::*;
 use slotkeeper::scheduler::{Blocklist, Decision, Registry, Scheduler, SlotRequest};
 use slotkeeper::testing::*;

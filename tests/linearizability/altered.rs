@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedMutRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use slotkeeper_testkit::counts::by_tier;
 use uuid::Uuid;
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use uuid::Uuid;
 
 use crate::linear::operation::{Action, Held, Operation, Outcome, Place, Setting};

@@ -181,7 +181,7 @@ fn tasks_of_one_job_share_a_cgroup_in_turn_and_keep_their_own_peaks() {
     let names = site.lines(17);
     assert!(!names[..16].contains(&names[16]));
     let is_v1 = fs::exists("/sys/fs/cgroup/memory/tasks").unwrap();
-    assert!(!is_v1 || names.chunks_exact(2).any(|pair| pair[0] == pair[1]), "{names:?}");
+    assert!(!is_v1 || names.as_chunks().0.iter().any(|[first, second]| first == second), "{names:?}");
 
     for pair in site.attempts("first").chunks(2) {
         let peaks_mib = [0, 1].map(|task| pair[task]["memory_peak_bytes"].as_u64().unwrap() >> 20);

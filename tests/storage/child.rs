@@ -116,7 +116,7 @@ fn write_without_end(home: &Path, report: &Path, seed: u64, disk: Arc<dyn Disk>)
     let (take_place, free_place) = sync_channel(24);
     let free_place = Arc::new(Mutex::new(free_place));
     let mut script = Script::new(seed);
-    for submitted in 1_u64.. {
+    for submitted in 1..=u64::MAX {
         take_place.send(()).unwrap();
         report.write_all_at(&submitted.to_le_bytes(), 0).unwrap();
         let (report, free_place) = (Arc::clone(&report), Arc::clone(&free_place));

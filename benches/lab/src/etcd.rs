@@ -18,9 +18,9 @@ use tempfile::TempDir;
 use tokio::process::Command;
 use tokio::task::LocalSet;
 use tonic::client::Grpc;
-use tonic::codec::ProstCodec;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
+use tonic_prost::ProstCodec;
 
 use crate::certificates::Certificates;
 use crate::figures::Figures;

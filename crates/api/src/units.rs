@@ -297,7 +297,7 @@ impl<'de> Deserialize<'de> for Timestamp {
         let text = String::deserialize(deserializer)?;
         // Requests can have any offset, which only jiff reads. It ends a day before RFC 3339 does.
         let time = humantime::parse_rfc3339(&text)
-            .or_else(|_| text.parse::<jiff::Timestamp>().map(SystemTime::from));
+            .or_else(|_| text.parse::<jiff::Timestamp>().and_then(SystemTime::try_from));
         let time = time.map_err(|_| de::Error::custom("expected a date such as `2027-01-31T08:00:00Z`"))?;
         let since = time.duration_since(UNIX_EPOCH).map_err(de::Error::custom)?;
         Ok(Self { unix_ms: u64::try_from(since.as_millis()).map_err(de::Error::custom)? })

@@ -18,10 +18,14 @@ pub struct Ended {
     pub said: String,
 }
 
-/// The program under test. Cargo puts it above the folder of the test programs.
+/// The program under test. Cargo puts it into one of the folders above a test program.
 pub fn path() -> &'static Path {
-    static PATH: LazyLock<PathBuf> =
-        LazyLock::new(|| std::env::current_exe().unwrap().parent().unwrap().with_file_name("slotkeeper"));
+    static PATH: LazyLock<PathBuf> = LazyLock::new(|| {
+        let test_program = std::env::current_exe().unwrap();
+        let found =
+            test_program.ancestors().map(|folder| folder.join("slotkeeper")).find(|path| path.is_file());
+        found.expect("Cargo has built the program")
+    });
     &PATH
 }
 

@@ -177,7 +177,8 @@ impl TryFrom<String> for Variables {
         let mut bytes = Vec::new();
         flate2::read::ZlibDecoder::new(&packed[..]).take(UNPACKED_BYTES_MAX).read_to_end(&mut bytes)?;
         let parts: Vec<_> = bytes.split(|byte| *byte == 0).map(OsStr::from_bytes).collect();
-        Ok(Self(parts.chunks_exact(2).map(|pair| (pair[0].to_owned(), pair[1].to_owned())).collect()))
+        let (pairs, _) = parts.as_chunks();
+        Ok(Self(pairs.iter().map(|&[name, value]| (name.to_owned(), value.to_owned())).collect()))
     }
 }
 

@@ -375,7 +375,7 @@ async fn accept(mut connection: Connection, links: Rc<Links>, cluster: impl Host
 
 #[cfg(test)]
 mod tests {
-    use rand::{Rng as _, SeedableRng as _};
+    use rand::{RngExt as _, SeedableRng as _};
     use tokio::io::AsyncReadExt as _;
 
     use super::*;

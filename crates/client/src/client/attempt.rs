@@ -284,6 +284,7 @@ impl Transport {
 
     /// Sends a read, and waits at most `timeout` for the head of a stream of `wanted_type`. Classifies any
     /// other response.
+    #[expect(clippy::result_large_err, reason = "a stream is opened once for many reads")]
     pub(super) async fn open_stream(
         &self,
         server: &str,

@@ -159,6 +159,7 @@ impl EventStream {
         }
     }
 
+    #[expect(clippy::result_large_err, reason = "a stream is opened once for many reads")]
     async fn open(&mut self, request: &Request) -> Result<(), AttemptOutcome> {
         let (server, limit) = (self.address(), self.client.options().try_timeout);
         let body =

@@ -20,7 +20,7 @@ pub use self::LookupCache as Recurring;
 /// Cached lookup results, in order of first lookup.
 #[derive(Debug)]
 pub struct LookupCache<'a, K, V> {
-    found: SmallVec<[(&'a K, V); 1]>,
+    found: SmallVec<(&'a K, V), 1>,
     /// Index into `found`. Empty while keys arrive in ascending order, because `found` is then sorted.
     by_key: BTreeMap<&'a K, usize>,
     /// The index of the last key looked up.

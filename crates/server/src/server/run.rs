@@ -100,7 +100,7 @@ async fn serve(
         }
     }
     // A server that waits for its peers has started, too. Without systemd this does nothing.
-    let _ = sd_notify::notify(false, &[sd_notify::NotifyState::Ready]);
+    let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
     let node = tokio::select! {
         started = Node::start_with(config, listeners, deps, extensions) => started?,
         signal = signals.next() => {

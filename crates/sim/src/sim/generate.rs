@@ -2,7 +2,7 @@
 //! bursts.
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use slotkeeper_model::domain::{Labels, Offer, QueueName, ResourceProfile, ResourceSum};
 
 use super::trace::{Job, NodeGroup, Trace, dynamic, gpu, profile};

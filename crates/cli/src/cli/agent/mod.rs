@@ -208,7 +208,7 @@ async fn serve(
     }
     let agent = agent.start().await.map_err(not_started)?;
     // Without systemd this does nothing.
-    let _ = sd_notify::notify(false, &[sd_notify::NotifyState::Ready]);
+    let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
     ended(reload.until_end(agent, &mut signals).await)
 }
 

@@ -92,7 +92,7 @@ fn listen(path: &Path, printer: Printer) -> io::Result<()> {
     let at_path = |error: io::Error| io::Error::new(error.kind(), format!("`{}`: {error}", path.display()));
     let listener = UnixListener::bind(path).map_err(at_path)?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))?;
-    sd_notify::notify(false, &[sd_notify::NotifyState::Ready])?;
+    sd_notify::notify(&[sd_notify::NotifyState::Ready])?;
     for agent in listener.incoming() {
         // A failure must not end the service, because its manager would then end all work.
         if let Err(error) = agent.and_then(|agent| spawn_first(&programs, agent)) {

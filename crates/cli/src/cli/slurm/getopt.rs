@@ -156,7 +156,7 @@ impl Grammar {
                 continue;
             };
             let known = self.by_name(name)?;
-            given.add(known, Some(value.as_str()).filter(|_| known.takes_value), &mut [].iter())?;
+            given.add(known, known.takes_value.then_some(value.as_str()), &mut [].iter())?;
         }
         Ok(given)
     }

@@ -233,7 +233,7 @@ fn local_date(schedule: &Schedule, date: Timestamp) -> String {
     let local = || {
         let zone = time_zone(schedule.zone.as_deref().unwrap_or("UTC")).ok()?;
         let instant = jiff::Timestamp::from_millisecond(date.unix_ms.try_into().ok()?).ok()?;
-        Some(instant.to_zoned(zone).strftime("%Y-%m-%d %H:%M:%S %Z").to_string())
+        Some(instant.to_zoned_datetime(zone).strftime("%Y-%m-%d %H:%M:%S %Z").to_string())
     };
     local().unwrap_or_else(|| date.to_string())
 }

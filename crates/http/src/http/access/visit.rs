@@ -207,7 +207,7 @@ impl<'a> Visit<'a> {
         };
         let response = tokio::select! {
             biased;
-            response = serving => Some(response).filter(|_| actor.is_valid(app)),
+            response = serving => actor.is_valid(app).then_some(response),
             () = revoked => None,
         };
         match (response, self.decide(request)) {

@@ -57,7 +57,7 @@ pub async fn serve_startup_with(
     (options, security): (&HttpOptions, &Security),
 ) -> Infallible {
     tokio::time::sleep(PATIENCE).await;
-    let router = router(Some(metrics.clone()).filter(|_| security.auth != AuthMode::Required), reason);
+    let router = router((security.auth != AuthMode::Required).then(|| metrics.clone()), reason);
     let (mut connections, mut oldest_first) = (JoinSet::new(), VecDeque::<AbortHandle>::new());
     loop {
         match listener.accept().await {

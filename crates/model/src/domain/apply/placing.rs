@@ -21,7 +21,7 @@ use crate::domain::task_manager::TaskManager;
 use crate::domain::{Charging, DeviceDemand, DeviceRoom, DeviceShare, FeatureLevel, JobId, WorkSpec};
 
 /// A list for one command. Most commands have one slot, which needs no heap allocation.
-pub(super) type MostlyOne<T> = SmallVec<[T; 1]>;
+pub(super) type MostlyOne<T> = SmallVec<T, 1>;
 
 /// Slots that passed every check.
 pub(super) struct PlannedSlots {

@@ -26,7 +26,7 @@ struct Row {
     labels: Shared<Labels>,
     before: Shared<EquivalenceClass>,
     after: Shared<EquivalenceClass>,
-    members: SmallVec<[Placement; 1]>,
+    members: SmallVec<Placement, 1>,
 }
 
 impl Row {

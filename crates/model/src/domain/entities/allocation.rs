@@ -85,7 +85,8 @@ impl Allocation {
 
     /// When its `max_duration` is over. That time does not run while its agent fetches an image or inputs.
     pub fn expires_at(&self) -> Option<LogicalTime> {
-        Some(self.granted_at.after(self.work.as_ref()?.max_duration_ms?)).filter(|_| !self.is_preparing())
+        let end = self.granted_at.after(self.work.as_ref()?.max_duration_ms?);
+        (!self.is_preparing()).then_some(end)
     }
 
     #[doc(hidden)] // Internal.

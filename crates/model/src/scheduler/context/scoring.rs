@@ -161,6 +161,6 @@ fn sampled(
 ) -> impl Iterator<Item = (&Shared<EquivalenceClass>, &Group)> {
     let (stride, others) = (groups.len().div_ceil(sample).max(1), groups.len().saturating_sub(LEAST_LOADED));
     let spaced = groups.iter().rev().take(others).skip(turn % stride).step_by(stride);
-    let least: smallvec::SmallVec<[_; LEAST_LOADED]> = groups.iter().take(LEAST_LOADED).collect();
+    let least: smallvec::SmallVec<_, LEAST_LOADED> = groups.iter().take(LEAST_LOADED).collect();
     spaced.chain(least.into_iter().rev())
 }

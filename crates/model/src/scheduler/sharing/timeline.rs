@@ -199,7 +199,7 @@ impl<'a> Timeline<'a> {
     }
 
     /// How many slots of each part fit on the TaskManager of an end.
-    fn rooms(&self, index: usize, parts: &[Part<'_>]) -> smallvec::SmallVec<[u32; 2]> {
+    fn rooms(&self, index: usize, parts: &[Part<'_>]) -> smallvec::SmallVec<u32, 2> {
         let seat = self.future.indexes().capacity().seat(&self.all[index].task_manager);
         parts.iter().map(|part| seat.map_or(0, |seat| part.fits(&seat.shape))).collect()
     }

@@ -1,7 +1,7 @@
 //! A backlog in which each job asks for another size, as the steps of a workflow do.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use slotkeeper_model::domain::*;
 use slotkeeper_testkit::counts::by_tier;
 

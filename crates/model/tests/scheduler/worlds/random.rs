@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use slotkeeper_model::domain::pool::{PoolConfig, Template};
 use slotkeeper_model::domain::testing::{BatchAction, ExtendedCommand};
 use slotkeeper_model::domain::*;

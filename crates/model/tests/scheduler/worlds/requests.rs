@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use slotkeeper_model::domain::pool::Template;
 use slotkeeper_model::domain::*;
 use slotkeeper_model::scheduler::{Decision, Registry, Scheduler, SlotRequest};
@@ -97,7 +97,7 @@ fn a_refusal_has_the_counts_and_amounts_of_a_visit_to_every_task_manager() {
             0 => world.drain(&format!("tm-{}", random.random_range(0..600)), 60),
             1..=5 => world.run(Command::Release {
                 job: job("job"),
-                allocations: world.slots("job").into_iter().choose_multiple(random, 1),
+                allocations: world.slots("job").into_iter().sample(random, 1),
             }),
             _ => {}
         }

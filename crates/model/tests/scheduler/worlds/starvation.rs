@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use slotkeeper_model::domain::testing::*;
 use slotkeeper_model::domain::*;
 use slotkeeper_testkit::counts::count_from;

@@ -191,7 +191,7 @@ mod tests {
             chain[index as usize] = *term as u8;
             let chain = Some((chain, std::mem::replace(&mut chain_before, chain)));
             entries.extend((!is_lost).then_some(SalvagedEntry { entry, term_before, chain }));
-            term_before = Some(*term).filter(|_| !is_lost);
+            term_before = (!is_lost).then_some(*term);
         }
         let last = terms.last().map(|term| (terms.len() as u64 - 1, *term));
         Directory(Salvage { entries, last, ..Salvage::default() }, Vec::new())

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use croner::{CivilDate, CivilDateTime, CivilTime, Cron, CronDateTime, CronError, Resolution, Weekday};
 use jiff::tz::{AmbiguousOffset, TimeZone, TimeZoneDatabase};
-use jiff::{SignedDuration, Timestamp, Zoned};
+use jiff::{SignedDuration, Timestamp, ZonedDateTime};
 use slotkeeper_model::domain::JobId;
 use slotkeeper_model::domain::schedules::{PERIOD_MIN_MS, Recurrence, Schedule, ScheduleName, ScheduleSpec};
 
@@ -63,7 +63,7 @@ impl Calendar {
                 after_ms.checked_add(ms - since_last_ms).ok_or(CalendarError::NoDate)
             }
             Self::Cron { cron, zone } => {
-                let start = LocalTime(instant(after_ms - after_ms % 1_000)?.to_zoned(zone.clone()));
+                let start = LocalTime(instant(after_ms - after_ms % 1_000)?.to_zoned_datetime(zone.clone()));
                 let LocalTime(next) =
                     cron.find_next_occurrence(&start, false).map_err(|_| CalendarError::NoDate)?;
                 u64::try_from(next.timestamp().as_millisecond()).map_err(|_| CalendarError::NoDate)
@@ -108,7 +108,7 @@ pub fn run_id(name: &ScheduleName, date_ms: u64) -> Result<JobId, CalendarError>
 
 /// The value of `SLOTKEEPER_RUN_AT`, such as `2027-01-03T02:00:00+01:00`.
 pub fn run_date(spec: &ScheduleSpec, date_ms: u64) -> Result<Arc<str>, CalendarError> {
-    let local = instant(date_ms)?.to_zoned(zone_of(spec)?);
+    let local = instant(date_ms)?.to_zoned_datetime(zone_of(spec)?);
     Ok(local.strftime("%Y-%m-%dT%H:%M:%S%:z").to_string().into())
 }
 
@@ -133,9 +133,9 @@ pub fn parse_run_date(schedule: &Schedule, text: &str) -> Result<u64, CalendarEr
         _ => (text.to_owned(), None),
     };
     let time: jiff::civil::DateTime = time.parse().map_err(|_| CalendarError::InvalidDate)?;
-    let candidates = zone.to_ambiguous_zoned(time);
+    let candidates = zone.to_ambiguous_zoned_datetime(time);
     let has_abbreviation =
-        |date: &Zoned| abbreviation.is_none_or(|own| date.strftime("%Z").to_string() == own);
+        |date: &ZonedDateTime| abbreviation.is_none_or(|own| date.strftime("%Z").to_string() == own);
     let date =
         [candidates.clone().compatible(), candidates.later()].into_iter().flatten().find(has_abbreviation);
     let date = date.ok_or(CalendarError::InvalidDate)?;
@@ -147,13 +147,13 @@ pub fn parse_run_date(schedule: &Schedule, text: &str) -> Result<u64, CalendarEr
     }
     let first_ms =
         Calendar::of(&schedule.spec.recurrence)?.date_after(date_ms.saturating_sub(1), schedule.next_ms)?;
-    let is_on_that_day = instant(first_ms)?.to_zoned(zone).date() == date.date();
+    let is_on_that_day = instant(first_ms)?.to_zoned_datetime(zone).date() == date.date();
     Ok(if is_on_that_day { first_ms } else { date_ms })
 }
 
 /// Lets croner search in a time zone of our version of jiff.
 #[derive(Clone)]
-struct LocalTime(Zoned);
+struct LocalTime(ZonedDateTime);
 
 impl CronDateTime for LocalTime {
     fn to_civil(&self) -> CivilDateTime {
@@ -175,7 +175,9 @@ impl CronDateTime for LocalTime {
         let zone = self.0.time_zone();
         let candidates = zone.to_ambiguous_timestamp(date_time(civil).ok_or(CronError::InvalidDate)?);
         let local = |found: Result<Timestamp, jiff::Error>| {
-            found.map(|instant| Self(instant.to_zoned(zone.clone()))).map_err(|_| CronError::InvalidTime)
+            found
+                .map(|instant| Self(instant.to_zoned_datetime(zone.clone())))
+                .map_err(|_| CronError::InvalidTime)
         };
 
         Ok(match candidates.offset() {

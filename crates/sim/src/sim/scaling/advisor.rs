@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use slotkeeper_api::pools::PoolSpec;
 use slotkeeper_api::settings::SettingsChange;
 use slotkeeper_api::units::DurationText;

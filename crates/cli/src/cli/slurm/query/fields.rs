@@ -256,7 +256,7 @@ impl Row {
         let unknown = if style == Style::Squeue { "N/A" } else { "Unknown" };
         let date = |seconds: Option<u64>| seconds.map_or_else(|| unknown.to_owned(), text::date_text);
         let expected_end =
-            || Some(self.start().or(self.expected_start)? + self.limit()?).filter(|_| style != Style::Sacct);
+            || (style != Style::Sacct).then_some(self.start().or(self.expected_start)? + self.limit()?);
         let limited =
             |used| self.limit().map_or("UNLIMITED".to_owned(), |limit| duration(limit.saturating_sub(used)));
         match field {

@@ -45,12 +45,14 @@ pub(in crate::cli::slurm) async fn run(arguments: &[String], cluster: &Cluster) 
 
     let context = cluster.context()?;
     let id = submit(&given, name, Some(&script), context).await?;
-    if given.has("parsable") {
-        show(format!("{id}\n"));
-    } else if !given.has("quiet") {
-        show(format!("Submitted batch job {id}\n"));
-    }
-    if given.has("wait") { wait(id.as_str(), context).await } else { Ok(ExitCode::SUCCESS) }
+    let status = if given.has("parsable") {
+        show(format!("{id}\n"))
+    } else if given.has("quiet") {
+        ExitCode::SUCCESS
+    } else {
+        show(format!("Submitted batch job {id}\n"))
+    };
+    if given.has("wait") { wait(id.as_str(), context).await } else { Ok(status) }
 }
 
 fn read(source: impl std::io::Read) -> std::io::Result<Vec<u8>> {

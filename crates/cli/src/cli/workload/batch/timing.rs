@@ -2,7 +2,7 @@
 
 use jiff::civil::{DateTime, Time};
 use jiff::tz::TimeZone;
-use jiff::{SignedDuration, Zoned};
+use jiff::{SignedDuration, ZonedDateTime};
 use slotkeeper_agent::slurm::text;
 use slotkeeper_api::units::{DurationText, Timestamp};
 use slotkeeper_base::clock::{Clock as _, SystemClock};
@@ -56,11 +56,11 @@ impl Timing {
 /// Reads the time of `--begin`, also in the forms of Slurm.
 pub(crate) fn begin_date(text: &str, zone: TimeZone) -> Option<Timestamp> {
     let now = jiff::Timestamp::from_millisecond(SystemClock.wall_ms().try_into().ok()?).ok()?;
-    let date = parse(&text.trim().to_lowercase(), &now.to_zoned(zone))?;
+    let date = parse(&text.trim().to_lowercase(), &now.to_zoned_datetime(zone))?;
     Some(Timestamp { unix_ms: date.as_millisecond().try_into().unwrap_or(0) })
 }
 
-fn parse(text: &str, now: &Zoned) -> Option<jiff::Timestamp> {
+fn parse(text: &str, now: &ZonedDateTime) -> Option<jiff::Timestamp> {
     let local = |time: DateTime| now.time_zone().to_timestamp(time).ok();
     if let Some(time) = time_of_day(text) {
         let today = local(now.date().to_datetime(time))?;
@@ -99,7 +99,7 @@ fn time_of_day(text: &str) -> Option<Time> {
 }
 
 /// `25:00` is a wrong time of day, and no delay.
-fn after(now: &Zoned, delay: &str) -> Option<jiff::Timestamp> {
+fn after(now: &ZonedDateTime, delay: &str) -> Option<jiff::Timestamp> {
     let delay = DurationText::parse(delay).ok().filter(|_| !delay.contains(':'))?;
     now.timestamp().checked_add(SignedDuration::from_millis(delay.ms.try_into().ok()?)).ok()
 }
@@ -111,7 +111,7 @@ mod tests {
     #[test]
     fn a_begin_is_a_delay_a_time_of_day_or_a_date() {
         // The clocks go forward in the next night.
-        let now: Zoned = "2027-03-27T14:00:00+01:00[Europe/Berlin]".parse().unwrap();
+        let now: ZonedDateTime = "2027-03-27T14:00:00+01:00[Europe/Berlin]".parse().unwrap();
         for (text, meant) in [
             ("2h", "2027-03-27T15:00:00Z"),
             ("+90s", "2027-03-27T13:01:30Z"),
