@@ -67,7 +67,7 @@ class Host:
         return int(values[names.index("PassiveOpens")])
 
     def idle_share(self) -> float:
-        spent = [now - first for now, first in zip(self.ticks(), self.first_ticks)]
+        spent = [now - first for now, first in zip(self.ticks(), self.first_ticks, strict=True)]
         idle, waiting_for_disk = spent[3:5]
         return (idle + waiting_for_disk) / sum(spent)
 

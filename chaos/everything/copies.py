@@ -6,7 +6,6 @@ import random
 import shutil
 import subprocess
 from pathlib import Path
-from typing import Optional
 
 from harness import wait_for
 from hosts import Hosts
@@ -14,7 +13,7 @@ from hosts import Hosts
 REPAIR_SECONDS = 120
 
 
-def content_of(file: Path) -> Optional[bytes]:
+def content_of(file: Path) -> bytes | None:
     """The cluster may remove an object at any time."""
     try:
         return file.read_bytes()
@@ -22,7 +21,7 @@ def content_of(file: Path) -> Optional[bytes]:
         return None
 
 
-def hash_of(file: Path) -> Optional[bytes]:
+def hash_of(file: Path) -> bytes | None:
     content = content_of(file)
     return None if content is None else hashlib.sha256(content).digest()
 
@@ -41,8 +40,8 @@ class Copies:
         self.stores = [fleet.folder / f"server-{index}/store" for index in range(len(fleet.servers))]
         self.kept = {file.relative_to(store): hash_of(file) for store in self.stores for file in store.glob("jobs/*/*/*")}
         assert self.kept, "the servers' disks have no results"
-        self.damaged: dict[Path, Optional[bytes]] = {}
-        self.damaged_server: Optional[int] = None
+        self.damaged: dict[Path, bytes | None] = {}
+        self.damaged_server: int | None = None
         self.check()
 
     def hide(self, server: int) -> None:

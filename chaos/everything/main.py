@@ -47,7 +47,6 @@ import sys
 import time
 import traceback
 from collections.abc import Iterator
-from typing import Optional
 
 from audit import Audit
 from clusters import step
@@ -87,7 +86,7 @@ class Scenario:
         self.spare = self.streams.wait_for_spare()
         self.schedule = Schedule(self.research, self.audit)
 
-    def run_round(self, names: tuple[Optional[str], ...], seconds: int) -> None:
+    def run_round(self, names: tuple[str | None, ...], seconds: int) -> None:
         # The choice of targets depends on the placement, and must not shift the later rounds of the seed.
         faults = Faults(self.hosts, self.audit, self.streams, self.research, self.copies, random.Random(self.rng.random()))
         if "pause_machine" in names or "pause_supervisor" in names:
@@ -96,7 +95,8 @@ class Scenario:
         self.audit.note_cgroups()
         places = set(self.streams.places(without=self.spare))
         # These pauses are the timing of the faults, and wait for no condition.
-        for name, pause in zip(names, (self.rng.uniform(0, 20), 0, self.rng.uniform(0, 10), self.rng.uniform(0, 2), 0)):
+        pauses = (self.rng.uniform(0, 20), 0, self.rng.uniform(0, 10), self.rng.uniform(0, 2), 0)
+        for name, pause in zip(names, pauses, strict=True):
             if name:
                 faults.inject(name)
                 step(name)
@@ -130,7 +130,7 @@ class Scenario:
 
     def run(self, minutes: int) -> str:
         lists = (OPERATIONS, SLOWNESS, WORK_FAULTS, MACHINE_FAULTS, SERVER_FAULTS, (SHORT, MEDIUM, MEDIUM, LONG))
-        plans = zip(*(shuffled(choices, self.rng) for choices in lists))
+        plans = zip(*(shuffled(choices, self.rng) for choices in lists), strict=True)
         rounds, end = 0, time.monotonic() + 60 * minutes
         while time.monotonic() < end or rounds < max(map(len, lists)):
             rounds += 1

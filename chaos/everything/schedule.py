@@ -1,7 +1,7 @@
 """A scheduled pipeline of the queue `research`. `Research` checks each stage of a run as it checks any other job."""
 
 import json
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 from audit import Audit
 from harness import wait_for
@@ -68,7 +68,7 @@ class Schedule:
 
     def date_of(self, job: str) -> float:
         date = job.removeprefix(f"{self.name}-").partition("-")[0]
-        return datetime.strptime(date, "%Y%m%dT%H%M%SZ").replace(tzinfo=timezone.utc).timestamp()
+        return datetime.strptime(date, "%Y%m%dT%H%M%SZ").replace(tzinfo=UTC).timestamp()
 
     def hand_runs_to_research(self, schedule: dict, without_newest: bool) -> None:
         """`Research` deletes each finished job, which an active run still needs. `after` makes it check that none overlap."""

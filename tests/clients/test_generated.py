@@ -31,14 +31,14 @@ LANGUAGES = {
     "Go": Language("main.go", "go vet . && go build -o main .", ["./main"]),
     "Java": Language(
         "Main.java",
-        f"javac --release 11 -Xlint:all -Werror -classpath '{CLASS_PATH}' Main.java",
+        f"javac --release 25 -Xlint:all -Werror -classpath '{CLASS_PATH}' Main.java",
         # These options shorten the start of each call.
         ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-classpath", CLASS_PATH, "Main"],
     ),
     "Python": Language("main.py", "", [".venv/bin/python", "main.py"]),
     "TypeScript": Language(
         "main.mts",
-        "npx tsc --strict --target es2022 --module nodenext main.mts",
+        "npx tsc --strict --target esnext --module nodenext main.mts",
         ["node", "main.mjs"],
     ),
 }

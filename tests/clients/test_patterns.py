@@ -82,11 +82,12 @@ def test_every_pattern_accepts_its_examples(document, matches):
         pairs += [pair for example in examples for pair in patterns_for(document, owner.get("schema", owner), example)]
 
     assert len(pairs) > 10
-    assert not [pair for pair, is_match in zip(pairs, matches(pairs)) if not is_match]
+    assert not [pair for pair, is_match in zip(pairs, matches(pairs), strict=True) if not is_match]
 
 
 def test_the_pattern_of_a_duration_accepts_every_form_and_nothing_else(document, matches):
     pattern = document["components"]["schemas"]["PutJob"]["properties"]["lease"]["pattern"]
     texts = DURATIONS + NO_DURATIONS
 
-    assert [text for text, is_match in zip(texts, matches([(pattern, text) for text in texts])) if is_match] == DURATIONS
+    results = matches([(pattern, text) for text in texts])
+    assert [text for text, is_match in zip(texts, results, strict=True) if is_match] == DURATIONS

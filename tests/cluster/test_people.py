@@ -73,7 +73,7 @@ def call(client, line, body=None, server=0):
     try:
         connection.request(method, path, data, headers)
         answer = connection.getresponse()
-    except (ConnectionError, ssl.SSLError):
+    except ConnectionError, ssl.SSLError:
         # A server may close a connection between two requests.
         connection.close()
         connection.request(method, path, data, headers)

@@ -125,7 +125,7 @@ class Hdfs:
     def _configure(self, settings: dict) -> None:
         core = {"fs.defaultFS": self.uri, "hadoop.tmp.dir": self.sandbox.folder / "hadoop-data"}
         hdfs = {"dfs.replication": 1, "dfs.namenode.http-address": self.web.removeprefix("http://")}
-        for key, port in zip(("address", "http.address", "ipc.address"), free_ports(3)):
+        for key, port in zip(("address", "http.address", "ipc.address"), free_ports(3), strict=True):
             hdfs[f"dfs.datanode.{key}"] = f"localhost:{port}"
         hdfs["dfs.datanode.hostname"] = "localhost"
 

@@ -72,8 +72,8 @@ class Yarn:
             self.start_zookeeper()
         for name in self.webs:
             self.start_manager(name)
-        self.hosts = dict(zip(NODES, hosts))
-        self.node_ids = {name: f"{self.hosts[name]}:{port}" for name, port in zip(NODES, free_ports(2))}
+        self.hosts = dict(zip(NODES, hosts, strict=True))
+        self.node_ids = {name: f"{self.hosts[name]}:{port}" for name, port in zip(NODES, free_ports(2), strict=True)}
         for name in NODES:
             self.start_node(name)
         for name in [*self.webs, *NODES]:
@@ -101,7 +101,7 @@ class Yarn:
         for index in range(managers):
             name = f"resourcemanager-{index}"
             suffix = f".{name}" if managers > 1 else ""
-            for service, port in zip(("", "scheduler.", "resource-tracker.", "admin.", "webapp."), free_ports(5)):
+            for service, port in zip(("", "scheduler.", "resource-tracker.", "admin.", "webapp."), free_ports(5), strict=True):
                 site[f"{service}address{suffix}"] = f"localhost:{port}"
             self.webs[name] = "http://" + site[f"webapp.address{suffix}"]
 
@@ -147,7 +147,7 @@ class Yarn:
     def start_node(self, name: str) -> None:
         host, services = self.hosts[name], ("localizer", "webapp", "webapp.https")
         own = {"address": self.node_ids[name], "hostname": host}
-        own |= {f"{service}.address": f"{host}:{port}" for service, port in zip(services, free_ports(3))}
+        own |= {f"{service}.address": f"{host}:{port}" for service, port in zip(services, free_ports(3), strict=True)}
         main = "org.apache.hadoop.yarn.server.nodemanager.NodeManager"
         # A node's pages fail if they cannot choose between two ResourceManagers on their own machine.
         manager = "-Dyarn.resourcemanager.ha.id=resourcemanager-0"

@@ -5,7 +5,6 @@ import os
 import re
 import shutil
 import subprocess
-import sys
 import zipfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -237,7 +236,9 @@ def test_the_sql_example_is_one_job_and_an_upgrade_keeps_its_state(sandbox: Sand
 def python_with_pyflink(version: str) -> Path:
     folder = TARGET / f"flink/python-{version}"
     if not (folder / "complete").exists():
-        subprocess.run([sys.executable, "-m", "venv", "--clear", folder], check=True)
+        # PyFlink has no build for a later Python.
+        create = ["micromamba", "create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix", folder.resolve()]
+        subprocess.run([*create, "python=3.12", "pip"], check=True)
         # Without -I, pip leaves out the dependencies that pytest has on PYTHONPATH.
         pip = [folder / "bin/python", "-I", "-m", "pip"]
         subprocess.run([*pip, "install", "--quiet", "--no-compile", f"apache-flink=={version}"], check=True)

@@ -13,15 +13,13 @@ import tempfile
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, Self
 
 from .program import clean_environment
 from .waiting import PATIENCE_SECONDS, Value, wait_for
 
 STOP_SECONDS = 40
 LAST_LINES = 5
-
-Self = TypeVar("Self", bound="Sandbox")
 
 
 class Sandbox:
@@ -38,7 +36,7 @@ class Sandbox:
         self.processes: dict[str, subprocess.Popen[Any]] = {}
         self.commands: dict[str, list[str]] = {}
 
-    def __enter__(self: Self) -> Self:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:

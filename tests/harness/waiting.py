@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 # Long enough for several JVMs that start on a busy machine.
 PATIENCE_SECONDS = 420
 
-Value = TypeVar("Value")
 
-
-def wait_for(
+def wait_for[Value](
     what: str,
     condition: Callable[[], Value | None],
     seconds: float = PATIENCE_SECONDS,

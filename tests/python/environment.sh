@@ -18,7 +18,7 @@ use_packages() {
 }
 
 lint_python() {
-  use_packages ruff==0.17.8
+  use_packages ruff==0.17.9
   ruff check --no-cache "$@"
   ruff format --no-cache --check "$@"
 }
@@ -38,5 +38,5 @@ use_browser() {
   # shellcheck source=chaos/lib/packages.sh
   . chaos/lib/packages.sh
   install_missing chromium:chromium
-  use_packages playwright==1.65.2
+  use_packages playwright==1.66.1
 }

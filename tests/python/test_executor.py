@@ -39,7 +39,7 @@ def test_a_map_is_one_batch_in_order(cluster, pool):
     def work(a, b):
         return a * b, os.environ["SLOTKEEPER_JOB_ID"], os.environ["SLOTKEEPER_TASK_COUNT"]
 
-    products, job_ids, counts = zip(*pool.map(work, range(5), iter(range(1, 9)), chunksize=2))
+    products, job_ids, counts = zip(*pool.map(work, range(5), iter(range(1, 9)), chunksize=2), strict=True)
     assert (products, len(set(job_ids)), set(counts)) == ((0, 2, 6, 12, 20), 1, {"3"})
     assert list(pool.map(abs, [])) == []
 

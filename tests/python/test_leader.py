@@ -57,7 +57,7 @@ def test_a_server_that_never_shakes_hands_is_left() -> None:
 def test_a_link_may_need_seconds_to_connect(monkeypatch: pytest.MonkeyPatch) -> None:
     def slow_connect(connection: http.client.HTTPConnection) -> None:
         if connection.timeout < 4.5:
-            raise socket.timeout
+            raise TimeoutError
         fast_connect(connection)
 
     fast_connect = http.client.HTTPConnection.connect

@@ -1,7 +1,7 @@
 """Pipelines, secrets, and changed schedules."""
 
 import json
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta
 
 import pytest
 from dev_cluster import PATIENCE_SECONDS, invited_cluster, outputs, shell_cluster
@@ -134,7 +134,7 @@ def test_a_scheduled_pipeline_is_changed_and_made_up(cluster, project):
         "stage report, dir: changed",
         "stage report, env_file DB: changed",
     ]
-    assert made_up(datetime(2025, 1, 2, tzinfo=timezone.utc)) == ["script second marlin 2025-01-02T09:00:00+09:00\n"]
+    assert made_up(datetime(2025, 1, 2, tzinfo=UTC)) == ["script second marlin 2025-01-02T09:00:00+09:00\n"]
     assert [len(run["stages"]) for run in cluster.schedule(nightly)["runs"]] == [2, 2]
 
     with pytest.raises(TypeError, match="needs an option"):

@@ -2,7 +2,7 @@
 
 import json
 import time
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta, timezone
 
 import pytest
 from dev_cluster import PATIENCE_SECONDS, SecureCluster, invited_cluster, outputs, shell_agent, shell_cluster
@@ -98,7 +98,7 @@ def test_a_schedule_is_created_paused_run_replaced_resumed_and_deleted(cluster, 
     options = {"every": "0 2 * * *", "zone": "Asia/Tokyo", "begin": "2100-01-01T00:00:00Z", "name": "report"}
     options |= {"dir": tmp_path, "each_line": ["a", "b"], "env": {"KEY": 1}}
     nightly = cluster.put_schedule("nightly", "sh", [script], **options)
-    assert moment(nightly["next_run_at"]) == datetime(2100, 1, 1, 17, tzinfo=timezone.utc)
+    assert moment(nightly["next_run_at"]) == datetime(2100, 1, 1, 17, tzinfo=UTC)
     # A list does not read the tables from the store.
     assert nightly.pop("table_variables") == ["SLOTKEEPER_TASK_INPUT"]
     assert nightly in list(cluster.schedules())

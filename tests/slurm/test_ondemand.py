@@ -30,7 +30,7 @@ def call(cluster, *words):
 def records(text, names, end=""):
     rows = [line.removesuffix(end).split(UNIT) for line in text.split("\n") if line]
     assert all(len(row) == len(names) for row in rows), rows
-    return [dict(zip(names, row)) for row in rows]
+    return [dict(zip(names, row, strict=True)) for row in rows]
 
 
 def squeue(*filters, fields=JOB_FIELDS):

@@ -41,7 +41,7 @@ install_workflow_clients() {
   install_missing java:default-jre-headless mvn:maven
   [ ! -d "$root/nextflow" ] || return 0
   mvn --batch-mode --quiet --file tests/slurm/workflows/pom.xml -DoutputDirectory="$root/nextflow.partial" \
-    org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies
+    org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies
   mv "$root/nextflow.partial" "$root/nextflow"
 }
 

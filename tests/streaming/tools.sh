@@ -5,7 +5,8 @@
 # shellcheck source=tests/containers/tools.sh
 . tests/containers/tools.sh
 
-install_missing javac:default-jdk-headless mvn:maven krb5kdc:krb5-kdc kadmin.local:krb5-admin-server curl:curl jq:jq
+use_jdk_for_hadoop
+install_missing mvn:maven krb5kdc:krb5-kdc kadmin.local:krb5-admin-server curl:curl jq:jq
 from_conda weed seaweedfs seaweedfs
 unpack prometheus
 PATH="$tools/prometheus/usr/bin:$PATH"

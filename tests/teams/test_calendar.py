@@ -8,7 +8,7 @@ import os
 import re
 import subprocess
 import time
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta, timezone
 from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
@@ -18,7 +18,7 @@ from team import Team, seconds_of
 HOUR, DAY = 3_600, 86_400
 # The product computes only future dates.
 YEAR = time.gmtime().tm_year + 2
-NEW_YEAR = int(datetime(YEAR, 1, 1, tzinfo=timezone.utc).timestamp())
+NEW_YEAR = int(datetime(YEAR, 1, 1, tzinfo=UTC).timestamp())
 
 # Among them are changes at midnight, by half an hour, at a quarter to the hour, and a zone whose winter time is the exception.
 ZONES = ["Europe/Berlin", "America/New_York", "America/Santiago", "Australia/Lord_Howe", "Pacific/Chatham", "Europe/Dublin"]

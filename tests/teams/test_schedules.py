@@ -1,6 +1,7 @@
 """Schedules through faults, and with people. The module's cluster has no receiver of notifications."""
 
 import hashlib
+import itertools
 import json
 import os
 import re
@@ -90,7 +91,7 @@ def assert_no_date_is_missing(schedule):
     start = max((seconds_of(entries[-1]["at"]) for entries in lists if len(entries) == 10), default=0)
     dates = sorted((seconds_of(entry["at"]), entry.get("reason", "")) for entries in lists for entry in entries)
     dates = [(date, reason) for date, reason in dates if date >= start]
-    for (date, reason), (following, _) in zip(dates, dates[1:]):
+    for (date, reason), (following, _) in itertools.pairwise(dates):
         assert following - date == PERIOD_SECONDS or ("unavailable" in reason and following > date), schedule
 
 

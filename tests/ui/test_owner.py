@@ -2,7 +2,7 @@
 
 import random
 import re
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from dev_cluster import PATIENCE_SECONDS, DevCluster, SecureCluster, batch_with_gaps, secure_cluster, shell_agent
@@ -226,7 +226,7 @@ def test_the_timeline_has_a_bar_for_each_attempt(page: Page, cluster: DevCluster
 def test_the_largest_batch_has_an_estimate_and_says_what_its_timeline_leaves_out(page: Page, cluster: DevCluster) -> None:
     def took_a_minute(route: Route) -> None:
         # Real tasks would need hours to leave these records.
-        start = datetime.now(timezone.utc) - timedelta(hours=1)
+        start = datetime.now(UTC) - timedelta(hours=1)
         times = {"started_at": start.isoformat(), "ended_at": (start + timedelta(minutes=1)).isoformat()}
         common = {"attempt": 1, "task_manager_id": "tm-1", "outcome": "succeeded", **times}
         items = [{"task": task, "allocation_id": str(task), **common} for task in range(100, 1100)]
