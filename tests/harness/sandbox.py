@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from .program import clean_environment
-from .waiting import PATIENCE_SECONDS, Value, wait_for
+from .waiting import PATIENCE_SECONDS, wait_for
 
 STOP_SECONDS = 40
 LAST_LINES = 5
@@ -73,7 +73,7 @@ class Sandbox:
         yield self.start(name, command, **options)
         self.terminate(name)
 
-    def wait_until_ready(self, name: str, condition: Callable[[], Value | None], interval: float = 0.2) -> Value:
+    def wait_until_ready[Value](self, name: str, condition: Callable[[], Value | None], interval: float = 0.2) -> Value:
         """As `wait_for`, but fails at once when the process ends."""
 
         def check() -> Value | None:
