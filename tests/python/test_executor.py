@@ -44,6 +44,13 @@ def test_a_map_is_one_batch_in_order(cluster, pool):
     assert list(pool.map(abs, [])) == []
 
 
+def test_a_map_with_a_buffer_reads_only_that_far_ahead(pool):
+    numbers = iter([-1, -2, -3])
+    results = pool.map(abs, numbers, buffersize=2)
+    assert next(numbers) == -3
+    assert list(results) == [1, 2]
+
+
 @pytest.mark.parametrize(
     ("calls", "options", "chunksize", "tasks"),
     [(499, {}, None, 499), (2000, {}, None, 500), (1000, {}, 1, 1000), (1000, {"time": 5}, None, 1000)],

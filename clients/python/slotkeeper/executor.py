@@ -139,13 +139,22 @@ class Executor(concurrent.futures.Executor):
         return self._start(function, [[arguments]])[0]
 
     def map(
-        self, fn: Callable[..., Value], *iterables: Iterable[Any], timeout: float | None = None, chunksize: int | None = None
+        self,
+        fn: Callable[..., Value],
+        *iterables: Iterable[Any],
+        timeout: float | None = None,
+        chunksize: int | None = None,
+        buffersize: int | None = None,
     ) -> Iterator[Value]:
         """Makes one batch, with a task for each `chunksize` calls. An exception or the timeout cancels the remaining calls.
 
         The default is 1, and grows to 4 between 500 and 1,000 calls unless the executor has a time limit.
+        With `buffersize`, which needs Python 3.14, each call is a job of its own, and `chunksize` has no effect.
         """
         self._check_open()
+        if buffersize is not None:
+            return super().map(fn, *iterables, timeout=timeout, buffersize=buffersize)
+
         if chunksize is not None and chunksize < 1:
             raise ValueError(f"`chunksize` is at least 1, not {chunksize}")
         deadline = None if timeout is None else time.monotonic() + timeout
