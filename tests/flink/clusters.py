@@ -123,7 +123,8 @@ class Flink:
     def run(self, *arguments):
         """Runs `flink run` and returns its output."""
         folders = {"FLINK_LIB_DIR": f"{self.home}/lib", "FLINK_LOG_DIR": f"{self.home}/log"}
-        environment = {**os.environ, **folders, "JAVA_TOOL_OPTIONS": CHEAP_JVM}
+        # Flink's scripts do not start Java 24 or later, so they get the distribution's.
+        environment = {**os.environ, **folders, "JAVA_TOOL_OPTIONS": CHEAP_JVM, "JAVA_HOME": "/usr/lib/jvm/default-java"}
         command = [self.home / "bin/flink", "run", *map(str, arguments)]
         done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=PATIENCE_SECONDS, check=False)
         if done.returncode != 0:
