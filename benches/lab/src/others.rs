@@ -30,7 +30,8 @@ pub struct Times(Vec<Vec<f64>>);
 impl Times {
     /// The p99 of each active phase, divided by that of the idle phase before it.
     pub fn p99_ratios(&self) -> Vec<f64> {
-        let pairs = self.0.chunks_exact(2).map(|pair| (p99(pair[0].clone()), p99(pair[1].clone())));
+        let pairs =
+            self.0.as_chunks().0.iter().map(|[alone, beside]| (p99(alone.clone()), p99(beside.clone())));
         pairs
             .filter(|(alone, beside)| *alone > 0.0 && *beside > 0.0)
             .map(|(alone, beside)| beside / alone)
