@@ -52,3 +52,6 @@ pub mod tls;
 
 #[doc(inline)]
 pub use slotkeeper_client::api;
+
+// A dependency only for its features, which Cargo would report as unused.
+use unicode_ident as _;
