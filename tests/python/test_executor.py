@@ -1,5 +1,6 @@
 """`Executor` keeps the contract of `concurrent.futures`. Most cases are faults that were reported for other executors."""
 
+import gc
 import os
 import subprocess
 import sys
@@ -49,6 +50,15 @@ def test_a_map_with_a_buffer_reads_only_that_far_ahead(pool):
     results = pool.map(abs, numbers, buffersize=2)
     assert next(numbers) == -3
     assert list(results) == [1, 2]
+
+
+def test_a_map_with_a_buffer_is_whole_although_nothing_else_refers_to_its_executor(cluster):
+    earlier_threads = set(threading.enumerate())
+    results = Executor(cluster, env=ENV).map(abs, [-1, -2, -3], buffersize=1)
+    wait_for("the executor's threads to end", lambda: set(threading.enumerate()) <= earlier_threads, 30)
+    gc.collect()
+    assert list(results) == [1, 2, 3]
+    wait_for("the jobs to be deleted", lambda: not jobs(cluster))
 
 
 @pytest.mark.parametrize(

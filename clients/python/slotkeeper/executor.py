@@ -153,7 +153,7 @@ class Executor(concurrent.futures.Executor):
         """
         self._check_open()
         if buffersize is not None:
-            return super().map(fn, *iterables, timeout=timeout, buffersize=buffersize)
+            return self._keep_alive(super().map(fn, *iterables, timeout=timeout, buffersize=buffersize))
 
         if chunksize is not None and chunksize < 1:
             raise ValueError(f"`chunksize` is at least 1, not {chunksize}")
@@ -182,6 +182,10 @@ class Executor(concurrent.futures.Executor):
         if error_type and issubclass(error_type, (KeyboardInterrupt, SystemExit)):
             self._cancel(spare_running=False)
         self.shutdown()
+
+    def _keep_alive(self, results: Iterator[Value]) -> Iterator[Value]:
+        """Python's buffered `map` ends early, without an error, once its executor is garbage collected."""
+        yield from results
 
     def _cancel(self, *, spare_running: bool) -> None:
         for job in self._jobs.copy().values():
