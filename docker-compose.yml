@@ -43,6 +43,8 @@ x-server: &server
 
 x-server-environment: &server-environment
   SLOTKEEPER_LOG: "${SLOTKEEPER_LOG:-info}"
+  # No tokens: the ports are published only on 127.0.0.1. deploy/compose/up starts a secured cluster.
+  SLOTKEEPER_AUTH: "off"
   SLOTKEEPER_API_ADDR: "0.0.0.0:7400"
   SLOTKEEPER_PEER_ADDR: "0.0.0.0:7401"
   # The same list on each of the first members; later starts ignore it.

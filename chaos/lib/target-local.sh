@@ -79,7 +79,7 @@ server_start() {
     exec 2>/dev/null
     in_clean_environment ip netns exec "slotkeeper-$$-$number" env "${variables[@]}" "$SLOTKEEPER_BIN" server \
       --data-dir "$RUN_FOLDER/server-$number" --api-addr "$(server_ip "$number"):7400" \
-      --peer-addr "$(server_ip "$number"):7401" --initial-cluster "$peers" ${extra[@]+"${extra[@]}"} \
+      --peer-addr "$(server_ip "$number"):7401" --initial-cluster "$peers" --auth off ${extra[@]+"${extra[@]}"} \
       >>"$RUN_FOLDER/server-$number.log" 2>&1 </dev/null &
     echo $!
     reap $!

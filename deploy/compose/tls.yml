@@ -14,6 +14,8 @@ x-agent: &agent
   SLOTKEEPER_SERVERS: https://server-1:7400,https://server-2:7400,https://server-3:7400
   SLOTKEEPER_TLS_CA: /etc/slotkeeper/ca.pem
   SLOTKEEPER_TOKEN_FILE: /etc/slotkeeper/worker.token
+  # The containers have no capabilities, so the work of all owners runs as the agent's user.
+  SLOTKEEPER_WORK_USER: slotkeeper
   SLOTKEEPER_AGENT_CONFIG: /etc/slotkeeper/agent.toml
 
 services:
