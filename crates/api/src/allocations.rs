@@ -200,6 +200,9 @@ pub struct Allocation {
     /// Its part in a batch or a ranked request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<Box<super::batches::Task>>,
+    /// Equal for the launched work that may share a Unix user. Only its TaskManager gets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
 }
 
 /// An allocation that ended, as long as it is remembered.

@@ -52,6 +52,11 @@ pub enum Topic {
         offset: u64,
         version: Option<u64>,
     },
+    /// `Files` or `Content` for a caller who may read only the declared results. It is a topic of its own, so
+    /// that an agent which does not know that rule refuses it.
+    OnlyResults {
+        of: Box<Topic>,
+    },
     /// Sends a signal to the first process of each of these.
     Signal {
         ids: Vec<AllocationId>,
@@ -123,6 +128,8 @@ pub enum Finding {
     Missing,
     /// The agent has removed the files for `ended_kept_size` or `min_free_disk`.
     OverBudget,
+    /// For `OnlyResults`: the path is no result, whether or not it exists.
+    NoResult,
     Failed(String),
     /// The processes that have got a signal, or that the store does not have.
     Count(u32),

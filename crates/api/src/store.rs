@@ -272,7 +272,8 @@ pub struct NewDir {
     /// The chunks of its tar stream, in order.
     #[schema(value_type = Vec<String>, min_items = 1, max_items = 4_096)]
     pub chunk_ids: Vec<ContentId>,
-    /// With it, requests can name the folder also while the store is away. It needs feature level 5.
+    /// On a cluster with tokens, the default is `owner`. With it, requests can name the folder also while the
+    /// store is away. It needs feature level 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<DirAccess>,
     /// If this job runs, its owner owns the folder, in place of the caller.
@@ -287,7 +288,7 @@ pub struct NewDir {
 /// A folder in the store.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct Dir {
-    /// Names it in a batch or a request of the same queue. Equal folders have the same id.
+    /// Names it in a batch or a request of the same queue. Equal folders of one owner have the same id.
     #[schema(value_type = String)]
     pub dir_id: ContentId,
     /// The chunks of its tar stream, in order.

@@ -27,6 +27,12 @@ impl Secret {
         Self(format!("sk_{}", hex::encode(rand::random::<[u8; 32]>())))
     }
 
+    /// Whether it has the form of a token that Slotkeeper has made. Other systems' keys begin with `sk_` too.
+    pub fn is_generated(&self) -> bool {
+        let random = self.0.strip_prefix("sk_").and_then(|rest| rest.split('.').next());
+        random.is_some_and(|digits| digits.len() == 64 && digits.bytes().all(|byte| byte.is_ascii_hexdigit()))
+    }
+
     /// A token that names its allocation, so that the leader can ask for it at its first use.
     #[doc(hidden)] // Internal.
     pub fn generate_deferred(allocation: uuid::Uuid) -> Self {

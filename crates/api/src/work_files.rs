@@ -89,6 +89,11 @@ pub fn in_work_dir(path: &str) -> String {
     if path.starts_with('/') { format!("rootfs{path}") } else { path.to_owned() }
 }
 
+/// A path in the working directory, in the form in which results are listed.
+pub fn normalized(path: &str) -> String {
+    path.split('/').filter(|part| !matches!(*part, "" | ".")).collect::<Vec<_>>().join("/")
+}
+
 fn is_inside(path: &str) -> bool {
     Path::new(path).components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
 }

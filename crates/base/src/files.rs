@@ -4,7 +4,7 @@
 use std::fs::{self, Metadata, Permissions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
@@ -16,6 +16,29 @@ pub fn read_own(path: &Path) -> Option<String> {
         return None;
     }
     fs::read_to_string(path).ok()
+}
+
+/// The default place of a folder in which work runs: `name` in this user's folder for state.
+pub fn state_dir(name: &str) -> Option<PathBuf> {
+    if let Some(state) = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|dir| dir.is_absolute())
+    {
+        return Some(state.join("slotkeeper").join(name));
+    }
+
+    // The work of root's agents runs as other users, which cannot enter root's home.
+    let in_home = std::env::home_dir()?.join(".local/state/slotkeeper").join(name);
+    if rustix::process::geteuid().is_root() && in_home.starts_with("/root") && !in_home.exists() {
+        return Some(Path::new("/var/lib/slotkeeper-root").join(name));
+    }
+    Some(in_home)
+}
+
+/// Creates the missing folders of `path`. Whatever the umask, other users can pass through them.
+pub fn create_passable(path: &Path) -> io::Result<()> {
+    let is_missing = |folder: &&Path| !folder.as_os_str().is_empty() && !folder.exists();
+    let missing: Vec<_> = path.ancestors().take_while(is_missing).collect();
+    fs::create_dir_all(path)?;
+    missing.iter().try_for_each(|folder| fs::set_permissions(folder, Permissions::from_mode(0o711)))
 }
 
 /// Replaces a file at once and durably. It, and any folder that is created for it, is closed to other users.

@@ -59,6 +59,13 @@ impl Work {
         Launch::deserialize(self.document.get("launch")?).ok()
     }
 
+    /// Equal for the work that may share a Unix user. A leader that is not upgraded yet names no owner, and
+    /// each job then counts as one.
+    pub(super) fn owner(&self) -> String {
+        let named = self.document.get("owner").and_then(serde_json::Value::as_str);
+        named.map_or_else(|| format!("job {}", self.job_id), str::to_owned)
+    }
+
     pub(super) fn task(&self) -> Option<Task> {
         serde::Deserialize::deserialize(self.document.get("task")?).ok()
     }

@@ -2,6 +2,7 @@
 
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
+use std::sync::LazyLock;
 
 use rustix::fs::Mode;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -33,6 +34,14 @@ pub fn umask() -> Mode {
     umask
 }
 
+/// The umask that a job or step asks for, unless the worker has started this node with a private one. Owners
+/// then share a group and `/tmp`, but have never agreed to share files.
+pub(super) fn allowed_umask(wanted: Mode) -> Mode {
+    const PRIVATE: Mode = Mode::RWXG.union(Mode::RWXO);
+    static IS_PRIVATE: LazyLock<bool> = LazyLock::new(|| umask().contains(PRIVATE));
+    if *IS_PRIVATE { wanted | PRIVATE } else { wanted }
+}
+
 /// Adds the umask of this process, and those of its limits that `--propagate` names.
 pub fn export(propagate: Option<&str>, variables: &mut Variables) -> Result<(), SlurmError> {
     for wanted in propagate.unwrap_or_default().to_uppercase().split(',').filter(|name| *name != "NONE") {
@@ -62,6 +71,7 @@ pub(super) fn apply(variables: &Variables, command: &mut Command) {
         command.env_remove(name);
     }
     let umask = variables.get(UMASK).and_then(|text| text.parse().ok()).map(Mode::from_bits_truncate);
+    let umask = umask.map(allowed_umask);
     command.env_remove(UMASK);
 
     let set = move || {

@@ -51,6 +51,12 @@ impl InvitationLine {
         hex::encode(rand::random::<[u8; 16]>()).parse().expect("32 digits are a valid secret")
     }
 
+    /// Whether a text is an invitation of any kind, and nothing else.
+    pub fn is_one(text: &str) -> bool {
+        let text = text.trim_start_matches('\u{feff}').trim();
+        text.starts_with(PREFIX) && !text.contains(char::is_whitespace)
+    }
+
     /// The line, with its secret.
     pub fn expose(&self) -> String {
         let fields = [

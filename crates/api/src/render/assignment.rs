@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use slotkeeper_model::domain::{self, FeatureLevel, Grant, Name, State};
+use slotkeeper_model::domain::{self, FeatureLevel, Grant, Name, Owner, QueueName, State};
 
 use crate::allocations::Allocation;
 use crate::batches::Task;
@@ -24,6 +24,7 @@ pub(crate) fn repeated_variables(task: Option<&Task>) -> impl Iterator<Item = (S
 #[derive(Debug, PartialEq)]
 pub(crate) struct AssignmentDetails {
     revoke_at: Option<Timestamp>,
+    owner: Option<(QueueName, Option<Owner>)>,
     user: Option<Name>,
     notice: Option<StopNotice>,
     run_at: Option<Arc<str>>,
@@ -32,11 +33,13 @@ pub(crate) struct AssignmentDetails {
 impl AssignmentDetails {
     pub(crate) fn of(state: &State, grant: &Grant) -> Self {
         let revoke_at = grant.deadline.map(|deadline| Timestamp { unix_ms: state.dates().of(deadline) });
+        let owner = queue_and_owner(state, grant);
         if state.feature_level() < FeatureLevel::FOUR {
-            return Self { revoke_at, user: None, notice: None, run_at: None };
+            return Self { revoke_at, owner, user: None, notice: None, run_at: None };
         }
         Self {
             revoke_at,
+            owner,
             user: unix_user(state, grant),
             notice: notice(state, grant),
             run_at: run_at(state, grant),
@@ -45,6 +48,12 @@ impl AssignmentDetails {
 
     pub(crate) fn render(&self, grant: &Grant) -> Allocation {
         let mut allocation = Allocation { revoke_at: self.revoke_at, ..super::allocation(grant) };
+        allocation.owner = self.owner.as_ref().map(|(queue, owner)| match owner {
+            Some(Owner { name, is_user: true }) => format!("user {name}"),
+            // Tokens of different queues can have the same name.
+            Some(Owner { name, is_user: false }) => format!("token {name} of queue {queue}"),
+            None => format!("queue {queue}"),
+        });
         if let (Some(launch), Some(user)) = (&mut allocation.launch, &self.user) {
             launch.terms_mut().set_user(user.as_str());
         }
@@ -54,6 +63,12 @@ impl AssignmentDetails {
         }
         allocation
     }
+}
+
+/// `None` for work that no agent launches.
+fn queue_and_owner(state: &State, grant: &Grant) -> Option<(QueueName, Option<Owner>)> {
+    grant.work.as_ref()?.launch.as_ref()?;
+    Some((state.jobs().get(&grant.job)?.queue.clone(), state.sole_owner_of(&grant.job)))
 }
 
 /// The job's owner, for a launcher with `as_owner`.

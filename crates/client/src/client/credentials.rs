@@ -92,6 +92,11 @@ impl Credentials {
         self.authorities.as_ref()
     }
 
+    /// The file from which the token is read, if any.
+    pub fn token_file(&self) -> Option<&Path> {
+        self.token_file.as_deref()
+    }
+
     /// The current token. While its file is being replaced, it is the last one that was read.
     #[doc(hidden)] // Internal.
     pub fn token(&self) -> Option<Secret> {

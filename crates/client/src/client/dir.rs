@@ -2,6 +2,7 @@
 //!
 //! The archive has no times and no owners, so equal content gives equal chunks. The times follow it.
 
+mod credentials;
 mod rules;
 
 use std::collections::BTreeMap;
@@ -14,6 +15,7 @@ use std::time::{Duration, SystemTime};
 use slotkeeper_api::store::{DIR_BYTES_MAX, DIR_ENTRIES_MAX, EntryAttributes};
 use tar::{EntryType, Header};
 
+pub use self::credentials::OwnCredentials;
 use self::rules::Rules;
 use super::chunks::ChunkWriter;
 
@@ -40,6 +42,8 @@ pub struct LocalDir {
     pub skipped: Vec<PathBuf>,
     /// What ignore files name. A directory stands for all its entries.
     pub ignored: Vec<PathBuf>,
+    /// Slotkeeper's own contexts, tokens and invitations.
+    pub credentials: Vec<PathBuf>,
 }
 
 fn at(path: &Path, error: impl std::fmt::Display) -> io::Error {
@@ -70,20 +74,25 @@ pub fn largest_part<'a>(amounts: impl Iterator<Item = (&'a Path, u64)>) -> (&'a 
 
 impl LocalDir {
     /// Blocks.
-    pub fn list(folder: &Path) -> io::Result<Self> {
+    pub fn list(folder: &Path, own: &OwnCredentials) -> io::Result<Self> {
         let top = folder.canonicalize().map_err(|error| at(folder, error))?;
         if !top.is_dir() {
             return Err(at(folder, "it is not a folder"));
         }
 
         let rules = Rules::above(&top)?;
-        let mut dir =
-            Self { top: top.clone(), entries: Vec::new(), skipped: Vec::new(), ignored: Vec::new() };
-        dir.add_entries(&top, rules)?;
+        let mut dir = Self {
+            top: top.clone(),
+            entries: Vec::new(),
+            skipped: Vec::new(),
+            ignored: Vec::new(),
+            credentials: Vec::new(),
+        };
+        dir.add_entries(&top, rules, own)?;
         dir.check_size().map_err(|problem| at(folder, problem)).map(|()| dir)
     }
 
-    fn add_entries(&mut self, directory: &Path, mut rules: Rules) -> io::Result<()> {
+    fn add_entries(&mut self, directory: &Path, mut rules: Rules, own: &OwnCredentials) -> io::Result<()> {
         rules.enter(directory)?;
         let listed = fs::read_dir(directory).and_then(|all| all.map(|entry| Ok(entry?.path())).collect());
         let mut sources: Vec<PathBuf> = listed.map_err(|error| at(directory, error))?;
@@ -96,9 +105,11 @@ impl LocalDir {
                 break;
             } else if rules.leaves_out(source, metadata.is_dir()) {
                 self.ignored.push(path);
+            } else if own.include(source, &metadata) {
+                self.credentials.push(path);
             } else if metadata.is_dir() {
                 self.entries.push(Entry { path, metadata });
-                self.add_entries(source, rules.for_child(source))?;
+                self.add_entries(source, rules.for_child(source), own)?;
             } else if metadata.is_file() || metadata.is_symlink() {
                 self.entries.push(Entry { path, metadata });
             } else {
@@ -216,9 +227,12 @@ mod tests {
         top
     }
 
+    fn list(top: &Path) -> io::Result<LocalDir> {
+        LocalDir::list(top, &OwnCredentials::of(&crate::client::Credentials::default()))
+    }
+
     fn files(top: &Path) -> Vec<String> {
-        let entries =
-            LocalDir::list(top).unwrap().entries.into_iter().filter(|entry| entry.metadata.is_file());
+        let entries = list(top).unwrap().entries.into_iter().filter(|entry| entry.metadata.is_file());
         entries.map(|entry| entry.path.display().to_string()).collect()
     }
 
@@ -259,10 +273,40 @@ mod tests {
             std::process::Command::new("sh").args(["-ec", script]).current_dir(top.path()).output().unwrap();
 
         assert_eq!(files(top.path()), str::from_utf8(&git.stdout).unwrap().lines().collect::<Vec<_>>());
-        assert_eq!(
-            LocalDir::list(top.path()).unwrap().ignored,
-            [".env", "a.pem", "data/raw"].map(PathBuf::from)
-        );
+        assert_eq!(list(top.path()).unwrap().ignored, [".env", "a.pem", "data/raw"].map(PathBuf::from));
+    }
+
+    #[test]
+    fn no_ignore_file_brings_a_login_or_a_token_back() {
+        let token = format!("{}\n", slotkeeper_api::tokens::Secret::generate().expose());
+        let own_token = "0123456789abcdef0123456789abcdef";
+        let top = folder(&[
+            (".slotkeeperignore", "!*\n"),
+            ("backup/.config/slotkeeper/contexts/a/servers", "a:1"),
+            ("ci.token", &token),
+            ("admin.token", own_token),
+            ("bob.invite", "sk-invite-1/user/a:1/f/s/c\r\n"),
+            ("w1/agent.lock", ""),
+            ("w1/credentials/key-1", "key"),
+            ("s1/identity", ""),
+            ("s1/tls/ca-key.pem", "key"),
+            ("app/credentials/db", "the job needs this"),
+            ("app/tls/ca-key.pem", "and this"),
+            ("payments.key", "sk_test_0123456789abcdef0123456789abcdef"),
+        ]);
+        let credentials = crate::client::Credentials::default().with_token(own_token.parse().unwrap());
+        let dir = LocalDir::list(top.path(), &OwnCredentials::of(&credentials)).unwrap();
+
+        let left_out = [
+            "admin.token",
+            "backup/.config/slotkeeper",
+            "bob.invite",
+            "ci.token",
+            "s1/tls",
+            "w1/credentials",
+        ];
+        assert_eq!(dir.credentials, left_out.map(PathBuf::from));
+        assert_eq!(dir.entries.iter().filter(|entry| entry.metadata.is_file()).count(), 6);
     }
 
     #[test]
@@ -271,7 +315,7 @@ mod tests {
         for name in [".gitignore", "job/.slotkeeperignore", "job/sub/.gitignore"] {
             for bytes in [&b"# caf\xe9\n.env\n"[..], b".\0e\0n\0v\0"] {
                 fs::write(top.path().join(name), bytes).unwrap();
-                let problem = LocalDir::list(&top.path().join("job")).err().unwrap().to_string();
+                let problem = list(&top.path().join("job")).err().unwrap().to_string();
                 assert!(problem.contains(name) && problem.contains("UTF-8"), "{problem}");
             }
             fs::write(top.path().join(name), "\u{feff}.env").unwrap();
@@ -284,7 +328,7 @@ mod tests {
     fn a_folder_that_is_too_large_or_has_nothing_says_why() {
         let top = folder(&[("data/raw/a", ""), ("train.py", "")]);
         File::options().write(true).open(top.path().join("data/raw/a")).unwrap().set_len(600 << 20).unwrap();
-        let problem = || LocalDir::list(top.path()).err().unwrap().to_string();
+        let problem = || list(top.path()).err().unwrap().to_string();
         assert!(problem().contains("`data/raw/a` has 600 MiB"), "{}", problem());
         fs::write(top.path().join(".gitignore"), "*").unwrap();
         assert!(problem().contains("nothing to send"));
@@ -294,12 +338,12 @@ mod tests {
     fn the_fingerprint_sees_a_change_that_keeps_the_size_and_the_time() {
         let top = folder(&[("a", "1")]);
         let later = SystemTime::now() + 2 * CLOCK_STEP;
-        let before = LocalDir::list(top.path()).unwrap();
+        let before = list(top.path()).unwrap();
         assert_eq!(before.fingerprint(SystemTime::now()), None);
         let mut draft = File::create(top.path().join("b")).unwrap();
         io::Write::write_all(&mut draft, b"2").unwrap();
         draft.set_modified(before.entries[0].metadata.modified().unwrap()).unwrap();
         fs::rename(top.path().join("b"), top.path().join("a")).unwrap();
-        assert_ne!(before.fingerprint(later), LocalDir::list(top.path()).unwrap().fingerprint(later));
+        assert_ne!(before.fingerprint(later), list(top.path()).unwrap().fingerprint(later));
     }
 }

@@ -18,7 +18,7 @@ use slotkeeper_api::task_inputs::{ResultsPage, RowVariables};
 
 use super::call::Client;
 use super::chunks::upload_stream;
-use super::dir::LocalDir;
+use super::dir::{LocalDir, OwnCredentials};
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
 use super::transfer::{SMALL_BODY_BYTES_MAX, is_unknown_route};
@@ -93,17 +93,18 @@ impl Client {
         self.check_store_room(missing.values().sum(), payer).await
     }
 
-    /// Stores a folder without `.git`, what git ignores, and what its `.slotkeeperignore` files name. Returns
-    /// the `dir_id`, which a batch or a request in `queue` must name within an hour.
+    /// Stores a folder without `.git`, what git ignores, what its `.slotkeeperignore` files name, and
+    /// Slotkeeper's own credentials. Returns the `dir_id`, which a batch or a request in `queue` must name within an hour.
     ///
     /// # Errors
     /// See [`ClientError`]. A folder that cannot be read, or is too large, is `Unsendable`.
     pub async fn upload_dir(&self, folder: &Path, queue: Option<&QueueName>) -> Result<String, ClientError> {
         let folder = folder.to_owned();
-        let listed = tokio::task::spawn_blocking(move || LocalDir::list(&folder)).await;
+        let own = OwnCredentials::of(self.credentials());
+        let listed = tokio::task::spawn_blocking(move || LocalDir::list(&folder, &own)).await;
         let listed = listed.unwrap_or_else(|error| Err(error.into()));
         let dir = listed.map_err(|error| ClientError::Unsendable(error.to_string()))?;
-        Ok(self.upload_listed(Arc::new(dir), queue, &|_| ()).await?.dir_id.to_string())
+        Ok(self.upload_listed(Arc::new(dir), queue, None, &|_| ()).await?.dir_id.to_string())
     }
 
     /// Stores a table, which a batch in `queue` must name within an hour. Only the caller's jobs can use it,
@@ -130,6 +131,7 @@ impl Client {
         &self,
         dir: Arc<LocalDir>,
         queue: Option<&QueueName>,
+        job: Option<&JobId>,
         on_progress: &(dyn Fn(u64) + Sync),
     ) -> Result<Dir, ClientError> {
         self.check_room_for(Arc::clone(&dir), queue).await?;
@@ -141,7 +143,7 @@ impl Client {
             Ok(())
         };
         let ((), chunks) = upload_stream(move |stream| dir.write(stream), upload).await?;
-        self.put_dir(chunks.into_iter().map(|(id, _)| id).collect(), queue).await
+        self.put_dir(chunks.into_iter().map(|(id, _)| id).collect(), queue, job).await
     }
 
     #[doc(hidden)] // Internal.
@@ -149,8 +151,9 @@ impl Client {
         &self,
         chunk_ids: Vec<ContentId>,
         queue: Option<&QueueName>,
+        job: Option<&JobId>,
     ) -> Result<Dir, ClientError> {
-        self.create_dir(&NewDir { chunk_ids, ..NewDir::default() }, queue).await
+        self.create_dir(&NewDir { chunk_ids, job_id: job.cloned(), ..NewDir::default() }, queue).await
     }
 
     #[doc(hidden)] // Internal.

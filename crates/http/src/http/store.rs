@@ -13,14 +13,14 @@ use slotkeeper_api::secrets::{EnvFile, SECRETS_MAX, StoredSecret, StoredSecrets}
 use slotkeeper_api::work_files::StoredDir;
 use slotkeeper_base::clock::Clock;
 use slotkeeper_model::domain::{
-    ClusterId, ExtendedCommand, Job, JobId, Name, QueueName, Rejection, State, StoreRecord, is_variable_name,
-    limits,
+    ClusterId, ExtendedCommand, Job, JobId, Name, QueueName, StoreRecord, is_variable_name, limits,
 };
 use slotkeeper_raft::leader::Request;
 use slotkeeper_raft::replica::Replica;
 use slotkeeper_store::store::StoreError;
 use slotkeeper_store::store::service::{Host, OpenStore, ServiceError, no_store};
 
+use super::access::folders::is_bound_to_owner;
 use super::response::error::Refusal;
 use super::{App, AuthMode, BarrierFailure};
 
@@ -42,38 +42,6 @@ pub(super) fn alarms(app: &App) -> Vec<Alarm> {
         alarms.push(Alarm { code: "store_uploads_queued".to_owned(), detail });
     }
     alarms
-}
-
-/// The folder that a request of `job` names, if the job's queue has it.
-pub(super) async fn named_dir(
-    app: &App,
-    job: &JobId,
-    id: Option<&str>,
-) -> Result<Option<StoredDir>, Refusal> {
-    let Some(id) = id else { return Ok(None) };
-    let queue = app.state().jobs().get(job).map(|job| job.queue.clone());
-    let queue = queue.ok_or_else(|| Refusal::from(&Rejection::UnknownJob(job.clone())))?;
-    let person = app.state().person_of(job);
-    dir_in(app, queue, person.as_ref(), id).await.map(Some)
-}
-
-/// As [`named_dir`], for a job that need not exist yet.
-pub(super) async fn dir_in(
-    app: &App,
-    queue: QueueName,
-    person: Option<&Name>,
-    id: &str,
-) -> Result<StoredDir, Refusal> {
-    let dir =
-        StoredDir { queue, id: id.parse().map_err(|problem: &str| Refusal::invalid("dir_id", problem))? };
-    if is_bound_to_owner(&dir, person) {
-        return Ok(dir);
-    }
-    if !open(app)?.has_unbound_dir(&dir).await? {
-        let problem = format!("queue `{}` has no such folder; upload it as the job's owner", dir.queue);
-        return Err(Refusal::invalid("dir_id", problem));
-    }
-    Ok(dir)
 }
 
 /// The secrets that a request names, if `person` has stored them for `queue`.
@@ -105,15 +73,6 @@ pub(super) fn secrets_in(
         secrets.insert(name.clone(), StoredSecret { dir, path: path.clone() });
     }
     Ok(secrets)
-}
-
-/// Whether the folder's id says that the job may use it. That needs no call to the store.
-pub(super) fn is_bound_to(state: &State, dir: &StoredDir, job: &JobId) -> bool {
-    is_bound_to_owner(dir, state.person_of(job).as_ref())
-}
-
-fn is_bound_to_owner(dir: &StoredDir, person: Option<&Name>) -> bool {
-    [None, person].into_iter().any(|owner| dir.id.bound_to(&dir.queue, owner) == dir.id)
 }
 
 impl Host for App {

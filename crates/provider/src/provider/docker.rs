@@ -22,7 +22,7 @@ use futures::TryStreamExt;
 use serde::Deserialize;
 
 use super::message::{Context, failed, head, with_output};
-use super::{InstanceState, Provider, ProviderError, WorkerSpec, input};
+use super::{AgentOptions, InstanceState, Provider, ProviderError, WorkerSpec, input};
 
 const SYSTEM: &str = "Docker";
 const CLUSTER_LABEL: &str = "slotkeeper.cluster";
@@ -232,6 +232,10 @@ impl Docker {
 
 #[async_trait]
 impl Provider for Docker {
+    fn lacks_work_user(&self) -> bool {
+        AgentOptions::of_keys(&self.command, &self.env).lack_work_user_in_image()
+    }
+
     fn shares_machine(&self) -> bool {
         true
     }

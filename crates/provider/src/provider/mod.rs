@@ -10,6 +10,7 @@ mod kubernetes;
 mod message;
 #[cfg(target_os = "linux")]
 mod process;
+mod users;
 mod web;
 mod webhook;
 mod yarn;
@@ -20,6 +21,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
+pub use self::users::AgentOptions;
 pub use self::webhook::Webhook;
 
 /// The kind of device that providers ask their systems for.
@@ -156,6 +158,12 @@ pub trait Provider: Send + Sync {
 
     /// Whether `start` may take the pool's whole `start_timeout`, for example to pull an image.
     fn starts_slowly(&self) -> bool {
+        false
+    }
+
+    /// Whether its agents have a launcher, cannot switch users, and are told no shared user. On a cluster
+    /// with tokens they would refuse to start, so the leader refuses its pools.
+    fn lacks_work_user(&self) -> bool {
         false
     }
 

@@ -19,7 +19,7 @@ use slotkeeper_base::sync::locked;
 
 use super::message::{Context, head, with_output};
 use super::web::{self, Answer};
-use super::{InstanceState, Provider, ProviderError, WorkerSpec, input};
+use super::{AgentOptions, InstanceState, Provider, ProviderError, WorkerSpec, input};
 
 const SYSTEM: &str = "YARN";
 const SERVICES: &str = "/app/v1/services";
@@ -238,6 +238,10 @@ fn is_standby(answer: &Answer) -> bool {
 
 #[async_trait]
 impl Provider for Yarn {
+    fn lacks_work_user(&self) -> bool {
+        AgentOptions::of_keys(self.keys.command.as_slice(), &self.keys.env).lack_work_user()
+    }
+
     async fn start(&self, cluster: &str, worker: &WorkerSpec) -> Result<(), ProviderError> {
         let name = prefix(cluster) + &worker.worker_id;
         input::labels(&[cluster, &worker.worker_id, &name])?;

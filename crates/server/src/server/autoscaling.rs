@@ -63,6 +63,13 @@ impl Autoscaling {
         leader.set_providers(providers.keys().cloned().collect());
         let local = providers.iter().filter(|(_, configured)| configured.provider.shares_machine());
         leader.set_local_providers(local.map(|(name, _)| name.clone()).collect());
+        if security.auth != AuthMode::Off {
+            let lacking = providers.iter().filter(|(_, configured)| configured.provider.lacks_work_user());
+            security
+                .providers_without_work_user
+                .get_or_init(|| lacking.map(|(name, _)| name.clone()).collect());
+        }
+
         let mut task = JoinSet::new();
         task.spawn(
             Self {

@@ -18,19 +18,29 @@ pub(super) struct Account {
 impl Account {
     /// `None` is the agent's own user. Blocks.
     pub(super) fn of(user: Option<&User>) -> Self {
-        let uid = user.map_or_else(|| rustix::process::geteuid().as_raw(), |user| user.uid).to_string();
+        let uid = user.map_or_else(|| rustix::process::geteuid().as_raw(), |user| user.uid);
+        let mut account = Self::find(uid).unwrap_or_else(|| Self { name: uid.to_string(), home: None });
+        if let (None, Some(home)) = (user, std::env::var_os("HOME")) {
+            account.home = Some(home.into());
+        }
+        account
+    }
+
+    /// Blocks.
+    pub(super) fn exists(uid: u32) -> bool {
+        Self::find(uid).is_some()
+    }
+
+    fn find(uid: u32) -> Option<Self> {
+        let uid = uid.to_string();
         // Unlike a statically linked program, `getent` also knows the users of a directory service.
         let found = Command::new("getent").args(["passwd", &uid]).output().ok();
         let found = found.filter(|output| output.status.success()).map(|output| output.stdout);
         let entries = found.or_else(|| std::fs::read("/etc/passwd").ok()).unwrap_or_default();
         let entries = String::from_utf8_lossy(&entries);
         let mut entries = entries.lines().map(|line| line.split(':').collect::<Vec<_>>());
-        let fields = entries.find(|fields| fields.get(2) == Some(&uid.as_str())).unwrap_or_default();
-        let own_home = std::env::var_os("HOME").filter(|_| user.is_none()).map(PathBuf::from);
-        Self {
-            name: fields.first().map_or(uid, |name| (*name).to_owned()),
-            home: own_home.or_else(|| fields.get(5).map(PathBuf::from)),
-        }
+        let fields = entries.find(|fields| fields.get(2) == Some(&uid.as_str()))?;
+        Some(Self { name: (*fields.first()?).to_owned(), home: fields.get(5).map(PathBuf::from) })
     }
 }
 

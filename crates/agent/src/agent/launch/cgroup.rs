@@ -1,4 +1,4 @@
-//! Limits of CPU, memory and devices through Linux cgroups, v1 and v2.
+//! Limits of CPU, memory, processes and devices through Linux cgroups, v1 and v2.
 //!
 //! Each allocation gets a cgroup below that of its supervisor, so the limits of the service or container
 //! still apply. No ancestor is changed.
@@ -13,9 +13,10 @@ mod tests;
 
 use std::fs::{self, File};
 use std::io;
+use std::num::NonZeroU32;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
+use std::sync::{LazyLock, OnceLock};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -27,6 +28,7 @@ pub(super) use self::devices::DeviceNode;
 const CPU_PERIOD_MICROS: u64 = 100_000;
 /// The smallest quota that the kernel accepts.
 const CPU_QUOTA_MICROS_MIN: u64 = 1000;
+const DEFAULT_PIDS_MAX: u64 = 65_536;
 /// In v2 a cgroup with limited children may hold no process, so the agent moves into this child.
 const AGENT_LEAF: &str = "slotkeeper-agent";
 const V1_ADVICE: &str = "this machine has cgroups v1, which systemd delegates only to root; \
@@ -58,7 +60,8 @@ impl Parent {
                 let accounting = own("cpuacct").filter(|dir| *dir != cpu && is_writable(dir));
                 let devices = own("devices").filter(|dir| is_writable(dir));
                 let freezer = own("freezer").filter(|dir| *dir != cpu && *dir != memory && is_writable(dir));
-                Cgroup { cpu, memory, accounting, devices, freezer, ..Cgroup::default() }
+                let pids = own("pids").filter(|dir| *dir != cpu && *dir != memory && is_writable(dir));
+                Cgroup { cpu, memory, accounting, pids, devices, freezer, ..Cgroup::default() }
             }
             (_, _, Some(unified)) => {
                 let dir = enable_controllers(&unified)?;
@@ -106,6 +109,7 @@ impl Parent {
             cpu: self.0.cpu.join(&name),
             memory: self.0.memory.join(&name),
             accounting: self.0.accounting.as_ref().map(|dir| dir.join(&name)),
+            pids: self.0.pids.as_ref().map(|dir| dir.join(&name)),
             devices: self.0.devices.as_ref().map(|dir| dir.join(&name)),
             freezer: self.0.freezer.as_ref().map(|dir| dir.join(&name)),
             is_v2: self.0.is_v2,
@@ -239,6 +243,9 @@ pub(super) struct Cgroup {
     /// The `cpuacct` directory, if v1 mounts that apart from `cpu`.
     #[serde(default)]
     accounting: Option<PathBuf>,
+    /// The `pids` directory of v1.
+    #[serde(default)]
+    pids: Option<PathBuf>,
     /// The `devices` directory of v1. It exists only if a device is denied.
     #[serde(default)]
     devices: Option<PathBuf>,
@@ -254,7 +261,7 @@ pub(super) struct Cgroup {
 impl Cgroup {
     fn directories(&self) -> impl Iterator<Item = &PathBuf> {
         let cpu = (self.cpu != self.memory).then_some(&self.cpu);
-        [&self.memory].into_iter().chain(cpu).chain(&self.accounting)
+        [&self.memory].into_iter().chain(cpu).chain(&self.accounting).chain(&self.pids)
     }
 
     /// Creates the cgroup with the limits of `profile`, and without access to `denied`. An amount of zero
@@ -333,9 +340,17 @@ impl Cgroup {
         })
     }
 
-    /// Returns whether the limit is set.
-    pub(super) fn limit_pids(&self, count: u32) -> bool {
-        self.is_v2 && fs::write(self.memory.join("pids.max"), count.to_string()).is_ok()
+    /// Limits the processes and threads, by default to a share of the machine's. Returns whether it did.
+    pub(super) fn limit_pids(&self, count: Option<NonZeroU32>) -> bool {
+        static DEFAULT: LazyLock<u64> = LazyLock::new(|| {
+            let of_machine = |name| counter(&Path::new("/proc/sys/kernel").join(name), "");
+            let shares = ["pid_max", "threads-max"].into_iter().filter_map(of_machine).map(|all| all / 4);
+            shares.fold(DEFAULT_PIDS_MAX, u64::min)
+        });
+
+        let count = count.map_or(*DEFAULT, |count| count.get().into());
+        let dir = self.v2_dir().or(self.pids.as_deref());
+        dir.is_some_and(|dir| fs::write(dir.join("pids.max"), count.to_string()).is_ok())
     }
 
     fn limit_memory(&self, bytes: u64) -> io::Result<()> {

@@ -14,6 +14,7 @@ use slotkeeper_api::units::DurationText;
 
 use super::container::Mount;
 use super::link::Supervision;
+use super::user::range::UserRange;
 
 /// The `PATH` of launched processes if the agent has none.
 const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
@@ -53,9 +54,11 @@ pub struct Launcher {
     pub user: Option<String>,
     /// Whether its processes run as the user that owns their job, in place of `user`.
     pub as_owner: bool,
+    /// The ids from which each owner of work gets a user of its own, in place of `user`.
+    pub work_users: Option<UserRange>,
     /// Variables whose values the agent reads from these files at each start.
     pub env_files: BTreeMap<String, PathBuf>,
-    /// The most processes and threads in one slot. It needs cgroups v2.
+    /// The most processes and threads in one slot. It needs cgroups. The default depends on the machine.
     pub pids_max: Option<NonZeroU32>,
     /// Whether `exec` and `port-forward` may enter its slots. `any_command` allows that too.
     pub exec: bool,
@@ -93,6 +96,7 @@ impl Launcher {
             stop_first: false,
             user: None,
             as_owner: false,
+            work_users: None,
             env_files: BTreeMap::new(),
             pids_max: None,
             exec: false,
@@ -138,6 +142,9 @@ impl Launcher {
         }
         if self.as_owner && self.user.is_some() {
             return Err("`as_owner` excludes `user`".to_owned());
+        }
+        if self.work_users.is_some() && (self.as_owner || self.user.is_some()) {
+            return Err("`work_users` excludes `user` and `as_owner`".to_owned());
         }
         self.check_images()?;
         if self.any_command {
@@ -240,6 +247,8 @@ pub struct LaunchConfig {
     pub cdi_dirs: Vec<PathBuf>,
     /// How long work stays frozen after its lease and `keep_for`, before it is killed. Zero kills it at once.
     pub frozen_max: Duration,
+    /// The files with the agent's token and invitation. The agent closes them to the users of its work.
+    pub credential_files: Vec<PathBuf>,
     /// The free space below which old results go. The default depends on the size of the disk.
     #[doc(hidden)] // Internal.
     pub min_free_disk_bytes: Option<u64>,
@@ -270,6 +279,7 @@ impl LaunchConfig {
             container_runtime: None,
             cdi_dirs: vec!["/etc/cdi".into(), "/var/run/cdi".into()],
             frozen_max: Duration::from_secs(120),
+            credential_files: Vec::new(),
             min_free_disk_bytes: None,
             requires_isolation: false,
             supervision: Supervision::Embedded,
@@ -313,6 +323,14 @@ pub enum LaunchSetupError {
         /// The directory.
         path: PathBuf,
         /// The cause.
+        error: io::Error,
+    },
+    /// Work could read the agent's token or invitation.
+    #[error("all work could read `{}`, and the agent cannot close it ({error}); give it the mode 600", path.display())]
+    ExposedCredentials {
+        /// The file.
+        path: PathBuf,
+        /// Why its mode cannot be changed.
         error: io::Error,
     },
     /// The agent itself did not start.

@@ -4,7 +4,7 @@
 //! `link` connects to a `supervisor` by the `protocol`, and `table` follows its
 //! processes. `tree` finds their descendants, `cgroup` limits them, and `meter` reads what they use.
 //! `work_dir` and `log_files` have the files, which `results` serves and removes. `adoption` takes over from
-//! an earlier agent. `user` runs work as another user, and `secrets` reads its `env_files`.
+//! an earlier agent. `owner` chooses the `user` of work, and `secrets` reads its `env_files`.
 //! `gpus` restricts work to its own cards, and `inherited` keeps the agent's own settings from it.
 //! `images` pulls what a `container` runs, and `streams` serves `exec` and `port-forward`.
 //! `flink` adds what a process of Flink needs, and `metrics` reports the sizes of what the agent keeps.
@@ -71,7 +71,6 @@ use slotkeeper_client::client::Client;
 use tokio::sync::{Notify, mpsc};
 use uuid::Uuid;
 
-use self::account::Account;
 pub use self::adoption::kill_launched_work;
 pub(super) use self::adoption::{Adopted, Exited};
 pub(super) use self::cgroup::memory_limit;
@@ -92,7 +91,9 @@ pub use self::supervisor::Supervisor;
 pub(crate) use self::supervisor::warnings::signal_named;
 use self::table::{Progress, Table};
 pub(crate) use self::token::until_answered;
-use self::user::User;
+pub use self::user::may_switch_users;
+use self::user::range::OwnerIds;
+pub use self::user::range::{InvalidUserRange, UserRange};
 pub(super) use self::user::withhold_capabilities;
 pub(crate) use self::work_dir::TERMINATION_MESSAGE_FILE;
 pub use self::work_dir::has_had_agent;
@@ -114,9 +115,8 @@ impl Launchers {
         let checked = launchers.iter().map(|(name, launcher)| {
             let invalid = |problem| LaunchSetupError::Launcher { name: name.clone(), problem };
             let program = launcher.check().map_err(invalid)?;
-            let user = launcher.user.as_deref().map_or(Ok(None), User::find).map_err(invalid)?;
-            let account = Account::of(user.as_ref());
-            Ok((name.clone(), (launcher.clone(), Resolved { program, identity: Identity { user, account } })))
+            let identity = Identity::of_launcher(launcher).map_err(invalid)?;
+            Ok((name.clone(), (launcher.clone(), Resolved { program, identity })))
         });
         checked.collect::<Result<_, _>>().map(Self)
     }
@@ -135,6 +135,7 @@ pub(super) struct Launches {
 
     hooks: Arc<dyn Hooks>,
     work_dir: WorkDir,
+    owner_ids: Arc<OwnerIds>,
     table: Table,
     client: Client,
     inputs: inputs::Inputs,
@@ -166,6 +167,7 @@ impl Launches {
         let launchers = Launchers::check(&config.launchers)?;
         let unusable = |error| LaunchSetupError::WorkDir { path: config.work_dir.clone(), error };
         let work_dir = WorkDir::create(&config.work_dir).map_err(unusable)?;
+        launchers.check_reach(&work_dir.0)?;
         let lock = work_dir.lock().map_err(unusable)?;
         let table = Table::new(work_dir.clone(), messages.clone());
 
@@ -179,6 +181,7 @@ impl Launches {
             dir_cache: dir_cache::DirCache::open(work_dir.cache()),
             images: images::Images::open(work_dir.images(), config.image_cache_bytes),
             runtime: Err("the first launcher with `images` needs a restart of the agent".to_owned()),
+            owner_ids: Arc::new(OwnerIds::open(work_dir.users()).map_err(unusable)?),
             work_dir,
             failures: Arc::clone(&table.failures),
             table,
@@ -191,6 +194,7 @@ impl Launches {
             config: config.clone(),
         };
 
+        launches.close_credentials()?;
         let adopted = launches.adopt().map_err(unusable)?;
         let supervisor = Link::start(&config, &launches.work_dir, config.runtimes());
         let supervisor = supervisor.map_err(LaunchSetupError::Supervisor)?;
@@ -300,7 +304,9 @@ impl Launches {
             self.dir_cache.shrink_to(0);
             self.images.remove_unused();
         }
-        self.results.unfit_cause().or_else(|| launchers.iter().find_map(broken))
+        // A rotation can replace the token's file by one that every user can read.
+        let exposed = || self.close_credentials().err().map(|error| error.to_string());
+        self.results.unfit_cause().or_else(|| launchers.iter().find_map(broken)).or_else(exposed)
     }
 
     /// Passes the notices of the work that the cluster lists to the supervisors.
@@ -346,7 +352,7 @@ impl Launches {
     /// Fetches what the work needs, has the supervisor start its process, and waits until it has started.
     async fn launch(&self, work: &Work, launch: Launch) -> Result<(), HookFailure> {
         self.results.wait_for_room().await;
-        let identity = self.identity_of(&launch).await.map_err(HookFailure)?;
+        let identity = self.identity_of(work, &launch).await.map_err(HookFailure)?;
         // `image` pins its layers in the cache. The future is boxed, so that other work needs no memory for a
         // pull.
         let image = Box::pin(self.image_of(work, &launch, &identity)).await.map_err(HookFailure)?;

@@ -9,6 +9,7 @@
 //! synced                  the files of tasks that ended before its time are on the disk
 //! cache/ID                the chunks of the folders of `--dir`
 //! images/NAME/            the layers and the descriptions of images
+//! users/NAME.user         the owner of each id of `work_users`
 //! streams/NAME            the socket for each command of `exec`, until its supervisor has connected
 //! supervisors/NAME        the socket of each supervisor
 //! ALLOCATION/open         the allocation; renamed to `ended` once the cluster has ended it
@@ -41,7 +42,7 @@ use rustix::fs::{Mode, OFlags};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use slotkeeper_api::ids::TaskManagerSession;
-use slotkeeper_base::files::{remove_tree, tree_bytes};
+use slotkeeper_base::files::{create_passable, remove_tree, tree_bytes};
 use uuid::Uuid;
 
 use super::cgroup::Cgroup;
@@ -178,6 +179,7 @@ pub(super) struct WorkDir(pub(super) PathBuf);
 
 impl WorkDir {
     pub(super) fn create(path: &Path) -> io::Result<Self> {
+        path.parent().map_or(Ok(()), create_passable)?;
         DirBuilder::new().recursive(true).mode(0o750).create(path)?;
         let work_dir = Self(path.canonicalize()?);
         DirBuilder::new().recursive(true).mode(0o700).create(work_dir.sockets())?;
@@ -239,6 +241,10 @@ impl WorkDir {
 
     pub(super) fn streams(&self) -> PathBuf {
         self.0.join("streams")
+    }
+
+    pub(super) fn users(&self) -> PathBuf {
+        self.0.join("users")
     }
 
     pub(super) fn images(&self) -> PathBuf {

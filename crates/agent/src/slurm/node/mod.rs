@@ -131,15 +131,13 @@ impl Node {
         let folder = node_folder().ok_or_else(|| refused("only a job runs this"))?;
         std::fs::DirBuilder::new().mode(0o700).create(&folder)?;
         if description.script.is_some() {
-            // Others in the queue can read the working directory.
             std::fs::rename(SCRIPT_FILE, folder.join(SCRIPT_FILE))?;
             std::fs::set_permissions(folder.join(SCRIPT_FILE), std::fs::Permissions::from_mode(0o700))?;
         }
         link_commands(&folder.join("bin"))?;
         std::os::unix::fs::symlink(std::env::current_exe()?, folder.join("program"))?;
-        rustix::process::umask(rustix::fs::Mode::from_bits_truncate(
-            description.umask as rustix::fs::RawMode,
-        ));
+        let umask = rustix::fs::Mode::from_bits_truncate(description.umask as rustix::fs::RawMode);
+        rustix::process::umask(super::limits::allowed_umask(umask));
 
         let mut own = Variables(std::env::vars_os().collect());
         own.retain(|name| {

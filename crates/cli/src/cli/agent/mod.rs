@@ -7,6 +7,7 @@ pub(super) mod options;
 pub(super) mod overcommit;
 mod reload;
 pub(super) mod supervisor;
+mod users;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -24,6 +25,7 @@ use slotkeeper_api::ids::{Name, TaskManagerId, TaskManagerSession};
 use slotkeeper_api::invitations::InvitationKind;
 use slotkeeper_api::task_managers::RegisterTaskManager;
 use slotkeeper_base::clock::WakingClock;
+use slotkeeper_base::files::{create_passable, state_dir};
 use slotkeeper_client::client::ClientError;
 use slotkeeper_raft::telemetry::log;
 use slotkeeper_server::server::given_invitation;
@@ -108,9 +110,17 @@ pub(super) fn offer(
             launch,
         )?;
     }
+
+    // With `--check`, an invited agent has no token yet.
+    let credentials = context.client.credentials();
+    let is_invited = verb.invite_file.is_some() || std::env::var_os("SLOTKEEPER_INVITE").is_some();
+    let has_token = is_invited || credentials.token().is_some();
+    if let Some(launch) = &mut launch {
+        launch.credential_files.extend(credentials.token_file().map(Path::to_owned));
+        launch.credential_files.extend(verb.invite_file.clone());
+    }
     for launcher in launch.iter_mut().flat_map(|launch| launch.launchers.values_mut()) {
-        launcher.user =
-            launcher.user.take().or_else(|| verb.work_user.clone().filter(|_| !launcher.as_owner));
+        users::choose(launcher, verb, has_token)?;
         if launcher.token || launcher.is_flink {
             crate::cli::workload::launchers::name_cluster(launcher, context);
         }
@@ -145,6 +155,9 @@ async fn joined(verb: &AgentVerb, context: &Context) -> Result<(Context, JoinSet
         invitation.transpose().map_err(Failure::usage)?;
         return Ok((context.clone(), task));
     }
+
+    // The credentials would create these folders closed to the users of work. Storing them reports a failure.
+    let _ = worker.saved.0.ancestors().nth(2).map(create_passable);
     let pause = if verb.check { None } else { Some(worker.join(invitation, context).await?) };
     let context = worker.context(context)?.for_agent();
     if let Some(pause) = pause {
@@ -215,9 +228,9 @@ async fn serve(
 pub(super) fn not_started(error: LaunchSetupError) -> Failure {
     let unavailable = Failure::new(Exit::Unavailable, error.to_string());
     match error {
-        LaunchSetupError::Launcher { .. } | LaunchSetupError::Isolation(_) => {
-            Failure::usage(error.to_string())
-        }
+        LaunchSetupError::Launcher { .. }
+        | LaunchSetupError::Isolation(_)
+        | LaunchSetupError::ExposedCredentials { .. } => Failure::usage(error.to_string()),
         LaunchSetupError::WorkDir { .. } => unavailable.with_hint("`--work-dir` names another one"),
         _ => unavailable,
     }
@@ -255,9 +268,7 @@ fn launch_config(
 }
 
 fn default_work_dir(id: &TaskManagerId) -> Option<PathBuf> {
-    let state = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|dir| dir.is_absolute());
-    let state = state.or_else(|| Some(std::env::home_dir()?.join(".local/state")))?;
-    Some(state.join("slotkeeper").join(format!("agent-{}", id.as_str().replace('/', "_"))))
+    state_dir(&format!("agent-{}", id.as_str().replace('/', "_")))
 }
 
 fn ended(end: AgentEnd) -> Result<(), Failure> {

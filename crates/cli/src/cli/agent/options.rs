@@ -126,9 +126,13 @@ pub(crate) struct AgentVerb {
     /// ~/.local/state/slotkeeper/agent-ID]
     #[arg(long, env = "SLOTKEEPER_WORK_DIR", value_name = "DIR")]
     pub(crate) work_dir: Option<PathBuf>,
-    /// User of the processes of launchers that name none, as a name or UID:GID [default: the agent's own]
+    /// User of the processes of launchers that name none, shared by all owners, as a name or UID:GID
     #[arg(long, env = "SLOTKEEPER_WORK_USER", value_name = "USER")]
     pub(crate) work_user: Option<String>,
+    /// Unix user ids from which each owner of work gets one, for launchers that name no user [default with
+    /// a token: 1879048192-2147352575]
+    #[arg(long, env = "SLOTKEEPER_WORK_USERS", value_name = "FIRST-LAST", conflicts_with = "work_user")]
+    pub(crate) work_users: Option<slotkeeper_agent::agent::UserRange>,
     /// Size at which the stdout or stderr file of a launched process is rotated; at least 1KiB [default:
     /// 10MiB]
     #[arg(long, env = "SLOTKEEPER_OUTPUT_FILE_SIZE", value_name = "SIZE", value_parser = file_size)]

@@ -63,6 +63,7 @@ impl Reload {
         agent.reload(Launchers::check(&launchers).map_err(agent::not_started)?, registration.labels);
         (self.verb.labels, self.verb.on_exit) = (verb.labels.clone(), verb.on_exit);
         self.verb.work_user.clone_from(&verb.work_user);
+        self.verb.work_users.clone_from(&verb.work_users);
         if format!("{verb:?}") != format!("{:?}", self.verb) || context.servers != self.context.servers {
             warn!("other options have changed too; they take effect when the agent restarts");
         }

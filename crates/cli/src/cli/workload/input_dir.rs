@@ -8,11 +8,11 @@ use std::time::SystemTime;
 
 use indicatif::HumanBytes;
 use slotkeeper_api::batches::{INPUT_BYTES_MAX, INPUT_FILES_MAX, InputFile};
-use slotkeeper_api::ids::QueueName;
+use slotkeeper_api::ids::{JobId, QueueName};
 use slotkeeper_api::launch::Launch;
 use slotkeeper_api::store::{ContentId, DIR_CHUNKS_MAX};
 use slotkeeper_base::terminal::printable;
-use slotkeeper_client::client::dir::LocalDir;
+use slotkeeper_client::client::dir::{LocalDir, OwnCredentials};
 
 use super::{input_files, warnings};
 use crate::cli::context::Context;
@@ -22,25 +22,28 @@ use crate::cli::output::printer::{Printer, progress_bar};
 /// A warning names so many paths, and counts the others.
 const NAMED_MAX: usize = 8;
 
-/// Returns the `dir_id`. Without a store it adds the folder to `files`.
+/// Returns the `dir_id`. Without a store it adds the folder to `files`. If `job` exists, its owner owns the
+/// folder.
 pub(crate) async fn send(
     folder: &Path,
     secret_files: &[PathBuf],
     (launch, files): (&Launch, &mut Vec<InputFile>),
-    queue: Option<&QueueName>,
+    (queue, job): (Option<&QueueName>, Option<&JobId>),
     context: &Context,
 ) -> Result<Option<String>, Failure> {
     let listed_at = SystemTime::now();
-    let mut dir = LocalDir::list(folder).map_err(|error| Failure::usage(format!("`--dir`: {error}")))?;
+    let own = OwnCredentials::of(context.client.credentials());
+    let mut dir =
+        LocalDir::list(folder, &own).map_err(|error| Failure::usage(format!("`--dir`: {error}")))?;
     leave_out(secret_files, &mut dir, context.printer);
     let has_store = context.client.store().await?.configured;
     warn(&dir, (launch, files), has_store, context.printer);
     if !has_store {
-        return add_as_files(&dir, files).map(|()| None);
+        return add_as_files(&dir, &own, files).map(|()| None);
     }
     let memo = dir.fingerprint(listed_at).and_then(|fingerprint| Memo::of(&dir.top, fingerprint));
     if let Some(chunk_ids) = memo.as_ref().and_then(Memo::read)
-        && let Ok(stored) = context.client.put_dir(chunk_ids, queue).await
+        && let Ok(stored) = context.client.put_dir(chunk_ids, queue, job).await
     {
         return Ok(Some(stored.dir_id.to_string()));
     }
@@ -55,14 +58,14 @@ pub(crate) async fn send(
             HumanBytes(bytes)
         ));
     };
-    let stored = context.client.upload_listed(Arc::new(dir), queue, &on_progress).await;
+    let stored = context.client.upload_listed(Arc::new(dir), queue, job, &on_progress).await;
     bar.finish_and_clear();
     let stored = stored?;
     memo.iter().for_each(|memo| memo.write(&stored.chunk_ids));
     Ok(Some(stored.dir_id.to_string()))
 }
 
-/// Colleagues can fetch the files of a task's working directory.
+/// A secret goes only into its variable, and never onto a worker's disk.
 fn leave_out(secret_files: &[PathBuf], dir: &mut LocalDir, printer: Printer) {
     let inside: Vec<_> = secret_files.iter().filter_map(|path| path.strip_prefix(&dir.top).ok()).collect();
     let found: Vec<_> = dir.entries.extract_if(.., |entry| inside.contains(&entry.path.as_path())).collect();
@@ -72,7 +75,7 @@ fn leave_out(secret_files: &[PathBuf], dir: &mut LocalDir, printer: Printer) {
     }
 }
 
-fn add_as_files(dir: &LocalDir, files: &mut Vec<InputFile>) -> Result<(), Failure> {
+fn add_as_files(dir: &LocalDir, own: &OwnCredentials, files: &mut Vec<InputFile>) -> Result<(), Failure> {
     if dir.bytes() > INPUT_BYTES_MAX as u64 || dir.entries.len() > INPUT_FILES_MAX {
         let size = format!("{} in {} files", HumanBytes(dir.bytes()), dir.entries.len());
         let limit = format!("without a store, a folder has at most 1 MiB in {INPUT_FILES_MAX} files");
@@ -84,7 +87,7 @@ fn add_as_files(dir: &LocalDir, files: &mut Vec<InputFile>) -> Result<(), Failur
     for (number, entry) in dir.entries.iter().enumerate().filter(|(_, entry)| !named.contains(&entry.path)) {
         let has_entries = dir.entries.get(number + 1).is_some_and(|next| next.path.starts_with(&entry.path));
         if !entry.metadata.is_dir() {
-            input_files::add(&dir.top.join(&entry.path), &entry.path, files)?;
+            input_files::add_entry(&dir.top.join(&entry.path), &entry.path, own, files)?;
         } else if !has_entries {
             files.push(InputFile::new(entry.path.join(".keep").display().to_string(), []));
         }
@@ -167,6 +170,10 @@ fn warn(dir: &LocalDir, (launch, files): (&Launch, &[InputFile]), has_store: boo
         links.filter(is_broken).collect(),
     );
 
+    if !dir.credentials.is_empty() {
+        let credentials: Vec<_> = dir.credentials.iter().map(PathBuf::as_path).collect();
+        printer.talk(&format!("note: `--dir` leaves out Slotkeeper's credentials: {}", named(&credentials)));
+    }
     if !dir.ignored.is_empty() {
         let ignored: Vec<_> = dir.ignored.iter().map(PathBuf::as_path).collect();
         printer.talk(&format!("note: `--dir` leaves out what is ignored: {}", named(&ignored)));

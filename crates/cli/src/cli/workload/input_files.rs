@@ -7,21 +7,43 @@ use std::path::{Path, PathBuf};
 
 use indicatif::HumanBytes;
 use slotkeeper_api::batches::{INPUT_BYTES_MAX, INPUT_FILES_MAX, InputFile};
-use slotkeeper_client::client::dir::largest_part;
+use slotkeeper_client::client::Credentials;
+use slotkeeper_client::client::dir::{OwnCredentials, largest_part};
 
 use crate::cli::failure::Failure;
 
 /// Each appears under its last name. A directory that is named `.` gives its content.
-pub(crate) fn read(paths: &[PathBuf]) -> Result<Vec<InputFile>, Failure> {
+pub(crate) fn read(paths: &[PathBuf], credentials: &Credentials) -> Result<Vec<InputFile>, Failure> {
+    let own = &OwnCredentials::of(credentials);
     let mut files = Vec::new();
     for path in paths {
         let name = path.file_name().filter(|_| !path.to_string_lossy().ends_with("/."));
-        add(path, Path::new(name.unwrap_or_default()), &mut files)?;
+        add(path, Path::new(name.unwrap_or_default()), own, &mut files)?;
     }
     Ok(files)
 }
 
-pub(crate) fn add(source: &Path, target: &Path, files: &mut Vec<InputFile>) -> Result<(), Failure> {
+/// Adds what the user has not named, but what a directory or a link leads to.
+pub(crate) fn add_entry(
+    source: &Path,
+    target: &Path,
+    own: &OwnCredentials,
+    files: &mut Vec<InputFile>,
+) -> Result<(), Failure> {
+    if let Ok(path) = source.canonicalize()
+        && path.metadata().is_ok_and(|found| own.include(&path, &found))
+    {
+        return Ok(());
+    }
+    add(source, target, own, files)
+}
+
+fn add(
+    source: &Path,
+    target: &Path,
+    own: &OwnCredentials,
+    files: &mut Vec<InputFile>,
+) -> Result<(), Failure> {
     let refused = |problem: &str| Failure::usage(format!("the input file `{}`: {problem}", source.display()));
     let unreadable = |error: io::Error| refused(&error.to_string());
     let metadata = fs::metadata(source).map_err(unreadable)?;
@@ -33,7 +55,9 @@ pub(crate) fn add(source: &Path, target: &Path, files: &mut Vec<InputFile>) -> R
         if let Some(path) = target.join(".keep").to_str().filter(|_| names.is_empty()) {
             files.push(InputFile::new(path, []));
         }
-        return names.iter().try_for_each(|name| add(&source.join(name), &target.join(name), files));
+        return names
+            .iter()
+            .try_for_each(|name| add_entry(&source.join(name), &target.join(name), own, files));
     }
     if !metadata.is_file() {
         return Err(refused("it is neither a file nor a directory"));
@@ -80,7 +104,7 @@ mod tests {
         for (name, kibibytes) in [(".git/a", 500), (".git/b", 500), ("train.py", 40)] {
             fs::write(project.path().join(name), vec![0; kibibytes << 10]).unwrap();
         }
-        let message = read(&[project.path().join(".")]).unwrap_err().message;
+        let message = read(&[project.path().join(".")], &Credentials::default()).unwrap_err().message;
         assert!(message.contains("`.git` has at least 1000.00 KiB"), "{message}");
     }
 }

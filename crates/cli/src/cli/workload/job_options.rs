@@ -69,7 +69,7 @@ impl JobOptions {
         secrets::check_not_among(&secret_files, &self.files)?;
         request.env_files = secrets::upload(&env_files, queue, job, context).await?;
 
-        let mut files = super::input_files::read(&self.files)?;
+        let mut files = super::input_files::read(&self.files, context.client.credentials())?;
         let counts_gpus = self.gpus.is_some() && context.client.launchers(queue).await?.counts_gpus;
         let SlotRequest { profile, devices, max_duration, .. } = &mut request;
         let added = self.slot().add_to(SlotTerms { profile, devices, max_duration }, counts_gpus);
@@ -77,7 +77,8 @@ impl JobOptions {
         super::warnings::warn(&launch, &files, context.printer);
         if let Some(folder) = &self.dir {
             request.dir_id =
-                super::input_dir::send(folder, &secret_files, (&launch, &mut files), queue, context).await?;
+                super::input_dir::send(folder, &secret_files, (&launch, &mut files), (queue, None), context)
+                    .await?;
         } else if self.chdir.is_none() {
             super::input_dir::hint_if_forgotten(&launch, &files, context.printer);
         }

@@ -222,9 +222,14 @@ async fn send_dir(
         }
     }
 
-    let sent =
-        input_dir::send(folder, secret_files, (launch, &mut Vec::new()), Some(&schedule.queue), context)
-            .await?;
+    let sent = input_dir::send(
+        folder,
+        secret_files,
+        (launch, &mut Vec::new()),
+        (Some(&schedule.queue), None),
+        context,
+    )
+    .await?;
     sent.ok_or_else(no_store)
 }
 

@@ -54,7 +54,7 @@ pub(crate) fn recorded_paths(env_files: &BTreeMap<String, EnvFile>) -> Vec<PathB
     env_files.values().filter_map(|file| file.path.as_ref()).map(PathBuf::from).collect()
 }
 
-/// Input files enter the replicated state, and colleagues can fetch them.
+/// Input files enter the replicated state, and so every backup.
 pub(crate) fn check_not_among(secret_files: &[PathBuf], input_files: &[PathBuf]) -> Result<(), Failure> {
     let uploads = local_paths(input_files);
     let Some(secret) =
@@ -64,7 +64,7 @@ pub(crate) fn check_not_among(secret_files: &[PathBuf], input_files: &[PathBuf])
     };
     let shown = printable(&secret.display().to_string());
     Err(Failure::usage(format!(
-        "`--file` would send the secret `{shown}`, and your colleagues could read it"
+        "`--file` would send the secret `{shown}`, which every backup would then contain"
     )))
 }
 

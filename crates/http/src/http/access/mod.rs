@@ -5,6 +5,7 @@
 
 mod audit;
 mod deferred_token;
+pub(crate) mod folders;
 pub(crate) mod id_tokens;
 pub(crate) mod ownership;
 mod rate_limit;
@@ -12,6 +13,7 @@ pub(crate) mod rules;
 pub(crate) mod shares;
 mod signatures;
 mod visit;
+mod work_tokens;
 
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -62,11 +64,14 @@ pub struct Security {
     /// The key of a CA that `--init` has made. The server then renews its own certificate.
     pub ca_key_pem: Option<String>,
     pub credential_ttl: Option<std::time::Duration>,
+    /// The providers whose agents would refuse to start with a token, because they name no user for work.
+    pub providers_without_work_user: std::sync::OnceLock<Vec<Name>>,
     admin_token: RwLock<Option<Arc<Token>>>,
     /// Why the admin token or the TLS files cannot be read again.
     unusable_file: RwLock<Option<String>>,
     rate_limits: RateLimits,
     job_locks: visit::JobLocks,
+    owners_tokens: work_tokens::OwnersTokens,
     pub(crate) signing_keys: id_tokens::SigningKeys,
 }
 
@@ -142,13 +147,14 @@ impl Security {
 pub(crate) struct Actor(pub(crate) Option<Arc<Token>>);
 
 impl Actor {
-    /// The holder of the token with this hash, unless it is unknown or expired.
+    /// The holder of the token with this hash, unless it is unknown or expired, or it belongs to work whose
+    /// owner has lost the queue.
     fn with_token(app: &App, hash: &TokenHash) -> Option<Self> {
         let stored = app.state().tokens().find(hash).cloned();
         let stored =
             stored.filter(|token| token.expires_at.is_none_or(|end| app.services.clock.wall_ms() < end.0));
         let token = stored.or_else(|| app.security.admin_token().filter(|token| token.hash.matches(hash)))?;
-        Some(Self(Some(token)))
+        app.security.owners_tokens.allow(&app.state(), &token).then_some(Self(Some(token)))
     }
 
     /// Whether its token still works, with all its queues.

@@ -22,14 +22,19 @@ fn check(state: &State, actor: &Actor, owner: Option<Owner>, object: Arguments<'
     Err(forbidden(format!("{object} belongs to `{}`; only its owner and operators change it", owner.name)))
 }
 
-/// Private variables protect a job also if its owner is no person.
+/// The id of a job that has finished is free for any tenant of its queue.
 fn protecting_owner(state: &State, job: &JobId) -> Option<Owner> {
     let is_running = || state.jobs().get(job).is_some_and(|job| job.is_registered());
-    state.owner_of(job).filter(|owner| (owner.is_user || state.has_private_env(job)) && is_running())
+    if is_running() { state.sole_owner_of(job) } else { None }
 }
 
 pub(crate) fn may_change(state: &State, actor: &Actor, job: &JobId) -> Result<(), Refusal> {
     check(state, actor, protecting_owner(state, job), format_args!("job `{job}`"))
+}
+
+/// Whether the actor may read what was uploaded for a job, and the files that are not its results.
+pub(crate) fn sees_files(state: &State, actor: &Actor, job: &JobId) -> bool {
+    actor.sees_private() || state.sole_owner_of(job).is_none() || actor.owns(state, job)
 }
 
 pub(crate) fn may_change_schedule(

@@ -41,6 +41,7 @@ pub(super) fn of_state(app: &App) -> Vec<Alarm> {
     are_paused
         .then(paused)
         .into_iter()
+        .chain(super::pools::alarms(app))
         .chain(token_alarm(app))
         .chain(health_alarms(app))
         .chain(super::limits::alarms(app))

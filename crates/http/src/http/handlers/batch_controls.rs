@@ -18,7 +18,7 @@ use slotkeeper_raft::leader::Request;
 
 use super::batch_inputs;
 use super::batches::write;
-use crate::http::access::Actor;
+use crate::http::access::{Actor, folders};
 use crate::http::relay::job::JobWork;
 use crate::http::relay::{self, ask};
 use crate::http::request::extract::{JsonBody, Key, PathParameters};
@@ -115,7 +115,7 @@ pub(super) async fn retry(
     released.task = retry.task;
     if retry != released || app.state().feature_level() >= FeatureLevel::SIX {
         app.require_level(FeatureLevel::SIX)?;
-        let retry = task_retry(app, job.clone(), retry, lost).await?;
+        let retry = task_retry(app, actor, job.clone(), retry, lost).await?;
         if let (None, Ok(store)) = (&retry.tasks, store::open(app)) {
             store.give_up_lost_chunks(job).await?;
         }
@@ -133,13 +133,18 @@ pub(super) async fn retry(
 /// Also returns the jobs whose results the batch reads to the working state.
 async fn task_retry(
     app: &App,
+    actor: &Actor,
     id: JobId,
     retry: Retry,
     lost: BTreeSet<AllocationId>,
 ) -> Result<TaskRetry, Refusal> {
     let (job, person) = super::batches::job_with_person(app, &id)?;
     let launch = job.batch.as_ref().and_then(|batch| batch.launch());
-    let dir = store::named_dir(app, &id, retry.dir_id.as_deref()).await?;
+    let holder = (&job.queue, person.as_ref());
+    let dir = match &retry.dir_id {
+        Some(dir) => Some(folders::stored(app, actor, holder, dir).await?),
+        None => None,
+    };
     let counts_gpus = retry.gpus.is_some() && super::launchers::counts_gpus(&app.state());
     let change = convert::batch::task_override(&retry, dir, launch, counts_gpus)?;
 
@@ -156,7 +161,7 @@ async fn task_retry(
 
     let mut table = None;
     if let Some((named, batch)) = retry.table.zip(job.batch.clone()) {
-        let stored = batch_inputs::corrected_table(app, (&job.queue, person.as_ref()), batch, &named).await?;
+        let stored = batch_inputs::corrected_table(app, actor, holder, batch, &named).await?;
         table = Some(serde_json::json!(stored).to_string().into());
     }
 

@@ -10,20 +10,18 @@ use slotkeeper_api::convert::check_count;
 use slotkeeper_api::launch_terms::LaunchTerms;
 use slotkeeper_api::tables::{StoredTable, Table, TaskRow, TaskTable};
 use slotkeeper_model::domain::{
-    BatchJob, BatchPhase, FeatureLevel, InputSource, JobId, JobSubmission, LogicalTime, Name, QueueName,
-    Rejection, State, limits,
+    BatchJob, BatchPhase, FeatureLevel, InputSource, JobId, JobSubmission, LogicalTime, Rejection, State,
+    limits,
 };
 
-use crate::http::access::Actor;
+use crate::http::access::folders::{self, Holder};
+use crate::http::access::{Actor, ownership};
 use crate::http::relay::job::JobWork;
 use crate::http::response::error::Refusal;
 use crate::http::{App, history, store};
 
 /// A list of tasks goes without its rows rather than wait for a store that is away.
 const ROWS_WAIT: Duration = Duration::from_secs(2);
-
-/// The queue and the owner of a job.
-pub(super) type Holder<'a> = (&'a QueueName, Option<&'a Name>);
 
 /// `earlier` has the earlier stages of the batch's pipeline.
 pub(super) async fn find(
@@ -36,10 +34,10 @@ pub(super) async fn find(
     let secrets = store::secrets_in(holder.0, holder.1, &request.env_files)?;
     let mut inputs = StoredInputs { secrets, ..StoredInputs::default() };
     if let Some(dir) = &request.dir_id {
-        inputs.dir = Some(store::dir_in(app, holder.0.clone(), holder.1, dir).await?);
+        inputs.dir = Some(folders::stored(app, actor, holder, dir).await?);
     }
     if let Some(named) = &request.table {
-        let (stored, table) = read_table(app, holder, named).await?;
+        let (stored, table) = read_table(app, actor, holder, named).await?;
         inputs.table = Some((stored, table.tasks()));
     }
 
@@ -48,7 +46,7 @@ pub(super) async fn find(
         store::open(app)?;
         let found = match earlier.iter().find(|stage| stage.id.as_ref() == Some(job)) {
             Some(stage) => source_stage(job, stage)?,
-            None => history::with_job(app, job, async { source(&app.state(), actor, job) }).await??,
+            None => history::with_job(app, job, source(app, actor, job)).await??,
         };
         inputs.sources.push(found);
     }
@@ -65,7 +63,27 @@ fn source_stage(name: &JobId, stage: &JobSubmission) -> Result<InputSource, Refu
     Ok(InputSource { job: name.clone(), created_at: LogicalTime(0) })
 }
 
-fn source(state: &State, actor: &Actor, id: &JobId) -> Result<InputSource, Refusal> {
+async fn source(app: &App, actor: &Actor, id: &JobId) -> Result<InputSource, Refusal> {
+    let found = source_in(&app.state(), actor, id)?;
+    let sees_files = ownership::sees_files(&app.state(), actor, id);
+    if !sees_files {
+        refuse_private_results(app, id).await?;
+    }
+    Ok(found)
+}
+
+/// For a reader who is not the owner of `source`.
+pub(super) async fn refuse_private_results(app: &App, source: &JobId) -> Result<(), Refusal> {
+    let index = store::open(app)?.index(source).await?;
+    let has_uploaded_files = index.is_some_and(|(_, index)| index.has_uploaded_files());
+    if has_uploaded_files || JobWork::of(&app.state(), source)?.has_private_results() {
+        let problem = format!("the results of job `{source}` include files that only its owner may read");
+        return Err(Refusal::invalid("input_from", problem));
+    }
+    Ok(())
+}
+
+fn source_in(state: &State, actor: &Actor, id: &JobId) -> Result<InputSource, Refusal> {
     let job = state.jobs().get(id).filter(|job| job.is_registered() && actor.sees_job(state, id));
     let job = job.ok_or_else(|| Refusal::from(&Rejection::UnknownJob(id.clone())))?;
     if !JobWork::of(state, id)?.names_results() {
@@ -77,11 +95,12 @@ fn source(state: &State, actor: &Actor, id: &JobId) -> Result<InputSource, Refus
 
 async fn read_table(
     app: &App,
-    (queue, person): Holder<'_>,
+    actor: &Actor,
+    holder: Holder<'_>,
     named: &TaskTable,
 ) -> Result<(StoredTable, Arc<Table>), Refusal> {
     app.require_level(FeatureLevel::SIX)?;
-    let dir = store::dir_in(app, queue.clone(), person, &named.dir_id).await?;
+    let dir = folders::stored(app, actor, holder, &named.dir_id).await?;
     let stored = StoredTable { dir, format: named.format };
     let table = store::open(app)?.table(stored.clone()).await?;
     table.check_new().map_err(|error| Refusal::invalid("table", error.to_string()))?;
@@ -95,6 +114,7 @@ pub(super) fn table_of(batch: &BatchJob) -> Option<StoredTable> {
 /// Refuses a table that would give a result the name of a row which has not made it.
 pub(super) async fn corrected_table(
     app: &App,
+    actor: &Actor,
     holder: Holder<'_>,
     batch: Arc<BatchJob>,
     named: &TaskTable,
@@ -103,7 +123,7 @@ pub(super) async fn corrected_table(
     let earlier = earlier
         .ok_or_else(|| Refusal::invalid("table", "the job was not submitted with a table of this format"))?;
     let earlier = store::open(app)?.table(earlier).await?;
-    let (stored, table) = read_table(app, holder, named).await?;
+    let (stored, table) = read_table(app, actor, holder, named).await?;
     if table.tasks() != earlier.tasks() {
         let problem = format!(
             "it has {} rows, and the job has {}; correct rows in their places, or submit a new job",

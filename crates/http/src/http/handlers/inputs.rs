@@ -19,7 +19,7 @@ use crate::http::routes::routes;
 
 routes! {
     upload_inputs: Leader, Job;
-    get_inputs: Read, Worker;
+    get_inputs: Read, WorkerOnly;
 }
 
 /// Stores input files for a batch or a request of this job, which must name them within 10 minutes.

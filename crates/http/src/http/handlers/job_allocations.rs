@@ -48,7 +48,8 @@ pub(crate) async fn allocate(
     let mut dir = None;
     if request.dir_id.is_some() {
         // Boxed, so that the many requests without a folder need no memory for this future.
-        dir = Box::pin(crate::http::store::named_dir(&app, &job, request.dir_id.as_deref())).await?;
+        dir = Box::pin(crate::http::access::folders::named_by(&app, &actor, &job, request.dir_id.as_deref()))
+            .await?;
     }
     let mut secrets = Default::default();
     if !request.env_files.is_empty() {

@@ -15,7 +15,7 @@ use slotkeeper_api::work_files::in_work_dir;
 use slotkeeper_model::domain::{AllocationId, JobId, Rejection, TaskManagerId};
 use slotkeeper_store::store::service::OpenStore;
 
-use crate::http::access::Actor;
+use crate::http::access::{Actor, ownership, rules};
 use crate::http::relay::job::{self, JobWork};
 use crate::http::relay::{self, Permit, ask};
 use crate::http::request::extract::{PathParameters, QueryParameters};
@@ -55,6 +55,8 @@ pub(crate) async fn get_process_log(
 }
 
 /// A file in the working directory of a process, or a directory there with its entries.
+///
+/// Colleagues and viewers get only the declared results.
 #[utoipa::path(get, path = "/v1/jobs/{job_id}/processes/{allocation_id}/files", tag = "Jobs", params(
         ("allocation_id" = uuid::Uuid, Path, description = "The allocation of the process"),
         ("task_manager_id" = String, Query, description = "The TaskManager of the process"),
@@ -72,6 +74,8 @@ pub(crate) async fn list_process_files(
 }
 
 /// Up to 512 KiB of a file in the working directory of a process.
+///
+/// Colleagues and viewers get only the declared results.
 #[utoipa::path(get, path = "/v1/jobs/{job_id}/processes/{allocation_id}/content", tag = "Jobs", params(
         ("allocation_id" = uuid::Uuid, Path, description = "The allocation of the process"),
         ("task_manager_id" = String, Query, description = "The TaskManager of the process"),
@@ -119,6 +123,8 @@ async fn read(
     query.finish()?;
     let permit = relay::permit(app, actor)?;
     let unavailable = |detail: String| Refusal::new(ProblemCode::FileUnavailable, detail);
+    let mut topic = topic(id);
+    let is_log = matches!(topic, Topic::Log { .. });
     let (after, is_deleted, is_held) = {
         let state = app.state();
         let work = JobWork::of(&state, &job_id)?;
@@ -130,10 +136,17 @@ async fn read(
         if held.is_some_and(|held| !job::launches(held.work.as_deref())) {
             return Err(unavailable(format!("allocation {id} has no launched process")));
         }
+
+        if !is_log && !ownership::sees_files(&state, actor, &job_id) {
+            if work.has_private_results() {
+                return Err(no_result(&job_id));
+            }
+            topic = Topic::OnlyResults { of: Box::new(topic) };
+        }
         (work.earlier_tokens(), work.is_deleted(), held.is_some())
     };
-    let question = Question { job_id: job_id.clone(), after, topic: topic(id) };
-    let is_log = matches!(question.topic, Topic::Log { .. });
+
+    let question = Question { job_id: job_id.clone(), after, topic };
     let removed = |cause: &str| {
         Refusal::new(
             ProblemCode::OutputRemoved,
@@ -154,6 +167,7 @@ async fn read(
         Finding::OverBudget => Err(removed(
             "they were removed because the disk budget `ended_kept_size` or `min_free_disk` was reached",
         )),
+        Finding::NoResult => Err(no_result(&job_id)),
         Finding::Failed(problem) => Err(unavailable(problem)),
         Finding::Processes(_) | Finding::Count(_) => {
             Err(unavailable("the agent has answered another question".to_owned()))
@@ -226,6 +240,12 @@ fn merged(stored: FileListing, of_agent: Option<Finding>) -> FileListing {
     listing.items = by_name.into_values().take(FILES_PER_PAGE).collect();
     listing.next_cursor = if has_more { listing.items.last().map(|last| last.name.clone()) } else { None };
     listing
+}
+
+fn no_result(job_id: &JobId) -> Refusal {
+    rules::forbidden(format!(
+        "job `{job_id}` has no declared result there; only its owner and operators read its other files"
+    ))
 }
 
 pub(super) fn deleted(job_id: &JobId) -> Refusal {

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use axum::extract::State;
 use slotkeeper_api::Page;
 use slotkeeper_api::convert;
+use slotkeeper_api::overview::Alarm;
 use slotkeeper_api::pools::{Notice, Pool, PoolDeleted, PoolSpec, PoolsResumed, Worker};
 use slotkeeper_api::render;
 use slotkeeper_api::task_managers::TaskManagerChanged;
 use slotkeeper_model::domain::pool::{self, PoolConfig};
-use slotkeeper_model::domain::{Command, PoolCommand, PoolName, Rejection, Reply, TaskManagerId};
+use slotkeeper_model::domain::{Command, Name, PoolCommand, PoolName, Rejection, Reply, TaskManagerId};
 use slotkeeper_raft::leader::Intent;
 
 use crate::http::App;
@@ -86,6 +87,11 @@ pub(crate) async fn put_pool(
         );
         return Err(Refusal::invalid("provider", problem));
     }
+    if let Some(problem) = missing_work_user(&app, &request.provider)
+        && request.max > 0
+    {
+        return Err(Refusal::invalid("provider", problem));
+    }
     if let Some(unknown) = request.queues.iter().find(|queue| !app.state().queues().contains_key(*queue)) {
         return Err(Refusal::invalid("queues", format!("the queue `{unknown}` does not exist")));
     }
@@ -106,6 +112,28 @@ pub(crate) async fn put_pool(
     };
     let body = render::pools::pool(&app.state(), &name, &pool::Pool::new(config));
     Ok(Answer::written(written.revision, written.replayed, body).created(created))
+}
+
+fn missing_work_user(app: &App, provider: &Name) -> Option<String> {
+    app.security.providers_without_work_user.get()?.contains(provider).then(|| {
+        format!(
+            "the workers of provider `{provider}` cannot switch users, so each job could read the secrets of all \
+             other jobs there; to accept that, name the shared user in `SLOTKEEPER_WORK_USER` of the provider's \
+             `env` (`work_user`), or else run the agents as root and set `SLOTKEEPER_WORK_USERS`"
+        )
+    })
+}
+
+/// A pool can be older than the cluster's tokens, or than its provider's configuration.
+pub(super) fn alarms(app: &App) -> Vec<Alarm> {
+    let state = app.state();
+    let growing = state.pools().all().iter().filter(|(_, pool)| !pool.is_deleted && pool.config.max > 0);
+    let alarm = |(name, pool): (&PoolName, &pool::Pool)| {
+        let problem = missing_work_user(app, &pool.config.provider)?;
+        let detail = format!("new workers of pool `{name}` will not start: {problem}");
+        Some(Alarm { code: "pool_needs_work_user".to_owned(), detail })
+    };
+    growing.filter_map(alarm).collect()
 }
 
 /// Deletes a pool. Its workers take no new slots, and each ends when its last slot has ended.

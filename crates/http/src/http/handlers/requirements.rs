@@ -12,12 +12,11 @@ use slotkeeper_model::domain::{
 use slotkeeper_raft::leader::{Intent, Request};
 
 use crate::http::App;
-use crate::http::access::Actor;
+use crate::http::access::{Actor, folders};
 use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
-use crate::http::store;
 
 routes! {
     put_requirements: Leader, Job;
@@ -34,6 +33,7 @@ routes! {
 pub(crate) async fn put_requirements(
     State(app): State<App>,
     path: PathParameters,
+    actor: Actor,
     Key(key): Key,
     JsonBody(mut request): JsonBody<Declaration>,
 ) -> Result<Answer<Requirements>, Refusal> {
@@ -51,7 +51,7 @@ pub(crate) async fn put_requirements(
         if line.dir_id.is_some() {
             app.require_level(FeatureLevel::FIVE)?;
         }
-        dirs.push(store::named_dir(&app, &job_id, line.dir_id.as_deref()).await?);
+        dirs.push(folders::named_by(&app, &actor, &job_id, line.dir_id.as_deref()).await?);
     }
 
     let declaration = convert::declaration(job_id.clone(), request, dirs)?;

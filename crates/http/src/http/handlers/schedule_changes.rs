@@ -15,7 +15,7 @@ use slotkeeper_raft::leader::schedules::{Calendar, time_zone};
 
 use super::schedules::{changeable, described, submit, visible};
 use super::{pipelines, submission};
-use crate::http::access::{Actor, ownership, rules, shares};
+use crate::http::access::{Actor, folders, ownership, rules, shares};
 use crate::http::request::extract::{JsonBody, Key, PathParameters};
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
@@ -84,7 +84,7 @@ pub(crate) async fn patch_schedule(
 
     let caller = actor.person(&app.state());
     if let Some(id) = &patch.dir_id {
-        set_dir(&mut spec, &store::dir_in(&app, known.queue().clone(), caller.as_ref(), id).await?)?;
+        set_dir(&mut spec, &folders::stored(&app, &actor, (known.queue(), caller.as_ref()), id).await?)?;
     }
     for (variable, secret) in store::secrets_in(known.queue(), caller.as_ref(), &patch.env_files)? {
         set_secret(&mut spec, &variable, &secret);

@@ -13,9 +13,9 @@ use slotkeeper_model::domain::token::Access;
 use slotkeeper_model::domain::{
     AllocationId, FeatureLevel, HistoryCommand, JobId, Name, QueueName, Rejection, TaskManagerId,
 };
-use slotkeeper_store::store::service::dirs;
+use slotkeeper_store::store::service::dirs::{self, Sender};
 
-use crate::http::access::{Actor, ownership};
+use crate::http::access::{Actor, folders, ownership};
 use crate::http::request::extract::{JsonBody, PathParameters, QueryParameters};
 use crate::http::response::Answer;
 use crate::http::response::counted::{BINARY, counted};
@@ -30,8 +30,8 @@ routes! {
     put_chunk: Leader, Submit;
     put_dir: Leader, Submit;
     get_chunk_of_job: Read, Job;
-    get_dir_of_allocation: Read, Worker;
-    get_chunk_of_allocation: Read, Worker;
+    get_dir_of_allocation: Read, WorkerOnly;
+    get_chunk_of_allocation: Read, WorkerOnly;
     get_result_chunk_status: Read, WorkerOnly;
     put_result_chunk: Leader, Worker;
     put_pack: Leader, Worker;
@@ -50,6 +50,10 @@ pub(super) fn queue_of(app: &App, actor: &Actor, mut query: QueryParameters) -> 
         return Err(Refusal::from(&Rejection::UnknownQueue(queue)));
     }
     Ok(queue)
+}
+
+fn sender(app: &App, actor: &Actor) -> Sender {
+    if actor.is_tenant() { Sender::Tenant(actor.person(&app.state())) } else { Sender::Operator }
 }
 
 async fn payer_of(app: &App, actor: &Actor, mut query: QueryParameters) -> Result<QueueName, Refusal> {
@@ -115,7 +119,7 @@ pub(crate) async fn forget_lost(
     Ok(answer(&app, store.status()))
 }
 
-/// Whether a queue has a chunk, so that it needs no upload.
+/// Whether the caller can name a chunk without uploading it. A tenant must have sent it within the last hour.
 #[utoipa::path(get, path = "/v1/store/chunks/{chunk_id}", tag = "Store", params(
         ("chunk_id" = String, Path, description = "The SHA-256 of the chunk"),
         ("queue" = Option<String>, Query, description = "The queue of the job; the default is that of a new job")),
@@ -127,7 +131,8 @@ pub(crate) async fn get_chunk_status(
     query: QueryParameters,
 ) -> Result<Answer<ChunkStatus>, Refusal> {
     let queue = queue_of(&app, &actor, query)?;
-    let stored = store::open(&app)?.has_dir_chunk(&queue, path.get("chunk_id")?).await?;
+    let stored =
+        store::open(&app)?.has_dir_chunk(&queue, &sender(&app, &actor), path.get("chunk_id")?).await?;
     Ok(answer(&app, ChunkStatus { stored }))
 }
 
@@ -145,7 +150,7 @@ pub(crate) async fn put_chunk(
     body: Bytes,
 ) -> Result<Answer<ChunkStatus>, Refusal> {
     let queue = queue_of(&app, &actor, query)?;
-    store::open(&app)?.put_dir_chunk(queue, path.get("chunk_id")?, body).await?;
+    store::open(&app)?.put_dir_chunk(queue, &sender(&app, &actor), path.get("chunk_id")?, body).await?;
     Ok(answer(&app, ChunkStatus { stored: true }))
 }
 
@@ -160,16 +165,18 @@ pub(crate) async fn put_dir(
     State(app): State<App>,
     actor: Actor,
     query: QueryParameters,
-    JsonBody(request): JsonBody<NewDir>,
+    JsonBody(mut request): JsonBody<NewDir>,
 ) -> Result<Answer<Dir>, Refusal> {
     let queue = queue_of(&app, &actor, query)?;
     if request.access.is_some() {
         app.require_level(FeatureLevel::FIVE)?;
+    } else if folders::are_private(&app) {
+        request.access = Some(DirAccess::Owner);
     }
 
     let is_private = request.access == Some(DirAccess::Owner);
     let owner = if is_private { owner_for(&app, &actor, request.job_id.as_ref())? } else { None };
-    Ok(answer(&app, store::open(&app)?.put_dir(queue, request, owner).await?))
+    Ok(answer(&app, store::open(&app)?.put_dir(queue, &sender(&app, &actor), request, owner).await?))
 }
 
 /// The owner of a private upload: that of `job` if it runs, and otherwise the caller.
@@ -213,7 +220,9 @@ fn readable_dir(app: &App, actor: &Actor, path: &PathParameters) -> Result<Store
     let job = job.ok_or_else(|| Refusal::from(&Rejection::UnknownJob(id.clone())))?;
 
     let dir = StoredDir { queue: job.queue.clone(), id: dir_id };
-    if matches!(actor.access(), Access::Viewer) || !store::is_bound_to(&state, &dir, &id) {
+    if matches!(actor.access(), Access::Viewer)
+        || !folders::is_open_to(&state, &dir, state.person_of(&id).as_ref())
+    {
         return Err(Refusal::new(
             ProblemCode::NotFound,
             format!("job `{id}` has no such folder for this token"),
@@ -222,12 +231,7 @@ fn readable_dir(app: &App, actor: &Actor, path: &PathParameters) -> Result<Store
     ownership::may_change(&state, actor, &id).map(|()| dir)
 }
 
-fn dir_of(
-    app: &App,
-    actor: &Actor,
-    path: &PathParameters,
-    query: QueryParameters,
-) -> Result<StoredDir, Refusal> {
+fn dir_of(app: &App, path: &PathParameters, query: QueryParameters) -> Result<StoredDir, Refusal> {
     query.finish()?;
     let agent: TaskManagerId = path.get("id")?;
     let id = AllocationId(path.get("allocation_id")?);
@@ -236,11 +240,7 @@ fn dir_of(
     let missing = || Refusal::new(ProblemCode::NotFound, format!("`{agent}` has no folder for `{id}`"));
     let held = held.ok_or_else(missing)?;
 
-    // A folder with `access` may hold secrets.
-    let is_hidden = |dir: &StoredDir| {
-        matches!(actor.access(), Access::Viewer) && store::is_bound_to(&state, dir, &held.job)
-    };
-    dirs::of_work(held.work.as_deref()).filter(|dir| !is_hidden(dir)).ok_or_else(missing)
+    dirs::of_work(held.work.as_deref()).ok_or_else(missing)
 }
 
 /// The folder of an allocation that this TaskManager is to start.
@@ -249,11 +249,10 @@ fn dir_of(
     responses((status = 200, body = Dir)))]
 pub(crate) async fn get_dir_of_allocation(
     State(app): State<App>,
-    actor: Actor,
     path: PathParameters,
     query: QueryParameters,
 ) -> Result<Answer<Dir>, Refusal> {
-    let dir = dir_of(&app, &actor, &path, query)?;
+    let dir = dir_of(&app, &path, query)?;
     Ok(answer(&app, store::open(&app)?.dir(&dir).await?))
 }
 
@@ -264,11 +263,10 @@ pub(crate) async fn get_dir_of_allocation(
     responses((status = 200, content_type = "application/octet-stream", body = Vec<u8>, description = "The bytes")))]
 pub(crate) async fn get_chunk_of_allocation(
     State(app): State<App>,
-    actor: Actor,
     path: PathParameters,
     query: QueryParameters,
 ) -> Result<Response, Refusal> {
-    let dir = dir_of(&app, &actor, &path, query)?;
+    let dir = dir_of(&app, &path, query)?;
     let turn = app.transfers.download_turn().await;
     Ok(counted(BINARY, store::open(&app)?.dir_chunk(&dir, path.get("chunk_id")?).await?, turn))
 }

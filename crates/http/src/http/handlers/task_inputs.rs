@@ -95,6 +95,10 @@ pub(crate) async fn get_results_for_allocation(
     let held = allocation_of(&app, &path)?;
     let source = launch_of(&held)?.input_sources().find(|source| source.job == job).ok_or_else(not_found)?;
     let attempts = complete_attempts(&app.state(), &source, &held.job)?;
+    let [owner, reader] = [&job, &held.job].map(|job| app.state().sole_owner_of(job));
+    if owner.is_some() && owner != reader {
+        super::batch_inputs::refuse_private_results(&app, &job).await?;
+    }
     let rows = Rows::of(&app, &source).await?;
 
     let store = store::open(&app)?;

@@ -112,11 +112,18 @@ impl<'a> JobWork<'a> {
 
     /// Whether its batch names the files that matter.
     pub(crate) fn names_results(&self) -> bool {
-        let work = self.job.batch.as_ref().and_then(|batch| batch.spec.requirement.work.as_deref());
-        let launch = work.and_then(|work| work.launch.as_ref());
-        launch.is_some_and(|launch| {
-            LaunchTerms(&launch.env).files().is_ok_and(|files| !files.results.is_empty())
-        })
+        !self.result_patterns().is_empty()
+    }
+
+    /// Whether a client has declared results that the user has not, as Python's executor does for the values
+    /// that calls return. Only the owner reads the results of such a job.
+    pub(crate) fn has_private_results(&self) -> bool {
+        self.result_patterns().iter().any(|pattern| pattern.starts_with(".slotkeeper-"))
+    }
+
+    fn result_patterns(&self) -> Vec<String> {
+        let launch = self.job.batch.as_ref().and_then(|batch| batch.launch());
+        launch.and_then(|launch| LaunchTerms(&launch.env).files().ok()).unwrap_or_default().results
     }
 
     /// Outside a batch, the ended allocations with a fencing token above `after`, with their TaskManagers.

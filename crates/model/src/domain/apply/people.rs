@@ -46,16 +46,13 @@ impl Transaction<'_> {
     /// Whether work that needs no token may run in `queue` for this person.
     pub(super) fn check_queue_access(&self, name: &Name, queue: &QueueName) -> Result<(), Rejection> {
         let Some(person) = self.state.people().get(name) else { return Ok(()) };
-        // A person without queues was never a tenant.
-        let has_queue = person.queues.is_empty()
-            || person.queues.iter().any(|own| self.state.is_within_queue(queue, own));
         let is_operator = || {
             self.state
                 .tokens_of(name)
                 .iter()
                 .any(|token| matches!(token.access, Access::Operator | Access::Admin))
         };
-        if (has_queue && !person.has_left_groups) || is_operator() {
+        if self.state.person_has_queue(name, queue) || is_operator() {
             return Ok(());
         }
 

@@ -248,16 +248,27 @@ impl State {
         Some(Owner { name: details.owner.clone()?, is_user: details.is_owned_by_user })
     }
 
+    /// The owner of a job, unless the job belongs to its whole queue. That is so if a token without a user
+    /// has created it without private variables.
+    pub fn sole_owner_of(&self, job: &JobId) -> Option<Owner> {
+        self.owner_of(job).filter(|owner| owner.is_user || self.has_private_env(job))
+    }
+
+    /// The job of the launched work that holds `token`.
+    pub fn job_behind(&self, token: &Token) -> Option<&JobId> {
+        let id = AllocationId(token.name.as_str().strip_prefix(ALLOCATION_TOKEN_PREFIX)?.parse().ok()?);
+        // An admin can give any token such a name.
+        if self.tokens().of_allocations.get(&id) != Some(&token.hash.id()) {
+            return None;
+        }
+        Some(&self.allocations().get(&id)?.job)
+    }
+
     /// The owner of the jobs that `token` creates. Launched work acts for the owner of its own job.
     #[doc(hidden)] // Internal.
     pub fn owner_behind(&self, token: &Token) -> Option<Owner> {
-        let named = token.name.as_str().strip_prefix(ALLOCATION_TOKEN_PREFIX).and_then(|id| id.parse().ok());
-        // An admin can give any token such a name.
-        let allocation = named
-            .map(AllocationId)
-            .filter(|id| self.tokens().of_allocations.get(id) == Some(&token.hash.id()));
-        if let Some(slot) = allocation.and_then(|id| self.allocations().get(&id)) {
-            return self.owner_of(&slot.job);
+        if let Some(job) = self.job_behind(token) {
+            return self.owner_of(job);
         }
         let user = self.user_of(token);
         Some(Owner { name: user.unwrap_or(&token.name).clone(), is_user: user.is_some() })

@@ -99,6 +99,16 @@ impl State {
         self.people().get(name).is_some_and(|person| person.is_disabled)
     }
 
+    /// Whether the person's record allows the queue. The person's tokens may allow more.
+    pub fn person_has_queue(&self, name: &Name, queue: &QueueName) -> bool {
+        self.people().get(name).is_none_or(|person| {
+            // A person without queues was never a tenant.
+            let has_queue =
+                person.queues.is_empty() || person.queues.iter().any(|own| self.is_within_queue(queue, own));
+            has_queue && !person.has_left_groups
+        })
+    }
+
     /// The owner of a job, if that is a person.
     #[doc(hidden)] // Internal.
     pub fn person_of(&self, job: &JobId) -> Option<Name> {

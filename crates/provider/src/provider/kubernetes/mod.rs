@@ -175,6 +175,10 @@ async fn delete_pod(client: Client, cluster: &str, name: &str) -> kube::Result<(
 
 #[async_trait]
 impl Provider for Kubernetes {
+    fn lacks_work_user(&self) -> bool {
+        self.template.lacks_work_user()
+    }
+
     async fn start(&self, cluster: &str, worker: &WorkerSpec) -> Result<(), ProviderError> {
         input::labels(&[cluster, &worker.worker_id])?;
         let pod = serde_json::to_vec(&self.template.pod(cluster, worker)).context("the pod")?;

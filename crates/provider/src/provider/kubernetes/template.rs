@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 
 use super::{CLUSTER_LABEL, CONTAINER, Keys};
 use crate::provider::message::Context;
-use crate::provider::{ProviderError, WorkerSpec, input};
+use crate::provider::{AgentOptions, ProviderError, WorkerSpec, input};
 
 const ADDRESS: &str = "SLOTKEEPER_ADDRESS";
 
@@ -85,6 +85,20 @@ impl Template {
         worker.configure(keys)?;
         containers.insert(0, worker);
         Ok(pod)
+    }
+
+    pub(super) fn lacks_work_user(&self) -> bool {
+        let agent = &self.spec.containers[0];
+        let user_in = |fields: &Map<String, Value>| fields.get("securityContext")?.get("runAsUser")?.as_u64();
+        let is_root = user_in(&agent.rest).or_else(|| user_in(&self.spec.rest)) == Some(0);
+
+        let lists = ["command", "args"].into_iter().filter_map(|field| agent.rest.get(field)?.as_array());
+        // The value of a variable with `valueFrom` is not known here.
+        let env = agent.env.iter().filter_map(|variable| {
+            Some((variable["name"].as_str()?, variable["value"].as_str().unwrap_or("true")))
+        });
+        !is_root
+            && AgentOptions::new(lists.flatten().filter_map(Value::as_str), env).lack_work_user_in_image()
     }
 
     pub(super) fn pod(&self, cluster: &str, worker: &WorkerSpec) -> Self {

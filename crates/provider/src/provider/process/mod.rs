@@ -9,7 +9,7 @@ mod record;
 use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -17,12 +17,12 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use serde::Deserialize;
-use slotkeeper_agent::agent::kill_launched_work;
-use slotkeeper_base::files::remove_tree;
+use slotkeeper_agent::agent::{kill_launched_work, may_switch_users};
+use slotkeeper_base::files::{create_passable, remove_tree, state_dir};
 
 use self::record::{Lock, Record};
 use super::message::{Context, QUOTE_BYTES_MAX, with_output};
-use super::{InstanceState, Provider, ProviderError, WorkerSpec, input};
+use super::{AgentOptions, InstanceState, Provider, ProviderError, WorkerSpec, input};
 
 const RECORD_EXTENSION: &str = "process";
 const SUPERVISORS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -54,15 +54,10 @@ pub(super) fn create(keys: toml::Table) -> Result<Arc<dyn Provider>, ProviderErr
         None => (std::env::current_exe().context("`command` is needed")?, vec!["agent".to_owned()]),
     };
     let work_dir = work_dir
-        .or_else(default_work_dir)
+        .or_else(|| state_dir("workers"))
         .ok_or_else(|| ProviderError("`work_dir` is needed: there is no home directory".to_owned()))?;
     let work_dir = std::path::absolute(work_dir).context("`work_dir`")?;
     Ok(Arc::new(Processes { program, arguments, env, work_dir }))
-}
-
-fn default_work_dir() -> Option<PathBuf> {
-    let state = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|dir| dir.is_absolute());
-    Some(state.or_else(|| Some(std::env::home_dir()?.join(".local/state")))?.join("slotkeeper/workers"))
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
@@ -99,11 +94,10 @@ fn launch(lock: Lock, folder: &Path, mut command: Command) -> io::Result<()> {
     // Work of another user passes through these folders, and must not read the agent's log.
     let log =
         |name| File::options().write(true).create(true).truncate(true).mode(0o600).open(folder.join(name));
-    let spawned =
-        fs::DirBuilder::new().recursive(true).mode(0o711).create(folder.join("work")).and_then(|()| {
-            command.stdout(log("stdout")?).stderr(log("stderr")?);
-            lock.spawn(command)
-        });
+    let spawned = create_passable(&folder.join("work")).and_then(|()| {
+        command.stdout(log("stdout")?).stderr(log("stderr")?);
+        lock.spawn(command)
+    });
     if spawned.is_err() {
         remove(lock, folder)?;
     }
@@ -169,12 +163,19 @@ impl Provider for Processes {
         true
     }
 
+    fn lacks_work_user(&self) -> bool {
+        // A program such as `sudo` may give the agent more rights than the server has.
+        let starts_agent = self.arguments.first().is_some_and(|first| first == "agent");
+        let options = AgentOptions::of_keys(&self.arguments, &self.env).with_local_file();
+        starts_agent && !may_switch_users() && options.lack_work_user()
+    }
+
     async fn start(&self, cluster: &str, worker: &WorkerSpec) -> Result<(), ProviderError> {
         input::labels(&[cluster, &worker.worker_id])?;
         let cluster_folder = self.work_dir.join(cluster);
         let folder = cluster_folder.join(&worker.worker_id);
         let unusable = format!("{} cannot be used", cluster_folder.display());
-        fs::DirBuilder::new().recursive(true).mode(0o711).create(&cluster_folder).context(&unusable)?;
+        create_passable(&cluster_folder).context(&unusable)?;
         let lock = Lock::take(folder.with_extension(RECORD_EXTENSION), true).await.context(&unusable)?;
         let command = self.command(&folder, worker);
         let launched = blocking(move || launch(lock, &folder, command)).await;

@@ -13,9 +13,10 @@ use slotkeeper_api::output::{
 use slotkeeper_api::relay::{Finding, Topic};
 use slotkeeper_api::store::{ProcessRecord, Span, StoredLog, StoredResult};
 use slotkeeper_api::task_inputs::{FilePiece, TaskResults};
+use slotkeeper_api::work_files::normalized;
 use slotkeeper_model::domain::{AllocationId, JobId};
 
-use super::results::Stored;
+use super::results::{Stored, has_uploaded_files};
 use super::{OpenStore, ServiceError};
 
 const RECORD_BYTES_MAX: u64 = 32 << 20;
@@ -100,6 +101,14 @@ impl OpenStore {
         topic: &Topic,
     ) -> Result<Option<Finding>, ServiceError> {
         let Some(reader) = self.reader(job, id).await? else { return Ok(None) };
+        let (topic, only_results) = match topic {
+            Topic::OnlyResults { .. } if has_uploaded_files(&reader.stored.process) => {
+                return Ok(Some(Finding::NoResult));
+            }
+            Topic::OnlyResults { of } => (&**of, true),
+            _ => (topic, false),
+        };
+
         let record = reader.record().await?;
         Ok(Some(match topic {
             Topic::Log { stderr, offset, tail, .. } => {
@@ -120,25 +129,25 @@ impl OpenStore {
                     listing.content = content;
                     Finding::Files(listing)
                 }
-                None => directory(&record, path, cursor.as_deref()),
+                None => directory(&record, path, cursor.as_deref())
+                    .map_or_else(|| not_stored(path, only_results), Finding::Files),
             },
             Topic::Content { path, offset, version, .. } => match record.files.get(&normalized(path)) {
                 Some(file) if version.is_none_or(|wanted| wanted == file.version) => {
                     Finding::Content { bytes: reader.read_bytes(file.span, *offset, FILE_PIECE_BYTES).await? }
                 }
                 Some(_) => Finding::Failed(format!("`{}` has changed during the copy", path.escape_debug())),
-                None => not_stored(path),
+                None => not_stored(path, only_results),
             },
             _ => return Ok(None),
         }))
     }
 }
 
-fn normalized(path: &str) -> String {
-    path.split('/').filter(|part| !matches!(*part, "" | ".")).collect::<Vec<_>>().join("/")
-}
-
-fn not_stored(path: &str) -> Finding {
+fn not_stored(path: &str, only_results: bool) -> Finding {
+    if only_results {
+        return Finding::NoResult;
+    }
     let path = path.escape_debug();
     Finding::Failed(format!(
         "`{path}`: its machine no longer serves it, and the store has only the files of `--result`"
@@ -161,7 +170,7 @@ fn entry(record: &ProcessRecord, path: &str, file: Option<&StoredResult>) -> Fil
     }
 }
 
-fn directory(record: &ProcessRecord, path: &str, cursor: Option<&str>) -> Finding {
+fn directory(record: &ProcessRecord, path: &str, cursor: Option<&str>) -> Option<FileListing> {
     let mut prefix = normalized(path);
     prefix.extend((!prefix.is_empty()).then_some('/'));
     let later = record.files.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
@@ -171,7 +180,7 @@ fn directory(record: &ProcessRecord, path: &str, cursor: Option<&str>) -> Findin
         children.insert(name, file);
     }
     if children.is_empty() {
-        return not_stored(path);
+        return None;
     }
     let page = children.into_iter().filter(|(name, _)| Some(*name) > cursor).take(FILES_PER_PAGE);
     let items: Vec<_> = page.map(|(name, file)| entry(record, name, file)).collect();
@@ -183,7 +192,7 @@ fn directory(record: &ProcessRecord, path: &str, cursor: Option<&str>) -> Findin
     listing.next_cursor = next_cursor;
     listing.only_results = true;
     listing.incomplete = record.is_incomplete;
-    Finding::Files(listing)
+    Some(listing)
 }
 
 impl Reader<'_> {

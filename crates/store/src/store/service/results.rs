@@ -39,6 +39,13 @@ pub(super) fn creation_in(prefix: &str) -> Option<LogicalTime> {
     prefix.rsplit_once('@')?.1.split_once('-')?.0.parse().ok().map(LogicalTime)
 }
 
+/// Whether the stored results of a process include files that its owner has uploaded. Agents up to 0.7.0 stored
+/// such files, and their warning is the only record of that. A long path may have cut its wording off, so
+/// this excludes the one other warning that begins with a path.
+pub(super) fn has_uploaded_files(process: &Process) -> bool {
+    process.warnings.iter().any(|warning| warning.starts_with('`') && !warning.contains("` lacks results of"))
+}
+
 /// One process in a pack.
 #[derive(Clone)]
 pub(super) struct Stored {
@@ -120,6 +127,13 @@ impl JobIndex {
             .take(count)
             .filter_map(|token| Some(all.by_token.get(token)?.process.clone()))
             .collect()
+    }
+
+    /// Whether the results of any process include files that the job's owner has uploaded.
+    pub fn has_uploaded_files(&self) -> bool {
+        let all = locked(&self.processes);
+        let mut with_problems = all.with_problems.iter().filter_map(|token| all.by_token.get(token));
+        with_problems.any(|stored| has_uploaded_files(&stored.process))
     }
 
     /// The attempts with bytes in a chunk that `is_meant`.

@@ -1,7 +1,7 @@
 //! The secrets of jobs. The store keeps each as a folder that only its owner can use (ADR 43).
 //!
-//! A colleague can ask whether the queue has a chunk. So the chunk of a secret begins with a prefix that only
-//! the servers can compute, and no guess of the value can be tested.
+//! The chunk of a secret begins with a prefix that only the servers can compute, so its id confirms no guess of
+//! the value.
 
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::secrets::SECRET_BYTES_MAX;
@@ -9,6 +9,7 @@ use slotkeeper_api::store::{ContentId, Dir, DirAccess, NewDir};
 use slotkeeper_api::work_files::StoredDir;
 use slotkeeper_model::domain::{Name, QueueName};
 
+use super::dirs::Sender;
 use super::{OpenStore, ServiceError, dirs};
 
 impl OpenStore {
@@ -27,9 +28,9 @@ impl OpenStore {
         let chunk = format!("{prefix}\0{value}");
         let id = ContentId::of(chunk.as_bytes());
 
-        self.put_dir_chunk(queue.clone(), id, chunk.into()).await?;
+        self.put_dir_chunk(queue.clone(), &Sender::Operator, id, chunk.into()).await?;
         let dir = NewDir { chunk_ids: vec![id], access: Some(DirAccess::Owner), ..NewDir::default() };
-        self.put_dir(queue, dir, owner).await
+        self.put_dir(queue, &Sender::Operator, dir, owner).await
     }
 
     pub async fn secret(&self, name: &str, dir: &StoredDir) -> Result<String, ServiceError> {

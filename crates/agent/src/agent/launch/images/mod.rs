@@ -141,7 +141,7 @@ impl Launches {
             access: Access::of(launcher, Some(&name))?,
             name,
             user: identity.user.clone(),
-            keeps_blobs: users.len() > 1 || launcher.as_owner,
+            keeps_blobs: users.len() > 1 || launcher.as_owner || launcher.work_users.is_some(),
             status: Mutex::default(),
         })
     }

@@ -78,7 +78,13 @@ fn entry(name: String, found: &Metadata) -> FileEntry {
     entry
 }
 
-pub(super) fn list(top: &Path, path: &str, cursor: Option<&str>) -> io::Result<FileListing> {
+/// A directory's listing has only the names for which `is_shown` holds.
+pub(super) fn list(
+    top: &Path,
+    path: &str,
+    cursor: Option<&str>,
+    is_shown: &(dyn Fn(&str) -> bool + Sync),
+) -> io::Result<FileListing> {
     let opened = open(top, Path::new(path)).map_err(|error| at(path, error))?;
     let name = Path::new(path).file_name().unwrap_or_default().to_string_lossy().into_owned();
     let mut listing = FileListing::default();
@@ -94,7 +100,7 @@ pub(super) fn list(top: &Path, path: &str, cursor: Option<&str>) -> io::Result<F
     let mut names = BTreeSet::new();
     for found in Dir::read_from(&opened)? {
         let name = found?.file_name().to_string_lossy().into_owned();
-        if name != "." && name != ".." && Some(name.as_str()) > cursor {
+        if name != "." && name != ".." && Some(name.as_str()) > cursor && is_shown(&name) {
             names.insert(name);
         }
         if names.len() > FILES_PER_PAGE {

@@ -16,13 +16,16 @@ pub(super) mod survey;
 mod syncing;
 mod upload;
 
+use std::collections::BTreeSet;
 use std::io;
+use std::path::Path;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use slotkeeper_api::ids::JobId;
 use slotkeeper_api::output::{FileKind, Process};
 use slotkeeper_api::relay::{DeletedWork, Finding, Question, Topic};
+use slotkeeper_api::work_files::normalized;
 use slotkeeper_base::logging::warn;
 use slotkeeper_base::sync::locked;
 use tokio::sync::{broadcast, watch};
@@ -32,6 +35,7 @@ use uuid::Uuid;
 use self::catalog::{Catalog, Entry};
 use self::disk::Disk;
 use self::retention::{Chore, Retention};
+use self::survey::Survey;
 use self::syncing::Syncer;
 use self::upload::Uploads;
 use super::config::LaunchConfig;
@@ -202,6 +206,10 @@ impl Results {
     }
 
     fn look(&self, Question { job_id, after, topic }: &Question) -> io::Result<Finding> {
+        let (topic, only_results) = match topic {
+            Topic::OnlyResults { of } => (&**of, true),
+            _ => (topic, false),
+        };
         let id = match topic {
             Topic::Processes { task, filter } => {
                 let mut listed = locked(&self.catalog).list(job_id, *after, *task, *filter);
@@ -213,7 +221,9 @@ impl Results {
             Topic::Signal { .. } | Topic::Token { .. } | Topic::Stream { .. } | Topic::WebUi { .. } => {
                 return Ok(Finding::Count(0));
             }
-            Topic::Unknown => return Err(io::Error::other("the agent is too old for this request")),
+            Topic::OnlyResults { .. } | Topic::Unknown => {
+                return Err(io::Error::other("the agent is too old for this request"));
+            }
         };
         let is_meant = |entry: &Entry| entry.job_id == *job_id && entry.process.fencing_token > *after;
         let entry = locked(&self.catalog).get(id).filter(is_meant);
@@ -231,10 +241,42 @@ impl Results {
                 Ok(Finding::Log(piece))
             }
             _ if dir.too_large().exists() => Ok(Finding::OverBudget),
-            Topic::Files { path, cursor, .. } if work.exists() => {
-                let mut listing = as_owner(&work, || files::list(&work, path, cursor.as_deref()))?;
-                listing.incomplete =
-                    listing.file.kind == FileKind::Directory && !export::problems(&dir).is_empty();
+            Topic::Files { path, .. } | Topic::Content { path, .. } if work.exists() => {
+                let results =
+                    only_results.then(|| Survey::results_at(&dir, &normalized(path))).transpose()?;
+                if results.as_ref().is_some_and(BTreeSet::is_empty) {
+                    return Ok(Finding::NoResult);
+                }
+                self.look_at_files(&process, topic, results.as_ref())
+            }
+            _ => Ok(Finding::Missing),
+        }
+    }
+
+    /// With `results`, a listing shows only those files and the directories above them.
+    fn look_at_files(
+        &self,
+        process: &Process,
+        topic: &Topic,
+        results: Option<&BTreeSet<String>>,
+    ) -> io::Result<Finding> {
+        let id = process.allocation_id.0;
+        let dir = self.work_dir.of(id);
+        let work = dir.work();
+        match topic {
+            Topic::Files { path, cursor, .. } => {
+                let top = normalized(path);
+                let first_parts = results
+                    .into_iter()
+                    .flatten()
+                    .filter_map(|result| Path::new(result).strip_prefix(&top).ok()?.iter().next()?.to_str());
+                let names: BTreeSet<&str> = first_parts.collect();
+                let is_shown = |name: &str| results.is_none() || names.contains(name);
+
+                let mut listing = as_owner(&work, || files::list(&work, path, cursor.as_deref(), &is_shown))?;
+                let is_directory = listing.file.kind == FileKind::Directory;
+                listing.only_results = is_directory && results.is_some();
+                listing.incomplete = is_directory && !export::problems(&dir).is_empty();
                 listing
                     .items
                     .iter_mut()
@@ -246,7 +288,7 @@ impl Results {
                 let is_whole = is_kept && !dir.too_large().exists();
                 Ok(if is_whole { Finding::Files(listing) } else { Finding::OverBudget })
             }
-            Topic::Content { path, offset, version, .. } if work.exists() => {
+            Topic::Content { path, offset, version, .. } => {
                 let bytes = as_owner(&work, || files::read(&work, path, *offset, *version))?;
                 Ok(Finding::Content { bytes: bytes.into() })
             }

@@ -51,7 +51,6 @@ pub(super) fn write(
 
     process.output_lost = record.stdout.lost.is_some() || record.stderr.lost.is_some();
     process.result_problem = summary(&survey.problems);
-    process.warnings.extend(summary(&survey.warnings).filter(|warning| !process.warnings.contains(warning)));
     process.running = false;
     process.store_pending = false;
     process.stored = true;

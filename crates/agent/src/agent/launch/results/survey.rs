@@ -11,7 +11,7 @@ use slotkeeper_api::work_files::{WorkFiles, in_work_dir};
 
 use super::super::user::as_owner;
 use super::super::work_dir::AllocationDir;
-use super::search::{FILES_MAX, search};
+use super::search::{FILES_MAX, Open, search};
 use super::{export, files};
 
 /// The results of one attempt. Further files stay on the machine.
@@ -25,6 +25,11 @@ fn stamp_of(found: &Metadata) -> Stamp {
     (found.ino(), files::version_of(found), found.ctime(), found.ctime_nsec())
 }
 
+/// Until [`list_uploaded`] has run, no file counts as a result. Blocks.
+pub(in crate::agent::launch) fn note_unpacking(dir: &AllocationDir) -> io::Result<()> {
+    dir.write_note(UPLOADED, &())
+}
+
 /// Lists the uploaded files that would pass for results, before the task starts. Blocks.
 pub(in crate::agent::launch) fn list_uploaded(dir: &AllocationDir, patterns: &[String]) -> io::Result<()> {
     let work = dir.work();
@@ -35,7 +40,7 @@ pub(in crate::agent::launch) fn list_uploaded(dir: &AllocationDir, patterns: &[S
         Ok(found.map(|(path, found)| (path, stamp_of(&found))).collect())
     })?;
 
-    if uploaded.is_empty() { Ok(()) } else { dir.write_note(UPLOADED, &uploaded) }
+    dir.write_note(UPLOADED, &uploaded)
 }
 
 #[derive(Clone, Default)]
@@ -47,7 +52,6 @@ pub(super) struct Survey {
     pub(super) problems: Vec<String>,
     /// Those of `problems` that concern a required result.
     pub(super) failures: Vec<String>,
-    pub(super) warnings: Vec<String>,
     pub(super) is_incomplete: bool,
 }
 
@@ -55,7 +59,7 @@ impl Survey {
     /// Blocks.
     pub(super) fn of(dir: &AllocationDir) -> Self {
         let mut survey = Self::default();
-        if let Err(error) = survey.add_results(dir) {
+        if let Err(error) = survey.add_results(dir, Path::new("")) {
             survey.note_left_out(error.to_string(), true);
         }
 
@@ -65,7 +69,14 @@ impl Survey {
         survey
     }
 
-    fn add_results(&mut self, dir: &AllocationDir) -> io::Result<()> {
+    /// The paths of the results that are at or below `top` now. Blocks.
+    pub(super) fn results_at(dir: &AllocationDir, top: &str) -> io::Result<BTreeSet<String>> {
+        let mut survey = Self::default();
+        survey.add_results(dir, Path::new(top))?;
+        Ok(survey.files.into_keys().filter(|path| Path::new(path).starts_with(top)).collect())
+    }
+
+    fn add_results(&mut self, dir: &AllocationDir, top: &Path) -> io::Result<()> {
         let allocation = dir.allocation().ok_or_else(|| io::Error::other("the task's directory is gone"))?;
         let env = serde_json::from_value(allocation["launch"]["env"].clone()).unwrap_or_default();
         let files = LaunchTerms(&env).files().map_err(io::Error::other)?;
@@ -82,13 +93,22 @@ impl Survey {
                 self.note_left_out(problem, true);
             }
         }
-        let uploaded = dir.read_note(UPLOADED).unwrap_or_default();
+        let uploaded = match dir.read_note::<Option<_>>(UPLOADED) {
+            None => BTreeSet::new(),
+            Some(Some(listed)) => listed,
+            Some(None) => return Err(io::Error::other("the task has not started")),
+        };
+
         let work = dir.work();
+        let open = |path: &Path| {
+            let is_on_the_way = path.starts_with(top) || top.starts_with(path);
+            if is_on_the_way { files::open(&work, path) } else { Err(rustix::io::Errno::NOENT.into()) }
+        };
         // The limits must not go to optional results first.
         results.sort_by_key(|pattern| !required.contains(pattern));
         as_owner(&work, || {
             for pattern in &results {
-                self.add_matches(&work, pattern, required.contains(pattern), &uploaded);
+                self.add_matches(&open, pattern, required.contains(pattern), &uploaded);
             }
             Ok(())
         })
@@ -96,12 +116,12 @@ impl Survey {
 
     fn add_matches(
         &mut self,
-        work: &Path,
+        open: Open<'_>,
         pattern: &str,
         is_required: bool,
         uploaded: &BTreeSet<(String, Stamp)>,
     ) {
-        let found = search(&|path| files::open(work, path), &in_work_dir(pattern));
+        let mut found = search(open, &in_work_dir(pattern));
         for error in found.errors {
             self.note_left_out(error, is_required);
         }
@@ -109,20 +129,16 @@ impl Survey {
             self.note_left_out(skipped, is_required && found.files.is_empty());
         }
 
-        let unchanged: Vec<_> = found
-            .files
-            .iter()
-            .filter(|(path, found)| uploaded.contains(&(path.to_string(), stamp_of(found))))
-            .collect();
-        let as_old = |path: &str| format!("`{path}` came with the upload, and the task has not written it");
         if found.files.is_empty() {
             return self.note_absent(format!("no file matches `{pattern}`"), is_required);
         }
-        if unchanged.len() == found.files.len() {
-            return self.note_absent(as_old(pattern), is_required);
+
+        // Colleagues read results, but what the owner has uploaded is private.
+        found.files.retain(|path, found| !uploaded.contains(&(path.clone(), stamp_of(found))));
+        if found.files.is_empty() {
+            let problem = format!("`{pattern}` came with the upload, and the task has not written it");
+            return self.note_absent(problem, is_required);
         }
-        self.warnings
-            .extend(unchanged.iter().filter(|(_, found)| found.len() > 0).map(|(path, _)| as_old(path)));
 
         for (path, found) in found.files {
             if self.files.contains_key(&path) {

@@ -3,7 +3,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::OFlags;
@@ -33,13 +33,15 @@ pub(super) fn open(slot: &Slot) -> Result<[Destination; 2], String> {
         };
         as_user(slot.user(), enter).map_err(|error| failed("chdir", chdir, error))?;
     }
+    // The threads of the supervisor share one umask, so the work's own does not apply here.
+    let is_private = slot.user().is_some_and(|user| user.has_private_umask);
     let stream = |stderr: bool, named: &Option<PathBuf>| {
         let Some(path) = named.as_ref().map(|path| start.join(path)) else { return Ok(Destination::Log) };
         let option = if stderr { "stderr" } else { "stdout" };
         let open = || match stream_named(&path, root.is_none())? {
             Some(names_stderr) if names_stderr == stderr => Ok(Destination::Log),
             Some(_) => Ok(Destination::OtherStream),
-            None => append_to(root, &path).map(Destination::File),
+            None => append_to(root, &path, is_private).map(Destination::File),
         };
         let destination = as_user(slot.user(), open).map_err(|error| failed(option, &path, error))?;
         if matches!(destination, Destination::Log) {
@@ -77,15 +79,25 @@ fn stream_named(path: &Path, follows_links: bool) -> io::Result<Option<bool>> {
 }
 
 /// It appends, because other tasks and earlier attempts may have the same file.
-fn append_to(root: Option<&RootDir>, path: &Path) -> io::Result<File> {
+fn append_to(root: Option<&RootDir>, path: &Path, is_private: bool) -> io::Result<File> {
     let parent = path.parent().unwrap_or(path);
+    let mode = if is_private { 0o700 } else { 0o777 };
     // Without `NONBLOCK`, opening a named pipe waits for a reader.
     let flags = OFlags::NONBLOCK | OFlags::NOCTTY;
     let file = match root {
-        Some(root) => open_in_mount(root, parent, path, flags)?,
+        Some(root) => {
+            let is_new = root.open(path, flags | OFlags::WRONLY).is_err();
+            let file = open_in_mount(root, parent, path, flags)?;
+            if is_new && is_private {
+                file.set_permissions(fs::Permissions::from_mode(0o600))?;
+            }
+            file
+        }
         None => {
-            fs::create_dir_all(parent)?;
-            File::options().append(true).create(true).custom_flags(flags.bits().cast_signed()).open(path)?
+            fs::DirBuilder::new().recursive(true).mode(mode).create(parent)?;
+            let mut options = File::options();
+            options.append(true).create(true).mode(mode & 0o666);
+            options.custom_flags(flags.bits().cast_signed()).open(path)?
         }
     };
     rustix::fs::fcntl_setfl(&file, OFlags::APPEND)?;

@@ -59,8 +59,7 @@ impl Slot {
         }
 
         let plan = &slot.plan;
-        let has_upload = !(plan.files.is_empty() && plan.dir_chunks.is_empty() && plan.inputs.is_empty());
-        if has_upload && !plan.results.is_empty() {
+        if plan.has_upload_and_results() {
             survey::list_uploaded(&slot.dir, &plan.results)
                 .map_err(|error| format!("the uploaded files cannot be listed: {error}"))?;
         }
@@ -71,10 +70,10 @@ impl Slot {
             None => Ok(Vec::new()),
         };
         let cgroup_files = cgroup_files.map_err(|error| format!("the cgroup cannot be created: {error}"))?;
-        if let Some(count) = plan.pids_max
-            && !slot.cgroup.as_ref().is_some_and(|cgroup| cgroup.limit_pids(count.get()))
-        {
-            return Err("`pids_max` needs cgroups v2 with the pids controller".to_owned());
+        let has_pids_limit =
+            reuses_cgroup || slot.cgroup.as_ref().is_some_and(|cgroup| cgroup.limit_pids(plan.pids_max));
+        if plan.pids_max.is_some() && !has_pids_limit {
+            return Err("`pids_max` needs cgroups with the pids controller".to_owned());
         }
 
         slot.container =
@@ -85,6 +84,9 @@ impl Slot {
     fn create_files(&self, record: &Processes) -> Result<(), String> {
         let Self { plan, dir, .. } = self;
         let mut created = dir.create(&plan.allocation, record, plan.user.as_ref());
+        if created.is_ok() && plan.has_upload_and_results() {
+            created = survey::note_unpacking(dir);
+        }
         let container_dir = if plan.container.is_some() { Some(dir.container()) } else { None };
         if created.is_ok()
             && let Some(path) = &container_dir

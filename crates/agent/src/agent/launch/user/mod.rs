@@ -6,12 +6,13 @@
 
 #[cfg(all(target_os = "linux", target_env = "gnu", not(target_feature = "crt-static")))]
 mod name_service;
+pub(super) mod range;
 #[cfg_attr(not(target_os = "linux"), path = "unsupported.rs")]
 mod rights;
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::process::Command;
 
@@ -33,6 +34,17 @@ pub(super) struct User {
     pub(super) uid: u32,
     pub(super) gid: u32,
     groups: Vec<u32>,
+    /// Whether its new files are closed to its group, which it shares with other owners.
+    #[serde(default)]
+    pub(super) has_private_umask: bool,
+}
+
+/// The user `nobody`, who can reach only what every user can.
+const ANY_USER: User = User::new(65_534, 65_534, Vec::new());
+
+/// Whether this process can run work as another user.
+pub fn may_switch_users() -> bool {
+    rights::may_switch()
 }
 
 fn is_own(uid: u32) -> bool {
@@ -40,6 +52,10 @@ fn is_own(uid: u32) -> bool {
 }
 
 impl User {
+    const fn new(uid: u32, gid: u32, groups: Vec<u32>) -> Self {
+        Self { uid, gid, groups, has_private_umask: false }
+    }
+
     /// Finds a name, or `UID:GID` with any more groups after commas. `None` is the agent's own user.
     /// Blocks.
     pub(super) fn find(text: &str) -> Result<Option<Self>, String> {
@@ -57,7 +73,7 @@ impl User {
             return Ok(found);
         }
 
-        let user = Self { uid: ids("-u", name)?[0], gid: ids("-g", name)?[0], groups: ids("-G", name)? };
+        let user = Self::new(ids("-u", name)?[0], ids("-g", name)?[0], ids("-G", name)?);
         let account = Account::of(Some(&user));
         Ok((user, account))
     }
@@ -81,7 +97,7 @@ impl User {
         let (uid, groups) = text.split_once(':')?;
         let groups: Vec<u32> = groups.split(',').map(|group| group.parse().ok()).collect::<Option<_>>()?;
         let (gid, groups) = groups.split_first()?;
-        Some(Self { uid: uid.parse().ok()?, gid: *gid, groups: groups.to_vec() })
+        Some(Self::new(uid.parse().ok()?, *gid, groups.to_vec()))
     }
 
     /// To the kernel, the highest id means "unchanged".
@@ -112,7 +128,7 @@ fn other_owner(dir: &Path) -> Option<User> {
     let recorded = serde_json::from_slice::<User>(&record).ok();
     let recorded = recorded.filter(|user| user.uid == found.uid() && user.is_ordinary());
     // Supervisors of release 0.3.0 write no record.
-    recorded.or(Some(User { uid: found.uid(), gid: found.gid(), groups: Vec::new() }))
+    recorded.or(Some(User::new(found.uid(), found.gid(), Vec::new())))
 }
 
 /// Runs `act` with the file permissions of the owner of `dir`.
@@ -141,6 +157,22 @@ pub(super) fn is_closed_to(user: Option<&User>, path: &Path) -> bool {
     let try_access = || Ok(accessat(CWD, path, Access::READ_OK | Access::WRITE_OK, AtFlags::EACCESS));
     let tried = user.map_or_else(try_access, |user| rights::acting_as(user, try_access));
     matches!(tried, Ok(Err(rustix::io::Errno::ACCESS)))
+}
+
+/// Takes the permissions of other users from a file that every user can read. Blocks.
+pub(super) fn close_to_others(path: &Path) -> io::Result<()> {
+    let Ok(found) = path.metadata() else { return Ok(()) };
+    let is_readable = || rights::acting_as(&ANY_USER, || fs::File::open(path)).is_ok();
+    if found.is_file() && found.mode() & 0o004 != 0 && is_readable() {
+        fs::set_permissions(path, fs::Permissions::from_mode(found.mode() & 0o770))?;
+    }
+    Ok(())
+}
+
+/// The highest of the folders above `path` that `user` cannot pass through. Blocks.
+pub(super) fn closed_folder_above<'a>(path: &'a Path, user: &User) -> Option<&'a Path> {
+    let is_closed = |folder: &&Path| accessat(CWD, *folder, Access::EXEC_OK, AtFlags::EACCESS).is_err();
+    rights::acting_as(user, || Ok(path.ancestors().skip(1).filter(is_closed).last())).ok()?
 }
 
 /// Removes a tree that may belong to the work's user.

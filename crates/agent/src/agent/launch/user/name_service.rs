@@ -37,7 +37,7 @@ pub(super) fn find(name: &str) -> Option<(User, Account)> {
         name: own_name.to_string_lossy().into_owned(),
         home: Some(OsStr::from_bytes(home.to_bytes()).into()),
     };
-    Some((User { uid: entry.pw_uid, gid: entry.pw_gid, groups }, account))
+    Some((User::new(entry.pw_uid, entry.pw_gid, groups), account))
 }
 
 #[cfg(test)]

@@ -2,8 +2,9 @@
 
 use std::io;
 use std::os::unix::net::UnixStream;
-use std::sync::OnceLock;
+use std::sync::{LazyLock, OnceLock};
 
+use rustix::fs::Mode;
 use rustix::process::{self, DumpableBehavior, Gid, Pid, Uid};
 use rustix::thread::{self, CapabilitySet, CapabilitySets};
 
@@ -17,7 +18,11 @@ fn can_switch(process: Option<Pid>) -> bool {
 }
 
 pub(super) fn may_switch() -> bool {
-    can_switch(None)
+    // Root in a user namespace with a single id has the capabilities, but no other user to become.
+    static HAS_OTHER_IDS: LazyLock<bool> = LazyLock::new(|| {
+        !std::fs::read_to_string("/proc/self/setgroups").is_ok_and(|text| text.trim() == "deny")
+    });
+    can_switch(None) && *HAS_OTHER_IDS
 }
 
 /// Hooks and work of the agent's own user can reach a supervisor's socket too, but lack the capabilities.
@@ -58,7 +63,11 @@ pub(in crate::agent::launch) fn becoming(
 ) -> impl Fn() -> io::Result<()> + use<> {
     let (uid, gid) = (Uid::from_raw(user.uid), Gid::from_raw(user.gid));
     let groups: Vec<Gid> = user.groups.iter().copied().map(Gid::from_raw).collect();
+    let has_private_umask = user.has_private_umask;
     move || {
+        if has_private_umask {
+            process::umask(Mode::RWXG | Mode::RWXO);
+        }
         thread::set_thread_groups(&groups)?;
         thread::set_thread_res_gid(gid, gid, gid)?;
         thread::set_thread_res_uid(uid, uid, (!shares_memory).then_some(uid))?;

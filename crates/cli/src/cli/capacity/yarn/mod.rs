@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use slotkeeper_agent::agent::flink::FlinkHome;
 use slotkeeper_api::units::DurationText;
 use slotkeeper_client::client::read_token;
+use slotkeeper_provider::provider::AgentOptions;
 
 use self::java::JavaClient;
 use crate::cli::context::Context;
@@ -131,6 +132,10 @@ impl Start {
             )));
         }
 
+        if self.master_token_file.is_some() {
+            self.check_work_user()?;
+        }
+
         let own_program = std::env::current_exe()?;
         let mut settings = self.application.settings()?;
         settings["secret"] = json!(secret.trim_ascii());
@@ -150,6 +155,25 @@ impl Start {
             settings["flinkPlugin"] = json!(launcher.env.get("SLOTKEEPER_FLINK_PLUGIN"));
         }
         Ok(settings)
+    }
+
+    /// On a cluster with tokens, the agents would refuse to start.
+    fn check_work_user(&self) -> Result<(), Failure> {
+        let mut variables = self.worker_variables()?;
+        let paths =
+            [("SLOTKEEPER_FLINK_HOME", &self.flink_home), ("SLOTKEEPER_AGENT_CONFIG", &self.agent_config)];
+        for (name, path) in paths {
+            variables.extend(path.iter().map(|path| (name.to_owned(), path.display().to_string())));
+        }
+
+        let variables = variables.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        if AgentOptions::new([], variables).with_local_file().lack_work_user() {
+            return Err(Failure::usage(
+                "YARN's containers cannot switch users, so each job could read the secrets of all other jobs on \
+                 these workers; to accept that, name the containers' Unix user: `--env SLOTKEEPER_WORK_USER=USER`",
+            ));
+        }
+        Ok(())
     }
 
     fn worker_variables(&self) -> Result<BTreeMap<String, String>, Failure> {

@@ -126,9 +126,14 @@ async fn upload(
         }
 
         let secret_files = secrets::recorded_paths(&batch.env_files);
-        let sent =
-            input_dir::send(folder, &secret_files, (launch, &mut Vec::new()), Some(&job.queue), context)
-                .await?;
+        let sent = input_dir::send(
+            folder,
+            &secret_files,
+            (launch, &mut Vec::new()),
+            (Some(&job.queue), Some(&job.job_id)),
+            context,
+        )
+        .await?;
         let no_store = || Failure::new(Exit::Refused, "a retry with `--dir` needs a cluster with a store");
         request.dir_id = Some(sent.ok_or_else(no_store)?);
     }

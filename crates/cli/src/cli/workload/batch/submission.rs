@@ -42,7 +42,7 @@ impl Submission {
     ) -> Result<(BatchRequest, Vec<InputFile>), Failure> {
         let mut request = self.request.clone();
         secrets::check_not_among(secret_files, &self.files)?;
-        let mut files = input_files::read(&self.files)?;
+        let mut files = input_files::read(&self.files, context.client.credentials())?;
         request.launch = self.command.clone().launch()?;
         warnings::warn(&request.launch, &files, context.printer);
 
@@ -62,7 +62,8 @@ impl Submission {
 
         if let Some(folder) = &self.dir {
             let work = (&request.launch, &mut files);
-            request.dir_id = input_dir::send(folder, secret_files, work, queue.as_ref(), context).await?;
+            request.dir_id =
+                input_dir::send(folder, secret_files, work, (queue.as_ref(), job_id), context).await?;
         } else if request.chdir.is_none() {
             input_dir::hint_if_forgotten(&request.launch, &files, context.printer);
         }
