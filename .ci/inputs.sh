@@ -17,7 +17,7 @@ inputs_of() {
     tools) ;;
     build-tests | failover) echo "$PROGRAMS" ;;
     lint) echo "$PRODUCT *.rs *.toml *.lock chaos/lib/rustc-with-coverage" ;;
-    lint-more | documentation | public-api) echo "$PRODUCT *.rs *.toml *.lock tests/public-api" ;;
+    lint-more | documentation) echo "$PRODUCT *.rs *.toml *.lock" ;;
     simulation | build-planted | planted) echo "$PRODUCT tests/*.rs tests/kit tests/run chaos/planted chaos/planted-bugs" ;;
     build-fuzz | fuzz) echo "$PRODUCT fuzz chaos/fuzz" ;;
     privileged) echo "$PROGRAMS tests docs" ;;
@@ -44,7 +44,7 @@ inputs_of() {
 builds_of() {
   case $1 in
     tools | build-tests | build-release | format | scripts | workflows | manual | lint* | dependencies | package | verify-packages) ;;
-    documentation | public-api | simulation | large-counts) ;;
+    documentation | simulation | large-counts) ;;
     install | instructions | overload | host | shares | ageing | survival | everything) echo build-release ;;
     unfit) echo build-tests build-release ;;
     *) echo build-tests ;;

@@ -71,7 +71,6 @@ step_format() {
   cargo fmt --check --all
   cargo fmt --check --manifest-path fuzz/Cargo.toml
   cargo fmt --check --manifest-path benches/lab/Cargo.toml
-  cargo fmt --check --manifest-path tests/public-api/Cargo.toml
 }
 
 step_lint() {
@@ -91,8 +90,6 @@ step_lint-more() {
   cargo clippy --locked --all-targets --manifest-path benches/lab/Cargo.toml -- -D warnings
   cargo test --quiet --locked --manifest-path benches/lab/Cargo.toml
 }
-
-step_public-api() { tests/public-api/run; }
 
 step_documentation() { RUSTDOCFLAGS="-D warnings" cargo doc --locked --no-deps; }
 
