@@ -286,6 +286,10 @@ impl AllocationDir {
         self.0.join("stored")
     }
 
+    pub(super) fn mark_stored(&self, problem: &str) -> io::Result<()> {
+        create(&self.stored())?.write_all(problem.as_bytes())
+    }
+
     pub(super) fn log(&self, stderr: bool) -> PathBuf {
         self.0.join(if stderr { "stderr.log" } else { "stdout.log" })
     }

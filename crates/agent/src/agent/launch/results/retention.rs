@@ -115,7 +115,7 @@ impl Retention {
                 Ok(Chore::Pending(id)) => self.mark_pending(id),
                 Ok(Chore::Stored(id, problem)) => {
                     // Without the file, the next agent uploads the task again.
-                    let _ = fs::write(self.work_dir.of(id).stored(), problem.as_deref().unwrap_or_default());
+                    let _ = self.work_dir.of(id).mark_stored(problem.as_deref().unwrap_or_default());
                     self.mark_stored(id, problem);
                 }
                 Ok(Chore::Retain(id)) if locked(&self.catalog).get(id).is_some() => self.retain(id),
