@@ -11,6 +11,7 @@
 insmod modules/overlay.ko || exit
 
 BOX=(--launcher box --image 127.0.0.1:15000/base:1 --cpus 0.5 --mem 64M)
+IS_AN_OWNER="test \$(id -u) -ge 1879048192; test \$(id -g) = $(id -g slotkeeper-work); test \$(whoami) = \$USER"
 
 run() { timeout 120 slotkeeper run "${BOX[@]}" "${@:2}" -- sh -ec "$1" 2>&1; }
 
@@ -31,7 +32,14 @@ with_it_a_container_runs_as_the_works_user_without_capabilities() {
   install -D -m 644 -t /etc/systemd/system/slotkeeper-supervisor.service.d /usr/share/slotkeeper/containers.conf &&
     install -D -m 644 -t /etc/systemd/system/slotkeeper-agent.service.d /usr/share/slotkeeper/images.conf && restart_all || return
   await 120 run true
-  run "test \$(id -u) = $(id -u slotkeeper-work)"'; test ! -e /etc/slotkeeper; touch /bin/new; grep -E "^CapEff:\s0+$" /proc/self/status'
+  run "$IS_AN_OWNER"'; test ! -e /etc/slotkeeper; touch /bin/new; grep -E "^CapEff:\s0+$" /proc/self/status'
+}
+
+another_owner_runs_the_same_image_as_another_user() {
+  local first
+  first=$(run 'echo user $(id -u)' | grep -x 'user [0-9]*') && slotkeeper queues put team &&
+    slotkeeper tokens create alice --role tenant --queue team --user alice >alice.token || return
+  SLOTKEEPER_TOKEN_FILE=alice.token run "$IS_AN_OWNER; test \$(id -u) != ${first#user }; touch /bin/new"
 }
 
 the_memory_limit_holds_in_it_and_is_the_size_of_shared_memory() {
@@ -63,7 +71,7 @@ nvidias_own_hooks_run() {
 }
 
 the_work_gains_no_rights_by_them() {
-  run "test \$(id -u) = $(id -u slotkeeper-work)"'; grep -E "^CapEff:\s0+$" /proc/self/status; test ! -w /proc/sys/kernel/hostname
+  run "$IS_AN_OWNER"'; grep -E "^CapEff:\s0+$" /proc/self/status; test ! -w /proc/sys/kernel/hostname
     unshare -U true; for kind in -n -p -u; do if unshare -U $kind true; then exit 1; fi; done' --gpus 1
 }
 
@@ -78,12 +86,13 @@ a_command_enters_its_cgroup_with_a_terminal_also_after_a_restart_of_the_agent() 
     grep -F "$(cat "/proc/$(pgrep -fx 'sleep 6666')/cgroup")/exec-" "/proc/$(pgrep -fx 'sleep 888')/cgroup"
 }
 
-has_nothing_left() { ! pgrep -u slotkeeper-work && ! compgen -G '/var/lib/slotkeeper-agent/*/container'; }
+has_nothing_left() { ! pgrep -G slotkeeper-work && ! compgen -G '/var/lib/slotkeeper-agent/*/container'; }
 
 a_cancel_leaves_no_process_and_no_container() { slotkeeper jobs cancel holder --yes && await 120 has_nothing_left; }
 
 check without_the_drop_in_the_agent_says_why_it_runs_no_container
 check with_it_a_container_runs_as_the_works_user_without_capabilities
+check another_owner_runs_the_same_image_as_another_user
 check the_memory_limit_holds_in_it_and_is_the_size_of_shared_memory
 check it_sees_its_own_limits
 check it_sees_only_its_own_gpu

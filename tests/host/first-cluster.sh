@@ -92,6 +92,12 @@ ten_commands_make_three_servers_two_workers_and_a_user() {
 
 the_user_runs_a_job() { follow 'Run a job' && grep -x 'worker-[12]' printed && grep -x 'hello from task 2' printed; }
 
+her_work_has_the_same_user_on_both_workers() {
+  local name
+  name=$(as alice slotkeeper run --on worker-1 -- whoami) &&
+    [[ $name == slotkeeper-work-* && $(as alice slotkeeper run --on worker-2 -- whoami) == "$name" ]]
+}
+
 no_machine_keeps_an_invitation() {
   local machine
   cut -d / -f 5 invitations >secrets
@@ -119,7 +125,7 @@ each_server_keeps_a_copy_of_a_large_folder() {
 a_new_sandbox_is_refused_while_work_runs() {
   as alice slotkeeper submit long --on worker-1 -- sleep 7777 && await 120 pgrep -fx 'sleep 7777' || return
   refused 'stops all work' on worker-1 "${AS_OWNER[@]}" && on worker-1 slotkeeper-setup worker --allow-commands &&
-    pgrep -u "$(on worker-1 id -u slotkeeper-work)" -fx 'sleep 7777' || return
+    pgrep -G "$(on worker-1 id -g slotkeeper-work)" -fx 'sleep 7777' || return
   as alice slotkeeper jobs cancel long --yes && await 120 holds 'length == 0' allocations list
 }
 
@@ -305,6 +311,7 @@ trap - EXIT
 check ten_commands_make_three_servers_two_workers_and_a_user
 ((wrong == 0)) || exit "$wrong"
 check the_user_runs_a_job
+check her_work_has_the_same_user_on_both_workers
 check no_machine_keeps_an_invitation
 check the_next_step_sets_keep_for
 check each_server_keeps_a_copy_of_a_large_folder

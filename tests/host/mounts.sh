@@ -97,10 +97,11 @@ an_upgrade_without_the_package_keeps_edits_and_names_a_foreign_dependency() {
     cat upgraded - <<<'Nice=1' | diff - "$DROP_IN" && systemctl stop /data && systemctl start /data && nothing_has_restarted
 }
 
-a_worker_with_other_ids_is_warned() {
-  grep -x "$(id -u slotkeeper-work):$(id -g slotkeeper-work)" /export/data/.slotkeeper-work-id || return
-  echo 700:701 >/export/data/.slotkeeper-work-id
-  slotkeeper-setup "${WORKER[@]}" 2>printed && grep 'usermod --uid 700' printed && grep 'groupmod --gid 701' printed
+# The options differ from those of the running worker, so the set-up ends after its checks.
+a_worker_with_another_group_id_is_warned() {
+  install -d -m 1775 -g 701 /export/teams/foreign && install -d -m 1775 -g slotkeeper-work /export/teams/ours || return
+  refused 'groupmod --gid 701' slotkeeper-setup worker --shared /srv/teams/foreign &&
+    refused 'stops all work' slotkeeper-setup worker --shared /srv/teams/ours >printed && ! grep warning printed
 }
 
 a_store_of_another_user_id_is_refused() {
@@ -166,7 +167,7 @@ check the_drop_ins_of_0_5_0_stop_the_units_with_a_mount
 check after_a_package_upgrade_an_unmount_stops_nothing
 check the_same_options_restart_nothing_and_upgrade_a_drop_in
 check an_upgrade_without_the_package_keeps_edits_and_names_a_foreign_dependency
-check a_worker_with_other_ids_is_warned
+check a_worker_with_another_group_id_is_warned
 check a_store_of_another_user_id_is_refused
 check a_folder_that_refuses_root_is_named_with_the_remedy
 check the_server_and_the_agent_restart_while_the_file_server_hangs

@@ -4,10 +4,17 @@
 #
 # Runs on the test host, and judges the package and its units. The exit status is the number of wrong results.
 
+# So that the test of the default limit on processes needs few of them.
+sysctl --quiet kernel.threads-max=1200
+
 # shellcheck source=tests/host/deploy.sh
 . ./deploy.sh
 # shellcheck source=tests/host/gpus.sh
 . ./gpus.sh
+# shellcheck source=tests/host/owners.sh
+. ./owners.sh
+# shellcheck source=tests/host/upgrade.sh
+. ./upgrade.sh
 
 CONFIG=/etc/slotkeeper/agent/agent.toml
 EAT='dd if=/dev/zero of=/dev/null bs=100M count=1'
@@ -44,7 +51,7 @@ a_reload_adds_a_launcher_and_keeps_the_work() {
   long_pid=$(pgrep -fx '/bin/sleep 7777')
   systemd-sysusers --inline 'u red -' 'g data -' 'm red data'
   install -m 640 -g slotkeeper-agent <(echo canary) /etc/slotkeeper/agent/secret
-  printf '\n[launchers.%s]\ncommand = ["/bin/bash", "-c"]\n%b\n' sh '' own 'user = "slotkeeper-agent"' \
+  printf '\n[launchers.%s]\ncommand = ["/bin/bash", "-c"]\n%b\n' sh 'env_allowed = ["SECRET"]' own 'user = "slotkeeper-agent"' \
     red 'user = "red"\npids_max = 20\nenv_files.SECRET = "/etc/slotkeeper/agent/secret"' >>"$CONFIG"
   systemctl reload slotkeeper-agent && await 60 agent_has '.launchers == ["own", "red", "sh", "sleep"]' && kill -0 "$long_pid" || return
   long_before=$(long_work)
@@ -207,9 +214,15 @@ the_drop_in_of_the_guide_admits_debuggers() {
   local trace='perl -e "exit(syscall(101, 0, 0, 0, 0) != 0)"'
   local pages='perl -e "syscall(27, 1, 1, 0); exit(\$! != 22)"'
   local dir=/etc/systemd/system/slotkeeper-supervisor.service.d
-  run "$pages && ! $trace" && mkdir "$dir" || return
+  run "$pages && ! $trace" || return
   printf '[Service]\nSystemCallFilter=@debug\n' >"$dir/override.conf"
   systemctl daemon-reload && systemctl restart slotkeeper-supervisor && run "$trace"
+}
+
+the_steps_of_the_guide_add_a_shared_folder() {
+  install -d -m 1775 -g slotkeeper-work /data && add_people &&
+    install -D -m 644 /dev/stdin /etc/systemd/system/slotkeeper-supervisor.service.d/data.conf <<<$'[Service]\nReadWritePaths=-/data' &&
+    systemctl daemon-reload && systemctl restart slotkeeper-supervisor && await 120 run_as alice 'touch /data/first'
 }
 
 runs_anew() { pgrep -fx 'sleep 4444' | grep -vx "$1"; }
@@ -227,7 +240,7 @@ a_task_that_exits_with_0_when_its_unit_restarts_runs_again() {
 removing_the_package_stops_everything_and_keeps_the_configuration() {
   systemctl restart slotkeeper-agent && slotkeeper alloc last --create-job --launcher sleep --profile cpu=0.1,heap=16MiB --wait 60s -- 8888 &&
     await 60 pgrep -fx '/bin/sleep 8888' && dpkg --remove slotkeeper || return
-  ! pgrep -a -u slotkeeper,slotkeeper-agent,slotkeeper-work && ! compgen -G '/etc/systemd/system/*.wants/slotkeeper-*' &&
+  ! pgrep -a -G slotkeeper,slotkeeper-agent,slotkeeper-work && ! compgen -G '/etc/systemd/system/*.wants/slotkeeper-*' &&
     grep launchers.red "$CONFIG"
 }
 
@@ -268,8 +281,20 @@ check the_unit_creates_the_nodes_and_the_agent_restricts_gpus
 check a_slot_opens_only_its_own_gpu_also_after_a_reload_of_systemd
 check work_without_a_gpu_opens_none
 check ranks_open_the_gpus_of_their_gang_and_no_other
+check the_steps_of_the_guide_add_a_shared_folder
+check_owners
+check the_acls_of_the_guide_share_new_files
+check owners_have_the_groups_of_the_user_slotkeeper_work
 check the_drop_in_of_the_guide_admits_debuggers
 check a_task_that_exits_with_0_when_its_unit_restarts_runs_again
 check removing_the_package_stops_everything_and_keeps_the_configuration
 check the_data_and_the_keys_outlive_a_purge
+check the_package_of_0_7_0_runs_all_work_as_one_user
+check the_upgrade_replaces_the_line_and_the_earlier_agent_keeps_its_user
+check the_work_of_0_7_0_outlives_the_restart_of_the_server_and_the_agent
+check_owners
+check earlier_and_new_processes_of_an_application_use_each_others_files
+check users_have_names_beside_nscd_and_userdbd_after_a_restart_of_the_supervisor
+check unedited_files_stay_replaceable_and_a_chosen_user_stays
+check without_acls_the_group_gets_the_rights_of_the_earlier_user
 exit "$wrong"
