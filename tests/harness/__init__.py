@@ -6,14 +6,14 @@ A `Fleet` is set up as in docs/first-cluster.md, unless its caller asks for less
         fleet = Fleet(sandbox)
         fleet.start_agent("worker")
         alice = fleet.add_person("alice", "research")
-        assert alice.output("run", "--", "id", "-un").strip() == WORK_USER
+        assert alice.output("run", "--", "echo", "hello") == "hello\n"
 
 Every wait is bounded. Signals go only to processes that a sandbox has started, and to the work that they have launched.
 """
 
 from .clients import Person, Slotkeeper
 from .dev import start_dev
-from .fleet import WORK_USER, Fleet, Security
+from .fleet import WORK_USER, Fleet, Security, own_user
 from .machines import HUB, Machine, add_hub, add_machine, throttle
 from .network import free_addresses, free_ports, http, make_opener
 from .program import PROGRAM, TARGET, TOP, clean_environment, create_certificates, write_toml
@@ -41,6 +41,7 @@ __all__ = [
     "free_ports",
     "http",
     "make_opener",
+    "own_user",
     "sandbox_of",
     "start_dev",
     "throttle",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import enum
 import functools
 import os
+import pwd
 import secrets
 import subprocess
 from collections.abc import Mapping, Sequence
@@ -18,8 +19,12 @@ from .program import PROGRAM, create_certificates
 from .sandbox import Sandbox
 from .waiting import wait_for
 
-# Every Linux system has this user. It stands for `slotkeeper-work`, which only the Debian package creates.
+# A user that all owners can share. Every Linux system has it.
 WORK_USER = "nobody"
+
+
+class WorkUsers(enum.Enum):
+    DEFAULT = "no option, so an agent with a token gives each owner a Unix user"
 
 
 class Security(enum.Enum):
@@ -29,12 +34,16 @@ class Security(enum.Enum):
     NONE = "neither TLS nor tokens"
 
 
+def own_user() -> str:
+    return pwd.getpwuid(os.geteuid()).pw_name
+
+
 class Fleet(Slotkeeper):
     """Starts the processes `server-0`, `server-1` and so on. As a caller, the fleet is the administrator.
 
     - Each server and agent has the folder of its name in the sandbox, and starts with the current `program`.
     - `machines` places servers and agents by name. The others run beside the caller, and the servers listen on `host`.
-    - A `work_user` needs root. With None, work runs as its agent's user, or as its launcher says.
+    - `work_user` is the one user of all work. With None, that is the agent's own. Any other value, and the default, needs root.
     """
 
     def __init__(
@@ -43,7 +52,7 @@ class Fleet(Slotkeeper):
         *,
         servers: int = 3,
         security: Security = Security.INVITATIONS,
-        work_user: str | None = WORK_USER,
+        work_user: str | WorkUsers | None = WorkUsers.DEFAULT,
         server_options: Sequence[object] = (),
         host: str = "127.0.0.1",
         machines: Mapping[str, Machine] | None = None,
@@ -63,7 +72,7 @@ class Fleet(Slotkeeper):
         self.secrets.mkdir(exist_ok=True)
         if work_user:
             if os.geteuid() != 0:
-                raise PermissionError(f"only root can run work as {work_user}")
+                raise PermissionError("only root can run work as other users")
             self.folder.chmod(0o755)
 
         if security is Security.INVITATIONS:
@@ -86,7 +95,9 @@ class Fleet(Slotkeeper):
         for _ in range(servers):
             self.reserve_addresses()
         self.server_options += ["--initial-cluster", ",".join(self.peers)]
-        if self.security is not Security.NONE:
+        if self.security is Security.NONE:
+            self.server_options += ["--auth", "off"]
+        else:
             self._create_credentials()
 
         self.start_servers()
@@ -234,14 +245,19 @@ class Fleet(Slotkeeper):
             access += ["--tls-ca", self.ca]
         return access
 
+    def _user_options(self) -> list[object]:
+        if isinstance(self.work_user, str):
+            return ["--work-user", self.work_user]
+        if self.work_user is None and self.security is not Security.NONE:
+            # An agent with a token runs work as its own user only if it names that user.
+            return ["--work-user", own_user()]
+        return []
+
     def start_agent(self, name: str, options: Sequence[object] = ("--allow-commands",), program: Sequence[object] = ()) -> None:
         """Waits until the cluster knows the agent. `program` has other words that run the program, as under `setpriv`."""
         command = [*self.machine_of(name).prefix, *(program or [self.program])]
         command += ["agent", "--id", name, "--work-dir", self.folder / name, *self._access_of_agent(name, options)]
-        if self.work_user:
-            command += ["--work-user", self.work_user]
-
-        self.sandbox.start(name, [*command, *options])
+        self.sandbox.start(name, [*command, *self._user_options(), *options])
         self.sandbox.wait_until_ready(name, lambda: name in self.epochs())
 
     def restart_agent(self, name: str, command: Sequence[object] = ()) -> None:

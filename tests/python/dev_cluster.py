@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from unittest import mock
 
-from harness import PROGRAM, Fleet, Sandbox, Security, Slotkeeper, start_dev, wait_for
+from harness import PROGRAM, Fleet, Sandbox, Security, Slotkeeper, own_user, start_dev, wait_for
 from slotkeeper import Batch, Client, control
 
 # The tests check results, not times. This limit only ends a test that would hang.
@@ -75,6 +75,9 @@ class SecureCluster(Client):
 def shell_agent(cluster: Client, folder: Path, options: str = "") -> Iterator[subprocess.Popen]:
     """Runs the agent `worker`, with four slots and the launcher `sh`. `options` are more lines of its file."""
     common = "id = 'worker'\nslots = 4\nwork_dir = 'work'\nlaunchers.sh.command = ['sh', '-c']"
+    # The tests need no root, and an agent with a token must name a user that all work shares.
+    if isinstance(cluster, SecureCluster):
+        common += f"\nwork_user = '{own_user()}'"
     (folder / "agent.toml").write_text(f"{common}\n{options}")
     command = [PROGRAM, *cluster.options, "agent", "--config", "agent.toml"]
     with Sandbox(folder) as sandbox, sandbox.running("worker", command, cwd=folder, stderr=None) as process:
@@ -118,7 +121,7 @@ class InvitedCluster(Fleet):
 
 @contextmanager
 def invited_cluster(folder: Path) -> Iterator[InvitedCluster]:
-    """One server, and no work user, so that the tests need no root."""
+    """One server, whose agents run work as their own user, so that the tests need no root."""
     with Sandbox(folder) as sandbox:
         yield InvitedCluster(sandbox, servers=1, work_user=None)
 
