@@ -10,6 +10,7 @@ import tracemalloc
 import pytest
 from dev_cluster import PATIENCE_SECONDS, dev_cluster, secure_cluster, shell_agent
 from slotkeeper import Client
+from slotkeeper.credentials import Credentials
 from slotkeeper.folder import CHUNK_BYTES_MAX, Folder
 
 # A warning that no test expects is a fault.
@@ -24,7 +25,7 @@ def make(top, files):
 
 
 def sent(top):
-    return sorted(entry.path for entry in Folder(top).entries if not stat.S_ISDIR(entry.mode))
+    return sorted(entry.path for entry in Folder(top, Credentials()).entries if not stat.S_ISDIR(entry.mode))
 
 
 def output(client, job):
@@ -84,7 +85,7 @@ def test_the_command_line_sends_the_same_files(tmp_path):
 @pytest.mark.parametrize("line", [b"[z-a]", b"*.{key", b"key}", b"key\\", b"[[:number:]]", ".env".encode("utf-16")])
 def test_a_line_that_is_not_understood_is_refused(tmp_path, line):
     with pytest.raises(ValueError, match=r"\.gitignore, line 2"):
-        Folder(make(tmp_path, {".gitignore": b"# caf\xe9\n" + line}))
+        Folder(make(tmp_path, {".gitignore": b"# caf\xe9\n" + line}), Credentials())
 
 
 def test_a_folder_that_is_too_large_or_has_nothing_is_refused_before_any_request(tmp_path):
@@ -101,7 +102,7 @@ def test_a_folder_that_is_too_large_or_has_nothing_is_refused_before_any_request
 
 def test_the_stream_has_bounded_chunks_and_memory_and_notices_a_file_that_shrinks(tmp_path):
     os.truncate(make(tmp_path, {"large": ""}) / "large", 100 << 20)
-    folder = Folder(tmp_path)
+    folder = Folder(tmp_path, Credentials())
     tracemalloc.start()
     try:
         assert max(map(len, folder.chunks())) == CHUNK_BYTES_MAX

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path, PurePosixPath
 from typing import Any, TypedDict
 
+from .credentials import Credentials
 from .env_files import EnvFile
 from .transport import SlotkeeperError
 
@@ -182,15 +183,11 @@ def fit_warnings(batch: Batch, told: set[str] | None = None) -> Iterator[str]:
     yield f"job `{batch['job_id']}`{through} cannot start on the present machines: {cause['detail']}"
 
 
-def named_inputs(paths: Iterable[str | Path]) -> Iterator[tuple[Path, str, int]]:
+def named_inputs(paths: Iterable[str | Path], credentials: Credentials) -> Iterator[tuple[Path, str, int]]:
     """Each file or directory appears under its last name. A directory that is named `.` gives its content."""
     for path in paths:
         name = os.path.basename(os.fspath(path).rstrip("/"))
-        yield from walk(Path(path), PurePosixPath("" if name == ".." else name))
-
-
-def read_inputs(paths: Iterable[str | Path]) -> list[dict[str, object]]:
-    return add_inputs([], named_inputs(paths))
+        yield from walk(Path(path), PurePosixPath("" if name == ".." else name), credentials)
 
 
 def add_inputs(files: list[dict[str, object]], found: Iterable[tuple[Path, str, int]]) -> list[dict[str, object]]:
@@ -206,11 +203,13 @@ def add_inputs(files: list[dict[str, object]], found: Iterable[tuple[Path, str, 
     return files
 
 
-def walk(source: Path, target: PurePosixPath) -> Iterator[tuple[Path, str, int]]:
+def walk(source: Path, target: PurePosixPath, credentials: Credentials) -> Iterator[tuple[Path, str, int]]:
+    """Leaves out the credentials in a directory. A file that the user has named is sent."""
     mode = source.stat().st_mode
     if stat.S_ISDIR(mode):
         for entry in sorted(source.iterdir()):
-            yield from walk(entry, target / entry.name)
+            if not credentials.include_target(entry):
+                yield from walk(entry, target / entry.name, credentials)
     elif stat.S_ISREG(mode):
         yield source, str(target), mode
     else:

@@ -66,16 +66,15 @@ class Context:
                 Path(draft).unlink(missing_ok=True)
 
 
-def root_folder() -> Path | None:
-    for base in (os.environ.get("XDG_CONFIG_HOME", ""), os.path.expanduser("~/.config")):
-        if os.path.isabs(base):
-            return Path(base, "slotkeeper")
-    return None
+def root_folders() -> list[Path]:
+    """Where contexts may be. Only the first folder is in use."""
+    bases = (os.environ.get("XDG_CONFIG_HOME", ""), os.path.expanduser("~/.config"))
+    return [Path(base, "slotkeeper") for base in bases if os.path.isabs(base)]
 
 
 def current_context() -> Context | None:
     """The context that SLOTKEEPER_CONTEXT names, or else the current one. None if neither is set."""
-    root, source = root_folder(), "SLOTKEEPER_CONTEXT"
+    root, source = next(iter(root_folders()), None), "SLOTKEEPER_CONTEXT"
     name = os.environ.get(source, "").strip()
     if not name and root:
         source = str(root / "current")

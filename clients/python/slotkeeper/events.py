@@ -12,7 +12,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from .servers import Server
-from .transport import PAUSE_MIN, Refused, Request, Retry, SlotkeeperError, Transport, parse_answer
+from .transport import PAUSE_MIN, Refused, Request, Retry, SlotkeeperError, Transport, parse_answer, retry_after
 from .values import JobRefs, event_names, given, ids_of
 
 # Seconds. A server writes a line at least every five.
@@ -120,7 +120,7 @@ class EventStream(Iterator[dict[str, Any]]):
                 self._resources = resources.pop_all()
                 return response
         except (OSError, HTTPException) as error:
-            return Retry(str(error) or type(error).__name__)
+            return retry_after(error)
 
 
 class Events(Transport):

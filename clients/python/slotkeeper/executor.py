@@ -238,7 +238,7 @@ class Executor(concurrent.futures.Executor):
                 options["dir"] = folder
                 files.remove(runner)
             else:
-                options["dir"] = Folder(options["dir"])
+                options["dir"] = Folder(options["dir"], self._client._credentials())
                 options["dir"].add(payload)
             self._client.submit(job_id, files=files, **options)
 

@@ -1,4 +1,4 @@
-"""Lists a local folder without what its ignore files name, and writes it as a tar stream.
+"""Lists a local folder without credentials and what its ignore files name, and writes it as a tar stream.
 
 The archive has no times and no owners, so equal content gives equal chunks. The times follow it.
 """
@@ -18,6 +18,7 @@ from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
 from .batches import INPUT_BYTES_MAX, INPUT_FILES_MAX, add_inputs, walk
+from .credentials import Credentials
 from .ignore import IGNORE_FILE, Rules, global_rules
 from .results import named
 
@@ -38,13 +39,17 @@ class Entry(NamedTuple):
 class Folder:
     """What is sent of a folder. Each directory comes before its entries."""
 
-    def __init__(self, folder: str | Path) -> None:
+    def __init__(self, folder: str | Path, credentials: Credentials) -> None:
         # `Path("")` is the current directory, which an unset variable must not send.
         if not os.path.isdir(folder):
             raise NotADirectoryError(f"`dir`: {os.fspath(folder)!r} is not a folder")
         self._top = Path(folder).resolve()
+        if credentials.include_target(self._top):
+            raise ValueError(f"`dir`: {self._top} holds Slotkeeper's credentials, which are never uploaded")
+        self._credentials = credentials
         self._skipped: list[str] = []
         self._ignored: list[str] = []
+        self._withheld: list[str] = []
         self._times_ns: dict[str, int] = {}
         self._added: dict[str, Path] = {}
         # As for git, the files above the folder count only within a repository.
@@ -55,6 +60,8 @@ class Folder:
         self.entries = list(islice(self._list("", rules), DIR_ENTRIES_MAX + 1))
         self._size = sum(entry.size for entry in self.entries)
         self._check_size()
+        if self._withheld:
+            logging.getLogger("slotkeeper").warning("`dir` leaves out Slotkeeper's credentials: %s", named(self._withheld))
         if self._ignored:
             logging.getLogger("slotkeeper").warning("`dir` leaves out what is ignored: %s", named(self._ignored))
 
@@ -68,6 +75,9 @@ class Folder:
                 continue
             if rules.ignores(source, stat.S_ISDIR(found.st_mode)):
                 self._ignored.append(prefix + name)
+                continue
+            if self._credentials.include(source, found):
+                self._withheld.append(prefix + name)
                 continue
             if stat.S_IFMT(found.st_mode) not in (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK):
                 self._skipped.append(prefix + name)
@@ -86,7 +96,7 @@ class Folder:
         self._check_size()
 
     def leave_out(self, secret_files: Collection[Path]) -> None:
-        """Colleagues can fetch the files of a task's working directory. The paths are resolved."""
+        """A secret goes only into its variable, and never onto a worker's disk. The paths are resolved."""
         found = [entry for entry in self.entries if self._top / entry.path in secret_files] if secret_files else []
         for entry in found:
             self.entries.remove(entry)
@@ -129,9 +139,10 @@ class Folder:
         parents = {entry.path.rpartition("/")[0] for entry in self.entries}
         leaves = [entry for entry in self.entries if entry.path not in taken and entry.path not in parents]
         files = [path for path, mode, _ in leaves if not stat.S_ISDIR(mode)]
+        files = [path for path in files if not self._credentials.include_target(self._top / path)]
         # The agent gives the files their times in this order, which is what `make` compares.
         files.sort(key=lambda path: self._times_ns[path])
-        add_inputs(inputs, (found for path in files for found in walk(self._top / path, PurePosixPath(path))))
+        add_inputs(inputs, (found for path in files for found in walk(self._top / path, PurePosixPath(path), self._credentials)))
         inputs += ({"path": f"{path}/.keep", "content": ""} for path, mode, _ in leaves if stat.S_ISDIR(mode))
 
     def chunks(self) -> Iterator[bytes]:

@@ -10,6 +10,7 @@ from urllib.parse import quote
 
 from .batches import Blocked, fit_warnings
 from .control import Control
+from .credentials import Credentials
 from .submission import Draft, Submission, draft_of, keep_secrets_out, warn_if_not_notified
 from .values import seconds, warn
 
@@ -37,7 +38,7 @@ def pipeline_path(pipeline: str | Pipeline) -> str:
     return f"/v1/pipelines/{quote(pipeline if isinstance(pipeline, str) else pipeline['pipeline_id'], safe='')}"
 
 
-def stage_drafts(stages: Stages, common: Mapping[str, Any]) -> dict[str, Draft]:
+def stage_drafts(credentials: Credentials, stages: Stages, common: Mapping[str, Any]) -> dict[str, Draft]:
     if not isinstance(stages, Mapping) or not stages:
         raise TypeError("`stages` maps the name of each stage to its options of `submit`")
 
@@ -46,7 +47,7 @@ def stage_drafts(stages: Stages, common: Mapping[str, Any]) -> dict[str, Draft]:
         options = {**common, **own}
         for key in {"env", "env_files"} & common.keys() & own.keys():
             options[key] = {**(common[key] or {}), **(own[key] or {})}
-        drafts[name] = draft_of(None, **options)
+        drafts[name] = draft_of(credentials, None, **options)
 
     keep_secrets_out(list(drafts.values()))
     return drafts
@@ -59,7 +60,7 @@ class Pipelines(Submission, Control):
         `stages` has the options of `submit` by the name of each stage. Dependencies and `input_from` may name earlier stages.
         The options in `common` apply to every stage that lacks them, and its `env` and `env_files` add to a stage's own.
         """
-        drafts = stage_drafts(stages, common)
+        drafts = stage_drafts(self._credentials(), stages, common)
         answer = self.request("POST", "/v1/pipelines", {"pipeline_id": pipeline_id, "stages": self._complete_stages(drafts)})
 
         told: set[str] = set()

@@ -7,6 +7,7 @@ import os
 import pickle
 import sys
 
+# The servers show a result with this prefix only to the job's owner and to operators.
 CALLS, OUTCOMES = ".slotkeeper-calls", ".slotkeeper-outcomes"
 
 

@@ -110,7 +110,7 @@ class Schedules(Pipelines):
         options.update(launcher=launcher, args=args, dir=dir, each_line=each_line, each_row=each_row)
         # The API takes the date of the whole schedule from the first stage.
         begin = date_text(options.pop("begin", None))
-        drafts = stage_drafts({"": {}} if stages is None else stages, options)
+        drafts = stage_drafts(self._credentials(), {"": {}} if stages is None else stages, options)
         first = next(iter(drafts.values()))
         first.body.update(given(begin=begin))
         if earlier := self._existing_schedule(schedule):
@@ -149,7 +149,7 @@ class Schedules(Pipelines):
         Only an operator can name another `owner`, who then gets the secrets and private variables too.
         """
         body, secrets = given(every=every, zone=zone, owner=owner), read_secrets(env_files)
-        folder, _ = read_sources(dir, None, None)
+        folder, _ = read_sources(self._credentials(), dir, None, None)
         if not (body or secrets or folder):
             raise TypeError("`set_schedule` needs an option to change")
 

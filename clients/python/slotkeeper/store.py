@@ -35,7 +35,7 @@ class Store(Transport):
             raise ValueError(f"{what} needs a store; give all servers the option `store`")
 
     def _upload_table(self, table: Table, queue: str | None, job_id: str | None) -> dict[str, str]:
-        """Its values may be private, so it belongs to the job's owner and not to the queue."""
+        """It belongs to the job's owner and not to the queue."""
         self._require_store("a task for each line or row")
         return {"dir_id": self._upload(table.chunks(), queue, access="owner", job_id=job_id), "format": table.format}
 
@@ -53,7 +53,7 @@ class Store(Transport):
         return uploaded
 
     def _upload(self, chunks: Iterable[bytes], queue: str | None, **members: object) -> str:
-        """Returns the `dir_id`. Sends only the chunks that the queue lacks."""
+        """Returns the `dir_id`. Sends only the chunks that the caller cannot name yet."""
         query = "" if queue is None else f"?{urlencode({'queue': queue})}"
         chunk_ids = []
         for chunk in chunks:

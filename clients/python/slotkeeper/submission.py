@@ -6,11 +6,13 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import date, timedelta
+from itertools import islice
 from pathlib import Path, PurePath
 from typing import Any, cast
 from urllib.parse import urlencode
 
-from .batches import Batch, fit_warnings, is_final, named_inputs, read_inputs
+from .batches import INPUT_FILES_MAX, Batch, add_inputs, fit_warnings, is_final, named_inputs
+from .credentials import Credentials
 from .env_files import EnvFiles, Secret, read_secrets, recorded_paths
 from .folder import Folder
 from .jobs import Job, Jobs, job_path
@@ -55,7 +57,7 @@ class Draft:
     inputs: list[dict[str, object]]
     launcher: str | None
     launch: dict[str, Any]
-    files: list[str | Path]
+    input_sources: list[Path]
     folder: Folder | None
     table: Table | None
     secrets: dict[str, Secret]
@@ -68,6 +70,7 @@ class Draft:
 
 
 def draft_of(
+    credentials: Credentials,
     job: JobRef | None,
     launcher: str | None = None,
     args: Sequence[Word] = (),
@@ -93,19 +96,22 @@ def draft_of(
     converted = given(**{name: convert(members.pop(name, None)) for name, convert in CONVERSIONS.items()})
     body = {"on_disconnect": {"keep_for": "10m"}, **converted, **members}
 
-    job_id, files = None if job is None else id_of(job), list(files)
-    inputs, secrets = read_inputs(files), read_secrets(env_files)
-    folder, table = read_sources(dir, each_line, each_row)
-    return Draft(job_id, options, private_env, body, inputs, launcher, launch, files, folder, table, secrets)
+    job_id = None if job is None else id_of(job)
+    # One more than the limit, so that `add_inputs` refuses a huge directory early.
+    found = list(islice(named_inputs(files, credentials), INPUT_FILES_MAX + 1))
+    inputs, sources = add_inputs([], found), [source for source, _, _ in found]
+    secrets = read_secrets(env_files)
+    folder, table = read_sources(credentials, dir, each_line, each_row)
+    return Draft(job_id, options, private_env, body, inputs, launcher, launch, sources, folder, table, secrets)
 
 
 def keep_secrets_out(drafts: Sequence[Draft]) -> None:
     """The upload of one stage can have the secret of another."""
     secret_files = {secret.path for draft in drafts for secret in draft.secrets.values()}
     for draft in drafts if secret_files else ():
-        for source, _, _ in named_inputs(draft.files):
+        for source in draft.input_sources:
             if source.resolve() in secret_files:
-                raise ValueError(f"`files` would send the secret {source}, and your colleagues could read it")
+                raise ValueError(f"`files` would send the secret {source}, which every backup would then contain")
         if draft.folder:
             draft.folder.leave_out(secret_files)
 
@@ -127,9 +133,9 @@ def launch_of(
 
 
 def read_sources(
-    dir: str | Path | Folder | None, each_line: Lines | None, each_row: Rows | None
+    credentials: Credentials, dir: str | Path | Folder | None, each_line: Lines | None, each_row: Rows | None
 ) -> tuple[Folder | None, Table | None]:
-    folder = dir if dir is None or isinstance(dir, Folder) else Folder(dir)
+    folder = dir if dir is None or isinstance(dir, Folder) else Folder(dir, credentials)
     for doubt in folder.doubts() if folder else ():
         warn(doubt)
 
@@ -208,7 +214,7 @@ class Submission(Jobs, Store):
         `notify` names the events to report, of "begin", "end" and "fail". Warns if the cluster has no receiver for them.
         With `private_env`, only the job's owner and operators see the values of `env`.
         `env_files` maps secret variables to the files that hold their values. `dir` is sent without those files.
-        `dir` is sent without `.git`, what git ignores, and what its `.slotkeeperignore` files name.
+        `dir` is sent without `.git`, Slotkeeper's credentials, what git ignores, and what its `.slotkeeperignore` files name.
         A task succeeds only once the store has a match of each of its `required_results`.
         `stop_grace` is the time between SIGTERM and SIGKILL, such as "2m". `signal`, such as "USR1@90s", goes to the
         first process so long before the time limit, and at the notice of a preemption or drain.
@@ -220,7 +226,7 @@ class Submission(Jobs, Store):
         if idempotency_key is not None and (job_id is not None or not idempotency_key):
             raise TypeError("`idempotency_key` must not be empty, and is for a job without `job_id`")
 
-        options = {
+        options: dict[str, Any] = {
             **given(queue=queue, priority=priority, name=name, begin=begin, notify=notify),
             **given(cpus=cpus, mem=mem, gpus=gpus, time=time, hold=hold or None, max_failures=max_failures),
             **given(array=array, input_from=input_from, after=after, after_any=after_any, after_failure=after_failure),
@@ -229,7 +235,8 @@ class Submission(Jobs, Store):
             **given(dir=dir, each_line=each_line, each_row=each_row, env_files=env_files),
             **members,
         }
-        draft = draft_of(job_id, launcher, args, command=command, env=env, private_env=private_env, files=files, **options)
+        options.update(command=command, env=env, private_env=private_env, files=files)
+        draft = draft_of(self._credentials(), job_id, launcher, args, **options)
         keep_secrets_out([draft])
 
         try:
@@ -266,13 +273,13 @@ class Submission(Jobs, Store):
         # Older servers know only `task`.
         chosen = given(tasks=indexes_text(task, "task")) if isinstance(task, Iterable) else given(task=task)
         body = given(**chosen, cpus=cpus, mem=mem, gpus=gpus, time=time)
-        folder, table = read_sources(dir, each_line, each_row)
+        folder, table = read_sources(self._credentials(), dir, each_line, each_row)
 
         queue = self.job(job_id)["queue"] if folder or table else None
         if folder:
             self._require_store("a new `dir`")
             folder.leave_out(recorded_paths(self.batch(job_id).get("env_files", {}).values()))
-            body["dir_id"] = self._upload(folder.chunks(), queue)
+            body["dir_id"] = self._upload(folder.chunks(), queue, job_id=id_of(job_id))
         if table:
             body["table"] = self._upload_table(table, queue, id_of(job_id))
 
@@ -301,7 +308,7 @@ class Submission(Jobs, Store):
         has_results = "results" in draft.body
         has_store = bool(folder or has_results) and self._has_store()
         if folder and has_store:
-            draft.body["dir_id"] = self._upload(folder.chunks(), queue)
+            draft.body["dir_id"] = self._upload(folder.chunks(), queue, job_id=draft.job_id)
         elif folder:
             folder.add_to(draft.inputs)
         if has_results and not has_store:

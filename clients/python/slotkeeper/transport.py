@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import http.client
+import ipaddress
 import json
 import os
 import random
@@ -18,6 +19,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from .context import Context, current_context, is_address
+from .credentials import Credentials
 from .keys import KeySequence
 from .servers import Server, Servers
 from .values import json_value, seconds
@@ -33,6 +35,8 @@ TOKEN_MAX = 4096
 PIECE_BYTES = 64 << 10
 # Seconds between a context's questions for the members, and for which a server may be silent at one.
 LEARN_PAUSE, LEARN_TIMEOUT = 3.0, 1.0
+# What OpenSSL's versions report for an answer in plain text.
+NOT_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 
 
 class SlotkeeperError(Exception):
@@ -74,13 +78,37 @@ class Retry:
 
     cause: str
     after: float = 0.0
+    # Whether the user must correct an option. Such a cause says more than that of any later try.
+    is_misconfigured: bool = False
 
 
-def parse_server(server: str, default_scheme: str) -> Server:
-    address = urlsplit(server if "://" in server else f"{default_scheme}://{server}")
+def retry_after(error: Exception) -> Retry:
+    cause = str(error) or type(error).__name__
+    if isinstance(error, ssl.SSLCertVerificationError):
+        advice = "the server's certificate is not trusted; name the cluster's CA with `tls_ca` or SLOTKEEPER_TLS_CA"
+    elif isinstance(error, ssl.SSLError) and getattr(error, "reason", None) in NOT_TLS:
+        advice = "the server does not speak TLS; to call it in plain text, with any token, write `http://` before its address"
+    else:
+        return Retry(cause)
+    return Retry(f"{advice} ({cause})", is_misconfigured=True)
+
+
+def is_loopback(host: str) -> bool:
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
+
+
+def parse_server(server: str, *, has_ca: bool = True, has_token: bool = True) -> Server:
+    """An address without a scheme means https with a CA, and also if a token would otherwise leave the machine in plain text."""
+    has_scheme = "://" in server
+    address = urlsplit(server if has_scheme else f"https://{server}")
     if address.scheme not in ("http", "https") or not address.hostname or address.path.strip("/"):
         raise ValueError(f"a server is HOST, HOST:PORT, http://HOST:PORT or https://HOST:PORT, not {server!r}")
-    return address.scheme, address.hostname, address.port or DEFAULT_PORT
+
+    needs_tls = has_ca or (has_token and not is_loopback(address.hostname))
+    return address.scheme if has_scheme or needs_tls else "http", address.hostname, address.port or DEFAULT_PORT
 
 
 def trust(ca_file: str | Path | None) -> ssl.SSLContext | None:
@@ -143,6 +171,18 @@ def checked_token(text: str, source: str) -> str:
     return token
 
 
+def find_token(token: str | None, token_file: str | Path | None) -> tuple[str | None, str | Path | None]:
+    """The token or its file, from the arguments or else from the variables."""
+    if token is not None and token_file is not None:
+        raise ValueError("give token or token_file, not both")
+    source = "`token`"
+    if token is None and token_file is None:
+        source = "SLOTKEEPER_TOKEN"
+        token_file = os.environ.get("SLOTKEEPER_TOKEN_FILE") or None
+        token = None if token_file else os.environ.get(source) or None
+    return None if token is None else checked_token(token, source), token_file
+
+
 def find_servers(named: str | Sequence[str] | None) -> tuple[Sequence[str], Context | None]:
     """A context applies only if no servers are named, so that its token goes to no other cluster."""
     if named is None:
@@ -169,6 +209,7 @@ class Transport:
         """`servers` is a list, or one text with commas. A call gives up after `timeout` seconds, plus its `wait`.
 
         Both files are read for each call. With `tls_ca`, the path of a PEM file, a server without a scheme means https.
+        With a token it does so too, unless it is on loopback.
         The defaults are SLOTKEEPER_TOKEN_FILE or else SLOTKEEPER_TOKEN, and SLOTKEEPER_TLS_CA or else SLOTKEEPER_TLS_CA_PEM.
 
         Without `servers` and SLOTKEEPER_SERVERS, the context of `slotkeeper login` applies. Only its CA is then trusted,
@@ -176,8 +217,9 @@ class Transport:
         """
         names, self._context = find_servers(servers)
         authorities = Authorities(self._context.ca_file if self._context else tls_ca or os.environ.get("SLOTKEEPER_TLS_CA"))
-        scheme = "https" if authorities.context() else "http"
-        if not (listed := [parse_server(name.strip(), scheme) for name in names]):
+        self._token, self._token_file = find_token(token, token_file)
+        has_ca, has_token = authorities.context() is not None, self._token is not None or self._token_file is not None
+        if not (listed := [parse_server(name.strip(), has_ca=has_ca, has_token=has_token) for name in names]):
             raise ValueError("there are no servers")
         self._servers = Servers(listed, authorities.connection, authorities.context)
         if self._context and (preferred := self._context.preferred()) in names:
@@ -188,23 +230,22 @@ class Transport:
         self._timeout = timeout
         self._failed_tries = 0
         self._learn_at = time.monotonic()
-        if token is not None and token_file is not None:
-            raise ValueError("give token or token_file, not both")
-        source = "`token`"
-        if token is None and token_file is None:
-            source = "SLOTKEEPER_TOKEN"
-            token_file = os.environ.get("SLOTKEEPER_TOKEN_FILE") or None
-            token = None if token_file else os.environ.get(source) or None
-        self._token, self._token_file = None if token is None else checked_token(token, source), token_file
-        if self._context and token is None and token_file is None:
+        if self._context and not has_token:
             # Fails now if the file is unusable.
             self._authorization()
 
-    def _authorization(self) -> dict[str, str]:
+    def _current_token(self) -> str | None:
         token = self._token if self._token_file is None else read_token(self._token_file)
         if token is None and self._context:
             token = read_token(self._context.token_file, must_be_private=True)
+        return token
+
+    def _authorization(self) -> dict[str, str]:
+        token = self._current_token()
         return {"authorization": f"Bearer {token}"} if token else {}
+
+    def _credentials(self) -> Credentials:
+        return Credentials(self._current_token(), self._token_file)
 
     def request(self, method: str, path: str, body: object = None, *, idempotency_key: str | None = None, wait: float = 0) -> Any:
         """Calls any JSON endpoint. `wait` is how many seconds the request asks the server to wait."""
@@ -247,6 +288,7 @@ class Transport:
         payload = body if body is None or isinstance(body, bytes) else json.dumps(body, default=json_value).encode()
         deadline, pause = time.monotonic() + self._timeout + wait, PAUSE_MIN
         tried: list[Server] = []
+        reported: tuple[Server, Retry] | None = None
         while True:
             server = self._servers.current
             timeout = min(TRY_TIMEOUT + wait, max(PAUSE_MIN, deadline - time.monotonic()))
@@ -259,6 +301,8 @@ class Transport:
                     self._learn_servers(self._context, server, authorization)
                 return answer
             tried.append(server)
+            if reported is None or not reported[1].is_misconfigured:
+                reported = server, answer
             self._servers.leave(server)
             self._failed_tries += 1
             if self._context and self._failed_tries >= len(self._servers.listed):
@@ -268,8 +312,8 @@ class Transport:
                     self._add_servers(self._context.servers())
             delay = answer.after + random.uniform(pause / 2, pause)
             if time.monotonic() + delay >= deadline:
-                _, host, port = server
-                raise Unavailable(f"{host}:{port}: {answer.cause}", key)
+                (_, host, port), failure = reported
+                raise Unavailable(f"{host}:{port}: {failure.cause}", key)
             time.sleep(delay)
             pause = min(PAUSE_MAX, 2 * pause)
 
@@ -285,7 +329,7 @@ class Transport:
             names = answer.get("servers") if isinstance(answer, dict) else None
             if not (isinstance(names, list) and names and all(map(is_address, names))):
                 return
-            servers = [parse_server(name, "https") for name in names]
+            servers = [parse_server(name) for name in names]
         except (Refused, ValueError):
             return
         self._servers.replace(servers)
@@ -294,7 +338,7 @@ class Transport:
     def _add_servers(self, names: Sequence[str]) -> None:
         """The known servers stay, because the file in a read-only folder is older than they are."""
         self._failed_tries, known = 0, self._servers.listed
-        if new := [server for name in names if (server := parse_server(name, "https")) not in known]:
+        if new := [server for name in names if (server := parse_server(name)) not in known]:
             self._servers.listed, self._servers.current = new + known, new[0]
 
     def _try_once(self, server: Server, request: Request, timeout: float, *, is_patient: bool) -> Any:
@@ -307,7 +351,7 @@ class Transport:
         except http.client.InvalidURL as error:
             raise ValueError(str(error)) from error
         except (OSError, http.client.HTTPException) as error:
-            return Retry(str(error) or type(error).__name__)
+            return retry_after(error)
         if response.status < 500:
             self._servers.note_answer(server, response.headers)
         return parse_answer(response, text)
