@@ -80,6 +80,10 @@ impl LocalDir {
             return Err(at(folder, "it is not a folder"));
         }
 
+        if own.are_at(&top) {
+            return Err(at(folder, "it holds Slotkeeper's credentials, which are never uploaded"));
+        }
+
         let rules = Rules::above(&top)?;
         let mut dir = Self {
             top: top.clone(),
@@ -307,6 +311,7 @@ mod tests {
         ];
         assert_eq!(dir.credentials, left_out.map(PathBuf::from));
         assert_eq!(dir.entries.iter().filter(|entry| entry.metadata.is_file()).count(), 6);
+        assert!(list(&top.path().join("backup/.config/slotkeeper/contexts")).is_err());
     }
 
     #[test]

@@ -30,12 +30,7 @@ pub(crate) fn add_entry(
     own: &OwnCredentials,
     files: &mut Vec<InputFile>,
 ) -> Result<(), Failure> {
-    if let Ok(path) = source.canonicalize()
-        && path.metadata().is_ok_and(|found| own.include(&path, &found))
-    {
-        return Ok(());
-    }
-    add(source, target, own, files)
+    if own.are_at(source) { Ok(()) } else { add(source, target, own, files) }
 }
 
 fn add(

@@ -25,6 +25,7 @@ impl OwnCredentials {
     pub fn of(credentials: &Credentials) -> Self {
         let places = [
             Contexts::of_user().map(|contexts| contexts.0),
+            std::env::home_dir().map(|home| home.join(".config/slotkeeper")),
             credentials.token_file().map(Path::to_owned),
             std::env::var_os("SLOTKEEPER_TOKEN_FILE").map(PathBuf::from),
         ];
@@ -32,8 +33,14 @@ impl OwnCredentials {
         Self { places, token: credentials.token() }
     }
 
-    /// `path` is canonical, except that its last part may be a link. Blocks.
-    pub fn include(&self, path: &Path, metadata: &Metadata) -> bool {
+    /// Whether `path` leads to credentials, or into a folder of them. Blocks.
+    pub fn are_at(&self, path: &Path) -> bool {
+        let Ok(real) = path.canonicalize() else { return false };
+        real.ancestors().any(|part| part.metadata().is_ok_and(|found| self.include(part, &found)))
+    }
+
+    /// For an entry of a folder that is known to be none of them. Blocks.
+    pub(super) fn include(&self, path: &Path, metadata: &Metadata) -> bool {
         if self.places.iter().any(|place| path.starts_with(place)) {
             return true;
         }
