@@ -19,6 +19,7 @@ mod moving;
 mod older_copy;
 mod output;
 mod pools;
+mod privacy;
 mod readme;
 mod replacement;
 mod replica_differs;

@@ -144,3 +144,24 @@ async fn a_vanished_worker_is_replaced_and_a_restored_copy_ends_none_until_it_is
     eventually("the copy has replaced the orphan", async || workers().len() == 1 && workers() != original)
         .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_operator_learns_of_a_missing_work_user_before_a_worker_starts() {
+    let mut secured = Secured::start().await;
+    let provider = |more: &str| {
+        format!(
+            "[providers.engine]\nkind = 'docker'\nhost = 'unix:///nonexistent'\nimage = 'slotkeeper'\n\
+             env = {{SLOTKEEPER_ALLOW_COMMANDS = 'true'{more}}}"
+        )
+    };
+    configure(&mut secured, &provider(", SLOTKEEPER_WORK_USER = '10001:10001'")).await;
+    secured.run(ADMIN, "pools put earlier --provider engine --max 1");
+    assert!(!secured.run(ADMIN, "status").contains("pool_needs_work_user"));
+
+    configure(&mut secured, &provider("")).await;
+    assert!(refusal(&secured, "pools put later --provider engine --max 1").contains("SLOTKEEPER_WORK_USER"));
+    eventually("the alarm names the pool", async || {
+        secured.run(ADMIN, "status").contains("new workers of pool `earlier` will not start")
+    })
+    .await;
+}

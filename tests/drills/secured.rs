@@ -134,6 +134,7 @@ impl Secured {
         command
             .env("SLOTKEEPER_TOKEN", token)
             .env("SLOTKEEPER_TLS_CA", self.files.join("ca.pem"))
+            .env("SLOTKEEPER_WORK_USER", crate::process::own_user())
             .env("SLOTKEEPER_TIMEOUT", "60s");
         command
     }

@@ -27,7 +27,7 @@ pub async fn replace_leader(secured: &mut Secured) -> usize {
     secured.cluster.leader().await
 }
 
-async fn agent(secured: &Secured, id: &str, config: &str) -> Running {
+pub async fn agent(secured: &Secured, id: &str, config: &str) -> Running {
     let file = secured.files.join(format!("{id}.toml"));
     let work = secured.cluster.folder().join(id);
     std::fs::write(

@@ -35,6 +35,8 @@ fn a_process_gets_the_limits_of_its_slot_and_its_cgroup_goes_with_it() {
     let (cpu, memory) = (cgroup_of(&pid, "cpu"), cgroup_of(&pid, "memory"));
     assert_eq!(first_of(&cpu, ["cpu.cfs_quota_us", "cpu.max"]), "25000", "{}", site.read("agent.log"));
     assert_eq!(first_of(&memory, ["memory.limit_in_bytes", "memory.max"]), (48 << 20).to_string());
+    let pids_max = fs::read_to_string(format!("{}/pids.max", cgroup_of(&pid, "pids"))).unwrap();
+    assert!(pids_max.trim().parse().is_ok_and(|count| (1_024..=65_536).contains(&count)), "{pids_max}");
     until("the start is confirmed", || site.ask(&["allocations", "list"])[0]["state"] == "active");
     drop(agent);
     let agent = site.agent(&[]);

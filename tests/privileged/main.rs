@@ -30,6 +30,7 @@ mod limits;
 mod loop_device;
 mod lying_write;
 mod other_users;
+mod owners;
 mod power_cut;
 mod private_network;
 mod proof;

@@ -170,7 +170,7 @@ impl Site {
     }
 
     fn agent_line(id: &str) -> String {
-        format!("agent --id {id} --allow-commands --isolation off")
+        format!("agent --id {id} --allow-commands --isolation off --work-user {}", crate::process::own_user())
     }
 
     fn worker(&self, id: &str) -> Value {

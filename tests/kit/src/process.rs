@@ -17,6 +17,11 @@ pub fn slotkeeper(arguments: &[&str]) -> Command {
     apart(program::word(), arguments)
 }
 
+/// The value of `--work-user` that lets an agent with a token run work as the user of the tests.
+pub fn own_user() -> String {
+    format!("{}:{}", rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw())
+}
+
 /// A command for any program, without the `SLOTKEEPER_*` variables, proxies and logins of the user who runs
 /// the tests.
 pub fn apart(program: impl AsRef<OsStr>, arguments: &[&str]) -> Command {
