@@ -94,7 +94,8 @@ impl Client {
     }
 
     /// Stores a folder without `.git`, what git ignores, what its `.slotkeeperignore` files name, and
-    /// Slotkeeper's own credentials. Returns the `dir_id`, which a batch or a request in `queue` must name within an hour.
+    /// Slotkeeper's own credentials. Returns the `dir_id`, which a batch or a request in `queue` must name
+    /// within an hour.
     ///
     /// # Errors
     /// See [`ClientError`]. A folder that cannot be read, or is too large, is `Unsendable`.

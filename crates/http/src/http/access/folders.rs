@@ -1,7 +1,7 @@
 //! Who may use an uploaded folder (ADR 43).
 //!
-//! Colleagues see the id of a job's folder, so the id alone opens nothing. On a cluster with tokens, the id of
-//! each new folder is bound to its owner.
+//! Colleagues see the id of a job's folder, so the id alone opens nothing. On a cluster with tokens, the id
+//! of each new folder is bound to its owner.
 
 use slotkeeper_api::flink;
 use slotkeeper_api::launch_terms::LaunchTerms;
@@ -21,7 +21,8 @@ pub(crate) fn are_private(app: &App) -> bool {
     app.security.auth != AuthMode::Off && app.state().feature_level() >= FeatureLevel::FIVE
 }
 
-/// The folder that a request of `job` names. A private id needs no store, so a service can recover without one.
+/// The folder that a request of `job` names. A private id needs no store, so a service can recover without
+/// one.
 pub(crate) async fn named_by(
     app: &App,
     actor: &Actor,

@@ -35,7 +35,8 @@ impl OwnersTokens {
             return true;
         }
 
-        // An expired token counts, so that a short-lived one can start a service. Revoking it ends the access.
+        // An expired token counts, so that a short-lived one can start a service. Revoking it ends the
+        // access.
         let gives_access = |token: &Token| {
             let has_queue = match &token.access {
                 Access::Tenant(own) => own.iter().any(|own| state.is_within_queue(queue, own)),

@@ -1,8 +1,9 @@
 //! The folders of `--dir` in the store. Each queue has its own, so no tenant learns what another has.
 //!
 //! The owners in a queue share equal chunks. But a chunk's id alone must open nothing, and must not confirm a
-//! guess of its content. So the store keeps a *receipt* for each chunk that a tenant sends: a private folder of
-//! only that chunk, which expires as any unused folder does. Without it, the tenant must send the chunk again.
+//! guess of its content. So the store keeps a *receipt* for each chunk that a tenant sends: a private folder
+//! of only that chunk, which expires as any unused folder does. Without it, the tenant must send the chunk
+//! again.
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};

@@ -39,9 +39,9 @@ pub(super) fn creation_in(prefix: &str) -> Option<LogicalTime> {
     prefix.rsplit_once('@')?.1.split_once('-')?.0.parse().ok().map(LogicalTime)
 }
 
-/// Whether the stored results of a process include files that its owner has uploaded. Agents up to 0.7.0 stored
-/// such files, and their warning is the only record of that. A long path may have cut its wording off, so
-/// this excludes the one other warning that begins with a path.
+/// Whether the stored results of a process include files that its owner has uploaded. Agents up to 0.7.0
+/// stored such files, and their warning is the only record of that. A long path may have cut its wording off,
+/// so this excludes the one other warning that begins with a path.
 pub(super) fn has_uploaded_files(process: &Process) -> bool {
     process.warnings.iter().any(|warning| warning.starts_with('`') && !warning.contains("` lacks results of"))
 }

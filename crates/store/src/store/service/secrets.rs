@@ -1,7 +1,7 @@
 //! The secrets of jobs. The store keeps each as a folder that only its owner can use (ADR 43).
 //!
-//! The chunk of a secret begins with a prefix that only the servers can compute, so its id confirms no guess of
-//! the value.
+//! The chunk of a secret begins with a prefix that only the servers can compute, so its id confirms no guess
+//! of the value.
 
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::secrets::SECRET_BYTES_MAX;
