@@ -2,15 +2,12 @@
 
 from harness import Fleet, Security, wait_for, write_toml
 
-WORK_USER = "61001:61002"
-
 
 class SecuredCluster:
     def __init__(self, sandbox):
         self.sandbox, self.folder = sandbox, sandbox.folder
-        self.folder.chmod(0o755)
         options = ["--audit-log", self.folder / "audit.log", "--store", self.folder / "store", "--store-size", "32MiB"]
-        self.fleet = Fleet(sandbox, security=Security.FILES, work_user=None, server_options=options)
+        self.fleet = Fleet(sandbox, security=Security.FILES, server_options=options)
         self.fleet.api("/v1/settings", "PATCH", {"heartbeat_timeout": "2m"})
         self.fleet.api("/v1/queues/team", "PUT", {})
         self.user = self.tenant("team")
@@ -19,7 +16,7 @@ class SecuredCluster:
         return self.fleet.caller_with(self.fleet.create_token(name, "--role", "tenant", "--queue", queue, "--user", user or name))
 
     def launcher(self):
-        return {"any_command": True, "user": WORK_USER}
+        return {"any_command": True}
 
     def agent(self, name="agent", launchers=None, program=(), **keys):
         keys = {"address": "127.0.0.1", "slots": 4, "total_profile": "cpu=4,heap=8GiB", "on_exit": "keep"} | keys

@@ -20,7 +20,7 @@ class Invited(Fleet):
 
     def worker(self, name, *options, prefix=(), **keys):
         """Unlike `start_agent`, this gives the agent no credentials, and does not expect it to register."""
-        own = {"id": name, "work_dir": self.folder / name, "work_user": self.work_user}
+        own = {"id": name, "work_dir": self.folder / name}
         file = write_toml(self.folder / f"{name}.toml", own | AGENT | keys)
         return self.sandbox.start(name, [*prefix, PROGRAM, "agent", "--config", file, *options])
 

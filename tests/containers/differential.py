@@ -50,7 +50,7 @@ def copied(lab, job, path="."):
 
 
 def test_ordinary_work_behaves_as_at_home(lab):
-    lab.agent(is_packaged=True, on_exit="stop")
+    lab.agent(launchers={"box": lab.launcher(user=WORK_USER)}, is_packaged=True, on_exit="stop")
     project = lab.folder / "project"
     project.mkdir()
     os.chown(project, UID, GID)
@@ -110,7 +110,7 @@ def test_usual_images_behave_as_under_podman(lab):
     podman += ["run", "-q", "--rm", "--network=host", "--tls-verify=false", "--authfile", lab.registry.auth_file]
     podman += ["--user", WORK_USER, "--ulimit=host"]
     for runtime in ("crun", "runc"):
-        lab.agent(runtime, is_packaged=True, container_runtime=runtime)
+        lab.agent(runtime, {"box": lab.launcher(user=WORK_USER)}, is_packaged=True, container_runtime=runtime)
 
     for name, (settings, words) in SHAPES.items():
         image = lab.registry.push(f"team/{name}:1", [lab.base, FILES], **settings)

@@ -8,7 +8,7 @@ import time
 
 from harness import TOP, start_dev, wait_for
 from hub import Hub
-from lab import WORK_USER
+from lab import DEFAULT_USERS
 from registry import ARCHITECTURE, PASSWORD, Registry, debian_layer, entry, layer
 
 
@@ -29,10 +29,9 @@ def test_a_container_has_its_image_and_all_that_a_process_has(lab):
         done = lab.user.run("run", *on, "--image", lab.image)
         assert done.stdout == "/app default\n", done.stderr
         assert lab.prints("echo $A $B $SECRET; cat ~/cached", *on, "--env", "B=job") == "image job canary\nmodel"
-        identity = lab.prints("id -u; whoami >/dev/null; test -s $SLOTKEEPER_TOKEN_FILE; touch /out/file /bin/new", *on)
-        assert identity == WORK_USER.split(":")[0]
+        identity = lab.prints("id -u; id -g; whoami >/dev/null; test -s $SLOTKEEPER_TOKEN_FILE; touch /out/file /bin/new", *on)
         written = (lab.folder / "out/file").stat()
-        assert f"{written.st_uid}:{written.st_gid}" == WORK_USER
+        assert identity == f"{written.st_uid}\n{written.st_gid}" and written.st_uid in DEFAULT_USERS
         closed = f"test ! -e /bin/new; test ! -e {lab.folder}/secret; if touch /data/x; then exit 1; fi"
         assert lab.prints(f"{closed}; grep CapEff /proc/self/status", *on).endswith("0" * 16)
         assert [lab.attempt(script, *on).returncode for script in ("exit 42", "kill -SEGV $$")] == [42, 139]
@@ -50,6 +49,17 @@ def test_a_container_has_its_image_and_all_that_a_process_has(lab):
     lab.user.cli("submit", "lost", "--image", lab.image, "--stdout", "/log", "--", "true")
     assert "would be lost" in lab.user.run("wait", "job", "lost").stderr
     assert "the image lacks it" in lab.user.run("run", "--image", lab.image, "--", "python3").stderr
+
+
+def test_the_containers_of_two_owners_share_an_image_but_no_user(lab):
+    lab.agent(is_packaged=True)
+    lab.submit("hers", "sleep 600", "--private-env", "--env", "KEY=canary")
+    lab.wait_for_task("hers")
+    look = ["run", "--image", lab.image, "--", "sh", "-c", "id -u; grep -sho 'KEY=canar[y]' /proc/[0-9]*/environ; true"]
+
+    own, *seen = lab.user.output("exec", "hers", *look[3:]).split()
+    (other,) = lab.tenant("colleague").output(*look).split()
+    assert seen and own != other and int(other) in DEFAULT_USERS
 
 
 def test_an_images_own_command_takes_options_and_loses_no_result(lab):

@@ -14,9 +14,12 @@ import time
 
 from harness import PATIENCE_SECONDS, Slotkeeper, wait_for
 from registry import Registry, base_layer
-from secured import WORK_USER, SecuredCluster
+from secured import SecuredCluster
 
 AGENT_ID = 61000
+# For a launcher whose user must be known in advance.
+WORK_USER = "61001:61002"
+DEFAULT_USERS = range(1879048192, 2147352576)
 PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 
 
@@ -28,8 +31,8 @@ class Lab(SecuredCluster):
         self.image = self.registry.push("team/base:1", [self.base])
 
     def launcher(self, **keys):
-        """One that may pull the private images, and runs them as another user."""
-        own = {"any_command": True, "images": [f"{self.registry.host}/team/*"], "user": WORK_USER}
+        """One that may pull the private images."""
+        own = {"any_command": True, "images": [f"{self.registry.host}/team/*"]}
         own |= {"registry_auth_file": self.registry.auth_file, "registry_ca_file": self.registry.ca}
         return {key: value for key, value in (own | keys).items() if value is not None}
 
@@ -40,7 +43,8 @@ class Lab(SecuredCluster):
     def as_packaged(self, work_dir):
         """The program with the user, capabilities and umask of the systemd units."""
         work_dir.mkdir(mode=0o751)
-        for path in (work_dir, self.fleet.secrets, self.fleet.ca, self.registry.ca):
+        (token := self.fleet.secrets / f"{work_dir.name}.token").touch(0o600)
+        for path in (work_dir, token, self.fleet.secrets, self.fleet.ca, self.registry.ca):
             os.chown(path, AGENT_ID, AGENT_ID)
         program = shutil.copy(self.fleet.program, f"{work_dir}.program")
         rights = [f"--{kind}-caps=+chown,+kill,+setgid,+setuid" for kind in ("inh", "ambient")]
