@@ -6,7 +6,9 @@ import shlex
 import socket
 import subprocess
 from pathlib import Path
+from urllib.error import HTTPError
 
+import pytest
 from harness import TARGET, TOP, free_ports, http, wait_for
 from images import gpus
 from lab import Terminal
@@ -22,11 +24,12 @@ def runs(word):
 
 def test_a_terminal_has_its_size_signals_and_status_in_a_process_and_in_a_container(lab):
     lab.agent()
+    uid = lab.prints("id -u")
     for options in ([], ["--image", lab.image]):
         shell = Terminal(lab.sandbox, lab.through_follower().command("shell", "--mem", "64M", *options))
         shell.expect("ends with this shell, or after 1h")
         shell.type("echo size=$(stty size) $(test -c $(tty) && id -u)\n")
-        shell.expect("size=31 101 61001")
+        shell.expect(f"size=31 101 {uid}")
         shell.resize(40, 120)
         shell.type("until [ \"$(stty size)\" = '40 120' ]; do sleep 0.1; done; echo re''sized; sleep 701\n")
         shell.expect("resized")
@@ -111,12 +114,13 @@ def test_the_notebook_of_the_manual_runs_pytorch_with_loader_workers_on_a_share_
     lab.agent(**gpus(lab))
     image = pytorch_image(lab)
     page = (TOP / "docs/interactive.md").read_text().split("## A notebook")[1].split("```")[1]
-    page = re.sub(r"--image \S+", f"--image {image}", page.replace("\\\n", ""))
+    page = re.sub(r"--image \S+", f"--image {image}", page.replace("\\\n", "")).replace("$HOME", str(lab.folder))
+    subprocess.run(["sh", "-ec", page.split("slotkeeper submit")[0].removeprefix("sh")], check=True)
+    token = (lab.folder / "jupyter.token").read_text().strip()
     submit, logs, forward = (shlex.split(line, comments=True)[1:] for line in page.splitlines() if line.startswith("slotkeeper"))
     lab.user.cli(*submit)
-    token = wait_for(
-        "the address", lambda: re.search(r"token=(\w+)", lab.user.run(*(w for w in logs if w != "--follow")).stdout), 900
-    )[1]
+    colleague, logs = lab.tenant("colleague"), [word for word in logs if word != "--follow"]
+    wait_for("the address", lambda: "is running at" in colleague.run(*logs).stdout, 900)
     assert int(subprocess.check_output(["du", "-sm", lab.folder / "agent/images"]).split()[0]) > 1024
     with lab.forwarded(forward[1], forward[2].split(":")[1], lab.through_follower()) as port:
         cell = (
@@ -126,6 +130,11 @@ def test_the_notebook_of_the_manual_runs_pytorch_with_loader_workers_on_a_share_
         )
         client = [PYTORCH / "bin/python", Path(__file__).with_name("notebook.py"), str(port), token, cell]
         assert subprocess.check_output(client, text=True, timeout=600).split() == ["40000000", "True"]
+        with pytest.raises(HTTPError, match="403"):
+            http(f"http://127.0.0.1:{port}/api/kernels")
+    assert token not in colleague.output(*logs) + colleague.output("logs", "notebook") + colleague.output(
+        "jobs", "get", "notebook"
+    )
 
 
 def test_flink_ui_reaches_a_container_of_another_user_through_an_agent_without_root(lab):
