@@ -112,7 +112,7 @@ class Slotkeeper(Cluster):
         # The users may be unable to read the folder of the build.
         program = str(shutil.copy(PROGRAM, lab.folder / "slotkeeper"))
         options = ["--profile", profile]
-        self.fleet = Fleet(lab, work_user=None, server_options=options, host=LOGIN, machines=lab.machines, program=program)
+        self.fleet = Fleet(lab, server_options=options, host=LOGIN, machines=lab.machines, program=program)
         self.path = f"{lab.folder}/bin:{lab.folder}:/usr/bin"
         self.admin("slurm", "install", lab.folder / "bin")
         self.admin("settings", "set", "heartbeat_timeout=60s", "keep_for=10m")
