@@ -9,7 +9,7 @@ import time
 from pathlib import Path
 
 from cluster import BARE_PROGRAM, cluster, run
-from harness import PROGRAM, WORK_USER, Fleet, Sandbox
+from harness import PROGRAM, Fleet, Sandbox
 
 TRUE = "/bin/true"
 # The package has the server, the worker and the client in one process, and no journal.
@@ -91,10 +91,10 @@ def secured(tasks: int, slots: int) -> float:
 
 
 def guide_cluster(sandbox: Sandbox, slots: int) -> tuple[Fleet, list[str]]:
-    """As docs/first-cluster.md sets it up: TLS, a tenant's token, and a work user. Also returns the tenant's command."""
+    """As in docs/first-cluster.md: TLS, a tenant's token, and a user for each owner. Also returns the tenant's command."""
     fleet = Fleet(sandbox)
     fleet.start_agent("worker", ["--allow-commands", "--isolation", "required", *agent_size(slots)], ["env", "-i", PROGRAM])
     alice = [*fleet.add_person("alice", "research").env, PROGRAM]
 
-    batch_seconds(alice, "warm", slots, ("--", "sh", "-c", f'[ "$(id -un)" = {WORK_USER} ]'))
+    batch_seconds(alice, "warm", slots, ("--", "sh", "-c", '[ "$USER" = "slotkeeper-work-$(id -u)" ]'))
     return fleet, alice

@@ -48,7 +48,7 @@ class Hosts(FlinkFleet):
 
         self.write_configuration(flink)
         options = ["--config", self.folder / "server.toml"]
-        super().__init__(sandbox, flink.home, machines=machines, server_options=options)
+        super().__init__(sandbox, flink.home, machines=machines, work_user=WORK_USER, server_options=options)
         self.api("/v1/settings", "PATCH", {"preemption": "on", "reclaim": "any"})
 
         for name in AGENTS:
