@@ -17,7 +17,7 @@ const MODULES: [(&str, &[&str]); 16] = [
     ("solver", &["scheduler"]),
     ("autoscaler", &["domain", "scheduler"]),
     ("api", &["domain", "scheduler"]),
-    ("client", &["api", "dns", "files", "sync", "tls"]),
+    ("client", &["api", "dns", "files", "sockets", "sync", "tls"]),
     ("background", &["clock"]),
     ("telemetry", &["sync"]),
     ("storage", &["codec", "sync"]),

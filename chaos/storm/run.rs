@@ -38,7 +38,7 @@ const LEADER_CHANGES_MIN: usize = 2;
 const COMPLETED_MIN: usize = 2_000;
 const COMPLETED_IN_FAULT_MIN: usize = 300;
 /// Snapshots are frequent, so that new and lagging servers receive one.
-const SERVER_OPTIONS: [&str; 4] = ["--log", "info", "--snapshot-interval", "500"];
+const SERVER_OPTIONS: [&str; 6] = ["--auth", "off", "--log", "info", "--snapshot-interval", "500"];
 /// How long nothing happens after the last fault, and how many terms may begin meanwhile.
 const CALM: Duration = Duration::from_secs(10);
 const TERMS_IN_CALM_MAX: u64 = 3;

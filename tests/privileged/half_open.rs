@@ -69,7 +69,7 @@ async fn the_leader_and_some_clients_vanish(network: &PrivateNetwork) {
     let _turn = turn().await;
     let ground = Ground { host: HOST.to_owned(), namespaces: Some(network.name.clone()) };
     let binary = Path::new(env!("CARGO_BIN_EXE_slotkeeper"));
-    let cluster = Cluster::start_on(ground, binary, 3, &[]).await;
+    let cluster = Cluster::start_on(ground, binary, 3, &["--auth", "off"]).await;
     let mut caller = Caller::new(&cluster.api_addrs(), 0);
     let offer = json!({"task_manager_id": "tm", "session_id": "s", "address": "a:1", "slots": 1});
     must(&mut caller, ("POST", "/v1/task-managers"), "before", &offer).await;

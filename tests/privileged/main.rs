@@ -29,6 +29,7 @@ mod killed_at_start;
 mod limits;
 mod loop_device;
 mod lying_write;
+mod open_doors;
 mod other_users;
 mod owners;
 mod power_cut;

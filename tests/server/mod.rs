@@ -13,6 +13,7 @@ mod freezing;
 mod hosts;
 mod launchers;
 mod machines;
+mod open_doors;
 mod ordinary_input;
 mod output;
 mod own_strategy;

@@ -76,7 +76,7 @@ class StandIn(ThreadingHTTPServer):
 
     def tokens(self, form: dict) -> tuple[int, dict]:
         if (form["client_id"], form.get("client_secret")) != (CLIENT_ID, self.behaviour.client_secret):
-            return 401, {"error": "invalid_client", "error_description": "The client's secret is missing or wrong."}
+            return 401, {"error": "invalid_client", "error_description": f"The client's secret is missing or wrong: {form}"}
         self.polls += 1
         if self.polls == 1:
             return self.behaviour.pending_status, {"error": "authorization_pending"}

@@ -40,6 +40,16 @@ def test_a_user_signs_in_with_a_browser_runs_a_job_and_opens_the_dashboard(site,
         expect(page.locator("main")).to_contain_text("succeeded")
 
 
+def test_the_leader_logs_a_user_in_with_the_secret_of_a_confidential_client(site):
+    name, _ = site.add_user("research")
+    client = site.add_client(publicClient=False, secret="client-password")
+    settings = site.fleet.api("/v1/sso")["settings"]
+    site.fleet.api("/v1/sso", "PUT", settings | {"client_id": client, "client_secret": "client-password"})
+
+    assert "client-password" not in str(site.fleet.api("/v1/sso/login"))
+    assert whoami(site.login(name))["name"] == name
+
+
 def test_a_login_lasts_a_day_and_the_next_one_reuses_its_context(site):
     name, _ = site.add_user("research")
     person = site.login(name)

@@ -78,6 +78,21 @@ def test_a_missing_option_is_named(fleet, rsa_key):
         assert "secret is missing" in refused_login(fleet)
 
 
+def test_no_answer_has_the_secret_even_if_the_provider_quotes_it(fleet, rsa_key):
+    with configured(fleet, "Google", rsa_key) as stand_in:
+        stand_in.claims, _ = claims_of("Google", unique("user"))
+        settings = fleet.api("/v1/sso")["settings"]
+        assert "SECRET" not in f"{settings} {fleet.api('/v1/sso/login')}"
+
+        # A script can change the settings that it has read.
+        fleet.api("/v1/sso", "PUT", settings)
+        login(fleet)
+
+        fleet.api("/v1/sso", "PUT", settings | {"client_secret": "mistyped"})
+        refusal = refused_login(fleet)
+        assert "<hidden>" in refusal and "mistyped" not in refusal
+
+
 def test_google_admits_no_account_outside_the_domain(fleet, rsa_key):
     with configured(fleet, "Google", rsa_key) as stand_in:
         stand_in.claims = {"sub": "1", "email": "private@example.org"}

@@ -39,7 +39,8 @@ pub struct SsoSettings {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(max_length = 65_536)]
     pub ca_pem: Option<String>,
-    /// For a provider that requires one. Any client of the servers can read it. It needs feature level 7.
+    /// For a provider that requires one. Answers have `<hidden>` in its place, and a request with that text keeps
+    /// the secret. It needs feature level 7.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(max_length = 1_024)]
     pub client_secret: Option<String>,
@@ -107,15 +108,56 @@ pub struct SsoProvider {
     pub scope: String,
     /// The CAs of the provider; null is those of the system.
     pub ca_pem: Option<String>,
-    /// The secret of the client, if it has one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub client_secret: Option<String>,
+    /// Whether the client has a secret. The device flow then goes through `/v1/sso/device`.
+    #[serde(default)]
+    pub has_client_secret: bool,
     /// It replaces the device endpoint that the provider lists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub device_endpoint: Option<String>,
     /// Whether a login may have an `access_token`. Servers before release 0.7 refuse one.
     #[serde(default)]
     pub takes_access_token: bool,
+}
+
+/// The provider's codes for one device flow, as in RFC 8628.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct DeviceCodes {
+    /// The code with which the client asks for the tokens.
+    pub device_code: String,
+    /// The code that the user confirms.
+    pub user_code: String,
+    /// The page on which the user confirms it.
+    // The alias is Google's name.
+    #[serde(alias = "verification_url")]
+    pub verification_uri: String,
+    /// That page, with the code filled in.
+    pub verification_uri_complete: Option<String>,
+    /// The seconds for which the codes are valid.
+    pub expires_in: u32,
+    /// The seconds between two requests for the tokens; null is 5.
+    pub interval: Option<u32>,
+}
+
+/// Asks whether the user has confirmed the code.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DevicePoll {
+    /// The `device_code` from the start of the flow.
+    #[schema(max_length = 131_072)]
+    pub device_code: String,
+}
+
+/// The provider's tokens, or why it gives none.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct DeviceTokens {
+    /// The ID token for `POST /v1/sso/login`.
+    pub id_token: Option<String>,
+    /// The access token for `POST /v1/sso/login`.
+    pub access_token: Option<String>,
+    /// A code of RFC 8628. After `authorization_pending` or `slow_down`, ask again.
+    pub error: Option<String>,
+    /// The provider's words for the error.
+    pub error_description: Option<String>,
 }
 
 /// Exchanges an ID token for a login of one day.

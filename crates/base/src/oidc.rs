@@ -1,4 +1,5 @@
-//! Requests to an OpenID Connect provider. Servers read its keys, and `login --sso` runs its device flow.
+//! Requests to an OpenID Connect provider. Servers read its keys. `login --sso` runs its device flow, or
+//! the leader does if the client has a secret.
 
 use std::time::Duration;
 
@@ -30,6 +31,8 @@ pub enum OidcError {
         "the identity provider does not list an endpoint for the device flow; if it has one, name it with `sso set --device-endpoint`"
     )]
     NoDeviceFlow,
+    #[error("the identity provider has refused the login: {0}")]
+    Refused(String),
 }
 
 /// The provider's configuration.
@@ -59,8 +62,7 @@ pub struct IdentityProvider {
 }
 
 fn is_loopback(url: &Url) -> bool {
-    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|address| address.is_loopback())
+    url.host_str().is_some_and(crate::sockets::is_loopback)
 }
 
 fn checked_url(text: &str) -> Result<Url, OidcError> {
@@ -113,10 +115,58 @@ impl IdentityProvider {
     ) -> Result<T, OidcError> {
         read_json(url, self.client.get(checked_url(url)?).bearer_auth(access_token)).await
     }
+}
 
-    /// `T` must also fit the provider's errors, which have the status 400 or 401.
-    pub async fn post<T: DeserializeOwned>(&self, url: &str, form: &[(&str, &str)]) -> Result<T, OidcError> {
-        read_json(url, self.client.post(checked_url(url)?).form(form)).await
+/// The two requests of OAuth's device flow (RFC 8628).
+pub struct DeviceFlow<'a> {
+    provider: IdentityProvider,
+    endpoints: Discovery,
+    client_id: &'a str,
+    client_secret: Option<&'a str>,
+}
+
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Started<T> {
+    Refused { error: String, error_description: Option<String> },
+    Granted(T),
+}
+
+impl<'a> DeviceFlow<'a> {
+    pub async fn discover(
+        provider: IdentityProvider,
+        client_id: &'a str,
+        client_secret: Option<&'a str>,
+    ) -> Result<Self, OidcError> {
+        Ok(Self { endpoints: provider.discover().await?, provider, client_id, client_secret })
+    }
+
+    /// Asks for the codes. `endpoint` replaces the one that the provider lists.
+    pub async fn start<T: DeserializeOwned>(
+        &self,
+        endpoint: Option<&str>,
+        scope: &str,
+    ) -> Result<T, OidcError> {
+        match self.post(self.endpoints.device_endpoint(endpoint)?, &[("scope", scope)]).await? {
+            Started::Granted(codes) => Ok(codes),
+            Started::Refused { error, error_description } => {
+                Err(OidcError::Refused(printable(&error_description.unwrap_or(error))))
+            }
+        }
+    }
+
+    /// Asks once for the tokens. `T` must also fit the provider's errors, which have the status 400 or 401.
+    pub async fn poll<T: DeserializeOwned>(&self, device_code: &str) -> Result<T, OidcError> {
+        let fields =
+            [("grant_type", "urn:ietf:params:oauth:grant-type:device_code"), ("device_code", device_code)];
+        self.post(&self.endpoints.token_endpoint, &fields).await
+    }
+
+    async fn post<T: DeserializeOwned>(&self, url: &str, fields: &[(&str, &str)]) -> Result<T, OidcError> {
+        let mut form = fields.to_vec();
+        form.push(("client_id", self.client_id));
+        form.extend(self.client_secret.map(|secret| ("client_secret", secret)));
+        read_json(url, self.provider.client.post(checked_url(url)?).form(&form)).await
     }
 }
 

@@ -19,8 +19,8 @@ use crate::cli::output::printer::{Output, Printer};
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Global options")]
 pub(super) struct GlobalOptions {
-    /// Server addresses, as HOST:PORT, http://HOST:PORT or https://HOST:PORT; any server accepts any request
-    /// [default: those of the context or of `dev`, or 127.0.0.1:7400]
+    /// Server addresses, as HOST:PORT, http://HOST:PORT or https://HOST:PORT; with a token, HOST:PORT beyond
+    /// loopback means https [default: those of the context or of `dev`, or 127.0.0.1:7400]
     #[arg(long, global = true, env = "SLOTKEEPER_SERVERS", value_name = "SERVER,...", value_delimiter = ',')]
     pub(super) servers: Vec<String>,
     /// Output format

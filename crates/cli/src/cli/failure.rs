@@ -129,7 +129,7 @@ fn unavailable_hint(last: &TryFailure) -> &'static str {
              if the cluster has a new CA, log in again"
         }
         TryFailure::Connect { problem, .. } if problem.contains("corrupt message") => {
-            "this server may not use TLS; try `http://`"
+            "with a token or a CA, an address without a scheme means `https://`"
         }
         _ => OTHER_SERVERS,
     }

@@ -390,10 +390,25 @@ pub(super) fn network_failure(server: &str, error: &ExchangeError) -> RetryableF
     let problem = root_cause(error);
     match error {
         ExchangeError::Network(error) if error.is_connect() => {
-            retryable(Failure::Connect { server, problem }, false)
+            retryable(Failure::Connect { server, problem: explained(problem) }, false)
         }
         ExchangeError::Network(error) if error.is_timeout() => retryable(Failure::Timeout { server }, true),
         _ => retryable(Failure::Broken { server, problem }, true),
+    }
+}
+
+/// Adds the likely cause to the words of the TLS library. It is part of the error, so that logs have it too.
+fn explained(problem: String) -> String {
+    if problem.contains("UnknownIssuer") {
+        format!(
+            "{problem}; this client does not know the server's CA, so name it with `--tls-ca` or SLOTKEEPER_TLS_CA"
+        )
+    } else if problem.contains("corrupt message") {
+        format!(
+            "{problem}; the server seems to have no TLS, so write `http://` if a token may travel in plain text"
+        )
+    } else {
+        problem
     }
 }
 

@@ -256,11 +256,20 @@ impl Client {
         to: String,
     ) -> Result<ServerIndex, ClientError> {
         tries.redirections += 1;
-        let known = self.servers().redirected(&to, self.shared.configured);
+        let known =
+            if self.may_learn(&to) { self.servers().redirected(&to, self.shared.configured) } else { None };
         match known {
             Some(server) if tries.redirections <= REDIRECTIONS_MAX => Ok(server),
             _ => Err(tries.unreadable(Failure::Redirection { server: from.to_owned(), location: to })),
         }
+    }
+
+    /// Whether the client may use a normalized address that a server has named. A server on loopback must not
+    /// send the token across the network in plain text, unless the user has written `http://`.
+    pub(super) fn may_learn(&self, address: &str) -> bool {
+        let Some(plain) = address.strip_prefix("http://") else { return true };
+        !self.credentials().needs_tls(plain)
+            || self.options.servers.iter().any(|server| server.trim_start().starts_with("http://"))
     }
 
     fn record_metadata(&self, server: ServerIndex, metadata: ResponseMetadata) {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use slotkeeper_api::tokens::{Secret, SecretError};
+use slotkeeper_base::sockets::is_loopback;
 use slotkeeper_base::tls::{Authorities, TlsError};
 
 /// A token or CA that cannot be used.
@@ -67,7 +68,7 @@ impl Credentials {
         Ok(credentials)
     }
 
-    /// Sets the token.
+    /// Sets the token. An address beyond loopback without a scheme then means `https`.
     #[must_use]
     pub fn with_token(self, token: Secret) -> Self {
         Self { token: Some(Arc::new(Mutex::new(token))), token_file: None, ..self }
@@ -115,10 +116,16 @@ impl Credentials {
     /// `address` with the scheme that it means.
     #[doc(hidden)] // Internal.
     pub fn with_scheme(&self, address: &str) -> String {
-        match self.authorities.is_some() && !address.contains("://") {
-            true => format!("https://{}", address.trim()),
-            false => address.to_owned(),
+        if !address.contains("://") && self.needs_tls(address.trim().trim_end_matches('/')) {
+            return format!("https://{}", address.trim());
         }
+        address.to_owned()
+    }
+
+    /// Whether `HOST:PORT` means `https`. A token leaves the machine in plain text only if the user writes
+    /// `http://`.
+    pub(super) fn needs_tls(&self, address: &str) -> bool {
+        self.authorities.is_some() || (self.token.is_some() && !is_loopback(address))
     }
 }
 

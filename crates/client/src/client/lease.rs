@@ -81,7 +81,7 @@ impl Client {
             let Some(members) = named.borrow_and_update().clone() else { continue };
             let members =
                 members.iter().flat_map(|member| normalized_address(&format!("{scheme}://{member}")));
-            let mut members: Vec<String> = members.collect();
+            let mut members: Vec<String> = members.filter(|member| self.may_learn(member)).collect();
             let first_members = first_members.get_or_insert_with(|| members.clone());
             if !first_members.iter().any(|member| given.contains(member)) {
                 return;

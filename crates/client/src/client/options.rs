@@ -26,7 +26,8 @@ const TRY_TIMEOUT_LEAST: Duration = Duration::from_millis(500);
 #[derive(Debug, Clone)]
 pub struct ClientOptions {
     /// The servers, each `http://HOST:PORT`, `HOST:PORT` or `HOST`; at least one. Any replica serves any
-    /// call.
+    /// call. Without a scheme, an address means `https` if the client has CAs, or if it has a token and the
+    /// address is beyond loopback.
     pub servers: Vec<String>,
     /// How long a connection may take to open. Default 1 s.
     pub connect_timeout: Duration,

@@ -1,7 +1,7 @@
 //! Client calls for single sign-on.
 
 use slotkeeper_api::invitations::InvitationAccepted;
-use slotkeeper_api::sso::{Sso, SsoLogin, SsoProvider, SsoSettings};
+use slotkeeper_api::sso::{DeviceCodes, DevicePoll, DeviceTokens, Sso, SsoLogin, SsoProvider, SsoSettings};
 
 use super::request::{Method, Request, Target};
 use super::{Client, ClientError};
@@ -25,6 +25,17 @@ impl Client {
     #[doc(hidden)] // Internal.
     pub async fn sso_provider(&self) -> Result<SsoProvider, ClientError> {
         self.call(Request::new(Method::Get, Target::new(&["v1", "sso", "login"])?)).await
+    }
+
+    #[doc(hidden)] // Internal.
+    pub async fn start_device_flow(&self) -> Result<DeviceCodes, ClientError> {
+        self.call(Request::new(Method::Post, Target::new(&["v1", "sso", "device"])?).unkeyed()).await
+    }
+
+    #[doc(hidden)] // Internal.
+    pub async fn poll_device_flow(&self, request: &DevicePoll) -> Result<DeviceTokens, ClientError> {
+        let target = Target::new(&["v1", "sso", "device", "token"])?;
+        self.call(Request::new(Method::Post, target).with_body(request)?.unkeyed()).await
     }
 
     #[doc(hidden)] // Internal.

@@ -233,6 +233,20 @@ impl Autoscaling {
         Ok(())
     }
 
+    /// The addresses that the provider has `configured`, or else those of the members.
+    fn servers_for_workers(&self, configured: &[String]) -> Vec<String> {
+        let members = self.cluster.picture().members.into_iter().map(|member| member.api_addr);
+        let mut servers = if configured.is_empty() { members.collect() } else { configured.to_vec() };
+
+        // With its token, a worker would read a bare address as `https`.
+        if self.security.tls.is_none() && self.security.auth != AuthMode::Off {
+            for server in servers.iter_mut().filter(|server| !server.contains("://")) {
+                server.insert_str(0, "http://");
+            }
+        }
+        servers
+    }
+
     fn record(&self, election: &str, key: &str) -> Option<Arc<str>> {
         let (election, key) = (election.parse::<ElectionName>().ok()?, key.parse::<RecordKey>().ok()?);
         Some(self.replica.read().elections().get(&election)?.records.get(&key)?.value.clone())
@@ -270,11 +284,9 @@ impl Autoscaling {
         match &call.action {
             Action::Start(id) => {
                 let worker = self.replica.read().pools().workers().get(id).cloned();
-                let members = self.cluster.picture().members.into_iter().map(|member| member.api_addr);
-                let servers = if servers.is_empty() { members.collect() } else { servers.clone() };
                 if let Some(worker) = worker {
                     self.check_devices(id)?;
-                    let mut spec = worker_spec(id, &worker, &servers);
+                    let mut spec = worker_spec(id, &worker, &self.servers_for_workers(servers));
                     self.add_credentials(id, &mut spec).await?;
                     provider.start(&mark, &spec).await?;
                 }

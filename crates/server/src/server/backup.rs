@@ -213,9 +213,12 @@ fn restore_state(options: &RestoreOptions, backup: &Replica) -> Result<Contents,
         restored => {
             let restored = restored?;
             // Otherwise the server of a secured cluster would start as an open one.
+            let unwritable = |error| BackupError::Unreadable { path: options.data_dir.clone(), error };
+            if !restored.read().tokens().all().is_empty() {
+                super::exposure::mark_secured(&options.data_dir).map_err(unwritable)?;
+            }
             if !restored.read().invitations().is_empty() {
-                let marked = super::own_ca::OwnCa::in_data_dir(&options.data_dir).mark_needed();
-                marked.map_err(|error| BackupError::Unreadable { path: options.data_dir.clone(), error })?;
+                super::own_ca::OwnCa::in_data_dir(&options.data_dir).mark_needed().map_err(unwritable)?;
             }
             Ok(contents(&restored))
         }

@@ -263,7 +263,8 @@ fn cluster_start(
     match (peers.is_empty(), join) {
         (true, None) => Ok(ClusterStart::Existing),
         (true, Some(address)) => {
-            host_and_port(&address).map_err(|problem| refused("--join", problem))?;
+            host_and_port(address.strip_prefix("http://").unwrap_or(&address))
+                .map_err(|problem| refused("--join", problem))?;
             Ok(ClusterStart::Join(address))
         }
         (false, Some(_)) => {

@@ -14,12 +14,15 @@ mod task_managers;
 mod workers;
 
 use std::fmt;
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use slotkeeper_agent::agent::{AgentHandle, Launcher};
+use slotkeeper_base::sockets;
 use slotkeeper_client::client::dev::SERVERS;
 use slotkeeper_model::domain::{ClusterId, Name};
 use slotkeeper_provider::provider::Provider;
@@ -149,6 +152,8 @@ impl Dev {
     ) -> Result<Self, ServerError> {
         let (data_dir, temporary) = folder(options)?;
         extensions.store.has_default = true;
+        let runs_commands = flink_home.is_some() || !launchers.is_empty();
+        extensions.security.serves_only_own_user = runs_commands && sockets::TELLS_USERS;
         // The servers of an earlier release shared this folder.
         let shared_store = data_dir.join(slotkeeper_raft::storage::STORE_FOLDER);
         if shared_store.exists() {
@@ -243,7 +248,9 @@ fn folder(options: &DevOptions) -> Result<(PathBuf, Option<TempDir>), ServerErro
             Ok((path.clone(), None))
         }
         None => {
-            let temporary = tempfile::Builder::new().prefix("slotkeeper-dev-").tempdir().map_err(refused)?;
+            let mut private = tempfile::Builder::new();
+            private.prefix("slotkeeper-dev-").permissions(Permissions::from_mode(0o700));
+            let temporary = private.tempdir().map_err(refused)?;
             Ok((temporary.path().to_owned(), Some(temporary)))
         }
     }

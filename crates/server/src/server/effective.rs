@@ -17,9 +17,11 @@ pub fn configuration(options: ServerOptions, mut extensions: Extensions) -> Resu
     if let Some(Err(problem)) = invitation.as_ref().filter(|_| !has_ca && !invitations.init) {
         return Err(super::invited::unusable_invitation(problem));
     }
-    if security.tls_cert.is_none() && (has_ca || invitations.init || invitation.is_some()) {
+    let gets_ca = security.tls_cert.is_none() && (has_ca || invitations.init || invitation.is_some());
+    if gets_ca {
         security.auth.get_or_insert(slotkeeper_http::http::AuthMode::Required);
     }
+    super::exposure::check(&config, &security, gets_ca)?;
     let loaded = security.load(&config, &super::run::system_deps().clock)?;
     security.credentials(&loaded)?;
     (security.auth, security.audit_log) =

@@ -11,6 +11,7 @@ use slotkeeper_api::tokens::Secret;
 use slotkeeper_base::clock::Clock;
 use slotkeeper_base::files::write_private;
 use slotkeeper_base::logging;
+use slotkeeper_base::sockets::is_loopback;
 use slotkeeper_client::client::{Client, ClientError, ConnectError};
 use slotkeeper_http::http::AuthMode;
 use slotkeeper_model::domain::token::Access;
@@ -25,7 +26,7 @@ use super::exit::ServerError;
 use super::own_ca::OwnCa;
 use super::replacing::sentence;
 use super::security::SecurityOptions;
-use super::values::{self, DurationText, host_and_port};
+use super::values::{self, DurationText};
 use super::{ServerOptions, backup, text_file};
 
 /// The keys of [`InvitationOptions`] in the configuration file.
@@ -106,11 +107,6 @@ fn other_cluster(data_dir: &Path) -> ServerError {
         data_dir.display()
     );
     refused("the invitation", problem).into()
-}
-
-fn is_loopback(address: &str) -> bool {
-    let host = host_and_port(address).map_or("", |(host, _)| host).trim_matches(['[', ']']);
-    host.parse::<std::net::IpAddr>().map_or(host == "localhost", |address| address.is_loopback())
 }
 
 impl InvitationOptions {

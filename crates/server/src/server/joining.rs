@@ -70,7 +70,10 @@ pub(super) fn finish(
     let clock = deps.clock.clone();
     let random = deps.random.clone();
     let client_deps = ClientDeps::new(move || clock.now(), move || random());
-    let client = Client::with_credentials(ClientOptions::new([api_addr]), client_deps, credentials.clone())
+    // This server knows whether its own port has TLS.
+    let scheme = if credentials.authorities().is_some() { "https" } else { "http" };
+    let options = ClientOptions::new([format!("{scheme}://{api_addr}")]);
+    let client = Client::with_credentials(options, client_deps, credentials.clone())
         .map_err(|error| ServerError::Unavailable(error.to_string()))?;
     let learner = place.is_none().then_some(node_id);
     let replacement = place.map(|place| Replacement::new(client.clone(), node_id, place)).transpose()?;

@@ -19,6 +19,7 @@ mod directory_watch;
 mod divergence_check;
 pub mod effective;
 pub mod exit;
+mod exposure;
 mod extensions;
 mod former_member;
 mod invariant_checker;

@@ -43,7 +43,7 @@ use super::open_files;
 use super::options::ProfileOption;
 use super::probes::Probes;
 use super::replacing::Place;
-use super::{directory_watch, panic_hook, space_watch};
+use super::{directory_watch, exposure, panic_hook, space_watch};
 use crate::server::Extensions;
 
 /// The ports of a node, taken before anything else, so that a port that is in use shows at once.
@@ -157,6 +157,7 @@ impl Node {
 
         let api_addr = config.api.advertised_on(api.local_addr().map_err(unavailable)?.port());
         let peer_addr = config.peer.advertised_on(port_of(&peer.address().map_err(unavailable)?));
+        exposure::check(&config, &extensions.security, extensions.invitations.ca.is_some())?;
         let data_dir = open_data_dir(&config, &deps).await?;
         let (replica, metrics, place) = (Replica::new(), Metrics::new(), config.replace.map(Place::of));
         let (security, issuer) =
@@ -169,7 +170,7 @@ impl Node {
         let bootstrap = bootstrap(&config, (&deps, &credentials), addresses, &place)?;
         let consensus_options = consensus_options(&config, &deps, &data_dir, addresses, peer, bootstrap);
         let options = http_options(&config);
-        let unsettled = (&api, &metrics, (&options, &*security));
+        let unsettled = (&api, &metrics, (&options, &security));
         let consensus =
             start_consensus((consensus_options, extensions.has_moved), &replica, &config.start, unsettled)
                 .await?;
@@ -362,7 +363,7 @@ async fn start_consensus(
     (mut options, has_moved): (ConsensusOptions, bool),
     replica: &Replica,
     start: &ClusterStart,
-    (api, metrics, http): (&TcpListener, &Metrics, (&HttpOptions, &Security)),
+    (api, metrics, http): (&TcpListener, &Metrics, (&HttpOptions, &Arc<Security>)),
 ) -> Result<Consensus, ServerError> {
     let (reason, told) = watch::channel(waits_for(start, &options.data_dir));
     options.bootstrap = joining::telling(options.bootstrap, reason);

@@ -66,7 +66,8 @@ pub struct ServerOptions {
     #[arg(long, env = "SLOTKEEPER_INITIAL_CLUSTER", value_name = "PEER,PEER,...", value_delimiter = ',')]
     #[serde(deserialize_with = "values::optional_list")]
     pub initial_cluster: Option<Vec<String>>,
-    /// Join a running cluster as a learner, through this API address
+    /// Join a running cluster as a learner, through this API address; write http://HOST:PORT to send the
+    /// token without TLS
     #[arg(long, env = "SLOTKEEPER_JOIN", value_name = "HOST:PORT")]
     pub join: Option<String>,
     /// Lost member to replace once this server has caught up

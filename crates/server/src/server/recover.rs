@@ -94,6 +94,13 @@ pub fn run_with_damage(options: &RecoverOptions) -> Result<Result<Recovered, Rec
         Err(error) => return Ok(Err(error)),
     };
 
+    if log.has_tokens {
+        super::exposure::mark_secured(&options.data_dir).map_err(|error| ConfigError::Option {
+            option: "--data-dir",
+            problem: format!("it is recovered, but cannot be written: {error}"),
+        })?;
+    }
+
     let ca = options.from.iter().map(|from| OwnCa::in_data_dir(from)).find(OwnCa::exists);
     if let Some(ca) = ca {
         ca.copy_to(&OwnCa::in_data_dir(&options.data_dir)).map_err(|error| ConfigError::Option {

@@ -10,6 +10,7 @@ use serde::de::value::{Error, StrDeserializer};
 use serde::{Deserialize, Serialize};
 use slotkeeper_base::clock::Clock;
 use slotkeeper_base::logging;
+use slotkeeper_base::sockets::is_loopback;
 use slotkeeper_base::tls::{ServerTls, TlsFiles, TlsMode};
 use slotkeeper_client::client::{Credentials, read_token};
 use slotkeeper_http::http::{AuditLog, AuthMode, CREDENTIAL_TTL, Security};
@@ -17,7 +18,7 @@ use slotkeeper_raft::telemetry::Metrics;
 
 use super::config::{ConfigError, ServerConfig};
 use super::own_ca::Issuer;
-use super::{InvitationOptions, text_file, values};
+use super::{InvitationOptions, exposure, text_file, values};
 
 const RELOAD_EVERY: Duration = Duration::from_secs(1);
 
@@ -41,8 +42,8 @@ pub(super) const KEYS: [&str; 10] = [
 #[serde(default)]
 #[non_exhaustive]
 pub struct SecurityOptions {
-    /// Whether requests need a token; `permissive` checks those that are sent [default: required with
-    /// --admin-token-file, otherwise off]
+    /// Whether requests need a token; `permissive` checks those that are sent [default: required with a token
+    /// file, otherwise off; to found an open cluster beyond loopback, write `off`]
     #[arg(long, env = "SLOTKEEPER_AUTH", value_name = "MODE", value_parser = one_of::<AuthMode>(["off", "permissive", "required"]))]
     pub auth: Option<AuthMode>,
     /// File whose text, 32 to 256 random characters, is an admin token on this server; it turns the bootstrap
@@ -83,6 +84,10 @@ pub struct SecurityOptions {
     /// plain text [default: require]
     #[arg(long, env = "SLOTKEEPER_TLS_MODE", value_name = "MODE", value_parser = one_of::<TlsMode>(["allow", "prefer", "require"]))]
     pub tls_mode: Option<TlsMode>,
+    /// Set by a development cluster that runs commands.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub(super) serves_only_own_user: bool,
 }
 
 fn one_of<T: DeserializeOwned + Clone + Send + Sync + 'static>(
@@ -113,12 +118,14 @@ impl SecurityOptions {
             tls_public_cert: self.tls_public_cert.or(file.tls_public_cert),
             tls_public_key: self.tls_public_key.or(file.tls_public_key),
             tls_mode: self.tls_mode.or(file.tls_mode),
+            ..self
         })
     }
 
     /// An operator that gives an admin token does not expect an open server.
-    fn auth_mode(&self) -> AuthMode {
-        self.auth.unwrap_or(if self.admin_token_file.is_some() { AuthMode::Required } else { AuthMode::Off })
+    pub(super) fn auth_mode(&self) -> AuthMode {
+        let has_token = self.admin_token_file.is_some() || self.join_token_file.is_some();
+        self.auth.unwrap_or(if has_token { AuthMode::Required } else { AuthMode::Off })
     }
 
     /// Where the audit log goes.
@@ -134,12 +141,12 @@ impl SecurityOptions {
         clock: &Arc<dyn Clock>,
     ) -> Result<Security, ConfigError> {
         let mut security = Security::new(self.auth_mode(), self.load_tls(config, clock)?.map(Arc::new));
-        let is_loopback = |listen: &str| {
-            listen
-                .parse::<std::net::SocketAddr>()
-                .map_or(listen.starts_with("localhost:"), |address| address.ip().is_loopback())
-        };
-        security.is_exposed = !is_loopback(&config.api.listen) || !is_loopback(&config.peer.listen);
+        security.is_exposed = exposure::network_address(config).is_some();
+        security.serves_only_own_user = self.serves_only_own_user;
+        if security.auth != AuthMode::Required && is_loopback(&config.api.listen) {
+            security.local_api_addr = Some(config.api.advertise.clone());
+        }
+
         let folder =
             self.audit_log.as_deref().and_then(Path::parent).filter(|folder| !folder.as_os_str().is_empty());
         if let Some(folder) = folder.filter(|folder| !folder.is_dir() && *folder != config.data_dir) {

@@ -29,8 +29,7 @@ pub(crate) struct Set {
     /// The id of a public client that may use the device flow
     #[arg(long, value_name = "ID")]
     client_id: String,
-    /// The client's secret, for a provider that requires one in the device flow; anyone who reaches a server can
-    /// read it
+    /// The client's secret, for a provider that requires one in the device flow; it stays on the servers
     #[arg(long, value_name = "SECRET")]
     client_secret: Option<String>,
     /// The URL at which the device flow starts [default: the one that the provider lists]

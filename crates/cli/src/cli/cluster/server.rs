@@ -31,10 +31,10 @@ pub(crate) struct DevVerb {
     /// Flink installation that the TaskManagers offer to `flink apply` and `flink up`
     #[arg(long, env = "SLOTKEEPER_FLINK_HOME", value_name = "DIR")]
     flink_home: Option<PathBuf>,
-    /// Add a launcher, as in `'sh=sh -c'`; may be repeated. Every user of this machine can then run it as you
+    /// Add a launcher, as in `'sh=sh -c'`; may be repeated. On Linux, the cluster then serves only your Unix user
     #[arg(long = "launcher", value_name = "NAME=COMMAND", value_parser = launcher)]
     launchers: Vec<(Name, Launcher)>,
-    /// Let jobs run any command. Every user of this machine can then run commands as you
+    /// Let jobs run any command. On Linux, the cluster then serves only your Unix user
     #[arg(long)]
     allow_commands: bool,
     #[command(flatten)]

@@ -7,6 +7,7 @@ use std::process::Stdio;
 use std::sync::{Arc, Mutex};
 
 use futures::FutureExt as _;
+use slotkeeper_base::sockets;
 use slotkeeper_base::sync::locked;
 use slotkeeper_client::client::Client;
 use slotkeeper_server::server::signals::StopSignals;
@@ -18,6 +19,7 @@ use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 
 const SIGN_IN: &str = "/sign-in/";
+const FORBIDDEN: &[u8] = b"HTTP/1.1 403 Forbidden\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
 const FIRST_BYTES_MAX: usize = 16 << 10;
 
 /// Open the dashboard in a signed-in browser, until Ctrl-C
@@ -92,10 +94,23 @@ async fn serve(
         let is_first = locked(&code).take_if(is_given).is_some();
         return browser.write_all(sign_in_page(is_first, &client).as_bytes()).await;
     }
+    if client.credentials().token().is_none() && !is_own_request(&browser, &head)? {
+        return browser.write_all(FORBIDDEN).await;
+    }
+
     let mut server = client.open_connection().await?;
     server.write_all(&first).await?;
     server.flush().await?;
     tokio::io::copy_bidirectional(&mut browser, &mut server).await.map(drop)
+}
+
+/// A cluster without tokens would take the request of another user or web site for one of this user.
+fn is_own_request(browser: &TcpStream, head: &str) -> std::io::Result<bool> {
+    let mut headers = head.lines().filter_map(|line| line.split_once(':'));
+    let host = headers.find(|(name, _)| name.eq_ignore_ascii_case("host"));
+    let is_own_user =
+        !sockets::TELLS_USERS || sockets::is_own_user(browser.peer_addr()?, browser.local_addr()?);
+    Ok(is_own_user && host.is_some_and(|(_, host)| sockets::is_loopback(host.trim())))
 }
 
 fn sign_in_page(is_first: bool, client: &Client) -> String {

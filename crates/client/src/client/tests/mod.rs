@@ -2,6 +2,7 @@
 
 mod lane;
 mod leader;
+mod plain_text;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};

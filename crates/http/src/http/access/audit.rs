@@ -37,6 +37,8 @@ const PATH_CHARS_MAX: usize = 400;
 /// The writes that agents and jobs repeat while nothing changes.
 const ROUTINE: &[&str] = &[
     "/v1/jobs/{job_id}/heartbeat",
+    "/v1/sso/device",
+    "/v1/sso/device/token",
     "/v1/task-managers/{id}/answers/{number}",
     "/v1/task-managers/{id}/heartbeat",
     "/v1/task-managers/{id}/kept-jobs",

@@ -17,13 +17,15 @@ mod work_tokens;
 
 use std::sync::{Arc, PoisonError, RwLock};
 
-use axum::extract::FromRequestParts;
+use axum::extract::{FromRequestParts, Request};
 use axum::http::request::Parts;
+use axum::http::{HeaderValue, header};
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::jobs::DEFAULT_QUEUE;
 use slotkeeper_api::launch::Launch;
 use slotkeeper_api::launchers::is_set_by_cluster;
 use slotkeeper_api::tokens::Secret;
+use slotkeeper_base::sockets::{host_in, is_loopback};
 use slotkeeper_base::tls::ServerTls;
 use slotkeeper_model::domain::election::ElectionName;
 use slotkeeper_model::domain::token::{Access, Token, TokenHash};
@@ -50,8 +52,8 @@ pub enum AuthMode {
 }
 
 pub const CREDENTIAL_TTL: std::time::Duration = std::time::Duration::from_secs(90 * 86_400);
-/// Stands for the value of a private variable.
-const HIDDEN: &str = "<hidden>";
+/// Stands for a value that the caller may not see.
+pub(crate) const HIDDEN: &str = "<hidden>";
 
 /// The security settings of one server. The default is an open server.
 #[derive(Default)]
@@ -61,6 +63,11 @@ pub struct Security {
     pub audit: Option<AuditLog>,
     /// Whether a port is bound beyond loopback.
     pub is_exposed: bool,
+    /// The advertised API address of a server that serves loopback without tokens. Such a server refuses
+    /// requests for other hosts.
+    pub local_api_addr: Option<String>,
+    /// Whether the server refuses the connections of other Unix users.
+    pub serves_only_own_user: bool,
     /// The key of a CA that `--init` has made. The server then renews its own certificate.
     pub ca_key_pem: Option<String>,
     pub credential_ttl: Option<std::time::Duration>,
@@ -87,6 +94,26 @@ impl Security {
 
     pub(crate) fn is_open_to_network(&self) -> bool {
         self.is_exposed && self.auth != AuthMode::Required
+    }
+
+    /// A web page can make its own name resolve to loopback, and the browser then sends that name as the host.
+    pub(crate) fn serves_host(&self, host: &[u8]) -> bool {
+        let Some(own) = &self.local_api_addr else { return true };
+        let is_local = |host| is_loopback(host) || host_in(host).eq_ignore_ascii_case(host_in(own));
+        host == own.as_bytes() || str::from_utf8(host).is_ok_and(is_local)
+    }
+
+    /// HTTP/2 and proxies name the host in the URI, and not in the header.
+    pub(crate) fn check_host(&self, request: &Request) -> Result<(), Refusal> {
+        let in_uri = request.uri().authority().map(|authority| authority.as_str().as_bytes());
+        let in_header = request.headers().get(header::HOST).map(HeaderValue::as_bytes);
+        if in_uri.into_iter().chain(in_header).all(|host| self.serves_host(host)) {
+            return Ok(());
+        }
+
+        let detail =
+            "a server on loopback without tokens refuses other host names; use 127.0.0.1 or localhost";
+        Err(Refusal::new(ProblemCode::CrossSiteRequest, detail))
     }
 
     /// Makes `secret` an admin token on this server, in the place of the former one.

@@ -174,9 +174,9 @@ impl FastPath<'_> {
 
             let rest = &self.unanswered[self.in_flight_bytes..];
             let request = match request::parse(rest, &self.app.options) {
-                Parsed::Complete(request) => request,
+                Parsed::Complete(request) if self.app.security.serves_host(request.host) => request,
                 Parsed::Partial => return NextRequest::Partial,
-                Parsed::NeedsHyper => return NextRequest::NeedsHyper,
+                Parsed::Complete(_) | Parsed::NeedsHyper => return NextRequest::NeedsHyper,
             };
             let bytes = request.length;
             self.confirms_pipelining |= request.offers_pipelining;

@@ -33,6 +33,7 @@ pub(super) struct Request<'a> {
     pub(super) method: &'a str,
     pub(super) path: &'a str,
     pub(super) target: Target<'a>,
+    pub(super) host: &'a [u8],
     /// The raw idempotency key.
     pub(super) key: Option<&'a [u8]>,
     pub(super) authorization: Option<&'a [u8]>,
@@ -92,11 +93,12 @@ fn parse_after_head<'a>(
     }
 
     let Some(body) = bytes.get(head_bytes..length) else { return Some(Parsed::Partial) };
-    let HeaderValues { key, authorization, trace, offers_pipelining, .. } = values;
+    let HeaderValues { host, key, authorization, trace, offers_pipelining, .. } = values;
     Some(Parsed::Complete(Request {
         method,
         path,
         target,
+        host,
         key,
         authorization,
         trace,
@@ -148,6 +150,7 @@ impl<'a> Target<'a> {
 
 /// The values of the headers that the fast path uses.
 struct HeaderValues<'a> {
+    host: &'a [u8],
     body_bytes: usize,
     key: Option<&'a [u8]>,
     authorization: Option<&'a [u8]>,
@@ -163,12 +166,14 @@ impl<'a> HeaderValues<'a> {
         let mut authorization = None;
         let mut trace = None;
         let mut offers_pipelining = false;
-        let mut hosts = 0;
+        let mut host = None;
 
         for Header { name, value } in headers {
             let is = |known: &str| name.eq_ignore_ascii_case(known);
             if is("host") {
-                hosts += 1;
+                if host.replace(*value).is_some() {
+                    return None;
+                }
             } else if is("content-length") {
                 if length.replace(length_of(value)?).is_some() {
                     return None;
@@ -202,7 +207,8 @@ impl<'a> HeaderValues<'a> {
             }
         }
 
-        (hosts == 1).then_some(Self {
+        Some(Self {
+            host: host?,
             body_bytes: length.unwrap_or(0),
             key,
             authorization,

@@ -46,6 +46,7 @@ mod schedules;
 mod secrets;
 pub(crate) mod settings;
 mod sso;
+mod sso_device;
 pub mod store;
 pub mod streams;
 mod submission;
@@ -104,6 +105,7 @@ pub(super) fn routes() -> impl Iterator<Item = Route> {
         secrets::routes(),
         settings::routes(),
         sso::routes(),
+        sso_device::routes(),
         store::routes(),
         streams::routes(),
         flink_ui::routes(),

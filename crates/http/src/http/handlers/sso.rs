@@ -14,6 +14,7 @@ use slotkeeper_model::domain::{ExtendedCommand, FeatureLevel, LogicalTime, Name,
 use slotkeeper_raft::leader::Request;
 
 use crate::http::App;
+use crate::http::access::HIDDEN;
 use crate::http::access::id_tokens::{Claims, IdTokenError};
 use crate::http::access::rules::forbidden;
 use crate::http::app::Written;
@@ -54,10 +55,17 @@ pub(crate) async fn put_sso(
     }
 
     // The groups can be changed while the provider is down.
-    let new = domain::SsoSettings::from(request);
+    let mut new = domain::SsoSettings::from(request);
     let is_same_provider = settings(&app).is_ok_and(|old| {
         old.issuer == new.issuer && old.ca_pem == new.ca_pem && old.device_endpoint == new.device_endpoint
     });
+    if new.client_secret.as_deref() == Some(HIDDEN) {
+        // Another provider must not get the secret.
+        if !is_same_provider {
+            return Err(Refusal::invalid("client_secret", "another provider needs the secret itself"));
+        }
+        new.client_secret.clone_from(&settings(&app)?.client_secret);
+    }
     if !is_same_provider {
         let invalid = |error: OidcError| Refusal::invalid("issuer", error.to_string());
         let provider =
@@ -93,8 +101,16 @@ pub(crate) async fn get_sso_provider(
         Arc::unwrap_or_clone(settings(&app)?).into();
     // During an upgrade, the login can reach a leader that refuses the member.
     let takes_access_token = app.state().feature_level() >= FeatureLevel::SEVEN;
-    let provider =
-        SsoProvider { issuer, client_id, scope, ca_pem, client_secret, device_endpoint, takes_access_token };
+    let has_client_secret = client_secret.is_some();
+    let provider = SsoProvider {
+        issuer,
+        client_id,
+        scope,
+        ca_pem,
+        has_client_secret,
+        device_endpoint,
+        takes_access_token,
+    };
     Ok(Answer::read(app.state().revision(), provider))
 }
 
@@ -217,15 +233,19 @@ impl From<IdTokenError> for Refusal {
     }
 }
 
-fn settings(app: &App) -> Result<Arc<domain::SsoSettings>, Refusal> {
+pub(super) fn settings(app: &App) -> Result<Arc<domain::SsoSettings>, Refusal> {
     let is_off =
         || Refusal::new(ProblemCode::NotFound, "this cluster has no single sign-on; `sso set` turns it on");
     app.state().sso().settings.clone().ok_or_else(is_off)
 }
 
 fn shown(app: &App) -> Sso {
+    let without_secret = |settings: SsoSettings| SsoSettings {
+        client_secret: settings.client_secret.map(|_| HIDDEN.to_owned()),
+        ..settings
+    };
     Sso {
-        settings: settings(app).ok().map(|settings| Arc::unwrap_or_clone(settings).into()),
+        settings: settings(app).ok().map(|settings| without_secret(Arc::unwrap_or_clone(settings).into())),
         ca_fingerprint: app.security.tls.as_ref().and_then(|tls| tls.fingerprint()).map(hex::encode),
     }
 }

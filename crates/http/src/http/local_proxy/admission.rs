@@ -20,7 +20,7 @@ pub(super) struct Admission {
 }
 
 impl Admission {
-    pub(super) async fn check(&self, head: &request::Parts) -> Verdict {
+    pub(super) fn check(&self, head: &request::Parts) -> Verdict {
         // A service worker would outlive the command, and control the next program on this port.
         if !has_own_origin(&head.headers) || head.headers.contains_key("service-worker") {
             return Verdict::Refuse;
@@ -32,7 +32,9 @@ impl Admission {
             Some("") => return Verdict::Redirect(format!("/{}/", self.key)),
             Some(rest) => rest,
             // `flink run -m` takes only a host and a port.
-            None if !is_from_other_page(&head.headers) && self.is_same_user().await => target,
+            None if !is_from_other_page(&head.headers) && sockets::is_own_user(self.peer, self.address) => {
+                target
+            }
             None => return Verdict::Refuse,
         };
         format!("/{}", rest.trim_start_matches('/')).parse().map_or(Verdict::Refuse, Verdict::Pass)
@@ -43,19 +45,12 @@ impl Admission {
         // Hashes are compared in constant time.
         (blake3::hash(given.as_bytes()) == blake3::hash(self.key.as_bytes())).then_some(rest)
     }
-
-    async fn is_same_user(&self) -> bool {
-        let port = self.peer.port();
-        let sockets = tokio::task::spawn_blocking(move || sockets::on_port(port)).await.unwrap_or_default();
-        let peer = sockets.iter().find(|socket| socket.local == self.peer && socket.remote == self.address);
-        peer.is_some_and(|socket| socket.uid == rustix::process::geteuid().as_raw())
-    }
 }
 
 /// A page whose own name resolves to the loopback address sends that name in `Host`.
 fn has_own_origin(headers: &HeaderMap) -> bool {
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-    matches!(host.split(':').next(), Some("127.0.0.1" | "localhost"))
+    sockets::is_loopback(host)
         && headers.get(header::ORIGIN).is_none_or(|origin| *origin == format!("http://{host}"))
 }
 

@@ -104,7 +104,7 @@ impl Session {
 
     async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response {
         let (mut head, body) = request.into_parts();
-        let mut response = match self.admission.check(&head).await {
+        let mut response = match self.admission.check(&head) {
             Verdict::Refuse => {
                 (StatusCode::FORBIDDEN, "Open the address that `slotkeeper flink ui` has printed.\n")
                     .into_response()

@@ -186,7 +186,7 @@ async fn serve(
         return (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, [(header::CONNECTION, "close")])
             .into_response();
     }
-    if let Err(refusal) = refuse_ambiguous_host(&request) {
+    if let Err(refusal) = refuse_ambiguous_host(&request).and_then(|()| app.security.check_host(&request)) {
         return refusal.into_response();
     }
 

@@ -159,7 +159,7 @@ async fn serve_connection(app: &App, router: Router, stream: TcpStream, activity
     // A client that sends nothing takes no more memory than this.
     let opening = async {
         app.turns.take().await;
-        socket::open(stream, app.security.tls.as_deref()).await
+        socket::open(stream, &app.security).await
     };
     let opened = tokio::select! {
         biased;

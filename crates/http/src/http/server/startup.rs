@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
+use axum::extract::Request;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -18,7 +19,6 @@ use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
 use slotkeeper_api::cluster::Readiness;
 use slotkeeper_base::logging;
-use slotkeeper_base::tls::ServerTls;
 use slotkeeper_model::domain::Revision;
 use slotkeeper_raft::telemetry::Metrics;
 use tokio::net::{TcpListener, TcpStream};
@@ -45,7 +45,7 @@ pub async fn serve_startup(
     reason: watch::Receiver<String>,
     options: &HttpOptions,
 ) -> Infallible {
-    serve_startup_with(listener, metrics, reason, (options, &Security::default())).await
+    serve_startup_with(listener, metrics, reason, (options, &Arc::default())).await
 }
 
 /// Like [`serve_startup`], with TLS. No token can be checked yet, so a server that requires one shows no
@@ -54,7 +54,7 @@ pub async fn serve_startup_with(
     listener: &TcpListener,
     metrics: &Metrics,
     reason: watch::Receiver<String>,
-    (options, security): (&HttpOptions, &Security),
+    (options, security): (&HttpOptions, &Arc<Security>),
 ) -> Infallible {
     tokio::time::sleep(PATIENCE).await;
     let router = router((security.auth != AuthMode::Required).then(|| metrics.clone()), reason);
@@ -70,7 +70,7 @@ pub async fn serve_startup_with(
                 }
                 let served = tokio::time::timeout(
                     options.header_timeout,
-                    serve_once(stream, security.tls.clone(), router.clone()),
+                    serve_once(stream, Arc::clone(security), router.clone()),
                 );
                 oldest_first.push_back(connections.spawn(served));
             }
@@ -82,8 +82,12 @@ pub async fn serve_startup_with(
     }
 }
 
-async fn serve_once(stream: TcpStream, tls: Option<Arc<ServerTls>>, router: Router) {
-    let Ok(stream) = socket::open(stream, tls.as_deref()).await else { return };
+async fn serve_once(stream: TcpStream, security: Arc<Security>, router: Router) {
+    let Ok(stream) = socket::open(stream, &security).await else { return };
+    let check_host =
+        move |request: Request| std::future::ready(security.check_host(&request).map(|()| request));
+    let router = router.layer(axum::middleware::map_request(check_host));
+
     let mut builder = Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).keep_alive(false);
     let connection = builder.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));

@@ -44,6 +44,8 @@ pub struct Recovery {
     /// The restore epoch of the last earlier recovery from these logs, if any. That cluster's writes are
     /// lost.
     pub dropped_epoch: Option<u64>,
+    /// Whether the state has tokens.
+    pub has_tokens: bool,
     /// The new one.
     pub cluster_id: Uuid,
     /// How often the cluster was restored or recovered, this time included: the upper bits of new fencing
@@ -110,6 +112,7 @@ pub fn recover(
         voters,
         former_cluster_id,
         dropped_epoch,
+        has_tokens: !recovered.read().tokens().all().is_empty(),
         cluster_id,
         restore_epoch,
         last_log_index: last_log.1,

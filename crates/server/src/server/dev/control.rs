@@ -136,7 +136,10 @@ impl Control {
                 tokio::time::sleep(REQUEST_DEADLINE).await;
                 continue;
             };
-            if let Ok(Ok(request)) = timeout(REQUEST_DEADLINE, read(&mut stream)).await {
+            // The socket's mode depends on the umask.
+            let is_own_user =
+                stream.peer_cred().is_ok_and(|peer| peer.uid() == rustix::process::geteuid().as_raw());
+            if is_own_user && let Ok(Ok(request)) = timeout(REQUEST_DEADLINE, read(&mut stream)).await {
                 return (request, Caller(stream));
             }
         }

@@ -2,10 +2,14 @@
 //!
 //! A kill drops the node: it hands no leadership over, and its connections break.
 
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use futures::future::{join_all, select_all, try_join_all};
+use slotkeeper_base::sockets;
+use slotkeeper_raft::consensus::{BoxedStream, PeerListener};
 use tokio::time::{Instant, sleep};
 
 use super::control::{Affected, Answer, Request, Target};
@@ -168,6 +172,29 @@ async fn start_node(
     deps: &NodeDeps,
     extensions: &Extensions,
 ) -> Result<Node, ServerError> {
-    let listeners = Listeners::bind(config, deps.transport.as_ref()).await?;
+    let mut listeners = Listeners::bind(config, deps.transport.as_ref()).await?;
+    if extensions.security.serves_only_own_user {
+        listeners.peer = Box::new(OwnUserListener(listeners.peer));
+    }
     Node::start_with(config.clone(), listeners, deps.clone(), extensions.clone()).await
+}
+
+/// A peer port that closes the connections of other Unix users, who could write to the log there.
+struct OwnUserListener(Box<dyn PeerListener>);
+
+#[async_trait]
+impl PeerListener for OwnUserListener {
+    async fn accept(&mut self) -> io::Result<(BoxedStream, String)> {
+        let local = self.address()?.parse().map_err(io::Error::other)?;
+        loop {
+            let (stream, remote) = self.0.accept().await?;
+            if remote.parse().is_ok_and(|peer| sockets::is_own_user(peer, local)) {
+                return Ok((stream, remote));
+            }
+        }
+    }
+
+    fn address(&self) -> io::Result<String> {
+        self.0.address()
+    }
 }

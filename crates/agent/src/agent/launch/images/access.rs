@@ -1,12 +1,12 @@
 //! How one launcher reaches a registry: its login, its CAs, and whether plain HTTP will do.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::path::Path;
 
 use base64::Engine as _;
 use serde::Deserialize;
 use slotkeeper_api::images::{DOCKER_HUB, ImageName};
+use slotkeeper_base::sockets::is_loopback;
 
 use crate::agent::launch::Launcher;
 
@@ -82,13 +82,6 @@ fn login(path: &Path, image: Option<&ImageName>) -> Result<Option<(String, Strin
     Ok(logins.into_iter().rfind(|(scope, _)| name.starts_with(scope)).map(|(_, login)| login))
 }
 
-fn is_loopback(registry: &str) -> bool {
-    let host =
-        registry.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')).map_or(registry, |(host, _)| host);
-    host == "localhost"
-        || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
-}
-
 impl Access {
     /// Reads the launcher's files, so that a new password needs no restart. Without `image`, only checks.
     pub(in crate::agent::launch) fn of(
@@ -134,11 +127,5 @@ mod tests {
         assert_eq!(users.map(|image| of(image).unwrap_or_default().0), ["team", "all", "", ""]);
         std::fs::write(&file, r#"{"auths": {"a.example": {}}, "credsStore": "desktop"}"#).unwrap();
         assert!(login(file.path(), None).unwrap_err().contains("credential helpers"));
-    }
-
-    #[test]
-    fn only_loopback_is_trusted_without_tls() {
-        assert!(["localhost:5000", "127.0.0.2", "[::1]:5000", "[::1]"].into_iter().all(is_loopback));
-        assert!(!["localhost.example", "127.0.0.1.example:1", "10.0.0.1:5000"].into_iter().any(is_loopback));
     }
 }

@@ -38,11 +38,12 @@ pub(super) async fn run(name: Option<&str>, context: &Context) -> Result<(), Fai
     let client = client_of(addresses, context.deadline, credentials)?;
 
     let provider = client.sso_provider().await?;
-    let device_flow::Tokens { id_token, access_token } = device_flow::tokens(&provider, context).await?;
+    let device_flow::Tokens { id_token, access_token } =
+        device_flow::tokens(&provider, &client, context).await?;
     let access_token = if provider.takes_access_token { access_token } else { None };
     let token = Secret::generate();
     let accepted = client.sso_login(&SsoLogin { id_token, access_token, token: token.clone() }).await;
-    let mut accepted = accepted.map_err(|error| Failure { hint: None, ..error.into() })?;
+    let mut accepted = accepted.map_err(device_flow::without_hint)?;
     // A proxy with TLS of its own has another CA than the servers.
     if !target.authorities.pem().is_empty() {
         target.authorities.pem().clone_into(&mut accepted.ca_pem);
