@@ -48,12 +48,26 @@ export const rowName = ({ line, text }) => [`line ${line}`, text && [": ", h("co
 /** @param {Child[]} text */
 export const warning = (...text) => h("p.notice.warn", {}, text);
 
+/** The servers send these ids in place of a job that the token may not see. */
+const HIDDEN_JOBS = new Set(["a-job-of-another-queue", "another-job"]);
+
 /**
  * A link to an object, or only its name if the token may not open it.
  * @param {string} section
  * @param {string} id
  */
-export const link = (section, id) => (mayOpen(section) ? h("a", { href: href(section, id) }, id) : id);
+export function link(section, id) {
+  if (section === "jobs" && HIDDEN_JOBS.has(id)) {
+    return h("i", {}, id.replaceAll("-", " "));
+  }
+  return mayOpen(section) ? h("a", { href: href(section, id) }, id) : id;
+}
+
+/**
+ * A job in a sentence.
+ * @param {string} id
+ */
+export const jobPhrase = (id) => [!HIDDEN_JOBS.has(id) && "job ", link("jobs", id)];
 
 /**
  * @param {number} task

@@ -12,6 +12,7 @@ mod damaged_disk;
 mod damaged_majority;
 mod flink_files;
 mod flink_keys;
+mod hidden_names;
 mod invited;
 mod lost_member;
 mod lost_quorum;

@@ -149,6 +149,28 @@ fn a_secret_reaches_the_task_and_no_answer_or_uploaded_folder() {
 }
 
 #[test]
+fn the_secret_of_one_stage_reaches_no_other_stage() {
+    let site = site(&[]);
+    let _agent = site.commands_agent("w");
+    let stages = "{name: a, env_files: {DB: a.pw}, command: [printenv, DB]}\n---\n\
+                  {name: b, env_files: {DB: b.pw}, command: [sh, -c, 'ls; test $SLOTKEEPER_ATTEMPT = 2']}";
+    site.prints("mkdir p; cd p; echo of-a >a.pw; echo of-b >b.pw; echo new >../new.pw; touch data");
+    fs::write(site.path("p/p.yaml"), stages).unwrap();
+
+    site.refuses("sk submit n -f p/p.yaml --env-file DB=new.pw", "they do not share `DB`");
+    site.prints("sk submit n -f p/p.yaml --every @yearly --env-file ALL=p/b.pw");
+    site.refuses("sk schedules set n --env-file DB=new.pw", "the stages have different values of `DB`");
+    site.prints("sk schedules set n --env-file ALL=new.pw");
+
+    let run = site.prints("sk schedules run n");
+    site.refuses(&format!("sk wait job {run}"), &format!("{run}-b"));
+    assert_eq!(site.prints(&format!("sk logs {run}-a")), "of-a");
+
+    let files = site.prints(&format!("sk jobs retry {run}-b --dir p; sk wait job {run}; sk logs {run}-b"));
+    assert!(files.contains("data") && !files.contains("a.pw"), "{files}");
+}
+
+#[test]
 fn a_changed_schedule_keeps_its_other_options_and_a_replaced_one_lists_the_changes() {
     let site = site(&[]);
     let _agent = site.commands_agent("w");

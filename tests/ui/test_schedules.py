@@ -159,3 +159,24 @@ def test_a_queue_shows_its_own_and_its_inherited_limits(page: Page, cluster: Dev
     cluster.request("PUT", "/v1/queues/short", {"parent": "team", **own})
     team, short = ["team", "2d", "2d", NONE, "4 slots"], ["short", "1h", "2d", "2 GiB", "4 slots · 0 gpu"]
     expect(card(page, "Limits").get_by_role("cell")).to_have_text(team + short)
+
+
+def test_a_stage_of_another_queue_has_no_name_and_no_link(page: Page, tmp_path: Path) -> None:
+    def stage(name: str, queue: str, *after: str) -> dict:
+        return {"job_id": name, "queue": queue, "batch": {"launch": {"launcher": "sh"}, "after": after}}
+
+    with secure_cluster(tmp_path) as admin:
+        for queue in ["red", "blue"]:
+            admin.request("PUT", f"/v1/queues/{queue}", {})
+        stages = [stage("first", "red"), stage("blue-stage", "blue"), stage("last", "red", "blue-stage")]
+        admin.request("PUT", "/v1/schedules/nightly", {"every": "365d", "stages": stages})
+        run = admin.run_schedule("nightly")
+
+        sign_in(page, admin, token_of(admin, "tenant", user="bob", queues=["red"]), "schedules/nightly")
+        expect(row(page, "a stage of another queue").get_by_role("cell")).to_have_text(["a stage of another queue", *[NONE] * 5])
+        expect(card(page, "Last runs")).to_contain_text("a job of another queue")
+        expect(card(page, "Last runs").get_by_role("link")).to_have_text([f"{run}-first", f"{run}-last"])
+
+        page.get_by_role("link", name=f"{run}-last").click()
+        expect(fact(page, "Starts once")).to_contain_text("a job of another queue")
+        expect(page.locator("main")).not_to_contain_text("blue")

@@ -5,7 +5,7 @@ import { list, mayChange, messageOf, path, rarely, read, readFromLeader, send } 
 import { h } from "../dom.js";
 import { bytes, count, date, duration, number, plain, words } from "../format.js";
 import { href } from "../route.js";
-import { badge, card, choice, empty, facts, link, outputLinks, pageLinks, percent, rowName, sentence, table, taskLink, warning } from "../widgets.js";
+import { badge, card, choice, empty, facts, jobPhrase, link, outputLinks, pageLinks, percent, rowName, sentence, table, taskLink, warning } from "../widgets.js";
 import { loadFailed } from "./failures.js";
 import { sizeText } from "./submission.js";
 import { estimate, lengthOf, loadTimeline } from "./timeline.js";
@@ -165,13 +165,13 @@ function warnings(batch, { job_id: id }) {
 function blockage({ job_id: id, state, status }) {
   const end = status === "cancelled" ? "was cancelled" : `has ${status ?? "ended"}`;
   const advice = state === "blocked" ? "A retry of that job can end the wait." : "Submit a new job.";
-  return warning("It cannot start, because job ", link("jobs", id), ` ${end}. ${advice}`);
+  return warning("It cannot start, because ", jobPhrase(id), ` ${end}. ${advice}`);
 }
 
 /** @param {Api.Dependency} dependency */
 function dependencyLine({ job_id: id, condition, state }) {
   const tone = { met: "good", pending: "warn" }[state] ?? "bad";
-  return h("p", {}, "job ", link("jobs", id), ` ${CONDITIONS.get(condition) ?? words(condition)} `, badge(state, tone));
+  return h("p", {}, jobPhrase(id), ` ${CONDITIONS.get(condition) ?? words(condition)} `, badge(state, tone));
 }
 
 /** @param {Api.Progress} progress */

@@ -111,7 +111,7 @@ function expectedStart({ start_at: at, basis, in_the_way: jobs }) {
   const when = `${at ? date(at) : "unknown"}, ${START_BASES.get(basis ?? "") ?? basis}.`;
   return h("div.cause", {},
     h("p", {}, h("b", {}, "Expected start:"), when),
-    jobs.length > 0 && h("p", {}, "In the way:", jobs.map((id) => [" ", link("jobs", id)])));
+    jobs.length > 0 && h("p", {}, "In the way:", jobs.map((id, index) => [index > 0 ? ", " : " ", link("jobs", id)])));
 }
 
 /** @param {Api.MissingSlots} missing */

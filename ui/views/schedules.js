@@ -109,8 +109,11 @@ function nextRun(at) {
 /** @param {Api.ScheduledRun | Api.PipelineStage} run */
 const runStatus = ({ status }) => (status ? badge(status) : h("small", {}, "deleted or in the history"));
 
+/** @param {Api.ScheduledJob | Api.PipelineStage} stage */
+const isHidden = ({ stage }) => stage === "a stage of another queue";
+
 /** @param {Api.PipelineStage} stage */
-const stageLine = (stage) => h("div", {}, link("jobs", stage.job_id), " ", runStatus(stage));
+const stageLine = (stage) => h("div", {}, link("jobs", stage.job_id), !isHidden(stage) && [" ", runStatus(stage)]);
 
 /**
  * A pipeline has no page of its own, so its run leads to the schedule, which links the stages.
@@ -142,12 +145,12 @@ const scheduleColumns = [
 
 /** @type {Column<Api.ScheduledJob>[]} */
 const stageColumns = [
-  ["Stage", (job) => job.stage],
-  ["Queue", queueLink],
+  ["Stage", (job) => (isHidden(job) ? h("i", {}, job.stage) : job.stage)],
+  ["Queue", (job) => (isHidden(job) ? "–" : queueLink(job))],
   ["Command", (job) => (job.launch ? h("code", {}, commandText(job.launch)) : "–"), "wrap"],
   ["Secrets", (job) => secretNames(job) || "–"],
   ["Notifications", (job) => job.notify.join(", ") || "–"],
-  ["Tasks", (job) => number(job.tasks), "number"],
+  ["Tasks", (job) => number(job.tasks || null), "number"],
 ];
 
 /** @type {Column<Api.ScheduledRun>[]} */

@@ -13,7 +13,7 @@ use super::units::CpuCores;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct BatchDependency {
-    /// The other job.
+    /// The other job, or `a-job-of-another-queue` if the caller may not see it.
     #[schema(value_type = String)]
     pub job_id: JobId,
     /// The member that named it: `after`, `after_any` or `after_failure`.
@@ -36,7 +36,8 @@ impl BatchDependency {
             Some(_) => "was cancelled",
         };
         let is_final = self.state == "impossible" && self.status != Some(BatchStatus::Succeeded);
-        format!("job {}, which {end}{}", self.job_id, if is_final { " and cannot run again" } else { "" })
+        let job = super::hidden::job_text(&self.job_id);
+        format!("{job}, which {end}{}", if is_final { " and cannot run again" } else { "" })
     }
 }
 

@@ -66,7 +66,8 @@ pub struct ExpectedStart {
     /// What the start rests on: `limits`, `estimates` or the job's `begin`. Without a start, the cause: a
     /// `service` in the way, or a `backlog` of more than 1,000 tasks. Null if it waits for no other work.
     pub basis: Option<String>,
-    /// At most five of the jobs that must end first, the last one first.
+    /// At most five of the jobs that must end first, the last one first. A job that the caller may not see is
+    /// `a-job-of-another-queue`.
     #[schema(value_type = Vec<String>)]
     pub in_the_way: Vec<JobId>,
 }

@@ -199,7 +199,7 @@ impl LaunchTerms<&mut Variables> {
         }
     }
 
-    pub(crate) fn set_task_inputs(self, table: Option<&StoredTable>, sources: &[InputSource]) {
+    pub fn set_task_inputs(self, table: Option<&StoredTable>, sources: &[InputSource]) {
         if let Some(table) = table {
             self.0.insert(TABLE.to_owned(), serde_json::json!(table).to_string());
         }

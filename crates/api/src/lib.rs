@@ -27,6 +27,7 @@ pub mod explain;
 pub mod flink;
 pub mod headers;
 pub mod heartbeats;
+pub mod hidden;
 pub mod images;
 pub mod invitations;
 pub mod job_options;

@@ -55,7 +55,7 @@ pub struct Pipeline {
 /// One job of a pipeline.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct PipelineStage {
-    /// Its name in the pipeline.
+    /// Its name in the pipeline, or `a stage of another queue` if the caller may not see its job.
     pub stage: String,
     /// Its job.
     #[schema(value_type = String)]
@@ -63,6 +63,14 @@ pub struct PipelineStage {
     /// The status of its batch, or `skipped` if it needed a failure. Null if the job was deleted, or is in
     /// the store's history.
     pub status: Option<String>,
+}
+
+impl PipelineStage {
+    /// Stands for a stage whose job the caller may not see.
+    pub fn hidden() -> Self {
+        let job_id = JobId::new(super::hidden::JOB).expect("the name is valid");
+        Self { stage: super::hidden::STAGE.to_owned(), job_id, status: None }
+    }
 }
 
 impl Pipeline {

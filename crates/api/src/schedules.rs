@@ -11,6 +11,7 @@ use utoipa::ToSchema;
 
 pub use self::changes::changes;
 use super::batch_usage::TaskSize;
+use super::hidden;
 use super::launch::Launch;
 use super::notifications::event_names;
 use super::pipelines::{Pipeline, PipelineStage};
@@ -63,7 +64,7 @@ pub struct SchedulePatch {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dir_id: Option<String>,
     /// Secrets that the caller has stored in the schedule's queue. Each goes to the stages that have a
-    /// variable with its name, or to all if none has.
+    /// variable with its name, or to all if none has. It is refused if that variable differs between stages.
     #[serde(skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "super::unique_map")]
     pub env_files: BTreeMap<String, EnvFile>,
 }
@@ -133,12 +134,13 @@ pub struct Schedule {
 /// One stage of a scheduled pipeline.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct ScheduledJob {
-    /// Its name.
+    /// Its name. If the caller may not see its queue, this is `a stage of another queue`, the queue is
+    /// `another-queue`, and the other members are empty.
     pub stage: String,
     /// The queue of its jobs.
     #[schema(value_type = String)]
     pub queue: QueueName,
-    /// The process of each task; null if the caller may not use the queue.
+    /// The process of each task; null for a stage that the caller may not see.
     pub launch: Option<Launch>,
     /// The cores, memory and time limit that each task requests.
     pub requested: Option<TaskSize>,
@@ -248,6 +250,22 @@ fn every_text(recurrence: &Recurrence) -> String {
 }
 
 impl ScheduledJob {
+    /// Stands for a stage in a queue that the caller may not see.
+    pub fn hidden() -> Self {
+        Self {
+            stage: hidden::STAGE.to_owned(),
+            queue: QueueName::new(hidden::QUEUE).expect("the name is valid"),
+            launch: None,
+            requested: None,
+            tasks: 0,
+            retries: 0,
+            notify: Vec::new(),
+            private_env: false,
+            env_files: BTreeMap::new(),
+            table_variables: Vec::new(),
+        }
+    }
+
     fn of(job: &JobSubmission) -> Self {
         let batch = job.batch.as_ref();
         let launch = batch.and_then(|(spec, _)| render::launch(spec.requirement.work.as_deref()));

@@ -39,7 +39,7 @@ pub(crate) struct Set {
     /// Its new folder, for example with a corrected script
     #[arg(long, value_name = "FOLDER", group = "change")]
     dir: Option<PathBuf>,
-    /// Add or replace a secret variable; may be repeated
+    /// Add a secret variable to all stages, or replace it in the stages that have it; may be repeated
     #[arg(long = "env-file", value_name = "NAME=PATH", value_parser = secrets::env_file, group = "change")]
     env_files: Vec<(String, PathBuf)>,
     /// Hand it over to this user; for operators
@@ -272,6 +272,10 @@ fn command_text(launch: Option<&Launch>) -> String {
 fn stages_table(schedule: &Schedule) -> String {
     let mut table = Table::new(&["STAGE", "QUEUE", "TASKS", "REQUESTED", "SECRETS", "NOTIFY", "COMMAND"]);
     for stage in &schedule.stages {
+        if stage.stage == slotkeeper_api::hidden::STAGE {
+            table.row(std::iter::once(stage.stage.clone()).chain(std::iter::repeat_n(String::new(), 6)));
+            continue;
+        }
         table.row([
             stage.stage.clone(),
             stage.queue.to_string(),

@@ -7,6 +7,7 @@ mod audit;
 mod deferred_token;
 pub(crate) mod folders;
 pub(crate) mod id_tokens;
+pub(crate) mod names;
 pub(crate) mod ownership;
 mod rate_limit;
 pub(crate) mod rules;
@@ -245,11 +246,16 @@ impl Actor {
         self.sees_private() || !state.has_private_env(job) || self.owns(state, job)
     }
 
-    /// Hides the values of a job's private variables, unless this actor may see them.
+    /// Hides what this actor may not see in the launch of `job`: the values of private variables, and the
+    /// jobs of other queues whose results it reads.
     pub(crate) fn hide_private(&self, state: &State, job: &JobId, launch: Option<&mut Launch>) {
-        if let Some(launch) = launch
-            && !self.sees_variables(state, job)
-        {
+        let Some(launch) = launch else { return };
+        if self.is_tenant() {
+            names::hide_input_sources(launch, |id| {
+                self.shown_job(state, id, self.unknown_jobs_in(state, job))
+            });
+        }
+        if !self.sees_variables(state, job) {
             hide_variables(launch);
         }
     }

@@ -21,7 +21,7 @@ use super::Actor;
 use crate::http::App;
 use crate::http::response::error::Refusal;
 
-const ALARM: &str = "tenant_share_reached";
+pub(crate) const ALARM: &str = "tenant_share_reached";
 /// How long the alarm outlasts the last refusal.
 const ALARM_LASTS: Duration = Duration::from_secs(60);
 

@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use slotkeeper_api::overview::Alarm;
 use slotkeeper_model::domain::token::{Access, Token};
+use slotkeeper_model::domain::{QueueName, State};
 use slotkeeper_raft::consensus::Fitness;
 
-use crate::http::access::Actor;
+use crate::http::access::names::{UnknownJobs, quoted_after};
+use crate::http::access::{Actor, shares};
 use crate::http::{App, AuthMode};
 
 const EXCHANGE_EVERY: Duration = Duration::from_secs(1);
@@ -28,6 +30,58 @@ pub(crate) async fn exchange(app: App) {
         app.alarms_of_members.send_replace(all);
         tokio::time::sleep(EXCHANGE_EVERY).await;
     }
+}
+
+/// The alarms whose details have only numbers, servers and queues. Any other detail can quote a pool's worker,
+/// an object of the store or the output of a program, and so can name anything.
+const DETAILS_FOR_ALL: [&str; 20] = [
+    "certificate_expires",
+    "disk_full",
+    "history_dropped",
+    "history_lost",
+    super::overview::KEY_ALARM,
+    "leader_unreachable",
+    "limit_near",
+    "mass_loss",
+    "member_unreachable",
+    "no_authentication",
+    "no_tls",
+    "notifications_dropped",
+    "pools_paused",
+    "slow_disk",
+    "slow_link",
+    "slow_processor",
+    "store_damaged",
+    "store_not_shared",
+    "store_uploads_queued",
+    "token_expires",
+];
+
+/// The `alarms` as a tenant or a worker gets them.
+pub(super) fn without_other_queues(state: &State, actor: &Actor, alarms: Vec<Alarm>) -> Vec<Alarm> {
+    let mut shown = Vec::new();
+    for mut alarm in alarms {
+        match alarm.code.as_str() {
+            super::schedules::ALARM => continue,
+            shares::ALARM => {
+                let queues = quoted_after::<QueueName>(&alarm.detail, "queue `");
+                if !queues.iter().all(|queue| actor.knows_queue(state, queue)) {
+                    continue;
+                }
+            }
+            code if DETAILS_FOR_ALL.contains(&code) => {
+                actor.hide_names(state, &mut alarm.detail, UnknownJobs::Hide)
+            }
+            _ => "an operator sees the details in `slotkeeper status`".clone_into(&mut alarm.detail),
+        }
+        shown.push(alarm);
+    }
+
+    shown.dedup();
+    if actor.is_tenant() {
+        shown.extend(super::schedules::alarm(state, actor));
+    }
+    shown
 }
 
 /// The alarms that follow from the replicated state. Only the leader raises them.
@@ -139,7 +193,7 @@ fn health_alarms(app: &App) -> Vec<Alarm> {
     named.into_iter().map(|detail| Alarm { code: "task_manager_unhealthy".to_owned(), detail }).collect()
 }
 
-/// Every role reads alarms, so this one names no token.
+/// Only admins may list tokens, so this alarm names none.
 fn token_alarm(app: &App) -> Option<Alarm> {
     let tokens = (app.security.auth != AuthMode::Off).then(|| app.state().tokens().all().clone())?;
     let now = app.services.clock.wall_ms();

@@ -111,7 +111,7 @@ impl Filter {
                 && self.actor.sees_past_of(state, &ended.job, ended.ended_at)
                 && self.task_manager.as_ref().is_none_or(|wanted| *wanted == ended.task_manager)
                 && self.queue.as_ref().is_none_or(|wanted| Some(wanted) == queue());
-            passes.then(|| (AllocationDetails::Ended(render::ended_allocation(ended)), 0))
+            passes.then(|| (AllocationDetails::Ended(self.actor.ended_allocation(state, ended)), 0))
         }))
     }
 
@@ -194,8 +194,11 @@ pub(crate) async fn get_allocation(
 
     let state = app.state();
     let living = living(&state, &actor, id);
-    let ended =
-        || state.ended_allocation(id).map(|ended| AllocationDetails::Ended(render::ended_allocation(ended)));
+    let ended = || {
+        state
+            .ended_allocation(id)
+            .map(|ended| AllocationDetails::Ended(actor.ended_allocation(&state, ended)))
+    };
     let body = living.or_else(ended).ok_or_else(|| Refusal::from(&Rejection::UnknownAllocation(id)))?;
     Ok(Answer::read(state.revision(), body))
 }

@@ -142,10 +142,13 @@ pub(super) async fn write(
     id: &JobId,
     operation: Operation,
 ) -> Result<Answer<Batch>, Refusal> {
-    let written = app.submit_request(key, Request::Apply(operation)).await?;
+    let written = app.submit_request(key, Request::Apply(operation)).await;
+    let written = written.map_err(|refusal| refusal.for_actor(app, actor))?;
     let mut body = {
         let state = app.state();
-        batches::batch(&state, id, batch_of(&state, id)?)
+        let mut body = batches::batch(&state, id, batch_of(&state, id)?);
+        actor.hide_in_batch(&state, &mut body);
+        body
     };
     body.never_fits = never_fits(app, actor, id).await.unwrap_or_default();
     Ok(Answer::written(written.revision, written.replayed, body))
@@ -202,7 +205,7 @@ pub(crate) async fn get_batch(
         let batch = batch_of(&state, &id)?;
         let mut body = batches::batch(&state, &id, batch);
         body.blocked_by = batches::blocked_by(&state, batch);
-        actor.hide_private(&state, &id, body.launch.as_mut());
+        actor.hide_in_batch(&state, &mut body);
         let table = if actor.sees_variables(&state, &id) { batch_inputs::table_of(batch) } else { None };
         (state.revision(), body, table)
     };

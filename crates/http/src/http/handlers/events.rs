@@ -5,6 +5,7 @@
 //! - A stream also ends when the replica stops or loses contact with the quorum, so that the client moves on,
 //!   and when its token is revoked.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, Uri, header};
 use axum::response::{IntoResponse, Response};
 use futures::StreamExt as _;
-use serde_json::json;
+use serde_json::{Value, json};
 use slotkeeper_api::events::{
     EVENT_STREAM_MEDIA_TYPE, Event, EventId, EventStart, KEEP_ALIVE_MS, PROGRESS_PREFIX,
 };
@@ -22,14 +23,18 @@ use slotkeeper_api::problem::PROBLEM_MEDIA_TYPE;
 use slotkeeper_api::units::Timestamp;
 use slotkeeper_api::{Problem, ProblemCode, render};
 use slotkeeper_base::logging;
+use slotkeeper_model::domain::election::ElectionName;
 use slotkeeper_model::domain::token::Access;
-use slotkeeper_model::domain::{Event as Change, JobId, LogicalTime, Revision};
+use slotkeeper_model::domain::{
+    ElectionChange, ElectionEvent, Event as Change, JobId, LogicalTime, Revision,
+};
 use slotkeeper_raft::replica::{Compacted, EventOffset, EventPage, RecordedEvent};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::http::App;
 use crate::http::access::Actor;
+use crate::http::access::names::UnknownJobs;
 use crate::http::access::shares::{SharedLimit, Taken};
 use crate::http::middleware::consistency::{freshness, wait_for_recovery, wait_for_revision};
 use crate::http::request::extract::QueryParameters;
@@ -113,8 +118,18 @@ async fn open(
     wait_for_revision(&app, min_revision).await?;
     let offset = start_offset(&app, start).await?;
     let until = EventOffset::end_of(Revision(until));
-    let stream =
-        Stream { app, actor, filter, offset, advanced_at: Instant::now(), until, _permit: permit, share };
+    let deletions = if actor.is_tenant() { deletions_after(&app, offset).await } else { Deletions::new() };
+    let stream = Stream {
+        app,
+        actor,
+        filter,
+        deletions,
+        offset,
+        advanced_at: Instant::now(),
+        until,
+        _permit: permit,
+        share,
+    };
     let first = futures::stream::iter([stream.progress()]);
     let rest = futures::stream::unfold(stream, async |mut stream| Some((stream.next_chunk().await?, stream)));
     let chunks = first.chain(rest).map(Ok::<_, Infallible>);
@@ -165,6 +180,29 @@ async fn start_offset(app: &App, start: EventStart) -> Result<EventOffset, Refus
         return Err(Refusal::new(ProblemCode::RevisionCompacted, detail));
     }
     Ok(offset)
+}
+
+/// The last deletion of each election. Its name is free afterwards, so earlier events may be another queue's.
+type Deletions = BTreeMap<ElectionName, EventOffset>;
+
+async fn deletions_after(app: &App, mut offset: EventOffset) -> Deletions {
+    let newest = EventOffset::end_of(app.services.replica.revision());
+    let mut deletions = Deletions::new();
+    while offset < newest
+        && let Ok(page) = app.services.replica.events_after(offset)
+        && page.next > offset
+    {
+        for (at, recorded) in page.blocks.iter().flat_map(|block| block.events()) {
+            if let Change::Election(ElectionEvent { name, change: ElectionChange::Deleted, .. }) =
+                &recorded.event
+            {
+                deletions.insert(name.clone(), at);
+            }
+        }
+        offset = page.next;
+        tokio::task::yield_now().await;
+    }
+    deletions
 }
 
 fn id_of(offset: EventOffset) -> EventId {
@@ -220,6 +258,7 @@ struct Stream {
     app: App,
     actor: Actor,
     filter: Filter,
+    deletions: Deletions,
     /// Everything up to here is sent or filtered out.
     offset: EventOffset,
     advanced_at: Instant,
@@ -269,7 +308,7 @@ impl Stream {
     }
 
     /// A tenant gets the events of what it owns when they are sent.
-    fn may_show(&self, change: &Change, job: Option<&JobId>, time: Timestamp) -> bool {
+    fn may_show(&self, change: &Change, job: Option<&JobId>, offset: EventOffset, time: Timestamp) -> bool {
         match (change, job) {
             (Change::Token(_), _) => *self.actor.access() == Access::Admin,
             _ if !self.actor.is_tenant() => true,
@@ -277,7 +316,10 @@ impl Stream {
             (Change::QueuePut { name } | Change::QueueDeleted { name }, _) => {
                 self.actor.sees_queue(&self.app.state(), name)
             }
-            (Change::Election(event), _) => self.actor.sees_election(&self.app.state(), &event.name),
+            (Change::Election(event), _) => {
+                self.deletions.get(&event.name).is_none_or(|deleted| *deleted < offset)
+                    && self.actor.sees_election(&self.app.state(), &event.name)
+            }
             _ => false,
         }
     }
@@ -298,7 +340,7 @@ impl Stream {
             let unseen = block.events().filter(|(offset, _)| self.offset < *offset && *offset <= self.until);
             for (offset, recorded) in unseen {
                 render::DATES.sync_scope(dates.clone(), || {
-                    self.render_event(&mut chunk, id_of(offset), render::timestamp(block.time), recorded)
+                    self.render_event(&mut chunk, offset, render::timestamp(block.time), recorded)
                 });
             }
         }
@@ -308,12 +350,24 @@ impl Stream {
         chunk
     }
 
-    fn render_event(&self, chunk: &mut String, id: EventId, time: Timestamp, recorded: &RecordedEvent) {
+    fn render_event(
+        &self,
+        chunk: &mut String,
+        offset: EventOffset,
+        time: Timestamp,
+        recorded: &RecordedEvent,
+    ) {
         let (kind, job) = kind_and_job(recorded);
-        if !self.filter.passes(kind, job) || !self.may_show(&recorded.event, job, time) {
+        if !self.filter.passes(kind, job) || !self.may_show(&recorded.event, job, offset, time) {
             return;
         }
+
         let mut data = members(recorded);
+        if let Some(Value::String(detail)) = data.get_mut("reason_detail") {
+            self.actor.hide_names(&self.app.state(), detail, UnknownJobs::Hide);
+        }
+
+        let id = id_of(offset);
         (data["id"], data["revision"], data["time"]) = (json!(id), json!(id.revision), json!(time));
         write!(chunk, "id: {id}\nevent: {kind}\ndata: {data}\n\n")
             .expect("writing to a string does not fail");

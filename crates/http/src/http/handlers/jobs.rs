@@ -275,6 +275,7 @@ pub(crate) async fn get_job(
     responses((status = 200, body = JobDeleted)))]
 pub(crate) async fn delete_job(
     State(app): State<App>,
+    actor: Actor,
     path: PathParameters,
     query: QueryParameters,
     Key(key): Key,
@@ -285,7 +286,8 @@ pub(crate) async fn delete_job(
         None => Command::DeleteJob { id: id.clone() },
         job_master_id => Command::WriteJob { id: id.clone(), job_master_id, write: JobWrite::Delete },
     };
-    let written = app.submit(key, Intent::Command(command)).await?;
+    let written = app.submit(key, Intent::Command(command)).await;
+    let written = written.map_err(|refusal| refusal.for_actor(&app, &actor))?;
     let body = JobDeleted { job_id: id, revision: written.revision };
     Ok(Answer::written(written.revision, written.replayed, body))
 }

@@ -59,7 +59,8 @@ pub(crate) async fn list_batches(
     query.finish()?;
 
     listing::list(&app, &actor, &page, &filter, |state, id, _| {
-        let listed = batches::listed(state, id, Record::LISTED_TASKS_MAX)?;
+        let mut listed = batches::listed(state, id, Record::LISTED_TASKS_MAX)?;
+        actor.hide_dependencies(state, id, &mut listed.dependencies);
         let messages =
             listed.tasks.iter().filter_map(|task| task.last_attempt.as_ref()?.termination_message.as_ref());
         let weight =

@@ -4,6 +4,7 @@ use axum::extract::State;
 use slotkeeper_api::overview::{Alarm, Overview, OverviewView, TaskManagerCounts};
 use slotkeeper_model::domain;
 use slotkeeper_model::domain::capacity::Availability;
+use slotkeeper_model::domain::token::Access;
 use slotkeeper_raft::consensus::ProbeError;
 
 use crate::http::access::Actor;
@@ -32,9 +33,8 @@ pub(crate) async fn get_overview(
     let mut alarms = alarms(&app);
     alarms.extend(app.alarms_of_members.borrow().iter().cloned());
     let state = app.state();
-    if actor.is_tenant() {
-        alarms.retain(|alarm| alarm.code != super::schedules::ALARM);
-        alarms.extend(super::schedules::alarm(&state, &actor));
+    if matches!(actor.access(), Access::Tenant(_) | Access::Worker(_)) {
+        alarms = super::alarms::without_other_queues(&state, &actor, alarms);
     }
 
     let mut body = OverviewView::new(Overview { alarms, ..overview(&state) });

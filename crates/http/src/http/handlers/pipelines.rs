@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::extract::State;
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::batch_controls::Retry;
-use slotkeeper_api::pipelines::{Pipeline, PipelineRequest, PipelineSubmitted};
+use slotkeeper_api::pipelines::{Pipeline, PipelineRequest, PipelineStage, PipelineSubmitted};
 use slotkeeper_api::submission::Submission;
 use slotkeeper_model::domain::apply::check_stages;
 use slotkeeper_model::domain::runs::{Run, stage_id};
@@ -15,7 +15,8 @@ use slotkeeper_model::domain::{
 use slotkeeper_raft::leader::Request;
 
 use super::{batch_controls, submission};
-use crate::http::access::{Actor, ownership};
+use crate::http::access::names::UnknownJobs;
+use crate::http::access::{Actor, ownership, rules};
 use crate::http::request::extract::{JsonBody, Key, NoBody, PathParameters, QueryParameters};
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
@@ -110,8 +111,8 @@ pub(crate) async fn get_pipeline(
     query.finish()?;
     let run = visible(&app, &actor, &path).await?;
 
-    let state = app.state();
-    Ok(Answer::read(state.revision(), Pipeline::of(&state, &run)))
+    let body = shown(&app, &actor, &run).await?;
+    Ok(Answer::read(app.state().revision(), body))
 }
 
 /// Cancels all stages that have not finished. Repeating the call changes nothing.
@@ -137,7 +138,7 @@ pub(crate) async fn cancel_pipeline(
             app.submit_request(None, Request::Apply(Operation::Released(cancel))).await?;
         }
     }
-    Ok(written(&app, &run))
+    written(&app, &actor, &run).await
 }
 
 /// Runs the failed and cancelled tasks of all stages again, in the order of their dependencies.
@@ -151,7 +152,9 @@ pub(crate) async fn retry_pipeline(
 ) -> Result<Answer<Pipeline>, Refusal> {
     let (run, jobs) = changeable(&app, &actor, &path).await?;
     if let Some(gone) = run.jobs().into_iter().find(|job| !jobs.contains(job)) {
-        let problem = format!("job `{gone}` is deleted; retry single stages, or submit the pipeline again");
+        let mut problem =
+            format!("job `{gone}` is deleted; retry single stages, or submit the pipeline again");
+        actor.hide_names(&app.state(), &mut problem, UnknownJobs::Hide);
         return Err(Refusal::invalid("pipeline_id", problem));
     }
 
@@ -164,12 +167,43 @@ pub(crate) async fn retry_pipeline(
             batch_controls::retry(&app, &actor, None, job, Retry::default()).await?;
         }
     }
-    Ok(written(&app, &run))
+    written(&app, &actor, &run).await
 }
 
-fn written(app: &App, run: &Run) -> Answer<Pipeline> {
-    let state = app.state();
-    Answer::written(state.revision(), false, Pipeline::of(&state, run))
+async fn written(app: &App, actor: &Actor, run: &Run) -> Result<Answer<Pipeline>, Refusal> {
+    let body = shown(app, actor, run).await?;
+    Ok(Answer::written(app.state().revision(), false, body))
+}
+
+/// The pipeline, without the stages of queues that `actor` may not see.
+async fn shown(app: &App, actor: &Actor, run: &Run) -> Result<Pipeline, Refusal> {
+    let mut pipeline = Pipeline::of(&app.state(), run);
+    if !actor.is_tenant() {
+        return Ok(pipeline);
+    }
+
+    // The queue of a forgotten job is not known, but the pipeline's owner has written its name.
+    let mut is_owner = false;
+    let mut visibility = Vec::new();
+    for job in run.jobs() {
+        let look = async {
+            let state = app.state();
+            (
+                actor.owns(&state, &job),
+                state.origin_of(&job).map(|(queue, _)| actor.sees_queue(&state, queue)),
+            )
+        };
+        let (owns, is_visible) = history::with_job(app, &job, look).await?;
+        is_owner |= owns;
+        visibility.push(is_visible);
+    }
+
+    for (stage, is_visible) in pipeline.stages.iter_mut().zip(visibility) {
+        if !is_visible.unwrap_or(is_owner) {
+            *stage = PipelineStage::hidden();
+        }
+    }
+    Ok(pipeline)
 }
 
 /// Another tenant's pipeline looks like a missing one.
@@ -202,9 +236,7 @@ async fn changeable(
             }
             let state = app.state();
             if !actor.sees_job(&state, &job) {
-                return Err(crate::http::access::rules::forbidden(format!(
-                    "job `{job}` is in another queue"
-                )));
+                return Err(rules::forbidden("a stage is in a queue that this token may not use"));
             }
             ownership::may_change(&state, actor, &job).map(|()| true)
         };

@@ -11,6 +11,8 @@ use slotkeeper_model::domain::{JobId, Placement, Rejection, ResourceProfile, Sta
 use slotkeeper_model::scheduler::Certainty;
 
 use crate::http::App;
+use crate::http::access::Actor;
+use crate::http::access::names::UnknownJobs;
 use crate::http::request::extract::{JsonBody, PathParameters, QueryParameters};
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
@@ -63,6 +65,7 @@ pub(crate) async fn plan(
     responses((status = 200, body = JobExplanation)))]
 pub(crate) async fn explain_job(
     State(app): State<App>,
+    actor: Actor,
     path: PathParameters,
     query: QueryParameters,
 ) -> Result<Answer<JobExplanation>, Refusal> {
@@ -89,7 +92,11 @@ pub(crate) async fn explain_job(
     let state = app.state();
     let job =
         state.jobs().get(&job_id).ok_or_else(|| Refusal::from(&Rejection::UnknownJob(job_id.clone())))?;
-    causes.extend(job.batch.as_ref().and_then(|batch| kept_waiting(&state, batch)));
+    for cause in &mut causes {
+        actor.hide_names(&state, &mut cause.detail, UnknownJobs::Hide);
+    }
+    causes.extend(job.batch.as_ref().and_then(|batch| kept_waiting(&state, &actor, &job_id, batch)));
+
     let missing: u64 = causes.iter().map(|cause| u64::from(cause.slots)).sum();
     let body = JobExplanation {
         queue: job.queue.clone(),
@@ -113,6 +120,7 @@ pub(crate) async fn explain_job(
     responses((status = 200, body = ExpectedStart)))]
 pub(crate) async fn expected_start(
     State(app): State<App>,
+    actor: Actor,
     path: PathParameters,
     query: QueryParameters,
 ) -> Result<Answer<ExpectedStart>, Refusal> {
@@ -136,7 +144,8 @@ pub(crate) async fn expected_start(
         };
         body.start_at = found.at.map(|at| Timestamp { unix_ms: state.dates().of(at) });
         body.basis = Some(basis.to_owned());
-        body.in_the_way = found.in_the_way;
+        body.in_the_way =
+            found.in_the_way.iter().map(|id| actor.shown_job(&state, id, UnknownJobs::Hide)).collect();
     } else if let Some(unix_ms) = batch.and_then(|batch| batch.awaited_begin_ms()) {
         body.start_at = Some(Timestamp { unix_ms });
         body.basis = Some("begin".to_owned());
@@ -145,7 +154,12 @@ pub(crate) async fn expected_start(
 }
 
 /// The scheduler sees no demand of a batch that is on hold, or waits for a date or another job.
-fn kept_waiting(state: &DomainState, batch: &slotkeeper_model::domain::BatchJob) -> Option<MissingSlots> {
+fn kept_waiting(
+    state: &DomainState,
+    actor: &Actor,
+    id: &JobId,
+    batch: &slotkeeper_model::domain::BatchJob,
+) -> Option<MissingSlots> {
     use slotkeeper_api::render::batches;
     let cause = batches::waits_for(batch)?;
     let running = u32::try_from(batch.running.len()).unwrap_or(u32::MAX);
@@ -154,7 +168,11 @@ fn kept_waiting(state: &DomainState, batch: &slotkeeper_model::domain::BatchJob)
     let detail = match batch.awaited_begin_ms() {
         _ if batch.controls.is_held => "it is on hold; `slotkeeper jobs resume` releases it".to_owned(),
         Some(unix_ms) => format!("it begins at {}", Timestamp { unix_ms }),
-        None => format!("it waits for {}", batches::blocked_by(state, batch).or_else(unmet)?.describe()),
+        None => {
+            let mut awaited = batches::blocked_by(state, batch).or_else(unmet)?;
+            actor.hide_dependencies(state, id, [&mut awaited]);
+            format!("it waits for {}", awaited.describe())
+        }
     };
     let requirement = Some(batch.spec.requirement.name.clone());
     Some(MissingSlots {

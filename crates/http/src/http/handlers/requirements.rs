@@ -12,6 +12,7 @@ use slotkeeper_model::domain::{
 use slotkeeper_raft::leader::{Intent, Request};
 
 use crate::http::App;
+use crate::http::access::names::UnknownJobs;
 use crate::http::access::{Actor, folders};
 use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
 use crate::http::response::Answer;
@@ -88,6 +89,9 @@ pub(crate) async fn get_requirements(
     let (revision, mut body) = shown(&app, &job_id).await?;
     for line in &mut body.requirements {
         actor.hide_private(&app.state(), &job_id, line.launch.as_mut());
+        if let Some(detail) = &mut line.detail {
+            actor.hide_names(&app.state(), detail, UnknownJobs::Hide);
+        }
     }
     Ok(Answer::read(revision, body))
 }

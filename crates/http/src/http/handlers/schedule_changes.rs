@@ -13,7 +13,7 @@ use slotkeeper_model::domain::schedules::{Recurrence, ScheduleAction, ScheduleNa
 use slotkeeper_model::domain::{FeatureLevel, JobSubmission, Launch, Name, RequestKey};
 use slotkeeper_raft::leader::schedules::{Calendar, time_zone};
 
-use super::schedules::{changeable, described, submit, visible};
+use super::schedules::{changeable, described, may_use_all_queues, sees_all_stages, submit, visible};
 use super::{pipelines, submission};
 use crate::http::access::{Actor, folders, ownership, rules, shares};
 use crate::http::request::extract::{JsonBody, Key, PathParameters};
@@ -72,9 +72,7 @@ pub(crate) async fn patch_schedule(
     app.require_level(FeatureLevel::SEVEN)?;
     let name: ScheduleName = path.get("name")?;
     let known = changeable(&app, &actor, &name).await?;
-    for job in known.spec.jobs() {
-        rules::may_use(&app.state(), &actor, Some(&job.queue))?;
-    }
+    may_use_all_queues(&app.state(), &actor, &known.spec)?;
 
     let mut spec = ScheduleSpec::clone(&known.spec);
     set_dates(&mut spec, &patch)?;
@@ -87,7 +85,7 @@ pub(crate) async fn patch_schedule(
         set_dir(&mut spec, &folders::stored(&app, &actor, (known.queue(), caller.as_ref()), id).await?)?;
     }
     for (variable, secret) in store::secrets_in(known.queue(), caller.as_ref(), &patch.env_files)? {
-        set_secret(&mut spec, &variable, &secret);
+        set_secret(&mut spec, &variable, &secret)?;
     }
 
     let earlier = known.spec.digest();
@@ -112,7 +110,9 @@ async fn write(
 
     // The guards count the schedule against the caller's shares until the write is applied.
     let _shares = if actor.is_tenant() { Some(shares::take_schedule(app, name, &spec)?) } else { None };
-    let changes = earlier.map(|earlier| changes(earlier, &spec));
+    // The changes name the earlier stages.
+    let comparable = earlier.filter(|earlier| sees_all_stages(&app.state(), actor, earlier));
+    let changes = comparable.map(|earlier| changes(earlier, &spec));
     let written = submit(app, key, name, action(Arc::new(spec), next_ms)).await?;
 
     let mut body = described(app, actor, name).await?;
@@ -219,17 +219,37 @@ fn set_dir(spec: &mut ScheduleSpec, dir: &StoredDir) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn set_secret(spec: &mut ScheduleSpec, variable: &str, secret: &StoredSecret) {
-    let has_variable = |launch: &Launch| {
-        launch.env.contains_key(variable) || LaunchTerms(&launch.env).secrets().contains_key(variable)
-    };
-    let is_new = !spec.jobs().filter_map(JobSubmission::launch).any(has_variable);
+/// Where a stage gets the value of a variable from.
+#[derive(PartialEq)]
+enum Origin {
+    Plain(String),
+    /// Each stage has its own copy of a file's secret, so the ids differ.
+    File(String),
+    Secret(String),
+}
+
+fn origin(launch: &Launch, variable: &str) -> Option<Origin> {
+    match LaunchTerms(&launch.env).secrets().remove(variable) {
+        Some(StoredSecret { path: Some(path), .. }) => Some(Origin::File(path)),
+        Some(StoredSecret { dir, .. }) => Some(Origin::Secret(dir.id.to_string())),
+        None => launch.env.get(variable).cloned().map(Origin::Plain),
+    }
+}
+
+fn set_secret(spec: &mut ScheduleSpec, variable: &str, secret: &StoredSecret) -> Result<(), Refusal> {
+    let mut earlier: Vec<_> = spec.jobs().filter_map(|job| origin(job.launch()?, variable)).collect();
+    earlier.dedup();
+    if earlier.len() > 1 {
+        let problem = format!("the stages have different values of `{variable}`; submit the pipeline again");
+        return Err(Refusal::invalid("env_files", problem));
+    }
 
     for launch in spec.jobs_mut().filter_map(JobSubmission::launch_mut) {
-        if is_new || has_variable(launch) {
+        if earlier.is_empty() || origin(launch, variable).is_some() {
             LaunchTerms(&mut launch.env).set_secret(variable, secret);
         }
     }
+    Ok(())
 }
 
 /// Crontab's fields have their zone in the recurrence.

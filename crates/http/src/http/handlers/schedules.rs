@@ -5,9 +5,12 @@ use std::sync::Arc;
 use axum::extract::State;
 use slotkeeper_api::launch::Launch;
 use slotkeeper_api::overview::Alarm;
-use slotkeeper_api::schedules::{Schedule, ScheduleDeleted, ScheduleRunStarted};
+use slotkeeper_api::pipelines::PipelineStage;
+use slotkeeper_api::schedules::{Schedule, ScheduleDeleted, ScheduleRunStarted, ScheduledJob};
 use slotkeeper_api::{Page, ProblemCode};
-use slotkeeper_model::domain::schedules::{self as domain, ScheduleAction, ScheduleName, manual_run_id};
+use slotkeeper_model::domain::schedules::{
+    self as domain, ScheduleAction, ScheduleName, ScheduleSpec, manual_run_id,
+};
 use slotkeeper_model::domain::{
     ExtendedCommand, ExtendedReply, FeatureLevel, JobId, RequestKey, State as DomainState,
 };
@@ -15,6 +18,7 @@ use slotkeeper_raft::leader::Request;
 use slotkeeper_raft::leader::schedules::{Calendar, CalendarError, parse_run_date, run_date, run_id};
 
 use crate::http::App;
+use crate::http::access::names::{UnknownJobs, hide_input_sources};
 use crate::http::access::{Actor, hide_variables, ownership, rules, shares};
 use crate::http::app::{Written, unexpected};
 use crate::http::request::extract::{Key, NoBody, PathParameters, QueryParameters};
@@ -46,10 +50,12 @@ pub(crate) async fn list_schedules(
     query.finish()?;
 
     let state = app.state();
-    let body = page.fill(state.schedules().range(page.range()), |name, schedule| {
-        let is_visible = actor.sees_queue(&state, schedule.queue());
-        is_visible.then(|| (shown(&state, &actor, name, schedule), 0))
-    });
+    // The cursor is a name, so the page must not end at another tenant's schedule.
+    let visible = state
+        .schedules()
+        .range(page.range())
+        .filter(|(_, schedule)| actor.sees_queue(&state, schedule.queue()));
+    let body = page.fill(visible, |name, schedule| Some((shown(&state, &actor, name, schedule), 0)));
     Ok(Answer::read(state.revision(), body))
 }
 
@@ -130,6 +136,7 @@ pub(crate) async fn resume_schedule(
 ) -> Result<Answer<Schedule>, Refusal> {
     let name = path.get("name")?;
     let schedule = changeable(&app, &actor, &name).await?;
+    may_use_all_queues(&app.state(), &actor, &schedule.spec)?;
     let calendar = Calendar::of(&schedule.spec.recurrence)?;
     let next_ms = calendar.upcoming_run(&schedule, app.services.clock.wall_ms())?;
 
@@ -153,10 +160,10 @@ pub(crate) async fn run_schedule(
     query.finish()?;
     let name = path.get("name")?;
     let schedule = changeable(&app, &actor, &name).await?;
+    may_use_all_queues(&app.state(), &actor, &schedule.spec)?;
     let mut guards = Vec::new();
     if actor.is_tenant() {
         for job in schedule.spec.jobs() {
-            rules::may_use(&app.state(), &actor, Some(&job.queue))?;
             guards.push(shares::take_job(&app, &job.queue)?);
         }
     }
@@ -226,6 +233,21 @@ pub(super) fn visible(
         .ok_or_else(|| Refusal::new(ProblemCode::NotFound, format!("there is no schedule `{name}`")))
 }
 
+pub(super) fn sees_all_stages(state: &DomainState, actor: &Actor, spec: &ScheduleSpec) -> bool {
+    spec.jobs().all(|job| actor.sees_queue(state, &job.queue))
+}
+
+pub(super) fn may_use_all_queues(
+    state: &DomainState,
+    actor: &Actor,
+    spec: &ScheduleSpec,
+) -> Result<(), Refusal> {
+    if sees_all_stages(state, actor, spec) {
+        return Ok(());
+    }
+    Err(rules::forbidden("the schedule has a stage in a queue that this token may not use"))
+}
+
 pub(super) async fn changeable(
     app: &App,
     actor: &Actor,
@@ -258,11 +280,11 @@ async fn answer(
 
 /// One schedule, with the scheduler's opinion of its next run.
 pub(super) async fn described(app: &App, actor: &Actor, name: &ScheduleName) -> Result<Schedule, Refusal> {
-    let (mut body, may_change) = {
+    let (mut body, may_change, sees_all) = {
         let state = app.state();
         let schedule = visible(&state, actor, name)?;
         let may_change = ownership::may_change_schedule(&state, actor, name, &schedule).is_ok();
-        (shown(&state, actor, name, &schedule), may_change)
+        (shown(&state, actor, name, &schedule), may_change, sees_all_stages(&state, actor, &schedule.spec))
     };
 
     if may_change {
@@ -273,6 +295,11 @@ pub(super) async fn described(app: &App, actor: &Actor, name: &ScheduleName) -> 
         }
     }
     body.cannot_start = app.services.leader.why_run_cannot_start(name.clone()).await.unwrap_or_default();
+
+    // The cause does not say of which stage it is, and can name that stage's launcher and pools.
+    if !sees_all && let Some(cause) = &mut body.cannot_start {
+        "a stage cannot start; a token for the queues of all stages gets the cause".clone_into(cause);
+    }
     Ok(body)
 }
 
@@ -283,12 +310,47 @@ fn shown(state: &DomainState, actor: &Actor, name: &ScheduleName, schedule: &dom
     if shown.private_env && !sees_private {
         shown.launch.iter_mut().for_each(hide_variables);
     }
-    for stage in &mut shown.stages {
-        if !actor.sees_queue(state, &stage.queue) {
-            stage.launch = None;
-        } else if stage.private_env && !sees_private {
-            stage.launch.iter_mut().for_each(hide_variables);
-        }
+    for stage in shown.stages.iter_mut().filter(|stage| stage.private_env && !sees_private) {
+        stage.launch.iter_mut().for_each(hide_variables);
+    }
+
+    if actor.is_tenant() {
+        hide_other_queues(state, actor, &schedule.spec, &mut shown);
     }
     shown
+}
+
+fn hide_other_queues(state: &DomainState, actor: &Actor, spec: &ScheduleSpec, shown: &mut Schedule) {
+    let unknown = if actor.is_owner(state, spec.owner()) { UnknownJobs::Show } else { UnknownJobs::Hide };
+    let sees_stage = |name: &str| {
+        let stage = spec.jobs().find(|job| job.id.as_ref().is_some_and(|id| id.as_str() == name));
+        stage.map(|stage| actor.sees_queue(state, &stage.queue))
+    };
+
+    // A stage reads the results of an earlier stage, or of a job outside the schedule.
+    let shown_source = |source: &JobId| match sees_stage(source.as_str()) {
+        Some(true) => source.clone(),
+        Some(false) => PipelineStage::hidden().job_id,
+        None => actor.shown_job(state, source, unknown),
+    };
+    for stage in &mut shown.stages {
+        if !actor.sees_queue(state, &stage.queue) {
+            *stage = ScheduledJob::hidden();
+        }
+    }
+    for launch in shown.stages.iter_mut().map(|stage| &mut stage.launch).chain([&mut shown.launch]).flatten()
+    {
+        hide_input_sources(launch, shown_source);
+    }
+
+    // An earlier run can have had other stages and queues than the schedule has now.
+    for stage in shown.runs.iter_mut().flat_map(|run| &mut run.stages) {
+        let of_job = state.origin_of(&stage.job_id).map(|(queue, _)| actor.sees_queue(state, queue));
+        if !of_job.or_else(|| sees_stage(&stage.stage)).unwrap_or(unknown == UnknownJobs::Show) {
+            *stage = PipelineStage::hidden();
+        }
+    }
+    for skipped in &mut shown.skipped {
+        actor.hide_names(state, &mut skipped.reason, UnknownJobs::Hide);
+    }
 }

@@ -93,6 +93,9 @@ pub(crate) async fn get_store(
             if !matches!(actor.access(), Access::Admin) {
                 status.damaged_objects.clear();
             }
+            if matches!(actor.access(), Access::Tenant(_) | Access::Worker(_)) {
+                status.copies.iter_mut().for_each(|copy| copy.problem = None);
+            }
             Ok(answer(&app, status))
         }
     }

@@ -111,7 +111,7 @@ pub(super) async fn created_batch(
         // After a replay, the id may be another tenant's.
         let job = state.jobs().get(id).filter(|job| actor.sees_queue(&state, &job.queue))?;
         let mut batch = render::batches::batch(&state, id, job.batch.as_ref()?);
-        actor.hide_private(&state, id, batch.launch.as_mut());
+        actor.hide_in_batch(&state, &mut batch);
         batch.never_fits = never_fits.flatten();
         Some(batch)
     })

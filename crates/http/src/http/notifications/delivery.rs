@@ -112,7 +112,8 @@ async fn attempt(
         sleep(POLL).await;
     }
 
-    let message = message::of(app.cluster_id(), number, &notification);
+    let cluster = app.cluster_id();
+    let message = message::of(&app.state(), cluster, number, &notification);
     let too_slow =
         |_| Err(DeliveryError(format!("the receiver took longer than {} s", TIME_LIMIT.as_secs())));
     let result = timeout(TIME_LIMIT, receiver.deliver(&message)).await.unwrap_or_else(too_slow);

@@ -15,6 +15,9 @@ use slotkeeper_raft::leader::{HeartbeatError, LeaderAddress, SubmitError};
 use slotkeeper_store::store::service::ServiceError;
 
 use super::{AnswerFacts, Rendered};
+use crate::http::App;
+use crate::http::access::Actor;
+use crate::http::access::names::UnknownJobs;
 use crate::http::cluster_view::{BarrierFailure, MembershipFailure};
 
 /// The default retry delay.
@@ -83,6 +86,15 @@ impl Refusal {
     pub(crate) fn in_stage(mut self, position: usize, name: &str) -> Self {
         self.problem.detail = format!("stage `{name}`: {}", self.problem.detail);
         self.problem.field = self.problem.field.take().map(|field| format!("stages[{position}].{field}"));
+        self
+    }
+
+    /// This refusal of a write, without the jobs of other queues that the state has named as its cause.
+    #[must_use]
+    pub(crate) fn for_actor(mut self, app: &App, actor: &Actor) -> Self {
+        if self.problem.code == ProblemCode::InvalidRequest {
+            actor.hide_names(&app.state(), &mut self.problem.detail, UnknownJobs::Show);
+        }
         self
     }
 

@@ -153,8 +153,8 @@ pub(in crate::cli::slurm) async fn add_expected_starts(rows: &mut [Row], context
 
         let mut note = format!("job {id}: {}", crate::cli::workload::jobs::explain::start_text(&expected));
         if !expected.in_the_way.is_empty() {
-            note += "; in the way:";
-            note.extend(expected.in_the_way.iter().map(|job| format!(" {job}")));
+            note += "; in the way: ";
+            note += &slotkeeper_api::hidden::job_list(&expected.in_the_way);
         }
         notes.push(note);
         row.expected_start = expected.start_at.map(|at| at.unix_ms / 1000);

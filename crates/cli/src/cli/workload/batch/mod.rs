@@ -108,6 +108,7 @@ fn blocked_text(batch: &Batch) -> Option<String> {
     let other = batch.blocked_by.as_ref()?;
     let (id, cause) = (&batch.job_id, other.describe());
     Some(match other.state.as_str() {
+        "blocked" if slotkeeper_api::hidden::is_job(&other.job_id) => format!("job {id} waits for {cause}"),
         "blocked" if batch.input_from.contains(&other.job_id) => format!(
             "job {id} waits for {cause}; `slotkeeper jobs retry {0}` runs that again, and a job with \
              `--input-from {0} --after-any {0}` goes on without the failed tasks",

@@ -1,11 +1,13 @@
 //! Submits a pipeline, and lets the verbs for jobs take its id.
 
+use std::path::PathBuf;
 use std::time::Instant;
 
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::batches::{Batch, BatchStatus};
 use slotkeeper_api::ids::JobId;
 use slotkeeper_api::pipelines::{Pipeline, PipelineRequest};
+use slotkeeper_base::terminal::printable;
 use slotkeeper_client::client::ClientError;
 
 use super::submission::{Submission, prepare_all};
@@ -16,6 +18,7 @@ use crate::cli::failure::Failure;
 use crate::cli::output::table::Table;
 use crate::cli::values::source::refused_field;
 use crate::cli::workload::jobs::selection;
+use crate::cli::workload::secrets;
 
 /// The answer of a verb that takes a job or a pipeline.
 #[derive(serde::Serialize)]
@@ -55,6 +58,36 @@ pub(super) fn check_documents(all: &[Submission]) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+/// An option applies to all stages, so it must not replace a secret that is meant for only some of them.
+pub(super) fn check_secret_option(variable: &str, all: &[Submission]) -> Result<(), Failure> {
+    if all.iter().all(|given| given.env_files.get(variable) == all[0].env_files.get(variable)) {
+        return Ok(());
+    }
+    let problem =
+        format!("`--env-file` applies to all stages, but they do not share `{}`", printable(variable));
+    Err(Failure::usage(problem).with_hint("name the file in `env_files` of the stage that needs it"))
+}
+
+/// The files that the secrets of the other stages came from, if `job` is a stage of a pipeline with an id.
+pub(super) async fn secret_paths_of_stages(job: &str, context: &Context) -> Result<Vec<PathBuf>, Failure> {
+    let mut paths = Vec::new();
+    // The id of a stage's job is `PIPELINE-STAGE`, and both parts can have hyphens.
+    for (end, _) in job.match_indices('-') {
+        let stages = match context.client.pipeline(&job[..end]).await {
+            Err(ClientError::Refused(problem)) if problem.status < 500 => continue,
+            Err(ClientError::Unsendable(_)) => continue,
+            found => found?.stages,
+        };
+        for stage in stages {
+            match context.client.batch(stage.job_id.as_str()).await {
+                Err(ClientError::Refused(problem)) if problem.status == 404 => {}
+                batch => paths.extend(secrets::recorded_paths(&batch?.env_files)),
+            }
+        }
+    }
+    Ok(paths)
 }
 
 /// As `Source::failure`, with the line in the document of the refused stage.
@@ -145,6 +178,11 @@ pub(crate) async fn wait(
     context: &Context,
 ) -> Result<(Pipeline, String), Failure> {
     let jobs: Vec<_> = pipeline.stages.iter().map(|stage| stage.job_id.clone()).collect();
+    if jobs.iter().any(slotkeeper_api::hidden::is_job) {
+        let problem =
+            format!("pipeline {} has a stage in a queue that you may not see", pipeline.pipeline_id);
+        return Err(Failure::new(Exit::Refused, problem).with_hint("wait for single stages"));
+    }
     let waited = wait_for_stages(&jobs, began, context).await;
 
     let ended = context.client.pipeline(pipeline.pipeline_id.as_str()).await?;

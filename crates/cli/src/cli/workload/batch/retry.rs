@@ -125,7 +125,9 @@ async fn upload(
             row_variables::check_folder(folder, launch, &batch.table_variables, context.printer)?;
         }
 
-        let secret_files = secrets::recorded_paths(&batch.env_files);
+        // The folder of one stage can have the secret of another.
+        let mut secret_files = pipeline::secret_paths_of_stages(id, context).await?;
+        secret_files.extend(secrets::recorded_paths(&batch.env_files));
         let sent = input_dir::send(
             folder,
             &secret_files,

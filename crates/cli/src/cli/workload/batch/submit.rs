@@ -146,6 +146,9 @@ impl Submit {
             super::pipeline::check_documents(&all)?;
         }
 
+        for (variable, _) in &self.options.env_files {
+            super::pipeline::check_secret_option(variable, &all)?;
+        }
         for given in &mut all {
             self.add_job_flags(given)?;
             self.add_batch_flags(&mut given.request);

@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 use slotkeeper_api::explain::{ExpectedStart, JobExplanation};
+use slotkeeper_api::hidden;
 use slotkeeper_api::ids::AllocationId;
 
 use crate::cli::context::Context;
@@ -58,8 +59,8 @@ pub(in crate::cli) fn start_text(expected: &ExpectedStart) -> String {
 }
 
 fn text(Explained { job, expected_start }: &Explained) -> String {
-    let in_the_way = expected_start.iter().flat_map(|expected| &expected.in_the_way);
-    let in_the_way = in_the_way.map(ToString::to_string).collect::<Vec<_>>().join(" ");
+    let in_the_way =
+        expected_start.as_ref().map(|start| hidden::job_list(&start.in_the_way)).unwrap_or_default();
     let listed = |ids: &[AllocationId]| {
         (!ids.is_empty()).then(|| ids.iter().map(AllocationId::to_string).collect::<Vec<_>>().join(" "))
     };
