@@ -119,7 +119,7 @@ fn request(dice: &mut Dice) -> Vec<u8> {
     let (method, path) = (dice.pick(&METHODS), dice.pick(&PATHS));
     let version = dice.pick(&["HTTP/1.1", "HTTP/1.1", "HTTP/1.1", "HTTP/1.0", "HTTP/9.9", "HTTX/1.1", ""]);
     let (headers, body) = (dice.pick(&HEADERS), dice.pick(&BODIES));
-    let mut request = format!("{method} {path} {version}\r\nhost: x\r\n{headers}");
+    let mut request = format!("{method} {path} {version}\r\nhost: localhost\r\n{headers}");
     if !headers.contains("content-length") && !headers.contains("transfer-encoding") {
         request.push_str(&format!("content-length: {}\r\n", body.len()));
     }
@@ -185,7 +185,7 @@ fn array_of(path: &str, items: usize) -> Vec<u8> {
     let member = if path.ends_with("confirm") { "started" } else { "allocation_ids" };
     let body = format!("{{\"{member}\":[{}0]}}", "0,".repeat(items - 1));
     let head = format!(
-        "POST /v1/{path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\ncontent-length: {}\r\n\r\n",
+        "POST /v1/{path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ncontent-length: {}\r\n\r\n",
         body.len()
     );
     [head, body].concat().into_bytes()

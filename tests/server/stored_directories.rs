@@ -64,7 +64,7 @@ impl Stored {
         let mut stream = TcpStream::connect(&self.api).unwrap();
         stream.set_read_timeout(Some(DEADLINE)).unwrap();
         let request = format!(
-            "{method} {path} HTTP/1.1\r\nhost: stored\r\nconnection: close\r\n{headers}\
+            "{method} {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n{headers}\
              content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
             body.len()
         );

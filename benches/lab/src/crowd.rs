@@ -22,7 +22,7 @@ const SLOW_BYTE: Duration = Duration::from_secs(1);
 /// Slow clients start evenly over the server's request timeout, so that they do not all reconnect at once.
 const SLOW_BEGIN_WITHIN: Duration = Duration::from_secs(5);
 /// A heartbeat of an unknown TaskManager.
-const HEARTBEAT: &str = "POST /v1/task-managers/nobodys/heartbeat HTTP/1.1\r\nhost: idle\r\ncontent-type: application/json\r\n\
+const HEARTBEAT: &str = "POST /v1/task-managers/nobodys/heartbeat HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\n\
     content-length: 26\r\n\r\n{\"epoch\":1,\"generation\":0}";
 /// The pause after a refused connection.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -129,7 +129,7 @@ async fn stay(address: &str, slow_after: Option<Duration>, counts: &Counts) {
             continue;
         };
         tokio::time::sleep(phase).await;
-        for byte in b"GET /v1/cluster HTTP/1.1\r\nhost: slow\r\nx-slow: ".iter().chain(b"a".iter().cycle()) {
+        for byte in b"GET /v1/cluster HTTP/1.1\r\nhost: localhost\r\nx-slow: ".iter().chain(b"a".iter().cycle()) {
             tokio::time::sleep(SLOW_BYTE).await;
             if stream.write_all(&[*byte]).await.is_err() {
                 break;
