@@ -75,7 +75,7 @@ async fn a_waiting_or_preempted_job_does_not_learn_who_is_in_its_way() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_stages_of_another_queue_have_no_names() {
     let secured = Secured::start().await;
-    let [red, _] = teams(&secured);
+    let [red, blue] = teams(&secured);
     let both = secured.token("both --role tenant --queue red --queue blue");
     let (file, secret) = (secured.files.join("stages.yaml"), secured.files.join("blue.pw"));
     fs::write(&secret, "word").unwrap();
@@ -111,10 +111,20 @@ async fn the_stages_of_another_queue_have_no_names() {
     assert!(secured.run(&red, "schedules get nightly").contains("a stage of another queue"));
     assert!(secured.run(&both, "schedules get nightly").contains("blue_password"));
 
-    // The state keeps the cause of a skipped run as a text.
+    // A secret for all stages is stored in the queue of the first.
     secured.run(&both, &format!("jobs cancel {run} --yes"));
+    let shared = secured.files.join("shared.pw");
+    fs::write(&shared, "word").unwrap();
+    secured.run(&both, &format!("schedules set nightly --env-file ALL={}", shared.display()));
+    let run = secured.run(&both, "schedules run nightly");
+    let line = format!("GET /v1/jobs/{run}-blue-stage/requirements");
+    let launch = secured.json(&blue, &line, &Value::Null).await.to_string();
+    assert!(launch.contains("another-queue") && !launch.contains(r#"\"red\""#), "{launch}");
+    secured.run(&both, &format!("jobs cancel {run} --yes"));
+
+    // The state keeps the cause of a skipped run as a text.
     secured.run(ADMIN, "queues set blue --priority-max=-1");
-    secured.run(&both, "schedules set nightly --every 1s");
+    secured.run(&both, "schedules set nightly --every 5s");
     eventually("a run is skipped", async || {
         read(&secured, &red, "GET /v1/schedules/nightly").await.contains("priority_max of another queue")
     })
@@ -131,7 +141,7 @@ async fn cursors_alarms_and_the_past_of_an_election_name_nothing_of_another_queu
     let [red, blue] = teams(&secured);
     let worker = secured.token("w --role worker --task-manager w");
 
-    let schedule = json!({"every": "1s", "job": {"batch": {"launch": {"launcher": "sh"}}}});
+    let schedule = json!({"every": "5s", "job": {"batch": {"launch": {"launcher": "sh"}}}});
     for (token, name) in [(&blue, "blue-1"), (&blue, "blue-2"), (&red, "a"), (&red, "z")] {
         write(&secured, token, &format!("PUT /v1/schedules/{name}"), schedule.clone()).await;
     }
@@ -151,4 +161,20 @@ async fn cursors_alarms_and_the_past_of_an_election_name_nothing_of_another_queu
     secured.run(&blue, "elections delete shared --yes");
     write(&secured, &red, "POST /v1/elections/shared/campaign", campaign("red-host")).await;
     assert!(events(&secured, &red).await.contains("red-host"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_notification_names_no_job_of_another_queue() {
+    let folder = tempfile::tempdir().unwrap();
+    let (config, messages) = (folder.path().join("server.toml"), folder.path().join("messages"));
+    fs::write(&config, format!("notify_command = ['sh', '-c', 'cat >>{}']", messages.display())).unwrap();
+    let secured = Secured::start_with(&["--config", config.to_str().unwrap()]).await;
+    teams(&secured);
+
+    secured.run(ADMIN, "submit blue-job --queue blue --launcher sh --hold -- true");
+    secured.run(ADMIN, "submit waiting --queue red --launcher sh --after blue-job --notify fail -- true");
+    secured.run(ADMIN, "jobs cancel blue-job --yes");
+    let received = || fs::read_to_string(&messages).unwrap_or_default();
+    eventually("the message has arrived", async || received().contains("a job of another queue")).await;
+    assert!(!received().contains("blue"), "{}", received());
 }

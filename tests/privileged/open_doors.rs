@@ -95,8 +95,11 @@ fn a_cluster_with_tokens_and_without_tls_works_where_it_is_named_with_http() {
         let addresses = format!("--api-addr {HOST}254:{port} --peer-addr {HOST}254:{}", port + 1);
         command(format!("server --data-dir {dir}/{port} --free-space-floor 1MiB {addresses} {options}"))
     };
-    let admin =
-        |line: &str| outcome(command(format!("--servers http://{api} --token-file {dir}/token {line}")));
+    let admin = |line: &str| {
+        let output =
+            command(format!("--servers http://{api} --token-file {dir}/token {line}")).output().unwrap();
+        (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+    };
 
     PrivateNetwork::new().among_clients(|| {
         let founding = format!("--initial-cluster {HOST}254:7401");

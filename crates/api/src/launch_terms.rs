@@ -199,13 +199,43 @@ impl LaunchTerms<&mut Variables> {
         }
     }
 
-    pub fn set_task_inputs(self, table: Option<&StoredTable>, sources: &[InputSource]) {
+    pub(crate) fn set_task_inputs(self, table: Option<&StoredTable>, sources: &[InputSource]) {
         if let Some(table) = table {
             self.0.insert(TABLE.to_owned(), serde_json::json!(table).to_string());
         }
         if !sources.is_empty() {
             let sources: Vec<_> = sources.iter().map(ToString::to_string).collect();
             self.0.insert(INPUT_FROM.to_owned(), sources.join(","));
+        }
+    }
+
+    /// Replaces each job whose results the launch reads by its `shown` id.
+    pub fn hide_input_sources(self, shown: &dyn Fn(&domain::JobId) -> domain::JobId) {
+        let mut sources: Vec<_> = InputSource::all_in(self.0).collect();
+        for source in &mut sources {
+            let id = shown(&source.job);
+            if id != source.job {
+                // The folders have the names of the stages.
+                self.0.remove(INPUT_FOLDERS);
+                source.job = id;
+            }
+        }
+        self.set_task_inputs(None, &sources);
+    }
+
+    /// Replaces the queue of each folder and secret, unless it `is_known`. `schedules set` stores those of
+    /// all stages in the queue of the first.
+    pub fn hide_queues(self, is_known: &dyn Fn(&domain::QueueName) -> bool) {
+        const MEMBER: &str = r#""queue":""#;
+        let has_stored_dirs =
+            |name: &str| [FILES, TABLE, RETRY_DIR].contains(&name) || name.starts_with(SECRET_PREFIX);
+
+        for (_, json) in self.0.iter_mut().filter(|(name, _)| has_stored_dirs(name)) {
+            let queue = json.split_once(MEMBER).and_then(|(_, rest)| rest.split_once('"')?.0.parse().ok());
+            if let Some(queue) = queue.filter(|queue| !is_known(queue)) {
+                *json =
+                    json.replace(&format!("{MEMBER}{queue}"), &format!("{MEMBER}{}", super::hidden::QUEUE));
+            }
         }
     }
 

@@ -39,8 +39,8 @@ pub struct SsoSettings {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(max_length = 65_536)]
     pub ca_pem: Option<String>,
-    /// For a provider that requires one. Answers have `<hidden>` in its place, and a request with that text keeps
-    /// the secret. It needs feature level 7.
+    /// For a provider that requires one. Answers have `<hidden>` in its place, and a request with that text
+    /// keeps the secret. It needs feature level 7.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(max_length = 1_024)]
     pub client_secret: Option<String>,

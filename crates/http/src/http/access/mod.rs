@@ -97,7 +97,7 @@ impl Security {
         self.is_exposed && self.auth != AuthMode::Required
     }
 
-    /// A web page can make its own name resolve to loopback, and the browser then sends that name as the host.
+    /// A web page can make its own name resolve to loopback. The browser then sends that name as the host.
     pub(crate) fn serves_host(&self, host: &[u8]) -> bool {
         let Some(own) = &self.local_api_addr else { return true };
         let is_local = |host| is_loopback(host) || host_in(host).eq_ignore_ascii_case(host_in(own));
@@ -247,13 +247,13 @@ impl Actor {
     }
 
     /// Hides what this actor may not see in the launch of `job`: the values of private variables, and the
-    /// jobs of other queues whose results it reads.
+    /// names of other queues and of their jobs.
     pub(crate) fn hide_private(&self, state: &State, job: &JobId, launch: Option<&mut Launch>) {
         let Some(launch) = launch else { return };
         if self.is_tenant() {
-            names::hide_input_sources(launch, |id| {
-                self.shown_job(state, id, self.unknown_jobs_in(state, job))
-            });
+            let shown = |id: &JobId| self.shown_job(state, id, self.unknown_jobs_in(state, job));
+            launch.terms_mut().hide_input_sources(&shown);
+            launch.terms_mut().hide_queues(&|queue| self.knows_queue(state, queue));
         }
         if !self.sees_variables(state, job) {
             hide_variables(launch);

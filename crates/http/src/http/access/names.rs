@@ -9,7 +9,6 @@ use std::sync::Arc;
 use slotkeeper_api::allocations::EndedAllocation;
 use slotkeeper_api::batch_controls::BatchDependency;
 use slotkeeper_api::batches::Batch;
-use slotkeeper_api::launch::Launch;
 use slotkeeper_api::{hidden, render};
 use slotkeeper_model::domain::token::{Access, Token, TokenHash};
 use slotkeeper_model::domain::{self, JobId, LogicalTime, Name, QueueName, State};
@@ -118,15 +117,6 @@ impl Actor {
             self.hide_names(state, detail, UnknownJobs::Hide);
         }
     }
-}
-
-/// Replaces each job whose results `launch` reads by its `shown` id.
-pub(crate) fn hide_input_sources(launch: &mut Launch, shown: impl Fn(&JobId) -> JobId) {
-    let mut sources = launch.terms().input_sources();
-    for source in &mut sources {
-        source.job = shown(&source.job);
-    }
-    launch.terms_mut().set_task_inputs(None, &sources);
 }
 
 /// The names in `text` between `start` and the next backtick.

@@ -32,8 +32,8 @@ pub(crate) async fn exchange(app: App) {
     }
 }
 
-/// The alarms whose details have only numbers, servers and queues. Any other detail can quote a pool's worker,
-/// an object of the store or the output of a program, and so can name anything.
+/// The alarms whose details have only numbers, servers and queues. Any other detail can quote a pool's
+/// worker, an object of the store or the output of a program, and so can name anything.
 const DETAILS_FOR_ALL: [&str; 20] = [
     "certificate_expires",
     "disk_full",

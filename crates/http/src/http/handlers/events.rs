@@ -20,7 +20,6 @@ use slotkeeper_api::events::{
     EVENT_STREAM_MEDIA_TYPE, Event, EventId, EventStart, KEEP_ALIVE_MS, PROGRESS_PREFIX,
 };
 use slotkeeper_api::problem::PROBLEM_MEDIA_TYPE;
-use slotkeeper_api::units::Timestamp;
 use slotkeeper_api::{Problem, ProblemCode, render};
 use slotkeeper_base::logging;
 use slotkeeper_model::domain::election::ElectionName;
@@ -308,11 +307,11 @@ impl Stream {
     }
 
     /// A tenant gets the events of what it owns when they are sent.
-    fn may_show(&self, change: &Change, job: Option<&JobId>, offset: EventOffset, time: Timestamp) -> bool {
+    fn may_show(&self, change: &Change, job: Option<&JobId>, offset: EventOffset, time: LogicalTime) -> bool {
         match (change, job) {
             (Change::Token(_), _) => *self.actor.access() == Access::Admin,
             _ if !self.actor.is_tenant() => true,
-            (_, Some(job)) => self.actor.sees_past_of(&self.app.state(), job, LogicalTime(time.unix_ms)),
+            (_, Some(job)) => self.actor.sees_past_of(&self.app.state(), job, time),
             (Change::QueuePut { name } | Change::QueueDeleted { name }, _) => {
                 self.actor.sees_queue(&self.app.state(), name)
             }
@@ -340,7 +339,7 @@ impl Stream {
             let unseen = block.events().filter(|(offset, _)| self.offset < *offset && *offset <= self.until);
             for (offset, recorded) in unseen {
                 render::DATES.sync_scope(dates.clone(), || {
-                    self.render_event(&mut chunk, offset, render::timestamp(block.time), recorded)
+                    self.render_event(&mut chunk, offset, block.time, recorded)
                 });
             }
         }
@@ -354,7 +353,7 @@ impl Stream {
         &self,
         chunk: &mut String,
         offset: EventOffset,
-        time: Timestamp,
+        time: LogicalTime,
         recorded: &RecordedEvent,
     ) {
         let (kind, job) = kind_and_job(recorded);
@@ -368,7 +367,8 @@ impl Stream {
         }
 
         let id = id_of(offset);
-        (data["id"], data["revision"], data["time"]) = (json!(id), json!(id.revision), json!(time));
+        (data["id"], data["revision"], data["time"]) =
+            (json!(id), json!(id.revision), json!(render::timestamp(time)));
         write!(chunk, "id: {id}\nevent: {kind}\ndata: {data}\n\n")
             .expect("writing to a string does not fail");
     }

@@ -18,7 +18,7 @@ use slotkeeper_raft::leader::Request;
 use slotkeeper_raft::leader::schedules::{Calendar, CalendarError, parse_run_date, run_date, run_id};
 
 use crate::http::App;
-use crate::http::access::names::{UnknownJobs, hide_input_sources};
+use crate::http::access::names::UnknownJobs;
 use crate::http::access::{Actor, hide_variables, ownership, rules, shares};
 use crate::http::app::{Written, unexpected};
 use crate::http::request::extract::{Key, NoBody, PathParameters, QueryParameters};
@@ -340,7 +340,7 @@ fn hide_other_queues(state: &DomainState, actor: &Actor, spec: &ScheduleSpec, sh
     }
     for launch in shown.stages.iter_mut().map(|stage| &mut stage.launch).chain([&mut shown.launch]).flatten()
     {
-        hide_input_sources(launch, shown_source);
+        launch.terms_mut().hide_input_sources(&shown_source);
     }
 
     // An earlier run can have had other stages and queues than the schedule has now.

@@ -1,4 +1,4 @@
-//! `/v1/sso/device`: the leader makes the requests of the device flow, so that the client's secret stays here.
+//! `/v1/sso/device`: the leader makes the requests of the device flow, so that it keeps the client's secret.
 //!
 //! Any client can call these routes. The caller chooses neither the endpoint, nor the grant, nor the scope.
 
