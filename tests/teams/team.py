@@ -24,7 +24,8 @@ class Team:
         self.shared.chmod(0o1777)
 
         # Slurm's jobs run the program as the work user, who may be unable to read the build.
-        self.fleet = Fleet(sandbox, server_options=["--config", self.config], program=shutil.copy(PROGRAM, self.folder))
+        program = str(shutil.copy(PROGRAM, self.folder / "slotkeeper"))
+        self.fleet = Fleet(sandbox, server_options=["--config", self.config], program=program)
         self.fleet.output("settings", "set", SETTINGS)
         self.fleet.output("queues", "put", "research")
         self.alice, self.bob = (self.fleet.add_person(name, "research") for name in ("alice", "bob"))

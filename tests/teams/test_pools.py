@@ -4,7 +4,7 @@ import json
 import os
 
 import pytest
-from harness import WORK_USER, wait_for
+from harness import wait_for
 from team import Team, seconds_of
 
 TASKS = 6
@@ -14,9 +14,8 @@ def team_with_pool(sandbox):
     """Each worker has one core, and appends its id to the file `started`."""
     folder = sandbox.folder
     (folder / "pool").mkdir(0o711)
-    agent = f"{folder}/slotkeeper agent --allow-commands --work-user {WORK_USER}"
-    # The work user must be able to traverse the cluster's folder, whose name the provider chooses.
-    script = f"echo $SLOTKEEPER_ID >>{folder}/started; chmod 711 {folder}/pool/*; exec {agent}"
+    agent = f"{folder}/slotkeeper agent --allow-commands"
+    script = f"echo $SLOTKEEPER_ID >>{folder}/started; exec {agent}"
     keys = f'[providers.local]\nkind = "process"\nwork_dir = "{folder}/pool"\ncommand = {json.dumps(["sh", "-c", script])}\n'
 
     team = Team(sandbox, keys, has_worker=False)

@@ -4,14 +4,17 @@ import contextlib
 import os
 import re
 import subprocess
+from urllib.error import HTTPError
 
 import pytest
-from harness import HUB, PATIENCE_SECONDS, PROGRAM, TARGET, TOP, Fleet, add_hub, add_machine, wait_for, write_toml
+from harness import HUB, PATIENCE_SECONDS, PROGRAM, TARGET, TOP, Fleet, add_hub, add_machine, http, wait_for, write_toml
 from team import SERVER_KEYS, SETTINGS
 
 PAGE = (TOP / "docs/recipes.md").read_text()
 VERSIONS = dict(package.split("==") for package in os.environ.get("RECIPE_PACKAGES", "").split())
 MACHINES = {"east": "10.78.0.1", "west": "10.78.0.2"}
+# Spark needs a name for its user. This is the step of docs/agent.md, in a /run of the machine's own.
+NAME_USERS = 'mount -t tmpfs none /run; ln -s "$0/users" /run/userdb; exec "$@"'
 
 pytestmark = pytest.mark.skipif(not VERSIONS, reason="`tests/teams/run -k recipes` installs the packages")
 
@@ -75,7 +78,7 @@ def fleet(module_sandbox):
     fleet = Fleet(sandbox, server_options=["--config", config], host=HUB, machines=machines)
     fleet.output("settings", "set", SETTINGS)
     fleet.output("queues", "put", "research")
-    fleet.alice = fleet.add_person("alice", "research")
+    fleet.alice, fleet.bob = (fleet.add_person(name, "research") for name in ("alice", "bob"))
 
     # Each machine holds two tasks of a gang, so that a gang of three both shares a machine and spans two.
     variables = {
@@ -84,7 +87,8 @@ def fleet(module_sandbox):
     }
     config = write_toml(sandbox.folder / "agent.toml", {"launchers": {"command": {"any_command": True, "env": variables}}})
     for name in MACHINES:
-        fleet.start_agent(name, ["--config", config, "--total-profile", "cpu=4,heap=8GiB", "--slots", 4])
+        program = ["unshare", "--mount", "sh", "-ec", NAME_USERS, sandbox.folder / name, PROGRAM]
+        fleet.start_agent(name, ["--config", config, "--total-profile", "cpu=4,heap=8GiB", "--slots", 4], program)
 
     yield fleet
     subprocess.run(["ip", "link", "delete", "hub"], check=True)
@@ -139,6 +143,17 @@ class User:
         assert actual == status, self.sandbox.log("recipe")[-6000:]
         return self.sandbox.log("recipe")
 
+    def assert_hidden(self, file, job):
+        """Returns what a colleague reads of the job. Neither that nor a command line has the text of the file."""
+        words = [
+            ["jobs", "get", job],
+            *(["logs", job, "--task", task, *more] for task in range(3) for more in ([], ["--stderr"])),
+        ]
+        seen = "".join(self.fleet.bob.output(*command) for command in words)
+        lines = subprocess.check_output(["ps", "-eww", "-o", "args"], text=True)
+        assert (self.sandbox.folder / file).read_text().strip() not in seen + lines
+        return seen
+
     def jobs(self):
         """The jobs that have not been deleted, also those whose batch has finished."""
         return [job["job_id"] for job in self.fleet.api("/v1/jobs")["items"] if job["state"] == "running"]
@@ -166,11 +181,14 @@ def start_dask(user):
     changes = {"number**2": "hold() or number**2", '"options": {"dashboard': f'"options": {{"host": "{HUB}", "dashboard'}
     # The cluster stays open until the input ends, so only its adaptation can delete the jobs.
     user.write("squares.py", recipe("Dask", "python", changes) + "    open(0).read()\n")
-    return user.start("exec python3 squares.py", "distributed")
+    return user.start("exec python3 squares.py", "distributed", "cryptography")
 
 
 def test_dask_grows_and_shrinks_through_a_killed_leader(user):
     program = start_dask(user)
+    user.wait_until_held(2)
+    (scheduler,) = {user.fleet.api(f"/v1/jobs/{job}/batch")["launch"]["args"][2] for job in user.jobs()}
+    assert scheduler.startswith("tls://")
     with user.leader_killed(held_slots=2):
         user.wait_until(lambda: "328350" in user.sandbox.log("recipe").split())
         user.wait_until(lambda: not user.jobs())
@@ -192,6 +210,8 @@ def test_ray_uses_every_task_of_a_gang_through_a_killed_leader(user):
     user.write("ray.sh", recipe("Ray", "bash"))
     user.write("main.py", RAY_PROGRAM)
     user.start(recipe("Ray", "sh"))
+    user.wait_until_held(3)
+    user.assert_hidden("ray.token", "tune")
     with user.leader_killed(held_slots=3):
         assert f"cores 6.0 on {' '.join(MACHINES.values())}" in user.output()
     user.wait_until_nothing_runs()
@@ -201,6 +221,13 @@ def test_spark_uses_every_worker_of_a_gang_through_a_killed_leader(user):
     user.write("spark.sh", recipe("Spark", "bash"))
     user.write("main.py", SPARK_PROGRAM)
     user.start(recipe("Spark", "sh"))
+    user.wait_until_held(2)
+    seen = user.assert_hidden("spark.secret", "etl")
+    pages = set(re.findall(r"started at (http://[\d.]+:\d+)", seen))
+    assert len(pages) >= 3, seen
+    for page in pages:
+        with pytest.raises(HTTPError, match="403"):
+            http(page)
     with user.leader_killed(held_slots=2):
         assert "sum 4950" in user.output()
     user.wait_until_nothing_runs()

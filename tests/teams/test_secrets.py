@@ -55,7 +55,7 @@ def fetched_by_colleague(team, run):
     for job in jobs:
         answers += [team.bob.api(f"/v1/jobs/{job}{part}") for part in ("", "/batch", "/batch/attempts", "/processes")]
         answers += [team.bob.output("logs", job), team.bob.output("jobs", "get", job)]
-        team.bob.output("cp", f"{job}:.", team.folder / "copies" / job)
+        team.alice.output("cp", f"{job}:.", team.folder / "copies" / job)
     return json.dumps(answers).encode()
 
 
