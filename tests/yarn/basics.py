@@ -10,7 +10,7 @@ import time
 from pathlib import Path
 
 from clusters import fetch, step
-from deployment import MEMORY_CHECKS, USER, Deployment, assert_refused, unix_time
+from deployment import CONTAINER_USER, MEMORY_CHECKS, USER, Deployment, assert_refused, unix_time
 from hadoop import Hdfs
 from harness import PATIENCE_SECONDS, TOP, Sandbox, make_opener, wait_for
 
@@ -25,7 +25,7 @@ def start_cluster(sandbox) -> Deployment:
 
 def prepare_guide(cluster) -> None:
     flink = shutil.copytree(fetch("2.3"), cluster.home / "flink", dirs_exist_ok=True)
-    cluster.env["FLINK_HOME"] = str(flink)
+    cluster.env |= {"FLINK_HOME": str(flink), "YARN_USER": CONTAINER_USER}
     subprocess.run([TOP / "flink/build", flink, cluster.home / "examples.jar", TOP / "examples/flink"], check=True)
     cluster.write("alerts.yaml", re.search(r"(?s)```yaml\n(.*?)```", GUIDE)[1])
 

@@ -15,6 +15,8 @@ from harness import PATIENCE_SECONDS, PROGRAM, Fleet, Security, wait_for
 from yarn import NOBODY, Yarn, give_to_nobody
 
 USER = "alice"
+# The Unix user of YARN, and so of its containers.
+CONTAINER_USER = "nobody"
 # With Hadoop 3.4's default, a NodeManager leaves its memory checks to cgroups even if it has none.
 MEMORY_CHECKS = {"yarn.nodemanager.resource.memory.enforced": "false"}
 
@@ -63,7 +65,8 @@ class Deployment:
         self.fleet.api("/v1/queues/yarn", "PUT", {})
         token = self.fleet.create_token("master", "--role", "tenant", "--queue", "yarn")
         files = ["--secret-file", secret or self.secret, "--master-token-file", token]
-        return self.run("slotkeeper", "-o", "json", "yarn", "start", "workers", "--allow-commands", *files, *options)
+        work = ["--allow-commands", "--env", f"SLOTKEEPER_WORK_USER={CONTAINER_USER}"]
+        return self.run("slotkeeper", "-o", "json", "yarn", "start", "workers", *work, *files, *options)
 
     def ensure_master(self, *options) -> None:
         if self.application is None:

@@ -1,7 +1,7 @@
 """The provider `yarn`, on a YARN with all that its Services API needs."""
 
 from clusters import step
-from deployment import USER, Deployment
+from deployment import CONTAINER_USER, USER, Deployment
 from hadoop import Hdfs
 from harness import wait_for
 
@@ -15,7 +15,8 @@ def start_cluster(sandbox) -> Deployment:
         yarn.hdfs.make_public_folder(path)
 
     providers = ""
-    for name, command in (("services", f"{sandbox.folder / USER}/slotkeeper agent --allow-commands"), ("broken", "false")):
+    agent = f"{sandbox.folder / USER}/slotkeeper agent --allow-commands --work-user {CONTAINER_USER}"
+    for name, command in (("services", agent), ("broken", "false")):
         providers += f'[providers.{name}]\nkind = "yarn"\nuser = "{USER}"\ncommand = "{command}"\n'
         providers += f'urls = ["{yarn.webs[yarn.active()]}"]\n'
     return Deployment(yarn, providers=providers)
