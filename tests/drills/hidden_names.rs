@@ -123,8 +123,8 @@ async fn the_stages_of_another_queue_have_no_names() {
     secured.run(&both, &format!("jobs cancel {run} --yes"));
 
     // The state keeps the cause of a skipped run as a text.
-    secured.run(ADMIN, "queues set blue --priority-max=-1");
     secured.run(&both, "schedules set nightly --every 5s");
+    secured.run(ADMIN, "queues set blue --priority-max=-1");
     eventually("a run is skipped", async || {
         read(&secured, &red, "GET /v1/schedules/nightly").await.contains("priority_max of another queue")
     })
@@ -157,7 +157,8 @@ async fn cursors_alarms_and_the_past_of_an_election_name_nothing_of_another_queu
     }
 
     let campaign = |candidate: &str| json!({"candidate": candidate, "lease": "1h"});
-    write(&secured, &blue, "POST /v1/elections/shared/campaign", campaign("blue-host")).await;
+    let won = write(&secured, &blue, "POST /v1/elections/shared/campaign", campaign("blue-host")).await;
+    write(&secured, &blue, "POST /v1/elections/shared/resign", json!({"term": won["term"]})).await;
     secured.run(&blue, "elections delete shared --yes");
     write(&secured, &red, "POST /v1/elections/shared/campaign", campaign("red-host")).await;
     assert!(events(&secured, &red).await.contains("red-host"));

@@ -92,6 +92,10 @@ impl Stored {
         for (path, mut stored) in self.file::<Map<String, Value>>("reads.json") {
             // A restart adds records to the log.
             stored.as_object_mut().unwrap().remove("revision");
+            // Release 0.7 served the client secret of single sign-on.
+            if let Some(secret) = stored.pointer_mut("/settings/client_secret") {
+                *secret = "<hidden>".into();
+            }
             let mut answer = self.read(&path);
             // Until release 0.6, the free slots included those that no request can get.
             if path == "/v1/overview" && stored.get("slots_unavailable").is_none() {

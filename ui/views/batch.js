@@ -5,7 +5,9 @@ import { list, mayChange, messageOf, path, rarely, read, readFromLeader, send } 
 import { h } from "../dom.js";
 import { bytes, count, date, duration, number, plain, words } from "../format.js";
 import { href } from "../route.js";
-import { badge, card, choice, empty, facts, jobPhrase, link, outputLinks, pageLinks, percent, rowName, sentence, table, taskLink, warning } from "../widgets.js";
+import {
+  badge, card, choice, empty, facts, jobPhrase, link, outputLinks, pageLinks, percent, rowName, sentence, table, taskLink, warning,
+} from "../widgets.js";
 import { loadFailed } from "./failures.js";
 import { sizeText } from "./submission.js";
 import { estimate, lengthOf, loadTimeline } from "./timeline.js";
