@@ -202,7 +202,7 @@ pub struct Allocation {
     pub task: Option<Box<super::batches::Task>>,
     /// Equal for the launched work that may share a Unix user. Only its TaskManager gets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub owner: Option<String>,
+    pub owner_key: Option<String>,
 }
 
 /// An allocation that ended, as long as it is remembered.

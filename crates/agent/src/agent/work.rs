@@ -62,7 +62,7 @@ impl Work {
     /// Equal for the work that may share a Unix user. A leader that is not upgraded yet names no owner, and
     /// each job then counts as one.
     pub(super) fn owner(&self) -> String {
-        let named = self.document.get("owner").and_then(serde_json::Value::as_str);
+        let named = self.document.get("owner_key").and_then(serde_json::Value::as_str);
         named.map_or_else(|| format!("job {}", self.job_id), str::to_owned)
     }
 

@@ -48,7 +48,7 @@ impl AssignmentDetails {
 
     pub(crate) fn render(&self, grant: &Grant) -> Allocation {
         let mut allocation = Allocation { revoke_at: self.revoke_at, ..super::allocation(grant) };
-        allocation.owner = self.owner.as_ref().map(|(queue, owner)| match owner {
+        allocation.owner_key = self.owner.as_ref().map(|(queue, owner)| match owner {
             Some(Owner { name, is_user: true }) => format!("user {name}"),
             // Tokens of different queues can have the same name.
             Some(Owner { name, is_user: false }) => format!("token {name} of queue {queue}"),

@@ -68,7 +68,7 @@ pub fn allocation(grant: &Grant) -> Allocation {
         stopping: grant.is_stopping,
         draining: false,
         drain_deadline: None,
-        owner: None,
+        owner_key: None,
     }
 }
 

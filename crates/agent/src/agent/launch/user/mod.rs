@@ -39,7 +39,7 @@ pub(super) struct User {
     pub(super) has_private_umask: bool,
 }
 
-/// The user `nobody`, who can reach only what every user can.
+/// A user without files or groups, which can reach only what every user can.
 const ANY_USER: User = User::new(65_534, 65_534, Vec::new());
 
 /// Whether this process can run work as another user.
