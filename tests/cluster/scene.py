@@ -163,15 +163,11 @@ class Scene:
             self.alice.api(f"/v1/elections/{name}/records/{key}", "PUT", {"term": term, "value": value})
 
     def configure_sign_on(self) -> None:
-        """`sso set` reads only the provider's configuration."""
         (port,) = free_ports(1)
-        issuer = f"http://127.0.0.1:{port}"
-        endpoints = dict.fromkeys(["issuer", "jwks_uri", "token_endpoint", "device_authorization_endpoint"], issuer)
-        folder = write_files(self.computers / "provider", {".well-known/openid-configuration": json.dumps(endpoints)})
-        self.sandbox.start("provider", [sys.executable, "-m", "http.server", "--bind", "127.0.0.1", port], cwd=folder)
+        self.sandbox.start("provider", [sys.executable, Path(__file__).with_name("provider.py"), port])
 
-        options = ["--issuer", issuer, "--client-id", "slotkeeper", "--client-secret", marker("client-secret")]
-        options += ["--group", f"staff={QUEUE}"]
+        options = ["--issuer", f"http://127.0.0.1:{port}", "--client-id", "slotkeeper"]
+        options += ["--client-secret", marker("client-secret"), "--group", f"staff={QUEUE}"]
         self.sandbox.wait_until_ready("provider", lambda: self.fleet.run("sso", "set", *options).returncode == 0)
 
     def provoke_explanations(self) -> None:

@@ -90,6 +90,8 @@ class Routes:
             "/v1/jobs/{job_id}/exec": [{"command": ["true"]}],
             "/v1/jobs/{job_id}/port-forward": [{"port": int(self.scene.fleet.servers[0].split(":")[1])}],
             "/v1/flink/{name}/ui": [None],
+            "/v1/sso/device": [None],
+            "/v1/sso/device/token": [{"device_code": "code"}],
             "/v1/task-managers/{id}/kept-jobs": [{"job_ids": jobs}],
             "/v1/task-managers/{id}/streams/{stream_id}": [None],
         }

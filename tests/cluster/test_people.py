@@ -175,7 +175,7 @@ class Walk:
         self.alice.api("/v1/jobs/hers", "PUT", {"private_env": True})
         self.files = [{"path": "input", "content": "AAAA"}]
         files_id = self.alice.api("/v1/jobs/hers/inputs", "POST", {"files": self.files})["files_id"]
-        self.batch = {"launch": launch, "dir_id": self.dir_id, "files_id": files_id}
+        self.batch = {"launch": launch, "dir_id": self.dir_id, "files_id": files_id, "results": ["out"]}
         self.batch |= {"table": self.store_table(), "input_from": ["earlier"]}
         secret = self.alice.api("/v1/store/secrets", "POST", {"value": "planted-secret"})
         self.batch["env_files"] = {"DB": {"secret_id": secret["secret_id"]}}

@@ -140,7 +140,7 @@ def content_of(folder):
     return b"\n".join(file.name.encode() + b" " + file.read_bytes() for file in files)
 
 
-def check_copies(scene):
+def search_copies(scene):
     findings, jobs = Findings(scene), [RUNNING, ENDED, RETRIED, scene.executor_job]
     for name, (caller, circle) in (tenants(scene) | {"owner": (scene.alice, Circle.OWNER)}).items():
         folder = scene.new_folder()
@@ -151,17 +151,18 @@ def check_copies(scene):
         command = [*caller.env, sys.executable, "-c", DOWNLOAD, folder / "python", *jobs]
         done = subprocess.run(command, capture_output=True, check=True, timeout=PATIENCE_SECONDS)
         findings.note(f"{name}'s Python", circle, f"download of {jobs}", content_of(folder / "python") + done.stdout)
-
-    hers = {"folder", "attachment", "retry-folder", "running-notes", "ended-notes", "executor-argument", "executor-outcome"}
-    findings.check(
-        {f"{who}'s {way}": kinds for who, kinds in [("owner", hers), ("colleague", {"result"})] for way in ("cp", "Python")}
-    )
     return findings
 
 
-def test_cp_and_python_give_a_colleague_only_the_declared_results(scene):
-    findings = check_copies(scene)
-    assert "login" not in findings.seen["owner's cp"]
+def check_copies(scene):
+    findings = search_copies(scene)
+    hers = {"folder", "attachment", "retry-folder", "running-notes", "ended-notes", "executor-argument", "executor-outcome"}
+    findings.check({"owner's cp": hers, "owner's Python": hers, "colleague's cp": {"result"}, "colleague's Python": {"result"}})
+    return findings
+
+
+def test_cp_and_python_give_a_colleague_only_the_declared_results_and_nobody_the_login(scene):
+    assert "login" not in check_copies(scene).seen["owner's cp"]
 
 
 class Borrower:
@@ -302,7 +303,7 @@ LOOK = r"""{
 NOT_FROM_FILES = {*NAMES, "argument", "exec-command", "file-name"}
 
 
-def check_tasks(scene):
+def search_in_tasks(scene):
     files = [path for path in (scene.sandbox.folder / WORKER).rglob("*") if path.is_file()]
     assert scene.worker(WORKER).token_file in files
     folder = write_files(scene.new_folder(), {"look.sh": LOOK, "paths": "".join(f"{file}\n" for file in files)})
@@ -320,7 +321,7 @@ def check_tasks(scene):
 
 def test_a_task_reads_nothing_of_another_owner_or_of_the_agent(scene):
     hers = {"folder", "attachment", "running-notes", "temporary", "private-variable", "password", "work's token"}
-    check_tasks(scene).check({"owner": hers})
+    search_in_tasks(scene).check({"owner": hers})
 
 
 def test_no_route_shows_a_marker_after_a_leader_change(scene):

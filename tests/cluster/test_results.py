@@ -47,7 +47,7 @@ def test_a_required_result_must_be_new_and_whole(lab):
     cases = [
         ("true", "missing", 1, "no file matches `missing`"),
         ("true", "out", 1, "came with the upload"),
-        ("echo x >out/log", "out", 0, "`out/model` came with the upload"),
+        ("echo x >out/log", "out", 0, ""),
         ("printf old >out/model", "out", 0, ""),
         ("gzip out/model", "out/*.gz", 0, ""),
         ("touch out/a out/b; chmod 0 out/b", "out", 1, "`out/b` cannot be read"),
@@ -59,6 +59,8 @@ def test_a_required_result_must_be_new_and_whole(lab):
         done = lab.user.run("wait", "job", job)
         assert done.returncode == status and text in done.stderr, (script, done.stderr)
     assert ends(lab, 0) == [("failed", "result_missing")]
+    lab.tenant("colleague").output("cp", "2:out", lab.folder / "results")
+    assert [file.name for file in (lab.folder / "results").rglob("*") if file.is_file()] == ["log"]
 
     (lab.folder / "project/large").write_bytes(os.urandom(40 << 20))
     assert "the store is full" in lab.user.run("submit", "--dir", lab.folder / "project", "--", "true").stderr
