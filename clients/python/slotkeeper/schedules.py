@@ -146,6 +146,7 @@ class Schedules(Pipelines):
         """Changes only the named options for the future runs. The answer lists the `changes`.
 
         The folder and each secret go to the stages that have one, or to all stages if none has.
+        Raises `Refused` if the stages have different folders, or take a variable from different files.
         Only an operator can name another `owner`, who then gets the secrets and private variables too.
         """
         body, secrets = given(every=every, zone=zone, owner=owner), read_secrets(env_files)
