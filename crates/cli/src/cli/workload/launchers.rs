@@ -49,10 +49,8 @@ pub(crate) fn name_cluster(launcher: &mut Launcher, context: &Context) {
     let mut variables = vec![("SLOTKEEPER_SERVERS", context.servers.join(","))];
     if let Some(authorities) = context.client.credentials().authorities() {
         // Clients prefer the file, and follow its changes.
-        let file = authorities
-            .file
-            .as_ref()
-            .filter(|file| (launcher.user.is_none() && !launcher.as_owner) || is_readable_by_all(file));
+        let keeps_user = launcher.user.is_none() && launcher.work_users.is_none() && !launcher.as_owner;
+        let file = authorities.file.as_ref().filter(|file| keeps_user || is_readable_by_all(file));
         if file.is_none() || authorities.pem().len() <= slotkeeper_base::tls::VARIABLE_BYTES_MAX {
             variables.push(("SLOTKEEPER_TLS_CA_PEM", authorities.pem().to_owned()));
         }
