@@ -1,13 +1,16 @@
 """How the plug-in's client chooses its server. These tests start no Flink cluster."""
 
 import json
+import os
+import socket
 import subprocess
 import time
 from collections.abc import Callable
 from functools import partial
 
+import pytest
 from clusters import Flink, step
-from harness import Sandbox, start_dev, wait_for
+from harness import PATIENCE_SECONDS, Sandbox, start_dev, wait_for
 from harness.leaders import MOCK_CHECKS, addresses, mock_servers, real_followers_stop_forwarding
 
 
@@ -44,3 +47,23 @@ def test_the_api_client_chooses_among_mock_servers(sandbox: Sandbox, flink: Flin
 
 def test_the_api_client_goes_to_the_real_leader(sandbox: Sandbox, flink: Flink) -> None:
     real_followers_stop_forwarding(partial(connect, sandbox, flink), start_dev(sandbox, "--task-managers", 0))
+
+
+@pytest.mark.parametrize(
+    ("address", "token", "uses_tls"),
+    [("server", "secret", True), ("http://server", "secret", False), ("127.0.0.1", "secret", False), ("server", "", False)],
+)
+def test_the_api_client_sends_a_token_to_a_bare_remote_address_only_over_tls(
+    sandbox: Sandbox, flink: Flink, address: str, token: str, uses_tls: bool
+) -> None:
+    hosts = sandbox.folder / "hosts"
+    hosts.write_text("127.0.0.1 server\n")
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        java = flink.java("io.slotkeeper.flink.client.Caller", f"-Djdk.net.hosts.file={hosts}")
+        command = [*java, f"{address}:{server.getsockname()[1]}"]
+        caller = sandbox.start("caller", command, stdin=subprocess.PIPE, text=True, env=os.environ | {"SLOTKEEPER_TOKEN": token})
+        print(file=caller.stdin, flush=True)
+
+        server.settimeout(PATIENCE_SECONDS)
+        with server.accept()[0] as connection:
+            assert connection.recv(2, socket.MSG_WAITALL) == (b"\x16\x03" if uses_tls else b"PU")

@@ -3,6 +3,7 @@ package io.slotkeeper.flink.client;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import io.slotkeeper.flink.ApiException;
+import io.slotkeeper.flink.launch.Launch;
 import io.slotkeeper.flink.launch.Options;
 import java.io.BufferedReader;
 import java.io.ByteArrayInputStream;
@@ -79,7 +80,6 @@ public final class Api {
     public Api(Configuration configuration) {
         keepsTrying = null;
         credentials = new Credentials(configuration);
-        String scheme = credentials.sockets() == null ? "http://" : "https://";
         List<String> listed = new ArrayList<>();
         for (String server : configuration.getOptional(Options.SERVERS).orElse("").split(",")) {
             String address = server.trim().replaceFirst("/$", "");
@@ -88,9 +88,15 @@ public final class Api {
                         "%s must list Slotkeeper's servers as HOST:PORT,HOST:PORT; found `%s`.",
                         Options.SERVERS.key(), address);
             }
-            listed.add(address.contains("://") ? address : scheme + address);
+            listed.add(address.contains("://") ? address : schemeFor(address) + address);
         }
         servers = new Servers(listed, this::probe);
+    }
+
+    /** A token leaves this machine in plain text only if the address asks for that. */
+    private String schemeFor(String bareAddress) {
+        boolean isLoopback = Launch.isLoopback(bareAddress.replaceAll("^\\[|]?:\\d+$", ""));
+        return credentials.sockets() != null || credentials.hasToken && !isLoopback ? "https://" : "http://";
     }
 
     /** The token and the CA, from the options or else from the environment. No message quotes the token. */
@@ -104,11 +110,12 @@ public final class Api {
         private byte[] trusted;
         private final Optional<String> caFile;
         private final Optional<String> tokenFile;
+        private final boolean hasToken;
 
         private Credentials(Configuration configuration) {
             tokenFile = configuration.getOptional(Options.TOKEN_FILE).or(() -> variable("SLOTKEEPER_TOKEN_FILE"));
             try {
-                token();
+                hasToken = token().isPresent();
             } catch (IOException error) {
                 throw new IllegalConfigurationException("Cannot read Slotkeeper's token: " + error);
             }

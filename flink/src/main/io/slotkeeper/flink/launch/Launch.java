@@ -114,16 +114,20 @@ public final class Launch {
         return workingDirectory().resolve(System.getenv().getOrDefault("SLOTKEEPER_SCRATCH_DIR", "tmp"));
     }
 
+    public static boolean isLoopback(String host) {
+        return host.matches("(?i)localhost|127(\\.\\d+){3}|::1");
+    }
+
     private static Map<String, String> machineOptions() {
         String host = environment("SLOTKEEPER_FLINK_HOST");
         // A host name may resolve to a loopback address on its own machine, so it is not used for binding.
-        boolean isLoopback = host.matches("localhost|127(\\.\\d+){3}|::1");
+        String bindHost = isLoopback(host) ? host : "0.0.0.0";
         Map<String, String> machine = new TreeMap<>();
         for (String key : List.of("jobmanager.rpc.address", "rest.address", "taskmanager.host")) {
             machine.put(key, host);
         }
         for (String key : List.of("jobmanager.bind-host", "rest.bind-address", "taskmanager.bind-host")) {
-            machine.put(key, isLoopback ? host : "0.0.0.0");
+            machine.put(key, bindHost);
         }
         machine.put("jobmanager.rpc.port", "0");
         machine.put("rest.bind-port", "8081-8180");
