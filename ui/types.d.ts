@@ -348,6 +348,7 @@ declare namespace Api {
     mode: string | null;
     flink_version: string | null;
     web_ui: string | null;
+    web_ui_needs_key: boolean;
     jobs: FlinkJob[];
     error: string | null;
     restore: { path: string } | null;

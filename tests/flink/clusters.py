@@ -4,12 +4,15 @@ import collections
 import functools
 import os
 import socket
+import ssl
 import subprocess
+import tempfile
 import time
 import urllib.error
 import urllib.request
 
 from harness import PATIENCE_SECONDS, PROGRAM, TOP, Fleet, Security, free_ports, http, start_dev, wait_for
+from harness.network import PLAIN_OPENER, make_opener
 
 HA_FACTORY = "io.slotkeeper.flink.SlotkeeperHaServicesFactory"
 # These options save about a third of a short-lived JVM's processor time.
@@ -139,6 +142,22 @@ def dashed(options):
     return [word for key, value in options.items() for word in ("-D", f"{key}={value}")]
 
 
+@functools.cache
+def tls_client(key=None):
+    """With the PEM text of a cluster's key, it shows that key and trusts no other."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    if key is None:
+        context.verify_mode = ssl.CERT_NONE
+        return context
+
+    with tempfile.NamedTemporaryFile("w") as file:
+        print(key, file=file, flush=True)
+        context.load_cert_chain(file.name)
+        context.load_verify_locations(file.name)
+    return context
+
+
 class Launched:
     """A cluster that `slotkeeper flink up` starts."""
 
@@ -181,17 +200,29 @@ class Launched:
 
         wait_for("a standby JobManager", ready)
 
-    def rest(self, path, method="GET", body=None):
+    def key(self):
+        return self.slotkeeper.api(f"/v1/elections/flink.{self.name}.inbox/records/tls-key")["value"]
+
+    def web_ui(self):
+        """The leader's address, and an opener that it accepts."""
         record = self.records("leader.rest").get("leader.rest")
         if record is None:
             raise ConnectionError("no leader has published its address")
-        return http(record["value"].split()[1] + path, method, body, timeout=3 if method == "GET" else 30)
+
+        address = record["value"].split()[1]
+        if address.startswith("http://"):
+            return address, PLAIN_OPENER
+        return address, make_opener(urllib.request.HTTPSHandler(context=tls_client(self.key())))
+
+    def rest(self, path, method="GET", body=None):
+        address, opener = self.web_ui()
+        return http(address + path, method, body, timeout=3 if method == "GET" else 30, opener=opener)
 
     def text_of(self, path):
         """The body of the web UI's answer, also if that is an error."""
-        address = self.records("leader.rest")["leader.rest"]["value"].split()[1]
+        address, opener = self.web_ui()
         try:
-            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(address + path, timeout=30) as answer:
+            with opener.open(address + path, timeout=30) as answer:
                 return answer.read().decode()
         except urllib.error.HTTPError as error:
             return error.read().decode()

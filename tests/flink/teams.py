@@ -7,7 +7,7 @@ import shutil
 import signal
 from pathlib import Path
 
-from clusters import LEASE, Launched, RunningSums, patient_fleet, step
+from clusters import LEASE, Launched, RunningSums, dashed, patient_fleet, step
 from harness import TOP, Security, wait_for
 
 # Every Linux system has these users, so the test creates none.
@@ -56,7 +56,9 @@ def test_two_teams_share_an_agent_each_as_its_own_user(sandbox, flink):
     red, blue = clusters["red"], tenants["blue"]
     job = RunningSums(red, sandbox.folder / "red/job")
     shutil.chown(job.folder, USERS["red"])
-    job.submit(flink, "-m", red.listed()["web_ui"].removeprefix("http://"), parallelism=1)
+    found = tenants["red"].cli("flink", "get", "red")
+    key = {option: value for option, value in found["client_configuration"].items() if option.startswith("security.")}
+    job.submit(flink, "-m", found["web_ui"].removeprefix("https://"), *dashed(key), parallelism=1)
     job.wait_for_checkpoint()
     for team, cluster in clusters.items():
         assert [listed["name"] for listed in tenants[team].cli("flink", "list")] == [team]

@@ -91,6 +91,14 @@ def test_the_stable_address_waits_for_a_jobmanager(page: Page, cluster: DevClust
     expect(page).to_have_url(f"{web_ui}/@{leader['api_addr']}")
 
 
+def test_the_stable_address_names_the_command_if_the_web_ui_needs_the_key(page: Page, cluster: DevCluster, web_ui: str) -> None:
+    publish_flink_address(cluster, web_ui)
+    record(cluster, "demo", "cluster", id="demo-1", mode="session", version="2.3.0", web_ui_needs_key=True)
+    page.goto(f"http://{cluster.servers[0]}/flink/demo/")
+    expect(page.locator("main")).to_contain_text("slotkeeper flink ui demo")
+    expect(page.get_by_role("link", name="Open Flink")).to_have_count(0)
+
+
 def test_the_stable_address_leads_only_the_owner_through_the_sign_in(page: Page, tmp_path: Path, web_ui: str) -> None:
     def sign_in(token: str) -> None:
         page.get_by_label("Token").fill(token)

@@ -35,7 +35,7 @@ export const flinkItem = {
     const cluster = await read(path`/v1/flink/${id}`);
     // The stable address sends a browser here with `open`. The slash keeps that text out of the host.
     const target = query.get("open")?.replace(/^\/?/, "/");
-    if (target && cluster.web_ui && onPartial(cluster)) location.replace(cluster.web_ui + target);
+    if (target && cluster.web_ui && !cluster.web_ui_needs_key && onPartial(cluster)) location.replace(cluster.web_ui + target);
     return cluster;
   },
   render: (cluster, route) => {
@@ -44,7 +44,9 @@ export const flinkItem = {
       heading([name, badge(phase(cluster))],
         [h("a", { href: href("flink") }, "Flink"), mode && ` · ${mode}`, release && ` · Flink ${release}`],
         logButtons(cluster), webUiButton(cluster)),
-      route.query.has("open") && !cluster.web_ui && h("p.notice.warn", {}, "No JobManager leads. Flink's web UI opens as soon as one does."),
+      cluster.web_ui_needs_key
+        ? h("p.notice.good", {}, "To open Flink's web UI, its owner or an operator runs ", h("code", {}, `slotkeeper flink ui ${name}`), ".")
+        : route.query.has("open") && !cluster.web_ui && h("p.notice.warn", {}, "No JobManager leads. Flink's web UI opens as soon as one does."),
       tiles(cluster),
       problemsCard(cluster),
       card("Jobs", jobs.length === 0 ? empty("No jobs", "No JobManager reports a job.") : table(jobColumns, jobs, rowLimit(route)),

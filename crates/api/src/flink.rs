@@ -15,6 +15,10 @@ use super::work_files::StoredDir;
 pub const SAVEPOINT_PREFIX: &str = "savepoint.";
 /// A launch with private files sets it, so that an older agent or plug-in refuses that launch.
 pub const FILES_VARIABLE: &str = "SLOTKEEPER_FLINK_FILES";
+/// A launch with TLS sets it, so that an older agent refuses that launch instead of opening its ports.
+pub const TLS_VARIABLE: &str = "SLOTKEEPER_FLINK_TLS";
+/// The record of a cluster's inbox that holds the key of its ports. Only those who may write it can read it.
+pub const KEY_RECORD: &str = "tls-key";
 
 /// Whether `text` can name a cluster. It has no dot, so the ids that are built from it are unambiguous.
 pub fn is_cluster_name(text: &str) -> bool {
@@ -39,6 +43,8 @@ pub struct FlinkStatus {
     pub cluster_id: Option<String>,
     /// The address of the leading JobManager.
     pub web_ui: Option<String>,
+    /// Whether that address refuses callers without the cluster's key. `slotkeeper flink ui` opens it.
+    pub web_ui_needs_key: bool,
     /// At most 20 jobs, first those with an exception.
     pub jobs: Vec<FlinkJob>,
     /// The exception that has ended the application, or lately a JobManager.
@@ -50,6 +56,9 @@ pub struct FlinkStatus {
     /// False once the leader is known to have a plug-in that leaves `jobs` empty.
     #[serde(skip)]
     pub may_report_jobs: bool,
+    /// Whether the present leader has described the cluster. Until then the description may be outdated.
+    #[serde(skip)]
+    pub is_described: bool,
 }
 
 /// The state of a cluster's JobManagers.
@@ -244,6 +253,8 @@ struct Description {
     /// The plug-in of 0.2.0 writes no record `status`.
     #[serde(default)]
     reports_status: bool,
+    #[serde(default)]
+    web_ui_needs_key: bool,
 }
 
 /// The record `result`.
@@ -299,15 +310,17 @@ impl FlinkStatus {
         let jobs =
             json::<Jobs>(record("status")).filter(|jobs| jobs.term == managers.term || result.is_some());
         let error = result.as_ref().map_or(record("failure"), |result| Some(result.diagnostics.as_str()));
+        // The leader writes its description before it publishes this address.
+        let is_described = address("leader.resourcemanager").is_some();
         Self {
             name: name.to_owned(),
             state,
             error: error.filter(|text| !text.is_empty()).map(str::to_owned),
             result: result.map(|result| result.status),
             mode: mode.map(str::to_owned),
-            // The leader writes its description before it publishes this address.
-            may_report_jobs: address("leader.resourcemanager").is_none()
-                || description.as_ref().is_some_and(|known| known.reports_status),
+            is_described,
+            may_report_jobs: !is_described || description.as_ref().is_some_and(|known| known.reports_status),
+            web_ui_needs_key: description.as_ref().is_some_and(|known| known.web_ui_needs_key),
             flink_version: description.as_ref().map(|known| known.version.clone()),
             cluster_id: description.map(|known| known.id),
             web_ui: web_ui.filter(|address| is_web_address(address)).map(str::to_owned),

@@ -42,14 +42,14 @@ pub fn create_passable(path: &Path) -> io::Result<()> {
 }
 
 /// Replaces a file at once and durably. It, and any folder that is created for it, is closed to other users.
-pub fn write_private(path: &Path, text: &str) -> io::Result<()> {
+pub fn write_private(path: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     // Two processes may replace the same file.
     let beside = path.with_extension(format!("{:x}.tmp", rand::random::<u64>()));
     let write = || {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
         let mut file = fs::File::options().write(true).create_new(true).mode(0o600).open(&beside)?;
-        file.write_all(text.as_bytes())?;
+        file.write_all(content.as_ref())?;
         file.sync_all()?;
         fs::rename(&beside, path)?;
         fs::File::open(folder)?.sync_all()

@@ -1,8 +1,12 @@
+import com.sun.security.auth.UnixPrincipal;
+import com.sun.security.auth.module.UnixLoginModule;
 import java.lang.management.ManagementFactory;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.Map;
 import java.util.stream.Stream;
+import javax.security.auth.Subject;
+import javax.security.auth.login.LoginException;
 import org.apache.flink.api.common.functions.MapFunction;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.ObjectMapper;
 import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
@@ -40,11 +44,22 @@ public final class Surroundings implements MapFunction<Long, Long> {
         return number;
     }
 
+    /** Logs in as Hadoop does without Kerberos, and returns the user's name. */
+    private static String login() throws LoginException {
+        Subject subject = new Subject();
+        UnixLoginModule module = new UnixLoginModule();
+        module.initialize(subject, null, Map.of(), Map.of());
+        module.login();
+        module.commit();
+        return subject.getPrincipals(UnixPrincipal.class).iterator().next().getName();
+    }
+
     private void write(String name) throws Exception {
         ClassLoader loader = Thread.currentThread().getContextClassLoader();
         Path draft = Path.of(arguments[0], name + ".draft");
         new ObjectMapper().writeValue(draft.toFile(), Map.of(
                 "variables", System.getenv(),
+                "login", login(),
                 "options", ManagementFactory.getRuntimeMXBean().getInputArguments(),
                 "resources", Stream.of(arguments).skip(1).map(file -> String.valueOf(loader.getResource(file))).toArray()));
         Files.move(draft, draft.resolveSibling(name));

@@ -94,6 +94,20 @@ pub fn server_for(
     Ok(Issued { certificate: params.signed_by(&key, &issuer)?.pem(), key: key.serialize_pem() })
 }
 
+/// A key and its self-signed certificate in one PEM text. All who hold the text trust each other.
+///
+/// The certificate names no host and never expires, because the processes that use it cannot reload it.
+///
+/// # Errors
+/// The system has no randomness.
+pub fn shared_identity(name: &str) -> Result<String, TlsError> {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, name);
+    let key = new_key()?;
+    Ok(key.serialize_pem() + &params.self_signed(&key)?.pem())
+}
+
 /// Each command verifies two signatures, which takes many times longer with rcgen's default, P-384.
 fn new_key() -> Result<KeyPair, rcgen::Error> {
     KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)

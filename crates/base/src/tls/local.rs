@@ -11,23 +11,35 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::provider;
+use super::{pem, provider};
 
 /// Accepts any certificate, and therefore refuses a connection that leaves this machine.
-pub async fn connect_local(connection: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+///
+/// `identity` is the PEM text of a client's key and certificate.
+pub async fn connect_local(
+    connection: TcpStream,
+    identity: Option<&str>,
+) -> io::Result<TlsStream<TcpStream>> {
     let peer = connection.peer_addr()?.ip();
     if peer != connection.local_addr()?.ip() {
         return Err(io::Error::other("the peer is not on this machine"));
     }
 
-    let config = ClientConfig::builder_with_provider(provider())
+    let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(AnyCertificate(
             provider().signature_verification_algorithms,
-        )))
-        .with_no_client_auth();
+        )));
+    let config = match identity {
+        Some(text) => {
+            let chain = pem::certificates(text).map_err(io::Error::other)?;
+            let key = pem::key(text).map_err(io::Error::other)?;
+            builder.with_client_auth_cert(chain, key).map_err(io::Error::other)?
+        }
+        None => builder.with_no_client_auth(),
+    };
     TlsConnector::from(Arc::new(config)).connect(peer.into(), connection).await
 }
 

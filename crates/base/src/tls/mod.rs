@@ -6,6 +6,7 @@
 mod chain;
 mod identity;
 pub mod issue;
+pub mod keystore;
 mod local;
 mod pem;
 mod pinned;

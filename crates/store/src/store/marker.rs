@@ -42,5 +42,5 @@ pub(super) fn create_once(folder: &Path, data_dir: &Path) -> io::Result<()> {
         return Ok(());
     }
     create(folder)?;
-    write_private(&note, &folder.to_string_lossy())
+    write_private(&note, &*folder.to_string_lossy())
 }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs, io};
 
-use slotkeeper_api::flink::FILES_VARIABLE;
+use slotkeeper_api::flink::{FILES_VARIABLE, TLS_VARIABLE};
 use slotkeeper_api::ids::Name;
 use slotkeeper_api::resources::Profile;
 use slotkeeper_api::units::{CpuCores, MemorySize};
@@ -174,7 +174,7 @@ fn base_launcher(host: &str, servers: &[String]) -> Launcher {
     let mut launcher = Launcher::new(["sh", "-c", include_str!("../../../flink/launch"), "flink-launch"]);
     launcher.env.insert("SLOTKEEPER_FLINK_HOST".to_owned(), host.to_owned());
     launcher.env.insert("SLOTKEEPER_SERVERS".to_owned(), servers.join(","));
-    launcher.env_allowed.push(FILES_VARIABLE.to_owned());
+    launcher.env_allowed.extend([FILES_VARIABLE, TLS_VARIABLE].map(str::to_owned));
     launcher.has_arguments_file = true;
     launcher
 }

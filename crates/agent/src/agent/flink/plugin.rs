@@ -28,6 +28,7 @@ macro_rules! sources {
         &[
             sources!(@file "build"),
             sources!(@file "launch"),
+            sources!(@file "src/main/com/sun/security/auth/module/UnixSystem.java"),
             $($(sources!(@file "src/", $folder, "/io/slotkeeper/flink/", $package, $class, ".java"),)+)+
         ]
     };
@@ -45,12 +46,12 @@ const SOURCES: &[(&str, &str)] = sources! {
         "RestorePoint" "Rollout" "RunCheck" "RunView" "Savepoints" "Saving" "Snapshot" "Specification"
         "Commits" "OwnJob" "StartGate" "StateChoice" "Submission" "TransactionTimes" "Trial" "Exits"
         "Notifications" "Preparation" "Preparing" "Rescaling" "StateFit" "package-info";
-    "main" "storage/": "StateFiles" "Storage" "StorageProcess" "VersionFolder" "package-info";
+    "main" "storage/": "SharedFolders" "StateFiles" "Storage" "StorageProcess" "VersionFolder" "package-info";
     "main" "metrics/": "CommitReporter" "FailedCommit" "PrometheusPort" "package-info";
     "main" "ha/": "Campaign" "CheckpointCounter" "CheckpointStore" "ClusterStore" "HandleStore" "LeaderWatch"
         "LeaderSession" "Leadership" "Repair" "package-info";
     "main" "launch/": "Arguments" "Defaults" "Launch" "Options" "PrivateFiles" "Program" "ShellWords"
-        "Variables" "WebLogs" "package-info";
+        "Tls" "UnixAccount" "Variables" "WebLogs" "package-info";
     "main" "resourcemanager/": "Evacuation" "JobReport" "Placement" "Spares" "StatusReporter" "WorkerDriver"
         "WorkerDriverFactory" "WorkerJob" "Admission" "RestartCheckpoints" "SourceProgress" "SparePool"
         "DemandFloor" "package-info";

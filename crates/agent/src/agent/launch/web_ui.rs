@@ -25,6 +25,9 @@ use super::work_dir::AllocationDir;
 
 /// Less than the leader waits for the agent's answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+/// `Tls.java` writes the key of the REST port into this file of the scratch directory.
+const KEY_FILE: &str = "flink-key.pem";
+const KEY_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Debug, thiserror::Error)]
 pub(in crate::agent) enum WebUiError {
@@ -37,8 +40,8 @@ pub(in crate::agent) enum WebUiError {
     #[error("the JobManager does not answer")]
     Timeout,
     #[error(
-        "the TLS handshake with the JobManager has failed ({0}); `flink ui` has no client certificate, and \
-         needs a cipher with ECDHE and GCM in `security.ssl.algorithms`"
+        "the TLS handshake with the JobManager has failed ({0}); `flink ui` has no client certificate for \
+         a key store of your own, and needs a cipher with ECDHE and GCM in `security.ssl.algorithms`"
     )]
     Tls(io::Error),
     #[error("the JobManager cannot be reached: {0}")]
@@ -76,7 +79,10 @@ impl Launches {
 
 impl WebUi {
     async fn connect(dir: AllocationDir, port: WebPort) -> Result<Self, WebUiError> {
-        let own = spawn_blocking(move || own_sockets(&dir)).await.map_err(io::Error::from)??;
+        let found = spawn_blocking(move || {
+            own_sockets(&dir).map(|own| (own, dir.read_scratch(KEY_FILE, KEY_BYTES_MAX)))
+        });
+        let (own, key) = found.await.map_err(io::Error::from)??;
         let address = find_address(port.number, &own).await?;
         let connection = connect_on_this_machine(address).await?;
         // Another process may have taken the port meanwhile.
@@ -85,7 +91,8 @@ impl WebUi {
         }
 
         if port.uses_tls {
-            return Ok(Self(Box::new(tls::connect_local(connection).await.map_err(WebUiError::Tls)?)));
+            let secured = tls::connect_local(connection, key.as_deref()).await.map_err(WebUiError::Tls)?;
+            return Ok(Self(Box::new(secured)));
         }
         Ok(Self(Box::new(connection)))
     }

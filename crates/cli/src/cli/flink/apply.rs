@@ -251,13 +251,22 @@ async fn specify(
     })?;
     let upload = Upload::plan(wanted, controller, &site.queue, current).await?;
 
-    // The controller gives each run its own id.
-    let start = Start { kept_id: Some(String::new()), restore: None };
-    let mut new = Specification {
-        jobmanagers: up::jobmanagers(&wanted.up, &site, start),
-        policy: wanted.policy.clone(),
+    let specify_at = |site: &Site| {
+        // The controller gives each run its own id.
+        let start = Start { kept_id: Some(String::new()), restore: None };
+        let mut jobmanagers = up::jobmanagers(&wanted.up, site, start);
+        upload.add_to(&mut jobmanagers);
+        Specification { jobmanagers, policy: wanted.policy.clone() }
     };
-    upload.add_to(&mut new.jobmanagers);
+    let mut new = specify_at(&site);
+
+    // The default alone restarts no job. An application without TLS gets it with its next new processes.
+    let as_written = specify_at(&Site { tls: wanted.up.tls, ..site });
+    if current.is_some_and(|old| old.jobmanagers == as_written.jobmanagers)
+        || as_written.changes_since(current).is_empty()
+    {
+        new = as_written;
+    }
     check_size(wanted, &new)?;
     Ok((new, upload))
 }

@@ -5,11 +5,12 @@ use std::fmt;
 
 use serde::Serialize;
 use slotkeeper_api::ProblemCode;
+use slotkeeper_api::allocations::EndedAllocation;
 use slotkeeper_api::elections::Record;
 use slotkeeper_api::flink::{self, FlinkApplication, FlinkJob, FlinkState, FlinkStatus, JobManagers};
 use slotkeeper_api::jobs::{Job, JobState};
 use slotkeeper_base::terminal::printable;
-use slotkeeper_client::client::{Client, ClientError};
+use slotkeeper_client::client::{AllocationFilter, Client, ClientError};
 
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
@@ -160,6 +161,16 @@ impl Cluster {
         })
     }
 
+    pub(super) fn ui_command(&self) -> String {
+        format!("slotkeeper flink ui {}", self.status.name)
+    }
+
+    /// The address of the web UI, or the command that opens it if a browser would be refused.
+    pub(super) fn web_ui_text(&self) -> Option<String> {
+        let address = self.status.web_ui.as_ref()?;
+        Some(if self.status.web_ui_needs_key { self.ui_command() } else { address.clone() })
+    }
+
     /// Such as `1 restarting, 2 running`.
     pub(super) fn jobs_text(&self) -> Option<String> {
         let mut counts = BTreeMap::<&str, usize>::new();
@@ -204,8 +215,15 @@ pub(super) async fn end_jobs(client: &Client, name: &ClusterName) -> Result<(), 
     Ok(())
 }
 
-async fn running_job(client: &Client, id: &str) -> Result<Option<Job>, ClientError> {
+pub(super) async fn running_job(client: &Client, id: &str) -> Result<Option<Job>, ClientError> {
     Ok(unless(ProblemCode::UnknownJob, client.job(id).await)?.filter(|job| job.state == JobState::Running))
+}
+
+/// The job's last process, if that has failed by itself.
+pub(super) async fn failed_start(client: &Client, job: &str) -> Result<Option<EndedAllocation>, ClientError> {
+    let newest = AllocationFilter { limit: Some(1), ..AllocationFilter::default() };
+    let page = unless(ProblemCode::UnknownJob, client.ended_allocations(Some(job), &newest).await)?;
+    Ok(page.into_iter().flat_map(|page| page.items).find(|ended| ended.reason == "start_failed"))
 }
 
 /// Says in brackets why a requirement of the job has no slot, or nothing.

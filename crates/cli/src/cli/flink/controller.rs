@@ -16,10 +16,11 @@ use slotkeeper_api::ids::{QueueName, RequirementName};
 use slotkeeper_api::jobs::PutJob;
 use slotkeeper_api::requirements::{Declaration, Migrate, RequirementSpec};
 use slotkeeper_api::units::{CpuCores, DurationText, MemorySize};
-use slotkeeper_client::client::{AllocationFilter, ClientError};
+use slotkeeper_client::client::{Client, ClientError};
 
-use super::cluster::{Cluster, ClusterName, unless};
+use super::cluster::{Cluster, ClusterName, failed_start, running_job, unless};
 use super::specification::Specification;
+use super::tls;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
@@ -95,10 +96,7 @@ impl<'a> Controller<'a> {
 
     /// The controller's last process, if that has failed by itself.
     pub(super) async fn failed_start(&self) -> Result<Option<EndedAllocation>, ClientError> {
-        let newest = AllocationFilter { limit: Some(1), ..AllocationFilter::default() };
-        let page = self.context.client.ended_allocations(Some(&self.name.controller()), &newest).await;
-        let mut ended = unless(ProblemCode::UnknownJob, page)?.into_iter().flat_map(|page| page.items);
-        Ok(ended.find(|ended| ended.reason == "start_failed"))
+        failed_start(&self.context.client, &self.name.controller()).await
     }
 
     /// The request that the controller has yet to complete.
@@ -130,7 +128,7 @@ impl<'a> Controller<'a> {
         let (newest, version) = self.newest.as_ref().map_or((0, 0), |(old, version)| (old.id, *version));
         request.id = newest.max(taken) + 1;
         // The servers refuse a wrong queue or priority here, before there is a request.
-        self.put_job(request.specification.as_ref().unwrap_or(site)).await?;
+        self.put_job_and_key(request.specification.as_ref().unwrap_or(site)).await?;
         if request.specification.is_some() {
             self.replace_if_outdated().await.map_err(Failure::of_what_stands)?;
         }
@@ -173,13 +171,24 @@ impl<'a> Controller<'a> {
         version: u64,
         site: &Specification,
     ) -> Result<(), ClientError> {
-        let (client, inbox) = (&self.context.client, self.name.inbox());
-        let mut campaign = Campaign::new("shared", INBOX_LEASE);
-        campaign.queue = queue_of(site);
-        let term = client.campaign(&inbox, &campaign).await?.term;
-        let mut put = PutRecord::new(term, serde_json::json!(value).to_string());
-        put.if_version = Some(version);
-        client.put_record(&inbox, key, &put).await.map(drop)
+        let value = serde_json::json!(value).to_string();
+        write_to_inbox(&self.context.client, self.name, queue_of(site), key, value, Some(version)).await
+    }
+
+    /// Creates the controller's job, and the key if the version needs one. The job makes the key private.
+    async fn put_job_and_key(&self, site: &Specification) -> Result<(), Failure> {
+        let client = &self.context.client;
+        // Read again, because another command may have created the application during an upload.
+        let is_in_use = running_job(client, &self.name.controller()).await?.is_some()
+            || running_job(client, &self.name.jobmanagers_job()).await?.is_some();
+        self.put_job(site).await?;
+
+        match site.field("tls") {
+            // With `tls: false`, a later version may need the key.
+            Some(_) if !is_in_use => tls::replace_key(client, self.name, queue_of(site)).await,
+            Some("true") => tls::add_key(client, self.name, queue_of(site)).await,
+            _ => Ok(()),
+        }
     }
 
     pub(super) async fn put_job(&self, site: &Specification) -> Result<(), Failure> {
@@ -210,6 +219,23 @@ impl<'a> Controller<'a> {
         }
         declared.map_err(Failure::of_what_stands)
     }
+}
+
+/// With `if_version`, writes only if the record has that version.
+pub(super) async fn write_to_inbox(
+    client: &Client,
+    name: &ClusterName,
+    queue: Option<QueueName>,
+    key: &str,
+    value: String,
+    if_version: Option<u64>,
+) -> Result<(), ClientError> {
+    let mut campaign = Campaign::new("shared", INBOX_LEASE);
+    campaign.queue = queue;
+    let term = client.campaign(&name.inbox(), &campaign).await?.term;
+    let mut put = PutRecord::new(term, value);
+    put.if_version = if_version;
+    client.put_record(&name.inbox(), key, &put).await.map(drop)
 }
 
 fn queue_of(site: &Specification) -> Option<QueueName> {

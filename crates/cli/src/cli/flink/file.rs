@@ -89,6 +89,7 @@ struct File {
     priority: Option<i32>,
     flink_version: Option<String>,
     keep_for: Option<DurationText>,
+    tls: Option<bool>,
 }
 
 #[derive(Clone, Copy, Default, Deserialize)]
@@ -262,6 +263,7 @@ impl Reader<'_> {
         up.priority = within("priority", file.priority, i32::MIN..=i32::MAX - 1)?.unwrap_or(up.priority);
         let keep_for = within("keep_for", file.keep_for, DurationText::default()..=options::KEEP_FOR_MAX)?;
         up.keep_for = keep_for.unwrap_or(up.keep_for);
+        up.tls = file.tls;
         up.queue.clone_from(&file.queue);
         up.launcher.clone_from(&file.launcher);
         if file.flink_version.as_ref().is_some_and(|version| version.split('.').count() < 3) {

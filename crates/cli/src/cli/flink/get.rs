@@ -8,8 +8,8 @@ use slotkeeper_base::terminal::printable;
 use slotkeeper_client::client::{Client, ClientError, normalized_address};
 
 use super::cluster::{Cluster, ClusterName, unless};
-use super::placement;
 use super::specification::{Policy, Specification};
+use super::{placement, tls};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::{Details, Table};
@@ -42,6 +42,10 @@ pub(super) async fn run(get: &Get, context: &Context) -> Result<(), Failure> {
         }
         if cluster.settings.contains_key("spare_taskmanagers") {
             cluster.spares_ready = spares_ready(&context.client, &get.name).await?;
+        }
+        // Only the JSON has the client's options.
+        if !context.printer.is_for_people() {
+            tls::equip_client(&mut cluster, &get.name, &context).await;
         }
 
         context.printer.data(&cluster, |cluster| {
@@ -106,6 +110,12 @@ pub(super) async fn history(get: &Get, context: &Context) -> Result<(), Failure>
 
 pub(super) fn summary(cluster: &Cluster, context: &Context) -> String {
     let (status, application) = (&cluster.status, cluster.application());
+    let command = status.web_ui.as_ref().map(|_| cluster.ui_command());
+    let (web_ui, from_outside) = if status.web_ui_needs_key {
+        (command, None)
+    } else {
+        (status.web_ui.as_ref().and(stable_address(&status.name, context)), command)
+    };
     let mut details = Details::default()
         .with("name", &status.name)
         .with("state", cluster.state_text())
@@ -115,11 +125,8 @@ pub(super) fn summary(cluster: &Cluster, context: &Context) -> String {
         .with("JobManagers", cluster.jobmanagers)
         .with("TaskManagers", cluster.taskmanagers)
         .with_some("spares ready", cluster.spares_ready)
-        .with_some("web UI", status.web_ui.as_ref().and(stable_address(&status.name, context)))
-        .with_some(
-            "  from outside",
-            status.web_ui.as_ref().map(|_| format!("slotkeeper flink ui {}", status.name)),
-        )
+        .with_some("web UI", web_ui)
+        .with_some("  from outside", from_outside)
         .with_some("newest state", status.restore.as_ref().map(|point| &point.path))
         .with_some("next start", application.and_then(|known| known.restart_at).map(time));
     for (field, title) in SETTINGS {

@@ -67,7 +67,7 @@ fn table(clusters: &[Cluster]) -> Table {
             cluster.queue.clone().unwrap_or_default(),
             cluster.jobmanagers.to_string(),
             cluster.taskmanagers.to_string(),
-            cluster.status.web_ui.clone().unwrap_or_default(),
+            cluster.web_ui_text().unwrap_or_default(),
             cluster.jobs_text().unwrap_or_default(),
         ]);
     }

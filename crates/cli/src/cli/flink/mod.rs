@@ -26,6 +26,7 @@ mod progress;
 mod resume;
 mod site;
 mod specification;
+mod tls;
 mod tree;
 mod ui;
 mod unsupported;

@@ -7,9 +7,10 @@ use slotkeeper_api::units::{CpuCores, DurationText, MemorySize};
 
 use super::cluster::ClusterName;
 use super::site::Site;
+use super::tls;
 
 /// Flink options that `flink up` sets itself, each with what to use instead.
-pub(super) const RESERVED: [(&str, &str); 10] = [
+pub(super) const RESERVED: [(&str, &str); 11] = [
     ("jobmanager.memory.process.size", "`--jobmanager-memory`"),
     ("high-availability.type", "nothing: it is always Slotkeeper"),
     ("high-availability.cluster-id", "the cluster's name"),
@@ -19,6 +20,7 @@ pub(super) const RESERVED: [(&str, &str); 10] = [
     ("slotkeeper.keep-for", "`--keep-for`"),
     ("slotkeeper.priority", "`--priority`"),
     ("slotkeeper.flink-version", "`--flink-version`"),
+    (tls::OPTION, "`--tls`"),
     ("taskmanager.resource-id", "nothing: it is the allocation id"),
 ];
 
@@ -96,6 +98,9 @@ pub(crate) struct Up {
     /// How long the processes and their tasks keep running while they cannot reach the servers
     #[arg(long, value_name = "DURATION", value_parser = keep_for, default_value = "10m")]
     pub(super) keep_for: DurationText,
+    /// Whether Flink's ports use mutual TLS, and so refuse strangers [default: true on a cluster with tokens]
+    #[arg(long, value_name = "BOOL")]
+    pub(super) tls: Option<bool>,
     /// How long to wait for a leading JobManager, and for an application's job; 0s returns at once
     #[arg(long, value_name = "DURATION", value_parser = DurationText::parse, default_value = "3m")]
     pub(super) wait: DurationText,
@@ -147,6 +152,7 @@ impl Up {
             ("slotkeeper.priority", Some(self.priority.to_string())),
             ("slotkeeper.keep-for", Some(format!("{}ms", self.keep_for.ms))),
             ("slotkeeper.flink-version", site.version.clone()),
+            (tls::OPTION, site.tls.map(|is_on| is_on.to_string())),
             ("slotkeeper.image", self.image.clone()),
             ("slotkeeper.spare-taskmanagers", spares),
             ("slotkeeper.application.jar", self.jar.clone()),

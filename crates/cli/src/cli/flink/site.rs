@@ -1,4 +1,4 @@
-//! The queue, the launcher and the Flink version that `flink up` uses where its options name none.
+//! The queue, the launcher, the Flink version and the TLS that `flink up` uses where its options name none.
 
 use std::collections::BTreeSet;
 
@@ -19,6 +19,8 @@ pub(super) struct Site {
     pub(super) launcher: Name,
     /// `None` with an image, which has its own.
     pub(super) version: Option<String>,
+    /// `None` on a cluster without tokens, unless the user has chosen.
+    pub(super) tls: Option<bool>,
 }
 
 impl Site {
@@ -39,7 +41,8 @@ impl Site {
             (None, None) => Some(only_version(&versions_of_fleet(client).await?)?),
         };
         let launcher = up.launcher.clone().map_or_else(|| only_launcher(&offers.unwrap_or_default()), Ok)?;
-        Ok(Self { queue, launcher, version })
+        let tls = up.tls.or(client.credentials().token().map(|_| true));
+        Ok(Self { queue, launcher, version, tls })
     }
 }
 

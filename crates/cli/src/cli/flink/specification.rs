@@ -12,7 +12,7 @@ use slotkeeper_base::terminal::printable;
 use super::placement;
 
 /// The file's keys that are Flink options.
-const OPTIONS: [(&str, &str); 25] = [
+const OPTIONS: [(&str, &str); 26] = [
     ("name", "slotkeeper.cluster"),
     ("jar", "slotkeeper.application.jar"),
     ("python", "slotkeeper.application.python"),
@@ -38,6 +38,7 @@ const OPTIONS: [(&str, &str); 25] = [
     ("launcher", "slotkeeper.launcher"),
     ("priority", "slotkeeper.priority"),
     ("keep_for", "slotkeeper.keep-for"),
+    ("tls", super::tls::OPTION),
     ("flink_version", "slotkeeper.flink-version"),
 ];
 

@@ -7,7 +7,7 @@ use slotkeeper_agent::agent::flink::{self, AGENT_LABEL, VERSION_LABEL};
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::allocations::{AllocationDetails, EndedAllocation};
 use slotkeeper_api::constraints::{Constraint, LabelOperator};
-use slotkeeper_api::flink::FlinkState;
+use slotkeeper_api::flink::{FlinkState, TLS_VARIABLE};
 use slotkeeper_api::ids::{AllocationId, RequirementName};
 use slotkeeper_api::jobs::PutJob;
 use slotkeeper_api::launch::{Launch, OnDisconnect};
@@ -19,10 +19,12 @@ use super::cluster::{self, Cluster, ClusterName};
 use super::options::Up;
 use super::resume::{self, Start};
 use super::site::Site;
+use super::tls;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::Details;
+use crate::cli::workload::batch::quoted;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -42,7 +44,10 @@ pub(super) async fn run(up: &Up, context: &Context) -> Result<(), Failure> {
         }
         None => declare_with(Start::default()).await?,
     }
-    let cluster = wait_for_start(up, context).await?;
+    let mut cluster = wait_for_start(up, &site, context).await?;
+    if !up.is_application() || !context.printer.is_for_people() {
+        tls::equip_client(&mut cluster, &up.name, context).await;
+    }
     context.printer.data(&cluster, summary);
     application_failure(&cluster).map_or(Ok(()), Err)
 }
@@ -81,8 +86,29 @@ async fn declare(up: &Up, context: &Context, site: &Site, start: Start) -> Resul
     // Preemption must take a cluster's TaskManagers before its JobManagers.
     let job = PutJob { queue: Some(site.queue.clone()), priority: up.priority + 1, ..PutJob::default() };
     let job = client.put_job(&job_id, &job).await?;
-    let mut declaration =
-        Declaration::new(job.requirements_version.next(), vec![jobmanagers(up, site, start)]);
+    let declaration = Declaration::new(job.requirements_version.next(), vec![jobmanagers(up, site, start)]);
+    let started = start_jobmanagers(up, context, site, declaration).await;
+    if started.is_err() {
+        // Best effort: an empty job would make the next `flink up` refuse.
+        let _ = abandon(client, &up.name).await;
+    }
+    started
+}
+
+/// The job exists already, and so makes the key private.
+async fn start_jobmanagers(
+    up: &Up,
+    context: &Context,
+    site: &Site,
+    mut declaration: Declaration,
+) -> Result<(), Failure> {
+    let (client, job_id) = (&context.client, up.name.jobmanagers_job());
+    if site.tls.is_some() {
+        // An earlier cluster's inbox may belong to another queue.
+        client.delete_election(&up.name.inbox()).await?;
+        tls::replace_key(client, &up.name, Some(site.queue.clone())).await?;
+    }
+
     let mut declared = client.declare(&job_id, &declaration).await;
     // Servers below feature level 3 refuse both members. Any other fault comes back from the second try.
     let refusal = declared.as_ref().err().and_then(ClientError::code);
@@ -93,12 +119,13 @@ async fn declare(up: &Up, context: &Context, site: &Site, start: Start) -> Resul
             context.printer.talk("the servers are below feature level 3, so their outage stops this cluster");
         });
     }
-    if let Err(error) = declared {
-        // Best effort: an empty job would make the next `flink up` refuse.
-        let _ = client.delete_job(&job_id).await;
-        return Err(error.into());
-    }
-    Ok(())
+    Ok(declared.map(drop)?)
+}
+
+/// Removes a cluster that has not started. Its inbox would keep the name from other users.
+async fn abandon(client: &Client, name: &ClusterName) -> Result<(), ClientError> {
+    cluster::end_jobs(client, name).await?;
+    cluster::unless(ProblemCode::Forbidden, client.delete_election(&name.inbox()).await).map(drop)
 }
 
 pub(super) fn jobmanagers(up: &Up, site: &Site, start: Start) -> RequirementSpec {
@@ -118,7 +145,11 @@ pub(super) fn jobmanagers(up: &Up, site: &Site, start: Start) -> RequirementSpec
     spec.constraints.push(Constraint::SpreadBy { spread_by: flink::name(AGENT_LABEL), max_per: 1 });
     spec.constraints.extend_from_slice(&up.jobmanager_constraints);
     spec.image.clone_from(&up.image);
-    spec.launch = Some(Launch { launcher: site.launcher.clone(), args, env: BTreeMap::new() });
+    let mut env = BTreeMap::new();
+    if site.tls == Some(true) {
+        env.insert(TLS_VARIABLE.to_owned(), "1".to_owned());
+    }
+    spec.launch = Some(Launch { launcher: site.launcher.clone(), args, env });
     // The leader ends a move itself, once the replacements are ready and its jobs have a checkpoint.
     spec.migrate = Some(Migrate::new(2, DurationText { ms: 86_400_000 }));
     // The election fences a JobManager, so its replacement need not wait for its end.
@@ -127,8 +158,10 @@ pub(super) fn jobmanagers(up: &Up, site: &Site, start: Start) -> RequirementSpec
 }
 
 /// Whether the cluster has ended or has a leader, and an application's job has got past its start.
-fn has_started(up: &Up, cluster: &Cluster) -> bool {
+fn has_started(up: &Up, site: &Site, cluster: &Cluster) -> bool {
     match cluster.status.state {
+        // The description says whether clients need the key.
+        FlinkState::Running if site.tls.is_some() && !cluster.status.is_described => false,
         FlinkState::Running if up.is_application() && cluster.status.may_report_jobs => {
             // The cluster ends soon after such a job, and only then can it be started again.
             let is_ending = |state| matches!(state, "failed" | "canceled");
@@ -139,7 +172,7 @@ fn has_started(up: &Up, cluster: &Cluster) -> bool {
 }
 
 /// Returns the cluster once it has started, or at once with `--wait 0s`.
-async fn wait_for_start(up: &Up, context: &Context) -> Result<Cluster, Failure> {
+async fn wait_for_start(up: &Up, site: &Site, context: &Context) -> Result<Cluster, Failure> {
     let (client, name) = (&context.client, &up.name);
     let deadline = tokio::time::Instant::now() + Duration::from_millis(up.wait.ms);
     let (mut seen, mut reported) = (BTreeSet::new(), String::new());
@@ -154,11 +187,11 @@ async fn wait_for_start(up: &Up, context: &Context) -> Result<Cluster, Failure> 
                 format!("the Flink cluster `{name}` was stopped meanwhile"),
             ));
         };
-        if has_started(up, &cluster) || up.wait.ms == 0 {
+        if has_started(up, site, &cluster) || up.wait.ms == 0 {
             return Ok(cluster);
         }
         if let Some(ended) = failed {
-            cluster::end_jobs(client, name).await?;
+            abandon(client, name).await?;
             return Err(start_failure("a JobManager", &ended));
         }
         if tokio::time::Instant::now() >= deadline {
@@ -172,7 +205,7 @@ async fn wait_for_start(up: &Up, context: &Context) -> Result<Cluster, Failure> 
             return Err(Failure::new(Exit::Unavailable, message).with_hint(hint));
         }
         let progress = match cluster.status.state {
-            FlinkState::Running => "waiting for the application's job".to_owned(),
+            FlinkState::Running if up.is_application() => "waiting for the application's job".to_owned(),
             _ => progress(client, name).await?,
         };
         if progress != reported {
@@ -185,6 +218,16 @@ async fn wait_for_start(up: &Up, context: &Context) -> Result<Cluster, Failure> 
 
 async fn progress(client: &Client, name: &ClusterName) -> Result<String, Failure> {
     let declared = client.requirements(&name.jobmanagers_job()).await?;
+    if declared.requirements.iter().all(|requirement| requirement.granted == 0)
+        && let Some(ended) = cluster::failed_start(client, &name.jobmanagers_job()).await?
+        && tls::needs_newer_agent(&ended)
+    {
+        return Ok(format!(
+            "`{}` is too old for TLS; upgrade it, or use `--tls false`",
+            ended.task_manager_id
+        ));
+    }
+
     let reasons = declared.requirements.iter().flat_map(|requirement| &requirement.reasons);
     let reasons: Vec<String> =
         reasons.map(|counted| format!("{} on {} agents", counted.reason, counted.task_managers)).collect();
@@ -205,6 +248,7 @@ async fn failed_process(
     for id in earlier.difference(seen) {
         if let AllocationDetails::Ended(ended) = client.allocation(&id.to_string()).await?
             && (ended.exit.is_some() || ended.reason == "start_failed")
+            && !tls::needs_newer_agent(&ended)
         {
             return Ok(Some(ended));
         }
@@ -225,20 +269,23 @@ fn summary(cluster: &Cluster) -> String {
         .with("cluster", &cluster.status.name)
         .with("state", cluster.state_text())
         .with_some("Flink", cluster.status.flink_version.as_ref())
-        .with_some("web UI", cluster.status.web_ui.as_ref())
+        .with_some("web UI", cluster.web_ui_text())
         .with_some("jobs", cluster.jobs_text());
     let Some(web_ui) = cluster.status.web_ui.as_ref().filter(|_| !cluster.is_application()) else {
         return details.render();
     };
     let address = web_ui.split_once("://").map_or(web_ui.as_str(), |(_, address)| address);
-    let options =
-        cluster.client_configuration.iter().map(|(key, value)| format!(" \\\n    -D {key}={value}"));
+    let options_with = |prefix: &str| -> String {
+        let chosen = cluster.client_configuration.iter().filter(|(key, _)| key.starts_with(prefix));
+        chosen.map(|(key, value)| format!(" \\\n    -D {key}={}", quoted(value))).collect()
+    };
     format!(
-        "{}\nSubmit a job:\n  flink run -d -m {} JOB.jar\n\n\
+        "{}\nSubmit a job:\n  flink run -d -m {}{} JOB.jar\n\n\
          Or let the client follow a failover, after `slotkeeper flink install FLINK_HOME`:\n  \
          flink run -d -t remote{} JOB.jar\n",
         details.render(),
         address.replace(char::is_control, "?"),
-        options.collect::<String>(),
+        options_with("security."),
+        options_with(""),
     )
 }

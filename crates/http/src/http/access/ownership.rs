@@ -5,7 +5,8 @@
 
 use std::fmt::Arguments;
 
-use slotkeeper_model::domain::election::ElectionName;
+use slotkeeper_api::flink::KEY_RECORD;
+use slotkeeper_model::domain::election::{ElectionName, RecordKey};
 use slotkeeper_model::domain::people::Application;
 use slotkeeper_model::domain::schedules::{Schedule, ScheduleName};
 use slotkeeper_model::domain::{JobId, Owner, State};
@@ -63,6 +64,22 @@ pub(super) fn may_change_election(state: &State, actor: &Actor, name: &ElectionN
         || state.election_people().get(name).map(|person| Owner { name: person.clone(), is_user: true });
     let owner = jobs.iter().find_map(|job| protecting_owner(state, job)).or_else(creator);
     check(state, actor, owner, format_args!("election `{name}`"))
+}
+
+/// The key of a Flink cluster's ports runs programs as the owner, so reading it needs the right to change it.
+pub(crate) fn may_read_record(
+    state: &State,
+    actor: &Actor,
+    name: &ElectionName,
+    key: &RecordKey,
+) -> Result<(), Refusal> {
+    if key.as_str() != KEY_RECORD || Application::of_election(name).is_none() || actor.sees_private() {
+        return Ok(());
+    }
+    if actor.is_tenant() && may_change_election(state, actor, name).is_ok() {
+        return Ok(());
+    }
+    Err(forbidden("only the owner and operators read the key of a Flink cluster"))
 }
 
 /// A job of a Flink cluster opens that cluster's elections to its owner.

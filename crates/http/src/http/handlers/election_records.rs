@@ -11,6 +11,7 @@ use slotkeeper_model::domain::{ElectionAction, ElectionReply, Reply, Revision};
 
 use super::elections::{checked_wait, submit, take_wait, wait_until};
 use crate::http::App;
+use crate::http::access::ownership::may_read_record;
 use crate::http::access::{Actor, shares};
 use crate::http::app::{Written, unexpected};
 use crate::http::request::extract::{JsonBody, Key, NoBody, PathParameters, QueryParameters};
@@ -57,7 +58,8 @@ pub(crate) async fn list_records(
     let election = state.elections().get(&name);
     let matching = (election.into_iter().flat_map(|election| election.records.range(page.range())))
         .skip_while(|(key, _)| key.as_str() < prefix.as_str())
-        .take_while(|(key, _)| key.as_str().starts_with(&prefix));
+        .take_while(|(key, _)| key.as_str().starts_with(&prefix))
+        .filter(|(key, _)| may_read_record(&state, &actor, &name, key).is_ok());
     let page =
         page.fill(matching, |key, record| Some((render(key, record), record.value.len() / BYTES_PER_ITEM)));
     let body = Records { items: page.items, next_cursor: page.next_cursor, revision: state.revision() };
@@ -80,6 +82,7 @@ pub(crate) async fn get_record(
     let (name, key): (ElectionName, RecordKey) = (path.get("name")?, path.get("key")?);
     watch(&app, &actor, &name, query).await?;
     let state = app.state();
+    may_read_record(&state, &actor, &name, &key)?;
     let revision = state.revision();
     let Some(record) = state.elections().get(&name).and_then(|election| election.records.get(&key)) else {
         let detail = format!("election `{name}` has no record `{key}`");

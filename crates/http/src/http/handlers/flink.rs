@@ -85,7 +85,7 @@ pub(crate) async fn list_prometheus_targets(
 #[utoipa::path(get, path = "/flink/{name}/{rest}", tag = "Flink", params(
         ("rest" = String, Path, description = "A path of Flink. It may be empty or contain slashes")),
     responses((status = 307, description = "`Location` names the JobManager"),
-        (status = 303, description = "A browser goes to the dashboard, to sign in or to wait for a JobManager")))]
+        (status = 303, description = "A browser goes to the dashboard, to sign in, to wait for a JobManager, or because it lacks the cluster's key")))]
 pub(crate) async fn open_flink_web_ui(
     State(app): State<App>,
     actor: Actor,
@@ -94,8 +94,10 @@ pub(crate) async fn open_flink_web_ui(
     headers: HeaderMap,
 ) -> Result<Redirect, Refusal> {
     let answer = read(&app, &actor, &path)?;
-    let FlinkStatus { name, web_ui, .. } = answer.body();
+    let FlinkStatus { name, web_ui, web_ui_needs_key, .. } = answer.body();
     match web_ui {
+        // A browser has no key, and the dashboard says how to get in.
+        Some(_) if *web_ui_needs_key && let Some(page) = through_dashboard(name, &uri, &headers) => Ok(page),
         Some(address) => Ok(Redirect::temporary(&format!("{address}{}", target_in_flink(&uri)))),
         None => through_dashboard(name, &uri, &headers).ok_or_else(|| {
             Refusal::no_leader(format!(

@@ -169,7 +169,7 @@ pub(crate) fn dropped_text(batch: &Batch) -> Option<String> {
 }
 
 /// A word as a shell would need it.
-pub(super) fn quoted(word: &str) -> String {
+pub(crate) fn quoted(word: &str) -> String {
     let is_plain = |character: char| character.is_alphanumeric() || "-_./=:,@%+".contains(character);
     if !word.is_empty() && word.chars().all(is_plain) {
         word.to_owned()

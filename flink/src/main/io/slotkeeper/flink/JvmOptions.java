@@ -5,6 +5,7 @@ import io.slotkeeper.flink.launch.Launch;
 import io.slotkeeper.flink.launch.Options;
 import io.slotkeeper.flink.launch.PrivateFiles;
 import io.slotkeeper.flink.launch.ShellWords;
+import io.slotkeeper.flink.launch.UnixAccount;
 import io.slotkeeper.flink.launch.Variables;
 import io.slotkeeper.flink.launch.WebLogs;
 import io.slotkeeper.flink.storage.StorageProcess;
@@ -72,6 +73,7 @@ public final class JvmOptions {
         if (release >= 18 && release < 24) {
             options.add("-Djava.security.manager=allow");
         }
+        options.addAll(UnixAccount.jvmOptions(variables));
         // Flink itself reads this option only on YARN and Kubernetes.
         configuration.getOptional(SecurityOptions.KERBEROS_KRB5_PATH)
                 .map(Launch.workingDirectory()::resolve)

@@ -6,10 +6,13 @@ import io.slotkeeper.flink.launch.Launch;
 import io.slotkeeper.flink.launch.Options;
 import io.slotkeeper.flink.launch.PrivateFiles;
 import io.slotkeeper.flink.launch.Program;
+import io.slotkeeper.flink.launch.Tls;
+import io.slotkeeper.flink.launch.UnixAccount;
 import io.slotkeeper.flink.launch.WebLogs;
 import io.slotkeeper.flink.metrics.CommitReporter;
 import io.slotkeeper.flink.metrics.PrometheusPort;
 import io.slotkeeper.flink.resourcemanager.WorkerDriverFactory;
+import io.slotkeeper.flink.storage.SharedFolders;
 import io.slotkeeper.flink.storage.StorageProcess;
 import io.slotkeeper.flink.warmup.WarmTaskManager;
 import org.apache.flink.client.deployment.application.ApplicationClusterEntryPoint;
@@ -38,14 +41,19 @@ public final class Main {
         SignalHandler.register(log);
         JvmShutdownSafeguard.installAsShutdownHook(log);
         try {
+            UnixAccount.standInIfMissing();
             Launch launch = Launch.ofThisProcess(arguments);
             // Flink would log the JVM's options, which may have the value of a private variable.
             if (launch.role != Launch.Role.STORAGE && !launch.configuration.contains(Options.PRIVATE_DIR)) {
                 EnvironmentInformation.logEnvironmentInfo(log, "Flink on Slotkeeper", Arguments.of(arguments));
             }
             if (launch.runsFlink()) {
+                Tls.applyTo(launch.configuration);
                 WebLogs.install(launch.configuration);
                 PrometheusPort.publishOnceOpen(launch.configuration);
+            }
+            if (launch.runsFlink() && launch.role != Launch.Role.TASKMANAGER) {
+                SharedFolders.localPaths(launch.configuration).forEach(SharedFolders::create);
             }
 
             if (launch.role == Launch.Role.STORAGE) {

@@ -27,7 +27,8 @@ public final class FlinkRest {
     /** After a stop, Flink answers only the question for its result. Any other call would wait for its timeout. */
     private static volatile String lastStarted;
 
-    private final String address;
+    public final String address;
+
     private final SSLSocketFactory sockets;
     private final boolean verifiesHostName;
 

@@ -3,6 +3,7 @@ package io.slotkeeper.flink.controller;
 import io.slotkeeper.flink.ApiException;
 import io.slotkeeper.flink.client.Api;
 import io.slotkeeper.flink.client.DeclaredJob;
+import io.slotkeeper.flink.launch.Tls;
 import io.slotkeeper.flink.resourcemanager.WorkerJob;
 import java.util.HashMap;
 import java.util.HashSet;
@@ -91,10 +92,15 @@ final class Exits {
         }
 
         String agent = WorkerJob.agentOf(ended);
+        workers.placement.suspect(agent);
+        if (ended.path("reason_detail").asText().contains(Tls.VARIABLE)) {
+            // An older agent has refused the process. The version is not at fault, and the leader tries other agents.
+            return;
+        }
+
         firstCause = Objects.requireNonNullElse(firstCause, cause.get());
         firstAgent = Objects.requireNonNullElse(firstAgent, agent);
         hasFailed |= !agent.equals(firstAgent);
-        workers.placement.suspect(agent);
 
         String job = ended.path("job_id").asText();
         Set<String> earlier = placedBefore.putIfAbsent(job, Set.copyOf(seen));

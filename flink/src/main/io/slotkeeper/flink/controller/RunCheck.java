@@ -9,6 +9,7 @@ import io.slotkeeper.flink.resourcemanager.JobReport;
 import io.slotkeeper.flink.sql.SqlChange;
 import io.slotkeeper.flink.sql.SqlScript;
 import io.slotkeeper.flink.sql.SqlStatement;
+import io.slotkeeper.flink.storage.SharedFolders;
 import io.slotkeeper.flink.storage.StateFiles;
 import io.slotkeeper.flink.storage.Storage;
 import io.slotkeeper.flink.storage.VersionFolder;
@@ -72,11 +73,12 @@ final class RunCheck {
 
     /** Otherwise the first savepoint or clean-up would find a missing right, days later. */
     private void checkAccess(RunView next) throws Refusal {
-        String checkpoints = next.configuration.get(CheckpointingOptions.CHECKPOINTS_DIRECTORY);
+        List<String> shared = SharedFolders.localPaths(next.configuration);
         String top = next.configuration.get(HighAvailabilityOptions.HA_STORAGE_PATH);
-        for (String folder : List.of(top, checkpoints.substring(0, checkpoints.lastIndexOf('/')))) {
+        for (String folder : List.of(top, SharedFolders.checkpoints(next.configuration))) {
             try {
                 storage.call(next, List.of(folder), () -> {
+                    shared.forEach(SharedFolders::create);
                     StateFiles.probe(folder);
                     return null;
                 });

@@ -10,9 +10,11 @@ import io.slotkeeper.flink.ha.LeaderWatch;
 import io.slotkeeper.flink.launch.Launch;
 import io.slotkeeper.flink.launch.Options;
 import io.slotkeeper.flink.launch.PrivateFiles;
+import io.slotkeeper.flink.launch.Tls;
 import io.slotkeeper.flink.resourcemanager.JobReport;
 import io.slotkeeper.flink.resourcemanager.Spares;
 import io.slotkeeper.flink.resourcemanager.WorkerJob;
+import io.slotkeeper.flink.storage.SharedFolders;
 import io.slotkeeper.flink.storage.VersionFolder;
 import java.io.IOException;
 import java.time.Duration;
@@ -63,6 +65,7 @@ public final class RunView {
     private final Stopwatch sinceShortage = new Stopwatch();
     private JsonNode lastShortage = MissingNode.getInstance();
     private long runningSince;
+    private FlinkRest rest;
     /** Also known once the job has stopped. */
     private String jobId;
 
@@ -142,13 +145,20 @@ public final class RunView {
         return StreamSupport.stream(status.path("jobs").spliterator(), false);
     }
 
-    public FlinkRest rest() throws IOException {
+    /** Java reuses a connection only for the client that has opened it, so one client serves each leader. */
+    public synchronized FlinkRest rest() throws IOException {
         String address = LeaderWatch.restAddress(cluster).orElseThrow(() -> new IOException("no JobManager leads"));
+        if (rest != null && rest.address.equals(address)) {
+            return rest;
+        }
+
         Configuration complete = new Configuration(configuration);
         if (SecurityOptions.isRestSSLEnabled(configuration)) {
             new PrivateFiles(VersionFolder.of(configuration, configuration.get(Options.PRIVATE_DIR))).applyTo(complete);
         }
-        return new FlinkRest(complete, address);
+        Tls.applyTo(complete);
+        rest = new FlinkRest(complete, address);
+        return rest;
     }
 
     /** Asks Flink, because the plug-in of 0.2.0 reports no jobs. */
@@ -227,8 +237,7 @@ public final class RunView {
 
     String savepointDirectory() {
         return configuration.getOptional(CheckpointingOptions.SAVEPOINT_DIRECTORY).orElseGet(() ->
-                configuration.get(HighAvailabilityOptions.HA_STORAGE_PATH) + "/savepoints/"
-                        + configuration.get(Options.CLUSTER));
+                SharedFolders.savepoints(configuration) + "/" + configuration.get(Options.CLUSTER));
     }
 
     /** The folders that only this run writes. Those of {@code flink up} may hold files of other jobs. */
@@ -242,8 +251,7 @@ public final class RunView {
 
     /** Flink's default folder for results of this kind, which Flink never removes. */
     private String resultStore(String kind) {
-        return configuration.get(HighAvailabilityOptions.HA_STORAGE_PATH) + "/" + kind + "-result-store/"
-                + configuration.get(HighAvailabilityOptions.HA_CLUSTER_ID);
+        return SharedFolders.results(configuration, kind) + "/" + configuration.get(HighAvailabilityOptions.HA_CLUSTER_ID);
     }
 
     /** Whether all tasks have run without a restart for so long. */

@@ -54,6 +54,8 @@ public final class Options {
     public static final ConfigOption<Integer> PRIORITY = ConfigOptions.key("slotkeeper.priority").intType().defaultValue(0);
     public static final ConfigOption<String> FLINK_VERSION =
             ConfigOptions.key("slotkeeper.flink-version").stringType().noDefaultValue();
+    /** Whether the ports need the cluster's key. */
+    public static final ConfigOption<Boolean> TLS = ConfigOptions.key("slotkeeper.tls").booleanType().defaultValue(false);
     static final ConfigOption<String> APPLICATION_JAR =
             ConfigOptions.key("slotkeeper.application.jar").stringType().noDefaultValue();
     static final ConfigOption<String> APPLICATION_PYTHON =

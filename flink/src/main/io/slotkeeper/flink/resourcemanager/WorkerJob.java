@@ -7,6 +7,7 @@ import io.slotkeeper.flink.client.Election;
 import io.slotkeeper.flink.client.Threads;
 import io.slotkeeper.flink.launch.Launch;
 import io.slotkeeper.flink.launch.Options;
+import io.slotkeeper.flink.launch.Tls;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.ArrayList;
@@ -75,6 +76,7 @@ public final class WorkerJob {
                 "id", configuration.get(HighAvailabilityOptions.HA_CLUSTER_ID),
                 "mode", Options.isApplication(configuration) ? "application" : "session",
                 "reports_status", true,
+                "web_ui_needs_key", Tls.closesRest(configuration),
                 "version", configuration.get(Options.FLINK_VERSION, EnvironmentInformation.getVersion())));
         api.request("PUT", path)
                 .body(Map.of(
@@ -165,7 +167,12 @@ public final class WorkerJob {
 
     private JsonNode allocate(List<String> arguments, Map<String, Object> form, Duration wait) throws ApiException {
         Optional<String> files = configuration.getOptional(Options.PRIVATE_DIR);
-        Map<String, String> variables = files.isPresent() ? Map.of("SLOTKEEPER_FLINK_FILES", "1") : Map.of();
+        Map<String, String> variables = new HashMap<>();
+        files.ifPresent(dir -> variables.put("SLOTKEEPER_FLINK_FILES", "1"));
+        if (configuration.get(Options.TLS)) {
+            variables.put(Tls.VARIABLE, "1");
+        }
+
         Map<String, Object> body = new HashMap<>(Map.of(
                 "slots", 1,
                 "exclusive", configuration.get(Options.EXCLUSIVE),

@@ -19,6 +19,7 @@ import java.util.concurrent.SynchronousQueue;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
+import org.apache.flink.configuration.Configuration;
 import org.apache.flink.core.fs.UnsupportedFileSystemSchemeException;
 import org.apache.flink.util.ExceptionUtils;
 
@@ -50,7 +51,7 @@ public final class Storage {
     /** {@code locations} are the paths that the call uses. */
     public <T> T call(RunView run, Collection<String> locations, Call<T> call) throws IOException {
         try {
-            boolean isLocal = locations.stream().allMatch(location -> isLocal(run, location));
+            boolean isLocal = locations.stream().allMatch(location -> isLocal(run.configuration, location));
             Future<T> answer = THREADS.submit(() -> isLocal ? call.run() : processOf(run).call(call));
             synchronized (this) {
                 running = answer;
@@ -107,9 +108,9 @@ public final class Storage {
         }
     }
 
-    private static boolean isLocal(RunView run, String location) {
+    static boolean isLocal(Configuration configuration, String location) {
         boolean hasScheme = location.matches("(?s)[^/]*:.*");
-        return (hasScheme ? location : run.configuration.getString("fs.default-scheme", "file:")).startsWith("file:");
+        return (hasScheme ? location : configuration.getString("fs.default-scheme", "file:")).startsWith("file:");
     }
 
     /** The innermost cause, except for a missing plug-in, which only the outer one names. */
