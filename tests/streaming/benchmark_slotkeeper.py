@@ -75,7 +75,8 @@ class Recipe(Defaults):
 
     def file_keys(self) -> dict[str, Any]:
         recipe = {"jobmanagers": 2, "spare_taskmanagers": 1, "commit": "early", "config": self.job.options | QUICK_RESTART}
-        return super().file_keys() | recipe
+        # The rival's ports have no TLS either.
+        return super().file_keys() | recipe | {"tls": False}
 
     def recover(self, pid: int, is_frozen: bool, since: float) -> None:
         """As for the tuned rival, no JVM starts during the outage. On a real fleet it has other processors."""

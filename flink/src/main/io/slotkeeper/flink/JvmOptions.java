@@ -32,6 +32,9 @@ public final class JvmOptions {
     /** With Java's thresholds, half of the processor time of a start or a restart compiles code that hardly runs again. */
     private static final String LATER_COMPILATION = "-XX:CompileThresholdScaling=3 -XX:Tier4InvocationThreshold=50000 "
             + "-XX:Tier4MinInvocationThreshold=6000 -XX:Tier4CompileThreshold=150000 -XX:Tier4BackEdgeThreshold=400000";
+    /** Only optimized code uses the processor's AES instructions, and a cipher has few calls for its work. */
+    private static final String EARLY_CIPHERS = "-XX:CompileCommand=quiet "
+            + "-XX:CompileCommand=option,com.sun.crypto.provider.*::*,double,CompileThresholdScaling,0.02";
     private static final String MODULE_ACCESS = "--add-(opens|exports)";
     /** File systems need these, as for a trust store. The management properties would open a JobManager's port. */
     private static final String FOR_CONTROLLER = "(?s)-D(?!com\\.sun\\.management\\.).+|" + MODULE_ACCESS + "=.+/.+=.+";
@@ -105,6 +108,7 @@ public final class JvmOptions {
 
     private List<String> ofFlink(String memory) {
         List<String> options = words(configuration.get(Options.COMPILE_LATER) ? LATER_COMPILATION : "");
+        options.addAll(words(configuration.get(Options.TLS) ? EARLY_CIPHERS : ""));
         options.addAll(words(variables.get("JVM_ARGS")));
         options.addAll(given("", CoreOptions.FLINK_DEFAULT_JVM_OPTIONS, CoreOptions.FLINK_JVM_OPTIONS));
         options.addAll(words(memory));
