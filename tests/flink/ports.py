@@ -134,6 +134,11 @@ def test_only_the_owner_gets_into_a_session_also_after_failovers(sandbox: Sandbo
     for name, way in [("proxied", ["-m", urlsplit(url).netloc]), ("found", ["-t", "remote", *dashed(options)])]:
         flink.run(*way, "-p", 1, "-c", "RunningSums", flink.jobs, open_folder(sandbox.folder / name), 10, name)
 
+    step("the key stays private when the owner leaves")
+    fleet.cli("users", "disable", "alice")
+    with pytest.raises(AssertionError, match="forbidden"):
+        shared.api(KEY.format("demo"))
+
 
 def test_an_application_gets_tls_with_its_next_restart_and_a_file_switches_it_off(sandbox: Sandbox, flink: Flink) -> None:
     # Without a token, the command writes the version as release 0.7.0 did.

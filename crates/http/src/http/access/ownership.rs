@@ -53,9 +53,13 @@ pub(crate) fn may_change_schedule(
 pub(super) fn may_change_election(state: &State, actor: &Actor, name: &ElectionName) -> Result<(), Refusal> {
     let mut jobs = state.jobs_of_election(name);
     jobs.retain(|job| actor.sees_job(state, job));
-    let may_be_its_process = |job| {
-        actor.owns(state, job) || (actor.person(state).is_none() && state.has_process_without_token(job))
+    // The processes of a disabled owner have lost their tokens, and use no shared one.
+    let is_disabled = |job| {
+        state.person_of(job).and_then(|name| state.people().get(&name)).is_some_and(|own| own.is_disabled)
     };
+    let uses_shared_token = |job| state.has_process_without_token(job) && !is_disabled(job);
+    let may_be_its_process =
+        |job| actor.owns(state, job) || (actor.person(state).is_none() && uses_shared_token(job));
     if jobs.iter().any(may_be_its_process) {
         return Ok(());
     }
