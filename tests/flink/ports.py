@@ -142,7 +142,8 @@ def test_only_the_owner_gets_into_a_session_also_after_failovers(sandbox: Sandbo
 
 def test_an_application_gets_tls_with_its_next_restart_and_a_file_switches_it_off(sandbox: Sandbox, flink: Flink) -> None:
     # Without a token, the command writes the version as release 0.7.0 did.
-    fleet = patient_fleet(sandbox, flink, agents=1, security=Security.TOKENS_ONLY, servers=1, server_options=["--auth", "permissive"])
+    permissive = ["--auth", "permissive"]
+    fleet = patient_fleet(sandbox, flink, agents=1, security=Security.TOKENS_ONLY, servers=1, server_options=permissive)
     app = Sums(Slotkeeper(fleet.servers), sandbox, flink)
     assert app.apply()["web_ui"].startswith("http://")
 
