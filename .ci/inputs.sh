@@ -33,7 +33,7 @@ inputs_of() {
     slurm) echo "$SUITES tests/slurm docs/slurm.md" ;;
     sso) echo "$SUITES ruff.toml tests/sso docs/sso.md" ;;
     teams) echo "$SUITES tests/teams docs/notifications.md docs/recipes.md" ;;
-    images) echo "$SUITES chaos/upgrade tests docs" ;;
+    privacy | images) echo "$SUITES chaos/upgrade tests docs" ;;
     shares | ageing | instructions | overload) echo "$SUITES benches deploy/release" ;;
     host) echo "$SUITES deploy tests/host CHANGELOG.md LICENSE docs/deploying.md docs/first-cluster.md docs/first-job.md" ;;
     *) echo . ;;

@@ -205,6 +205,15 @@ step_clients() { tests/clients/run generated; }
 
 step_schemathesis() { seeded tests/clients/run schemathesis; }
 
+# Every reading route and a task, as people who must not find what an owner has planted.
+step_privacy() {
+  if [ "$(id -u)" != 0 ] || ! chaos/doctor --need netns; then
+    not_done PRIVACY "the test of privacy needs root and network namespaces"
+    return
+  fi
+  tests/cluster/run -k privacy
+}
+
 # One fault on real processes in network namespaces.
 step_partition() {
   if [ "$(id -u)" != 0 ] || ! chaos/doctor --need netns,nft,http; then
