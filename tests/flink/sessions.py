@@ -186,6 +186,8 @@ def test_a_cluster_that_borrowed_gives_a_taskmanager_back_and_its_job_goes_on(sa
 
 def test_a_tenant_runs_a_job_with_tls_and_its_token_appears_nowhere(sandbox, flink):
     fleet = patient_fleet(sandbox, flink, agents=0, security=Security.FILES)
+    # Work with a named user follows the CA's file only if all users can read that file.
+    sandbox.folder.chmod(0o755)
     fleet.api("/v1/queues/team", "PUT", {})
     token_file, flink_token = fleet.create_token("team", "--role", "tenant", "--queue", "team"), fleet.secrets / "flink.token"
     flink_token.write_text("x" * 40)
