@@ -97,11 +97,11 @@ an_upgrade_without_the_package_keeps_edits_and_names_a_foreign_dependency() {
     cat upgraded - <<<'Nice=1' | diff - "$DROP_IN" && systemctl stop /data && systemctl start /data && nothing_has_restarted
 }
 
-# The options differ from those of the running worker, so the set-up ends after its checks.
+# The drop-in has been edited, so the set-up ends after its checks.
 a_worker_with_another_group_id_is_warned() {
   install -d -m 1775 -g 701 /export/teams/foreign && install -d -m 1775 -g slotkeeper-work /export/teams/ours || return
   refused 'groupmod --gid 701' slotkeeper-setup worker --shared /srv/teams/foreign &&
-    refused 'stops all work' slotkeeper-setup worker --shared /srv/teams/ours >printed && ! grep warning printed
+    refused 'was edited' slotkeeper-setup worker --shared /srv/teams/ours >printed && ! grep warning printed
 }
 
 a_store_of_another_user_id_is_refused() {
