@@ -252,6 +252,7 @@ mod tests {
             voters: (1..=3).map(|id| (id, format!("host-{id}:7400"))).collect(),
             former_cluster_id: Default::default(),
             dropped_epoch,
+            has_tokens: false,
             cluster_id: Default::default(),
             restore_epoch: 1,
             last_log_index: 9,
