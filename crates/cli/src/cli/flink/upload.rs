@@ -37,7 +37,7 @@ pub(super) enum Content {
 pub(super) enum Upload {
     Nothing,
     StorageDir(PathBuf),
-    Store { queue: QueueName, dir: NewDir, id: ContentId, chunks: Vec<Bytes> },
+    Store { queue: QueueName, dir: NewDir, id: ContentId, chunks: Vec<Bytes>, has_private_files: bool },
 }
 
 impl Upload {
@@ -68,7 +68,7 @@ impl Upload {
         }
 
         match obstacle {
-            None => Self::plan_for_store(wanted, controller, queue).await,
+            None => Self::plan_for_store(wanted, current, controller, queue).await,
             Some(obstacle) if private_field.is_some() => Err(wanted.source.invalid(field, obstacle)),
             Some(obstacle) => Err(wanted.source.invalid(field, obstacle).with_hint(
                 "give a `storage_dir` that this machine shares; or upload the file, and give its URI",
@@ -78,6 +78,7 @@ impl Upload {
 
     async fn plan_for_store(
         wanted: &mut Wanted,
+        current: Option<&Specification>,
         controller: &Controller<'_>,
         queue: &QueueName,
     ) -> Result<Self, Failure> {
@@ -96,13 +97,22 @@ impl Upload {
         let chunks =
             pack(entries).map_err(|error| Failure::usage(format!("the files cannot be packed: {error}")))?;
 
-        let dir = NewDir {
+        let mut dir = NewDir {
             chunk_ids: chunks.iter().map(|chunk| ContentId::of(chunk)).collect(),
-            access: Some(if is_private { DirAccess::Owner } else { DirAccess::Queue }),
+            access: Some(DirAccess::Queue),
             job_id: controller.name.controller().parse().ok(),
             dry_run: false,
         };
-        let named = context.client.create_dir(&NewDir { dry_run: true, ..dir.clone() }, Some(queue)).await?;
+        let name = async |dir: &NewDir| {
+            context.client.create_dir(&NewDir { dry_run: true, ..dir.clone() }, Some(queue)).await
+        };
+
+        // A new id would turn an unchanged file into an upgrade. The servers protect the id that is in use.
+        let mut named = name(&dir).await?;
+        if current.and_then(|current| current.jobmanagers.dir_id.clone()) != Some(named.dir_id.to_string()) {
+            dir.access = Some(DirAccess::Owner);
+            named = name(&dir).await?;
+        }
         if is_private {
             wanted.up.options.push(format!("{}={}", option_of("upload"), named.dir_id));
         }
@@ -112,13 +122,15 @@ impl Upload {
                  created the application has no `user`"
             ));
         }
-        Ok(Self::Store { queue: queue.clone(), dir, id: named.dir_id, chunks })
+        Ok(Self::Store { queue: queue.clone(), dir, id: named.dir_id, chunks, has_private_files: is_private })
     }
 
     pub(super) fn add_to(&self, jobmanagers: &mut RequirementSpec) {
-        let Self::Store { dir, id, .. } = self else { return };
+        let Self::Store { id, has_private_files, .. } = self else { return };
         jobmanagers.dir_id = Some(id.to_string());
-        if let Some(launch) = jobmanagers.launch.as_mut().filter(|_| dir.access == Some(DirAccess::Owner)) {
+        if let Some(launch) = &mut jobmanagers.launch
+            && *has_private_files
+        {
             launch.env.insert(FILES_VARIABLE.to_owned(), "1".to_owned());
         }
     }
@@ -129,7 +141,7 @@ impl Upload {
             Self::StorageDir(folder) => {
                 wanted.artifacts.iter().try_for_each(|artifact| artifact.store(&folder))
             }
-            Self::Store { queue, dir, id, chunks } => {
+            Self::Store { queue, dir, id, chunks, .. } => {
                 let chunks = futures::stream::iter(dir.chunk_ids.clone().into_iter().zip(chunks));
                 let uploads = chunks.map(|(id, bytes)| client.put_dir_chunk(id, bytes, Some(&queue)));
                 uploads.buffer_unordered(UPLOADS_AT_ONCE).try_collect::<()>().await?;
