@@ -2,6 +2,7 @@
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::process::Command;
 
 use slotkeeper_testkit::process::apart;
 
@@ -42,17 +43,22 @@ fn work_has_a_user_of_the_default_range_with_a_private_umask_and_cannot_read_the
 fn the_output_file_of_a_task_is_as_private_as_the_files_that_the_task_creates() {
     let site = site_with_token();
     let _agent = site.agent(&[]);
-    fs::create_dir(site.path("shared")).unwrap();
-    set_mode(&site, "shared", 0o1777);
+    for name in ["private", "with-acl"] {
+        fs::create_dir(site.path(name)).unwrap();
+        set_mode(&site, name, 0o1777);
+    }
+    let acl = Command::new("setfacl").args(["-dm", "g::rx,o::-"]).arg(site.path("with-acl")).status();
+    assert!(acl.unwrap().success());
 
-    let output = site.path("shared/logs/out");
-    let submit =
-        ["submit", "job", "--wait", "--stdout", output.to_str().unwrap(), "--launcher", "sh", "--", "id"];
-    let (status, said) = outcome(site.cli(&submit));
-    assert_eq!(status, Some(0), "{said}");
-    let modes =
-        ["shared/logs", "shared/logs/out"].map(|name| site.path(name).metadata().unwrap().mode() & 0o777);
-    assert_eq!(modes, [0o700, 0o600]);
+    for (name, expected) in [("private", [0o700, 0o600]), ("with-acl", [0o750, 0o640])] {
+        let folder = site.path(name).join("logs");
+        let output = folder.join("out");
+        let submit =
+            ["submit", name, "--wait", "--stdout", output.to_str().unwrap(), "--launcher", "sh", "--", "id"];
+        let (status, said) = outcome(site.cli(&submit));
+        assert_eq!(status, Some(0), "{said}");
+        assert_eq!([folder, output].map(|path| path.metadata().unwrap().mode() & 0o777), expected, "{name}");
+    }
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::OFlags;
+use rustix::fs::{OFlags, fgetxattr, getxattr};
 
 use super::output::Destination;
 use super::slot::Slot;
@@ -14,6 +14,8 @@ use crate::agent::launch::root_dir::RootDir;
 use crate::agent::launch::user::as_user;
 
 const LINKS_MAX: usize = 40;
+/// In a folder with this attribute, Linux ignores the umask.
+const DEFAULT_ACL: &str = "system.posix_acl_default";
 
 /// Checks where the process starts, and returns the files that the job names for its standard output and
 /// standard error.
@@ -81,19 +83,24 @@ fn stream_named(path: &Path, follows_links: bool) -> io::Result<Option<bool>> {
 /// It appends, because other tasks and earlier attempts may have the same file.
 fn append_to(root: Option<&RootDir>, path: &Path, is_private: bool) -> io::Result<File> {
     let parent = path.parent().unwrap_or(path);
-    let mode = if is_private { 0o700 } else { 0o777 };
     // Without `NONBLOCK`, opening a named pipe waits for a reader.
     let flags = OFlags::NONBLOCK | OFlags::NOCTTY;
     let file = match root {
         Some(root) => {
             let is_new = root.open(path, flags | OFlags::WRONLY).is_err();
             let file = open_in_mount(root, parent, path, flags)?;
-            if is_new && is_private {
+            let has_default_acl =
+                || root.dir(parent).is_ok_and(|dir| fgetxattr(dir, DEFAULT_ACL, &mut [0; 0]).is_ok());
+            if is_new && is_private && !has_default_acl() {
                 file.set_permissions(fs::Permissions::from_mode(0o600))?;
             }
             file
         }
         None => {
+            let folder = parent.ancestors().find(|folder| folder.exists()).unwrap_or(parent);
+            let has_default_acl = || getxattr(folder, DEFAULT_ACL, &mut [0; 0]).is_ok();
+            let mode = if is_private && !has_default_acl() { 0o700 } else { 0o777 };
+
             fs::DirBuilder::new().recursive(true).mode(mode).create(parent)?;
             let mut options = File::options();
             options.append(true).create(true).mode(mode & 0o666);
