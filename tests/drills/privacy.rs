@@ -106,8 +106,8 @@ async fn assert_reads_only_results(lab: &Lab, reader: &str) {
 async fn a_colleague_and_a_viewer_read_only_the_results_that_the_task_has_written() {
     let mut lab = Lab::start().await;
     let viewer = lab.secured.token("viewer --role viewer");
-    let script =
-        "cp .env notes; echo 42 >out/model; echo ready; until [ -e ../../../go ]; do sleep 0.05; done";
+    let script = "cp .env notes; chmod -R u+w .; ln out/uploaded link; echo 42 >out/model; echo ready; \
+                  until [ -e ../../../go ]; do sleep 0.05; done";
     lab.submit(&lab.alice, "train --dir project --require-result out", script);
     eventually("the task runs", async || lab.typed(&lab.bob, "logs train", None).1 == "ready\n").await;
 

@@ -1,9 +1,8 @@
 //! Chooses the results of an ended task, and says what is missing.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, Metadata};
+use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use slotkeeper_api::launch_terms::LaunchTerms;
@@ -18,12 +17,8 @@ use super::{export, files};
 const BYTES_MAX: u64 = 32 << 30;
 const UPLOADED: &str = "uploaded";
 
-/// Changes when a file is written, replaced, renamed or linked. No program can set it.
-type Stamp = (u64, u64, i64, i64);
-
-fn stamp_of(found: &Metadata) -> Stamp {
-    (found.ino(), files::version_of(found), found.ctime(), found.ctime_nsec())
-}
+/// Changes when a file is written or replaced, but not with its mode, its owner or its links.
+type Stamp = u64;
 
 /// Until [`list_uploaded`] has run, no file counts as a result. Blocks.
 pub(in crate::agent::launch) fn note_unpacking(dir: &AllocationDir) -> io::Result<()> {
@@ -37,7 +32,7 @@ pub(in crate::agent::launch) fn list_uploaded(dir: &AllocationDir, patterns: &[S
         let found = patterns
             .iter()
             .flat_map(|text| search(&|path| files::open(&work, path), &in_work_dir(text)).files);
-        Ok(found.map(|(path, found)| (path, stamp_of(&found))).collect())
+        Ok(found.map(|(path, found)| (path, files::version_of(&found))).collect())
     })?;
 
     dir.write_note(UPLOADED, &uploaded)
@@ -134,7 +129,7 @@ impl Survey {
         }
 
         // Colleagues read results, but what the owner has uploaded is private.
-        found.files.retain(|path, found| !uploaded.contains(&(path.clone(), stamp_of(found))));
+        found.files.retain(|path, found| !uploaded.contains(&(path.clone(), files::version_of(found))));
         if found.files.is_empty() {
             let problem = format!("`{pattern}` came with the upload, and the task has not written it");
             return self.note_absent(problem, is_required);
