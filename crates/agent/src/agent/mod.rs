@@ -43,7 +43,7 @@ pub use hooks::{HookFailure, Hooks, NoHooks};
 pub use launch::fuzzing;
 pub use launch::inherited::{raise_open_files, raise_open_files_for};
 pub use launch::{AMD_VISIBLE_GPUS, VISIBLE_GPUS, gpu_count};
-pub use launch::{InvalidUserRange, UserRange, may_switch_users};
+pub use launch::{InvalidUserRange, UserRange, may_run_work_as, may_switch_users};
 pub use launch::{LaunchConfig, LaunchSetupError, Launcher};
 pub use launch::{
     Launchers, Supervision, Supervisor, has_had_agent, kill_launched_work, prepare_cgroups, spawn_supervisor,

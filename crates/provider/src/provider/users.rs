@@ -51,7 +51,8 @@ impl AgentOptions {
             .flat_map(toml::Table::values)
             .any(|launcher| launcher.get("user").is_none() && launcher.get("as_owner").is_none());
         for (key, value) in file {
-            let value = if value.as_bool() == Some(false) { "false" } else { "true" };
+            let value =
+                value.as_str().unwrap_or(if value.as_bool() == Some(false) { "false" } else { "true" });
             self.values.entry(key.replace('-', "_")).or_insert(value.to_owned());
         }
         self.values.remove("config");
@@ -62,6 +63,10 @@ impl AgentOptions {
         let is_off =
             |value: &String| ["", "false", "no", "off", "0"].contains(&value.to_lowercase().as_str());
         self.values.get(key).is_some_and(|value| !is_off(value))
+    }
+
+    pub(super) fn work_user(&self) -> Option<&str> {
+        self.values.get("work_user").map(String::as_str).filter(|user| !user.is_empty())
     }
 
     /// Whether an agent that cannot switch users would refuse these options. A file on the worker's machine
@@ -117,6 +122,7 @@ mod tests {
             std::fs::write(&path, text).unwrap();
             let options = AgentOptions::new(["--config", path.to_str().unwrap()], []).with_local_file();
             assert_eq!(options.lack_work_user(), lacks, "{text}");
+            assert_eq!(options.work_user(), text.starts_with("work_user").then_some("app"), "{text}");
         }
     }
 }

@@ -118,8 +118,8 @@ fn missing_work_user(app: &App, provider: &Name) -> Option<String> {
     app.security.providers_without_work_user.get()?.contains(provider).then(|| {
         format!(
             "the workers of provider `{provider}` cannot switch users, so each job could read the secrets of all \
-             other jobs there; to accept that, name the shared user in `SLOTKEEPER_WORK_USER` of the provider's \
-             `env` (`work_user`), or else run the agents as root and set `SLOTKEEPER_WORK_USERS`"
+             other jobs there; to accept that, name the agents' own user in `SLOTKEEPER_WORK_USER` of the \
+             provider's `env`, which sets their `work_user`; or else run the agents as root (docs/providers.md)"
         )
     })
 }

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use serde::Deserialize;
-use slotkeeper_agent::agent::{kill_launched_work, may_switch_users};
+use slotkeeper_agent::agent::{kill_launched_work, may_run_work_as, may_switch_users};
 use slotkeeper_base::files::{create_passable, remove_tree, state_dir};
 
 use self::record::{Lock, Record};
@@ -167,7 +167,8 @@ impl Provider for Processes {
         // A program such as `sudo` may give the agent more rights than the server has.
         let starts_agent = self.arguments.first().is_some_and(|first| first == "agent");
         let options = AgentOptions::of_keys(&self.arguments, &self.env).with_local_file();
-        starts_agent && !may_switch_users() && options.lack_work_user()
+        let is_unusable = || options.work_user().is_some_and(|user| !may_run_work_as(user));
+        starts_agent && !may_switch_users() && (options.lack_work_user() || is_unusable())
     }
 
     async fn start(&self, cluster: &str, worker: &WorkerSpec) -> Result<(), ProviderError> {
@@ -206,5 +207,30 @@ impl Provider for Processes {
         let folder = self.work_dir.join(cluster);
         let unreadable = format!("{} cannot be read", folder.display());
         blocking(move || states(&folder)).await.context(unreadable)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::thread::{CapabilitySet, CapabilitySets, set_capabilities};
+
+    use super::*;
+
+    #[test]
+    fn a_server_that_cannot_switch_users_accepts_only_its_own_as_the_shared_user() {
+        let lacks = |user: &str| {
+            let keys = format!("env = {{SLOTKEEPER_ALLOW_COMMANDS = '1', SLOTKEEPER_WORK_USER = '{user}'}}");
+            create(keys.parse().unwrap()).unwrap().lacks_work_user()
+        };
+        let own = rustix::process::geteuid().as_raw();
+
+        // Capabilities belong to a thread.
+        let without_rights = std::thread::spawn(move || {
+            let none = CapabilitySet::empty();
+            set_capabilities(None, CapabilitySets { effective: none, permitted: none, inheritable: none })
+                .unwrap();
+            [own, own + 1].map(|id| lacks(&format!("{id}:{id}")))
+        });
+        assert_eq!(without_rights.join().unwrap(), [false, true]);
     }
 }

@@ -47,6 +47,11 @@ pub fn may_switch_users() -> bool {
     rights::may_switch()
 }
 
+/// Whether this process can run work as the user whom `text` names. Blocks.
+pub fn may_run_work_as(text: &str) -> bool {
+    User::find(text).is_ok()
+}
+
 fn is_own(uid: u32) -> bool {
     uid == rustix::process::geteuid().as_raw()
 }
