@@ -26,5 +26,5 @@ pub fn job_text(id: &JobId) -> String {
 /// Jobs as a list for people.
 pub fn job_list(ids: &[JobId]) -> String {
     let names = ids.iter().map(|id| if is_job(id) { format!("({})", job_text(id)) } else { id.to_string() });
-    names.collect::<Vec<_>>().join(" ")
+    names.collect::<Vec<_>>().join(if ids.iter().any(is_job) { ", " } else { " " })
 }

@@ -198,7 +198,7 @@ pub enum StartError {
     },
     /// The data directory is empty, and no bootstrap mode was given.
     #[error(
-        "the data directory is empty; start with --initial-cluster to found a cluster or with --join to join one"
+        "the data directory is empty; found a cluster with --init or --initial-cluster, or join one with --invite-file or --join"
     )]
     NothingToStart,
     /// A listed peer is already a member of a cluster.

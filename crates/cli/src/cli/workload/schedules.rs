@@ -111,8 +111,9 @@ pub(crate) async fn run(verb: &Schedules, context: &Context) -> Result<(), Failu
 
 pub(super) fn failure(error: ClientError) -> Failure {
     match error.code() {
-        Some(ProblemCode::NotFound) => Failure::from(error)
-            .with_hint("`slotkeeper schedules list` shows the schedules, which need servers of release 0.6"),
+        Some(ProblemCode::NotFound) => {
+            Failure::from(error).with_hint("`slotkeeper schedules list` shows the schedules")
+        }
         _ => error.into(),
     }
 }
