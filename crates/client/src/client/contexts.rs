@@ -68,7 +68,7 @@ impl Contexts {
     }
 
     pub fn choose(&self, name: &str) -> io::Result<()> {
-        write_private(&self.current_file(), &format!("{name}\n"))
+        write_private(&self.current_file(), format!("{name}\n"))
     }
 
     pub fn remove(&self, name: &str) -> io::Result<()> {

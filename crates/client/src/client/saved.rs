@@ -64,7 +64,7 @@ impl SavedCluster {
 
     /// The file `fixed` keeps the earlier addresses, in case the new ones are wrong.
     pub fn fix(&self, servers: &[String]) -> io::Result<()> {
-        write_private(&self.0.join("fixed"), &self.servers().unwrap_or_default().join("\n"))?;
+        write_private(&self.0.join("fixed"), self.servers().unwrap_or_default().join("\n"))?;
         self.save_servers(servers)
     }
 
@@ -128,7 +128,7 @@ impl SavedCluster {
         let address = address.trim_start_matches("https://");
         if address != self.preferred() && self.exists() {
             // A folder that cannot be written still serves.
-            let _ = write_private(&self.0.join("preferred"), &format!("{address}\n"));
+            let _ = write_private(&self.0.join("preferred"), format!("{address}\n"));
         }
     }
 

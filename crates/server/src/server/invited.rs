@@ -385,7 +385,7 @@ impl FirstAdmin {
             }
             tokio::time::sleep(RETRY_AFTER).await;
         }
-        match write_private(&self.path, &format!("{}\n", self.line.expose())) {
+        match write_private(&self.path, format!("{}\n", self.line.expose())) {
             Ok(()) => logging::info!("next, run: slotkeeper login --invite-file {}", self.path.display()),
             Err(error) => {
                 logging::error!(%error, "there is no admin yet; start this server again with --init")

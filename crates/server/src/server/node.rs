@@ -157,8 +157,7 @@ impl Node {
 
         let api_addr = config.api.advertised_on(api.local_addr().map_err(unavailable)?.port());
         let peer_addr = config.peer.advertised_on(port_of(&peer.address().map_err(unavailable)?));
-        exposure::check(&config, &extensions.security, extensions.invitations.ca.is_some())?;
-        let data_dir = open_data_dir(&config, &deps).await?;
+        let data_dir = open_data_dir(&config, &deps, &extensions).await?;
         let (replica, metrics, place) = (Replica::new(), Metrics::new(), config.replace.map(Place::of));
         let (security, issuer) =
             extensions.security.start(&config, &extensions.invitations, &metrics, &deps.clock)?;
@@ -312,7 +311,14 @@ fn port_of(address: &str) -> u16 {
     address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(0)
 }
 
-async fn open_data_dir(config: &ServerConfig, deps: &NodeDeps) -> Result<DataDir, ServerError> {
+async fn open_data_dir(
+    config: &ServerConfig,
+    deps: &NodeDeps,
+    extensions: &Extensions,
+) -> Result<DataDir, ServerError> {
+    // A server that is refused must leave no new directory behind.
+    exposure::check(config, &extensions.security, extensions.invitations.ca.is_some())?;
+
     let mint = deps.mint();
     let mut options = DataDirOptions::new(move || mint());
     options.free_space_floor_bytes = config.free_space_floor_bytes;

@@ -120,7 +120,7 @@ impl Issuer {
         let own = own.map_err(|error| error.to_string())?;
         // An invitee finds the CA in the chain.
         let ca = fs::read_to_string(&ca_file).map_err(|error| error.to_string())?;
-        write_private(&self.ca.server_file(), &[own.key, own.certificate, ca].concat())
+        write_private(&self.ca.server_file(), [own.key, own.certificate, ca].concat())
             .map_err(|error| error.to_string())
     }
 

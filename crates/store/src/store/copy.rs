@@ -237,7 +237,7 @@ impl StoreDisk for FolderCopy {
     fn mark(&self, store_id: Uuid) -> io::Result<()> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.objects.path)?;
         self.generation.advance()?;
-        write_private(&self.objects.path.join(MARKER), &format!("{store_id}\n"))
+        write_private(&self.objects.path.join(MARKER), format!("{store_id}\n"))
     }
 
     fn checkpoint(&self) -> io::Result<()> {
