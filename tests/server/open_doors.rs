@@ -57,6 +57,7 @@ fn a_restored_or_recovered_cluster_with_tokens_does_not_start_open() {
     let path = |name: &str| folder.path().join(name).display().to_string();
     let (running, ready) = dev::start(&["--task-managers", "0", "--data-dir", &path("dev")]);
     let servers = dev::servers(&ready);
+    dev::ask(&servers, &["jobs", "put", "demo"]);
     dev::ask(&servers, &["backup", &path("open.backup")]);
     dev::ask(&servers, &["tokens", "create", "ci", "--role", "viewer"]);
     dev::ask(&servers, &["backup", &path("secured.backup")]);
