@@ -28,15 +28,14 @@ fn site_with_token() -> Site {
 fn work_has_a_user_of_the_default_range_with_a_private_umask_and_cannot_read_the_token() {
     let site = site_with_token();
     let _agent = site.agent(&[]);
-    let script = format!(
-        "exec >&2; id -u; umask; echo $USER; cat {:?} 2>/dev/null || echo closed",
-        site.path("token")
-    );
-    let (status, said) = outcome(site.run(&[], &script));
+    let script = format!("id -u; umask; echo $USER; cat {:?} 2>/dev/null || echo closed", site.path("token"));
+    assert_eq!(outcome(site.run(&[], &script)).0, Some(0));
 
-    let uid: u32 = said.lines().find_map(|line| line.parse().ok()).unwrap();
-    assert!(status == Some(0) && (1_879_048_192..=2_147_352_575).contains(&uid), "{said}");
-    assert!(said.contains(&format!("{uid}\n0077\nslotkeeper-work-{uid}\nclosed\n")), "{said}");
+    let said = site.cli(&["logs", "job"]).output().unwrap();
+    let said = String::from_utf8(said.stdout).unwrap();
+    let uid: u32 = said.lines().next().and_then(|line| line.parse().ok()).expect(&said);
+    assert!((1_879_048_192..=2_147_352_575).contains(&uid), "{said}");
+    assert_eq!(said, format!("{uid}\n0077\nslotkeeper-work-{uid}\nclosed\n"));
 }
 
 #[test]
