@@ -129,7 +129,9 @@ async fn stay(address: &str, slow_after: Option<Duration>, counts: &Counts) {
             continue;
         };
         tokio::time::sleep(phase).await;
-        for byte in b"GET /v1/cluster HTTP/1.1\r\nhost: localhost\r\nx-slow: ".iter().chain(b"a".iter().cycle()) {
+        for byte in
+            b"GET /v1/cluster HTTP/1.1\r\nhost: localhost\r\nx-slow: ".iter().chain(b"a".iter().cycle())
+        {
             tokio::time::sleep(SLOW_BYTE).await;
             if stream.write_all(&[*byte]).await.is_err() {
                 break;
