@@ -95,7 +95,11 @@ fn an_open_server_beyond_loopback_warns_of_an_agent_that_runs_any_command() {
     let host = u32::from((format!("{}9", site.network)).parse::<std::net::Ipv4Addr>().unwrap());
     let [api, peer] = [7400, 7401].map(|port| format!("{}9:{port}", site.network));
     let addresses = format!("--api-addr {host:#x}:7400 --advertise-api-addr {api} --peer-addr {peer}");
-    site.start("open", &format!("server --data-dir data {addresses} --initial-cluster {peer}"), None);
+    site.start(
+        "open",
+        &format!("server --data-dir data {addresses} --initial-cluster {peer} --auth off"),
+        None,
+    );
     let status = |site: &Site| site.run("open", &format!("status --servers {api} --timeout 30s"));
     until("it serves", || site.log("open").contains("this node serves"));
     assert!(!status(&site).contains("any_command"));
