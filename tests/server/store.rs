@@ -171,13 +171,14 @@ fn files_that_the_agent_removes_are_missed_unless_the_job_has_named_its_results(
 
 /// Ends a job, and returns the history file that it moves to.
 fn move_to_history(site: &Site, job: &str) -> String {
-    let before = objects(site, "/history/*.gz");
     site.prints(&format!(
         "sk submit {job} --hold --env LONG={:02000} -- true; sk jobs cancel {job} --yes",
         0
     ));
-    until("the job is in the store", || objects(site, "/history/*.gz") > before);
-    site.prints("cd mount/store; ls history/*.gz | tail -n 1")
+
+    let search = format!("cd mount/store; zgrep -l {job} history/*.gz");
+    until("the job is in the store", || site.shell(&search).0 == Some(0));
+    site.prints(&search)
 }
 
 #[test]
