@@ -304,6 +304,12 @@ NOT_FROM_FILES = {*NAMES, "argument", "exec-command", "file-name"}
 
 
 def search_in_tasks(scene):
+    # A colleague's own earlier tasks have copies of the results, until the agent learns that their jobs are deleted.
+    def has_only_the_input_of_alice():
+        copies = list((scene.sandbox.folder / WORKER).glob("*/work/inputs"))
+        return len(copies) == 1
+
+    wait_for("the removal of deleted jobs", has_only_the_input_of_alice)
     files = [path for path in (scene.sandbox.folder / WORKER).rglob("*") if path.is_file()]
     assert scene.worker(WORKER).token_file in files
     folder = write_files(scene.new_folder(), {"look.sh": LOOK, "paths": "".join(f"{file}\n" for file in files)})
