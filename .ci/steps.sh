@@ -211,7 +211,7 @@ step_privacy() {
     not_done PRIVACY "the test of privacy needs root and network namespaces"
     return
   fi
-  tests/cluster/run -k privacy
+  tests/cluster/run -k 'privacy or whole_results'
 }
 
 # One fault on real processes in network namespaces.

@@ -8,8 +8,9 @@ import { sentence } from "./widgets.js";
 /** The browser holds the whole file before it saves it. */
 const BYTES_MAX = 1 << 30;
 const URL_KEPT_MS = 60000;
+const UNSYNCED = "The machine restarted before the file was synced.";
 
-/** @typedef {{data: Blob, left: number, removed?: number}} Piece `left` counts the bytes that follow */
+/** @typedef {{data: Blob, left: number, gap?: string}} Piece `left` counts the bytes that follow, and `gap` says what is missing */
 /** @typedef {{name: string, text: string, tone: string, isRunning: boolean}} Download */
 
 /** @type {Download | null} */
@@ -42,20 +43,22 @@ export function downloadButton(name, pieces) {
 async function download(name, pieces) {
   const own = { name, text: "Downloading…", tone: "good", isRunning: true };
   const parts = [];
-  let [size, missing] = [0, 0];
+  let size = 0;
+  let firstGap = "";
   show(own);
   try {
-    for await (const { data, left, removed = 0 } of pieces) {
+    for await (const { data, left, gap = "" } of pieces) {
       if (current !== own) return;
       parts.push(data);
       size += data.size;
-      missing += removed;
+      firstGap ||= gap;
       if (size + left > BYTES_MAX) throw new Error(`The page saves at most ${bytes(BYTES_MAX)}. Use \`slotkeeper cp\` or \`slotkeeper logs\`.`);
       show(Object.assign(own, { text: `${bytes(size)} of ${bytes(size + left)}` }));
     }
     if (current !== own) return;
-    save(name, parts);
-    show(missing > 0 ? { name, text: `Saved without ${bytes(missing)} that rotation has removed.`, tone: "warn", isRunning: false } : null);
+    // A part must not pass for the whole once the notice is closed.
+    save(firstGap ? `${name}.incomplete` : name, parts);
+    show(firstGap ? { name, text: `Not whole. ${firstGap} The rest is saved as \`${name}.incomplete\`.`, tone: "bad", isRunning: false } : null);
   } catch (error) {
     if (current === own) show({ name, text: `Not saved. ${messageOf(error)}`, tone: "bad", isRunning: false });
   }
@@ -82,7 +85,8 @@ export function save(name, parts) {
 export async function* filePieces(job, process, path) {
   const listing = await (await sendPatiently(processPath(job, process, "files", { path }))).text();
   // A version has 64 bits, which a number would round.
-  const { size, version } = JSON.parse(listing.replace(/"version":\s*(\d+)/g, "\"version\":\"$1\"")).file;
+  const { size, version, unsynced } = JSON.parse(listing.replace(/"version":\s*(\d+)/g, "\"version\":\"$1\"")).file;
+  if (unsynced) yield { data: new Blob(), left: size, gap: UNSYNCED };
   for (let offset = 0; offset < size;) {
     const data = await (await sendPatiently(processPath(job, process, "content", { path, version, offset: String(offset) }))).blob();
     if (data.size === 0) throw new Error("The file has become shorter.");
@@ -104,7 +108,16 @@ export async function* logPieces(job, process, isStderr) {
     const piece = await (await sendPatiently(processPath(job, process, "logs", { stderr: String(isStderr), offset: String(offset) }))).json();
     end = Math.min(end, piece.size);
     if (piece.next_offset <= offset && offset < end) throw new Error("A part of the log cannot be read.");
-    yield { data: new Blob([fromBase64(piece.data)]), left: Math.max(0, end - piece.next_offset), removed: piece.offset - offset };
+    yield { data: new Blob([fromBase64(piece.data)]), left: Math.max(0, end - piece.next_offset), gap: gapIn(piece) };
     offset = piece.next_offset;
   }
+}
+
+/** @param {Api.LogPiece} piece */
+function gapIn(piece) {
+  if (piece.lost) return `${bytes(piece.lost.bytes)} could not be written.`;
+  if (piece.file_missing) return "No process has started, or the file was deleted.";
+  if (piece.unsynced) return UNSYNCED;
+  // A service's log always holds only its latest output.
+  return piece.removed_bytes && !piece.of_service ? `Rotation has removed ${bytes(piece.removed_bytes)}.` : "";
 }

@@ -258,6 +258,8 @@ declare namespace Api {
     lost?: { bytes: number; first_offset: number };
     file_missing?: boolean;
     other_stream_has_output?: boolean;
+    unsynced?: boolean;
+    of_service?: boolean;
   }
   interface SlotSize { cpu_cores: number; memory_bytes: number }
   interface UsageGroup { requirement: string | null; slots: number; granted: SlotSize; mean: SlotSize; highest: SlotSize; hint: SlotSize | null }

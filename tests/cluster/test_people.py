@@ -263,6 +263,7 @@ class Walk:
             "/signal": {"signal": "CONT"},
             "/exec": {"command": ["true"]},
             "/port-forward": {"port": 1},
+            "/stdin": {"offset": 0, "data": ""},
             "PATCH /v1/schedules/{name}": {"every": "364d"},
             "/schedules/{name}": self.schedule,
             **dict.fromkeys(["/schedules/{name}/pause", "/schedules/{name}/resume", "/schedules/{name}/run"]),

@@ -11,15 +11,16 @@ fn agent_with_8_mib(site: &Site) -> Owned {
 }
 
 #[test]
-fn output_that_a_full_disk_has_refused_is_named() {
+fn a_task_whose_output_a_full_disk_has_refused_fails() {
     let site = Site::new("isolation = 'off'");
     let _agent = agent_with_8_mib(&site);
     // The disk is still full when the process ends.
     let script =
         "echo first; until [ -s ../stdout.log ]; do sleep 0.05; done; cat /dev/zero >filler; seq 100000";
-    site.run(&[], script).output().unwrap();
-    let said = || outcome(site.cli(&["logs", "job"])).1;
-    assert!(said().contains("could not be written"), "{}", said());
+    for (command, status) in [(site.run(&[], script), 74), (site.cli(&["logs", "job"]), 1)] {
+        let (code, message) = outcome(command);
+        assert!(code == Some(status) && message.contains("could not be written"), "{code:?} {message}");
+    }
 }
 
 #[test]
@@ -36,7 +37,7 @@ fn fill_the_disk(options: &[&str], cause: &str) {
     let site = Site::with_options("isolation = 'off'\nmin_free_disk = '3MiB'", options);
     let _agent = agent_with_8_mib(&site);
     let script = "head -c 1M /dev/zero >result";
-    site.ask(&["submit", "job", "--launcher", "sh", "--tasks", "12", "--", script]);
+    site.ask(&["submit", "job", "--launcher", "sh", "--tasks", "12", "--result", "none", "--", script]);
     assert_eq!(site.ask(&["wait", "job", "job", "--for", "completed"])["succeeded"], 12);
     let copy =
         |task| outcome(site.cli(&["cp", "job:result", site.path("copy").to_str().unwrap(), "--task", task]));

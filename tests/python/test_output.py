@@ -45,14 +45,15 @@ def test_each_attempt_has_a_record_and_a_log(tmp_path: Path) -> None:
         cluster.cancel("job")
 
 
-def test_each_gap_in_a_log_gives_a_warning(tmp_path: Path) -> None:
+def test_each_gap_in_a_log_raises_an_error_after_the_rest(tmp_path: Path) -> None:
     with dev_cluster() as cluster, batch_with_gaps(cluster, tmp_path):
-        with pytest.warns(UserWarning) as caught:
-            kept = b"".join(cluster.logs("job", task=0))
-        assert [str(warning.message) for warning in caught] == [f"{10_000 - len(kept)} bytes of output were removed"]
-        assert caught[0].filename == __file__
+        for task, (gap, end) in enumerate([("were removed", b"0100\n"), ("10 bytes of output", b"one\n"), ("is missing", b"")]):
+            pieces: list[bytes] = []
+            with pytest.raises(Refused, match=gap):
+                pieces.extend(cluster.logs("job", task=task))
+            assert b"".join(pieces).endswith(end)
+
         assert b"".join(cluster.logs("job", task=0, tail=1)) == b"%099d\n" % 100
-        with pytest.warns(UserWarning, match="10 bytes of output could not be written"):
-            assert b"".join(cluster.logs("job", task=1)) == b"one\n"
-        with pytest.warns(UserWarning, match="the log is missing"):
-            assert b"".join(cluster.logs("job", task=2)) == b""
+        with pytest.warns(UserWarning, match="10 bytes of output could not be written") as caught:
+            assert b"".join(cluster.logs("job", task=1, tail=1)) == b"one\n"
+        assert caught[0].filename == __file__

@@ -54,9 +54,12 @@ fn logs_show_what_rotation_has_kept_and_say_what_is_missing() {
     let site = site("");
     let mut agent = site.agent(&[]);
     let id = finished(&site, "seq 5000; printf 'a\\nb' >&2");
-    let kept = printed(cli(&site, "logs job"));
+    let kept = String::from_utf8(cli(&site, "logs job").output().unwrap().stdout).unwrap();
     assert!(kept.len() > 3072 && numbers(1..=5000).ends_with(&kept));
-    assert_fails(&site, "logs job", 0, "rotation has removed 20480 bytes");
+    for subject in ["job", &id] {
+        assert_fails(&site, &format!("logs {subject}"), 1, "rotation has removed 20480 bytes");
+    }
+    assert_fails(&site, "logs job --tail 5000", 0, "rotation has removed 20480 bytes");
     assert_eq!(printed(cli(&site, &format!("logs {id} --tail 500"))), numbers(4501..=5000));
     assert_eq!(printed(cli(&site, "logs job --tail 0 --follow")), "");
     assert_eq!(printed(cli(&site, "logs job --task 0 --stderr --tail 1")), "b");

@@ -173,11 +173,11 @@ def test_a_download_says_why_it_is_not_saved(page: Page, cluster: DevCluster, tm
     assert downloads == []
 
 
-def test_a_downloaded_log_names_what_rotation_has_removed(page: Page, cluster: DevCluster, tmp_path: Path) -> None:
+def test_a_log_with_a_gap_is_saved_as_incomplete(page: Page, cluster: DevCluster, tmp_path: Path) -> None:
     with batch_with_gaps(cluster, tmp_path):
-        _, log = saved(page, visit(page, cluster.servers[0], "logs/job"))
-        assert log.endswith(b"0100\n") and len(log) < 10_000
-        expect(page.locator("#download")).to_contain_text(re.compile(r"Saved without [\d.]+ KiB that rotation has removed"))
+        name, log = saved(page, visit(page, cluster.servers[0], "logs/job"))
+        assert name.endswith(".incomplete") and log.endswith(b"0100\n") and len(log) < 10_000
+        expect(page.locator("#download")).to_contain_text(re.compile(r"Not whole. Rotation has removed [\d.]+ KiB"))
 
 
 def test_a_log_has_colours_and_no_other_codes(page: Page, cluster: DevCluster, tmp_path: Path) -> None:

@@ -46,7 +46,9 @@ class Output(Jobs):
         tail: int | None = None,
         follow: bool = False,
     ) -> Iterator[bytes]:
-        """The output in pieces: up to now, or with `follow` up to the end of the process. Warns of each gap.
+        """The output in pieces: up to now, or with `follow` up to the end of the process.
+
+        If a task's output has a gap, raises `Refused` after the last piece. With `tail`, and for a service, earlier gaps only warn.
 
         In place of a process it takes a batch, with a `task` if it has several, and reads `attempt` or else the newest.
         With `follow`, the call waits for a task that is still to start, or raises `Blocked` as `wait` does.
@@ -59,7 +61,7 @@ class Output(Jobs):
     ) -> Iterator[dict[str, Any]]:
         """The entries of a directory in the working directory, each with `name`, `kind` and `size`.
 
-        Takes a process or a task, as `logs` does. Warns if the list is that of the store, which has only the results.
+        Takes a process or a task, as `logs` does. Warns if the list is that of the store, which lacks the other files.
         """
         return self._files(self._process(process, task, attempt), str(path))
 
@@ -143,25 +145,38 @@ class Output(Jobs):
         options = {"stderr": str(stderr).lower(), "wait": f"{LOG_WAIT if follow else 0}s"}
         piece = self._read(process, "logs", tail=tail, **options)
         size = piece["size"]
+        gaps: list[str] = []
+
+        def note(gap: str, *, is_before_tail: bool = False) -> None:
+            if is_before_tail or piece.get("of_service"):
+                warnings.warn(gap, stacklevel=3)
+            else:
+                gaps.append(gap)
+
+        is_first = True
         while True:
             if removed := piece.get("removed_bytes"):
-                warnings.warn(f"{removed} bytes of output were removed", stacklevel=2)
+                note(f"{removed} bytes of output were removed", is_before_tail=is_first and tail is not None)
             if piece["data"]:
                 yield base64.b64decode(piece["data"])
             if piece["ended"] or (not follow and piece["next_offset"] >= min(size, piece["size"])):
-                if lost := piece.get("lost"):
-                    warnings.warn(f"{lost['bytes']} bytes of output could not be written", stacklevel=2)
-                if piece.get("unsynced"):
-                    warnings.warn(f"the log {UNSYNCED}", stacklevel=2)
-                if piece.get("file_missing"):
-                    warnings.warn("the log is missing: no process has started, or its file was deleted", stacklevel=2)
-                return
+                break
             piece = self._read(process, "logs", offset=piece["next_offset"], **options)
+            is_first = False
+
+        if lost := piece.get("lost"):
+            note(f"{lost['bytes']} bytes of output could not be written", is_before_tail=tail is not None)
+        if piece.get("unsynced"):
+            note(f"the log {UNSYNCED}")
+        if piece.get("file_missing"):
+            note("the log is missing: no process has started, or its file was deleted")
+        if gaps:
+            raise Refused({"code": "output_removed", "detail": f"the output is not whole: {'; '.join(gaps)}"})
 
     def _files(self, process: Mapping[str, Any], path: str) -> Iterator[dict[str, Any]]:
         for number, page in enumerate(self._pages(process, path)):
             if number == 0 and page.get("only_results"):
-                warnings.warn("the machine no longer serves the files, and the store has only those of `results`", stacklevel=2)
+                warnings.warn("the machine no longer serves the files, so these are only the stored ones", stacklevel=2)
             yield from page["items"]
 
     def _pages(self, process: Mapping[str, Any], path: str) -> Iterator[dict[str, Any]]:

@@ -119,6 +119,10 @@ pub struct SlotRequest {
     use image,
     use use_entrypoint,
     use env_files,
+    /// Whether each process reads its standard input from `PUT /v1/jobs/{job_id}/processes/{id}/stdin`.
+    /// Otherwise that input is empty.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stdin: bool,
 }
 }
 

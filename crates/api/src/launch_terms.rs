@@ -122,8 +122,7 @@ impl<'a> LaunchTerms<&'a Variables> {
     }
 
     fn submitted_files(&self) -> Result<WorkFiles, UnreadableFiles> {
-        let Some(text) = self.0.get(FILES) else { return Ok(WorkFiles::default()) };
-        serde_json::from_str(text).map_err(UnreadableFiles)
+        parse_files(self.0.get(FILES).map(String::as_str))
     }
 
     /// A job may set this variable itself. Any text but a number is then an ordinary variable, as it is for
@@ -306,6 +305,15 @@ impl Launch {
     pub fn terms_mut(&mut self) -> LaunchTerms<&mut Variables> {
         LaunchTerms(&mut self.env)
     }
+}
+
+/// The files with which an allocation, as the API shows it, was submitted.
+pub fn submitted_files(allocation: &serde_json::Value) -> Result<WorkFiles, UnreadableFiles> {
+    parse_files(allocation["launch"]["env"][FILES].as_str())
+}
+
+fn parse_files(text: Option<&str>) -> Result<WorkFiles, UnreadableFiles> {
+    text.map_or(Ok(WorkFiles::default()), |text| serde_json::from_str(text).map_err(UnreadableFiles))
 }
 
 /// Whether an allocation, as the API shows it, succeeds only with its results in the store.

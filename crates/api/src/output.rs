@@ -7,7 +7,7 @@ use utoipa::ToSchema;
 
 use super::ids::{AllocationId, TaskManagerId};
 
-/// The most bytes of a log in one answer.
+/// The most bytes of a log in one answer, and of standard input in one request.
 pub const LOG_PIECE_BYTES: u64 = 256 << 10;
 /// The most bytes of a file in one answer.
 pub const FILE_PIECE_BYTES: u64 = 512 << 10;
@@ -81,6 +81,9 @@ pub struct Process {
     /// What may not be as its owner meant it, such as a skipped `ENTRYPOINT`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// For a process of `run` or `shell`: whether it has written files into its working directory.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_new_files: bool,
 }
 
 /// The processes of a job, by fencing token.
@@ -155,6 +158,39 @@ pub struct LogPiece {
     /// Whether its machine restarted before the output was synced, so it may be cut short.
     #[serde(default, skip_serializing_if = "is_default")]
     pub unsynced: bool,
+    /// Whether the process is no task. Its log is then rotated, and is not expected to be whole.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub of_service: bool,
+}
+
+/// A piece of the standard input of a process. Bytes that the process has got already are skipped.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct StdinPiece {
+    /// Where `data` starts; at most the last `next_offset`.
+    pub offset: u64,
+    /// At most 256 KiB; in JSON as base64.
+    #[serde(serialize_with = "to_base64", deserialize_with = "from_base64")]
+    #[schema(value_type = String, format = Byte)]
+    pub data: Vec<u8>,
+    /// Whether the input ends after `data`.
+    #[serde(default)]
+    pub is_last: bool,
+}
+
+/// How much of its standard input a process has taken.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize, ToSchema)]
+pub struct StdinProgress {
+    /// Where the next piece starts. A process that reads slowly takes only a part of a piece.
+    pub next_offset: u64,
+    /// Whether the process takes no more: its input has ended, it has closed it, or it has exited.
+    pub is_closed: bool,
+}
+
+impl StdinProgress {
+    pub fn closed_at(next_offset: u64) -> Self {
+        Self { next_offset, is_closed: true }
+    }
 }
 
 /// Output that could not be written.
@@ -218,7 +254,7 @@ pub struct FileListing {
     /// The `cursor` of the next page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_cursor: Option<String>,
-    /// Whether it comes from the store, which has only the results and not the whole working directory.
+    /// Whether it has only the results or the new files, and not the whole working directory.
     #[serde(default, skip_serializing_if = "is_default")]
     #[doc(hidden)] // Internal.
     pub only_results: bool,

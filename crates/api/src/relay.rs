@@ -9,7 +9,7 @@ use slotkeeper_model::domain::ids::{ClusterId, FencingToken};
 use utoipa::ToSchema;
 
 use super::ids::{AllocationId, JobId};
-use super::output::{FileListing, LogPiece, Process};
+use super::output::{FileListing, LogPiece, Process, StdinPiece, StdinProgress};
 
 /// How long an agent may take to answer, beyond the wait that the question asks for.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -56,6 +56,10 @@ pub enum Topic {
     /// that an agent which does not know that rule refuses it.
     OnlyResults {
         of: Box<Topic>,
+    },
+    Stdin {
+        id: AllocationId,
+        piece: StdinPiece,
     },
     /// Sends a signal to the first process of each of these.
     Signal {
@@ -120,6 +124,7 @@ pub enum Finding {
     Processes(Vec<Process>),
     Log(LogPiece),
     Files(FileListing),
+    Stdin(StdinProgress),
     Content {
         #[serde(skip)]
         bytes: Bytes,

@@ -104,6 +104,8 @@ pub enum Control {
     },
     /// For the command's process group, by its name.
     Signal(String),
+    /// If the slot has used a processor since the last such question, the agent answers with empty `Data`.
+    IsBusy,
     /// The last frame for the caller.
     End(StreamEnd),
 }

@@ -31,6 +31,9 @@ pub struct WorkFiles {
     pub stdout: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stderr: Option<String>,
+    /// Whether a client sends the standard input.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub stdin: bool,
 }
 
 /// A folder in the store. Each queue has its own, so that an id alone opens nothing.

@@ -57,7 +57,7 @@ pub fn convert(
         signal: request.signal,
         image: request.image,
         use_entrypoint: request.use_entrypoint,
-        work_files: WorkFiles { dir, results, required, chdir, stdout, stderr },
+        work_files: WorkFiles { dir, results, required, chdir, stdout, stderr, stdin: false },
         table: table.map(|(table, _)| table),
         input_sources: sources,
         has_partial_inputs,

@@ -266,7 +266,7 @@ pub fn allocation(
             files_id: request.files_id,
             image: request.image,
             use_entrypoint: request.use_entrypoint,
-            work_files: WorkFiles { dir, chdir: request.chdir, ..WorkFiles::default() },
+            work_files: WorkFiles { dir, chdir: request.chdir, stdin: request.stdin, ..WorkFiles::default() },
         }
         .checked("")?,
     })

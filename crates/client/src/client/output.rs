@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use slotkeeper_api::ids::{AllocationId, TaskManagerId};
-use slotkeeper_api::output::{BatchProblems, FileListing, LogPiece, Processes};
+use slotkeeper_api::output::{BatchProblems, FileListing, LogPiece, Processes, StdinPiece, StdinProgress};
 use slotkeeper_api::relay::{ANSWER_TIMEOUT, DeletedWork, Finding, KeptJobs, POLL_WAIT_MS_MAX, Questions};
 
 use super::call::Client;
@@ -80,6 +80,17 @@ impl ProcessReader {
 impl Client {
     fn relayed(&self, target: Target, wait: Duration) -> Request {
         self.transfer(Method::Get, target).waiting(wait + ANSWER_TIMEOUT)
+    }
+
+    /// Passes a piece of standard input to a process whose request had `stdin`.
+    pub async fn send_stdin(
+        &self,
+        job_id: &str,
+        id: AllocationId,
+        piece: &StdinPiece,
+    ) -> Result<StdinProgress, ClientError> {
+        let target = Target::new(&["v1", "jobs", job_id, "processes", &id.to_string(), "stdin"])?;
+        self.call(self.transfer(Method::Put, target).with_body(piece)?.waiting(ANSWER_TIMEOUT)).await
     }
 
     /// `None` if the server is of an earlier release.

@@ -233,6 +233,8 @@ pub struct LaunchConfig {
     pub output_file_bytes: u64,
     /// How many rotated files are kept for each of stdout and stderr.
     pub output_files_kept: usize,
+    /// Whether those two also apply to tasks, which otherwise keep at least the last GiB of each stream.
+    pub rotates_tasks: bool,
     /// How many directories of ended allocations are kept.
     pub ended_kept: usize,
     /// Whether cgroups limit CPU and memory, where they are available.
@@ -272,6 +274,7 @@ impl LaunchConfig {
             work_dir: work_dir.into(),
             output_file_bytes: 10 << 20,
             output_files_kept: 3,
+            rotates_tasks: false,
             ended_kept: 20,
             isolate: true,
             ended_kept_bytes: 10 << 30,

@@ -11,6 +11,7 @@ use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
@@ -19,6 +20,7 @@ use slotkeeper_api::output::{LOG_PIECE_BYTES, LogPiece, LostOutput};
 /// How often a reader starts again because of a rotation.
 const OPEN_TRIES: usize = 1_000;
 const SEARCH_BYTES: u64 = 64 << 10;
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Indexed {
@@ -87,12 +89,19 @@ impl LogWriter {
     }
 
     /// Records what it cannot write. Without bytes it only brings the records up to date.
-    pub(super) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let due_end = self.end() + bytes.len() as u64;
-        let written = self.write(bytes);
-        let end = self.end();
-        if end < due_end {
-            self.lost.get_or_insert(LostOutput { bytes: 0, first_offset: end }).bytes += due_end - end;
+    ///
+    /// Until the first loss it tries for `patience`, because the agent frees a full disk.
+    pub(super) fn append(&mut self, mut bytes: &[u8], patience: Duration) -> io::Result<()> {
+        let began = Instant::now();
+        let mut written = self.write(&mut bytes);
+        while written.is_err() && self.lost.is_none() && began.elapsed() < patience {
+            std::thread::sleep(RETRY_PAUSE);
+            written = self.write(&mut bytes);
+        }
+
+        if !bytes.is_empty() {
+            let first_offset = self.end();
+            self.lost.get_or_insert(LostOutput { bytes: 0, first_offset }).bytes += bytes.len() as u64;
             self.is_loss_recorded = false;
         }
         if let Some(lost) = self.lost.filter(|_| !self.is_loss_recorded) {
@@ -101,7 +110,12 @@ impl LogWriter {
         written
     }
 
-    fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+    pub(super) fn has_lost_output(&self) -> bool {
+        self.lost.is_some()
+    }
+
+    /// Leaves in `bytes` what it has not written.
+    fn write(&mut self, bytes: &mut &[u8]) -> io::Result<()> {
         // Operators delete or empty logs to free space.
         let found = self.file.metadata()?;
         if found.nlink() == 0 || found.len() != self.length {
@@ -117,7 +131,7 @@ impl LogWriter {
                 return Err(io::ErrorKind::WriteZero.into());
             }
             self.length += written as u64;
-            bytes = &bytes[written..];
+            *bytes = &bytes[written..];
         }
         Ok(())
     }
@@ -263,12 +277,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
         let mut writer = LogWriter::create(path.clone(), 100, 1).unwrap();
-        writer.append(b"one\n").unwrap();
+        writer.append(b"one\n", Duration::ZERO).unwrap();
         let writable = std::mem::replace(&mut writer.file, File::open(&path).unwrap());
-        writer.append(b"two\n").unwrap_err();
-        writer.append(b"three\n").unwrap_err();
+        writer.append(b"two\n", Duration::ZERO).unwrap_err();
+        writer.append(b"three\n", Duration::ZERO).unwrap_err();
         writer.file = writable;
-        writer.append(b"four\n").unwrap();
+        writer.append(b"four\n", Duration::ZERO).unwrap();
         let piece = read(&path, 0, None, true).unwrap();
         assert_eq!(piece.data, b"one\nfour\n");
         assert_eq!(piece.lost, Some(LostOutput { bytes: 10, first_offset: 4 }));
@@ -278,7 +292,7 @@ mod tests {
     fn a_tail_that_reaches_into_removed_output_says_so() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
-        LogWriter::create(path.clone(), 4, 0).unwrap().append(b"1\n2\n3\n4\n").unwrap();
+        LogWriter::create(path.clone(), 4, 0).unwrap().append(b"1\n2\n3\n4\n", Duration::ZERO).unwrap();
         let removed = |lines| read(&path, 0, Some(lines), true).unwrap().removed_bytes;
         assert_eq!([removed(1), removed(3)], [0, 4]);
     }
@@ -288,9 +302,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
         let mut writer = LogWriter::create(path.clone(), 100, 1).unwrap();
-        writer.append(b"one\n").unwrap();
+        writer.append(b"one\n", Duration::ZERO).unwrap();
         fs::write(&path, "").unwrap();
-        writer.append(&[]).unwrap();
+        writer.append(&[], Duration::ZERO).unwrap();
         let piece = read(&path, 0, None, true).unwrap();
         assert_eq!((piece.removed_bytes, piece.ended, piece.file_missing), (4, true, false));
         fs::remove_file(&path).unwrap();

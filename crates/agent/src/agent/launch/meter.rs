@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use slotkeeper_api::ids::AllocationId;
 use slotkeeper_api::usage::SlotUsage;
@@ -11,6 +11,7 @@ use uuid::Uuid;
 
 use super::cgroup::Cgroup;
 use super::protocol::boot_clock;
+use super::work_dir::AllocationDir;
 
 /// One meter for each process that has a cgroup.
 #[derive(Default)]
@@ -55,4 +56,41 @@ impl Meters {
     fn meters(&self) -> MutexGuard<'_, BTreeMap<Uuid, Meter>> {
         locked(&self.0)
     }
+}
+
+/// Tells whether the processes of a slot compute, also without cgroups.
+pub(super) struct ProcessorUse {
+    dir: AllocationDir,
+    /// The processor time at the last look.
+    used: Duration,
+    looked_at: Instant,
+}
+
+impl ProcessorUse {
+    pub(super) fn new(dir: AllocationDir) -> Self {
+        Self { dir, used: Duration::ZERO, looked_at: Instant::now() }
+    }
+
+    /// Whether they have used a hundredth of a core since the last look. An idle editor uses less.
+    pub(super) async fn has_grown(&mut self) -> bool {
+        let dir = self.dir.clone();
+        let measure =
+            move || dir.tree().map(|mut tree| tree.members().into_iter().filter_map(processor_time).sum());
+        let Ok(Ok(used)) = tokio::task::spawn_blocking(measure).await else { return false };
+
+        let earlier = std::mem::replace(&mut self.used, used);
+        let elapsed = std::mem::replace(&mut self.looked_at, Instant::now()).elapsed();
+        used.saturating_sub(earlier) > elapsed / 100
+    }
+}
+
+/// Of a process and of the children that it has waited for: the fields 14 to 17 of proc(5).
+fn processor_time(pid: rustix::process::Pid) -> Option<Duration> {
+    /// Linux reports these times in hundredths of a second on all common processors.
+    const TICK: Duration = Duration::from_millis(10);
+
+    let line = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
+    let after_name = str::from_utf8(line.rsplit(|byte| *byte == b')').next()?).ok()?;
+    let ticks = after_name.split_whitespace().skip(11).take(4).flat_map(str::parse::<u32>);
+    Some(ticks.map(|ticks| TICK * ticks).sum())
 }

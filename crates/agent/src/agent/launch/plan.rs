@@ -23,6 +23,9 @@ use crate::agent::work::{GPU, Work};
 const SCRATCH: &str = "SLOTKEEPER_SCRATCH_DIR";
 /// The `PATH` of an image that sets none.
 const IMAGE_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// A task's output is data, so its rotated files hold 1 GiB.
+const TASK_OUTPUT_FILE_BYTES: u64 = 256 << 20;
+const TASK_OUTPUT_FILES_KEPT: usize = 4;
 /// Variables of a launcher that name files of the machine, which its containers therefore see.
 const FILE_VARIABLES: [&str; 2] = ["SLOTKEEPER_TLS_CA", "SLOTKEEPER_TOKEN_FILE"];
 
@@ -98,6 +101,10 @@ impl Launches {
             output_file_bytes: self.config.output_file_bytes,
             output_files_kept: self.config.output_files_kept,
         };
+        if plan.is_task && !self.config.rotates_tasks {
+            plan.output_file_bytes = TASK_OUTPUT_FILE_BYTES;
+            plan.output_files_kept = TASK_OUTPUT_FILES_KEPT;
+        }
         if let Some(image) = image {
             let start = container_start(work, launch, &files, launcher, image);
             self.add_container(&mut plan, work, image, &start, has_own_home)?;

@@ -183,10 +183,13 @@ pub(super) struct Plan {
 }
 
 impl Plan {
+    pub(super) fn has_upload(&self) -> bool {
+        !(self.files.is_empty() && self.dir_chunks.is_empty() && self.inputs.is_empty())
+    }
+
     /// Whether a file that came with the job could match a pattern of its results.
     pub(super) fn has_upload_and_results(&self) -> bool {
-        let has_upload = !(self.files.is_empty() && self.dir_chunks.is_empty() && self.inputs.is_empty());
-        has_upload && !self.results.is_empty()
+        self.has_upload() && !self.results.is_empty()
     }
 
     /// Equal for the tasks that can use one cgroup in turn.

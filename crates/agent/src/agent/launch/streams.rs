@@ -26,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::Launches;
+use super::meter::ProcessorUse;
 use super::protocol::Request;
 use super::socket_path::with_socket;
 use super::supervisor::exec::SLOT_ENDED;
@@ -128,6 +129,7 @@ impl Entrance {
         let copies =
             outputs.iter().zip(kinds).map(|(output, kind)| output.send_all(sender, kind, &has_ended));
         let obey = async {
+            let mut processor = ProcessorUse::new(self.work_dir.of(self.id));
             while let Some(control) = controls.recv().await {
                 // After an error the command has ended.
                 match (control, outputs.first()) {
@@ -139,6 +141,10 @@ impl Entrance {
                     (Control::Resize { rows, columns }, Some(terminal)) => {
                         let size = Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
                         let _ = rustix::termios::tcsetwinsize(&terminal.0, size);
+                    }
+                    (Control::IsBusy, _) if processor.has_grown().await => {
+                        // Without credit, the caller has output to read, and knows that the slot is busy.
+                        sender.send(Frame::Data(Bytes::new())).now_or_never();
                     }
                     _ => {}
                 }

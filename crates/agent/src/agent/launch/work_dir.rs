@@ -22,6 +22,8 @@
 //! ALLOCATION/stored       the store has its output and results; it names any result that is missing
 //! ALLOCATION/unsynced     a restart of the machine may have cut its files short
 //! ALLOCATION/uploaded     the files of the upload that match a pattern of the results
+//! ALLOCATION/unpacked     its time tells the files of the upload from new ones
+//! ALLOCATION/input        the socket through which the supervisor takes standard input
 //! ALLOCATION/export-problems  what could not be copied out of its container
 //! ALLOCATION/scratch/     removed when the processes have ended
 //! ALLOCATION/container/   the runtime's files and the container's own changes; removed like `scratch`

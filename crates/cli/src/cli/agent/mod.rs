@@ -250,6 +250,7 @@ fn launch_config(
     let mut config = LaunchConfig::new(work_dir);
     config.launchers = launchers;
     config.output_file_bytes = verb.output_file_size.map_or(config.output_file_bytes, |size| size.bytes);
+    config.rotates_tasks = verb.output_file_size.is_some() || verb.output_files_kept.is_some();
     config.output_files_kept = verb.output_files_kept.map_or(config.output_files_kept, usize::from);
     config.ended_kept = verb.ended_kept.map_or(config.ended_kept, usize::from);
     config.ended_kept_bytes = verb.ended_kept_size.map_or(config.ended_kept_bytes, |size| size.bytes);

@@ -134,7 +134,7 @@ pub(crate) struct AgentVerb {
     #[arg(long, env = "SLOTKEEPER_WORK_USERS", value_name = "FIRST-LAST", conflicts_with = "work_user")]
     pub(crate) work_users: Option<slotkeeper_agent::agent::UserRange>,
     /// Size at which the stdout or stderr file of a launched process is rotated; at least 1KiB [default:
-    /// 10MiB]
+    /// 10MiB; without this option and the next, a task keeps 1GiB of each stream]
     #[arg(long, env = "SLOTKEEPER_OUTPUT_FILE_SIZE", value_name = "SIZE", value_parser = file_size)]
     pub(crate) output_file_size: Option<MemorySize>,
     /// How many rotated files to keep for each of stdout and stderr; at most 100 [default: 3]

@@ -15,6 +15,7 @@ pub(super) mod pulls;
 pub(super) mod run;
 pub(super) mod schedules;
 mod secrets;
+mod stdin;
 pub(super) mod streams;
 pub(super) mod wait;
 pub(super) mod warnings;

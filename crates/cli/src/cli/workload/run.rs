@@ -1,5 +1,6 @@
 //! `slotkeeper run`: starts a process in each of some slots, waits, and exits with their status.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -18,10 +19,10 @@ use slotkeeper_client::client::watch::Watch;
 use slotkeeper_client::client::{Client, ClientError};
 use slotkeeper_server::server::signals::StopSignals;
 
-use super::job_lease;
 use super::job_options::{Command, JobOptions, LAUNCHER_HELP, command_launcher};
 use super::launch_options::{LaunchOptions, StopOptions};
 use super::new_job::{NewJob, submit_directly};
+use super::{job_lease, stdin};
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
@@ -82,6 +83,7 @@ async fn request(run: &Run, context: &Context) -> Result<(SlotRequest, Vec<Input
     let mut request = SlotRequest::default();
     request.ranks = true;
     request.slots = run.slots;
+    request.stdin = stdin::is_open(run.slots)?;
     request.profile = run.profile.clone();
     request.constraints = run.rules.constraints();
     request.prefer = run.rules.preference()?;
@@ -104,9 +106,6 @@ pub(crate) async fn run(run: &Run, context: &Context) -> Result<ExitCode, Failur
         return Err(Failure::usage("`run` sends several requests, so it takes no `--idempotency-key`"));
     }
     let mut work = request(run, context).await?;
-    if super::streams::terminal::has_unread_input() {
-        context.printer.talk("warning: the command gets no standard input; send data with `--file`");
-    }
 
     // From here on, Ctrl-C leaves no job behind.
     let signals = StopSignals::listen()
@@ -131,7 +130,8 @@ pub(crate) async fn run(run: &Run, context: &Context) -> Result<ExitCode, Failur
         None => (create_job(run, &mut work.0, &master, context).await?, Vec::new()),
     };
 
-    let running = run_in(&job, run, work, granted, signals, context);
+    let has_unread_output = Cell::new(false);
+    let running = run_in(&job, run, work, granted, signals, &has_unread_output, context);
     if run.job.is_some() {
         return running.await;
     }
@@ -143,7 +143,7 @@ pub(crate) async fn run(run: &Run, context: &Context) -> Result<ExitCode, Failur
     if !matches!(status, Ok(ExitCode::SUCCESS)) {
         tell_expired_lease(&job, context).await;
     }
-    let _the_lease_ends_it = context.client.delete_job(job.as_str()).await;
+    job_lease::end(&job, has_unread_output.get(), context).await;
     status
 }
 
@@ -200,6 +200,7 @@ async fn run_in(
     (mut request, files): (SlotRequest, Vec<InputFile>),
     mut granted: Vec<Allocation>,
     mut signals: StopSignals,
+    has_unread_output: &Cell<bool>,
     context: &Context,
 ) -> Result<ExitCode, Failure> {
     announce(&granted, context);
@@ -209,6 +210,7 @@ async fn run_in(
     let mut signal = std::pin::pin!(futures::future::maybe_done(signals.next()));
     let is_stopped = || futures::FutureExt::now_or_never(signal.as_mut()).is_some();
     let with_image = request.launch.as_ref().and_then(|launch| launch.terms().image()).map(|_| job.as_str());
+    let forwards_stdin = request.stdin;
     if granted.is_empty() {
         granted = tokio::select! {
             granted = allocate(job, run.wait, request, context, is_stopped) => granted?,
@@ -229,11 +231,19 @@ async fn run_in(
                 wait_for_ends(job, run, &ids, context),
             ),
         );
-        tokio::select! {
-            ended = ends => return Ok(finish(&ended?, context)),
-            () = signal.as_mut() => {}
-        }
+        let input_failure = tokio::select! {
+            ended = ends => {
+                let (ended, printed) = ended?;
+                has_unread_output.set(printed.is_err());
+                return finish(&ended, printed, context);
+            }
+            Err(failure) = stdin::forward(&granted, &context.client), if forwards_stdin => Some(failure),
+            () = signal.as_mut() => None,
+        };
         context.client.release(job.as_str(), &Release { allocation_ids: ids }).await?;
+        if let Some(failure) = input_failure {
+            return Err(failure);
+        }
         context.printer.talk("interrupted: the slots are released, and the agents stop the processes");
     }
     let number = match signal.take_output() {
@@ -428,11 +438,21 @@ fn tell_failure(end: &EndedAllocation, context: &Context) {
     context.printer.talk(stderr_text(&text).trim_end());
 }
 
-/// The status of the first process that failed, or 0.
-fn finish(ended: &[EndedAllocation], context: &Context) -> ExitCode {
+/// The status of the first process that failed. Without one, it is 0 only if all output was `printed`.
+fn finish(
+    ended: &[EndedAllocation],
+    printed: Result<(), Failure>,
+    context: &Context,
+) -> Result<ExitCode, Failure> {
     let failures: Vec<u8> = ended.iter().map(status).filter(|status| *status != 0).collect();
+    match printed {
+        Err(failure) if failures.is_empty() => return Err(failure),
+        Err(failure) => context.printer.talk(&format!("warning: {}", failure.message)),
+        Ok(()) => {}
+    }
+
     context
         .printer
         .done(&ended, &format!("{} of {} processes succeeded", ended.len() - failures.len(), ended.len()));
-    ExitCode::from(failures.first().copied().unwrap_or(0))
+    Ok(ExitCode::from(failures.first().copied().unwrap_or(0)))
 }

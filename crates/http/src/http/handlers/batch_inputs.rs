@@ -13,6 +13,7 @@ use slotkeeper_model::domain::{
     BatchJob, BatchPhase, FeatureLevel, InputSource, JobId, JobSubmission, LogicalTime, Rejection, State,
     limits,
 };
+use slotkeeper_store::store::service::results::Content;
 
 use crate::http::access::folders::{self, Holder};
 use crate::http::access::{Actor, ownership};
@@ -74,7 +75,7 @@ async fn source(app: &App, actor: &Actor, id: &JobId) -> Result<InputSource, Ref
 
 /// For a reader who is not the owner of `source`.
 pub(super) async fn refuse_private_results(app: &App, source: &JobId) -> Result<(), Refusal> {
-    let index = store::open(app)?.index(source).await?;
+    let index = store::open(app)?.index(source, Content::Results).await?;
     let has_uploaded_files = index.is_some_and(|(_, index)| index.has_uploaded_files());
     if has_uploaded_files || JobWork::of(&app.state(), source)?.has_private_results() {
         let problem = format!("the results of job `{source}` include files that only its owner may read");

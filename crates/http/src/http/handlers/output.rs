@@ -1,4 +1,4 @@
-//! The logs and the files of a process. Each answer is one bounded piece, from the store or from an agent.
+//! The logs, the files and the standard input of a process. Each request carries one bounded piece.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,19 +6,21 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::response::Response;
 use slotkeeper_api::ProblemCode;
+use slotkeeper_api::launch_terms::LaunchTerms;
 use slotkeeper_api::output::{
-    FILES_PER_PAGE, FileKind, FileListing, LOG_WAIT_MS_MAX, LogPiece, PATH_BYTES_MAX,
+    FILES_PER_PAGE, FileKind, FileListing, LOG_PIECE_BYTES, LOG_WAIT_MS_MAX, LogPiece, PATH_BYTES_MAX,
+    StdinPiece, StdinProgress,
 };
 use slotkeeper_api::relay::{Finding, Question, Topic};
 use slotkeeper_api::units::DurationText;
 use slotkeeper_api::work_files::in_work_dir;
-use slotkeeper_model::domain::{AllocationId, JobId, Rejection, TaskManagerId};
+use slotkeeper_model::domain::{Allocation, AllocationId, JobId, Rejection, TaskManagerId};
 use slotkeeper_store::store::service::OpenStore;
 
 use crate::http::access::{Actor, ownership, rules};
 use crate::http::relay::job::{self, JobWork};
 use crate::http::relay::{self, Permit, ask};
-use crate::http::request::extract::{PathParameters, QueryParameters};
+use crate::http::request::extract::{JsonBody, PathParameters, QueryParameters};
 use crate::http::response::counted::{BINARY, counted, counted_json};
 use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
@@ -28,6 +30,7 @@ routes! {
     get_process_log: Read, Job;
     list_process_files: Read, Job;
     get_process_file: Read, Job;
+    put_process_stdin: Leader, Job;
 }
 
 /// A piece of the output of a process.
@@ -92,6 +95,44 @@ pub(crate) async fn get_process_file(
     let file = file_path(&app, &path, &mut query)?;
     let (offset, version) = (query.take("offset")?.unwrap_or(0), query.take("version")?);
     read(&app, &actor, &path, query, |id| Topic::Content { id, path: file, offset, version }).await
+}
+
+/// Passes a piece of standard input to a process whose request had `stdin`. It is safe to repeat.
+#[utoipa::path(put, path = "/v1/jobs/{job_id}/processes/{allocation_id}/stdin", tag = "Jobs",
+    request_body = StdinPiece,
+    params(("allocation_id" = uuid::Uuid, Path, description = "The allocation of the process")),
+    responses((status = 200, body = StdinProgress)))]
+pub(crate) async fn put_process_stdin(
+    State(app): State<App>,
+    actor: Actor,
+    path: PathParameters,
+    JsonBody(piece): JsonBody<StdinPiece>,
+) -> Result<Response, Refusal> {
+    if piece.data.len() as u64 > LOG_PIECE_BYTES {
+        return Err(Refusal::invalid("data", "at most 256 KiB"));
+    }
+    let job_id: JobId = path.get("job_id")?;
+    let id = AllocationId(path.get("allocation_id")?);
+    let permit = relay::permit(&app, &actor)?;
+
+    // A new leader must not take an allocation that it has yet to apply for one that has ended.
+    app.services.cluster.read_barrier().await?;
+    let after = JobWork::of(&app.state(), &job_id)?.earlier_tokens();
+    let held = app.state().allocations().get(&id).filter(|held| held.job == job_id).cloned();
+    let takes_stdin = |held: &Arc<Allocation>| {
+        let launch = super::task_inputs::launch_of(held);
+        launch.is_ok_and(|launch| LaunchTerms(&launch.env).files().is_ok_and(|files| files.stdin))
+    };
+    let Some(held) = held.filter(takes_stdin) else {
+        return Ok(counted_json(&StdinProgress::closed_at(piece.offset), permit));
+    };
+
+    let question = Question { job_id, after, topic: Topic::Stdin { id, piece } };
+    match ask(app, held.task_manager.clone(), question, Arc::clone(&permit)).await? {
+        Finding::Stdin(progress) => Ok(counted_json(&progress, permit)),
+        Finding::Failed(problem) => Err(Refusal::new(ProblemCode::StreamRefused, problem)),
+        _ => Err(Refusal::new(ProblemCode::StreamRefused, "the agent has answered another question")),
+    }
 }
 
 fn file_path(app: &App, route: &PathParameters, query: &mut QueryParameters) -> Result<String, Refusal> {
@@ -169,7 +210,7 @@ async fn read(
         )),
         Finding::NoResult => Err(no_result(&job_id)),
         Finding::Failed(problem) => Err(unavailable(problem)),
-        Finding::Processes(_) | Finding::Count(_) => {
+        Finding::Processes(_) | Finding::Stdin(_) | Finding::Count(_) => {
             Err(unavailable("the agent has answered another question".to_owned()))
         }
     }

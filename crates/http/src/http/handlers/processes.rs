@@ -12,7 +12,7 @@ use slotkeeper_api::output::{BatchProblems, PROCESSES_PER_PAGE, Process, Process
 use slotkeeper_api::relay::{Finding, ProcessFilter, Question, Topic};
 use slotkeeper_model::domain::{AllocationId, AttemptRecord, JobId, TaskManagerId};
 use slotkeeper_store::store::service::ServiceError;
-use slotkeeper_store::store::service::results::JobIndex;
+use slotkeeper_store::store::service::results::{Content, JobIndex};
 
 use super::output::deleted;
 use crate::http::access::Actor;
@@ -164,11 +164,12 @@ pub(super) async fn awaits_upload(
 /// The store does not answer.
 struct StoreAway;
 
-/// `None` without a store or a batch. Fails while a new leader still reads the index, so that the caller asks
+/// `None` if the store has nothing of the job. Fails while a new leader still reads the index, so that the caller asks
 /// again.
 async fn index_of(app: &App, job: &JobId) -> Result<Result<Option<Arc<JobIndex>>, StoreAway>, Refusal> {
     let Ok(store) = store::open(app) else { return Ok(Ok(None)) };
-    match store.index(job).await {
+    let has_batch = app.state().jobs().get(job).is_some_and(|found| found.batch.is_some());
+    match store.index(job, if has_batch { Content::Results } else { Content::Undeclared }).await {
         Ok(index) => Ok(Ok(index.map(|(_, index)| index))),
         Err(error @ ServiceError::Refused(_)) if store.is_available() => Err(error.into()),
         Err(_) => Ok(Err(StoreAway)),
@@ -301,7 +302,7 @@ fn with_stored(of_agent: Process, index: &JobIndex, names_results: bool) -> Proc
         return of_agent;
     };
 
-    // Without `--result`, any file may have been a result, and the store has none.
+    // Without `--result`, the store may have had no room for the task's files.
     stored.work_removed = has_lost_files && !names_results;
     stored
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::convert::check_count;
 use slotkeeper_api::store::{
-    ChunkStatus, Dir, DirAccess, DirChunk, ForgetLost, LOST_FILES_MAX, NewDir, Pack, StoreStatus,
+    ChunkStatus, Dir, DirAccess, DirChunk, ForgetLost, LOST_FILES_MAX, NewDir, Pack, StoreStatus, UNDECLARED,
 };
 use slotkeeper_api::work_files::StoredDir;
 use slotkeeper_model::domain::token::Access;
@@ -14,6 +14,7 @@ use slotkeeper_model::domain::{
     AllocationId, FeatureLevel, HistoryCommand, JobId, Name, QueueName, Rejection, TaskManagerId,
 };
 use slotkeeper_store::store::service::dirs::{self, Sender};
+use slotkeeper_store::store::service::results::{Content, Source};
 
 use crate::http::access::{Actor, folders, ownership};
 use crate::http::request::extract::{JsonBody, PathParameters, QueryParameters};
@@ -284,10 +285,10 @@ pub(crate) async fn get_result_chunk_status(
     query: QueryParameters,
 ) -> Result<Answer<ChunkStatus>, Refusal> {
     query.finish()?;
-    let source = (&path.get("id")?, &path.get("job_id")?);
+    let source = source_of(&path)?;
     let store = store::open(&app)?;
-    let stored =
-        history::with_job(&app, source.1, store.has_result_chunk(source, path.get("chunk_id")?)).await??;
+    let stored = history::with_job(&app, &source.job, store.has_result_chunk(&source, path.get("chunk_id")?))
+        .await??;
     Ok(answer(&app, ChunkStatus { stored }))
 }
 
@@ -301,13 +302,10 @@ pub(crate) async fn put_result_chunk(
     path: PathParameters,
     body: Bytes,
 ) -> Result<(), Refusal> {
-    let source = (&path.get("id")?, &path.get("job_id")?);
-    Ok(history::with_job(
-        &app,
-        source.1,
-        store::open(&app)?.put_result_chunk(source, path.get("chunk_id")?, body),
-    )
-    .await??)
+    let source = source_of(&path)?;
+    let store = store::open(&app)?;
+    Ok(history::with_job(&app, &source.job, store.put_result_chunk(&source, path.get("chunk_id")?, body))
+        .await??)
 }
 
 /// An agent stores the index of those chunks. Readers then find its processes.
@@ -317,6 +315,16 @@ pub(crate) async fn put_pack(
     path: PathParameters,
     JsonBody(pack): JsonBody<Pack>,
 ) -> Result<(), Refusal> {
-    let job = path.get("job_id")?;
-    Ok(history::with_job(&app, &job, store::open(&app)?.put_pack(&path.get("id")?, &job, pack)).await??)
+    let source = source_of(&path)?;
+    Ok(history::with_job(&app, &source.job, store::open(&app)?.put_pack(&source, pack)).await??)
+}
+
+fn source_of(path: &PathParameters) -> Result<Source, Refusal> {
+    let text: String = path.get("job_id")?;
+    let (id, content) = match text.strip_suffix(UNDECLARED) {
+        Some(id) => (id, Content::Undeclared),
+        None => (text.as_str(), Content::Results),
+    };
+    let job = id.parse::<JobId>().map_err(|error| Refusal::invalid("job_id", error.to_string()))?;
+    Ok(Source { agent: path.get("id")?, job, content })
 }

@@ -13,6 +13,7 @@ use slotkeeper_model::domain::{
     JobAttempts, JobId, Launch, TaskManagerId,
 };
 use slotkeeper_store::store::service::reading::ResultPosition;
+use slotkeeper_store::store::service::results::Content;
 
 use crate::http::access::Actor;
 use crate::http::request::extract::{PathParameters, QueryParameters};
@@ -204,8 +205,10 @@ async fn not_stored(
 ) -> Result<Refusal, Refusal> {
     let results = format!("the results of task {} of job `{job}`", record.task);
     let is_on_its_way = super::processes::awaits_upload(app, actor, job, record).await?;
-    let has_arrived =
-        store::open(app)?.index(job).await?.is_some_and(|(_, index)| index.has(record.allocation));
+    let has_arrived = store::open(app)?
+        .index(job, Content::Results)
+        .await?
+        .is_some_and(|(_, index)| index.has(record.allocation));
 
     Ok(if is_on_its_way || has_arrived {
         Refusal::new(ProblemCode::StoreUnavailable, format!("{results} are not in the store yet"))

@@ -82,12 +82,16 @@ impl<'a> JobWork<'a> {
         Err(Refusal::new(ProblemCode::StreamRefused, format!("{subject} {problem}")))
     }
 
-    /// The TaskManagers with an attempt, of one task or of any, that is running or is not `is_stored`.
+    /// The TaskManagers with a process, of one task or of any, that is running or is not `is_stored`.
     pub(crate) fn sole_holders(
         &self,
         task: Option<u32>,
         is_stored: impl Fn(AllocationId) -> bool,
     ) -> BTreeSet<TaskManagerId> {
+        if self.job.batch.is_none() {
+            let ended = self.ended().filter(|ended| !is_stored(ended.id)).map(|ended| &ended.task_manager);
+            return ended.chain(self.living().map(|held| &held.task_manager)).cloned().collect();
+        }
         let Some(own) = self.state.attempts_of(self.id).filter(|own| own.dropped == 0) else {
             return self.holders(0);
         };

@@ -142,8 +142,14 @@ impl OpenStore {
         Ok(())
     }
 
-    /// Fails as a write of so many bytes would.
+    /// Fails if a write of so many bytes would, even in place of all undeclared files.
     pub fn check_room(&self, queue: &QueueName, bytes: u64) -> Result<(), ServiceError> {
+        let displaced = self.undeclared_bytes();
+        if displaced > 0 && displaced >= bytes {
+            return Ok(());
+        }
+
+        let bytes = bytes - displaced;
         drop(self.accounts_with_room(queue, bytes)?);
         let Some(store) = self.service.stores.replicated() else { return Ok(()) };
         let checked = store.check_room(bytes);

@@ -144,7 +144,9 @@ impl OpenStore {
 
     /// The attempts of a job whose output or results are in a lost chunk.
     pub async fn broken_attempts(&self, job: &JobId) -> Result<BTreeSet<AllocationId>, ServiceError> {
-        let Some((prefix, index)) = self.index(job).await? else { return Ok(BTreeSet::new()) };
+        let Some((prefix, index)) = self.index(job, results::Content::Results).await? else {
+            return Ok(BTreeSet::new());
+        };
         let lost = self.lost_chunks(&prefix).await?;
         let given_up = given_up_id();
         Ok(index.attempts_in(&|id| {
@@ -155,9 +157,14 @@ impl OpenStore {
     /// Rewrites a job's packs without their lost chunks, and removes its damaged packs, so that the alarm
     /// ends and backups are whole again.
     pub async fn give_up_lost_chunks(&self, job: &JobId) -> Result<(), ServiceError> {
-        let Some(prefix) = self.host.job(job).map(|found| results::prefix_of(job, &found)) else {
-            return Ok(());
-        };
+        let Some(found) = self.host.job(job) else { return Ok(()) };
+        for content in [results::Content::Results, results::Content::Undeclared] {
+            self.give_up_lost_chunks_in(results::prefix_of(job, &found, content)).await?;
+        }
+        Ok(())
+    }
+
+    async fn give_up_lost_chunks_in(&self, prefix: String) -> Result<(), ServiceError> {
         let mut lost = self.damaged_keys();
         lost.retain(|key| owner_of(key) == prefix);
         if lost.is_empty() {

@@ -8,6 +8,7 @@
 //! queues/QUEUE/dirs/ID               a folder: the list of its chunks
 //! jobs/JOB@CREATED-TOKEN/chunks/ID   the chunks of one job's packs
 //! jobs/JOB@CREATED-TOKEN/packs/ID    the index of a pack
+//! jobs/JOB@CREATED-TOKEN@undeclared/ the same for its undeclared files, which `eviction` removes first
 //! history/NUMBER_CLUSTER_ID.jsonl.gz ended batches
 //! ```
 //!
@@ -21,6 +22,7 @@ pub mod check;
 mod choice;
 mod copies;
 pub mod dirs;
+mod eviction;
 mod health;
 mod host;
 pub mod lost;
@@ -55,6 +57,7 @@ use tokio::time::{Instant, timeout_at};
 use self::accounts::{Accounts, Payer};
 use self::cache::Cache;
 pub use self::choice::{Setting, Stores};
+use self::eviction::Among;
 use self::health::Health;
 pub use self::host::{Host, ServiceError};
 use self::retries::Retries;
@@ -101,6 +104,8 @@ struct Session {
     /// Whether a sweep has counted what earlier leaders stored.
     is_counted: watch::Sender<bool>,
     began_at: Instant,
+    /// Held while undeclared files are removed to make room.
+    eviction: tokio::sync::Mutex<()>,
     salt: tokio::sync::OnceCell<Bytes>,
     indexes: Cache<Arc<results::JobIndex>>,
     records: Cache<Arc<ProcessRecord>>,
@@ -180,6 +185,7 @@ impl StoreService {
                 missing: Mutex::default(),
                 is_counted: watch::Sender::new(false),
                 began_at: Instant::now(),
+                eviction: tokio::sync::Mutex::default(),
                 salt: tokio::sync::OnceCell::new(),
                 indexes: Cache::new(CACHED_PROCESSES, CACHED_ENTRIES_MAX),
                 records: Cache::new(CACHED_RECORD_BYTES, CACHED_ENTRIES_MAX),
@@ -380,8 +386,14 @@ impl OpenStore {
         let _ = timeout_at(self.session.began_at + FIRST_COUNT_WAIT, is_counted.wait_for(|done| *done)).await;
         let store = self.service.store()?;
         let charged = accounts::in_blocks(length);
-        self.charge(payer, charged)?;
-        let written = store.put(key, bytes).await;
+        self.charge_or_evict(payer, charged).await?;
+        let mut written = store.put(key, bytes.clone()).await;
+        // The servers report their free space with a delay, so a loop would remove more than is needed.
+        if matches!(written, Err(StoreError::Full(_)))
+            && self.evict_oldest(payer, Among::AllQueues).await.unwrap_or(false)
+        {
+            written = store.put(key, bytes).await;
+        }
         if let Err(StoreError::Full(cause)) = &written {
             self.accounts().note_refusal(self.host.clock().now(), cause);
         }

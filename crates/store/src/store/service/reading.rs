@@ -16,7 +16,7 @@ use slotkeeper_api::task_inputs::{FilePiece, TaskResults};
 use slotkeeper_api::work_files::normalized;
 use slotkeeper_model::domain::{AllocationId, JobId};
 
-use super::results::{Stored, has_uploaded_files};
+use super::results::{Content, Stored, has_uploaded_files};
 use super::{OpenStore, ServiceError};
 
 const RECORD_BYTES_MAX: u64 = 32 << 20;
@@ -41,8 +41,13 @@ pub struct ResultPosition {
 }
 
 impl OpenStore {
-    async fn reader(&self, job: &JobId, id: AllocationId) -> Result<Option<Reader<'_>>, ServiceError> {
-        let index = self.index(job).await?;
+    async fn reader(
+        &self,
+        job: &JobId,
+        id: AllocationId,
+        content: Content,
+    ) -> Result<Option<Reader<'_>>, ServiceError> {
+        let index = self.index(job, content).await?;
         Ok(index.and_then(|(prefix, index)| Some(Reader { store: self, prefix, stored: index.get(id)? })))
     }
 
@@ -55,7 +60,7 @@ impl OpenStore {
         mut at: ResultPosition,
         bytes_left: &mut u64,
     ) -> Result<Option<(TaskResults, Option<ResultPosition>)>, ServiceError> {
-        let Some(reader) = self.reader(job, id).await? else { return Ok(None) };
+        let Some(reader) = self.reader(job, id, Content::Results).await? else { return Ok(None) };
         if reader.stored.process.unsynced {
             let problem = format!(
                 "the results of task {task} of job `{job}` may be cut short, because their machine restarted \
@@ -100,7 +105,25 @@ impl OpenStore {
         id: AllocationId,
         topic: &Topic,
     ) -> Result<Option<Finding>, ServiceError> {
-        let Some(reader) = self.reader(job, id).await? else { return Ok(None) };
+        // Undeclared files are for the owner, so a question for `OnlyResults` never reaches them.
+        let mut undeclared = None;
+        if matches!(topic, Topic::Files { .. } | Topic::Content { .. }) {
+            undeclared = self.answer_from(Content::Undeclared, job, id, topic).await?;
+        }
+        if matches!(undeclared, None | Some(Finding::Failed(_))) {
+            return Ok(self.answer_from(Content::Results, job, id, topic).await?.or(undeclared));
+        }
+        Ok(undeclared)
+    }
+
+    async fn answer_from(
+        &self,
+        content: Content,
+        job: &JobId,
+        id: AllocationId,
+        topic: &Topic,
+    ) -> Result<Option<Finding>, ServiceError> {
+        let Some(reader) = self.reader(job, id, content).await? else { return Ok(None) };
         let (topic, only_results) = match topic {
             Topic::OnlyResults { .. } if has_uploaded_files(&reader.stored.process) => {
                 return Ok(Some(Finding::NoResult));
@@ -150,7 +173,7 @@ fn not_stored(path: &str, only_results: bool) -> Finding {
     }
     let path = path.escape_debug();
     Finding::Failed(format!(
-        "`{path}`: its machine no longer serves it, and the store has only the files of `--result`"
+        "`{path}`: its machine no longer serves it, and it is not among the task's stored files"
     ))
 }
 

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::output::{PROCESSES_PER_PAGE, Process};
-use slotkeeper_api::store::{ContentId, PACK_CHUNKS_MAX, PACK_PROCESSES_MAX, Pack, Span};
+use slotkeeper_api::store::{ContentId, PACK_CHUNKS_MAX, PACK_PROCESSES_MAX, Pack, Span, UNDECLARED};
 use slotkeeper_base::sync::locked;
-use slotkeeper_model::domain::{AllocationId, Job, JobId, LogicalTime, TaskManagerId};
+use slotkeeper_model::domain::{AllocationId, FencingToken, Job, JobId, LogicalTime, TaskManagerId};
 use tokio::sync::OnceCell;
 
 use super::accounts::Payer;
@@ -20,9 +20,31 @@ const CONCURRENT_READS: usize = 16;
 /// How long a request waits for a job's index. The read continues afterwards, for a later request.
 const INDEX_WAIT: Duration = Duration::from_secs(3);
 
+/// The two folders that a job can have in the store.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Content {
+    /// The logs and the declared results of a batch.
+    Results,
+    /// The new files of tasks that declare no result. They give way to any other upload.
+    Undeclared,
+}
+
+/// The sender and the subject of an upload.
+pub struct Source {
+    pub agent: TaskManagerId,
+    pub job: JobId,
+    pub content: Content,
+}
+
 /// The job's key prefix in the store. A later job with the same id gets another prefix.
-pub(super) fn prefix_of(id: &JobId, job: &Job) -> String {
-    prefix_from(id, job.created_at, job.earlier_tokens.map_or(0, |token| token.0))
+pub(super) fn prefix_of(id: &JobId, job: &Job, content: Content) -> String {
+    let prefix = prefix_from(id, job.created_at, job.earlier_tokens.map_or(0, |token| token.0));
+    if content == Content::Undeclared { prefix + UNDECLARED } else { prefix }
+}
+
+/// The prefix of the same job's [`Content::Results`].
+pub(super) fn results_prefix(prefix: &str) -> &str {
+    prefix.strip_suffix(UNDECLARED).unwrap_or(prefix)
 }
 
 pub(super) fn prefix_from(id: &JobId, created_at: LogicalTime, earlier_tokens: u64) -> String {
@@ -31,12 +53,12 @@ pub(super) fn prefix_from(id: &JobId, created_at: LogicalTime, earlier_tokens: u
 
 /// The id in the name of a job's folder.
 pub(super) fn job_in(prefix: &str) -> Option<JobId> {
-    prefix.strip_prefix("jobs/")?.rsplit_once('@')?.0.parse().ok()
+    results_prefix(prefix).strip_prefix("jobs/")?.rsplit_once('@')?.0.parse().ok()
 }
 
 /// When the job of that folder was created.
 pub(super) fn creation_in(prefix: &str) -> Option<LogicalTime> {
-    prefix.rsplit_once('@')?.1.split_once('-')?.0.parse().ok().map(LogicalTime)
+    results_prefix(prefix).rsplit_once('@')?.1.split_once('-')?.0.parse().ok().map(LogicalTime)
 }
 
 /// Whether the stored results of a process include files that its owner has uploaded. Agents up to 0.7.0
@@ -162,66 +184,80 @@ impl JobIndex {
 }
 
 impl OpenStore {
-    /// Returns the payer, the job's key prefix, and the range of fencing tokens that `agent` may store. Fails
-    /// unless the agent has run tasks of the job's batch.
-    fn payer_for(
+    /// The newest fencing token of the work that `agent` has run for a job without a batch.
+    fn newest_token_outside_batch(
         &self,
         agent: &TaskManagerId,
         id: &JobId,
+        job: &Job,
+    ) -> Option<FencingToken> {
+        let state = self.host.replica().read();
+        let living = job.allocations.iter().filter_map(|id| state.allocations().get(id));
+        let living = living.filter(|held| held.task_manager == *agent).map(|held| held.fencing_token);
+        let ended =
+            state.ended_allocations().iter().rev().take_while(|ended| ended.ended_at >= job.created_at);
+        let ended = ended.filter(|ended| ended.job == *id && ended.task_manager == *agent);
+        living.chain(ended.map(|ended| ended.fencing_token)).max()
+    }
+
+    /// Returns the payer, the job's key prefix, and the range of fencing tokens that the agent may store.
+    /// Fails unless the agent has run tasks of the job.
+    fn payer_for(
+        &self,
+        Source { agent, job: id, content }: &Source,
     ) -> Result<(Payer, String, std::ops::RangeInclusive<u64>), ServiceError> {
         let job = self.host.job(id);
         let job = job.as_ref().filter(|job| job.is_registered());
-        let newest_token = job.and_then(|job| job.batch.as_ref()?.task_managers.get(agent));
+        let newest_token = job.and_then(|job| match (&job.batch, content) {
+            (Some(batch), _) => batch.task_managers.get(agent).copied(),
+            (None, Content::Undeclared) => self.newest_token_outside_batch(agent, id, job),
+            (None, Content::Results) => None,
+        });
         let gone =
             || ServiceError::new(ProblemCode::OutputRemoved, format!("job `{id}` has no tasks on `{agent}`"));
         let (job, newest_token) = job.zip(newest_token).ok_or_else(gone)?;
 
-        let prefix = prefix_of(id, job);
+        let prefix = prefix_of(id, job, *content);
         let tokens = job.earlier_tokens.map_or(0, |token| token.0) + 1..=newest_token.0;
         Ok((Payer { queue: job.queue.clone(), job: Some(prefix.clone()) }, prefix, tokens))
     }
 
-    pub async fn has_result_chunk(
-        &self,
-        (agent, job): (&TaskManagerId, &JobId),
-        id: ContentId,
-    ) -> Result<bool, ServiceError> {
-        let (_, prefix, _) = self.payer_for(agent, job)?;
+    pub async fn has_result_chunk(&self, source: &Source, id: ContentId) -> Result<bool, ServiceError> {
+        let (_, prefix, _) = self.payer_for(source)?;
         Ok(self.size_of(&chunk_key(&prefix, id)).await?.is_some())
     }
 
     pub async fn put_result_chunk(
         &self,
-        (agent, job): (&TaskManagerId, &JobId),
+        source: &Source,
         id: ContentId,
         bytes: Bytes,
     ) -> Result<(), ServiceError> {
-        let (payer, prefix, _) = self.payer_for(agent, job)?;
+        let (payer, prefix, _) = self.payer_for(source)?;
         self.put_chunk(&payer, &prefix, id, bytes).await
     }
 
-    pub async fn put_pack(
-        &self,
-        agent: &TaskManagerId,
-        job: &JobId,
-        mut pack: Pack,
-    ) -> Result<(), ServiceError> {
+    pub async fn put_pack(&self, source: &Source, mut pack: Pack) -> Result<(), ServiceError> {
         if pack.chunks.len() > PACK_CHUNKS_MAX || pack.processes.len() > PACK_PROCESSES_MAX {
             return Err(ServiceError::invalid("body", "the pack has too many chunks or processes"));
         }
 
-        let (payer, prefix, tokens) = self.payer_for(agent, job)?;
+        let (payer, prefix, tokens) = self.payer_for(source)?;
         // A work directory can also hold the tasks of an earlier job or cluster.
         pack.processes.retain(|(process, _)| {
             tokens.contains(&process.fencing_token)
                 && self.host.replica().read().was_ever_allocated(process.allocation_id)
         });
         for (process, _) in &mut pack.processes {
-            process.task_manager_id = agent.clone();
+            process.task_manager_id = source.agent.clone();
         }
 
         let bytes = serde_json::to_vec(&pack).expect("a pack is plain data");
-        self.put_once(&payer, &format!("{prefix}/packs/{}", ContentId::of(&bytes)), bytes.into()).await?;
+        let key = format!("{prefix}/packs/{}", ContentId::of(&bytes));
+        self.put_once(&payer, &key, bytes.into()).await?;
+        if source.content == Content::Undeclared {
+            self.withdraw_if_evicted(&prefix, key, &pack).await?;
+        }
         if let Some(index) = self.session.indexes.get(&prefix) {
             let count = index.add(pack);
             self.session.indexes.insert(prefix, index, count);
@@ -232,11 +268,24 @@ impl OpenStore {
         self.host.read_barrier().await
     }
 
-    /// The folder of a job with a batch, and its index.
-    pub async fn index(&self, id: &JobId) -> Result<Option<(String, Arc<JobIndex>)>, ServiceError> {
-        let has_results = |job: &&Arc<Job>| job.is_registered() && job.batch.is_some();
-        let prefix = self.host.job(id).as_ref().filter(has_results).map(|job| prefix_of(id, job));
-        let Some(prefix) = prefix else { return Ok(None) };
+    /// A folder of a job, and its index. `None` if the store cannot have that folder.
+    pub async fn index(
+        &self,
+        id: &JobId,
+        content: Content,
+    ) -> Result<Option<(String, Arc<JobIndex>)>, ServiceError> {
+        let Some(job) = self.host.job(id).filter(|job| job.is_registered()) else { return Ok(None) };
+        let prefix = prefix_of(id, &job, content);
+        let may_exist = match content {
+            Content::Results => job.batch.is_some(),
+            Content::Undeclared => {
+                let is_counted = *self.session.is_counted.borrow();
+                !is_counted || self.accounts().jobs.contains_key(&prefix)
+            }
+        };
+        if !may_exist {
+            return Ok(None);
+        }
 
         let indexes = &self.session.indexes;
         let index = indexes.get(&prefix).unwrap_or_else(|| indexes.insert(prefix.clone(), Arc::default(), 0));

@@ -21,6 +21,7 @@ use slotkeeper_model::domain::{
 };
 
 use super::accounts::{JobUse, in_blocks};
+use super::results::Content;
 use super::retries::Part;
 use super::{Host, OpenStore, ServiceError, StoreService, chunk_key, dirs, results};
 use crate::store::Object;
@@ -78,10 +79,11 @@ struct KnownJob {
 
 fn job_of(state: &State, prefix: &str) -> Option<KnownJob> {
     let id = results::job_in(prefix)?;
+    let prefix = results::results_prefix(prefix);
     if let Some(job) = state.jobs().get(&id) {
         let ended_by = job.batch.as_ref().map_or(Some(job.created_at), |batch| batch.ended_at);
         let known = KnownJob { queue: Some(job.queue.clone()), is_deleted: !job.is_registered(), ended_by };
-        return (results::prefix_of(&id, job) == prefix).then_some(known);
+        return (results::prefix_of(&id, job, Content::Results) == prefix).then_some(known);
     }
     if let Some(job) = state.history().jobs.get(&id).map(|job| &job.summary) {
         let known =
@@ -306,7 +308,7 @@ impl OpenStore {
         }
     }
 
-    async fn remove_job(&self, prefix: &str) -> Result<(), ServiceError> {
+    pub(super) async fn remove_job(&self, prefix: &str) -> Result<(), ServiceError> {
         // The packs go first, so that none names a missing chunk.
         for part in ["packs", "chunks"] {
             let below = format!("{prefix}/{part}");

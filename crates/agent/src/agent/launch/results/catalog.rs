@@ -129,9 +129,9 @@ impl Catalog {
         old.filter(|entry| entry.is_of_batch() && !entry.process.running).cloned().collect()
     }
 
-    /// The tasks of batches whose allocations have not ended here.
+    /// The tasks whose allocations have not ended here.
     pub(super) fn running_tasks(&self) -> impl Iterator<Item = &Entry> {
-        self.entries.values().filter(|entry| entry.is_of_batch() && entry.process.running)
+        self.entries.values().filter(|entry| entry.process.task.is_some() && entry.process.running)
     }
 
     pub(super) fn removed(&self) -> Vec<Entry> {

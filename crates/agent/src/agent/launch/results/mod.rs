@@ -3,6 +3,7 @@
 //! `catalog` finds work by job and task, `files` reads its working directory, and `retention` removes it.
 //! `disk` says when the space is short. `upload` first sends it to the store, in the format of `pack`.
 //! `survey` chooses the results with a `search`, after `export` has copied those of a container.
+//! `undeclared` finds the files of a task without results, and `writers` the results that a kill has cut.
 //! `syncing` knows which files a power cut may have damaged.
 
 mod catalog;
@@ -14,7 +15,9 @@ mod retention;
 mod search;
 pub(super) mod survey;
 mod syncing;
+pub(super) mod undeclared;
 mod upload;
+pub(super) mod writers;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -39,9 +42,9 @@ use self::survey::Survey;
 use self::syncing::Syncer;
 use self::upload::Uploads;
 use super::config::LaunchConfig;
-use super::log_files;
 use super::user::as_owner;
 use super::work_dir::WorkDir;
+use super::{log_files, stdin};
 use crate::agent::message::Message;
 use crate::agent::work::Work;
 
@@ -171,6 +174,11 @@ impl Results {
     }
 
     pub(in crate::agent) async fn answer(mut self, mut question: Question) -> Finding {
+        if let Topic::Stdin { id, piece } = &question.topic {
+            let passed = stdin::pass(&self.work_dir.of(id.0), piece).await;
+            return passed.map_or_else(|error| Finding::Failed(error.to_string()), Finding::Stdin);
+        }
+
         let deadline = Instant::now() + question.wait();
         let _ = self.is_loaded.wait_for(|is_loaded| *is_loaded).await.is_ok();
         let mut pause = LOOK_PAUSE_MIN;
@@ -203,6 +211,9 @@ impl Results {
         let dir = self.work_dir.of(process.allocation_id.0);
         process.work_removed = !process.running && (dir.too_large().exists() || !dir.work().exists());
         process.output_lost = [false, true].iter().any(|stderr| log_files::lost(&dir.log(*stderr)).is_some());
+        if process.running && process.task.is_some_and(|task| !task.batch) {
+            process.has_new_files = undeclared::has_new_files(&dir);
+        }
     }
 
     fn look(&self, Question { job_id, after, topic }: &Question) -> io::Result<Finding> {
@@ -218,7 +229,11 @@ impl Results {
             }
             Topic::Log { id, .. } | Topic::Files { id, .. } | Topic::Content { id, .. } => id.0,
             Topic::Unstored => return Ok(Finding::Count(self.unstored())),
-            Topic::Signal { .. } | Topic::Token { .. } | Topic::Stream { .. } | Topic::WebUi { .. } => {
+            Topic::Stdin { .. }
+            | Topic::Signal { .. }
+            | Topic::Token { .. }
+            | Topic::Stream { .. }
+            | Topic::WebUi { .. } => {
                 return Ok(Finding::Count(0));
             }
             Topic::OnlyResults { .. } | Topic::Unknown => {
@@ -238,6 +253,7 @@ impl Results {
                 let other_stream_has_output = log_files::has_output(&dir.log(!*stderr));
                 piece.other_stream_has_output = other_stream_has_output;
                 piece.unsynced = process.unsynced;
+                piece.of_service = process.task.is_none();
                 Ok(Finding::Log(piece))
             }
             _ if dir.too_large().exists() => Ok(Finding::OverBudget),

@@ -27,18 +27,26 @@ pub(super) struct Packed {
     pub(super) failure: Option<String>,
 }
 
+/// What a pack has of each process.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Content {
+    LogsAndResults,
+    UndeclaredFiles,
+}
+
 /// Blocks. Only a failure of the stream is an error.
 pub(super) fn write(
     stream: &mut ChunkWriter,
+    content: Content,
     mut process: Process,
     dir: &AllocationDir,
     mut survey: Survey,
 ) -> io::Result<Packed> {
-    let mut record = ProcessRecord {
-        stdout: write_log(stream, &dir.log(false))?,
-        stderr: write_log(stream, &dir.log(true))?,
-        ..ProcessRecord::default()
-    };
+    let mut record = ProcessRecord::default();
+    if content == Content::LogsAndResults {
+        record.stdout = write_log(stream, &dir.log(false))?;
+        record.stderr = write_log(stream, &dir.log(true))?;
+    }
     if !survey.files.is_empty() {
         let work = dir.work();
         record.files = as_owner(&work, || write_results(stream, &work, &mut survey))?;

@@ -1,6 +1,6 @@
 //! Removes the directories of ended allocations, on a thread of its own.
 //!
-//! - The task of a batch first waits for the store. It counts against no limit meanwhile.
+//! - A task first waits for the store. It counts against no limit meanwhile.
 //! - All of them together stay within a size, and the oldest go first.
 //! - They also go, oldest first, while the disk has less free space than `min_free_disk`.
 //! - Those of a batch go when their job is deleted. The others stay within a number.
@@ -22,8 +22,8 @@ use uuid::Uuid;
 
 use super::catalog::{Catalog, Entry};
 use super::disk::Disk;
-use super::syncing;
 use super::upload::{StorePresence, Uploads};
+use super::{syncing, undeclared};
 use crate::agent::launch::config::LaunchConfig;
 use crate::agent::launch::user::{owned_bytes, remove_owned};
 use crate::agent::launch::work_dir::{AllocationDir, WorkDir};
@@ -139,7 +139,15 @@ impl Retention {
         }
         self.remove(&dir.scratch());
         self.remove(&dir.container());
-        let task = locked(&self.catalog).get(id).filter(Entry::is_of_batch);
+        let mut task = locked(&self.catalog).get(id).filter(|entry| entry.process.task.is_some());
+        if task.as_ref().is_some_and(|task| !task.is_of_batch()) {
+            // Of a `run`, the store takes only the new files.
+            let has_new_files = undeclared::has_new_files(&dir);
+            locked(&self.catalog).change(id, |process| process.has_new_files = has_new_files);
+            if !has_new_files {
+                task = None;
+            }
+        }
         if task.is_some_and(|task| !task.process.removed) {
             if let Ok(problem) = fs::read_to_string(dir.stored()) {
                 self.mark_stored(id, Some(problem).filter(|problem| !problem.is_empty()));

@@ -14,7 +14,7 @@ use super::files::is_no_file;
 /// The most results of one attempt. A search stops after one more.
 pub(super) const FILES_MAX: usize = 10_000;
 /// The work chooses the depth, and each level takes a descriptor.
-const DEPTH_MAX: usize = 64;
+pub(super) const DEPTH_MAX: usize = 64;
 
 /// Opens a path below the top of the search, and follows only links that stay there.
 pub(super) type Open<'a> = &'a dyn Fn(&Path) -> io::Result<File>;
@@ -26,21 +26,30 @@ pub(super) struct Matches {
     pub(super) skipped: Vec<String>,
     /// Why files may be missing.
     pub(super) errors: Vec<String>,
+    /// Whether a file has matched the pattern, but was not wanted.
+    pub(super) has_passed_over: bool,
 }
 
+type IsWanted<'a> = &'a dyn Fn(&str, &Metadata) -> bool;
+
 pub(super) fn search(open: Open<'_>, pattern: &str) -> Matches {
+    search_among(open, pattern, &|_, _| true)
+}
+
+pub(super) fn search_among(open: Open<'_>, pattern: &str, is_wanted: IsWanted<'_>) -> Matches {
     let pattern = match ResultPattern::parse(pattern) {
         Ok(pattern) => pattern,
         Err(problem) => return Matches { errors: vec![problem], ..Matches::default() },
     };
 
-    let mut search = Search { open, pattern, found: Matches::default() };
+    let mut search = Search { open, is_wanted, pattern, found: Matches::default() };
     search.visit(Path::new(""), BTreeSet::from([0]), false, true);
     search.found
 }
 
 struct Search<'a> {
     open: Open<'a>,
+    is_wanted: IsWanted<'a>,
     pattern: ResultPattern,
     found: Matches,
 }
@@ -63,6 +72,9 @@ impl Search<'_> {
             }
             _ if !is_result => {}
             _ if path.to_str().is_none() => self.found.errors.push(format!("the name `{text}` is not UTF-8")),
+            Ok((found, _)) if found.is_file() && !(self.is_wanted)(&text, &found) => {
+                self.found.has_passed_over = true;
+            }
             Ok((found, _)) if found.is_file() => {
                 self.found.files.insert(text, found);
             }

@@ -1,20 +1,23 @@
 //! Chooses the results of an ended task, and says what is missing.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::Path;
 
-use slotkeeper_api::launch_terms::LaunchTerms;
+use slotkeeper_api::launch_terms::{LaunchTerms, submitted_files};
 use slotkeeper_api::work_files::{WorkFiles, in_work_dir};
 
 use super::super::user::as_owner;
 use super::super::work_dir::AllocationDir;
-use super::search::{FILES_MAX, Open, search};
+use super::search::{FILES_MAX, Open, search, search_among};
+use super::writers::Writers;
 use super::{export, files};
 
 /// The results of one attempt. Further files stay on the machine.
 const BYTES_MAX: u64 = 32 << 30;
+const TOO_MANY: &str = "the store takes at most 10000 files of a task, with 32 GiB";
 const UPLOADED: &str = "uploaded";
 
 /// Changes when a file is written or replaced, but not with its mode, its owner or its links.
@@ -29,13 +32,45 @@ pub(in crate::agent::launch) fn note_unpacking(dir: &AllocationDir) -> io::Resul
 pub(in crate::agent::launch) fn list_uploaded(dir: &AllocationDir, patterns: &[String]) -> io::Result<()> {
     let work = dir.work();
     let uploaded: BTreeSet<(String, Stamp)> = as_owner(&work, || {
-        let found = patterns
-            .iter()
-            .flat_map(|text| search(&|path| files::open(&work, path), &in_work_dir(text)).files);
-        Ok(found.map(|(path, found)| (path, files::version_of(&found))).collect())
+        // Files that a search passes over do not count towards its limit.
+        let uploaded = RefCell::new(BTreeSet::new());
+        let note = |path: &str, found: &_| {
+            uploaded.borrow_mut().insert((path.to_owned(), files::version_of(found)));
+            false
+        };
+        for text in patterns {
+            search_among(&|path| files::open(&work, path), &in_work_dir(text), &note);
+        }
+        Ok(uploaded.take())
     })?;
 
     dir.write_note(UPLOADED, &uploaded)
+}
+
+/// Why the declared results of a task that has just exited are not whole, if the upload would not fail the
+/// task for that. Blocks.
+pub(in crate::agent::launch) fn cut_results(
+    dir: &AllocationDir,
+    patterns: &[String],
+    killed: Option<&Writers>,
+) -> Option<String> {
+    let work = dir.work();
+    let open = |path: &Path| files::open(&work, path);
+    if let Some(killed) = killed {
+        let find = || {
+            let mut files = patterns.iter().flat_map(|text| search(&open, &in_work_dir(text)).files);
+            Ok(files.find(|(_, found)| killed.were_writing(found)))
+        };
+        if let Ok(Some((path, _))) = as_owner(&work, find) {
+            return Some(format!(
+                "a process that it left behind was killed while it wrote `{path}`; end the script with `wait`"
+            ));
+        }
+    }
+
+    let files = submitted_files(&dir.allocation()?).ok()?;
+    let has_optional = files.results.iter().any(|pattern| !files.required.contains(pattern));
+    (has_optional && Survey::of(dir).cuts_optional_result).then(|| TOO_MANY.to_owned())
 }
 
 #[derive(Clone, Default)]
@@ -48,6 +83,8 @@ pub(super) struct Survey {
     /// Those of `problems` that concern a required result.
     pub(super) failures: Vec<String>,
     pub(super) is_incomplete: bool,
+    /// Whether the limits were reached after all required results.
+    cuts_optional_result: bool,
 }
 
 impl Survey {
@@ -116,7 +153,10 @@ impl Survey {
         is_required: bool,
         uploaded: &BTreeSet<(String, Stamp)>,
     ) {
-        let mut found = search(open, &in_work_dir(pattern));
+        // Colleagues read results, but what the owner has uploaded is private.
+        let is_written =
+            |path: &str, found: &_| !uploaded.contains(&(path.to_owned(), files::version_of(found)));
+        let found = search_among(open, &in_work_dir(pattern), &is_written);
         for error in found.errors {
             self.note_left_out(error, is_required);
         }
@@ -125,13 +165,11 @@ impl Survey {
         }
 
         if found.files.is_empty() {
-            return self.note_absent(format!("no file matches `{pattern}`"), is_required);
-        }
-
-        // Colleagues read results, but what the owner has uploaded is private.
-        found.files.retain(|path, found| !uploaded.contains(&(path.clone(), files::version_of(found))));
-        if found.files.is_empty() {
-            let problem = format!("`{pattern}` came with the upload, and the task has not written it");
+            let problem = if found.has_passed_over {
+                format!("`{pattern}` came with the upload, and the task has not written it")
+            } else {
+                format!("no file matches `{pattern}`")
+            };
             return self.note_absent(problem, is_required);
         }
 
@@ -140,10 +178,8 @@ impl Survey {
                 continue;
             }
             if self.files.len() == FILES_MAX || found.len() > BYTES_MAX - self.bytes {
-                self.note_left_out(
-                    format!("the store takes at most {FILES_MAX} files of a task, with 32 GiB"),
-                    is_required,
-                );
+                self.cuts_optional_result |= !is_required && self.failures.is_empty();
+                self.note_left_out(TOO_MANY.to_owned(), is_required);
                 continue;
             }
             self.bytes += found.len();

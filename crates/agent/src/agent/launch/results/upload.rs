@@ -1,7 +1,7 @@
 //! Uploads the output and the results of ended tasks to the store.
 //!
 //! The agent deletes a task's directory only after the upload, so nothing is lost while the store is slow,
-//! full or unavailable.
+//! full or unavailable. Only undeclared files do not wait for a full store.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::ids::{JobId, TaskManagerId};
-use slotkeeper_api::store::{PACK_PROCESSES_MAX, Pack};
+use slotkeeper_api::output::Process;
+use slotkeeper_api::store::{PACK_PROCESSES_MAX, Pack, UNDECLARED};
 use slotkeeper_base::logging::{info, warn};
 use slotkeeper_base::sync::locked;
 use slotkeeper_client::client::chunks::{ChunkWriter, upload_stream};
@@ -18,10 +19,11 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use super::pack::Packed;
+use super::catalog::Entry;
+use super::pack::{Content, Packed};
 use super::retention::Chore;
 use super::survey::Survey;
-use super::{Results, pack};
+use super::{Results, pack, undeclared};
 use crate::agent::message::{Message, UploadOutcome};
 
 /// Tasks that finish within this time share a pack.
@@ -53,13 +55,36 @@ struct State {
 
 #[derive(Default)]
 struct Waiting {
-    survey: Option<(JobId, Survey)>,
+    survey: Option<Surveyed>,
     /// Whether the agent reports the task's exit only after the upload.
     is_required: bool,
     /// Whether the allocation has ended, so that only the upload keeps the task's directory.
     is_settled: bool,
     /// Set after a failure.
     retry_at: Option<Instant>,
+}
+
+#[derive(Clone)]
+struct Surveyed {
+    job: JobId,
+    /// `None` outside a batch, where the store takes no logs.
+    results: Option<Survey>,
+    undeclared: Survey,
+}
+
+impl Surveyed {
+    /// What waits if the store is full.
+    fn kept_bytes(&self) -> u64 {
+        self.results.as_ref().map_or(0, |results| results.bytes)
+    }
+
+    fn bytes(&self) -> u64 {
+        self.kept_bytes() + self.undeclared.bytes
+    }
+
+    fn size_class(&self) -> Size {
+        if self.bytes() > PACK_BYTES { Size::Large } else { Size::Small }
+    }
 }
 
 /// What the agent knows of the cluster's store.
@@ -76,11 +101,7 @@ enum Size {
     Large,
 }
 
-fn size_class(survey: &Survey) -> Size {
-    if survey.bytes > PACK_BYTES { Size::Large } else { Size::Small }
-}
-
-/// Tasks of one job with their sizes, the smallest first.
+/// Tasks of one job with their `kept_bytes`, the smallest first.
 type Group = Vec<(u64, Uuid)>;
 
 impl State {
@@ -113,19 +134,23 @@ impl Uploads {
     fn due(&self, size: Size) -> BTreeMap<JobId, Group> {
         let now = Instant::now();
         let mut groups = BTreeMap::<JobId, Group>::new();
-        for (id, task) in &locked(&self.state).waiting {
-            if let Some((job, survey)) = &task.survey
-                && size_class(survey) == size
+        let state = locked(&self.state);
+        for (id, task) in &state.waiting {
+            if let Some(survey) = &task.survey
+                && survey.size_class() == size
                 && task.retry_at.is_none_or(|at| at <= now)
             {
-                groups.entry(job.clone()).or_default().push((survey.bytes, *id));
+                groups.entry(survey.job.clone()).or_default().push((survey.kept_bytes(), *id));
             }
         }
 
+        let all_bytes = |group: &Group| -> u64 {
+            group.iter().filter_map(|(_, id)| state.waiting[id].survey.as_ref()).map(Surveyed::bytes).sum()
+        };
         for group in groups.values_mut() {
             group.sort_unstable();
             group.truncate(PACK_PROCESSES_MAX);
-            while group.len() > 1 && bytes_of(group) > PACK_BYTES {
+            while group.len() > 1 && all_bytes(group) > PACK_BYTES {
                 group.truncate(group.len() / 2);
             }
         }
@@ -262,7 +287,12 @@ impl Uploader {
                     unknown.push(id);
                     continue;
                 };
-                let survey = Some((entry.job_id, Survey::of(&results.work_dir.of(id))));
+                let dir = results.work_dir.of(id);
+                let survey = Some(Surveyed {
+                    results: entry.is_of_batch().then(|| Survey::of(&dir)),
+                    undeclared: undeclared::survey(&dir),
+                    job: entry.job_id,
+                });
                 locked(&results.uploads.state).waiting.entry(id).and_modify(|task| task.survey = survey);
             }
             unknown
@@ -287,8 +317,10 @@ impl Uploader {
                 Err((_, error)) => {
                     // The job's other tasks are larger, and would fare no better.
                     let waiting = self.uploads.ids(|task| {
-                        task.survey.as_ref().is_some_and(|(own, survey)| {
-                            *own == job && survey.bytes >= group[0].0 && size_class(survey) == size
+                        task.survey.as_ref().is_some_and(|survey| {
+                            survey.job == job
+                                && survey.kept_bytes() >= group[0].0
+                                && survey.size_class() == size
                         })
                     });
                     self.delay(&waiting, &error).await;
@@ -319,7 +351,7 @@ impl Uploader {
     async fn fail_oversized(&self) -> Result<(), ClientError> {
         let required_above = |bytes| {
             self.uploads.ids(|task| {
-                task.is_required && task.survey.as_ref().is_some_and(|(_, survey)| survey.bytes > bytes)
+                task.is_required && task.survey.as_ref().is_some_and(|survey| survey.kept_bytes() > bytes)
             })
         };
         if required_above(0).is_empty() {
@@ -337,29 +369,34 @@ impl Uploader {
     async fn upload_group(&self, job: &JobId, group: &mut Group) -> Result<(), ClientError> {
         self.make_fit(job, group).await?;
 
-        let mut tasks = Vec::new();
+        let mut with_results = Vec::new();
+        let mut with_undeclared = Vec::new();
         for (_, id) in group.iter() {
             let entry = locked(&self.results.catalog).get(*id);
             let survey = locked(&self.uploads.state).waiting.get(id).and_then(|task| task.survey.clone());
-            match entry.zip(survey) {
-                Some((entry, (_, survey))) => {
-                    tasks.push((entry.process, self.results.work_dir.of(*id), survey))
-                }
-                None => self.give_up(&[*id], "the job is deleted").await,
+            let Some((Entry { mut process, .. }, survey)) = entry.zip(survey) else {
+                self.give_up(&[*id], "the job is deleted").await;
+                continue;
+            };
+
+            if survey.undeclared.is_incomplete
+                && process.warnings.iter().all(|own| own != undeclared::TOO_MANY)
+            {
+                process.warnings.push(undeclared::TOO_MANY.to_owned());
             }
+            if !survey.undeclared.files.is_empty() || survey.undeclared.is_incomplete {
+                with_undeclared.push((process.clone(), survey.undeclared));
+            }
+            with_results.extend(survey.results.map(|results| (process, results)));
         }
 
-        let source = (self.agent.as_str(), job.as_str());
-        let write = |stream: &mut ChunkWriter| {
-            tasks
-                .into_iter()
-                .map(|(process, dir, survey)| pack::write(stream, process, &dir, survey))
-                .collect()
-        };
-        let (packed, chunks): (Vec<Packed>, _) =
-            upload_stream(write, |id, bytes| self.client.put_result_chunk(source, id, bytes)).await?;
-        let processes = packed.iter().map(|packed| (packed.process.clone(), packed.record)).collect();
-        self.client.put_pack(source, &Pack { chunks, processes }).await?;
+        let packed = self.upload_pack(job, Content::LogsAndResults, with_results).await?;
+        match self.upload_pack(job, Content::UndeclaredFiles, with_undeclared).await {
+            Err(ClientError::Refused(problem)) if problem.code != ProblemCode::StoreUnavailable => {
+                warn!(%job, %problem, "the store does not take undeclared files, so they stay on this machine");
+            }
+            uploaded => drop(uploaded?),
+        }
 
         for Packed { process, failure, .. } in packed {
             let id = process.allocation_id.0;
@@ -367,7 +404,40 @@ impl Uploader {
             let _ = self.results.chores.send(Chore::Stored(id, process.result_problem));
             self.finish(id, failure.map_or(UploadOutcome::Stored, UploadOutcome::Missing)).await;
         }
+        // These are the tasks outside a batch.
+        for (_, id) in group.iter() {
+            self.finish(*id, UploadOutcome::Stored).await;
+        }
         Ok(())
+    }
+
+    async fn upload_pack(
+        &self,
+        job: &JobId,
+        content: Content,
+        tasks: Vec<(Process, Survey)>,
+    ) -> Result<Vec<Packed>, ClientError> {
+        if tasks.is_empty() {
+            return Ok(Vec::new());
+        }
+        let folder =
+            if content == Content::UndeclaredFiles { format!("{job}{UNDECLARED}") } else { job.to_string() };
+        let source = (self.agent.as_str(), folder.as_str());
+
+        let work_dir = self.results.work_dir.clone();
+        let write = move |stream: &mut ChunkWriter| {
+            let write_one = |(process, survey): (Process, Survey)| {
+                let dir = work_dir.of(process.allocation_id.0);
+                pack::write(stream, content, process, &dir, survey)
+            };
+            tasks.into_iter().map(write_one).collect()
+        };
+        let (packed, chunks): (Vec<Packed>, _) =
+            upload_stream(write, |id, bytes| self.client.put_result_chunk(source, id, bytes)).await?;
+
+        let processes = packed.iter().map(|packed| (packed.process.clone(), packed.record)).collect();
+        self.client.put_pack(source, &Pack { chunks, processes }).await?;
+        Ok(packed)
     }
 
     async fn delay(&self, ids: &[Uuid], error: &ClientError) {

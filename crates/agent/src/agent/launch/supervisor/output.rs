@@ -7,10 +7,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, timeout_at};
+use tokio_util::sync::CancellationToken;
 
 use super::child::blocking;
 use crate::agent::launch::log_files::LogWriter;
@@ -22,6 +23,9 @@ use crate::agent::tail::Tail;
 const STDERR_TAIL_BYTES_MAX: usize = 2048;
 /// How long the pipes may stay open after the tree is gone. Only a process that escaped it keeps them open.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a task waits for room on a full disk before it loses output, and so fails.
+const TASK_PATIENCE: Duration = Duration::from_secs(5);
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// Where standard output or standard error goes.
 pub(super) enum Destination {
@@ -38,6 +42,13 @@ pub(super) struct Output {
     /// Before and after their copying.
     streams: Vec<Stream>,
     copying: Vec<JoinHandle<Stream>>,
+    tree_is_gone: CancellationToken,
+}
+
+/// What is left of the output once it is copied.
+pub(super) struct Closed {
+    pub(super) stderr_tail: String,
+    pub(super) has_lost_output: bool,
 }
 
 struct Stream {
@@ -45,20 +56,22 @@ struct Stream {
     path: PathBuf,
     log: LogWriter,
     tail: Option<Tail>,
+    patience: Duration,
 }
 
 impl Output {
-    /// Also returns the standard input, output and error of the process. Blocks.
+    /// Also returns the standard output and error of the process. Blocks.
     pub(super) fn open(
         [stdout, stderr]: [Destination; 2],
         dir: &AllocationDir,
         plan: &Plan,
-    ) -> io::Result<(Self, [OwnedFd; 3])> {
+    ) -> io::Result<(Self, [OwnedFd; 2])> {
         let mut output = Self {
             stderr: Tail::new(STDERR_TAIL_BYTES_MAX),
             stderr_writer: None,
             streams: Vec::new(),
             copying: Vec::new(),
+            tree_is_gone: CancellationToken::new(),
         };
         let mut open = |destination, is_stderr| match destination {
             Destination::OtherStream => Ok(None),
@@ -75,7 +88,7 @@ impl Output {
             rustix::io::write(&stderr, format!("slotkeeper: warning: {warning}\n").as_bytes())?;
         }
         output.stderr_writer = Some(Arc::new(stderr.try_clone()?));
-        Ok((output, [File::open("/dev/null")?.into(), stdout, stderr]))
+        Ok((output, [stdout, stderr]))
     }
 
     fn add_stream(&mut self, is_stderr: bool, dir: &AllocationDir, plan: &Plan) -> io::Result<OwnedFd> {
@@ -91,12 +104,14 @@ impl Output {
             log: LogWriter::create(path.clone(), plan.output_file_bytes, plan.output_files_kept)?,
             path,
             tail: is_stderr.then(|| self.stderr.clone()),
+            patience: if plan.is_task { TASK_PATIENCE } else { Duration::ZERO },
         });
         Ok(writer.into())
     }
 
     pub(super) fn copy(&mut self, warn: impl Fn(String) + Clone + Send + 'static) {
-        self.copying = self.streams.drain(..).map(|stream| tokio::spawn(stream.copy(warn.clone()))).collect();
+        let copy = |stream: Stream| tokio::spawn(stream.copy(self.tree_is_gone.clone(), warn.clone()));
+        self.copying = self.streams.drain(..).map(copy).collect();
     }
 
     /// Adds a line to the standard error of the process. A thread writes it, because the pipe may be full.
@@ -106,46 +121,64 @@ impl Output {
         tokio::task::spawn_blocking(move || rustix::io::write(&writer, line.as_bytes()));
     }
 
-    /// Waits for the rest of the output.
+    /// Waits for the rest of the output, however slow the disk is.
     pub(super) async fn drain(&mut self) {
         self.stderr_writer = None;
-        let deadline = Instant::now() + DRAIN_TIMEOUT;
+        self.tree_is_gone.cancel();
         for copying in self.copying.drain(..) {
-            self.streams.extend(timeout_at(deadline, copying).await.into_iter().flatten());
+            self.streams.extend(copying.await);
         }
     }
 
-    /// Returns the end of stderr. Blocks.
-    pub(super) fn close(self) -> String {
-        for mut stream in self.streams {
+    /// Blocks.
+    pub(super) fn close(mut self) -> Closed {
+        for stream in &mut self.streams {
             // The log may have been deleted since the last write, or a loss not be recorded yet.
-            let _ = stream.log.append(&[]);
+            let _ = stream.log.append(&[], Duration::ZERO);
         }
-        self.stderr.text()
+        let has_lost_output = self.streams.iter().any(|stream| stream.log.has_lost_output());
+        Closed { stderr_tail: self.stderr.text(), has_lost_output }
     }
 }
 
 impl Stream {
-    async fn copy(mut self, warn: impl Fn(String)) -> Self {
+    async fn copy(mut self, tree_is_gone: CancellationToken, warn: impl Fn(String)) -> Self {
         let mut has_warned = false;
-        loop {
-            let mut chunk = Vec::with_capacity(64 << 10);
-            if !matches!(self.pipe.read_buf(&mut chunk).await, Ok(1..)) {
-                return self;
+        let mut deadline =
+            std::pin::pin!(tree_is_gone.cancelled().then(|()| tokio::time::sleep(DRAIN_TIMEOUT)));
+        let mut is_last = false;
+        while !is_last {
+            let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+            tokio::select! {
+                biased;
+                () = &mut deadline => {
+                    chunk = self.unread().unwrap_or_default();
+                    is_last = true;
+                }
+                read = self.pipe.read_buf(&mut chunk) => if !matches!(read, Ok(1..)) { break },
             }
 
             let written;
             (written, self) = blocking(move || {
                 self.tail.iter().for_each(|tail| tail.push(&chunk));
-                (self.log.append(&chunk), self)
+                (self.log.append(&chunk, self.patience), self)
             })
             .await;
-            // A full disk loses output, but must not block the process or close its pipe.
+            // A full disk loses output, but must not close the pipe: the process may still save its work.
             if let Err(error) = written
                 && !std::mem::replace(&mut has_warned, true)
             {
                 warn(format!("output for `{}` is lost: {error}", self.path.display()));
             }
         }
+        self
+    }
+
+    /// All that the pipe holds now.
+    fn unread(&self) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; usize::try_from(rustix::io::ioctl_fionread(&self.pipe)?).unwrap_or(0)];
+        let count = rustix::io::read(&self.pipe, &mut bytes[..])?;
+        bytes.truncate(count);
+        Ok(bytes)
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! The process is reaped last. Until then its id, which is also the id of its session, cannot be reused.
 
+use std::collections::VecDeque;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
 use std::sync::Arc;
@@ -13,21 +14,74 @@ use slotkeeper_api::launch_terms::LaunchTerms;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 
 use super::super::results::export::export;
+use super::super::results::writers::Writers;
+use super::super::results::{survey, undeclared};
 use super::child::{Reaped, blocking, reap};
 use super::exec::Commands;
 use super::memory::MemoryPeak;
-use super::output::Output;
+use super::output::{Closed, Output};
 use super::slot::Slot;
 use super::watch::{Event, Outcome, Watch};
 use crate::agent::launch::cgroup::reuse::{IdleCgroups, Peak};
 use crate::agent::launch::cgroup::{self, Cgroup};
 use crate::agent::launch::protocol::{End, EndDetails, Notice, Plan};
+use crate::agent::launch::stdin::Feeder;
 use crate::agent::launch::temp_dir::TempDir;
 use crate::agent::launch::tree::{KILL_TIMEOUT, Tree};
 use crate::agent::launch::user::remove_owned;
 use crate::agent::launch::work_dir::{AllocationDir, Processes, TERMINATION_MESSAGE_FILE, boot_id};
 
 const STDERR_WITHHELD: &str = "slotkeeper: this work has secrets; see `slotkeeper logs --stderr`\n";
+
+/// The status of a task that has exited with 0, but whose output or results are not whole: `EX_IOERR`.
+const NOT_WHOLE: i32 = 74;
+const OUTPUT_LOST: &str = "some of its output could not be written, as on a full disk";
+
+struct Started {
+    slot: Arc<Slot>,
+    pid: Pid,
+    tree: Tree,
+    output: Output,
+    stdin: Feeder,
+    /// The events that arrived before the start.
+    early: VecDeque<Event>,
+}
+
+/// How work has ended without a process.
+struct Unstarted(End, EndDetails);
+
+impl From<String> for Unstarted {
+    fn from(problem: String) -> Self {
+        Self(End::NotStarted(problem), EndDetails::default())
+    }
+}
+
+/// Returns once the process may start: no stop has arrived, and it is not frozen. Blocks.
+fn await_clearance(inbox: &mut UnboundedReceiver<Event>) -> Result<VecDeque<Event>, Unstarted> {
+    let mut early = VecDeque::new();
+    let mut is_frozen = false;
+    loop {
+        let event =
+            if is_frozen { inbox.blocking_recv().or(Some(Event::Expire)) } else { inbox.try_recv().ok() };
+        match event {
+            None => return Ok(early),
+            Some(Event::Freeze) => is_frozen = true,
+            Some(Event::Thaw) => is_frozen = false,
+            Some(Event::Expire) => return Err(Unstarted(End::Expired, EndDetails::default())),
+            Some(Event::Terminate(cause) | Event::Kill(cause)) => {
+                let exit = Exit {
+                    signal: Some(Signal::TERM.as_raw()),
+                    code: None,
+                    out_of_memory: false,
+                    stderr_tail: String::new(),
+                };
+                let details = EndDetails { stopped_by: Some(cause), ..EndDetails::default() };
+                return Err(Unstarted(End::Stopped(exit), details));
+            }
+            Some(event) => early.push_back(event),
+        }
+    }
+}
 
 pub(super) struct SupervisedProcess {
     pub(super) plan: Arc<Plan>,
@@ -43,14 +97,11 @@ pub(super) struct SupervisedProcess {
 
 impl SupervisedProcess {
     /// Runs on the event loop. Each step that touches the disk runs on a thread.
-    pub(super) async fn run(self: Arc<Self>, inbox: UnboundedReceiver<Event>) {
-        let (slot, pid, tree, mut output) = match self.on_thread(Self::spawn).await {
+    pub(super) async fn run(self: Arc<Self>, mut inbox: UnboundedReceiver<Event>) {
+        let (started, inbox) = self.on_thread(|job| (job.spawn(&mut inbox), inbox)).await;
+        let Started { slot, pid, tree, mut output, stdin, early } = match started {
             Ok(started) => started,
-            Err(problem) => {
-                return self
-                    .on_thread(|job| job.finish(End::NotStarted(problem), EndDetails::default()))
-                    .await;
-            }
+            Err(Unstarted(end, details)) => return self.on_thread(|job| job.finish(end, details)).await,
         };
 
         let job = Arc::clone(&self);
@@ -64,7 +115,8 @@ impl SupervisedProcess {
             output.add_note(&text);
             self.warn(text);
         };
-        let (mut outcome, left) = Watch::run(&slot, peak, pid, tree, inbox, &self.commands, &tell).await;
+        let (mut outcome, left) =
+            Watch::run(&slot, peak, pid, tree, (early, inbox), &self.commands, &tell).await;
         if let Some(cgroup) = &self.cgroup {
             outcome.memory.sample(cgroup, peak);
         }
@@ -75,6 +127,7 @@ impl SupervisedProcess {
             self.on_thread(|job| job.kill(tree)).await;
         }
 
+        drop(stdin);
         output.drain().await;
         self.on_thread(move |job| job.collect(slot, pid, outcome, output.close())).await;
     }
@@ -95,7 +148,7 @@ impl SupervisedProcess {
         self.notify(Notice::Warning { id: self.plan.id, text });
     }
 
-    fn spawn(&self) -> Result<(Arc<Slot>, Pid, Tree, Output), String> {
+    fn spawn(&self, inbox: &mut UnboundedReceiver<Event>) -> Result<Started, Unstarted> {
         let mut record = Processes {
             cgroup: self.cgroup.clone(),
             leader: None,
@@ -104,9 +157,19 @@ impl SupervisedProcess {
         };
         let (slot, entries) =
             Slot::prepare(Arc::clone(&self.plan), self.dir.clone(), &record, self.reused_peak.is_some())?;
-        let opened = Output::open(super::job_paths::open(&slot)?, &self.dir, &self.plan);
-        let (output, stdio) = opened.map_err(|error| format!("no pipe or log for the process: {error}"))?;
-        let pid = slot.spawn_first(stdio, &entries)?;
+        if self.plan.is_task && self.plan.has_upload() && self.plan.results.is_empty() {
+            undeclared::note_unpacked(&self.dir)
+                .map_err(|error| format!("its start cannot be recorded: {error}"))?;
+        }
+
+        let no_pipe = |error| format!("no pipe or log for the process: {error}");
+        let (stdin, reader) = Feeder::open(&self.dir, &self.plan).map_err(no_pipe)?;
+        let (output, [stdout, stderr]) =
+            Output::open(super::job_paths::open(&slot)?, &self.dir, &self.plan).map_err(no_pipe)?;
+
+        // The preparation can take long, and the work may have been cancelled meanwhile.
+        let early = await_clearance(inbox)?;
+        let pid = slot.spawn_first([reader, stdout, stderr], &entries)?;
 
         let tree = Tree::of_child(pid, &self.dir.0, self.cgroup.clone());
         record.leader = tree.leader();
@@ -116,9 +179,9 @@ impl SupervisedProcess {
         {
             self.kill(tree);
             reap(pid);
-            return Err(format!("the process cannot be supervised: {error}"));
+            return Err(format!("the process cannot be supervised: {error}").into());
         }
-        Ok((Arc::new(slot), pid, tree, output))
+        Ok(Started { slot: Arc::new(slot), pid, tree, output, stdin, early })
     }
 
     fn kill(&self, mut tree: Tree) {
@@ -129,8 +192,8 @@ impl SupervisedProcess {
     }
 
     /// Collects the status, the use of resources and the results of a tree that has ended.
-    fn collect(&self, slot: Arc<Slot>, pid: Pid, outcome: Outcome, stderr_tail: String) {
-        let Outcome { mut details, memory, has_expired, ending_signal } = outcome;
+    fn collect(&self, slot: Arc<Slot>, pid: Pid, outcome: Outcome, output: Closed) {
+        let Outcome { mut details, memory, has_expired, ending_signal, killed } = outcome;
         let reaped = reap(pid);
         // A cgroup also counts the processes that no parent has waited for.
         let cpu_time = self.cgroup.as_ref().and_then(Cgroup::cpu_time);
@@ -142,8 +205,15 @@ impl SupervisedProcess {
         // The container must be gone before the agent removes its files.
         drop(slot);
 
-        let mut exit = self.exit(reaped.map(|reaped| reaped.status), ending_signal, stderr_tail);
+        let mut exit = self.exit(reaped.map(|reaped| reaped.status), ending_signal, output.stderr_tail);
         details.memory_peak_bytes = self.peak_bytes(&memory, reaped, exit.out_of_memory);
+        if exit.code == Some(0)
+            && details.stopped_by.is_none()
+            && let Some(problem) = self.what_is_not_whole(output.has_lost_output, killed.as_ref())
+        {
+            exit.code = Some(NOT_WHOLE);
+            exit.stderr_tail += &format!("\nslotkeeper: the task exited with 0, but {problem}\n");
+        }
         if details.left_processes && exit.code == Some(0) {
             exit.stderr_tail.push_str(LEFT_PROCESSES);
         }
@@ -153,6 +223,16 @@ impl SupervisedProcess {
             None => End::Exited(exit),
         };
         self.finish(end, details);
+    }
+
+    fn what_is_not_whole(&self, has_lost_output: bool, killed: Option<&Writers>) -> Option<String> {
+        if self.plan.is_task && has_lost_output {
+            return Some(OUTPUT_LOST.to_owned());
+        }
+        if self.plan.results.is_empty() {
+            return None;
+        }
+        survey::cut_results(&self.dir, &self.plan.results, killed)
     }
 
     fn finish(&self, end: End, details: EndDetails) {

@@ -21,6 +21,7 @@ use super::warnings::{Warning, Warnings};
 use crate::agent::launch::cgroup::Cgroup;
 use crate::agent::launch::cgroup::reuse::Peak;
 use crate::agent::launch::protocol::{EndDetails, Plan, boot_clock};
+use crate::agent::launch::results::writers::Writers;
 use crate::agent::launch::tree::{Pauses, Tree};
 
 /// In cgroups v1 the kernel kills only one process for lack of memory, and the supervisor kills the others.
@@ -56,6 +57,8 @@ pub(super) struct Outcome {
     pub(super) has_expired: bool,
     /// The signal of the job's owner for which the process has ended.
     pub(super) ending_signal: Option<Signal>,
+    /// The processes that had to be killed after the first one had exited.
+    pub(super) killed: Option<Writers>,
 }
 
 pub(super) struct Watch<'a> {
@@ -67,7 +70,7 @@ pub(super) struct Watch<'a> {
     inbox: UnboundedReceiver<Event>,
     exit: Fuse<BoxFuture<'static, bool>>,
     outcome: Outcome,
-    /// The events that arrived while the tree was frozen.
+    /// The events that arrived before the start, or while the tree was frozen.
     deferred: VecDeque<Event>,
     frozen_for: Duration,
     /// Tells the user and the operator of a freeze.
@@ -81,7 +84,7 @@ impl<'a> Watch<'a> {
         peak: Option<&'a Peak>,
         pid: Pid,
         tree: Tree,
-        inbox: UnboundedReceiver<Event>,
+        (deferred, inbox): (VecDeque<Event>, UnboundedReceiver<Event>),
         commands: &Commands,
         tell: &'a (dyn Fn(String) + Sync),
     ) -> (Outcome, Option<Tree>) {
@@ -96,7 +99,7 @@ impl<'a> Watch<'a> {
             inbox,
             exit,
             outcome: Outcome::default(),
-            deferred: VecDeque::new(),
+            deferred,
             frozen_for: Duration::ZERO,
             tell,
         };
@@ -355,6 +358,11 @@ impl<'a> Watch<'a> {
                 return false;
             }
             if self.running_time() - began >= patience {
+                let user = self.plan.user.clone();
+                // Files that the first process wrote just before its exit must not count.
+                let find =
+                    move |tree: &mut Tree| Writers::find(&tree.members(), user.as_ref(), patience * 9 / 10);
+                self.outcome.killed = Some(self.on_thread(find).await);
                 self.outcome.details.left_processes = true;
                 return true;
             }

@@ -67,8 +67,8 @@ pub(crate) async fn run(verb: &Cp, context: &Context) -> Result<(), Failure> {
     let wants_results = verb.source.1.is_empty() && matches!(wanted, wanted::Wanted::Matches(_));
     if has_only_results.get() && !wants_results {
         context.printer.talk(
-            "warning: only the files of `--result` are copied, because the job is another user's, or a machine \
-             no longer has the directory",
+            "warning: only the stored files are copied, because the job is another user's, or a machine no \
+             longer has the directory",
         );
     }
     if (has_only_results.get() || wants_results)

@@ -40,7 +40,7 @@ pub(super) async fn print(verb: &Logs, number: u32, session: &Session<'_>) -> Re
     let at_once = if verb.follow { logs.len().max(1) } else { 1 };
     futures::stream::iter(logs).map(|log| session.print(log)).buffer_unordered(at_once).count().await;
     if let Some(text) = dropped.filter(|_| verb.task.is_none()) {
-        session.context.printer.talk(&format!("warning: {text}"));
+        session.note_gap(text);
     }
     Ok(())
 }

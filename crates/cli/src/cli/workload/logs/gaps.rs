@@ -105,17 +105,34 @@ pub(super) fn removed(chosen: &[&Process]) -> Option<String> {
     (!tasks.is_empty()).then(|| Gap::Removed.sentence(&named(&tasks)))
 }
 
+/// Sentences on the output that `logs` does not print.
+#[derive(Default)]
+pub(super) struct Missing {
+    /// Output that a task has written, or may have.
+    pub(super) gaps: Vec<String>,
+    /// Tasks that have not run, and the earlier processes of a service.
+    pub(super) notes: Vec<String>,
+}
+
 /// What `logs` leaves out when it prints the newest process of each task in `listed`.
-pub(super) async fn of_output(job: &str, listed: &Processes, context: &Context) -> Vec<String> {
-    let Some(last) = listed.items.iter().rfind(|process| process.task.is_some()) else { return Vec::new() };
+pub(super) async fn of_output(job: &str, listed: &Processes, context: &Context) -> Missing {
+    let mut missing = Missing::default();
+    let Some(last) = listed.items.iter().rfind(|process| process.task.is_some()) else { return missing };
     if last.task.is_some_and(|task| !task.batch) {
-        return of_run(last, listed).into_iter().collect();
+        missing.gaps.extend(of_run(last, listed));
+        return missing;
     }
+
     let found = async { out_of_reach(&context.client.batch(job).await?, listed, 0, context).await };
     match found.await {
-        Ok(gaps) => gaps.sentences(listed),
-        Err(error) => vec![format!("it is not known whether tasks are missing: {error}")],
+        Ok(mut gaps) => {
+            let not_run = gaps.0.extract_if(.., |gap, _| matches!(gap, Gap::NotYet | Gap::Cancelled));
+            missing.notes = not_run.map(|(gap, tasks)| gap.sentence(&named(&tasks))).collect();
+            missing.gaps = gaps.sentences(listed);
+        }
+        Err(error) => missing.gaps.push(format!("it is not known whether tasks are missing: {error}")),
     }
+    missing
 }
 
 /// The slots of one `run` have consecutive fencing tokens, so a lower token belongs to an earlier `run`.

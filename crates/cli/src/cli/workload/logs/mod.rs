@@ -87,14 +87,14 @@ impl Logs {
     }
 
     /// What is missing when it has printed its choice of `listed`.
-    async fn gaps(&self, listed: &Processes, context: &Context) -> Vec<String> {
+    async fn gaps(&self, listed: &Processes, context: &Context) -> gaps::Missing {
         if self.task.is_some() {
-            return Vec::new();
+            return gaps::Missing::default();
         }
         let mut gaps = gaps::of_output(&self.subject, listed, context).await;
         let has_tasks = listed.items.iter().any(|process| process.task.is_some());
         if listed.without_process > 0 && !has_tasks && !self.skips_ended {
-            gaps.push(format!(
+            gaps.notes.push(format!(
                 "no agent has the output of {} of this job's ended allocations: \
                  no process started, or `ended_kept` was reached",
                 listed.without_process
@@ -250,13 +250,14 @@ async fn search(
     }
 }
 
-/// Awaits `work`, and with `follow` prints all output of `granted` meanwhile. Lost output is only a warning.
+/// Awaits `work`, and with `follow` prints all output of `granted` meanwhile. Also returns whether
+/// that output was whole.
 pub(crate) async fn beside(
     follow: bool,
     granted: &[Allocation],
     context: &Context,
     work: impl Future<Output = Result<Vec<EndedAllocation>, Failure>>,
-) -> Result<Vec<EndedAllocation>, Failure> {
+) -> Result<(Vec<EndedAllocation>, Result<(), Failure>), Failure> {
     let not_started: BTreeMap<_, _> =
         granted.iter().map(|slot| (slot.allocation_id, CancellationToken::new())).collect();
     let (session, printing) = (Session::new(context, true, true), FuturesUnordered::new());
@@ -282,12 +283,7 @@ pub(crate) async fn beside(
         printing.count().await;
         Ok(())
     };
-    let printed = async {
-        if let Err(failure) = session.run(all).await {
-            context.printer.talk(&format!("warning: {}", failure.message));
-        }
-        Ok::<_, Failure>(())
-    };
+    let printed = async { Ok(session.run(all).await) };
     let work = async {
         let ended = work.await?;
         // An agent would wait for the output of such a slot, and then call it removed.
@@ -295,7 +291,7 @@ pub(crate) async fn beside(
         failed.filter_map(|end| not_started.get(&end.allocation_id)).for_each(CancellationToken::cancel);
         Ok(ended)
     };
-    Ok(tokio::try_join!(work, printed)?.0)
+    tokio::try_join!(work, printed)
 }
 
 fn not_written(error: &std::io::Error) -> Failure {

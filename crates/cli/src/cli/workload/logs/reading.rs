@@ -11,9 +11,11 @@ use slotkeeper_client::client::{ClientError, LogQuery, ProcessReader};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
+use super::gaps::Missing;
 use super::lines::{self, BAR_INTERVAL, Held, Splitter};
 use super::{choice, not_written};
 use crate::cli::context::Context;
+use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 
 /// Requests under way. More logs than this take turns, each with a short wait.
@@ -58,6 +60,7 @@ pub(super) struct Session<'a> {
     reads: Semaphore,
     output_closed: CancellationToken,
     last_failure: RefCell<Option<Failure>>,
+    has_gap: Cell<bool>,
 }
 
 impl<'a> Session<'a> {
@@ -72,16 +75,18 @@ impl<'a> Session<'a> {
             reads: Semaphore::new(READS_MAX),
             output_closed,
             last_failure,
+            has_gap: Cell::new(false),
         }
     }
 
-    /// Runs `printing` until it ends or the output is closed. Fails if any log has failed.
+    /// Runs `printing` until it ends or the output is closed. Fails if any log has failed or has a gap.
     pub(super) async fn run(
         &self,
         printing: impl Future<Output = Result<(), Failure>>,
     ) -> Result<(), Failure> {
         self.output_closed.run_until_cancelled(printing).await.transpose()?;
-        self.last_failure.take().map_or(Ok(()), Err)
+        let gap = self.has_gap.get().then(|| Failure::new(Exit::Refused, "the output is not whole"));
+        self.last_failure.take().or(gap).map_or(Ok(()), Err)
     }
 
     pub(super) fn fail(&self, failure: Failure) {
@@ -94,11 +99,18 @@ impl<'a> Session<'a> {
         self.context.printer.talk(&format!("warning: {text}"));
     }
 
-    /// Names the `gaps`, and once the agents that did not answer.
-    pub(super) fn note_gaps(&self, gaps: &[String], listed: &Processes, is_failure: bool) {
+    /// Names a gap now, and fails the command after the rest of the output.
+    pub(super) fn note_gap(&self, text: String) {
+        self.has_gap.set(true);
+        self.warn(&text);
+    }
+
+    /// Names what is `missing`, and once the agents that did not answer.
+    pub(super) fn note_gaps(&self, missing: &Missing, listed: &Processes, is_failure: bool) {
         let outage = choice::unreachable(&listed.unreachable);
         let is_outage = |gap: &&String| outage.as_ref().is_some_and(|outage| outage.message == **gap);
-        gaps.iter().filter(|gap| !is_outage(gap)).for_each(|gap| self.warn(gap));
+        missing.notes.iter().for_each(|note| self.warn(note));
+        missing.gaps.iter().filter(|gap| !is_outage(gap)).for_each(|gap| self.note_gap(gap.clone()));
         match outage {
             Some(failure) if is_failure => self.fail(failure),
             Some(failure) => self.warn(&failure.message),
@@ -129,7 +141,7 @@ impl<'a> Session<'a> {
             let backlog_end = piece.size.min(*first_size.get_or_insert(piece.size));
             let has_backlog = piece.next_offset < backlog_end;
             let is_last = piece.ended || (!self.follows && !has_backlog);
-            self.tell_gaps(&log, &piece, &mut told_loss, is_last);
+            self.tell_gaps(&log, &piece, has_tail, &mut told_loss, is_last);
             (log.query.offset, log.query.tail) = (log.query.offset.max(piece.next_offset), None);
             held.push(&piece.data);
             // For `--tail` a progress bar is one line, of which only the last state counts.
@@ -153,30 +165,41 @@ impl<'a> Session<'a> {
     }
 
     /// A loss that grows is told twice: when it first shows, and in full at the end.
-    fn tell_gaps(&self, log: &Log, piece: &LogPiece, told_loss: &mut Option<LostOutput>, is_last: bool) {
+    fn tell_gaps(
+        &self,
+        log: &Log,
+        piece: &LogPiece,
+        has_tail: bool,
+        told_loss: &mut Option<LostOutput>,
+        is_last: bool,
+    ) {
         let name = format!("the {} of {}", stream_name(log.query.stderr), log.process());
-        // Agents of release 0.3 do not count the removed bytes.
-        let skipped =
-            if log.query.tail.is_none() { piece.offset.saturating_sub(log.query.offset) } else { 0 };
-        let removed = piece.removed_bytes.max(skipped);
+        // `--tail` needs no earlier bytes, and a service's log is not expected to be whole.
+        let tell = |is_before_tail: bool, text: String| {
+            if is_before_tail || piece.of_service { self.warn(&text) } else { self.note_gap(text) }
+        };
+
+        let removed = piece.removed_bytes;
         if removed > 0 {
-            self.warn(&format!(
-                "rotation has removed {removed} bytes of {name}, or a file of it was deleted"
-            ));
+            let text = format!("rotation has removed {removed} bytes of {name}, or a file of it was deleted");
+            tell(log.query.tail.is_some(), text);
         }
         if let Some(lost) = piece.lost.filter(|lost| told_loss.is_none_or(|told| is_last && told != *lost)) {
             let LostOutput { bytes, first_offset } = lost;
-            self.warn(&format!(
-                "{bytes} bytes of {name} are lost, the first at byte {first_offset}: \
+            tell(
+                has_tail,
+                format!(
+                    "{bytes} bytes of {name} are lost, the first at byte {first_offset}: \
                  they could not be written, as on a full disk"
-            ));
+                ),
+            );
             *told_loss = Some(lost);
         }
         if piece.file_missing && piece.ended {
-            self.warn(&format!("{name} is missing: no process has started, or its file was deleted"));
+            tell(false, format!("{name} is missing: no process has started, or its file was deleted"));
         }
         if piece.unsynced && piece.ended {
-            self.warn(&format!("{name} may be cut short: the machine restarted before it was synced"));
+            tell(false, format!("{name} may be cut short: the machine restarted before it was synced"));
         }
         if piece.other_stream_has_output && self.owes_hint.replace(false) {
             let options = if log.query.stderr { "`--all-streams`" } else { "`--stderr` or `--all-streams`" };

@@ -49,7 +49,7 @@ pub(crate) struct Exec {
 pub(crate) struct Attachment {
     pub(crate) passes_input: bool,
     pub(crate) has_terminal: bool,
-    /// Ends the command after this time without input and output.
+    /// Ends the command after this time without input, output and computation.
     pub(crate) idle_timeout: Option<DurationText>,
 }
 
@@ -98,7 +98,7 @@ pub(crate) async fn attach(
         ended = print(&mut stream.receiver, &active_at) => ended,
         failed = send_input(&stream.sender, attachment.passes_input, &active_at) => failed,
         stopped = send_signals(&stream.sender) => stopped,
-        idle = until_idle(attachment.idle_timeout, &active_at) => Ok(idle),
+        idle = until_idle(attachment.idle_timeout, &stream.sender, &active_at) => Ok(idle),
     };
     drop(raw_mode);
     let end = match ended {
@@ -176,10 +176,15 @@ async fn send_signals(sender: &Sender) -> io::Result<StreamEnd> {
     }
 }
 
-async fn until_idle(timeout: Option<DurationText>, active_at: &Cell<Instant>) -> StreamEnd {
+async fn until_idle(timeout: Option<DurationText>, sender: &Sender, active_at: &Cell<Instant>) -> StreamEnd {
     let Some(timeout) = timeout else { return std::future::pending().await };
-    while let Some(left) = Duration::from_millis(timeout.ms).checked_sub(active_at.get().elapsed()) {
-        tokio::time::sleep(left).await;
+    let limit = Duration::from_millis(timeout.ms);
+    while let Some(left) = limit.checked_sub(active_at.get().elapsed()) {
+        // A busy slot answers with empty output.
+        sender.control(Control::IsBusy);
+        tokio::time::sleep(left.min(limit / 4)).await;
     }
-    StreamEnd::failed(format!("there was no input or output for {timeout}; see `--idle-timeout`"))
+    StreamEnd::failed(format!(
+        "there was no input, output or computation for {timeout}; see `--idle-timeout`"
+    ))
 }

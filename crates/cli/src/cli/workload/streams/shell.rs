@@ -45,7 +45,7 @@ pub(crate) struct Shell {
     image: Option<String>,
     #[arg(long, value_name = "NAME", value_parser = Name::new, help = LAUNCHER_HELP)]
     launcher: Option<Name>,
-    /// Close the shell after this time without input or output; 0s is never
+    /// Close the shell after this time without input, output or computation; 0s is never
     #[arg(long, value_name = "DURATION", value_parser = DurationText::parse, default_value = "1h")]
     idle_timeout: DurationText,
     /// How long to wait for the slot
@@ -104,7 +104,7 @@ pub(crate) async fn run(verb: &Shell, context: &Context) -> Result<ExitCode, Fai
         let opened_at = Instant::now();
         let idle_timeout = Some(verb.idle_timeout).filter(|timeout| timeout.ms > 0);
         let end = idle_timeout
-            .map(|timeout| format!(", or after {timeout} without input and output"))
+            .map(|timeout| format!(", or after {timeout} without input, output and computation"))
             .unwrap_or_default();
         context.printer.talk(&format!("job {job} ends with this shell{end}"));
         let has_terminal = std::io::stdin().is_terminal();
@@ -117,7 +117,7 @@ pub(crate) async fn run(verb: &Shell, context: &Context) -> Result<ExitCode, Fai
         status = session.boxed_local() => status,
         never = job_lease::keep(&job, master, &context.client) => match never {},
     };
-    let _the_lease_ends_it = context.client.delete_job(job.as_str()).await;
+    job_lease::end(&job, false, context).await;
     status
 }
 

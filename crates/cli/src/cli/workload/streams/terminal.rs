@@ -41,8 +41,8 @@ impl Drop for RawMode {
 }
 
 /// Reads on a thread of its own, because the runtime would wait for a read that never ends.
-pub(super) fn read_stdin() -> io::Result<mpsc::Receiver<io::Result<Bytes>>> {
-    let (chunks, read) = mpsc::channel(1);
+pub(crate) fn read_stdin() -> io::Result<mpsc::Receiver<io::Result<Bytes>>> {
+    let (chunks, read) = mpsc::channel(4);
     std::thread::Builder::new().name("stdin".to_owned()).spawn(move || {
         let mut buffer = vec![0; DATA_BYTES_MAX];
         loop {

@@ -1,0 +1,186 @@
+"""With default settings, status 0 means that output and results are whole."""
+
+import hashlib
+import os
+import re
+import signal
+import subprocess
+import threading
+from pathlib import Path
+
+import pytest
+from harness import PATIENCE_SECONDS, Fleet, clean_environment, sandbox_of, wait_for
+from scene import write_files
+from test_history import replace_leader
+
+AGENT = ["--allow-commands", "--slots", 4, "--on-exit", "keep"]
+
+
+class Team:
+    """Alice and Bob share a queue on the guide's cluster, which has one worker."""
+
+    def __init__(self, sandbox, server_options=()):
+        self.sandbox, self.folder = sandbox, sandbox.folder
+        # A busy machine must neither replace the leader nor lose a worker.
+        self.fleet = Fleet(sandbox, server_options=["--profile", "wan", *server_options])
+        self.fleet.api("/v1/settings", "PATCH", {"heartbeat_timeout": "5m"})
+        self.fleet.start_agent("worker", AGENT)
+        self.alice, self.bob = (self.fleet.add_person(name, "team") for name in ("alice", "bob"))
+
+    def start(self, *arguments, **streams):
+        streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE} | streams
+        return subprocess.Popen(self.alice.command(*arguments), env=clean_environment(), **streams)
+
+    def finish(self, *arguments, data=None, **streams):
+        """Returns the status, the output and the messages."""
+        if data is not None:
+            streams["stdin"] = subprocess.PIPE
+        return finished(self.start(*arguments, **streams), data)
+
+    def submit(self, job, script, *options):
+        return self.finish("submit", job, "--wait", *options, "--", "sh", "-c", script)
+
+    def wait_until_stored(self, job):
+        def processes():
+            return self.fleet.api(f"/v1/jobs/{job}/processes")["items"]
+
+        wait_for(f"the upload of {job}", lambda: not any(own["running"] or own.get("store_pending") for own in processes()))
+
+    def fetched(self, source):
+        """The names of the files, or the message of the failure."""
+        folder = self.folder / f"copy-{os.urandom(4).hex()}"
+        done = self.alice.run("--timeout", "1s", "cp", source, f"{folder}/")
+        names = sorted(str(file.relative_to(folder)) for file in folder.rglob("*") if file.is_file())
+        return names if done.returncode == 0 else done.stderr
+
+
+def finished(process, data=None):
+    output, messages = process.communicate(data, timeout=PATIENCE_SECONDS)
+    return process.returncode, output, messages.decode()
+
+
+@pytest.fixture(scope="module")
+def team(request):
+    with sandbox_of(request) as sandbox:
+        yield Team(sandbox)
+        sandbox.stop("worker")
+        # The last server would wait in vain for another one to take over.
+        for name in [name for name in sandbox.processes if name.startswith("server-")]:
+            sandbox.kill(name)
+
+
+def test_long_output_waits_for_a_slow_reader_and_a_full_disk_fails_the_command(team):
+    size = 45 << 20
+    run = team.start("run", "long", "--follow", "--", "head", "-c", size, "/dev/zero")
+    wait_for("the end of the process", lambda: any((team.folder / "worker").glob("*/exit")))
+    status, output, _ = finished(run)
+    assert (status, len(output)) == (0, size)
+
+    with open("/dev/full", "wb") as full:
+        status, _, messages = team.finish("run", "--", "echo", "kept", stdout=full)
+    assert status == 1 and "the output cannot be written" in messages
+    assert team.alice.output("logs", re.search(r"`slotkeeper logs (\d+)`", messages)[1]) == "kept\n"
+
+
+def test_a_task_that_is_cancelled_while_its_folder_is_unpacked_never_starts(team):
+    project = write_files(team.folder / "large", {f"{number // 100}/{number}": "" for number in range(20_000)})
+    threads = Path(f"/proc/{team.sandbox.processes['worker'].pid}/task")
+    (supervisor,) = {int(pid) for children in threads.glob("*/children") for pid in children.read_text().split()}
+
+    with team.start("submit", "cancelled", "--dir", project, "--", "echo", "started"):
+        (first,) = wait_for("the unpacking", lambda: list((team.folder / "worker").glob("*/work/0")), interval=0.005)
+        os.kill(supervisor, signal.SIGSTOP)
+    folder = first.parents[1]
+    try:
+        team.alice.api("/v1/jobs/cancelled/batch", "DELETE")
+        wait_for("the agent's stop", lambda: re.search(f"stopping work.*{folder.name}", team.sandbox.log("worker")))
+    finally:
+        os.kill(supervisor, signal.SIGCONT)
+
+    wait_for("the end", lambda: re.search(f"process ended.*{folder.name}", team.sandbox.log("worker")))
+    assert not re.search(f"process started.*{folder.name}", team.sandbox.log("worker"))
+    assert (folder / "stdout.log").read_text() == ""
+
+
+def test_run_forwards_its_input_through_a_new_leader_and_a_new_agent(team):
+    parts = [os.urandom(size) for size in (1 << 20, 1, 700_000)]
+    run = team.start("run", "--", "sh", "-c", "echo started; sha256sum", stdin=subprocess.PIPE)
+    assert run.stdout.readline() == b"started\n"
+
+    for part, fault in zip(parts[:2], [lambda: replace_leader(team.fleet), lambda: team.fleet.restart_agent("worker")], strict=True):
+        writer = threading.Thread(target=lambda part=part: (run.stdin.write(part), run.stdin.flush()))
+        writer.start()
+        fault()
+        writer.join()
+
+    status, output, _ = finished(run, parts[2])
+    assert (status, output.split()[0].decode()) == (0, hashlib.sha256(b"".join(parts)).hexdigest())
+
+
+def test_a_process_that_ignores_its_input_ends_while_the_input_is_open(team):
+    for slots in (1, 2):
+        with team.start("run", "--slots", slots, "--", "true", stdin=subprocess.PIPE) as run:
+            assert run.wait(PATIENCE_SECONDS) == 0
+    assert team.finish("run", "--", "head", "-c", 1, "/dev/stdin", data=bytes(4 << 20))[:2] == (0, b"\0")
+
+
+@pytest.mark.parametrize(("data", "expected"), [(b"late\n", 1), (b"", 0)])
+def test_several_processes_get_only_the_end_of_the_input(team, data, expected):
+    run = team.start("run", "--slots", 2, "--", "sh", "-c", "echo started; wc -l", stdin=subprocess.PIPE)
+    assert run.stdout.readline().endswith(b"started\n")
+    status, _, messages = finished(run, data)
+    assert status == expected and ("only a single process" in messages) == bool(data)
+
+
+@pytest.mark.parametrize(
+    ("job", "script", "cause"),
+    [
+        ("open", "mkdir out; (echo 1; sleep 60) >out/rows &", "while it wrote `out/rows`"),
+        ("loop", "mkdir out; for n in $(seq 60); do echo $n >>out/rows; sleep 1; done &", "while it wrote `out/rows`"),
+        ("many", "mkdir out; cd out; seq 10001 | xargs touch", "at most 10000 files"),
+        ("daemon", "mkdir out; echo 1 >out/rows; sleep 60 <out/rows >log &", None),
+    ],
+)
+def test_an_attempt_fails_if_a_kill_or_a_limit_cuts_its_results(team, job, script, cause):
+    status, _, messages = team.submit(job, script, "--result", "out")
+    assert (status, cause in messages) == (1, True) if cause else status == 0, messages
+
+
+def test_a_shell_ends_only_after_its_silent_computation(team):
+    script = "timeout 6 sh -c 'while :; do :; done'; echo computed; sleep 600"
+    status, output, messages = team.finish("shell", "--idle-timeout", "4s", "--", "sh", "-c", script)
+    assert (status, output) == (3, b"computed\n") and "--idle-timeout" in messages
+
+
+def test_new_files_outlast_their_worker_and_only_the_owner_reads_them(sandbox):
+    team = Team(sandbox)
+    project = write_files(team.folder / "project", {"input": "", "changed": ""})
+    script = "mkdir out __pycache__; touch out/model __pycache__/cached; echo 1 >>changed"
+    assert team.submit("batch", script, "--dir", project)[0] == 0
+    assert team.submit("large", "touch small; truncate -s 65M large")[0] == 0
+
+    assert "stays" not in team.finish("run", "--dir", project, "--", "cat", "input")[2]
+    status, _, messages = team.finish("run", "--dir", project, "--", "sh", "-c", script)
+    kept = re.search(r"`slotkeeper cp (\d+):\. ", messages)[1]
+    assert status == 0 and team.alice.run("logs", int(kept) - 1).returncode == 1
+
+    for job in ("batch", "large", kept):
+        team.wait_until_stored(job)
+    assert "exceed 64 MiB" in team.alice.run("wait", "job", "large").stderr
+    sandbox.stop("worker")
+    replace_leader(team.fleet)
+
+    for job in ("batch", kept):
+        assert team.fetched(f"{job}:.") == ["changed", "out/model"]
+        assert team.bob.run("--timeout", "1s", "cp", f"{job}:changed", team.folder / "stolen").returncode != 0
+    assert team.fetched("large:small") == ["small"] and "not complete" in team.fetched("large:.")
+
+
+def test_new_files_never_wait_for_a_full_store_and_are_removed_first(sandbox):
+    team = Team(sandbox, ["--store-size", "16MiB"])
+    for job, megabytes, options in [("too-large", 20, []), ("old", 5, []), ("new", 5, []), ("needed", 8, ["--require-result", "data"])]:
+        assert team.submit(job, f"head -c {megabytes}M /dev/urandom >data", *options)[0] == 0
+        team.wait_until_stored(job)
+
+    sandbox.stop("worker")
+    assert [team.fetched(f"{job}:data") == ["data"] for job in ("too-large", "old", "new", "needed")] == [False, False, True, True]
