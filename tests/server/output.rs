@@ -296,11 +296,11 @@ fn tasks_whose_files_no_agent_has_are_named() {
     fs::remove_file(format!("{}/stdout.log", dirs[3])).unwrap();
     let _agent = site.agent(&[]);
     let gap = "no agent has the output or the results of tasks 1-2";
-    for line in ["logs job", "logs job --follow", "wait job job --for completed"] {
-        assert_fails(&site, line, 0, gap);
+    for (line, status) in [("logs job", 1), ("logs job --follow", 1), ("wait job job --for completed", 0)] {
+        assert_fails(&site, line, status, gap);
     }
     assert!(printed(cli(&site, "jobs get job")).contains(gap));
-    assert_fails(&site, "logs job --task 3", 0, "its file was deleted");
+    assert_fails(&site, "logs job --task 3", 1, "its file was deleted");
 }
 
 #[test]

@@ -50,7 +50,7 @@ fn equal_content_is_stored_once_and_results_outlive_their_machine() {
     fs::remove_dir_all(site.path("work-w")).unwrap();
     let read = "sk cp 3:out got --all-tasks; cmp got/1/out/big p/big; cat got/0/out/small; sk logs 3 --task 1 --stderr";
     assert_eq!(site.prints(read), "new\nsaid");
-    site.refuses("sk cp 3:other .", "--result");
+    site.refuses("sk cp 3:other .", "not among the task's stored files");
     site.must("jobs delete 1 2 3 --yes");
     until("the results are removed", || objects(&site, "/jobs/") == 0);
 }
@@ -74,6 +74,16 @@ fn a_store_that_is_away_fails_no_task_and_a_pool_keeps_its_worker_meanwhile() {
     until("the pool is empty", || site.ask(&["workers", "list"]).as_array().unwrap().is_empty());
     site.prints("sk logs job");
     until("the alarm has ended", || !has_alarm(&site, "store_unavailable"));
+}
+
+#[test]
+fn the_new_files_of_a_run_outlast_the_worker_of_a_pool() {
+    let site = site_on_dev(&[]);
+    site.must("pools put a --provider local --max 1 --idle-timeout 1s");
+    let (status, _, said) = site.shell("sk run --launcher sh -- 'echo weights >model'");
+    assert!(status == Some(0) && said.contains("`slotkeeper cp 1:. job-1`"), "{said}");
+    until("the pool is empty", || site.ask(&["workers", "list"]).as_array().unwrap().is_empty());
+    assert_eq!(site.prints("sk cp 1:. job-1 >&2; cat job-1/model"), "weights");
 }
 
 #[test]
@@ -283,7 +293,7 @@ fn a_result_that_a_power_cut_may_have_cut_short_is_refused_and_made_again() {
     until_stored(&site, "train");
 
     site.refuses("sk cp train:model .", "may be cut short");
-    assert!(site.prints("sk logs train 2>&1").contains("may be cut short"));
+    site.refuses("sk logs train", "may be cut short");
     assert!(site.prints("sk wait job train 2>&1").contains("may be cut short"));
     assert_eq!(
         site.prints("sk jobs retry train >&2; sk wait job train >&2; sk cp train:model . >&2; cat model"),

@@ -72,11 +72,11 @@ fn exec_waits_for_a_task_that_may_start_and_names_input_that_it_does_not_pass_on
 }
 
 #[test]
-fn run_names_input_that_it_does_not_pass_on_and_shell_its_time_limit() {
+fn run_passes_its_input_on_and_shell_names_its_time_limit() {
     let site = site(&[]);
     let _agent = site.commands_agent("w");
-    let (status, _, said) = site.shell("echo data >input; sk run -- cat <input");
-    assert!(status == Some(0) && said.contains("gets no standard input"), "{said}");
+    assert_eq!(site.prints("echo data >input; sk run -- cat <input"), "data");
+    site.refuses("sk run --slots 2 -- cat <input", "only a single process");
     let (status, _, said) = site.shell("sk shell --time 4s -- sleep 600");
     assert!(status == Some(3) && said.contains("its time limit was 4s"), "{said}");
 }
@@ -167,7 +167,7 @@ fn a_shell_has_a_slot_of_its_own_which_ends_with_it_or_when_it_is_idle() {
     let (mut idle, pid) =
         start(&site, &["shell", "--idle-timeout", "5s", "--", "sh", "-c", "echo $$; exec cat"]);
     let (status, text) = said(&mut idle);
-    assert!(status == Some(3) && text.contains("no input or output for 5s"), "{status:?}: {text}");
+    assert!(status == Some(3) && text.contains("no input, output or computation for 5s"), "{status:?}: {text}");
     until("the shell has ended", || !is_alive(&pid));
     assert_eq!(site.ask(&["allocations", "list"]), serde_json::json!([]));
 }
