@@ -30,8 +30,8 @@ pub const PACK_PROCESSES_MAX: usize = 1_000;
 /// The list of so many fits into the body of a request.
 pub const PACK_CHUNKS_MAX: usize = 36_000;
 
-/// Follows a job's id in an agent's upload, and a job's folder in the store, for the files that its tasks have
-/// written without declaring a result. No id has this ending, so a server that does not know it refuses it.
+/// Follows a job's id in an agent's upload, and a job's folder in the store, for the files that its tasks
+/// have written without declaring a result. No id has this ending, so a server that lacks it refuses it.
 pub const UNDECLARED: &str = "@undeclared";
 
 /// The SHA-256 of a chunk, or of a folder's list of chunks.

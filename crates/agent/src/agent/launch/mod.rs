@@ -6,7 +6,8 @@
 //! `work_dir` and `log_files` have the files, which `results` serves and removes. `adoption` takes over from
 //! an earlier agent. `owner` chooses the `user` of work, and `secrets` reads its `env_files`.
 //! `gpus` restricts work to its own cards, and `inherited` keeps the agent's own settings from it.
-//! `images` pulls what a `container` runs, `streams` serves `exec` and `port-forward`, and `stdin` feeds `run`.
+//! `images` pulls what a `container` runs, and `streams` serves `exec` and `port-forward`.
+//! `stdin` passes on the input of `run`.
 //! `flink` adds what a process of Flink needs, and `metrics` reports the sizes of what the agent keeps.
 
 mod account;

@@ -1,7 +1,8 @@
 //! Passes the standard input that a client sends to the first process of a slot.
 //!
-//! The supervisor holds the pipe and counts its bytes, and the agent connects to it for each piece. So a piece
-//! can be repeated after any failure, and the process sees the end of its input only if the client sent it.
+//! The supervisor holds the pipe and counts its bytes, and the agent connects to it for each piece. So a
+//! piece can be repeated after any failure, and the process sees the end of its input only if the client has
+//! sent it.
 
 use std::fs::{self, File, Permissions};
 use std::io;

@@ -164,8 +164,8 @@ pub(super) async fn awaits_upload(
 /// The store does not answer.
 struct StoreAway;
 
-/// `None` if the store has nothing of the job. Fails while a new leader still reads the index, so that the caller asks
-/// again.
+/// `None` if the store has nothing of the job. Fails while a new leader still reads the index, so that the
+/// caller asks again.
 async fn index_of(app: &App, job: &JobId) -> Result<Result<Option<Arc<JobIndex>>, StoreAway>, Refusal> {
     let Ok(store) = store::open(app) else { return Ok(Ok(None)) };
     let has_batch = app.state().jobs().get(job).is_some_and(|found| found.batch.is_some());
