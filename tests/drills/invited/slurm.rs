@@ -51,3 +51,35 @@ fn a_tenant_lists_only_its_own_batches_and_the_machines_that_run_its_commands() 
     assert_eq!(site.run("alice", "slurm squeue -h -j 1,2 -o %i"), "2_[1-3]");
     assert_eq!(site.run("admin", "slurm squeue -h -o %i"), "1\n2_[1-3]");
 }
+
+#[test]
+fn a_job_that_asks_for_all_memory_escapes_the_default_of_its_queue() {
+    let mut site = Site::found("");
+    let invitation = site.run("admin", "invite worker");
+    site.start_worker("w1", Some(&invitation));
+    site.add_user("alice");
+    until("the worker runs", || site.run("alice", "slurm sinfo -h -o %D") == "1");
+    let all = site.run("alice", "slurm sinfo -h -o %m").parse::<u64>().unwrap() << 20;
+    let limit = |line: &str| {
+        site.run("alice", &format!("slurm {line}"));
+        let profile = fs::read_to_string(site.home("alice").join("out")).unwrap();
+        serde_json::from_str::<serde_json::Value>(&profile).unwrap()["task_heap_memory"].as_u64().unwrap_or(0)
+    };
+    let script = "-QW -o out --wrap 'printenv SLOTKEEPER_PROFILE'";
+
+    // Without an amount, the tasks of an array would share the worker.
+    assert_eq!(limit(&format!("sbatch --mem=0 {script}")), 0);
+    assert_eq!(limit(&format!("sbatch --mem=0 --array=1 {script}")), all);
+
+    site.run("admin", "queues set lab --memory-per-core-default 64MiB");
+    assert_eq!(limit(&format!("sbatch {script}")), 64 << 20);
+    for options in ["--mem=0", "--exclusive --mem=0", "--mem-per-cpu=0"] {
+        assert_eq!(limit(&format!("sbatch {options} {script}")), all, "{options}");
+    }
+
+    site.run("alice", "slurm srun --mem=0 true");
+    site.run("alice", "slurm salloc --mem=0 true");
+    let granted = site.run("alice", "slurm sacct -XnP -j 3,4,7,8 -o ReqMem");
+    let granted: Vec<_> = granted.lines().collect();
+    assert_eq!(granted, ["64M", granted[1], granted[1], granted[1]]);
+}

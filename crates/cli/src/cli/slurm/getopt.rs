@@ -58,6 +58,8 @@ impl Known {
 pub(super) struct ParsedOptions {
     values: Vec<(&'static str, String)>,
     ignored: BTreeSet<&'static str>,
+    /// The flags that a variable such as `SBATCH_WAIT=0` turns off.
+    turned_off: Vec<&'static str>,
     has_single_values: bool,
     pub(super) words: Vec<String>,
 }
@@ -156,6 +158,14 @@ impl Grammar {
                 continue;
             };
             let known = self.by_name(name)?;
+
+            // As in Slurm, only `yes` and a number other than 0 set a flag.
+            let is_on =
+                value.eq_ignore_ascii_case("yes") || value.parse().is_ok_and(|number: i64| number != 0);
+            if !known.takes_value && !is_on {
+                given.turned_off.push(known.name());
+                continue;
+            }
             given.add(known, known.takes_value.then_some(value.as_str()), &mut [].iter())?;
         }
         Ok(given)
@@ -201,6 +211,7 @@ impl ParsedOptions {
 
     /// The options of both, with `later` taking precedence, and the words of `later`.
     pub(super) fn then(mut self, later: Self) -> Self {
+        self.values.retain(|(name, _)| !later.turned_off.contains(name));
         self.values.extend(later.values);
         self.ignored.extend(later.ignored);
         Self { words: later.words, ..self }

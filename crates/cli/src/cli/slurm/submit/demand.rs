@@ -10,7 +10,7 @@ use super::super::getopt::{ParsedOptions, count, invalid, unsupported};
 use super::super::refused;
 use crate::cli::failure::Failure;
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(in crate::cli::slurm) struct Demand {
     pub(in crate::cli::slurm) nodes: Option<RangeInclusive<u32>>,
     pub(in crate::cli::slurm) tasks: Option<u32>,
@@ -18,6 +18,8 @@ pub(in crate::cli::slurm) struct Demand {
     /// For a job, or for a step that inherits no number of tasks.
     pub(in crate::cli::slurm) implied_tasks_per_node: Option<u32>,
     pub(in crate::cli::slurm) memory: Option<Memory>,
+    /// Whether `--mem=0` must become a number, because a slot without one would get less than all.
+    pub(super) names_all_memory: bool,
     /// Each must hold.
     pub(in crate::cli::slurm) gpus: Vec<Gpus>,
     pub(super) gpu_type: Option<String>,
@@ -111,6 +113,10 @@ impl Demand {
             demand.implied_tasks_per_node = of_gpus.or(demand.machine_cpus);
         }
         Ok(demand)
+    }
+
+    pub(super) fn wants_all_memory(&self) -> bool {
+        matches!(self.memory, Some(Memory::Node(0) | Memory::Cpu(0) | Memory::Gpu(0)))
     }
 
     pub(super) fn names_tasks(&self) -> bool {

@@ -231,10 +231,10 @@ fn variables(given: &ParsedOptions, size: &Size, name: &str, has_script: bool) -
         variables.set("SLURM_NPROCS", size.tasks);
     }
     if let Some((option, value)) = given.last_of(&["mem", "mem-per-cpu", "mem-per-gpu"])
-        && size.mebibytes.is_some()
+        && let Some(mebibytes @ 1..) = text::memory(value)
     {
         let unit = option.strip_prefix("mem-per-").unwrap_or("node").to_uppercase();
-        variables.set(&format!("SLURM_MEM_PER_{unit}"), text::memory(value).unwrap_or(0));
+        variables.set(&format!("SLURM_MEM_PER_{unit}"), mebibytes);
     }
     if let Some(array) = array(given)? {
         let indexes: Vec<_> = array.indexes.into_iter().collect();

@@ -60,9 +60,10 @@ pub(in crate::cli::slurm) const SRUN: Grammar = Grammar {
 /// The options that variables such as `SBATCH_PARTITION` set.
 pub(super) const VARIABLES: &str = "job-name partition TIMELIMIT=time MEM_PER_NODE=mem mem-per-cpu gres gpus \
     gpus-per-node gpus-per-task constraint exclusive signal account qos reservation gpu-bind mem-per-gpu \
-    cpus-per-gpu threads-per-core distribution overcommit clusters";
+    cpus-per-gpu threads-per-core distribution overcommit clusters no-kill spread-job use-min-nodes \
+    gpus-per-socket container core-spec thread-spec";
 pub(super) const SBATCH_VARIABLES: &str =
-    "ARRAY_INX=array output error input open-mode export no-requeue wait";
+    "ARRAY_INX=array output error input open-mode export requeue no-requeue wait get-user-env ignore-pbs";
 
 /// Checks a script, and reads its directives. They end at its first command.
 pub(in crate::cli::slurm) fn directives(

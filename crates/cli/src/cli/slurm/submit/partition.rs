@@ -38,6 +38,11 @@ pub(super) async fn submit_to(
         refuse_if_time_is_limited(&job, context).await?;
     }
 
+    // The tasks of an array may share an exclusive machine, so only a number keeps them apart.
+    let names_all_memory =
+        demand.wants_all_memory() && (given.has("array") || has_default_memory(&job, context).await?);
+    let demand = &Demand { names_all_memory, ..demand.clone() };
+
     let constraints = constraints(given, demand)?;
     let mut machines = Vec::new();
     if size::needs_machines(given, demand)? {
@@ -98,6 +103,11 @@ async fn refuse_if_time_is_limited(job: &NewJob, context: &Context) -> Result<()
     Err(refused("Requested time limit is invalid (missing or exceeds some limit)").with_hint(hint))
 }
 
+async fn has_default_memory(job: &NewJob, context: &Context) -> Result<bool, Failure> {
+    let (queue, _) = offers(job, context).await?;
+    Ok(context.client.queue_view(queue.as_str()).await?.effective_limits.memory_per_core_default.is_some())
+}
+
 async fn is_without_notifications(context: &Context) -> bool {
     context.client.notification_status().await.is_err_and(|error| error.code() == Some(ProblemCode::NotFound))
 }
@@ -122,8 +132,7 @@ async fn may_get_machines(job: &NewJob, size: &Size, constraints: &[Constraint],
     }
 
     let all = machines_for(&queue, constraints, context).await.unwrap_or_default();
-    let in_service = all.iter().filter(|machine| machine.is_active() || machine.is_pool());
-    size.fits_on(&all) && !size.fits_on(in_service)
+    size.fits_on(&all) && !size.fits_on(size::in_service(&all))
 }
 
 async fn send_with_allowed_grace(

@@ -32,7 +32,8 @@ pub(in crate::cli::slurm) async fn run(arguments: &[String], cluster: &Cluster) 
         }
     };
     let variables = SBATCH.parse_variables("SBATCH", &format!("{VARIABLES} {SBATCH_VARIABLES}"))?;
-    let given = directives(&bytes, &command_line)?.then(variables).then(command_line.clone());
+    let overrides = variables.then(command_line.clone());
+    let given = directives(&bytes, &overrides)?.then(overrides);
     for step in unsupported_steps(&bytes) {
         say(&format!("warning: a step of this script may fail the job: {}", step.message));
     }

@@ -18,6 +18,8 @@ use crate::cli::failure::Failure;
 const SIZE_OPTIONS: &str = "nodes ntasks ntasks-per-node ntasks-per-gpu cpus-per-task cpus-per-gpu mincpus \
     mem mem-per-cpu mem-per-gpu gres gpus gpus-per-node gpus-per-task sockets-per-node cores-per-socket \
     threads-per-core exclusive constraint nodelist exclude";
+/// Machines of one model report slightly different amounts of memory.
+const EQUAL_MEMORY_PERCENT: u64 = 95;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Size {
@@ -50,7 +52,10 @@ fn takes_whole_machines(given: &ParsedOptions) -> bool {
 /// Whether the size depends on the machines that there are.
 pub(super) fn needs_machines(given: &ParsedOptions, demand: &Demand) -> Result<bool, Failure> {
     let nodes = node_range(given, demand)?;
-    Ok(takes_whole_machines(given) || demand.machine_cpus.is_some() || nodes.start() < nodes.end())
+    Ok(takes_whole_machines(given)
+        || demand.names_all_memory
+        || demand.machine_cpus.is_some()
+        || nodes.start() < nodes.end())
 }
 
 fn node_range(given: &ParsedOptions, demand: &Demand) -> Result<RangeInclusive<u32>, Failure> {
@@ -71,6 +76,10 @@ fn node_range(given: &ParsedOptions, demand: &Demand) -> Result<RangeInclusive<u
 
 fn count<'a>(machines: impl IntoIterator<Item = &'a Machine>) -> u32 {
     machines.into_iter().map(|machine| machine.count).fold(0, u32::saturating_add)
+}
+
+pub(super) fn in_service(machines: &[Machine]) -> impl Iterator<Item = &Machine> {
+    machines.iter().filter(|machine| machine.is_active() || machine.is_pool())
 }
 
 /// Admits the sizes of `chosen`, and no other of `all`.
@@ -119,7 +128,8 @@ impl Size {
         }
 
         let may_span = least < most && count(machines) > 1;
-        if takes_whole_machines(given) || demand.machine_cpus > Some(1) || may_span {
+        if takes_whole_machines(given) || demand.names_all_memory || demand.machine_cpus > Some(1) || may_span
+        {
             return Err(unavailable(given).with_hint(
                 "a job's nodes have one size; `sinfo -N -o '%N %c %m %G %f'` lists sizes and labels",
             ));
@@ -144,7 +154,6 @@ impl Size {
         if gpus == 0 && matches!(demand.memory, Some(Memory::Gpu(_))) {
             return Err(refused("--mem-per-gpu needs a GPU"));
         }
-        let mebibytes = demand.memory.map(|memory| memory.on_node(cpus, gpus));
         Ok(Self {
             nodes,
             tasks,
@@ -152,9 +161,11 @@ impl Size {
             cpus_per_task,
             cpus,
             gpus,
-            // `--mem=0` is all the memory of the machine.
-            is_exclusive: given.has("exclusive") || mebibytes == Some(0),
-            mebibytes: mebibytes.filter(|mebibytes| *mebibytes > 0),
+            is_exclusive: given.has("exclusive") || demand.wants_all_memory(),
+            mebibytes: demand
+                .memory
+                .map(|memory| memory.on_node(cpus, gpus))
+                .filter(|mebibytes| *mebibytes > 0),
             ..Self::default()
         })
     }
@@ -164,7 +175,8 @@ impl Size {
         let has_cores = |machine: &Machine| machine.cpus >= demand.machine_cpus.unwrap_or(0);
         let fitting: Vec<_> =
             machines.iter().filter(|machine| self.fits(machine) && has_cores(machine)).collect();
-        if !takes_whole_machines(given) {
+        let is_whole = takes_whole_machines(given);
+        if !is_whole && !demand.names_all_memory {
             if !machines.iter().all(has_cores) {
                 self.constraint = size_constraint(&fitting, machines);
             }
@@ -173,14 +185,41 @@ impl Size {
 
         // A slot has only what it asks for. So the job asks for all of one size of machine.
         let mut by_size = BTreeMap::<_, Vec<_>>::new();
-        for machine in fitting {
+        for &machine in &fitting {
             by_size.entry((machine.gpus, machine.cpus)).or_default().push(machine);
         }
-        let sizes = by_size.values().map(|equal| self.whole(demand, equal, machines));
-        let in_service = || machines.iter().filter(|machine| machine.is_active() || machine.is_pool());
-        sizes
-            .filter(|size| size.fits_on(machines) && machines.iter().all(|machine| !size.is_part_of(machine)))
-            .min_by_key(|size| (!size.is_free_on(machines), !size.fits_on(in_service())))
+        let mut sizes: Vec<_> = if is_whole {
+            let sizes = by_size.values().map(|equal| self.whole(demand, equal, machines));
+            sizes.filter(|size| machines.iter().all(|machine| !size.is_part_of(machine))).collect()
+        } else {
+            // Only all memory is wanted, so as the last choice the nodes may differ in their CPUs and GPUs.
+            let choices = by_size.values().chain([&fitting]);
+            choices
+                .map(|chosen| Self { constraint: size_constraint(chosen, machines), ..self.clone() })
+                .collect()
+        };
+
+        sizes.retain(|size| size.fits_on(machines));
+        if demand.names_all_memory {
+            sizes.iter_mut().for_each(|size| size.mebibytes = size.all_memory(machines));
+        }
+        sizes.into_iter().min_by_key(|size| (!size.is_free_on(machines), !size.fits_on(in_service(machines))))
+    }
+
+    /// The memory of the largest machines that can hold the job. A smaller amount could get a part of those.
+    fn all_memory(&self, machines: &[Machine]) -> Option<u64> {
+        let mut usable: Vec<_> = in_service(machines).collect();
+        if !self.fits_on(usable.iter().copied()) {
+            usable = machines.iter().collect();
+        }
+
+        let fitting = usable.iter().filter(|machine| self.fits(machine));
+        let amounts: BTreeSet<_> = fitting.map(|machine| machine.memory_bytes >> 20).collect();
+        let is_available =
+            |amount: &u64| Self { mebibytes: Some(*amount), ..self.clone() }.fits_on(usable.iter().copied());
+        let largest = amounts.iter().copied().rfind(is_available)?;
+        let equal = amounts.into_iter().find(|amount| amount * 100 >= largest * EQUAL_MEMORY_PERCENT);
+        equal.filter(|amount| *amount > 0)
     }
 
     fn whole(&self, demand: &Demand, equal: &[&Machine], all: &[Machine]) -> Self {
@@ -237,6 +276,32 @@ mod tests {
         let size = Demand::of(&given).and_then(|demand| Size::of(&given, &demand, &[machine(8), machine(4)]));
         let size = size.map_err(|failure| failure.message)?;
         Ok((size.nodes, size.tasks, size.cpus, size.mebibytes, size.gpus))
+    }
+
+    #[test]
+    fn all_memory_is_that_of_the_largest_machines_in_service_that_can_hold_the_job() {
+        let machines = [(63, "active"), (64, "active"), (256, "active"), (512, "lost"), (16, "active")].map(
+            |(gibibytes, state): (u64, &str)| Machine {
+                cpus: 8,
+                memory_bytes: gibibytes << 30,
+                count: 1,
+                state: state.to_owned(),
+                ..Machine::default()
+            },
+        );
+
+        for (line, expected) in [
+            ("--mem=0", Some((1, 256))),
+            ("--mem-per-cpu=0 --exclusive", Some((8, 256))),
+            ("--mem=0 -N2", Some((1, 63))),
+            ("--mem=0 -N5", Some((1, 16))),
+            ("--mem=0 -N6", None),
+        ] {
+            let given = SBATCH.parse(&line.split(' ').map(str::to_owned).collect::<Vec<_>>()).unwrap();
+            let demand = Demand { names_all_memory: true, ..Demand::of(&given).unwrap() };
+            let size = Size::of(&given, &demand, &machines).ok();
+            assert_eq!(size.map(|size| (size.cpus, size.mebibytes.unwrap() >> 10)), expected, "{line}");
+        }
     }
 
     #[test]
