@@ -128,6 +128,30 @@ def burst_while_suspended(app: Counts) -> None:
     app.traffic.set_rate(0)
 
 
+def test_an_outage_of_the_servers_beyond_the_transaction_timeout_loses_nothing(sandbox: Sandbox, systems: Systems) -> None:
+    site, app = prepared(sandbox, systems, "2.3", "s3a", servers=3)
+    app.apply(args=app.version("transaction.timeout.ms=20000"))
+
+    def outage() -> None:
+        app.traffic.set_rate(10)
+        app.traffic.wait_for_output()
+        site.kill_servers()
+        began, before = time.monotonic(), app.traffic.set_rate(10)
+        wait_for("records in the open transaction", lambda: app.traffic.set_rate(10) > before + 5)
+
+        # On a quiet topic, the sink does not notice the abort. Kafka looks for expired transactions every 10 s.
+        app.traffic.set_rate(0)
+        wait_for("the transaction to expire", lambda: time.monotonic() - began > 35, interval=1)
+        site.start_servers()
+        app.traffic.check_exact()
+        assert app.state()["lost_commit"] is None
+
+    step("under the JobManager that has submitted the job")
+    outage()
+    step("under a leader that has recovered the job")
+    outage()
+
+
 def test_a_long_trial_loses_nothing_and_a_lost_commit_fails_its_version(sandbox: Sandbox, systems: Systems) -> None:
     site, app = prepared(sandbox, systems, "2.2", "s3a")
     app.apply()
@@ -138,7 +162,7 @@ def test_a_long_trial_loses_nothing_and_a_lost_commit_fails_its_version(sandbox:
     app.write(args=app.version(short), stable_after="25s")
     done = app.slotkeeper.run("flink", "apply", app.file)
     app.traffic.check_exact()
-    assert done.returncode == 0 and "`stable_after` is 25 s" in done.stderr and "`keep_for` is 10 min" in done.stderr, done.stderr
+    assert done.returncode == 0 and "`stable_after` is 25 s" in done.stderr, done.stderr
 
     step("a checkpoint that has grown old leaves its commit unconfirmed")
     app.traffic.set_rate(10)

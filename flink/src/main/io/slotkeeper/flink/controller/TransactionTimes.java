@@ -2,7 +2,8 @@ package io.slotkeeper.flink.controller;
 
 import io.slotkeeper.flink.ApiException;
 import io.slotkeeper.flink.client.Election;
-import io.slotkeeper.flink.launch.Options;
+import io.slotkeeper.flink.ha.Plan;
+import java.io.IOException;
 import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
 import java.time.Duration;
@@ -28,10 +29,25 @@ public final class TransactionTimes {
     /** Searches the bytes of a plan. Reading its operators would run the program's code, and delay the start. */
     static long timeoutInPlan(byte[] serialized) {
         String text = new String(serialized, StandardCharsets.ISO_8859_1);
-        if (!Pattern.compile("(?s)DeliveryGuarantee.{0,60}EXACTLY_ONCE").matcher(text).find()) {
+        if (!Pattern.compile("(?s)(DeliveryGuarantee|KafkaProducer\\$Semantic).{0,60}EXACTLY_ONCE").matcher(text).find()) {
             return 0;
         }
         return SERIALIZED.matcher(text).results().mapToLong(TransactionTimes::numberOf).min().orElse(0);
+    }
+
+    /**
+     * How long a job may run on after its lease has expired, if it has transactions. No checkpoint completes meanwhile.
+     * A job that stops in time repeats its open transactions, and one that runs on could checkpoint an expired one.
+     */
+    public static Optional<Duration> keepForMax(Plan plan, Duration lease) throws IOException {
+        long timeoutMs = plan.takesCheckpoints() ? timeoutInPlan(plan.serialized()) : 0;
+        if (timeoutMs == 0) {
+            return Optional.empty();
+        }
+
+        // A transaction is up to one interval old when the outage begins. The other half is for the next checkpoint.
+        long outageMs = (timeoutMs - plan.checkpointIntervalMs()) / 2;
+        return Optional.of(Duration.ofMillis(Math.max(0, outageMs - lease.toMillis())));
     }
 
     /** Searches arguments, options or SQL. */
@@ -77,12 +93,6 @@ public final class TransactionTimes {
         } else if (timeoutMs == 0 && stableAfterMs >= USUAL_TIMEOUT_MS) {
             warnings.add("a new version takes no checkpoint for `stable_after`, which is " + text(stableAfterMs)
                     + "; a sink whose transactions expire sooner loses output");
-        }
-
-        long keepForMs = Options.keepFor(run.configuration).toMillis();
-        if (timeoutMs > 0 && keepForMs >= timeoutMs) {
-            warnings.add("`keep_for` is " + text(keepForMs) + ", and " + expiry(timeoutMs)
-                    + "; an outage of the servers can lose output, so shorten `keep_for` or raise that timeout");
         }
         return warnings;
     }

@@ -9,6 +9,7 @@ import io.slotkeeper.flink.client.Inbox;
 import io.slotkeeper.flink.controller.RestorePoint;
 import io.slotkeeper.flink.controller.Snapshot;
 import io.slotkeeper.flink.controller.StartGate;
+import io.slotkeeper.flink.controller.TransactionTimes;
 import io.slotkeeper.flink.launch.Options;
 import io.slotkeeper.flink.warmup.Preload;
 import java.io.IOException;
@@ -135,8 +136,17 @@ public final class ClusterStore implements AutoCloseable {
                 }
             }
             HandleStore<P> plans = handles(PLAN);
-            plans.beforeAdd(plan -> gate.admit(planOf.apply(plan), election, leadership));
+            plans.beforeAdd(plan -> {
+                gate.admit(planOf.apply(plan), election, leadership);
+                protectTransactions(planOf.apply(plan));
+            });
+            // After a failover, Flink reads the plans and adds none.
+            plans.afterGet(handle -> protectTransactions(planOf.apply(handle.retrieveState())));
             return plans;
+        }
+
+        private void protectTransactions(Plan plan) throws IOException {
+            TransactionTimes.keepForMax(plan, lease).ifPresent(leadership::limitKeepFor);
         }
 
         /** The jobs that have a plan or a checkpoint counter. */

@@ -38,6 +38,7 @@ final class HandleStore<T extends Serializable> implements StateHandleStore<T, S
     private final RetrievableStateStorageHelper<T> files;
     private ThrowingConsumer<T, Exception> beforeAdd = state -> {};
     private ThrowingConsumer<T, ApiException> afterAdd = state -> {};
+    private ThrowingConsumer<RetrievableStateHandle<T>, Exception> afterGet = handle -> {};
 
     HandleStore(Election election, LongSupplier term, String prefix, RetrievableStateStorageHelper<T> files) {
         this.election = election;
@@ -52,6 +53,10 @@ final class HandleStore<T extends Serializable> implements StateHandleStore<T, S
 
     void afterAdd(ThrowingConsumer<T, ApiException> step) {
         afterAdd = step;
+    }
+
+    void afterGet(ThrowingConsumer<RetrievableStateHandle<T>, Exception> step) {
+        afterGet = step;
     }
 
     /** Points a record at an existing file. */
@@ -117,7 +122,10 @@ final class HandleStore<T extends Serializable> implements StateHandleStore<T, S
     @Override
     public RetrievableStateHandle<T> getAndLock(String name) throws Exception {
         String key = prefix + name;
-        return decode(election.get(key).orElseThrow(() -> new NotExistException("There is no record " + key + ".")));
+        RetrievableStateHandle<T> handle =
+                decode(election.get(key).orElseThrow(() -> new NotExistException("There is no record " + key + ".")));
+        afterGet.accept(handle);
+        return handle;
     }
 
     @Override

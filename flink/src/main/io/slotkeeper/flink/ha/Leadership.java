@@ -22,7 +22,7 @@ public final class Leadership {
 
     private final CountDownLatch elected = new CountDownLatch(1);
 
-    private final Duration keepFor;
+    private volatile Duration keepFor;
     private volatile long leaseEndNanos;
     private volatile boolean isOver;
 
@@ -57,6 +57,12 @@ public final class Leadership {
 
     void renewUntil(long nanoTime) {
         leaseEndNanos = nanoTime;
+    }
+
+    synchronized void limitKeepFor(Duration limit) {
+        if (limit.compareTo(keepFor) < 0) {
+            keepFor = limit;
+        }
     }
 
     void end() {
