@@ -106,7 +106,10 @@ def test_no_restart_repeats_a_finished_batch_job(sandbox: Sandbox, flink: Flink)
     assert done.returncode == 1 and "a bad record" in done.stderr and "flink restart" in done.stderr, done.stderr
     assert (app.rows("load"), app.rows("report")) == (100, 0)
 
-    step("`flink restart` runs all jobs again, and says so")
+    step("`flink restart` asks before it runs all jobs again")
+    asking = [word for word in app.slotkeeper.command("flink", "restart", app.name) if word != "--yes"]
+    done = subprocess.run(asking, input="", capture_output=True, text=True, timeout=PATIENCE_SECONDS, check=False)
+    assert done.returncode == 2 and "repeats the jobs" in done.stderr and app.rows("load") == 100, done.stderr
     done = app.slotkeeper.run("flink", "restart", app.name)
     assert done.returncode == 0 and "repeats the jobs that had finished" in done.stderr, done.stderr
     app.wait_for_phase("finished")

@@ -2,6 +2,7 @@
 
 import json
 import os
+import pty
 import re
 import shutil
 import subprocess
@@ -10,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from unittest import mock
 
-from applications import Applied, Sums
+from applications import Applied, Sums, secured
 from clusters import Flink, FlinkFleet, Launched, patient_fleet, step
 from harness import PATIENCE_SECONDS, TARGET, TOP, Sandbox, wait_for
 
@@ -231,6 +232,45 @@ def test_the_sql_example_is_one_job_and_an_upgrade_keeps_its_state(sandbox: Sand
     step("a wrong column leaves the running job alone")
     file.write_text(text.replace("WHERE cents", "WHERE euros"))
     assert "rolled back" not in app.fail(f"SQL at line {len(text.splitlines())}: Column 'euros' not found")
+
+
+def test_a_changed_query_takes_over_state_only_with_consent(sandbox: Sandbox, flink: Flink) -> None:
+    (fleet, tenant), count = secured(sandbox, flink, agents=1, queue={}, servers=3), r"total> \+.\[1, (\d+)"
+    text, file = (EXAMPLES / "orders.sql").read_text(), sandbox.folder / "orders.sql"
+    file.write_text(text)
+    app = Applied(tenant, sandbox.folder, "orders", queue="team", sql=file, config=CHECKPOINTS)
+    app.apply()
+    before, processes = printed(fleet, app, count), app.processes()
+
+    def answer(typed: bytes | None, *arguments: object) -> tuple[int, str]:
+        """Runs a command without `--yes`, on a terminal if there is an answer to type."""
+        command = [word for word in tenant.command("flink", *arguments) if word != "--yes"]
+        if typed is None:
+            done = subprocess.run(command, input="", capture_output=True, text=True, timeout=PATIENCE_SECONDS, check=False)
+            return done.returncode, done.stderr
+        ours, theirs = pty.openpty()
+        with open(ours, "r+b", buffering=0) as terminal, open(theirs, "r+b", buffering=0) as peer:
+            terminal.write(typed)
+            done = subprocess.run(command, stdin=peer, stderr=peer, stdout=peer, timeout=PATIENCE_SECONDS, check=False)
+            return done.returncode, terminal.read(1 << 16).decode()
+
+    step("a script, and a person who says no, leave the job alone")
+    file.write_text(text.replace("SUM(CAST(cents", "SUM(CAST(shop"))
+    status, said = answer(None, "apply", app.file)
+    assert status == 2 and "takes over the state" in said and "--yes" in said, said
+    status, said = answer(b"n\n", "apply", app.file)
+    assert status == 1 and "[y/N]" in said and app.processes() == processes, said
+
+    step("after a change of the leader, a person says yes")
+    sandbox.kill(f"server-{fleet.leader()}")
+    status, said = answer(b"y\n", "apply", app.file)
+    assert status == 0 and printed(fleet, app, count)[0] > before[-1], said
+
+    step("a rollback asks too, and a restart does not")
+    status, said = answer(None, "rollback", app.name)
+    assert status == 2 and "takes over the state" in said, said
+    status, said = answer(None, "restart", app.name)
+    assert status == 0, said
 
 
 def python_with_pyflink(version: str) -> Path:

@@ -75,7 +75,7 @@ pub(super) async fn run(apply: &Apply, context: &Context) -> Result<(), Failure>
     let change = (!is_same).then(|| summary(apply, &changes, current.is_none() && adopted.is_none()));
     warn(apply, &wanted, &controller, &changes);
     warn_if_not_notified(&new, context).await;
-    warn_of_savepoints(apply, &wanted, &controller);
+    confirm_start_beside_savepoints(apply, &wanted, &controller)?;
     let switch = wanted.suspended.filter(|is_suspended| is_switch(*is_suspended, application));
     changes.extend(switch.map(Change::of_suspension));
     let difference: String = changes.iter().map(Change::lines).collect();
@@ -184,21 +184,30 @@ fn refuse_if_failing(cluster: &Cluster) -> Result<(), Failure> {
 }
 
 /// After `flink down`, only the storage directory knows that the application had state.
-fn warn_of_savepoints(apply: &Apply, wanted: &Wanted, controller: &Controller<'_>) {
+fn confirm_start_beside_savepoints(
+    apply: &Apply,
+    wanted: &Wanted,
+    controller: &Controller<'_>,
+) -> Result<(), Failure> {
     let has_chosen_state = apply.from.is_some() || apply.fresh || wanted.policy.from_savepoint.is_some();
-    if controller.cluster.is_some() || has_chosen_state {
-        return;
+    if controller.cluster.is_some() || has_chosen_state || wanted.policy.upgrade == Upgrade::Stateless {
+        return Ok(());
     }
 
-    let Some(storage) = wanted.up.storage_dir.as_deref().and_then(artifact::local_folder) else { return };
+    let Some(storage) = wanted.up.storage_dir.as_deref().and_then(artifact::local_folder) else {
+        return Ok(());
+    };
     let folder = Path::new(storage).join("savepoints").join(wanted.up.name.to_string());
-    if std::fs::read_dir(&folder).is_ok_and(|mut entries| entries.next().is_some()) {
-        controller.context.printer.talk(&format!(
-            "warning: the application starts without state, although {} has savepoints of that name; \
-             `--from` starts from one",
-            folder.display()
-        ));
+    if !std::fs::read_dir(&folder).is_ok_and(|mut entries| entries.next().is_some()) {
+        return Ok(());
     }
+
+    let found = format!("{} has savepoints of that name, and `--from` starts from one", folder.display());
+    if apply.dry_run {
+        controller.context.printer.talk(&format!("warning: {found}"));
+        return Ok(());
+    }
+    controller.context.confirm(&format!("{found}. Start `{}` without state?", controller.name))
 }
 
 /// Whether the key `suspended` asks for another phase.

@@ -16,6 +16,7 @@ use slotkeeper_api::ids::{QueueName, RequirementName};
 use slotkeeper_api::jobs::PutJob;
 use slotkeeper_api::requirements::{Declaration, Migrate, RequirementSpec};
 use slotkeeper_api::units::{CpuCores, DurationText, MemorySize};
+use slotkeeper_base::terminal::printable;
 use slotkeeper_client::client::{Client, ClientError};
 
 use super::cluster::{Cluster, ClusterName, failed_start, running_job, unless};
@@ -26,7 +27,7 @@ use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 
 /// `ApplicationState.REVISION` of the plug-in that knows all keys of the file.
-pub(super) const REVISION: u32 = 4;
+pub(super) const REVISION: u32 = 5;
 
 const REQUEST: &str = "request";
 const INBOX_LEASE: Duration = Duration::from_secs(60);
@@ -47,7 +48,7 @@ const OWN_OPTIONS: [&str; 7] = [
     "containerized.master.env.HADOOP_USER_NAME",
 ];
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Request {
     pub(super) id: u64,
@@ -66,11 +67,20 @@ pub(super) struct Request {
     pub(super) suspended: bool,
     /// Refuses the version if it would stop a batch job, which may start after the command has looked.
     pub(super) spares_batch: bool,
+    /// Whether the user has agreed in advance to what the controller would ask.
+    pub(super) is_confirmed: bool,
     /// The version that a rollback returns to, or 0.
     pub(super) returns_to: u32,
     /// What `flink up` has started, and its Flink cluster id.
     pub(super) adopted: Option<Specification>,
     pub(super) adopted_id: Option<String>,
+}
+
+/// The part of `ApplicationState.java` that says whether a request only lacks the user's consent.
+#[derive(Deserialize)]
+struct Answer {
+    answered: u64,
+    question: Option<String>,
 }
 
 /// An application at one moment, which need not exist yet.
@@ -127,6 +137,7 @@ impl<'a> Controller<'a> {
         let taken = self.cluster.as_ref().and_then(Cluster::application).map_or(0, |known| known.request);
         let (newest, version) = self.newest.as_ref().map_or((0, 0), |(old, version)| (old.id, *version));
         request.id = newest.max(taken) + 1;
+        request.is_confirmed |= self.context.is_confirmed();
         // The servers refuse a wrong queue or priority here, before there is a request.
         self.put_job_and_key(request.specification.as_ref().unwrap_or(site)).await?;
         if request.specification.is_some() {
@@ -141,6 +152,22 @@ impl<'a> Controller<'a> {
         }
         self.declare(site).await?;
         Ok(request.id)
+    }
+
+    /// If the controller has refused request `id` with a question, asks it, and repeats the request.
+    pub(super) async fn repeat_with_consent(&self, id: u64) -> Result<Option<u64>, Failure> {
+        let answer = self.record::<Answer>(&self.name.controller(), "state").await?;
+        let Some((Answer { answered, question: Some(question) }, _)) = answer else { return Ok(None) };
+        if answered != id {
+            return Ok(None);
+        }
+        self.context.confirm(&printable(&question))?;
+
+        // Another command may have replaced the request while the user was reading.
+        let current = Self::read(self.context, self.name).await?;
+        let refused = current.newest.as_ref().map(|(request, _)| request).filter(|request| request.id == id);
+        let Some(request @ Request { specification: Some(site), .. }) = refused else { return Ok(None) };
+        current.submit(Request { is_confirmed: true, ..request.clone() }, site).await.map(Some)
     }
 
     /// A controller outlives an upgrade of its agent, and would drop the keys that it does not know.

@@ -178,10 +178,10 @@ pub(super) async fn rollback(verb: &Rollback, context: &Context) -> Result<(), F
     let stateless = [&running, &target].iter().all(|version| version.policy.upgrade == Upgrade::Stateless);
     match earlier.and_then(|version| version.rollback_from.as_ref()) {
         _ if stateless || verb.from.is_some() => {}
-        Some(path) => context.printer.talk(&format!(
-            "warning: version {number} returns to {}, and repeats any output since then",
+        Some(path) => context.confirm(&format!(
+            "Version {number} returns to {}, and repeats any output since then. Go on?",
             printable(path)
-        )),
+        ))?,
         None => warn_if_finished(&controller),
     }
     let stops_job = target.jobmanagers != running.jobmanagers || verb.from.is_some();

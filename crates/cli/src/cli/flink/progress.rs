@@ -28,6 +28,9 @@ const WITHOUT_HANDOVER: &str = "the controller's agent has the plug-in of 0.5.0,
 const WITHOUT_BATCH_RULES: &str = "the controller's agent has the plug-in of 0.6.0, which runs all INSERTs of an \
     SQL file as one job, restarts a failed batch application, and stops a job for a version that cannot \
     restore; upgrade the agents, and repeat `flink install`";
+const WITHOUT_QUESTIONS: &str = "the controller's agent has the plug-in of 0.7.0, which gives a changed SQL \
+    query the earlier state without asking, and can lose Kafka output in an outage of the servers; upgrade the \
+    agents, and repeat `flink install`";
 
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(super) struct Wait {
@@ -104,7 +107,9 @@ impl Wait {
         }
 
         let mut seen = Seen::before_waiting(controller).await;
-        let cluster = self.until(controller, async || step(controller, id, &mut seen).await).await?;
+        let mut awaited = Awaited::Submitted(id);
+        let cluster =
+            self.until(controller, async || step(controller, &mut awaited, &mut seen).await).await?;
         check_answer(&cluster)?;
         Ok(cluster)
     }
@@ -113,19 +118,16 @@ impl Wait {
     pub(super) async fn for_result(
         self,
         controller: &Controller<'_>,
-        awaited: Awaited,
+        mut awaited: Awaited,
     ) -> Result<Cluster, Failure> {
-        let (id, mut is_checked) = match awaited {
-            Awaited::Submitted(id) => (id, false),
-            Awaited::Answered(id) => (id, true),
-        };
+        let mut is_checked = matches!(awaited, Awaited::Answered(_));
         if !is_checked {
             controller.context.printer.talk(ACCEPTED);
         }
 
         let mut seen = Seen::before_waiting(controller).await;
         self.until(controller, async || {
-            let cluster = match step(controller, id, &mut seen).await? {
+            let cluster = match step(controller, &mut awaited, &mut seen).await? {
                 Step::Done(cluster) => cluster,
                 pending @ Step::Pending(_) => return Ok(pending),
             };
@@ -190,7 +192,12 @@ fn check_answer(cluster: &Cluster) -> Result<(), Failure> {
     Err(failure.with_hint(logs_hint(name)))
 }
 
-async fn step(controller: &Controller<'_>, id: u64, seen: &mut Seen) -> Result<Step<Cluster>, Failure> {
+async fn step(
+    controller: &Controller<'_>,
+    awaited: &mut Awaited,
+    seen: &mut Seen,
+) -> Result<Step<Cluster>, Failure> {
+    let (Awaited::Submitted(id) | Awaited::Answered(id)) = *awaited;
     let (client, name) = (&controller.context.client, controller.name);
     let cluster = Cluster::existing(controller.context, name).await?;
     let Some(application) = cluster.application().filter(|known| known.request >= id) else {
@@ -220,19 +227,15 @@ async fn step(controller: &Controller<'_>, id: u64, seen: &mut Seen) -> Result<S
     if application.request > id {
         return Err(Failure::new(Exit::Refused, format!("a later change of `{name}` has replaced this one")));
     }
-    let warnings = application.warning.iter().chain(&application.problem).flat_map(|all| all.lines());
-    let outdated = match application.revision {
-        0 => OUTDATED,
-        1 => WITHOUT_COMMIT_CHECK,
-        2 => WITHOUT_HANDOVER,
-        _ => WITHOUT_BATCH_RULES,
-    };
-    for warning in warnings.chain((application.revision < REVISION).then_some(outdated)) {
-        if seen.warnings.insert(warning.to_owned()) {
-            controller.context.printer.talk(&format!("warning: {}", printable(warning)));
-        }
-    }
+    print_new_warnings(controller, application, seen);
     if application.answered == id {
+        if matches!(awaited, Awaited::Submitted(_))
+            && application.error.is_some()
+            && let Some(repeated) = controller.repeat_with_consent(id).await?
+        {
+            *awaited = Awaited::Submitted(repeated);
+            return Ok(Step::Pending("waiting for the application's controller".to_owned()));
+        }
         return Ok(Step::Done(cluster));
     }
     let verb = if application.error.is_some() { "rolling back to" } else { "starting" };
@@ -249,6 +252,22 @@ async fn step(controller: &Controller<'_>, id: u64, seen: &mut Seen) -> Result<S
         _ => format!("{verb} version {}", application.version),
     };
     Ok(Step::Pending(text + &cluster::lack_of_room(client, &name.jobmanagers_job()).await?))
+}
+
+fn print_new_warnings(controller: &Controller<'_>, application: &FlinkApplication, seen: &mut Seen) {
+    let warnings = application.warning.iter().chain(&application.problem).flat_map(|all| all.lines());
+    let outdated = match application.revision {
+        0 => OUTDATED,
+        1 => WITHOUT_COMMIT_CHECK,
+        2 => WITHOUT_HANDOVER,
+        3 => WITHOUT_BATCH_RULES,
+        _ => WITHOUT_QUESTIONS,
+    };
+    for warning in warnings.chain((application.revision < REVISION).then_some(outdated)) {
+        if seen.warnings.insert(warning.to_owned()) {
+            controller.context.printer.talk(&format!("warning: {}", printable(warning)));
+        }
+    }
 }
 
 fn takes_savepoint(application: &FlinkApplication) -> bool {

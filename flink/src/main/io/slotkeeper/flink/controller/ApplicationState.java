@@ -21,7 +21,7 @@ public final class ApplicationState {
      * Rises when a controller learns keys of the file. {@code cli/flink/controller.rs} has the same
      * number.
      */
-    static final int REVISION = 4;
+    static final int REVISION = 5;
     /** The first revision whose applications divide an SQL file into jobs. */
     static final int DIVIDES_SQL = 4;
 
@@ -63,6 +63,8 @@ public final class ApplicationState {
         boolean lacksState;
         /** Whether it is refused if it would stop a batch job. */
         boolean sparesBatch;
+        /** Whether the user has agreed in advance to any {@link ApplicationState#question}. */
+        boolean isConfirmed;
         /** The savepoint or checkpoint that it starts from. */
         String from;
         /** Without checkpoints no sink commits, so a rollback repeats no output. */
@@ -146,6 +148,8 @@ public final class ApplicationState {
     long answered;
     /** Why that request or the application has failed. */
     String error;
+    /** What the command line asks before it repeats a request that only lacks the user's consent, or null. */
+    String question;
     /** One line for each. */
     String warning;
     /** What the controller cannot do at present, one line for each; or null. */

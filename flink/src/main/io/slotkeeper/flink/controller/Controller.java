@@ -51,6 +51,8 @@ final class Controller {
         boolean suspended;
         /** Refuses the version if it would stop a batch job. */
         boolean sparesBatch;
+        /** Whether the user has agreed in advance to what the controller would ask. */
+        boolean isConfirmed;
         /** The version that a rollback returns to, or 0. */
         int returnsTo;
         /** The application that {@code flink up} has started. */
@@ -151,6 +153,7 @@ final class Controller {
     private void accept(Request request) throws IOException {
         state.request = request.id;
         state.error = null;
+        state.question = null;
         state.warning = null;
         state.firstFailure = null;
         state.failures = 0;
@@ -175,6 +178,7 @@ final class Controller {
             choice.inherit(next);
         }
         next.sparesBatch = request.sparesBatch;
+        next.isConfirmed = request.isConfirmed;
         next.dropsUnknownState = request.returnsTo != 0 && choice.hasOnlyAddedState(request.returnsTo);
 
         boolean keepsRun = next.from == null && !request.fresh && !request.restart;

@@ -53,6 +53,10 @@ final class Rollout {
         state.next = next;
         try {
             RunView view = runCheck.check(next);
+            if (state.hasFinishedJob && next.version != state.stableVersion) {
+                runCheck.requireConsent(next, "the application starts from its beginning, "
+                        + "and repeats the jobs that had finished before it failed");
+            }
             next.isStrict = !runCheck.hasBeenStable(view.specification);
             next.spareTaskManagers = state.run == null ? 0 : taskManagersFor(view, deployment.view(state.run));
             next.lacksState = state.run != null && choice.lacksState(view);
@@ -245,9 +249,6 @@ final class Rollout {
         run.holdsCheckpoints = state.stableVersion != 0 && state.stableVersion != run.version && !mayCommitAtOnce(next);
         if (run.version != state.stableVersion) {
             state.entry(run.version).from = run.from;
-        }
-        if (state.hasFinishedJob && run.version != state.stableVersion) {
-            state.warn("the application starts from its beginning, and repeats the jobs that had finished before it failed");
         }
         state.hasFinishedJob = false;
         state.run = run;

@@ -20,6 +20,7 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
 import java.util.Objects;
+import java.util.Optional;
 import org.apache.flink.configuration.CheckpointingOptions;
 import org.apache.flink.configuration.HighAvailabilityOptions;
 import org.apache.flink.runtime.clusterframework.TaskExecutorProcessUtils;
@@ -60,7 +61,8 @@ final class RunCheck {
                 throw new FileNotFoundException(next.from + " is no savepoint or checkpoint");
             }
             checkSql(view);
-            if (next.version != state.givenVersion) {
+            // A version that is resumed or restarted has been compared at its first request.
+            if (next.version != state.givenVersion && next.version != state.version) {
                 compareSql(view);
             }
             return view;
@@ -145,7 +147,7 @@ final class RunCheck {
     private void compareSql(RunView next) throws ApiException, Refusal {
         int writer = state.stableVersion == 0 ? state.version : state.stableVersion;
         String file = next.configuration.get(Options.APPLICATION_SQL);
-        if (file == null || writer == 0 || deployment.newestState().isEmpty()) {
+        if (file == null || writer == 0 || deployment.newestState().isEmpty() && !isStreaming()) {
             return;
         }
         RunView earlier = new RunView(next.stored, deployment.specification(writer));
@@ -153,12 +155,35 @@ final class RunCheck {
         if (oldFile == null || oldFile.equals(file)) {
             return;
         }
+
+        Optional<String> risk;
         try {
-            SqlChange.compare(sqlOf(earlier), sqlOf(next)).ifPresent(state::warn);
+            risk = SqlChange.compare(sqlOf(earlier), sqlOf(next));
         } catch (IOException error) {
-            state.warn("the SQL files cannot be compared, so a query that has moved may get the state of "
+            risk = Optional.of("the SQL files cannot be compared, so a query that has moved may get the state of "
                     + "another: " + JobReport.rootCause(error.toString()));
         }
+        if (risk.isPresent()) {
+            requireConsent(next.stored, risk.get());
+        }
+    }
+
+    /** A job without a checkpoint so far takes one when it is replaced. */
+    private boolean isStreaming() throws ApiException {
+        if (state.run == null) {
+            return false;
+        }
+        RunView running = deployment.view(state.run);
+        return running.job().has("running_since") && !running.isBatch();
+    }
+
+    /** Refuses a run that can give wrong results, unless the user has agreed. */
+    void requireConsent(Run next, String risk) throws Refusal {
+        if (!next.isConfirmed) {
+            state.question = risk + ". Go on?";
+            throw new Refusal(risk + ". To go on, repeat the command with `--yes`");
+        }
+        state.warn(risk);
     }
 
     boolean hasBeenStable(Specification wanted) throws ApiException {

@@ -16,10 +16,11 @@ import java.util.stream.Collectors;
  * its place before, and Flink notices that only if their shapes differ.
  */
 public final class SqlChange {
-    private static final List<String> CLAUSES_WITHOUT_STATE = List.of("where", "having");
-    private static final List<String> OTHER_CLAUSES = List.of("select", "from", "group", "order", "window");
+    /** The words with which a query may remember rows: also a call, which may aggregate, or a view. */
+    private static final String STATEFUL_WORD = "(?s)\\(|group|join|distinct|order|limit|union|intersect|except|[^']*#.*";
+    private static final String STATEMENT_START = "(?s)(execute )?(statement set begin )?";
 
-    /** One INSERT. Its words follow the target. */
+    /** One INSERT or CREATE TABLE AS. Its words follow the target. */
     private static final class Query {
         int line;
         String target;
@@ -28,7 +29,7 @@ public final class SqlChange {
 
     private SqlChange() {}
 
-    /** Returns a warning if a query may misread its own state, and throws if one would get another's. */
+    /** Returns the risk if a query may misread its own state, and throws if one would get another's. */
     public static Optional<String> compare(String oldFile, String newFile) throws Refusal {
         List<Query> before = queriesOf(oldFile);
         List<Query> after = queriesOf(newFile);
@@ -71,17 +72,14 @@ public final class SqlChange {
                         || other.target.equals(query.target) && !counterpart.target.equals(query.target));
     }
 
-    /** The words without the constants of filters, which leave the meaning of the state as it is. */
+    /** The words that give the state its meaning. A filter is among them only if the query remembers rows. */
     private static List<String> shapeOf(Query query) {
-        List<String> shape = new ArrayList<>();
-        boolean isFilter = false;
-        for (String word : query.words) {
-            isFilter = CLAUSES_WITHOUT_STATE.contains(word) || isFilter && !OTHER_CLAUSES.contains(word);
-            if (!isFilter || !word.matches("(?s)'.*|\\d+|[<>=!.-]")) {
-                shape.add(word);
-            }
+        List<String> words = query.words;
+        int from = words.indexOf("from");
+        if (from < 0 || words.lastIndexOf(",") > from || words.stream().anyMatch(word -> word.matches(STATEFUL_WORD))) {
+            return words;
         }
-        return shape;
+        return words.contains("where") ? words.subList(0, words.indexOf("where")) : words;
     }
 
     private static List<Query> queriesOf(String file) {
@@ -107,19 +105,28 @@ public final class SqlChange {
         return queries;
     }
 
-    /** Notes a view, or returns the query of a statement that starts one. */
+    /** Notes a view or computed columns, and returns the query of a statement that starts one. */
     private static Optional<Query> read(List<String> words, int line, Map<String, List<String>> views) {
-        String start = String.join(" ", words.subList(0, Math.min(words.size(), 8))) + " ";
-        int as = words.indexOf("as");
-        if (start.matches("(?s)create (temporary )?view .*") && as > 0) {
-            int name = words.indexOf("view") + (start.contains(" if not exists ") ? 4 : 1);
+        String start = String.join(" ", words.subList(0, Math.min(words.size(), 12))) + " ";
+        int as = find("as", words, 0);
+        int toName = start.contains(" if not exists ") ? 4 : 1;
+        if (start.matches("(?s)create (temporary )?view .*") && as < words.size()) {
+            int name = words.indexOf("view") + toName;
             views.put(words.get(Math.min(name, as)), expand(words.subList(as + 1, words.size()), views));
             return Optional.empty();
         }
-        if (!start.matches("(?s)(execute )?(statement set begin )?insert .*")) {
+
+        boolean isInsert = start.matches(STATEMENT_START + "insert .*");
+        boolean definesTable = start.matches(STATEMENT_START + SqlScript.DEFINES_TABLE + " .*");
+        if (definesTable) {
+            noteComputedColumns(words, views);
+        }
+        if (!isInsert && !(definesTable && as < words.size())) {
             return Optional.empty();
         }
-        int first = Math.min(words.indexOf("insert") + 2, words.size());
+
+        int name = isInsert ? words.indexOf("insert") + 2 : words.indexOf("table") + toName;
+        int first = Math.min(name, words.size());
         int end = Math.min(first + 1, words.size());
         while (end + 1 < words.size() && words.get(end).equals(".")) {
             end += 2;
@@ -127,8 +134,36 @@ public final class SqlChange {
         Query query = new Query();
         query.line = line;
         query.target = String.join("", words.subList(first, end));
-        query.words = expand(words.subList(end, words.size()), views);
+        query.words = expand(words.subList(isInsert ? end : as + 1, words.size()), views);
         return Optional.of(query);
+    }
+
+    /** A computed column is a part of each query that names it, as a view is. Tables may share such a name. */
+    private static void noteComputedColumns(List<String> words, Map<String, List<String>> views) {
+        for (int comma = words.indexOf("("); comma > 0 && comma < words.size() && !words.get(comma).equals(")"); ) {
+            int end = find(",", words, comma + 1);
+            List<String> column = words.subList(comma + 1, end);
+            if (column.indexOf("as") == 1) {
+                views.computeIfAbsent(column.get(0), name -> new ArrayList<>()).addAll(column);
+            }
+            comma = end;
+        }
+    }
+
+    /** The next place of a word outside further brackets, or else the end of the present brackets or of the words. */
+    private static int find(String wanted, List<String> words, int from) {
+        int depth = 0;
+        for (int place = from; place < words.size(); place++) {
+            String word = words.get(place);
+            if (depth == 0 && (word.equals(wanted) || word.equals(")"))) {
+                return place;
+            } else if (word.equals("(")) {
+                depth++;
+            } else if (word.equals(")")) {
+                depth--;
+            }
+        }
+        return words.size();
     }
 
     /** A view stands for a hash of its words, so that views of views stay short. */

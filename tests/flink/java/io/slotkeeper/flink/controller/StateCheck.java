@@ -52,22 +52,34 @@ public final class StateCheck {
     private static void sqlEditsThatMayMisreadStateAreNamed() {
         for (String edited : List.of(
                 BUSY + QUIET, "-- a; b\n" + BUSY.toLowerCase().replace(" k,", "\n`k`,") + QUIET,
-                BUSY.replace("> 1", "<= 25") + QUIET, "BEGIN STATEMENT SET;" + BUSY + QUIET + "END;")) {
+                "BEGIN STATEMENT SET;" + BUSY + QUIET + "END;")) {
             expect("accepted", verdict(BUSY + QUIET, edited));
         }
         for (String edited : List.of(
-                BUSY.replace("COUNT(*)", "SUM(k)") + QUIET, BUSY + OTHER, BUSY + QUIET + OTHER, BUSY)) {
-            expect("warned", verdict(BUSY + QUIET, edited));
+                BUSY.replace("COUNT(*)", "SUM(k)") + QUIET, BUSY.replace("> 1", "<= 25") + QUIET,
+                BUSY + OTHER, BUSY + QUIET + OTHER, BUSY)) {
+            expect("asked", verdict(BUSY + QUIET, edited));
         }
         String twin = BUSY.replace("busy_total", "copy");
-        expect("accepted", verdict(BUSY + twin, BUSY + twin.replace("> 1", "> 2")));
+        expect("asked", verdict(BUSY + twin, BUSY + twin.replace("> 1", "> 2")));
+        String filter = "INSERT INTO large SELECT k, v FROM busy WHERE k > 1;";
+        expect("accepted", verdict(BUSY + filter, BUSY + filter.replace("> 1", "<= 25 AND v = '#'")));
+        String pairs = filter.replace("FROM busy", "FROM busy, quiet");
+        expect("asked", verdict(pairs, pairs.replace("> 1", "> 2")));
         String view = "CREATE TEMPORARY VIEW busy AS SELECT k FROM clicks;";
-        expect("warned", verdict(view + BUSY, view.replace("clicks", "orders") + BUSY));
+        expect("asked", verdict(view + BUSY, view.replace("clicks", "orders") + BUSY));
+
+        String created = BUSY.replace("INSERT INTO busy_total", "CREATE TABLE made (c AS k + 1) WITH ('a' = 'b') AS");
+        expect("asked", verdict(created, created.replace("COUNT(*)", "SUM(k)")));
+        expect("accepted", verdict(created, created.replace("'b'", "'c'")));
+        String table = "CREATE TABLE busy (n DECIMAL(4, 2), k AS CAST(n AS INT) + 1, v INT) WITH ('a' = 'b');" + BUSY;
+        expect("asked", verdict(table, table.replace("+ 1", "+ 2")));
+        expect("accepted", verdict(table, table.replace("v INT", "v INT, w AS n")));
     }
 
     private static String verdict(String before, String after) {
         try {
-            return SqlChange.compare(before, after).isPresent() ? "warned" : "accepted";
+            return SqlChange.compare(before, after).isPresent() ? "asked" : "accepted";
         } catch (Refusal refusal) {
             return "refused";
         }
