@@ -6,7 +6,7 @@ use slotkeeper_testkit::process::{Running, slotkeeper};
 use super::dev_failover::expect;
 
 #[test]
-fn a_label_keeps_its_comma_and_an_empty_amount_gets_a_warning() {
+fn a_label_keeps_its_comma_and_an_empty_amount_is_refused() {
     let ((dev, ready), folder) = (start(&["--task-managers", "0"]), tempfile::tempdir().unwrap());
     let (servers, file) = (servers(&ready), format!("{}/file", folder.path().display()));
     std::fs::write(&file, "labels = { os = 'a,b=c', zone = 'x' }").unwrap();
@@ -17,7 +17,7 @@ fn a_label_keeps_its_comma_and_an_empty_amount_gets_a_warning() {
         assert_eq!(labels, serde_json::json!({"os": "a,b=c", "zone": "x"}));
     }
     std::fs::write(&file, "queues:\n  a:\n    maximum:\n      cpu_cores:\n").unwrap();
-    expect(&servers, &format!("queues apply {file}"), 0, "`queues.a.maximum.cpu_cores` has no value");
+    expect(&servers, &format!("queues apply {file}"), 2, "`queues.a.maximum.cpu_cores` has no value");
     end(dev);
 }
 

@@ -5,6 +5,7 @@ use slotkeeper_api::moment::Moment;
 use slotkeeper_api::past_use::PastUseRow;
 
 use crate::cli::context::Context;
+use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::Table;
 
@@ -50,7 +51,8 @@ pub(crate) async fn run(verb: &Usage, context: &Context) -> Result<(), Failure> 
         context.printer.talk(&format!("from {} to {}", usage.since, usage.until));
     }
     if !usage.is_complete {
-        context.printer.talk("warning: the cluster has dropped the oldest of these days");
+        let problem = "these figures are too low, because the cluster has dropped the oldest of these days";
+        return Err(Failure::new(Exit::Refused, problem).with_hint("give a later `--since`"));
     }
     Ok(())
 }

@@ -8,7 +8,7 @@ use slotkeeper_api::ids::{QueueName, Revision};
 use slotkeeper_api::queues::{ChangeQueues, QueueSpec};
 
 use super::fields::{Difference, differences};
-use super::file::{QueueFile, warn_of_empty_amounts};
+use super::file::{QueueFile, refuse_empty_amounts};
 use super::warn_of_unknown_resources;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
@@ -49,7 +49,7 @@ struct QueueChange {
 
 pub(super) async fn run(apply: &Apply, context: &Context) -> Result<(), Failure> {
     let (QueueFile(mut request), source) = document::read_with_source(&apply.file)?;
-    warn_of_empty_amounts("", &source.value(), context.printer);
+    refuse_empty_amounts("", &source.value())?;
     let failed = |error| source.failure(error, Failure::from);
     let queues = context.client.all_queue_views().await?;
     let before: BTreeMap<_, _> = queues.iter().map(|queue| (queue.name.clone(), queue.spec())).collect();

@@ -11,7 +11,7 @@ use slotkeeper_api::ids::QueueName;
 use slotkeeper_api::queues::{ChangeQueues, QueueSpec};
 use slotkeeper_base::erased;
 
-use crate::cli::output::printer::Printer;
+use crate::cli::failure::Failure;
 use crate::cli::values::document::{Printed, PutBack};
 
 /// The members of a queue that hold amounts.
@@ -42,22 +42,24 @@ impl PutBack for WrittenQueue {
     const AMOUNTS: &[&str] = AMOUNTS;
 }
 
-/// Warns of each amount without a value, such as `cpu_cores:` under `maximum`. `path` leads to `value`.
-pub(crate) fn warn_of_empty_amounts(path: &str, value: &Value, printer: Printer) {
+/// An amount without a value, such as `cpu_cores:` under `maximum`, would lift the limit. `path` leads to
+/// `value`.
+pub(super) fn refuse_empty_amounts(path: &str, value: &Value) -> Result<(), Failure> {
     for queue in value.as_array().into_iter().flatten() {
-        warn_of_empty_amounts(&format!("{}.", queue["name"].as_str().unwrap_or_default()), queue, printer);
+        refuse_empty_amounts(&format!("{}.", queue["name"].as_str().unwrap_or_default()), queue)?;
     }
     for (key, member) in value.as_object().into_iter().flatten() {
         if !AMOUNTS.contains(&key.as_str()) {
-            warn_of_empty_amounts(&format!("{path}{key}."), member, printer);
+            refuse_empty_amounts(&format!("{path}{key}."), member)?;
             continue;
         }
-        for (name, _) in member.as_object().into_iter().flatten().filter(|(_, amount)| amount.is_null()) {
-            printer.talk(&format!(
-                "warning: `{path}{key}.{name}` has no value, so it sets no limit or guarantee"
-            ));
+        if let Some((name, _)) = member.as_object().into_iter().flatten().find(|(_, amount)| amount.is_null())
+        {
+            return Err(Failure::usage(format!("`{path}{key}.{name}` has no value"))
+                .with_hint("give an amount, or leave the key out"));
         }
     }
+    Ok(())
 }
 
 impl<'de> Deserialize<'de> for QueueFile {

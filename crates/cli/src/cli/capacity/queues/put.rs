@@ -43,7 +43,7 @@ pub(super) async fn run(put: &Put, context: &Context) -> Result<(), Failure> {
         Some(file) => document::read_with_source(file)?,
         None => (Printed(put.fields.spec()), Source::default()),
     };
-    super::file::warn_of_empty_amounts("", &source.value(), context.printer);
+    super::file::refuse_empty_amounts("", &source.value())?;
     let before = match context.client.queue_view(&put.name).await {
         Ok(queue) => Some(queue),
         Err(ClientError::Refused(problem)) if problem.status == 404 => None,
