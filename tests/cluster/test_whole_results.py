@@ -107,7 +107,8 @@ def test_run_forwards_its_input_through_a_new_leader_and_a_new_agent(team):
     run = team.start("run", "--", "sh", "-c", "echo started; sha256sum", stdin=subprocess.PIPE)
     assert run.stdout.readline() == b"started\n"
 
-    for part, fault in zip(parts[:2], [lambda: replace_leader(team.fleet), lambda: team.fleet.restart_agent("worker")], strict=True):
+    faults = [lambda: replace_leader(team.fleet), lambda: team.fleet.restart_agent("worker")]
+    for part, fault in zip(parts[:2], faults, strict=True):
         writer = threading.Thread(target=lambda part=part: (run.stdin.write(part), run.stdin.flush()))
         writer.start()
         fault()
@@ -178,9 +179,11 @@ def test_new_files_outlast_their_worker_and_only_the_owner_reads_them(sandbox):
 
 def test_new_files_never_wait_for_a_full_store_and_are_removed_first(sandbox):
     team = Team(sandbox, ["--store-size", "16MiB"])
-    for job, megabytes, options in [("too-large", 20, []), ("old", 5, []), ("new", 5, []), ("needed", 8, ["--require-result", "data"])]:
+    sizes = {"too-large": 20, "old": 5, "new": 5, "needed": 8}
+    for job, megabytes in sizes.items():
+        options = ["--require-result", "data"] if job == "needed" else []
         assert team.submit(job, f"head -c {megabytes}M /dev/urandom >data", *options)[0] == 0
         team.wait_until_stored(job)
 
     sandbox.stop("worker")
-    assert [team.fetched(f"{job}:data") == ["data"] for job in ("too-large", "old", "new", "needed")] == [False, False, True, True]
+    assert [job for job in sizes if team.fetched(f"{job}:data") == ["data"]] == ["new", "needed"]

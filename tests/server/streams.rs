@@ -68,7 +68,10 @@ fn exec_waits_for_a_task_that_may_start_and_names_input_that_it_does_not_pass_on
     site.refuses("sk exec held --timeout 1s -- true", "has no running process yet");
     assert_eq!(site.prints("sk jobs resume held >/dev/null && sk exec held -- echo in"), "in");
     let (status, printed, said) = site.shell("echo data >input; sk exec job -- cat <input");
-    assert!(status == Some(0) && printed.is_empty() && said.contains("only with `-i`"), "{said}");
+    assert!(status == Some(1) && printed.is_empty() && said.contains("pass it on with `-i`"), "{said}");
+    // The input is written only once the command has started.
+    let late = "mkfifo back; (read line <back; echo late) | sk exec job -- sh -c 'echo started; wc -l' >back";
+    site.refuses(late, "pass it on with `-i`");
 }
 
 #[test]
@@ -167,7 +170,10 @@ fn a_shell_has_a_slot_of_its_own_which_ends_with_it_or_when_it_is_idle() {
     let (mut idle, pid) =
         start(&site, &["shell", "--idle-timeout", "5s", "--", "sh", "-c", "echo $$; exec cat"]);
     let (status, text) = said(&mut idle);
-    assert!(status == Some(3) && text.contains("no input, output or computation for 5s"), "{status:?}: {text}");
+    assert!(
+        status == Some(3) && text.contains("no input, output or computation for 5s"),
+        "{status:?}: {text}"
+    );
     until("the shell has ended", || !is_alive(&pid));
     assert_eq!(site.ask(&["allocations", "list"]), serde_json::json!([]));
 }

@@ -162,7 +162,8 @@ def test_a_download_says_why_it_is_not_saved(page: Page, cluster: DevCluster, tm
     downloads = []
     page.on("download", lambda download: downloads.append(download))
     with shell_agent(cluster, tmp_path):
-        cluster.submit("job", "sh", ["truncate -s 1M changing; truncate -s 1025M huge"])
+        # With a declared result, only the worker has the other files.
+        cluster.submit("job", "sh", ["truncate -s 1M changing; truncate -s 1025M huge; touch done"], results=["done"])
         cluster.wait("job", timeout=PATIENCE_SECONDS)
         visit(page, cluster.servers[0], "files/job")
         row(page, "huge").get_by_role("button").click()

@@ -48,7 +48,7 @@ class Output(Jobs):
     ) -> Iterator[bytes]:
         """The output in pieces: up to now, or with `follow` up to the end of the process.
 
-        If a task's output has a gap, raises `Refused` after the last piece. With `tail`, and for a service, earlier gaps only warn.
+        A gap raises `Refused` after the last piece. One before the `tail`, or in a service's log, only warns.
 
         In place of a process it takes a batch, with a `task` if it has several, and reads `attempt` or else the newest.
         With `follow`, the call waits for a task that is still to start, or raises `Blocked` as `wait` does.

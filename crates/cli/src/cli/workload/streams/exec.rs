@@ -1,7 +1,7 @@
 //! `slotkeeper exec`: runs a command in a slot of a job, and exits with its status.
 
 use std::cell::Cell;
-use std::io;
+use std::io::{self, IsTerminal as _};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -24,6 +24,8 @@ use crate::cli::failure::Failure;
 
 pub(super) const TASK_HELP: &str =
     "Task or rank; outside a batch, the slot, counted from 0 [default: the only one that runs]";
+
+const UNWANTED_INPUT: &str = "standard input has arrived; pass it on with `-i`, or add `</dev/null`";
 
 /// Run a command in a running job, as its user and within its limits
 #[derive(Debug, clap::Args)]
@@ -61,15 +63,16 @@ pub(crate) async fn run(verb: &Exec, context: &Context) -> Result<ExitCode, Fail
         command: command.clone(),
         terminal: has_terminal.then(terminal::describe),
     };
-    let stream = open(job, &request, context).await?;
     let attachment = Attachment {
         passes_input: *passes_input || *has_terminal,
         has_terminal: *has_terminal,
         idle_timeout: None,
     };
     if !attachment.passes_input && terminal::has_unread_input() {
-        context.printer.talk("note: the command gets standard input only with `-i`");
+        return Err(Failure::new(Exit::Refused, UNWANTED_INPUT));
     }
+
+    let stream = open(job, &request, context).await?;
     attach(stream, attachment, context).await.map(ExitCode::from)
 }
 
@@ -145,6 +148,8 @@ async fn send_input(sender: &Sender, passes_input: bool, active_at: &Cell<Instan
             sender.send(Frame::Data(chunk?)).await;
             active_at.set(Instant::now());
         }
+    } else if !io::stdin().is_terminal() && matches!(terminal::read_stdin()?.recv().await, Some(Ok(_))) {
+        return Ok(StreamEnd::failed(UNWANTED_INPUT));
     }
     sender.control(Control::Eof);
     std::future::pending().await
