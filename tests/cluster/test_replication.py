@@ -7,6 +7,7 @@ import shutil
 import signal
 import subprocess
 
+import pytest
 from harness import Fleet, Security, Slotkeeper, free_addresses, wait_for
 from test_history import alarms, move_to_store, pack
 
@@ -295,7 +296,9 @@ def test_replication_is_in_a_backup_and_in_a_recovery(sandbox):
     (site.copy(1) / f"history/9999999999_other_{hashlib.sha256(large).hexdigest()}.jsonl.gz").write_bytes(large)
     site.fleet.output("transfer-leadership")
     site.wait_until_equal()
-    assert site.fleet.cli("backup", "--with-store", site.folder / "backup")["store_objects"] == len(objects(site.copy(0)))
+    assert site.fleet.cli("backup", site.folder / "backup")["store_objects"] == len(objects(site.copy(0)))
+    with pytest.raises(AssertionError, match="counts only with the replicated store"):
+        site.fleet.api("/v1/backup/confirm", "POST", {})
     site.fleet.kill_servers()
 
     site.check(site.start_alone("restore", site.folder / "backup"))

@@ -37,6 +37,7 @@ mod private_network;
 mod proof;
 mod read_only_disk;
 mod refused_threads;
+mod restore;
 mod secured_clock;
 mod slow_disk;
 mod small_disk;

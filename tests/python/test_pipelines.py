@@ -136,6 +136,9 @@ def test_a_scheduled_pipeline_is_changed_and_made_up(cluster, project):
     ]
     assert made_up(datetime(2025, 1, 2, tzinfo=UTC)) == ["script second marlin 2025-01-02T09:00:00+09:00\n"]
     assert [len(run["stages"]) for run in cluster.schedule(nightly)["runs"]] == [2, 2]
+    with pytest.raises(Refused, match="has succeeded"):
+        made_up(datetime(2025, 1, 2, tzinfo=UTC))
+    finished(cluster, cluster.run_schedule(nightly, at=datetime(2025, 1, 2, tzinfo=UTC), repeat=True))
 
     with pytest.raises(TypeError, match="needs an option"):
         cluster.set_schedule(nightly)

@@ -20,6 +20,7 @@ mod own_strategy;
 mod packing;
 mod pipelines;
 mod pools;
+mod restore;
 mod saving;
 mod schedules;
 mod sharing;

@@ -340,9 +340,6 @@ fn a_command_without_quotes_runs_and_doubtful_input_gets_a_warning() {
     assert!(said.contains("`job.sh` has Windows line ends"), "{said}");
     assert_fails(&site, "logs job", 1, "may not have started yet");
     assert_fails(&site, "submit small --launcher other --profile heap=8000", 0, "is 8000 bytes");
-    printed(cli(&site, "backup backup"));
-    let restore = "restore backup --data-dir new --api-addr 127.0.0.1:1 --peer-addr 127.0.0.1:2";
-    assert_fails(&site, restore, 0, "before the agents return: job, small");
     let _agent = site.agent(&[]);
     assert_eq!(printed(cli(&site, "logs job --follow")), "a  b\n");
 }

@@ -144,7 +144,7 @@ fn a_secret_reaches_the_task_and_no_answer_or_uploaded_folder() {
 
     site.prints("cd p; sk schedules set n --dir .; echo 'second-word($x)' >../other; sk schedules set n --env-file DB=../other");
     assert_eq!(site.prints(output_of_a_run), "0\nrun.sh second-word($x)");
-    let answers = site.prints("sk backup b >/dev/null; sk -o json schedules get n; sk -o json jobs get n-2; grep -ac word b || true");
+    let answers = site.prints("sk backup --without-store b >/dev/null; sk -o json schedules get n; sk -o json jobs get n-2; grep -ac word b || true");
     assert!(!answers.contains("-word") && answers.ends_with("\n0"), "{answers}");
 }
 
@@ -229,7 +229,25 @@ fn a_replaced_schedule_does_not_upload_its_earlier_secret() {
 
     let files = site.prints("run=$(sk schedules run n --at 2025-01-01); sk wait job $run; sk logs $run");
     assert!(files.contains("data") && !files.contains("db"), "{files}");
-    assert!(site.prints("sk schedules run n --at 2025-01-01 2>&1").contains("repeats 2025-01-01"));
+}
+
+#[test]
+fn a_date_that_has_succeeded_runs_again_only_after_a_confirmation() {
+    let site = site(&[]);
+    let _agent = site.commands_agent("w");
+    let gate = site.path("gate").display().to_string();
+    site.prints(&format!("sk submit n --every @yearly -- test -e {gate}"));
+    let run = "run=$(sk schedules run n --at 2025-01-01); sk wait job $run";
+
+    site.refuses(run, "failed");
+    site.prints(&format!("touch gate; {run}"));
+    site.refuses(run, "has succeeded. Run it again?");
+    assert_eq!(site.ask(&["schedules", "get", "n"])["run_count"], 2);
+    site.prints("sk wait job $(sk schedules run n --at 2025-01-01 --yes)");
+
+    // The deletion of a run's job does not make its date new.
+    site.prints("run=$(sk schedules run n --at 2024-01-01); sk wait job $run; sk jobs delete $run --yes");
+    site.refuses("sk schedules run n --at 2024-01-01", "succeeded");
 }
 
 #[test]

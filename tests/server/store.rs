@@ -242,12 +242,9 @@ fn servers_mend_their_copies_and_a_backup_has_the_store() {
     until("the copies are mended", || site.shell(comparison).0 == Some(0));
     until("the leader knows it", || site.prints("sk store status").matches("complete").count() == 3);
 
-    assert!(site.shell("sk backup plain").2.contains("leaves out the store"));
+    assert!(site.shell("sk backup --without-store plain").2.contains("leaves out the store"));
     let restore = "sk restore --data-dir restored --api-addr 127.0.0.1:1 --peer-addr 127.0.0.1:2";
-    site.refuses(
-        &format!("sk backup --with-store whole; head -c -2048 whole >cut; {restore} cut"),
-        "cut off",
-    );
+    site.refuses(&format!("sk backup whole; head -c -2048 whole >cut; {restore} cut"), "cut off");
     site.prints(&format!("{restore} whole; diff -r lost/jobs restored/store/jobs"));
 }
 

@@ -10,7 +10,7 @@ use std::path::Path;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
-use slotkeeper_testkit::process::Running;
+use slotkeeper_testkit::process::{Running, slotkeeper};
 use slotkeeper_testkit::wait::{DEADLINE, until};
 
 use super::waiting::{free_addresses, get};
@@ -245,6 +245,27 @@ fn the_directories_of_level_6_open_whole_and_go_on() {
 fn the_directories_of_level_7_open_whole_and_go_on() {
     opens_whole_and_goes_on("0.7.0-killed");
     opens_whole_and_goes_on("0.7.0-stopped");
+}
+
+#[test]
+fn a_backup_of_each_level_with_batches_is_restored_with_its_work_on_hold() {
+    for release in ["0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"] {
+        let server = Stored::open(&format!("{release}-stopped"));
+        let succeed = |line: &str| {
+            let output = slotkeeper(&line.split(' ').collect::<Vec<_>>())
+                .current_dir(&server.folder)
+                .output()
+                .unwrap();
+            assert!(output.status.success(), "{release}: {line}: {output:?}");
+            String::from_utf8(output.stderr).unwrap()
+        };
+
+        succeed(&format!("--servers {} backup backup", server.api));
+        let said = succeed("restore backup --data-dir new --api-addr a:1 --peer-addr a:2");
+        assert!(said.contains("is on hold") && !said.contains("batches: 0"), "{release}: {said}");
+        // This also checks the invariants.
+        succeed("inspect new");
+    }
 }
 
 #[test]

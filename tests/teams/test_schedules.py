@@ -239,8 +239,10 @@ def test_a_backup_restores_schedules_with_their_folders_waiting_messages_and_lim
     sandbox.stop("worker")
     team.alice.output("submit", "tick", *EVERY, "--launcher", "command", *project.options)
     paused, limits = team.schedule("paused"), team.fleet.api("/v1/queues/research")["effective_limits"]
-    team.fleet.output("backup", "--with-store", team.folder / "backup")
+    team.fleet.output("backup", team.folder / "backup")
     team.restore(team.folder / "backup")
+    assert "restored from a backup" in team.schedule("tick")["paused"]
+    assert team.fleet.cli("resume-restored")["schedules"] == ["tick"]
     assert (team.schedule("paused"), team.fleet.api("/v1/queues/research")["effective_limits"]) == (paused, limits)
 
     is_up.touch()

@@ -85,7 +85,7 @@ def test_a_password_is_only_in_its_file_and_in_the_stores_chunk(sandbox):
     with pytest.raises(AssertionError, match="no such secret for `DB`"):
         team.bob.api("/v1/jobs", "POST", {"job_id": "his", "batch": batch})
 
-    fleet.output("backup", team.folder / "backup")
+    fleet.output("backup", "--without-store", team.folder / "backup")
     assert f"{run}-report" in (team.folder / "messages").read_text()
     assert any("/v1/store/secrets" in log.read_text() for log in team.folder.glob("server-*/audit.log"))
     assert_plain_variable_is_in(["backup", "server-*/journal", "worker/*/ended", "copies/*/*"], plain, team)

@@ -104,6 +104,7 @@ class Signalled(TypedDict):
 class OptionalBatchMembers(TypedDict, total=False):
     array: str
     waits_for: str
+    held_by_restore: bool
     dependencies: list[Dependency]
     blocked_by: Dependency
     max_failures: int

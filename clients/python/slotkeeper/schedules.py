@@ -183,13 +183,15 @@ class Schedules(Pipelines):
         """Submits runs again from the next date on. The dates of the pause get no run."""
         return cast(Schedule, self.request("POST", f"{schedule_path(schedule)}/resume"))
 
-    def run_schedule(self, schedule: str | Schedule, *, at: str | date | None = None, idempotency_key: str | None = None) -> str:
+    def run_schedule(
+        self, schedule: str | Schedule, *, at: str | date | None = None, repeat: bool = False, idempotency_key: str | None = None
+    ) -> str:
         """Submits a run now, also during a pause. Returns the id of its job or pipeline.
 
         `at` makes up the run of that day or time, which is in the schedule's zone unless it has its own.
-        Raises `Refused` while another run is active.
+        Raises `Refused` while another run is active, and without `repeat` if a run of that date has succeeded.
         """
-        query = "" if at is None else f"?{urlencode({'at': word(at, '`at`')})}"
+        query = "" if at is None else f"?{urlencode({'at': word(at, '`at`')})}{'&repeat=true' if repeat else ''}"
         return str(self.request("POST", f"{schedule_path(schedule)}/run{query}", idempotency_key=idempotency_key)["job_id"])
 
     def delete_schedule(self, schedule: str | Schedule) -> None:

@@ -272,6 +272,9 @@ pub struct BatchProgress {
     /// Why no task starts: `hold`, `begin` or `dependency`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<String>,
+    /// Whether a restore has put it on hold, because its tasks may have run since the backup.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub held_by_restore: bool,
     /// Those of `waiting` that are members of a running gang, and have ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<u32>,

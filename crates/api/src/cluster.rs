@@ -250,6 +250,15 @@ pub struct ClusterAuthorities {
     pub pem: String,
 }
 
+/// What a backup has beside the state.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ConfirmBackup {
+    /// Whether it has the store. A cluster with a replicated store counts no other backup.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub with_store: bool,
+}
+
 /// The cluster has noted a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]

@@ -42,6 +42,7 @@ pub fn progress(batch: &BatchJob) -> BatchProgress {
         failed: batch.failed,
         cancelled: cancelled + batch.controls.cancelled,
         waits_for: waits_for(batch).map(str::to_owned),
+        held_by_restore: batch.is_held_by_restore(),
         ended: (batch.is_gang_running() && running < batch.spec.tasks).then(|| batch.spec.tasks - running),
     }
 }

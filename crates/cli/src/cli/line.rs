@@ -190,6 +190,8 @@ pub(super) enum Verb {
     Config(Config),
     Backup(Backup),
     Restore(Box<RestoreOptions>),
+    /// Resume the batches and schedules that `restore` has put on hold; those that users hold stay on hold
+    ResumeRestored,
     Inspect(Inspect),
     Recover(Box<RecoverOptions>),
     Bench(Box<BenchOptions>),

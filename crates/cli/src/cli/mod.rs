@@ -201,6 +201,7 @@ async fn run_verb(verb: &Verb, context: &Context) -> Result<ExitCode, Failure> {
         Verb::Dashboard(verb) => monitoring::dashboard::run(verb, context).await?,
         Verb::Usage(verb) => monitoring::usage::run(verb, context).await?,
         Verb::Backup(options) => cluster::backup::run(options, context).await?,
+        Verb::ResumeRestored => cluster::resume_restored::run(context).await?,
         Verb::Top(options) => monitoring::top::run(options, context).await?,
         Verb::Recover(options) => cluster::recover::run(options, context).await?,
         Verb::Bench(options) => bench::run(options, context).await?,

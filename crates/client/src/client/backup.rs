@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use slotkeeper_api::cluster::BackupConfirmed;
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::cluster::{BackupConfirmed, ConfirmBackup};
 
 use super::attempt::{AttemptOutcome, Streaming};
 use super::call::Client;
@@ -34,12 +35,19 @@ impl BackupStream {
 }
 
 impl Client {
-    /// Tells the cluster that a backup is stored and verified, for the metric of its age.
-    pub async fn confirm_backup(&self) -> Result<BackupConfirmed, ClientError> {
-        self.call(Request::new(Method::Post, Target::new(&["v1", "backup", "confirm"])?).unkeyed()).await
+    /// Tells the cluster that a whole backup is stored and verified, for the metric of its age.
+    pub async fn confirm_backup(&self, with_store: bool) -> Result<BackupConfirmed, ClientError> {
+        let request = Request::new(Method::Post, Target::new(&["v1", "backup", "confirm"])?).unkeyed();
+        match self.call(request.clone().with_body(&ConfirmBackup { with_store })?).await {
+            // During an upgrade, a leader of 0.7.0 refuses the member.
+            Err(error) if with_store && error.code() == Some(ProblemCode::InvalidRequest) => {
+                self.call(request).await
+            }
+            answer => answer,
+        }
     }
 
-    /// Starts a backup of the latest state.
+    /// Starts a backup of the latest state, without the store.
     pub async fn backup(&self) -> Result<BackupStream, ClientError> {
         let request = Request::new(Method::Get, Target::new(&["v1", "backup"])?);
         let (mut index, ends_at, mut tries) =

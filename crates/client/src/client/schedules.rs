@@ -41,8 +41,11 @@ impl Client {
         &self,
         name: &str,
         at: Option<&str>,
+        repeat: bool,
     ) -> Result<ScheduleRunStarted, ClientError> {
-        let target = Target::new(&["v1", "schedules", name, "run"])?.query_if("at", at);
+        let target = Target::new(&["v1", "schedules", name, "run"])?
+            .query_if("at", at)
+            .query_if("repeat", repeat.then_some("true"));
         self.call(Request::new(Method::Post, target)).await
     }
 

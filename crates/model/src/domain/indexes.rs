@@ -98,6 +98,7 @@ pub struct Indexes {
     pub(super) begins: CowSet<(u64, JobId)>,
     /// The batches without a running task whose owners want to hear of a failure.
     pub(super) watched_batches: CowSet<JobId>,
+    pub(super) held_by_restore: CowSet<JobId>,
     pub(super) schedules: super::schedules::ScheduleIndex,
 }
 
@@ -313,6 +314,9 @@ impl Indexes {
             if batch.is_watched() {
                 self.watched_batches.insert(id.clone());
             }
+            if batch.is_held_by_restore() {
+                self.held_by_restore.insert(id.clone());
+            }
         }
     }
 
@@ -341,6 +345,9 @@ impl Indexes {
             }
             if batch.is_watched() {
                 self.watched_batches.remove(id);
+            }
+            if batch.is_held_by_restore() {
+                self.held_by_restore.remove(id);
             }
         }
     }

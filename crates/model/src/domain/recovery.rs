@@ -125,14 +125,6 @@ impl State {
         Ok(self)
     }
 
-    /// This state with its pools paused, because the cluster that a backup came from may still run.
-    #[doc(hidden)] // Internal.
-    pub fn with_paused_pools(mut self) -> Self {
-        self.level_2.pools.pause(|id| self.task_managers.contains_key(id));
-        self.rebuild_indexes();
-        self
-    }
-
     /// Gives every TaskManager an epoch that it does not know yet.
     fn register_anew(&mut self) {
         let ids: Vec<_> = self.task_managers.keys().cloned().collect();

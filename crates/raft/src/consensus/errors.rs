@@ -319,9 +319,22 @@ pub enum RecoveryError {
         /// The API address.
         api_addr: String,
     },
-    /// The target directory already exists.
-    #[error("{} exists; name a directory that does not", .0.display())]
+    /// The target is a file, or a directory with files.
+    #[error("{} is not an empty directory; name an empty one, or a new one", .0.display())]
     Taken(PathBuf),
+    /// The current user may not fill the target, or could not leave its files to the target's owner.
+    #[error("permission denied: {} belongs to user {owner}, and this command runs as user {user}; run it as the server's user with write access, or as root", path.display())]
+    Forbidden {
+        /// The target, or the nearest directory above it that exists.
+        path: PathBuf,
+        /// The id of its owner.
+        owner: u32,
+        /// The id of the current user.
+        user: u32,
+    },
+    /// The target cannot be written.
+    #[error("the new data directory cannot be written: {0}")]
+    Target(StorageError),
     /// The log can not be read or applied.
     #[error("the log that is left can not be applied: {reason}")]
     Log {

@@ -47,6 +47,7 @@ pub use membership::bootstrap::{Bootstrap, FIRST_MEMBERS_MAX, RequestMembership}
 pub use options::StartExtras;
 pub use options::{ConsensusOptions, SNAPSHOT_INTERVAL_ENTRIES};
 pub use proposals::RECORD_BYTES_MAX;
+pub use recovery::new_data_dir::NewDataDir;
 pub use recovery::plan::{RandomSource, RecoveryPlan};
 pub use recovery::preflight::{Probe, ProbeResult};
 pub use recovery::restore::{read_directory, restore};

@@ -79,9 +79,9 @@ impl Replica {
         Self { shared: Arc::new(shared) }
     }
 
-    /// A copy whose pools are paused.
-    pub(crate) fn with_paused_pools(&self) -> Self {
-        Self::holding(self.read().clone().with_paused_pools())
+    /// See [`State::with_work_on_hold`].
+    pub(crate) fn with_work_on_hold(&self) -> Self {
+        Self::holding(self.read().clone().with_work_on_hold())
     }
 
     /// A replica of the cluster that takes this one's place, see [`State::recovered`].

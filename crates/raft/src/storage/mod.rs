@@ -11,8 +11,8 @@
 
 mod atomic_file;
 mod chain;
-mod data_dir;
-mod disk;
+pub(crate) mod data_dir;
+pub(crate) mod disk;
 mod error;
 mod format;
 mod log;

@@ -5,11 +5,9 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use slotkeeper_api::units::Timestamp;
-use slotkeeper_base::files::remove_tree;
 use slotkeeper_model::domain::{LogicalTime, StorePlace};
-use slotkeeper_raft::consensus::{self, RecoveryError, RecoveryPlan};
+use slotkeeper_raft::consensus::{self, NewDataDir, RecoveryError, RecoveryPlan};
 use slotkeeper_raft::replica::Replica;
-use slotkeeper_raft::storage::STORE_FOLDER;
 use slotkeeper_store::store::ObjectFolder;
 
 use super::run::system_deps;
@@ -25,10 +23,8 @@ pub enum BackupError {
     Unreadable { path: PathBuf, error: std::io::Error },
     #[error("{} is damaged, or is no backup of this release or an earlier one: {problem}", path.display())]
     Damaged { path: PathBuf, problem: String },
-    #[error("{} exists and is not an empty directory that can be replaced; name a new one", .0.display())]
-    Taken(PathBuf),
-    #[error("the store cannot be restored: {0}")]
-    Store(std::io::Error),
+    #[error("the new data directory cannot be written: {0}")]
+    Unwritable(std::io::Error),
     #[error(transparent)]
     Directory(#[from] RecoveryError),
 }
@@ -36,13 +32,14 @@ pub enum BackupError {
 /// Make the first server of a new cluster from a backup
 ///
 /// The new cluster has a new id, and its fencing tokens and election terms are above all that the old one
-/// gave. Stop the old cluster first. The other servers join with --join.
+/// gave. Stop the old cluster first. The other servers join with --join. Unfinished batches and schedules
+/// wait for `slotkeeper resume-restored`.
 #[derive(Debug, Clone, clap::Args)]
 pub struct RestoreOptions {
     /// Backup file
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Data directory to create; it must not exist, or be empty
+    /// Data directory to fill: an empty one, which keeps its owner, or a new one
     #[arg(long, value_name = "DIR")]
     pub data_dir: PathBuf,
     /// Advertised API address of the new server
@@ -81,11 +78,18 @@ pub struct Contents {
     pub store: Option<StorePlace>,
     #[serde(flatten)]
     pub server: Option<ServerContents>,
-    /// The jobs whose batches have not ended.
+    /// The numbers of the batches and of the schedules that wait after a restore.
     #[serde(skip)]
-    pub open_batches: Vec<String>,
+    pub waiting: (usize, usize),
     /// Damage, and broken invariants.
     pub problems: Vec<String>,
+}
+
+impl Contents {
+    /// Whether the cluster has a replicated store, and this backup is without it.
+    pub fn lacks_replicated_store(&self) -> bool {
+        self.store == Some(StorePlace::Replicated) && self.store_objects.is_none()
+    }
 }
 
 /// What only a data directory has.
@@ -98,7 +102,6 @@ pub struct ServerContents {
 
 fn contents(replica: &Replica) -> Contents {
     let state = replica.read();
-    let open = state.jobs().iter().filter(|(_, job)| job.batch.iter().any(|batch| batch.ended_at.is_none()));
     Contents {
         cluster_id: state.cluster().map(|id| id.to_string()),
         revision: state.revision().0,
@@ -118,7 +121,7 @@ fn contents(replica: &Replica) -> Contents {
         store_objects: None,
         store: state.store().record().map(|record| record.place.clone()),
         server: None,
-        open_batches: open.map(|(id, _)| id.to_string()).collect(),
+        waiting: state.waiting_since_restore(),
         problems: Vec::new(),
     }
 }
@@ -129,7 +132,7 @@ fn read_backup(path: &Path, target: Option<&ObjectFolder>) -> Result<(Replica, O
     let (state, store_objects) = store_backup::read(path, target).map_err(|error| match error {
         ReadError::Unreadable(error) => BackupError::Unreadable { path: path.to_owned(), error },
         ReadError::Damaged(problem) => damaged(problem),
-        ReadError::Unwritable(error) => BackupError::Store(error),
+        ReadError::Unwritable(error) => BackupError::Unwritable(error),
     })?;
 
     let replica = Replica::new();
@@ -164,43 +167,21 @@ pub fn inspect(path: &Path) -> Result<Contents, BackupError> {
     Ok(Contents { store_objects, server, problems, ..contents(&replica) })
 }
 
-/// Makes the new data directory, and gives what it holds. Blocks.
+/// Fills the new data directory, and gives what it holds. Blocks.
 pub fn restore(options: &RestoreOptions) -> Result<Contents, BackupError> {
     if options.api_addr == options.peer_addr {
         return Err(BackupError::Usage("--peer-addr must differ from --api-addr".to_owned()));
     }
-    // Before a large store is unpacked.
-    if options.data_dir.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
-        return Err(BackupError::Taken(options.data_dir.clone()));
-    }
 
-    // The data directory appears only after the whole backup has been checked.
-    let data_dir = std::path::absolute(&options.data_dir).map_err(BackupError::Store)?;
-    let unpacked = data_dir.with_added_extension(format!("{:08x}.store", rand::random::<u32>()));
-    let restored = restore_with_store(options, &unpacked);
-    let _ = remove_tree(&unpacked);
-    restored
-}
+    let target = NewDataDir::claim(&options.data_dir)?;
+    let workspace = target.workspace();
+    let store = ObjectFolder::new(&target.store_folder()).map_err(BackupError::Unwritable)?;
+    let (backup, store_objects) = read_backup(&options.file, Some(&store))?;
 
-fn restore_with_store(options: &RestoreOptions, unpacked: &Path) -> Result<Contents, BackupError> {
-    let folder =
-        unpacked.parent().map_or(Ok(()), std::fs::create_dir_all).and_then(|()| ObjectFolder::new(unpacked));
-    let (backup, store_objects) = read_backup(&options.file, Some(&folder.map_err(BackupError::Store)?))?;
-    let contents = restore_state(options, &backup)?;
-
-    if store_objects > Some(0) {
-        std::fs::rename(unpacked, options.data_dir.join(STORE_FOLDER))
-            .and_then(|()| std::fs::File::open(&options.data_dir)?.sync_all())
-            .map_err(BackupError::Store)?;
-    }
-    Ok(Contents { store_objects, ..contents })
-}
-
-fn restore_state(options: &RestoreOptions, backup: &Replica) -> Result<Contents, BackupError> {
     let deps = system_deps();
     let plan = RecoveryPlan {
         from: Vec::new(),
-        into: options.data_dir.clone(),
+        into: workspace.clone(),
         api_addr: options.api_addr.clone(),
         peer_addr: options.peer_addr.clone(),
         although_quorum: false,
@@ -208,19 +189,16 @@ fn restore_state(options: &RestoreOptions, backup: &Replica) -> Result<Contents,
         although_recovered: false,
         begun_at: LogicalTime(deps.clock.wall_ms()),
     };
-    match consensus::restore(&plan, backup, options.above_epoch.into(), &deps.random) {
-        Err(RecoveryError::Taken(path)) => Err(BackupError::Taken(path)),
-        restored => {
-            let restored = restored?;
-            // Otherwise the server of a secured cluster would start as an open one.
-            let unwritable = |error| BackupError::Unreadable { path: options.data_dir.clone(), error };
-            if !restored.read().tokens().all().is_empty() {
-                super::exposure::mark_secured(&options.data_dir).map_err(unwritable)?;
-            }
-            if !restored.read().invitations().is_empty() {
-                super::own_ca::OwnCa::in_data_dir(&options.data_dir).mark_needed().map_err(unwritable)?;
-            }
-            Ok(contents(&restored))
-        }
+    let restored = consensus::restore(&plan, &backup, options.above_epoch.into(), &deps.random)?;
+
+    // Otherwise the server of a secured cluster would start as an open one.
+    if !restored.read().tokens().all().is_empty() {
+        super::exposure::mark_secured(&workspace).map_err(BackupError::Unwritable)?;
     }
+    if !restored.read().invitations().is_empty() {
+        super::own_ca::OwnCa::in_data_dir(&workspace).mark_needed().map_err(BackupError::Unwritable)?;
+    }
+
+    target.commit()?;
+    Ok(Contents { store_objects, ..contents(&restored) })
 }

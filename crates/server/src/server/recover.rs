@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use slotkeeper_model::domain::LogicalTime;
-use slotkeeper_raft::consensus::{self, RecoveryPlan};
+use slotkeeper_raft::consensus::{self, NewDataDir, RecoveryPlan};
 pub use slotkeeper_raft::consensus::{Recovery, RecoveryError, RecoverySource};
 
 // The name of the first release.
@@ -29,7 +29,7 @@ pub struct RecoverOptions {
     /// Surviving data directory; repeatable
     #[arg(long, value_name = "DIR", required = true)]
     pub from: Vec<PathBuf>,
-    /// Data directory to create; it must not exist
+    /// Data directory to fill: an empty one, which keeps its owner, or a new one
     #[arg(long, value_name = "DIR")]
     pub data_dir: PathBuf,
     /// API address of the new server
@@ -75,12 +75,19 @@ pub fn run_with_damage(options: &RecoverOptions) -> Result<Result<Recovered, Rec
         Err(problem) => Err(ConfigError::Option { option, problem }),
     };
     check_distinct(&options.from)?;
+    let api_addr = checked("--api-addr", &options.api_addr)?;
+    let peer_addr = checked("--peer-addr", &options.peer_addr)?;
+    let target = match NewDataDir::claim(&options.data_dir) {
+        Ok(target) => target,
+        Err(error) => return Ok(Err(error)),
+    };
+
     let deps = system_deps();
     let plan = RecoveryPlan {
         from: options.from.clone(),
-        into: options.data_dir.clone(),
-        api_addr: checked("--api-addr", &options.api_addr)?,
-        peer_addr: checked("--peer-addr", &options.peer_addr)?,
+        into: target.workspace(),
+        api_addr,
+        peer_addr,
         although_quorum: options.although_quorum,
         although_incomplete: options.although_incomplete,
         although_recovered: options.although_recovered,
@@ -94,8 +101,22 @@ pub fn run_with_damage(options: &RecoverOptions) -> Result<Result<Recovered, Rec
         Err(error) => return Ok(Err(error)),
     };
 
+    // The survivors are marked as superseded now, so the new directory is kept even if it lacks a file.
+    let damaged_objects = add_other_files(options, &log, &target);
+    if let Err(error) = target.commit() {
+        return Ok(Err(error));
+    }
+    Ok(Ok(Recovered { log, damaged_objects: damaged_objects? }))
+}
+
+/// Adds all that is not in the log. Returns the keys of the stored objects without an intact copy.
+fn add_other_files(
+    options: &RecoverOptions,
+    log: &Recovery,
+    target: &NewDataDir,
+) -> Result<BTreeSet<String>, ConfigError> {
     if log.has_tokens {
-        super::exposure::mark_secured(&options.data_dir).map_err(|error| ConfigError::Option {
+        super::exposure::mark_secured(&target.workspace()).map_err(|error| ConfigError::Option {
             option: "--data-dir",
             problem: format!("it is recovered, but cannot be written: {error}"),
         })?;
@@ -103,7 +124,7 @@ pub fn run_with_damage(options: &RecoverOptions) -> Result<Result<Recovered, Rec
 
     let ca = options.from.iter().map(|from| OwnCa::in_data_dir(from)).find(OwnCa::exists);
     if let Some(ca) = ca {
-        ca.copy_to(&OwnCa::in_data_dir(&options.data_dir)).map_err(|error| ConfigError::Option {
+        ca.copy_to(&OwnCa::in_data_dir(&target.workspace())).map_err(|error| ConfigError::Option {
             option: "--data-dir",
             problem: format!(
                 "it is recovered, but lacks ca.pem and ca-key.pem of {}: {error}",
@@ -112,14 +133,14 @@ pub fn run_with_damage(options: &RecoverOptions) -> Result<Result<Recovered, Rec
         })?;
     }
 
-    let merged = super::store_backup::merge_copies(&options.from, &options.data_dir);
-    let damaged_objects = merged.map_err(|error| ConfigError::Option {
-        option: "--data-dir",
-        problem: format!(
-            "it is recovered, but lacks files of the survivors' folders `store`; copy them: {error}"
-        ),
-    })?;
-    Ok(Ok(Recovered { log, damaged_objects }))
+    super::store_backup::merge_copies(&options.from, &target.store_folder()).map_err(|error| {
+        ConfigError::Option {
+            option: "--data-dir",
+            problem: format!(
+                "it is recovered, but lacks files of the survivors' folders `store`; copy them: {error}"
+            ),
+        }
+    })
 }
 
 /// Refuses a directory that is named twice, which would count as two members.

@@ -1,4 +1,4 @@
-//! The file of `backup --with-store`, and the store of a recovered cluster.
+//! The file of a backup with the store, and the store of a recovered cluster.
 //!
 //! The file is a tar archive: `state` is an ordinary backup, `store/KEY` is an object, and `checksum` covers
 //! their keys. That entry comes last, so a file that was cut off lacks it.
@@ -135,10 +135,9 @@ pub(super) fn read(
 
 /// Gives a recovered server an intact copy of each object that a survivor has. Returns the keys of the
 /// objects that have only damaged copies. Blocks.
-pub(super) fn merge_copies(survivors: &[PathBuf], data_dir: &Path) -> io::Result<BTreeSet<String>> {
+pub(super) fn merge_copies(survivors: &[PathBuf], merged: &Path) -> io::Result<BTreeSet<String>> {
     let mut damaged = BTreeSet::new();
-    let merged = data_dir.join(STORE_FOLDER);
-    let target = ObjectFolder::new(&merged)?;
+    let target = ObjectFolder::new(merged)?;
     for survivor in survivors {
         let source = ObjectFolder::new(&survivor.join(STORE_FOLDER))?;
         let mut after = String::new();

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use indicatif::HumanBytes;
 use slotkeeper_api::ProblemCode;
-use slotkeeper_api::store::{CopyState, StoreKind};
+use slotkeeper_api::store::CopyState;
 use slotkeeper_model::domain::{FeatureLevel, StorePlace};
 use slotkeeper_server::server::backup::{self, BackupError, Contents, RestoreOptions};
 use slotkeeper_server::server::store_backup::ArchiveWriter;
@@ -22,14 +22,19 @@ use crate::cli::output::table::Details;
 const STORE_CONTENT: &str = "the folders, logs and results of jobs, and the older history";
 
 /// Write a consistent, checksummed backup of a running cluster
+///
+/// It includes a replicated store: the folders, secrets, logs and results of jobs, and the older history.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Backup {
     /// File to write; an existing one is replaced only by a whole, verified backup
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Include a replicated store: the folders, logs and results of jobs, and the older history
+    /// Fail unless the cluster has a replicated store; no backup includes a shared folder or a bucket
     #[arg(long)]
     with_store: bool,
+    /// Leave out a replicated store; such a backup does not count for the backup alerts
+    #[arg(long, conflicts_with = "with_store")]
+    without_store: bool,
 }
 
 /// Verify a backup, or the data directory of a stopped server, and show what it holds
@@ -47,19 +52,17 @@ impl From<BackupError> for Failure {
     }
 }
 
-pub(crate) async fn run(Backup { file, with_store }: &Backup, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(options: &Backup, context: &Context) -> Result<(), Failure> {
+    let file = &options.file;
     if file.as_os_str() == "-" || (file.exists() && !file.is_file()) {
         return Err(Failure::usage(format!("`{}` is not a regular file", file.display())));
-    }
-    if *with_store {
-        check_store(context).await?;
     }
     if file.exists() {
         context.confirm(&format!("Replace {}?", file.display()))?;
     }
     let partial = file.with_added_extension(format!("{:08x}.partial", rand::random::<u32>()));
     let written = tokio::select! {
-        written = download(&partial, file, *with_store, context) => written,
+        written = download(&partial, options, context) => written,
         _ = tokio::signal::ctrl_c() => Err(Failure::new(Exit::Unavailable, "interrupted; no backup was written")),
     };
     // After a success the file has its final name already.
@@ -69,9 +72,12 @@ pub(crate) async fn run(Backup { file, with_store }: &Backup, context: &Context)
     if let Some(note) = left_out(&contents) {
         context.printer.talk(&format!("note: {note}"));
     }
+    if contents.lacks_replicated_store() {
+        return Ok(());
+    }
 
     // A cluster below feature level 6 keeps no such date.
-    if let Err(error) = context.client.confirm_backup().await
+    if let Err(error) = context.client.confirm_backup(contents.store_objects.is_some()).await
         && !matches!(error.code(), Some(ProblemCode::UpgradeNotFinalized | ProblemCode::NotFound))
     {
         context
@@ -81,13 +87,8 @@ pub(crate) async fn run(Backup { file, with_store }: &Backup, context: &Context)
     Ok(())
 }
 
-async fn check_store(context: &Context) -> Result<(), Failure> {
+async fn warn_of_unreachable_copies(context: &Context) -> Result<(), Failure> {
     let store = context.client.store().await?;
-    if store.kind != Some(StoreKind::Replicated) {
-        let hint = "leave out `--with-store`, and copy a shared folder or a bucket with its own tools";
-        return Err(Failure::new(Exit::Refused, "the cluster has no replicated store").with_hint(hint));
-    }
-
     for copy in store.copies.iter().filter(|copy| copy.state == CopyState::Unreachable) {
         context.printer.talk(&format!(
             "warning: node {} does not answer; if another server's folder `store` was replaced by an older \
@@ -101,7 +102,7 @@ async fn check_store(context: &Context) -> Result<(), Failure> {
 fn left_out(contents: &Contents) -> Option<String> {
     let remedy = match &contents.store {
         _ if contents.store_objects.is_some() => return None,
-        Some(StorePlace::Replicated) => "`backup --with-store` includes it".to_owned(),
+        Some(StorePlace::Replicated) => "it does not count for the backup alerts".to_owned(),
         Some(StorePlace::Shared(location)) => format!("it is at `{location}`"),
         None if contents.feature_level < FeatureLevel::SIX.0 => "copy it too, if there is one".to_owned(),
         None => return None,
@@ -113,12 +114,8 @@ pub(super) fn unwritable(path: &Path, error: &std::io::Error) -> Failure {
     Failure::new(Exit::Unavailable, format!("{}: {error}", path.display()))
 }
 
-async fn download(
-    partial: &Path,
-    path: &Path,
-    with_store: bool,
-    context: &Context,
-) -> Result<Contents, Failure> {
+async fn download(partial: &Path, options: &Backup, context: &Context) -> Result<Contents, Failure> {
+    let path = &options.file;
     let failed = |error| unwritable(path, &error);
     let create = || File::options().read(true).write(true).create_new(true).mode(0o600).open(partial);
     let mut file = create().map_err(failed)?;
@@ -130,18 +127,27 @@ async fn download(
         progress.set_message(format!("downloading: {}", HumanBytes(bytes)));
     }
 
+    progress.set_message("verifying");
+    let mut contents = backup::verify(partial)?;
+    if options.with_store && !contents.lacks_replicated_store() {
+        let hint = "leave out `--with-store`, and copy a shared folder or a bucket with its own tools";
+        return Err(Failure::new(Exit::Refused, "the cluster has no replicated store").with_hint(hint));
+    }
+
     // The state comes first, so that the store has all that it names.
     let mut damaged = Vec::new();
-    if with_store {
+    if contents.lacks_replicated_store() && !options.without_store {
+        warn_of_unreachable_copies(context).await?;
         std::fs::remove_file(partial).map_err(failed)?;
         let mut archive = ArchiveWriter::new(create().map_err(failed)?, file).map_err(failed)?;
         damaged = download_store(&mut archive, path, &progress, context).await?;
         file = archive.finish().map_err(failed)?;
+
+        progress.set_message("verifying");
+        contents = backup::verify(partial)?;
     }
 
-    progress.set_message("verifying");
     file.sync_all().map_err(failed)?;
-    let contents = backup::verify(partial)?;
     if let Some(first) = damaged.first() {
         // An earlier backup at `path` may have the last intact copies.
         let incomplete = path.with_added_extension("incomplete");
@@ -178,11 +184,11 @@ pub(crate) fn restore(options: &RestoreOptions, printer: Printer) -> Result<(), 
             "note: the pools are paused; run `slotkeeper pools resume` once the old cluster is gone for good",
         );
     }
-    if !contents.open_batches.is_empty() {
+    let (batches, schedules) = contents.waiting;
+    if batches + schedules > 0 {
         printer.talk(&format!(
-            "warning: tasks of these batches that have run since the backup run again, \
-             unless you cancel them before the agents return: {}",
-            contents.open_batches.join(", ")
+            "note: work that may have run since the backup is on hold (batches: {batches}, schedules: {schedules}); \
+             when the server runs, cancel the batches that must not run again, and run `slotkeeper resume-restored`"
         ));
     }
     let (directory, api, peer) = (options.data_dir.display(), &options.api_addr, &options.peer_addr);

@@ -4,6 +4,7 @@ pub(super) mod backup;
 pub(super) mod finalize_upgrade;
 pub(super) mod members;
 pub(super) mod recover;
+pub(super) mod resume_restored;
 pub(super) mod server;
 pub(super) mod settings;
 pub(super) mod store;

@@ -81,12 +81,7 @@ fn refused(error: RecoveryError) -> Failure {
             "of one whose disk takes no writes any more, name a copy on another disk; leave one out only if nothing of it can be read, because what \
              it alone holds is lost then; if none can be read, see `The majority is lost for good` in the operations guide",
         ),
-        RecoveryError::Taken(path) if path.extension().is_some_and(|extension| extension == "recovering") => {
-            Some("that is what an unfinished run left behind: it can be removed")
-        }
-        RecoveryError::Taken(_) => {
-            Some("do not remove it, it may be all that is left: name a directory that is not there yet")
-        }
+        RecoveryError::Taken(_) => Some("do not remove it, it may be all that is left"),
         _ => None,
     };
     let failure = Failure::new(Exit::Refused, error.to_string());
@@ -275,12 +270,5 @@ mod tests {
         let said = may_be_missing(&recovery(&[1], Some(1)));
         assert!(said[0].contains("begun in place of this one before"), "{said:?}");
         assert!(!may_be_missing(&recovery(&[1], None))[0].contains("before"));
-    }
-
-    #[test]
-    fn only_what_an_unfinished_run_left_is_said_to_be_removable() {
-        let hint = |path: &str| refused(RecoveryError::Taken(path.into())).hint.unwrap();
-        assert!(hint("/data/new.recovering").contains("can be removed"));
-        assert!(hint("/data/new").contains("do not remove it"));
     }
 }

@@ -33,6 +33,7 @@ const GROUPS: [(&str, &[&str]); 10] = [
             "backup",
             "inspect",
             "restore",
+            "resume-restored",
             "recover",
         ],
     ),

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::ids::{JobId, Name};
 use slotkeeper_api::launch::Launch;
-use slotkeeper_api::schedules::{Schedule, SchedulePatch};
+use slotkeeper_api::schedules::{Schedule, SchedulePatch, ScheduleRunStarted};
 use slotkeeper_api::units::Timestamp;
 use slotkeeper_base::terminal::printable;
 use slotkeeper_client::client::ClientError;
@@ -63,7 +63,8 @@ pub(crate) enum Schedules {
     Run {
         /// The schedule
         name: String,
-        /// Make up the run of this day or time in the schedule's zone, such as `2027-01-31` or `2027-01-31T02:00`
+        /// Make up the run of this day or time in the schedule's zone, such as `2027-01-31` or
+        /// `2027-01-31T02:00`; asks before it repeats a date that has succeeded
         #[arg(long, value_name = "DATE")]
         at: Option<String>,
     },
@@ -88,7 +89,7 @@ pub(crate) async fn run(verb: &Schedules, context: &Context) -> Result<(), Failu
             printer.done(&schedule, &summary(&schedule));
         }
         Schedules::Run { name, at } => {
-            let run = client.run_schedule(name, at.as_deref()).await.map_err(failure)?;
+            let run = submit_run(name, at.as_deref(), context).await?;
             let id = &run.job_id;
             if printer.is_for_people() {
                 printer.line(id, ToString::to_string);
@@ -107,6 +108,18 @@ pub(crate) async fn run(verb: &Schedules, context: &Context) -> Result<(), Failu
         }
     }
     Ok(())
+}
+
+/// Asks before it repeats a date that has succeeded.
+async fn submit_run(name: &str, at: Option<&str>, context: &Context) -> Result<ScheduleRunStarted, Failure> {
+    match context.client.run_schedule(name, at, false).await {
+        Err(ClientError::Refused(problem)) if problem.field.as_deref() == Some("repeat") => {
+            let earlier = problem.detail.trim_start_matches("repeat: ");
+            context.confirm(&format!("In schedule `{name}`, {}. Run it again?", printable(earlier)))?;
+            context.client.run_schedule(name, at, true).await.map_err(failure)
+        }
+        answer => answer.map_err(failure),
+    }
 }
 
 pub(super) fn failure(error: ClientError) -> Failure {
@@ -192,17 +205,15 @@ pub(super) fn secret_paths(schedule: &Schedule) -> Vec<PathBuf> {
     recorded.flat_map(secrets::recorded_paths).collect()
 }
 
-/// Says which date a run has got, and whether another run has that date too.
+/// Says which date a run has got.
 fn tell_date(schedule: &Schedule, id: &JobId, context: &Context) {
     let Some(run) = schedule.runs.iter().find(|run| run.job_id == *id) else { return };
     let date = local_date(schedule, run.at);
 
-    let twin = schedule.runs.iter().find(|other| other.at == run.at && other.job_id != *id);
-    let is_to_come = schedule.next_run_at.is_some_and(|next| next <= run.at);
-    context.printer.talk(&match twin {
-        Some(twin) => format!("warning: this run repeats {date}, which is the date of run {}", twin.job_id),
-        None if is_to_come => format!("warning: this run has the date {date}, and replaces no regular run"),
-        None => format!("note: this run has the date {date}"),
+    context.printer.talk(&if schedule.next_run_at.is_some_and(|next| next <= run.at) {
+        format!("warning: this run has the date {date}, and replaces no regular run")
+    } else {
+        format!("note: this run has the date {date}")
     });
 }
 

@@ -1,5 +1,5 @@
 //! The alarms of the other members, and those for unfit and slow servers, tokens that expire soon, unhealthy
-//! TaskManagers and paused pools.
+//! TaskManagers, and what a restore has paused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub(crate) async fn exchange(app: App) {
 
 /// The alarms whose details have only numbers, servers and queues. Any other detail can quote a pool's
 /// worker, an object of the store or the output of a program, and so can name anything.
-const DETAILS_FOR_ALL: [&str; 20] = [
+const DETAILS_FOR_ALL: [&str; 21] = [
     "certificate_expires",
     "disk_full",
     "history_dropped",
@@ -55,6 +55,7 @@ const DETAILS_FOR_ALL: [&str; 20] = [
     "store_not_shared",
     "store_uploads_queued",
     "token_expires",
+    "work_on_hold",
 ];
 
 /// The `alarms` as a tenant or a worker gets them.
@@ -95,6 +96,7 @@ pub(super) fn of_state(app: &App) -> Vec<Alarm> {
     are_paused
         .then(paused)
         .into_iter()
+        .chain(restore_alarm(app))
         .chain(super::pools::alarms(app))
         .chain(token_alarm(app))
         .chain(health_alarms(app))
@@ -102,6 +104,19 @@ pub(super) fn of_state(app: &App) -> Vec<Alarm> {
         .chain(crate::http::notifications::alarms(app))
         .chain(of_schedules)
         .collect()
+}
+
+fn restore_alarm(app: &App) -> Option<Alarm> {
+    let (batches, schedules) = app.state().waiting_since_restore();
+    if batches + schedules == 0 {
+        return None;
+    }
+
+    let detail = format!(
+        "work from a backup is on hold, because it may have run since (batches: {batches}, schedules: {schedules}); \
+         cancel the batches that must not run again, and run `slotkeeper resume-restored`"
+    );
+    Some(Alarm { code: "work_on_hold".to_owned(), detail })
 }
 
 /// The leader names each unfit server. A follower reports what keeps itself from serving.

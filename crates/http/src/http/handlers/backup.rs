@@ -6,14 +6,14 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse as _, Response};
-use slotkeeper_api::cluster::BackupConfirmed;
+use slotkeeper_api::cluster::{BackupConfirmed, ConfirmBackup};
 use slotkeeper_api::store::ObjectPage;
 use slotkeeper_api::units::Timestamp;
-use slotkeeper_model::domain::ExtendedCommand;
+use slotkeeper_model::domain::{ExtendedCommand, StorePlace};
 use slotkeeper_raft::leader::Request;
 use tokio::sync::mpsc;
 
-use crate::http::request::extract::{JsonBody, Nothing, QueryParameters};
+use crate::http::request::extract::{JsonBody, QueryParameters};
 use crate::http::response::counted::{BINARY, counted};
 use crate::http::response::error::Refusal;
 use crate::http::response::{Answer, REVISION};
@@ -45,7 +45,9 @@ impl io::Write for Pieces {
     }
 }
 
-/// A consistent backup with a checksum, for `slotkeeper restore`. The cluster goes on serving meanwhile.
+/// The state with a checksum, for `slotkeeper restore`. The cluster goes on serving meanwhile.
+///
+/// It lacks the objects of a replicated store, which `slotkeeper backup` adds.
 #[utoipa::path(get, path = "/v1/backup", tag = "Cluster",
     responses((status = 200, content_type = "application/octet-stream", body = Vec<u8>, description = "The backup")))]
 pub(crate) async fn get_backup(State(app): State<App>, query: QueryParameters) -> Result<Response, Refusal> {
@@ -92,13 +94,21 @@ pub(crate) async fn get_backup_object(
     Ok(counted(BINARY, store::open(&app)?.object(&key).await?, ()))
 }
 
-/// Notes that the caller has stored and verified a backup. The age in the metrics counts from this call.
-#[utoipa::path(post, path = "/v1/backup/confirm", tag = "Cluster",
+/// Notes that the caller has stored and verified a whole backup. The age in the metrics counts from this call.
+#[utoipa::path(post, path = "/v1/backup/confirm", tag = "Cluster", request_body = ConfirmBackup,
     responses((status = 200, body = BackupConfirmed)))]
 pub(crate) async fn confirm_backup(
     State(app): State<App>,
-    JsonBody(Nothing {}): JsonBody<Nothing>,
+    JsonBody(ConfirmBackup { with_store }): JsonBody<ConfirmBackup>,
 ) -> Result<Answer<BackupConfirmed>, Refusal> {
+    app.services.cluster.read_barrier().await?;
+    let is_replicated =
+        app.state().store().record().is_some_and(|record| record.place == StorePlace::Replicated);
+    if is_replicated && !with_store {
+        let problem = "a backup counts only with the replicated store, which `slotkeeper backup` includes";
+        return Err(Refusal::invalid("with_store", problem));
+    }
+
     let written = app.submit_request(None, Request::Apply(ExtendedCommand::ConfirmBackup(()).into())).await?;
     let confirmed_at = Timestamp { unix_ms: app.state().last_backup_ms().unwrap_or_default() };
     Ok(Answer::read(written.revision, BackupConfirmed::new(confirmed_at)))

@@ -166,6 +166,10 @@ fn kept_waiting(
     let slots = batch.parallel().min(batch.unfinished()).checked_sub(running).filter(|slots| *slots > 0)?;
     let unmet = || batch.dependencies().map(batches::dependency).find(|other| other.state != "met");
     let detail = match batch.awaited_begin_ms() {
+        _ if batch.is_held_by_restore() => format!(
+            "it is on hold after a restore, because its tasks may have run since the backup; \
+             `slotkeeper jobs resume {id}` releases it, and `slotkeeper resume-restored` all such work"
+        ),
         _ if batch.controls.is_held => "it is on hold; `slotkeeper jobs resume` releases it".to_owned(),
         Some(unix_ms) => format!("it begins at {}", Timestamp { unix_ms }),
         None => {

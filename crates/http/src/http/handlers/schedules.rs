@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use axum::extract::State;
+use slotkeeper_api::batches::BatchStatus;
 use slotkeeper_api::launch::Launch;
 use slotkeeper_api::overview::Alarm;
-use slotkeeper_api::pipelines::PipelineStage;
+use slotkeeper_api::pipelines::{Pipeline, PipelineStage};
 use slotkeeper_api::schedules::{Schedule, ScheduleDeleted, ScheduleRunStarted, ScheduledJob};
-use slotkeeper_api::{Page, ProblemCode};
+use slotkeeper_api::{Page, ProblemCode, render};
+use slotkeeper_model::domain::runs::stage_id;
 use slotkeeper_model::domain::schedules::{
     self as domain, ScheduleAction, ScheduleName, ScheduleSpec, manual_run_id,
 };
@@ -146,7 +148,8 @@ pub(crate) async fn resume_schedule(
 
 /// Submits a run now, also while the schedule is paused. It is refused while another run is active.
 #[utoipa::path(post, path = "/v1/schedules/{name}/run", tag = "Schedules",
-    params(("at" = Option<String>, Query, description = "The run's date or day, by default in the schedule's zone; it needs feature level 7")),
+    params(("at" = Option<String>, Query, description = "The run's date or day, by default in the schedule's zone; it needs feature level 7"),
+        ("repeat" = Option<bool>, Query, description = "Whether to run `at` even if a run of that date has succeeded, or is no longer known")),
     responses((status = 201, body = ScheduleRunStarted)))]
 pub(crate) async fn run_schedule(
     State(app): State<App>,
@@ -157,6 +160,7 @@ pub(crate) async fn run_schedule(
     _body: NoBody,
 ) -> Result<Answer<ScheduleRunStarted>, Refusal> {
     let at: Option<String> = query.take("at")?;
+    let repeats = query.take("repeat")?.unwrap_or(false);
     query.finish()?;
     let name = path.get("name")?;
     let schedule = changeable(&app, &actor, &name).await?;
@@ -169,10 +173,51 @@ pub(crate) async fn run_schedule(
     }
 
     let (action, dated_id) = manual_run(&app, &name, &schedule, at.as_deref())?;
+    let is_retry = key.as_ref().is_some_and(|key| app.state().replay(key).is_some());
+    if let (ScheduleAction::RunAt { date_ms, date, .. }, Some(dated_id)) = (&action, &dated_id)
+        && !repeats
+        && !is_retry
+        && let Some(earlier) = earlier_success(&app.state(), &schedule, *date_ms, dated_id)
+    {
+        return Err(Refusal::invalid("repeat", format!("the run of {date} {earlier}")));
+    }
+
     let written = submit(&app, key, &name, action).await?;
     let job_id = ExtendedReply::job_number(&written.reply).and_then(|number| manual_run_id(&name, number));
     let job_id = job_id.or(dated_id).ok_or_else(|| unexpected(&written.reply))?;
     Ok(Answer::written(written.revision, written.replayed, ScheduleRunStarted { job_id }).created(true))
+}
+
+/// Says whether a run of this date has succeeded, or may have. `dated_id` is the id of its regular run.
+fn earlier_success(
+    state: &DomainState,
+    schedule: &domain::Schedule,
+    date_ms: u64,
+    dated_id: &JobId,
+) -> Option<&'static str> {
+    let status = |id: &JobId| match state.pipeline(id) {
+        Some(run) => Pipeline::of(state, &run).status,
+        None => state.batch_phase(id).map(|phase| render::batches::status(phase).as_str().to_owned()),
+    };
+    let listed = schedule.runs.iter().filter(|(at_ms, _)| *at_ms == date_ms);
+    let mut statuses: Vec<_> = listed.map(|(_, id)| status(id)).collect();
+
+    // The schedule lists only its latest runs. An older one has left its job, or at least a served date.
+    let first_stage = schedule.spec.submission.id.as_ref().and_then(|stage| stage_id(dated_id, stage));
+    let is_in_history = state.history().has(first_stage.as_ref().unwrap_or(dated_id));
+    let is_before_list = schedule.run_count > domain::RUNS_KEPT as u64
+        && schedule.runs.front().is_some_and(|(first_ms, _)| date_ms < *first_ms)
+        && schedule.served_span(date_ms).is_some();
+    let regular = status(dated_id);
+    if regular.is_some() || is_in_history || (is_before_list && statuses.is_empty()) {
+        statuses.push(regular);
+    }
+
+    if statuses.iter().flatten().any(|status| status == BatchStatus::Succeeded.as_str()) {
+        Some("has succeeded")
+    } else {
+        statuses.contains(&None).then_some("may have succeeded, and its job is deleted or archived")
+    }
 }
 
 /// The command for a run by hand, and the id that the run has unless the reply has a number.

@@ -72,8 +72,8 @@ impl Transaction<'_> {
             BatchControl::Hold if batch.ended_at.is_some() => {
                 return Err(invalid("job_id", &format!("the batch of job `{id}` has ended")));
             }
-            BatchControl::Hold => self.change_batch(id, |batch| batch.controls.is_held = true),
-            BatchControl::Resume => self.change_batch(id, |batch| batch.controls.is_held = false),
+            BatchControl::Hold => self.change_batch(id, |batch| batch.controls.set_hold(true)),
+            BatchControl::Resume => self.change_batch(id, |batch| batch.controls.set_hold(false)),
             BatchControl::Retry(Some(index)) if batch.phase_of(index) == BatchPhase::Succeeded => {
                 return Err(has_succeeded(index));
             }

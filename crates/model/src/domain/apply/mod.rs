@@ -35,6 +35,7 @@ mod queues;
 mod ranks;
 mod registration;
 mod requirements;
+mod restore;
 mod retries;
 mod revocations;
 mod scheduled_runs;

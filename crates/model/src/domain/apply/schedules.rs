@@ -177,9 +177,12 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    fn pause_schedule(&mut self, name: &ScheduleName, cause: &str) {
+    /// A pause keeps its first cause, unless that is a restore.
+    pub(super) fn pause_schedule(&mut self, name: &ScheduleName, cause: &str) {
         self.change_schedule(name, |schedule| {
-            schedule.pause.get_or_insert_with(|| shortened(cause));
+            if schedule.pause.is_none() || schedule.is_paused_by_restore() {
+                schedule.pause = Some(shortened(cause));
+            }
         });
     }
 

@@ -23,6 +23,8 @@ pub const PERIOD_MIN_MS: u64 = 5_000;
 pub const SCHEDULE_NAME_BYTES_MAX: usize = limits::NAME_BYTES_MAX - 28;
 /// A schedule remembers so many runs, and as many skipped ones.
 pub const RUNS_KEPT: usize = 10;
+/// The cause of the pause that a restore begins.
+pub const RESTORE_PAUSE: &str = "because the cluster was restored from a backup";
 const CAUSE_BYTES_MAX: usize = 256;
 /// A schedule loses present dates only if wrong clocks have left this many spans in the future.
 pub(in crate::domain) const SPANS_MAX: usize = 64;
@@ -156,6 +158,10 @@ impl Schedule {
     /// Whether it has skipped its latest run, or is paused although no user has asked for that.
     pub fn misses_runs(&self) -> bool {
         self.pause.as_deref().map_or(self.skipping != Skipping::No, is_automatic_pause)
+    }
+
+    pub fn is_paused_by_restore(&self) -> bool {
+        self.pause.as_deref() == Some(RESTORE_PAUSE)
     }
 
     /// The span that has this date, if the schedule has served it.

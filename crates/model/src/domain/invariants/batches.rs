@@ -15,7 +15,7 @@ pub(super) fn tasks_finish_once(previous: &State, state: &Checked<'_>) -> Findin
         require(is_counted(batch), || format!("the counts of batch {id} differ from its tasks"))?;
         require(holds_its_tasks(state, job, batch), || format!("batch {id} differs from its requirement"))?;
         let Some(earlier) = earlier_batch(previous, id, job) else { continue };
-        let was_retried = earlier.controls.reopenings < batch.controls.reopenings;
+        let was_retried = earlier.controls.reopenings() < batch.controls.reopenings();
         let may_be_open = |index: &u32| match earlier.phase_of(*index) {
             BatchPhase::Waiting | BatchPhase::Running => true,
             BatchPhase::Succeeded => was_retried && has_lost_results(state, id, batch, *index),

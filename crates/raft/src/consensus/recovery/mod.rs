@@ -2,7 +2,7 @@
 //!
 //! - The longest surviving log is used, including entries that may never have been acknowledged.
 //! - Its damaged entries are filled in from the other logs (`log_merge`).
-//! - The new directory (`target_dir`) appears atomically, with a new cluster id and one voter.
+//! - The new directory (`target_dir`) has a new cluster id and one voter. `new_data_dir` puts it in place.
 //! - The source directories (`source_dir`) keep their data, but no server starts on them again.
 //! - The report does not claim to know what was lost.
 //!
@@ -10,6 +10,7 @@
 //! entries, or if a new cluster was already recovered from these logs.
 
 pub(crate) mod log_merge;
+pub(crate) mod new_data_dir;
 pub mod plan;
 pub(crate) mod preflight;
 pub mod restore;
@@ -25,7 +26,7 @@ use self::log_merge::{MergedLog, join};
 use self::plan::{RandomSource, RecoveryPlan};
 use self::preflight::{Probe, check_end, check_quorum, check_silence, check_succession};
 use self::source_dir::{Opened, RecoverySource, in_directory, open, replay};
-use self::target_dir::{beside, write};
+use self::target_dir::write;
 use super::errors::RecoveryError;
 use super::types::StoredMembership;
 use crate::storage::DataDir;
@@ -64,15 +65,12 @@ pub struct Recovery {
 /// Makes the directory of a new cluster out of what is left. Blocks.
 ///
 /// # Errors
-/// [`RecoveryError`]; the new directory does not exist then.
+/// [`RecoveryError`]; the new directory must not be used then.
 pub fn recover(
     plan: &RecoveryPlan,
     fresh: &RandomSource,
     probe: Probe<'_>,
 ) -> Result<Recovery, RecoveryError> {
-    if let Some(taken) = [&plan.into, &beside(&plan.into)].into_iter().find(|path| path.exists()) {
-        return Err(RecoveryError::Taken(taken.clone()));
-    }
     let (mut opened, empty) = open_all(plan, fresh)?;
     let former_cluster_id = one_cluster(&opened)?;
     let dropped_epoch = check_succession(plan, &opened)?;
@@ -100,11 +98,10 @@ pub fn recover(
         let state = recovered.read();
         (state.cluster().expect("a recovered state has a cluster").0, state.restore_epoch())
     };
-    let directory = write(plan, &recovered, (cluster_id, last_log, vote_term), fresh)?;
+    write(plan, &recovered, (cluster_id, last_log, vote_term), fresh)?;
     for left in &directories {
         left.note_successor(restore_epoch).map_err(in_directory(left.path()))?;
     }
-    directory.rename_to(&plan.into).map_err(in_directory(&plan.into))?;
     let (last_fencing_token, last_revision, last_written_at_ms) = former;
     Ok(Recovery {
         survivors,
@@ -224,15 +221,6 @@ mod tests {
         durably(|done| log.append(vec![to_stored(&entry)], done)).unwrap();
         log.shutdown();
         local
-    }
-
-    #[test]
-    fn the_new_directory_may_be_named_with_a_slash_at_its_end() {
-        let home = tempfile::tempdir().unwrap();
-        let left = home.path().join("left");
-        drop(member(&left, 1, 1_000));
-        recovered(&[&left], home.path().join("new/"));
-        assert!(home.path().join("new/identity").exists());
     }
 
     #[test]

@@ -10,7 +10,7 @@ use slotkeeper_model::domain::LogicalTime;
 pub struct RecoveryPlan {
     /// The data directories that are left.
     pub from: Vec<PathBuf>,
-    /// The data directory to make.
+    /// Where the new server's files go: the workspace of a `NewDataDir`.
     pub into: PathBuf,
     /// Where clients will reach the new server.
     pub api_addr: String,

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::plan::{RandomSource, RecoveryPlan};
-use super::source_dir::{RecoverySource, in_directory, open, replay};
-use super::target_dir::{beside, write};
+use super::source_dir::{RecoverySource, open, replay};
+use super::target_dir::write;
 use super::{one_log, voters_of};
 use crate::consensus::errors::RecoveryError;
 use crate::replica::Replica;
@@ -18,15 +18,9 @@ pub fn restore(
     used_epoch: u64,
     fresh: &RandomSource,
 ) -> Result<Replica, RecoveryError> {
-    // This removes only an empty directory.
-    let _ = std::fs::remove_dir(&plan.into);
-    if let Some(taken) = [&plan.into, &beside(&plan.into)].into_iter().find(|path| path.exists()) {
-        return Err(RecoveryError::Taken(taken.clone()));
-    }
-    let restored = backup.recovered(fresh(), used_epoch, plan.begun_at)?.with_paused_pools();
+    let restored = backup.recovered(fresh(), used_epoch, plan.begun_at)?.with_work_on_hold();
     let cluster_id = restored.read().cluster().expect("a recovered state has a cluster").0;
-    let directory = write(plan, &restored, (cluster_id, (1, 1), 1), fresh)?;
-    directory.rename_to(&plan.into).map_err(in_directory(&plan.into))?;
+    write(plan, &restored, (cluster_id, (1, 1), 1), fresh)?;
     Ok(restored)
 }
 

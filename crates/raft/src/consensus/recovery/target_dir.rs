@@ -1,10 +1,6 @@
-//! Recovery target: the new cluster's data directory, built under a temporary name.
-//!
-//! It holds a single-member cluster whose log starts after the snapshot. `recovery/mod.rs` renames it once
-//! everything else is durable.
+//! Writes the files of the new cluster's first server: a single member, whose log starts after the snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
 use bytes::Bytes;
@@ -12,7 +8,7 @@ use slotkeeper_model::codec;
 use uuid::Uuid;
 
 use super::plan::{RandomSource, RecoveryPlan};
-use super::source_dir::{fresh_id, in_directory};
+use super::source_dir::fresh_id;
 use crate::consensus::adapter::state_machine::{meta_bytes, snapshot_id};
 use crate::consensus::errors::RecoveryError;
 use crate::consensus::identity::LocalNode;
@@ -24,29 +20,18 @@ use crate::storage::{DataDir, DataDirOptions, Done, LogOptions, LogStore, Snapsh
 /// The only member of the new cluster.
 const FIRST_NODE: u64 = 1;
 
-/// The temporary path of the new directory.
-pub(crate) fn beside(into: &Path) -> PathBuf {
-    // Drop a trailing slash, or the suffix would name a subdirectory.
-    let mut beside = PathBuf::from_iter(into.components()).into_os_string();
-    beside.push(".recovering");
-    PathBuf::from(beside)
-}
-
-/// Writes the new directory at its temporary path.
 pub(crate) fn write(
     plan: &RecoveryPlan,
     replica: &Replica,
     (cluster_id, last_log, vote_term): (Uuid, (u64, u64), u64),
     fresh: &RandomSource,
-) -> Result<DataDir, RecoveryError> {
-    let beside = beside(&plan.into);
+) -> Result<(), RecoveryError> {
     let incarnation = fresh_id(fresh);
     let directory =
-        DataDir::open(&beside, DataDirOptions::new(move || incarnation)).map_err(in_directory(&beside))?;
+        DataDir::open(&plan.into, DataDirOptions::new(move || incarnation)).map_err(RecoveryError::Target)?;
     let address =
         NodeAddress { api_addr: plan.api_addr.clone(), peer_addr: plan.peer_addr.clone(), incarnation };
-    fill(&directory, replica, (cluster_id, last_log, vote_term), &address).map_err(in_directory(&beside))?;
-    Ok(directory)
+    fill(&directory, replica, (cluster_id, last_log, vote_term), &address).map_err(RecoveryError::Target)
 }
 
 fn fill(

@@ -10,6 +10,7 @@
 //! log/          sled's files
 //! snapshots/    one plain file per snapshot
 //! succeeded     present only if a recovery superseded this cluster
+//! unfinished/   present only until a restore or a recovery has filled the directory
 //! ```
 //!
 //! - One process at a time uses a directory (`lock`). Clones of a `DataDir` share the lock, which is released
@@ -47,6 +48,8 @@ use super::{Damage, StorageError};
 
 /// This server's copy of the store. It does not count as the server's data.
 pub const STORE_FOLDER: &str = "store";
+/// See `NewDataDir`.
+pub(crate) const UNFINISHED_FOLDER: &str = "unfinished";
 
 /// How a data directory is opened.
 #[derive(Clone)]
@@ -99,6 +102,10 @@ impl DataDir {
             .map_err(|error| StorageError::io("resolve", path.as_ref(), &error))?;
         create_durably(options.disk.as_ref(), &path)?;
         let lock = lock(&path)?;
+        if path.join(UNFINISHED_FOLDER).exists() {
+            let problem = "a `restore` or `recover` was interrupted here; empty the directory, and repeat it";
+            return Err(StorageError::refused(format!("{}: {problem}", path.display())));
+        }
         sync_directory(options.disk.as_ref(), &path)?;
         refuse_without_space(&options, &path)?;
         let stored = identity::read_identity(&path)?;
@@ -189,20 +196,6 @@ impl DataDir {
         self.shared.identity_revision.store(revision, Ordering::Release);
         *known = Some(identity.clone());
         Ok(())
-    }
-
-    /// Durably renames the directory to its sibling `path`, and drops this handle.
-    ///
-    /// # Errors
-    /// [`StorageError::Refused`] if something has that name, [`StorageError::Io`].
-    pub fn rename_to(self, path: &Path) -> Result<(), StorageError> {
-        let path = std::path::absolute(path).map_err(|error| StorageError::io("resolve", path, &error))?;
-        if path.exists() {
-            return Err(StorageError::refused(format!("{} exists", path.display())));
-        }
-        let disk = self.disk();
-        disk.rename(self.path(), &path).map_err(|error| StorageError::io("rename", self.path(), &error))?;
-        path.parent().map_or(Ok(()), |parent| sync_directory(disk.as_ref(), parent))
     }
 
     /// Whether the path still leads to the directory that was opened: its lock must be the file that is held.

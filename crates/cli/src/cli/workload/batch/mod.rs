@@ -92,6 +92,9 @@ fn summary(batch: &Batch) -> String {
 fn wait_text(batch: &Batch) -> Option<String> {
     let id = &batch.job_id;
     match batch.progress.waits_for.as_deref()? {
+        "hold" if batch.progress.held_by_restore => {
+            return Some(format!("it is on hold after a restore, until `slotkeeper jobs resume {id}`"));
+        }
         "hold" => return Some(format!("it is on hold until `slotkeeper jobs resume {id}`")),
         "begin" => return Some(format!("it begins at {}", batch.begin?)),
         _ => {}

@@ -13,6 +13,10 @@ use crate::domain::notifications::{Notified, Notify};
 use crate::domain::runs::Run;
 use crate::domain::{JobId, Launch, LogicalTime};
 
+/// The bit of `Controls::reopenings` that marks the hold of a restore. It is no field of its own, so that a
+/// backup of a released level can have it. No outcome of a command depends on it.
+const HELD_BY_RESTORE: u32 = 1 << 31;
+
 /// What a job submits beside its `BatchSpec`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BatchOptions {
@@ -114,8 +118,8 @@ pub struct Controls {
     pub(crate) parallel: Option<u32>,
     /// The tasks in cancelled ranges.
     pub cancelled: u32,
-    /// How often a retry has opened tasks again.
-    pub(crate) reopenings: u32,
+    /// How often a retry has opened tasks again, and [`HELD_BY_RESTORE`].
+    pub(in crate::domain) reopenings: u32,
     /// Until when it stays in the working state, also if it has ended.
     #[serde(with = "level_5")]
     pub(crate) stays_until: Option<LogicalTime>,
@@ -131,7 +135,29 @@ pub struct Controls {
     pub notified: Notified,
 }
 
+impl Controls {
+    pub(crate) fn reopenings(&self) -> u32 {
+        self.reopenings & !HELD_BY_RESTORE
+    }
+
+    /// A user's decision replaces that of a restore.
+    pub(in crate::domain) fn set_hold(&mut self, is_held: bool) {
+        self.is_held = is_held;
+        self.reopenings &= !HELD_BY_RESTORE;
+    }
+
+    pub(in crate::domain) fn hold_for_restore(&mut self) {
+        self.is_held = true;
+        self.reopenings |= HELD_BY_RESTORE;
+    }
+}
+
 impl BatchJob {
+    /// Whether it waits because its tasks may have run since the backup that it comes from.
+    pub fn is_held_by_restore(&self) -> bool {
+        self.ended_at.is_none() && self.controls.is_held && self.controls.reopenings & HELD_BY_RESTORE != 0
+    }
+
     /// The most tasks that run at a time.
     pub fn parallel(&self) -> u32 {
         self.controls.parallel.unwrap_or(self.spec.requirement.desired)
