@@ -331,5 +331,6 @@ async fn while_a_quorum_is_left_it_is_to_be_started_and_not_replaced() {
     assert!(said.contains("2 of 3 voters are left") && said.contains("--force-quorum"), "{said}");
     assert!(!into.exists(), "a refused recovery left a directory");
     std::fs::create_dir(&into).unwrap();
-    assert!(refused(&[0]).contains("exists"), "a directory that exists must not be taken");
+    std::fs::write(into.join("notes"), "").unwrap();
+    assert!(refused(&[0]).contains("not an empty directory"), "a directory with files must not be taken");
 }

@@ -129,7 +129,7 @@ fn a_task_that_was_granted_but_not_started_at_the_backup_waits_too() {
 #[test]
 fn restore_and_recover_fill_the_directory_that_they_are_given() {
     let mut site = site();
-    site.prints("sk backup backup; head -c -2048 backup >cut");
+    site.prints("sk backup backup; head -c -2048 backup >cut; cat backup | sk inspect /dev/stdin");
     kill_server(&mut site);
 
     for (name, verb) in [("a", "restore backup"), ("b", "recover --yes --force-quorum --from data")] {

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Seek as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use slotkeeper_api::store::ContentId;
@@ -17,6 +18,7 @@ use slotkeeper_store::store::{ObjectFolder, objects};
 const STATE: &str = "state";
 const OBJECT_PREFIX: &str = "store/";
 const CHECKSUM: &str = "checksum";
+const TAR_BLOCK_BYTES: u64 = 512;
 
 /// The checksum after one more key. The keys in turn have the hashes of the objects.
 fn chained(checksum: &str, key: &str) -> String {
@@ -94,7 +96,8 @@ pub(super) fn read(
     path: &Path,
     target: Option<&ObjectFolder>,
 ) -> Result<(Vec<u8>, Option<usize>), ReadError> {
-    let mut file = BufReader::new(File::open(path).map_err(ReadError::Unreadable)?);
+    let source = File::open(path).map_err(ReadError::Unreadable)?;
+    let mut file = BufReader::new(&source);
     let mut start = Vec::new();
     file.by_ref().take(STATE.len() as u64).read_to_end(&mut start).map_err(ReadError::Unreadable)?;
     if start != STATE.as_bytes() {
@@ -109,9 +112,11 @@ pub(super) fn read(
         let entry = entry.map_err(damaged)?;
         let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
         let written_ms = entry.header().mtime().map_err(damaged)?.saturating_mul(1_000);
+        let end = entry.raw_file_position().saturating_add(entry.size());
         let mut bytes = Vec::new();
         let limit = if name == STATE { u64::MAX } else { OBJECT_BYTES_MAX as u64 };
         entry.take(limit).read_to_end(&mut bytes).map_err(damaged)?;
+        check_padding(&source, end, if name == CHECKSUM { 2 } else { 0 })?;
 
         match name.strip_prefix(OBJECT_PREFIX) {
             Some(key) if objects::is_intact(key, &bytes) => {
@@ -131,6 +136,20 @@ pub(super) fn read(
         }
     }
     Err(damaged("it is cut off"))
+}
+
+/// Checks the zeros from `start` to the end of its block, and `more_blocks` of them. No checksum covers them.
+fn check_padding(archive: &File, start: u64, more_blocks: u64) -> Result<(), ReadError> {
+    let length = start.wrapping_neg() % TAR_BLOCK_BYTES + more_blocks * TAR_BLOCK_BYTES;
+    let mut padding = vec![0; length as usize];
+    match archive.read_exact_at(&mut padding, start) {
+        Ok(()) if padding.iter().all(|byte| *byte == 0) => Ok(()),
+        Ok(()) => Err(damaged("the padding of an entry is not as it was written")),
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(damaged("it is cut off")),
+        // A backup can come through a pipe, and its content is checked all the same.
+        Err(error) if error.kind() == io::ErrorKind::NotSeekable => Ok(()),
+        Err(error) => Err(ReadError::Unreadable(error)),
+    }
 }
 
 /// Gives a recovered server an intact copy of each object that a survivor has. Returns the keys of the

@@ -94,7 +94,7 @@ pub(crate) async fn get_backup_object(
     Ok(counted(BINARY, store::open(&app)?.object(&key).await?, ()))
 }
 
-/// Notes that the caller has stored and verified a whole backup. The age in the metrics counts from this call.
+/// Notes that the caller has stored and verified a whole backup. The metrics count its age from this call.
 #[utoipa::path(post, path = "/v1/backup/confirm", tag = "Cluster", request_body = ConfirmBackup,
     responses((status = 200, body = BackupConfirmed)))]
 pub(crate) async fn confirm_backup(

@@ -11,7 +11,6 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::Access;
-use slotkeeper_base::files::remove_tree;
 
 use crate::consensus::errors::RecoveryError;
 use crate::storage::data_dir::UNFINISHED_FOLDER;
@@ -96,9 +95,10 @@ impl NewDataDir {
     /// that the store's files are not a user's.
     fn clear(&self) -> io::Result<()> {
         for entry in entries(&self.store_folder())? {
-            remove_tree(&entry.path())?;
+            fs::remove_dir_all(entry.path())?;
         }
-        remove_tree(&self.workspace())
+        let workspace = self.workspace();
+        if workspace.exists() { fs::remove_dir_all(workspace) } else { Ok(()) }
     }
 }
 
