@@ -4,6 +4,14 @@
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// The allocator switches off huge pages for the whole process before `main`, and all work would inherit
+/// that. This constructor runs before the allocator's, so that `main` knows the earlier setting.
+#[cfg(target_os = "linux")]
+#[used]
+#[unsafe(link_section = ".init_array.00099")]
+static BEFORE_ALLOCATOR: extern "C" fn() = slotkeeper_agent::agent::disable_huge_pages;
+
 fn main() -> std::process::ExitCode {
+    slotkeeper_agent::agent::restore_huge_pages();
     slotkeeper::cli::main()
 }

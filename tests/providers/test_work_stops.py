@@ -90,6 +90,8 @@ def fleet(request, tmp_path):
         command = ["sh", tmp_path / "worker.sh", tmp_path, PROGRAM]
         # `keep` asks the agent to leave its work running, which a pool's worker must not do.
         env = {"SLOTKEEPER_ALLOW_COMMANDS": "true", "SLOTKEEPER_ON_EXIT": "keep"}
+        # Other users cannot reach the test's folder.
+        env["SLOTKEEPER_WORK_USER"] = f"{os.geteuid()}:{os.getegid()}"
         provider = {"kind": request.param.__name__, **request.param(sandbox, command, env)}
         config = write_toml(tmp_path / "server.toml", {"providers": {"tested": provider}})
 
@@ -207,3 +209,12 @@ def test_the_work_stops_when_the_pool_terminates_a_worker_whose_agent_hangs(flee
     os.kill(attempt.agent, signal.SIGSTOP)
     attempt.assert_the_next_runs("beside-frozen-work")
     wait_for("the frozen processes to end", lambda: not attempt.processes(), 60)
+
+
+@pytest.mark.parametrize("fleet", [process], indirect=True)
+def test_the_work_inherits_no_setting_of_the_server(fleet):
+    script = "grep THP_enabled /proc/self/status; ulimit -Sn"
+    fleet.output("submit", "job", "--", "sh", "-c", script)
+    fleet.output("wait", "job", "job")
+
+    assert fleet.output("logs", "job").split() == subprocess.check_output(["sh", "-c", script], text=True).split()

@@ -28,6 +28,33 @@ fn a_low_soft_limit_of_open_files_stops_no_slot_and_stays_with_the_work() {
     assert!(!site.read("agent.log").contains("open files"));
 }
 
+/// Prints what a process inherits, except its variables.
+const PRINT_STATE: &str = "grep -E '^(Sig(Blk|Ign)|THP_enabled|Umask|Cpus_allowed):' /proc/self/status; ls /proc/self/fd | grep -x 7; \
+                           cd /proc/self; cat limits oom_score_adj personality timerslack_ns; nice";
+
+#[test]
+fn tasks_commands_and_hooks_inherit_nothing_from_an_agent_in_the_background() {
+    let keys =
+        "slots = 4\nisolation = 'off'\non_start = 'sh state > hook.new; mv hook.new hook'\non_stop = 'true'";
+    let site = Site::new(keys).with_launcher_keys("exec = true\n");
+    fs::write(site.path("state"), PRINT_STATE).unwrap();
+    let of_shell = site.prints("sh state");
+    // The test run itself may have ignored signals.
+    let ignored = of_shell.lines().find(|line| line.starts_with("SigIgn")).unwrap();
+    let expected = of_shell.replace(ignored, "SigIgn:\t0000000000000000");
+    let _agent = agent_after(&site, "trap '' HUP INT QUIT USR1 TSTP XFSZ && exec 7</dev/null");
+
+    site.submit("job", "", &format!("({PRINT_STATE}) > $OUT.task; echo >> $OUT; exec sleep 300"));
+    site.lines(1);
+    assert_eq!(site.read("out.task").trim_end(), expected);
+    until("the start is confirmed", || site.ask(&["allocations", "list"])[0]["state"] == "active");
+    assert_eq!(site.prints("sk exec job -- sh -c \"$(cat state)\""), expected);
+
+    site.ask(&["alloc", "hooked", "--create-job"]);
+    until("the hook has run", || !site.read("hook").is_empty());
+    assert_eq!(site.read("hook").trim_end(), expected);
+}
+
 #[test]
 fn a_hard_limit_of_open_files_below_the_need_of_the_slots_gets_a_warning() {
     let site = Site::new("slots = 100\nisolation = 'off'");

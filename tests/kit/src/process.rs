@@ -44,7 +44,7 @@ pub fn apart(program: impl AsRef<OsStr>, arguments: &[&str]) -> Command {
 }
 
 /// Resets the signals that the test run may have inherited as ignored: SIGHUP under `nohup`, and SIGINT and
-/// SIGQUIT in the background of a script. The program and its work would go on ignoring them.
+/// SIGQUIT in the background of a script. The program would go on ignoring them.
 pub fn with_default_signals(mut command: Command) -> Command {
     // SAFETY: `signal` is async-signal-safe, and the closure allocates nothing.
     unsafe {

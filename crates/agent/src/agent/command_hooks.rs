@@ -135,8 +135,8 @@ impl CommandHooks {
         let mut shell = Command::new("sh");
         // SAFETY: between fork and exec the function only makes system calls.
         unsafe { shell.pre_exec(super::launch::withhold_capabilities) };
-        inherited::drop_oom_protection(shell.as_std_mut());
-        inherited::restore_open_files(shell.as_std_mut());
+        inherited::drop_protection(shell.as_std_mut());
+        inherited::restore_defaults(shell.as_std_mut());
         let variables = work.variables(&self.task_manager_id, reason);
         if variables.iter().any(|(name, _)| *name == VISIBLE_GPUS) {
             // The agent offers only cards of its own lists, and the slot's list is the narrower one.

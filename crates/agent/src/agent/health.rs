@@ -38,8 +38,8 @@ impl HealthCheck {
         let mut shell = Command::new("sh");
         // SAFETY: between fork and exec the function only makes system calls.
         unsafe { shell.pre_exec(withhold_capabilities) };
-        inherited::drop_oom_protection(shell.as_std_mut());
-        inherited::restore_open_files(shell.as_std_mut());
+        inherited::drop_protection(shell.as_std_mut());
+        inherited::restore_defaults(shell.as_std_mut());
         shell.arg("-c").arg(&self.command).env_remove("SLOTKEEPER_TOKEN").process_group(0).kill_on_drop(true);
         let child = match shell.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn() {
             Ok(child) => child,

@@ -41,7 +41,9 @@ pub use health::HealthCheck;
 pub use hooks::{HookFailure, Hooks, NoHooks};
 #[cfg(fuzzing)]
 pub use launch::fuzzing;
-pub use launch::inherited::{raise_open_files, raise_open_files_for};
+pub use launch::inherited::{
+    disable_huge_pages, raise_open_files, raise_open_files_for, restore_defaults, restore_huge_pages,
+};
 pub use launch::{AMD_VISIBLE_GPUS, VISIBLE_GPUS, gpu_count};
 pub use launch::{InvalidUserRange, UserRange, may_run_work_as, may_switch_users};
 pub use launch::{LaunchConfig, LaunchSetupError, Launcher};

@@ -100,7 +100,11 @@ fn run(line: Line, extensions: Extensions) -> Result<ExitCode, Failure> {
     let done = |result: Result<(), Failure>| result.map(|()| Exit::Done.into());
     let line = match line.verb {
         // These commands set up their own runtime and logging.
-        Verb::Server(options) => return Ok(cluster::server::run_server(*options, extensions, &printer)),
+        Verb::Server(options) => {
+            // They cost a server memory, and save it no time; see ADR 11.
+            slotkeeper_agent::agent::disable_huge_pages();
+            return Ok(cluster::server::run_server(*options, extensions, &printer));
+        }
         Verb::Dev(dev) if dev.request.is_none() => {
             return Ok(cluster::server::run_dev(*dev, extensions, &printer));
         }

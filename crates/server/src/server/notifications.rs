@@ -117,6 +117,7 @@ impl Receiver for Command {
             |error: std::io::Error| DeliveryError(format!("`notify_command` cannot be run: {error}"));
         let mut command = tokio::process::Command::new(&self.program);
         command.args(&self.arguments).stdin(Stdio::piped()).stdout(Stdio::null()).process_group(0);
+        slotkeeper_agent::agent::restore_defaults(command.as_std_mut());
         let mut child = command.spawn().map_err(failed)?;
         let mut guard = KillOnDrop(child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)));
 

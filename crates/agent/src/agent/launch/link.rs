@@ -155,7 +155,7 @@ pub fn spawn_supervisor(program: &Path, agent: UnixStream) -> io::Result<()> {
     // SAFETY: between fork and exec the closure only makes one system call.
     unsafe { command.pre_exec(|| Ok(rustix::process::setsid().map(drop)?)) };
     // The supervisor raises the limit again, and so knows the one for its work.
-    super::inherited::restore_open_files(&mut command);
+    super::inherited::restore_defaults(&mut command);
     let mut child = command.spawn()?;
     std::thread::Builder::new().name("supervisor-wait".to_owned()).spawn(move || child.wait()).map(drop)
 }

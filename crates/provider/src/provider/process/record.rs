@@ -67,6 +67,8 @@ impl Lock {
         // SAFETY: between `fork` and `exec` the closure only makes system calls; it neither allocates nor
         // locks.
         unsafe { command.pre_exec(enter) };
+        slotkeeper_agent::agent::restore_defaults(&mut command);
+
         // Opened again, because a copy of `self.file` would keep the lock.
         let record = File::options().append(true).open(&self.path)?;
         let (sender, receiver) = mpsc::channel();

@@ -187,7 +187,7 @@ impl Slot {
         #[cfg(target_os = "linux")]
         if self.may_share_memory() {
             let spawn = |enter: PreExecHook| {
-                let prepare = || enter().and_then(|()| inherited::reset_open_files());
+                let prepare = || enter().map(|()| inherited::reset_open_files());
                 // SAFETY: both steps only make system calls, and the saved user id stays.
                 unsafe { super::vfork::spawn(program, args, &self.variables(), &stdio, &prepare) }
             };
@@ -233,7 +233,7 @@ impl Slot {
             unsafe { command.pre_exec(set_terminal) };
         }
 
-        inherited::restore_open_files(&mut command);
+        inherited::restore_defaults(&mut command);
         let child = confined.and_then(|()| command.spawn());
         let child = child.map_err(|error| self.start_failure(Path::new(command.get_program()), &error))?;
         Ok(Pid::from_child(&child))
@@ -283,9 +283,7 @@ impl Slot {
         let has_oom_protection = inherited::has_oom_protection();
 
         Ok(Box::new(move || {
-            if has_oom_protection {
-                inherited::reset_oom_score()?;
-            }
+            inherited::reset_protection(has_oom_protection)?;
 
             rustix::process::setsid()?;
             for entry in &cgroup_files {

@@ -14,6 +14,8 @@ use std::sync::atomic::{AtomicI32, Ordering};
 
 use rustix::process::Pid;
 
+use crate::agent::launch::inherited;
+
 const STACK_BYTES: usize = 128 << 10;
 /// The signals whose default action writes the memory to a file.
 const DUMPING: [c_int; 10] = [
@@ -37,7 +39,6 @@ struct Child<'a> {
     env: &'a [*const c_char],
     stdio: &'a [OwnedFd; 3],
     prepare: &'a dyn Fn() -> io::Result<()>,
-    signal_mask: libc::sigset_t,
     error: AtomicI32,
 }
 
@@ -60,27 +61,25 @@ pub(super) unsafe fn spawn(
     let env = c_strings(env.iter().map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes()].concat()))?;
     // For a script without `#!`, `execvpe` copies the list of arguments to the stack.
     let mut stack = Box::<[u128]>::new_uninit_slice(STACK_BYTES / size_of::<u128>() + args.len());
-    let mut child = Child {
+    let child = Child {
         paths: &paths,
         args: &pointers(&args),
         env: &pointers(&env),
         stdio,
         prepare,
-        // SAFETY: all zeros are a valid `sigset_t`.
-        signal_mask: unsafe { std::mem::zeroed() },
         error: AtomicI32::new(0),
     };
     let flags = libc::CLONE_VM | libc::CLONE_VFORK | libc::SIGCHLD;
     // SAFETY: `stack` and `child` outlive the child's use of them, because `clone` returns only after its
     // `exec` or its end. All signals are blocked, so no handler of this process runs in the child.
     let cloned = unsafe {
-        let mut all = MaybeUninit::uninit();
+        let (mut all, mut earlier) = (MaybeUninit::uninit(), MaybeUninit::uninit());
         libc::sigfillset(all.as_mut_ptr());
-        libc::pthread_sigmask(libc::SIG_SETMASK, all.as_ptr(), &raw mut child.signal_mask);
+        libc::pthread_sigmask(libc::SIG_SETMASK, all.as_ptr(), earlier.as_mut_ptr());
         let top = stack.as_mut_ptr_range().end.cast();
         let pid = libc::clone(run_child, top, flags, (&raw const child).cast_mut().cast());
         let cloned = Pid::from_raw(pid.max(0)).ok_or_else(io::Error::last_os_error);
-        libc::pthread_sigmask(libc::SIG_SETMASK, &raw const child.signal_mask, std::ptr::null_mut());
+        libc::pthread_sigmask(libc::SIG_SETMASK, earlier.as_ptr(), std::ptr::null_mut());
         cloned
     };
     let pid = cloned?;
@@ -133,25 +132,13 @@ impl Child<'_> {
             }
         }
         (self.prepare)()?;
-        // SAFETY: the child has its own table of handlers. All zeros are the default action.
-        unsafe {
-            let default: libc::sigaction = std::mem::zeroed();
-            for signal in 1..=libc::SIGRTMAX() {
-                let mut action = default;
-                libc::sigaction(signal, std::ptr::null(), &raw mut action);
-                if DUMPING.contains(&signal) && action.sa_sigaction != libc::SIG_IGN {
-                    action = default;
-                    action.sa_sigaction = exit_without_dump as *const () as libc::sighandler_t;
-                    libc::sigaction(signal, &raw const action, std::ptr::null_mut());
-                    continue;
-                }
-                // Rust's runtime ignores SIGPIPE, and other programs expect its default.
-                if signal == libc::SIGPIPE || ![libc::SIG_DFL, libc::SIG_IGN].contains(&action.sa_sigaction) {
-                    libc::sigaction(signal, &raw const default, std::ptr::null_mut());
-                }
-            }
-            libc::pthread_sigmask(libc::SIG_SETMASK, &raw const self.signal_mask, std::ptr::null_mut());
+
+        inherited::reset_signal_actions();
+        for signal in DUMPING {
+            // SAFETY: the child has its own table of handlers.
+            unsafe { libc::signal(signal, exit_without_dump as *const () as libc::sighandler_t) };
         }
+        inherited::unblock_signals();
         Ok(())
     }
 
@@ -236,12 +223,9 @@ mod tests {
     }
 
     #[test]
-    fn the_program_has_the_signals_that_the_standard_library_would_give_it() {
+    fn the_program_has_no_blocked_or_ignored_signal() {
         let args = ["-E", "Sig(Blk|Ign)", "/proc/self/status"];
-        let mut command = std::process::Command::new("grep");
-        // SAFETY: the step does nothing. It makes the library fork.
-        unsafe { std::os::unix::process::CommandExt::pre_exec(&mut command, || Ok(())) };
-        let expected = String::from_utf8(command.args(args).output().unwrap().stdout).unwrap();
+        let expected = "SigBlk:\t0000000000000000\nSigIgn:\t0000000000000000\n";
         assert_eq!(output("grep", &args, "/bin:/usr/bin", &|| Ok(())).unwrap(), expected);
     }
 }
