@@ -6,6 +6,7 @@ use rustix::process::{Pid, Signal};
 use slotkeeper_testkit::wait::until;
 
 use super::launch_site::{Owned, Site, is_alive, is_frozen, outcome};
+use super::loop_device::{Mounted, make_image, run, text};
 
 const KEYS: &str = "total_profile = 'cpu=2,heap=1GiB,managed=1GiB'";
 
@@ -74,6 +75,38 @@ fn a_cgroup_is_frozen_without_a_signal_and_can_be_killed_while_it_is_frozen() {
         !pids.iter().any(|pid| is_alive(pid)) && !fs::exists(&freezer).unwrap()
     });
     assert_eq!(site.lines(2), pids, "it has noticed a freeze");
+}
+
+#[test]
+fn work_that_a_write_keeps_from_stopping_is_killed() {
+    let site = Site::new("isolation = 'off'");
+    site.must("settings set heartbeat_timeout=3s");
+    make_image(&site.path("image"), 16 << 20).unwrap();
+    let disk = Mounted::new(&site.path("image"), site.path("out.disk")).unwrap();
+    let _agent = site.agent(&[]);
+    let script = "echo $$ >> $OUT; exec 3> $OUT.disk/file; while sleep 0.05; do echo >&3; done";
+    let _run = Owned(site.run(&[], script).spawn().unwrap());
+    let pid = site.lines(1).remove(0);
+
+    run("fsfreeze", &["--freeze", text(&disk.point)]).unwrap();
+    site.cluster.signal(Signal::STOP);
+    let waited = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        until("it is given up", || site.read("agent.log").contains("has not stopped in time"));
+    }));
+    run("fsfreeze", &["--unfreeze", text(&disk.point)]).unwrap();
+    waited.unwrap();
+
+    until("it is gone", || !is_alive(&pid));
+    site.cluster.signal(Signal::CONT);
+}
+
+#[test]
+fn work_does_not_inherit_the_raised_priorities_of_its_agent() {
+    let site = Site::new("isolation = 'off'");
+    let _agent = site.agent(&["nice", "-n", "-25", "ionice", "-c", "realtime", "chrt", "--rr", "1"]);
+    assert_eq!(outcome(site.run(&[], "(nice; ionice; chrt -p $$) > $OUT")).0, Some(0));
+    let seen = site.read("out");
+    assert!(seen.starts_with("0\nnone") && seen.contains("SCHED_OTHER"), "{seen}");
 }
 
 #[test]

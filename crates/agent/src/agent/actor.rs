@@ -116,7 +116,9 @@ impl Actor {
 
             let now = self.surroundings.clock.now();
             let until_check = if self.state.has_lease {
-                self.state.lease.remaining(now).min(LEASE_CHECK_INTERVAL)
+                // The steps of a freeze need finer timing as the deadline nears.
+                let remaining = self.state.lease.remaining(now);
+                (remaining / 10).clamp(LEASE_CHECK_INTERVAL / 10, LEASE_CHECK_INTERVAL).min(remaining)
             } else {
                 LEASE_CHECK_INTERVAL
             };
@@ -140,6 +142,12 @@ impl Actor {
         self.stop_without_lease();
         let effects = self.decide(message);
         self.runner.perform(effects);
+        // Before the lease, so that work is thawed under the present notices and time limits.
+        if let Some(launches) = &self.runner.launches
+            && let Some(notices) = self.state.slots.notices()
+        {
+            launches.pass_notices(notices, |id| self.state.slots.may_be_wanted(id));
+        }
         if let Some(answered) = answered {
             self.pass_lease_to_launched(answered);
         }
@@ -150,9 +158,6 @@ impl Actor {
                 launches.results.store_required(id);
             }
             launches.settle(|id| self.state.slots.may_be_wanted(id));
-            if let Some(notices) = self.state.slots.notices() {
-                launches.pass_notices(notices, |id| self.state.slots.may_be_wanted(id));
-            }
         }
     }
 
@@ -305,7 +310,14 @@ impl Actor {
 
     /// Freezes or stops each piece of work when the lease and its `keep_for` are over.
     fn stop_without_lease(&mut self) {
-        let Some(overdue) = self.state.lease.overdue(self.surroundings.clock.now()) else { return };
+        let now = self.surroundings.clock.now();
+        if let Some(launches) = &self.runner.launches
+            && self.state.lease.holds(now)
+        {
+            launches.halt_early(self.state.lease.remaining(now));
+        }
+
+        let Some(overdue) = self.state.lease.overdue(now) else { return };
         let effects = self.state.slots.fence(overdue);
         let had_lease = std::mem::take(&mut self.state.has_lease);
         if had_lease || !effects.is_empty() {

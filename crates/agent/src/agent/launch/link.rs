@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
-use super::protocol::{self, Hello, Open, Reader, Request, VERSION};
+use super::protocol::{self, Hello, Open, Reader, Request, VERSION, boot_clock};
 use super::socket_path::with_socket;
 use super::supervisor::Supervisor;
 use super::work_dir::WorkDir;
@@ -37,6 +37,9 @@ pub(super) struct Link {
     requests: Sender<Request>,
     /// Whether the supervisor is a process, and so enforces the lease itself.
     pub(super) is_process: bool,
+    pub(super) answers_pings: bool,
+    /// When the ping that is still unanswered was sent, on the boot clock.
+    pinged_at: Option<Duration>,
 }
 
 /// A link whose notices are not read yet.
@@ -121,13 +124,30 @@ impl Link {
             )));
         }
         stream.set_read_timeout(None)?;
-        let link = Self { requests: protocol::writer(stream.try_clone()?)?, stream, is_process };
+        let requests = protocol::writer(stream.try_clone()?)?;
+        let link = Self { stream, requests, is_process, answers_pings: hello.answers_pings, pinged_at: None };
         Ok(Some(Connected { link, hello, notices }))
     }
 
     pub(super) fn send(&self, request: Request) {
         // The reader of the notices deals with a supervisor that has gone.
         let _ = self.requests.send(request);
+    }
+
+    pub(super) fn ping(&mut self) {
+        if self.answers_pings && self.pinged_at.is_none() {
+            self.pinged_at = Some(boot_clock());
+            self.send(Request::Ping);
+        }
+    }
+
+    pub(super) fn note_pong(&mut self) {
+        self.pinged_at = None;
+    }
+
+    /// Whether a ping has been unanswered for `time`.
+    pub(super) fn is_silent_for(&self, time: Duration) -> bool {
+        self.pinged_at.is_some_and(|at| at + time <= boot_clock())
     }
 }
 

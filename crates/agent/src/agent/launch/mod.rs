@@ -267,6 +267,13 @@ impl Launches {
         launchers.0.iter().map(|(name, (launcher, _))| (name.clone(), launcher.stop_grace.into())).collect()
     }
 
+    fn stop_grace(&self, work: &Work) -> Duration {
+        let Some(launch) = work.launch() else { return Duration::ZERO };
+        let own = launch.terms().stop_grace().map(|grace| Duration::from_millis(grace.ms));
+        let of_launcher = || Some(locked(&self.launchers).0.get(&launch.launcher)?.0.stop_grace);
+        own.or_else(of_launcher).unwrap_or(GRACE_OF_REMOVED_LAUNCHER)
+    }
+
     pub(super) fn launcher_queues(&self) -> BTreeMap<Name, Vec<slotkeeper_api::ids::QueueName>> {
         let launchers = locked(&self.launchers);
         let restricted = launchers.0.iter().filter(|(_, (launcher, _))| !launcher.queues.is_empty());
@@ -302,6 +309,9 @@ impl Launches {
             Some(format!("launcher `{name}`: {}", launcher.check().err()?))
         };
 
+        if self.table.is_own_stalled() {
+            return Some("the supervisor of launched work does not answer".to_owned());
+        }
         if self.results.is_short_of_space() {
             self.dir_cache.shrink_to(0);
             self.images.remove_unused();
@@ -330,6 +340,11 @@ impl Launches {
         // Read the boot clock first, so that a pause between the two readings can only shorten the lease.
         let now = boot_clock();
         self.table.set_lease(now + remaining(), is_listed);
+    }
+
+    /// Freezes the processes that must have stopped when the `remaining` lease is over.
+    pub(super) fn halt_early(&self, remaining: Duration) {
+        self.table.halt_early(remaining);
     }
 
     /// Freezes the processes whose `keep_for` is at most `overdue`, and kills them after `frozen_max`.
@@ -432,6 +447,7 @@ impl Drop for Launches {
     }
 }
 
+const GRACE_OF_REMOVED_LAUNCHER: Duration = Duration::from_secs(300);
 const CAUSE_BYTES_MAX: usize = 256;
 const AGENT_ENDED: &str = "the agent has ended";
 const OLD_SUPERVISOR: &str = "the supervisor is older than 0.4.0";
@@ -451,13 +467,14 @@ impl Hooks for Launches {
         let id = work.allocation_id;
         // Once the lease has expired, the cluster may start the same work elsewhere, so skip the grace
         // period.
-        let request =
-            if reason == StopReason::LeaseExpired { Request::Kill(id) } else { Request::Terminate(id) };
-        let Some(mut progress) = self.table.send(id, request) else { return Ok(()) };
+        let (request, grace) = match reason {
+            StopReason::LeaseExpired => (Request::Kill(id), Duration::ZERO),
+            _ => (Request::Terminate(id), self.stop_grace(work)),
+        };
+        let Some(progress) = self.table.send(id, request) else { return Ok(()) };
 
-        let is_over = |progress: &Progress| !matches!(progress, Progress::Starting | Progress::Running);
-        let last = progress.wait_for(is_over).await.map(|progress| progress.clone());
-        match last.map_err(|_| HookFailure(AGENT_ENDED.to_owned()))? {
+        let last = self.table.wait_for_stop(id, grace, progress).await;
+        match last.ok_or_else(|| HookFailure(AGENT_ENDED.to_owned()))? {
             Progress::Stuck(problem) => Err(HookFailure(problem)),
             _ => {
                 self.table.remove(id);

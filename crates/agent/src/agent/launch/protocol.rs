@@ -65,6 +65,9 @@ pub(super) struct Hello {
     /// Whether it obeys the `inputs` and `dir_replaces_files` of a plan. False before release 0.6.
     #[serde(default)]
     pub(super) takes_inputs: bool,
+    /// False in release 0.7.
+    #[serde(default)]
+    pub(super) answers_pings: bool,
     #[serde(default)]
     pub(super) running: Vec<Running>,
 }
@@ -82,12 +85,14 @@ pub(super) struct Running {
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Request {
+    /// Asks for a `Pong`, which shows that the supervisor has not stalled.
+    Ping,
     /// The agent's lease ends at this time of the [`boot_clock`]. A delayed message therefore extends
     /// nothing.
     Lease(Duration),
     /// The cluster no longer lists this process. It precedes the next `Lease`.
     Withdraw(Uuid),
-    /// The agent has found the process's deadline to be over.
+    /// The agent has found the process's deadline to be near, or over.
     Freeze(Uuid),
     /// Thaws the processes that are not withdrawn and that the lease covers.
     Thaw,
@@ -226,6 +231,7 @@ pub(super) struct JobPaths {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Notice {
+    Pong,
     Started {
         id: Uuid,
         cgroup: Option<Cgroup>,

@@ -1,5 +1,7 @@
 //! The agent's table of launched processes, kept current from the notices of their supervisors.
 
+mod watchdog;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -14,6 +16,7 @@ use slotkeeper_base::sync::locked;
 use tokio::sync::{Notify, mpsc, watch};
 use uuid::Uuid;
 
+use self::watchdog::Check;
 use super::link::{Connected, Link};
 use super::meter::Meters;
 use super::protocol::{End, EndDetails, Hello, Notice, Plan, Reader, Request, boot_clock};
@@ -61,6 +64,8 @@ struct State {
     /// Adopted processes, whose supervisors may have any notice.
     unsure: Vec<Uuid>,
     lease_ends_at: Option<Duration>,
+    /// What was left of the lease when it arrived.
+    lease_length: Duration,
     is_closed: bool,
 }
 
@@ -70,6 +75,13 @@ struct Process {
     keep_for: Duration,
     progress: watch::Sender<Progress>,
     hold: Hold,
+    check: Check,
+}
+
+impl Process {
+    fn new(link: u64, launcher: Option<Name>, keep_for: Duration, progress: watch::Sender<Progress>) -> Self {
+        Self { link, launcher, keep_for, progress, hold: Hold::Leased, check: Check::NotDue }
+    }
 }
 
 /// What the agent has last told the supervisor about a process and its lease.
@@ -79,6 +91,8 @@ enum Hold {
     Frozen,
     Withdrawn,
     Killed,
+    /// The agent has killed it at its deadline, so its exit status means nothing.
+    Expired,
 }
 
 impl Table {
@@ -145,16 +159,8 @@ impl Table {
         for running in hello.running {
             let work = Work::from(&serde_json::from_value(running.allocation)?);
             let (id, progress) = (work.allocation_id, watch::Sender::new(Progress::Running));
-            state.processes.insert(
-                id,
-                Process {
-                    link,
-                    launcher: work.launch().map(|launch| launch.launcher),
-                    keep_for: work.keep_for(),
-                    progress,
-                    hold: Hold::Leased,
-                },
-            );
+            let launcher = work.launch().map(|launch| launch.launcher);
+            state.processes.insert(id, Process::new(link, launcher, work.keep_for(), progress));
             running.cgroup.into_iter().for_each(|cgroup| self.meters.start(id, cgroup, running.started_at));
             state.unsure.push(id);
             adopted.push(work);
@@ -170,7 +176,7 @@ impl Table {
         let (this, number) = (self.clone(), state.last_link);
         std::thread::Builder::new().name("launch-read".to_owned()).spawn(move || {
             while let Some(notice) = notices.next() {
-                this.note(notice);
+                this.note(number, notice);
             }
             this.link_closed(number);
         })?;
@@ -186,9 +192,7 @@ impl Table {
         let (link, id, keep_for) = (state.own?, plan.id, plan.keep_for);
         state.links.get(&link)?.send(Request::Start(Box::new(plan)));
         let (progress, seen) = watch::channel(Progress::Starting);
-        state
-            .processes
-            .insert(id, Process { link, launcher: Some(launcher), keep_for, progress, hold: Hold::Leased });
+        state.processes.insert(id, Process::new(link, Some(launcher), keep_for, progress));
         Some(seen)
     }
 
@@ -240,26 +244,6 @@ impl Table {
         }
     }
 
-    /// Freezes the processes whose `keep_for` is at most `overdue`. Kills them `frozen_max` later, or at once
-    /// if they are withdrawn, also within their grace.
-    pub(super) fn halt_overdue(&self, overdue: Duration, frozen_max: Duration) {
-        self.overdue.send_replace(Some(overdue));
-        let State { links, processes, .. } = &mut *self.state();
-        for (id, process) in processes.iter_mut() {
-            let Some(frozen_for) = overdue.checked_sub(process.keep_for) else { continue };
-            let Some(link) = links.get(&process.link) else { continue };
-
-            let must_die = frozen_for >= frozen_max || process.hold == Hold::Withdrawn;
-            if must_die && process.hold != Hold::Killed {
-                link.send(Request::Kill(*id));
-                process.hold = Hold::Killed;
-            } else if process.hold == Hold::Leased {
-                link.send(Request::Freeze(*id));
-                process.hold = Hold::Frozen;
-            }
-        }
-    }
-
     /// Returns when work with this `keep_for` may run.
     pub(super) async fn wait_for_lease(&self, keep_for: Duration) {
         let mut overdue = self.overdue.subscribe();
@@ -279,11 +263,13 @@ impl Table {
 
     /// Passes on a new lease, and thaws the processes that `is_listed`.
     pub(super) fn set_lease(&self, ends_at: Duration, is_listed: impl Fn(Uuid) -> bool) {
-        let State { links, processes, lease_ends_at, .. } = &mut *self.state();
+        let State { links, processes, lease_ends_at, lease_length, .. } = &mut *self.state();
         *lease_ends_at = Some(ends_at);
+        *lease_length = ends_at.saturating_sub(boot_clock());
 
         // First, so that the new lease never covers work that may already run elsewhere.
         for (id, process) in processes.iter_mut() {
+            process.check = Check::NotDue;
             if !matches!(process.hold, Hold::Leased | Hold::Frozen) {
                 continue;
             }
@@ -293,7 +279,8 @@ impl Table {
             }
         }
 
-        for link in links.values() {
+        for link in links.values_mut() {
+            link.ping();
             if link.is_process {
                 link.send(Request::Lease(ends_at));
             }
@@ -316,8 +303,9 @@ impl Table {
         }
     }
 
-    fn note(&self, notice: Notice) {
+    fn note(&self, link: u64, notice: Notice) {
         match notice {
+            Notice::Pong => self.state().links.get_mut(&link).into_iter().for_each(Link::note_pong),
             Notice::Started { id, cgroup } => {
                 info!(allocation = %id, "process started");
                 cgroup.into_iter().for_each(|cgroup| self.meters.start(id, cgroup, boot_clock()));
@@ -330,8 +318,11 @@ impl Table {
     }
 
     fn ended(&self, id: Uuid, end: End, details: EndDetails) {
+        let has_expired =
+            self.state().processes.get(&id).is_some_and(|process| process.hold == Hold::Expired);
         let message = match end {
             End::NotStarted(problem) => return self.set_progress(id, Progress::NotStarted(problem)),
+            _ if has_expired => Message::Expired { id },
             End::Exited(exit) => {
                 info!(allocation = %id, exit.code, exit.signal, exit.out_of_memory, "process ended");
                 if exit.code != Some(0) {
@@ -364,20 +355,23 @@ impl Table {
             state.processes.iter().filter(|(_, process)| is_open(process)).map(|(id, _)| *id).collect()
         };
         for id in orphans {
-            let dir = self.work_dir.of(id);
-            while let Err(error) = dir.kill_abandoned() {
-                self.set_progress(id, Progress::Stuck(error.to_string()));
-            }
-            let killed = || {
-                let stderr_tail = "slotkeeper: the supervisor of this process has ended\n".to_owned();
-                let exit = Exit { signal: Some(Signal::KILL.as_raw()), stderr_tail, ..Exit::default() };
-                (
-                    End::Stopped(exit),
-                    EndDetails { stopped_by: Some(StoppedBy::SupervisorLoss), ..EndDetails::default() },
-                )
-            };
-            let (end, details) = dir.end().ok().flatten().unwrap_or_else(killed);
-            self.ended(id, end, details);
+            self.end_without_supervisor(id, StoppedBy::SupervisorLoss, "has ended");
         }
+    }
+
+    /// Kills what is left of a process, and reports its end. `fault` says what its supervisor does. Blocks.
+    fn end_without_supervisor(&self, id: Uuid, cause: StoppedBy, fault: &str) {
+        let dir = self.work_dir.of(id);
+        while let Err(error) = dir.kill_abandoned() {
+            self.set_progress(id, Progress::Stuck(error.to_string()));
+        }
+
+        let killed = || {
+            let stderr_tail = format!("slotkeeper: the supervisor of this process {fault}\n");
+            let exit = Exit { signal: Some(Signal::KILL.as_raw()), stderr_tail, ..Exit::default() };
+            (End::Stopped(exit), EndDetails { stopped_by: Some(cause), ..EndDetails::default() })
+        };
+        let (end, details) = dir.end().ok().flatten().unwrap_or_else(killed);
+        self.ended(id, end, details);
     }
 }

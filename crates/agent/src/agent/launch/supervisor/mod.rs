@@ -12,7 +12,7 @@
 
 mod child;
 mod connection;
-mod deadlines;
+pub(super) mod deadlines;
 pub(super) mod exec;
 mod job_paths;
 mod memory;
@@ -43,7 +43,7 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use self::connection::{Agent, Socket};
-use self::deadlines::Deadlines;
+use self::deadlines::{Deadlines, Lease};
 use self::exec::Commands;
 use self::process::SupervisedProcess;
 use self::watch::Event;
@@ -119,7 +119,7 @@ struct EventLoop {
     agent: Option<Agent>,
     notices: UnboundedSender<Notice>,
     queued_notices: UnboundedReceiver<Notice>,
-    lease_ends_at: Option<Duration>,
+    lease: Option<Lease>,
     is_ending: bool,
     stops_with_agent: bool,
 }
@@ -133,6 +133,9 @@ struct Process {
 
 impl Process {
     fn send(&self, event: Option<Event>) {
+        if event == Some(Event::Freeze) {
+            self.send(self.deadlines.stop_by().map(Event::StopBy));
+        }
         let _its_tree_has_ended = event.map(|event| self.events.send(event));
     }
 }
@@ -154,6 +157,7 @@ impl EventLoop {
             runtime: (!open.runtimes.is_empty()).then(|| runtime::find(&open.runtimes, &probe)),
             takes_job_files: true,
             takes_inputs: true,
+            answers_pings: true,
             running: Vec::new(),
         };
 
@@ -167,7 +171,7 @@ impl EventLoop {
             agent: None,
             notices,
             queued_notices,
-            lease_ends_at: None,
+            lease: None,
             is_ending: false,
             stops_with_agent: open.stops_with_agent,
         }
@@ -238,17 +242,20 @@ impl EventLoop {
 
     fn serve(&mut self, request: Request) {
         match request {
-            Request::Lease(ends_at) => self.lease_ends_at = Some(ends_at),
+            Request::Ping => self.notify(Notice::Pong),
+            Request::Lease(ends_at) => {
+                self.lease = Some(Lease { ends_at, length: ends_at.saturating_sub(boot_clock()) });
+            }
             Request::Withdraw(id) => self.withdraw(id),
             Request::Freeze(id) => {
                 if let Some(process) = self.processes.get_mut(&id) {
-                    let event = process.deadlines.halt(boot_clock());
+                    let event = process.deadlines.halt(self.lease, boot_clock());
                     process.send(event);
                 }
             }
             Request::Thaw => {
                 for process in self.processes.values_mut() {
-                    let event = process.deadlines.thaw(self.lease_ends_at, boot_clock());
+                    let event = process.deadlines.thaw(self.lease, boot_clock());
                     process.send(event);
                 }
             }
@@ -278,7 +285,7 @@ impl EventLoop {
     fn withdraw(&mut self, id: Uuid) {
         let Some(process) = self.processes.get_mut(&id) else { return };
         let is_frozen = process.deadlines.withdraw();
-        let is_overdue = process.deadlines.take_due(self.lease_ends_at, boot_clock()).is_some();
+        let is_overdue = process.deadlines.take_due(self.lease, boot_clock()).is_some();
         process.send((is_frozen || is_overdue).then_some(Event::Kill(StoppedBy::Cluster)));
     }
 
@@ -294,7 +301,7 @@ impl EventLoop {
         if self.is_ending {
             return Err(End::NotStarted("the supervisor is shutting down".to_owned()));
         }
-        if self.lease_ends_at.is_some_and(|end| end + plan.keep_for <= boot_clock()) {
+        if self.lease.is_some_and(|lease| lease.ends_at + plan.keep_for <= boot_clock()) {
             return Err(End::Expired);
         }
 
@@ -311,8 +318,11 @@ impl EventLoop {
         });
         let (events, inbox) = mpsc::unbounded_channel();
         tokio::spawn(Arc::clone(&job).run(inbox));
-        let deadlines = Deadlines::new(&job.plan);
-        self.processes.insert(job.plan.id, Process { job, events, started_at: boot_clock(), deadlines });
+        let mut deadlines = Deadlines::new(&job.plan);
+        let due = deadlines.take_due(self.lease, boot_clock());
+        let process = Process { job, events, started_at: boot_clock(), deadlines };
+        process.send(due);
+        self.processes.insert(process.job.plan.id, process);
         Ok(())
     }
 
@@ -355,9 +365,9 @@ impl EventLoop {
         let now = boot_clock();
         let mut pause = CHECK_INTERVAL;
         for process in self.processes.values_mut() {
-            let event = process.deadlines.take_due(self.lease_ends_at, now);
+            let event = process.deadlines.take_due(self.lease, now);
             process.send(event);
-            if let Some(next_at) = process.deadlines.next_at(self.lease_ends_at) {
+            if let Some(next_at) = process.deadlines.next_at(self.lease) {
                 pause = pause.min(next_at.saturating_sub(now));
             }
         }

@@ -149,6 +149,15 @@ impl Warnings {
         }
     }
 
+    /// A frozen task cannot react, so a signal explains its exit for that much longer.
+    pub(super) fn note_freeze(&mut self, length: Duration) {
+        let withdrawn = [&mut self.for_limit.withdrawn_until, &mut self.for_notice.withdrawn_until];
+        let of_owner = self.owners_stop.as_mut().map(|(_, until)| until);
+        for until in withdrawn.into_iter().flatten().chain(of_owner) {
+            *until = until.checked_add(length).unwrap_or(*until);
+        }
+    }
+
     /// The owner's signal, if a task that ends at `now` has probably stopped for it.
     pub(super) fn owners_stop(&self, now: Instant) -> Option<Signal> {
         self.owners_stop.filter(|(_, until)| now < *until).map(|(signal, _)| signal)
@@ -228,5 +237,20 @@ mod tests {
         warnings.note(None, now);
         assert_eq!(warnings.cause(now + GRACE / 2), Some(StoppedBy::Notice));
         assert_eq!(warnings.cause(now + GRACE), None);
+    }
+
+    #[test]
+    fn a_task_that_is_frozen_while_it_saves_does_not_succeed() {
+        let now = Instant::now();
+        let mut warnings = Warnings { signal: Some(Signal::USR1), reaction: GRACE, ..Warnings::default() };
+        warnings.note(Some(StopNotice::Drain), now);
+        warnings.take_due(now);
+        warnings.note(None, now);
+        warnings.note_signal(Signal::TERM, now);
+
+        warnings.note_freeze(5 * GRACE);
+        assert_eq!(warnings.cause(now + 5 * GRACE), Some(StoppedBy::Notice));
+        assert_eq!(warnings.owners_stop(now + 5 * GRACE), Some(Signal::TERM));
+        assert_eq!((warnings.cause(now + 6 * GRACE), warnings.owners_stop(now + 6 * GRACE)), (None, None));
     }
 }

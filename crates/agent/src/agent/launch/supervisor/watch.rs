@@ -3,6 +3,7 @@
 //! While the process is frozen, its signals wait, and the time does not count towards a grace.
 
 use std::collections::VecDeque;
+use std::io;
 use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
@@ -22,7 +23,7 @@ use crate::agent::launch::cgroup::Cgroup;
 use crate::agent::launch::cgroup::reuse::Peak;
 use crate::agent::launch::protocol::{EndDetails, Plan, boot_clock};
 use crate::agent::launch::results::writers::Writers;
-use crate::agent::launch::tree::{Pauses, Tree};
+use crate::agent::launch::tree::{Pauses, Stopped, Tree};
 
 /// In cgroups v1 the kernel kills only one process for lack of memory, and the supervisor kills the others.
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,16 +36,24 @@ const LINGER_AFTER_FAILURE: Duration = Duration::from_secs(1);
 const SHUTDOWN_RACE_MAX: Duration = Duration::from_millis(200);
 /// How often a frozen tree is frozen again, because another program may have sent SIGCONT.
 const REFREEZE_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause between two steps of a freeze.
+const FREEZE_STEP_PAUSE: Duration = Duration::from_millis(5);
+/// The least time that a process gets to stop, even if it is found late.
+const STOP_TIME_MIN: Duration = Duration::from_millis(80);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Event {
-    Exited { is_success: bool },
+    Exited {
+        is_success: bool,
+    },
     OutOfMemory,
     Notice(Option<StopNotice>),
     TimeLimit(Option<Duration>),
     Signal(Signal),
     Terminate(StoppedBy),
     Kill(StoppedBy),
+    /// Precedes `Freeze`: a tree that has not stopped by this time of the boot clock must be killed.
+    StopBy(Duration),
     Freeze,
     Thaw,
     Expire,
@@ -73,6 +82,7 @@ pub(super) struct Watch<'a> {
     /// The events that arrived before the start, or while the tree was frozen.
     deferred: VecDeque<Event>,
     frozen_for: Duration,
+    stop_by: Duration,
     /// Tells the user and the operator of a freeze.
     tell: &'a (dyn Fn(String) + Sync),
 }
@@ -101,13 +111,14 @@ impl<'a> Watch<'a> {
             outcome: Outcome::default(),
             deferred,
             frozen_for: Duration::ZERO,
+            stop_by: Duration::ZERO,
             tell,
         };
 
         let may_have_left = watch.follow(commands).await;
         let closing = commands.close(false);
         if may_have_left {
-            watch.on_tree(Tree::send_kill).await;
+            watch.kill().await;
         }
         closing.await;
         (watch.outcome, may_have_left.then_some(watch.tree))
@@ -150,32 +161,29 @@ impl<'a> Watch<'a> {
             return Some(event);
         }
 
-        let event = tokio::select! {
-            biased;
-            Some(event) = self.inbox.recv() => event,
-            is_success = &mut self.exit => Event::Exited { is_success },
-            () = tokio::time::sleep(wait) => return None,
-        };
-        if event == Event::Freeze { self.stay_frozen().await } else { Some(event) }
+        loop {
+            let event = tokio::select! {
+                biased;
+                Some(event) = self.inbox.recv() => event,
+                is_success = &mut self.exit => Event::Exited { is_success },
+                () = tokio::time::sleep(wait) => return None,
+            };
+            match event {
+                Event::StopBy(time) => self.stop_by = time,
+                Event::Freeze => return self.stay_frozen().await,
+                _ => return Some(event),
+            }
+        }
     }
 
     /// Freezes the tree. Returns `None` once it is thawed, or the event for which it has been killed.
     async fn stay_frozen(&mut self) -> Option<Event> {
         let began = boot_clock();
-        let mut frozen = self.on_thread(Tree::freeze).await;
-        let end = loop {
-            if frozen.is_err() {
-                break Some(Event::Expire);
-            }
-            match timeout(REFREEZE_INTERVAL, self.inbox.recv()).await {
-                Ok(Some(Event::Thaw)) => break None,
-                // A grace would let it run beside its replacement.
-                Ok(Some(Event::Terminate(cause) | Event::Kill(cause))) => break Some(Event::Kill(cause)),
-                Ok(Some(Event::Expire) | None) => break Some(Event::Expire),
-                Ok(Some(event)) => self.deferred.push_back(event),
-                Err(_elapsed) => frozen = self.on_thread(Tree::freeze).await,
-            }
-        };
+        let held = self.keep_stopped().await;
+        let end = *held.as_ref().unwrap_or(&Some(Event::Expire));
+        if end.is_some() {
+            self.kill().await;
+        }
 
         let took = boot_clock().saturating_sub(began);
         self.frozen_for += took;
@@ -183,8 +191,8 @@ impl<'a> Watch<'a> {
             Some(_) => "was then killed: its slot had ended, or the agent's `frozen_max` had passed",
             None => "goes on",
         };
-        (self.tell)(match frozen {
-            Ok(()) => format!(
+        (self.tell)(match held {
+            Ok(_) => format!(
                 "this work was frozen for {:.1} s, because its worker had lost contact with the servers, and {outcome}",
                 took.as_secs_f64()
             ),
@@ -193,12 +201,47 @@ impl<'a> Watch<'a> {
             ),
         });
 
-        if end.is_some() {
-            self.on_tree(Tree::send_kill).await;
-        } else {
+        if end.is_none() {
             self.on_tree(Tree::thaw).await;
         }
         end
+    }
+
+    /// Stops the tree, and keeps it stopped. Returns `None` when it may go on, or the event for which it must
+    /// be killed.
+    async fn keep_stopped(&mut self) -> io::Result<Option<Event>> {
+        let too_slow = || io::Error::other("a process has not stopped in time, as during a slow write");
+        let mut stopped = Stopped::NotAll;
+        loop {
+            if stopped == Stopped::NotAll {
+                let left = self.stop_by.checked_sub(boot_clock()).ok_or_else(too_slow)?;
+                stopped = timeout(left, self.on_thread(Tree::freeze)).await.map_err(|_| too_slow())??;
+            } else {
+                stopped = self.on_thread(Tree::freeze).await?;
+                self.stop_by = self.stop_by.max(boot_clock() + STOP_TIME_MIN);
+            }
+
+            let pause = if stopped == Stopped::All { REFREEZE_INTERVAL } else { FREEZE_STEP_PAUSE };
+            match timeout(pause, self.inbox.recv()).await {
+                // The last step finds out whether another program has continued a parent meanwhile.
+                Ok(Some(Event::Thaw)) => return self.on_thread(Tree::freeze).await.map(|_| None),
+                // A grace would let it run beside its replacement.
+                Ok(Some(Event::Terminate(cause) | Event::Kill(cause))) => {
+                    return Ok(Some(Event::Kill(cause)));
+                }
+                Ok(Some(Event::Expire) | None) => return Ok(Some(Event::Expire)),
+                Ok(Some(event)) => self.deferred.push_back(event),
+                Err(_elapsed) => {}
+            }
+        }
+    }
+
+    async fn kill(&mut self) {
+        // All due trees get this one call before any slower step, for which busy work may leave no time.
+        // SIGKILL would hide the children that only their parents identify.
+        let _it_has_ended = rustix::process::kill_process_group(self.pid, Signal::STOP);
+        tokio::task::yield_now().await;
+        self.on_tree(Tree::send_kill).await;
     }
 
     /// A clock that stands still while the tree is frozen.
@@ -239,6 +282,7 @@ impl<'a> Watch<'a> {
             | Event::TimeLimit(_)
             | Event::Signal(_)
             | Event::Freeze
+            | Event::StopBy(_)
             | Event::Thaw => {}
         }
         true
@@ -251,7 +295,11 @@ impl<'a> Watch<'a> {
         loop {
             let interval = if is_measured { sample_interval(began.elapsed()) } else { MEMORY_CHECK_INTERVAL };
             let until_warning = warnings.next_at().map(|at| at.saturating_duration_since(Instant::now()));
-            match self.next_event(until_warning.unwrap_or(Duration::MAX).min(interval)).await {
+            let frozen_before = self.frozen_for;
+            let event = self.next_event(until_warning.unwrap_or(Duration::MAX).min(interval)).await;
+            warnings.note_freeze(self.frozen_for - frozen_before);
+
+            match event {
                 Some(Event::Notice(notice)) => warnings.note(notice, Instant::now()),
                 Some(Event::TimeLimit(limit)) => warnings.note_time_limit(limit, Instant::now()),
                 Some(Event::Signal(signal)) => {
@@ -267,6 +315,11 @@ impl<'a> Watch<'a> {
                         self.outcome.memory.sample(cgroup, self.peak);
                     }
                 }
+            }
+
+            // An order that waits, as after a freeze, may withdraw the cause of a warning.
+            if !self.deferred.is_empty() || !self.inbox.is_empty() {
+                continue;
             }
             match warnings.take_due(Instant::now()) {
                 Some(Warning::Own(signal)) => self.signal_first(signal),
@@ -346,7 +399,12 @@ impl<'a> Watch<'a> {
                 if wait.as_millis() == 0 { self.inbox.try_recv().ok() } else { self.next_event(wait).await };
             match event {
                 Some(
-                    Event::Notice(_) | Event::TimeLimit(_) | Event::Signal(_) | Event::Freeze | Event::Thaw,
+                    Event::Notice(_)
+                    | Event::TimeLimit(_)
+                    | Event::Signal(_)
+                    | Event::Freeze
+                    | Event::StopBy(_)
+                    | Event::Thaw,
                 ) => continue,
                 // The work was done before the cluster's stop arrived.
                 Some(Event::Terminate(StoppedBy::Cluster) | Event::Kill(StoppedBy::Cluster))
