@@ -276,8 +276,9 @@ fn a_thawed_task_gets_no_signal_for_a_time_limit_that_was_extended_meanwhile() {
     freeze_by_pausing_the_servers(&site, &pids);
     agent.signal(Signal::STOP);
     site.cluster.signal(Signal::CONT);
-    site.must("settings set heartbeat_timeout=2m");
+    // In this order, the answer to a waiting heartbeat cannot combine the long lease with the earlier limit.
     site.must("jobs set job --time 1h");
+    site.must("settings set heartbeat_timeout=2m");
     until("the earlier signal is due", || started.elapsed() > Duration::from_secs(10));
     agent.signal(Signal::CONT);
     until("all processes are thawed", || !pids.iter().any(|pid| is_frozen(pid)));
