@@ -65,7 +65,7 @@ fn await_clearance(inbox: &mut UnboundedReceiver<Event>) -> Result<VecDeque<Even
             if is_frozen { inbox.blocking_recv().or(Some(Event::Expire)) } else { inbox.try_recv().ok() };
         match event {
             None => return Ok(early),
-            Some(Event::Freeze) => is_frozen = true,
+            Some(Event::StopBy(_) | Event::Freeze) => is_frozen = true,
             Some(Event::Thaw) => is_frozen = false,
             Some(Event::Expire) => return Err(Unstarted(End::Expired, EndDetails::default())),
             Some(Event::Terminate(cause) | Event::Kill(cause)) => {
