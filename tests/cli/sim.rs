@@ -281,15 +281,15 @@ async fn partial_runs_are_one_job_and_exact_scientific_numbers_are_read() {
 async fn queues_may_be_a_list_or_share_an_anchor_and_errors_are_short_and_printable() {
     let aliases: Vec<_> = (0..200).map(|number| format!("  q{number}: *same\n")).collect();
     let folder = Folder::with(&[("t", TWO_TENANTS)]);
-    for queues in
-        [format!("queues:\n  a: &same {{weight: 2}}\n{}", aliases.concat()), "- name: a\n".to_owned()]
-    {
+    for queues in [
+        format!("queues:\n  a: &same {{weight: 2}}\n{}", aliases.concat()),
+        "- {name: a, weight: '2'}\n".to_owned(),
+    ] {
         folder.write("q", queues.as_bytes());
         folder.sim("t --queues q").await.assert_status(0);
     }
     for (queues, part) in [
         (r#"{"queues": {"a": {"weight": "2"}}}"#.to_owned(), "remove the quotes"),
-        ("- {name: a, weight: '2'}".to_owned(), "remove the quotes"),
         (format!(r#"{{"\u001b[2J{}": 1}}"#, "k".repeat(1 << 20)), "unknown field"),
     ] {
         folder.write("q", queues.as_bytes());

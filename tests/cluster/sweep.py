@@ -86,6 +86,7 @@ class Routes:
         jobs = [RUNNING, "borrower", "reused"]
         bodies: dict[str, list[object]] = {
             "/v1/plan": [{"job_id": job, "slots": 1, "profile": {"cpu_cores": 8.5}} for job in jobs],
+            "/v1/job-checks": [{"job_id": job} for job in jobs],
             "/v1/defrag/plan": [{}, *({"job_id": job} for job in jobs)],
             "/v1/jobs/{job_id}/exec": [{"command": ["true"]}],
             "/v1/jobs/{job_id}/port-forward": [{"port": int(self.scene.fleet.servers[0].split(":")[1])}],

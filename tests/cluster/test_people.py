@@ -244,6 +244,7 @@ class Walk:
         bodies = {
             "/v1/jobs": {"job_id": "hers"},
             "/v1/job-numbers": None,
+            "/v1/job-checks": {},
             "/v1/plan": {"job_id": "hers", "slots": 1},
             "/v1/task-managers": {"task_manager_id": "agent", "session_id": "s", "address": "127.0.0.1", "slots": 1},
             "/store/chunks/{chunk_id}": self.chunk,

@@ -333,11 +333,11 @@ fn results_go_when_the_disk_is_short_and_the_job_says_so() {
 }
 
 #[test]
-fn a_command_without_quotes_runs_and_doubtful_input_gets_a_warning() {
+fn a_command_without_quotes_runs_and_doubtful_input_is_refused_or_gets_a_warning() {
     let site = site("");
     fs::write(site.path("job.sh"), "echo \"$1\" #\r\n").unwrap();
-    let said = submit(&site, "--file job.sh", &["sh", "job.sh", "a  b"]);
-    assert!(said.contains("`job.sh` has Windows line ends"), "{said}");
+    assert_fails(&site, "submit crlf --launcher sh --file job.sh -- sh job.sh", 2, "has Windows line ends");
+    submit(&site, "--file job.sh --yes", &["sh", "job.sh", "a  b"]);
     assert_fails(&site, "logs job", 1, "may not have started yet");
     assert_fails(&site, "submit small --launcher other --profile heap=8000", 0, "is 8000 bytes");
     let _agent = site.agent(&[]);

@@ -193,6 +193,36 @@ fn a_changed_schedule_keeps_its_other_options_and_a_replaced_one_lists_the_chang
 }
 
 #[test]
+fn a_limit_is_checked_before_any_upload() {
+    let site = site(&[]);
+    let _agent = site.commands_agent("w");
+    site.prints(
+        r#"mkdir p big; echo word >p/pw; head -c 600000 /dev/zero >data; truncate -s 600M big/file
+           stages() { for n in $(seq $1); do printf -- '---\n{name: s%s, dir: p, command: [env], %s}\n' $n "$2"; done; }
+           stages 101 >many.yaml; stages 3 'files: [data]' >large.yaml
+           (stages 1; echo '--- {name: b, dir: big, command: [env]}') >folder.yaml
+           (stages 1; echo '--- {name: b, retries: "1001", command: [env]}') >retries.yaml"#,
+    );
+    let secrets = |count: u32| format!("$(seq -f '--env-file V%g=p/pw' {count})");
+    let stored = || site.prints("find data* -type f -path '*store*' | sort");
+    let before = stored();
+
+    site.refuses("sk submit -f many.yaml", "at most 100 stages");
+    site.refuses("sk submit -f large.yaml", "at most 2 MiB together");
+    site.refuses("sk submit -f folder.yaml", "512 MiB");
+    site.refuses("sk submit -f retries.yaml", "`retries.yaml`, line 3");
+    site.refuses("sk submit --dir big --env-file V=p/pw -- true", "512 MiB");
+    site.refuses("sk submit --dir p --tasks 100001 -- true", "1 to 100000");
+    site.refuses(&format!("sk run {} -- true", secrets(65)), "at most 64 secrets");
+    assert_eq!(stored(), before);
+
+    site.prints(&format!("sk submit n --every @yearly {} -- true", secrets(64)));
+    assert_ne!(stored(), before);
+    site.refuses("sk schedules set n --env-file W=p/pw", "at most 64 secrets");
+    site.prints("sk schedules set n --env-file V1=p/pw");
+}
+
+#[test]
 fn a_retry_can_change_the_gpus() {
     let site = site(&[]);
     let _agent = site.commands_agent("w");

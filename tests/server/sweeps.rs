@@ -10,7 +10,7 @@ use super::submitting::site;
 fn values_arrive_unchanged_and_a_corrected_table_keeps_the_succeeded_rows() {
     let site = site(&[]);
     let _agent = site.commands_agent("w");
-    let table = b"name;code\r\n\"$(touch ran); `id`\n'x'\";0\r\n;\r\nGr\xf6\xdfe;3\r\n";
+    let table = "name;code\r\n\"$(touch ran); `id`\n'x'\";0\r\n;\r\nGröße;3\r\n";
     std::fs::write(site.path("t.csv"), table).unwrap();
     let spec = r#"{name: job, each_row: t.csv, command: [sh, -c, 'printenv SLOTKEEPER_ROW_NAME; exit $SLOTKEEPER_ROW_CODE']}"#;
     std::fs::write(site.path("job.yaml"), spec).unwrap();
@@ -134,9 +134,28 @@ fn wait_names_a_mistyped_program_while_the_other_rows_still_wait() {
 }
 
 #[test]
-fn a_table_without_column_names_gets_a_warning() {
+fn a_doubtful_table_needs_a_confirmation_and_another_encoding_is_refused() {
     let site = site(&[]);
     let _agent = site.commands_agent("w");
-    let (_, _, said) = site.shell("printf 'A,0.5\\nB,0.1\\n' | sk submit --hold --each-row - -- true");
-    assert!(said.contains("that row names the columns"), "{said}");
+    let submit =
+        |table: &str, options: &str| format!("printf '{table}' | sk submit --each-row - {options} -- true");
+
+    site.refuses(&submit(r"A,0.5\nB,0.1\n", ""), "must name the columns");
+    site.refuses(&submit(r"a,n\nx,1\ny,5\nTotal,6\n", ""), "line 4 of the table looks like a row of totals");
+    site.prints(&submit(r"a,n\nx,1\ny,5\nTotal,6\n", "--yes --wait"));
+    site.refuses(&submit(r"city\nK\366ln\n", "--yes"), "line 2 is not UTF-8");
+}
+
+#[test]
+fn a_default_is_accepted_if_the_scripts_read_every_column() {
+    let site = site(&[]);
+    let _agent = site.commands_agent("w");
+    site.prints(r"echo 'echo $SLOTKEEPER_ROW_RATE $1' >run.sh; printf 'rate\n2\n' >t.csv");
+
+    let command = "-- sh -c 'sh run.sh ${SLOTKEEPER_ROW_SEED:-7}'";
+    site.refuses(&format!("sk submit --each-row t.csv {command}"), "SLOTKEEPER_ROW_RATE is unused");
+    assert_eq!(
+        site.prints(&format!("sk submit j --each-row t.csv --file run.sh --wait {command} >&2; sk logs j")),
+        "2 7"
+    );
 }

@@ -1,5 +1,7 @@
 //! JSON types for what a batch waits for, and for its owner's changes.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -121,6 +123,13 @@ pub struct Retry {
     /// A corrected table. It has as many rows, and keeps those of the running and succeeded tasks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub table: Option<TaskTable>,
+    /// The text of the scripts that the command names, by their paths. The server only searches it for the
+    /// variables of the table, and does not store it.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub scripts: BTreeMap<String, String>,
+    /// Whether to accept a sweep whose table or command looks like a mistake.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub confirmed: bool,
 }
 
 /// A signal for the first process of running tasks.

@@ -3,6 +3,8 @@
 mod inputs;
 mod task;
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 pub use slotkeeper_model::domain::limits::{INPUT_BYTES_MAX, INPUT_FILES_MAX};
 use utoipa::ToSchema;
@@ -150,6 +152,13 @@ pub struct BatchRequest {
     #[schema(max_length = 256)]
     pub mail_user: Option<String>,
     use env_files,
+    /// The text of the scripts that the command names, by their paths. The server only searches it for the
+    /// variables of the table, and does not store it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub scripts: BTreeMap<String, String>,
+    /// Whether to accept a sweep whose table or command looks like a mistake.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub confirmed: bool,
 }
 }
 
@@ -158,6 +167,12 @@ pub fn one() -> u32 {
 }
 
 impl BatchRequest {
+    /// Whether it has several tasks, also without a table.
+    #[doc(hidden)] // Internal.
+    pub fn is_array(&self) -> bool {
+        self.tasks > 1 || self.array.is_some()
+    }
+
     /// One task in a default slot, without retries.
     pub fn new(launch: Launch) -> Self {
         Self {
@@ -201,6 +216,8 @@ impl BatchRequest {
             notify: Vec::new(),
             mail_user: None,
             env_files: Default::default(),
+            scripts: BTreeMap::new(),
+            confirmed: false,
         }
     }
 }

@@ -31,6 +31,10 @@ object_only! { Launch }
 /// The shells that take a script after `-c`.
 pub const SHELLS: [&str; 7] = ["sh", "bash", "dash", "ash", "ksh", "mksh", "zsh"];
 
+pub(crate) fn is_shell(program: &str) -> bool {
+    program.rsplit('/').next().is_some_and(|name| SHELLS.contains(&name))
+}
+
 /// The JSON with a Slurm job's options, if these arguments are those of such a job.
 pub fn slurm_description(arguments: &[String]) -> Option<&str> {
     match arguments {
@@ -40,6 +44,11 @@ pub fn slurm_description(arguments: &[String]) -> Option<&str> {
 }
 
 impl Launch {
+    /// Guesses from the launcher's name, because only the agent knows its command.
+    pub(crate) fn has_shell_launcher(&self) -> bool {
+        self.launcher.as_str().split(['-', '_', '.']).any(|part| part == "shell" || SHELLS.contains(&part))
+    }
+
     /// The first argument, if `sh -c` would run it as a script that reads none of the further ones.
     #[doc(hidden)] // Internal.
     pub fn script_that_ignores_arguments(&self) -> Option<&str> {

@@ -64,6 +64,7 @@ pub mod store;
 pub mod streams;
 mod stuck_slots;
 pub mod submission;
+pub mod sweeps;
 pub mod tables;
 pub mod task_inputs;
 pub mod task_managers;

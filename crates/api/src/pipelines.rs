@@ -9,6 +9,9 @@ use super::batches::{Batch, BatchStatus};
 use super::render;
 use super::submission::Submission;
 
+/// The JSON of all stages together, in which input files are a third longer.
+pub const PIPELINE_BYTES_MAX: usize = 2 << 20;
+
 /// The status of a stage that waited for a failure which did not come.
 pub const SKIPPED: &str = "skipped";
 

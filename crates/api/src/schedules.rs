@@ -67,6 +67,10 @@ pub struct SchedulePatch {
     /// variable with its name, or to all if none has. It is refused if that variable differs between stages.
     #[serde(skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "super::unique_map")]
     pub env_files: BTreeMap<String, EnvFile>,
+    /// The text of the scripts that the command names, by their paths. The server only searches it for the
+    /// variables of the table, and does not store it.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub scripts: BTreeMap<String, String>,
 }
 
 /// A schedule.

@@ -1,5 +1,6 @@
 //! The table of a batch, which has a task for each line or row.
 
+mod doubts;
 mod parse;
 #[cfg(test)]
 mod tests;
@@ -9,7 +10,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+pub use self::doubts::RowDoubt;
 pub use self::parse::TableError;
+use crate::sweeps::TableOutline;
 use crate::work_files::StoredDir;
 
 pub const TABLE_BYTES_MAX: usize = 64 << 20;
@@ -77,13 +80,23 @@ struct Row {
     values: Box<str>,
 }
 
+impl Row {
+    /// The values without the blanks around them.
+    fn cells(&self) -> impl Iterator<Item = &str> {
+        self.values.split('\0').map(str::trim)
+    }
+}
+
 /// A table that was read. The store keeps its text, so every release must find the same rows in that.
 #[derive(Debug)]
 pub struct Table {
     columns: Vec<Column>,
     rows: Vec<Row>,
-    /// The first line with text after a closing quote.
-    misquoted_line: Option<u64>,
+    /// The first mistake in its quotes.
+    misquoted: Option<TableError>,
+    doubt: Option<RowDoubt>,
+    /// Whether the first row of a CSV file looks like values.
+    may_lack_header: bool,
 }
 
 impl Table {
@@ -93,7 +106,13 @@ impl Table {
 
     /// Refuses what a new batch must not have, although stored tables are still read with it.
     pub fn check_new(&self) -> Result<(), TableError> {
-        self.misquoted_line.map_or(Ok(()), |line| Err(TableError::TextAfterQuote(line)))
+        self.misquoted.clone().map_or(Ok(()), Err)
+    }
+
+    /// What the checks of a sweep need to know about this table.
+    pub fn outline(&self) -> TableOutline {
+        let variables = self.variable_names().map(str::to_owned).collect();
+        TableOutline { variables, doubt: self.doubt, may_lack_header: self.may_lack_header }
     }
 
     /// The first line of the CSV file that tells a later job which row has made each input.

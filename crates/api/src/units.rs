@@ -183,6 +183,7 @@ pub struct DurationText {
     pub ms: u64,
 }
 
+const DURATION_RANGE: &str = "the range is 0s to 3650d";
 const DURATION_UNITS: [(&str, u64); 5] =
     [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 
@@ -212,7 +213,9 @@ fn milliseconds(text: &str) -> Result<u64, &'static str> {
     if !is_iso && text.split(|character: char| !character.is_alphabetic()).any(|unit| unit == "M") {
         return Err("`M` could be minutes or months, so write `min`");
     }
-    let span: Span = text.to_lowercase().parse().map_err(|_| FORM)?;
+    // jiff has a range of its own, and reports a number beyond it as it reports a typo.
+    let is_huge = text.strip_suffix(['d', 'h']).is_some_and(|count| count.parse::<u128>().is_ok());
+    let span: Span = text.to_lowercase().parse().map_err(|_| if is_huge { DURATION_RANGE } else { FORM })?;
     let duration = span.to_duration(SpanRelativeTo::days_are_24_hours());
     let duration = duration.map_err(|_| "months and years have no fixed length, so write days")?;
     if duration.subsec_nanos() % 1_000_000 != 0 {
@@ -222,7 +225,7 @@ fn milliseconds(text: &str) -> Result<u64, &'static str> {
 }
 
 fn in_range(ms: i128) -> Result<u64, &'static str> {
-    u64::try_from(ms).ok().filter(|ms| *ms <= DURATION_MS_MAX).ok_or("the range is 0s to 3650d")
+    u64::try_from(ms).ok().filter(|ms| *ms <= DURATION_MS_MAX).ok_or(DURATION_RANGE)
 }
 
 impl fmt::Display for DurationText {

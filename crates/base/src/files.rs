@@ -1,6 +1,7 @@
-//! Writes private files, and measures and removes directory trees that other programs have written. The last
-//! two follow no symbolic link.
+//! Decodes text files, writes private files, and measures and removes directory trees that other programs
+//! have written. The last two follow no symbolic link.
 
+use std::borrow::Cow;
 use std::fs::{self, Metadata, Permissions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
@@ -8,6 +9,22 @@ use std::path::{Path, PathBuf};
 
 /// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
+
+/// Bytes that are no text. The message quotes nothing, because they can be a secret.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("line {line} is not UTF-8 text; save the file as UTF-8, or from a spreadsheet as \"CSV UTF-8\"")]
+pub struct NotText {
+    line: usize,
+}
+
+/// The text of a file that a user has written: UTF-8, or UTF-16 with a byte-order mark. It has no NUL.
+pub fn decode_text(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
+    let (text, _, has_errors) = encoding_rs::UTF_8.decode(bytes);
+    match text.find(|letter| letter == '\0' || (has_errors && letter == char::REPLACEMENT_CHARACTER)) {
+        Some(offset) => Err(NotText { line: text[..offset].matches('\n').count() + 1 }),
+        None => Ok(text),
+    }
+}
 
 /// The text of a regular file, if the file belongs to this user.
 pub fn read_own(path: &Path) -> Option<String> {

@@ -8,7 +8,7 @@ use slotkeeper_model::domain::{
 use super::terms::Terms;
 use super::{InvalidField, rules, wanted};
 use crate::batch_controls::Retry;
-use crate::batches::BatchRequest;
+use crate::batches::{BatchRequest, InputFile};
 use crate::job_options::{SlotOptions, SlotTerms};
 use crate::launch_terms::LaunchTerms;
 use crate::notifications::NotifyEvent;
@@ -77,6 +77,21 @@ pub fn convert(
         work,
     };
     Ok((BatchSpec { requirement, tasks, retries: request.retries }, options))
+}
+
+/// Checks a batch whose folder, table and secrets are not uploaded yet.
+pub fn check_limits(request: &BatchRequest, files: &[InputFile]) -> Result<(), InvalidField> {
+    super::check_count("input_from", request.input_from.len(), limits::DEPENDENCIES_MAX)?;
+    let (spec, options) = convert(request.clone(), StoredInputs::default(), true)?;
+
+    let files: Vec<_> = files.iter().cloned().map(super::input_file).collect();
+    let of_files = if files.is_empty() { Ok(()) } else { domain::apply::check_files(&files) };
+    let checked =
+        of_files.and(domain::apply::check_spec(&spec)).and(domain::apply::check_options(&spec, &options));
+    checked.map_err(|rejection| match rejection {
+        domain::Rejection::InvalidCommand { field, problem } => InvalidField::new(field, problem),
+        other => InvalidField::new("batch", other.to_string()),
+    })
 }
 
 /// Lets the batch wait for the success of each source for which it names no other condition. Returns whether

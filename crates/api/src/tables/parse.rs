@@ -3,7 +3,7 @@
 use csv::{ReaderBuilder, StringRecord, Trim};
 use slotkeeper_model::domain::limits::TASKS_MAX;
 
-use super::{Column, Row, TABLE_BYTES_MAX, Table, TableFormat};
+use super::{Column, Row, RowDoubt, TABLE_BYTES_MAX, Table, TableFormat, doubts};
 
 const ROW_BYTES_MAX: usize = 64 << 10;
 const COLUMNS_MAX: usize = 1_000;
@@ -11,7 +11,7 @@ const COLUMNS_MAX: usize = 1_000;
 const DELIMITERS: [u8; 3] = *b"\t;,";
 
 /// Why a file gives no tasks. No message has a value, because values can be private.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TableError {
     #[error("it is larger than {} MiB; split it over several jobs", TABLE_BYTES_MAX >> 20)]
     TooLarge,
@@ -39,6 +39,10 @@ pub enum TableError {
     )]
     TextAfterQuote(u64),
     #[error(
+        "line {0} has a blank before a quote, so the quotes would be part of the value; remove the blank"
+    )]
+    QuoteAfterBlank(u64),
+    #[error(
         "line {line} has {values} values, and the first row has {columns}; remove any lines above the \
          column names, and note that a value with {delimiter:?} needs quotes"
     )]
@@ -54,10 +58,17 @@ impl Table {
             str::from_utf8(bytes).ok().filter(|text| !text.contains('\0')).ok_or(TableError::NotText)?;
         let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n") + "\n";
 
-        match format {
-            TableFormat::Lines => of_lines(&text),
-            TableFormat::Csv => of_csv(&text),
-        }
+        let mut table = match format {
+            TableFormat::Lines => of_lines(&text)?,
+            TableFormat::Csv => of_csv(&text)?,
+        };
+        table.doubt = table.doubt.or_else(|| doubts::find(&table));
+        table.may_lack_header = format == TableFormat::Csv && doubts::lacks_header(&table);
+        Ok(table)
+    }
+
+    fn new(columns: Vec<Column>) -> Self {
+        Self { columns, rows: Vec::new(), misquoted: None, doubt: None, may_lack_header: false }
     }
 
     fn push(&mut self, line: u64, values: String) -> Result<(), TableError> {
@@ -77,13 +88,19 @@ fn is_blank(text: &str) -> bool {
 }
 
 /// With a decimal point or a decimal comma.
+pub(super) fn number(text: &str) -> Option<f64> {
+    let text = text.trim();
+    let value = if text.contains(',') { text.replace(',', ".").parse::<f64>() } else { text.parse() };
+    value.ok().filter(|value| value.is_finite())
+}
+
 fn is_number(text: &str) -> bool {
-    text.trim().replace(',', ".").parse::<f64>().is_ok_and(f64::is_finite)
+    number(text).is_some()
 }
 
 fn of_lines(text: &str) -> Result<Table, TableError> {
     let column = Column { name: String::new(), variable: "SLOTKEEPER_TASK_INPUT".to_owned() };
-    let mut table = Table { columns: vec![column], rows: Vec::new(), misquoted_line: None };
+    let mut table = Table::new(vec![column]);
     for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| !is_blank(line)) {
         table.push(number, line.to_owned())?;
     }
@@ -110,11 +127,11 @@ fn of_csv(text: &str) -> Result<Table, TableError> {
 struct Record {
     line: u64,
     values: StringRecord,
-    has_text_after_quote: bool,
+    misquoted: Option<TableError>,
 }
 
-/// The library would drop the quotes of `"Hello" she said`, and read on.
-fn has_text_after_quote(source: &str, delimiter: u8) -> bool {
+/// The library would drop the quotes of `"Hello" she said`, and keep those of `a, "b"`.
+fn mistake_in_quotes(source: &str, delimiter: u8, line: u64) -> Option<TableError> {
     let delimiter = char::from(delimiter);
     let mut rest = source.trim_matches('\n');
     loop {
@@ -127,10 +144,13 @@ fn has_text_after_quote(source: &str, delimiter: u8) -> bool {
 
         let (unquoted, following) = rest.split_once(delimiter).unwrap_or((rest, ""));
         if is_quoted && !is_blank(unquoted) {
-            return true;
+            return Some(TableError::TextAfterQuote(line));
+        }
+        if unquoted.starts_with(char::is_whitespace) && unquoted.trim_start().starts_with('"') {
+            return Some(TableError::QuoteAfterBlank(line));
         }
         if following.is_empty() {
-            return false;
+            return None;
         }
         rest = following;
     }
@@ -162,15 +182,16 @@ fn records(text: &str, delimiter: u8, trim: Trim) -> impl Iterator<Item = Result
             record.trim();
         }
         if !record.iter().all(is_blank) {
-            let has_text_after_quote = source.contains('"') && has_text_after_quote(source, delimiter);
-            return Ok(Some(Record { line, values: record, has_text_after_quote }));
+            let misquoted =
+                if source.contains('"') { mistake_in_quotes(source, delimiter, line) } else { None };
+            return Ok(Some(Record { line, values: record, misquoted }));
         }
     };
     std::iter::from_fn(move || read().transpose())
 }
 
 fn with_delimiter(text: &str, delimiter: u8) -> Result<Table, TableError> {
-    let Record { line, values: header, has_text_after_quote } =
+    let Record { line, values: header, misquoted } =
         records(text, delimiter, Trim::None).next().ok_or(TableError::NoRows)??;
     if header.as_slice().len() > ROW_BYTES_MAX {
         return Err(TableError::LongRow(line));
@@ -182,17 +203,18 @@ fn with_delimiter(text: &str, delimiter: u8) -> Result<Table, TableError> {
     // A hand-written table has blanks around its delimiters.
     let trim = if header.iter().any(|name| name != name.trim()) { Trim::All } else { Trim::None };
     let width = used_width(&header);
-    let mut table = Table {
-        columns: columns(header.iter().take(width))?,
-        rows: Vec::new(),
-        misquoted_line: has_text_after_quote.then_some(line),
-    };
+    let mut table = Table::new(columns(header.iter().take(width))?);
+    table.misquoted = misquoted;
     for record in records(text, delimiter, trim).skip(1) {
-        let Record { line, values: record, has_text_after_quote } = record?;
-        if has_text_after_quote {
-            table.misquoted_line.get_or_insert(line);
+        let Record { line, values: record, misquoted } = record?;
+        if repeats(&header, &record) {
+            table.doubt.get_or_insert(RowDoubt::Header(line));
         }
         if record.len() < width || used_width(&record) > width {
+            // The delimiter in `a, "b,c"` is not protected.
+            if let Some(cause @ TableError::QuoteAfterBlank(_)) = misquoted {
+                return Err(cause);
+            }
             return Err(TableError::OtherLength {
                 line,
                 values: record.len(),
@@ -200,9 +222,20 @@ fn with_delimiter(text: &str, delimiter: u8) -> Result<Table, TableError> {
                 delimiter: delimiter.into(),
             });
         }
+
+        table.misquoted = table.misquoted.take().or(misquoted);
         table.push(line, record.iter().take(width).collect::<Vec<_>>().join("\0"))?;
     }
     if table.rows.is_empty() { Err(TableError::NoRows) } else { Ok(table) }
+}
+
+/// After `cat a.csv b.csv`, a byte-order mark can precede the second header, and hide its first quote.
+fn repeats(header: &StringRecord, record: &StringRecord) -> bool {
+    let is_padding = |letter: char| letter.is_whitespace() || matches!(letter, '\u{feff}' | '"');
+    let mut pairs = header.iter().zip(record);
+    pairs.all(|(name, value)| {
+        name.trim_matches(is_padding).eq_ignore_ascii_case(value.trim_matches(is_padding))
+    })
 }
 
 /// Spreadsheets also save the empty cells to the right that once had a value.

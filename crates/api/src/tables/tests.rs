@@ -53,3 +53,45 @@ fn each_column_gives_a_variable_that_a_shell_can_read() {
     let meant = serde_json::json!({"SLOTKEEPER_ROW_LEARNING_RATE": "1", "SLOTKEEPER_ROW_COLUMN_2": "$(x)"});
     assert_eq!(serde_json::json!(table.variables(0)), meant);
 }
+
+#[test]
+fn a_row_that_is_no_task_is_doubted_and_a_stored_table_keeps_it() {
+    for (text, doubt) in [
+        ("a,n\nx,1\ny,5\nTotal,6\n", RowDoubt::Totals(4)),
+        ("a;n\nx;1 €\ny;5 €\nSumme:;6 €\n", RowDoubt::Totals(4)),
+        ("a,n\nx,1\ny,5\nnorth total,6\nz,1\n", RowDoubt::Totals(4)),
+        ("a,n\nx,1\ny,5\n,6\n", RowDoubt::Totals(4)),
+        ("a,n,m\nx,1,2\ny,5,2\nz,1,1\nYhteensä,7,5\n", RowDoubt::Totals(5)),
+        ("a;n\n;net\nx;$1,200.50\n", RowDoubt::Units(2)),
+        ("a,n\n,EUR\nx,1\n", RowDoubt::Units(2)),
+        ("a,n\ntext,kg\nx,1\ny,2\n", RowDoubt::Units(2)),
+        ("a,n\nx,1\n\u{feff}\"a\",\"N\"\ny,2\n", RowDoubt::Header(3)),
+        ("a,n\nx,1\n#y,2\n", RowDoubt::Note(3)),
+        ("a,n\nx,1\ny,2\nSource: own,\n", RowDoubt::Note(4)),
+    ] {
+        let table = Table::parse(text.as_bytes(), TableFormat::Csv).unwrap();
+        assert_eq!((table.doubt, table.rows.len()), (Some(doubt), text.lines().count() - 1), "{text}");
+    }
+
+    let table = Table::parse(b"a, b\nx, \"1\"\n", TableFormat::Csv).unwrap();
+    assert_eq!(table.check_new(), Err(TableError::QuoteAfterBlank(2)));
+    assert_eq!(table.label(0).unwrap().text.unwrap(), "a=x, b=\"1\"");
+}
+
+#[test]
+fn an_ordinary_table_is_not_doubted() {
+    for text in [
+        "a,n\nx,1\ny,2\nz,3\n",
+        "n,m\n1,1\n2,2\n3,3\n",
+        "reduction,rate\nmean,0.1\nmax,0.1\nsum,0.1\n",
+        "film,year\nAlien,1979\nTotal Recall,1990\n",
+        "model,depth\nbase,None\nsmall,2\nlarge,4\n",
+        "model,depth\nbase,\nsmall,2\nlarge,4\nthe last,\n",
+        "colour\nred\n#00ff00\n",
+        "n,m\n1,2\n1000,2000\n2000,4000\n3002,6004\n",
+        "size,note\n10k,\"a, \"\"b\"\"\"\n5,5\" disk\n7,\n",
+    ] {
+        let table = Table::parse(text.as_bytes(), TableFormat::Csv).unwrap();
+        assert_eq!((table.doubt, table.may_lack_header, table.check_new()), (None, false, Ok(())), "{text}");
+    }
+}

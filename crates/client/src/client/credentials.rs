@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use slotkeeper_api::tokens::{Secret, SecretError};
+use slotkeeper_base::files::decode_text;
 use slotkeeper_base::sockets::is_loopback;
 use slotkeeper_base::tls::{Authorities, TlsError};
 
@@ -148,7 +149,6 @@ pub fn read_token(path: &Path) -> Result<Secret, CredentialsError> {
     File::open(path)
         .and_then(|file| file.take(4_096).read_to_end(&mut bytes))
         .map_err(|error| refused(error.to_string()))?;
-    // Windows' shell redirects into UTF-16, in which every other byte of a token is zero.
-    bytes.retain(|byte| ![0, 0xfe, 0xff].contains(byte));
-    String::from_utf8_lossy(&bytes).parse().map_err(|error: SecretError| refused(error.to_string()))
+    let text = decode_text(&bytes).map_err(|error| refused(error.to_string()))?;
+    text.parse().map_err(|error: SecretError| refused(error.to_string()))
 }

@@ -139,10 +139,10 @@ impl Docker {
                 ));
             }
         };
-        let password = String::from_utf8(password).context("`registry_password_file`")?;
+        let password = slotkeeper_base::files::decode_text(&password).context("`registry_password_file`")?;
         Ok(Some(DockerCredentials {
             username: self.registry_user.clone(),
-            password: Some(password.trim_start_matches('\u{feff}').trim().to_owned()),
+            password: Some(password.trim().to_owned()),
             ..DockerCredentials::default()
         }))
     }

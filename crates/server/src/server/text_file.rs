@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde::de::DeserializeOwned;
 use slotkeeper_api::units::in_words_of_json;
-use slotkeeper_base::erased;
+use slotkeeper_base::{erased, files};
 
 /// Bytes of one file.
 pub const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -24,30 +24,13 @@ pub fn read_from(source: impl Read) -> Result<String, String> {
     if source.limit() == 0 {
         return Err(format!("it is larger than {} MiB", FILE_BYTES_MAX >> 20));
     }
-    decode(bytes)
+    decode(&bytes)
 }
 
 /// The text in `bytes`, as [`read`] gives it.
-pub fn decode(bytes: Vec<u8>) -> Result<String, String> {
-    let text = match bytes.as_slice() {
-        [0xff, 0xfe, rest @ ..] => utf_16(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => utf_16(rest, u16::from_be_bytes)?,
-        _ => String::from_utf8(bytes).map_err(|error| {
-            let valid = String::from_utf8_lossy(&error.as_bytes()[..error.utf8_error().valid_up_to()]);
-            format!("line {}: the text is not UTF-8; save the file as UTF-8", line_at(&valid, valid.len()))
-        })?,
-    };
-    if text.contains('\0') {
-        return Err("it has zero bytes, so it is not UTF-8 text; save the file as UTF-8".to_owned());
-    }
-    Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
-}
-
-fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
-    let (pairs, rest) = bytes.as_chunks();
-    let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-    let text = String::from_utf16(&units).ok().filter(|_| rest.is_empty());
-    text.ok_or_else(|| "it begins as UTF-16 but is not valid; save the file as UTF-8".to_owned())
+pub fn decode(bytes: &[u8]) -> Result<String, String> {
+    let text = files::decode_text(bytes).map_err(|error| error.to_string())?;
+    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 /// Reads TOML.
@@ -64,7 +47,9 @@ pub(super) fn from_toml_without<T: DeserializeOwned>(text: &str, skipped: &[&str
     let mut document = toml::de::DeTable::parse(text).map_err(|error| {
         let shown: String =
             text.lines().nth(line(&error) - 1).unwrap_or_default().trim().chars().take(80).collect();
-        format!("line {}: `{}`: {}", line(&error), printable(&shown), printable(error.message()))
+        let problem =
+            format!("line {}: `{}`: {}", line(&error), printable(&shown), printable(error.message()));
+        with_odd_space(problem, text)
     })?;
     for key in skipped {
         document.get_mut().remove(*key);
@@ -77,6 +62,19 @@ pub(super) fn from_toml_without<T: DeserializeOwned>(text: &str, skipped: &[&str
             problem(error.inner().message())
         )
     })
+}
+
+/// Adds the first character that looks like a space and is none, as text from a web page has.
+pub fn with_odd_space(problem: String, text: &str) -> String {
+    let is_odd = |c: &char| !c.is_ascii() && (c.is_whitespace() || matches!(c, '\u{200b}' | '\u{feff}'));
+    let odd_in = |line: &str| line.chars().take_while(|c| *c != '#').find(is_odd);
+    match text.lines().zip(1..).find_map(|(line, number): (_, u32)| Some((number, odd_in(line)?))) {
+        Some((line, odd)) => format!(
+            "{problem}; line {line} has a no-break or other special space (U+{:04X}), so type a plain one",
+            u32::from(odd)
+        ),
+        None => problem,
+    }
 }
 
 /// A parser's message about a value, in the words of the manual.
@@ -123,7 +121,7 @@ mod tests {
 
     #[test]
     fn another_encoding_and_an_endless_file_are_refused() {
-        assert!(read_from(&b"a\nb\xe4"[..]).unwrap_err().starts_with("line 2: the text is not UTF-8"));
+        assert!(read_from(&b"a\nb\xe4"[..]).unwrap_err().starts_with("line 2 is not UTF-8"));
         assert!(read_from(std::io::repeat(b' ')).unwrap_err().contains("16 MiB"));
     }
 }

@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use slotkeeper_base::files::decode_text;
 use slotkeeper_base::logging::warn;
 
 use super::log_files::read_at;
@@ -34,9 +35,6 @@ pub fn doubt(value: &str) -> Option<&'static str> {
     if value.is_empty() {
         return Some("the file is empty");
     }
-    if is_list_of_variables(value) {
-        return Some("the file looks like a list of variables, and all of it becomes the value");
-    }
     (value.trim() != value).then_some("the blanks at the start or the end of the file are part of the value")
 }
 
@@ -45,7 +43,9 @@ fn is_list_of_variables(text: &str) -> bool {
     match lines.map(assignment).collect::<Option<Vec<_>>>().as_deref() {
         None | Some([]) => false,
         // A password may contain `=`, and Base64 may end with it.
-        Some([(name, value)]) => !name.contains(char::is_lowercase) && !value.trim_matches('=').is_empty(),
+        Some([(name, value)]) => {
+            name.len() > 1 && !name.contains(char::is_lowercase) && !value.trim_matches('=').is_empty()
+        }
         Some(_) => true,
     }
 }
@@ -66,14 +66,17 @@ pub fn value(name: &str, path: &Path) -> io::Result<String> {
     if bytes.len() as u64 > BYTES_MAX {
         return Err(io::Error::other(format!("it has more than {BYTES_MAX} bytes")));
     }
-    let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
-    let text = text.ok_or_else(|| io::Error::other("it is not UTF-8 text without NUL"))?;
-    let text = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
+
+    let text = decode_text(&bytes).map_err(io::Error::other)?;
+    let text = text.trim_end_matches(['\r', '\n']);
     let mut assigned = text.lines().filter_map(|line| line.split_once('='));
     if assigned.any(|(left, _)| left.trim().trim_start_matches("export ") == name) {
         return Err(io::Error::other(format!(
             "it has a line `{name}=...`; the file must hold only the value"
         )));
+    }
+    if is_list_of_variables(text) {
+        return Err(io::Error::other("it is a list of variables; the file must hold only the value"));
     }
     Ok(text.to_owned())
 }
@@ -90,7 +93,7 @@ mod tests {
             fs::write(&path, text).unwrap();
             value("PW", &path).map_err(|error| error.to_string())
         };
-        for text in ["PW=abc\n", "USER=me\r\nexport PW = abc\r\n"] {
+        for text in ["PW=abc\n", "USER=me\r\nexport PW = abc\r\n", "OTHER=abc"] {
             let problem = of(text).unwrap_err();
             assert!(problem.contains("only the value") && !problem.contains("abc"), "{problem}");
         }
@@ -99,13 +102,13 @@ mod tests {
     }
 
     #[test]
-    fn variables_with_other_names_get_a_warning_and_secrets_with_an_equals_sign_do_not() {
+    fn variables_with_other_names_are_a_list_and_a_secret_with_an_equals_sign_is_not() {
         for text in ["DB_PASSWORD=abc", "# db\r\nexport USER = me\r\n\r\nKEY=", "user=me\npassword=abc"] {
-            assert!(doubt(text).is_some_and(|doubt| doubt.contains("list of variables")), "{text}");
+            assert!(is_list_of_variables(text), "{text}");
         }
         for text in ["YQ==", "pass=word", "#abc", "-----BEGIN KEY-----\nYQ==", "Module required\nuser=\"a\";"]
         {
-            assert_eq!(doubt(text), None, "{text}");
+            assert!(!is_list_of_variables(text), "{text}");
         }
     }
 }

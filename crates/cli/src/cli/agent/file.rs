@@ -21,7 +21,7 @@ use toml::{Spanned, Table, Value};
 use crate::cli::failure::Failure;
 use crate::cli::line::Line;
 use crate::cli::output::printer::{Output, Printer};
-use crate::cli::values::{document, is_one_edit_apart};
+use crate::cli::values::is_one_edit_apart;
 
 /// An empty list reads like "no queue", and would mean "every queue".
 const NO_QUEUES: &str = "`queues` is empty; name a queue, or leave the key out to serve all";
@@ -89,7 +89,7 @@ struct File {
 pub(crate) fn read(path: &Path) -> Result<(Line, BTreeMap<Name, Launcher>), Failure> {
     let invalid = |problem: String| Failure::usage(format!("the file `{}`: {problem}", path.display()));
     let text = text_file::read(path).map_err(invalid)?;
-    let file = parse(&text).map_err(|problem| invalid(document::with_odd_space(problem, &text)))?;
+    let file = parse(&text).map_err(invalid)?;
     for (name, launcher) in &file.launchers {
         for variable in launcher.env.iter().filter_map(|(variable, value)| unexpanded(variable, value)) {
             Printer::new(Output::Table).talk(&format!(

@@ -283,11 +283,16 @@ fn trace(options: &Sim) -> Result<(String, Trace), Failure> {
 pub(crate) fn read<T>(file: &Path, parse: fn(&str) -> Result<T, ReadError>) -> Result<T, Failure> {
     let refused = |problem: String| Failure::usage(format!("`{}`: {problem}", file.display()));
     let mut bytes = bytes(file).map_err(|error| refused(error.to_string()))?;
-    // Archives have Latin-1 in their comments. Anywhere else, the replacement character fails with its line.
-    if !matches!(bytes.as_slice(), [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
-        bytes = String::from_utf8_lossy(&bytes).into_owned().into_bytes();
-    }
-    parse(&text_file::decode(bytes).map_err(refused)?).map_err(|error| refused(error.to_string()))
+    remove_letters_from_header(&mut bytes);
+    parse(&text_file::decode(&bytes).map_err(refused)?).map_err(|error| refused(error.to_string()))
+}
+
+/// The comments at the top of an SWF file have names in any encoding. Only their ASCII part has a meaning.
+fn remove_letters_from_header(bytes: &mut Vec<u8>) {
+    let is_comment = |line: &&[u8]| matches!(line.trim_ascii_start(), [] | [b';', ..]);
+    let end =
+        bytes.split_inclusive(|byte| *byte == b'\n').take_while(is_comment).map(<[u8]>::len).sum::<usize>();
+    bytes.extract_if(..end, |byte| !byte.is_ascii()).for_each(drop);
 }
 
 fn bytes(file: &Path) -> io::Result<Vec<u8>> {

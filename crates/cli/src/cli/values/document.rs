@@ -9,14 +9,12 @@ use serde::de::{DeserializeOwned, DeserializeSeed, Error as _, IgnoredAny, MapAc
 use serde::{Deserialize, Deserializer};
 use slotkeeper_api::resources::Ceiling;
 use slotkeeper_base::erased;
+use slotkeeper_model::domain::runs::STAGES_MAX;
 use slotkeeper_server::server::text_file;
 
 use super::source::Source;
 use super::{TypedAmounts, bare_memory};
 use crate::cli::failure::Failure;
-
-/// Empty ones count too.
-const DOCUMENTS_MAX: usize = 200;
 
 /// Reads a file as TOML if its name ends in `.toml`, otherwise as JSON or YAML. `-` is standard input.
 pub(crate) fn read<T: DeserializeOwned>(file: &Path) -> Result<T, Failure> {
@@ -28,43 +26,49 @@ pub(crate) fn read_with_source<T: DeserializeOwned>(file: &Path) -> Result<(T, S
     from_text(file, read_text(file)?)
 }
 
-/// As [`read_with_source`], for a file that can have several YAML documents.
-pub(crate) fn read_all<T: DeserializeOwned>(file: &Path) -> Result<Vec<(T, Source)>, Failure> {
+/// As [`read_with_source`], for a file that can have a YAML document for each stage of a pipeline.
+pub(crate) fn read_stages<T: DeserializeOwned>(file: &Path) -> Result<Vec<(T, Source)>, Failure> {
     let text = read_text(file)?;
-    if text.lines().filter(|line| after_marker(line).is_some()).count() > DOCUMENTS_MAX {
-        return Err(Failure::usage(format!(
-            "`{}`: it has more than {DOCUMENTS_MAX} documents",
-            file.display()
-        )));
+    let documents: Vec<_> = documents(&text).take(STAGES_MAX + 1).collect();
+    if documents.len() > STAGES_MAX {
+        let problem = format!("a pipeline has at most {STAGES_MAX} stages");
+        return Err(Failure::usage(format!("`{}`: {problem}", file.display())));
+    }
+    if documents.is_empty() || is_toml(file) {
+        return Ok(vec![from_text(file, text)?]);
     }
 
-    let mut documents = documents(&text);
-    let has_marker = text.lines().any(|line| after_marker(line).is_some());
-    if documents.is_empty() || !has_marker || is_toml(file) {
-        documents = vec![text];
-    }
-    documents.into_iter().map(|text| from_text(file, text)).collect()
+    let read = |(lines_above, document): (usize, &str)| match from_text(file, document.to_owned()) {
+        Ok((value, source)) => Ok((value, source.below(lines_above))),
+        // After empty lines, the document fails with the line numbers of the whole file.
+        Err(_) => from_text(file, "\n".repeat(lines_above) + document),
+    };
+    documents.into_iter().map(read).collect()
 }
 
-/// The documents that are not empty. Each begins with empty lines, so that its lines keep their numbers.
-fn documents(text: &str) -> Vec<String> {
-    let mut documents = vec![String::new()];
-    for (number, line) in text.lines().enumerate() {
-        let after_marker = after_marker(line);
-        if after_marker.is_some() {
-            documents.push("\n".repeat(number));
-        }
-        documents.last_mut().expect("it is never empty").extend([after_marker.unwrap_or(line), "\n"]);
-    }
+/// The documents that are not empty, each with the number of lines above it.
+///
+/// In YAML, `---` at the start of a line begins a document, even inside a text of several lines.
+fn documents(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    const MARKER: &str = "---";
+    let is_marker = |offset: &usize| {
+        let starts_line = *offset == 0 || text[..*offset].ends_with('\n');
+        starts_line && text[offset + MARKER.len()..].chars().next().is_none_or(char::is_whitespace)
+    };
+    let ends = text.match_indices(MARKER).map(|(offset, _)| offset).filter(is_marker).chain([text.len()]);
+
+    let (mut start, mut lines_above) = (0, 0);
+    let all = ends.map(move |end| {
+        let whole = &text[start..end];
+        let document = whole.trim_start_matches('\n');
+        let first_line = lines_above + whole.len() - document.len();
+        (start, lines_above) =
+            (text.len().min(end + MARKER.len()), first_line + document.matches('\n').count());
+        (first_line, document)
+    });
 
     let has_content = |line: &str| !matches!(line.trim(), "" | "...") && !line.trim().starts_with(['#', '%']);
-    documents.retain(|document| document.lines().any(has_content));
-    documents
-}
-
-/// In YAML, `---` at the start of a line begins a document, even inside a text of several lines.
-fn after_marker(line: &str) -> Option<&str> {
-    line.strip_prefix("---").filter(|rest| rest.chars().next().is_none_or(char::is_whitespace))
+    all.filter(move |(_, document)| document.lines().any(has_content))
 }
 
 fn is_toml(file: &Path) -> bool {
@@ -86,26 +90,14 @@ fn from_text<T: DeserializeOwned>(file: &Path, text: String) -> Result<(T, Sourc
             Failure::usage(format!("`{}` is a table, which is only for reading", file.display()))
                 .with_hint("`get --output yaml` and `get --output json` print what can be put back")
         }
-        _ => refused(with_odd_space(problem, &text)),
+        _ if is_toml => refused(problem),
+        _ => refused(text_file::with_odd_space(problem, &text)),
     })?;
     if text.contains("mem") {
         let whole = if is_toml { text_file::from_toml(&text) } else { parse(&text) };
         bare_memory::warn(&whole.unwrap_or_default());
     }
     Ok((value, Source::new(file, text)))
-}
-
-/// Adds the first character that looks like a space and is none, as text from a web page has.
-pub(crate) fn with_odd_space(problem: String, text: &str) -> String {
-    let is_odd = |c: &char| !c.is_ascii() && (c.is_whitespace() || matches!(c, '\u{200b}' | '\u{feff}'));
-    let odd_in = |line: &str| line.chars().take_while(|c| *c != '#').find(is_odd);
-    match text.lines().zip(1..).find_map(|(line, number): (_, u32)| Some((number, odd_in(line)?))) {
-        Some((line, odd)) => format!(
-            "{problem}; line {line} has a no-break or other special space (U+{:04X}), so type a plain one",
-            u32::from(odd)
-        ),
-        None => problem,
-    }
 }
 
 /// Reads JSON or YAML.
@@ -140,6 +132,8 @@ pub(crate) fn yaml_options() -> serde_saphyr::Options {
     serde_saphyr::options! {
         with_snippet: false,
         strict_booleans: true,
+        // Templates put quotes around every value.
+        coerce_quoted_scalars: true,
         // `!gpu` without quotes is a tag in YAML, and would otherwise be dropped.
         reject_unsupported_tags: true,
         budget: serde_saphyr::budget! { enforce_alias_anchor_ratio: false },
@@ -285,9 +279,16 @@ mod tests {
     fn json_and_yaml_are_read_alike_and_labels_stay_text() {
         let json = r#"[{"name": "no", "desired": 2, "granted": 1, "profile": {"cpu_cores": 0.5, "managed_memory": 1024},
             "constraints": [{"label": "os", "op": "in", "values": ["1.10", "true", "007"]}]}]"#;
-        let yaml = "# workers\n- name: no\n  desired: 2\n  reasons: [a]\n  profile: {cpu_cores: 500m, managed_memory: 1 kb}\n  \
+        let yaml = "# workers\n- name: no\n  desired: '2'\n  reasons: [a]\n  profile: {cpu_cores: 500m, managed_memory: 1 kb}\n  \
                     constraints:\n  - {label: os, op: in, values: [1.10, true, 007]}\n";
         assert_eq!(lines(yaml).unwrap(), lines(json).unwrap());
+    }
+
+    #[test]
+    fn a_document_keeps_its_place_in_the_file() {
+        let found: Vec<_> =
+            documents("\n\na: ---\n---\n# empty\n--- {b: 1}\n----\n---\n\nc: 1\n---").collect();
+        assert_eq!(found, [(2, "a: ---\n"), (5, " {b: 1}\n----\n"), (9, "c: 1\n")]);
     }
 
     #[test]

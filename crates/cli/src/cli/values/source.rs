@@ -16,11 +16,17 @@ use crate::cli::failure::Failure;
 pub(crate) struct Source {
     file: PathBuf,
     text: String,
+    /// The lines of the file's earlier documents.
+    lines_above: u64,
 }
 
 impl Source {
     pub(super) fn new(file: &Path, text: String) -> Self {
-        Self { file: file.to_owned(), text }
+        Self { file: file.to_owned(), text, lines_above: 0 }
+    }
+
+    pub(super) fn below(self, lines: usize) -> Self {
+        Self { lines_above: lines as u64, ..self }
     }
 
     /// The failure that `convert` makes of `error`, with the line of the refused field.
@@ -55,6 +61,7 @@ impl Source {
             Finder(field).deserialize(document)
         })
         .ok()?
+        .map(|line| line + self.lines_above)
     }
 }
 

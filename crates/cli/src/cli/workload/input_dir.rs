@@ -11,10 +11,11 @@ use slotkeeper_api::batches::{INPUT_BYTES_MAX, INPUT_FILES_MAX, InputFile};
 use slotkeeper_api::ids::{JobId, QueueName};
 use slotkeeper_api::launch::Launch;
 use slotkeeper_api::store::{ContentId, DIR_CHUNKS_MAX};
+use slotkeeper_api::sweeps::Scripts;
 use slotkeeper_base::terminal::printable;
 use slotkeeper_client::client::dir::{LocalDir, OwnCredentials};
 
-use super::{input_files, warnings};
+use super::input_files;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::printer::{Printer, progress_bar};
@@ -33,8 +34,7 @@ pub(crate) async fn send(
 ) -> Result<Option<String>, Failure> {
     let listed_at = SystemTime::now();
     let own = OwnCredentials::of(context.client.credentials());
-    let mut dir =
-        LocalDir::list(folder, &own).map_err(|error| Failure::usage(format!("`--dir`: {error}")))?;
+    let mut dir = list(folder, context)?;
     leave_out(secret_files, &mut dir, context.printer);
     let has_store = context.client.store().await?.configured;
     warn(&dir, (launch, files), has_store, context.printer);
@@ -63,6 +63,12 @@ pub(crate) async fn send(
     let stored = stored?;
     memo.iter().for_each(|memo| memo.write(&stored.chunk_ids));
     Ok(Some(stored.dir_id.to_string()))
+}
+
+/// Refuses a folder beyond the limits.
+pub(crate) fn list(folder: &Path, context: &Context) -> Result<LocalDir, Failure> {
+    let own = OwnCredentials::of(context.client.credentials());
+    LocalDir::list(folder, &own).map_err(|error| Failure::usage(format!("`--dir`: {error}")))
 }
 
 /// A secret goes only into its variable, and never onto a worker's disk.
@@ -118,15 +124,20 @@ fn relative_paths(launch: &Launch) -> impl Iterator<Item = &Path> {
     words.filter(|word| word.components().all(|part| matches!(part, Component::Normal(_))))
 }
 
-/// The small files that the command names, from `files` or else from the folder in which it starts.
-pub(crate) fn scripts(launch: &Launch, files: &[InputFile], start: Option<&Path>) -> Vec<InputFile> {
+/// The small text files that the command names, from `files` or else from the folder in which it starts.
+pub(crate) fn scripts(launch: &Launch, files: &[InputFile], start: Option<&Path>) -> Scripts {
     let from_folder = |word: &Path| {
         let path = start?.join(word);
         path.metadata().ok().filter(|found| found.is_file() && found.len() < 1 << 20)?;
-        Some(InputFile::new(word.to_str()?, fs::read(path).ok()?))
+        fs::read(path).ok()
     };
-    let script =
-        |word: &Path| files.iter().find(|file| word == &file.path).cloned().or_else(|| from_folder(word));
+    let script = |word: &Path| {
+        let sent = files.iter().find(|file| word == &file.path).map(|file| file.content.clone());
+        let bytes = sent.or_else(|| from_folder(word))?;
+        // The worker runs these very bytes, and the checks look only for ASCII and a byte-order mark.
+        let text = String::from_utf8_lossy(&bytes).into_owned();
+        if text.contains('\0') { None } else { Some((word.to_str()?.to_owned(), text)) }
+    };
     relative_paths(launch).filter_map(script).collect()
 }
 
@@ -178,13 +189,10 @@ fn warn(dir: &LocalDir, (launch, files): (&Launch, &[InputFile]), has_store: boo
         let ignored: Vec<_> = dir.ignored.iter().map(PathBuf::as_path).collect();
         printer.talk(&format!("note: `--dir` leaves out what is ignored: {}", named(&ignored)));
     }
-    let (ignored, sent): (Vec<_>, Vec<_>) = paths_in(launch, files)
-        .filter(|word| dir.top.join(word).exists())
-        .partition(|word| dir.ignored.iter().any(|ignored| word.starts_with(ignored)));
-    tell("the command names what an ignore file keeps from being sent", ignored);
-    let mut scripts = scripts(launch, &[], Some(&dir.top));
-    scripts.retain(|script| sent.contains(&Path::new(&script.path)));
-    warnings::warn_of_files(launch, &scripts, printer);
+    let ignored = paths_in(launch, files).filter(|word| {
+        dir.top.join(word).exists() && dir.ignored.iter().any(|ignored| word.starts_with(ignored))
+    });
+    tell("the command names what an ignore file keeps from being sent", ignored.collect());
 }
 
 /// The chunks of a folder's last upload, so that an unchanged folder is not read again.

@@ -4,15 +4,18 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use slotkeeper_api::allocations::SlotRequest;
-use slotkeeper_api::batches::InputFile;
+use slotkeeper_api::batches::{BatchRequest, InputFile};
+use slotkeeper_api::convert::batch::check_limits;
 use slotkeeper_api::devices::DeviceAmount;
 use slotkeeper_api::ids::{JobId, Name, QueueName};
 use slotkeeper_api::job_options::{Memory, SlotOptions, SlotTerms, TimeLimit};
 use slotkeeper_api::launch::Launch;
 use slotkeeper_api::launch_terms::LaunchTerms;
+use slotkeeper_api::sweeps;
 use slotkeeper_api::units::CpuCores;
 
 use super::secrets;
+use super::warnings::{refuse_unless_confirmed, warn_of_other_scripts};
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
@@ -56,6 +59,21 @@ impl JobOptions {
         SlotOptions { cpus: self.cpus, mem: self.mem, gpus: self.gpus, time: self.time }
     }
 
+    /// Refuses a mistake before anything is uploaded.
+    fn check(&self, launch: &Launch, files: &[InputFile], context: &Context) -> Result<(), Failure> {
+        // A process has the limits of a batch's task.
+        if self.dir.is_some() || !self.env_files.is_empty() {
+            let mut task = BatchRequest::new(launch.clone());
+            task.chdir.clone_from(&self.chdir);
+            check_limits(&task, files).map_err(|error| Failure::usage(error.to_string()))?;
+        }
+
+        let start = self.dir.as_ref().map(|dir| dir.join(self.chdir.as_deref().unwrap_or_default()));
+        let scripts = super::input_dir::scripts(launch, files, start.as_deref());
+        warn_of_other_scripts(files, &scripts, context);
+        sweeps::check_command(launch, &scripts).or_else(|mistake| refuse_unless_confirmed(mistake, context))
+    }
+
     /// Adds these options and `launch` to a request for slots. Also returns the input files that it lacks.
     pub(crate) async fn complete(
         &self,
@@ -67,14 +85,15 @@ impl JobOptions {
         let env_files = secrets::by_name(&self.env_files)?;
         let secret_files = secrets::local_paths(env_files.values());
         secrets::check_not_among(&secret_files, &self.files)?;
-        request.env_files = secrets::upload(&env_files, queue, job, context).await?;
+        let local_secrets = secrets::read_all(&env_files, context)?;
 
         let mut files = super::input_files::read(&self.files, context.client.credentials())?;
         let counts_gpus = self.gpus.is_some() && context.client.launchers(queue).await?.counts_gpus;
         let SlotRequest { profile, devices, max_duration, .. } = &mut request;
         let added = self.slot().add_to(SlotTerms { profile, devices, max_duration }, counts_gpus);
         added.map_err(|(option, problem)| Failure::usage(format!("`--{option}`: {problem}")))?;
-        super::warnings::warn(&launch, &files, context.printer);
+        self.check(&launch, &files, context)?;
+
         if let Some(folder) = &self.dir {
             request.dir_id =
                 super::input_dir::send(folder, &secret_files, (&launch, &mut files), (queue, None), context)
@@ -82,6 +101,7 @@ impl JobOptions {
         } else if self.chdir.is_none() {
             super::input_dir::hint_if_forgotten(&launch, &files, context.printer);
         }
+        request.env_files = secrets::upload(local_secrets, queue, job, context).await?;
         request.chdir.clone_from(&self.chdir);
         request.launch = Some(launch);
         Ok((request, files))

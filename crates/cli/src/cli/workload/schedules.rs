@@ -1,5 +1,6 @@
 //! `slotkeeper schedules`: shows, changes, pauses, runs and deletes the schedules that `submit --every` creates.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use slotkeeper_api::ProblemCode;
@@ -11,9 +12,9 @@ use slotkeeper_base::terminal::printable;
 use slotkeeper_client::client::ClientError;
 use slotkeeper_raft::leader::schedules::time_zone;
 
+use super::batch::quoted;
 use super::batch::sizes::size_text;
-use super::batch::{quoted, row_variables};
-use super::{input_dir, secrets};
+use super::{input_dir, secrets, warnings};
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
@@ -188,15 +189,28 @@ async fn set(verb: &Set, context: &Context) -> Result<(), Failure> {
     }
 
     let env_files = secrets::by_name(&verb.env_files)?;
-    patch.env_files = secrets::upload(&env_files, Some(&earlier.queue), None, context).await?;
+    let local_secrets = secrets::read_all(&env_files, context)?;
+    check_added_secrets(&earlier, &env_files)?;
     if let Some(folder) = &verb.dir {
         let mut secret_files = secrets::local_paths(env_files.values());
         secret_files.extend(secret_paths(&earlier));
         patch.dir_id = Some(send_dir(folder, &secret_files, &earlier, context).await?);
     }
+    patch.env_files = secrets::upload(local_secrets, Some(&earlier.queue), None, context).await?;
 
     report_change(&context.client.patch_schedule(name, &patch).await?, None, context);
     Ok(())
+}
+
+/// A secret that no stage has goes to all of them.
+fn check_added_secrets(schedule: &Schedule, new: &BTreeMap<String, PathBuf>) -> Result<(), Failure> {
+    let own: Vec<_> =
+        schedule.stages.iter().map(|stage| &stage.env_files).chain([&schedule.env_files]).collect();
+    let added = new.keys().filter(|name| own.iter().all(|files| !files.contains_key(*name))).count();
+    if added == 0 {
+        return Ok(());
+    }
+    own.iter().try_for_each(|files| secrets::check_count(files.len() + added))
 }
 
 /// The files that the secrets of a schedule came from.
@@ -226,11 +240,11 @@ async fn send_dir(
     let no_store = || Failure::new(Exit::Refused, "`schedules set --dir` needs a cluster with a store");
     let launch = schedule.launch.as_ref().ok_or_else(no_store)?;
     if schedule.stages.is_empty() {
-        row_variables::check_folder(folder, launch, &schedule.table_variables, context.printer)?;
+        warnings::check_folder(folder, launch, &schedule.table_variables, context)?;
     }
     for stage in &schedule.stages {
         if let Some(launch) = &stage.launch {
-            row_variables::check_folder(folder, launch, &stage.table_variables, context.printer)?;
+            warnings::check_folder(folder, launch, &stage.table_variables, context)?;
         }
     }
 

@@ -7,13 +7,13 @@ use slotkeeper_agent::agent::flink::{env_file_doubt, read_env_file};
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::ids::{JobId, QueueName};
 use slotkeeper_api::launchers::is_variable_name;
-use slotkeeper_api::secrets::{EnvFile, NewSecret};
+use slotkeeper_api::secrets::{EnvFile, NewSecret, SECRETS_MAX};
 use slotkeeper_base::terminal::printable;
 
+use super::warnings::refuse_unless_confirmed;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::cli::output::printer::Printer;
 
 #[derive(Debug, thiserror::Error)]
 #[error("write NAME=PATH, with a file that holds only the value of that variable")]
@@ -68,7 +68,29 @@ pub(crate) fn check_not_among(secret_files: &[PathBuf], input_files: &[PathBuf])
     )))
 }
 
-fn read(name: &str, path: &Path, printer: Printer) -> Result<String, Failure> {
+/// A secret that is read and checked.
+pub(crate) struct LocalSecret {
+    name: String,
+    path: PathBuf,
+    value: String,
+}
+
+pub(crate) fn check_count(count: usize) -> Result<(), Failure> {
+    if count > SECRETS_MAX {
+        return Err(Failure::usage(format!("a job has at most {SECRETS_MAX} secrets, not {count}")));
+    }
+    Ok(())
+}
+
+pub(crate) fn read_all(
+    files: &BTreeMap<String, PathBuf>,
+    context: &Context,
+) -> Result<Vec<LocalSecret>, Failure> {
+    check_count(files.len())?;
+    files.iter().map(|(name, path)| read(name, path, context)).collect()
+}
+
+fn read(name: &str, path: &Path, context: &Context) -> Result<LocalSecret, Failure> {
     let source = printable(&format!("the secret `{name}` in `{}`", path.display()));
     let value = read_env_file(name, path).map_err(|error| Failure::usage(format!("{source}: {error}")))?;
     if value.is_empty() {
@@ -76,21 +98,21 @@ fn read(name: &str, path: &Path, printer: Printer) -> Result<String, Failure> {
     }
 
     if let Some(doubt) = env_file_doubt(&value) {
-        printer.talk(&format!("warning: {source}: {doubt}"));
+        refuse_unless_confirmed(format!("{source}: {doubt}"), context)?;
     }
-    Ok(value)
+    Ok(LocalSecret { name: name.to_owned(), path: path.to_owned(), value })
 }
 
 /// `job` names a job that may exist, and whose owner then owns the secrets.
 pub(crate) async fn upload(
-    files: &BTreeMap<String, PathBuf>,
+    secrets: Vec<LocalSecret>,
     queue: Option<&QueueName>,
     job: Option<&JobId>,
     context: &Context,
 ) -> Result<BTreeMap<String, EnvFile>, Failure> {
     let mut uploaded = BTreeMap::new();
-    for (name, path) in files {
-        let secret = NewSecret { value: read(name, path, context.printer)?, job_id: job.cloned() };
+    for LocalSecret { name, path, value } in secrets {
+        let secret = NewSecret { value, job_id: job.cloned() };
         let stored =
             context.client.store_secret(&secret, queue).await.map_err(|error| match error.code() {
                 Some(ProblemCode::NotFound) => {
@@ -106,7 +128,7 @@ pub(crate) async fn upload(
 
         let mut file = EnvFile::new(stored.secret_id);
         file.path = path.canonicalize().ok().and_then(|path| path.into_os_string().into_string().ok());
-        uploaded.insert(name.clone(), file);
+        uploaded.insert(name, file);
     }
     Ok(uploaded)
 }

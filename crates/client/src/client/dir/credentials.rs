@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use slotkeeper_api::invitations::InvitationLine;
 use slotkeeper_api::tokens::Secret;
+use slotkeeper_base::files::decode_text;
 
 use crate::client::Credentials;
 use crate::client::contexts::Contexts;
@@ -49,7 +50,9 @@ impl OwnCredentials {
         }
 
         let is_small_file = metadata.is_file() && (1..=FILE_BYTES_MAX).contains(&metadata.len());
-        is_small_file && fs::read_to_string(path).is_ok_and(|text| self.is_credential(&text))
+        is_small_file
+            && fs::read(path)
+                .is_ok_and(|bytes| decode_text(&bytes).is_ok_and(|text| self.is_credential(&text)))
     }
 
     fn is_credential(&self, text: &str) -> bool {

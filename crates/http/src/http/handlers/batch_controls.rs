@@ -161,9 +161,16 @@ async fn task_retry(
 
     let mut table = None;
     if let Some((named, batch)) = retry.table.zip(job.batch.clone()) {
-        let stored = batch_inputs::corrected_table(app, actor, holder, batch, &named).await?;
-        table = Some(serde_json::json!(stored).to_string().into());
+        table = Some(batch_inputs::corrected_table(app, actor, holder, batch, &named).await?);
     }
+    if !retry.confirmed {
+        batch_inputs::check_change(app, launch, &retry.scripts, table.clone()).await?;
+        let earlier = launch.and_then(|launch| LaunchTerms(&launch.env).table());
+        if let (Some(earlier), Some(new), None) = (earlier, &table, &retry.dir_id) {
+            batch_inputs::check_columns_stay(app, earlier, new.clone()).await?;
+        }
+    }
+    let table = table.map(|stored| serde_json::json!(stored).to_string().into());
 
     for source in launch.map(|launch| LaunchTerms(&launch.env).input_sources()).unwrap_or_default() {
         history::unpack(app, &source.job).await?;

@@ -8,10 +8,11 @@ use slotkeeper_api::batches::BatchRequest;
 use slotkeeper_api::convert::batch::StoredInputs;
 use slotkeeper_api::convert::check_count;
 use slotkeeper_api::launch_terms::LaunchTerms;
+use slotkeeper_api::sweeps::{self, Mistake, Scripts, TableOutline};
 use slotkeeper_api::tables::{StoredTable, Table, TaskRow, TaskTable};
 use slotkeeper_model::domain::{
-    BatchJob, BatchPhase, FeatureLevel, InputSource, JobId, JobSubmission, LogicalTime, Rejection, State,
-    limits,
+    BatchJob, BatchPhase, FeatureLevel, InputSource, JobId, JobSubmission, Launch, LogicalTime, Rejection,
+    State, limits,
 };
 use slotkeeper_store::store::service::results::Content;
 
@@ -37,9 +38,16 @@ pub(super) async fn find(
     if let Some(dir) = &request.dir_id {
         inputs.dir = Some(folders::stored(app, actor, holder, dir).await?);
     }
+
+    let mut outline = None;
     if let Some(named) = &request.table {
         let (stored, table) = read_table(app, actor, holder, named).await?;
         inputs.table = Some((stored, table.tasks()));
+        outline = Some(table.outline());
+    }
+    if !request.confirmed {
+        sweeps::check(&request.launch, &request.scripts, outline.as_ref(), request.is_array())
+            .map_err(refusal_for)?;
     }
 
     check_count("input_from", request.input_from.len(), limits::DEPENDENCIES_MAX)?;
@@ -52,6 +60,48 @@ pub(super) async fn find(
         inputs.sources.push(found);
     }
     Ok(inputs)
+}
+
+fn refusal_for(mistake: Mistake) -> Refusal {
+    let field = if matches!(mistake, Mistake::Row(_) | Mistake::NoHeader) { "table" } else { "launch" };
+    Refusal::invalid(field, format!("{mistake} (if it is meant, set `confirmed`)"))
+}
+
+/// Checks a new table or new scripts for a sweep that the cluster has. Without a new table, it takes the one
+/// of `launch`.
+pub(super) async fn check_change(
+    app: &App,
+    launch: Option<&Launch>,
+    scripts: &Scripts,
+    new_table: Option<StoredTable>,
+) -> Result<(), Refusal> {
+    let Some(Launch { launcher, args, env }) = launch.cloned() else { return Ok(()) };
+    let table = match (new_table, LaunchTerms(&env).table()) {
+        (Some(new), _) => store::open(app)?.table(new).await?.outline(),
+        (None, Some(own)) if !scripts.is_empty() => {
+            TableOutline::accepted(store::open(app)?.table(own).await?.outline().variables)
+        }
+        _ => return Ok(()),
+    };
+    let launch = slotkeeper_api::launch::Launch { launcher, args, env };
+    sweeps::check(&launch, scripts, Some(&table), true).map_err(refusal_for)
+}
+
+/// The scripts in the store cannot be searched, so they may read any column of the earlier table.
+pub(super) async fn check_columns_stay(
+    app: &App,
+    earlier: StoredTable,
+    new: StoredTable,
+) -> Result<(), Refusal> {
+    let store = store::open(app)?;
+    let (earlier, new) = (store.table(earlier).await?, store.table(new).await?);
+    let Some(name) = earlier.variable_names().find(|name| new.variable_names().all(|kept| kept != *name))
+    else {
+        return Ok(());
+    };
+    let problem =
+        format!("it no longer gives {name}, which the tasks may read (if it is meant, set `confirmed`)");
+    Err(Refusal::invalid("table", problem))
 }
 
 /// The state puts the stage's job in its place when it creates that job.

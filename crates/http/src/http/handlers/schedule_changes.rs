@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use axum::extract::State;
+use slotkeeper_api::convert::check_count;
 use slotkeeper_api::launch_terms::LaunchTerms;
 use slotkeeper_api::schedules::{Schedule, SchedulePatch, ScheduleRequest, changes};
-use slotkeeper_api::secrets::StoredSecret;
+use slotkeeper_api::secrets::{SECRETS_MAX, StoredSecret};
 use slotkeeper_api::submission::Submission;
 use slotkeeper_api::units::DurationText;
 use slotkeeper_api::work_files::StoredDir;
@@ -14,7 +15,7 @@ use slotkeeper_model::domain::{FeatureLevel, JobSubmission, Launch, Name, Reques
 use slotkeeper_raft::leader::schedules::{Calendar, time_zone};
 
 use super::schedules::{changeable, described, may_use_all_queues, sees_all_stages, submit, visible};
-use super::{pipelines, submission};
+use super::{batch_inputs, pipelines, submission};
 use crate::http::access::{Actor, folders, ownership, rules, shares};
 use crate::http::request::extract::{JsonBody, Key, PathParameters};
 use crate::http::response::Answer;
@@ -83,6 +84,11 @@ pub(crate) async fn patch_schedule(
     let caller = actor.person(&app.state());
     if let Some(id) = &patch.dir_id {
         set_dir(&mut spec, &folders::stored(&app, &actor, (known.queue(), caller.as_ref()), id).await?)?;
+        for launch in known.spec.jobs().filter_map(JobSubmission::launch).collect::<Vec<_>>() {
+            let mut scripts = patch.scripts.clone();
+            scripts.retain(|path, _| launch.args.iter().any(|word| word.contains(path)));
+            batch_inputs::check_change(&app, Some(launch), &scripts, None).await?;
+        }
     }
     for (variable, secret) in store::secrets_in(known.queue(), caller.as_ref(), &patch.env_files)? {
         set_secret(&mut spec, &variable, &secret)?;
@@ -246,6 +252,10 @@ fn set_secret(spec: &mut ScheduleSpec, variable: &str, secret: &StoredSecret) ->
 
     for launch in spec.jobs_mut().filter_map(JobSubmission::launch_mut) {
         if earlier.is_empty() || origin(launch, variable).is_some() {
+            let secrets = LaunchTerms(&launch.env).secrets();
+            if !secrets.contains_key(variable) {
+                check_count("env_files", secrets.len() + 1, SECRETS_MAX)?;
+            }
             LaunchTerms(&mut launch.env).set_secret(variable, secret);
         }
     }

@@ -24,6 +24,7 @@ use crate::http::{App, history, store};
 
 routes! {
     submit_job: Leader, Submit;
+    check_job: Leader, Submit;
 }
 
 /// Creates a job with its input files and its batch: all of it, or nothing. It needs feature level 5.
@@ -82,6 +83,21 @@ pub(crate) async fn submit_job(
         }
     }
     Ok(Answer::written(revision, written.replayed, body).created(true))
+}
+
+/// Checks the `batch` and the `files` of a job against the fixed limits, and creates nothing.
+///
+/// A client calls it before it uploads the job's folder, table or secrets.
+#[utoipa::path(post, path = "/v1/job-checks", tag = "Batches", request_body = Submission,
+    responses((status = 200, body = Object)))]
+pub(crate) async fn check_job(
+    State(app): State<App>,
+    JsonBody(request): JsonBody<Submission>,
+) -> Result<Answer<serde_json::Value>, Refusal> {
+    if let Some(batch) = &request.batch {
+        convert::batch::check_limits(batch, &request.files)?;
+    }
+    Ok(Answer::read(app.state().revision(), serde_json::json!({})))
 }
 
 /// The guards count the job and its files against the caller's shares until the write is applied.

@@ -35,8 +35,7 @@ pub(crate) async fn read(head: &Parts, body: Body, options: &HttpOptions) -> Res
     // Base64 makes input files a third longer.
     let path = head.uri.path();
     let is_upload = path.split('/').nth(4) == Some("inputs")
-        || path == "/v1/jobs"
-        || path == "/v1/pipelines"
+        || matches!(path, "/v1/jobs" | "/v1/job-checks" | "/v1/pipelines")
         || path.starts_with("/v1/schedules/");
     let mut segments = path.split('/');
     let is_for_store = segments.nth(2) == Some("store") || segments.nth(1) == Some("results");
@@ -79,7 +78,11 @@ fn refuse_codings(headers: &HeaderMap) -> Result<(), Refusal> {
 }
 
 fn too_large(limit: usize, is_upload: bool) -> Refusal {
-    let advice = if is_upload { "; put input above 1 MiB on shared storage" } else { "" };
+    let advice = if is_upload {
+        ", for all stages together; put larger input into a folder in the store, or on shared storage"
+    } else {
+        ""
+    };
     Refusal::new(ProblemCode::BodyTooLarge, format!("a body has at most {limit} bytes{advice}"))
 }
 

@@ -115,7 +115,7 @@ impl Transaction<'_> {
     }
 }
 
-pub(super) fn check_options(spec: &BatchSpec, options: &BatchOptions) -> Result<(), Rejection> {
+pub fn check_options(spec: &BatchSpec, options: &BatchOptions) -> Result<(), Rejection> {
     if let Some(array) = &options.array {
         check_length("array", array.run_count(), limits::ARRAY_RANGES_MAX)?;
         if spec.requirement.min > 0 {

@@ -196,7 +196,7 @@ impl Transaction<'_> {
     }
 }
 
-pub(super) fn check_spec(BatchSpec { requirement, tasks, retries }: &BatchSpec) -> Result<(), Rejection> {
+pub fn check_spec(BatchSpec { requirement, tasks, retries }: &BatchSpec) -> Result<(), Rejection> {
     let is_gang = requirement.min > 0;
     let tasks_max = if is_gang { limits::SLOTS_PER_REQUEST_MAX } else { limits::TASKS_MAX };
     if !(1..=tasks_max).contains(tasks) {

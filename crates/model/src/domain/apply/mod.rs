@@ -54,6 +54,8 @@ mod usage;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+pub use self::batch_controls::check_options;
+pub use self::batches::check_spec;
 pub use self::inputs::check_files;
 pub use self::job_details::check_job_name;
 pub use self::pipelines::check_stages;

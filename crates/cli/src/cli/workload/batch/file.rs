@@ -146,7 +146,7 @@ fn input_path(folder: &Path, given: PathBuf) -> Result<PathBuf, String> {
 /// Returns at least one.
 pub(super) fn read(path: &Path) -> Result<Vec<Submission>, Failure> {
     let folder = path.parent().unwrap_or(Path::new(""));
-    document::read_all::<File>(path)?
+    document::read_stages::<File>(path)?
         .into_iter()
         .map(|(file, source)| submission(file, source, folder))
         .collect()

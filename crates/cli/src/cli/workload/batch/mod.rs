@@ -4,7 +4,6 @@ pub(crate) mod controls;
 mod file;
 pub(crate) mod pipeline;
 pub(crate) mod retry;
-pub(crate) mod row_variables;
 mod scheduling;
 pub(crate) mod sizes;
 mod submission;

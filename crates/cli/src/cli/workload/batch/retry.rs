@@ -8,13 +8,12 @@ use slotkeeper_api::job_options::{Memory, TaskIndexes, TimeLimit};
 use slotkeeper_api::units::CpuCores;
 
 use super::pipeline::{self, Changed};
-use super::row_variables;
 use super::table::{LocalTable, TableOptions};
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::cli::workload::jobs::selection::{self, Selection};
-use crate::cli::workload::{input_dir, pulls, secrets};
+use crate::cli::workload::{input_dir, pulls, secrets, warnings};
 
 const SECRETS_NOTE: &str = "note: the tasks keep their submitted secrets; to use new ones, submit the job again, \
                             or make up the run with `schedules run --at`";
@@ -104,16 +103,16 @@ async fn upload(
     if let Some(table) = table {
         if let Some(launch) = &batch.launch {
             let scripts = input_dir::scripts(launch, &[], verb.dir.as_deref());
-            row_variables::check(launch, &scripts, Some(&table.variables), context.printer)?;
+            request.confirmed = warnings::check_batch(launch, &scripts, Some(&table.outline), true, context)?;
         }
         // The scripts in the cluster cannot be searched.
-        let dropped = batch.table_variables.iter().find(|name| !table.variables.contains(name));
+        let dropped = batch.table_variables.iter().find(|name| !table.outline.variables.contains(name));
         if let (Some(name), None) = (dropped, &verb.dir) {
             context.confirm(&format!(
                 "The new table no longer gives {name}, which the tasks may read. Retry them?"
             ))?;
+            request.confirmed = true;
         }
-        request.table = Some(table.upload(Some(&job.queue), Some(&job.job_id), context).await?);
     } else if let Some(option) = super::table_option(&batch) {
         context.printer.talk(&format!(
             "note: the tasks keep their submitted values; `{option} FILE` sends corrected ones"
@@ -122,7 +121,7 @@ async fn upload(
 
     if let Some((folder, launch)) = verb.dir.as_ref().zip(batch.launch.as_ref()) {
         if table.is_none() {
-            row_variables::check_folder(folder, launch, &batch.table_variables, context.printer)?;
+            warnings::check_folder(folder, launch, &batch.table_variables, context)?;
         }
 
         // The folder of one stage can have the secret of another.
@@ -138,6 +137,11 @@ async fn upload(
         .await?;
         let no_store = || Failure::new(Exit::Refused, "a retry with `--dir` needs a cluster with a store");
         request.dir_id = Some(sent.ok_or_else(no_store)?);
+    }
+
+    // The folder goes first, because it may still be refused for its size.
+    if let Some(table) = table {
+        request.table = Some(table.upload(Some(&job.queue), Some(&job.job_id), context).await?);
     }
     Ok(())
 }

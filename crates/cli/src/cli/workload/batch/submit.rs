@@ -146,6 +146,7 @@ impl Submit {
             super::pipeline::check_documents(&all)?;
         }
 
+        secrets::check_count(self.options.env_files.len())?;
         for (variable, _) in &self.options.env_files {
             super::pipeline::check_secret_option(variable, &all)?;
         }
@@ -265,7 +266,8 @@ pub(super) fn warn_if_not_notified(request: &BatchRequest, accepted: &[String], 
 
 async fn submit_once(submit: &Submit, given: Submission, context: &Context) -> Result<(), Failure> {
     let secret_files = secrets::local_paths(given.env_files.values());
-    let mut work = given.prepare(given.id.as_ref(), &secret_files, context).await?;
+    let checked = given.check(&secret_files, context)?;
+    let mut work = given.upload(checked, given.id.as_ref(), &secret_files, context).await?;
     let Submission { id: named, job, command, request, source, .. } = given;
     let chooses_launcher = command.launcher.is_none();
 

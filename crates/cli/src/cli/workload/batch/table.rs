@@ -5,6 +5,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use slotkeeper_api::ids::{JobId, QueueName};
+use slotkeeper_api::sweeps::TableOutline;
 use slotkeeper_api::tables::{TABLE_BYTES_MAX, Table, TableError, TableFormat, TaskTable};
 use slotkeeper_base::terminal::printable;
 use slotkeeper_server::server::text_file;
@@ -31,7 +32,7 @@ pub(crate) struct TableOptions {
 pub(super) struct LocalTable {
     text: String,
     format: TableFormat,
-    pub(super) variables: Vec<String>,
+    pub(super) outline: TableOutline,
 }
 
 impl TableOptions {
@@ -46,34 +47,18 @@ impl TableOptions {
         let refuse = |problem: &dyn std::fmt::Display| Failure::usage(format!("`{name}`: {problem}"));
 
         let bytes = read_bytes(path).map_err(|error| refuse(&error))?;
-        let text = if format == TableFormat::Csv && is_in_legacy_encoding(&bytes) {
-            let text = encoding_rs::WINDOWS_1252.decode(&bytes).0.into_owned();
-            let sample: String = text.chars().filter(|character| !character.is_ascii()).take(10).collect();
-            printer.talk(&format!(
-                "warning: `{name}` is read as Windows-1252, which gives letters such as `{}`; if they are wrong, \
-                 save it as CSV UTF-8",
-                printable(&sample)
-            ));
-            text
-        } else {
-            text_file::decode(bytes).map_err(|problem| refuse(&problem))?
-        };
+        let text = text_file::decode(&bytes).map_err(|problem| refuse(&problem))?;
 
         let text = if format == TableFormat::Lines { without_trailing_blanks(&text) } else { text };
         let table = Table::parse(text.as_bytes(), format).map_err(|error| refuse(&error))?;
         table.check_new().map_err(|error| refuse(&error))?;
         let mut variables: Vec<_> = table.variable_names().collect();
-        if variables.iter().any(|name| is_from_number(name)) {
-            printer.talk(&format!(
-                "warning: the first row of `{name}` has a number; that row names the columns, and gets no task"
-            ));
-        }
         if variables.len() > VARIABLES_NAMED_MAX {
             variables.splice(VARIABLES_NAMED_MAX.., ["…"]);
         }
         let tasks = if table.tasks() == 1 { "task" } else { "tasks" };
         printer.talk(&format!("`{name}` gives {} {tasks}, with {}", table.tasks(), variables.join(", ")));
-        Ok(Some(LocalTable { text, format, variables: table.variable_names().map(str::to_owned).collect() }))
+        Ok(Some(LocalTable { text, format, outline: table.outline() }))
     }
 }
 
@@ -81,12 +66,6 @@ impl TableOptions {
 fn without_trailing_blanks(text: &str) -> String {
     let text = text.replace("\r\n", "\n");
     text.split(['\n', '\r']).map(str::trim_end).collect::<Vec<_>>().join("\n")
-}
-
-/// Whether the column of a variable is named like `1` or `0.5`.
-fn is_from_number(variable: &str) -> bool {
-    let column = variable.strip_prefix("SLOTKEEPER_ROW_");
-    column.is_some_and(|column| column.chars().all(|letter| letter.is_ascii_digit() || letter == '_'))
 }
 
 fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
@@ -100,11 +79,6 @@ fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
         0..=TABLE_BYTES_MAX => Ok(bytes),
         _ => Err(io::Error::other(TableError::TooLarge)),
     }
-}
-
-/// Excel's plain "CSV" has the encoding of the system. A damaged UTF-8 file also has valid characters.
-fn is_in_legacy_encoding(bytes: &[u8]) -> bool {
-    !bytes.is_ascii() && !bytes.contains(&0) && bytes.utf8_chunks().all(|chunk| chunk.valid().is_ascii())
 }
 
 impl LocalTable {
