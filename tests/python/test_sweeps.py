@@ -32,7 +32,7 @@ def test_each_value_or_line_gets_a_task(cluster, tmp_path):
 def test_each_dict_gets_a_task_with_its_values_as_they_are(cluster):
     rows = [{"name": 'a,"b"\nc', "rate": 0.1}, {"rate": None, "name": " d "}]
     assert outputs(cluster, cluster.submit(None, "sh", PRINT_ROW, each_row=rows)) == ['a,"b"\nc|0.1', " d |"]
-    assert outputs(cluster, cluster.submit(None, "sh", PRINT_ROW, each_row=[{"name": "a;b\tc"}])) == ["a;b\tc|"]
+    assert outputs(cluster, cluster.submit(None, "sh", PRINT_ROW, each_row=[{"name": "a;b\tc"}], confirmed=True)) == ["a;b\tc|"]
 
 
 def test_text_after_a_closing_quote_is_refused(cluster, tmp_path):
@@ -41,20 +41,86 @@ def test_text_after_a_closing_quote_is_refused(cluster, tmp_path):
         cluster.submit(None, "sh", PRINT_ROW, each_row=tmp_path / "table")
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
-def test_a_byte_order_mark_names_the_encoding(cluster, tmp_path, encoding):
-    (tmp_path / "table").write_bytes("\ufeffname;rate\r\né;0,1\r\n".encode(encoding))
+def test_a_file_is_utf_8_with_or_without_a_byte_order_mark(cluster, tmp_path):
+    (tmp_path / "table").write_bytes("\ufeffname;rate\r\né;0,1\r\n".encode())
     assert outputs(cluster, cluster.submit(None, "sh", PRINT_ROW, each_row=tmp_path / "table")) == ["é|0,1"]
 
+    (tmp_path / "table").write_bytes("name;rate\nŁódź;1\n".encode("cp1250"))
+    with pytest.raises(ValueError, match="line 2 is not UTF-8"):
+        cluster.submit(None, "sh", PRINT_ROW, each_row=tmp_path / "table")
 
-def test_only_a_csv_file_falls_back_to_windows_1252(cluster, tmp_path):
-    (tmp_path / "table").write_bytes("name\n€\n".encode("cp1252"))
-    with pytest.warns(UserWarning, match="Windows-1252") as caught:
-        batch = cluster.submit(None, "sh", PRINT_ROW, each_row=tmp_path / "table")
-    assert (outputs(cluster, batch), caught[0].filename) == (["€|"], __file__)
 
-    with pytest.raises(ValueError, match="save it as UTF-8"):
-        cluster.submit(None, "sh", each_line=tmp_path / "table")
+@pytest.mark.parametrize(
+    ("script", "rows", "cause"),
+    [
+        ("echo $SLOTKEEPER_ROW_RATE", [{"lr": 1}], "the table does not give"),
+        ("echo ${SLOTKEEPER_ROW_RATE:-1}", [{"lr": 1}], "SLOTKEEPER_ROW_LR is unused"),
+        ("echo $SLOTKEEPER_ROW_RATE", None, "has no table"),
+        ("echo $SLOTKEEPER_ROW_N\r", [{"n": 1}], "Windows line ends"),
+        ("true", [{"a": "x", "n": 1}, {"a": "y", "n": 5}, {"a": "Total", "n": 6}], "line 4 .* totals"),
+    ],
+)
+def test_a_sweep_on_wrong_values_runs_only_if_it_is_confirmed(cluster, tmp_path, script, rows, cause):
+    (tmp_path / "run.sh").write_text(f"true\n{script}\n")
+    for upload in ({"dir": tmp_path}, {"files": [tmp_path / "run.sh"]}):
+        with pytest.raises(Refused, match=cause):
+            cluster.submit(None, "sh", ["sh run.sh"], each_row=rows, **upload)
+    assert outputs(cluster, cluster.submit(None, "sh", ["sh run.sh"], each_row=rows, dir=tmp_path, confirmed=True))
+
+
+def test_a_new_folder_or_table_is_checked_too(cluster, tmp_path):
+    options = {"args": ["echo $SLOTKEEPER_ROW_SIDE; sh run.sh"], "each_row": [{"side": 1}], "dir": tmp_path}
+    (tmp_path / "run.sh").write_text("false")
+    batch = cluster.wait(cluster.submit(None, "sh", **options), timeout=PATIENCE_SECONDS)
+    cluster.put_schedule("checked", "sh", every="@yearly", **options)
+
+    (tmp_path / "run.sh").write_text("echo $SLOTKEEPER_ROW_SIZE")
+    with pytest.raises(Refused, match="reads SLOTKEEPER_ROW_SIZE"):
+        cluster.retry(batch, dir=tmp_path)
+    with pytest.raises(Refused, match="reads SLOTKEEPER_ROW_SIZE"):
+        cluster.set_schedule("checked", dir=tmp_path)
+    with pytest.raises(Refused, match="reads SLOTKEEPER_ROW_SIDE"):
+        cluster.retry(batch, each_row=[{"size": 1}])
+
+    batch = cluster.wait(cluster.submit(None, "sh", ["false"], each_row=[{"side": 1}]), timeout=PATIENCE_SECONDS)
+    with pytest.raises(Refused, match="no longer gives SLOTKEEPER_ROW_SIDE"):
+        cluster.retry(batch, each_row=[{"size": 1}])
+    cluster.retry(batch, each_row=[{"size": 1}], confirmed=True)
+
+
+def test_the_server_refuses_a_65th_secret_of_a_schedule(tmp_path):
+    (tmp_path / "word").write_text("word")
+    secrets = {f"V{number}": tmp_path / "word" for number in range(64)}
+    with dev_cluster() as cluster:
+        with pytest.warns(UserWarning, match="no run"):
+            stored = cluster.put_schedule("full", "sh", every="@yearly", env_files=secrets)["env_files"]["V0"]
+        with pytest.raises(Refused, match="at most 64"):
+            cluster.request("PATCH", "/v1/schedules/full", {"env_files": {"W": stored}})
+
+
+def test_a_limit_is_checked_before_any_upload(cluster, tmp_path, monkeypatch):
+    for upload in ("_upload", "_upload_secrets"):
+        monkeypatch.setattr(cluster, upload, lambda *_, **__: pytest.fail("something was uploaded"))
+    (tmp_path / "data").write_bytes(bytes(600_000))
+    (tmp_path / "list").write_text("USER=me\nPASSWORD=word\n")
+    (tmp_path / "rows.csv").write_text("a\n" + '"1"\n' * 100_001)
+
+    for options, cause in [
+        ({"retries": 1001}, "retries: at most 1000"),
+        ({"each_row": tmp_path / "rows.csv"}, "at most 100000 rows"),
+        ({"env_files": {f"V{number}": tmp_path / "list" for number in range(65)}}, "at most 64 secrets"),
+        ({"env_files": {"V": tmp_path / "list"}}, "list of variables"),
+    ]:
+        with pytest.raises((Refused, ValueError), match=cause):
+            cluster.submit(None, "sh", ["true"], dir=tmp_path, **options)
+
+    for stages, cause in [
+        ({f"s{number}": {} for number in range(101)}, "at most 100 stages"),
+        ({name: {"files": [tmp_path / "data"]} for name in "abc"}, "2 MiB together"),
+        ({"a": {}, "b": {"tasks": 100_001}}, "1 to 100000"),
+    ]:
+        with pytest.raises((Refused, ValueError), match=cause):
+            cluster.submit_pipeline("large", stages, launcher="sh", dir=tmp_path)
 
 
 def test_an_array_chooses_rows_of_a_table_of_several_chunks(cluster):
@@ -68,7 +134,8 @@ def test_an_array_chooses_rows_of_a_table_of_several_chunks(cluster):
         ({"each_line": []}, ValueError, "empty"),
         ({"each_line": ["a", " "]}, ValueError, "item 1"),
         ({"each_line": ["a\nb"]}, ValueError, "several lines"),
-        ({"each_line": ["a" * (1 << 20)] * 64}, ValueError, "64 MiB"),
+        ({"each_line": ["a" * (1 << 16)] * 1024}, ValueError, "64 MiB"),
+        ({"each_line": ["a" * (1 << 20)]}, ValueError, "64 KiB"),
         ({"each_row": [{"a": 1}, {"b": 1}]}, ValueError, "keys"),
         ({"each_row": [{"a": None}]}, ValueError, "blank"),
         ({"each_row": {"a": [1, 2]}}, TypeError, "list of dicts"),

@@ -8,9 +8,9 @@ from dataclasses import dataclass, field
 from pathlib import Path, PurePath
 from typing import TypedDict, Union
 
-from .values import warn
+from .values import decode_text
 
-SECRET_BYTES_MAX = 64 << 10
+SECRETS_MAX, SECRET_BYTES_MAX = 64, 64 << 10
 
 EnvFiles = Mapping[str, Union[str, PurePath]]
 
@@ -28,13 +28,19 @@ class Secret:
     value: str = field(repr=False)
 
 
-def read_secrets(env_files: EnvFiles | None) -> dict[str, Secret]:
+def check_count(count: int) -> None:
+    if count > SECRETS_MAX:
+        raise ValueError(f"a job has at most {SECRETS_MAX} secrets, not {count}")
+
+
+def read_secrets(env_files: EnvFiles | None, confirmed: bool) -> dict[str, Secret]:
     if env_files is not None and not isinstance(env_files, Mapping):
         raise TypeError("`env_files` maps the name of each variable to a file that holds only its value")
-    return {name: read_secret(name, Path(path).expanduser()) for name, path in (env_files or {}).items()}
+    check_count(len(env_files or {}))
+    return {name: read_secret(name, Path(path).expanduser(), confirmed) for name, path in (env_files or {}).items()}
 
 
-def read_secret(name: str, path: Path) -> Secret:
+def read_secret(name: str, path: Path, confirmed: bool) -> Secret:
     # The message leaves out the path, because a caller may have passed the value in its place.
     source = f"the file of `{name}` in `env_files`"
     if not path.is_file():
@@ -42,16 +48,25 @@ def read_secret(name: str, path: Path) -> Secret:
     with path.open("rb") as file:
         content = file.read(SECRET_BYTES_MAX + 1)
 
-    text = content.decode(errors="replace")
-    value = text.lstrip("\ufeff").rstrip("\r\n")
-    if not value or len(content) > SECRET_BYTES_MAX or text.encode() != content or "\0" in value:
+    value = decode_text(content, source).rstrip("\r\n") if len(content) <= SECRET_BYTES_MAX else ""
+    if not value or "\0" in value:
         raise ValueError(f"{source} must hold 1 byte to 64 KiB of UTF-8 text without NUL")
     if re.search(rf"^[ \t]*(export )?{re.escape(name)}[ \t]*=", value, re.MULTILINE):
         raise ValueError(f"{source} has a line `{name}=...`; it must hold only the value")
-
-    if value != value.strip():
-        warn(f"the blanks at the start or the end of {source} are part of the value")
+    if is_list_of_variables(value):
+        raise ValueError(f"{source} is a list of variables; it must hold only the value")
+    if value != value.strip() and not confirmed:
+        raise ValueError(
+            f"the blanks at the start or the end of {source} are part of the value (if it is meant, set `confirmed`)"
+        )
     return Secret(path.resolve(), value)
+
+
+def is_list_of_variables(text: str) -> bool:
+    lines = [line for line in map(str.strip, text.split("\n")) if line and not line.startswith("#")]
+    # A password may contain `=`, and Base64 may end with it.
+    assignment = r"[A-Z0-9_]{2,}\s*=+[^=].*" if len(lines) == 1 else r"\w+\s*=.*"
+    return bool(lines) and all(re.fullmatch(f"(export )?{assignment}", line, re.ASCII) for line in lines)
 
 
 def recorded_paths(env_files: Iterable[EnvFile]) -> set[Path]:

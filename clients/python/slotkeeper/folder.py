@@ -95,6 +95,13 @@ class Folder:
         self._size += found.st_size
         self._check_size()
 
+    def source(self, path: PurePosixPath) -> Path | None:
+        """The local file that is sent as `path`."""
+        name = str(path)
+        if name not in self._times_ns or not (self._top / name).is_file():
+            return None
+        return self._top / name
+
     def leave_out(self, secret_files: Collection[Path]) -> None:
         """A secret goes only into its variable, and never onto a worker's disk. The paths are resolved."""
         found = [entry for entry in self.entries if self._top / entry.path in secret_files] if secret_files else []

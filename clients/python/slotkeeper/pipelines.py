@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import time
 from collections.abc import Mapping
 from datetime import timedelta
@@ -13,6 +14,8 @@ from .control import Control
 from .credentials import Credentials
 from .submission import Draft, Submission, draft_of, keep_secrets_out, warn_if_not_notified
 from .values import seconds, warn
+
+STAGES_MAX, PIPELINE_BYTES_MAX = 100, 2 << 20
 
 # The options of `submit` for each stage, by the stage's name.
 Stages = Mapping[str, Mapping[str, Any]]
@@ -41,13 +44,19 @@ def pipeline_path(pipeline: str | Pipeline) -> str:
 def stage_drafts(credentials: Credentials, stages: Stages, common: Mapping[str, Any]) -> dict[str, Draft]:
     if not isinstance(stages, Mapping) or not stages:
         raise TypeError("`stages` maps the name of each stage to its options of `submit`")
+    if len(stages) > STAGES_MAX:
+        raise ValueError(f"a pipeline has at most {STAGES_MAX} stages, not {len(stages)}")
 
-    drafts = {}
+    drafts, size = {}, 0
     for name, own in stages.items():
         options = {**common, **own}
         for key in {"env", "env_files"} & common.keys() & own.keys():
             options[key] = {**(common[key] or {}), **(own[key] or {})}
         drafts[name] = draft_of(credentials, None, **options)
+
+        size += len(json.dumps([drafts[name].inputs, drafts[name].launch], ensure_ascii=False))
+        if size > PIPELINE_BYTES_MAX:
+            raise ValueError("the stages of a pipeline have at most 2 MiB together, which is about 1.5 MiB of `files`; use `dir`")
 
     keep_secrets_out(list(drafts.values()))
     return drafts
@@ -71,6 +80,7 @@ class Pipelines(Submission, Control):
         return self.pipeline(pipeline_id)
 
     def _complete_stages(self, drafts: Mapping[str, Draft]) -> list[dict[str, Any]]:
+        self._check_limits(list(drafts.values()))
         for draft in drafts.values():
             self._complete(draft, draft.options.get("queue"))
         return [{"job_id": name, **draft.submission()} for name, draft in drafts.items()]

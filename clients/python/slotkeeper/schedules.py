@@ -8,9 +8,10 @@ from pathlib import Path
 from typing import Any, TypedDict, cast
 from urllib.parse import quote, urlencode
 
-from .env_files import EnvFile, EnvFiles, read_secrets, recorded_paths
+from .env_files import EnvFile, EnvFiles, check_count, read_secrets, recorded_paths
 from .pipelines import Pipelines, Stage, Stages, stage_drafts
-from .submission import Draft, read_sources, warn_if_not_notified
+from .scripts import excerpts
+from .submission import Draft, command_of, read_sources, warn_if_not_notified
 from .tables import Lines, Rows
 from .transport import Refused
 from .values import Word, date_text, given, warn, word
@@ -142,6 +143,7 @@ class Schedules(Pipelines):
         dir: str | Path | None = None,
         env_files: EnvFiles | None = None,
         owner: str | None = None,
+        confirmed: bool = False,
     ) -> Schedule:
         """Changes only the named options for the future runs. The answer lists the `changes`.
 
@@ -149,18 +151,26 @@ class Schedules(Pipelines):
         Raises `Refused` if the stages have different folders, or take a variable from different files.
         Only an operator can name another `owner`, who then gets the secrets and private variables too.
         """
-        body, secrets = given(every=every, zone=zone, owner=owner), read_secrets(env_files)
+        body, secrets = given(every=every, zone=zone, owner=owner), read_secrets(env_files, confirmed)
         folder, _ = read_sources(self._credentials(), dir, None, None)
         if not (body or secrets or folder):
             raise TypeError("`set_schedule` needs an option to change")
 
         earlier = self.schedule(schedule)
+        # A secret that no stage has goes to all of them.
+        own = [job.get("env_files", {}) for job in jobs_in(earlier)]
+        if added := set(secrets).difference(*own):
+            check_count(max(map(len, own)) + len(added))
+
         if secrets:
             body["env_files"] = self._upload_secrets(secrets, earlier["queue"], None)
         if folder:
             self._require_store("a new `dir`")
             recorded = recorded_paths(file for job in jobs_in(earlier) for file in job.get("env_files", {}).values())
             folder.leave_out(recorded | {secret.path for secret in secrets.values()})
+            scripts = excerpts((word for job in jobs_in(earlier) for word in command_of(job)), {}, folder)
+            if scripts and not confirmed:
+                body["scripts"] = scripts
             body["dir_id"] = self._upload(folder.chunks(), earlier["queue"])
 
         stored: Schedule = self.request("PATCH", schedule_path(schedule), body)

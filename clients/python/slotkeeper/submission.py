@@ -16,6 +16,7 @@ from .credentials import Credentials
 from .env_files import EnvFiles, Secret, read_secrets, recorded_paths
 from .folder import Folder
 from .jobs import Job, Jobs, job_path
+from .scripts import excerpts
 from .store import Store
 from .tables import Lines, Rows, Table, read_table
 from .transport import Refused, SlotkeeperError, Unavailable
@@ -83,6 +84,7 @@ def draft_of(
     dir: str | Path | Folder | None = None,
     each_line: Lines | None = None,
     each_row: Rows | None = None,
+    confirmed: bool = False,
     **members: Any,
 ) -> Draft:
     """Takes the options of `submit`, and sends nothing."""
@@ -100,8 +102,13 @@ def draft_of(
     # One more than the limit, so that `add_inputs` refuses a huge directory early.
     found = list(islice(named_inputs(files, credentials), INPUT_FILES_MAX + 1))
     inputs, sources = add_inputs([], found), [source for source, _, _ in found]
-    secrets = read_secrets(env_files)
+    secrets = read_secrets(env_files, confirmed)
     folder, table = read_sources(credentials, dir, each_line, each_row)
+
+    if confirmed:
+        body["confirmed"] = True
+    elif scripts := excerpts(launch["args"], {target: source for source, target, _ in found}, folder, members.get("chdir")):
+        body["scripts"] = scripts
     return Draft(job_id, options, private_env, body, inputs, launcher, launch, sources, folder, table, secrets)
 
 
@@ -118,7 +125,7 @@ def keep_secrets_out(drafts: Sequence[Draft]) -> None:
 
 def launch_of(
     launcher: str | None, args: Sequence[Word], command: Sequence[Word], env: Mapping[str, Word] | None, image: str | None
-) -> dict[str, object]:
+) -> dict[str, Any]:
     """Leaves out the launcher, which may depend on the queue."""
     if any(isinstance(words, (str, bytes, PurePath)) for words in (args, command)):
         raise TypeError("`command`, `args` and `files` are lists")
@@ -138,11 +145,12 @@ def read_sources(
     folder = dir if dir is None or isinstance(dir, Folder) else Folder(dir, credentials)
     for doubt in folder.doubts() if folder else ():
         warn(doubt)
+    return folder, read_table(each_line, each_row)
 
-    table = read_table(each_line, each_row)
-    for doubt in table.doubts if table else ():
-        warn(doubt)
-    return folder, table
+
+def command_of(job: Mapping[str, Any]) -> list[str]:
+    """Of a batch, a schedule or a stage."""
+    return list((job.get("launch") or {}).get("args", ()))
 
 
 def warn_if_not_notified(draft: Draft, accepted: Sequence[str]) -> None:
@@ -198,6 +206,7 @@ class Submission(Jobs, Store):
         stderr: str | Path | None = None,
         stop_grace: str | timedelta | None = None,
         signal: str | None = None,
+        confirmed: bool = False,
         idempotency_key: str | None = None,
         **members: object,
     ) -> Batch:
@@ -208,6 +217,7 @@ class Submission(Jobs, Store):
         The options are those of `slotkeeper submit`, such as `mem="8G"`, `time="1:30:00"` and `array="0-99%4"`.
         `each_line`, a file or a list of values, makes a task for each, with the value in SLOTKEEPER_TASK_INPUT.
         `each_row`, a CSV file or a list of dicts, does so with the column `rate` in SLOTKEEPER_ROW_RATE.
+        Raises `Refused` if the tasks would probably run on wrong values, unless `confirmed` says that this is meant.
         `input_from` waits as `after` does, and puts the stored results of that job's task N into `inputs/JOB/N/`.
         If `after_any` names that job too, the batch goes on with the results of the tasks that have succeeded.
         No task starts before `begin`: a `datetime`, a `timedelta` from now, or a text such as "2027-01-31T08:00:00Z".
@@ -235,12 +245,13 @@ class Submission(Jobs, Store):
             **given(dir=dir, each_line=each_line, each_row=each_row, env_files=env_files),
             **members,
         }
-        options.update(command=command, env=env, private_env=private_env, files=files)
+        options.update(command=command, env=env, private_env=private_env, files=files, confirmed=confirmed)
         draft = draft_of(self._credentials(), job_id, launcher, args, **options)
         keep_secrets_out([draft])
 
         try:
             running = self._matching_job(draft)
+            self._check_limits([draft])
             self._complete(draft, running["queue"] if running else queue)
             batch = self._send(draft, running, idempotency_key)
         except Unavailable as error:
@@ -264,6 +275,7 @@ class Submission(Jobs, Store):
         dir: str | Path | None = None,
         each_line: Lines | None = None,
         each_row: Rows | None = None,
+        confirmed: bool = False,
     ) -> Batch:
         """Runs the failed and cancelled tasks again, or those of `task`, such as 6, [6, 18] or "20-25".
 
@@ -276,9 +288,13 @@ class Submission(Jobs, Store):
         folder, table = read_sources(self._credentials(), dir, each_line, each_row)
 
         queue = self.job(job_id)["queue"] if folder or table else None
+        if confirmed:
+            body["confirmed"] = True
         if folder:
             self._require_store("a new `dir`")
-            folder.leave_out(recorded_paths(self.batch(job_id).get("env_files", {}).values()))
+            earlier = self.batch(job_id)
+            folder.leave_out(recorded_paths(earlier.get("env_files", {}).values()))
+            body.update(given(scripts=excerpts(command_of(earlier), {}, folder) or None))
             body["dir_id"] = self._upload(folder.chunks(), queue, job_id=id_of(job_id))
         if table:
             body["table"] = self._upload_table(table, queue, id_of(job_id))
@@ -293,6 +309,20 @@ class Submission(Jobs, Store):
         if running:
             check_options(running, draft.options)
         return running
+
+    def _check_limits(self, drafts: Sequence[Draft]) -> None:
+        """Lets the server refuse a job before anything is uploaded for it. The sizes of its files are checked already."""
+        if not any(draft.folder or draft.table or draft.secrets for draft in drafts):
+            return
+        for draft in drafts:
+            batch = {"launch": {"launcher": draft.launcher or "command", **draft.launch}, **draft.body}
+            job = {**draft.new_job(), "batch": batch, "files": [{**file, "content": ""} for file in draft.inputs]}
+            try:
+                self._retry("POST", "/v1/job-checks", job, None, 0)
+            except Refused as refusal:
+                # A server of release 0.7 checks only the submission.
+                if refusal.code != "not_found":
+                    raise
 
     def _complete(self, draft: Draft, queue: str | None) -> None:
         """Adds what depends on the queue: the launcher, and the uploaded secrets, table and folder."""

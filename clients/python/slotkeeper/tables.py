@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import csv
 import io
 import re
@@ -12,11 +11,10 @@ from pathlib import PurePath
 from typing import Union
 
 from .folder import cut
-from .values import Word, word
+from .values import Word, decode_text, word
 
 TABLE_BYTES_MAX = 64 << 20
-# UTF-16 takes up to twice the bytes, after its mark.
-FILE_BYTES_MAX = 2 * TABLE_BYTES_MAX + 2
+ROWS_MAX, COLUMNS_MAX, ROW_BYTES_MAX = 100_000, 1_000, 64 << 10
 
 Lines = Union[str, PurePath, Iterable[Word]]
 Rows = Union[str, PurePath, Iterable[Mapping[str, object]]]
@@ -26,7 +24,6 @@ Rows = Union[str, PurePath, Iterable[Mapping[str, object]]]
 class Table:
     format: str
     content: bytes
-    doubts: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
         if not self.content:
@@ -37,9 +34,16 @@ class Table:
         return cut(bytearray(self.content), 1)
 
 
-def check_size(size: int, limit: int = TABLE_BYTES_MAX) -> None:
-    if size > limit:
+def check_size(size: int) -> None:
+    if size > TABLE_BYTES_MAX:
         raise ValueError("a table has at most 64 MiB; name files in it, in place of their content")
+
+
+def check_row(index: int, text: str, columns: int = 1) -> None:
+    if index >= ROWS_MAX:
+        raise ValueError(f"a table has at most {ROWS_MAX} rows; split it over several jobs")
+    if columns > COLUMNS_MAX or len(text.encode()) > ROW_BYTES_MAX:
+        raise ValueError(f"a row of a table has at most {COLUMNS_MAX} columns and 64 KiB; put large values into files")
 
 
 def read_table(each_line: Lines | None, each_row: Rows | None) -> Table | None:
@@ -54,26 +58,21 @@ def read_table(each_line: Lines | None, each_row: Rows | None) -> Table | None:
 
 def from_file(path: str | PurePath, format: str) -> Table:
     with open(path, "rb") as file:
-        content = file.read(FILE_BYTES_MAX + 1)
-    check_size(len(content), FILE_BYTES_MAX)
+        content = file.read(TABLE_BYTES_MAX + 1)
+    check_size(len(content))
+    text = decode_text(content, path)
 
-    is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    encodings = ["utf-16" if is_utf16 else "utf-8-sig"]
-    # Excel saves plain CSV that way. Lines are often file names, which a guess would break.
-    if format == "csv" and not is_utf16 and not content.startswith(codecs.BOM_UTF8):
-        encodings.append("cp1252")
+    # Only the server parses CSV. With a letter for each quoted part, the lines suffice to refuse a huge table early.
+    is_csv = format == "csv"
+    outline = re.sub('"[^"]*"', "q", text) if is_csv else text
+    lines = (found[0].rstrip(",; \t" if is_csv else None) for found in re.finditer("[^\r\n]+", outline))
+    for index, line in enumerate(filter(None, lines), -1 if is_csv else 0):
+        check_row(index, line, max(map(line.count, "\t;,")) + 1 if index < 0 else 1)
 
-    for encoding in encodings:
-        try:
-            text = content.decode(encoding)
-        except UnicodeDecodeError:
-            continue
-        if format == "lines":
-            # An editor does not show blanks at the end of a line, and a task would look for the file "a.csv ".
-            text = "\n".join(line.rstrip() for line in re.split("\r\n?|\n", text))
-        doubts = (f"{path} is not UTF-8, so it is read as Windows-1252",) if encoding == "cp1252" else ()
-        return Table(format, text.encode(), doubts)
-    raise ValueError(f"{path} cannot be read as text; save it as UTF-8")
+    if not is_csv:
+        # An editor does not show blanks at the end of a line, and a task would look for the file "a.csv ".
+        text = "\n".join(line.rstrip() for line in re.split("\r\n?|\n", text))
+    return Table(format, text.encode())
 
 
 def from_values(values: Iterable[Word]) -> Table:
@@ -87,6 +86,7 @@ def from_values(values: Iterable[Word]) -> Table:
         # Task N must get item N, and the server would skip or split this one.
         if not line.strip() or "\n" in line or "\r" in line:
             raise ValueError(f"item {index} of `each_line` is blank or has several lines")
+        check_row(index, line)
         text.write(f"{line}\n")
         check_size(text.tell())
     return Table("lines", text.getvalue().encode())
@@ -110,6 +110,7 @@ def from_dicts(rows: Iterable[Mapping[str, object]]) -> Table:
         cells = ["" if row[column] is None else word(row[column], f"column `{column}`") for column in columns]
         if not "".join(cells).strip():
             raise ValueError(f"item {index} of `each_row` is blank")
+        check_row(index, ",".join(cells), len(cells))
         writer.writerow(cells)
         check_size(text.tell())
     return Table("csv", text.getvalue().encode())

@@ -22,7 +22,7 @@ from .context import Context, current_context, is_address
 from .credentials import Credentials
 from .keys import KeySequence
 from .servers import Server, Servers
-from .values import json_value, seconds
+from .values import decode_text, json_value, seconds
 
 DEFAULT_PORT = 7400
 # Below the default `idempotency_retention`, so that the cluster still knows the key at the last try.
@@ -155,10 +155,10 @@ class Authorities:
 
 def read_token(file: str | Path, *, must_be_private: bool = False) -> str:
     try:
-        with open(file, encoding="utf-8-sig", errors="replace") as opened:
+        with open(file, "rb") as opened:
             if must_be_private and os.name == "posix" and os.fstat(opened.fileno()).st_mode & 0o077:
                 raise ValueError(f"the token file {file} is open to other users; close it with `chmod 600`")
-            return checked_token(opened.read(2 * TOKEN_MAX), str(file))
+            return checked_token(decode_text(opened.read(2 * TOKEN_MAX), file), str(file))
     except OSError as error:
         raise ValueError(f"cannot read the token file: {error}") from error
 

@@ -36,6 +36,15 @@ def warn(text: str) -> None:
     warnings.warn(text, stacklevel=level)
 
 
+def decode_text(content: bytes, source: object) -> str:
+    """The text of a file that a user has written. The error quotes nothing of it, because it can be a secret."""
+    try:
+        return content.decode("utf-8-sig")
+    except UnicodeDecodeError as error:
+        line = error.object.count(b"\n", 0, error.start) + 1
+    raise ValueError(f'{source}: line {line} is not UTF-8 text; save the file as UTF-8, or from a spreadsheet as "CSV UTF-8"')
+
+
 def id_of(job: object) -> str:
     if isinstance(job, str):
         return job
