@@ -39,6 +39,8 @@ impl Site {
     #[track_caller]
     fn launch(&self, line: &str, script: &str, expected: i32) -> String {
         let mut command = slotkeeper(&["--servers", &self.servers, "--timeout", "120s"]);
+        // Not every script reads the folder in `$0`.
+        command.arg("--yes");
         command.current_dir(&self.dir).args(line.split(' ')).args(["--launcher", "sh", "--", script]);
         let Output { status, stderr, .. } = command.arg(self.dir.path()).output().unwrap();
         let said = String::from_utf8(stderr).unwrap();

@@ -110,7 +110,10 @@ fn a_sweep_does_not_start_without_its_values() {
     let site = site(&[]);
     let _agent = site.commands_agent("w");
     site.prints(r#"echo 'echo "$SLOTKEEPER_ROW_RATE"' >run.sh; printf 'model|rate\na|1\n' >bars.csv"#);
-    site.refuses("sk submit --each-row bars.csv -- sh -c 'echo $SLOTKEEPER_ROW_RATE'", "the command reads");
+    site.refuses(
+        "sk submit -y --each-row bars.csv -- sh -c 'echo $SLOTKEEPER_ROW_RATE'",
+        "the command reads",
+    );
     site.refuses("sk submit --each-row bars.csv --dir . -- sh run.sh", "`run.sh` reads SLOTKEEPER_ROW_RATE");
     site.refuses(
         "sk submit --each-line bars.csv --file run.sh -- sh run.sh",
@@ -197,14 +200,14 @@ fn a_limit_is_checked_before_any_upload() {
     let site = site(&[]);
     let _agent = site.commands_agent("w");
     site.prints(
-        r#"mkdir p big; echo word >p/pw; head -c 600000 /dev/zero >data; truncate -s 600M big/file
+        r#"mkdir p big; echo word >p/pw; head -c 600000 /dev/zero >input; truncate -s 600M big/file
            stages() { for n in $(seq $1); do printf -- '---\n{name: s%s, dir: p, command: [env], %s}\n' $n "$2"; done; }
-           stages 101 >many.yaml; stages 3 'files: [data]' >large.yaml
+           stages 101 >many.yaml; stages 3 'files: [input]' >large.yaml
            (stages 1; echo '--- {name: b, dir: big, command: [env]}') >folder.yaml
            (stages 1; echo '--- {name: b, retries: "1001", command: [env]}') >retries.yaml"#,
     );
     let secrets = |count: u32| format!("$(seq -f '--env-file V%g=p/pw' {count})");
-    let stored = || site.prints("find data* -type f -path '*store*' | sort");
+    let stored = || site.prints("find data -type f -path '*store*' | sort");
     let before = stored();
 
     site.refuses("sk submit -f many.yaml", "at most 100 stages");

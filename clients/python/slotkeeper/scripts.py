@@ -8,7 +8,7 @@ from pathlib import Path, PurePosixPath
 
 from .folder import Folder
 
-SCRIPT_BYTES_MAX = 1 << 20
+SCRIPTS_MAX, SCRIPT_BYTES_MAX = 256, 1 << 20
 VARIABLE = re.compile(rb"SLOTKEEPER_(ROW_|TASK_INPUT)")
 # The server's checks read no other lines, except the first.
 CHECKED_LINE = re.compile(VARIABLE.pattern + rb"|each[-_](row|line)|^#SBATCH")
@@ -27,4 +27,4 @@ def excerpts(args: Iterable[str], files: Mapping[str, Path], folder: Folder | No
             first, *others = content.splitlines(keepends=True)
             # The worker runs the file's own bytes, and the checks look only for ASCII and a byte-order mark.
             found[word] = b"".join([first, *filter(CHECKED_LINE.search, others)]).decode(errors="replace")
-    return dict(sorted(found.items()))
+    return dict(sorted(found.items())[:SCRIPTS_MAX])

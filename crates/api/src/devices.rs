@@ -120,7 +120,8 @@ impl Serialize for DeviceAmount {
 
 impl<'de> Deserialize<'de> for DeviceAmount {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(AmountVisitor)
+        // With this hint, YAML also reads a number in quotes.
+        deserializer.deserialize_f64(AmountVisitor)
     }
 }
 

@@ -6,8 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use slotkeeper_model::domain::limits::{LAUNCH_BYTES_MAX, LAUNCH_ITEMS_MAX};
+
 use crate::launch::{Launch, is_shell, slurm_description};
 use crate::tables::RowDoubt;
+
+pub const SCRIPTS_MAX: usize = 256;
+/// Of its text, and of its path.
+pub const SCRIPT_BYTES_MAX: usize = 1 << 20;
 
 const ROW_PREFIX: &str = "SLOTKEEPER_ROW_";
 const LINE_VARIABLE: &str = "SLOTKEEPER_TASK_INPUT";
@@ -48,8 +54,8 @@ pub enum Mistake {
     #[error("{reader} reads {name}, but the job has no table from `--each-row` or `--each-line`")]
     NoTable { reader: String, name: String },
     #[error(
-        "{reader} reads {name}, which the table does not give; check the names in the first row, and that commas, \
-         semicolons or tabs separate the columns"
+        "{reader} reads {name}, which the table does not give; check that the first row has the names of the \
+         columns, and that commas, semicolons or tabs separate them"
     )]
     NoColumn { reader: String, name: String },
     #[error(
@@ -88,6 +94,10 @@ pub fn check(
 ) -> Result<(), Mistake> {
     // Such a launch has the variables of the submitter's shell in its arguments.
     if slurm_description(&launch.args).is_some() {
+        return Ok(());
+    }
+    // The limits refuse a longer command, which would take long to search.
+    if launch.args.iter().map(|word| word.len() + 1).sum::<usize>() > LAUNCH_BYTES_MAX + LAUNCH_ITEMS_MAX {
         return Ok(());
     }
     if let Some(doubt) = table.and_then(|table| table.doubt) {
@@ -232,20 +242,22 @@ fn is_run_as_script(launch: &Launch, path: &str) -> bool {
 fn uses_in(text: &str) -> impl Iterator<Item = (&str, Use)> {
     let is_comment = |line: &&str| ["#", "//"].iter().any(|start| line.trim_start().starts_with(start));
     let lines = text.lines().filter(move |line| !is_comment(line));
+    let lines = lines.map(|line| line.split_once(" # ").map_or(line, |(code, _)| code));
     lines.flat_map(|line| line.match_indices("SLOTKEEPER_").filter_map(move |(start, _)| use_at(line, start)))
 }
 
 fn use_at(line: &str, start: usize) -> Option<(&str, Use)> {
     let (before, rest) = line.split_at(start);
-    let (name, after) = rest.split_at(
-        rest.find(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_').unwrap_or(rest.len()),
-    );
+    let is_in_name = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
+    if before.ends_with(is_in_name) {
+        return None;
+    }
+    let (name, after) = rest.split_at(rest.find(|letter| !is_in_name(letter)).unwrap_or(rest.len()));
 
     // A program can build a name, as in `f"SLOTKEEPER_ROW_{column}"`.
     let is_start_of_name =
         name.ends_with('_') || (!before.ends_with('$') && after.starts_with(['$', '{', '%', '*']));
-    let is_in_comment = before.contains(" # ");
-    if !(name.starts_with(ROW_PREFIX) || name == LINE_VARIABLE) || is_start_of_name || is_in_comment {
+    if !(name.starts_with(ROW_PREFIX) || name == LINE_VARIABLE) || is_start_of_name {
         return None;
     }
 

@@ -202,7 +202,7 @@ fn is_units(cells: &[&str], below: &[Summary], rows_below: usize) -> bool {
     rows_below > 1 && over_numbers.any(|cell| !is_value(&cell))
 }
 
-/// Whether the first row looks like the values of a task: it has a number or a date, or a value of its column.
+/// Whether the first row looks like values: it has a number, a date, an address, or a value of its column.
 pub(super) fn lacks_header(table: &Table) -> bool {
     let is_value = |name: &str| {
         let has_digit = name.contains(|letter: char| letter.is_ascii_digit());

@@ -107,7 +107,9 @@ impl<'de, T: DeserializeOwned + Default> Visitor<'de> for TypedAmounts<T> {
 
     fn visit_map<A: MapAccess<'de>>(self, access: A) -> Result<Self, A::Error> {
         let given: BTreeMap<String, Value> = slotkeeper_api::unique_map(MapAccessDeserializer::new(access))?;
-        named_amounts(given.into_iter().collect()).map(Self).map_err(de::Error::custom)
+        named_amounts(given.into_iter().map(|(name, amount)| (name, unquoted(amount))).collect())
+            .map(Self)
+            .map_err(de::Error::custom)
     }
 }
 
@@ -178,6 +180,15 @@ pub(super) fn number_or_text(text: &str) -> Value {
     match serde_json::from_str(text) {
         Ok(Value::Number(number)) => Value::Number(number),
         _ => Value::String(text.to_owned()),
+    }
+}
+
+/// Numbers and booleans without their quotes, in a value that was read before its type was known.
+pub(super) fn unquoted(value: Value) -> Value {
+    match value {
+        Value::String(text) => text.parse().map_or_else(|_| number_or_text(&text), Value::Bool),
+        Value::Object(members) => members.into_iter().map(|(name, own)| (name, unquoted(own))).collect(),
+        other => other,
     }
 }
 

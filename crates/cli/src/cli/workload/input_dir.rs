@@ -11,7 +11,7 @@ use slotkeeper_api::batches::{INPUT_BYTES_MAX, INPUT_FILES_MAX, InputFile};
 use slotkeeper_api::ids::{JobId, QueueName};
 use slotkeeper_api::launch::Launch;
 use slotkeeper_api::store::{ContentId, DIR_CHUNKS_MAX};
-use slotkeeper_api::sweeps::Scripts;
+use slotkeeper_api::sweeps::{SCRIPT_BYTES_MAX, Scripts};
 use slotkeeper_base::terminal::printable;
 use slotkeeper_client::client::dir::{LocalDir, OwnCredentials};
 
@@ -128,7 +128,7 @@ fn relative_paths(launch: &Launch) -> impl Iterator<Item = &Path> {
 pub(crate) fn scripts(launch: &Launch, files: &[InputFile], start: Option<&Path>) -> Scripts {
     let from_folder = |word: &Path| {
         let path = start?.join(word);
-        path.metadata().ok().filter(|found| found.is_file() && found.len() < 1 << 20)?;
+        path.metadata().ok().filter(|found| found.is_file() && found.len() < SCRIPT_BYTES_MAX as u64)?;
         fs::read(path).ok()
     };
     let script = |word: &Path| {

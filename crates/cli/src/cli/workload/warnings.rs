@@ -19,8 +19,16 @@ pub(crate) fn refuse_unless_confirmed(mistake: impl Display, context: &Context) 
     Err(Failure::usage(printable(&mistake.to_string())).with_hint("if that is meant, add `--yes`"))
 }
 
-/// Returns whether the request must say that it is confirmed. The servers apply the same rules, but do not get
-/// the scripts.
+/// Scripts pass `--yes` to every command, so that option does not excuse a missing column.
+fn check_columns(launch: &Launch, scripts: &Scripts, variables: &[String]) -> Result<(), Failure> {
+    match sweeps::check(launch, scripts, Some(&TableOutline::accepted(variables.to_vec())), true) {
+        Err(mistake @ Mistake::NoColumn { .. }) => Err(Failure::usage(printable(&mistake.to_string()))),
+        _ => Ok(()),
+    }
+}
+
+/// Returns whether the request must say that it is confirmed. The servers apply the same rules, but do not
+/// get the scripts.
 pub(crate) fn check_batch(
     launch: &Launch,
     scripts: &Scripts,
@@ -28,6 +36,10 @@ pub(crate) fn check_batch(
     is_array: bool,
     context: &Context,
 ) -> Result<bool, Failure> {
+    if let Some(table) = table {
+        check_columns(launch, scripts, &table.variables)?;
+    }
+
     let checked = sweeps::check(launch, scripts, table, is_array).and(sweeps::check_command(launch, scripts));
     checked.or_else(|mistake| refuse_unless_confirmed(mistake, context))?;
     Ok(sweeps::check(launch, &Scripts::new(), table, is_array).is_err())
@@ -54,6 +66,7 @@ pub(crate) fn check_folder(
     let checked = if variables.is_empty() {
         sweeps::check_command(launch, &scripts)
     } else {
+        check_columns(launch, &scripts, variables)?;
         sweeps::check(launch, &scripts, Some(&TableOutline::accepted(variables.to_vec())), true)
     };
     checked.or_else(|mistake| refuse_unless_confirmed(mistake, context))

@@ -45,6 +45,7 @@ pub(super) async fn find(
         inputs.table = Some((stored, table.tasks()));
         outline = Some(table.outline());
     }
+    check_size(&request.scripts)?;
     if !request.confirmed {
         sweeps::check(&request.launch, &request.scripts, outline.as_ref(), request.is_array())
             .map_err(refusal_for)?;
@@ -62,6 +63,14 @@ pub(super) async fn find(
     Ok(inputs)
 }
 
+pub(super) fn check_size(scripts: &Scripts) -> Result<(), Refusal> {
+    check_count("scripts", scripts.len(), sweeps::SCRIPTS_MAX)?;
+    if scripts.iter().any(|(path, text)| path.len().max(text.len()) > sweeps::SCRIPT_BYTES_MAX) {
+        return Err(Refusal::invalid("scripts", "each has at most 1 MiB"));
+    }
+    Ok(())
+}
+
 fn refusal_for(mistake: Mistake) -> Refusal {
     let field = if matches!(mistake, Mistake::Row(_) | Mistake::NoHeader) { "table" } else { "launch" };
     Refusal::invalid(field, format!("{mistake} (if it is meant, set `confirmed`)"))
@@ -75,6 +84,7 @@ pub(super) async fn check_change(
     scripts: &Scripts,
     new_table: Option<StoredTable>,
 ) -> Result<(), Refusal> {
+    check_size(scripts)?;
     let Some(Launch { launcher, args, env }) = launch.cloned() else { return Ok(()) };
     let table = match (new_table, LaunchTerms(&env).table()) {
         (Some(new), _) => store::open(app)?.table(new).await?.outline(),

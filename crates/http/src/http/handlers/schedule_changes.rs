@@ -84,6 +84,7 @@ pub(crate) async fn patch_schedule(
     let caller = actor.person(&app.state());
     if let Some(id) = &patch.dir_id {
         set_dir(&mut spec, &folders::stored(&app, &actor, (known.queue(), caller.as_ref()), id).await?)?;
+        batch_inputs::check_size(&patch.scripts)?;
         for launch in known.spec.jobs().filter_map(JobSubmission::launch).collect::<Vec<_>>() {
             let mut scripts = patch.scripts.clone();
             scripts.retain(|path, _| launch.args.iter().any(|word| word.contains(path)));

@@ -100,6 +100,7 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
             Rule::Duration
         }
         "since" | "before" if in_path("/v1/") => Rule::Text(64),
+        "scripts" => Rule::Text(slotkeeper_api::sweeps::SCRIPT_BYTES_MAX),
         "job_name" => Rule::Text(256),
         "job" if in_path("/v1/events") => Rule::Pattern(patterns::list(&patterns::name(""))),
         "kind" if in_path("/v1/events") => Rule::Pattern(patterns::list(&KINDS.join("|"))),
@@ -159,6 +160,7 @@ fn key_rule(member: &str) -> Option<Rule> {
         "devices" => Rule::Bounded(patterns::key(), limits::DEVICE_KIND_BYTES_MAX),
         "launcher_queues" => Rule::Key,
         "put" => Rule::Name(""),
+        "scripts" => Rule::Text(slotkeeper_api::sweeps::SCRIPT_BYTES_MAX),
         "groups" => Rule::Text(sso::SSO_TEXT_BYTES_MAX),
         "env" | "env_files" => Rule::Pattern(r"^[^=\x00]+$".to_owned()),
         _ => return None,
@@ -199,6 +201,7 @@ fn items_max(owner: &str, member: &str) -> Option<usize> {
         "put" | "delete" if owner == "ChangeQueues" => limits::QUEUES_MAX,
         "slots" if owner == "StuckSlots" => limits::SLOTS_PER_TASK_MANAGER_MAX as usize,
         "env_files" => slotkeeper_api::secrets::SECRETS_MAX,
+        "scripts" => slotkeeper_api::sweeps::SCRIPTS_MAX,
         "strategy_parameters" => 64,
         "groups" if owner == "SsoSettings" => sso::SSO_GROUPS_MAX,
         _ => return None,

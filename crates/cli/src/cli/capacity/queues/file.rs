@@ -13,10 +13,14 @@ use slotkeeper_base::erased;
 
 use crate::cli::failure::Failure;
 use crate::cli::values::document::{Printed, PutBack};
+use crate::cli::values::unquoted;
 
 /// The members of a queue that hold amounts.
 pub(super) const AMOUNTS: &[&str] =
     &["maximum", "guaranteed", "borrowing_limit", "lending_limit", "owner_maximum"];
+
+/// The members of a queue that hold a number or a boolean.
+const PLAIN_VALUES: [&str; 5] = ["weight", "running_jobs_max", "pending_max", "priority_max", "tasks_only"];
 
 #[derive(Default)]
 pub(crate) struct QueueFile(pub(in crate::cli) ChangeQueues);
@@ -85,10 +89,16 @@ impl<'de> Visitor<'de> for QueueFile {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut access: A) -> Result<Self, A::Error> {
-        while let Some(queue) = access.next_element::<Value>()? {
+        while let Some(mut queue) = access.next_element::<Value>()? {
             let name = QueueName::deserialize(&queue["name"])
                 .map_err(|error| A::Error::custom(format!("`name`: {error}")))?;
             let refused = |problem: &dyn fmt::Display| A::Error::custom(format!("queue `{name}`: {problem}"));
+            for (key, value) in queue.as_object_mut().into_iter().flatten() {
+                if PLAIN_VALUES.contains(&key.as_str()) {
+                    *value = unquoted(value.take());
+                }
+            }
+
             let Printed(spec) = erased::deserialize(queue).map_err(|error| refused(&error))?;
             if self.0.put.insert(name.clone(), spec).is_some() {
                 return Err(refused(&"it is there twice"));

@@ -270,6 +270,7 @@ mod tests {
         for profile in [
             "{cpu: 4, heap: 8G, gpu: 1}",
             "cpu=4,mem=8G,gpu=1",
+            "{cpu: '4', heap: '8G', extended_resources: {gpu: '1'}}",
             "{cpus: 4, memory: 8Gi, extended_resources: {gpu: 1}}",
             "{cpu_cores: 4000m, task_heap_memory: 8589934592, extended_resources: {gpu: 1}}",
         ] {
@@ -285,6 +286,13 @@ mod tests {
         assert_eq!(read_text(empty).unwrap().request, read_text("launch: {launcher: sh}").unwrap().request);
         let at_home = read_text("launch: {launcher: sh}\nfiles: [~/x]").unwrap();
         assert_eq!(at_home.files, [std::env::home_dir().unwrap().join("x")]);
+    }
+
+    #[test]
+    fn a_quoted_number_is_a_number() {
+        let plain = "command: [date]\ntasks: <2>\ngpus: <0.5>\ndevices: {fpga: <1>}\nhold: <true>";
+        let request = |quote| read_text(&plain.replace(['<', '>'], quote)).unwrap().request;
+        assert_eq!(request("'"), request(""));
     }
 
     #[test]
