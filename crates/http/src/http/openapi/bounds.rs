@@ -75,7 +75,7 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         "secret" => Rule::Bounded("^[0-9a-fA-F]{32,}$".to_owned(), 256),
         "token" | "renewal_key" => Rule::Bounded("^[!-~]{32,}$".to_owned(), 256),
         "signal" if owner.ends_with("Request") => Rule::Text(slotkeeper_api::stop::SIGNAL_BYTES_MAX),
-        "strategy_parameters" => Rule::Text(256),
+        "strategy_parameters" | "job_name" => Rule::Text(256),
         "weight" if owner.contains("Queue") => Rule::Between(1, limits::QUEUE_WEIGHT_MAX.into()),
         "name" if in_path("/v1/queues") || owner.contains("Queue") || owner.contains("Requirement") => {
             Rule::Name("")
@@ -101,7 +101,6 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         }
         "since" | "before" if in_path("/v1/") => Rule::Text(64),
         "scripts" => Rule::Text(slotkeeper_api::sweeps::SCRIPT_BYTES_MAX),
-        "job_name" => Rule::Text(256),
         "job" if in_path("/v1/events") => Rule::Pattern(patterns::list(&patterns::name(""))),
         "kind" if in_path("/v1/events") => Rule::Pattern(patterns::list(&KINDS.join("|"))),
         "job_ids" => Rule::Name(""),
