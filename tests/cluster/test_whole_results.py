@@ -147,6 +147,25 @@ def test_an_attempt_fails_if_a_kill_or_a_limit_cuts_its_results(team, job, scrip
     assert (status, cause in messages) == (1, True) if cause else status == 0, messages
 
 
+def test_run_ends_with_its_reader(team):
+    run = team.start("run", "--", "sh", "-c", "while echo line; do sleep 0.1; done")
+    assert run.stdout.readline() == b"line\n"
+    run.stdout.close()
+    assert run.wait(PATIENCE_SECONDS) == 128 + signal.SIGPIPE
+    assert team.fleet.cli("allocations", "list") == []
+
+
+def test_cp_of_the_results_takes_every_task_and_no_old_input(team):
+    project = write_files(team.folder / "old", {"out/old": ""})
+    assert team.submit("mixed", "touch out/new", "--dir", project, "--result", "out")[0] == 0
+    assert team.fetched("mixed:") == ["out/new"] and team.fetched("mixed:out") == ["out/new", "out/old"]
+
+    assert team.submit("failed", "touch part; false", "--result", "part")[0] == 1
+    assert "has not succeeded" in team.fetched("failed:")
+    assert team.submit("array", "touch model", "--tasks", 2)[0] == 0
+    assert team.fetched("array:") == ["0/model", "1/model"]
+
+
 def test_a_shell_ends_only_after_its_silent_computation(team):
     script = "timeout 6 sh -c 'while :; do :; done'; echo computed; sleep 600"
     status, output, messages = team.finish("shell", "--idle-timeout", "4s", "--", "sh", "-c", script)
@@ -158,7 +177,9 @@ def test_new_files_outlast_their_worker_and_only_the_owner_reads_them(sandbox):
     project = write_files(team.folder / "project", {"input": "", "changed": ""})
     script = "mkdir out __pycache__; touch out/model __pycache__/cached; echo 1 >>changed"
     assert team.submit("batch", script, "--dir", project)[0] == 0
-    assert team.submit("large", "touch small; truncate -s 65M large")[0] == 0
+    large = "touch small; truncate -s 65M large"
+    for status, _, messages in (team.submit("large", large), team.finish("run", "--", "sh", "-c", large)):
+        assert status == 0 and "exceed 64 MiB" in messages
 
     assert "stays" not in team.finish("run", "--dir", project, "--", "cat", "input")[2]
     status, _, messages = team.finish("run", "--dir", project, "--", "sh", "-c", script)
@@ -167,7 +188,6 @@ def test_new_files_outlast_their_worker_and_only_the_owner_reads_them(sandbox):
 
     for job in ("batch", "large", kept):
         team.wait_until_stored(job)
-    assert "exceed 64 MiB" in team.alice.run("wait", "job", "large").stderr
     sandbox.stop("worker")
     replace_leader(team.fleet)
 

@@ -118,6 +118,8 @@ class Download(Output):
             problems.insert(0, process["result_problem"])
 
         for path, entry in sorted(search.found.items()):
+            if wanted.is_all_results and entry.get("unchanged_input"):
+                continue
             if entry["kind"] == "directory":
                 (to / path).mkdir(parents=True, exist_ok=True)
             elif entry["kind"] != "file":

@@ -81,7 +81,7 @@ pub struct Process {
     /// What may not be as its owner meant it, such as a skipped `ENTRYPOINT`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// For a process of `run` or `shell`: whether it has written files into its working directory.
+    /// For a task that declares no result: whether it has written files into its working directory.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_new_files: bool,
 }
@@ -234,6 +234,9 @@ pub struct FileEntry {
     /// Whether its machine restarted before it was synced, so it may be cut short.
     #[serde(default, skip_serializing_if = "is_default")]
     pub unsynced: bool,
+    /// Whether it matches a pattern of the results, but is no result, because it came with the upload.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub unchanged_input: bool,
 }
 
 impl FileEntry {

@@ -23,6 +23,8 @@ enum Use {
     Reads,
     /// As in `${NAME:-1}` and `environ.get("NAME", 1)`.
     ReadsWithDefault,
+    /// As in `"NAME" in environ`.
+    Tests,
     Sets,
 }
 
@@ -54,8 +56,8 @@ pub enum Mistake {
     #[error("{reader} reads {name}, but the job has no table from `--each-row` or `--each-line`")]
     NoTable { reader: String, name: String },
     #[error(
-        "{reader} reads {name}, which the table does not give; check that the first row has the names of the \
-         columns, and that commas, semicolons or tabs separate them"
+        "{reader} reads {name}, which the table does not give; check its spelling, that the first row has \
+         the names of the columns, and that commas, semicolons or tabs separate them"
     )]
     NoColumn { reader: String, name: String },
     #[error(
@@ -127,7 +129,9 @@ fn check_variables(launch: &Launch, scripts: &Scripts, table: Option<&TableOutli
     let mut given: BTreeSet<&str> = variables.iter().chain(launch.env.keys()).map(String::as_str).collect();
     given.extend(uses.iter().filter(|(_, _, kind)| *kind == Use::Sets).map(|(_, name, _)| *name));
     let missing = uses.iter().filter(|(_, name, _)| !given.contains(name));
-    let missing = missing.min_by_key(|(_, _, kind)| *kind != Use::Reads);
+    // A script that tests for a variable may read it afterwards.
+    let is_optional = |name: &&str| uses.iter().any(|(_, own, kind)| own == name && *kind == Use::Tests);
+    let missing = missing.min_by_key(|(_, name, kind)| *kind != Use::Reads || is_optional(name));
     let used: BTreeSet<&str> = uses.iter().map(|(_, name, _)| *name).collect();
     let unread: Vec<_> = variables.iter().filter(|name| !used.contains(name.as_str())).collect();
 
@@ -143,7 +147,9 @@ fn check_variables(launch: &Launch, scripts: &Scripts, table: Option<&TableOutli
     // A job can submit a sweep of its own.
     let submits =
         |text: &str| ["each-row", "each_row", "each-line", "each_line"].iter().any(|own| text.contains(own));
-    let (reader, name) = ((*reader).clone(), (*name).to_owned());
+    let kind = if is_optional(name) { &Use::Tests } else { kind };
+    let reader = (*reader).clone();
+    let name = (*name).to_owned();
     match (table, kind, unread.first()) {
         (None, Use::Reads, _) if !texts.iter().any(|(_, text)| submits(text)) => {
             Err(Mistake::NoTable { reader, name })
@@ -264,10 +270,11 @@ fn use_at(line: &str, start: usize) -> Option<(&str, Use)> {
     let has_shell_default =
         before.ends_with("${") && after.trim_start_matches(':').starts_with(['-', '=', '+']);
     let has_further_argument = after.starts_with(['"', '\'']) && after[1..].trim_start().starts_with(',');
-    let is_optional =
-        after.get(1..).is_some_and(|rest| rest.starts_with(" in ") || rest.starts_with(") or "));
-    let kind = if has_shell_default
-        || is_optional
+    let is_followed_by = |text: &str| after.get(1..).is_some_and(|rest| rest.starts_with(text));
+    let kind = if is_followed_by(" in ") {
+        Use::Tests
+    } else if has_shell_default
+        || is_followed_by(") or ")
         || (has_further_argument && before.trim_end_matches(['"', '\'']).ends_with('('))
     {
         Use::ReadsWithDefault
@@ -303,6 +310,9 @@ mod tests {
             ("lr\n1", &["sh", "-c", "echo ${SLOTKEEPER_ROW_RATE:-1}"][..], "SLOTKEEPER_ROW_LR is unused"),
             ("small,0.1\nlarge,0.2", &["./train"], "must name the columns"),
             ("small,adam\nlarge,adam", &["./train"], "must name the columns"),
+            ("name,rate\na,1\nb,#DIV/0!", &["./train"], "error of a spreadsheet"),
+            ("name,rate\na,1\nb,3\nAverage,2", &["./train"], "totals"),
+            ("name,kind\n---,---\na,b", &["./train"], "comment or a note"),
             ("rate\n1", &["echo", "$SLOTKEEPER_ROW_RATE"], "only a shell"),
             ("rate\n1", &["sh", "run.sh", "$SLOTKEEPER_ROW_RATE"], "only a shell"),
             ("rate\n1", &["sh", "-c", "train --rate "], "seems to lack one"),
@@ -321,6 +331,8 @@ mod tests {
             ("rate\n1", &["env", "/bin/bash", "-euo", "pipefail", "-c", "$SLOTKEEPER_ROW_RATE"]),
             ("rate\n1", &["fish", "-c", "echo $SLOTKEEPER_ROW_RATE"]),
             ("rate,name\n1,a", &["./train"]),
+            ("", &["python3", "-c", "if 'SLOTKEEPER_ROW_RATE' in env: print(env['SLOTKEEPER_ROW_RATE'])"]),
+            ("name,a,b\na,1,8\nb,1,8\nc,2,16\nd,4,32", &["./train"]),
             ("region,2025\nnorth,1", &["printenv", "SLOTKEEPER_ROW_REGION"]),
             ("", &["sh", "-c", "echo ${SLOTKEEPER_ROW_RATE:-1}"]),
             ("", &["sh", "-c", "slotkeeper submit --each-row t.csv -- printenv SLOTKEEPER_ROW_RATE"]),

@@ -3,7 +3,8 @@
 use super::{Table, parse};
 
 /// Words that name a row of totals, in lower case.
-const TOTALS: [&str; 16] = [
+const TOTALS: [&str; 17] = [
+    "average",
     "total",
     "totals",
     "subtotal",
@@ -45,6 +46,9 @@ const SPECIAL_VALUES: [&str; 20] = [
     "scale",
 ];
 
+/// What a spreadsheet saves in place of a value that it could not compute.
+const FORMULA_ERRORS: [&str; 6] = ["#DIV/0!", "#N/A", "#NAME?", "#NUM!", "#REF!", "#VALUE!"];
+
 /// A row that would become a task, although its author probably did not mean that.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RowDoubt {
@@ -58,6 +62,8 @@ pub enum RowDoubt {
     Units(u64),
     #[error("line {0} of the table looks like a comment or a note, but would become a task; remove it")]
     Note(u64),
+    #[error("line {0} of the table has an error of a spreadsheet, such as `#REF!`, in place of a value")]
+    FormulaError(u64),
 }
 
 /// As a spreadsheet shows it, for example `$1,200.50` or `1.200,5 %`.
@@ -78,12 +84,17 @@ struct Summary {
     numbers: usize,
     texts: usize,
     sum: f64,
+    last: f64,
 }
 
 impl Summary {
     fn add(&mut self, cell: &str) {
         match number(cell) {
-            Some(value) => (self.numbers, self.sum) = (self.numbers + 1, self.sum + value),
+            Some(value) => {
+                self.numbers += 1;
+                self.sum += value;
+                self.last = value;
+            }
             None => self.texts += usize::from(!cell.is_empty()),
         }
     }
@@ -111,6 +122,12 @@ pub(super) fn find(table: &Table) -> Option<RowDoubt> {
     for (index, row) in table.rows.iter().enumerate() {
         let cells: Vec<_> = row.cells().collect();
         let is_last = index + 1 == table.rows.len();
+        if cells.iter().any(|cell| FORMULA_ERRORS.contains(cell)) {
+            return Some(RowDoubt::FormulaError(row.line));
+        }
+        if cells.iter().all(|cell| cell.starts_with("---")) {
+            return Some(RowDoubt::Note(row.line));
+        }
         if index > 0 && is_totals(&cells, &above, index, is_last) {
             return Some(RowDoubt::Totals(row.line));
         }
@@ -169,7 +186,9 @@ fn is_totals(cells: &[&str], above: &[Summary], rows_above: usize, is_last: bool
     }
 
     let numeric_columns = above.iter().filter(|column| column.is_numeric()).count();
-    let are_all_sums = sums == numeric_columns && sums > 1 && rows_above > 2;
+    // In 1, 1, 2, 4, each value is the sum of the earlier ones.
+    let doubles = above.iter().all(|column| (column.sum - 2.0 * column.last).abs() <= tolerance);
+    let are_all_sums = sums == numeric_columns && sums > 1 && rows_above > 2 && !doubles;
     are_all_sums || (sums > 0 && label.is_none() && lacks_label)
 }
 

@@ -74,23 +74,11 @@ impl ProcessorUse {
     /// Whether they have used a hundredth of a core since the last look. An idle editor uses less.
     pub(super) async fn has_grown(&mut self) -> bool {
         let dir = self.dir.clone();
-        let measure =
-            move || dir.tree().map(|mut tree| tree.members().into_iter().filter_map(processor_time).sum());
+        let measure = move || dir.tree().map(|mut tree| tree.processor_time());
         let Ok(Ok(used)) = tokio::task::spawn_blocking(measure).await else { return false };
 
         let earlier = std::mem::replace(&mut self.used, used);
         let elapsed = std::mem::replace(&mut self.looked_at, Instant::now()).elapsed();
         used.saturating_sub(earlier) > elapsed / 100
     }
-}
-
-/// Of a process and of the children that it has waited for: the fields 14 to 17 of proc(5).
-fn processor_time(pid: rustix::process::Pid) -> Option<Duration> {
-    /// Linux reports these times in hundredths of a second on all common processors.
-    const TICK: Duration = Duration::from_millis(10);
-
-    let line = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
-    let after_name = str::from_utf8(line.rsplit(|byte| *byte == b')').next()?).ok()?;
-    let ticks = after_name.split_whitespace().skip(11).take(4).flat_map(str::parse::<u32>);
-    Some(ticks.map(|ticks| TICK * ticks).sum())
 }

@@ -97,7 +97,15 @@ impl Tree {
         self.members_since(Instant::now())
     }
 
-    /// The same by a search that began no earlier than `since`, which many trees can share.
+    pub(super) fn processor_time(&mut self) -> Duration {
+        self.members()
+            .iter()
+            .filter_map(|pid| Stat::of(pid.as_raw_pid()))
+            .map(|stat| stat.processor_time)
+            .sum()
+    }
+
+    /// The members by a search that began no earlier than `since`, which many trees can share.
     fn members_since(&mut self, since: Instant) -> Vec<Pid> {
         let pids = match &self.cgroup {
             Some(cgroup) => cgroup.processes(),

@@ -2,6 +2,7 @@
 //!
 //! A new leader gives every job a whole lease, so an outage of the servers ends no job.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use slotkeeper_api::allocations::Release;
 use slotkeeper_api::ids::{JobId, JobMasterId};
 use slotkeeper_api::jobs::{JobHeartbeat, PatchJob};
 use slotkeeper_api::units::DurationText;
+use slotkeeper_base::terminal::printable;
 use slotkeeper_client::client::{Client, ClientError};
 
 use crate::cli::context::Context;
@@ -51,6 +53,11 @@ pub(super) async fn end(job: &JobId, has_unread_output: bool, context: &Context)
     let processes = listed.iter().flat_map(|listed| &listed.items);
     let writers: Vec<_> =
         processes.filter(|process| process.has_new_files).filter_map(|process| process.task).collect();
+
+    let warnings = listed.iter().flat_map(|listed| &listed.items).filter(|process| process.has_new_files);
+    for warning in BTreeSet::from_iter(warnings.flat_map(|process| &process.warnings)) {
+        context.printer.talk(&format!("warning: {}", printable(warning)));
+    }
 
     let advice = match (writers.first(), &listed) {
         (Some(task), _) if task.count > 1 => format!(

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
 use slotkeeper_api::allocations::{Allocation, AllocationDetails, EndedAllocation, Release, SlotRequest};
 use slotkeeper_api::attempts::LEFT_PROCESSES;
 use slotkeeper_api::batches::InputFile;
@@ -21,6 +22,7 @@ use slotkeeper_server::server::signals::StopSignals;
 
 use super::job_options::{Command, JobOptions, LAUNCHER_HELP, command_launcher};
 use super::launch_options::{LaunchOptions, StopOptions};
+use super::logs::Followed;
 use super::new_job::{NewJob, submit_directly};
 use super::{job_lease, stdin};
 use crate::cli::context::Context;
@@ -231,18 +233,21 @@ async fn run_in(
                 wait_for_ends(job, run, &ids, context),
             ),
         );
-        let input_failure = tokio::select! {
-            ended = ends => {
-                let (ended, printed) = ended?;
-                has_unread_output.set(printed.is_err());
-                return finish(&ended, printed, context);
-            }
-            Err(failure) = stdin::forward(&granted, &context.client), if forwards_stdin => Some(failure),
+        let early_end = tokio::select! {
+            followed = ends => match followed? {
+                Followed::Ended(ended, printed) => {
+                    has_unread_output.set(printed.is_err());
+                    return finish(&ended, printed, context);
+                }
+                // As a local program would end.
+                Followed::ReaderGone => Some(Ok(status_of_process(None, Some(Signal::PIPE.as_raw())).into())),
+            },
+            Err(failure) = stdin::forward(&granted, &context.client), if forwards_stdin => Some(Err(failure)),
             () = signal.as_mut() => None,
         };
         context.client.release(job.as_str(), &Release { allocation_ids: ids }).await?;
-        if let Some(failure) = input_failure {
-            return Err(failure);
+        if let Some(status) = early_end {
+            return status;
         }
         context.printer.talk("interrupted: the slots are released, and the agents stop the processes");
     }

@@ -212,7 +212,7 @@ impl Results {
         process.work_removed = !process.running && (dir.too_large().exists() || !dir.work().exists());
         process.output_lost = [false, true].iter().any(|stderr| log_files::lost(&dir.log(*stderr)).is_some());
         if process.running && process.task.is_some_and(|task| !task.batch) {
-            process.has_new_files = undeclared::has_new_files(&dir);
+            undeclared::describe(&undeclared::survey(&dir), process);
         }
     }
 
@@ -290,6 +290,7 @@ impl Results {
                 let is_shown = |name: &str| results.is_none() || names.contains(name);
 
                 let mut listing = as_owner(&work, || files::list(&work, path, cursor.as_deref(), &is_shown))?;
+                survey::mark_unchanged_inputs(&dir, path, &mut listing);
                 let is_directory = listing.file.kind == FileKind::Directory;
                 listing.only_results = is_directory && results.is_some();
                 listing.incomplete = is_directory && !export::problems(&dir).is_empty();

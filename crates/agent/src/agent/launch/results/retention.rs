@@ -140,14 +140,13 @@ impl Retention {
         self.remove(&dir.scratch());
         self.remove(&dir.container());
         let mut task = locked(&self.catalog).get(id).filter(|entry| entry.process.task.is_some());
-        if task.as_ref().is_some_and(|task| !task.is_of_batch()) {
-            // Of a `run`, the store takes only the new files.
-            let has_new_files = undeclared::has_new_files(&dir);
-            locked(&self.catalog).change(id, |process| process.has_new_files = has_new_files);
-            if !has_new_files {
-                task = None;
-            }
+        if task.is_some() {
+            let found = undeclared::survey(&dir);
+            task = locked(&self.catalog).change(id, |process| undeclared::describe(&found, process));
         }
+
+        // Of a `run`, the store takes only the new files.
+        let task = task.filter(|task| task.is_of_batch() || task.process.has_new_files);
         if task.is_some_and(|task| !task.process.removed) {
             if let Ok(problem) = fs::read_to_string(dir.stored()) {
                 self.mark_stored(id, Some(problem).filter(|problem| !problem.is_empty()));

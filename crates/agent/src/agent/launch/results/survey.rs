@@ -7,7 +7,8 @@ use std::io;
 use std::path::Path;
 
 use slotkeeper_api::launch_terms::{LaunchTerms, submitted_files};
-use slotkeeper_api::work_files::{WorkFiles, in_work_dir};
+use slotkeeper_api::output::FileListing;
+use slotkeeper_api::work_files::{WorkFiles, in_work_dir, normalized};
 
 use super::super::user::as_owner;
 use super::super::work_dir::AllocationDir;
@@ -45,6 +46,16 @@ pub(in crate::agent::launch) fn list_uploaded(dir: &AllocationDir, patterns: &[S
     })?;
 
     dir.write_note(UPLOADED, &uploaded)
+}
+
+/// Marks the entries of `listing`, which is that of `path`, that only look like results. Blocks.
+pub(super) fn mark_unchanged_inputs(dir: &AllocationDir, path: &str, listing: &mut FileListing) {
+    let Some(Some(uploaded)) = dir.read_note::<Option<BTreeSet<(String, Stamp)>>>(UPLOADED) else { return };
+    listing.file.unchanged_input = uploaded.contains(&(normalized(path), listing.file.version));
+    for entry in &mut listing.items {
+        entry.unchanged_input =
+            uploaded.contains(&(normalized(&format!("{path}/{}", entry.name)), entry.version));
+    }
 }
 
 /// Why the declared results of a task that has just exited are not whole, if the upload would not fail the

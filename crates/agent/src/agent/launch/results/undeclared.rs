@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 use slotkeeper_api::launch_terms::submitted_files;
+use slotkeeper_api::output::Process;
 
 use super::search::{DEPTH_MAX, FILES_MAX};
 use super::survey::Survey;
@@ -14,7 +15,7 @@ use crate::agent::launch::user::as_owner;
 use crate::agent::launch::work_dir::AllocationDir;
 
 const BYTES_MAX: u64 = 64 << 20;
-pub(super) const TOO_MANY: &str = "its new files exceed 64 MiB or 10000 files, so some are only on its machine; declare them with `--result`";
+const TOO_MANY: &str = "its new files exceed 64 MiB or 10000 files, so the largest stay only on its machine, and are lost if a pool stops it; use `submit --result`";
 const UNPACKED: &str = "unpacked";
 /// Python writes this folder beside every module that it imports.
 const PYTHON_CACHE: &str = "__pycache__";
@@ -24,14 +25,17 @@ pub(in crate::agent::launch) fn note_unpacked(dir: &AllocationDir) -> io::Result
     File::create(dir.0.join(UNPACKED)).map(drop)
 }
 
-/// Blocks.
-pub(super) fn has_new_files(dir: &AllocationDir) -> bool {
-    !new_files(dir, 1).is_empty()
+/// Notes in `process` what [`survey`] has found.
+pub(super) fn describe(found: &Survey, process: &mut Process) {
+    process.has_new_files = !found.files.is_empty() || found.is_incomplete;
+    if found.is_incomplete && process.warnings.iter().all(|warning| warning != TOO_MANY) {
+        process.warnings.push(TOO_MANY.to_owned());
+    }
 }
 
 /// The smallest new files that fit the limits. Blocks.
 pub(super) fn survey(dir: &AllocationDir) -> Survey {
-    let mut found = new_files(dir, FILES_MAX + 1);
+    let mut found = new_files(dir);
     found.sort_unstable();
 
     let mut survey = Survey::default();
@@ -48,8 +52,8 @@ pub(super) fn survey(dir: &AllocationDir) -> Survey {
     survey
 }
 
-/// At most `count` of them, each with its size.
-fn new_files(dir: &AllocationDir, count: usize) -> Vec<(u64, PathBuf)> {
+/// Each with its size. The search stops after one more than the limit.
+fn new_files(dir: &AllocationDir) -> Vec<(u64, PathBuf)> {
     let work = dir.work();
     let unpacked = dir.0.join(UNPACKED).metadata().ok();
     let search = || {
@@ -65,7 +69,7 @@ fn new_files(dir: &AllocationDir, count: usize) -> Vec<(u64, PathBuf)> {
                 {
                     found.push((file.len(), path));
                 }
-                if found.len() == count {
+                if found.len() > FILES_MAX {
                     return Ok(found);
                 }
             }

@@ -288,9 +288,11 @@ impl Uploader {
                     continue;
                 };
                 let dir = results.work_dir.of(id);
+                // The retention has looked already, unless the allocation still lives.
+                let may_have_new_files = entry.process.has_new_files || entry.process.running;
                 let survey = Some(Surveyed {
                     results: entry.is_of_batch().then(|| Survey::of(&dir)),
-                    undeclared: undeclared::survey(&dir),
+                    undeclared: if may_have_new_files { undeclared::survey(&dir) } else { Survey::default() },
                     job: entry.job_id,
                 });
                 locked(&results.uploads.state).waiting.entry(id).and_modify(|task| task.survey = survey);
@@ -379,12 +381,8 @@ impl Uploader {
                 continue;
             };
 
-            if survey.undeclared.is_incomplete
-                && process.warnings.iter().all(|own| own != undeclared::TOO_MANY)
-            {
-                process.warnings.push(undeclared::TOO_MANY.to_owned());
-            }
-            if !survey.undeclared.files.is_empty() || survey.undeclared.is_incomplete {
+            undeclared::describe(&survey.undeclared, &mut process);
+            if process.has_new_files {
                 with_undeclared.push((process.clone(), survey.undeclared));
             }
             with_results.extend(survey.results.map(|results| (process, results)));

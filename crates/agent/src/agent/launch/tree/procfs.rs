@@ -12,13 +12,17 @@ use super::{Identity, MARKER};
 
 /// A snapshot of another user is dropped at this age.
 const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(10);
+/// The unit of processor time in `/proc` on all common processors.
+const TICK: Duration = Duration::from_millis(10);
 
-/// The fields of `/proc/PID/stat` that place a process in a tree.
+/// The fields of `/proc/PID/stat` that place a process in a tree, and say what it does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Stat {
     pub(super) identity: Identity,
     pub(super) parent: i32,
     pub(super) session: i32,
+    /// Includes that of the children that it has waited for.
+    pub(super) processor_time: Duration,
     threads: u32,
     /// Whether its first thread has ended.
     is_zombie: bool,
@@ -48,6 +52,7 @@ impl Stat {
             identity: Identity { pid, started_ticks: field(22)?.parse().ok()? },
             parent: field(4)?.parse().ok()?,
             session: field(6)?.parse().ok()?,
+            processor_time: (14..=17).filter_map(|number| Some(TICK * field(number)?.parse().ok()?)).sum(),
             threads: field(20)?.parse().ok()?,
             is_zombie: matches!(field(3)?, "Z" | "X"),
             is_stopped: matches!(field(3)?, "T" | "t" | "Z" | "X"),
@@ -153,7 +158,15 @@ mod tests {
         let identity = Identity { pid: 7, started_ticks: 1234 };
         assert_eq!(
             Stat::parse(7, line),
-            Some(Stat { identity, parent: 5, session: 6, threads: 1, is_zombie: false, is_stopped: false })
+            Some(Stat {
+                identity,
+                parent: 5,
+                session: 6,
+                processor_time: Duration::ZERO,
+                threads: 1,
+                is_zombie: false,
+                is_stopped: false
+            })
         );
     }
 }

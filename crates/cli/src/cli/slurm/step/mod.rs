@@ -33,6 +33,9 @@ const SILENT_WAIT: Duration = Duration::from_secs(20);
 /// The options that variables such as `SLURM_LABELIO` set.
 const VARIABLES: &str = "LABELIO=label UNBUFFEREDIO=unbuffered KILL_BAD_EXIT=kill-on-bad-exit overlap \
     overcommit distribution open-mode partition TIMELIMIT=time";
+/// Further ones outside a job. Inside one, these variables describe that job.
+const SIZE_VARIABLES: &str = "ntasks ntasks-per-node NNODES=nodes JOB_NUM_NODES=nodes cpus-per-task \
+    MEM_PER_NODE=mem mem-per-cpu gres gpus gpus-per-node gpus-per-task constraint";
 
 pub(super) async fn run(arguments: &[String], cluster: &Cluster) -> Result<ExitCode, Failure> {
     let outcome = run_in_job(arguments, cluster).await;
@@ -47,12 +50,17 @@ pub(super) async fn run(arguments: &[String], cluster: &Cluster) -> Result<ExitC
 }
 
 async fn run_in_job(arguments: &[String], cluster: &Cluster) -> Result<ExitCode, Failure> {
-    let of_variables =
-        SRUN.parse_variables("SLURM", VARIABLES)?.then(SRUN.parse_variables("SRUN", "cpus-per-task")?);
-    let given = of_variables.then(SRUN.parse(arguments)?);
+    let options = SRUN.parse(arguments)?;
+    let job_id = options.get("jobid").map(str::to_owned).or_else(|| variable("SLURM_JOB_ID"));
+    let names = if job_id.is_some() { VARIABLES.to_owned() } else { format!("{VARIABLES} {SIZE_VARIABLES}") };
+    let given = SRUN
+        .parse_variables("SLURM", &names)?
+        .then(SRUN.parse_variables("SRUN", "cpus-per-task")?)
+        .then(options);
+
     let program = given.words.first().ok_or_else(|| refused("no command is given"))?;
     let mut signals = Signals::listen()?;
-    let Some(id) = given.get("jobid").map(str::to_owned).or_else(|| variable("SLURM_JOB_ID")) else {
+    let Some(id) = job_id else {
         let wanted = request::of(&given, |_| None)?;
         request::check(&given, wanted.tasks.or(wanted.nodes.max(wanted.tasks_per_node)).or(Some(1)))?;
         let name = program.rsplit('/').next().unwrap_or(program);

@@ -47,7 +47,9 @@ pub(super) async fn copy(
         let process = process
             .ok_or_else(|| Failure::new(Exit::Unavailable, "no agent or store has the last attempt"))?;
         let reader = context.client.process(job, process.allocation_id, &process.task_manager_id);
-        let copier = Copier { reader, context, progress: ProgressBar::hidden(), has_only_results };
+        let wants_results = verb.wants_results(wanted);
+        let copier =
+            Copier { reader, context, progress: ProgressBar::hidden(), wants_results, has_only_results };
         // The last slash makes it a directory to copy into.
         copier.copy(wanted, &verb.local.join(format!("{}/", task.index))).await
     };

@@ -33,6 +33,8 @@ pub(super) struct Copier<'a> {
     pub(super) reader: ProcessReader,
     pub(super) context: &'a Context,
     pub(super) progress: ProgressBar,
+    /// Whether it copies the declared results, and so no unchanged input.
+    pub(super) wants_results: bool,
     /// Set when a directory has come from the store, which has only its results.
     pub(super) has_only_results: &'a std::cell::Cell<bool>,
 }
@@ -195,7 +197,9 @@ impl Copier<'_> {
             }
             self.has_only_results.update(|earlier| earlier || page.only_results);
             *is_incomplete |= page.incomplete;
-            entries.extend(page.items);
+            entries.extend(
+                page.items.into_iter().filter(|entry| !(self.wants_results && entry.unchanged_input)),
+            );
             cursor = page.next_cursor;
             if cursor.is_none() {
                 return Ok(entries);

@@ -38,6 +38,12 @@ pub(crate) struct Cp {
     all_tasks: bool,
 }
 
+impl Cp {
+    fn wants_results(&self, wanted: &wanted::Wanted<'_>) -> bool {
+        self.source.1.is_empty() && matches!(wanted, wanted::Wanted::Matches(_))
+    }
+}
+
 fn source(text: &str) -> Result<(String, String), &'static str> {
     let parts = text.split_once(':').filter(|(job, _)| !job.is_empty());
     let (job, path) =
@@ -48,12 +54,13 @@ fn source(text: &str) -> Result<(String, String), &'static str> {
 pub(crate) async fn run(verb: &Cp, context: &Context) -> Result<(), Failure> {
     let has_only_results = &Cell::new(false);
     let (wanted, is_for_all_tasks) = &wanted::of(verb, context).await?;
+    let wants_results = verb.wants_results(wanted);
     let copy = async {
         if *is_for_all_tasks {
             return all_tasks::copy(verb, wanted, has_only_results, context).await;
         }
-        let reader = find(verb, context).await?;
-        Copier { reader, context, progress: spinner("copying"), has_only_results }
+        let reader = find(verb, wants_results, context).await?;
+        Copier { reader, context, progress: spinner("copying"), wants_results, has_only_results }
             .copy(wanted, &verb.local)
             .await
     };
@@ -64,7 +71,6 @@ pub(crate) async fn run(verb: &Cp, context: &Context) -> Result<(), Failure> {
         _ = signals.next() => return Err(Failure::new(Exit::Refused, "interrupted: the copy is not complete")),
     };
 
-    let wants_results = verb.source.1.is_empty() && matches!(wanted, wanted::Wanted::Matches(_));
     if has_only_results.get() && !wants_results {
         context.printer.talk(
             "warning: only the stored files are copied, because the job is another user's, or a machine no \
@@ -84,7 +90,7 @@ pub(crate) async fn run(verb: &Cp, context: &Context) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn find(verb: &Cp, context: &Context) -> Result<ProcessReader, Failure> {
+async fn find(verb: &Cp, wants_results: bool, context: &Context) -> Result<ProcessReader, Failure> {
     let job = &verb.source.0;
     let listed = match choice::find(job, verb.task, context).await? {
         Subject::Allocation(reader) => return Ok(reader),
@@ -105,7 +111,12 @@ async fn find(verb: &Cp, context: &Context) -> Result<ProcessReader, Failure> {
         ));
     }
     if let Some(doubt) = unfinished(job, process, context).await {
-        context.printer.talk(&format!("warning: {doubt}, so its files may be incomplete"));
+        let problem = format!("{doubt}, so its files may be incomplete");
+        if wants_results && verb.task.is_none() {
+            let hint = format!("`--task {}` copies what is there", task.unwrap_or(0));
+            return Err(Failure::new(Exit::Refused, problem).with_hint(hint));
+        }
+        context.printer.talk(&format!("warning: {problem}"));
     }
     if let Some(failure) = choice::unreachable(&listed.unreachable) {
         context.printer.talk(&format!("warning: {}; a later attempt may be there", failure.message));

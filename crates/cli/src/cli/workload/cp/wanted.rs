@@ -30,13 +30,14 @@ pub(super) async fn of<'a>(verb: &'a Cp, context: &Context) -> Result<(Wanted<'a
         batch.as_ref().is_some_and(|batch| batch.progress.tasks > 1 || batch.table_format.is_some());
     let texts =
         if is_pattern { vec![path.clone()] } else { batch.map(|batch| batch.results).unwrap_or_default() };
+    let is_for_all_tasks = verb.all_tasks || (has_several_tasks && verb.task.is_none());
     if texts.is_empty() {
-        return Ok(as_path);
+        return Ok((Wanted::Path(path), is_for_all_tasks));
     }
 
     let parse = |text: String| ResultPattern::parse(&in_work_dir(&text)).map(|pattern| (text, pattern));
     let patterns = texts.into_iter().map(parse).collect::<Result<_, _>>().map_err(Failure::usage)?;
-    Ok((Wanted::Matches(patterns), verb.all_tasks || (has_several_tasks && verb.task.is_none())))
+    Ok((Wanted::Matches(patterns), is_for_all_tasks))
 }
 
 /// A file can have a name such as `out[1].txt`.

@@ -250,14 +250,21 @@ async fn search(
     }
 }
 
-/// Awaits `work`, and with `follow` prints all output of `granted` meanwhile. Also returns whether
-/// that output was whole.
+/// How [`beside`] has ended.
+pub(crate) enum Followed {
+    /// The ends of the processes, and whether their output was printed whole.
+    Ended(Vec<EndedAllocation>, Result<(), Failure>),
+    /// The reader has closed the output. The processes may still run.
+    ReaderGone,
+}
+
+/// Awaits `work`, and with `follow` prints all output of `granted` meanwhile.
 pub(crate) async fn beside(
     follow: bool,
     granted: &[Allocation],
     context: &Context,
     work: impl Future<Output = Result<Vec<EndedAllocation>, Failure>>,
-) -> Result<(Vec<EndedAllocation>, Result<(), Failure>), Failure> {
+) -> Result<Followed, Failure> {
     let not_started: BTreeMap<_, _> =
         granted.iter().map(|slot| (slot.allocation_id, CancellationToken::new())).collect();
     let (session, printing) = (Session::new(context, true, true), FuturesUnordered::new());
@@ -283,15 +290,23 @@ pub(crate) async fn beside(
         printing.count().await;
         Ok(())
     };
-    let printed = async { Ok(session.run(all).await) };
+    // An error without a failure means that the reader has gone.
+    let printed = async {
+        let printed = session.run(all).await;
+        if session.has_lost_its_reader() { Err(None) } else { Ok(printed) }
+    };
     let work = async {
-        let ended = work.await?;
+        let ended = work.await.map_err(Some)?;
         // An agent would wait for the output of such a slot, and then call it removed.
         let failed = ended.iter().filter(|end| end.reason == "start_failed" && end.exit.is_none());
         failed.filter_map(|end| not_started.get(&end.allocation_id)).for_each(CancellationToken::cancel);
         Ok(ended)
     };
-    tokio::try_join!(work, printed)
+    match tokio::try_join!(work, printed) {
+        Ok((ended, printed)) => Ok(Followed::Ended(ended, printed)),
+        Err(None) => Ok(Followed::ReaderGone),
+        Err(Some(failure)) => Err(failure),
+    }
 }
 
 fn not_written(error: &std::io::Error) -> Failure {

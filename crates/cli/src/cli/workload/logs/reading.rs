@@ -61,6 +61,7 @@ pub(super) struct Session<'a> {
     output_closed: CancellationToken,
     last_failure: RefCell<Option<Failure>>,
     has_gap: Cell<bool>,
+    is_pipe_broken: Cell<bool>,
 }
 
 impl<'a> Session<'a> {
@@ -76,6 +77,7 @@ impl<'a> Session<'a> {
             output_closed,
             last_failure,
             has_gap: Cell::new(false),
+            is_pipe_broken: Cell::new(false),
         }
     }
 
@@ -87,6 +89,11 @@ impl<'a> Session<'a> {
         self.output_closed.run_until_cancelled(printing).await.transpose()?;
         let gap = self.has_gap.get().then(|| Failure::new(Exit::Refused, "the output is not whole"));
         self.last_failure.take().or(gap).map_or(Ok(()), Err)
+    }
+
+    /// Whether the reader has closed the output, as `head` does.
+    pub(super) fn has_lost_its_reader(&self) -> bool {
+        self.is_pipe_broken.get()
     }
 
     pub(super) fn fail(&self, failure: Failure) {
@@ -153,7 +160,9 @@ impl<'a> Session<'a> {
             let bytes = if is_last || is_due { held.take_all() } else { held.take_lines() };
             let bytes = if is_unchanged { bytes } else { self.formatted(&log, splitter.split(&bytes)) };
             if let Err(error) = self.context.printer.bytes(bytes, log.to_stderr).await {
-                if error.kind() != io::ErrorKind::BrokenPipe {
+                if error.kind() == io::ErrorKind::BrokenPipe {
+                    self.is_pipe_broken.set(true);
+                } else {
                     self.fail(not_written(&error));
                 }
                 return self.output_closed.cancel();

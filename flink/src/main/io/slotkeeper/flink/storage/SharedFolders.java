@@ -64,7 +64,7 @@ public final class SharedFolders {
         }
     }
 
-    /** Whoever may create files beside a new folder may also create them inside. */
+    /** A user who may create files beside a new folder may also create them inside. */
     private static void createLikeParent(Path folder) throws IOException {
         if (Files.exists(folder)) {
             return;
