@@ -226,7 +226,7 @@ def test_logs_and_results_outlive_the_machine_and_a_missing_one_is_named(tmp_pat
         assert [b"".join(cluster.logs(job, task=task)) for task in (5, 200)] == [b"log 5\n", b"log 200\n"]
         large = "".join(f"{number + 1}\n" for number in range(200_000)).encode()
         assert [b"".join(cluster.read_file(job, name, task=5)) for name in ("empty", "small", "large")] == [b"", b"5\n", large]
-        with pytest.warns(UserWarning, match="only those of `results`"):
+        with pytest.warns(UserWarning, match="only the stored ones"):
             assert [entry["name"] for entry in cluster.files(job, task=200)] == ["empty", "large"]
         for task, name in [(200, "small"), (5, "scratch")]:
             with pytest.raises(Refused, match="file_unavailable"):

@@ -78,9 +78,9 @@ fn a_store_that_is_away_fails_no_task_and_a_pool_keeps_its_worker_meanwhile() {
 
 #[test]
 fn the_new_files_of_a_run_outlast_the_worker_of_a_pool() {
-    let site = site_on_dev(&[]);
+    let site = site_on_dev(&["--allow-commands"]);
     site.must("pools put a --provider local --max 1 --idle-timeout 1s");
-    let (status, _, said) = site.shell("sk run --launcher sh -- 'echo weights >model'");
+    let (status, _, said) = site.shell("sk run -- sh -c 'echo weights >model'");
     assert!(status == Some(0) && said.contains("`slotkeeper cp 1:. job-1`"), "{said}");
     until("the pool is empty", || site.ask(&["workers", "list"]).as_array().unwrap().is_empty());
     assert_eq!(site.prints("sk cp 1:. job-1 >&2; cat job-1/model"), "weights");
