@@ -112,16 +112,18 @@ async fn a_doubtful_secret_or_reference_gets_a_warning_without_its_value() {
         fs::write(secured.files.join(name), text).unwrap();
     }
 
-    let keys = "env_files: {A: blank, B: list, C: good}\n\
+    let list = apply_line(&secured, "env_files: {B: list}", "--dry-run");
+    let (status, said) = outcome(secured.command(ADMIN, &list));
+    assert!(status != Some(0) && said.contains("a list of variables") && !said.contains("hunter2"), "{said}");
+
+    let keys = "env_files: {A: blank, C: good}\n\
                 config: {a: '${A}', b: '${topic}', c: '${env:C}', env.java.opts.all: '-Da=${FLINK_LOG_PREFIX}'}";
     let (status, said) = outcome(secured.command(ADMIN, &apply_line(&secured, keys, "--dry-run")));
     assert!(
-        status == Some(0) && said.matches("warning: `").count() == 3 && !said.contains("hunter2"),
+        status == Some(0) && said.matches("warning: `").count() == 2 && !said.contains("hunter2"),
         "{said}"
     );
-    for warning in
-        ["`A` in `env_files`: the blanks", "`B` in `env_files`: the file looks", "write `${env:A}`"]
-    {
+    for warning in ["`A` in `env_files`: the blanks", "write `${env:A}`"] {
         assert!(said.contains(warning), "{said}");
     }
 }
