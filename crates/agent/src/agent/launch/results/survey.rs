@@ -2,8 +2,9 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
+use std::fs::{self, Metadata};
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use slotkeeper_api::launch_terms::{LaunchTerms, submitted_files};
@@ -22,7 +23,21 @@ const TOO_MANY: &str = "the store takes at most 10000 files of a task, with 32 G
 const UPLOADED: &str = "uploaded";
 
 /// Changes when a file is written or replaced, but not with its mode, its owner or its links.
-type Stamp = u64;
+type Version = u64;
+/// A file in the note of the upload: its inode, its version, and the time of its last change. The note of a
+/// running task outlives its agent, so it keeps this form, although only the version counts.
+type Stamp = (u64, Version, i64, i64);
+
+/// The files that [`list_uploaded`] has found. Blocks.
+fn uploaded(dir: &AllocationDir) -> io::Result<BTreeSet<(String, Version)>> {
+    match dir.read_note::<Option<Vec<(String, Stamp)>>>(UPLOADED) {
+        None => Ok(BTreeSet::new()),
+        Some(Some(listed)) => {
+            Ok(listed.into_iter().map(|(path, (_, version, ..))| (path, version)).collect())
+        }
+        Some(None) => Err(io::Error::other("the task has not started")),
+    }
+}
 
 /// Until [`list_uploaded`] has run, no file counts as a result. Blocks.
 pub(in crate::agent::launch) fn note_unpacking(dir: &AllocationDir) -> io::Result<()> {
@@ -35,8 +50,9 @@ pub(in crate::agent::launch) fn list_uploaded(dir: &AllocationDir, patterns: &[S
     let uploaded: BTreeSet<(String, Stamp)> = as_owner(&work, || {
         // Files that a search passes over do not count towards its limit.
         let uploaded = RefCell::new(BTreeSet::new());
-        let note = |path: &str, found: &_| {
-            uploaded.borrow_mut().insert((path.to_owned(), files::version_of(found)));
+        let note = |path: &str, found: &Metadata| {
+            let stamp = (found.ino(), files::version_of(found), found.ctime(), found.ctime_nsec());
+            uploaded.borrow_mut().insert((path.to_owned(), stamp));
             false
         };
         for text in patterns {
@@ -50,7 +66,7 @@ pub(in crate::agent::launch) fn list_uploaded(dir: &AllocationDir, patterns: &[S
 
 /// Marks the entries of `listing`, which is that of `path`, that only look like results. Blocks.
 pub(super) fn mark_unchanged_inputs(dir: &AllocationDir, path: &str, listing: &mut FileListing) {
-    let Some(Some(uploaded)) = dir.read_note::<Option<BTreeSet<(String, Stamp)>>>(UPLOADED) else { return };
+    let Ok(uploaded) = uploaded(dir) else { return };
     listing.file.unchanged_input = uploaded.contains(&(normalized(path), listing.file.version));
     for entry in &mut listing.items {
         entry.unchanged_input =
@@ -136,11 +152,7 @@ impl Survey {
                 self.note_left_out(problem, true);
             }
         }
-        let uploaded = match dir.read_note::<Option<_>>(UPLOADED) {
-            None => BTreeSet::new(),
-            Some(Some(listed)) => listed,
-            Some(None) => return Err(io::Error::other("the task has not started")),
-        };
+        let uploaded = uploaded(dir)?;
 
         let work = dir.work();
         let open = |path: &Path| {
@@ -162,7 +174,7 @@ impl Survey {
         open: Open<'_>,
         pattern: &str,
         is_required: bool,
-        uploaded: &BTreeSet<(String, Stamp)>,
+        uploaded: &BTreeSet<(String, Version)>,
     ) {
         // Colleagues read results, but what the owner has uploaded is private.
         let is_written =
@@ -211,5 +223,18 @@ impl Survey {
         }
         self.problems.push(problem);
         self.is_incomplete = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_note_of_release_0_7_names_the_uploaded_files() {
+        let folder = tempfile::tempdir().unwrap();
+        let dir = AllocationDir(folder.path().to_owned());
+        fs::write(dir.0.join(UPLOADED), r#"{"version":1,"note":[["out/old",[5,77,1700000000,9]]]}"#).unwrap();
+        assert_eq!(uploaded(&dir).unwrap(), BTreeSet::from([("out/old".to_owned(), 77)]));
     }
 }
