@@ -70,7 +70,9 @@ def test_ordinary_work_behaves_as_at_home(lab):
 
     lab.sandbox.stop("agent")
     for name in workloads:
-        if differing := files_in(lab.folder / name).items() ^ copied(lab, name).items():
+        local, stored = files_in(lab.folder / name).items(), copied(lab, name).items()
+        # An unchanged input is no result.
+        if differing := (stored - local) | (local - stored - files_in(project).items()):
             differences[f"{name}, from the store"] = differing
     assert len(workloads) >= 40 and not differences, differences
 

@@ -53,7 +53,9 @@ def run_ids(schedule):
 
 def test_a_schedule_keeps_its_folder_beyond_the_retention_and_through_a_killed_leader(team):
     def stored_folders():
-        return set((team.folder / f"server-{team.fleet.leader()}/store").glob("queues/research/dirs/*"))
+        lists = (team.folder / f"server-{team.fleet.leader()}/store").glob("queues/research/dirs/*")
+        # A list with one chunk is the receipt of a tenant's upload.
+        return {file for file in lists if len(json.loads(file.read_text())["chunk_ids"]) > 1}
 
     kept, unused = Project(team, "kept"), Project(team, "unused")
     team.alice.output("submit", "yearly", "--every", "@yearly", *kept.options)
