@@ -1,8 +1,7 @@
 //! Slotkeeper: a highly available resource manager, replicated with Raft.
 //!
 //! Workers offer slots, jobs hold them, and three or five servers agree on the assignments through a log.
-//! The code is in the internal crates below `crates/`, which `docs/architecture.md` describes. This crate
-//! names each item that programs may use.
+//! The code is in the internal crates below `crates/`, which `docs/architecture.md` describes.
 //!
 //! | Part | Source |
 //! |---|---|
@@ -13,45 +12,73 @@
 //! | The state machine | `crates/model/src/domain/apply/` |
 //! | The failover tests | `tests/failover/` |
 //!
-//! The supported API is [`api`], [`client`] and [`agent`], and for a program with its own placement or
-//! providers [`scheduler::Strategy`], [`provider::Provider`], [`server::Extensions`] and [`cli::main_with`].
-//! The hidden modules are internal. Their released items keep compiling, but they get no new ones for outside
-//! use. A program that needs only [`api`] and [`client`] builds sooner with the crate `slotkeeper-client`.
-
-pub mod agent;
-#[doc(hidden)]
-pub mod autoscaler;
-pub mod cli;
-pub mod client;
-pub mod clock;
-#[doc(hidden)]
-pub mod codec;
-#[doc(hidden)]
-pub mod consensus;
-pub mod domain;
-#[doc(hidden)]
-pub mod http;
-#[doc(hidden)]
-pub mod leader;
-pub mod provider;
-#[doc(hidden)]
-pub mod replica;
-pub mod scheduler;
-pub mod server;
-#[doc(hidden)]
-pub mod sim;
-#[doc(hidden)]
-pub mod solver;
-#[doc(hidden)]
-pub mod storage;
-#[doc(hidden)]
-pub mod telemetry;
-#[doc(hidden)]
-pub mod testing;
-pub mod tls;
+//! This crate exports the names that the manual shows, and the types in their signatures. A program that
+//! needs only [`api`] and [`client`] builds sooner with the crate `slotkeeper-client`.
 
 #[doc(inline)]
 pub use slotkeeper_client::api;
+
+/// The worker's agent, which registers, sends heartbeats, and runs granted work in its slots.
+pub mod agent {
+    pub use slotkeeper_agent::agent::{
+        Agent, AgentBuilder, AgentConfig, AgentEnd, AgentHandle, AgentStartError, AgentState, AgentView,
+        CommandHooks, HookFailure, Hooks, LaunchConfig, LaunchSetupError, Launcher, NoHooks, SlotState,
+        SlotView, StopReason, Surroundings, Work, new_session_id,
+    };
+}
+
+/// The command line, for a program with its own strategies or providers.
+pub mod cli {
+    pub use slotkeeper_cli::cli::{main, main_with};
+}
+
+/// The client of the HTTP API.
+///
+/// - A call returns the typed answer or one of three errors: refused, unavailable, or outcome unknown.
+/// - Until its deadline, a call that fails through a leader change or a dead server is retried on another
+///   server with the same idempotency key. A planned leadership transfer thus fails no call.
+pub mod client {
+    pub use slotkeeper_client::{
+        AllocationFilter, BackupStream, Client, ClientDeps, ClientError, ClientOptions, ConnectError,
+        Credentials, CredentialsError, EventFilter, EventStream, Failure, JobFilter, LogQuery, ProcessReader,
+        ServerAddressError, TaskManagerFilter,
+    };
+}
+
+/// The clock that an agent reads.
+pub mod clock {
+    pub use slotkeeper_base::clock::{Clock, SystemClock};
+}
+
+/// The types that strategies and agents see.
+pub mod domain {
+    pub use slotkeeper_model::domain::capacity::Load;
+    pub use slotkeeper_model::domain::{
+        Allocation, AllocationId, Device, DeviceDemand, DeviceRoom, DeviceShare, FencingToken, JobId, Labels,
+        Name, NameError, Offer, ResourceProfile, StrategyName, TaskManagerId,
+    };
+}
+
+/// Providers, which start, stop and list the workers of pools on an outside system.
+pub mod provider {
+    pub use slotkeeper_provider::provider::{
+        Factory, InstanceState, Kinds, Provider, ProviderError, WorkerSpec,
+    };
+    /// A provider's keys in the configuration file.
+    pub use toml::Table;
+}
+
+/// Placement strategies.
+pub mod scheduler {
+    pub use slotkeeper_model::scheduler::{
+        BatchHint, Candidate, Order, PendingDemand, Registry, Strategy, View,
+    };
+}
+
+/// What a program adds to a server.
+pub mod server {
+    pub use slotkeeper_server::server::Extensions;
+}
 
 // A dependency only for its features, which Cargo would report as unused.
 use unicode_ident as _;

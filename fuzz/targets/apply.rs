@@ -5,10 +5,11 @@
 //! skipped, since a node refuses them.
 #![no_main]
 
-use slotkeeper::codec;
-use slotkeeper::domain::{FeatureLevel, State};
-use slotkeeper::replica::Replica;
-use slotkeeper::testing::{LogRecord, apply_record, seal_record};
+use slotkeeper_model::codec;
+use slotkeeper_model::domain::{FeatureLevel, State};
+use slotkeeper_raft::replica::Replica;
+use slotkeeper_model::domain::testing::{LogRecord, apply_record};
+use slotkeeper_raft::replica::format::seal_record;
 
 /// Checking costs time in proportion to the state, after each record.
 const RECORDS_MAX: usize = 64;
@@ -40,7 +41,7 @@ fn records(mut input: &[u8]) -> Vec<LogRecord> {
     records
 }
 
-fn restored_in_the_middle(records: &[LogRecord]) -> slotkeeper::domain::StateHash {
+fn restored_in_the_middle(records: &[LogRecord]) -> slotkeeper_model::domain::StateHash {
     let (first, second) = records.split_at(records.len() / 2);
     let replica = Replica::new();
     let restored = Replica::new();

@@ -1,9 +1,9 @@
 //! Fuzzes log records that have a valid checksum. Each is rejected or survives a round trip.
 #![no_main]
 
-use slotkeeper::codec::{self, FeatureLevel};
-use slotkeeper::replica::record_format;
-use slotkeeper::testing::{open_record, seal_record};
+use slotkeeper_model::codec::{self, FeatureLevel};
+use slotkeeper_raft::replica::record_format;
+use slotkeeper_raft::replica::format::{open_record, seal_record};
 
 libfuzzer_sys::fuzz_target!(|content: &[u8]| {
     for level in (1..=FeatureLevel::NEWEST.0).map(FeatureLevel) {

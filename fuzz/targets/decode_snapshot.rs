@@ -4,9 +4,9 @@
 //! instead be installed, unaltered.
 #![no_main]
 
-use slotkeeper::codec::{self, FeatureLevel, Format};
-use slotkeeper::domain::{FormerTimeout, SettingChanges, State};
-use slotkeeper::replica::{Replica, state_format};
+use slotkeeper_model::codec::{self, FeatureLevel, Format};
+use slotkeeper_model::domain::{FormerTimeout, SettingChanges, State};
+use slotkeeper_raft::replica::{Replica, state_format};
 
 /// What a snapshot holds; `crates/raft/src/replica/format.rs`.
 type Content = ([u8; 32], State, SettingChanges, Option<FormerTimeout>);

@@ -17,8 +17,8 @@ use slotkeeper::api::job_options::{Memory, TimeLimit};
 use slotkeeper::api::stop::StopSignal;
 use slotkeeper::api::tokens::Secret;
 use slotkeeper::api::units::{CpuCores, DurationText, MemorySize, Timestamp};
-use slotkeeper::domain::IdempotencyKey;
-use slotkeeper::domain::token::TokenId;
+use slotkeeper_model::domain::IdempotencyKey;
+use slotkeeper_model::domain::token::TokenId;
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     fuzzing::run(input, is_accepted);

@@ -53,7 +53,7 @@ async fn an_outage_shorter_than_the_deadline_stops_nothing() {
             agent
                 .view()
                 .lease_ends_at
-                .is_some_and(|end| end > slotkeeper::clock::Clock::now(&*stage.clock) + LEASE / 2)
+                .is_some_and(|end| end > slotkeeper_base::clock::Clock::now(&*stage.clock) + LEASE / 2)
         })
         .await;
     }
@@ -84,7 +84,7 @@ async fn an_answer_counts_although_it_takes_a_third_of_the_lease() {
     stage.more_heartbeats(1).await;
 
     stage.clock.advance(LEASE / 2);
-    let renewed_until = slotkeeper::clock::Clock::now(&*stage.clock) + LEASE;
+    let renewed_until = slotkeeper_base::clock::Clock::now(&*stage.clock) + LEASE;
     eventually("the lease is renewed", async || agent.view().lease_ends_at == Some(renewed_until)).await;
 }
 

@@ -11,7 +11,7 @@ use slotkeeper::agent::{
     Agent, AgentConfig, AgentHandle, AgentView, HookFailure, Hooks, SlotState, StopReason, Surroundings, Work,
 };
 use slotkeeper::client::{Client, ClientDeps, ClientOptions};
-use slotkeeper::clock::ManualClock;
+use slotkeeper_base::clock::ManualClock;
 use slotkeeper_testkit::wait::eventually;
 use uuid::Uuid;
 

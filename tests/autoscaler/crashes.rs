@@ -2,9 +2,9 @@
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use slotkeeper::autoscaler::{Action, Call, CallResult, Observed};
-use slotkeeper::domain::pool::PoolConfig;
-use slotkeeper::domain::*;
+use slotkeeper_model::autoscaler::{Action, Call, CallResult, Observed};
+use slotkeeper_model::domain::pool::PoolConfig;
+use slotkeeper_model::domain::*;
 use slotkeeper_testkit::counts::count_from;
 
 use super::world::World;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use slotkeeper::sim::scaling::{DISCOUNT, Demand, Model, Problem, Rates};
-use slotkeeper::sim::{Job, Trace};
+use slotkeeper_sim::sim::scaling::{DISCOUNT, Demand, Model, Problem, Rates};
+use slotkeeper_sim::sim::{Job, Trace};
 
 fn problem(slots: u32, max: u32, wait_cost_per_hour: f64) -> Problem {
     Problem { slots, max, boot_ms: 60_000, cost_per_hour: 1.0, wait_cost_per_hour }

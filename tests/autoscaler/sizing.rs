@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use slotkeeper::autoscaler::Observed;
-use slotkeeper::domain::pool::{PoolConfig, ThresholdStep, Thresholds, WORKER_ID_VALUE};
-use slotkeeper::domain::*;
-use slotkeeper::scheduler::Cause;
+use slotkeeper_model::autoscaler::Observed;
+use slotkeeper_model::domain::pool::{PoolConfig, ThresholdStep, Thresholds, WORKER_ID_VALUE};
+use slotkeeper_model::domain::*;
+use slotkeeper_model::scheduler::Cause;
 use slotkeeper_testkit::counts::by_tier;
 
 use super::world::World;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use slotkeeper::autoscaler::{Action, Call, CallResult, Observed, Reconciler, Scaler};
-use slotkeeper::domain::pool::{PoolConfig, Template, WorkerPhase};
-use slotkeeper::domain::*;
-use slotkeeper::scheduler::{Blocklist, Decision, MissingSlots, Registry, Scheduler};
+use slotkeeper_model::autoscaler::{Action, Call, CallResult, Observed, Reconciler, Scaler};
+use slotkeeper_model::domain::pool::{PoolConfig, Template, WorkerPhase};
+use slotkeeper_model::domain::*;
+use slotkeeper_model::scheduler::{Blocklist, Decision, MissingSlots, Registry, Scheduler};
 
 use crate::pools::{pool, put, registration};
 use crate::support::*;

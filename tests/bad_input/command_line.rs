@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use slotkeeper::server::{ServerConfig, ServerOptions};
+use slotkeeper_server::server::{ServerConfig, ServerOptions};
 use slotkeeper_testkit::counts::by_tier;
 
 use super::mutation::{Dice, cases, mutated};

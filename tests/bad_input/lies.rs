@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use slotkeeper::codec;
+use slotkeeper_model::codec;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use slotkeeper::codec::{self, Format};
-use slotkeeper::consensus::{BoxedStream, PeerListener, TcpTransport, Transport};
+use slotkeeper_model::codec::{self, Format};
+use slotkeeper_raft::consensus::{BoxedStream, PeerListener, TcpTransport, Transport};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 

@@ -21,13 +21,13 @@ use slotkeeper::api::settings::SettingsChange;
 use slotkeeper::api::task_managers::{Drain, Heartbeat, Registration, StatusReport, StuckSlots};
 use slotkeeper::api::tokens::{Bootstrap, CreateToken};
 use slotkeeper::api::usage::UsageReport;
-use slotkeeper::codec;
-use slotkeeper::domain::{Record, State};
-use slotkeeper::replica::{RECORD_FORMAT, Replica, STATE_FORMAT, open, seal};
+use slotkeeper_model::codec;
+use slotkeeper_model::domain::{Record, State};
+use slotkeeper_raft::replica::{RECORD_FORMAT, Replica, STATE_FORMAT, open, seal};
 
 use super::stored::played;
-use slotkeeper::domain::FeatureLevel;
-use slotkeeper::replica::{record_format, state_format};
+use slotkeeper_model::domain::FeatureLevel;
+use slotkeeper_raft::replica::{record_format, state_format};
 
 const TARGETS: [&str; 6] =
     ["decode_command", "decode_snapshot", "decode_tip", "http_json", "raft_rpc", "apply"];

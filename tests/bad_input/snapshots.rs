@@ -2,9 +2,9 @@
 //!
 //! Each must be refused with a named reason, and the node must keep its state and continue to follow.
 
-use slotkeeper::codec::{self, Format};
-use slotkeeper::consensus::Refusal;
-use slotkeeper::replica::{Replica, STATE_FORMAT};
+use slotkeeper_model::codec::{self, Format};
+use slotkeeper_raft::consensus::Refusal;
+use slotkeeper_raft::replica::{Replica, STATE_FORMAT};
 
 use super::consensus_cluster::record;
 use super::lies::{Truth, snapshot, vote};

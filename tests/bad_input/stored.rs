@@ -5,18 +5,18 @@ use std::sync::Arc;
 
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
-use slotkeeper::codec::{self, Format};
-use slotkeeper::consensus::{Bootstrap, Consensus, ConsensusOptions, StartError};
-use slotkeeper::domain::{Record, State};
-use slotkeeper::replica::{self, RECORD_FORMAT, Replica, STATE_FORMAT, seal};
-use slotkeeper::storage::{DataDir, DataDirOptions, Identity, RealDisk};
+use slotkeeper_model::codec::{self, Format};
+use slotkeeper_model::domain::{Record, State};
+use slotkeeper_raft::consensus::{Bootstrap, Consensus, ConsensusOptions, StartError};
+use slotkeeper_raft::replica::{self, RECORD_FORMAT, Replica, STATE_FORMAT, seal};
+use slotkeeper_raft::storage::{DataDir, DataDirOptions, Identity, RealDisk};
 use uuid::Uuid;
 
 use super::consensus_cluster::{Cluster, Place, Settings, record, session};
 use super::generator::{Played, play, run};
 use super::mutation::{Dice, cases, mutated};
 use crate::repeat::Repeat;
-use slotkeeper::domain::FeatureLevel;
+use slotkeeper_model::domain::FeatureLevel;
 
 /// A deterministic run of up to `steps` records.
 pub fn played(seed: u8, steps: usize) -> Played {
@@ -141,8 +141,8 @@ async fn no_node_starts_under_an_identity_of_wrong_content_and_none_is_harmed_by
 #[test]
 fn a_name_of_dots_that_an_earlier_build_took_is_still_read_from_the_disk() {
     for text in [".", ".."] {
-        let stored = slotkeeper::codec::encode(text).unwrap();
-        let name: slotkeeper::domain::JobId = slotkeeper::codec::decode(&stored, 100).unwrap();
+        let stored = slotkeeper_model::codec::encode(text).unwrap();
+        let name: slotkeeper_model::domain::JobId = slotkeeper_model::codec::decode(&stored, 100).unwrap();
         assert_eq!(name.as_str(), text);
     }
 }

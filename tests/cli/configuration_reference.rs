@@ -1,7 +1,7 @@
 //! `docs/configuration.md` lists every option of the server. `tests/regenerate` rewrites it.
 
 use clap::{Arg, Args as _, Command};
-use slotkeeper::server::{SecurityOptions, ServerOptions, text_file};
+use slotkeeper_server::server::{SecurityOptions, ServerOptions, text_file};
 
 const INTRODUCTION: &str = "# Server configuration
 

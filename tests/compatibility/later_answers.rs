@@ -24,7 +24,7 @@ use crate::scripted_server::{Asked, Reply, ScriptedServer};
 const UUID: &str = "00000000-0000-0000-0000-000000000001";
 
 static DOCUMENT: LazyLock<Value> =
-    LazyLock::new(|| serde_json::from_str(slotkeeper::http::openapi_json()).unwrap());
+    LazyLock::new(|| serde_json::from_str(slotkeeper_http::http::openapi_json()).unwrap());
 
 /// A value of `schema` from a later server. Adds the schemas that a strict reader would refuse to `strict`.
 fn later(schema: &Value, strict: &mut BTreeSet<String>) -> Value {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use slotkeeper::consensus::{Bootstrap, StartError, StopReason};
+use slotkeeper_raft::consensus::{Bootstrap, StartError, StopReason};
 use slotkeeper_testkit::wait::{eventually, until_some};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
@@ -11,7 +11,7 @@ use tokio::net::TcpListener;
 use super::cluster::{Cluster, Place, Settings, record, session};
 use super::disks::FailingDisk;
 
-async fn places(count: usize) -> (Vec<Place>, Vec<Box<dyn slotkeeper::consensus::PeerListener>>) {
+async fn places(count: usize) -> (Vec<Place>, Vec<Box<dyn slotkeeper_raft::consensus::PeerListener>>) {
     let (mut places, mut listeners) = (Vec::new(), Vec::new());
     for _ in 0..count {
         let (place, listener) = Place::new().await;
@@ -77,9 +77,9 @@ async fn founding_that_is_interrupted_anywhere_is_resumed_by_the_next_start() {
     for place in &places[1..] {
         let options =
             place.options(listeners.remove(1), Bootstrap::InitialCluster(list.clone()), &settings).await;
-        others.push(tokio::spawn(slotkeeper::consensus::Consensus::start(
+        others.push(tokio::spawn(slotkeeper_raft::consensus::Consensus::start(
             options,
-            slotkeeper::replica::Replica::new(),
+            slotkeeper_raft::replica::Replica::new(),
         )));
     }
     drop(listeners);

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use slotkeeper::consensus::{
+use slotkeeper_model::domain::{ChainHash, Revision};
+use slotkeeper_raft::consensus::{
     Bootstrap, Consensus, MemberRole, MembershipError, RequestMembership, StopReason,
 };
-use slotkeeper::domain::{ChainHash, Revision};
 use slotkeeper_testkit::counts::by_tier;
 use slotkeeper_testkit::wait::until_some;
 use tokio::sync::Mutex;

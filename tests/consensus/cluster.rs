@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use slotkeeper::consensus::{
+use slotkeeper_model::domain::{Applied, Batch, ClusterId, LogicalTime, Record, SessionNumber, SessionStart};
+use slotkeeper_raft::consensus::{
     Bootstrap, Consensus, ConsensusOptions, NodeIdMinter, PeerListener, ProposeError,
     SNAPSHOT_INTERVAL_ENTRIES, StartError, Status, TcpTransport, Timing, Transport,
 };
-use slotkeeper::domain::{Applied, Batch, ClusterId, LogicalTime, Record, SessionNumber, SessionStart};
-use slotkeeper::replica::{Replica, seal};
-use slotkeeper::storage::{
+use slotkeeper_raft::replica::{Replica, seal};
+use slotkeeper_raft::storage::{
     DataDir, DataDirOptions, Disk, DiskStores, Identity, RealDisk, StorageError, Stores,
 };
 use slotkeeper_testkit::wait::{eventually, until_some};

@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use slotkeeper::consensus::{Bootstrap, ProposeError, Role, StopReason};
-use slotkeeper::server::exit::{self, ServerError};
-use slotkeeper::storage::{
+use slotkeeper_raft::consensus::{Bootstrap, ProposeError, Role, StopReason};
+use slotkeeper_raft::storage::{
     DataDir, Disk, DiskStores, NewBody, OpenStores, RealDisk, Snapshot, SnapshotId, SnapshotStorage,
     StorageError, Stores,
 };
+use slotkeeper_server::server::exit::{self, ServerError};
 use slotkeeper_testkit::wait::{eventually, until_some};
 
 use super::cluster::{Cluster, Place, Settings, record, session};

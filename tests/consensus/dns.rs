@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use slotkeeper::consensus::{
+use slotkeeper_raft::consensus::{
     Bootstrap, BoxedStream, Consensus, PeerListener, Resolver, TcpTransport, Transport,
 };
-use slotkeeper::replica::Replica;
+use slotkeeper_raft::replica::Replica;
 
 use super::cluster::{Cluster, Node, Place, Settings, record, session};
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use slotkeeper::consensus::{MembershipConflict, MembershipError, Timing};
-use slotkeeper::domain::Revision;
+use slotkeeper_model::domain::Revision;
+use slotkeeper_raft::consensus::{MembershipConflict, MembershipError, Timing};
 use slotkeeper_testkit::wait::{eventually, until_some};
 
 use super::cluster::{Cluster, Settings, TIMING, record, session};

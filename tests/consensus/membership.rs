@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use slotkeeper::consensus::{
+use slotkeeper_raft::consensus::{
     Bootstrap, FIRST_MEMBERS_MAX, MemberRole, MembershipConflict, MembershipError, PeerListener,
     RequestMembership, StopReason,
 };

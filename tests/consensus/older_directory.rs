@@ -1,6 +1,6 @@
 //! Tests of rollback detection: a node restarts from a restored disk or a VM snapshot.
 
-use slotkeeper::consensus::{Bootstrap, StartError, StopReason};
+use slotkeeper_raft::consensus::{Bootstrap, StartError, StopReason};
 
 use super::cluster::{Cluster, Settings, record, session};
 

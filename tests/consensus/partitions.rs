@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use slotkeeper::consensus::{
+use slotkeeper_raft::consensus::{
     BarrierError, Bootstrap, MembershipError, ProposeError, RequestMembership, Status, StopReason,
 };
 use slotkeeper_testkit::wait::{eventually, until_some};

@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use slotkeeper::consensus::{BarrierError, ProposeError, RECORD_BYTES_MAX, Timing};
-use slotkeeper::domain::{
+use slotkeeper_model::domain::{
     AllocationId, Batch, ClusterId, Command, Epoch, KeyedCommand, LogicalTime, Record, Revision,
     SessionNumber, TaskManagerId,
 };
-use slotkeeper::replica::seal;
+use slotkeeper_raft::consensus::{BarrierError, ProposeError, RECORD_BYTES_MAX, Timing};
+use slotkeeper_raft::replica::seal;
 use slotkeeper_testkit::wait::until_some;
 use uuid::Uuid;
 

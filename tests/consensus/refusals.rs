@@ -1,7 +1,7 @@
 //! Tests that peers with the wrong cluster, address or incarnation are refused.
 
-use slotkeeper::consensus::{Bootstrap, Consensus, ConsensusOptions, Refusal, StartError};
-use slotkeeper::replica::Replica;
+use slotkeeper_raft::consensus::{Bootstrap, Consensus, ConsensusOptions, Refusal, StartError};
+use slotkeeper_raft::replica::Replica;
 use slotkeeper_testkit::wait::until_some;
 
 use super::cluster::{Cluster, Settings, record, session};

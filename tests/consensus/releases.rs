@@ -7,9 +7,9 @@ use std::io;
 use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
-use slotkeeper::codec::{self, Format};
-use slotkeeper::consensus::{BoxedStream, PeerListener, Refusal, TcpTransport, Transport};
-use slotkeeper::replica::RECORD_FORMAT;
+use slotkeeper_model::codec::{self, Format};
+use slotkeeper_raft::consensus::{BoxedStream, PeerListener, Refusal, TcpTransport, Transport};
+use slotkeeper_raft::replica::RECORD_FORMAT;
 use slotkeeper_testkit::wait::eventually;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

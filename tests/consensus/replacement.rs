@@ -1,6 +1,6 @@
 //! Tests of voter replacement: it adds no extra voter and removes no live one.
 
-use slotkeeper::consensus::{MemberRole, MembershipConflict, MembershipError, StopReason};
+use slotkeeper_raft::consensus::{MemberRole, MembershipConflict, MembershipError, StopReason};
 
 use super::cluster::{Cluster, record};
 use super::membership::{join, of_three, role_of, wait_for_role};

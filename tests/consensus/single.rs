@@ -4,8 +4,8 @@ use std::io;
 use std::sync::{Arc, OnceLock, mpsc};
 
 use async_trait::async_trait;
-use slotkeeper::consensus::{Bootstrap, BoxedStream, Consensus, PeerListener, Role};
-use slotkeeper::domain::Revision;
+use slotkeeper_model::domain::Revision;
+use slotkeeper_raft::consensus::{Bootstrap, BoxedStream, Consensus, PeerListener, Role};
 
 use super::cluster::{Cluster, Place, Settings, record, session};
 
@@ -45,7 +45,7 @@ async fn a_node_that_is_shut_down_in_order_says_so_and_starts_again() {
     let node = cluster.nodes[0].take().unwrap();
     let witness = node.consensus.clone();
     node.consensus.shutdown().await;
-    assert_eq!(witness.stopped().await, slotkeeper::consensus::StopReason::Shutdown);
+    assert_eq!(witness.stopped().await, slotkeeper_raft::consensus::StopReason::Shutdown);
     assert!(!witness.status().is_leader());
     drop(witness);
     cluster.restart(0).await;

@@ -8,13 +8,13 @@ use std::{fs, io};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use slotkeeper::codec::{self, Format};
-use slotkeeper::consensus::{Bootstrap, BoxedStream, PeerListener, StartError, TcpTransport, Transport};
-use slotkeeper::domain::{
+use slotkeeper_model::codec::{self, Format};
+use slotkeeper_model::domain::{
     Batch, Command, JobId, KeyedCommand, LogicalTime, QueueName, Record, Revision, SessionNumber,
 };
-use slotkeeper::replica::{STATE_FORMAT, seal};
-use slotkeeper::storage::{
+use slotkeeper_raft::consensus::{Bootstrap, BoxedStream, PeerListener, StartError, TcpTransport, Transport};
+use slotkeeper_raft::replica::{STATE_FORMAT, seal};
+use slotkeeper_raft::storage::{
     DataDir, DiskStores, NewBody, OpenStores, RealDisk, Snapshot, SnapshotId, SnapshotStorage, SnapshotStore,
     StorageError, Stores,
 };

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use futures::future::select_all;
-use slotkeeper::consensus::{Bootstrap, RandomSource, RecoveryPlan, StartError, StopReason, recover};
-use slotkeeper::domain::{ClusterId, LogicalTime, Record, SessionStart};
-use slotkeeper::replica::seal;
-use slotkeeper::storage::RealDisk;
+use slotkeeper_model::domain::{ClusterId, LogicalTime, Record, SessionStart};
+use slotkeeper_raft::consensus::{Bootstrap, RandomSource, RecoveryPlan, StartError, StopReason, recover};
+use slotkeeper_raft::replica::seal;
+use slotkeeper_raft::storage::RealDisk;
 use slotkeeper_testkit::wait::eventually;
 use tokio::time::timeout;
 use uuid::Uuid;

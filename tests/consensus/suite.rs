@@ -11,9 +11,11 @@ use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::alias::{EntryOf, LogIdOf, VoteOf};
 use openraft::{LogState, OptionalSend, RaftLogReader, StorageError};
-use slotkeeper::consensus::{LogAdapter, StateMachine, TypeConfig};
-use slotkeeper::replica::Replica;
-use slotkeeper::storage::{DataDir, DataDirOptions, Identity, LogEntry, LogOptions, LogStore, SnapshotStore};
+use slotkeeper_raft::consensus::{LogAdapter, StateMachine, TypeConfig};
+use slotkeeper_raft::replica::Replica;
+use slotkeeper_raft::storage::{
+    DataDir, DataDirOptions, Identity, LogEntry, LogOptions, LogStore, SnapshotStore,
+};
 use slotkeeper_testkit::counts::by_tier;
 use tempfile::TempDir;
 use tokio::sync::Mutex;

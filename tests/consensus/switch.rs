@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use slotkeeper::consensus::{BoxedStream, PeerListener, TcpTransport, Transport};
+use slotkeeper_raft::consensus::{BoxedStream, PeerListener, TcpTransport, Transport};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 

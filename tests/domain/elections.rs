@@ -1,7 +1,7 @@
 //! Builders, stored examples and random commands for elections.
 
-use slotkeeper::domain::election::{Candidacy, Election, ElectionName, Term};
-use slotkeeper::domain::*;
+use slotkeeper_model::domain::election::{Candidacy, Election, ElectionName, Term};
+use slotkeeper_model::domain::*;
 use uuid::Uuid;
 
 pub fn name() -> ElectionName {

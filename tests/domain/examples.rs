@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use serde::de::{DeserializeOwned, Deserializer, Visitor};
 use serde::{Serialize, forward_to_deserialize_any};
-use slotkeeper::codec;
-use slotkeeper::domain::*;
+use slotkeeper_model::codec;
+use slotkeeper_model::domain::*;
 use uuid::Uuid;
 
 use super::{elections, examples_operations, examples_work, rules_credentials, rules_extension};
@@ -156,11 +156,11 @@ pub fn all() -> Vec<Example> {
 }
 
 fn of_level_4() -> Vec<Example> {
-    use slotkeeper::testing::BatchControl::{CancelTask, Hold, Resume, Retry, SetParallel};
-    use slotkeeper::testing::StoppedBy::{
+    use slotkeeper_model::domain::testing::BatchControl::{CancelTask, Hold, Resume, Retry, SetParallel};
+    use slotkeeper_model::domain::testing::StoppedBy::{
         Agent, Cluster, Crash, Lease, Notice, Supervisor, SupervisorLoss, TimeLimit,
     };
-    use slotkeeper::testing::{AwaitedEnd, Operation};
+    use slotkeeper_model::domain::testing::{AwaitedEnd, Operation};
 
     let mut examples = Vec::new();
     add(
@@ -170,7 +170,7 @@ fn of_level_4() -> Vec<Example> {
             rules_extension::examples(),
             super::rules_history::examples(),
             super::rules_schedules::examples(),
-            vec![slotkeeper::testing::ExtendedCommand::SetTimeLimit(job("job"), Some(60_000))],
+            vec![slotkeeper_model::domain::testing::ExtendedCommand::SetTimeLimit(job("job"), Some(60_000))],
             super::rules_takeover::examples(),
             super::rules_runs::examples(),
         ]

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use slotkeeper::domain::*;
-use slotkeeper::testing::*;
+use slotkeeper_model::domain::testing::*;
+use slotkeeper_model::domain::*;
 
 use crate::level_3::*;
 use crate::support::*;

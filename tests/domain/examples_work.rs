@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use slotkeeper::domain::*;
+use slotkeeper_model::domain::*;
 
 use crate::level_2::*;
 use crate::support::*;

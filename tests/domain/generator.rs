@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use slotkeeper::domain::{
+use slotkeeper_model::domain::{
     Allocate, AllocationId, AllocationMode, Applied, Batch, Command, Constraint, Epoch, FailedWork,
     FailureCause, Fulfil, KeyedCommand, LabelOperator, LogicalTime, Name, Offer, Placement, PutRequirements,
     QueuePhase, Record, RequestKey, Requirement, RequirementVersion, ResourceProfile, RoundAfter,
@@ -21,8 +21,8 @@ use super::model::Model;
 use super::{elections, generator_work};
 use crate::support::*;
 use crate::{pools, tokens};
-use slotkeeper::codec;
-use slotkeeper::domain::{FeatureLevel, TaskManagerId};
+use slotkeeper_model::codec;
+use slotkeeper_model::domain::{FeatureLevel, TaskManagerId};
 
 /// One command to come: what kind, and numbers from which the rest is chosen.
 #[derive(Debug, Clone)]

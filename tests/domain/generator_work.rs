@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use slotkeeper::domain::*;
+use slotkeeper_model::domain::*;
 
 use super::generator::{Choice, job_name, queue_name, task_manager_name};
 use crate::level_2::*;

@@ -9,8 +9,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use slotkeeper::codec;
-use slotkeeper::domain::*;
+use slotkeeper_model::codec;
+use slotkeeper_model::domain::*;
 
 use super::{examples, story};
 

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
-use slotkeeper::domain::{
+use slotkeeper_model::domain::{
     AllocationId, AllocationPhase, Capabilities, Command, EndReason, Epoch, Event, FeatureLevel,
     FencingToken, JobId, JobWrite, Offer, Placement, PoolCommand, Reply, RequirementName, State,
     TaskManagerId, TaskManagerSession, WorkerReport,
@@ -187,7 +187,8 @@ impl Model {
                 .filter(|(id, _)| spared.contains(id))
                 .for_each(|(_, held)| held.revoked_for = None),
             Command::Move(moving)
-                if moving.step == slotkeeper::testing::MoveStep::StopOld && !told.is_empty() =>
+                if moving.step == slotkeeper_model::domain::testing::MoveStep::StopOld
+                    && !told.is_empty() =>
             {
                 self.held.get_mut(&moving.old).unwrap().is_stopping = true;
                 self.end(|id, _| *id == moving.old && !is_sole_copy(before, id));

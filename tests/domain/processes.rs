@@ -11,9 +11,9 @@ use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::{Config, RngSeed, TestRunner};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use slotkeeper::codec;
-use slotkeeper::domain::{Record, State};
-use slotkeeper::replica::{Replica, seal};
+use slotkeeper_model::codec;
+use slotkeeper_model::domain::{Record, State};
+use slotkeeper_raft::replica::{Replica, seal};
 use slotkeeper_testkit::counts::count_from;
 
 use super::generator::{play, run};

@@ -5,8 +5,8 @@
 
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
-use slotkeeper::codec;
-use slotkeeper::domain::{FormerTimeout, Record, SettingChanges, State};
+use slotkeeper_model::codec;
+use slotkeeper_model::domain::{FormerTimeout, Record, SettingChanges, State};
 use slotkeeper_testkit::counts::count_from;
 
 use super::generator::{Played, play, run};
@@ -41,7 +41,7 @@ fn holds(property: impl Fn(&Played, usize) -> Result<(), TestCaseError>) {
 
 /// Encodes and decodes a record, as replication does.
 fn through_bytes(record: &Record) -> Record {
-    slotkeeper::replica::open(&slotkeeper::replica::seal(record)).unwrap()
+    slotkeeper_raft::replica::open(&slotkeeper_raft::replica::seal(record)).unwrap()
 }
 
 /// Encodes and decodes a state and rebuilds its indexes, as installing a snapshot does.

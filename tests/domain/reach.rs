@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
-use slotkeeper::domain::{Command, Event, Record, Rejection, RoundAfter, StaleDecision};
+use slotkeeper_model::domain::{Command, Event, Record, Rejection, RoundAfter, StaleDecision};
 use slotkeeper_testkit::counts::{by_tier, is_thorough};
 
 use super::examples::{variant_of, variants_of};

@@ -1,6 +1,6 @@
 //! Rules of allocation requests and releases.
 
-use slotkeeper::domain::{
+use slotkeeper_model::domain::{
     Allocate, AllocationId, AllocationMode, Command, Epoch, Name, Offer, RefusalCount, RefusalReason,
     Rejection, Reply, StaleDecision,
 };

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
 use rand::{RngExt, SeedableRng};
-use slotkeeper::domain::*;
-use slotkeeper::testing::*;
+use slotkeeper_model::domain::testing::*;
+use slotkeeper_model::domain::*;
 
 use crate::level_2::*;
 use crate::level_3::*;
@@ -116,8 +116,8 @@ fn finished_and_waiting_tasks_take_no_room() {
                 failed: vec![],
                 exited,
             });
-            slotkeeper::codec::at_level(FeatureLevel::THREE, || {
-                slotkeeper::codec::encode(ledger.find_job("job"))
+            slotkeeper_model::codec::at_level(FeatureLevel::THREE, || {
+                slotkeeper_model::codec::encode(ledger.find_job("job"))
             })
             .unwrap()
             .len()

@@ -1,8 +1,8 @@
 //! Invitations, and the keys of workers.
 
-use slotkeeper::domain::token::{Access, TokenHash};
-use slotkeeper::domain::*;
-use slotkeeper::testing::*;
+use slotkeeper_model::domain::testing::*;
+use slotkeeper_model::domain::token::{Access, TokenHash};
+use slotkeeper_model::domain::*;
 
 use super::rules_extension::Follower;
 use crate::support::*;

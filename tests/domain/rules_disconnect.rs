@@ -1,6 +1,6 @@
 //! Work that outlives its TaskManager's lease or process.
 
-use slotkeeper::domain::*;
+use slotkeeper_model::domain::*;
 
 use crate::level_2::*;
 use crate::level_3::*;

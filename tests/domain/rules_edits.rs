@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use slotkeeper::domain::*;
+use slotkeeper_model::domain::*;
 
 use crate::level_2::*;
 use crate::support::*;

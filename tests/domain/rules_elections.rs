@@ -1,9 +1,9 @@
 //! Elections, their leases and their fenced records.
 
-use slotkeeper::domain::election::{
+use slotkeeper_model::domain::election::{
     Candidacy, ELECTION_BYTES_MAX, ELECTIONS_MAX, RECORDS_MAX, TOTAL_BYTES_MAX, Term, VALUE_BYTES_MAX,
 };
-use slotkeeper::domain::*;
+use slotkeeper_model::domain::*;
 
 use super::elections::{candidacy, command, name, write};
 use crate::support::*;

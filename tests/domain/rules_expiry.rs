@@ -1,6 +1,6 @@
 //! Rules of deadlines on the logical clock.
 
-use slotkeeper::domain::{Command, Condition, Event, LogicalTime, Reply, SettingsPatch, limits};
+use slotkeeper_model::domain::{Command, Condition, Event, LogicalTime, Reply, SettingsPatch, limits};
 
 use crate::support::*;
 

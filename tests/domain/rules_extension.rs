@@ -1,9 +1,10 @@
 //! The encoding of extended commands, and the level that they need.
 
-use slotkeeper::codec::{at_level, decode, encode};
-use slotkeeper::domain::*;
-use slotkeeper::replica::{self, Replica};
-use slotkeeper::testing::*;
+use slotkeeper_model::codec::{at_level, decode, encode};
+use slotkeeper_model::domain::testing::*;
+use slotkeeper_model::domain::*;
+use slotkeeper_raft::replica::format::*;
+use slotkeeper_raft::replica::{self, Replica};
 
 use super::examples::variants_of;
 use super::{examples_operations, story};
@@ -154,7 +155,9 @@ fn an_extended_command_needs_level_4() {
     let follower = Follower::at(FeatureLevel::THREE);
     let record = follower.record(examples().remove(0).into(), 0);
     let sealed = seal_record(&record);
-    assert!(slotkeeper::codec::check_version(replica::record_format(FeatureLevel::THREE), &sealed).is_err());
+    assert!(
+        slotkeeper_model::codec::check_version(replica::record_format(FeatureLevel::THREE), &sealed).is_err()
+    );
     assert_eq!(open_record(&sealed), Ok(record.clone()));
     assert!(replica::open(&sealed).is_err(), "the released type cannot hold it");
     let bytes = at_level(FeatureLevel::FOUR, || encode(&record)).unwrap();

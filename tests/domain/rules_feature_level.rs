@@ -1,6 +1,6 @@
 //! The feature level, and the cordons that level 2 keeps for absent TaskManagers.
 
-use slotkeeper::domain::*;
+use slotkeeper_model::domain::*;
 
 use crate::support::*;
 

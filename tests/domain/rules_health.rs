@@ -1,6 +1,6 @@
 //! Rules of a TaskManager's health: stuck slots, suspicion, flapping, twin agents and the end of a drain.
 
-use slotkeeper::domain::*;
+use slotkeeper_model::domain::*;
 
 use crate::level_2::*;
 use crate::support::*;

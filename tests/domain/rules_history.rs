@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use slotkeeper::domain::*;
-use slotkeeper::scheduler::{Blocklist, Decision, Registry, Scheduler, SlotRequest};
-use slotkeeper::testing::*;
+use slotkeeper_model::domain::testing::*;
+use slotkeeper_model::domain::*;
 use slotkeeper_model::domain::{StorePlace, StoreRecord, TaskOverride};
+use slotkeeper_model::scheduler::{Blocklist, Decision, Registry, Scheduler, SlotRequest};
+use slotkeeper_raft::replica::format::*;
 use slotkeeper_testkit::counts::by_tier;
 
 use super::rules_extension::Follower;

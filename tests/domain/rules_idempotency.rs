@@ -1,6 +1,6 @@
 //! Rules of idempotency keys.
 
-use slotkeeper::domain::{
+use slotkeeper_model::domain::{
     Batch, Command, KeyedCommand, LogicalTime, Record, Rejection, Reply, RoundAfter, SettingsPatch,
     StaleDecision,
 };
@@ -31,7 +31,7 @@ fn a_retry_within_one_round_gets_the_first_answer() {
     ledger.static_task_manager("tm", 5);
     ledger.job("job");
     let command = Command::Allocate(ledger.allocation("job", &["tm"]));
-    let keyed = slotkeeper::domain::KeyedCommand { key: Some(request_key("key", 1)), command };
+    let keyed = slotkeeper_model::domain::KeyedCommand { key: Some(request_key("key", 1)), command };
     let applied = ledger.round(vec![keyed.clone(), keyed]);
     assert_eq!(applied.outcomes[0].result, applied.outcomes[1].result);
     assert!(applied.outcomes[1].replayed);
@@ -45,7 +45,7 @@ fn a_refusal_is_remembered_too() {
     let key = request_key("key", 1);
     let first = ledger.run(Some(key.clone()), put.clone());
     assert!(first.result.is_err());
-    ledger.reply(put_queue("team", None, slotkeeper::domain::QueuePhase::Running));
+    ledger.reply(put_queue("team", None, slotkeeper_model::domain::QueuePhase::Running));
     let again = ledger.run(Some(key), put);
     assert_eq!(again.result, first.result, "the same key can not be refused first and done later");
 }
@@ -57,7 +57,7 @@ fn a_decision_that_no_longer_fits_is_not_remembered() {
     ledger.job("job");
     let request = ledger.allocation("job", &["tm"]);
     let mut stale = request.clone();
-    stale.placements[0].epoch = slotkeeper::domain::Epoch(0);
+    stale.placements[0].epoch = slotkeeper_model::domain::Epoch(0);
     let key = request_key("key", 1);
     let first = ledger.run(Some(key.clone()), Command::Allocate(stale));
     assert_eq!(*first.result, Err(Rejection::StaleDecision(StaleDecision::TaskManager)));

@@ -1,7 +1,7 @@
 //! A job's owner, name and images.
 
-use slotkeeper::domain::*;
-use slotkeeper::testing::*;
+use slotkeeper_model::domain::testing::*;
+use slotkeeper_model::domain::*;
 
 use super::rules_extension::{Follower, put, with_details};
 use crate::support::*;

@@ -1,6 +1,6 @@
 //! Rules of jobs: putting, taking over, ending.
 
-use slotkeeper::domain::{
+use slotkeeper_model::domain::{
     Command, JobEnd, JobPhase, LogicalTime, QueuePhase, Rejection, Reply, RequirementVersion,
 };
 

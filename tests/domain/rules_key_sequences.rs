@@ -1,7 +1,7 @@
 //! Rules of key sequences.
 
-use slotkeeper::codec::{at_level, decode, encode};
-use slotkeeper::domain::{Command, FeatureLevel, Outcome, Rejection, RequestKey, SettingsPatch, State};
+use slotkeeper_model::codec::{at_level, decode, encode};
+use slotkeeper_model::domain::{Command, FeatureLevel, Outcome, Rejection, RequestKey, SettingsPatch, State};
 
 use crate::support::*;
 

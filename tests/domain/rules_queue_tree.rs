@@ -1,6 +1,6 @@
 //! Rules of the queue tree: its validation, the limits along a path, and metering.
 
-use slotkeeper::domain::*;
+use slotkeeper_model::domain::*;
 
 use crate::level_2::*;
 use crate::support::*;

@@ -1,6 +1,8 @@
 //! Rules of queues and settings.
 
-use slotkeeper::domain::{Command, QueuePhase, Rejection, Reply, Revision, SettingsPatch, StaleDecision};
+use slotkeeper_model::domain::{
+    Command, QueuePhase, Rejection, Reply, Revision, SettingsPatch, StaleDecision,
+};
 
 use crate::support::*;
 

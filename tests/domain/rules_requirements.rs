@@ -1,6 +1,6 @@
 //! Rules of declared requirements.
 
-use slotkeeper::domain::{
+use slotkeeper_model::domain::{
     Command, Constraint, Name, Preference, Rejection, Reply, RequirementStatus, RequirementVersion,
     StaleDecision,
 };

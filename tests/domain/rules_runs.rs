@@ -1,11 +1,11 @@
 //! Skipped runs, retries of runs, and pipelines.
 
-use slotkeeper::domain::*;
-use slotkeeper::testing::*;
 use slotkeeper_api::pipelines::Pipeline;
 use slotkeeper_model::domain::AwaitedEnd::{Any, Failure, Success};
 use slotkeeper_model::domain::notifications::NotificationEvent;
 use slotkeeper_model::domain::schedules::{DueRun, ScheduleAction};
+use slotkeeper_model::domain::testing::*;
+use slotkeeper_model::domain::*;
 use slotkeeper_model::domain::{Gpus, QueueLimitsPatch, TaskOverride};
 use slotkeeper_raft::leader::schedules::{parse_run_date, run_date};
 use slotkeeper_testkit::schedules::*;

@@ -1,12 +1,12 @@
 //! Schedules under a leader's clock, and the notifications of their runs.
 
-use slotkeeper::domain::*;
-use slotkeeper::testing::*;
 use slotkeeper_model::domain::notifications::{
     NOTIFICATION_AGE_MAX_MS, NotificationCommand, NotificationEvent,
 };
 use slotkeeper_model::domain::schedules::{DueRun, Recurrence, Schedule, ScheduleAction};
 use slotkeeper_model::domain::sso::SsoCommand;
+use slotkeeper_model::domain::testing::*;
+use slotkeeper_model::domain::*;
 use slotkeeper_model::domain::{QueueLimits, QueueLimitsPatch};
 use slotkeeper_raft::leader::schedules::{Calendar, next_action};
 use slotkeeper_testkit::schedules::*;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use slotkeeper::domain::{
+use slotkeeper_model::domain::{
     Batch, ClusterId, Command, Event, KeyedCommand, LogicalTime, Record, Rejection, Reply, Revision,
     RoundAfter, SessionNumber, SessionStart, State,
 };

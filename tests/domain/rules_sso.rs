@@ -1,8 +1,8 @@
 //! Who signs in as whom.
 
-use slotkeeper::domain::*;
-use slotkeeper::testing::*;
 use slotkeeper_model::domain::sso::SsoCommand;
+use slotkeeper_model::domain::testing::*;
+use slotkeeper_model::domain::*;
 use slotkeeper_testkit::schedules::*;
 
 use super::rules_extension::Follower;

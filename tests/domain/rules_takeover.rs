@@ -1,8 +1,8 @@
 //! A takeover that an election fences, and a declaration that names the slots to release.
 
-use slotkeeper::domain::election::Term;
-use slotkeeper::domain::*;
-use slotkeeper::testing::*;
+use slotkeeper_model::domain::election::Term;
+use slotkeeper_model::domain::testing::*;
+use slotkeeper_model::domain::*;
 
 use super::elections::{candidacy, command, name};
 use super::rules_extension::Follower;

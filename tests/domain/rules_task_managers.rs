@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use slotkeeper::domain::{
+use slotkeeper_model::domain::{
     AllocationId, AllocationPhase, Command, Condition, Epoch, Event, FailedWork, FailureCause, LogicalTime,
     Offer, Rejection, Reply, limits,
 };
@@ -282,7 +282,7 @@ fn what_can_not_start_ends_with_the_reason_and_the_line_waits_again() {
     let long_reason = "ü".repeat(limits::REASON_BYTES_MAX);
     ledger.reply(fail("tm", epoch, &held, &long_reason));
     let ended = ledger.state.ended_allocation(held[0]).unwrap();
-    let slotkeeper::domain::EndReason::StartFailed(reason) = &ended.reason else { panic!("{ended:?}") };
+    let slotkeeper_model::domain::EndReason::StartFailed(reason) = &ended.reason else { panic!("{ended:?}") };
     assert_eq!(reason.len(), limits::REASON_BYTES_MAX, "the reason is cut between characters");
     assert_eq!(ledger.state.indexes().pending().len(), 1);
 }

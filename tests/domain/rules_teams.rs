@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use slotkeeper::domain::token::{Access, TokenHash};
-use slotkeeper::domain::*;
+use slotkeeper_model::domain::token::{Access, TokenHash};
+use slotkeeper_model::domain::*;
 
 use crate::level_2::*;
 use crate::support::*;

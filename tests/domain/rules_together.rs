@@ -1,6 +1,6 @@
 //! Tests that one command for many slots equals many single-slot commands in the same round.
 
-use slotkeeper::domain::{Allocate, AllocationId, Command, Event, Fulfil, KeyedCommand, Offer};
+use slotkeeper_model::domain::{Allocate, AllocationId, Command, Event, Fulfil, KeyedCommand, Offer};
 
 use crate::support::*;
 

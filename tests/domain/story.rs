@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use slotkeeper::domain::{
+use slotkeeper_model::domain::{
     Allocate, AllocationMode, Command, QueuePhase, RefusalCount, RefusalReason, SettingsPatch,
 };
 use uuid::Uuid;

@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use slotkeeper::server::exit;
+use slotkeeper_server::server::exit;
 
 use super::replacement::{Replacement, replace};
 use super::runbook::{steps, steps_after};

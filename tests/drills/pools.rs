@@ -38,7 +38,7 @@ fn refusal(secured: &Secured, line: &str) -> String {
 async fn workers_start_with_a_large_bundle_follow_a_new_ca_and_share_no_device() {
     let (mut secured, (yarn, _double)) = (Secured::start().await, yarn_double::active().await);
     let (files, renewed) = (secured.files.clone(), make_files(&secured.cluster, "renewed"));
-    let others = (0..300).map(|_| slotkeeper::tls::issue::authority("other", 1).unwrap().certificate);
+    let others = (0..300).map(|_| slotkeeper_base::tls::issue::authority("other", 1).unwrap().certificate);
     let bundle = fs::read_to_string(files.join("ca.pem")).unwrap() + &others.collect::<String>();
     fs::write(files.join("ca.pem"), &bundle).unwrap();
     let dir = files.display();

@@ -8,11 +8,11 @@ use std::path::Path;
 use std::time::Instant;
 
 use serde_json::json;
-use slotkeeper::codec;
-use slotkeeper::domain::State;
-use slotkeeper::replica::{Replica, STATE_FORMAT};
-use slotkeeper::server::exit;
-use slotkeeper::storage::{DataDir, DataDirOptions, SnapshotStore};
+use slotkeeper_model::codec;
+use slotkeeper_model::domain::State;
+use slotkeeper_raft::replica::{Replica, STATE_FORMAT};
+use slotkeeper_raft::storage::{DataDir, DataDirOptions, SnapshotStore};
+use slotkeeper_server::server::exit;
 use uuid::Uuid;
 
 use super::replacement::replace;

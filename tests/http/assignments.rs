@@ -1,8 +1,8 @@
 //! The changes of a worker's list, and the submission that also takes slots.
 
 use serde_json::{Value, json};
-use slotkeeper::domain::FeatureLevel;
-use slotkeeper::http::HttpOptions;
+use slotkeeper_http::http::HttpOptions;
+use slotkeeper_model::domain::FeatureLevel;
 
 use super::api::Api;
 use super::cluster::Cluster;

@@ -2,7 +2,7 @@
 
 use reqwest::Method;
 use serde_json::{Value, json};
-use slotkeeper::domain::FeatureLevel;
+use slotkeeper_model::domain::FeatureLevel;
 
 use super::api::Api;
 use super::cluster::Cluster;

@@ -12,19 +12,19 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use slotkeeper::clock::SystemClock;
-use slotkeeper::domain::{Applied, ClusterId};
-use slotkeeper::http::{
+use slotkeeper_base::clock::SystemClock;
+use slotkeeper_http::http::{
     BarrierFailure, ClusterMember, ClusterPicture, ClusterView, HttpOptions, MemberReport, MembershipFailure,
     Services,
 };
-use slotkeeper::leader::{
+use slotkeeper_model::domain::{Applied, ClusterId};
+use slotkeeper_model::scheduler::Registry;
+use slotkeeper_raft::leader::{
     BarrierFailed, Leader, LeaderAddress, LeaderDeps, LeaderOptions, Leadership, Log, NodeIdentity,
     ProposalError,
 };
-use slotkeeper::replica::Replica;
-use slotkeeper::scheduler::Registry;
-use slotkeeper::telemetry::Metrics;
+use slotkeeper_raft::replica::Replica;
+use slotkeeper_raft::telemetry::Metrics;
 use slotkeeper_testkit::cluster::free_host;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -272,7 +272,7 @@ impl Cluster {
         for (index, listener) in listeners.into_iter().enumerate() {
             let services = services(NodeView { shared: shared.clone(), index });
             leaders.push(services.leader.clone());
-            tokio::spawn(slotkeeper::http::serve(listener, services, options.clone(), stopping.clone()));
+            tokio::spawn(slotkeeper_http::http::serve(listener, services, options.clone(), stopping.clone()));
         }
         let cluster = Self { shared, leaders, stopping };
         cluster.elect(Some(0)).await;
@@ -290,12 +290,12 @@ impl Cluster {
 
     /// Raises the cluster, which the first node leads, to feature level 2.
     pub async fn finalize_upgrade(&self) {
-        self.raise_level(slotkeeper::domain::FeatureLevel::TWO).await;
+        self.raise_level(slotkeeper_model::domain::FeatureLevel::TWO).await;
     }
 
-    pub async fn raise_level(&self, level: slotkeeper::domain::FeatureLevel) {
-        use slotkeeper::domain::Command;
-        use slotkeeper::leader::{Intent, Submission};
+    pub async fn raise_level(&self, level: slotkeeper_model::domain::FeatureLevel) {
+        use slotkeeper_model::domain::Command;
+        use slotkeeper_raft::leader::{Intent, Submission};
 
         let confirmed_in = self.replica(0).read().session();
         let command = Command::RaiseFeatureLevel { level, confirmed_in };
@@ -310,7 +310,7 @@ impl Cluster {
 
     /// Lets the first node accept pools of this provider. No worker starts.
     pub fn name_provider(&self, name: &str) {
-        self.leaders[0].set_providers(vec![slotkeeper::domain::Name::new(name).unwrap()]);
+        self.leaders[0].set_providers(vec![slotkeeper_model::domain::Name::new(name).unwrap()]);
     }
 
     pub fn api(&self, index: usize) -> Api {

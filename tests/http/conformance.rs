@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::api::Answered;
 
 static DOCUMENT: LazyLock<Value> =
-    LazyLock::new(|| serde_json::from_str(slotkeeper::http::openapi_json()).unwrap());
+    LazyLock::new(|| serde_json::from_str(slotkeeper_http::http::openapi_json()).unwrap());
 
 pub fn check(method: &str, target: &str, answer: &Answered) {
     let media_type = answer.header("content-type");

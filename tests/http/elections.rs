@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use slotkeeper::api::ProblemCode;
 use slotkeeper::api::elections::{Campaign, PutRecord};
 use slotkeeper::client::{Client, ClientDeps, ClientOptions};
-use slotkeeper::http::HttpOptions;
+use slotkeeper_http::http::HttpOptions;
 use tokio::task::JoinHandle;
 
 use super::api::{Answered, Api};

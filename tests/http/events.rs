@@ -6,7 +6,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use slotkeeper::api::ProblemCode;
 use slotkeeper::client::{Client, ClientDeps, ClientOptions, EventFilter};
-use slotkeeper::http::HttpOptions;
+use slotkeeper_http::http::HttpOptions;
 
 use super::api::Api;
 use super::cluster::Cluster;
@@ -160,12 +160,15 @@ async fn a_stream_that_the_history_overtakes_ends_without_a_gap() {
     let cluster = Cluster::start(2, HttpOptions::default()).await;
     let stream = open(&cluster, 1, "after=0").await;
     // The test and the server share a thread, so the stream can not read between these two steps.
-    let ahead = slotkeeper::replica::Replica::new();
+    let ahead = slotkeeper_raft::replica::Replica::new();
     ahead.install(&cluster.replica(1).snapshot().encode().unwrap()).unwrap();
     let (session, at) = (ahead.read().session(), ahead.read().now());
-    let round =
-        slotkeeper::domain::Record::Round(slotkeeper::domain::Batch { session, at, commands: Vec::new() });
-    ahead.apply(&slotkeeper::replica::seal(&round)).unwrap();
+    let round = slotkeeper_model::domain::Record::Round(slotkeeper_model::domain::Batch {
+        session,
+        at,
+        commands: Vec::new(),
+    });
+    ahead.apply(&slotkeeper_raft::replica::seal(&round)).unwrap();
     cluster.replica(1).install(&ahead.snapshot().encode().unwrap()).unwrap();
     let text = stream.text().await.unwrap();
     assert!(!text.contains(&format!(": after {}\n", ahead.revision().0)), "{text}");

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use slotkeeper::http::HttpOptions;
+use slotkeeper_http::http::HttpOptions;
 use slotkeeper_testkit::wait::Polling;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

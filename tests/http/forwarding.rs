@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use reqwest::Method;
 use serde_json::json;
-use slotkeeper::http::HttpOptions;
-use slotkeeper::leader::LeaderAddress;
+use slotkeeper_http::http::HttpOptions;
+use slotkeeper_raft::leader::LeaderAddress;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 

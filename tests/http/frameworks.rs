@@ -1,7 +1,7 @@
 //! What a framework relies on: takeovers, and declarations that name the slots to release.
 
 use serde_json::{Value, json};
-use slotkeeper::domain::FeatureLevel;
+use slotkeeper_model::domain::FeatureLevel;
 
 use super::api::{Answered, Api};
 use super::cluster::Cluster;

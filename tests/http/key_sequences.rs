@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use slotkeeper::api::jobs::PutJob;
 use slotkeeper::client::{Client, ClientDeps, ClientError, ClientOptions};
-use slotkeeper::domain::FeatureLevel;
-use slotkeeper::http::HttpOptions;
+use slotkeeper_http::http::HttpOptions;
+use slotkeeper_model::domain::FeatureLevel;
 
 use super::cluster::Cluster;
 use super::express::{ALLOCATE, Raw, request, slots_of};

@@ -5,7 +5,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 
 use futures::future::join_all;
 use serde_json::json;
-use slotkeeper::http::HttpOptions;
+use slotkeeper_http::http::HttpOptions;
 use slotkeeper_testkit::counts::by_tier;
 use slotkeeper_testkit::wait::{DEADLINE, eventually};
 

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::json;
-use slotkeeper::domain::FeatureLevel;
-use slotkeeper::telemetry::Metrics;
+use slotkeeper_model::domain::FeatureLevel;
+use slotkeeper_raft::telemetry::Metrics;
 
 use super::cluster::Cluster;
 

@@ -13,15 +13,15 @@ use serde_json::{Value, json};
 use slotkeeper::api::ProblemCode;
 use slotkeeper::api::ids::{JobId, Name, QueueName, StrategyName, TaskManagerId};
 use slotkeeper::api::units::{CpuCores, DurationText, MemorySize};
-use slotkeeper::domain::{Settings, SettingsPatch};
-use slotkeeper::scheduler::Registry;
+use slotkeeper_model::domain::{Settings, SettingsPatch};
+use slotkeeper_model::scheduler::Registry;
 
 fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
 }
 
 fn document() -> Value {
-    serde_json::from_str(slotkeeper::http::openapi_json()).unwrap()
+    serde_json::from_str(slotkeeper_http::http::openapi_json()).unwrap()
 }
 
 /// `METHOD /path` of every operation in `document`, with the operation.
@@ -39,7 +39,7 @@ fn operations(document: &Value) -> Vec<(String, &Value)> {
 #[test]
 fn the_stored_document_is_the_one_that_is_served() {
     let stored = root().join("docs/openapi.json");
-    let served = slotkeeper::http::openapi_json();
+    let served = slotkeeper_http::http::openapi_json();
     if std::env::var("SLOTKEEPER_REGENERATE").is_ok_and(|value| value == "1") {
         fs::write(&stored, served).unwrap();
     }

@@ -4,7 +4,7 @@
 
 use std::process::{Command, Output};
 
-use slotkeeper::server::{exit, panic_hook};
+use slotkeeper_server::server::{exit, panic_hook};
 
 use super::cluster::Cluster;
 
@@ -34,7 +34,7 @@ fn runs_its_case_if_it_is_a_child() {
         "request" => runtime.block_on(poisoned_requests()),
         "task" => drop(runtime.block_on(async { tokio::spawn(async { panic!("in a task") }).await })),
         "blocking" => {
-            drop(runtime.block_on(slotkeeper::http::contain(async {
+            drop(runtime.block_on(slotkeeper_http::http::contain(async {
                 tokio::task::spawn_blocking(|| panic!("in work that a request waits for")).await
             })));
         }

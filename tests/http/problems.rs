@@ -7,7 +7,7 @@ use std::time::Duration;
 use reqwest::Method;
 use serde_json::{Value, json};
 use slotkeeper::api::ProblemCode;
-use slotkeeper::http::HttpOptions;
+use slotkeeper_http::http::HttpOptions;
 
 use super::api::{Answered, Api};
 use super::cluster::Cluster;
@@ -68,7 +68,7 @@ async fn every_code_is_met_where_the_contract_says() {
     jobs(&api, &seen).await;
     queues(&api, &seen).await;
     level_2(&cluster, &seen).await;
-    cluster.raise_level(slotkeeper::domain::FeatureLevel::THREE).await;
+    cluster.raise_level(slotkeeper_model::domain::FeatureLevel::THREE).await;
     batches(&api, &seen).await;
     let chunk = format!("/v1/store/chunks/{}?queue=default", "0".repeat(64));
     seen.expect(api.get(&chunk).await, 409, "no_store");

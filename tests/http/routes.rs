@@ -11,7 +11,7 @@ const METHODS: [&str; 5] = ["GET", "PUT", "POST", "PATCH", "DELETE"];
 
 /// The methods of every path in the document.
 fn described() -> BTreeMap<String, Vec<String>> {
-    let document: Value = serde_json::from_str(slotkeeper::http::openapi_json()).unwrap();
+    let document: Value = serde_json::from_str(slotkeeper_http::http::openapi_json()).unwrap();
     let paths = document["paths"].as_object().unwrap();
     let methods =
         |item: &Value| item.as_object().unwrap().keys().map(|method| method.to_uppercase()).collect();

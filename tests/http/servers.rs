@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use reqwest::Method;
 use serde_json::json;
-use slotkeeper::clock::SystemClock;
-use slotkeeper::consensus::{TcpTransport, Transport};
-use slotkeeper::server::{Listeners, Node, NodeDeps, ServerConfig, ServerOptions};
-use slotkeeper::storage::{DataDir, DataDirOptions};
+use slotkeeper_base::clock::SystemClock;
+use slotkeeper_raft::consensus::{TcpTransport, Transport};
+use slotkeeper_raft::storage::{DataDir, DataDirOptions};
+use slotkeeper_server::server::{Listeners, Node, NodeDeps, ServerConfig, ServerOptions};
 use slotkeeper_testkit::cluster::free_host;
 use slotkeeper_testkit::wait::Polling;
 use tempfile::TempDir;

@@ -30,7 +30,7 @@ async fn the_reference_lists_every_setting() {
     let cluster = Cluster::single().await;
     let answer = cluster.api(0).get("/v1/settings").await.expect(200).json();
     let ranges = serde_json::from_value::<Settings>(answer.clone()).unwrap().ranges;
-    let document: Value = serde_json::from_str(slotkeeper::http::openapi_json()).unwrap();
+    let document: Value = serde_json::from_str(slotkeeper_http::http::openapi_json()).unwrap();
     let schemas = document["components"]["schemas"]["SettingValues"]["properties"].as_object().unwrap();
     assert_eq!(ranges.len(), schemas.len(), "each setting has a range");
 

@@ -9,7 +9,7 @@ use futures::future::try_join_all;
 use slotkeeper::api::allocations::SlotRequest;
 use slotkeeper::api::jobs::PutJob;
 use slotkeeper::client::{Client, ClientDeps, ClientOptions};
-use slotkeeper::http::HttpOptions;
+use slotkeeper_http::http::HttpOptions;
 use slotkeeper_testkit::tap::Tap;
 use slotkeeper_testkit::wait::{DEADLINE, eventually};
 use tokio::net::{TcpListener, TcpStream};

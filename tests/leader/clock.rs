@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use slotkeeper::domain::{Command, FeatureLevel, LogicalTime};
-use slotkeeper::leader::Intent;
+use slotkeeper_model::domain::{Command, FeatureLevel, LogicalTime};
+use slotkeeper_raft::leader::Intent;
 
 use super::rig::{Rig, eventually, keyed, put_job};
 

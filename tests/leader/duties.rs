@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use slotkeeper::domain::{Command, Condition};
+use slotkeeper_model::domain::{Command, Condition};
 
 use super::rig::{Rig, allocate, tm_id};
 

@@ -3,10 +3,10 @@
 use std::future;
 use std::time::Duration;
 
-use slotkeeper::domain::election::{Candidacy, ElectionName};
-use slotkeeper::domain::{Command, FeatureLevel, Record, SessionStart, SettingsPatch};
-use slotkeeper::leader::{HeartbeatError, Standing, SubmitError};
-use slotkeeper::replica;
+use slotkeeper_model::domain::election::{Candidacy, ElectionName};
+use slotkeeper_model::domain::{Command, FeatureLevel, Record, SessionStart, SettingsPatch};
+use slotkeeper_raft::leader::{HeartbeatError, Standing, SubmitError};
+use slotkeeper_raft::replica;
 use tokio::task::JoinHandle;
 
 use super::rig::{DEADLINE, Rig, eventually};

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use slotkeeper::domain::{ClusterId, Command, JobId, LogicalTime, Record, Reply, SessionStart};
-use slotkeeper::leader::{Alarm, Intent, LeaderFault, LeaderOptions, ProposalError, Submission, SubmitError};
-use slotkeeper::replica;
+use slotkeeper_model::domain::{ClusterId, Command, JobId, LogicalTime, Record, Reply, SessionStart};
+use slotkeeper_raft::leader::{
+    Alarm, Intent, LeaderFault, LeaderOptions, ProposalError, Submission, SubmitError,
+};
+use slotkeeper_raft::replica;
 
 use super::rig::{DEADLINE, Rig, allocate, eventually, options, put_job};
 
@@ -166,7 +168,7 @@ async fn a_result_that_differs_from_the_copy_stops_the_node() {
     let answer = rig.leader.submit(super::rig::keyed(
         "key",
         1,
-        slotkeeper::leader::Intent::Command(put_job("job", 0, None)),
+        slotkeeper_raft::leader::Intent::Command(put_job("job", 0, None)),
     ));
     assert_eq!(answer.await, Err(SubmitError::OutcomeUnknown));
     let fault = tokio::time::timeout(DEADLINE, rig.leader.fault()).await.unwrap();

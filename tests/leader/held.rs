@@ -1,7 +1,7 @@
 //! Tests of reconciliation between reported and assigned slots.
 
-use slotkeeper::domain::{AllocationId, Command, Epoch, Generation};
-use slotkeeper::leader::{Heartbeat, HeartbeatAnswer};
+use slotkeeper_model::domain::{AllocationId, Command, Epoch, Generation};
+use slotkeeper_raft::leader::{Heartbeat, HeartbeatAnswer};
 
 use super::rig::{Rig, allocate, declare, granted, holds, tm_id};
 

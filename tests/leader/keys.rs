@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use slotkeeper::domain::{Command, FeatureLevel, Rejection, SettingsPatch};
-use slotkeeper::leader::{Intent, LeaderOptions};
+use slotkeeper_model::domain::{Command, FeatureLevel, Rejection, SettingsPatch};
+use slotkeeper_raft::leader::{Intent, LeaderOptions};
 
 use super::rig::{Rig, granted, job_id, keyed, put_job, register, request};
 
-fn ask(key: &str, body: u8, wait_ms: u64) -> slotkeeper::leader::Submission {
+fn ask(key: &str, body: u8, wait_ms: u64) -> slotkeeper_raft::leader::Submission {
     keyed(key, body, Intent::Allocate(request("job", 1, wait_ms)))
 }
 

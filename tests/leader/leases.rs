@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use slotkeeper::domain::{Epoch, Generation, Rejection, SettingsPatch, State};
-use slotkeeper::leader::{Alarm, Heartbeat, HeartbeatAnswer, HeartbeatError, Intent, SubmitError};
+use slotkeeper_model::domain::{Epoch, Generation, Rejection, SettingsPatch, State};
+use slotkeeper_raft::leader::{Alarm, Heartbeat, HeartbeatAnswer, HeartbeatError, Intent, SubmitError};
 
 use super::rig::{Rig, allocate, eventually, job_id, keyed, put_job, register, tm_id};
 

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use slotkeeper::domain::{Applied, ClusterId, Record};
-use slotkeeper::leader::{BarrierFailed, LeaderAddress, Leadership, Log, NodeIdentity, ProposalError};
-use slotkeeper::replica::{self, Replica};
+use slotkeeper_model::domain::{Applied, ClusterId, Record};
+use slotkeeper_raft::leader::{BarrierFailed, LeaderAddress, Leadership, Log, NodeIdentity, ProposalError};
+use slotkeeper_raft::replica::{self, Replica};
 use tokio::sync::{oneshot, watch};
 
 type Applying = oneshot::Sender<Result<Arc<Applied>, ProposalError>>;
@@ -126,7 +126,7 @@ impl Log for LoopbackLog {
         let (applying, applied) = oneshot::channel();
         let is_held = {
             let mut inner = self.inner.lock().unwrap();
-            slotkeeper::testing::open_record(&payload).unwrap();
+            slotkeeper_raft::replica::format::open_record(&payload).unwrap();
             // The released type cannot hold an extended command.
             inner.proposed.extend(replica::open(&payload).ok());
             inner.pending.push_back((payload, applying));

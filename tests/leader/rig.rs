@@ -3,18 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use slotkeeper::clock::{Clock, ManualClock, SystemClock};
-use slotkeeper::domain::{
+use slotkeeper_base::clock::{Clock, ManualClock, SystemClock};
+use slotkeeper_model::domain::{
     AllocationMode, Command, Epoch, Grant, IdempotencyKey, JobId, Offer, Outcome, PlacementRules,
     PutRequirements, QueueName, Record, Rejection, Reply, RequestKey, Requirement, RequirementName,
     RequirementVersion, ResourceProfile, RoundAfter, SettingsPatch, State, TaskManagerId, TaskManagerSession,
 };
-use slotkeeper::leader::{
+use slotkeeper_model::scheduler::Registry;
+use slotkeeper_raft::leader::{
     AllocationRequest, Intent, Leader, LeaderDeps, LeaderOptions, Submission, SubmitError,
 };
-use slotkeeper::replica::Replica;
-use slotkeeper::scheduler::Registry;
-use slotkeeper::telemetry::Metrics;
+use slotkeeper_raft::replica::Replica;
+use slotkeeper_raft::telemetry::Metrics;
 
 use super::loopback::LoopbackLog;
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use slotkeeper::domain::{Command, Rejection, Reply};
-use slotkeeper::leader::{LeaderOptions, SubmitError};
+use slotkeeper_model::domain::{Command, Rejection, Reply};
+use slotkeeper_raft::leader::{LeaderOptions, SubmitError};
 
 use super::rig::{
     Rig, allocate, eventually, granted, is_insufficient, job_id, options, put_job, register, request,
@@ -186,13 +186,13 @@ async fn a_replica_knows_how_many_slots_are_held_from_records_and_from_a_snapsho
     rig.submit(register("tm", "first", 4)).await;
     rig.submit(put_job("job", 0, None)).await;
     rig.send(allocate("job", 3, 0)).await.unwrap().unwrap();
-    let other = slotkeeper::replica::Replica::new();
+    let other = slotkeeper_raft::replica::Replica::new();
     other.install(&rig.replica.snapshot().encode().unwrap()).unwrap();
     assert_eq!((rig.replica.slots_held(), other.slots_held()), (3, 3));
 }
 
-fn allocation(number: u128) -> slotkeeper::domain::AllocationId {
-    slotkeeper::domain::AllocationId(uuid::Uuid::from_u128(number))
+fn allocation(number: u128) -> slotkeeper_model::domain::AllocationId {
+    slotkeeper_model::domain::AllocationId(uuid::Uuid::from_u128(number))
 }
 
 #[tokio::test]

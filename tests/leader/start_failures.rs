@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use slotkeeper::domain::{AllocationId, Command, Epoch, RequirementName, State, TaskManagerId};
+use slotkeeper_model::domain::{AllocationId, Command, Epoch, RequirementName, State, TaskManagerId};
 
 use super::rig::{
     Rig, allocate, declare, granted, holds, is_insufficient, job_id, put_job, register, request, tm_id,

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use slotkeeper::domain::{
+use slotkeeper_model::domain::{
     Command, Constraint, LabelOperator, Name, PlacementRules, Rejection, Reply, RequirementName,
 };
-use slotkeeper::leader::{Intent, LeaderOptions, Submission, SubmitError};
+use slotkeeper_raft::leader::{Intent, LeaderOptions, Submission, SubmitError};
 
 use super::rig::{
     Rig, allocate, declare, granted, holds, is_insufficient, job_id, options, put_job, register, tm_id,

@@ -91,7 +91,7 @@ pub async fn a_failed_worker_is_listed_with_its_cause_until_it_is_stopped(bench:
 }
 
 pub async fn a_worker_gets_the_cas_and_its_token_whole_and_no_cause_shows_the_token(bench: &Bench) {
-    let ca = slotkeeper::tls::issue::authority("test", 1).unwrap().certificate;
+    let ca = slotkeeper_base::tls::issue::authority("test", 1).unwrap().certificate;
     let (largest, token) = (ca.repeat((32 << 10) / ca.len()), Secret::generate());
     let mut worker = bench.worker(1);
     for (name, value) in

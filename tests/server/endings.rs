@@ -4,9 +4,9 @@ use std::net::TcpListener;
 use std::path::Path;
 
 use rustix::process::Signal;
-use slotkeeper::codec::{self, Format};
-use slotkeeper::replica::RECORD_FORMAT;
-use slotkeeper::storage::{DataDir, DataDirOptions, LogEntry, LogOptions, LogStore};
+use slotkeeper_model::codec::{self, Format};
+use slotkeeper_raft::replica::RECORD_FORMAT;
+use slotkeeper_raft::storage::{DataDir, DataDirOptions, LogEntry, LogOptions, LogStore};
 use slotkeeper_testkit::process::{Running, run};
 use slotkeeper_testkit::wait::until;
 

@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use std::sync::Arc;
 
-use slotkeeper::domain::{
+use slotkeeper_model::domain::testing::{ExtendedCommand, ProcessEnd, Resumption, StoppedBy};
+use slotkeeper_model::domain::{
     AllocationId, Command, Epoch, Exit, FailedWork, FailureCause, FeatureLevel, FencingToken, Generation,
     Grant, IdempotencyKey, Labels, Offer, Reply, RequestKey, State, TaskManagerId, TaskManagerSession,
 };
-use slotkeeper::leader::{Heartbeat, HeartbeatError, Intent, Submission, SubmitError};
-use slotkeeper::testing::{ExtendedCommand, ProcessEnd, Resumption, StoppedBy};
+use slotkeeper_raft::leader::{Heartbeat, HeartbeatError, Intent, Submission, SubmitError};
 
 use crate::calls::{Answer, CallId, Calls, Request, place_of};
 use crate::draw::Draw;
@@ -32,7 +32,7 @@ pub struct Agent {
     offer: Offer,
     labels: Labels,
     /// Chosen at the first step of each process.
-    devices: Option<Vec<slotkeeper::domain::Device>>,
+    devices: Option<Vec<slotkeeper_model::domain::Device>>,
     process: u32,
     keys: u32,
     place: usize,
@@ -54,7 +54,7 @@ pub struct Agent {
     failed: BTreeSet<AllocationId>,
     pub failed_starts_percent: u64,
     highest: BTreeMap<u32, FencingToken>,
-    beating: Option<(CallId, u64, slotkeeper::domain::Revision)>,
+    beating: Option<(CallId, u64, slotkeeper_model::domain::Revision)>,
     next_at_ms: u64,
     stopped_until_ms: u64,
     /// Until when no message gets through.
@@ -334,7 +334,7 @@ impl Agent {
             address: format!("{}:1", self.id).into(),
             offer: self.offer.clone(),
             labels: self.labels.clone(),
-            capabilities: slotkeeper::domain::Capabilities {
+            capabilities: slotkeeper_model::domain::Capabilities {
                 devices: self.devices.clone().unwrap_or_default(),
                 launchers: self.devices.iter().flatten().map(|device| device.kind.clone()).collect(),
                 ..Default::default()

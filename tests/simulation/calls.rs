@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use slotkeeper::consensus::{Consensus, MembershipError};
-use slotkeeper::domain::election::{Candidacy, ElectionName};
-use slotkeeper::domain::{AllocationId, JobId, JobMasterId, Outcome, RequestKey, Revision};
-use slotkeeper::leader::{
+use slotkeeper_model::domain::election::{Candidacy, ElectionName};
+use slotkeeper_model::domain::testing::{ExtendedCommand, Operation};
+use slotkeeper_model::domain::{AllocationId, JobId, JobMasterId, Outcome, RequestKey, Revision};
+use slotkeeper_raft::consensus::{Consensus, MembershipError};
+use slotkeeper_raft::leader::{
     Heartbeat, HeartbeatAnswer, HeartbeatError, Leader, Log, Standing, Submission, SubmitError,
 };
-use slotkeeper::replica::Replica;
-use slotkeeper::testing::{self, ExtendedCommand, Operation};
+use slotkeeper_raft::replica::Replica;
 
 use crate::draw::Draw;
 use crate::machine::Machine;
@@ -195,7 +195,7 @@ async fn answer(leader: &Leader, replica: &Replica, log: &dyn Log, request: Requ
             Answer::Submitted(result, replica.read().settings().heartbeat_timeout_ms)
         }
         Request::SubmitExtended(key, command) => {
-            let result = testing::submit_operation(leader, key, Operation::Extended(command)).await;
+            let result = submit_operation(leader, key, Operation::Extended(command)).await;
             Answer::Submitted(result, replica.read().settings().heartbeat_timeout_ms)
         }
         Request::Heartbeat(heartbeat) => Answer::Heartbeat(leader.heartbeat(heartbeat).await),
@@ -226,4 +226,12 @@ async fn change_members(consensus: &Consensus, change: MemberChange) -> Result<u
         MemberChange::HandOver => consensus.transfer_leadership(None).await,
     };
     changed.map(|member| member.node_id)
+}
+
+pub async fn submit_operation(
+    leader: &Leader,
+    key: Option<RequestKey>,
+    operation: Operation,
+) -> Result<Outcome, SubmitError> {
+    leader.hand_in_since(key, slotkeeper_raft::leader::Request::Apply(operation), None)?.await
 }

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use slotkeeper::domain::{
+use slotkeeper_model::domain::testing::{ExtendedCommand, JobDetailsPatch};
+use slotkeeper_model::domain::{
     AllocationId, AllocationMode, Command, FeatureLevel, IdempotencyKey, JobId, JobMasterId, Name, Outcome,
     PutRequirements, QueueName, Rejection, Reply, RequestKey, Requirement, RequirementName,
     RequirementVersion, Revision,
 };
-use slotkeeper::leader::{AllocationRequest, HeartbeatError, Intent, Submission, SubmitError};
-use slotkeeper::testing::{ExtendedCommand, JobDetailsPatch};
+use slotkeeper_raft::leader::{AllocationRequest, HeartbeatError, Intent, Submission, SubmitError};
 
 use crate::calls::{Answer, CallId, Calls, Request, place_of};
 use crate::draw::Draw;
@@ -276,7 +276,7 @@ impl Client {
         }
     }
 
-    fn draw_extended_command(&mut self, state: &slotkeeper::domain::State) -> Option<ExtendedCommand> {
+    fn draw_extended_command(&mut self, state: &slotkeeper_model::domain::State) -> Option<ExtendedCommand> {
         if state.feature_level() < FeatureLevel::FOUR {
             return None;
         }
@@ -289,12 +289,12 @@ impl Client {
         }
         if has_batch && self.draw.percent(15) {
             let control = start_rules::random_control(|| self.draw.index(180));
-            if matches!(control, slotkeeper::testing::BatchControl::Retry(_))
+            if matches!(control, slotkeeper_model::domain::testing::BatchControl::Retry(_))
                 && state.feature_level() >= FeatureLevel::SIX
             {
                 return Some(start_rules::random_retry(&self.job, || self.draw.index(180)));
             }
-            if let slotkeeper::testing::BatchControl::SetParallel(count @ 1..=2) = control
+            if let slotkeeper_model::domain::testing::BatchControl::SetParallel(count @ 1..=2) = control
                 && state.feature_level() >= FeatureLevel::SEVEN
             {
                 return Some(ExtendedCommand::SetTimeLimit(self.job.clone(), (count == 1).then_some(2_000)));
@@ -306,7 +306,7 @@ impl Client {
         (is_tenant && self.draw.percent(4)).then(|| tenants::extended_change(&mut self.draw))
     }
 
-    fn submit_batch(&mut self, state: &slotkeeper::domain::State) {
+    fn submit_batch(&mut self, state: &slotkeeper_model::domain::State) {
         let batch = market::batch(&mut self.draw, state, &self.job);
         self.submit(Intent::Command(batch));
         if state.feature_level() >= FeatureLevel::FOUR && self.draw.percent(40) {
@@ -335,7 +335,7 @@ impl Client {
             Some(Pending { key, submission, extended: None, call: None, tries: 0, next_try_ms: 0 });
     }
 
-    fn allocate(&mut self, state: &slotkeeper::domain::State) {
+    fn allocate(&mut self, state: &slotkeeper_model::domain::State) {
         let is_all = self.draw.percent(60);
         let slots = u32::from(self.draw.byte() % 3) + 1;
         let wait_ms = self.draw.within(0..=2) * 400;
@@ -361,7 +361,7 @@ impl Client {
         self.submit(Intent::Command(Command::Release { job: self.job.clone(), allocations }));
     }
 
-    fn declare(&mut self, state: &slotkeeper::domain::State) {
+    fn declare(&mut self, state: &slotkeeper_model::domain::State) {
         let desired = u32::from(self.draw.byte() % 4);
         let min = u32::from(self.draw.byte()) % (desired + 1);
         let name = RequirementName::new("line").unwrap();

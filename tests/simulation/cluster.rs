@@ -5,8 +5,8 @@
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use slotkeeper::consensus::{Status, StopReason, Timing};
-use slotkeeper::domain::Revision;
+use slotkeeper_model::domain::Revision;
+use slotkeeper_raft::consensus::{Status, StopReason, Timing};
 
 use crate::disk::SimulatedDisk;
 use crate::network::{Network, peer_addr};

@@ -1,9 +1,9 @@
 //! The domain simulation: state, scheduler and leader over an ideal log.
 
-use slotkeeper::leader::{Leader, LeaderDeps};
-use slotkeeper::replica::Replica;
-use slotkeeper::scheduler::Registry;
-use slotkeeper::telemetry::Metrics;
+use slotkeeper_model::scheduler::Registry;
+use slotkeeper_raft::leader::{Leader, LeaderDeps};
+use slotkeeper_raft::replica::Replica;
+use slotkeeper_raft::telemetry::Metrics;
 
 use crate::calls::Server;
 use crate::ideal_log::IdealLog;

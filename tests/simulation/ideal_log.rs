@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use slotkeeper::domain::{Applied, ClusterId};
-use slotkeeper::leader::{BarrierFailed, LeaderAddress, Leadership, Log, NodeIdentity, ProposalError};
-use slotkeeper::replica::Replica;
+use slotkeeper_model::domain::{Applied, ClusterId};
+use slotkeeper_raft::leader::{BarrierFailed, LeaderAddress, Leadership, Log, NodeIdentity, ProposalError};
+use slotkeeper_raft::replica::Replica;
 use tokio::sync::{oneshot, watch};
 use uuid::Uuid;
 

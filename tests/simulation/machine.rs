@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
-use slotkeeper::clock::Clock;
+use slotkeeper_base::clock::Clock;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::Sleep;
 

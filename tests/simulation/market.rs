@@ -4,12 +4,12 @@
 
 use std::sync::Arc;
 
-use slotkeeper::domain::{AllocationId, Launch};
-use slotkeeper::domain::{
+use slotkeeper_model::domain::testing::{BatchAction, BatchCommand, BatchSpec, OnDisconnect};
+use slotkeeper_model::domain::{AllocationId, Launch};
+use slotkeeper_model::domain::{
     Command, Constraint, Device, DeviceDemand, FeatureLevel, JobId, LabelOperator, Labels, Name, Offer,
     PlacementRules, Requirement, ResourceProfile, State, TaskManagerId, WorkSpec,
 };
-use slotkeeper::testing::{BatchAction, BatchCommand, BatchSpec, OnDisconnect};
 
 use crate::draw::Draw;
 
@@ -67,9 +67,10 @@ pub fn rules(draw: &mut Draw) -> PlacementRules {
 pub const IMAGE_VARIABLE: &str = "slotkeeper:image";
 
 /// What the launchers of a TaskManager with devices allow.
-pub fn launcher_rules() -> std::collections::BTreeMap<Name, slotkeeper::testing::LauncherRule> {
-    let images = slotkeeper::testing::ImageRule { patterns: vec!["*".to_owned()], is_required: false };
-    [(gpu(), slotkeeper::testing::LauncherRule { images, ..Default::default() })].into()
+pub fn launcher_rules() -> std::collections::BTreeMap<Name, slotkeeper_model::domain::testing::LauncherRule> {
+    let images =
+        slotkeeper_model::domain::testing::ImageRule { patterns: vec!["*".to_owned()], is_required: false };
+    [(gpu(), slotkeeper_model::domain::testing::LauncherRule { images, ..Default::default() })].into()
 }
 
 fn gpu() -> Name {
@@ -115,7 +116,7 @@ pub fn add_keep_for(draw: &mut Draw, state: &State, work: &mut Option<Arc<WorkSp
 
 /// Lets the slots of every other declaration move, once the cluster can store that.
 pub fn migrating(state: &State, version: u64) -> Option<Arc<WorkSpec>> {
-    let migrate = Some(slotkeeper::testing::Migrate { max_parallel: 1, ready_after_ms: 100 });
+    let migrate = Some(slotkeeper_model::domain::testing::Migrate { max_parallel: 1, ready_after_ms: 100 });
     (state.feature_level() >= FeatureLevel::THREE && version % 2 == 1)
         .then(|| Arc::new(WorkSpec { migrate, ..WorkSpec::default() }))
 }

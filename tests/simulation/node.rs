@@ -3,15 +3,17 @@
 use std::sync::{Arc, Mutex};
 
 use futures::FutureExt;
-use slotkeeper::consensus::{Bootstrap, Consensus, ConsensusOptions, StartError, Status, StopReason, Timing};
-use slotkeeper::leader::{ConsensusLog, Leader, LeaderDeps, LeaderFault, LeaderOptions, LogMinter};
-use slotkeeper::replica::Replica;
-use slotkeeper::scheduler::Registry;
-use slotkeeper::storage::{DataDir, DataDirOptions, Disk, RealDisk};
-use slotkeeper::telemetry::Metrics;
 use slotkeeper_base::clock::ClusterClock;
+use slotkeeper_model::scheduler::Registry;
 use slotkeeper_raft::consensus::Fitness;
 use slotkeeper_raft::consensus::store::Replication;
+use slotkeeper_raft::consensus::{
+    Bootstrap, Consensus, ConsensusOptions, StartError, Status, StopReason, Timing,
+};
+use slotkeeper_raft::leader::{ConsensusLog, Leader, LeaderDeps, LeaderFault, LeaderOptions, LogMinter};
+use slotkeeper_raft::replica::Replica;
+use slotkeeper_raft::storage::{DataDir, DataDirOptions, Disk, RealDisk};
+use slotkeeper_raft::telemetry::Metrics;
 use tempfile::TempDir;
 use tokio::sync::watch;
 use uuid::Uuid;

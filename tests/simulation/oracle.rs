@@ -5,13 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use slotkeeper::domain::{
+use slotkeeper_model::domain::testing::{self, BatchControl, BatchPhase, ExtendedCommand, Operation, Round};
+use slotkeeper_model::domain::{
     AllocationId, Applied, ChainHash, Command, Condition, EndReason, Event, FeatureLevel, FencingToken,
     Grant, IdempotencyKey, JobId, LogicalTime, Outcome, Rejection, Reply, Revision, State, StateHash,
     TaskManagerId,
 };
-use slotkeeper::replica::Replica;
-use slotkeeper::testing::{self, BatchControl, BatchPhase, ExtendedCommand, Operation, Round};
+use slotkeeper_raft::replica::Replica;
 
 use crate::losses::Loss;
 use crate::schedules::ScheduleRules;
@@ -87,7 +87,8 @@ impl Oracle {
 
     /// Applies and checks the next committed record.
     pub fn committed(&mut self, payload: &[u8]) {
-        let record = testing::open_record(payload).expect("a committed record can be read");
+        let record =
+            slotkeeper_raft::replica::format::open_record(payload).expect("a committed record can be read");
         let previous = self.state.clone();
         let applied = testing::apply_record(&mut self.state, &record);
         self.records += 1;
@@ -396,7 +397,7 @@ impl Oracle {
     }
 }
 
-fn tally_shared_devices(before: &State, after: &State, id: slotkeeper::domain::AllocationId) {
+fn tally_shared_devices(before: &State, after: &State, id: slotkeeper_model::domain::AllocationId) {
     let Some(granted) = after.allocations().get(&id) else { return };
     let Some(known) = before.task_managers().get(&granted.task_manager) else { return };
     let shared =

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use slotkeeper::clock::Clock;
-use slotkeeper::domain::{Command, FeatureLevel, JobId, LogicalTime, Outcome, State};
-use slotkeeper::testing::{BatchAction, BatchCommand, ExtendedCommand, Operation};
+use slotkeeper_base::clock::Clock;
 use slotkeeper_model::domain::AwaitedEnd;
 use slotkeeper_model::domain::notifications::NotificationCommand;
 use slotkeeper_model::domain::schedules::{Recurrence, ScheduleAction};
+use slotkeeper_model::domain::testing::{BatchAction, BatchCommand, ExtendedCommand, Operation};
+use slotkeeper_model::domain::{Command, FeatureLevel, JobId, LogicalTime, Outcome, State};
 use slotkeeper_testkit::schedules::{ISSUER, put_pipeline, put_schedule, sign_in, stage, turn_on_sso};
 
 use crate::calls::Request;
@@ -189,6 +189,6 @@ fn requests_of_users(world: &mut World) -> Vec<Request> {
 }
 
 fn released(command: Command) -> Request {
-    let intent = slotkeeper::leader::Intent::Command(command);
-    Request::Submit(Box::new(slotkeeper::leader::Submission { key: None, intent }))
+    let intent = slotkeeper_raft::leader::Intent::Command(command);
+    Request::Submit(Box::new(slotkeeper_raft::leader::Submission { key: None, intent }))
 }

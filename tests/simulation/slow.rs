@@ -1,6 +1,6 @@
 //! Slow disks, slow links and pauses on all servers at once, and the simulation that demands a leader.
 
-use slotkeeper::consensus::Timing;
+use slotkeeper_raft::consensus::Timing;
 
 use crate::cluster::Cluster;
 use crate::network::Network;

@@ -9,9 +9,9 @@ mod user;
 
 use std::sync::{Arc, Mutex};
 
-use slotkeeper::consensus::Status;
-use slotkeeper::testing::submit_operation;
+use super::calls::submit_operation;
 use slotkeeper_model::domain::{ExtendedCommand, StorePlace, StoreRecord};
+use slotkeeper_raft::consensus::Status;
 use slotkeeper_raft::consensus::store::Room;
 use uuid::Uuid;
 

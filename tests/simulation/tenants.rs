@@ -4,12 +4,12 @@
 
 use std::sync::Arc;
 
-use slotkeeper::domain::{
+use slotkeeper_model::domain::testing::ExtendedCommand;
+use slotkeeper_model::domain::{
     Command, FeatureLevel, JobOrdering, PlacementRules, Preemption, QueueChange, QueueConfig, QueueName,
     QueuePolicy, Requirement, RequirementName, ResourceLimit, SchedulingPatch, SettingsPatch, State,
     WorkSpec,
 };
-use slotkeeper::testing::ExtendedCommand;
 
 use crate::draw::Draw;
 
@@ -116,9 +116,11 @@ pub fn extended_change(draw: &mut Draw) -> ExtendedCommand {
         return ExtendedCommand::ConfirmBackup(());
     }
 
-    use slotkeeper::domain::token::{Access, TokenHash};
-    use slotkeeper::domain::{LogicalTime, Name, TaskManagerId};
-    use slotkeeper::testing::{Acceptor, CredentialCommand, Invitation, Invitee, NewToken, PersonPatch};
+    use slotkeeper_model::domain::testing::{
+        Acceptor, CredentialCommand, Invitation, Invitee, NewToken, PersonPatch,
+    };
+    use slotkeeper_model::domain::token::{Access, TokenHash};
+    use slotkeeper_model::domain::{LogicalTime, Name, TaskManagerId};
     let is_worker = draw.percent(60);
     let secret = TokenHash::of(&[u8::from(is_worker)]);
     let key = TokenHash::of(&[draw.byte() % 2]);

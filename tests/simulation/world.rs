@@ -1,8 +1,8 @@
 //! Environment shared by both simulations: clients, TaskManagers, their network and the oracle.
 
-use slotkeeper::domain::TaskManagerId;
-use slotkeeper::leader::LeaderOptions;
-use slotkeeper::replica::Replica;
+use slotkeeper_model::domain::TaskManagerId;
+use slotkeeper_raft::leader::LeaderOptions;
+use slotkeeper_raft::replica::Replica;
 
 use crate::agents::Agent;
 use crate::assignments::AssignmentPolls;

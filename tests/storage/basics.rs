@@ -1,7 +1,7 @@
 //! The ordinary life of a store: what is acknowledged is there after it was closed and opened again.
 
 use bytes::Bytes;
-use slotkeeper::storage::{DataDir, DataDirOptions, RECORD_CAP_BYTES, SpaceState, StorageError};
+use slotkeeper_raft::storage::{DataDir, DataDirOptions, RECORD_CAP_BYTES, SpaceState, StorageError};
 
 use super::store::{NODE, Waiting, answer, directory, directory_options, entry, log_options, opaque, open};
 use super::watched_disk::WatchedDisk;
@@ -82,7 +82,7 @@ fn a_directory_keeps_its_incarnation_and_its_identity() {
     assert_eq!((identity.node_id, identity.incarnation), (NODE, first.incarnation()));
     identity.details = b"bootstrapped".to_vec();
     first.save_identity(&identity).unwrap();
-    let stranger = slotkeeper::storage::Identity { node_id: NODE + 1, ..identity.clone() };
+    let stranger = slotkeeper_raft::storage::Identity { node_id: NODE + 1, ..identity.clone() };
     assert!(matches!(first.save_identity(&stranger), Err(StorageError::Refused { .. })));
     drop(first);
     let again = directory(home.path());
@@ -92,7 +92,7 @@ fn a_directory_keeps_its_incarnation_and_its_identity() {
 #[test]
 fn statistics_count_steps_and_memory() {
     let home = tempfile::tempdir().unwrap();
-    let store = slotkeeper::storage::LogStore::open(&directory(home.path()), log_options()).unwrap();
+    let store = slotkeeper_raft::storage::LogStore::open(&directory(home.path()), log_options()).unwrap();
     store.append_now(vec![entry(1, 1, 1000)]).unwrap();
     store.vote_now(b"vote").unwrap();
     let statistics = store.statistics();

@@ -11,7 +11,7 @@ use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use slotkeeper::storage::{Disk, LogStore, RealDisk, SnapshotId, SnapshotStore, StorageError};
+use slotkeeper_raft::storage::{Disk, LogStore, RealDisk, SnapshotId, SnapshotStore, StorageError};
 
 use super::opener;
 use super::script::Script;

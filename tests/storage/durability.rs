@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use slotkeeper::storage::{LogOptions, LogStore, RECORD_CAP_BYTES, StorageError};
+use slotkeeper_raft::storage::{LogOptions, LogStore, RECORD_CAP_BYTES, StorageError};
 use slotkeeper_testkit::counts::by_tier;
 
 use super::quarantine::{edit_engine, record_key};

@@ -11,8 +11,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use slotkeeper::server::exit;
-use slotkeeper::storage::{Identity, LogStore, SnapshotId, SnapshotStore};
+use slotkeeper_raft::storage::{Identity, LogStore, SnapshotId, SnapshotStore};
+use slotkeeper_server::server::exit;
 use slotkeeper_testkit::counts::count_from;
 use tempfile::TempDir;
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use slotkeeper::storage::{Damage, DataDir, Identity, RealDisk, Salvage};
+use slotkeeper_raft::storage::{Damage, DataDir, Identity, RealDisk, Salvage};
 use tempfile::TempDir;
 
 use super::store::{CLUSTER, Waiting, directory_options, entry, open, quick_directory};

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use slotkeeper::server::exit;
+use slotkeeper_server::server::exit;
 
 use super::child::{self, Role};
 use super::script::{Dice, requests_in};

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
-use slotkeeper::storage::{Done, LogEntry, LogStore, RECORD_CAP_BYTES, StorageError};
+use slotkeeper_raft::storage::{Done, LogEntry, LogStore, RECORD_CAP_BYTES, StorageError};
 use slotkeeper_testkit::counts::count_from;
 use tempfile::TempDir;
 

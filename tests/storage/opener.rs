@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use slotkeeper::server::exit::ServerError;
-use slotkeeper::storage::{DataDir, LogStore, RealDisk, SnapshotStore, StorageError};
+use slotkeeper_raft::storage::{DataDir, LogStore, RealDisk, SnapshotStore, StorageError};
+use slotkeeper_server::server::exit::ServerError;
 
 use super::script::Script;
 use super::store::{directory_options, log_options};

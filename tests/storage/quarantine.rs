@@ -7,8 +7,10 @@
 use std::fs;
 use std::path::Path;
 
-use slotkeeper::codec::ENVELOPE_BYTES;
-use slotkeeper::storage::{Damage, DataDir, Identity, LogStore, SnapshotId, SnapshotStore, StorageError};
+use slotkeeper_model::codec::ENVELOPE_BYTES;
+use slotkeeper_raft::storage::{
+    Damage, DataDir, Identity, LogStore, SnapshotId, SnapshotStore, StorageError,
+};
 use tempfile::TempDir;
 
 use super::store::{
@@ -295,7 +297,7 @@ fn each_kind_of_loss_and_damage_is_named() {
 /// Unlike the other tests, does not give a directory a new identity.
 fn open_strictly(home: &Path) -> Result<LogStore, StorageError> {
     let directory =
-        DataDir::open(home, directory_options(std::sync::Arc::new(slotkeeper::storage::RealDisk)))?;
+        DataDir::open(home, directory_options(std::sync::Arc::new(slotkeeper_raft::storage::RealDisk)))?;
     LogStore::open(&directory, log_options())
 }
 

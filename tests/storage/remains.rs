@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use slotkeeper::storage::{Damage, DataDir, LogEntry, LogStore, Salvage, StorageError};
+use slotkeeper_raft::storage::{Damage, DataDir, LogEntry, LogStore, Salvage, StorageError};
 
 use super::child::{self, Role};
 use super::script::Dice;
@@ -13,7 +13,7 @@ use super::store::{CLUSTER, NODE, Waiting, copy_directory, directory_options, en
 use crate::repeat::Repeat;
 
 fn remains(path: &Path) -> Salvage {
-    let options = directory_options(std::sync::Arc::new(slotkeeper::storage::RealDisk));
+    let options = directory_options(std::sync::Arc::new(slotkeeper_raft::storage::RealDisk));
     Salvage::read(&DataDir::open_damaged(path, options).unwrap()).unwrap()
 }
 
@@ -167,7 +167,7 @@ fn entries(store: &LogStore) -> usize {
 fn whose_directory_it_is_and_what_it_lacks_is_told_by_what_is_left() {
     let (home, _) = closed();
     fs::remove_file(home.path().join("identity")).unwrap();
-    let options = || directory_options(std::sync::Arc::new(slotkeeper::storage::RealDisk));
+    let options = || directory_options(std::sync::Arc::new(slotkeeper_raft::storage::RealDisk));
     let whose = || {
         let identity = DataDir::open_damaged(home.path(), options())?.identity().unwrap();
         Ok::<_, StorageError>((identity.cluster_id, identity.node_id))

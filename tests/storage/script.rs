@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use slotkeeper::storage::{Done, LogEntry, LogStore};
+use slotkeeper_raft::storage::{Done, LogEntry, LogStore};
 
 use super::store::{entry, opaque, payload};
 

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use rustix::fs::{CWD, Mode, mkfifoat};
-use slotkeeper::storage::{Damage, SnapshotId, SnapshotStore, StorageError, WriteBody};
+use slotkeeper_raft::storage::{Damage, SnapshotId, SnapshotStore, StorageError, WriteBody};
 
 use super::store::{directory, directory_on, quick_directory};
 use super::watched_disk::{Event, WatchedDisk, file_names};
@@ -139,10 +139,10 @@ fn a_snapshot_of_another_cluster_is_set_aside() {
     let saved =
         snapshots(home.path()).save(id(10), b"meta", &|writer| writer.write_all(&b"body"[..])).unwrap();
     let content = fs::read(&saved.path).unwrap();
-    let options = super::store::directory_options(std::sync::Arc::new(slotkeeper::storage::RealDisk));
-    let stranger = slotkeeper::storage::DataDir::open(other.path(), options).unwrap();
+    let options = super::store::directory_options(std::sync::Arc::new(slotkeeper_raft::storage::RealDisk));
+    let stranger = slotkeeper_raft::storage::DataDir::open(other.path(), options).unwrap();
     stranger
-        .save_identity(&slotkeeper::storage::Identity {
+        .save_identity(&slotkeeper_raft::storage::Identity {
             cluster_id: uuid::Uuid::from_u128(0xdead),
             node_id: 1,
             incarnation: stranger.incarnation(),

@@ -2,7 +2,7 @@
 //!
 //! sled relocates older data until a step is synced, so a power cut in a large step could lose durable data.
 
-use slotkeeper::storage::{LogStore, StorageError};
+use slotkeeper_raft::storage::{LogStore, StorageError};
 
 use super::store::{Waiting, directory_on, entry, log_options, quick_directory};
 use super::watched_disk::{Event, WatchedDisk, engine_sync, tip_sync, tip_write};

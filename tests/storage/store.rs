@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::mpsc;
 
 use bytes::Bytes;
-use slotkeeper::storage::{
+use slotkeeper_raft::storage::{
     DataDir, DataDirOptions, Disk, Done, Identity, LogEntry, LogOptions, LogStore, RealDisk, StorageError,
 };
 use uuid::Uuid;

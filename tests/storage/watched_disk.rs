@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex};
 
-use slotkeeper::storage::{Disk, RealDisk};
+use slotkeeper_raft::storage::{Disk, RealDisk};
 
 /// One recorded event; callbacks are recorded by the tests themselves.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use slotkeeper::codec;
-use slotkeeper::storage::{LogBounds, LogEntry, Snapshot};
+use slotkeeper_model::codec;
+use slotkeeper_raft::storage::{LogBounds, LogEntry, Snapshot};
 
 /// Matches the real store.
 const KEPT_SNAPSHOTS: usize = 2;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use slotkeeper::storage::{
+use slotkeeper_raft::storage::{
     DataDir, Done, LogBounds, LogEntry, LogStatistics, LogStorage, NewBody, OpenStores, Snapshot, SnapshotId,
     SnapshotStorage, StorageError, Stores,
 };

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
-use slotkeeper::consensus::Consensus;
+use slotkeeper_raft::consensus::Consensus;
 use slotkeeper_raft::consensus::store::{Content, Lookup, ReplicatedStore};
 
 use crate::tally::{self, Effect};

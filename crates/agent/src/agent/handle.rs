@@ -147,7 +147,6 @@ impl AgentBuilder {
         Self { queues, ..self }
     }
 
-    #[doc(hidden)] // Internal.
     pub fn health_check(self, health_check: Option<HealthCheck>) -> Self {
         Self { health_check, ..self }
     }
@@ -339,14 +338,12 @@ impl AgentHandle {
 
     /// Stops the work of hooks and ends. Launched work and the registration stay for the next agent. Without
     /// launched work it is [`Self::leave`].
-    #[doc(hidden)] // Internal.
     pub async fn detach(mut self) -> AgentEnd {
         let _ = self.messages.send(Message::Detach).await;
         self.ended().await
     }
 
     /// Registers again with these launchers and labels. All work goes on.
-    #[doc(hidden)] // Internal.
     pub fn reload(&self, launchers: Launchers, labels: BTreeMap<Name, String>) {
         self.registration.send_modify(|registration| {
             registration.labels = labels;

@@ -31,7 +31,6 @@ pub trait Hooks: Send + Sync {
     async fn stop(&self, work: &Work, reason: StopReason) -> Result<(), HookFailure>;
 
     /// Whether there is never anything to stop, so that a slot outlives the lease.
-    #[doc(hidden)] // Internal.
     fn runs_nothing(&self) -> bool {
         false
     }

@@ -24,7 +24,6 @@ pub struct Authorities {
     pub(super) roots: Arc<RootCertStore>,
     pem: Arc<str>,
     /// The file that they came from, which clients read again for each new connection.
-    #[doc(hidden)] // Internal.
     pub file: Option<PathBuf>,
     /// The CAs that the cluster has named since. All copies share them.
     renewed: Arc<Mutex<Option<Arc<RootCertStore>>>>,
@@ -67,7 +66,6 @@ impl Authorities {
     }
 
     /// The CAs of the operating system.
-    #[doc(hidden)] // Internal.
     pub fn of_system() -> Self {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -75,13 +73,11 @@ impl Authorities {
     }
 
     /// The CA with this fingerprint, which the server must send.
-    #[doc(hidden)] // Internal.
     pub fn pinned(fingerprint: [u8; 32]) -> Self {
         let roots = Arc::new(RootCertStore::empty());
         Self { roots, pem: "".into(), file: None, renewed: Arc::default(), pin: Some(fingerprint) }
     }
 
-    #[doc(hidden)] // Internal.
     pub fn has_fingerprint(&self, wanted: [u8; 32]) -> bool {
         certificates(&self.pem)
             .is_ok_and(|all| all.iter().any(|one| super::pinned::fingerprint(one) == wanted))
@@ -98,7 +94,6 @@ impl Authorities {
     }
 
     /// Makes the clients that use these CAs trust `newer` instead. CAs from a file follow only that file.
-    #[doc(hidden)] // Internal.
     pub fn renew(&self, newer: &Self) {
         *locked(&self.renewed) = Some(newer.roots.clone());
     }
@@ -117,7 +112,6 @@ impl Authorities {
         !self.roots.is_empty() && self.roots.roots.iter().all(issue::is_own_p256)
     }
 
-    #[doc(hidden)] // Internal.
     pub fn client_config(&self) -> ClientConfig {
         let builder = if self.are_own_p256() { client_builder_without_p384() } else { client_builder() };
         match (self.pin, Reloading::new(self)) {

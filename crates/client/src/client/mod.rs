@@ -84,10 +84,3 @@ pub use options::{ClientDeps, ClientOptions, ServerAddressError};
 pub use output::{LogQuery, ProcessReader};
 pub use pipelined::{PipelinedAnswer, PipelinedConnection, PipelinedRequest};
 pub use task_managers::TaskManagerFilter;
-
-// Names of the first release.
-#[doc(hidden)]
-pub use self::{
-    ClientDeps as Seams, PipelinedAnswer as LaneAnswer, PipelinedConnection as Lane,
-    PipelinedRequest as LaneRequest,
-};

@@ -87,7 +87,7 @@ impl ClientDeps {
 
 impl fmt::Debug for ClientDeps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Seams")
+        f.write_str("ClientDeps")
     }
 }
 

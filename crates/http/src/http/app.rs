@@ -162,7 +162,6 @@ impl App {
     }
 
     /// This node; 0 before it has an id. A node never changes its id.
-    #[doc(hidden)] // Internal.
     pub fn node_id(&self) -> u64 {
         if let Some(node_id) = self.node_id.get() {
             return *node_id;
@@ -176,7 +175,6 @@ impl App {
     }
 
     /// The cluster of this node, once it belongs to one. A node never changes its cluster.
-    #[doc(hidden)] // Internal.
     pub fn cluster_id(&self) -> Option<ClusterId> {
         if self.cluster_id.get().is_none()
             && let Some(cluster_id) = self.services.cluster.picture().cluster_id
@@ -207,7 +205,6 @@ impl App {
     }
 
     /// The applied state under a read lock; never held across an await. See `history` for old jobs.
-    #[doc(hidden)] // Internal.
     pub fn state(&self) -> impl Deref<Target = State> + '_ {
         super::history::view(self.services.replica.read())
     }
@@ -221,7 +218,6 @@ impl App {
     }
 
     /// Submits a write to the leader and waits for its outcome.
-    #[doc(hidden)] // Internal.
     pub async fn submit(&self, key: Option<RequestKey>, intent: Intent) -> Result<Written, Refusal> {
         self.submit_request(key, intent.into()).await
     }

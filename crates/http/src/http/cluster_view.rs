@@ -146,19 +146,16 @@ pub trait ClusterView: Send + Sync + 'static {
         Vec::new()
     }
 
-    #[doc(hidden)] // Internal.
     fn fitness(&self) -> Option<&Fitness> {
         None
     }
 
     /// The last change of leader that this node has seen.
-    #[doc(hidden)] // Internal.
     fn last_failover(&self) -> Option<slotkeeper_api::cluster::Failover> {
         None
     }
 
     /// Returns when the members change.
-    #[doc(hidden)] // Internal.
     async fn members_changed(&self) {
         std::future::pending().await
     }

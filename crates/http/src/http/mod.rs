@@ -61,7 +61,3 @@ pub use {
     relay::Relay,
     server::{listener::serve_with, startup::serve_startup_with},
 };
-
-// Names of the first release.
-#[doc(hidden)]
-pub use self::serve_startup as serve_unsettled;

@@ -47,10 +47,9 @@ fn from_annotations(routes: &[Route]) -> OpenApi {
             add_path_parameters(operation, &route.path);
             complete(operation, route);
             for parameter in operation.parameters.iter_mut().flatten() {
-                parameter
-                    .schema
-                    .iter_mut()
-                    .for_each(|schema| bounds::add(&route.path, &parameter.name, schema));
+                if let RefOr::T(Parameter { name, schema: Some(schema), .. }) = parameter {
+                    bounds::add(&route.path, name, schema);
+                }
             }
         }
         document.merge(description);
@@ -93,7 +92,7 @@ fn add_path_parameters(operation: &mut Operation, path: &str) {
         if let Some((_, description)) = PATH_PARAMETERS.iter().find(|(segment, _)| *segment == before) {
             let mut added = parameter(name, ParameterIn::Path, text(), description);
             added.required = Required::True;
-            parameters.insert(position, added);
+            parameters.insert(position, RefOr::T(added));
         }
     }
 }
@@ -125,16 +124,17 @@ fn complete(operation: &mut Operation, route: &Route) {
     match route.place {
         Place::Here => return,
         Place::Read => parameters.extend([
-            parameter("consistency", ParameterIn::Query, text(), CONSISTENCY),
-            parameter("min_revision", ParameterIn::Query, number(), MIN_REVISION),
+            parameter("consistency", ParameterIn::Query, text(), CONSISTENCY).into(),
+            parameter("min_revision", ParameterIn::Query, number(), MIN_REVISION).into(),
         ]),
         // Cluster changes bypass the state, which stores the responses to idempotency keys.
         Place::Leader if route.path.starts_with("/v1/cluster/") => {}
         Place::Leader => {
-            parameters.push(parameter("Idempotency-Key", ParameterIn::Header, text(), IDEMPOTENCY_KEY));
+            parameters
+                .push(parameter("Idempotency-Key", ParameterIn::Header, text(), IDEMPOTENCY_KEY).into());
         }
     }
-    parameters.push(parameter(headers::FORWARD, ParameterIn::Header, text(), FORWARD));
+    parameters.push(parameter(headers::FORWARD, ParameterIn::Header, text(), FORWARD).into());
 }
 
 const CONSISTENCY: &str = "`linearizable` (default) or `stale`: this replica's applied state, at once";

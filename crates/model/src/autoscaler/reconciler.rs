@@ -53,7 +53,6 @@ pub enum Observed {
 
 impl Observed {
     /// A worker that the provider is ending, and whose work may still run.
-    #[doc(hidden)] // Internal.
     pub fn terminating() -> Self {
         Self::Alive(Some("it is terminating".into()))
     }
@@ -172,7 +171,6 @@ impl Reconciler {
 
     /// Reports the starting and the lost workers that their provider had and has no more. A worker that was
     /// never listed is left to `start_timeout`, and one that still answers to its lease.
-    #[doc(hidden)] // Internal.
     pub fn vanished(
         &mut self,
         state: &State,

@@ -32,10 +32,8 @@ impl FeatureLevel {
     /// The level of release 0.5.
     pub const FIVE: Self = Self(5);
     /// The level of release 0.6.
-    #[doc(hidden)] // Internal.
     pub const SIX: Self = Self(6);
     /// The level of release 0.7.
-    #[doc(hidden)] // Internal.
     pub const SEVEN: Self = Self(7);
     /// The highest level that this release supports.
     pub const NEWEST: Self = Self::SEVEN;

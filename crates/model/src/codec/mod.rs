@@ -27,7 +27,3 @@ pub use level::{FeatureLevel, at_level, level_2, needed_by};
 pub use level::{level_3, level_4, level_5, level_6, level_7};
 pub use pieces::{Pieces, seal_into};
 pub use plain::{LARGEST_DECODABLE_BYTES, decode, decode_yielding, encode, encode_onto, encoded_bytes};
-
-// Names of the first release.
-#[doc(hidden)]
-pub use self::decode_yielding as decode_resting;

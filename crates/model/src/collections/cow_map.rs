@@ -14,12 +14,7 @@ use std::iter::FlatMap;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
-pub use finder::Finder;
 use finder::Position;
-
-// Names of the first release.
-#[doc(hidden)]
-pub use self::CowMap as SharedMap;
 
 /// Entries of a full chunk.
 const CHUNK_MAX: usize = 64;

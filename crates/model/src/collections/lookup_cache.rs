@@ -13,10 +13,6 @@ use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
 
-// Names of the first release.
-#[doc(hidden)]
-pub use self::LookupCache as Recurring;
-
 /// Cached lookup results, in order of first lookup.
 #[derive(Debug)]
 pub struct LookupCache<'a, K, V> {

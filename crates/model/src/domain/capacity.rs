@@ -27,10 +27,6 @@ pub use shape::{EquivalenceClass, Load};
 use shared::Interned;
 pub use shared::Shared;
 
-// Names of the first release.
-#[doc(hidden)]
-pub use self::{Availability as Standing, EquivalenceClass as Shape, IndexEntry as Seat};
-
 /// A condition without its times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Availability {

@@ -161,7 +161,6 @@ impl IdempotencyTable {
     }
 
     /// How many plain keys are remembered.
-    #[doc(hidden)] // Internal.
     pub fn plain_len(&self) -> usize {
         self.answers.len()
     }
@@ -232,7 +231,6 @@ impl IdempotencyTable {
 
     /// Whether new keys are refused or soon may be. An idle cluster drops expired keys slowly, but they make
     /// room for each new key.
-    #[doc(hidden)] // Internal.
     pub fn is_nearly_full(&self, now: LogicalTime, settings: &Settings) -> bool {
         let threshold = settings.idempotency_keys_max.saturating_mul(NEARLY_FULL_PERCENT) / 100;
         !self.has_memory(settings) || (self.counted() >= threshold && !self.has_expired_key(now, settings))

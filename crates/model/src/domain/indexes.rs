@@ -18,10 +18,6 @@ use super::{Allocation, Health, QueueName};
 use crate::collections::cow_map::CowMap;
 use crate::collections::cow_set::CowSet;
 
-// Names of the first release.
-#[doc(hidden)]
-pub use self::PendingRequirement as PendingLine;
-
 /// A requirement with slots missing. Its order is the order in which requirements are served: higher priority
 /// first, then the longer wait.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

@@ -40,7 +40,6 @@ pub mod state;
 mod state_hash;
 pub mod testing;
 
-pub use crate::collections::{cow_map as shared_map, lookup_cache as recurring};
 pub use entities::{
     allocation, constraint, devices, election, ids, job, pool, queue, resources, settings, task_manager,
     token,
@@ -140,10 +139,3 @@ pub use shares::Holdings;
 pub use state::{Counters, MintedNode, State};
 pub use state_hash::StateHash;
 pub use task_manager::{Condition, Offer, TaskManager};
-
-// Names of the first release.
-#[doc(hidden)]
-pub use self::{
-    CowMap as SharedMap, CowQueue as SharedQueue, CowSet as SharedSet, LookupCache as Recurring,
-    PendingRequirement as PendingLine,
-};

@@ -53,7 +53,6 @@ impl<'a> Lineage<'a> {
 }
 
 impl State {
-    #[doc(hidden)] // Internal.
     pub fn lineage<'a>(&'a self, leaf: &'a QueueName) -> Lineage<'a> {
         Lineage { queues: &self.queues, leaf, lacks_person: false }
     }

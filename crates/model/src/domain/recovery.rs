@@ -64,7 +64,6 @@ impl ClusterId {
     }
 
     /// Whether this cluster made the grant, and not another cluster or the one that it was restored from.
-    #[doc(hidden)] // Internal.
     pub fn has_granted(self, allocation: AllocationId, token: FencingToken) -> bool {
         allocation.counter_in(self).is_some() && token.0 >> TOKEN_BITS == self.restore_epoch()
     }

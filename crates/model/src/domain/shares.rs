@@ -38,7 +38,6 @@ impl Holdings {
 impl State {
     /// Whether `tenant` may raise the use of `limit` to `total`. `held` lists what the queues hold, in any
     /// order and in any number of parts. It is read only when the limit is nearly reached.
-    #[doc(hidden)] // Internal.
     pub fn is_within_share<'a>(
         &self,
         tenant: &QueueName,
@@ -62,13 +61,11 @@ impl State {
         path().map(|top| held_within(top) / HELD_PER_FREE).sum::<u64>() <= free
     }
 
-    #[doc(hidden)] // Internal.
     pub fn input_bytes_by_queue(&self) -> impl Iterator<Item = (&QueueName, u64)> {
         self.indexes.input_bytes.iter()
     }
 
     /// The jobs of each queue that count against the limit. From level 5 on, ended ones do not.
-    #[doc(hidden)] // Internal.
     pub fn jobs_by_queue(&self) -> impl Iterator<Item = (&QueueName, u64)> {
         let counts_ended = self.feature_level() < super::FeatureLevel::FIVE;
         let running = self

@@ -28,7 +28,6 @@ pub struct SlotRequest {
 impl SlotRequest {
     /// Applies the limits of the job's queue to `run` and `shell`, whose slots have ranks. Those of Flink and
     /// other services have none, and are limited only in a queue with `tasks_only`.
-    #[doc(hidden)] // Internal.
     pub fn apply_queue_limits(&mut self, state: &State) -> Result<(), crate::domain::Rejection> {
         let is_task = self.work.as_ref().is_some_and(|work| work.is_ranked && work.launch.is_some());
         if let Some(job) = state.jobs().get(&self.job)

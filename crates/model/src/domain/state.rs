@@ -362,12 +362,6 @@ impl State {
         self.indexes = Indexes::rebuilt_yielding(self, yield_now);
     }
 
-    /// The first release's name of [`Self::rebuild_indexes_yielding`].
-    #[doc(hidden)]
-    pub fn rebuild_indexes_resting(&mut self, yield_now: &dyn Fn()) {
-        self.rebuild_indexes_yielding(yield_now)
-    }
-
     /// When the next drain deadline, confirmation or tombstone is due, so that `Command::ExpireDue` has work.
     pub fn due_at(&self) -> Option<LogicalTime> {
         self.indexes.due_at(self)

@@ -37,12 +37,6 @@ impl State {
         self.hash_with(&self.idempotency.bytes(), yield_now)
     }
 
-    /// The first release's name of [`Self::hash_yielding`].
-    #[doc(hidden)]
-    pub fn hash_resting(&self, yield_now: &dyn Fn()) -> StateHash {
-        self.hash_yielding(yield_now)
-    }
-
     /// The hash in snapshots of version 3 and older, over remembered answers as values: many times as slow.
     pub fn hash_over_values(&self) -> StateHash {
         self.hash_with(&self.idempotency.values(), &|| ())

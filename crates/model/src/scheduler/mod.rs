@@ -60,7 +60,3 @@ pub use strategies::{
 };
 pub use strategy::{BatchHint, Candidate, Order, Strategy, View};
 pub(crate) use supply::Supply;
-
-// Names of the first release.
-#[doc(hidden)]
-pub use self::{Blocklist as Avoidance, RequirementCursor as RequirementWalk};

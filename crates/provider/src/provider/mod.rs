@@ -66,7 +66,6 @@ impl WorkerSpec {
     }
 
     /// Sets the devices, and the variable with which the agent offers them.
-    #[doc(hidden)] // Internal.
     pub fn offer_devices(&mut self, devices: BTreeMap<String, Vec<String>>) {
         let offered: Vec<_> = devices.iter().map(|(kind, ids)| format!("{kind}={}", ids.join(","))).collect();
         if !offered.is_empty() {
@@ -168,13 +167,11 @@ pub trait Provider: Send + Sync {
     }
 
     /// Finds an outside system that keeps its address in the cluster. The leader does this before each call.
-    #[doc(hidden)] // Internal.
     fn locate(&self, _read: &ReadRecord<'_>) -> Result<(), ProviderError> {
         Ok(())
     }
 
     /// The leader calls this in place of `list`.
-    #[doc(hidden)] // Internal.
     async fn inventory(&self, cluster: &str) -> Result<Inventory, ProviderError> {
         Ok(Inventory { workers: self.list(cluster).await?, ..Inventory::default() })
     }

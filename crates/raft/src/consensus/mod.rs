@@ -66,9 +66,3 @@ pub use slowness::SlownessReport;
 pub use status::{Member, MemberRole, Role, Status};
 pub use timing::{Timing, TimingError};
 pub use types::TypeConfig;
-
-// Names of the first release.
-#[doc(hidden)]
-pub use self::{
-    Probe as WhoAnswers, ProbeResult as Answering, RandomSource as FreshBits, RecoverySource as Survivor,
-};

@@ -67,7 +67,6 @@ impl Consensus {
     }
 
     /// Boxed, so that this crate compiles openraft, and not each crate that awaits this (ADR 42).
-    #[doc(hidden)] // Internal.
     pub fn start_with(
         options: ConsensusOptions,
         extras: StartExtras,

@@ -104,7 +104,6 @@ impl Timing {
         Duration::from_millis(self.heartbeat_ms)
     }
 
-    #[doc(hidden)] // Internal.
     pub fn connect_timeout(&self) -> Duration {
         Duration::from_millis(self.connect_timeout_ms)
     }

@@ -112,7 +112,6 @@ impl Leader {
 
     /// Like [`Self::hand_in`], for a request of any feature level. With `waiting_since`, the request keeps
     /// the position of a wait that began at that revision.
-    #[doc(hidden)] // Internal.
     pub fn hand_in_since(
         &self,
         key: Option<RequestKey>,
@@ -188,12 +187,10 @@ impl Leader {
     }
 
     /// Like [`Self::explain_job`], for a caller that has passed a read barrier or needs none.
-    #[doc(hidden)] // Internal.
     pub async fn explain_job_at_once(&self, job: JobId) -> Option<slotkeeper_model::scheduler::Explanation> {
         self.ask_at_once(|answer| Work::Explain(job, answer)).await.ok()?.ok()
     }
 
-    #[doc(hidden)] // Internal.
     pub async fn expected_start(
         &self,
         job: JobId,
@@ -202,13 +199,11 @@ impl Leader {
     }
 
     /// Whether a batch would fit the empty fleet. `None` if this node cannot tell.
-    #[doc(hidden)] // Internal.
     pub async fn could_fit(&self, job: JobId) -> Option<bool> {
         Some(self.first_that_never_fits(vec![job]).await.ok()?.is_none())
     }
 
     /// The first of these batches that would not fit the empty fleet, with the cause.
-    #[doc(hidden)] // Internal.
     pub async fn first_that_never_fits(
         &self,
         jobs: Vec<JobId>,
@@ -217,7 +212,6 @@ impl Leader {
     }
 
     /// Why a run of the schedule would be refused, or would not fit the empty fleet.
-    #[doc(hidden)] // Internal.
     pub async fn why_run_cannot_start(&self, schedule: JobId) -> Result<Option<String>, SubmitError> {
         self.ask_at_once(|answer| Work::WhyRunCannotStart(schedule, answer)).await
     }
@@ -232,7 +226,6 @@ impl Leader {
     }
 
     /// Resolves when this node has proved that it leads, and has applied all that was committed.
-    #[doc(hidden)] // Internal.
     pub async fn read_barrier(&self) -> Result<(), SubmitError> {
         self.shared.session()?.barriers.pass().await.map(drop)
     }
@@ -247,7 +240,6 @@ impl Leader {
     }
 
     /// A token that is cancelled when the current session ends.
-    #[doc(hidden)] // Internal.
     pub fn session_end(&self) -> Option<CancellationToken> {
         Some(self.shared.session().ok()?.end.clone())
     }
@@ -258,12 +250,10 @@ impl Leader {
     }
 
     /// Names the providers whose workers all run on one machine, once.
-    #[doc(hidden)] // Internal.
     pub fn set_local_providers(&self, names: Vec<slotkeeper_model::domain::Name>) {
         self.shared.local_providers.get_or_init(|| names);
     }
 
-    #[doc(hidden)] // Internal.
     pub fn is_local_provider(&self, name: &slotkeeper_model::domain::Name) -> bool {
         self.shared.local_providers.get().is_some_and(|names| names.contains(name))
     }
@@ -368,7 +358,6 @@ impl Leader {
     }
 
     /// How many requests may wait for capacity.
-    #[doc(hidden)] // Internal.
     pub fn waiting_length(&self) -> usize {
         self.shared.options.waiting_length
     }
@@ -390,7 +379,6 @@ impl Leader {
     }
 
     /// Waits briefly for the session of a new leader, whose state may lack committed records until then.
-    #[doc(hidden)] // Internal.
     pub async fn caught_up(&self) -> Result<(), SubmitError> {
         self.check_leads()?;
         tokio::time::timeout(Duration::from_secs(2), self.serving())
@@ -442,7 +430,6 @@ impl Leader {
         self.shared.deps.metrics.storage.is_disk_full.set(i64::from(is_full));
     }
 
-    #[doc(hidden)] // Internal.
     pub fn is_disk_full(&self) -> bool {
         self.shared.is_disk_full.load(Ordering::Relaxed)
     }

@@ -46,7 +46,3 @@ pub use liveness::{Heartbeat, HeartbeatAnswer};
 pub use log::{BarrierFailed, LeaderAddress, Leadership, Log, NodeIdentity, ProposalError};
 pub use slotkeeper_model::scheduler::{DefragGoal, MOVES_MAX, Move, Rearrangement};
 pub use usage::SlotUse;
-
-// Names of the first release.
-#[doc(hidden)]
-pub use self::LeaderDeps as LeaderSeams;

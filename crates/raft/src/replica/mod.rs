@@ -151,19 +151,16 @@ impl Replica {
     }
 
     /// The next few hundred events after `after`.
-    #[doc(hidden)] // Internal.
     pub fn events_after(&self, after: EventOffset) -> Result<EventPage, Compacted> {
         self.history().read(after)
     }
 
     /// The lowest offset that [`Self::events_after`] takes.
-    #[doc(hidden)] // Internal.
     pub fn event_floor(&self) -> EventOffset {
         self.history().floor()
     }
 
     /// The number of events that this replica keeps.
-    #[doc(hidden)] // Internal.
     pub fn event_count(&self) -> usize {
         self.history().event_count()
     }
@@ -202,12 +199,6 @@ impl Replica {
     /// What is wrong with the body.
     pub fn prepare_yielding(&self, body: &[u8], yield_now: &dyn Fn()) -> Result<PreparedState, ReplicaError> {
         format::open_state(body, yield_now).map(PreparedState)
-    }
-
-    /// The first release's name of [`Self::prepare_yielding`].
-    #[doc(hidden)]
-    pub fn prepare_resting(&self, body: &[u8], yield_now: &dyn Fn()) -> Result<PreparedState, ReplicaError> {
-        self.prepare_yielding(body, yield_now)
     }
 
     /// Puts a prepared state in place of the current one.
@@ -286,7 +277,6 @@ impl PreparedState {
     }
 
     /// A state as it is, sound or not, for the tests of the invariant checker.
-    #[doc(hidden)] // Internal.
     pub fn unchecked(state: State) -> Self {
         Self(state)
     }

@@ -42,7 +42,4 @@ pub use snapshot::{
 };
 pub use traits::{DiskStores, LogStorage, OpenStores, SnapshotStorage, Stores};
 
-// Names of the first release.
-#[doc(hidden)]
-pub use self::{Salvage as Remains, SalvagedEntry as RemainingEntry};
 pub use data_dir::STORE_FOLDER;

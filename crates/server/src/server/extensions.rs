@@ -34,9 +34,7 @@ pub struct Extensions {
     pub has_moved: bool,
     pub(super) providers: BTreeMap<Name, Configured>,
     pub(super) receiver: Option<super::notifications::Configured>,
-    #[doc(hidden)] // Internal.
     pub store: super::StoreOptions,
-    #[doc(hidden)] // Internal.
     pub invitations: super::InvitationOptions,
 }
 

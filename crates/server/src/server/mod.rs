@@ -54,8 +54,5 @@ pub use run::{run, run_with};
 pub use security::SecurityOptions;
 pub use slotkeeper_http::http::local_proxy;
 
-// Names of the first release.
-#[doc(hidden)]
-pub use self::NodeDeps as NodeSeams;
 pub use invited::{InvitationOptions, given_invitation};
 pub use store::StoreOptions;

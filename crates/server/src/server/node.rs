@@ -28,9 +28,6 @@ use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
-// Names of the first release.
-#[doc(hidden)]
-pub use self::NodeDeps as NodeSeams;
 use super::autoscaling::Autoscaling;
 use super::config::{ClusterStart, ServerConfig};
 use super::consensus_view::ConsensusView;

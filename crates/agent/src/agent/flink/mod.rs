@@ -136,7 +136,6 @@ impl FlinkHome {
         self.launcher_with(PluginBuild::Blocking, cache, host, servers)
     }
 
-    #[doc(hidden)] // Internal.
     pub fn launcher_with(
         &self,
         build: PluginBuild,

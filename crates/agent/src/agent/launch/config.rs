@@ -34,7 +34,6 @@ pub struct Launcher {
     /// Whether each process gets a tenant's token for its job's queue, in `SLOTKEEPER_TOKEN_FILE`.
     pub token: bool,
     /// Whether `--flink-home` provides the command.
-    #[doc(hidden)] // Internal.
     pub is_flink: bool,
     /// Whether Flink's plug-in reads its options from a file.
     pub(crate) has_arguments_file: bool,
@@ -252,15 +251,11 @@ pub struct LaunchConfig {
     /// The files with the agent's token and invitation. The agent closes them to the users of its work.
     pub credential_files: Vec<PathBuf>,
     /// The free space below which old results go. The default depends on the size of the disk.
-    #[doc(hidden)] // Internal.
     pub min_free_disk_bytes: Option<u64>,
     /// Whether the agent refuses to start without cgroups.
-    #[doc(hidden)] // Internal.
     pub requires_isolation: bool,
-    #[doc(hidden)] // Internal.
     pub supervision: Supervision,
     /// A pool never restarts an agent, so the work must stop with this one.
-    #[doc(hidden)] // Internal.
     pub is_pool_worker: bool,
     /// The devices that the agent offers.
     pub(crate) devices: Vec<slotkeeper_api::devices::Device>,

@@ -66,7 +66,6 @@ pub struct UnreachableWork {
 }
 
 impl State {
-    #[doc(hidden)] // Internal.
     pub fn unreachable_work(&self, job: &Job) -> BTreeMap<&TaskManagerId, UnreachableWork> {
         let mut lost = BTreeMap::<_, UnreachableWork>::new();
         let has_lost = self.indexes.capacity.totals(Availability::Lost).task_managers > 0;

@@ -116,7 +116,6 @@ impl State {
     }
 
     /// Like [`Self::apply`], for a record of any level.
-    #[doc(hidden)] // Internal.
     pub fn apply_record(&mut self, record: &LogRecord) -> Applied {
         match record {
             LogRecord::Begin(start) => self.begin_session(start, FeatureLevel::ONE),
@@ -185,7 +184,6 @@ impl State {
     }
 
     /// Like [`Self::apply_command`], for a command of any level.
-    #[doc(hidden)] // Internal.
     pub fn apply_step(&mut self, round: &mut RoundInProgress, step: &Step) -> Outcome {
         self.apply_and_hash(round, step, digest_of(step)).clone()
     }

@@ -9,7 +9,6 @@ use crate::domain::{
 
 impl State {
     /// Why the work of an allocation is going to be stopped. All members of a gang have the same notice.
-    #[doc(hidden)] // Internal.
     pub fn stop_notice(&self, allocation: &Allocation) -> Option<StopNotice> {
         let batch = self.jobs.get(&allocation.job).and_then(|job| job.batch.as_ref());
         let of_gang = allocation.batch_task().and(batch).and_then(|batch| batch.gang_notice);

@@ -10,7 +10,6 @@ use crate::domain::{AllocationPhase, EndReason, FeatureLevel, State};
 
 impl State {
     /// This state with its unfinished batches on hold, and its schedules and pools paused.
-    #[doc(hidden)] // Internal.
     pub fn with_work_on_hold(mut self) -> Self {
         let mut transaction = Transaction {
             revision: self.revision,
@@ -32,7 +31,6 @@ impl State {
     }
 
     /// The numbers of the batches and of the schedules that still wait after a restore.
-    #[doc(hidden)] // Internal.
     pub fn waiting_since_restore(&self) -> (usize, usize) {
         let stopped = self.schedule_index().missing_runs.iter().filter_map(|name| self.schedules().get(name));
         let schedules = stopped.filter(|schedule| schedule.is_paused_by_restore()).count();

@@ -89,12 +89,10 @@ impl Allocation {
         (!self.is_preparing()).then_some(end)
     }
 
-    #[doc(hidden)] // Internal.
     pub fn image(&self) -> Option<&str> {
         self.work.as_ref()?.image()
     }
 
-    #[doc(hidden)] // Internal.
     pub fn is_pulling(&self) -> bool {
         self.phase == AllocationPhase::Pending && self.image().is_some()
     }
@@ -120,7 +118,6 @@ impl Allocation {
         (terms.keep_for_ms > 0 && !terms.replace).then_some(terms.keep_for_ms)
     }
 
-    #[doc(hidden)] // Internal.
     pub fn batch_task(&self) -> Option<&Task> {
         self.task.as_deref().filter(|_| self.requirement.is_some())
     }
@@ -129,7 +126,6 @@ impl Allocation {
         self.lingering.as_ref()?.unreachable_until
     }
 
-    #[doc(hidden)] // Internal.
     pub fn stopping(&self) -> Option<&Stopping> {
         self.lingering.as_ref()?.stopping.as_ref()
     }
@@ -252,7 +248,6 @@ impl EndReason {
     }
 
     /// Whether the agent has refused what the job asked for. Released agents say so only in words.
-    #[doc(hidden)] // Internal.
     pub fn is_fault_of_job(&self) -> bool {
         let causes = [
             "the variable `",

@@ -171,37 +171,31 @@ pub struct Owner {
 }
 
 impl State {
-    #[doc(hidden)] // Internal.
     pub fn invitations(&self) -> &CowMap<TokenId, Arc<Invitation>> {
         &self.extension.credentials.invitations
     }
 
-    #[doc(hidden)] // Internal.
     pub fn invitation(&self, hash: &TokenHash) -> Option<&Invitation> {
         self.invitations().get(&hash.id()).map(Arc::as_ref).filter(|known| known.hash.matches(hash))
     }
 
-    #[doc(hidden)] // Internal.
     pub fn user_of(&self, token: &Token) -> Option<&Name> {
         self.extension.credentials.users.get(&token.hash.id())
     }
 
     /// Whether its holder replaces it by itself.
-    #[doc(hidden)] // Internal.
     pub fn is_renewed(&self, token: &Token) -> bool {
         let Access::Worker(id) = &token.access else { return false };
         let worker = self.extension.credentials.workers.get(id);
         worker.is_some_and(|worker| worker.tokens.contains(&token.hash.id()))
     }
 
-    #[doc(hidden)] // Internal.
     pub fn check_key(&self, id: &TaskManagerId, key: &TokenHash) -> Result<(), Unaccepted> {
         let is_known = self.extension.credentials.workers.get(id).is_some_and(|own| own.key.matches(key));
         if is_known { Ok(()) } else { Err(Unaccepted::UnknownKey(id.clone())) }
     }
 
     /// The token that `acceptor` gets for the invitation with this hash.
-    #[doc(hidden)] // Internal.
     pub fn invited_token(
         &self,
         hash: &TokenHash,
@@ -242,7 +236,6 @@ impl State {
             || self.pools().workers().contains_key(id)
     }
 
-    #[doc(hidden)] // Internal.
     pub fn owner_of(&self, job: &JobId) -> Option<Owner> {
         let details = self.extension.jobs.get(job)?;
         Some(Owner { name: details.owner.clone()?, is_user: details.is_owned_by_user })
@@ -265,7 +258,6 @@ impl State {
     }
 
     /// The owner of the jobs that `token` creates. Launched work acts for the owner of its own job.
-    #[doc(hidden)] // Internal.
     pub fn owner_behind(&self, token: &Token) -> Option<Owner> {
         if let Some(job) = self.job_behind(token) {
             return self.owner_of(job);

@@ -53,19 +53,16 @@ impl Dates {
 }
 
 impl State {
-    #[doc(hidden)] // Internal.
     pub fn dates(&self) -> &Dates {
         &self.extension.dates
     }
 
     /// The date of the last confirmed backup.
-    #[doc(hidden)] // Internal.
     pub fn last_backup_ms(&self) -> Option<u64> {
         self.extension.last_backup_at.map(|time| self.dates().of(time))
     }
 
     /// The state's time at `wall_ms`. Its clock stands still between two records, for up to one step.
-    #[doc(hidden)] // Internal.
     pub fn time_at(&self, wall_ms: u64) -> LogicalTime {
         self.dates().time_of(wall_ms).clamp(self.now, self.now.after(limits::TIME_STEP_MAX_MS))
     }

@@ -213,7 +213,6 @@ impl Elections {
     }
 
     /// The bytes of all records.
-    #[doc(hidden)] // Internal.
     pub fn bytes(&self) -> usize {
         self.bytes
     }

@@ -280,13 +280,11 @@ impl History {
 }
 
 impl State {
-    #[doc(hidden)] // Internal.
     pub fn history(&self) -> &History {
         &self.extension.history
     }
 
     /// The entries of each table that evicts by itself.
-    #[doc(hidden)] // Internal.
     pub fn evicting_tables(&self) -> [(&'static str, u64); 9] {
         [
             ("attempts", self.extension.attempts.count),
@@ -317,7 +315,6 @@ impl State {
     }
 
     /// The ended batches of jobs that are not deleted, wherever they are.
-    #[doc(hidden)] // Internal.
     pub fn ended_batches(&self) -> Counts {
         let mut counts = self.history().counts.clone();
         counts.add(&self.indexes.ended_batches);
@@ -325,20 +322,17 @@ impl State {
     }
 
     /// The jobs of a queue that are neither deleted nor have an ended batch.
-    #[doc(hidden)] // Internal.
     pub fn active_jobs(&self, queue: &QueueName) -> u64 {
         let ended = self.history().counts.of(queue) + self.indexes.ended_batches.of(queue);
         self.queues.get(queue).map_or(0, |queue| queue.jobs.saturating_sub(ended))
     }
 
     /// An ended batch leaves the working state without an event, so the leader keeps nothing of it.
-    #[doc(hidden)] // Internal.
     pub fn has_open_batch(&self, id: &JobId) -> bool {
         self.jobs.get(id).and_then(|job| job.batch.as_ref()).is_some_and(|batch| batch.ended_at.is_none())
     }
 
     /// Until when an ended batch can be looked up.
-    #[doc(hidden)] // Internal.
     pub fn kept_until(&self, batch: &BatchJob) -> Option<LogicalTime> {
         if self.feature_level() < FeatureLevel::FIVE {
             return batch.expires_at;
@@ -347,7 +341,6 @@ impl State {
     }
 
     /// The queue of a job, and when it was created. `None` also for a job in the store.
-    #[doc(hidden)] // Internal.
     pub fn origin_of(&self, id: &JobId) -> Option<(&QueueName, LogicalTime)> {
         match self.jobs.get(id) {
             Some(job) => Some((&job.queue, job.created_at)),

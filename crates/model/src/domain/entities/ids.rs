@@ -107,7 +107,6 @@ impl Name {
     }
 
     /// The name of a person, which may also have `@`.
-    #[doc(hidden)] // Internal.
     pub fn of_person(text: &str) -> Result<Self, NameError> {
         Self::checked(text, Alphabet::WithAt)
     }
@@ -449,12 +448,10 @@ impl IdempotencyKey {
     }
 
     /// Returns this key, charged to the share of `tenant`.
-    #[doc(hidden)] // Internal.
     pub fn charged_to(&self, tenant: &QueueName) -> Self {
         Self([self.as_str(), tenant.as_str()].join(" ").into())
     }
 
-    #[doc(hidden)] // Internal.
     pub fn tenant(&self) -> Option<QueueName> {
         QueueName::new(self.0.split_once(' ')?.1).ok()
     }

@@ -83,7 +83,6 @@ impl RequirementState {
         (self.requirement.desired + self.surge()).saturating_sub(self.held())
     }
 
-    #[doc(hidden)] // Internal.
     pub fn held(&self) -> u32 {
         u32::try_from(self.granted.len()).unwrap_or(u32::MAX)
     }
@@ -162,7 +161,6 @@ impl Job {
     }
 
     /// Whether the job is neither deleted nor expired.
-    #[doc(hidden)] // Internal.
     pub fn is_registered(&self) -> bool {
         self.phase == JobPhase::Running
     }

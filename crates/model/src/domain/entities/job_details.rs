@@ -25,7 +25,6 @@ pub struct JobDetails {
 }
 
 impl State {
-    #[doc(hidden)] // Internal.
     pub fn job_details(&self, id: &JobId) -> JobDetails {
         self.extension.jobs.get(id).map(|details| JobDetails::clone(details)).unwrap_or_default()
     }
@@ -34,12 +33,10 @@ impl State {
         self.extension.jobs.get(id)?.owner.as_ref()
     }
 
-    #[doc(hidden)] // Internal.
     pub fn pinned_digest(&self, job: &JobId, image: &str) -> Option<&Arc<str>> {
         self.extension.jobs.get(job)?.images.get(image)
     }
 
-    #[doc(hidden)] // Internal.
     pub fn has_private_env(&self, job: &JobId) -> bool {
         self.extension.jobs.get(job).is_some_and(|details| details.has_private_env)
     }

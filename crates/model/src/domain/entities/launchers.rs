@@ -102,12 +102,10 @@ impl ImageRule {
 }
 
 impl State {
-    #[doc(hidden)] // Internal.
     pub fn launchers_of(&self, id: &TaskManagerId) -> Option<&LauncherRules> {
         self.extension.launchers.get(id).map(Arc::as_ref)
     }
 
-    #[doc(hidden)] // Internal.
     pub fn launchers_of_pool(&self, name: &PoolName) -> Option<&LauncherRules> {
         self.extension.pool_launchers.get(name).map(Arc::as_ref)
     }

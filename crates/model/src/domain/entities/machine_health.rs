@@ -45,13 +45,11 @@ impl MachineHealth {
 }
 
 impl State {
-    #[doc(hidden)] // Internal.
     pub fn machine_health(&self, id: &TaskManagerId) -> Option<&MachineHealth> {
         self.extension.machines.get(id).map(Arc::as_ref)
     }
 
     /// The TaskManagers that fail a check or are blamed.
-    #[doc(hidden)] // Internal.
     pub fn doubtful_machines(&self) -> impl Iterator<Item = (&TaskManagerId, &MachineHealth)> {
         self.extension.machines.iter().map(|(id, health)| (id, &**health))
     }

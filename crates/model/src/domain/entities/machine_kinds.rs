@@ -45,7 +45,6 @@ impl fmt::Debug for MachineKinds {
 }
 
 impl State {
-    #[doc(hidden)] // Internal.
     pub fn machine_kinds(&self) -> &BTreeSet<MachineKind> {
         self.extension.machine_kinds.0.get_or_init(|| {
             let mut kinds = BTreeSet::new();

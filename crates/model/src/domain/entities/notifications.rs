@@ -131,13 +131,11 @@ pub enum NotificationCommand {
 }
 
 impl State {
-    #[doc(hidden)] // Internal.
     pub fn outbox(&self) -> &Outbox {
         &self.extension.outbox
     }
 
     /// The batches without a running task whose owners want to hear of a failure.
-    #[doc(hidden)] // Internal.
     pub fn watched_batches(&self) -> &CowSet<JobId> {
         &self.indexes.watched_batches
     }

@@ -79,18 +79,15 @@ impl Invitation {
 }
 
 impl State {
-    #[doc(hidden)] // Internal.
     pub fn has_allocation_token(&self, id: crate::domain::AllocationId) -> bool {
         self.tokens().of_allocations.contains_key(&id)
     }
 
     /// Empty below feature level 5.
-    #[doc(hidden)] // Internal.
     pub fn people(&self) -> &CowMap<Name, Arc<Person>> {
         &self.extension.credentials.people
     }
 
-    #[doc(hidden)] // Internal.
     pub fn election_people(&self) -> &CowMap<ElectionName, Name> {
         &self.extension.credentials.election_people
     }
@@ -110,18 +107,15 @@ impl State {
     }
 
     /// The owner of a job, if that is a person.
-    #[doc(hidden)] // Internal.
     pub fn person_of(&self, job: &JobId) -> Option<Name> {
         self.owner_of(job).filter(|owner| owner.is_user).map(|owner| owner.name)
     }
 
     /// The person who holds `token`, or whose work does.
-    #[doc(hidden)] // Internal.
     pub fn person_behind(&self, token: &Token) -> Option<Name> {
         self.owner_behind(token).filter(|owner| owner.is_user).map(|owner| owner.name)
     }
 
-    #[doc(hidden)] // Internal.
     pub fn tokens_of(&self, name: &Name) -> Vec<Arc<Token>> {
         self.extension
             .credentials
@@ -133,7 +127,6 @@ impl State {
     }
 
     /// Those that are neither used nor revoked.
-    #[doc(hidden)] // Internal.
     pub fn invitations_of(&self, name: &Name) -> Vec<TokenId> {
         let unused = self.invitations().iter().filter(|(_, own)| own.uses == 0 && !own.is_revoked);
         unused
@@ -143,7 +136,6 @@ impl State {
     }
 
     /// Those that hold or may get slots.
-    #[doc(hidden)] // Internal.
     pub fn active_jobs_of(&self, name: &Name) -> Vec<JobId> {
         let own = self
             .extension
@@ -160,7 +152,6 @@ impl State {
     }
 
     /// The running jobs of the Flink cluster that an election belongs to, unless they are of another tenant.
-    #[doc(hidden)] // Internal.
     pub fn jobs_of_election(&self, name: &ElectionName) -> Vec<JobId> {
         let queues = self.tokens().owner_of(name);
         let is_of_tenant = |queue| {
@@ -172,7 +163,6 @@ impl State {
     }
 
     /// Whether a started process of the job has no token of its own, as with `--flink-token-file`.
-    #[doc(hidden)] // Internal.
     pub fn has_process_without_token(&self, job: &JobId) -> bool {
         let mut ids = self.jobs.get(job).into_iter().flat_map(|job| job.allocations.iter());
         ids.any(|id| {
@@ -182,7 +172,6 @@ impl State {
     }
 
     /// The queue of a tenant's job that names none. `None` stands for `default`.
-    #[doc(hidden)] // Internal.
     pub fn default_queue_of(&self, token: &Token) -> Option<QueueName> {
         let Access::Tenant(own) = &token.access else { return None };
         if own.len() == 1 {

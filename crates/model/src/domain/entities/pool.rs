@@ -53,7 +53,6 @@ impl Template {
     }
 
     /// The TaskManager that the worker `id` is expected to register as.
-    #[doc(hidden)] // Internal.
     pub fn expected(&self, id: &TaskManagerId, launchers: BTreeSet<Name>, pool: &Pool) -> TaskManager {
         let mut kept_for = pool.kept_for(self);
         if pool.launchers.is_none() {
@@ -169,13 +168,11 @@ impl Pool {
     }
 
     /// The queues that a worker of `template` is expected to be kept for.
-    #[doc(hidden)] // Internal.
     pub fn kept_for(&self, template: &Template) -> KeptFor {
         KeptFor { pool: template.queues.clone(), ..self.last_kept_for.clone() }
     }
 
     /// Whether it comes from a backup, and has not been put since.
-    #[doc(hidden)] // Internal.
     pub fn is_paused(&self) -> bool {
         self.retry_at == PAUSED
     }
@@ -293,7 +290,6 @@ impl Pools {
     }
 
     /// Whether the workers may belong to the cluster that a backup came from, so that none may start or stop.
-    #[doc(hidden)] // Internal.
     pub fn are_paused(&self) -> bool {
         self.by_name.values().any(Pool::is_paused)
     }
@@ -318,7 +314,6 @@ impl Pools {
     }
 
     /// A device of the worker `id` that an older worker on the same machine has, and that worker.
-    #[doc(hidden)] // Internal.
     pub fn taken_device(
         &self,
         id: &TaskManagerId,

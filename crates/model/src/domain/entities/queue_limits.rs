@@ -55,7 +55,6 @@ impl QueueLimitsPatch {
 impl QueueChange {
     /// The operation that makes this change, and gives these queues their limits. Without limits it works at
     /// earlier feature levels too.
-    #[doc(hidden)] // Internal.
     pub fn with_limits(self, limits: Vec<(QueueName, QueueLimits)>) -> Operation {
         if limits.is_empty() {
             Operation::Released(Command::ChangeQueues(self))
@@ -107,7 +106,6 @@ fn time_text(ms: u64) -> String {
 
 impl State {
     /// The limits that an operator has set on this very queue.
-    #[doc(hidden)] // Internal.
     pub fn queue_limits(&self, name: &QueueName) -> QueueLimits {
         self.extension.queue_limits.get(name).map(|limits| QueueLimits::clone(limits)).unwrap_or_default()
     }
@@ -124,7 +122,6 @@ impl State {
     }
 
     /// The limits that apply in `leaf`: the nearest default and the lowest maximum on its path.
-    #[doc(hidden)] // Internal.
     pub fn effective_queue_limits(&self, leaf: &QueueName) -> QueueLimits {
         let mut effective = QueueLimits::default();
         for (_, own) in self.limits_on_path(leaf) {
@@ -168,7 +165,6 @@ impl State {
     }
 
     /// Gives the task of a batch, `run` or `shell` the defaults of its queue, and checks its time limit.
-    #[doc(hidden)] // Internal.
     pub fn apply_queue_limits(
         &self,
         leaf: &QueueName,

@@ -293,7 +293,6 @@ impl Usage {
 
 impl ResourceLimit {
     /// The limit on GPU devices that its amount `gpu` stands for.
-    #[doc(hidden)] // Internal.
     pub fn implied_gpu_devices(&self) -> Option<(Name, u64)> {
         let (kind, count) = self.extended.iter().find(|(name, _)| name.as_str() == "gpu")?;
         Some((

@@ -74,7 +74,6 @@ impl Run {
 
 impl State {
     /// Whether a job of the run has not finished, and does not wait for a job that has failed.
-    #[doc(hidden)] // Internal.
     pub fn is_run_active(&self, run: &Run) -> bool {
         // A stage depends only on earlier ones, so one pass finds all that are blocked.
         let mut blocked = BTreeSet::new();
@@ -92,7 +91,6 @@ impl State {
     }
 
     /// The phase of a job's batch. `None` if the job is unknown, or in the store's history.
-    #[doc(hidden)] // Internal.
     pub fn batch_phase(&self, id: &JobId) -> Option<BatchPhase> {
         match self.jobs.get(id) {
             Some(job) => Some(job.batch.as_ref()?.phase()),
@@ -102,7 +100,6 @@ impl State {
 
     /// The pipeline with this id. It is unknown once all its jobs are deleted or in the store's history,
     /// unless it is among the latest runs of a schedule.
-    #[doc(hidden)] // Internal.
     pub fn pipeline(&self, id: &JobId) -> Option<Arc<Run>> {
         let start = JobId::new(&format!("{id}-")).ok()?;
         let has_prefix = |job: &&JobId| job.as_str().starts_with(start.as_str());

@@ -321,12 +321,10 @@ impl ScheduleIndex {
 }
 
 impl State {
-    #[doc(hidden)] // Internal.
     pub fn schedules(&self) -> &CowMap<ScheduleName, Arc<Schedule>> {
         &self.extension.schedules
     }
 
-    #[doc(hidden)] // Internal.
     pub fn schedule_index(&self) -> &ScheduleIndex {
         &self.indexes.schedules
     }
@@ -341,7 +339,6 @@ impl State {
     }
 
     /// The schedules of a person.
-    #[doc(hidden)] // Internal.
     pub fn schedules_of(&self, person: &crate::domain::Name) -> Vec<ScheduleName> {
         let owner = Some(Owner { name: person.clone(), is_user: true });
         let own = self.schedules().iter().filter(|(_, schedule)| schedule.spec.owner() == owner);

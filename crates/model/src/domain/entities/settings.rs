@@ -140,7 +140,6 @@ pub struct SettingError {
 
 impl Settings {
     /// What a cluster gets that is founded at feature level 7 or later.
-    #[doc(hidden)] // Internal.
     pub fn of_new_cluster() -> Self {
         Self { strategy: StrategyName::new("auto").expect("the name is valid"), ..Self::default() }
     }

@@ -84,13 +84,11 @@ pub enum SignInRefused {
 }
 
 impl State {
-    #[doc(hidden)] // Internal.
     pub fn sso(&self) -> &Sso {
         &self.extension.sso
     }
 
     /// The person who signs in with this identity, who need not exist yet.
-    #[doc(hidden)] // Internal.
     pub fn person_signing_in(&self, identity: &Identity, new_name: &Name) -> Result<Name, SignInRefused> {
         if self.sso().settings.as_ref().is_none_or(|settings| settings.issuer != identity.0) {
             return Err(SignInRefused::OtherIssuer);
@@ -107,7 +105,6 @@ impl State {
     }
 
     /// A person without single sign-on who has one of these names, in any case and with or without a domain.
-    #[doc(hidden)] // Internal.
     pub fn unlinked_namesake(&self, names: &[&str]) -> Option<&Name> {
         let without_domain = |name: &str| name.split('@').next().unwrap_or(name).to_ascii_lowercase();
         let is_namesake = |person: &&Name| {

@@ -74,7 +74,6 @@ impl ClusterStore {
 }
 
 impl State {
-    #[doc(hidden)] // Internal.
     pub fn store(&self) -> &ClusterStore {
         &self.extension.store
     }

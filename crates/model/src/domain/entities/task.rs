@@ -81,14 +81,12 @@ impl Upload {
 
 impl State {
     /// The files of one upload of `job`.
-    #[doc(hidden)] // Internal.
     pub fn input_files<'a>(&'a self, job: &'a Job, id: FilesId) -> Option<&'a [InputFile]> {
         let upload = job.uploads.get(&id)?;
         Some(if upload.is_shared() { self.extension.inputs.get(&id)? } else { &upload.files })
     }
 
     /// Whether these files already count against the limits of `queue`.
-    #[doc(hidden)] // Internal.
     pub fn has_input_files(&self, queue: &QueueName, id: FilesId) -> bool {
         self.indexes.input_users.get(&id).is_some_and(|queues| queues.contains_key(queue))
     }

@@ -139,13 +139,11 @@ impl Tokens {
     }
 
     /// The elections of tenants, each with the queue towards whose share it counts.
-    #[doc(hidden)] // Internal.
     pub fn charged_elections(&self) -> impl Iterator<Item = (&ElectionName, &QueueName)> {
         let owned = self.election_owners.iter().filter_map(|(name, queues)| Some((name, queues.first()?)));
         owned.chain(&self.former_owners)
     }
 
-    #[doc(hidden)] // Internal.
     pub fn charged_election_count(&self) -> usize {
         self.election_owners.len() + self.former_owners.len()
     }

@@ -214,7 +214,6 @@ impl Ledger {
 }
 
 impl State {
-    #[doc(hidden)] // Internal.
     pub fn usage_half_life_ms(&self) -> u64 {
         self.extension.usage.half_life_ms
     }
@@ -236,7 +235,6 @@ impl State {
     }
 
     /// The decayed use of a payer, in amounts times milliseconds.
-    #[doc(hidden)] // Internal.
     pub fn past_use(&self, payer: &Payer) -> Amounts {
         self.extension.usage.accounts.get(payer).map(|account| account.past.ranked()).unwrap_or_default()
     }
@@ -249,7 +247,6 @@ impl State {
     }
 
     /// The use by day, as if the slots that are held now were held until `until`.
-    #[doc(hidden)] // Internal.
     pub fn use_by_day(&self, until: LogicalTime) -> Days {
         let mut days = self.extension.usage.days.clone();
         for (payer, account) in self.extension.usage.accounts.iter().filter(|(_, own)| own.used.slots > 0) {

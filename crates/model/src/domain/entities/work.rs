@@ -42,7 +42,6 @@ impl WorkSpec {
         work.map(|work| &work.devices).filter(|devices| !devices.is_empty())
     }
 
-    #[doc(hidden)] // Internal.
     pub fn image(&self) -> Option<&str> {
         self.launch.as_ref()?.image()
     }
@@ -66,50 +65,36 @@ pub struct Launch {
 
 impl Launch {
     /// Begins the names of the variables that a job cannot give to its process.
-    #[doc(hidden)] // Internal.
     pub const RESERVED_PREFIX: &'static str = "slotkeeper:";
     /// The variable with the job's own grace. An agent that does not know it refuses the work.
-    #[doc(hidden)] // Internal.
     pub const STOP_GRACE_MS: &'static str = "SLOTKEEPER_STOP_GRACE_MS";
     /// The variable with the full name of the image. No earlier agent allows a name with a colon.
-    #[doc(hidden)] // Internal.
     pub const IMAGE: &'static str = "slotkeeper:image";
     /// The variable with the folder, the results and the paths of the work, as JSON.
-    #[doc(hidden)] // Internal.
     pub const FILES: &'static str = "slotkeeper:files";
 
     /// The variable of a task that succeeds only with its results in the store.
-    #[doc(hidden)] // Internal.
     pub const REQUIRES_RESULTS: &'static str = "slotkeeper:requires-results";
 
     /// The variable with the table of a batch: the JSON of a folder in the store, with its format.
-    #[doc(hidden)] // Internal.
     pub const TABLE: &'static str = "slotkeeper:table";
     /// The variable with the folder that a retry has put in place of the submitted one, as JSON.
-    #[doc(hidden)] // Internal.
     pub const RETRY_DIR: &'static str = "slotkeeper:retry-dir";
     /// The variable with the jobs whose results the work gets, as `ID@CREATED` with commas between them.
-    #[doc(hidden)] // Internal.
     pub const INPUT_FROM: &'static str = "slotkeeper:input-from";
     /// The variable with the folders in `inputs` that are not named as their jobs, as `ID=FOLDER` with commas
     /// between them.
-    #[doc(hidden)] // Internal.
     pub const INPUT_FOLDERS: &'static str = "slotkeeper:input-folders";
     /// The variable of work that also takes the results of jobs that have not succeeded.
-    #[doc(hidden)] // Internal.
     pub const PARTIAL_INPUTS: &'static str = "slotkeeper:partial-inputs";
     /// Comes before the name of a secret variable. The value is the JSON of a folder in the store.
-    #[doc(hidden)] // Internal.
     pub const SECRET_PREFIX: &'static str = "slotkeeper:secret:";
 
     /// Begins the cause of a failed start whose table or earlier results the store has lost.
-    #[doc(hidden)] // Internal.
     pub const MISSING_INPUT: &'static str = "missing input: ";
     /// Begins the cause of a failed start whose image the registry does not have or give.
-    #[doc(hidden)] // Internal.
     pub const UNUSABLE_IMAGE: &'static str = "unusable image: ";
 
-    #[doc(hidden)] // Internal.
     pub fn image(&self) -> Option<&str> {
         self.env.get(Self::IMAGE).map(String::as_str)
     }
@@ -124,7 +109,6 @@ impl Launch {
         secrets.map(|(_, dir)| dir.as_str())
     }
 
-    #[doc(hidden)] // Internal.
     pub fn input_sources(&self) -> impl Iterator<Item = InputSource> {
         InputSource::all_in(&self.env)
     }

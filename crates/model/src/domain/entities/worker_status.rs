@@ -51,7 +51,6 @@ pub enum Health {
 
 impl Health {
     /// The released value for a TaskManager whose `MachineHealth` takes no work: a hold-back without an end.
-    #[doc(hidden)] // Internal.
     pub const UNHEALTHY: Self = Self::Flapping { until: LogicalTime(u64::MAX) };
 }
 

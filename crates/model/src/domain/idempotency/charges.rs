@@ -35,7 +35,6 @@ impl<Id: Ord + Clone> Charges<Id> {
 
 impl State {
     /// The tenant of a new key, if it has used up its share of the table.
-    #[doc(hidden)] // Internal.
     pub fn tenant_without_room(&self, request: &RequestKey) -> Option<QueueName> {
         let (table, limit) = (&self.idempotency, self.settings.idempotency_keys_max);
         request.key.tenant().filter(|tenant| {

@@ -22,7 +22,6 @@ const USUAL_ANSWER_BYTES: usize = 512;
 
 impl IdempotencyKey {
     /// The text of key `number` in the sequence `name`.
-    #[doc(hidden)] // Internal.
     pub fn text_in_sequence(name: &str, number: u64) -> String {
         [PREFIX, name, ":", itoa::Buffer::new().format(number)].concat()
     }

@@ -52,7 +52,6 @@ fn place_when_free(timeline: &mut Timeline<'_>, placer: &Placer<'_>, parts: &[Pa
 
 impl Scheduler {
     /// `None` unless the job waits for other work to end.
-    #[doc(hidden)] // Internal.
     pub fn expected_start(
         &mut self,
         state: &State,

@@ -133,7 +133,6 @@ fn describe_avoided(job: &Job, now: LogicalTime) -> Option<String> {
 
 impl Scheduler {
     /// Whether all that a job waits for would fit the empty fleet. It looks at no other job.
-    #[doc(hidden)] // Internal.
     pub fn could_fit(&mut self, state: &State, now: LogicalTime, id: &JobId) -> bool {
         let Some(job) = state.jobs().get(id) else { return false };
         self.build_empty_fleet(state);
@@ -143,7 +142,6 @@ impl Scheduler {
 
     /// Why the next task of a batch, or its gang, would not fit the empty fleet. It also judges a batch that
     /// is on hold or waits for another job, and so asks for no slot yet.
-    #[doc(hidden)] // Internal.
     pub fn why_never_fits(&mut self, state: &State, now: LogicalTime, id: &JobId) -> Option<String> {
         let job = state.jobs().get(id)?;
         let batch = job.batch.as_ref().filter(|batch| batch.ended_at.is_none())?;
@@ -167,7 +165,6 @@ impl Scheduler {
     }
 
     /// Why a run of the schedule would be refused now, or would not fit the empty fleet.
-    #[doc(hidden)] // Internal.
     pub fn why_run_cannot_start(&mut self, state: &State, now: LogicalTime, name: &JobId) -> Option<String> {
         match state.with_trial_run(name, state.schedules().get(name)?) {
             Ok((trial, jobs)) => jobs.iter().find_map(|job| self.why_never_fits(&trial, now, job)),

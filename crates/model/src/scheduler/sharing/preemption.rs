@@ -108,7 +108,6 @@ impl Preemptions {
 
 impl Scheduler {
     /// Whether a sweep is due or under way, so that [`Scheduler::next`] may search for victims.
-    #[doc(hidden)] // Internal.
     pub fn has_sweep(&self, now: LogicalTime) -> bool {
         self.preemptions.is_sweeping || self.preemptions.sweep_at().is_some_and(|at| at <= now)
     }

@@ -32,7 +32,6 @@ impl Scheduler {
     }
 
     /// Like [`Scheduler::submit`], for a request that goes on with a wait which began in an earlier revision.
-    #[doc(hidden)] // Internal.
     pub fn submit_since(
         &mut self,
         state: &State,
@@ -125,7 +124,6 @@ impl Scheduler {
     }
 
     /// Whether a caller waits for an answer that needs no further capacity.
-    #[doc(hidden)] // Internal.
     pub fn has_final_requests(&self) -> bool {
         !self.requests.finals.is_empty()
     }

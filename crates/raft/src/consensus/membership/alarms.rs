@@ -13,7 +13,6 @@ use crate::consensus::rpc::messages::{Reply, Request};
 impl Consensus {
     /// Offers this node's alarms, as codes and texts. The leader gets those of each other member that
     /// answers.
-    #[doc(hidden)] // Internal.
     pub async fn exchange_alarms(&self, own: Vec<(String, String)>) -> BTreeMap<u64, Vec<(String, String)>> {
         self.shared.server.alarms.send_replace(own);
         let membership = &self.shared.membership;

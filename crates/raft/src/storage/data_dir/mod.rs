@@ -223,7 +223,6 @@ impl DataDir {
     }
 
     /// Whether it is the inodes that the disk is short of.
-    #[doc(hidden)] // Internal.
     pub fn lacks_inodes(&self) -> bool {
         super::disk::lacks_inodes(self.path())
     }

@@ -251,7 +251,6 @@ impl AttemptHistory {
 }
 
 impl State {
-    #[doc(hidden)] // Internal.
     pub fn attempts_of(&self, id: &JobId) -> Option<&JobAttempts> {
         self.extension.attempts.by_job.get(id).map(Arc::as_ref)
     }

@@ -195,7 +195,6 @@ impl BatchJob {
     }
 
     /// A dependency that nothing can meet any more.
-    #[doc(hidden)] // Internal.
     pub fn impossible_dependency(&self) -> Option<&Dependency> {
         let mut all = self.dependencies();
         all.find_map(|(dependency, known)| {

@@ -193,7 +193,6 @@ impl Record {
 
 impl State {
     /// Adds a job of the history to a copy that is only read. See `Record::unpack` for `is_brief`.
-    #[doc(hidden)] // Internal.
     pub fn show_record(&mut self, record: &Record, is_brief: bool) {
         let Unpacked { job, details, attempts } = record.unpack(is_brief);
         self.jobs.insert(record.id.clone(), Arc::new(job));
