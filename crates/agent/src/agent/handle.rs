@@ -103,20 +103,6 @@ impl Agent {
     ) -> Result<AgentHandle, LaunchSetupError> {
         Self::builder(config, surroundings).hooks(hooks).launch(launch).start().await
     }
-
-    /// [`Agent::builder`] with hooks and devices, with or without launchers.
-    ///
-    /// # Errors
-    /// As [`AgentBuilder::start`].
-    pub async fn start_with_devices(
-        config: AgentConfig,
-        surroundings: Surroundings,
-        hooks: Arc<dyn Hooks>,
-        launch: Option<LaunchConfig>,
-        devices: Vec<Device>,
-    ) -> Result<AgentHandle, LaunchSetupError> {
-        AgentBuilder { hooks, launch, devices, ..Self::builder(config, surroundings) }.start().await
-    }
 }
 
 /// The parts of an agent that has not started yet.

@@ -13,7 +13,6 @@ use crate::domain::{JobId, TaskManagerId};
 pub struct Blocklist {
     by_job: BTreeMap<JobId, BTreeSet<TaskManagerId>>,
     for_all: BTreeSet<TaskManagerId>,
-    changes: u64,
 }
 
 /// Reserved TaskManagers, each with its class after the reserved slots. Other work may take only what is free
@@ -40,7 +39,6 @@ pub(super) struct Avoided<'a> {
 impl Blocklist {
     /// Blocks a TaskManager for `job`, or for all jobs if it is `None`.
     pub fn avoid(&mut self, task_manager: &TaskManagerId, job: Option<&JobId>) {
-        self.changes += 1;
         match job {
             Some(job) => self.by_job.entry(job.clone()).or_default().insert(task_manager.clone()),
             None => self.for_all.insert(task_manager.clone()),
@@ -49,7 +47,6 @@ impl Blocklist {
 
     /// Undoes [`Self::avoid`].
     pub fn allow(&mut self, task_manager: &TaskManagerId, job: Option<&JobId>) {
-        self.changes += 1;
         let Some(job) = job else {
             self.for_all.remove(task_manager);
             return;
@@ -65,11 +62,6 @@ impl Blocklist {
     /// The TaskManagers that are blocked specifically for `job`, if any.
     pub fn by(&self, job: &JobId) -> Option<&BTreeSet<TaskManagerId>> {
         self.by_job.get(job)
-    }
-
-    /// Grows with every change.
-    pub(super) fn changes(&self) -> u64 {
-        self.changes
     }
 
     /// Whether `job` avoids the TaskManager.

@@ -16,7 +16,6 @@
 
 mod blocklist;
 mod candidate;
-mod compatibility;
 mod context;
 mod defrag;
 mod exact;
@@ -39,17 +38,13 @@ mod topology;
 mod workload;
 
 pub use blocklist::Blocklist;
-#[allow(deprecated)]
-pub use compatibility::Habit;
-pub use compatibility::planner::{Planner, plan_allocation};
-pub use compatibility::requirements::{RequirementCursor, WalkBudget, explain_requirement};
 pub use defrag::{DefragGoal, Defragmentation, MOVES_MAX, Move, Rearrangement, defragment};
+pub use explain::explain_requirement;
 pub(crate) use filter::Part;
 pub use filter::PendingDemand;
-pub use planner::Explains;
 pub use programme::{Programme, Row, Solution, Solver, Variable};
 pub use registry::Registry;
-pub use request::{AllocationRequest, Plan, SlotRequest};
+pub use request::{Plan, SlotRequest};
 pub(crate) use sharing::Provision;
 pub use sharing::{
     Advice, Cause, Certainty, Decision, ExpectedStart, Explanation, MissingSlots, Outlook, Question,

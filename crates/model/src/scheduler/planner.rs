@@ -13,8 +13,8 @@ use super::strategy::{Strategy, View};
 use crate::domain::AllocationMode;
 
 /// Whether a plan says why slots are missing. That requires a check of every kind of TaskManager.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Explains {
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Explains {
     /// No explanation, because the request goes on waiting.
     Nothing,
     /// The plan explains a refusal.

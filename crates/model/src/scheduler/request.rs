@@ -4,10 +4,7 @@ use std::sync::Arc;
 
 use super::filter::Part;
 pub use crate::domain::slot_request::SlotRequest;
-use crate::domain::{
-    Allocate, AllocationMode, Job, JobId, JobMasterId, Placement, PlacementRules, RefusalCount,
-    ResourceProfile, State,
-};
+use crate::domain::{Allocate, Job, Placement, RefusalCount, State};
 
 impl SlotRequest {
     pub(super) fn part<'a>(&'a self, state: &'a State, job: &'a Job) -> Part<'a> {
@@ -40,23 +37,6 @@ impl SlotRequest {
             shortfall,
         }
     }
-}
-
-/// A request without wait and terms, for [`plan_allocation`](super::plan_allocation).
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AllocationRequest {
-    /// The job.
-    pub job: JobId,
-    /// The job leader that asks, if it said so. The planner does not look at it; `apply` checks it.
-    pub job_master_id: Option<JobMasterId>,
-    /// How many slots.
-    pub slots: u32,
-    /// What each must have; `None` is the default slot of the TaskManager.
-    pub profile: Option<ResourceProfile>,
-    /// Whether a partial grant is acceptable.
-    pub mode: AllocationMode,
-    /// The placement rules.
-    pub rules: PlacementRules,
 }
 
 /// A decision that has not been made yet: what would be granted now, and why not more.

@@ -33,15 +33,7 @@ pub trait Strategy: Send + Sync {
     /// Where the slots after a choice go, if that can be said beforehand. It spares the walk for each, and
     /// changes nothing.
     fn batch_hint(&self) -> BatchHint {
-        #[allow(deprecated)]
-        self.habit().into()
-    }
-
-    /// The first release's name of [`Strategy::batch_hint`].
-    #[deprecated(note = "implement `batch_hint`")]
-    #[allow(deprecated)]
-    fn habit(&self) -> super::Habit {
-        super::Habit::IsAsked
+        BatchHint::PerSlot
     }
 }
 

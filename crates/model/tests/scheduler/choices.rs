@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use slotkeeper_model::domain::*;
-use slotkeeper_model::scheduler::{AllocationRequest, Explains, Planner};
+use slotkeeper_model::scheduler::SlotRequest;
 use slotkeeper_testkit::counts::count_from;
 
 use super::reference::{Decision, Reference};
@@ -132,9 +132,9 @@ fn pairs(zone: Option<u8>, rack: Option<u8>) -> Labels {
 }
 
 impl Request {
-    fn build(&self) -> AllocationRequest {
+    fn build(&self) -> SlotRequest {
         let (by_name, zone, rack) = &self.prefer;
-        AllocationRequest {
+        SlotRequest {
             job: named(self.job),
             job_master_id: None,
             slots: self.slots,
@@ -148,11 +148,13 @@ impl Request {
                 },
                 strategy: Some(StrategyName::new(STRATEGIES[self.strategy]).unwrap()),
             },
+            wait_ms: 0,
+            work: None,
         }
     }
 }
 
-fn take(world: &mut World, planner: &mut Planner, step: &Step) -> Result<(), TestCaseError> {
+fn take(world: &mut World, step: &Step) -> Result<(), TestCaseError> {
     match step {
         Step::Register { number: id, offer: kind, zone, rack } => {
             let known = world.state.task_managers().contains_key(&number(*id));
@@ -186,25 +188,17 @@ fn take(world: &mut World, planner: &mut Planner, step: &Step) -> Result<(), Tes
         Step::Avoid { number: id, job, is_away } => {
             world.keep_away(&number(*id), job.map(named), *is_away);
         }
-        Step::Request(request) => check(world, planner, request)?,
+        Step::Request(request) => check(world, request)?,
     }
     Ok(())
 }
 
-fn check(world: &mut World, planner: &mut Planner, request: &Request) -> Result<(), TestCaseError> {
+fn check(world: &mut World, request: &Request) -> Result<(), TestCaseError> {
     let strategy = STRATEGIES[request.strategy];
     let request = request.build();
     let before = world.state.clone();
     let expected = Reference::new(world, &request).decide(strategy);
     let plan = world.plan(&request);
-    prop_assert_eq!(
-        &planner.plan(&world.state, &request, &world.avoidance, Explains::Refusals).unwrap(),
-        &plan
-    );
-    prop_assert_eq!(
-        &planner.plan(&world.state, &request, &world.avoidance, Explains::Refusals).unwrap(),
-        &plan
-    );
     prop_assert_eq!(world.state.hash(), before.hash());
     prop_assert_eq!(world.state.indexes(), before.indexes());
     let placements = plan.placements.iter().map(|placement| placement.task_manager.clone()).collect();
@@ -223,7 +217,7 @@ fn check(world: &mut World, planner: &mut Planner, request: &Request) -> Result<
     Ok(())
 }
 
-fn may_need_search(world: &World, request: &AllocationRequest) -> bool {
+fn may_need_search(world: &World, request: &SlotRequest) -> bool {
     let spreads = request.rules.constraints.iter().filter(|rule| matches!(rule, Constraint::SpreadBy { .. }));
     spreads.count() > 1 || world.state.queues().values().any(|queue| queue.maximum.plain[0].is_some())
 }
@@ -244,9 +238,8 @@ proptest! {
         let mut world = World::new();
         world.put_job("left", "default", 0);
         world.put_job("right", "default", 0);
-        let mut planner = Planner::new(world.registry.clone());
         for step in &steps {
-            take(&mut world, &mut planner, step)?;
+            take(&mut world, step)?;
             prop_assert_eq!(world.state.indexes(), &Indexes::rebuilt(&world.state));
         }
         prop_assert_eq!(world.state.violations(), Vec::new());

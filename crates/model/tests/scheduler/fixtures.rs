@@ -3,15 +3,13 @@
 use std::collections::BTreeMap;
 
 use slotkeeper_model::domain::*;
-use slotkeeper_model::scheduler::{
-    AllocationRequest, Candidate, Explains, Order, Planner, Strategy, View, plan_allocation,
-};
+use slotkeeper_model::scheduler::{Candidate, Order, SlotRequest, Strategy, View};
 
 use super::world::{World, counts, cpu, job, labels, name, profile, request, static_offer, tm};
 
 const THREE: [&str; 3] = ["tm-1", "tm-2", "tm-3"];
 
-fn with_rules(mut request: AllocationRequest, constraints: Vec<Constraint>) -> AllocationRequest {
+fn with_rules(mut request: SlotRequest, constraints: Vec<Constraint>) -> SlotRequest {
     request.rules.constraints = constraints;
     request
 }
@@ -52,11 +50,11 @@ fn packing_goes_on_where_the_last_request_stopped() {
 fn a_used_gpu_makes_a_task_manager_more_loaded_than_its_equal() {
     let offer = Offer::Dynamic { total: profile(4000, 0, 2), slot_profile: profile(1000, 0, 0) };
     let mut world = World::with(&["tm-1", "tm-2"], &offer);
-    let with_gpu = AllocationRequest {
+    let with_gpu = SlotRequest {
         profile: Some(profile(1000, 0, 1)),
         ..with_rules(request("job", 1, "least_utilization"), vec![Constraint::TaskManager(tm("tm-1"))])
     };
-    let without = AllocationRequest {
+    let without = SlotRequest {
         profile: Some(profile(1000, 0, 0)),
         ..with_rules(request("job", 1, "least_utilization"), vec![Constraint::TaskManager(tm("tm-2"))])
     };
@@ -69,7 +67,7 @@ fn a_used_gpu_makes_a_task_manager_more_loaded_than_its_equal() {
 fn a_slot_cut_from_a_dynamic_task_manager_leaves_exactly_the_rest() {
     let offer = Offer::Dynamic { total: profile(1000, 4096, 0), slot_profile: profile(1000, 4096, 0) };
     let mut world = World::with(&["tm-1"], &offer);
-    let quarter = AllocationRequest { profile: Some(profile(250, 1024, 0)), ..request("job", 1, "any_fit") };
+    let quarter = SlotRequest { profile: Some(profile(250, 1024, 0)), ..request("job", 1, "any_fit") };
     world.allocate(&quarter);
     let free = world.state.task_managers().get(&tm("tm-1")).unwrap().free.clone();
     assert_eq!(free, profile(750, 3072, 0));
@@ -82,7 +80,7 @@ fn a_gang_that_does_not_fit_is_refused_as_a_whole_with_a_reason_for_every_task_m
     world.register("tm-5", &static_offer(9), Labels::new());
     world.apply(Command::Cordon { id: tm("tm-5") });
     world.allocate(&with_rules(request("job", 2, "any_fit"), vec![Constraint::TaskManager(tm("tm-1"))]));
-    let gang = AllocationRequest { profile: Some(cpu(500)), ..request("job", 5, "any_fit") };
+    let gang = SlotRequest { profile: Some(cpu(500)), ..request("job", 5, "any_fit") };
     let plan = world.allocate(&gang);
     assert_eq!((plan.placements.len(), plan.missing, plan.considered), (0, 5, 5));
     let expected = [
@@ -97,7 +95,7 @@ fn a_gang_that_does_not_fit_is_refused_as_a_whole_with_a_reason_for_every_task_m
 #[test]
 fn best_effort_takes_what_there_is_and_says_why_there_is_not_more() {
     let mut world = World::with(&THREE, &static_offer(2));
-    let wish = AllocationRequest { mode: AllocationMode::BestEffort, ..request("job", 10, "SLOTS") };
+    let wish = SlotRequest { mode: AllocationMode::BestEffort, ..request("job", 10, "SLOTS") };
     let plan = world.allocate(&wish);
     assert_eq!((plan.placements.len(), plan.missing), (6, 4));
     assert_eq!(counts(&plan.reasons), [(RefusalReason::NoFreeSlot, 3)].into());
@@ -141,7 +139,7 @@ fn a_queue_at_its_maximum_or_stopped_is_the_reason_where_there_would_be_room() {
     world.put_queue("default", maximum, QueuePhase::Running).unwrap();
     let three = world.allocate(&request("job", 3, "SLOTS"));
     assert_eq!(counts(&three.reasons), [(RefusalReason::QueueMaximum, 3)].into());
-    let wish = AllocationRequest { mode: AllocationMode::BestEffort, ..request("job", 3, "SLOTS") };
+    let wish = SlotRequest { mode: AllocationMode::BestEffort, ..request("job", 3, "SLOTS") };
     let some = world.allocate(&wish);
     assert_eq!((some.placements.len(), some.missing), (2, 1));
     world.put_queue("default", ResourceLimit::default(), QueuePhase::Stopped).unwrap();
@@ -150,29 +148,25 @@ fn a_queue_at_its_maximum_or_stopped_is_the_reason_where_there_would_be_room() {
 }
 
 #[test]
-fn a_remembered_refusal_ends_when_the_queue_may_hold_more_or_a_slot_is_released() {
+fn a_refusal_ends_when_the_queue_may_hold_more_or_a_slot_is_released() {
     let mut world = World::with(&["tm-1"], &static_offer(1));
     let none = ResourceLimit { slots: Some(0), ..Default::default() };
     world.put_queue("default", none, QueuePhase::Running).unwrap();
-    let mut planner = Planner::new(world.registry.clone());
     let one = request("job", 1, "SLOTS");
-    assert_eq!(planner.plan(&world.state, &one, &world.avoidance, Explains::Refusals).unwrap().missing, 1);
+    assert_eq!(world.plan(&one).missing, 1);
     world.put_queue("default", ResourceLimit::default(), QueuePhase::Running).unwrap();
-    assert_eq!(planner.plan(&world.state, &one, &world.avoidance, Explains::Refusals).unwrap().missing, 0);
+    assert_eq!(world.plan(&one).missing, 0);
     world.allocate(&one);
-    assert_eq!(planner.plan(&world.state, &one, &world.avoidance, Explains::Refusals).unwrap().missing, 1);
+    assert_eq!(world.plan(&one).missing, 1);
     world.apply(Command::Release { job: job("job"), allocations: world.held("job") });
-    assert_eq!(planner.plan(&world.state, &one, &world.avoidance, Explains::Refusals).unwrap().missing, 0);
+    assert_eq!(world.plan(&one).missing, 0);
 }
 
 #[test]
 fn what_can_not_be_planned_is_refused_with_the_reason() {
     let world = World::with(&THREE, &static_offer(1));
-    let plan = |request: &AllocationRequest| {
-        plan_allocation(&world.state, request, &world.registry, &world.avoidance)
-    };
-    assert_eq!(plan(&request("nobody", 1, "SLOTS")), Err(Rejection::UnknownJob(job("nobody"))));
-    let unknown = plan(&request("job", 1, "best_guess"));
+    assert_eq!(world.try_plan(&request("nobody", 1, "SLOTS")), Err(Rejection::UnknownJob(job("nobody"))));
+    let unknown = world.try_plan(&request("job", 1, "best_guess"));
     assert!(matches!(unknown, Err(Rejection::InvalidCommand { field, .. }) if field == "strategy"));
 }
 
@@ -216,15 +210,4 @@ fn a_task_manager_to_be_avoided_gets_nothing_and_says_why() {
     world.keep_away(&tm("tm-1"), None, false);
     world.keep_away(&tm("tm-1"), Some(job("job")), false);
     assert_eq!(world.placed(&request("job", 1, "least_utilization")), ["tm-1"]);
-}
-
-#[test]
-fn a_remembered_refusal_ends_when_nobody_has_to_stay_away_any_more() {
-    let mut world = World::with(&["tm-1"], &static_offer(1));
-    let mut planner = Planner::new(world.registry.clone());
-    let one = request("job", 1, "SLOTS");
-    world.keep_away(&tm("tm-1"), None, true);
-    assert_eq!(planner.plan(&world.state, &one, &world.avoidance, Explains::Refusals).unwrap().missing, 1);
-    world.keep_away(&tm("tm-1"), None, false);
-    assert_eq!(planner.plan(&world.state, &one, &world.avoidance, Explains::Refusals).unwrap().missing, 0);
 }

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use slotkeeper_model::domain::*;
-use slotkeeper_model::scheduler::AllocationRequest;
+use slotkeeper_model::scheduler::SlotRequest;
 
 use super::world::World;
 
@@ -22,7 +22,7 @@ struct Worker {
 
 pub struct Reference<'a> {
     workers: Vec<Worker>,
-    request: &'a AllocationRequest,
+    request: &'a SlotRequest,
     queue: Queue,
     /// Labels of the TaskManagers where the job holds slots, one entry per slot.
     held: Vec<Labels>,
@@ -37,7 +37,7 @@ pub struct Decision {
 }
 
 impl<'a> Reference<'a> {
-    pub fn new(world: &World, request: &'a AllocationRequest) -> Self {
+    pub fn new(world: &World, request: &'a SlotRequest) -> Self {
         let state = &world.state;
         let is_avoided = |id: &TaskManagerId| {
             [None, Some(request.job.clone())].into_iter().any(|of| world.avoided.contains(&(id.clone(), of)))

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use slotkeeper_model::domain::*;
-use slotkeeper_model::scheduler::{AllocationRequest, Blocklist, Plan, Registry, plan_allocation};
+use slotkeeper_model::scheduler::{Blocklist, Plan, Registry, Scheduler, SlotRequest};
 
 pub struct World {
     pub state: State,
@@ -45,14 +45,16 @@ pub fn static_offer(slots: u32) -> Offer {
     Offer::Static { slots, slot_profile: cpu(1000) }
 }
 
-pub fn request(of: &str, slots: u32, strategy: &str) -> AllocationRequest {
-    AllocationRequest {
+pub fn request(of: &str, slots: u32, strategy: &str) -> SlotRequest {
+    SlotRequest {
         job: job(of),
         job_master_id: None,
         slots,
         profile: None,
         mode: AllocationMode::AllOrNothing,
         rules: PlacementRules { strategy: Some(StrategyName::new(strategy).unwrap()), ..Default::default() },
+        wait_ms: 0,
+        work: None,
     }
 }
 
@@ -60,7 +62,8 @@ impl World {
     pub fn new() -> Self {
         let mut state = State::new();
         let cluster = ClusterId(uuid::Uuid::from_u128(7 << 64));
-        state.apply(&Record::Begin(SessionStart { cluster, node_id: 1, at: LogicalTime(1_000) }));
+        let start = SessionStart { cluster, node_id: 1, at: LogicalTime(1_000) };
+        state.apply(&Record::Found { level: FeatureLevel::NEWEST, start });
         Self {
             state,
             registry: Registry::default(),
@@ -131,12 +134,22 @@ impl World {
         self.try_apply(Command::PutQueue { name: QueueName::new(name).unwrap(), maximum, phase })
     }
 
-    pub fn plan(&self, request: &AllocationRequest) -> Plan {
-        plan_allocation(&self.state, request, &self.registry, &self.avoidance).unwrap()
+    pub fn scheduler(&self) -> Scheduler {
+        Scheduler::new(self.registry.clone(), &self.state)
+    }
+
+    pub fn try_plan(&self, request: &SlotRequest) -> Result<Plan, Rejection> {
+        let (plan, _) = self.scheduler().dry_run(&self.state, &self.avoidance, self.state.now(), request)?;
+        Ok(plan)
+    }
+
+    /// The plan of a dry run, without the strategy's scores.
+    pub fn plan(&self, request: &SlotRequest) -> Plan {
+        Plan { scores: Vec::new(), ..self.try_plan(request).unwrap() }
     }
 
     /// Plans a request and applies the plan, which must be accepted.
-    pub fn allocate(&mut self, request: &AllocationRequest) -> Plan {
+    pub fn allocate(&mut self, request: &SlotRequest) -> Plan {
         let plan = self.plan(request);
         let command = Allocate {
             job: request.job.clone(),
@@ -166,7 +179,7 @@ impl World {
     }
 
     /// The names of the TaskManagers of a plan, in the order of the slots.
-    pub fn placed(&mut self, request: &AllocationRequest) -> Vec<String> {
+    pub fn placed(&mut self, request: &SlotRequest) -> Vec<String> {
         self.allocate(request).placements.iter().map(|placement| placement.task_manager.to_string()).collect()
     }
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::domain::{
-    AllocationId, Command, FeatureLevel, Fulfil, JobId, KeyedCommand, MoveCommand, MoveStep, Rejection,
-    RequirementName, RevocationCause, State, TaskManagerId,
+    AllocationId, Command, Fulfil, JobId, KeyedCommand, MoveCommand, MoveStep, Rejection, RequirementName,
+    RevocationCause, State, TaskManagerId,
 };
 use crate::scheduler::blocklist::Blocklist;
 use crate::scheduler::context::PlacementContext;
@@ -51,12 +51,6 @@ impl Rearrangement {
     /// # Errors
     /// Some part of the plan does not fit the state.
     pub fn commands(&self, state: &State, blocklist: &Blocklist) -> Result<Vec<Command>, Rejection> {
-        if state.feature_level() < FeatureLevel::TWO {
-            return Err(Rejection::UpgradeNotFinalized {
-                needed: FeatureLevel::TWO,
-                current: state.feature_level(),
-            });
-        }
         let (mut commands, targets) = self.read(state)?;
         let mut copy = state.clone();
         let mut round = copy.begin_round(copy.session(), copy.now());

@@ -7,9 +7,7 @@ use super::demand::{Ticket, gang_slots};
 use super::pass::Inputs;
 use super::preemption::victims_for;
 use super::{ABSENCE_MAX_MS, Decision, Scheduler};
-use crate::domain::{
-    AllocationId, Command, FeatureLevel, Forecast, JobId, LogicalTime, Queue, State, TaskManagerId,
-};
+use crate::domain::{AllocationId, Command, Forecast, JobId, LogicalTime, Queue, State, TaskManagerId};
 use crate::scheduler::blocklist::Reserved;
 use crate::scheduler::forecast::{Unit, assume_ended, assume_granted};
 use crate::scheduler::placer::slot_count;
@@ -192,16 +190,11 @@ impl Scheduler {
             };
             askers.remove(&job);
             self.preemptions.unclaimed.remove(&job);
-            let has_shrunk = slots < claim.slots && claim.basis == Basis::Victims { is_restored: false };
             self.claims.iter_mut().filter(|known| known.ticket == claim.ticket).for_each(|known| {
                 (known.slots, known.basis) = (slots, Basis::Victims { is_restored: false })
             });
-            if !spared.is_empty() && state.feature_level() >= FeatureLevel::THREE {
+            if !spared.is_empty() {
                 return Some(Decision::Commands(job, vec![Command::WithdrawNotices(spared)]));
-            }
-            if !spared.is_empty() && has_shrunk {
-                // An older level withdraws all notices or none. The next search finds the fewer victims.
-                return Some(cancel(&job));
             }
         }
         let unclaimed = &mut self.preemptions.unclaimed;

@@ -7,8 +7,8 @@ use super::demand::{Demand, Kind, Ticket, is_gang_revoked};
 use super::reservation::{Reservation, Scope};
 use super::{Decision, Scheduler};
 use crate::domain::{
-    Allocate, AllocationMode, Command, FeatureLevel, Fulfil, Job, LogicalTime, Placement, Queue, QueuePhase,
-    RefusalCount, RefusalReason, Rejection, State,
+    Allocate, AllocationMode, Command, Fulfil, Job, LogicalTime, Placement, Queue, QueuePhase, RefusalCount,
+    RefusalReason, Rejection, State,
 };
 use crate::scheduler::blocklist::{Blocklist, Reserved};
 use crate::scheduler::exact::{OUT_OF_BUDGET, STEPS_MAX};
@@ -345,16 +345,8 @@ impl Scheduler {
         job: &Job,
         binding: &Binding,
     ) -> Allocate {
-        let (mut plan, mut shortfall) = self.plan(inputs, request, job, binding);
-        if inputs.state.feature_level() < FeatureLevel::TWO {
-            // A member of the first release could not read these.
-            rename(&mut plan.reasons, RefusalReason::Reserved, RefusalReason::NotEnoughInAll);
-            shortfall = None;
-        }
-        if request.mode != AllocationMode::AllOrNothing {
-            shortfall = None;
-        }
-
+        let (plan, shortfall) = self.plan(inputs, request, job, binding);
+        let shortfall = shortfall.filter(|_| request.mode == AllocationMode::AllOrNothing);
         request.decided(plan, shortfall.map(Arc::from))
     }
 

@@ -14,8 +14,8 @@ use super::pass::Inputs;
 use super::victims::{self, Found, Holders, Search};
 use super::{Decision, Scheduler};
 use crate::domain::{
-    AllocationId, Command, FeatureLevel, Job, JobId, LogicalTime, Preemption, Queue, Reclaim,
-    RevocationCause, State, limits,
+    AllocationId, Command, Job, JobId, LogicalTime, Preemption, Queue, Reclaim, RevocationCause, State,
+    limits,
 };
 
 const SWEEP_SPACING_MS: u64 = 250;
@@ -123,8 +123,7 @@ impl Scheduler {
         }
         let searches = state.settings().scheduling.preemption != Preemption::Off
             || self.backlog.broken_gangs().len() > 1;
-        self.preemptions.is_enabled =
-            state.feature_level() >= FeatureLevel::TWO && (searches || !state.indexes().revoked().is_empty());
+        self.preemptions.is_enabled = searches || !state.indexes().revoked().is_empty();
         if self.preemptions.sweep_at().is_none_or(|at| at > now) {
             return None;
         }

@@ -19,10 +19,4 @@ impl Strategy for AnyFit {
     fn batch_hint(&self) -> BatchHint {
         BatchHint::Fill
     }
-
-    // A strategy of the first release may delegate to this method.
-    #[allow(deprecated)]
-    fn habit(&self) -> crate::scheduler::Habit {
-        crate::scheduler::Habit::Stays
-    }
 }

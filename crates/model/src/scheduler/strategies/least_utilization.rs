@@ -26,10 +26,4 @@ impl Strategy for LeastUtilization {
         // With one slot more it comes after all that were as loaded.
         BatchHint::RoundRobin
     }
-
-    // A strategy of the first release may delegate to this method.
-    #[allow(deprecated)]
-    fn habit(&self) -> crate::scheduler::Habit {
-        crate::scheduler::Habit::GoesRound
-    }
 }

@@ -25,10 +25,4 @@ impl Strategy for MostUtilization {
         // After one more slot, the chosen TaskManager is still the most loaded.
         BatchHint::Fill
     }
-
-    // A strategy of the first release may delegate to this method.
-    #[allow(deprecated)]
-    fn habit(&self) -> crate::scheduler::Habit {
-        crate::scheduler::Habit::Stays
-    }
 }

@@ -121,7 +121,7 @@ impl Cluster {
             node_id: 1,
             at: LogicalTime(1_000),
         };
-        state.apply(&Record::Found { level: FeatureLevel::TWO, start });
+        state.apply(&Record::Found { level: FeatureLevel::NEWEST, start });
         let mut cluster = Self {
             scheduler: Scheduler::new(Registry::default(), &state),
             state,
@@ -178,13 +178,7 @@ impl Cluster {
         self.state.end_round(round);
     }
 
-    /// Also raises the feature level.
     pub fn set_half_life(&mut self, seconds: u64) {
-        self.apply(Command::RaiseFeatureLevel {
-            level: FeatureLevel::FOUR,
-            confirmed_in: self.state.session(),
-        })
-        .unwrap();
         let command = Command::ChangeSettings(SettingsPatch::default());
         self.apply_extended(ExtendedCommand::ChangeSettings { command, usage_half_life_ms: seconds * 1000 });
     }

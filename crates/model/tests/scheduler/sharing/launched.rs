@@ -16,12 +16,6 @@ fn launched(line: Requirement) -> Requirement {
     Requirement { work: Some(Arc::new(WorkSpec { launch: Some(launch), ..WorkSpec::default() })), ..line }
 }
 
-fn at_newest_level(mut cluster: Cluster) -> Cluster {
-    let confirmed_in = cluster.state.session();
-    cluster.apply(Command::RaiseFeatureLevel { level: FeatureLevel::NEWEST, confirmed_in }).unwrap();
-    cluster
-}
-
 /// Adds a service, a batch of many tasks, or a batch that is a gang.
 fn add_job(cluster: &mut Cluster, draw: &mut Draw, id: &str, priority_max: u64) {
     cluster.put_job(id, LEAVES[draw.index(LEAVES.len())], count(draw, 0, priority_max).cast_signed());
@@ -68,7 +62,7 @@ fn newest_slot(cluster: &Cluster, id: &str) -> AllocationId {
 
 #[test]
 fn a_new_scheduler_keeps_room_only_for_a_crash_whose_delay_lasts() {
-    let mut cluster = at_newest_level(Cluster::new(&[4], &["a", "b"]));
+    let mut cluster = Cluster::new(&[4], &["a", "b"]);
     cluster.start("service", "a", 0, &[launched(up_to(8))]);
     cluster.start("other", "b", 0, &[up_to(4)]);
     cluster.exit(newest_slot(&cluster, "service"), 1);
@@ -85,7 +79,7 @@ fn a_new_scheduler_keeps_room_only_for_a_crash_whose_delay_lasts() {
 #[test]
 fn in_a_crash_loop_only_a_gang_keeps_its_room_from_later_demand() {
     for (line, expected) in [(gang(2), [1, 0]), (up_to(2), [1, 1])] {
-        let mut cluster = at_newest_level(Cluster::new(&[2], &["q"]));
+        let mut cluster = Cluster::new(&[2], &["q"]);
         cluster.start("crashing", "q", 0, &[launched(line)]);
         for backoff_seconds in [1, 2, 4] {
             cluster.exit(newest_slot(&cluster, "crashing"), 1);
@@ -101,7 +95,7 @@ fn in_a_crash_loop_only_a_gang_keeps_its_room_from_later_demand() {
 #[test]
 fn a_preempted_gang_does_not_take_its_slots_back_for_a_restart() {
     for grace_seconds in [0, 2] {
-        let mut cluster = at_newest_level(Cluster::new(&[3], &["q"]));
+        let mut cluster = Cluster::new(&[3], &["q"]);
         cluster.preempt(Preemption::On, grace_seconds);
         cluster.start("low", "q", 0, &[launched(gang(3))]);
         cluster.exit(newest_slot(&cluster, "low"), 1);
@@ -114,7 +108,7 @@ fn a_preempted_gang_does_not_take_its_slots_back_for_a_restart() {
 
 #[test]
 fn a_gang_that_is_preempted_whole_grows_only_if_its_notices_are_withdrawn() {
-    let mut cluster = at_newest_level(Cluster::new(&[2], &["q"]));
+    let mut cluster = Cluster::new(&[2], &["q"]);
     cluster.preempt(Preemption::On, 5);
     cluster.start("low", "q", 0, &[slots(2, 3)]);
     cluster.start("high", "q", 1, &[gang(1).of(2, 0)]);
@@ -132,7 +126,7 @@ fn a_gang_that_is_preempted_whole_grows_only_if_its_notices_are_withdrawn() {
 
 #[test]
 fn growth_passes_a_reservation_only_while_its_queue_is_ahead() {
-    let mut cluster = at_newest_level(Cluster::new(&[8], &["a", "b"]));
+    let mut cluster = Cluster::new(&[8], &["a", "b"]);
     cluster.start("small", "a", 0, &[up_to(2)]);
     cluster.start("gang", "a", 0, &[gang(8)]);
     cluster.wait(cluster.state.settings().scheduling.reservation_delay_ms / 1_000 + 1);
@@ -144,7 +138,7 @@ fn growth_passes_a_reservation_only_while_its_queue_is_ahead() {
 #[test]
 fn d1_a_job_whose_processes_exit_keeps_to_the_order() {
     for_seeds(&[Case::ContestedGrantAfterExit], |draw| {
-        let mut cluster = at_newest_level(cluster(draw, 5));
+        let mut cluster = cluster(draw, 5);
         run_load(&mut cluster, draw, 0);
 
         // The rule cannot judge a batch that may backfill, so the second half ends before any reservation.
@@ -157,7 +151,7 @@ fn d1_a_job_whose_processes_exit_keeps_to_the_order() {
 #[test]
 fn b3_p2_g1_preemption_keeps_its_rules_beside_restarts() {
     for_seeds(&[Case::ReclaimAfterExit, Case::NeededVictimsAfterExit, Case::GangPreempted], |draw| {
-        let mut cluster = at_newest_level(preempting(draw, 10));
+        let mut cluster = preempting(draw, 10);
         run_load(&mut cluster, draw, 1);
         cluster
     });
@@ -166,7 +160,7 @@ fn b3_p2_g1_preemption_keeps_its_rules_beside_restarts() {
 #[test]
 fn p1_p3_preemption_among_batches_and_restarted_services_ends() {
     for_seeds(&[Case::FurtherPreemptionOfBatch], |draw| {
-        let mut cluster = at_newest_level(preempting(draw, 10));
+        let mut cluster = preempting(draw, 10);
         cluster.preempt(Preemption::Off, 0);
         for id in JOBS {
             add_job(&mut cluster, draw, id, 2);

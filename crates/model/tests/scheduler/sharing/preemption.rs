@@ -1,7 +1,7 @@
 //! Worked examples of preemption.
 
 use slotkeeper_model::domain::testing::OnDisconnect;
-use slotkeeper_model::domain::{Command, FeatureLevel, Preemption, Requirement, SchedulingPatch, WorkSpec};
+use slotkeeper_model::domain::{Command, Preemption, Requirement, SchedulingPatch, WorkSpec};
 
 use super::cluster::*;
 use crate::world::job;
@@ -199,8 +199,6 @@ fn a_victim_shrinks_to_its_minimum_and_then_goes_as_a_whole() {
 #[test]
 fn a_gang_with_a_stopping_member_gets_and_keeps_notice_as_a_whole() {
     let mut cluster = Cluster::new(&[4], &["q"]);
-    let confirmed_in = cluster.state.session();
-    cluster.apply(Command::RaiseFeatureLevel { level: FeatureLevel::THREE, confirmed_in }).unwrap();
     cluster.preempt(Preemption::On, 10);
     let on_disconnect = Some(OnDisconnect { keep_for_ms: 60_000, replace: false });
     let work = WorkSpec { on_disconnect, max_duration_ms: Some(1_000), ..WorkSpec::default() };

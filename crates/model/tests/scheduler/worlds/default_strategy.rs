@@ -82,15 +82,17 @@ fn a_service_with_more_slots_than_are_counted_is_still_spread() {
 
 #[test]
 fn without_devices_requirements_go_where_least_utilization_puts_them() {
-    let placed = |level| {
-        let mut world = World::at(level);
+    let placed = |strategy: &str| {
+        let mut world = World::new();
+        let strategy = Some(strategy.parse().unwrap());
+        world.run(Command::ChangeSettings(SettingsPatch { strategy, ..SettingsPatch::default() }));
         [3, 8, 5].into_iter().for_each(|slots| world.add(slots));
         for (id, min, desired) in [("a", 0, 1), ("b", 3, 4), ("c", 0, 1), ("d", 5, 5)] {
             world.start(id, "default", 0, line(min, desired, WorkSpec::default()));
         }
         ["a", "b", "c", "d"].map(|id| world.hosts(id).join(" "))
     };
-    assert_eq!(placed(FeatureLevel::SEVEN), placed(FeatureLevel::SIX));
+    assert_eq!(placed("auto"), placed("least_utilization"));
 }
 
 #[test]
