@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use slotkeeper::api::allocations::AllocationRequest;
+use slotkeeper::api::allocations::SlotRequest;
 use slotkeeper::api::jobs::PutJob;
 use slotkeeper::client::{Client, ClientDeps, ClientError, ClientOptions};
 use tokio::task::JoinSet;
@@ -100,10 +100,10 @@ async fn prepare(cluster: &Cluster, admin: &Client) -> Result<(), String> {
 
 /// Allocates and releases until it is stopped.
 async fn work(client: Client, seen: Shared, stop: Arc<AtomicBool>) {
-    let request = AllocationRequest { slots: 1, ..AllocationRequest::default() };
+    let request = SlotRequest::new(1);
     while !stop.load(Ordering::Relaxed) {
         let begun = Instant::now();
-        let granted = client.request_slots(JOB, &request.clone().into()).await;
+        let granted = client.request_slots(JOB, &request).await;
         count(&seen, begun, &granted);
         let Some(slot) = granted.ok().and_then(|granted| granted.allocations.into_iter().next()) else {
             continue;

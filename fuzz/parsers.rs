@@ -15,7 +15,6 @@ use slotkeeper_api::images::{ImageName, PullReport, normalized_pattern};
 use slotkeeper_api::invitations::{
     AcceptInvitation, CreateInvitation, InvitationKind, InvitationLine, RenewToken,
 };
-use slotkeeper_api::jobs::JobSpec;
 use slotkeeper_api::relay::{DeletedWork, Finding, KeptJobs, Questions};
 use slotkeeper_api::store::{NewDir, Pack};
 use slotkeeper_api::streams::{ExecRequest, ForwardRequest, Frame, frame_codec};
@@ -53,7 +52,6 @@ pub fn is_private_body(bytes: &[u8]) -> bool {
         | is_body::<CreateInvitation>(bytes)
         | is_body::<ExecRequest>(bytes)
         | is_body::<ForwardRequest>(bytes)
-        | is_body::<JobSpec>(bytes)
         | is_body::<NewDir>(bytes)
         | is_body::<Pack>(bytes)
         | is_body::<PullReport>(bytes)

@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use slotkeeper_api::allocations::{Release, SlotRequest};
 use slotkeeper_api::jobs::PutJob;
-use slotkeeper_api::task_managers::{Heartbeat, Registration, TaskManagerRegistered};
+use slotkeeper_api::task_managers::{Heartbeat, RegisterTaskManager, TaskManagerRegistered};
 use slotkeeper_client::client::{Client, ClientError};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -60,7 +60,7 @@ async fn set_up(client: &Client) -> Result<JoinSet<Result<(), ClientError>>, Fai
     let mut heartbeats = JoinSet::new();
     for id in (0..TASK_MANAGERS).map(name) {
         let fields = json!({"task_manager_id": id, "session_id": "first", "address": id, "slots": SLOTS});
-        let registration: Registration = serde_json::from_str(&fields.to_string())?;
+        let registration: RegisterTaskManager = serde_json::from_str(&fields.to_string())?;
         let registered = client.register(&registration).await?;
         heartbeats.spawn(keep_alive(client.clone(), id, registered));
     }

@@ -13,25 +13,25 @@ use slotkeeper::api::cluster::{AddMember, PromoteMember, TransferLeadership};
 use slotkeeper::api::defrag::{DefragRequest, Moves};
 use slotkeeper::api::elections::{Campaign, PutRecord, Resign};
 use slotkeeper::api::jobs::{JobHeartbeat, PatchJob, PutJob};
-use slotkeeper::api::plan::{DryRun, PlanRequest};
+use slotkeeper::api::plan::DryRun;
 use slotkeeper::api::pools::{Notice, PoolSpec};
 use slotkeeper::api::queues::{ChangeQueues, PatchQueue, QueueSpec};
 use slotkeeper::api::requirements::Declaration;
 use slotkeeper::api::settings::SettingsChange;
-use slotkeeper::api::task_managers::{Drain, Heartbeat, Registration, StatusReport, StuckSlots};
+use slotkeeper::api::task_managers::{Drain, Heartbeat, RegisterTaskManager, StatusReport, StuckSlots};
 use slotkeeper::api::tokens::{Bootstrap, CreateToken};
 use slotkeeper::api::usage::UsageReport;
 use slotkeeper_http::http::read_body;
 
 /// One reader for each request that has a body. The target `protocols` has the others.
-const READERS: [fn(&[u8]); 30] = [
+const READERS: [fn(&[u8]); 29] = [
     reads::<SlotRequest>,
     reads::<Release>,
     reads::<AddMember>,
     reads::<TransferLeadership>,
     reads::<JobHeartbeat>,
     reads::<PutJob>,
-    reads::<PlanRequest>,
+    reads::<DryRun>,
     reads::<QueueSpec>,
     reads::<Declaration>,
     reads::<SettingsChange>,
@@ -50,11 +50,10 @@ const READERS: [fn(&[u8]); 30] = [
     reads::<Resign>,
     reads::<DefragRequest>,
     reads::<Moves>,
-    reads::<DryRun>,
+    reads_pool,
     reads::<Notice>,
     reads::<PromoteMember>,
     reads::<UsageReport>,
-    reads_pool,
 ];
 
 /// A pool's cost is a float, which may change in its last bit on the way through text.
@@ -76,6 +75,6 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let Some((which, body)) = input.split_first() else { return };
     match READERS.get(usize::from(*which)) {
         Some(reader) => reader(body),
-        None => reads::<Registration>(body),
+        None => reads::<RegisterTaskManager>(body),
     }
 });

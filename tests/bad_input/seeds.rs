@@ -13,12 +13,12 @@ use slotkeeper::api::cluster::{AddMember, PromoteMember, TransferLeadership};
 use slotkeeper::api::defrag::{DefragRequest, Moves};
 use slotkeeper::api::elections::{Campaign, PutRecord, Resign};
 use slotkeeper::api::jobs::{JobHeartbeat, PatchJob, PutJob};
-use slotkeeper::api::plan::{DryRun, PlanRequest};
+use slotkeeper::api::plan::DryRun;
 use slotkeeper::api::pools::{Notice, PoolSpec};
 use slotkeeper::api::queues::{ChangeQueues, PatchQueue, QueueSpec};
 use slotkeeper::api::requirements::Declaration;
 use slotkeeper::api::settings::SettingsChange;
-use slotkeeper::api::task_managers::{Drain, Heartbeat, Registration, StatusReport, StuckSlots};
+use slotkeeper::api::task_managers::{Drain, Heartbeat, RegisterTaskManager, StatusReport, StuckSlots};
 use slotkeeper::api::tokens::{Bootstrap, CreateToken};
 use slotkeeper::api::usage::UsageReport;
 use slotkeeper_model::codec;
@@ -166,7 +166,7 @@ fn bodies() -> Vec<Vec<u8>> {
         body::<TransferLeadership>(3, r#"{"to":2}"#),
         body::<JobHeartbeat>(4, r#"{"job_master_id":"jm-1"}"#),
         body::<PutJob>(5, r#"{"queue":"default","priority":10,"job_master_id":"jm-1","lease":"30s"}"#),
-        body::<PlanRequest>(6, &format!(r#"{{"job_id":"wordcount","slots":2,{rules}}}"#)),
+        body::<DryRun>(6, &format!(r#"{{"job_id":"wordcount","slots":2,{rules}}}"#)),
         body::<QueueSpec>(7, r#"{"maximum":{"slots":100,"cpu_cores":64},"state":"running"}"#),
         body::<Declaration>(8, &format!(r#"{{"version":1,"requirements":[{line}]}}"#)),
         body::<SettingsChange>(9, r#"{"strategy":"least_utilization","heartbeat_timeout":"10s"}"#),
@@ -188,12 +188,12 @@ fn bodies() -> Vec<Vec<u8>> {
         body::<Resign>(22, r#"{"term":7}"#),
         body::<DefragRequest>(23, r#"{"job_id":"a","free_max":2,"moves_max":3,"time_limit":"1s"}"#),
         body::<Moves>(24, &format!(r#"{{"moves":[{{"allocation_id":{id},"to":"a"}}],"grants":[{{"requirement":"w","to":"b"}}]}}"#)),
-        body::<DryRun>(25, r#"{"job_id":"a","slots":2,"exclusive":true,"devices":{"gpu":2}}"#),
+        body::<DryRun>(6, r#"{"job_id":"a","slots":2,"exclusive":true,"devices":{"gpu":2}}"#),
         body::<Notice>(26, r#"{"deadline":"2min"}"#),
         body::<PromoteMember>(27, r#"{"replace":2}"#),
         body::<UsageReport>(28, &format!(r#"{{"epoch":7,"slots":[{{"allocation_id":{id},"measured_ms":1,"cpu_ms":2,"memory_bytes":3,"memory_peak_bytes":4}}]}}"#)),
-        body::<PoolSpec>(29, r#"{"provider":"a","template":{"slots":4},"max":9,"cost_per_hour":0.5,"thresholds":{"steps":[],"wait_max":"1m"}}"#),
-        body::<Registration>(
+        body::<PoolSpec>(25, r#"{"provider":"a","template":{"slots":4},"max":9,"cost_per_hour":0.5,"thresholds":{"steps":[],"wait_max":"1m"}}"#),
+        body::<RegisterTaskManager>(
             255,
             r#"{"task_manager_id":"tm","session_id":"s","address":"a:1","slots":4,
             "total_profile":{"cpu_cores":4},"labels":{"zone":"a"}}"#,

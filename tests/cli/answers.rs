@@ -57,7 +57,8 @@ fn setting_values(heartbeat_timeout: &str) -> Value {
         "lease_grace": "5s", "expiries_per_second_max": 10, "mass_loss_share_percent": 30, "confirm_timeout": null,
         "preemption": "off", "preemption_grace": "15s", "preemption_slots_max": 100, "reservation_delay": "5s",
         "reservation_timeout": "1m", "strategy_parameters": {}, "keep_for": "0s", "reclaim": "lower_priority",
-        "tombstone_retention": "1h", "idempotency_retention": "15m", "idempotency_keys_max": 1_000_000
+        "tombstone_retention": "1h", "idempotency_retention": "15m", "idempotency_keys_max": 1_000_000,
+        "usage_half_life": "0s", "job_retention": "30d", "history_memory": 1 << 26
     })
 }
 
@@ -90,7 +91,7 @@ pub fn overview() -> Value {
         "task_managers": {"total": 4, "active": 3, "cordoned": 0, "draining": 0, "drained": 0, "lost": 1},
         "slots_total": 12, "slots_free": 9, "slots_allocated": 3, "jobs": 1, "jobs_finished": 0,
         "pending_requirements": 1, "pending_slots": 2, "queues": 1, "revision": 17, "alarms": [],
-        "batches_ended": 0, "batches_failed": 0, "slots_unavailable": 0
+        "batches_ended": 0, "batches_failed": 0, "jobs_active": 1, "slots_unavailable": 0
     })
 }
 

@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use slotkeeper::api::ProblemCode;
-use slotkeeper::api::allocations::{AllocationDetails, AllocationRequest, AllocationState};
+use slotkeeper::api::allocations::{AllocationDetails, AllocationState, SlotRequest};
 use slotkeeper::api::cluster::{MemberRole, MemberState};
 use slotkeeper::api::jobs::JobState;
 use slotkeeper::api::plan::PlanDecision;
-use slotkeeper::api::queues::{PutQueue, QueueState};
-use slotkeeper::api::task_managers::{Confirm, TaskManagerState};
+use slotkeeper::api::queues::{QueueSpec, QueueState};
+use slotkeeper::api::task_managers::{StatusReport, TaskManagerState};
 use slotkeeper::api::tokens::Role;
 use slotkeeper::client::{Client, ClientDeps, ClientError, ClientOptions};
 
@@ -113,10 +113,10 @@ fn request<T: DeserializeOwned>(json: Value) -> T {
 
 async fn call_about_task_managers(client: &Client) {
     let registration = json!({"task_manager_id": "t", "session_id": "s", "address": "a:1"});
-    client.register_task_manager(&request(registration)).await.unwrap();
+    client.register(&request(registration)).await.unwrap();
     client.heartbeat("t", &request(json!({"epoch": 1, "generation": 1}))).await.unwrap();
     client.assigned_allocations("t", 0, Duration::ZERO).await.unwrap();
-    client.confirm("t", &request(json!({"epoch": 1}))).await.unwrap();
+    client.report_status("t", &request(json!({"epoch": 1}))).await.unwrap();
     client.task_managers(&Default::default()).await.unwrap();
     client.cordon_task_manager("t").await.unwrap();
     assert_eq!(client.task_manager("t").await.unwrap().state, TaskManagerState::Cordoned);
@@ -128,7 +128,7 @@ async fn call_about_jobs(client: &Client) {
     client.jobs(&Default::default()).await.unwrap();
     client.job_heartbeat("j", &request(json!({"job_master_id": "m"}))).await.unwrap();
     client.delete_job("j").await.unwrap();
-    let granted = client.allocate("j", &Default::default()).await.unwrap();
+    let granted = client.request_slots("j", &Default::default()).await.unwrap();
     assert_eq!(granted.allocations[0].state, AllocationState::Pending);
     assert_eq!(granted.allocations[0].profile.cpu_cores.millis, 1000);
     assert_eq!(granted.reasons[0].reason, "1s");
@@ -141,7 +141,7 @@ async fn call_about_jobs(client: &Client) {
     client.all_batch_attempts("j", None).await.unwrap();
     let slot = &granted.allocations[0];
     client.process("j", slot.allocation_id, &slot.task_manager_id).files(".", None).await.unwrap();
-    let plan = client.plan(&request(json!({"job_id": "j", "slots": 1}))).await.unwrap();
+    let plan = client.dry_run(&request(json!({"job_id": "j", "slots": 1}))).await.unwrap();
     assert_eq!(plan.decision, PlanDecision::Refused);
 }
 
@@ -219,12 +219,12 @@ fn requests_stay_strict() {
     fn refuses<T: DeserializeOwned>(json: Value) -> bool {
         serde_json::from_value::<T>(json).is_err()
     }
-    assert!(refuses::<PutQueue>(json!({"state": "later_value"})));
-    assert!(refuses::<PutQueue>(json!({"maximum": {"later_member": 1}})));
-    assert!(refuses::<AllocationRequest>(json!({"slots": 1, "profile": {"later_member": 1}})));
-    assert!(refuses::<AllocationRequest>(json!({"slots": 1, "mode": "later_value"})));
+    assert!(refuses::<QueueSpec>(json!({"state": "later_value"})));
+    assert!(refuses::<QueueSpec>(json!({"maximum": {"later_member": 1}})));
+    assert!(refuses::<SlotRequest>(json!({"slots": 1, "profile": {"later_member": 1}})));
+    assert!(refuses::<SlotRequest>(json!({"slots": 1, "mode": "later_value"})));
     let constraint = json!({"label": "zone", "op": "exists", "later_member": 1});
-    assert!(refuses::<AllocationRequest>(json!({"slots": 1, "constraints": [constraint]})));
+    assert!(refuses::<SlotRequest>(json!({"slots": 1, "constraints": [constraint]})));
     let failed = json!({"allocation_id": UUID, "reason": "", "cause": "later_value"});
-    assert!(refuses::<Confirm>(json!({"epoch": 1, "failed": [failed]})));
+    assert!(refuses::<StatusReport>(json!({"epoch": 1, "failed": [failed]})));
 }

@@ -3,5 +3,4 @@
 //! `tests/compatibility/run` tests against the programs of the last release, which it builds from the git
 //! history.
 
-#[allow(deprecated, reason = "released programs use the old calls")]
 mod later_answers;

@@ -29,7 +29,7 @@ fn text_of<'a>(event: &'a Value, member: &str) -> &'a str {
 }
 
 /// The events up to the current revision.
-async fn history(cluster: &Cluster, index: usize, query: &str) -> Vec<Value> {
+pub(super) async fn history(cluster: &Cluster, index: usize, query: &str) -> Vec<Value> {
     let path = format!("/v1/events?until={}&{query}", cluster.replica(index).revision().0);
     let answer = cluster.api(index).get(&path).await.expect(200);
     assert_eq!(answer.header("content-type"), "text/event-stream");

@@ -156,10 +156,14 @@ async fn a_launch_reaches_its_agent_and_the_exit_is_shown() {
 
 #[tokio::test]
 async fn the_leader_ends_an_allocation_at_its_max_duration() {
-    let (_cluster, api) = at_level_2().await;
+    let (cluster, api) = at_level_2().await;
     api.patch("/v1/settings", json!({"heartbeat_timeout": "10m"})).await.expect(200);
     api.register("tm", 1).await;
     api.post("/v1/jobs/job/allocations", json!({"slots": 1, "max_duration": "1s"})).await.expect(200);
     api.post("/v1/jobs/job/allocations", json!({"slots": 1, "wait": "30s"})).await.expect(200);
-    assert_eq!(api.get("/v1/allocations?state=ended").await.json()["items"][0]["cause"], "max_duration");
+    let ended = &api.get("/v1/allocations?state=ended").await.json()["items"][0];
+    assert_eq!((&ended["reason"], &ended["cause"]), (&json!("max_duration"), &json!("max_duration")));
+
+    let events = super::events::history(&cluster, 0, "after=0&kind=allocation_ended").await;
+    assert_eq!((&events[0]["reason"], &events[0]["cause"]), (&ended["reason"], &ended["cause"]));
 }

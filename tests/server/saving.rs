@@ -34,6 +34,12 @@ fn a_preempted_task_has_the_whole_preemption_grace_to_save() {
         ends(&site, "train"),
         [json!(["interrupted", "preempted", 0]), json!(["succeeded", "exited", 0])]
     );
+
+    let ended = site.ask(&["allocations", "list", "--job", "train", "--ended"]);
+    let mut reasons: Vec<_> =
+        ended.as_array().unwrap().iter().map(|slot| slot["reason"].to_string()).collect();
+    reasons.sort();
+    assert_eq!(reasons, [r#""preempted""#, r#""released""#]);
 }
 
 #[test]

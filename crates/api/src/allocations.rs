@@ -229,7 +229,8 @@ pub struct EndedAllocation {
     /// Always `ended`.
     #[serde(deserialize_with = "tolerant::value")]
     pub state: Ended,
-    /// Why it ended, for example `released` or `task_manager_lost`.
+    /// Why it ended, for example `released`, `preempted` or `task_manager_lost`. After the exit of a launched
+    /// process it is `released` for status 0, and otherwise `start_failed`.
     pub reason: String,
     /// The TaskManager's message, if it could not start the work.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -240,13 +241,20 @@ pub struct EndedAllocation {
     /// The revision in which it ended.
     #[schema(value_type = u64)]
     pub ended_in_revision: Revision,
-    /// The exact reason where `reason` is only the nearest: `exited`, `preempted`, `gang_incomplete`,
-    /// `moved`, `max_duration`, `slot_stuck` or `gang_stopped`.
+    /// `exited` after the exit of a launched process. It repeats the reasons `preempted`, `gang_incomplete`,
+    /// `moved`, `max_duration`, `slot_stuck` and `gang_stopped`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
     /// How its process ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit: Option<Exit>,
+}
+
+impl EndedAllocation {
+    /// Whether its work did not start, or its process exited with an error.
+    pub fn has_failed(&self) -> bool {
+        matches!(self.reason.as_str(), "start_failed" | "slot_stuck")
+    }
 }
 
 /// The one state of an ended allocation.
@@ -310,8 +318,6 @@ pub struct Released {
     #[schema(value_type = u64)]
     pub revision: Revision,
 }
-
-pub use super::compatibility::AllocationRequest;
 
 impl SlotRequest {
     /// A request for so many default slots, all or nothing, without waiting.

@@ -152,7 +152,6 @@ pub struct ProcessEnd {
 }
 
 impl ProcessEnd {
-    #[doc(hidden)] // Internal.
     pub fn new(allocation_id: AllocationId, stopped_by: Option<StoppedBy>) -> Self {
         Self {
             allocation_id,

@@ -29,7 +29,6 @@ pub struct BatchDependency {
 
 impl BatchDependency {
     /// The other job and its state, as in "job 7, which has failed".
-    #[doc(hidden)] // Internal.
     pub fn describe(&self) -> String {
         let end = match self.status {
             None => "has not ended",
@@ -82,7 +81,6 @@ pub struct NeverFits {
 }
 
 impl NeverFits {
-    #[doc(hidden)] // Internal.
     pub fn new(job_id: JobId, detail: String) -> Self {
         Self { job_id, detail }
     }

@@ -168,7 +168,6 @@ pub fn one() -> u32 {
 
 impl BatchRequest {
     /// Whether it has several tasks, also without a table.
-    #[doc(hidden)] // Internal.
     pub fn is_array(&self) -> bool {
         self.tasks > 1 || self.array.is_some()
     }
@@ -260,7 +259,6 @@ impl BatchStatus {
         }
     }
 
-    #[doc(hidden)] // Internal.
     pub fn parse(text: &str) -> Result<Self, String> {
         serde_json::from_value(text.into())
             .map_err(|_| "it is waiting, running, succeeded, failed or cancelled".to_owned())

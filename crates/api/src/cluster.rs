@@ -5,7 +5,6 @@ use slotkeeper_model::domain::ids::{ClusterId, Revision};
 use utoipa::ToSchema;
 
 use super::tolerant::{self, Fallback};
-use super::view::view_of;
 use crate::units::Timestamp;
 
 /// Whether a member votes.
@@ -94,14 +93,13 @@ pub struct Cluster {
     /// The term.
     pub term: u64,
     /// The stored formats and features in use. It rises only through `POST /v1/cluster/finalize-upgrade`.
-    #[serde(default = "first_level")]
     pub feature_level: u16,
     /// All members, by node id.
     pub members: Vec<Member>,
-}
-
-fn first_level() -> u16 {
-    1
+    /// The last change of leader that the answering node has seen since it started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub last_failover: Option<Failover>,
 }
 
 impl Cluster {
@@ -110,27 +108,6 @@ impl Cluster {
     pub fn finalizable_level(&self) -> Option<u16> {
         let common = self.members.iter().map(|member| member.feature_level_max).min()??;
         (common > self.feature_level).then_some(common)
-    }
-}
-
-/// The cluster, with its last change of leader.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct ClusterView {
-    /// The other members.
-    #[serde(flatten)]
-    pub cluster: Cluster,
-    /// The last change of leader that the answering node has seen since it started.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub last_failover: Option<Failover>,
-}
-
-view_of!(ClusterView, cluster: Cluster, [], [("last_failover", Failover)]);
-
-impl ClusterView {
-    #[doc(hidden)] // Internal.
-    pub fn new(cluster: Cluster, last_failover: Option<Failover>) -> Self {
-        Self { cluster, last_failover }
     }
 }
 
@@ -150,7 +127,6 @@ pub struct Failover {
 }
 
 impl Failover {
-    #[doc(hidden)] // Internal.
     pub fn new(at: Timestamp, previous_leader_id: u64, leader_id: u64, duration_ms: u64) -> Self {
         Self { at, previous_leader_id, leader_id, duration_ms }
     }
@@ -269,7 +245,6 @@ pub struct BackupConfirmed {
 }
 
 impl BackupConfirmed {
-    #[doc(hidden)] // Internal.
     pub fn new(confirmed_at: Timestamp) -> Self {
         Self { confirmed_at }
     }

@@ -56,7 +56,6 @@ pub struct Resign {
 }
 
 impl Resign {
-    #[doc(hidden)] // Internal.
     pub fn new(term: u64) -> Self {
         Self { term }
     }

@@ -66,10 +66,7 @@ impl From<Memory> for String {
 /// The time limit of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
-pub struct TimeLimit(
-    #[doc(hidden)] // Internal.
-    pub  DurationText,
-);
+pub struct TimeLimit(pub DurationText);
 
 impl TimeLimit {
     /// Reads any duration. As in Slurm, `90` is minutes and `1:30` is minutes and seconds.
@@ -90,10 +87,8 @@ impl TimeLimit {
 pub struct TaskIndexes {
     text: String,
     #[serde(skip)]
-    #[doc(hidden)] // Internal.
     pub indexes: BTreeSet<u32>,
     #[serde(skip)]
-    #[doc(hidden)] // Internal.
     pub parallel: Option<u32>,
 }
 

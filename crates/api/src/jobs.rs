@@ -7,7 +7,6 @@ use utoipa::ToSchema;
 use super::resources::Used;
 use super::tolerant::{self, Fallback};
 use super::units::{DurationText, Timestamp};
-use super::view::view_of;
 
 /// The queue of a job that names none.
 pub const DEFAULT_QUEUE: &str = "default";
@@ -16,9 +15,7 @@ pub const DEFAULT_QUEUE: &str = "default";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 #[schema(example = json!({"queue": "default", "priority": 10, "job_master_id": "jm-1", "lease": "30s"}))]
-#[schema(as = PutJob)]
-#[non_exhaustive]
-pub struct JobSpec {
+pub struct PutJob {
     /// The queue that the job is charged to; missing is `default`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
@@ -40,33 +37,6 @@ pub struct JobSpec {
     /// From now on, shows the values of the job's variables only to its owner and to operators.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub private_env: bool,
-}
-
-/// A [`JobSpec`] without a name.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(default, deny_unknown_fields)]
-#[schema(example = json!({"queue": "default", "priority": 10, "job_master_id": "jm-1", "lease": "30s"}))]
-pub struct PutJob {
-    /// The queue that the job is charged to; missing is `default`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>)]
-    pub queue: Option<QueueName>,
-    /// Higher goes first.
-    pub priority: i32,
-    /// The job master that may act for the job. Every put replaces it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>)]
-    pub job_master_id: Option<JobMasterId>,
-    /// How long the job lives without a heartbeat; missing or null is forever.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>)]
-    pub lease: Option<DurationText>,
-}
-
-impl From<PutJob> for JobSpec {
-    fn from(PutJob { queue, priority, job_master_id, lease }: PutJob) -> Self {
-        Self { queue, priority, job_master_id, lease, name: None, private_env: false }
-    }
 }
 
 /// Renews a job's lease.
@@ -159,39 +129,26 @@ pub struct Job {
     /// The progress of its batch. The answer to a write leaves it out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub batch: Option<super::batches::BatchProgress>,
-}
-
-/// One job, with its owner and its name.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct JobView {
-    /// The other members.
-    #[serde(flatten)]
-    pub job: Job,
     /// The user of the token that created it, or else that token's name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub owner: Option<String>,
     /// A text for people, which need not be unique.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub name: Option<String>,
     /// With a batch: its status, or `finished`. `state` stays `running` after a batch's end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub status: Option<String>,
     /// Whether, among tenants, only its owner changes it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub owner_only: Option<bool>,
 }
 
-view_of!(JobView, job: Job, [
-    ("owner", String, "The user of the token that created it, or else that token's name."),
-    ("name", String, "A text for people, which need not be unique."),
-    ("owner_only", Boolean, "Whether, among tenants, only its owner changes it."),
-    ("status", String, "With a batch: its status, or `finished`. `state` stays `running` after a batch's end."),
-]);
-
 impl Job {
     /// Whether it has neither finished nor a batch that has ended.
-    #[doc(hidden)] // Internal.
     pub fn is_active(&self) -> bool {
         self.state == JobState::Running && self.batch.as_ref().is_none_or(|batch| !batch.status.is_final())
     }

@@ -50,7 +50,6 @@ impl Launch {
     }
 
     /// The first argument, if `sh -c` would run it as a script that reads none of the further ones.
-    #[doc(hidden)] // Internal.
     pub fn script_that_ignores_arguments(&self) -> Option<&str> {
         let [script, _, ..] = self.args.as_slice() else { return None };
         let is_parameter = |after: &str| {

@@ -1,8 +1,7 @@
 //! The launch options that several request types share.
 //!
-//! A flattened struct would change the released Rust fields, and serde cannot refuse unknown members beside
-//! one. Each type also keeps its own order of members, because an idempotency key is bound to the bytes of
-//! its request.
+//! They are no flattened struct, because serde cannot refuse unknown members beside one. Each type also keeps
+//! its own order of members, because an idempotency key is bound to the bytes of its request.
 
 /// Declares a struct in which `use NAME,` stands for the launch option of that name.
 ///

@@ -296,12 +296,10 @@ pub fn is_token_request(variable: &str) -> bool {
 }
 
 impl Launch {
-    #[doc(hidden)] // Internal.
     pub fn terms(&self) -> LaunchTerms<&Variables> {
         LaunchTerms(&self.env)
     }
 
-    #[doc(hidden)] // Internal.
     pub fn terms_mut(&mut self) -> LaunchTerms<&mut Variables> {
         LaunchTerms(&mut self.env)
     }

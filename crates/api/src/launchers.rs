@@ -43,7 +43,6 @@ pub fn is_set_by_cluster(variable: &str) -> bool {
 
 impl Launch {
     /// Why the launcher refuses this launch. The leader tells a fault of the job by the first words.
-    #[doc(hidden)] // Internal.
     pub fn refusal_by(&self, rule: &LauncherRule) -> Option<String> {
         let name = &self.launcher;
         for variable in self.env.keys().filter(|variable| !is_always_allowed(variable)) {

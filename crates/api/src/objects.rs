@@ -127,9 +127,9 @@ pub(super) use object_only;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::allocations::AllocationRequest;
+    use crate::allocations::SlotRequest;
     use crate::jobs::PutJob;
-    use crate::requirements::PutRequirements;
+    use crate::requirements::Declaration;
 
     fn is_read<T: for<'de> Deserialize<'de>>(json: &str) -> bool {
         serde_json::from_str::<Object<T>>(json).is_ok()
@@ -138,17 +138,17 @@ mod tests {
     #[test]
     fn an_array_is_never_taken_for_an_object() {
         assert!(!is_read::<PutJob>("[]"));
-        assert!(!is_read::<AllocationRequest>(r#"{"slots":1,"profile":[]}"#));
-        assert!(!is_read::<AllocationRequest>(r#"{"slots":1,"prefer":[["tm-1"]]}"#));
-        assert!(!is_read::<AllocationRequest>(r#"{"slots":1,"constraints":[["zone","exists"]]}"#));
-        assert!(!is_read::<PutRequirements>(r#"{"version":1,"requirements":[["a",null,0,1]]}"#));
-        assert!(is_read::<AllocationRequest>(r#"{"slots":1,"profile":{},"prefer":{},"constraints":[]}"#));
+        assert!(!is_read::<SlotRequest>(r#"{"slots":1,"profile":[]}"#));
+        assert!(!is_read::<SlotRequest>(r#"{"slots":1,"prefer":[["tm-1"]]}"#));
+        assert!(!is_read::<SlotRequest>(r#"{"slots":1,"constraints":[["zone","exists"]]}"#));
+        assert!(!is_read::<Declaration>(r#"{"version":1,"requirements":[["a",null,0,1]]}"#));
+        assert!(is_read::<SlotRequest>(r#"{"slots":1,"profile":{},"prefer":{},"constraints":[]}"#));
     }
 
     #[test]
     fn what_is_strict_to_read_is_written_as_ever() {
         let json = r#"{"version":1,"requirements":[{"name":"a","min":0,"desired":1,"prefer":{}}]}"#;
-        let put: PutRequirements = serde_json::from_str(json).unwrap();
+        let put: Declaration = serde_json::from_str(json).unwrap();
         assert_eq!(serde_json::to_string(&put).unwrap(), json);
     }
 }

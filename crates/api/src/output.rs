@@ -57,23 +57,18 @@ pub struct Process {
     pub removed: bool,
     /// Whether its working directory is gone, while its logs may remain.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[doc(hidden)] // Internal.
     pub work_removed: bool,
     /// Whether some of its output could not be written, as on a full disk.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[doc(hidden)] // Internal.
     pub output_lost: bool,
     /// Whether the store has its output and its results.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[doc(hidden)] // Internal.
     pub stored: bool,
     /// Whether they wait on its machine for the store.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[doc(hidden)] // Internal.
     pub store_pending: bool,
     /// Why the store lacks a result, such as a pattern that matches no file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[doc(hidden)] // Internal.
     pub result_problem: Option<String>,
     /// Whether its machine restarted before the output and the files were synced, so they may be cut short.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -104,11 +99,9 @@ pub struct Processes {
     pub may_start: bool,
     /// Outside a batch: how many ended allocations of this page have no process on their agent.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[doc(hidden)] // Internal.
     pub without_process: u64,
     /// Whether the store may have further processes, and did not answer.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[doc(hidden)] // Internal.
     pub store_unreachable: bool,
 }
 
@@ -141,19 +134,15 @@ pub struct LogPiece {
     pub ended: bool,
     /// The bytes just before `offset` that were asked for and are gone. It also counts with `tail`.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[doc(hidden)] // Internal.
     pub removed_bytes: u64,
     /// The output so far that could not be written, as on a full disk. Offsets do not count it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[doc(hidden)] // Internal.
     pub lost: Option<LostOutput>,
     /// Whether the process has ended and its newest file is absent: not started, or deleted.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[doc(hidden)] // Internal.
     pub file_missing: bool,
     /// Whether the process has written to its other stream.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[doc(hidden)] // Internal.
     pub other_stream_has_output: bool,
     /// Whether its machine restarted before the output was synced, so it may be cut short.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -240,7 +229,6 @@ pub struct FileEntry {
 }
 
 impl FileEntry {
-    #[doc(hidden)] // Internal.
     pub fn new(name: String, kind: FileKind) -> Self {
         Self { name, kind, ..Self::default() }
     }
@@ -259,7 +247,6 @@ pub struct FileListing {
     pub next_cursor: Option<String>,
     /// Whether it has only the results or the new files, and not the whole working directory.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[doc(hidden)] // Internal.
     pub only_results: bool,
     /// Whether files of the task could not be stored, or copied out of its container.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -268,7 +255,6 @@ pub struct FileListing {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(serialize_with = "to_base64", deserialize_with = "from_base64")]
     #[schema(value_type = String, format = Byte)]
-    #[doc(hidden)] // Internal.
     pub content: Vec<u8>,
 }
 

@@ -4,8 +4,6 @@ use serde::{Deserialize, Serialize};
 use slotkeeper_model::domain::ids::Revision;
 use utoipa::ToSchema;
 
-use super::view::view_of;
-
 /// TaskManagers by state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TaskManagerCounts {
@@ -50,15 +48,6 @@ pub struct Overview {
     /// The alarms of all members. With `consistency=stale`, a follower has only its own.
     #[serde(default)]
     pub alarms: Vec<Alarm>,
-}
-
-/// The overview, with the batches that have ended.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct OverviewView {
-    /// The other members.
-    #[serde(flatten)]
-    pub overview: Overview,
     /// Those of `jobs` whose batch has ended.
     #[serde(default)]
     pub batches_ended: u64,
@@ -66,31 +55,11 @@ pub struct OverviewView {
     #[serde(default)]
     pub batches_failed: u64,
     /// `jobs` without `batches_ended`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub jobs_active: Option<u64>,
+    #[serde(default)]
+    pub jobs_active: u64,
     /// The empty slots of TaskManagers that take no new work.
     #[serde(default)]
     pub slots_unavailable: u64,
-}
-
-view_of!(OverviewView, overview: Overview, [
-    ("batches_ended", Integer, "Those of `jobs` whose batch has ended."),
-    ("batches_failed", Integer, "Those of `batches_ended` that have failed."),
-    ("jobs_active", Integer, "`jobs` without `batches_ended`."),
-    ("slots_unavailable", Integer, "The empty slots of TaskManagers that take no new work."),
-]);
-
-impl OverviewView {
-    #[doc(hidden)] // Internal.
-    pub fn new(overview: Overview) -> Self {
-        Self { overview, batches_ended: 0, batches_failed: 0, jobs_active: None, slots_unavailable: 0 }
-    }
-
-    /// The jobs that hold or may get slots.
-    #[doc(hidden)] // Internal.
-    pub fn active_jobs(&self) -> u64 {
-        self.jobs.saturating_sub(self.batches_ended)
-    }
 }
 
 /// A condition that needs an operator.

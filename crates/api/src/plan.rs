@@ -65,7 +65,6 @@ pub struct DryRun {
 }
 
 impl DryRun {
-    #[doc(hidden)] // Internal.
     pub fn of(job: &JobId, request: SlotRequest) -> Self {
         Self {
             job_id: job.clone(),
@@ -169,5 +168,3 @@ pub struct CandidateScore {
     /// The lowest wins. The unit depends on the strategy.
     pub score: i64,
 }
-
-pub use super::compatibility::PlanRequest;

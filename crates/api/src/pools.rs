@@ -129,7 +129,6 @@ pub struct PoolSpec {
 }
 
 impl PoolSpec {
-    #[doc(hidden)] // Internal.
     pub fn of(pool: Pool) -> Self {
         let Pool { provider, template, min, max, spare, cost_per_hour, thresholds, .. } = pool;
         Self {
@@ -244,7 +243,6 @@ pub struct PoolsResumed {
 }
 
 impl PoolsResumed {
-    #[doc(hidden)] // Internal.
     pub fn new(pools: Vec<PoolName>, revision: Revision) -> Self {
         Self { pools, revision }
     }

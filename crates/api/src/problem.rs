@@ -44,7 +44,6 @@ macro_rules! problem_codes {
             }
 
             /// The text of the page about `code`. A code without a page does not compile.
-            #[doc(hidden)] // Internal.
             pub fn page_text(code: &str) -> Option<&'static str> {
                 match code {
                     $($text => Some(include_str!(concat!("../errors/", $text, ".md"))),)*

@@ -92,27 +92,6 @@ pub struct QueueSpec {
     pub tasks_only: bool,
 }
 
-impl QueueSpec {
-    #[doc(hidden)] // Internal.
-    pub fn of(queue: &Queue) -> Self {
-        Self {
-            maximum: Some(queue.maximum.clone()),
-            state: queue.state,
-            parent: queue.parent.clone(),
-            weight: Some(queue.weight),
-            guaranteed: Some(queue.guaranteed.clone()),
-            borrowing_limit: Some(queue.borrowing_limit.clone()),
-            lending_limit: Some(queue.lending_limit.clone()),
-            ordering: Some(queue.ordering),
-            running_jobs_max: queue.running_jobs_max,
-            pending_max: queue.pending_max,
-            priority_max: queue.priority_max,
-            strategy: queue.strategy.clone(),
-            ..Self::default()
-        }
-    }
-}
-
 /// One queue.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Queue {
@@ -169,6 +148,73 @@ pub struct Queue {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub strategy: Option<StrategyName>,
+    /// The limits that are set on this queue itself.
+    #[serde(flatten)]
+    pub limits: QueueLimits,
+    /// The limits that apply to its jobs, including those of the queues above it.
+    #[serde(default, skip_serializing_if = "QueueLimits::is_empty")]
+    pub effective_limits: QueueLimits,
+}
+
+impl Queue {
+    /// Its whole configuration, which can be put back.
+    pub fn spec(&self) -> QueueSpec {
+        let QueueLimits { time_default, time_max, memory_per_core_default, owner_maximum, tasks_only } =
+            self.limits.clone();
+        QueueSpec {
+            maximum: Some(self.maximum.clone()),
+            state: self.state,
+            parent: self.parent.clone(),
+            weight: Some(self.weight),
+            guaranteed: Some(self.guaranteed.clone()),
+            borrowing_limit: Some(self.borrowing_limit.clone()),
+            lending_limit: Some(self.lending_limit.clone()),
+            ordering: Some(self.ordering),
+            running_jobs_max: self.running_jobs_max,
+            pending_max: self.pending_max,
+            priority_max: self.priority_max,
+            strategy: self.strategy.clone(),
+            time_default,
+            time_max,
+            memory_per_core_default,
+            owner_maximum: (!is_unlimited(&owner_maximum)).then_some(owner_maximum),
+            tasks_only,
+        }
+    }
+}
+
+/// The limits on the time and memory of a queue's tasks, and on what one person holds.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct QueueLimits {
+    /// The time limit of a batch, `run` or `shell` that names none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub time_default: Option<TimeLimit>,
+    /// The longest time limit that such work may name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub time_max: Option<TimeLimit>,
+    /// The memory for each core of work that names cores and no memory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub memory_per_core_default: Option<Memory>,
+    /// The most that the jobs of one owner hold at a time.
+    #[serde(skip_serializing_if = "is_unlimited", deserialize_with = "tolerant::ceiling")]
+    pub owner_maximum: Ceiling,
+    /// Whether it refuses services and Flink, which no time limit ends.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub tasks_only: bool,
+}
+
+fn is_unlimited(ceiling: &Ceiling) -> bool {
+    *ceiling == Ceiling::default()
+}
+
+impl QueueLimits {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// A queue is gone.
@@ -199,7 +245,6 @@ pub enum QueueOrdering {
 }
 
 impl QueueOrdering {
-    #[doc(hidden)] // Internal.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Fifo => "fifo",
@@ -328,5 +373,3 @@ pub struct QueuesChanged {
     #[schema(value_type = u64)]
     pub revision: Revision,
 }
-
-pub use super::compatibility::PutQueue;

@@ -68,7 +68,6 @@ pub struct RequirementSpec {
 }
 
 impl RequirementSpec {
-    #[doc(hidden)] // Internal.
     pub fn new(name: RequirementName, desired: u32) -> Self {
         Self {
             name,
@@ -116,7 +115,6 @@ pub struct Declaration {
 }
 
 impl Declaration {
-    #[doc(hidden)] // Internal.
     pub fn new(version: RequirementVersion, requirements: Vec<RequirementSpec>) -> Self {
         Self { version, requirements, job_master_id: None, release: Vec::new() }
     }
@@ -203,8 +201,6 @@ pub struct Requirements {
     pub requirements: Vec<RequirementStatus>,
 }
 
-pub use super::compatibility::{PutRequirements, Requirement};
-
 /// How the slots of a requirement move: each replacement starts before its old slot ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(remote = "Self", default, deny_unknown_fields)]
@@ -226,7 +222,6 @@ impl Default for Migrate {
 }
 
 impl Migrate {
-    #[doc(hidden)] // Internal.
     pub fn new(max_parallel: u32, ready_after: DurationText) -> Self {
         Self { max_parallel, ready_after }
     }

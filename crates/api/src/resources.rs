@@ -83,7 +83,6 @@ object_only! { Profile => WithMemory::new }
 
 impl Profile {
     /// The default slot of a TaskManager that cuts `total` into `slots`.
-    #[doc(hidden)] // Internal.
     pub fn share_of(total: &Self, slots: u32) -> Self {
         Self::from(&ResourceProfile::from(total).divided_by(slots.into()))
     }

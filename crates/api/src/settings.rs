@@ -68,6 +68,18 @@ pub struct SettingValues {
     #[serde(default)]
     #[schema(value_type = String)]
     pub keep_for: DurationText,
+    /// After this time, past use counts half in the order of queues and owners; `0s` is off.
+    #[serde(default)]
+    #[schema(value_type = String)]
+    pub usage_half_life: DurationText,
+    /// How long an ended batch can be looked up.
+    #[serde(default)]
+    #[schema(value_type = String)]
+    pub job_retention: DurationText,
+    /// The bytes that ended batches may take in a server. Beyond it, the oldest move to the store.
+    #[serde(default)]
+    #[schema(value_type = u64)]
+    pub history_memory: MemorySize,
 }
 
 /// All settings, with their defaults and ranges.
@@ -79,53 +91,12 @@ pub struct Settings {
     /// The revision of the last change of any setting; 0 if nothing was ever changed.
     #[schema(value_type = u64)]
     pub changed_in_revision: Revision,
-    /// The revision of the last change of each setting, by setting; 0 if it was never changed. Empty in
-    /// answers of servers that do not report it.
+    /// The revision of the last change of each setting, by setting; 0 if it was never changed.
     #[serde(default)]
     #[schema(value_type = BTreeMap<String, u64>)]
     pub changed_in_revisions: BTreeMap<String, Revision>,
     /// The default values.
     pub defaults: SettingValues,
-    /// What is allowed, in words, by setting.
-    pub ranges: BTreeMap<String, String>,
-}
-
-/// [`SettingValues`] with those that later releases have added.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct SettingValuesView {
-    #[serde(flatten)]
-    pub values: SettingValues,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub usage_half_life: Option<DurationText>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub job_retention: Option<DurationText>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub history_memory: Option<MemorySize>,
-}
-
-super::view::view_of!(SettingValuesView, values: SettingValues, [
-    ("usage_half_life", String, "After this time, past use counts half in the order of queues and owners; `0s` is off."),
-    ("job_retention", String, "How long an ended batch can be looked up."),
-    ("history_memory", Integer, "The bytes that ended batches may take in a server. Beyond it, the oldest move to the store."),
-]);
-
-/// All settings, with their defaults and ranges.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-#[schema(as = Settings)]
-pub struct SettingsView {
-    /// The current values.
-    #[serde(flatten)]
-    pub values: SettingValuesView,
-    /// The revision of the last change of any setting; 0 if nothing was ever changed.
-    #[schema(value_type = u64)]
-    pub changed_in_revision: Revision,
-    /// The revision of the last change of each setting, by setting; 0 if it was never changed. Empty in
-    /// answers of servers that do not report it.
-    #[serde(default)]
-    #[schema(value_type = BTreeMap<String, u64>)]
-    pub changed_in_revisions: BTreeMap<String, Revision>,
-    /// The default values.
-    pub defaults: SettingValuesView,
     /// What is allowed, in words, by setting.
     pub ranges: BTreeMap<String, String>,
 }
@@ -260,19 +231,17 @@ impl super::tolerant::Fallback for ReclaimMode {
     const FALLBACK: Self = Self::Any;
 }
 
-pub use super::compatibility::PatchSettings;
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn null_switches_a_timeout_off_and_missing_leaves_it() {
-        let patch: PatchSettings = serde_json::from_str(r#"{"confirm_timeout":null}"#).unwrap();
+        let patch: SettingsChange = serde_json::from_str(r#"{"confirm_timeout":null}"#).unwrap();
         assert_eq!(patch.confirm_timeout, Some(None));
-        let patch: PatchSettings = serde_json::from_str("{}").unwrap();
-        assert_eq!(patch, PatchSettings::default());
-        let patch: PatchSettings = serde_json::from_str(r#"{"confirm_timeout":"30s"}"#).unwrap();
+        let patch: SettingsChange = serde_json::from_str("{}").unwrap();
+        assert_eq!(patch, SettingsChange::default());
+        let patch: SettingsChange = serde_json::from_str(r#"{"confirm_timeout":"30s"}"#).unwrap();
         assert_eq!(patch.confirm_timeout, Some(Some(DurationText { ms: 30_000 })));
     }
 }

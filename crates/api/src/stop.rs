@@ -16,14 +16,11 @@ const LEAD_DEFAULT: DurationText = DurationText { ms: 60_000 };
 #[serde(try_from = "String", into = "String")]
 #[non_exhaustive]
 pub struct StopSignal {
-    #[doc(hidden)] // Internal.
     pub name: String,
-    #[doc(hidden)] // Internal.
     pub lead: DurationText,
 }
 
 impl StopSignal {
-    #[doc(hidden)] // Internal.
     pub fn new(name: String, lead: DurationText) -> Self {
         Self { name, lead }
     }

@@ -81,7 +81,6 @@ pub struct Submitted {
 }
 
 impl Submitted {
-    #[doc(hidden)] // Internal.
     pub fn new(job_id: JobId, batch: Option<Batch>, could_fit: Option<bool>) -> Self {
         Self {
             job_id,

@@ -1,5 +1,7 @@
 //! JSON types for TaskManagers: registration, heartbeats, confirmation, status, cordon and drain.
 
+mod registration;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -9,124 +11,15 @@ use slotkeeper_model::domain::ids::{
 use utoipa::ToSchema;
 
 use super::allocations::Allocation;
-use super::devices::{Device, DeviceStatus};
+use super::devices::DeviceStatus;
 use super::launch::Exit;
-use super::objects::{object_only, unique_map};
+use super::objects::object_only;
 use super::resources::Profile;
 use super::tolerant::{self, Fallback};
 use super::units::{DurationText, Timestamp};
-use super::view::view_of;
 
 /// The longest `wait` of a long poll, in milliseconds.
 pub const LONG_POLL_WAIT_MS_MAX: u64 = 60_000;
-
-/// A TaskManager registers, or registers again.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(example = json!({
-    "task_manager_id": "tm-1", "session_id": "3f2a9c", "address": "10.0.0.1:6122", "slots": 4,
-    "total_profile": {"cpu_cores": 4, "task_heap_memory": "4GiB"}, "labels": {"zone": "a"}
-}))]
-#[schema(as = RegisterTaskManager)]
-#[non_exhaustive]
-pub struct Registration {
-    /// The TaskManager's id: 1 to 128 of `A-Z a-z 0-9 . _ -`, and not `.` or `..`.
-    #[schema(value_type = String)]
-    pub task_manager_id: TaskManagerId,
-    /// Identifies this run of its process; new at each start.
-    #[schema(value_type = String)]
-    pub session_id: TaskManagerSession,
-    /// Where jobs reach it, at most 512 bytes.
-    pub address: String,
-    /// Where other machines reach its processes, if `address` does not say so.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub host: Option<String>,
-    /// How many slots. Alone: so many equal slots. With `total_profile`: how many default slots share it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(minimum = 1, maximum = 1024)]
-    pub slots: Option<u32>,
-    /// Its total resources, from which slots are allocated on request.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub total_profile: Option<Profile>,
-    /// The resources of a default slot; if missing, an equal share of `total_profile`, or else unspecified.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub slot_profile: Option<Profile>,
-    /// Its labels, for constraints and preferences.
-    #[serde(default, deserialize_with = "unique_map", skip_serializing_if = "BTreeMap::is_empty")]
-    #[schema(value_type = BTreeMap<String, String>)]
-    pub labels: BTreeMap<Name, String>,
-    /// The launchers that it can run, at most 64.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schema(value_type = Vec<String>)]
-    pub launchers: Vec<Name>,
-    /// Only these queues, at most 64, and those below them get slots here; missing is all.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schema(value_type = Vec<String>)]
-    pub queues: Vec<super::ids::QueueName>,
-    /// The queues that each launcher is kept for. A launcher without an entry serves all.
-    #[serde(default, deserialize_with = "unique_map", skip_serializing_if = "BTreeMap::is_empty")]
-    #[schema(value_type = BTreeMap<String, Vec<String>>)]
-    pub launcher_queues: BTreeMap<Name, Vec<super::ids::QueueName>>,
-    /// Its devices, at most 64 of 8 kinds.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub devices: Vec<Device>,
-    /// Whether it limits the CPU and memory of launched processes.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub enforces_limits: Option<bool>,
-    /// The work that this process takes over from earlier ones.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub resumes: Option<Resumes>,
-    /// The time between SIGTERM and SIGKILL, by launcher. Work is stopped this long before an announced loss.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[schema(value_type = BTreeMap<String, String>)]
-    pub stop_graces: BTreeMap<Name, DurationText>,
-    /// The check that it fails; cut after 256 bytes. It gets no new slots until it registers without one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub problem: Option<String>,
-    /// What each launcher allows. The servers then refuse a batch that no agent could start.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[schema(value_type = Object)]
-    #[doc(hidden)] // Internal.
-    pub launcher_rules: super::launchers::LauncherRules,
-}
-
-/// A new process takes over from earlier ones on the same machine. It keeps the named allocations, and
-/// launches that were never confirmed, as far as they fit its offer.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self", deny_unknown_fields)]
-#[non_exhaustive]
-pub struct Resumes {
-    /// The earlier processes, at most 16. Unless the registered one is among them, nothing is taken over.
-    #[schema(value_type = Vec<String>)]
-    pub session_ids: Vec<TaskManagerSession>,
-    /// Their work that still runs or whose end it will report, at most 10,000. All their other work must have
-    /// stopped.
-    #[serde(default)]
-    #[schema(value_type = Vec<uuid::Uuid>)]
-    pub allocation_ids: Vec<AllocationId>,
-}
-
-object_only! { Resumes }
-
-/// The answer to a registration.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct TaskManagerRegistered {
-    /// The TaskManager's id.
-    #[schema(value_type = String)]
-    pub task_manager_id: TaskManagerId,
-    /// The number of this registration; all later calls carry it.
-    #[schema(value_type = u64)]
-    pub epoch: Epoch,
-    /// How often to send a heartbeat.
-    pub heartbeat_interval_ms: u64,
-    /// How long the lease lasts without a heartbeat.
-    pub heartbeat_timeout_ms: u64,
-    /// The newest generation that `allocations` fully covers. The first heartbeat or poll may bring more.
-    #[schema(value_type = u64)]
-    pub generation: Generation,
-    /// The allocations that it should hold.
-    pub allocations: Vec<Allocation>,
-}
 
 /// Renews a TaskManager's lease.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -158,6 +51,19 @@ pub struct HeartbeatAnswer {
     /// no more than it should.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allocations: Option<Vec<Allocation>>,
+    /// The pause until the next heartbeat. It is longer while `held` is empty, and grows with the fleet and the
+    /// leader's load, up to a third of `deadline_ms`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub interval_ms: Option<u64>,
+    /// The API addresses of the members, separated by commas.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub servers: Option<String>,
+    /// Changes when a job may have been deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub jobs_version: Option<u64>,
 }
 
 /// What a TaskManager should hold.
@@ -235,7 +141,6 @@ pub struct StatusReport {
 }
 
 impl StatusReport {
-    #[doc(hidden)] // Internal.
     pub fn new(epoch: Epoch) -> Self {
         Self { epoch, allocation_ids: Vec::new(), failed: Vec::new(), exited: Vec::new(), ends: Vec::new() }
     }
@@ -384,30 +289,11 @@ pub struct TaskManager {
     /// Whether it limits the CPU and memory of launched processes; missing if it does not say.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub enforces_limits: Option<bool>,
-}
-
-/// One TaskManager, with the cause of its bad health.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct TaskManagerView {
-    /// The other members.
-    #[serde(flatten)]
-    pub task_manager: TaskManager,
     /// Why all work, or the batches of some queues, keep away from it, and how that ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub problem: Option<String>,
 }
-
-impl TaskManagerView {
-    #[doc(hidden)] // Internal.
-    pub fn new(task_manager: TaskManager, problem: Option<String>) -> Self {
-        Self { task_manager, problem }
-    }
-}
-
-view_of!(TaskManagerView, task_manager: TaskManager, [
-    ("problem", String, "Why all work, or the batches of some queues, keep away from it, and how that ends."),
-]);
 
 /// Takes a TaskManager out of service gently.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -490,5 +376,5 @@ pub struct ExitedAllocation {
 
 object_only! { ExitedAllocation }
 
-pub use super::compatibility::{Confirm, RegisterTaskManager};
+pub use self::registration::{RegisterTaskManager, Resumes, TaskManagerRegistered};
 pub use super::stuck_slots::{StuckSlot, StuckSlots};

@@ -34,13 +34,11 @@ impl Secret {
     }
 
     /// A token that names its allocation, so that the leader can ask for it at its first use.
-    #[doc(hidden)] // Internal.
     pub fn generate_deferred(allocation: uuid::Uuid) -> Self {
         Self(format!("{}.{allocation}", Self::generate().0))
     }
 
     /// The allocation that a text of [`Self::generate_deferred`] names.
-    #[doc(hidden)] // Internal.
     pub fn deferred_for(text: &[u8]) -> Option<uuid::Uuid> {
         uuid::Uuid::try_parse_ascii(text.trim_ascii().last_chunk::<37>()?.strip_prefix(b".")?).ok()
     }
@@ -55,7 +53,6 @@ impl Secret {
         self.hash().id().to_string()
     }
 
-    #[doc(hidden)] // Internal.
     pub fn hash(&self) -> TokenHash {
         TokenHash::of(self.0.as_bytes())
     }
@@ -203,7 +200,6 @@ pub struct Bootstrap {
 }
 
 impl Bootstrap {
-    #[doc(hidden)] // Internal.
     pub fn new(token: Secret) -> Self {
         Self { token: Some(token) }
     }
@@ -257,7 +253,6 @@ pub struct TokenCreated {
 }
 
 impl TokenCreated {
-    #[doc(hidden)] // Internal.
     pub fn new(token: Secret, details: TokenDetails) -> Self {
         Self { token, details }
     }
@@ -275,7 +270,6 @@ pub struct TokenRevoked {
 }
 
 impl TokenRevoked {
-    #[doc(hidden)] // Internal.
     pub fn new(token_id: String, revision: Revision) -> Self {
         Self { token_id, revision }
     }

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use slotkeeper_api::heartbeats::HeartbeatAnswerView;
+use slotkeeper_api::task_managers::HeartbeatAnswer;
 
 /// Most of the interval passes between two heartbeats.
 const USUAL_PERCENT: u32 = 90;
@@ -54,7 +54,7 @@ impl Beat {
     }
 
     /// Notes an answer that took this long, or came `after_outage`.
-    pub(super) fn answered(&mut self, answer: &HeartbeatAnswerView, took: Duration, after_outage: bool) {
+    pub(super) fn answered(&mut self, answer: &HeartbeatAnswer, took: Duration, after_outage: bool) {
         self.lease = Duration::from_millis(answer.deadline_ms);
         let asked = answer.interval_ms.map_or(self.registered, Duration::from_millis);
         self.interval = asked.min(self.lease / HEARTBEATS_OF_A_LEASE);
@@ -87,7 +87,7 @@ mod tests {
     const INTERVAL: Duration = Duration::from_secs(1);
     const LEASE: Duration = Duration::from_secs(5);
 
-    fn answer(lease: Duration, interval_ms: Option<u64>) -> HeartbeatAnswerView {
+    fn answer(lease: Duration, interval_ms: Option<u64>) -> HeartbeatAnswer {
         let deadline_ms = u64::try_from(lease.as_millis()).unwrap();
         serde_json::from_value(
             json!({"generation": 1, "deadline_ms": deadline_ms, "interval_ms": interval_ms}),

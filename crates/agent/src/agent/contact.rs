@@ -36,7 +36,7 @@ pub(super) struct Contact {
     pub(super) surroundings: Surroundings,
     pub(super) id: TaskManagerId,
     /// The registration request, which a configuration reload changes.
-    pub(super) registration: watch::Receiver<task_managers::Registration>,
+    pub(super) registration: watch::Receiver<task_managers::RegisterTaskManager>,
     pub(super) messages: mpsc::Sender<Message>,
     pub(super) position: watch::Receiver<Position>,
     pub(super) polls: Arc<Polls>,
@@ -85,7 +85,7 @@ impl Contact {
     /// event loop has ended. `accepted` is the last accepted request, and the fallback for an invalid reload.
     async fn register(
         &mut self,
-        accepted: &mut Option<task_managers::Registration>,
+        accepted: &mut Option<task_managers::RegisterTaskManager>,
     ) -> Option<TaskManagerRegistered> {
         let mut try_timeout = REGISTRATION_TRY_MIN;
         let (mut outage, mut is_displaced) = (Outage::default(), false);
@@ -249,7 +249,7 @@ impl Contact {
 }
 
 /// Whether the agent may register without its launchers and devices until the upgrade is finalized.
-fn can_register_with_less(registration: &task_managers::Registration) -> bool {
+fn can_register_with_less(registration: &task_managers::RegisterTaskManager) -> bool {
     // An agent that is reserved for some queues serves none until the upgrade.
     let is_reserved = !registration.queues.is_empty() || !registration.launcher_queues.is_empty();
     let has_launchers_or_devices = !registration.launchers.is_empty() || !registration.devices.is_empty();
@@ -274,7 +274,7 @@ fn is_unknown_field_error(problem: &Problem) -> bool {
 }
 
 /// Removes fields that older servers do not know, the newest first. Returns whether any was set.
-fn drop_new_fields(registration: &mut task_managers::Registration) -> bool {
+fn drop_new_fields(registration: &mut task_managers::RegisterTaskManager) -> bool {
     // A server of release 0.3 knows all but these.
     let had_problem = registration.problem.take().is_some();
     let had_rules = !std::mem::take(&mut registration.launcher_rules).is_empty();

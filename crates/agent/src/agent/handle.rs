@@ -13,7 +13,7 @@ use slotkeeper_api::devices::Device;
 use slotkeeper_api::ids::{Name, QueueName};
 use slotkeeper_api::launchers::COMMAND_SIZE_LABEL;
 use slotkeeper_api::launchers::{COMMAND_AGENT_LABEL, LABELS_MAX};
-use slotkeeper_api::task_managers::Registration;
+use slotkeeper_api::task_managers::RegisterTaskManager;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
@@ -69,12 +69,12 @@ impl Agent {
     /// An agent without hooks, launchers or devices, to which the builder adds them.
     pub fn builder(config: AgentConfig, surroundings: Surroundings) -> AgentBuilder {
         AgentBuilder {
+            devices: config.registration.devices.clone(),
+            queues: config.registration.queues.clone(),
             config,
             surroundings,
             hooks: Arc::new(NoHooks),
             launch: None,
-            devices: Vec::new(),
-            queues: Vec::new(),
             health_check: None,
         }
     }
@@ -188,7 +188,7 @@ impl AgentBuilder {
             address: config.registration.address.clone(),
             ..AgentView::default()
         });
-        let mut registration = Registration::from(config.registration.clone());
+        let mut registration = config.registration.clone();
         registration.queues = queues;
         (registration.devices, registration.resumes) = (devices.clone(), adopted.resumes());
         launches.iter().for_each(|launches| offer_launchers(&mut registration, launches));
@@ -257,7 +257,7 @@ fn spawn_launch_duties(tasks: &mut JoinSet<()>, contact: &Contact, launches: &Ar
     tasks.spawn(contact.clone().remove_deleted_results(launches.results.clone()).boxed());
 }
 
-fn offer_launchers(registration: &mut Registration, launches: &Launches) {
+fn offer_launchers(registration: &mut RegisterTaskManager, launches: &Launches) {
     registration.stop_graces = launches.stop_graces();
     registration.launchers = registration.stop_graces.keys().cloned().collect();
     registration.launcher_queues = launches.launcher_queues();
@@ -269,7 +269,7 @@ fn offer_launchers(registration: &mut Registration, launches: &Launches) {
     }
 }
 
-fn add_command_labels(registration: &mut Registration) {
+fn add_command_labels(registration: &mut RegisterTaskManager) {
     let profile =
         registration.total_profile.clone().or(registration.slot_profile.clone()).unwrap_or_default();
     let counted = profile.extended_resources.iter().find(|(name, _)| name.as_str() == GPU);
@@ -300,7 +300,7 @@ pub struct AgentHandle {
     messages: mpsc::Sender<Message>,
     view: watch::Receiver<AgentView>,
     running: JoinHandle<AgentEnd>,
-    registration: watch::Sender<Registration>,
+    registration: watch::Sender<RegisterTaskManager>,
     launches: Weak<Launches>,
 }
 

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use slotkeeper_api::task_managers::Registration;
+use slotkeeper_api::task_managers::RegisterTaskManager;
 use slotkeeper_base::logging::{info, warn};
 use tokio::process::Command;
 use tokio::sync::{Notify, watch};
@@ -101,7 +101,7 @@ impl Monitor {
     /// Puts the first result into `registration`, and returns the task that keeps it up to date.
     pub(super) async fn begin(
         mut self,
-        registration: &watch::Sender<Registration>,
+        registration: &watch::Sender<RegisterTaskManager>,
     ) -> impl Future<Output = ()> + use<> {
         if let Some(problem) = self.problem(false).await {
             log(Some(&problem));
@@ -111,7 +111,7 @@ impl Monitor {
     }
 
     /// The rule of a Flink launcher changes when its plug-in fails to compile.
-    fn update_rules(&self, registration: &watch::Sender<Registration>) {
+    fn update_rules(&self, registration: &watch::Sender<RegisterTaskManager>) {
         let Some(launches) = self.launches.upgrade() else { return };
         registration.send_if_modified(|registration| {
             let rules = launches.launcher_rules();
@@ -124,7 +124,7 @@ impl Monitor {
         });
     }
 
-    async fn run(mut self, registration: watch::Sender<Registration>) {
+    async fn run(mut self, registration: watch::Sender<RegisterTaskManager>) {
         let interval =
             self.check.as_ref().map_or(OWN_CHECK_INTERVAL, |check| check.interval.min(OWN_CHECK_INTERVAL));
         let mut told_at = Instant::now();

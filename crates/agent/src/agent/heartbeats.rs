@@ -9,9 +9,9 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
-use slotkeeper_api::heartbeats::HeartbeatAnswerView;
 use slotkeeper_api::ids::{AllocationId, Epoch, Generation};
 use slotkeeper_api::task_managers::Heartbeat;
+use slotkeeper_api::task_managers::HeartbeatAnswer;
 use slotkeeper_base::logging::info;
 use slotkeeper_client::client::{ClientError, HeartbeatKind};
 use tokio::task::JoinSet;
@@ -31,7 +31,7 @@ struct Sent {
     registration: Registration,
     sent_at: Instant,
     /// `None` if the next heartbeat must ask for the list.
-    answer: Result<Option<HeartbeatAnswerView>, ClientError>,
+    answer: Result<Option<HeartbeatAnswer>, ClientError>,
 }
 
 /// The state of the heartbeats of one registration.
@@ -193,9 +193,9 @@ impl Contact {
 
     /// Passes an answer to the event loop and to the tasks that it spares a poll.
     async fn pass_answer(&self, Sent { registration, sent_at, answer }: Sent) {
-        let Ok(Some(view)) = answer else { return };
-        let version = view.jobs_version;
+        let Ok(Some(answer)) = answer else { return };
+        let version = answer.jobs_version;
         self.polls.jobs_version.send_if_modified(|known| std::mem::replace(known, version) != version);
-        self.send_to_actor(Message::HeartbeatAnswered { registration, sent_at, answer: view.answer }).await;
+        self.send_to_actor(Message::HeartbeatAnswered { registration, sent_at, answer }).await;
     }
 }

@@ -40,7 +40,6 @@ pub struct Task {
 }
 
 impl Task {
-    #[doc(hidden)] // Internal.
     pub fn variables(&self) -> [(&'static str, String); 3] {
         [
             ("SLOTKEEPER_TASK_INDEX", self.index),

@@ -28,7 +28,7 @@ use crate::constraints::{Constraint, LabelOperator};
 use crate::requirements::{Declaration, RequirementSpec};
 use crate::resources::{Ceiling, Profile};
 use crate::settings::{PreemptionMode, ReclaimMode, SettingsChange};
-use crate::task_managers::{Registration, Resumes};
+use crate::task_managers::{RegisterTaskManager, Resumes};
 use crate::units::INTEGER_MAX;
 use crate::work_files::{StoredDir, WorkFiles};
 use crate::{Problem, ProblemCode};
@@ -129,7 +129,7 @@ pub(crate) fn kept_queues(
 }
 
 /// A registration.
-pub fn registration(request: Registration, level: FeatureLevel) -> Result<Command, InvalidField> {
+pub fn registration(request: RegisterTaskManager, level: FeatureLevel) -> Result<Command, InvalidField> {
     check_address("address", &request.address)?;
     check_labels("labels", &request.labels)?;
     let offer = offer(request.slots, request.slot_profile.as_ref(), request.total_profile.as_ref())?;

@@ -8,22 +8,25 @@ pub mod requirements;
 pub mod tokens;
 
 use slotkeeper_model::domain;
+use slotkeeper_model::domain::history::HistorySettings;
 use slotkeeper_model::domain::{
     AllocationPhase, Condition, EndReason, Grant, JobEnd, JobId, JobOrdering, JobPhase, JobSummary,
     LogicalTime, Preemption, QueueName, QueuePhase, Resource, RevocationCause, WorkSpec,
 };
 
 use crate::allocations::{Allocation, AllocationState, Ended, EndedAllocation};
+use crate::batches::BatchProgress;
 use crate::constraints::{Constraint, LabelOperator};
 use crate::devices::{DeviceAmount, DeviceRequest, DeviceShare, DeviceStatus};
-use crate::jobs::{Job, JobEndReason, JobState, JobView};
+use crate::job_options::{Memory, TimeLimit};
+use crate::jobs::{Job, JobEndReason, JobState};
 use crate::launch::{Exit, Launch, OnDisconnect};
-use crate::queues::{Queue, QueueOrdering, QueueState, ResourceSeconds};
+use crate::queues::{Queue, QueueLimits, QueueOrdering, QueueState, ResourceSeconds};
 use crate::reasons::RefusalReasonCount;
 use crate::resources::{Ceiling, Profile, Used};
 use crate::settings::{PreemptionMode, ReclaimMode, SettingValues, Settings};
 use crate::task_managers::TaskManagerState;
-use crate::units::{DurationText, Timestamp};
+use crate::units::{DurationText, MemorySize, Timestamp};
 
 pub use assignment::assignments;
 pub(crate) use assignment::{AssignmentDetails, repeated_variables};
@@ -34,7 +37,7 @@ pub fn timestamp(time: LogicalTime) -> Timestamp {
 }
 
 tokio::task_local! {
-    /// The dates of the state that is being rendered. Released functions have no parameter for them.
+    /// The dates of the state that is being rendered. They are no parameter, because nearly every function needs them.
     pub static DATES: domain::Dates;
 }
 
@@ -156,12 +159,21 @@ pub fn ended_allocation(ended: &domain::EndedAllocation) -> EndedAllocation {
         slot_index: ended.slot_index,
         fencing_token: ended.fencing_token,
         state: Ended::Ended,
-        reason: ended.reason.code().to_owned(),
+        reason: end_reason(&ended.reason).to_owned(),
         reason_detail: reason_detail(&ended.reason),
         cause: ended.reason.cause().map(str::to_owned),
         exit: exit(&ended.reason),
         ended_at: timestamp(ended.ended_at),
         ended_in_revision: ended.ended_in,
+    }
+}
+
+/// The `reason` of an ended allocation, in answers and events.
+pub fn end_reason(reason: &EndReason) -> &'static str {
+    match reason {
+        // Programs tell success from failure by the two reasons of an exit.
+        EndReason::Exited { .. } => reason.code(),
+        _ => reason.cause().unwrap_or(reason.code()),
     }
 }
 
@@ -209,7 +221,24 @@ pub fn job_state(phase: JobPhase) -> JobState {
 }
 
 /// A job.
-fn job(id: &JobId, job: &JobSummary) -> Job {
+pub fn job(state: &domain::State, id: &JobId, record: &domain::Job) -> Job {
+    let batch = record.batch.as_deref().map(batches::progress);
+    job_from_parts(id, &record.summary(), state.job_details(id), batch)
+}
+
+/// The answer to a write. A replayed answer may be of an earlier job with this id, and then has no details.
+pub fn written_job(state: &domain::State, id: &JobId, summary: &JobSummary) -> Job {
+    let is_present = state.jobs().get(id).is_some_and(|present| present.created_at == summary.created_at);
+    let details = if is_present { state.job_details(id) } else { domain::JobDetails::default() };
+    job_from_parts(id, summary, details, None)
+}
+
+fn job_from_parts(
+    id: &JobId,
+    job: &JobSummary,
+    details: domain::JobDetails,
+    batch: Option<BatchProgress>,
+) -> Job {
     let (finished_at, end_reason) = match job.phase {
         JobPhase::Running => (None, None),
         JobPhase::Finished { at, reason: JobEnd::Deleted } => {
@@ -219,6 +248,10 @@ fn job(id: &JobId, job: &JobSummary) -> Job {
             (Some(timestamp(at)), Some(JobEndReason::LeaseExpired))
         }
     };
+    let domain::JobDetails { owner, name, is_owned_by_user, has_private_env, .. } = details;
+    let status =
+        batch.as_ref().map(|batch| if finished_at.is_some() { "finished" } else { batch.status.as_str() });
+
     Job {
         job_id: id.clone(),
         queue: job.queue.clone(),
@@ -234,28 +267,7 @@ fn job(id: &JobId, job: &JobSummary) -> Job {
         slots_pending: job.pending,
         used: Used::from(&job.usage),
         created_at: timestamp(job.created_at),
-        batch: None,
-    }
-}
-
-pub fn job_view(state: &domain::State, id: &JobId, record: &domain::Job) -> JobView {
-    let batch = record.batch.as_deref().map(batches::progress);
-    with_details(Job { batch, ..job(id, &record.summary()) }, state.job_details(id))
-}
-
-/// The answer to a write. A replayed answer may be of an earlier job with this id, and then has no details.
-pub fn written_job(state: &domain::State, id: &JobId, summary: &JobSummary) -> JobView {
-    let is_present = state.jobs().get(id).is_some_and(|present| present.created_at == summary.created_at);
-    let details = if is_present { state.job_details(id) } else { domain::JobDetails::default() };
-    with_details(job(id, summary), details)
-}
-
-fn with_details(job: Job, details: domain::JobDetails) -> JobView {
-    let domain::JobDetails { owner, name, is_owned_by_user, has_private_env, .. } = details;
-    let is_deleted = job.state == JobState::Finished;
-    let status = job.batch.as_ref().map(|batch| if is_deleted { "finished" } else { batch.status.as_str() });
-    JobView {
-        job,
+        batch,
         status: status.map(str::to_owned),
         owner_only: owner.is_some().then_some(is_owned_by_user || has_private_env),
         owner: owner.map(|owner| owner.to_string()),
@@ -270,8 +282,8 @@ pub(crate) fn queue_state(phase: QueuePhase) -> QueueState {
     }
 }
 
-/// A queue, metered up to `now`; `pending` is what the requirements of its jobs lack.
-pub fn queue(name: &QueueName, queue: &domain::Queue, pending: u64, now: LogicalTime) -> Queue {
+/// A queue, metered up to `now`.
+pub fn queue(state: &domain::State, name: &QueueName, queue: &domain::Queue, now: LogicalTime) -> Queue {
     let policy = &queue.policy;
     let metered = queue.meter.reading(&queue.used, now);
     let seconds = |sum: u128, unit: u128| u64::try_from(sum / unit / 1000).unwrap_or(u64::MAX);
@@ -306,9 +318,23 @@ pub fn queue(name: &QueueName, queue: &domain::Queue, pending: u64, now: Logical
         maximum: Ceiling::from(&queue.maximum),
         state: queue_state(queue.phase),
         used: Used::from(&queue.used),
-        pending,
+        pending: state.queue_load(name).pending_slots,
         jobs: queue.jobs,
         changed_in_revision: queue.changed_in,
+        limits: queue_limits(&state.queue_limits(name)),
+        effective_limits: queue_limits(&state.effective_queue_limits(name)),
+    }
+}
+
+fn queue_limits(limits: &domain::QueueLimits) -> QueueLimits {
+    let time = |ms| TimeLimit(DurationText { ms });
+    let memory = |bytes| Memory(MemorySize { bytes });
+    QueueLimits {
+        time_default: limits.time_default_ms.map(time),
+        time_max: limits.time_max_ms.map(time),
+        memory_per_core_default: limits.memory_per_core_default_bytes.map(memory),
+        owner_maximum: Ceiling::from(&limits.owner_maximum),
+        tasks_only: limits.tasks_only,
     }
 }
 
@@ -333,7 +359,7 @@ pub fn constraint(constraint: &domain::Constraint) -> Constraint {
     }
 }
 
-fn setting_values(settings: &domain::Settings) -> SettingValues {
+fn setting_values(settings: &domain::Settings, half_life_ms: u64, history: HistorySettings) -> SettingValues {
     let duration = |ms| DurationText { ms };
     SettingValues {
         strategy: settings.strategy.clone(),
@@ -361,6 +387,9 @@ fn setting_values(settings: &domain::Settings) -> SettingValues {
         reservation_delay: duration(settings.scheduling.reservation_delay_ms),
         reservation_timeout: duration(settings.scheduling.reservation_timeout_ms),
         keep_for: duration(settings.keep_for_ms),
+        usage_half_life: duration(half_life_ms),
+        job_retention: duration(history.retention_ms),
+        history_memory: MemorySize { bytes: history.memory_bytes },
     }
 }
 
@@ -383,6 +412,8 @@ const SETTING_RANGES: [(&str, &str); 10] = [
 /// that are registered.
 pub fn settings<'a>(
     settings: &domain::Settings,
+    half_life_ms: u64,
+    history: HistorySettings,
     changes: &domain::SettingChanges,
     strategies: impl Iterator<Item = &'a str>,
 ) -> Settings {
@@ -390,6 +421,8 @@ pub fn settings<'a>(
     let all = SETTING_RANGES
         .into_iter()
         .chain(scheduling)
+        .chain(HistorySettings::RANGES)
+        .chain([("usage_half_life", domain::HALF_LIFE_RANGE)])
         .chain([("preemption", "off, observe or on"), ("reclaim", "lower_priority or any")]);
     let ranges = all.clone().map(|(name, range)| (name.to_owned(), range.to_owned()));
     let strategies = strategies.collect::<Vec<_>>().join(", ");
@@ -397,10 +430,10 @@ pub fn settings<'a>(
     let names = all.map(|(name, _)| name).chain(["strategy"]);
     let changed_in = names.map(|name| (name.to_owned(), changes.revision_of(name))).collect();
     Settings {
-        values: setting_values(settings),
+        values: setting_values(settings, half_life_ms, history),
         changed_in_revision: settings.changed_in,
         changed_in_revisions: changed_in,
-        defaults: setting_values(&domain::Settings::of_new_cluster()),
+        defaults: setting_values(&domain::Settings::of_new_cluster(), 0, HistorySettings::default()),
         ranges: ranges.chain([strategy]).collect(),
     }
 }
@@ -422,9 +455,14 @@ mod tests {
 
     #[test]
     fn the_ranges_that_are_shown_are_those_that_are_checked() {
-        let shown =
-            settings(&domain::Settings::default(), &domain::SettingChanges::default(), std::iter::empty())
-                .ranges;
+        let shown = settings(
+            &domain::Settings::default(),
+            0,
+            HistorySettings::default(),
+            &domain::SettingChanges::default(),
+            std::iter::empty(),
+        )
+        .ranges;
         let nothing = SettingsPatch::default;
         for patch in [
             SettingsPatch { heartbeat_interval_ms: Some(1), ..nothing() },

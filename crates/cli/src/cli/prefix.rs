@@ -60,13 +60,13 @@ pub(super) async fn suggest_job(failure: Failure, context: &Context) -> Failure 
         return failure.with_hint(hint);
     }
 
-    let listing = context.client.all_job_views(Default::default());
+    let listing = context.client.all_jobs(Default::default());
     let jobs =
         tokio::time::timeout(SEARCH_TIME_MAX, listing).await.ok().and_then(Result::ok).unwrap_or_default();
 
     // Numbers that look alike belong to unrelated jobs.
     let edits_max = if given.parse::<u64>().is_ok() { 0 } else { (given.len() / 3).min(2) };
-    let edits = |job: &slotkeeper_api::jobs::JobView| match &job.name {
+    let edits = |job: &slotkeeper_api::jobs::Job| match &job.name {
         Some(name) if name == given => 0,
         _ => strsim::osa_distance(given, job.job_id.as_str()),
     };

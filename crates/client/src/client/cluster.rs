@@ -27,11 +27,6 @@ impl Client {
         self.call(Request::new(Method::Get, Target::new(&["v1", "cluster"])?)).await
     }
 
-    /// Like [`Self::cluster`], with the last change of leader.
-    pub async fn cluster_view(&self) -> Result<slotkeeper_api::cluster::ClusterView, ClientError> {
-        self.call(Request::new(Method::Get, Target::new(&["v1", "cluster"])?)).await
-    }
-
     /// Adds a node as a learner; the node must run and be reachable.
     pub async fn add_member(&self, member: &AddMember) -> Result<MemberChanged, ClientError> {
         let target = Target::new(&["v1", "cluster", "members"])?;

@@ -3,9 +3,7 @@
 use slotkeeper_api::Page;
 use slotkeeper_api::batch_controls::JobTimeLimit;
 use slotkeeper_api::explain::ExpectedStart;
-use slotkeeper_api::jobs::{
-    Job, JobDeleted, JobHeartbeat, JobHeartbeatAnswer, JobSpec, JobState, JobView, PatchJob, PutJob,
-};
+use slotkeeper_api::jobs::{Job, JobDeleted, JobHeartbeat, JobHeartbeatAnswer, JobState, PatchJob, PutJob};
 
 use super::call::Client;
 use super::error::ClientError;
@@ -27,11 +25,6 @@ pub struct JobFilter {
 impl Client {
     /// Puts a job: creates it, or changes it.
     pub async fn put_job(&self, job_id: &str, job: &PutJob) -> Result<Job, ClientError> {
-        Ok(self.put_job_view(job_id, &job.clone().into()).await?.job)
-    }
-
-    /// As [`Client::put_job`], with the job's name and owner.
-    pub async fn put_job_view(&self, job_id: &str, job: &JobSpec) -> Result<JobView, ClientError> {
         let target = Target::new(&["v1", "jobs", job_id])?;
         self.call(Request::new(Method::Put, target).with_body(job)?).await
     }
@@ -44,10 +37,10 @@ impl Client {
     pub async fn take_over_job(
         &self,
         job_id: &str,
-        job: &JobSpec,
+        job: &PutJob,
         election: &str,
         term: u64,
-    ) -> Result<JobView, ClientError> {
+    ) -> Result<Job, ClientError> {
         let target = Target::new(&["v1", "jobs", job_id])?
             .query("election", election)
             .query("term", &term.to_string());
@@ -74,7 +67,7 @@ impl Client {
     pub async fn jobs_matching(
         &self,
         parameters: &[(&str, Option<String>)],
-    ) -> Result<Vec<JobView>, ClientError> {
+    ) -> Result<Vec<Job>, ClientError> {
         let target = Target::new(&["v1", "jobs"])?.query("limit", "1000");
         self.pages_of(
             parameters.iter().fold(target, |target, (name, value)| target.query_if(name, value.as_deref())),
@@ -97,15 +90,10 @@ impl Client {
     }
 
     /// All jobs that `filter` lets through, page after page.
-    pub async fn all_jobs(&self, filter: JobFilter) -> Result<Vec<Job>, ClientError> {
-        Ok(self.all_job_views(filter).await?.into_iter().map(|view| view.job).collect())
-    }
-
-    /// As [`Client::all_jobs`], with the names and owners.
-    pub async fn all_job_views(&self, mut filter: JobFilter) -> Result<Vec<JobView>, ClientError> {
+    pub async fn all_jobs(&self, mut filter: JobFilter) -> Result<Vec<Job>, ClientError> {
         let mut all = Vec::new();
         loop {
-            let page: Page<JobView> = self.call(Self::list_jobs(&filter)?).await?;
+            let page: Page<Job> = self.call(Self::list_jobs(&filter)?).await?;
             all.extend(page.items);
             match page.next_cursor {
                 Some(cursor) => filter.cursor = Some(cursor),
@@ -116,11 +104,6 @@ impl Client {
 
     /// One job.
     pub async fn job(&self, job_id: &str) -> Result<Job, ClientError> {
-        Ok(self.job_view(job_id).await?.job)
-    }
-
-    /// As [`Client::job`], with the job's name and owner.
-    pub async fn job_view(&self, job_id: &str) -> Result<JobView, ClientError> {
         let target = Target::new(&["v1", "jobs", job_id])?;
         self.call(Request::new(Method::Get, target)).await
     }
@@ -137,16 +120,6 @@ impl Client {
         patch: &PatchJob,
         job_master_id: Option<&str>,
     ) -> Result<Job, ClientError> {
-        Ok(self.patch_job_view(job_id, patch, job_master_id).await?.job)
-    }
-
-    /// As [`Client::patch_job`], with the job's name and owner.
-    pub async fn patch_job_view(
-        &self,
-        job_id: &str,
-        patch: &PatchJob,
-        job_master_id: Option<&str>,
-    ) -> Result<JobView, ClientError> {
         let target = Target::new(&["v1", "jobs", job_id])?.query_if("job_master_id", job_master_id);
         self.call(Request::new(Method::Patch, target).with_body(patch)?).await
     }

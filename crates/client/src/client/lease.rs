@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use slotkeeper_api::heartbeats::HeartbeatAnswerView;
-use slotkeeper_api::task_managers::Heartbeat;
+use slotkeeper_api::task_managers::{Heartbeat, HeartbeatAnswer};
 use tokio::sync::watch;
 
 use super::call::Client;
@@ -32,7 +31,7 @@ impl Client {
         heartbeat: &Heartbeat,
         kind: HeartbeatKind,
         lease: Duration,
-    ) -> Result<HeartbeatAnswerView, ClientError> {
+    ) -> Result<HeartbeatAnswer, ClientError> {
         let omits_list = (kind == HeartbeatKind::WithoutList).then_some("true");
         let target =
             Target::new(&["v1", "task-managers", id, "heartbeat"])?.query_if("omit_allocations", omits_list);
@@ -45,7 +44,7 @@ impl Client {
 
         // The lease counts from the first try, so later retries would gain little.
         let deadline = (lease / 2).clamp(Duration::from_millis(400), Duration::from_secs(10));
-        let answer: HeartbeatAnswerView = self.with_limits(deadline, deadline).call(request).await?;
+        let answer: HeartbeatAnswer = self.with_limits(deadline, deadline).call(request).await?;
         self.note_members(answer.servers.as_deref());
         Ok(answer)
     }

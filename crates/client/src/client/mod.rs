@@ -17,7 +17,6 @@ mod batches;
 mod call;
 pub mod chunks;
 mod cluster;
-mod compatibility;
 mod connect;
 mod connections;
 pub mod contexts;

@@ -1,8 +1,8 @@
 //! Client calls for queues.
 
 use slotkeeper_api::Page;
-use slotkeeper_api::queue_limits::QueueView;
-use slotkeeper_api::queues::{ChangeQueues, PatchQueue, Queue, QueueDeleted, QueueSpec, QueuesChanged};
+use slotkeeper_api::queues::Queue;
+use slotkeeper_api::queues::{ChangeQueues, PatchQueue, QueueDeleted, QueueSpec, QueuesChanged};
 
 use super::call::Client;
 use super::error::ClientError;
@@ -20,16 +20,6 @@ impl Client {
         self.all_pages("queues", None).await
     }
 
-    /// All queues, with their limits on time, memory and owners.
-    pub async fn all_queue_views(&self) -> Result<Vec<QueueView>, ClientError> {
-        self.all_pages("queues", None).await
-    }
-
-    /// One queue, with its limits on time, memory and owners.
-    pub async fn queue_view(&self, name: &str) -> Result<QueueView, ClientError> {
-        self.call(Request::new(Method::Get, Target::new(&["v1", "queues", name])?)).await
-    }
-
     /// One queue.
     pub async fn queue(&self, name: &str) -> Result<Queue, ClientError> {
         self.call(Request::new(Method::Get, Target::new(&["v1", "queues", name])?)).await
@@ -43,16 +33,6 @@ impl Client {
         queue: &QueueSpec,
         force: bool,
     ) -> Result<Queue, ClientError> {
-        Ok(self.replace_queue_view(name, queue, force).await?.queue)
-    }
-
-    #[doc(hidden)] // Internal.
-    pub async fn replace_queue_view(
-        &self,
-        name: &str,
-        queue: &QueueSpec,
-        force: bool,
-    ) -> Result<QueueView, ClientError> {
         let target = Target::new(&["v1", "queues", name])?.query_if("force", force.then_some("true"));
         self.call(Request::new(Method::Put, target).with_body(queue)?).await
     }
@@ -69,16 +49,6 @@ impl Client {
         patch: &PatchQueue,
         force: bool,
     ) -> Result<Queue, ClientError> {
-        Ok(self.patch_queue_view(name, patch, force).await?.queue)
-    }
-
-    #[doc(hidden)] // Internal.
-    pub async fn patch_queue_view(
-        &self,
-        name: &str,
-        patch: &PatchQueue,
-        force: bool,
-    ) -> Result<QueueView, ClientError> {
         let target = Target::new(&["v1", "queues", name])?.query_if("force", force.then_some("true"));
         self.call(Request::new(Method::Patch, target).with_body(patch)?).await
     }

@@ -1,6 +1,6 @@
 //! Client calls for the replicated settings.
 
-use slotkeeper_api::settings::{Settings, SettingsChange, SettingsView};
+use slotkeeper_api::settings::{Settings, SettingsChange};
 
 use super::call::Client;
 use super::error::ClientError;
@@ -16,15 +16,5 @@ impl Client {
     pub async fn change_settings(&self, patch: &SettingsChange) -> Result<Settings, ClientError> {
         let target = Target::new(&["v1", "settings"])?;
         self.call(Request::new(Method::Patch, target).with_body(patch)?).await
-    }
-
-    /// As [`Self::settings`], or with a patch as [`Self::change_settings`].
-    #[doc(hidden)] // Internal.
-    pub async fn settings_view(&self, patch: Option<&SettingsChange>) -> Result<SettingsView, ClientError> {
-        let target = Target::new(&["v1", "settings"])?;
-        match patch {
-            Some(patch) => self.call(Request::new(Method::Patch, target).with_body(patch)?).await,
-            None => self.call(Request::new(Method::Get, target)).await,
-        }
     }
 }

@@ -7,8 +7,8 @@ use slotkeeper_api::assignments::AssignmentChanges;
 use slotkeeper_api::task_managers::KeptCordon;
 use slotkeeper_api::task_managers::StuckSlots;
 use slotkeeper_api::task_managers::{
-    AssignedAllocations, Confirmed, Drain, Heartbeat, HeartbeatAnswer, Registration, StatusReport,
-    TaskManager, TaskManagerChanged, TaskManagerRegistered, TaskManagerState, TaskManagerView,
+    AssignedAllocations, Confirmed, Drain, Heartbeat, HeartbeatAnswer, RegisterTaskManager, StatusReport,
+    TaskManager, TaskManagerChanged, TaskManagerRegistered, TaskManagerState,
 };
 use slotkeeper_api::units::DurationText;
 
@@ -31,7 +31,10 @@ pub struct TaskManagerFilter {
 
 impl Client {
     /// Registers a TaskManager, or registers it again.
-    pub async fn register(&self, registration: &Registration) -> Result<TaskManagerRegistered, ClientError> {
+    pub async fn register(
+        &self,
+        registration: &RegisterTaskManager,
+    ) -> Result<TaskManagerRegistered, ClientError> {
         let target = Target::new(&["v1", "task-managers"])?;
         self.call(Request::new(Method::Post, target).with_body(registration)?.repeatable()).await
     }
@@ -84,11 +87,6 @@ impl Client {
     pub async fn report_status(&self, id: &str, confirm: &StatusReport) -> Result<Confirmed, ClientError> {
         let target = Target::new(&["v1", "task-managers", id, "confirm"])?;
         self.call(Request::new(Method::Post, target).with_body(confirm)?.repeatable()).await
-    }
-
-    /// As [`Client::task_manager`], with the cause of bad health.
-    pub async fn task_manager_view(&self, id: &str) -> Result<TaskManagerView, ClientError> {
-        self.call(Request::new(Method::Get, Target::new(&["v1", "task-managers", id])?)).await
     }
 
     /// One page of the TaskManagers.

@@ -312,14 +312,13 @@ fn registration(verb: &AgentVerb, is_invited: bool) -> Result<RegisterTaskManage
             .or(u32::try_from(machine.cpu_cores.millis / 1000).ok().map(|cores| cores.clamp(1, 1024)));
         total = Some(machine);
     }
+    let address = verb.address.clone().unwrap_or_else(|| id.to_string());
     Ok(RegisterTaskManager {
-        address: verb.address.clone().unwrap_or_else(|| id.to_string()),
-        task_manager_id: id,
-        session_id: session.expect("hexadecimal digits are a valid name"),
         slots,
         total_profile: total,
         slot_profile: verb.slot_profile.clone(),
         labels,
+        ..RegisterTaskManager::new(id, session.expect("hexadecimal digits are a valid name"), address)
     })
 }
 

@@ -223,7 +223,7 @@ pub(super) async fn running_job(client: &Client, id: &str) -> Result<Option<Job>
 pub(super) async fn failed_start(client: &Client, job: &str) -> Result<Option<EndedAllocation>, ClientError> {
     let newest = AllocationFilter { limit: Some(1), ..AllocationFilter::default() };
     let page = unless(ProblemCode::UnknownJob, client.ended_allocations(Some(job), &newest).await)?;
-    Ok(page.into_iter().flat_map(|page| page.items).find(|ended| ended.reason == "start_failed"))
+    Ok(page.into_iter().flat_map(|page| page.items).find(EndedAllocation::has_failed))
 }
 
 /// Says in brackets why a requirement of the job has no slot, or nothing.

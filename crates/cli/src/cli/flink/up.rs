@@ -247,7 +247,7 @@ async fn failed_process(
     let earlier = std::mem::replace(seen, current.iter().map(|held| held.allocation_id).collect());
     for id in earlier.difference(seen) {
         if let AllocationDetails::Ended(ended) = client.allocation(&id.to_string()).await?
-            && (ended.exit.is_some() || ended.reason == "start_failed")
+            && (ended.exit.is_some() || ended.has_failed())
             && !tls::needs_newer_agent(&ended)
         {
             return Ok(Some(ended));

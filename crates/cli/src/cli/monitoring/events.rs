@@ -62,7 +62,7 @@ async fn print(events: &Events, context: &Context) -> Result<(), Failure> {
 
 /// Time, id and kind, then the other members as `name=value`.
 fn line(event: &Event) -> String {
-    // For released clients, `reason` is only the nearest of the first reasons, such as `start_failed` for an exit.
+    // After an exit, `reason` is `released` or `start_failed`, which would mislead a reader.
     let cause =
         event.details.get("cause").and_then(Value::as_str).filter(|_| event.kind == "allocation_ended");
     let named = [

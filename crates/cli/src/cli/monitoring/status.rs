@@ -8,8 +8,8 @@
 use std::time::Duration;
 
 use serde::Serialize;
-use slotkeeper_api::cluster::{Cluster, ClusterView, Member, MemberRole, MemberState, Readiness};
-use slotkeeper_api::overview::{Alarm, OverviewView};
+use slotkeeper_api::cluster::{Cluster, Member, MemberRole, MemberState, Readiness};
+use slotkeeper_api::overview::{Alarm, Overview};
 use slotkeeper_client::client::{Client, ClientError};
 use tokio::time::Instant;
 
@@ -40,9 +40,9 @@ pub(crate) struct Status {
 struct Shown {
     /// `None` if the server did not answer the readiness request.
     ready: Option<Readiness>,
-    cluster: ClusterView,
+    cluster: Cluster,
     /// `None` if the server has not heard from a leader since it started.
-    overview: Option<OverviewView>,
+    overview: Option<Overview>,
 }
 
 pub(crate) async fn run(status: &Status, context: &Context) -> Result<(), Failure> {
@@ -85,22 +85,21 @@ pub(crate) fn client_for_a_look(context: &Context) -> Client {
 async fn look(client: &Client, limit: Duration) -> Result<Shown, ClientError> {
     let until = Instant::now() + limit;
     let rest = || within(client, until.saturating_duration_since(Instant::now()));
-    let cluster = rest().cluster_view().await?;
+    let cluster = rest().cluster().await?;
     let client = rest();
-    let (overview, ready) = tokio::try_join!(client.overview_view(), client.readiness())?;
+    let (overview, ready) = tokio::try_join!(client.overview(), client.readiness())?;
     Ok(Shown { ready: Some(ready), cluster, overview: Some(overview) })
 }
 
 /// One server's own view. If it has heard no leader since it started, it knows only the members.
 async fn look_without_leader(client: Client) -> Result<Shown, ClientError> {
-    let (cluster, ready, overview) =
-        tokio::join!(client.cluster_view(), client.readiness(), client.overview_view());
+    let (cluster, ready, overview) = tokio::join!(client.cluster(), client.readiness(), client.overview());
     Ok(Shown { ready: ready.ok(), cluster: cluster?, overview: overview.ok() })
 }
 
 /// Shows a server's applied state because no leader answered, and still fails with `error`.
 async fn stale(context: &Context, error: ClientError) -> Result<(), Failure> {
-    if let Some(shown) = context.stale(look_without_leader, |shown| &shown.cluster.cluster).await {
+    if let Some(shown) = context.stale(look_without_leader, |shown| &shown.cluster).await {
         context
             .printer
             .talk("status: there is no leader to ask; this is what one server knows, perhaps from long ago");
@@ -162,7 +161,7 @@ fn readiness(ready: &Readiness) -> Details {
         .with("revision", ready.revision)
 }
 
-fn head(cluster: &ClusterView, ready: Option<&Readiness>) -> Details {
+fn head(cluster: &Cluster, ready: Option<&Readiness>) -> Details {
     let leader = cluster.leader_id.map(|leader| {
         let member = cluster.members.iter().find(|member| member.node_id == leader);
         member.map_or(leader.to_string(), |member| format!("{leader} at {}", member.api_addr))
@@ -197,7 +196,7 @@ fn upgrade_notice(cluster: &Cluster) -> String {
 }
 
 /// Names an alarm once, also if several servers raise it.
-fn alarms(overview: &OverviewView) -> String {
+fn alarms(overview: &Overview) -> String {
     let mut groups: Vec<(&Alarm, Vec<&str>)> = Vec::new();
     for alarm in &overview.alarms {
         let (node, detail) = node_and_detail(alarm);
@@ -226,7 +225,7 @@ fn node_and_detail(alarm: &Alarm) -> (Option<&str>, &str) {
     }
 }
 
-fn counts(overview: &OverviewView) -> Table {
+fn counts(overview: &Overview) -> Table {
     let task_managers = &overview.task_managers;
     let mut columns = vec![
         ("TASK MANAGERS", task_managers.total),
@@ -235,7 +234,7 @@ fn counts(overview: &OverviewView) -> Table {
         ("SLOTS", overview.slots_total),
         ("FREE", overview.slots_free),
         ("ALLOCATED", overview.slots_allocated),
-        ("JOBS", overview.active_jobs()),
+        ("JOBS", overview.jobs_active),
         ("PENDING", overview.pending_slots),
     ];
     if overview.slots_unavailable > 0 {

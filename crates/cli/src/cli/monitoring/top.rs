@@ -12,9 +12,9 @@ use ratatui::layout::{Constraint, Layout};
 use ratatui::style::Stylize as _;
 use ratatui::text::Line;
 use ratatui::widgets::{Block, Gauge, Paragraph, Row, Table, TableState, Tabs};
-use slotkeeper_api::cluster::ClusterView;
+use slotkeeper_api::cluster::Cluster;
 use slotkeeper_api::jobs::JobState;
-use slotkeeper_api::overview::OverviewView;
+use slotkeeper_api::overview::Overview;
 use slotkeeper_api::units::DurationText;
 use slotkeeper_base::terminal::printable;
 use slotkeeper_client::client::{Client, ClientError, JobFilter, TaskManagerFilter};
@@ -43,8 +43,8 @@ pub(crate) struct Top {
 
 #[derive(Default)]
 struct Screen {
-    cluster: Option<ClusterView>,
-    overview: Option<OverviewView>,
+    cluster: Option<Cluster>,
+    overview: Option<Overview>,
     /// For each tab: the slots in use, and the cells.
     rows: [Vec<(u64, [String; 5])>; 3],
     error: Option<String>,
@@ -100,7 +100,7 @@ async fn refresh(
 ) {
     loop {
         let shown = *tab.borrow_and_update();
-        let read = tokio::try_join!(client.overview_view(), rows(&client, shown));
+        let read = tokio::try_join!(client.overview(), rows(&client, shown));
         screen.send_modify(|screen| match read {
             Ok((overview, rows)) => {
                 (screen.overview, screen.rows[shown], screen.error) = (Some(overview), rows, None)
@@ -146,8 +146,7 @@ fn draw(frame: &mut Frame<'_>, screen: &Screen, tab: usize, selection: &mut Tabl
             (counts.task_managers.total - counts.task_managers.lost, counts.task_managers.lost);
         let title = format!(
             " {task_managers} TaskManagers, {lost} lost, {} jobs, revision {} ",
-            counts.active_jobs(),
-            counts.revision
+            counts.jobs_active, counts.revision
         );
         let label = format!(
             "{} of {} slots held, {} pending, {} free, {} unavailable",
@@ -218,7 +217,7 @@ pub(crate) async fn run(top: &Top, context: &Context) -> Result<(), Failure> {
     };
     // Without a leader there is no overview, but the servers can be shown.
     let cluster = servers::read(context).await;
-    let overview = if cluster.is_none() { Some(context.client.overview_view().await?) } else { None };
+    let overview = if cluster.is_none() { Some(context.client.overview().await?) } else { None };
     let first = Screen { cluster, overview, ..Screen::default() };
     let ((tab, shown_tab), (screen, shown)) = (watch::channel(0), watch::channel(first));
     let (context, pause) = (context.clone(), Duration::from_millis(top.interval.ms.max(100)));

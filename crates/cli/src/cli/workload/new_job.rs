@@ -3,7 +3,7 @@
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::batches::{BatchRequest, InputFile};
 use slotkeeper_api::ids::{JobId, JobMasterId, QueueName};
-use slotkeeper_api::jobs::{JobSpec, JobState};
+use slotkeeper_api::jobs::{JobState, PutJob};
 use slotkeeper_api::submission::{Submission, Submitted};
 use slotkeeper_client::client::{Client, ClientError};
 
@@ -103,7 +103,7 @@ impl NewJob {
         job_master_id: Option<JobMasterId>,
         context: &Context,
     ) -> Result<bool, Failure> {
-        match context.client.job_view(id.as_str()).await {
+        match context.client.job(id.as_str()).await {
             Ok(job) if job.state == JobState::Running => {
                 if self.private_env && context.idempotency_key.is_none() {
                     let message = format!("job `{id}` exists, and `--private-env` is for a new one");
@@ -130,16 +130,15 @@ impl NewJob {
             _ => {}
         }
 
-        let mut job = JobSpec::default();
-        job.queue = self.queue.clone();
-        job.priority = self.priority.unwrap_or(0);
-        job.job_master_id = job_master_id;
-        job.name = self.name.clone().map(Some);
-        job.private_env = self.private_env;
-        keyed_client("job", context)
-            .put_job_view(id.as_str(), &job)
-            .await
-            .map_err(Failure::of_what_stands)?;
+        let job = PutJob {
+            queue: self.queue.clone(),
+            priority: self.priority.unwrap_or(0),
+            job_master_id,
+            name: self.name.clone().map(Some),
+            private_env: self.private_env,
+            lease: None,
+        };
+        keyed_client("job", context).put_job(id.as_str(), &job).await.map_err(Failure::of_what_stands)?;
         Ok(true)
     }
 }

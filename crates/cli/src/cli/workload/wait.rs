@@ -18,6 +18,7 @@ use super::jobs::selection::{self, Selection};
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
+use crate::cli::output::allocations::end_reason;
 
 /// What to wait for.
 #[derive(Debug, clap::Subcommand)]
@@ -324,8 +325,9 @@ async fn check_allocation(
     Ok(match (client.allocation(id).await?, condition) {
         (AllocationDetails::Ended(_), AllocationCondition::Ended) => Check::Met,
         (AllocationDetails::Ended(ended), AllocationCondition::Active) => {
-            let detail = ended.reason_detail.map(|detail| format!(": {detail:?}")).unwrap_or_default();
-            Check::Impossible(format!("it has ended ({}{detail})", ended.reason))
+            let detail =
+                ended.reason_detail.as_ref().map(|detail| format!(": {detail:?}")).unwrap_or_default();
+            Check::Impossible(format!("it has ended ({}{detail})", end_reason(&ended)))
         }
         (AllocationDetails::Living(living), AllocationCondition::Active) => {
             Check::met_if(living.state == AllocationState::Active, "its TaskManager has not confirmed it")

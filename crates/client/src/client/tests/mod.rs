@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use slotkeeper_api::ProblemCode;
-use slotkeeper_api::allocations::AllocationRequest;
+use slotkeeper_api::allocations::SlotRequest;
 use slotkeeper_api::jobs::PutJob;
 use slotkeeper_api::task_managers::Heartbeat;
 use slotkeeper_testkit::scripted_server::{Asked, Reply, ScriptedServer};
@@ -139,7 +139,7 @@ async fn what_may_be_done_twice_does_without_a_key_where_no_more_can_be_remember
 
     let server = ScriptedServer::start(in_turn(vec![full()])).await;
     let client = client(&[&server]).with_limits(Duration::from_millis(200), Duration::from_millis(200));
-    client.request_slots("j", &AllocationRequest::default().into()).await.unwrap_err();
+    client.request_slots("j", &SlotRequest::default()).await.unwrap_err();
     assert!(server.asked().iter().all(|asked| asked.key.is_some()), "an allocation must not be made twice");
 }
 

@@ -2,9 +2,9 @@
 
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::elections::Campaign;
-use slotkeeper_api::jobs::{JobSpec, PatchJob};
+use slotkeeper_api::jobs::{PatchJob, PutJob};
 use slotkeeper_api::plan::DryRun;
-use slotkeeper_api::task_managers::Registration;
+use slotkeeper_api::task_managers::RegisterTaskManager;
 use slotkeeper_api::tokens::Role;
 use slotkeeper_model::domain::election::ElectionName;
 use slotkeeper_model::domain::token::Access;
@@ -95,7 +95,7 @@ pub(super) fn check_subject(
     match (actor.access(), request.rule) {
         (Access::Worker(own), Rule::Worker | Rule::WorkerOnly) => is_own(own, subject)?,
         (Access::Worker(own), Rule::Register) => {
-            is_own(own, parse_json::<Registration>(request.body)?.task_manager_id.as_str())?;
+            is_own(own, parse_json::<RegisterTaskManager>(request.body)?.task_manager_id.as_str())?;
         }
         (Access::Tenant(_), Rule::Job) => {
             let job: JobId = parsed("job_id", subject)?;
@@ -151,7 +151,7 @@ fn sees_job(state: &State, actor: &Actor, job: JobId) -> Result<(), Refusal> {
 fn put_job(state: &State, actor: &Actor, request: &Credentials<'_>) -> Result<Verdict, Refusal> {
     let id: JobId = parsed("job_id", request.subject)?;
     let queue = if request.method == "PUT" {
-        parse_json::<JobSpec>(request.body)?.queue.or_else(|| Some(actor.default_queue(state)))
+        parse_json::<PutJob>(request.body)?.queue.or_else(|| Some(actor.default_queue(state)))
     } else {
         sees_job(state, actor, id.clone())?;
         parse_json::<PatchJob>(request.body)?.queue

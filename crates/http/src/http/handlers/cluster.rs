@@ -1,9 +1,7 @@
 //! `/v1/cluster`: the members, the leader, and each member's progress.
 
 use axum::extract::State;
-use slotkeeper_api::cluster::{
-    Cluster, ClusterAuthorities, ClusterView, Member, MemberRole, MemberState, StateHash,
-};
+use slotkeeper_api::cluster::{Cluster, ClusterAuthorities, Member, MemberRole, MemberState, StateHash};
 use slotkeeper_api::invitations::ClusterServers;
 use slotkeeper_raft::consensus::Release;
 
@@ -47,11 +45,11 @@ pub(super) fn api_addresses(app: &App) -> Vec<String> {
 }
 
 /// Lists the members and their progress. Waits for the slowest member, up to a time limit.
-#[utoipa::path(get, path = "/v1/cluster", tag = "Cluster", responses((status = 200, body = ClusterView)))]
+#[utoipa::path(get, path = "/v1/cluster", tag = "Cluster", responses((status = 200, body = Cluster)))]
 pub(crate) async fn get_cluster(
     State(app): State<App>,
     query: QueryParameters,
-) -> Result<Answer<ClusterView>, Refusal> {
+) -> Result<Answer<Cluster>, Refusal> {
     query.finish()?;
     let (reports, releases) = tokio::join!(app.services.cluster.reports(), app.services.cluster.releases());
     let own_id = app.node_id();
@@ -70,9 +68,15 @@ pub(crate) async fn get_cluster(
         .collect();
     members.sort_by_key(|member| member.node_id);
     let feature_level = app.state().feature_level().0;
-    let cluster =
-        Cluster { cluster_id: picture.cluster_id, leader_id, term: picture.term, feature_level, members };
-    let body = ClusterView::new(cluster, app.services.cluster.last_failover());
+    let last_failover = app.services.cluster.last_failover();
+    let body = Cluster {
+        cluster_id: picture.cluster_id,
+        leader_id,
+        term: picture.term,
+        feature_level,
+        members,
+        last_failover,
+    };
     Ok(Answer::read(app.services.replica.revision(), body))
 }
 

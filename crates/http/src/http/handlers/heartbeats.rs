@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use slotkeeper_api::convert;
-use slotkeeper_api::heartbeats::HeartbeatAnswerView;
 use slotkeeper_api::launch::Exit;
 use slotkeeper_api::render;
 use slotkeeper_api::task_managers::{
@@ -38,13 +37,13 @@ routes! {
 /// `held` is released with reason `not_held`. If it served a requirement, it is placed elsewhere.
 #[utoipa::path(post, path = "/v1/task-managers/{id}/heartbeat", tag = "TaskManagers", request_body = Heartbeat,
     params(("omit_allocations" = Option<bool>, Query, description = "Leave the list out. The new deadline then counts only once the TaskManager has the list of the answer's generation")),
-    responses((status = 200, body = HeartbeatAnswerView)))]
+    responses((status = 200, body = HeartbeatAnswer)))]
 pub(crate) async fn heartbeat_task_manager(
     State(app): State<App>,
     path: PathParameters,
     mut query: QueryParameters,
     JsonBody(request): JsonBody<Heartbeat>,
-) -> Result<Answer<HeartbeatAnswerView>, Refusal> {
+) -> Result<Answer<HeartbeatAnswer>, Refusal> {
     let id: TaskManagerId = path.get("id")?;
     let omits_allocations = query.take("omit_allocations")?.unwrap_or(false);
     query.finish()?;
@@ -65,9 +64,6 @@ pub(crate) async fn heartbeat_task_manager(
         generation: answer.generation,
         deadline_ms: answer.deadline_ms,
         allocations: grants.map(|grants| render::assignments(&app.state(), grants)),
-    };
-    let body = HeartbeatAnswerView {
-        answer: body,
         interval_ms: Some(interval_ms(&app, answer.deadline_ms, is_idle)),
         servers: Some(super::cluster::api_addresses(&app).join(",")),
         jobs_version: Some(app.long_polls.jobs_version()),

@@ -5,9 +5,7 @@ use std::sync::Arc;
 use axum::extract::State;
 use slotkeeper_api::batch_controls::JobNumber;
 use slotkeeper_api::batches::BatchStatus;
-use slotkeeper_api::jobs::{
-    JobDeleted, JobHeartbeat, JobHeartbeatAnswer, JobSpec, JobState, JobView, PatchJob,
-};
+use slotkeeper_api::jobs::{Job, JobDeleted, JobHeartbeat, JobHeartbeatAnswer, JobState, PatchJob, PutJob};
 use slotkeeper_api::units::DurationText;
 use slotkeeper_api::{Page, render};
 use slotkeeper_model::domain::apply::check_job_name;
@@ -45,18 +43,18 @@ const LEASE_MS_MIN: u64 = 100;
 /// With `election` and `term`, the put is a takeover, which needs feature level 7. It is refused with 409
 /// `stale_term` unless the election has a holder in that term. Of a running job, it changes only
 /// `job_master_id`, and `lease` if the request has one.
-#[utoipa::path(put, path = "/v1/jobs/{job_id}", tag = "Jobs", request_body = JobSpec,
+#[utoipa::path(put, path = "/v1/jobs/{job_id}", tag = "Jobs", request_body = PutJob,
     params(("job_master_id" = Option<String>, Query, description = "Refuse with `stale_job_master` unless this is the job's master"),
         ("election" = Option<String>, Query, description = "The election that the new job master has won"),
         ("term" = Option<u64>, Query, description = "The term in which it has won")),
-    responses((status = 201, body = JobView), (status = 200, body = JobView)))]
+    responses((status = 201, body = Job), (status = 200, body = Job)))]
 pub(crate) async fn put_job(
     State(app): State<App>,
     path: PathParameters,
     mut query: QueryParameters,
     caller: (Key, Actor),
-    JsonBody(request): JsonBody<JobSpec>,
-) -> Result<Answer<JobView>, Refusal> {
+    JsonBody(request): JsonBody<PutJob>,
+) -> Result<Answer<Job>, Refusal> {
     let (Key(key), actor) = caller;
     let id: JobId = path.get("job_id")?;
     let election = take_election(&app, &actor, &mut query)?;
@@ -66,7 +64,7 @@ pub(crate) async fn put_job(
     }
 
     let lease_ms = lease_ms(request.lease)?;
-    let JobSpec { queue, priority, job_master_id, name, private_env, .. } = request;
+    let PutJob { queue, priority, job_master_id, name, private_env, .. } = request;
     // Below level 4 the state cannot hold an owner, and the caller has not asked for one.
     let stores_owner = app.state().feature_level() >= FeatureLevel::FOUR;
     let owner = actor.0.as_ref().filter(|_| stores_owner).and_then(|token| app.state().owner_behind(token));
@@ -139,14 +137,14 @@ pub(crate) async fn next_job_number(
 /// Changes the named fields of a running job.
 #[utoipa::path(patch, path = "/v1/jobs/{job_id}", tag = "Jobs", request_body = PatchJob,
     params(("job_master_id" = Option<String>, Query, description = "Refuse with `stale_job_master` unless this is the job's master")),
-    responses((status = 200, body = JobView)))]
+    responses((status = 200, body = Job)))]
 pub(crate) async fn patch_job(
     State(app): State<App>,
     path: PathParameters,
     query: QueryParameters,
     Key(key): Key,
     JsonBody(request): JsonBody<PatchJob>,
-) -> Result<Answer<JobView>, Refusal> {
+) -> Result<Answer<Job>, Refusal> {
     let id: JobId = path.get("job_id")?;
     let PatchJob { queue, priority, job_master_id, lease, name, .. } = request;
     let details =
@@ -184,7 +182,7 @@ async fn write(
     command: Command,
     details: JobDetailsPatch,
     election: Option<(ElectionName, Term)>,
-) -> Result<Answer<JobView>, Refusal> {
+) -> Result<Answer<Job>, Refusal> {
     if let Some(Some(name)) = &details.name {
         check_job_name(name).map_err(|rejection| Refusal::from(&rejection))?;
     }
@@ -214,12 +212,12 @@ async fn write(
         ("skip_lost" = Option<bool>, Query, description = "Leave out the jobs of lost history files, instead of failing"),
         ("limit" = Option<u32>, Query, description = "Items of a page, 1 to 1000, default 100"),
         ("cursor" = Option<String>, Query, description = "`next_cursor` of the page before")),
-    responses((status = 200, body = Page<JobView>)))]
+    responses((status = 200, body = Page<Job>)))]
 pub(crate) async fn list_jobs(
     State(app): State<App>,
     actor: Actor,
     mut query: QueryParameters,
-) -> Result<Answer<Page<JobView>>, Refusal> {
+) -> Result<Answer<Page<Job>>, Refusal> {
     let page = PageOf::take(&mut query)?;
     let queue = query.take::<QueueName>("queue")?;
     let wanted = query.take_with("state", |text| match text {
@@ -248,25 +246,24 @@ pub(crate) async fn list_jobs(
         let in_state = wanted.is_none_or(|wanted| render::job_state(job.phase) == wanted);
         let has_ended =
             !job.is_registered() || job.batch.as_ref().is_some_and(|batch| batch.ended_at.is_some());
-        (in_state && ended.is_none_or(|ended| ended == has_ended))
-            .then(|| (render::job_view(state, id, job), 0))
+        (in_state && ended.is_none_or(|ended| ended == has_ended)).then(|| (render::job(state, id, job), 0))
     })
     .await
 }
 
 /// One job.
 #[utoipa::path(get, path = "/v1/jobs/{job_id}", tag = "Jobs",
-    responses((status = 200, body = JobView)))]
+    responses((status = 200, body = Job)))]
 pub(crate) async fn get_job(
     State(app): State<App>,
     path: PathParameters,
     query: QueryParameters,
-) -> Result<Answer<JobView>, Refusal> {
+) -> Result<Answer<Job>, Refusal> {
     query.finish()?;
     let id: JobId = path.get("job_id")?;
     let state = app.state();
     let job = state.jobs().get(&id).ok_or_else(|| Refusal::from(&Rejection::UnknownJob(id.clone())))?;
-    Ok(Answer::read(state.revision(), render::job_view(&state, &id, job)))
+    Ok(Answer::read(state.revision(), render::job(&state, &id, job)))
 }
 
 /// Ends a job: everything that it held is released.

@@ -1,7 +1,7 @@
 //! `/v1/overview`: summary counts of the cluster.
 
 use axum::extract::State;
-use slotkeeper_api::overview::{Alarm, Overview, OverviewView, TaskManagerCounts};
+use slotkeeper_api::overview::{Alarm, Overview, TaskManagerCounts};
 use slotkeeper_model::domain;
 use slotkeeper_model::domain::capacity::Availability;
 use slotkeeper_model::domain::token::Access;
@@ -23,12 +23,12 @@ const TAKES_NO_WORK: [Availability; 4] =
     [Availability::Cordoned, Availability::Draining, Availability::Drained, Availability::Unhealthy];
 
 /// Counts over the whole state at one revision.
-#[utoipa::path(get, path = "/v1/overview", tag = "Cluster", responses((status = 200, body = OverviewView)))]
+#[utoipa::path(get, path = "/v1/overview", tag = "Cluster", responses((status = 200, body = Overview)))]
 pub(crate) async fn get_overview(
     State(app): State<App>,
     actor: Actor,
     query: QueryParameters,
-) -> Result<Answer<OverviewView>, Refusal> {
+) -> Result<Answer<Overview>, Refusal> {
     query.finish()?;
     let mut alarms = alarms(&app);
     alarms.extend(app.alarms_of_members.borrow().iter().cloned());
@@ -37,13 +37,7 @@ pub(crate) async fn get_overview(
         alarms = super::alarms::without_other_queues(&state, &actor, alarms);
     }
 
-    let mut body = OverviewView::new(Overview { alarms, ..overview(&state) });
-    body.slots_unavailable = unavailable_slots(&state);
-    let ended = state.ended_batches();
-    body.batches_ended = ended.total();
-    body.batches_failed = ended.failed;
-    body.jobs_active = Some(body.overview.jobs - ended.total());
-    Ok(Answer::read(state.revision(), body))
+    Ok(Answer::read(state.revision(), Overview { alarms, ..overview(&state) }))
 }
 
 /// The alarms of this server.
@@ -126,6 +120,8 @@ pub(crate) fn overview(state: &domain::State) -> Overview {
         (capacity.task_managers().into(), capacity.totals(Availability::Lost).task_managers.into());
     let jobs = state.queues().values().map(|queue| queue.jobs).sum();
     let pending = state.indexes().pending();
+    let ended = state.ended_batches();
+
     Overview {
         task_managers: TaskManagerCounts { total, active, cordoned, draining, drained, lost },
         slots_total: open.slots_total + closed.iter().map(|totals| totals.slots_total).sum::<u64>(),
@@ -138,6 +134,10 @@ pub(crate) fn overview(state: &domain::State) -> Overview {
         queues: count(state.queues().len()),
         revision: state.revision(),
         alarms: Vec::new(),
+        batches_ended: ended.total(),
+        batches_failed: ended.failed,
+        jobs_active: jobs - ended.total(),
+        slots_unavailable: unavailable_slots(state),
     }
 }
 

@@ -4,7 +4,7 @@ use axum::extract::State;
 use slotkeeper_api::convert::queues::{
     config, limit, limits_of, limits_of_all, limits_patch, ordering, phase, queue_change,
 };
-use slotkeeper_api::queue_limits::QueueView;
+use slotkeeper_api::queues::Queue;
 use slotkeeper_api::queues::{ChangeQueues, PatchQueue, QueueDeleted, QueueSpec, QueuesChanged};
 use slotkeeper_api::resources::Ceiling;
 use slotkeeper_api::{Page, render};
@@ -35,12 +35,12 @@ routes! {
 #[utoipa::path(get, path = "/v1/queues", tag = "Queues", params(
         ("limit" = Option<u32>, Query, description = "Items of a page, 1 to 1000, default 100"),
         ("cursor" = Option<String>, Query, description = "`next_cursor` of the page before")),
-    responses((status = 200, body = Page<QueueView>)))]
+    responses((status = 200, body = Page<Queue>)))]
 pub(crate) async fn list_queues(
     State(app): State<App>,
     actor: Actor,
     mut query: QueryParameters,
-) -> Result<Answer<Page<QueueView>>, Refusal> {
+) -> Result<Answer<Page<Queue>>, Refusal> {
     let page = PageOf::<QueueName>::take(&mut query)?;
     query.finish()?;
     let state = app.state();
@@ -53,12 +53,12 @@ pub(crate) async fn list_queues(
 
 /// One queue.
 #[utoipa::path(get, path = "/v1/queues/{name}", tag = "Queues",
-    responses((status = 200, body = QueueView)))]
+    responses((status = 200, body = Queue)))]
 pub(crate) async fn get_queue(
     State(app): State<App>,
     path: PathParameters,
     query: QueryParameters,
-) -> Result<Answer<QueueView>, Refusal> {
+) -> Result<Answer<Queue>, Refusal> {
     query.finish()?;
     let name: QueueName = path.get("name")?;
     let state = app.state();
@@ -70,14 +70,14 @@ pub(crate) async fn get_queue(
 /// Puts a queue: creates it (201), or replaces its configuration as a whole (200).
 #[utoipa::path(put, path = "/v1/queues/{name}", tag = "Queues", request_body = QueueSpec,
     params(("force" = Option<bool>, Query, description = "Allow a maximum below the use")),
-    responses((status = 201, body = QueueView), (status = 200, body = QueueView)))]
+    responses((status = 201, body = Queue), (status = 200, body = Queue)))]
 pub(crate) async fn put_queue(
     State(app): State<App>,
     path: PathParameters,
     query: QueryParameters,
     Key(key): Key,
     JsonBody(request): JsonBody<QueueSpec>,
-) -> Result<Answer<QueueView>, Refusal> {
+) -> Result<Answer<Queue>, Refusal> {
     let name: QueueName = path.get("name")?;
     app.check_strategy("strategy", request.strategy.as_ref())?;
     let limits = Vec::from_iter(limits_of("", &request)?.map(|limits| (name.clone(), limits)));
@@ -100,14 +100,14 @@ pub(crate) async fn put_queue(
 /// Changes the named fields of a queue.
 #[utoipa::path(patch, path = "/v1/queues/{name}", tag = "Queues", request_body = PatchQueue,
     params(("force" = Option<bool>, Query, description = "Allow a maximum below the use")),
-    responses((status = 200, body = QueueView)))]
+    responses((status = 200, body = Queue)))]
 pub(crate) async fn patch_queue(
     State(app): State<App>,
     path: PathParameters,
     query: QueryParameters,
     Key(key): Key,
     JsonBody(request): JsonBody<PatchQueue>,
-) -> Result<Answer<QueueView>, Refusal> {
+) -> Result<Answer<Queue>, Refusal> {
     let name: QueueName = path.get("name")?;
     app.check_strategy("strategy", request.strategy.as_ref().and_then(Option::as_ref))?;
     let limits = limits_patch(&request)?;
@@ -172,7 +172,7 @@ async fn write(
     key: Option<RequestKey>,
     name: &QueueName,
     operation: Operation,
-) -> Result<Answer<QueueView>, Refusal> {
+) -> Result<Answer<Queue>, Refusal> {
     let written = app.submit_request(key, Request::Apply(operation)).await?;
     let Reply::QueuePut { created, queue } = written.reply else {
         return Err(crate::http::app::unexpected(&written.reply));
@@ -180,8 +180,7 @@ async fn write(
 
     // The meter stays as it was stored, so that a replay gives the same reading.
     let state = app.state();
-    let queue = render::queue(name, &queue, state.queue_load(name).pending_slots, LogicalTime::default());
-    let body = QueueView::new(queue, &state);
+    let body = render::queue(&state, name, &queue, LogicalTime::default());
     Ok(Answer::written(written.revision, written.replayed, body).created(created))
 }
 
@@ -199,9 +198,9 @@ pub(crate) async fn delete_queue(
     Ok(Answer::written(written.revision, written.replayed, body))
 }
 
-fn shown(app: &App, state: &domain::State, name: &QueueName, queue: &domain::Queue) -> QueueView {
+fn shown(app: &App, state: &domain::State, name: &QueueName, queue: &domain::Queue) -> Queue {
     let now = state.time_at(app.services.clock.wall_ms());
-    QueueView::new(render::queue(name, queue, state.queue_load(name).pending_slots, now), state)
+    render::queue(state, name, queue, now)
 }
 
 fn force(mut query: QueryParameters) -> Result<bool, Refusal> {

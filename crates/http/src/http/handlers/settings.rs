@@ -1,13 +1,12 @@
 //! `/v1/settings`: the replicated settings.
 
 use axum::extract::State;
-use slotkeeper_api::settings::{SettingValuesView, SettingsChange, SettingsView};
-use slotkeeper_api::units::{DurationText, MemorySize};
+use slotkeeper_api::settings::{Settings, SettingsChange};
 use slotkeeper_api::{convert, render};
 use slotkeeper_model::domain::apply::check_half_life;
 use slotkeeper_model::domain::history::HistorySettings;
 use slotkeeper_model::domain::{
-    self, Command, ExtendedCommand, HALF_LIFE_RANGE, Operation, Rejection, Reply, RequestKey, SettingsPatch,
+    self, Command, ExtendedCommand, Operation, Rejection, Reply, RequestKey, SettingsPatch,
 };
 use slotkeeper_raft::leader::Request;
 
@@ -23,14 +22,14 @@ routes! {
 }
 
 /// The settings in force, with defaults and ranges.
-#[utoipa::path(get, path = "/v1/settings", tag = "Settings", responses((status = 200, body = SettingsView)))]
+#[utoipa::path(get, path = "/v1/settings", tag = "Settings", responses((status = 200, body = Settings)))]
 pub(crate) async fn get_settings(
     State(app): State<App>,
     query: QueryParameters,
-) -> Result<Answer<SettingsView>, Refusal> {
+) -> Result<Answer<Settings>, Refusal> {
     query.finish()?;
     let state = app.state();
-    let body = view(
+    let body = shown(
         &app,
         state.settings(),
         state.setting_changes(),
@@ -40,45 +39,24 @@ pub(crate) async fn get_settings(
     Ok(Answer::read(state.revision(), body))
 }
 
-fn view(
+fn shown(
     app: &App,
     settings: &domain::Settings,
     changes: &domain::SettingChanges,
     half_life_ms: u64,
     history: HistorySettings,
-) -> SettingsView {
-    const NAME: &str = "usage_half_life";
-    let mut settings = render::settings(settings, changes, app.services.leader.strategies().names());
-    settings.ranges.insert(NAME.to_owned(), HALF_LIFE_RANGE.to_owned());
-    settings.changed_in_revisions.insert(NAME.to_owned(), changes.revision_of(NAME));
-    for (name, range) in HistorySettings::RANGES {
-        settings.ranges.insert(name.to_owned(), range.to_owned());
-        settings.changed_in_revisions.insert(name.to_owned(), changes.revision_of(name));
-    }
-
-    let completed = |values, ms, history: HistorySettings| SettingValuesView {
-        values,
-        usage_half_life: Some(DurationText { ms }),
-        job_retention: Some(DurationText { ms: history.retention_ms }),
-        history_memory: Some(MemorySize { bytes: history.memory_bytes }),
-    };
-    SettingsView {
-        values: completed(settings.values, half_life_ms, history),
-        changed_in_revision: settings.changed_in_revision,
-        changed_in_revisions: settings.changed_in_revisions,
-        defaults: completed(settings.defaults, 0, HistorySettings::default()),
-        ranges: settings.ranges,
-    }
+) -> Settings {
+    render::settings(settings, half_life_ms, history, changes, app.services.leader.strategies().names())
 }
 
 /// Changes settings, all of what is given or nothing. A setting that keeps its value counts as unchanged.
 #[utoipa::path(patch, path = "/v1/settings", tag = "Settings", request_body = SettingsChange,
-    responses((status = 200, body = SettingsView)))]
+    responses((status = 200, body = Settings)))]
 pub(crate) async fn patch_settings(
     State(app): State<App>,
     Key(key): Key,
     JsonBody(request): JsonBody<SettingsChange>,
-) -> Result<Answer<SettingsView>, Refusal> {
+) -> Result<Answer<Settings>, Refusal> {
     app.check_strategy("strategy", request.strategy.as_ref())?;
     let half_life_ms = request.usage_half_life.map(|half_life| half_life.ms);
     half_life_ms.map_or(Ok(()), check_half_life).map_err(|rejection| Refusal::from(&rejection))?;
@@ -110,7 +88,7 @@ pub(crate) async fn patch_settings(
         return Err(crate::http::app::unexpected(&written.reply));
     };
     let state = app.state();
-    let body = view(
+    let body = shown(
         &app,
         settings,
         changes,

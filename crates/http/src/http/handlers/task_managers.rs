@@ -8,8 +8,7 @@ use slotkeeper_api::render;
 use slotkeeper_api::resources::Profile;
 use slotkeeper_api::task_managers::KeptCordon;
 use slotkeeper_api::task_managers::{
-    Drain, Registration, TaskManager, TaskManagerChanged, TaskManagerRegistered, TaskManagerState,
-    TaskManagerView,
+    Drain, RegisterTaskManager, TaskManager, TaskManagerChanged, TaskManagerRegistered, TaskManagerState,
 };
 use slotkeeper_api::task_managers::{StuckSlot, TaskManagerHealth};
 use slotkeeper_model::domain::Health;
@@ -43,12 +42,12 @@ routes! {
 /// 201 for a new registration, 200 for the same session again. The same id with another session is a restart:
 /// the epoch grows, and what it held is released unless it `resumes` that. While work with `keep_for` and
 /// without `replace` may still run, only a process that resumes the registered session is accepted.
-#[utoipa::path(post, path = "/v1/task-managers", tag = "TaskManagers", request_body = Registration,
+#[utoipa::path(post, path = "/v1/task-managers", tag = "TaskManagers", request_body = RegisterTaskManager,
     responses((status = 201, body = TaskManagerRegistered), (status = 200, body = TaskManagerRegistered)))]
 pub(crate) async fn register_task_manager(
     State(app): State<App>,
     Key(key): Key,
-    JsonBody(mut request): JsonBody<Registration>,
+    JsonBody(mut request): JsonBody<RegisterTaskManager>,
 ) -> Result<Answer<TaskManagerRegistered>, Refusal> {
     let task_manager_id = request.task_manager_id.clone();
     // A level that is too low would drop members of the registration.
@@ -94,12 +93,12 @@ fn before(generation: Generation) -> Generation {
         ("label" = Option<String>, Query, description = "A selector such as `zone=a`, `zone in (a,b)` or `gpu`; may come several times, all must hold"),
         ("limit" = Option<u32>, Query, description = "Items of a page, 1 to 1000, default 100"),
         ("cursor" = Option<String>, Query, description = "`next_cursor` of the page before")),
-    responses((status = 200, body = Page<TaskManagerView>)))]
+    responses((status = 200, body = Page<TaskManager>)))]
 pub(crate) async fn list_task_managers(
     State(app): State<App>,
     actor: Actor,
     mut query: QueryParameters,
-) -> Result<Answer<Page<TaskManagerView>>, Refusal> {
+) -> Result<Answer<Page<TaskManager>>, Refusal> {
     let page = PageOf::<TaskManagerId>::take(&mut query)?;
     let wanted = query.take_with("state", state_named)?;
     let labels =
@@ -111,11 +110,11 @@ pub(crate) async fn list_task_managers(
             wanted.is_none_or(|wanted| render::task_manager_state(task_manager.condition) == wanted);
         let is_listed = in_state
             && labels.iter().flatten().all(|condition| condition.admits_labels(&task_manager.labels));
-        is_listed.then(|| (view(&state, &actor, id, task_manager), task_manager.slots.len()))
+        is_listed.then(|| (shown_to(&state, &actor, id, task_manager), task_manager.slots.len()))
     });
     let revision = state.revision();
     drop(state);
-    body.items.iter_mut().for_each(|item| tell_heartbeat(&app, &mut item.task_manager));
+    body.items.iter_mut().for_each(|item| tell_heartbeat(&app, item));
     Ok(Answer::read(revision, body))
 }
 
@@ -166,21 +165,21 @@ fn label_filter(text: &str) -> Result<Vec<domain::Constraint>, Refusal> {
 
 /// One TaskManager.
 #[utoipa::path(get, path = "/v1/task-managers/{id}", tag = "TaskManagers",
-    responses((status = 200, body = TaskManagerView)))]
+    responses((status = 200, body = TaskManager)))]
 pub(crate) async fn get_task_manager(
     State(app): State<App>,
     actor: Actor,
     path: PathParameters,
     query: QueryParameters,
-) -> Result<Answer<TaskManagerView>, Refusal> {
+) -> Result<Answer<TaskManager>, Refusal> {
     query.finish()?;
     let id: TaskManagerId = path.get("id")?;
     let state = app.state();
     let known = state.task_managers().get(&id);
     let task_manager = known.ok_or_else(|| Refusal::from(&Rejection::UnknownTaskManager(id.clone())))?;
-    let (revision, mut body) = (state.revision(), view(&state, &actor, &id, task_manager));
+    let (revision, mut body) = (state.revision(), shown_to(&state, &actor, &id, task_manager));
     drop(state);
-    tell_heartbeat(&app, &mut body.task_manager);
+    tell_heartbeat(&app, &mut body);
     Ok(Answer::read(revision, body))
 }
 
@@ -196,18 +195,17 @@ fn tell_heartbeat(app: &App, shown: &mut TaskManager) {
     shown.slots_stopping = stopping.len() as u64;
 }
 
-fn view(
+fn shown_to(
     state: &domain::State,
     actor: &Actor,
     id: &TaskManagerId,
     task_manager: &domain::TaskManager,
-) -> TaskManagerView {
-    let problem = state.machine_health(id).and_then(|health| render::machine_problem(id, health));
+) -> TaskManager {
     let mut task_manager = shown(state, id, task_manager);
     for slot in &mut task_manager.allocations {
         actor.hide_private(state, &slot.job_id, slot.launch.as_mut());
     }
-    TaskManagerView::new(task_manager, problem)
+    task_manager
 }
 
 /// The API form of a TaskManager, without its last heartbeat.
@@ -267,6 +265,7 @@ fn shown(state: &domain::State, id: &TaskManagerId, task_manager: &domain::TaskM
         allocations: render::allocations(&state.assigned(id)),
         last_heartbeat_ago_ms: None,
         registered_at: render::timestamp(task_manager.registered_at),
+        problem: state.machine_health(id).and_then(|health| render::machine_problem(id, health)),
     }
 }
 

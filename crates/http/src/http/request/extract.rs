@@ -226,8 +226,8 @@ impl FromRequestParts<crate::http::App> for Key {
 #[cfg(test)]
 mod tests {
     use slotkeeper_api::ProblemCode;
-    use slotkeeper_api::allocations::AllocationRequest;
-    use slotkeeper_api::requirements::PutRequirements;
+    use slotkeeper_api::allocations::SlotRequest;
+    use slotkeeper_api::requirements::Declaration;
 
     use super::*;
     use crate::http::response::Rendered;
@@ -240,7 +240,7 @@ mod tests {
 
     #[test]
     fn the_field_that_is_wrong_is_named_with_its_path() {
-        let field = |json: &str| field_of::<AllocationRequest>(json).unwrap();
+        let field = |json: &str| field_of::<SlotRequest>(json).unwrap();
         assert_eq!(field(r#"{"slots":"two"}"#), "slots");
         assert_eq!(field(r#"{"slots":-1}"#), "slots");
         assert_eq!(field(r#"{}"#), "slots");
@@ -250,13 +250,13 @@ mod tests {
         assert_eq!(field(r#"{"slots":1,"profile":{"cpu_cores":1.2345}}"#), "profile.cpu_cores");
         assert_eq!(field(r#"{"slots":1,"constraints":[{"label":"a"}]}"#), "constraints[0]");
         let line = r#"{"version":1,"requirements":[{"name":"a","desired":1},{"name":"a b","desired":1}]}"#;
-        assert_eq!(field_of::<PutRequirements>(line).unwrap(), "requirements[1].name");
+        assert_eq!(field_of::<Declaration>(line).unwrap(), "requirements[1].name");
     }
 
     #[test]
     fn what_was_expected_is_said_in_words_of_json() {
         let message = |json: &str| {
-            let refusal = parse_json::<AllocationRequest>(json.as_bytes()).unwrap_err();
+            let refusal = parse_json::<SlotRequest>(json.as_bytes()).unwrap_err();
             String::from_utf8(Rendered::from(refusal).body).unwrap()
         };
         let number = "expected a whole number from 0 to 4294967295";
@@ -270,28 +270,28 @@ mod tests {
     #[test]
     fn what_is_not_json_names_the_body() {
         for text in ["{", "nope", "{\"slots\":1}}", "\u{0}", "{\"slots\":1e999}", "{\"slots\":NaN}"] {
-            assert_eq!(field_of::<AllocationRequest>(text).as_deref(), Some("body"), "{text}");
+            assert_eq!(field_of::<SlotRequest>(text).as_deref(), Some("body"), "{text}");
         }
-        assert!(parse_json::<AllocationRequest>(b"{\"slots\":1,\"strategy\":\"\xff\"}").is_err());
+        assert!(parse_json::<SlotRequest>(b"{\"slots\":1,\"strategy\":\"\xff\"}").is_err());
     }
 
     #[test]
     fn a_body_saved_on_windows_is_read_and_its_errors_name_the_line() {
-        assert!(parse_json::<AllocationRequest>("\u{feff}{\r\n\"slots\": 1\r\n}\r\n".as_bytes()).is_ok());
-        let refusal = parse_json::<AllocationRequest>(b"{\n\"slots\": 1,\n\"wiat\": 1}").unwrap_err();
+        assert!(parse_json::<SlotRequest>("\u{feff}{\r\n\"slots\": 1\r\n}\r\n".as_bytes()).is_ok());
+        let refusal = parse_json::<SlotRequest>(b"{\n\"slots\": 1,\n\"wiat\": 1}").unwrap_err();
         assert!(String::from_utf8(Rendered::from(refusal).body).unwrap().contains("(line 3)"));
     }
 
     #[test]
     fn deep_json_is_refused() {
         let deep = format!("{{\"slots\":{}1{}}}", "[".repeat(100_000), "]".repeat(100_000));
-        assert!(parse_json::<AllocationRequest>(deep.as_bytes()).is_err());
+        assert!(parse_json::<SlotRequest>(deep.as_bytes()).is_err());
     }
 
     #[test]
     fn no_body_is_an_empty_object() {
         assert!(parse_json::<slotkeeper_api::jobs::PutJob>(b"").is_ok());
         assert!(parse_json::<slotkeeper_api::jobs::PutJob>(b" \n").is_ok());
-        assert_eq!(field_of::<AllocationRequest>("").unwrap(), "slots");
+        assert_eq!(field_of::<SlotRequest>("").unwrap(), "slots");
     }
 }

@@ -98,14 +98,16 @@ fn registration(number: u32, slots: u32, session: &str) -> RegisterTaskManager {
     }
     let id = format!("tm-{number}");
     RegisterTaskManager {
-        task_manager_id: TaskManagerId::new(&id).expect(VALID),
-        session_id: TaskManagerSession::new(session).expect(VALID),
-        address: id,
         slots: Some(slots),
         total_profile: Some(total),
         // Without it, default slots would take shares of the GPUs.
         slot_profile: Some(profile_of(1)),
         labels: labels.into_iter().map(|(key, value)| (name(key), value.to_owned())).collect(),
+        ..RegisterTaskManager::new(
+            TaskManagerId::new(&id).expect(VALID),
+            TaskManagerSession::new(session).expect(VALID),
+            id,
+        )
     }
 }
 

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use serde::Deserialize as _;
 use slotkeeper_api::ids::Name;
 use slotkeeper_api::launchers::{GPUS_RESTRICTED_LABEL, LABELS_MAX};
-use slotkeeper_api::task_managers::Registration;
+use slotkeeper_api::task_managers::RegisterTaskManager;
 use slotkeeper_base::logging::{info, warn};
 
 use self::cards::Cards;
@@ -96,7 +96,7 @@ impl GpuAccess {
     }
 
     /// Sets the label that tells the cluster, unless the owner's labels leave no room.
-    pub(in crate::agent) fn report(&self, registration: &mut Registration) {
+    pub(in crate::agent) fn report(&self, registration: &mut RegisterTaskManager) {
         let Ok(label) = Name::new(GPUS_RESTRICTED_LABEL) else { return };
         if matches!(self, Self::NotOffered) || registration.launchers.is_empty() {
             return;

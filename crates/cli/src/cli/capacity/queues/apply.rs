@@ -51,7 +51,7 @@ pub(super) async fn run(apply: &Apply, context: &Context) -> Result<(), Failure>
     let (QueueFile(mut request), source) = document::read_with_source(&apply.file)?;
     refuse_empty_amounts("", &source.value())?;
     let failed = |error| source.failure(error, Failure::from);
-    let queues = context.client.all_queue_views().await?;
+    let queues = context.client.all_queues().await?;
     let before: BTreeMap<_, _> = queues.iter().map(|queue| (queue.name.clone(), queue.spec())).collect();
     let is_pruned =
         |name: &QueueName| apply.prune && name.as_str() != "default" && !request.put.contains_key(name);

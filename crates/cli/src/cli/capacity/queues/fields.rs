@@ -2,7 +2,7 @@
 
 use slotkeeper_api::ids::{QueueName, StrategyName};
 use slotkeeper_api::job_options::{Memory, TimeLimit};
-use slotkeeper_api::queue_limits::QueueView;
+use slotkeeper_api::queues::Queue;
 use slotkeeper_api::queues::{QueueOrdering, QueueSpec, QueueState};
 use slotkeeper_api::resources::Ceiling;
 use slotkeeper_api::units::MemorySize;
@@ -143,14 +143,14 @@ pub(super) fn differences(before: &QueueSpec, after: &QueueSpec) -> impl Iterato
 }
 
 /// The fields that are not at their defaults, other than `state` and `maximum`.
-pub(super) fn sharing_policy(queue: &QueueView) -> impl Iterator<Item = (&'static str, String)> + use<> {
+pub(super) fn sharing_policy(queue: &Queue) -> impl Iterator<Item = (&'static str, String)> + use<> {
     differences(&QueueSpec::default(), &queue.spec())
         .filter(|difference| !matches!(difference.field, "state" | "maximum"))
         .map(|difference| (difference.field, difference.after))
 }
 
 /// The limits that apply to its jobs, where they differ from its own.
-pub(super) fn inherited_limits(queue: &QueueView) -> impl Iterator<Item = (&'static str, String)> + use<> {
+pub(super) fn inherited_limits(queue: &Queue) -> impl Iterator<Item = (&'static str, String)> + use<> {
     let mut effective = queue.clone();
     effective.limits = queue.effective_limits.clone();
     differences(&queue.spec(), &effective.spec()).map(|difference| (difference.field, difference.after))

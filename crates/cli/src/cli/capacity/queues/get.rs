@@ -1,6 +1,6 @@
 //! `slotkeeper queues get`, and the detail view of a queue.
 
-use slotkeeper_api::queue_limits::QueueView;
+use slotkeeper_api::queues::Queue;
 use slotkeeper_api::queues::ResourceSeconds;
 
 use super::fields::{inherited_limits, sharing_policy, state_text};
@@ -18,12 +18,12 @@ pub(crate) struct Get {
 }
 
 pub(super) async fn run(get: &Get, context: &Context) -> Result<(), Failure> {
-    let queue = context.client.queue_view(&get.name).await?;
+    let queue = context.client.queue(&get.name).await?;
     context.printer.data(&queue, |queue| details(queue).render());
     Ok(())
 }
 
-pub(super) fn details(queue: &QueueView) -> Details {
+pub(super) fn details(queue: &Queue) -> Details {
     let details = Details::default()
         .with("queue", &queue.name)
         .with("state", state_text(queue.state))

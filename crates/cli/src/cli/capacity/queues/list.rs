@@ -1,6 +1,6 @@
 //! `slotkeeper queues list`.
 
-use slotkeeper_api::queue_limits::QueueView;
+use slotkeeper_api::queues::Queue;
 
 use super::fields::state_text;
 use crate::cli::context::Context;
@@ -13,12 +13,12 @@ use crate::cli::output::table::Table;
 pub(crate) struct List {}
 
 pub(super) async fn run(_list: &List, context: &Context) -> Result<(), Failure> {
-    let queues = context.client.all_queue_views().await?;
+    let queues = context.client.all_queues().await?;
     context.printer.list(&queues, |queues| table(queues).render());
     Ok(())
 }
 
-fn table(queues: &[QueueView]) -> Table {
+fn table(queues: &[Queue]) -> Table {
     let mut table = Table::new(&["QUEUE", "STATE", "JOBS", "PENDING", "HOLDS", "MAXIMUM"]);
     for queue in queues {
         table.row([

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use slotkeeper_api::queue_limits::QueueView;
+use slotkeeper_api::queues::Queue;
 use slotkeeper_api::queues::{QueueSpec, QueueState};
 use slotkeeper_api::resources::Ceiling;
 use slotkeeper_client::client::ClientError;
@@ -44,12 +44,12 @@ pub(super) async fn run(put: &Put, context: &Context) -> Result<(), Failure> {
         None => (Printed(put.fields.spec()), Source::default()),
     };
     super::file::refuse_empty_amounts("", &source.value())?;
-    let before = match context.client.queue_view(&put.name).await {
+    let before = match context.client.queue(&put.name).await {
         Ok(queue) => Some(queue),
         Err(ClientError::Refused(problem)) if problem.status == 404 => None,
         Err(error) => return Err(error.into()),
     };
-    let queue = context.client.replace_queue_view(&put.name, &request, put.force).await;
+    let queue = context.client.replace_queue(&put.name, &request, put.force).await;
     let queue = queue.map_err(|error| source.failure(error, Failure::from))?;
     context.printer.data(&queue, |queue| details(queue).render());
     for change in before.iter().flat_map(|before| side_effects(before, &queue)) {
@@ -60,7 +60,7 @@ pub(super) async fn run(put: &Put, context: &Context) -> Result<(), Failure> {
 }
 
 /// What a put has reset.
-fn side_effects(before: &QueueView, after: &QueueView) -> Vec<String> {
+fn side_effects(before: &Queue, after: &Queue) -> Vec<String> {
     let dropped = dropped_limits(&before.maximum, &after.maximum);
     let dropped = dropped.map(|limits| format!("queue `{}` no longer has the ceiling {limits}", after.name));
     let is_resumed = (before.state, after.state) == (QueueState::Stopped, QueueState::Running);

@@ -51,7 +51,7 @@ pub(super) async fn run(set: &Set, context: &Context) -> Result<(), Failure> {
     }
 
     let before = context.client.queue(&set.name).await?;
-    let queue = context.client.patch_queue_view(&set.name, &patch, set.force).await?;
+    let queue = context.client.patch_queue(&set.name, &patch, set.force).await?;
     context.printer.data(&queue, |queue| details(queue).render());
     if let Some(limits) = dropped_limits(&before.maximum, &queue.maximum) {
         context.printer.talk(&format!("note: queue `{}` no longer has the ceiling {limits}", queue.name));

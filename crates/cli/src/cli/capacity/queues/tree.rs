@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use slotkeeper_api::ids::QueueName;
-use slotkeeper_api::queue_limits::QueueView;
-use slotkeeper_api::queues::{Queue, QueueState};
+use slotkeeper_api::queues::Queue;
+use slotkeeper_api::queues::QueueState;
 
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
@@ -23,14 +23,14 @@ type Children<'a> = BTreeMap<Option<&'a QueueName>, Vec<&'a Queue>>;
 
 pub(super) async fn run(tree: &Tree, context: &Context) -> Result<(), Failure> {
     watch::show(context, tree.watch, |context| async move {
-        let queues = context.client.all_queue_views().await?;
+        let queues = context.client.all_queues().await?;
         context.printer.list(&queues, |queues| table(queues).render());
         Ok(())
     })
     .await
 }
 
-fn table(queues: &[QueueView]) -> Table {
+fn table(queues: &[Queue]) -> Table {
     let mut children = Children::new();
     for queue in queues {
         // A tenant does not see the queues above its own.

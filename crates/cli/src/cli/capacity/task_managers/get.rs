@@ -1,6 +1,6 @@
 //! `slotkeeper task-managers get`.
 
-use slotkeeper_api::task_managers::{TaskManager, TaskManagerView};
+use slotkeeper_api::task_managers::TaskManager;
 
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
@@ -18,7 +18,7 @@ pub(crate) struct Get {
 }
 
 pub(super) async fn run(get: &Get, context: &Context) -> Result<(), Failure> {
-    let item = context.client.task_manager_view(&get.id).await?;
+    let item = context.client.task_manager(&get.id).await?;
     context.printer.data(&item, |item| {
         let mut parts = vec![details(item).render()];
         if !item.allocations.is_empty() {
@@ -57,7 +57,7 @@ pub(super) fn launchers(item: &TaskManager) -> String {
     item.launchers.iter().map(shown).collect::<Vec<_>>().join(",")
 }
 
-fn details(item: &TaskManagerView) -> Details {
+fn details(item: &TaskManager) -> Details {
     let labels: Vec<String> = item.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
     let devices: Vec<String> =
         item.devices.iter().map(|device| format!("{}:{}={}", device.kind, device.id, device.free)).collect();

@@ -18,7 +18,7 @@ pub(super) async fn run(uncordon: &Uncordon, context: &Context) -> Result<(), Fa
     let answer = context.client.uncordon_task_manager(&uncordon.id).await?;
     changed(context, &answer, "takes new slots again");
     if let Some(problem) =
-        context.client.task_manager_view(&uncordon.id).await.ok().and_then(|view| view.problem)
+        context.client.task_manager(&uncordon.id).await.ok().and_then(|found| found.problem)
     {
         context.printer.talk(&format!("warning: work still keeps away from it: {}", printable(&problem)));
     }

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 use serde_json::Value;
-use slotkeeper_api::settings::{SettingValuesView, SettingsView};
+use slotkeeper_api::settings::{SettingValues, Settings};
 
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
@@ -13,12 +13,12 @@ use crate::cli::output::table::Table;
 pub(crate) struct Get {}
 
 pub(super) async fn run(_get: &Get, context: &Context) -> Result<(), Failure> {
-    let settings = context.client.settings_view(None).await?;
+    let settings = context.client.settings().await?;
     context.printer.data(&settings, |settings| table(settings).render());
     Ok(())
 }
 
-pub(super) fn table(settings: &SettingsView) -> Table {
+pub(super) fn table(settings: &Settings) -> Table {
     let mut table = Table::new(&["SETTING", "VALUE", "DEFAULT", "CHANGED IN", "RANGE"]);
     let defaults = members(&settings.defaults);
     for (name, value) in members(&settings.values) {
@@ -31,7 +31,7 @@ pub(super) fn table(settings: &SettingsView) -> Table {
     table
 }
 
-fn members(values: &SettingValuesView) -> serde_json::Map<String, Value> {
+fn members(values: &SettingValues) -> serde_json::Map<String, Value> {
     match values.serialize(serde_json::value::Serializer) {
         Ok(Value::Object(members)) => members,
         _ => unreachable!("settings are written as an object"),

@@ -43,7 +43,7 @@ pub(super) async fn run(set: &Set, context: &Context) -> Result<(), Failure> {
         confirm_deletions(retention, context).await?;
     }
 
-    let settings = context.client.settings_view(Some(&patch)).await;
+    let settings = context.client.change_settings(&patch).await;
     let settings = settings.map_err(|error| source.failure(error, Failure::from))?;
     context.printer.data(&settings, |settings| table(settings).render());
     Ok(())
@@ -51,8 +51,8 @@ pub(super) async fn run(set: &Set, context: &Context) -> Result<(), Failure> {
 
 /// Asks before a shorter `job_retention` deletes jobs. A slip is easy: `6m` is six minutes.
 async fn confirm_deletions(retention: DurationText, context: &Context) -> Result<(), Failure> {
-    let present = context.client.settings_view(None).await?.values.job_retention;
-    if present.is_none_or(|present| present.ms <= retention.ms) {
+    let present = context.client.settings().await?.values.job_retention;
+    if present <= retention {
         return Ok(());
     }
 

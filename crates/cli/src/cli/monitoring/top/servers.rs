@@ -2,7 +2,7 @@
 
 use ratatui::style::Stylize as _;
 use ratatui::text::Line;
-use slotkeeper_api::cluster::{ClusterView, Member, MemberState};
+use slotkeeper_api::cluster::{Cluster, Member, MemberState};
 use slotkeeper_base::terminal::printable;
 use slotkeeper_client::client::Client;
 
@@ -11,35 +11,35 @@ use crate::cli::context::Context;
 use crate::cli::monitoring::status::{client_for_a_look, count_voters, lost_majority};
 
 /// Asks the leader, or else every server. `None` if no server answers.
-pub(super) async fn read(context: &Context) -> Option<ClusterView> {
-    match client_for_a_look(context).cluster_view().await {
-        Ok(view) => Some(view),
-        Err(_) => context.stale(ask, |view| &view.cluster).await,
+pub(super) async fn read(context: &Context) -> Option<Cluster> {
+    match client_for_a_look(context).cluster().await {
+        Ok(cluster) => Some(cluster),
+        Err(_) => context.stale(ask, |cluster| cluster).await,
     }
 }
 
-async fn ask(client: Client) -> Result<ClusterView, slotkeeper_client::client::ClientError> {
-    client.cluster_view().await
+async fn ask(client: Client) -> Result<Cluster, slotkeeper_client::client::ClientError> {
+    client.cluster().await
 }
 
-pub(super) fn lines(view: Option<&ClusterView>) -> Vec<Line<'static>> {
-    let Some(view) = view else {
+pub(super) fn lines(cluster: Option<&Cluster>) -> Vec<Line<'static>> {
+    let Some(cluster) = cluster else {
         return vec!["NO SERVER ANSWERS. What follows may be old.".white().on_red().bold().into()];
     };
-    let mut lines = summary(view);
-    lines.extend(view.members.iter().map(member_line));
-    lines.extend(view.last_failover.map(|last| format!("Last failover: {last}, at {}", last.at).into()));
+    let mut lines = summary(cluster);
+    lines.extend(cluster.members.iter().map(member_line));
+    lines.extend(cluster.last_failover.map(|last| format!("Last failover: {last}, at {}", last.at).into()));
     lines
 }
 
-fn summary(view: &ClusterView) -> Vec<Line<'static>> {
-    if let Some(lines) = lost_majority(view) {
+fn summary(cluster: &Cluster) -> Vec<Line<'static>> {
+    if let Some(lines) = lost_majority(cluster) {
         return lines.map(|line| line.white().on_red().bold().into()).to_vec();
     }
 
-    let (up, total) = count_voters(view);
+    let (up, total) = count_voters(cluster);
     let count = format!("{up} of {total} servers up");
-    let line = match view.leader_id {
+    let line = match cluster.leader_id {
         Some(leader) if up == total => format!("{count}; node {leader} leads").bold(),
         Some(leader) => format!("{count}; node {leader} leads").yellow().bold(),
         None => format!("{count}; they are electing a leader").yellow().bold(),
@@ -65,8 +65,11 @@ mod tests {
         let members: Vec<_> = states.into_iter().zip(1..).map(member).collect();
         let last =
             json!({"at": "2027-01-05T10:00:00Z", "previous_leader_id": 1, "leader_id": 2, "duration_ms": 40});
-        let view = json!({"leader_id": leader, "term": 2, "members": members, "last_failover": last});
-        lines(Some(&serde_json::from_value(view).unwrap())).iter().map(|line| format!("{line}\n")).collect()
+        let cluster = json!({"leader_id": leader, "term": 2, "members": members, "last_failover": last});
+        lines(Some(&serde_json::from_value(cluster).unwrap()))
+            .iter()
+            .map(|line| format!("{line}\n"))
+            .collect()
     }
 
     #[test]

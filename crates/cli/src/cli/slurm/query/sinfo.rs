@@ -6,7 +6,7 @@ use slotkeeper_agent::slurm::{hostlist, text};
 use slotkeeper_api::job_options::TimeLimit;
 use slotkeeper_api::launchers::{COMMAND_AGENT_LABEL, COMMAND_SIZE_LABEL, GPUS_RESTRICTED_LABEL};
 use slotkeeper_api::listings::Machine;
-use slotkeeper_api::queue_limits::QueueLimits;
+use slotkeeper_api::queues::QueueLimits;
 use slotkeeper_base::terminal::printable;
 
 use super::super::getopt::{Grammar, ParsedOptions};
@@ -224,9 +224,9 @@ fn time_text(time: Option<TimeLimit>, is_short: bool) -> Option<String> {
 async fn partitions(context: &Context) -> Result<Vec<Group>, Failure> {
     let client = &context.client;
     let (mut fleet, offers, queues) =
-        tokio::try_join!(client.machines(), client.launchers(None), client.all_queue_views())?;
+        tokio::try_join!(client.machines(), client.launchers(None), client.all_queues())?;
     let limits: std::collections::BTreeMap<_, _> =
-        queues.into_iter().map(|view| (view.queue.name, view.effective_limits)).collect();
+        queues.into_iter().map(|queue| (queue.name, queue.effective_limits)).collect();
 
     fleet.items.sort_by_cached_key(|machine| hostlist::order(&machine.name));
     let group = |queue: &slotkeeper_api::ids::QueueName| Group {

@@ -94,7 +94,7 @@ pub(super) async fn submit_to(
 /// A job that asks for no time limit would otherwise get the queue's, and be stopped unexpectedly.
 async fn refuse_if_time_is_limited(job: &NewJob, context: &Context) -> Result<(), Failure> {
     let (queue, _) = offers(job, context).await?;
-    let limits = context.client.queue_view(queue.as_str()).await?.effective_limits;
+    let limits = context.client.queue(queue.as_str()).await?.effective_limits;
     let hint = match (limits.time_max, limits.time_default) {
         (Some(TimeLimit(maximum)), _) => format!("the time_max of queue `{queue}` is {maximum}"),
         (None, Some(_)) => format!("queue `{queue}` has a time_default, so give `--time` a duration"),
@@ -105,7 +105,7 @@ async fn refuse_if_time_is_limited(job: &NewJob, context: &Context) -> Result<()
 
 async fn has_default_memory(job: &NewJob, context: &Context) -> Result<bool, Failure> {
     let (queue, _) = offers(job, context).await?;
-    Ok(context.client.queue_view(queue.as_str()).await?.effective_limits.memory_per_core_default.is_some())
+    Ok(context.client.queue(queue.as_str()).await?.effective_limits.memory_per_core_default.is_some())
 }
 
 async fn is_without_notifications(context: &Context) -> bool {

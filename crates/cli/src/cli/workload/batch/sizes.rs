@@ -119,6 +119,6 @@ pub(crate) async fn raise_hint(id: &str, failed: &[BatchTask], context: &Context
 
 async fn time_max_ms(id: &str, context: &Context) -> Option<u64> {
     let job = context.client.job(id).await.ok()?;
-    let queue = context.client.queue_view(job.queue.as_str()).await.ok()?;
+    let queue = context.client.queue(job.queue.as_str()).await.ok()?;
     Some(queue.effective_limits.time_max?.0.ms)
 }

@@ -7,7 +7,7 @@ use slotkeeper_api::allocations::Allocation;
 use slotkeeper_api::batch_usage::BatchUsage;
 use slotkeeper_api::batches::{Batch, BatchStatus};
 use slotkeeper_api::images::JobImages;
-use slotkeeper_api::jobs::JobView;
+use slotkeeper_api::jobs::Job;
 use slotkeeper_api::usage::UsageGroup;
 use slotkeeper_base::terminal::printable;
 
@@ -28,7 +28,7 @@ pub(crate) struct Get {
 #[derive(Serialize)]
 struct Shown {
     #[serde(flatten)]
-    job: JobView,
+    job: Job,
     allocations: Vec<Allocation>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     usage: Vec<UsageGroup>,
@@ -71,7 +71,7 @@ async fn of_batch(id: &str, context: &Context) -> Result<OfBatch, Failure> {
 }
 
 pub(super) async fn run(get: &Get, context: &Context) -> Result<(), Failure> {
-    let job = match context.client.job_view(&get.id).await {
+    let job = match context.client.job(&get.id).await {
         Ok(job) => job,
         Err(error) => {
             let pipeline = batch::pipeline::instead_of_job(&get.id, error, context).await?;

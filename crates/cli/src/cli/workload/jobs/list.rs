@@ -1,6 +1,6 @@
 //! `slotkeeper jobs list`.
 
-use slotkeeper_api::jobs::JobView;
+use slotkeeper_api::jobs::Job;
 
 use super::selection::Filter;
 use super::state_text;
@@ -28,7 +28,7 @@ pub(super) async fn run(list: &List, context: &Context) -> Result<(), Failure> {
     .await
 }
 
-fn table(jobs: &[JobView]) -> Table {
+fn table(jobs: &[Job]) -> Table {
     let mut header = vec!["JOB", "STATE", "QUEUE", "PRIORITY", "SLOTS", "PENDING", "CREATED"];
     if jobs.iter().any(|job| job.owner.is_some() || job.name.is_some()) {
         header.extend(["OWNER", "NAME"]);

@@ -10,7 +10,7 @@ pub(crate) mod selection;
 mod set;
 mod usage;
 
-use slotkeeper_api::jobs::{Job, JobEndReason, JobState, JobView};
+use slotkeeper_api::jobs::{Job, JobEndReason, JobState};
 use slotkeeper_api::units::DurationText;
 
 use super::batch::controls;
@@ -94,7 +94,7 @@ fn state_text(job: &Job) -> &'static str {
     }
 }
 
-fn details(job: &JobView) -> Details {
+fn details(job: &Job) -> Details {
     Details::default()
         .with("job", &job.job_id)
         .with_some("name", job.name.as_ref())

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde::Deserialize;
 use slotkeeper_api::ids::{JobMasterId, QueueName};
-use slotkeeper_api::jobs::{Job, JobSpec, JobState};
+use slotkeeper_api::jobs::{Job, JobState, PutJob};
 use slotkeeper_api::units::DurationText;
 use slotkeeper_client::client::ClientError;
 
@@ -98,7 +98,7 @@ pub(super) async fn run(put: &Put, context: &Context) -> Result<(), Failure> {
     if let Some(before) = &before {
         confirm_loss(before, &request, context)?;
     }
-    let job = context.client.put_job_view(&put.id, &request).await;
+    let job = context.client.put_job(&put.id, &request).await;
     let job = job.map_err(|error| source.failure(error, Failure::from))?;
     context.printer.data(&job, |job| details(job).render());
     for change in before.iter().flat_map(|before| side_effects(before, &job)) {
@@ -109,15 +109,16 @@ pub(super) async fn run(put: &Put, context: &Context) -> Result<(), Failure> {
     Ok(())
 }
 
-fn request(put: &Put) -> Result<(JobSpec, Source), Failure> {
+fn request(put: &Put) -> Result<(PutJob, Source), Failure> {
     let Some(file) = &put.file else {
-        let mut spec = JobSpec::default();
-        spec.queue = put.queue.clone();
-        spec.priority = put.priority;
-        spec.job_master_id = put.job_master_id.clone();
-        spec.lease = put.lease;
-        spec.name = put.name.clone().map(Some);
-        spec.private_env = put.private_env;
+        let spec = PutJob {
+            queue: put.queue.clone(),
+            priority: put.priority,
+            job_master_id: put.job_master_id.clone(),
+            lease: put.lease,
+            name: put.name.clone().map(Some),
+            private_env: put.private_env,
+        };
         return Ok((spec, Source::default()));
     };
     let (Printed(JobFile { queue, priority, job_master_id, lease, lease_ms, name }), source) =
@@ -130,19 +131,13 @@ fn request(put: &Put) -> Result<(JobSpec, Source), Failure> {
     }
     let lease = lease.or(lease_ms.map(|ms| DurationText { ms }));
 
-    let mut spec = JobSpec::default();
-    spec.queue = queue;
-    spec.priority = priority;
-    spec.job_master_id = job_master_id;
-    spec.lease = lease;
-    spec.name = name;
-    spec.private_env = put.private_env;
+    let spec = PutJob { queue, priority, job_master_id, lease, name, private_env: put.private_env };
     Ok((spec, source))
 }
 
 /// A put resets what it does not name. A change of priority must not remove the job master or the lease
 /// unnoticed.
-fn confirm_loss(job: &Job, request: &JobSpec, context: &Context) -> Result<(), Failure> {
+fn confirm_loss(job: &Job, request: &PutJob, context: &Context) -> Result<(), Failure> {
     let master = job.job_master_id.as_ref().filter(|_| request.job_master_id.is_none());
     let lease = job.lease_ms.filter(|_| request.lease.is_none());
     let gone: Vec<String> = master

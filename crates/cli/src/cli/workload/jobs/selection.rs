@@ -2,7 +2,7 @@
 
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::batches::BatchStatus;
-use slotkeeper_api::jobs::{JobState, JobView};
+use slotkeeper_api::jobs::{Job, JobState};
 use slotkeeper_api::moment::Moment;
 use slotkeeper_client::client::JobFilter;
 
@@ -57,7 +57,7 @@ impl State {
         })
     }
 
-    fn includes(self, job: &JobView) -> bool {
+    fn includes(self, job: &Job) -> bool {
         match self.status() {
             Some(status) => job.batch.as_ref().is_some_and(|batch| batch.status == status),
             None => job.is_active() == (self == Self::Running),
@@ -66,7 +66,7 @@ impl State {
 }
 
 impl Filter {
-    pub(super) async fn jobs(&self, context: &Context, skips_lost: bool) -> Result<Vec<JobView>, Failure> {
+    pub(super) async fn jobs(&self, context: &Context, skips_lost: bool) -> Result<Vec<Job>, Failure> {
         let state = self.state.filter(|state| *state != State::Finished).map(|_| JobState::Running);
         let filter = JobFilter { queue: self.queue.clone(), state, ..JobFilter::default() };
         let owner = if self.mine { Some(own_name(context).await?) } else { self.owner.clone() };
@@ -89,7 +89,7 @@ impl Filter {
         let mut jobs = match context.client.jobs_matching(&parameters).await {
             // An older server has fewer filters.
             Err(error) if error.code() == Some(ProblemCode::InvalidRequest) && !has_dates => {
-                context.client.all_job_views(filter).await?
+                context.client.all_jobs(filter).await?
             }
             answer => answer?,
         };

@@ -129,13 +129,13 @@ pub(super) async fn run(set: &Set, context: &Context) -> Result<(), Failure> {
         context.client.patch_batch(&set.id, &patch).await?;
     }
     let mut job = if changes_job {
-        context.client.patch_job_view(&set.id, &patch, fence).await?
+        context.client.patch_job(&set.id, &patch, fence).await?
     } else {
-        context.client.job_view(&set.id).await?
+        context.client.job(&set.id).await?
     };
     if context.printer.is_for_people() {
         // The answer to a write lacks the batch, which has the true state.
-        job.job.batch = context.client.job(&set.id).await.ok().and_then(|read| read.batch);
+        job.batch = context.client.job(&set.id).await.ok().and_then(|read| read.batch);
     }
     context.printer.data(&job, |job| details(job).render());
     Ok(())

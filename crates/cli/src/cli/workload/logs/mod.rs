@@ -298,7 +298,7 @@ pub(crate) async fn beside(
     let work = async {
         let ended = work.await.map_err(Some)?;
         // An agent would wait for the output of such a slot, and then call it removed.
-        let failed = ended.iter().filter(|end| end.reason == "start_failed" && end.exit.is_none());
+        let failed = ended.iter().filter(|end| end.has_failed() && end.exit.is_none());
         failed.filter_map(|end| not_started.get(&end.allocation_id)).for_each(CancellationToken::cancel);
         Ok(ended)
     };

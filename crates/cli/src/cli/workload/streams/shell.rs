@@ -12,7 +12,7 @@ use slotkeeper_api::allocations::{AllocationDetails, AllocationState, SlotReques
 use slotkeeper_api::batches::InputFile;
 use slotkeeper_api::ids::{AllocationId, JobId, Name};
 use slotkeeper_api::images::ImageName;
-use slotkeeper_api::jobs::JobSpec;
+use slotkeeper_api::jobs::PutJob;
 use slotkeeper_api::launch_terms::LaunchTerms;
 use slotkeeper_api::streams::ExecRequest;
 use slotkeeper_api::units::DurationText;
@@ -88,14 +88,15 @@ pub(crate) async fn run(verb: &Shell, context: &Context) -> Result<ExitCode, Fai
     let job = context.client.next_job_number().await?;
     let name = Some(name.or_else(|| Some("shell".to_owned())));
 
-    let mut spec = JobSpec::default();
-    spec.queue = queue;
-    spec.priority = priority.unwrap_or(0);
-    spec.job_master_id = Some(master.clone());
-    spec.lease = Some(job_lease::LEASE);
-    spec.name = name;
-    spec.private_env = private_env;
-    context.client.put_job_view(job.as_str(), &spec).await?;
+    let spec = PutJob {
+        queue,
+        priority: priority.unwrap_or(0),
+        job_master_id: Some(master.clone()),
+        lease: Some(job_lease::LEASE),
+        name,
+        private_env,
+    };
+    context.client.put_job(job.as_str(), &spec).await?;
     let session = async {
         let stream = tokio::select! {
             stream = open(verb, &job, (request, files), context) => stream?,
