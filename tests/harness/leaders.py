@@ -23,7 +23,7 @@ class MockServer(ThreadingHTTPServer):
     def __init__(self, node: int, leader: int) -> None:
         super().__init__(("127.0.0.1", 0), Handler)
         self.node, self.leader, self.address = node, leader, f"127.0.0.1:{self.server_port}"
-        self.is_silent, self.marks_relayed = False, True
+        self.is_silent = False
         self.on_call: Callable[[], int] = lambda: 200
         self.keys: list[str | None] = []
         self.probes = 0
@@ -50,7 +50,7 @@ class Handler(BaseHTTPRequestHandler):
             self.send_response_only(status)
             self.send_header("slotkeeper-node", str(producer))
             self.send_header("slotkeeper-leader", str(self.server.leader))
-            if producer != self.server.node and self.server.marks_relayed:
+            if producer != self.server.node:
                 self.send_header("slotkeeper-forwarded-by", str(self.server.node))
             self.end_headers()
             self.wfile.write(json.dumps(self.server.node).encode())

@@ -93,39 +93,38 @@ def test_a_refused_submission_leaves_not_even_a_deleted_job(cluster):
     assert [job["job_id"] for job in cluster.items("/v1/jobs")] == before
 
 
-@pytest.mark.parametrize("code", [None, "method_not_allowed", "upgrade_not_finalized"])
-def test_a_submission_is_one_write_unless_the_cluster_is_older(cluster, monkeypatch, code):
-    request, writes = cluster.request, []
-
-    def recording(method, path, *more):
-        if code and path == "/v1/jobs":
-            raise Refused({"code": code})
-        if method != "GET":
-            writes.append(path.rpartition("/")[2])
-        return request(method, path, *more)
-
-    monkeypatch.setattr(cluster, "request", recording)
-    job = shell(cluster, "test -s test_jobs.py", job_id=f"writes-{code}", files=[__file__], priority=2)
-    assert writes == ([job, "inputs", "batch"] if code else ["jobs"])
-    assert (status(cluster, job), cluster.job(job)["priority"]) == ("succeeded", 2)
-
-
-@pytest.mark.parametrize("code", [None, "method_not_allowed"])
-def test_a_submission_with_a_key_gets_its_number_in_its_write_and_runs_once(cluster, monkeypatch, code):
-    request, writes = cluster.request, []
+@pytest.fixture
+def writes(cluster, monkeypatch):
+    """The paths of the client's writes."""
+    request, paths = cluster.request, []
 
     def recording(method, path, *more, **options):
-        if code and path == "/v1/jobs":
-            raise Refused({"code": code})
         if method != "GET":
-            writes.append(path.rpartition("/")[2])
+            paths.append(path)
         return request(method, path, *more, **options)
 
     monkeypatch.setattr(cluster, "request", recording)
-    job = shell(cluster, "true", idempotency_key=f"once-{code}")
-    assert writes == (["job-numbers", job, "batch"] if code else ["jobs"])
+    return paths
+
+
+def test_a_submission_is_one_write(cluster, writes):
+    job = shell(cluster, "test -s test_jobs.py", job_id="one-write", files=[__file__], priority=2)
+    assert writes == ["/v1/jobs"]
+    assert (status(cluster, job), cluster.job(job)["priority"]) == ("succeeded", 2)
+
+
+def test_a_job_that_exists_gets_its_files_and_its_batch(cluster, writes):
+    cluster.put_job("existing", priority=2)
+    job = shell(cluster, "test -s test_jobs.py", job_id="existing", files=[__file__])
+    assert writes == ["/v1/jobs/existing", "/v1/jobs/existing/inputs", "/v1/jobs/existing/batch"]
+    assert (status(cluster, job), cluster.job(job)["priority"]) == ("succeeded", 2)
+
+
+def test_a_submission_with_a_key_gets_its_number_in_its_write_and_runs_once(cluster, writes):
+    job = shell(cluster, "true", idempotency_key="once")
+    assert writes == ["/v1/jobs"]
     assert status(cluster, job) == "succeeded"
-    assert shell(cluster, "true", idempotency_key=f"once-{code}") == job
+    assert shell(cluster, "true", idempotency_key="once") == job
 
 
 def test_a_job_that_appears_during_a_submission_keeps_its_options(cluster, monkeypatch):

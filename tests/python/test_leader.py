@@ -34,13 +34,6 @@ def test_real_followers_stop_forwarding() -> None:
         real_followers_stop_forwarding(connect, Slotkeeper(cluster.servers))
 
 
-def test_a_client_stays_with_a_follower_of_an_older_release() -> None:
-    with mock_servers(leader=3) as servers:
-        servers[0].marks_relayed = False
-        call = connect(addresses(servers))
-        assert {call() for _ in range(20)} == {1}
-
-
 def test_a_slow_leader_keeps_its_call() -> None:
     with mock_servers(leader=1) as (leader, follower, _):
         call = connect(addresses([leader, follower]))

@@ -9,7 +9,6 @@ from urllib.parse import urlencode
 
 from .download import Download
 from .events import Events
-from .jobs import Job as Job  # Released programs may import it from here.
 from .jobs import job_path
 from .schedules import Schedules
 from .usage import BatchUsage, Usage
@@ -71,8 +70,7 @@ class Requirement(RequiredMembers, total=False):
 
 
 def declaration(requirements: Sequence[Requirement], release: Iterable[Allocation]) -> dict[str, Any]:
-    # Older servers refuse `release`, even if it is empty.
-    return given(requirements=list(requirements), release=[allocation["allocation_id"] for allocation in release] or None)
+    return {"requirements": list(requirements), "release": [allocation["allocation_id"] for allocation in release]}
 
 
 class Client(Schedules, Download, Events):
@@ -104,7 +102,7 @@ class Client(Schedules, Download, Events):
     ) -> None:
         """Replaces a job's requirements. `version` must grow. The cluster places them afterwards.
 
-        The slots of `release` end first, in the same write. That needs feature level 7.
+        The slots of `release` end first, in the same write.
         """
         self.request("PUT", f"{job_path(job_id)}/requirements", {"version": version, **declaration(requirements, release)})
 

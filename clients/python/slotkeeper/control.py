@@ -12,7 +12,7 @@ from .batches import Batch, Blocked, Signalled, fit_warnings, is_final
 from .jobs import job_path, pause
 from .output import ANSWER_TIMEOUT, Output
 from .results import gaps, is_unsettled
-from .transport import Refused, SlotkeeperError, Unavailable
+from .transport import SlotkeeperError, Unavailable
 from .values import (
     JobRef,
     given,
@@ -65,15 +65,12 @@ class Control(Output):
     def _is_all_stored(self, batch: Batch, patience: float) -> bool:
         """Whether no task has a problem. The answer does not grow with the batch."""
         began = time.monotonic()
-        # A server before release 0.7 refuses the question.
-        with suppress(Refused):
-            while True:
-                problems = self.request("GET", f"{job_path(batch['job_id'])}/batch/problems", wait=ANSWER_TIMEOUT)
-                waited = time.monotonic() - began
-                if waited >= patience or not any(map(is_unsettled, problems["items"])):
-                    return bool(problems["other_tasks"] == batch["tasks"])
-                pause(waited)
-        return False
+        while True:
+            problems = self.request("GET", f"{job_path(batch['job_id'])}/batch/problems", wait=ANSWER_TIMEOUT)
+            waited = time.monotonic() - began
+            if waited >= patience or not any(map(is_unsettled, problems["items"])):
+                return bool(problems["other_tasks"] == batch["tasks"])
+            pause(waited)
 
     def _result_gaps(self, batch: Batch, patience: float) -> list[str]:
         job_id, began = batch["job_id"], time.monotonic()

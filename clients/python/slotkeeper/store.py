@@ -9,7 +9,7 @@ from urllib.parse import urlencode
 
 from .env_files import EnvFile, Secret
 from .tables import Table
-from .transport import Refused, Transport
+from .transport import Transport
 from .values import given, warn
 
 # Seconds for which a server may wait for its store, and for which the buffered end of a chunk may be under way.
@@ -22,13 +22,7 @@ class Store(Transport):
     """Content is named by its hash, so these writes need no idempotency key."""
 
     def _has_store(self) -> bool:
-        try:
-            return bool(self.request("GET", "/v1/store")["configured"])
-        except Refused as refusal:
-            # A server before release 0.4.
-            if refusal.code == "not_found":
-                return False
-            raise
+        return bool(self.request("GET", "/v1/store")["configured"])
 
     def _require_store(self, what: str) -> None:
         if not self._has_store():
@@ -68,12 +62,7 @@ class Store(Transport):
     def _put_chunk(self, path: str, chunk: bytes) -> None:
         """Waits until the leader admits the upload, so that a busy link carries only a few chunks at a time."""
         number = secrets.randbits(53)
-        try:
-            while len(chunk) > SMALL_CHUNK_BYTES:
-                if self.request("GET", f"/v1/transfers/{number}/turn", wait=STORE_WAIT)["admitted"]:
-                    break
-        except Refused as refusal:
-            # A server before release 0.7 admits every upload.
-            if refusal.code != "not_found":
-                raise
+        while len(chunk) > SMALL_CHUNK_BYTES:
+            if self.request("GET", f"/v1/transfers/{number}/turn", wait=STORE_WAIT)["admitted"]:
+                break
         self._retry("PUT", path, chunk, None, CHUNK_WAIT, transfer=number)

@@ -282,7 +282,6 @@ class Submission(Jobs, Store):
         The other options replace those of `submit` for these tasks. A corrected table has as many rows as the first.
         Warns if the tasks cannot start on the present machines.
         """
-        # Older servers know only `task`.
         chosen = given(tasks=indexes_text(task, "task")) if isinstance(task, Iterable) else given(task=task)
         body = given(**chosen, cpus=cpus, mem=mem, gpus=gpus, time=time)
         folder, table = read_sources(self._credentials(), dir, each_line, each_row)
@@ -320,7 +319,7 @@ class Submission(Jobs, Store):
             try:
                 self._retry("POST", "/v1/job-checks", job, None, 0)
             except Refused as refusal:
-                # A server of release 0.7 checks only the submission.
+                # A server of 0.7.0 checks only the submission.
                 if refusal.code != "not_found":
                     raise
 
@@ -346,15 +345,19 @@ class Submission(Jobs, Store):
 
     def _send(self, draft: Draft, running: Job | None, key: str | None) -> Batch:
         submission = draft.submission()
-        if key and (batch := self._submit_new(submission, key)):
-            return batch
+        if key:
+            return self._submit_new(submission, key)
 
         # The number comes first, so that `Unavailable` can name the job and a repeated call cannot run it twice.
         if draft.job_id is None:
-            draft.job_id = self._free_number(key)
+            draft.job_id = self._free_number()
         if not running:
-            if batch := self._submit_new({"job_id": draft.job_id, **submission}):
-                return batch
+            try:
+                return self._submit_new({"job_id": draft.job_id, **submission})
+            except Refused as refusal:
+                # The id is in use.
+                if refusal.code != "batch_conflict":
+                    raise
             running = self._matching_job(draft)
 
         if not running:
@@ -363,28 +366,20 @@ class Submission(Jobs, Store):
             self.put_job(running, queue=running["queue"], priority=running["priority"], private_env=True)
         batch = self._put_batch(draft.job_id, draft.body, draft.inputs, is_new=not running)
 
-        # A new batch can be cancelled at once by its dependency, and a key asks for the earlier answer.
-        if running and running.get("batch") and is_final(batch) and not key:
+        # A new batch can be cancelled at once by its dependency.
+        if running and running.get("batch") and is_final(batch):
             ended = f"job `{draft.job_id}` has ended already with the status {batch['status']}, so nothing new runs"
             warn(f"{ended}; call `delete_job` first, or give `name` in place of the id")
         return batch
 
-    def _submit_new(self, submission: Mapping[str, object], key: str | None = None) -> Batch | None:
-        """Creates the job with its work in one write. None if the id is in use, or the cluster is of an earlier release."""
-        try:
-            answer = self.request("POST", "/v1/jobs", submission, **given(idempotency_key=key))
-        except Refused as refusal:
-            if refusal.code not in ("batch_conflict", "method_not_allowed", "upgrade_not_finalized"):
-                raise
-            return None
-
+    def _submit_new(self, submission: Mapping[str, object], key: str | None = None) -> Batch:
+        """Creates the job with its work in one write."""
+        answer = self.request("POST", "/v1/jobs", submission, **given(idempotency_key=key))
         if answer.get("is_named_as_schedule"):
             warn(f"job `{answer['job_id']}` runs once, and the schedule of that name is unchanged; `put_schedule` replaces it")
         return cast(Batch, answer["batch"] or self.batch(answer["job_id"]))
 
-    def _free_number(self, key: str | None) -> str:
-        if key:
-            return cast(str, self.request("POST", "/v1/job-numbers", idempotency_key=f"{key[:120]}-number")["job_id"])
+    def _free_number(self) -> str:
         while True:
             number: str = self.request("POST", "/v1/job-numbers")["job_id"]
             # Somebody may just have chosen it as an id.

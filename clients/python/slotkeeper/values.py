@@ -24,7 +24,7 @@ UNITS_MS = {"d": 86_400_000, "h": 3_600_000, "m": 60_000, "s": 1000, "ms": 1}
 
 
 def given(**members: object) -> dict[str, Any]:
-    """Leaves out what is None, because servers of release 0.3 refuse a newer member also as null."""
+    """Leaves out the members that are None."""
     return {name: value for name, value in members.items() if value is not None}
 
 
