@@ -5,7 +5,7 @@ import { byId, h, render } from "./dom.js";
 import { downloadNotice } from "./download.js";
 import { countVoters, livingServers, servers, watchServers } from "./failover.js";
 import { number, words } from "./format.js";
-import { currentJobs, sample, status } from "./history.js";
+import { sample, status } from "./history.js";
 import { follow, visible } from "./live.js";
 import { currentRoute, href } from "./route.js";
 import { openSearch } from "./search.js";
@@ -184,7 +184,7 @@ function sidebar() {
   const { contact, own } = servers;
   // The counts cover the whole cluster, of which a tenant's views show only a part.
   const overview = session.identity?.role === "tenant" ? null : status.overview;
-  const counts = new Map([["fleet", overview?.task_managers.total], ["queues", overview?.queues], ["jobs", overview && currentJobs(overview)]]);
+  const counts = new Map([["fleet", overview?.task_managers.total], ["queues", overview?.queues], ["jobs", overview?.jobs_active]]);
   const links = SECTIONS.map(({ name, title, icon }, index) => mayOpen(name)
     && h("a", { href: href(name), "aria-current": name === currentRoute().section && "page", "aria-keyshortcuts": index + 1, title: `Key ${index + 1}` },
       h("svg", { viewBox: "0 0 16 16", "aria-hidden": "true" }, h("path", { d: icon })),

@@ -14,12 +14,6 @@ export const status = {
   utilisation: [],
 };
 
-/**
- * The job of an ended batch stays `running` in the API, for its output.
- * @param {Api.Overview} overview
- */
-export const currentJobs = ({ jobs_active: active, jobs, batches_ended: ended = 0 }) => active ?? jobs - ended;
-
 /** @type {{time: number, node: string | null, totals: Map<string, number>} | null} */
 let previous = null;
 let mayReadMetrics = true;
@@ -107,7 +101,7 @@ function capacityOfTaskManager(taskManager) {
  * A machine with fixed slots is listed with the size of one slot, but with the free amounts of all.
  * @param {Api.Machine} machine
  */
-function capacityOfMachine({ state, cpus, cpus_free: cpusFree, memory_bytes: memory, memory_free_bytes: memoryFree = NaN, gpus, gpus_free: gpusFree }) {
+function capacityOfMachine({ state, cpus, cpus_free: cpusFree, memory_bytes: memory, memory_free_bytes: memoryFree, gpus, gpus_free: gpusFree }) {
   const isOpen = state === "active";
   return {
     cores: supply(isOpen, cpus, Math.min(cpus, cpusFree)),

@@ -45,7 +45,7 @@ interface Page {
 type Sample = Record<"time" | "changes" | "requests" | "read" | "commit" | "sync", number>;
 
 type Resource = "cores" | "memory" | "gpus";
-/** `free` omits the machines that take no work. An amount that the server does not tell is NaN. */
+/** `free` omits the machines that take no work. */
 interface Supply { total: number; held: number; free: number }
 type Capacity = Record<Resource, Supply>;
 
@@ -66,17 +66,12 @@ declare namespace Api {
   interface Overview {
     task_managers: Record<string, number>;
     slots_total: number;
-    slots_allocated: number;
     slots_free: number;
-    /** Older leaders lack it, and count these slots as free. */
-    slots_unavailable?: number;
-    jobs: number;
+    slots_unavailable: number;
+    jobs_active: number;
     jobs_finished: number;
-    /** A leader of release 0.3 has neither count. */
-    batches_ended?: number;
-    batches_failed?: number;
-    /** A leader of release 0.4 lacks it. */
-    jobs_active?: number;
+    batches_ended: number;
+    batches_failed: number;
     pending_requirements: number;
     pending_slots: number;
     queues: number;
@@ -145,7 +140,7 @@ declare namespace Api {
     enforces_limits?: boolean;
     exclusive_to?: string;
   }
-  interface Machine extends Record<"cpus" | "cpus_free" | "memory_bytes" | "gpus" | "gpus_free", number> { state: string; memory_free_bytes?: number }
+  interface Machine extends Record<"cpus" | "cpus_free" | "memory_bytes" | "memory_free_bytes" | "gpus" | "gpus_free", number> { state: string }
   interface Job {
     job_id: string;
     name?: string;
@@ -185,8 +180,7 @@ declare namespace Api {
     max_failures?: number;
     results?: string[];
     required_results?: string[];
-    /** Older servers lack it, and all that follows. */
-    requested?: Size;
+    requested: Size;
     devices?: Record<string, number>;
     table_format?: string;
     input_from?: string[];

@@ -147,7 +147,7 @@ groups:
           runbook_url: docs/monitoring.md#slotkeeperbackupold
 
       - alert: SlotkeeperNoBackup
-        expr: max by (job) (slotkeeper_backup_timestamp_seconds) == 0 and max by (job) (slotkeeper_feature_level) >= 6
+        expr: max by (job) (slotkeeper_backup_timestamp_seconds) == 0
         for: 26h
         labels: {severity: warning}
         annotations:

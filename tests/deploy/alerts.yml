@@ -471,7 +471,6 @@ tests:
     interval: 4m
     input_series:
       - {series: 'slotkeeper_backup_timestamp_seconds{job="slotkeeper", instance="a"}', values: '0x410'}
-      - {series: 'slotkeeper_feature_level{job="slotkeeper", instance="a"}', values: '6x410'}
       - {series: 'up{job="slotkeeper", instance="a"}', values: '1x410'}
     promql_expr_test:
       - {expr: *firing, eval_time: 25h, exp_samples: []}

@@ -72,8 +72,6 @@ def test_a_server_that_is_cut_off_links_only_to_servers_that_answer(page: Page, 
     seen["members"] = [
         member if member["node_id"] == own["node_id"] else {**member, "state": "unreachable"} for member in seen["members"]
     ]
-    # An older server lacks it.
-    seen.pop("last_failover", None)
     page.route("**/v1/cluster?*", lambda route: route.fulfill(json=seen))
     page.route(
         "**/readyz", lambda route: route.fulfill(status=503, json={"ready": False, "node_id": own["node_id"], "leader_id": None})

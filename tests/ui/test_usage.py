@@ -89,11 +89,6 @@ def test_names_stay_text_in_the_page_and_in_the_csv(page: Page, cluster: DevClus
     expect(page).to_have_url(re.compile(r"#/usage\?by=owner&queue=lab$"))
 
 
-def test_the_view_says_when_the_upgrade_is_not_finalized(page: Page, cluster: DevCluster) -> None:
-    page.route("**/v1/usage?*", lambda route: route.fulfill(status=409, json={"code": "upgrade_not_finalized", "detail": ""}))
-    expect(visit(page, cluster.servers[0], "usage")).to_contain_text(re.compile("not finalized.*slotkeeper finalize-upgrade"))
-
-
 def test_real_use_is_shown_and_a_tenant_gets_only_its_queue(page: Page, tmp_path: Path) -> None:
     with invited_cluster(tmp_path) as cluster:
         page.goto(start_dashboard(cluster, "admin"))

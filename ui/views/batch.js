@@ -34,7 +34,7 @@ const CONDITIONS = new Map([["after", "succeeds"], ["after_any", "ends"], ["afte
  * @property {Api.Batch} batch
  * @property {Api.Task[]} tasks
  * @property {Api.Attempt[]} failed
- * @property {Api.BatchUsage | null} usage null from an older server
+ * @property {Api.BatchUsage | null} usage null if it could not be read
  * @property {string} [next]
  * @property {{task: string, attempts: Api.Attempt[]} | null} opened
  * @property {import("./timeline.js").Timeline} timeline
@@ -64,7 +64,7 @@ export async function loadBatch(job, query) {
   } while (next && tasks.length < TASKS_PER_PAGE);
   const task = query.get("task");
   const [timeline, failed, usage] = await Promise.all([
-    loadTimeline(job, batch), loadFailed(job, batch), batch.requested ? read(`${job}/batch/usage`).catch(() => null) : null,
+    loadTimeline(job, batch), loadFailed(job, batch), read(`${job}/batch/usage`).catch(() => null),
   ]);
   return { batch, tasks, next, timeline, failed, usage, opened: task ? { task, attempts: await loadAttempts(job, task) } : null };
 }

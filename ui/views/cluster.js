@@ -5,7 +5,7 @@ import { chart } from "../chart.js";
 import { h } from "../dom.js";
 import { countVoters, servers } from "../failover.js";
 import { bytes, count, date, fineDuration, number } from "../format.js";
-import { currentJobs, sampleCapacity, status } from "../history.js";
+import { sampleCapacity, status } from "../history.js";
 import { stream } from "../live.js";
 import { href } from "../route.js";
 import { badge, card, empty, heading, meter, table, tile } from "../widgets.js";
@@ -54,20 +54,10 @@ function supplyTile(label, { total, held, free }, text) {
   return tile(label, [text(free), h("span", {}, " free")], note, permittedHref("fleet"));
 }
 
-/**
- * @param {Capacity} capacity
- * @param {Api.Job[]} [jobs] those of a tenant's queues; their memory is shown if the server does not tell what is free
- */
-function resourceTiles(capacity, jobs = []) {
-  return hasResources(capacity) && h("div.tiles", { id: "resources" }, RESOURCES.map(([resource, label, text]) => {
-    const { total, held } = capacity[resource];
-    if (total === 0) return tile(label, "–", "none offered");
-    if (Number.isNaN(held)) {
-      const own = jobs.reduce((sum, { used }) => sum + (used.task_heap_memory ?? 0), 0);
-      return tile(label, [text(total), h("span", {}, " in all")], `${text(own)} held in your queues`);
-    }
-    return supplyTile(label, capacity[resource], text);
-  }));
+/** @param {Capacity} capacity */
+function resourceTiles(capacity) {
+  return hasResources(capacity) && h("div.tiles", { id: "resources" }, RESOURCES.map(([resource, label, text]) =>
+    (capacity[resource].total === 0 ? tile(label, "–", "none offered") : supplyTile(label, capacity[resource], text))));
 }
 
 /** @param {Capacity | null} [capacity] */
@@ -122,7 +112,7 @@ function forTenant(name, jobs, capacity) {
   const [note, own] = ["in your queues", jobs.filter((job) => job.owner === name).sort((a, b) => created(b) - created(a))];
   return [
     heading("Cluster", `As ${name} sees it`),
-    capacity && resourceTiles(capacity, jobs),
+    capacity && resourceTiles(capacity),
     h("div.tiles", {},
       tile("Slots held", sum((job) => job.slots_allocated), note, href("queues")),
       tile("Current jobs", sum(({ batch }) => Number(!batch || ["waiting", "running"].includes(batch.status))), note, href("jobs")),
@@ -137,16 +127,13 @@ function forTenant(name, jobs, capacity) {
 
 /** @param {Api.Overview} overview */
 function tiles(overview) {
-  const { task_managers: taskManagers, slots_total: total, slots_allocated: held, slots_free: free, batches_ended: ended = 0 } = overview;
+  const { task_managers: taskManagers, slots_total: total, slots_free: free, batches_ended: ended } = overview;
   const states = Object.entries(taskManagers).filter(([state, amount]) => state !== "total" && amount > 0);
   const byState = states.map(([state, amount]) => `${number(amount)}\u00a0${state}`).join(" · ");
   return [
-    // An older leader also counts slots as free that no request can get.
-    overview.slots_unavailable === undefined
-      ? tile("Slots held", [number(held), h("span", {}, ` of ${number(total)}`)], meter(held, total), permittedHref("fleet"))
-      : supplyTile("Slots", { total, held: total - free - overview.slots_unavailable, free }, number),
+    supplyTile("Slots", { total, held: total - free - overview.slots_unavailable, free }, number),
     tile("TaskManagers", number(taskManagers.total), byState || "none registered", permittedHref("fleet")),
-    tile("Current jobs", number(currentJobs(overview)), `${number(overview.jobs_finished + ended)} ended`, permittedHref("jobs")),
+    tile("Current jobs", number(overview.jobs_active), `${number(overview.jobs_finished + ended)} ended`, permittedHref("jobs")),
     tile("Failed batches", number(overview.batches_failed), `of ${number(ended)} ended and kept`, permittedHref("jobs", { show: "failed" })),
     tile("Missing slots", number(overview.pending_slots), `in ${count(overview.pending_requirements, "requirement")}`,
       permittedHref("jobs", { show: "waiting" })),

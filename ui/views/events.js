@@ -50,7 +50,7 @@ function searchText(event) {
 
 /** @param {Api.Event} event */
 function details(event) {
-  // Beside a `cause`, the `reason` is only the nearest one that old clients know.
+  // The `cause` is exact. The `reason` beside it repeats it, or is only the nearest one for an exit and on a server of 0.7.0.
   const hidden = event.cause ? [...OWN_COLUMNS, "reason"] : OWN_COLUMNS;
   const members = Object.entries(event).filter(([name]) => !hidden.includes(name));
   return Object.fromEntries(members.map(([name, value]) => [name, typeof value === "string" ? plain(value) : JSON.stringify(value)]));

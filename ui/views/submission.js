@@ -19,7 +19,7 @@ export function sizeText({ cpu_millis: cpu, memory_bytes: memory, max_duration: 
 export function submissionCard(batch) {
   const { launch, requested, devices = {}, table_format: format } = batch;
   const variables = Object.entries(launch?.env ?? {}).filter(([name]) => !name.startsWith("slotkeeper:"));
-  const size = requested ? [isDefaultSlot(requested) && "default slot", sizeText({ ...requested, max_duration: undefined })] : [];
+  const size = [isDefaultSlot(requested) && "default slot", sizeText({ ...requested, max_duration: undefined })];
   /** @type {(tag: string, text: string | undefined) => Child} */
   const literal = (tag, text) => text && h(tag, {}, text);
   return card("Submission", facts([
@@ -27,7 +27,7 @@ export function submissionCard(batch) {
     ["Image", literal("code", launch?.env?.["slotkeeper:image"])],
     ["Variables", literal("pre", variables.map(([name, value]) => `${name}=${quoted(value)}`).join("\n"))],
     ["Each task", [...size, ...Object.entries(devices).map(([kind, wanted]) => `${number(wanted)} ${kind}`)].filter(Boolean).join(" · ")],
-    ["Time limit", requested?.max_duration],
+    ["Time limit", requested.max_duration],
     ["Table", format && (format === "csv" ? "a task for each row of a CSV file" : "a task for each line of a file")],
     ["Indexes", batch.array],
     ["Input from", batch.input_from?.map((id, index) => [index > 0 && ", ", link("jobs", id)])],
@@ -44,7 +44,7 @@ export function submissionCard(batch) {
  * @param {Api.BatchUsage | null | undefined} usage
  */
 export function usedCard({ requested }, usage) {
-  if (!requested || !usage?.tasks) return null;
+  if (!usage?.tasks) return null;
   /** @type {{name: string, limit: (size: Api.Size, unset: string) => string, used?: Api.Spread, text: (value: number) => string}[]} */
   const rows = [
     { name: "CPU", limit: ({ cpu_millis: cpu }, unset) => (cpu ? cores(cpu) : unset), used: usage.cpu_millis, text: cores },

@@ -1,6 +1,6 @@
 // Past use: a plot by day, and a table that can be saved as CSV.
 
-import { ApiError, read } from "../api.js";
+import { read } from "../api.js";
 import { dayChart } from "../chart.js";
 import { h } from "../dom.js";
 import { save } from "../download.js";
@@ -22,21 +22,13 @@ const GROUPS = [["queue", "Queue"], ["owner", "Owner"], ["day", "Day"]];
 /** @type {Exclude<keyof Api.UsageRow, "key">[]} */
 const CSV_FIGURES = ["slot_hours", "core_hours", "gpu_hours", "waits", "wait_mean_s", "wait_max_s", "cpu_used_share"];
 
-/** @type {View<Answers | null>} null until the upgrade is finalized */
+/** @type {View<Answers>} */
 export const usage = {
   restMs: 10000,
   pollMs: 30000,
   reloadsOn: ["since", "by", "queue", "owner"],
-  load: (route) => loadAnswers(route).catch((error) => {
-    if (error instanceof ApiError && error.problem.code === "upgrade_not_finalized") return null;
-    throw error;
-  }),
-  render: (answers, route) => {
-    if (!answers) {
-      return [heading("Usage", null), card(null, empty("The upgrade is not finalized",
-        "The cluster records use from feature level 4 on. An administrator raises the level with ", h("code", {}, "slotkeeper finalize-upgrade"), "."))];
-    }
-    const { days, listed, queues, owners } = answers;
+  load: loadAnswers,
+  render: ({ days, listed, queues, owners }, route) => {
     const [measure, title] = chosen(MEASURES, route.query.get("measure") ?? defaultMeasure(queues));
     const total = days.rows.reduce((sum, row) => sum + row[measure], 0);
     return [
