@@ -7,11 +7,15 @@ import shutil
 import signal
 import subprocess
 import time
+import zipfile
 from pathlib import Path
 
+import pytest
 from clusters import FLINK_OPTIONS, LEASE, NO_HANDOVER, Flink, FlinkFleet, Launched, RunningSums, patient_fleet, step
 from harness import TOP, Sandbox, Security, Slotkeeper, wait_for
 from recovery import INCREMENTAL, exists
+
+LAST_RELEASE = "cb92453d"
 
 
 class Applied(Launched):
@@ -266,25 +270,24 @@ def test_a_given_path_outlives_a_failed_or_interrupted_start(sandbox: Sandbox, f
     app.job.check_result()
 
 
-def released_plug_in(commit: str, sandbox: Sandbox, flink: Flink) -> Path:
-    """Builds the plug-in of a release, which needs the git history."""
-    sources, jar = sandbox.folder / "released", sandbox.folder / "released.jar"
+def with_released_plug_in(commit: str, sandbox: Sandbox, flink: Flink) -> tuple[Flink, Path]:
+    """An installation with the plug-in of a release, and the current one to put in its place. Needs the git history."""
+    own, sources = Flink(flink.version, sandbox.folder), sandbox.folder / "released"
+    current = own.plug_in.rename(sandbox.folder / "current.jar")
+
     sources.mkdir()
     archive = subprocess.check_output(["git", "-C", TOP, "archive", f"{commit}:flink"])
     subprocess.run(["tar", "-xC", sources], input=archive, check=True)
-    subprocess.run([sources / "build", flink.download, jar], check=True)
-    return jar
+    subprocess.run([sources / "build", own.download, own.plug_in], check=True)
+    return own, current
 
 
 def test_an_application_of_the_last_release_keeps_running_and_gets_a_new_controller(sandbox: Sandbox, flink: Flink) -> None:
-    own = Flink(flink.version, sandbox.folder)
-    plugin = own.home / "lib/slotkeeper-flink.jar"
-    current = plugin.rename(sandbox.folder / "current.jar")
-    released_plug_in("2c724ad", sandbox, own).rename(plugin)
+    own, current = with_released_plug_in(LAST_RELEASE, sandbox, flink)
     app = Sums(patient_fleet(sandbox, own, agents=1, servers=1), sandbox, own)
     done = app.slotkeeper.run("flink", "apply", app.file)
-    assert done.returncode == 0 and "the plug-in of 0.3.0" in done.stderr, done.stderr
-    current.rename(plugin)
+    assert done.returncode == 0 and "the plug-in of 0.7.0" in done.stderr, done.stderr
+    current.rename(own.plug_in)
     processes, controllers = app.processes(), app.controllers().keys()
     assert app.apply()["changes"] == []
 
@@ -296,40 +299,41 @@ def test_an_application_of_the_last_release_keeps_running_and_gets_a_new_control
     app.finish()
 
 
-def take_over_from_the_released_plug_in(sandbox: Sandbox, flink: Flink, follows_newer_leader: bool) -> None:
-    """The plug-in of 0.2.0 writes no status and no restore point."""
+def test_a_plug_in_that_would_ignore_its_options_is_refused(sandbox: Sandbox, flink: Flink) -> None:
     own = Flink(flink.version, sandbox.folder)
-    plugin = own.home / "lib/slotkeeper-flink.jar"
-    current, released = plugin.rename(sandbox.folder / "current.jar"), released_plug_in("ca9ff27", sandbox, own)
-    shutil.copy(current if follows_newer_leader else released, plugin)
     app = Sums(patient_fleet(sandbox, own, agents=1, servers=1), sandbox, own)
-    app.up("--storage-dir", app.storage, "--jar", own.jobs, "--class", "RunningSums", "--", *app.named("up"), options=LEASE)
-    app.checkpoint()
-    if follows_newer_leader:
-        released.rename(plugin)
-        os.kill(app.slotkeeper.pid_of(app.leader()), signal.SIGKILL)
-        wait_for(
-            "the agent's refusal to start Flink without its arguments",
-            lambda: any("replaced by an older one" in file.read_text() for file in sandbox.folder.glob("agent-0/*/stderr*")),
-        )
+    # The agent has started with the current plug-in.
+    zipfile.ZipFile(own.plug_in, "w").close()
 
-        app.slotkeeper.restart_agent("agent-0")
-        app.checkpoint()
-        wait_for("the restore point's files to go", lambda: not exists(app.listed()["restore"]["path"]))
+    done = app.slotkeeper.run(*app.up_arguments("--storage-dir", app.storage))
+    assert done.returncode == 1 and "is too old for this agent" in done.stderr, done.stderr
+
+
+@pytest.mark.parametrize("has_outdated_point", [False, True])
+def test_apply_resumes_from_the_records_of_0_2_0(sandbox: Sandbox, flink: Flink, has_outdated_point: bool) -> None:
+    """That release wrote no status and no restore point. Its leader may have followed a newer one."""
+    fleet, election = patient_fleet(sandbox, flink, agents=1, servers=1), "/v1/elections/flink.app"
+    app = Sums(fleet, sandbox, flink)
+    app.up("--storage-dir", app.storage, "--jar", flink.jobs, "--class", "RunningSums", "--", *app.named("up"), options=LEASE)
+    app.checkpoint()
+    outdated = fleet.api(f"{election}/records/restore")["value"]
+    wait_for("the restore point's files to go", lambda: not exists(json.loads(outdated)["path"]))
+    app.verb("down", "--keep-jobs")
+
+    step("the test takes the lease, and leaves the records as that release did")
+    wait_for("the lease", lambda: fleet.api(f"{election}/campaign", "POST", {"candidate": "a", "lease": "1h"})["leader"] == "a")
+    term, cluster = app.election()["term"], json.loads(fleet.api(f"{election}/records/cluster")["value"])
+    del cluster["reports_status"]
+    fleet.api(f"{election}/records/cluster", "PUT", {"term": term, "value": json.dumps(cluster)})
+    if has_outdated_point:
+        fleet.api(f"{election}/records/restore", "PUT", {"term": term, "value": outdated})
     else:
-        assert app.listed()["restore"] is None
-    current.rename(plugin)
+        fleet.api(f"{election}/records/restore?term={term}", "DELETE")
+    fleet.api(f"{election}/resign", "POST", {"term": term})
+
     app.apply()
     assert app.checkpoint()["latest"]["restored"]
     app.finish()
-
-
-def test_apply_takes_over_from_the_released_plug_in(sandbox: Sandbox, flink: Flink) -> None:
-    take_over_from_the_released_plug_in(sandbox, flink, follows_newer_leader=False)
-
-
-def test_apply_ignores_a_restore_point_that_the_released_plug_in_has_outdated(sandbox: Sandbox, flink: Flink) -> None:
-    take_over_from_the_released_plug_in(sandbox, flink, follows_newer_leader=True)
 
 
 def test_a_drain_of_a_taskmanager_alone_keeps_the_leader(sandbox: Sandbox, flink: Flink) -> None:

@@ -115,6 +115,7 @@ class Flink:
         self.download, self.home, self.folder = fetch(version), folder / "flink", folder
         subprocess.run(["cp", "--recursive", "--symbolic-link", self.download, self.home], check=True)
         subprocess.run([PROGRAM, "flink", "install", self.home], stdout=subprocess.DEVNULL, check=True)
+        self.plug_in = self.home / "lib/slotkeeper-flink.jar"
         self.version = next((self.home / "lib").glob("flink-dist-*.jar")).stem.removeprefix("flink-dist-")
         self.jobs = self.build(jobs)
 

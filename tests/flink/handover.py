@@ -9,7 +9,7 @@ import signal
 import subprocess
 from pathlib import Path
 
-from applications import Faults, Sums, released_plug_in, secured
+from applications import LAST_RELEASE, Faults, Sums, secured, with_released_plug_in
 from clusters import ADAPTIVE, LEASE, Flink, FlinkFleet, Launched, RunningSums, patient_fleet, step
 from harness import PATIENCE_SECONDS, Sandbox, wait_for
 from recovery import INCREMENTAL
@@ -241,20 +241,17 @@ def test_two_applications_that_fit_only_alone_run_in_turn(sandbox: Sandbox, flin
         job.check_result()
 
 
-def test_an_application_of_0_5_0_gets_a_handover(sandbox: Sandbox, flink: Flink) -> None:
-    own = Flink(flink.version, sandbox.folder)
-    plugin = own.home / "lib/slotkeeper-flink.jar"
-    current = plugin.rename(sandbox.folder / "current.jar")
-    released = released_plug_in("78b8628", sandbox, own)
-    shutil.copy(released, plugin)
+def test_an_application_of_the_last_release_gets_a_handover(sandbox: Sandbox, flink: Flink) -> None:
+    own, current = with_released_plug_in(LAST_RELEASE, sandbox, flink)
     app = started(sandbox, own, config=INCREMENTAL)
-    current.rename(plugin)
+    released = own.plug_in.rename(sandbox.folder / "released.jar")
+    current.rename(own.plug_in)
     assert app.apply()["changes"] == []
     app.apply(args=app.named("second"), commit="early")
     assert app.state()["run"]["early_leader"] == app.leader()["allocation_id"]
 
-    step("a TaskManager of 0.5.0 finds that leader")
-    released.rename(plugin)
+    step("a TaskManager of the last release finds that leader")
+    released.rename(own.plug_in)
     kill(app, app.working()[0])
     app.checkpoint()
     app.finish()

@@ -2,17 +2,18 @@
 
 import itertools
 import os
-import shutil
 import signal
 from pathlib import Path
 
-from applications import Applied, Sums, released_plug_in
+from applications import Applied, Sums, with_released_plug_in
 from clusters import NO_HANDOVER, Flink, patient_fleet, step
 from harness import TOP, Sandbox, wait_for
 from recovery import INCREMENTAL
 from state import aside, restore_after_a_kill, started
 
 DROPS_STATE = "execution.state-recovery.ignore-unclaimed-state"
+# Its plug-in writes checkpoints and records that need a repair.
+RELEASE_0_6_0 = "e9583a74"
 
 
 def test_an_upgrade_that_cannot_restore_is_refused_and_a_rollback_drops_added_state(sandbox: Sandbox, flink: Flink) -> None:
@@ -77,33 +78,25 @@ def test_the_other_claim_modes_and_formats_survive_upgrades(sandbox: Sandbox, fl
     survive_upgrades(sandbox, flink, [*combinations, ("savepoint", None, "native")])
 
 
-def with_plug_in_of_0_6_0(sandbox: Sandbox, flink: Flink) -> tuple[Flink, Path]:
-    """An installation with the released plug-in, and the current one to put in its place."""
-    own = Flink(flink.version, sandbox.folder)
-    current = (own.home / "lib/slotkeeper-flink.jar").rename(sandbox.folder / "current.jar")
-    shutil.copy(released_plug_in("e9583a74", sandbox, own), own.home / "lib/slotkeeper-flink.jar")
-    return own, current
-
-
 def test_a_restart_recovers_an_application_that_0_6_0_could_not_start(sandbox: Sandbox, flink: Flink) -> None:
-    own, current = with_plug_in_of_0_6_0(sandbox, flink)
+    own, current = with_released_plug_in(RELEASE_0_6_0, sandbox, flink)
     app = started_with_old_files(sandbox, own, claim_mode="claim", upgrade="savepoint")
     app.apply(args=app.named("old-files 2"))
     app.fail("FileNotFoundException", args=app.named("old-files 3"), upgrade="last_state")
 
-    current.rename(own.home / "lib/slotkeeper-flink.jar")
+    current.rename(own.plug_in)
     app.verb("restart")
     app.apply(args=app.named("old-files 3"), upgrade="last_state")
     app.finish()
 
 
 def test_an_sql_job_of_0_6_0_keeps_running_although_its_file_would_be_refused(sandbox: Sandbox, flink: Flink) -> None:
-    own, current = with_plug_in_of_0_6_0(sandbox, flink)
+    own, current = with_released_plug_in(RELEASE_0_6_0, sandbox, flink)
     file, text = sandbox.folder / "orders.sql", (TOP / "examples/flink/orders.sql").read_text()
     file.write_text(text.replace("INSERT INTO large", "SET 'table.exec.state.ttl' = '1 d';\nINSERT INTO large"))
     app = Applied(patient_fleet(sandbox, own, agents=1, servers=1), sandbox.folder, sql=file)
     app.apply()
-    current.rename(own.home / "lib/slotkeeper-flink.jar")
+    current.rename(own.plug_in)
 
     step("a failover under the released controller, and an upgrade under the new one")
     old = app.leader()

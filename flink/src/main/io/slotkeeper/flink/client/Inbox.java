@@ -19,7 +19,7 @@ import org.slf4j.LoggerFactory;
  * and a standby JobManager or a spare TaskManager marks that its JVM has started.
  */
 public final class Inbox {
-    // The values of a mark. A JobManager of 0.5.0 is only ready.
+    // The values of a mark: of a spare TaskManager, of a standby JobManager, and of a spare that may register.
     public static final String READY = "ready";
     public static final String CAN_LEAD_EARLY = "can_lead_early";
     private static final String ADMITTED = "admitted";
@@ -59,7 +59,7 @@ public final class Inbox {
         return marked(value -> true);
     }
 
-    public Set<String> marked(Predicate<String> hasValue) throws ApiException {
+    private Set<String> marked(Predicate<String> hasValue) throws ApiException {
         return election.list(MARK).stream()
                 .filter(record -> hasValue.test(record.path("value").asText()))
                 .map(record -> record.path("key").asText().substring(MARK.length()))

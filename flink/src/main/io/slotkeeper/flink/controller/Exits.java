@@ -94,7 +94,7 @@ final class Exits {
         String agent = WorkerJob.agentOf(ended);
         workers.placement.suspect(agent);
         if (ended.path("reason_detail").asText().contains(Tls.VARIABLE)) {
-            // An older agent has refused the process. The version is not at fault, and the leader tries other agents.
+            // An agent of 0.7.0 has refused the process. The version is not at fault, and the leader tries other agents.
             return;
         }
 

@@ -2,7 +2,6 @@ package io.slotkeeper.flink.controller;
 
 import io.slotkeeper.flink.ApiException;
 import io.slotkeeper.flink.Refusal;
-import io.slotkeeper.flink.client.Inbox;
 import io.slotkeeper.flink.client.Stopwatch;
 import io.slotkeeper.flink.launch.Options;
 import java.time.Duration;
@@ -82,8 +81,7 @@ final class Preparing {
         if (!next.configuration.get(Options.HANDOVER) || run.lacksState || deployment.view(deployment.state.run).isBatch()) {
             return false;
         }
-        Optional<String> chosen =
-                deployment.inbox.marked(Inbox.CAN_LEAD_EARLY::equals).stream().filter(managers::contains).findFirst();
+        Optional<String> chosen = deployment.inbox.ready().stream().filter(managers::contains).findFirst();
         if (chosen.isPresent()) {
             run.earlyLeader = chosen.get();
             deployment.save();

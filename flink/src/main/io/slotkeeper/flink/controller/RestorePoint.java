@@ -45,7 +45,7 @@ public final class RestorePoint {
         return election.get(KEY).isPresent();
     }
 
-    /** A leader of 0.2.0 reports no status and writes no restore point. It may have followed a newer leader. */
+    /** The records of a last leader of 0.2.0 lack {@code reports_status}, and have no restore point or an outdated one. */
     boolean isUpToDate() throws ApiException {
         Optional<JsonNode> cluster = election.read("cluster", JsonNode.class);
         return exists() && cluster.filter(record -> record.path("reports_status").asBoolean()).isPresent();

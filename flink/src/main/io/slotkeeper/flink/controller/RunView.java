@@ -128,7 +128,7 @@ public final class RunView {
         return MissingNode.getInstance();
     }
 
-    /** Whether the program's newest job is a batch job. A JobManager of 0.6.0 says so only in its reports. */
+    /** Whether the program's newest job is a batch job. The records that 0.6.0 has stored say so only in the reports. */
     boolean isBatch() throws ApiException {
         Submission submission = submission();
         return submission.jobId != null ? submission.isBatch : reports().anyMatch(job -> job.has("batch"));
@@ -161,16 +161,6 @@ public final class RunView {
         return rest;
     }
 
-    /** Asks Flink, because the plug-in of 0.2.0 reports no jobs. */
-    Optional<String> runningJobId() throws IOException {
-        for (JsonNode job : rest().get("/jobs").path("jobs")) {
-            if (job.path("status").asText().equals("RUNNING")) {
-                return Optional.of(job.path("id").asText());
-            }
-        }
-        return Optional.empty();
-    }
-
     /** Adds names to the operator ids that lack them. The first operator of a chain has the id of its vertex. */
     String withOperatorNames(String text) {
         String named = text;
@@ -200,7 +190,7 @@ public final class RunView {
         return rest().get("/jobs/" + jobId() + "/checkpoints").path("latest").path("restored");
     }
 
-    /** Without members before the submission, and with a JobManager of 0.3.0. */
+    /** Without members before the submission. */
     Submission submission() throws ApiException {
         return cluster.read(Submission.KEY, Submission.class).orElseGet(Submission::new);
     }
@@ -230,9 +220,11 @@ public final class RunView {
     }
 
     private String jobId() throws IOException {
-        JsonNode job = job();
-        jobId = job.path("id").asText(jobId);
-        return jobId != null ? jobId : runningJobId().orElseThrow(() -> new IOException("the job does not run"));
+        jobId = job().path("id").asText(jobId);
+        if (jobId == null) {
+            throw new IOException("the job does not run");
+        }
+        return jobId;
     }
 
     String savepointDirectory() {

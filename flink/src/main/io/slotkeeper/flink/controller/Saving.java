@@ -73,7 +73,7 @@ final class Saving {
 
     /** Released TaskManagers run on for a moment. A program without state must find the target as they leave it. */
     void cancelIfNextLacksState() {
-        // The plug-in of an old `flink up` deletes the checkpoints of a cancelled job.
+        // A cluster of `flink up` would end with its job, and delete the Slotkeeper jobs that the next run uses.
         if (state.run == null || state.run.isAdopted || state.next == null || !state.next.lacksState) {
             return;
         }

@@ -169,7 +169,7 @@ public final class Campaign implements LeaderElectionDriver {
                 }
             } catch (ApiException error) {
                 boolean isDenied = !wasAccepted && error.is("unauthenticated", "forbidden");
-                if (isDenied || error.is("invalid_request", "not_found", "upgrade_not_finalized")) {
+                if (isDenied || error.is("invalid_request")) {
                     // Flink only logs the error. The agent reports standard error, which `flink up` shows.
                     System.err.println(error.getMessage());
                     listener.onError(error);

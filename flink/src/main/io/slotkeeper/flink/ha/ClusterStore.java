@@ -130,7 +130,7 @@ public final class ClusterStore implements AutoCloseable {
                 throws Exception {
             if (!leadership.isEarly()) {
                 new Repair(this, folder).runIfRestored(jobOf);
-                // The plug-in of 0.2.0 wrote no restore point.
+                // The records that 0.2.0 has stored have no restore point.
                 if (isApplication && !restorePoint.exists()) {
                     pointAtNewestCheckpoint();
                 }

@@ -13,14 +13,11 @@ public final class Arguments {
 
     private Arguments() {}
 
-    /** An agent of 0.4.0 puts them all on the command line. */
+    /** The command line, followed by the arguments in the file. */
     public static String[] of(String[] commandLine) throws IOException {
+        List<String> words = List.of(Files.readString(Launch.scratchDirectory().resolve(FILE)).split("\0", -1));
         List<String> all = new ArrayList<>(List.of(commandLine));
-        Path file = Launch.scratchDirectory().resolve(FILE);
-        if (Files.exists(file)) {
-            List<String> words = List.of(Files.readString(file).split("\0", -1));
-            all.addAll(words.subList(0, words.size() - 1));
-        }
+        all.addAll(words.subList(0, words.size() - 1));
         return all.toArray(String[]::new);
     }
 

@@ -32,7 +32,7 @@ public final class Launch {
     public enum Role {
         SESSION,
         APPLICATION,
-        /** Of {@code flink apply}. The plug-in of 0.2.0, which would ignore the controller, refuses this word. */
+        /** Of {@code flink apply}. */
         MANAGED,
         TASKMANAGER,
         CONTROLLER,
@@ -109,9 +109,9 @@ public final class Launch {
         return Path.of("").toAbsolutePath();
     }
 
-    /** The directory that the agent removes when this process has ended. The agents of 0.2.0 have none. */
+    /** The directory that the agent removes when this process has ended. */
     public static Path scratchDirectory() {
-        return workingDirectory().resolve(System.getenv().getOrDefault("SLOTKEEPER_SCRATCH_DIR", "tmp"));
+        return workingDirectory().resolve(environment("SLOTKEEPER_SCRATCH_DIR"));
     }
 
     public static boolean isLoopback(String host) {

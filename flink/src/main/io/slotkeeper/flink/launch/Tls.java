@@ -31,7 +31,7 @@ import org.apache.flink.configuration.SecurityOptions;
  * <p>Flink configures two sides: {@code internal} for RPC, blobs and data, and {@code rest}.
  */
 public final class Tls {
-    /** A launch with TLS sets this variable, so that an older agent refuses the launch. */
+    /** A launch with TLS sets this variable, so that an agent of 0.7.0 refuses the launch. */
     public static final String VARIABLE = "SLOTKEEPER_FLINK_TLS";
 
     private static final String RECORD = "tls-key";

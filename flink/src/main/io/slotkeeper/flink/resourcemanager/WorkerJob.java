@@ -177,25 +177,12 @@ public final class WorkerJob {
                 "slots", 1,
                 "exclusive", configuration.get(Options.EXCLUSIVE),
                 "launch", Map.of("launcher", configuration.get(Options.LAUNCHER), "args", arguments, "env", variables),
+                "on_disconnect", Map.of("keep_for", Api.text(Options.keepFor(configuration)), "replace", true),
                 "wait", Api.text(wait)));
         files.ifPresent(dir -> body.put("dir_id", dir));
         configuration.getOptional(Options.IMAGE).ifPresent(image -> body.put("image", image));
         body.putAll(form);
         body.put("job_master_id", master());
-        Map<String, Object> kept = new HashMap<>(body);
-        kept.put("on_disconnect", Map.of("keep_for", Api.text(Options.keepFor(configuration)), "replace", true));
-        try {
-            return allocate(kept, wait);
-        } catch (ApiException error) {
-            // Servers below feature level 3 refuse the member. Any other fault recurs in the second try.
-            if (!error.is("upgrade_not_finalized", "invalid_request")) {
-                throw error;
-            }
-            return allocate(body, wait);
-        }
-    }
-
-    private JsonNode allocate(Map<String, Object> body, Duration wait) throws ApiException {
         return api.request("POST", path + "/allocations").body(body).waiting(wait).send().path("allocations").path(0);
     }
 
@@ -271,7 +258,8 @@ public final class WorkerJob {
     public static Optional<String> failureOf(JsonNode ended) {
         JsonNode exit = ended.path("exit");
         boolean wasKilled = exit.path("signal").asInt() == SIGKILL && !exit.path("out_of_memory").asBoolean();
-        if (!ended.path("reason").asText().equals("start_failed") || wasKilled) {
+        // An exit with an error has the reason `start_failed` too.
+        if (!ended.path("reason").asText().matches("start_failed|slot_stuck") || wasKilled) {
             return Optional.empty();
         }
         List<String> lines = exit.path("stderr_tail").asText().lines()
