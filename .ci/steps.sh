@@ -237,6 +237,7 @@ has_baseline() { git cat-file -e "$(chaos/upgrade --baseline)^{commit}" 2>/dev/n
 step_build-upgrade() { ! has_baseline || chaos/upgrade --build; }
 
 # A cluster of the program before this one gets this one, server by server under load, and one of them goes back.
+# The second run starts from a cluster that was never finalized.
 step_upgrade() {
   if ! has_baseline; then
     not_done HISTORY "this source has no history back to what a cluster is upgraded from (git fetch --unshallow)"
@@ -247,6 +248,7 @@ step_upgrade() {
     return
   fi
   chaos/upgrade ${UPGRADE[@]+"${UPGRADE[@]}"}
+  chaos/upgrade --unfinalized ${UPGRADE[@]+"${UPGRADE[@]}"}
 }
 
 # The released CLI, agent and Rust program against this version.
@@ -273,13 +275,13 @@ step_flink-faults() { chaos/flink --seed "$CI_SEED"; }
 # Flink and plain processes through an outage of all servers, and restarts of all agents.
 step_survival() { on_release chaos/survival; }
 
-# From the last release to this tree, under a running Flink job.
+# From the last release to this tree, under a running Flink job. With --unfinalized it also builds 0.6.0.
 step_flink-upgrade() {
   if [ "$(id -u)" != 0 ]; then
     not_done UPGRADE "the upgrade under Flink has a work user, and so needs root"
     return
   fi
-  chaos/flink-upgrade
+  chaos/flink-upgrade ${FLINK_UPGRADE[@]+"${FLINK_UPGRADE[@]}"}
 }
 
 # All features together under random faults.

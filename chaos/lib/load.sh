@@ -55,6 +55,10 @@ open_cluster() {
 
 start_cluster() {
   target_open
+  await_first_leader
+}
+
+await_first_leader() {
   becomes_whole "$START_SECONDS" ||
     invalid "the cluster is not whole within $START_SECONDS s of its start$(and_who_ended)"
 }

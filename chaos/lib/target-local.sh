@@ -102,12 +102,16 @@ start_agents() {
   done
 }
 
-target_open() {
-  local number
+open_network() {
   [ "$(id -u)" = 0 ] || invalid "the target local needs root, for network namespaces"
   [ -x "$SLOTKEEPER_BIN" ] || invalid "there is no program at $SLOTKEEPER_BIN"
   at_end target_clean_up
   make_network
+}
+
+target_open() {
+  local number
+  open_network
   for number in "${SERVERS_ALL[@]}"; do server_start "$number"; done
   start_agents
 }

@@ -171,17 +171,16 @@ def test_an_object_that_cannot_be_deleted_has_a_steady_alarm_and_holds_up_no_oth
     assert not objects("1")
 
 
-def test_history_of_the_last_release_converts_while_it_serves(lab):
+def test_history_of_level_4_converts_while_it_serves(lab):
     for index in range(3):
         lab.sandbox.stop(f"server-{index}")
     with Sandbox() as sandbox:
         options = ["--store", sandbox.folder / "store"]
-        fleet = Fleet(
-            sandbox, security=Security.FILES, work_user=None, server_options=options, program=os.environ["UPGRADE_FROM_BIN"]
-        )
+        fleet = Fleet(sandbox, security=Security.FILES, work_user=None, server_options=options, program=os.environ["LEVEL_4_BIN"])
         for job in range(30):
             fleet.cli("submit", job, "--launcher", "box", "--hold", "--env", "LONG=" + "x" * 2000, "--", "true")
             fleet.api(f"/v1/jobs/{job}/batch", "DELETE")
+        fleet.restart_all_servers(os.environ["UPGRADE_FROM_BIN"])
         earlier_client = fleet.caller_with(fleet.token_file)
 
         def ask():

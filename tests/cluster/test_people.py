@@ -233,6 +233,7 @@ class Walk:
             "/(logs|files)$": "task_manager_id=agent",
             "/events$": f"after=0&until={self.revision}",
             "/store/": "queue=team",
+            "/assignments$": "questions_after=0",
             "DELETE .*/records/": f"term={self.term}",
         }
         return line + "".join(f"?{query}" for pattern, query in queries.items() if re.search(pattern, route))
@@ -314,7 +315,8 @@ class Walk:
         agent = self.lab.sandbox.processes["agent"]
         agent.send_signal(signal.SIGSTOP)
         self.lab.sandbox.start("exec", self.alice.command("exec", "hers", "--", "sh", "-c", "sleep 600", "planted-command"))
-        soon("the question", lambda: "planted-command" in str(self.fleet.api("/v1/task-managers/agent/questions")))
+        questions = "/v1/task-managers/agent/assignments?questions_after=0"
+        soon("the question", lambda: "planted-command" in str(self.fleet.api(questions)))
         yield
         agent.send_signal(signal.SIGCONT)
 
@@ -331,7 +333,7 @@ def test_people_get_from_every_route_what_the_table_says(lab):
     walk, leader = Walk(lab), lab.fleet.leader()
     with walk.unanswered_exec():
         for admitted in (True, False):
-            walk.visit("GET /v1/task-managers/{id}/questions", leader, admitted=admitted)
+            walk.visit("GET /v1/task-managers/{id}/assignments", leader, admitted=admitted)
 
     before, reads = walk.her_objects(), {route for route in routes if route.startswith("GET")}
     for route in sorted(routes):
@@ -383,7 +385,9 @@ def test_people_own_their_elections_and_those_of_their_applications(lab):
 
 
 def test_people_come_from_the_upgrade_and_keep_their_applications(sandbox):
-    fleet = Fleet(sandbox, security=Security.FILES, work_user=None, program=os.environ["UPGRADE_FROM_BIN"])
+    fleet = Fleet(sandbox, security=Security.FILES, work_user=None, program=os.environ["LEVEL_4_BIN"])
+    # The last release serves the cluster at level 4, which has no records of people.
+    fleet.restart_all_servers(os.environ["UPGRADE_FROM_BIN"])
     fleet.api("/v1/settings", "PATCH", {"heartbeat_timeout": "2m"})
     for queue in ("team", "other"):
         fleet.api(f"/v1/queues/{queue}", "PUT", {})
@@ -393,12 +397,12 @@ def test_people_come_from_the_upgrade_and_keep_their_applications(sandbox):
     work = work_of(fleet, "flink.app.controller")
     work.api("/v1/elections/flink.app.controller/campaign", "POST", CAMPAIGN)
     assert write_record(bob, "flink.app.controller") == 200
+    refused("finalize-upgrade", fleet.run("users", "list"))
     processes = sandbox.launched()
 
     fleet.program = PROGRAM
     for index in range(3):
         fleet.restart_server(index)
-    refused("finalize-upgrade", fleet.run("users", "list"))
     soon("the upgrade", lambda: fleet.run("finalize-upgrade").returncode == 0)
 
     people = {user["name"]: sorted(user["queues"]) for user in fleet.cli("users", "list")}

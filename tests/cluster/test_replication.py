@@ -8,7 +8,7 @@ import signal
 import subprocess
 
 import pytest
-from harness import Fleet, Security, Slotkeeper, free_addresses, wait_for
+from harness import PROGRAM, Fleet, Security, Slotkeeper, free_addresses, wait_for
 from test_history import alarms, move_to_store, pack
 
 
@@ -308,15 +308,15 @@ def test_replication_is_in_a_backup_and_in_a_recovery(sandbox):
 
 
 def upgraded(sandbox, **options):
-    """The store, if there is one, has a result and history from the last release."""
-    site = Site(sandbox, program=os.environ["LAST_RELEASE_BIN"], **options)
+    """The store, if there is one, has a result and history from 0.5.0."""
+    site = Site(sandbox, program=os.environ["LEVEL_5_BIN"], **options)
     if site.fleet.api("/v1/store")["configured"]:
         site.run("old")
         pack(site.fleet)
         move_to_store(site.fleet)
 
-    site.fleet.program = Slotkeeper([]).program
-    site.restart_with(None)
+    site.fleet.restart_all_servers(PROGRAM)
+    site.user.program = PROGRAM
     site.check()
     site.fleet.output("finalize-upgrade")
     return site

@@ -8,7 +8,7 @@ from test_privacy import check_borrowing, check_copies, check_routes, search_cop
 
 
 def test_the_work_of_the_earlier_release_is_private_during_and_after_the_upgrade(sandbox):
-    earlier = os.environ["SHARED_UPLOADS_BIN"]
+    earlier = os.environ["UPGRADE_FROM_BIN"]
     scene = Scene(sandbox, earlier)
     fleet = scene.fleet
 

@@ -156,6 +156,16 @@ class Fleet(Slotkeeper):
         self.start_server(index)
         wait_for("the server", lambda: self.ask_server(index, "/v1/overview"))
 
+    def restart_all_servers(self, program: str) -> None:
+        """Stops all servers, and then starts them with `program`."""
+        for index in range(len(self.servers)):
+            self.sandbox.stop(f"server-{index}")
+
+        self.program = program
+        self.start_servers()
+        for index in range(len(self.servers)):
+            wait_for("the server", functools.partial(self.ask_server, index, "/readyz"))
+
     def kill_servers(self) -> None:
         for index in range(len(self.servers)):
             self.sandbox.kill(f"server-{index}")
