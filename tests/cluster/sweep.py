@@ -27,7 +27,7 @@ WRITING_POSTS = re.compile(
 )
 # These options only wait, or shorten an answer.
 NARROWING_OPTIONS = {"after", "after_key", "before", "cursor", "generation", "kind", "label", "limit", "min_revision", "offset"}
-NARROWING_OPTIONS |= {"prefix", "questions_after", "skip_lost", "state", "status", "tail", "term", "version", "wait"}
+NARROWING_OPTIONS |= {"prefix", "skip_lost", "state", "status", "tail", "term", "version", "wait"}
 # The application has no JobManager, and a follower has no view of the store.
 LASTING_OUTAGES = re.compile(r"/flink/|/v1/store\?consistency=stale")
 STREAM = {"Connection": "upgrade", "Upgrade": "slotkeeper-stream"}
@@ -168,6 +168,7 @@ class Routes:
             "bytes": [1 << 50],
             "pool": ["1"],
             "chunk": [0],
+            "questions_after": [0],
             "task": [0],
             "ended": ["true"],
             "stderr": ["true"],

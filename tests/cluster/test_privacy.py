@@ -116,7 +116,7 @@ def test_no_route_shows_a_command_of_exec(scene):
     agent.send_signal(signal.SIGSTOP)
     try:
         scene.sandbox.start("exec", scene.alice.command("exec", RUNNING, "--", "sh", "-c", "true", marker("exec-command")))
-        questions = f"/v1/task-managers/{WORKER}/questions"
+        questions = f"/v1/task-managers/{WORKER}/assignments?questions_after=0"
         wait_for("the question", lambda: marker("exec-command") in str(scene.fleet.api(questions)), 60)
 
         findings = sweep(scene, calls, scene.fleet.leader(), outsiders(scene) | {"worker": (scene.worker(WORKER), Circle.WORKER)})
