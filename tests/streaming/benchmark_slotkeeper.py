@@ -12,7 +12,7 @@ AGENT_OPTIONS = ("--slots", 8, "--total-profile", "cpu=16,heap=16GiB", "--isolat
 
 
 class Defaults(System):
-    """`flink apply` on three servers and three agents, with TLS and tokens. It uses only the keys of 0.5.0."""
+    """`flink apply` on three servers and three agents, with TLS and tokens."""
 
     def __init__(self, sandbox: Sandbox, job: Job) -> None:
         super().__init__(sandbox, job)
