@@ -252,23 +252,15 @@ async fn leadership_is_handed_to_whom_the_option_names() {
 }
 
 #[tokio::test]
-async fn finalize_upgrade_at_a_server_of_the_first_release_says_that_the_server_is_old() {
-    let server = one("POST /v1/cluster/finalize-upgrade", Reply::problem(404, "not_found", false)).await;
-    run(&server, &["finalize-upgrade"]).await.assert_status(1).assert_out(&[]).assert_err(&[
-        "error: the server that answered runs an earlier release, which can not finalize an upgrade (not_found)",
-        "hint: upgrade every server first; `slotkeeper members list` shows the members",
-    ]);
-}
-
-#[tokio::test]
 async fn status_says_when_the_upgrade_can_be_finalized() {
     for (level, release, notice) in [
-        (json!(2), json!("0.2.0"), "every member supports 2: run `slotkeeper finalize-upgrade`."),
-        (json!(1), json!("0.1.0"), "feature level 1: member 2 runs 0.1.0."),
-        (json!(null), json!(null), "feature level 1: member 2 does not answer."),
+        (json!(8), json!("0.8.0"), "every member supports 8: run `slotkeeper finalize-upgrade`."),
+        (json!(7), json!("0.7.0"), "feature level 7: member 2 runs 0.7.0."),
+        (json!(null), json!(null), "feature level 7: member 2 does not answer."),
     ] {
         let mut upgraded = cluster(Some(1));
-        upgraded["feature_level"] = json!(1);
+        upgraded["feature_level"] = json!(7);
+        upgraded["members"][0]["feature_level_max"] = json!(8);
         upgraded["members"][1]["feature_level_max"] = level;
         upgraded["members"][1]["release"] = release;
         let server = several(vec![
@@ -291,17 +283,5 @@ async fn finalize_upgrade_says_whether_the_level_rose() {
         let answer = json!({"feature_level": 2, "previous_feature_level": previous});
         let server = one("POST /v1/cluster/finalize-upgrade", Reply::ok(answer)).await;
         run(&server, &["finalize-upgrade"]).await.assert_status(0).assert_err(&[said]);
-    }
-}
-
-#[tokio::test]
-async fn finalize_upgrade_passes_over_a_server_of_the_first_release() {
-    let old = one("POST /v1/cluster/finalize-upgrade", Reply::problem(404, "not_found", false)).await;
-    let new = one("POST /v1/cluster/finalize-upgrade", Reply::problem(409, "upgrade_blocked", false)).await;
-    // The client picks its first server at random.
-    for _ in 0..8 {
-        let servers = format!("{},{}", old.address(), new.address());
-        let refused = run_alone(&["finalize-upgrade", "--servers", &servers]).await;
-        assert!(refused.assert_status(1).err.contains("upgrade_blocked"), "{}", refused.err);
     }
 }

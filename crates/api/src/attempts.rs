@@ -45,7 +45,7 @@ pub struct Attempt {
     /// The processor time of its processes, if its agent has reported that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu_ms: Option<u64>,
-    /// What it had. It is kept from feature level 6 on.
+    /// What it had. A record from before feature level 6 lacks it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub granted: Option<TaskSize>,
     /// Whether it left processes behind that had to be killed. Their output may be cut off.
@@ -145,7 +145,7 @@ pub struct ProcessEnd {
     /// Whether the store has its `required_results`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub results_stored: bool,
-    /// A text of at most 8 KiB for the record of its attempt. It is kept from feature level 5 on.
+    /// A text of at most 8 KiB for the record of its attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(max_length = 8192)]
     pub termination_message: Option<String>,

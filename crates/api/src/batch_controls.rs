@@ -86,7 +86,7 @@ impl NeverFits {
     }
 }
 
-/// The tasks to run again, and what changes for them. All members but `task` need feature level 6.
+/// The tasks to run again, and what changes for them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 #[schema(example = json!({}))]
@@ -107,7 +107,7 @@ pub struct Retry {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, example = "8G")]
     pub mem: Option<Memory>,
-    /// Their new GPUs, or below 1 a share of one. It needs feature level 7.
+    /// Their new GPUs, or below 1 a share of one.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<f64>)]
     pub gpus: Option<super::devices::DeviceAmount>,
@@ -148,7 +148,7 @@ pub struct SignalRequest {
 pub struct Signalled {
     /// The processes that have got it.
     pub processes: u32,
-    /// The TaskManagers that did not pass it on: their agents are silent, or older than 0.4.0.
+    /// The TaskManagers that did not pass it on, because their agents are silent.
     #[schema(value_type = Vec<String>)]
     pub unreachable: Vec<TaskManagerId>,
 }

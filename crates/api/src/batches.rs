@@ -139,7 +139,7 @@ pub struct BatchRequest {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub input_from: Vec<JobId>,
-    /// No task starts before this date. It needs feature level 6.
+    /// No task starts before this date.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = DateTime)]
     pub begin: Option<Timestamp>,

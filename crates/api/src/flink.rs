@@ -13,9 +13,9 @@ use super::work_files::StoredDir;
 
 /// The start of the keys of a controller's savepoints.
 pub const SAVEPOINT_PREFIX: &str = "savepoint.";
-/// A launch with private files sets it, so that an older agent or plug-in refuses that launch.
+/// A launch with private files sets it, so that an agent or plug-in that cannot provide them refuses it.
 pub const FILES_VARIABLE: &str = "SLOTKEEPER_FLINK_FILES";
-/// A launch with TLS sets it, so that an older agent refuses that launch instead of opening its ports.
+/// A launch with TLS sets it, so that an agent of 0.7.0 refuses that launch instead of opening its ports.
 pub const TLS_VARIABLE: &str = "SLOTKEEPER_FLINK_TLS";
 /// The record of a cluster's inbox that holds the key of its ports. Only those who may write it can read it.
 pub const KEY_RECORD: &str = "tls-key";
@@ -143,7 +143,7 @@ pub struct FlinkApplication {
     pub lost_commit: Option<FlinkFailedCommit>,
     /// The newest commit that a sink has given up while it restored. It may have succeeded before.
     pub unconfirmed_commit: Option<FlinkFailedCommit>,
-    /// Says which keys of the file the controller knows. 0 for that of 0.3.0.
+    /// Says which keys of the file the controller knows.
     #[serde(skip_serializing)]
     pub revision: u32,
     /// The last 20 versions, oldest first.

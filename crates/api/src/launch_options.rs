@@ -62,7 +62,7 @@ macro_rules! with_launch_options {
         $($rest)*
     }};
     (@$read:tt use env_files, $($rest:tt)*) => { with_launch_options! { @$read
-        /// Secret variables, by their names. It needs feature level 7.
+        /// Secret variables, by their names.
         #[serde(
             default,
             deserialize_with = "crate::unique_map",

@@ -87,7 +87,7 @@ pub struct QueueSpec {
     /// The most that the jobs of one owner hold in its subtree at a time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub owner_maximum: Option<Ceiling>,
-    /// Whether its subtree refuses services and Flink, which no time limit ends. It needs feature level 7.
+    /// Whether its subtree refuses services and Flink, which no time limit ends.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub tasks_only: bool,
 }

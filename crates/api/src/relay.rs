@@ -30,7 +30,6 @@ pub struct Question {
 pub enum Topic {
     Processes {
         task: Option<u32>,
-        /// An agent of release 0.6 ignores it.
         #[serde(default)]
         filter: ProcessFilter,
     },
@@ -72,8 +71,7 @@ pub enum Topic {
         stream_id: uuid::Uuid,
         target: super::streams::StreamTarget,
     },
-    /// Asks for a stream to a JobManager's web UI. An agent of 0.5.0 can refuse a new topic, but could not
-    /// read a new target of `Stream`.
+    /// Asks for a stream to a JobManager's web UI.
     WebUi {
         id: AllocationId,
         stream_id: uuid::Uuid,

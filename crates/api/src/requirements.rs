@@ -62,7 +62,7 @@ pub struct RequirementSpec {
     pub migrate: Option<Migrate>,
     use image,
     use use_entrypoint,
-    /// A folder of the store, which each process finds in its working directory. It needs feature level 5.
+    /// A folder of the store, which each process finds in its working directory.
     use dir_id,
 }
 }
@@ -108,7 +108,7 @@ pub struct Declaration {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub job_master_id: Option<JobMasterId>,
-    /// Allocations to release in the same write, before any surplus slots. It needs feature level 7.
+    /// Allocations to release in the same write, before any surplus slots.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<uuid::Uuid>, max_items = 10_000)]
     pub release: Vec<super::ids::AllocationId>,

@@ -37,7 +37,7 @@ pub struct ScheduleRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<Submission>,
     /// In place of `job`: the stages of a pipeline, as for `POST /v1/pipelines`. They wait only for each
-    /// other. It needs feature level 7.
+    /// other.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(max_items = 100)]
     pub stages: Vec<Submission>,

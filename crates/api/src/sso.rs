@@ -40,11 +40,11 @@ pub struct SsoSettings {
     #[schema(max_length = 65_536)]
     pub ca_pem: Option<String>,
     /// For a provider that requires one. Answers have `<hidden>` in its place, and a request with that text
-    /// keeps the secret. It needs feature level 7.
+    /// keeps the secret.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(max_length = 1_024)]
     pub client_secret: Option<String>,
-    /// The URL at which the device flow starts, if the provider does not list it. It needs feature level 7.
+    /// The URL at which the device flow starts, if the provider does not list it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(max_length = 1_024)]
     pub device_endpoint: Option<String>,
@@ -114,7 +114,7 @@ pub struct SsoProvider {
     /// It replaces the device endpoint that the provider lists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub device_endpoint: Option<String>,
-    /// Whether a login may have an `access_token`. Servers before release 0.7 refuse one.
+    /// Whether a login may have an `access_token`. The command line of 0.7.0 sends one only if this is true.
     #[serde(default)]
     pub takes_access_token: bool,
 }

@@ -107,7 +107,7 @@ pub struct StoreStatus {
     /// The files of the history that the leader has found missing or damaged; at most the oldest 1,000.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost_files: Vec<LostFile>,
-    /// Absent below feature level 6, like `store_id` and `location`.
+    /// Absent until the cluster has recorded its store, like `store_id` and `location`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kind: Option<StoreKind>,
     /// What its file `slotkeeper-store` must say.
@@ -277,7 +277,7 @@ pub struct NewDir {
     #[schema(value_type = Vec<String>, min_items = 1, max_items = 4_096)]
     pub chunk_ids: Vec<ContentId>,
     /// On a cluster with tokens, the default is `owner`. With it, requests can name the folder also while the
-    /// store is away. It needs feature level 5.
+    /// store is away.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<DirAccess>,
     /// If this job runs, its owner owns the folder, in place of the caller.

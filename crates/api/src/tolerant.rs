@@ -1,8 +1,7 @@
 //! Tolerant readers for the members of answers, for `#[serde(deserialize_with)]`.
 //!
 //! A later server may send enum values and members that this build does not know. The types themselves stay
-//! strict, because requests and query parameters use them too, and the enums gain no variant, because callers
-//! match them exhaustively.
+//! strict, because requests and query parameters use them too.
 
 use std::collections::BTreeMap;
 

@@ -9,6 +9,6 @@ pub mod client;
 
 pub use client::{
     AllocationFilter, BackupStream, Client, ClientDeps, ClientError, ClientOptions, ConnectError,
-    Credentials, CredentialsError, EventFilter, EventStream, Failure, JobFilter, LogQuery, PipelinedAnswer,
-    PipelinedConnection, PipelinedRequest, ProcessReader, ServerAddressError, TaskManagerFilter,
+    Credentials, CredentialsError, EventFilter, EventStream, Failure, JobFilter, LogQuery, ProcessReader,
+    ServerAddressError, TaskManagerFilter,
 };

@@ -29,7 +29,7 @@ impl Client {
         self.call(Request::new(Method::Put, batch_of(job_id)?).with_body(batch)?).await
     }
 
-    /// Creates a job with its input files and its batch, in one write. It needs feature level 5.
+    /// Creates a job with its input files and its batch, in one write.
     ///
     /// # Errors
     /// See [`ClientError`]; `batch_conflict` if a job has the id.
@@ -150,7 +150,7 @@ impl Client {
         Ok(self.batch_task(job_id, index).await?.is_some_and(|task| task.status == BatchStatus::Succeeded))
     }
 
-    #[doc(hidden)] // Internal.
+    /// One task of a batch, if the batch has it.
     pub async fn batch_task(&self, job_id: &str, index: u32) -> Result<Option<BatchTask>, ClientError> {
         let before = index.checked_sub(1).map(|before| before.to_string());
         let target = Target::new(&["v1", "jobs", job_id, "batch", "tasks"])?

@@ -7,7 +7,7 @@ use super::error::ClientError;
 use super::request::{Method, Request, Target};
 
 impl Client {
-    #[doc(hidden)] // Internal.
+    /// The images of a job, with their digests and pulls.
     pub async fn job_images(&self, job_id: &str) -> Result<JobImages, ClientError> {
         self.call(Request::new(Method::Get, Target::new(&["v1", "jobs", job_id, "images"])?)).await
     }

@@ -28,7 +28,7 @@ impl Client {
         Ok(client.call(Request::new(Method::Post, target).with_body(request)?.unkeyed()).await?)
     }
 
-    #[doc(hidden)] // Internal.
+    /// Creates an invitation.
     pub async fn invite(&self, request: &CreateInvitation) -> Result<InvitationCreated, ClientError> {
         self.call(
             Request::new(Method::Post, Target::new(&["v1", "invitations"])?).with_body(request)?.unkeyed(),
@@ -36,12 +36,12 @@ impl Client {
         .await
     }
 
-    #[doc(hidden)] // Internal.
+    /// All invitations.
     pub async fn all_invitations(&self) -> Result<Vec<InvitationDetails>, ClientError> {
         self.all_pages("invitations", None).await
     }
 
-    #[doc(hidden)] // Internal.
+    /// Revokes an invitation.
     pub async fn revoke_invitation(&self, id: &str) -> Result<InvitationDetails, ClientError> {
         self.call(Request::new(Method::Delete, Target::new(&["v1", "invitations", id])?).unkeyed()).await
     }
@@ -52,7 +52,7 @@ impl Client {
         self.call(Request::new(Method::Post, target).with_body(request)?.unkeyed()).await
     }
 
-    #[doc(hidden)] // Internal.
+    /// Revokes this client's token.
     pub async fn revoke_own_token(&self) -> Result<TokenRevoked, ClientError> {
         self.call(Request::new(Method::Delete, Target::new(&["v1", "whoami"])?).unkeyed()).await
     }

@@ -63,7 +63,6 @@ impl Client {
     }
 
     /// With any parameters of `GET /v1/jobs`.
-    #[doc(hidden)] // Internal.
     pub async fn jobs_matching(
         &self,
         parameters: &[(&str, Option<String>)],

@@ -12,7 +12,6 @@ use super::request::{Method, Request, Target};
 
 impl Client {
     /// What `queue` may use, or else any queue of this client's token.
-    #[doc(hidden)] // Internal.
     pub async fn launchers(&self, queue: Option<&QueueName>) -> Result<LauncherOffers, ClientError> {
         let target = Target::new(&["v1", "launchers"])?.query_if("queue", queue.map(QueueName::as_str));
         self.call(Request::new(Method::Get, target)).await

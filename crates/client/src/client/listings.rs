@@ -8,13 +8,12 @@ use super::request::{Method, Request, Target};
 
 impl Client {
     /// `parameters` are those of `GET /v1/batches`.
-    #[doc(hidden)] // Internal.
     pub async fn all_batches(&self, parameters: &[(&str, String)]) -> Result<Vec<ListedBatch>, ClientError> {
         let target = Target::new(&["v1", "batches"])?.query("limit", "1000");
         self.pages_of(parameters.iter().fold(target, |target, (name, value)| target.query(name, value))).await
     }
 
-    #[doc(hidden)] // Internal.
+    /// The machines, with their cores, memory and GPUs.
     pub async fn machines(&self) -> Result<Machines, ClientError> {
         self.call(Request::new(Method::Get, Target::new(&["v1", "machines"])?)).await
     }

@@ -10,7 +10,7 @@ use slotkeeper_api::relay::{ANSWER_TIMEOUT, DeletedWork, Finding, KeptJobs, POLL
 use super::call::Client;
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
-use super::transfer::{SILENCE_MAX, SMALL_BODY_BYTES_MAX, is_unknown_route};
+use super::transfer::{SILENCE_MAX, SMALL_BODY_BYTES_MAX};
 
 /// Which piece of a log to read. The default is the start of standard output.
 #[derive(Debug, Clone, Copy, Default)]
@@ -93,14 +93,10 @@ impl Client {
         self.call(self.transfer(Method::Put, target).with_body(piece)?.waiting(ANSWER_TIMEOUT)).await
     }
 
-    /// `None` if the server is of an earlier release.
-    #[doc(hidden)] // Internal.
-    pub async fn batch_problems(&self, job_id: &str) -> Result<Option<BatchProblems>, ClientError> {
+    /// The processes of a batch that have a problem, and the number of its other tasks.
+    pub async fn batch_problems(&self, job_id: &str) -> Result<BatchProblems, ClientError> {
         let target = Target::new(&["v1", "jobs", job_id, "batch", "problems"])?;
-        match self.call(self.relayed(target, Duration::ZERO)).await {
-            Err(error) if is_unknown_route(&error) => Ok(None),
-            answer => answer.map(Some),
-        }
+        self.call(self.relayed(target, Duration::ZERO)).await
     }
 
     /// All launched processes of a job with a fencing token above `after`. `task` leaves out other tasks.

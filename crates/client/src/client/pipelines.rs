@@ -1,7 +1,7 @@
 //! Decides when a `Client` pipelines its allocations and releases (ADR 19).
 //!
 //! - A connection carries several calls only after an answer has confirmed that it ends at a leader's fast
-//!   path. A proxy, a follower or an older server gets one request, like from any other client.
+//!   path. A proxy or a follower gets one request, like from any other client.
 //! - Answers come in order. So pipelining pauses after a late answer, and after a refusal, because the
 //!   leader delays repeated ones.
 

@@ -10,33 +10,33 @@ use super::request::{Method, Request, Target};
 use super::{Client, ClientError};
 
 impl Client {
-    #[doc(hidden)] // Internal.
+    /// Creates a schedule, or replaces it for its future runs.
     pub async fn put_schedule(&self, name: &str, request: &ScheduleRequest) -> Result<Schedule, ClientError> {
         self.call(Request::new(Method::Put, Target::new(&["v1", "schedules", name])?).with_body(request)?)
             .await
     }
 
-    #[doc(hidden)] // Internal.
+    /// All schedules.
     pub async fn all_schedules(&self) -> Result<Vec<Schedule>, ClientError> {
         self.all_pages("schedules", None).await
     }
 
-    #[doc(hidden)] // Internal.
+    /// One schedule.
     pub async fn schedule(&self, name: &str) -> Result<Schedule, ClientError> {
         self.call(Request::new(Method::Get, Target::new(&["v1", "schedules", name])?)).await
     }
 
-    #[doc(hidden)] // Internal.
+    /// Starts no further runs of a schedule.
     pub async fn pause_schedule(&self, name: &str) -> Result<Schedule, ClientError> {
         self.call(Request::new(Method::Post, Target::new(&["v1", "schedules", name, "pause"])?)).await
     }
 
-    #[doc(hidden)] // Internal.
+    /// Resumes a paused schedule.
     pub async fn resume_schedule(&self, name: &str) -> Result<Schedule, ClientError> {
         self.call(Request::new(Method::Post, Target::new(&["v1", "schedules", name, "resume"])?)).await
     }
 
-    #[doc(hidden)] // Internal.
+    /// Starts a run of a schedule now.
     pub async fn run_schedule(
         &self,
         name: &str,
@@ -49,38 +49,38 @@ impl Client {
         self.call(Request::new(Method::Post, target)).await
     }
 
-    #[doc(hidden)] // Internal.
+    /// Changes the named fields of a schedule.
     pub async fn patch_schedule(&self, name: &str, patch: &SchedulePatch) -> Result<Schedule, ClientError> {
         self.call(Request::new(Method::Patch, Target::new(&["v1", "schedules", name])?).with_body(patch)?)
             .await
     }
 
-    #[doc(hidden)] // Internal.
+    /// Creates the jobs of a pipeline, all or nothing.
     pub async fn submit_pipeline(&self, request: &PipelineRequest) -> Result<PipelineSubmitted, ClientError> {
         self.call(Request::new(Method::Post, Target::new(&["v1", "pipelines"])?).with_body(request)?).await
     }
 
-    #[doc(hidden)] // Internal.
+    /// One pipeline.
     pub async fn pipeline(&self, id: &str) -> Result<Pipeline, ClientError> {
         self.call(Request::new(Method::Get, Target::new(&["v1", "pipelines", id])?)).await
     }
 
-    #[doc(hidden)] // Internal.
+    /// Cancels the stages of a pipeline.
     pub async fn cancel_pipeline(&self, id: &str) -> Result<Pipeline, ClientError> {
         self.call(Request::new(Method::Post, Target::new(&["v1", "pipelines", id, "cancel"])?)).await
     }
 
-    #[doc(hidden)] // Internal.
+    /// Runs the unsuccessful stages of a pipeline again.
     pub async fn retry_pipeline(&self, id: &str) -> Result<Pipeline, ClientError> {
         self.call(Request::new(Method::Post, Target::new(&["v1", "pipelines", id, "retry"])?)).await
     }
 
-    #[doc(hidden)] // Internal.
+    /// Deletes a schedule.
     pub async fn delete_schedule(&self, name: &str) -> Result<ScheduleDeleted, ClientError> {
         self.call(Request::new(Method::Delete, Target::new(&["v1", "schedules", name])?)).await
     }
 
-    #[doc(hidden)] // Internal.
+    /// The state of the cluster's notifications.
     pub async fn notification_status(&self) -> Result<NotificationStatus, ClientError> {
         self.call(Request::new(Method::Get, Target::new(&["v1", "notifications"])?)).await
     }

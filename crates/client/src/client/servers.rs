@@ -77,8 +77,7 @@ impl Servers {
         self.addresses.iter().position(|known| known == address)
     }
 
-    /// Records the node id of `server`, and the leader that it named. A follower of release 0.5.0 does not
-    /// mark a relayed response, so it may be mistaken for the leader. That costs only a hop.
+    /// Records the node id of `server`, and the leader that it named.
     pub(super) fn answered(&mut self, server: ServerIndex, node: Option<u64>, leader: Option<u64>) {
         let server = server % self.count();
         if node.is_some() {

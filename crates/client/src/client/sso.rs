@@ -7,17 +7,17 @@ use super::request::{Method, Request, Target};
 use super::{Client, ClientError};
 
 impl Client {
-    #[doc(hidden)] // Internal.
+    /// The settings of single sign-on.
     pub async fn sso(&self) -> Result<Sso, ClientError> {
         self.call(Request::new(Method::Get, Target::new(&["v1", "sso"])?)).await
     }
 
-    #[doc(hidden)] // Internal.
+    /// Turns single sign-on on, or replaces its settings.
     pub async fn set_sso(&self, settings: &SsoSettings) -> Result<Sso, ClientError> {
         self.call(Request::new(Method::Put, Target::new(&["v1", "sso"])?).with_body(settings)?).await
     }
 
-    #[doc(hidden)] // Internal.
+    /// Turns single sign-on off.
     pub async fn remove_sso(&self) -> Result<Sso, ClientError> {
         self.call(Request::new(Method::Delete, Target::new(&["v1", "sso"])?)).await
     }

@@ -21,7 +21,7 @@ use super::chunks::upload_stream;
 use super::dir::{LocalDir, OwnCredentials};
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
-use super::transfer::{SMALL_BODY_BYTES_MAX, is_unknown_route};
+use super::transfer::SMALL_BODY_BYTES_MAX;
 
 /// What a server may wait for its store.
 const STORE_WAIT: Duration = Duration::from_secs(12);
@@ -34,11 +34,7 @@ fn for_queue(segments: &[&str], queue: Option<&QueueName>) -> Result<Target, Cli
 impl Client {
     /// Whether the cluster has a store, and how full it is.
     pub async fn store(&self) -> Result<StoreStatus, ClientError> {
-        match self.call(Request::new(Method::Get, Target::new(&["v1", "store"])?)).await {
-            // A server before release 0.4.
-            Err(error) if error.code() == Some(ProblemCode::NotFound) => Ok(StoreStatus::default()),
-            answer => answer,
-        }
+        self.call(Request::new(Method::Get, Target::new(&["v1", "store"])?)).await
     }
 
     /// Gives up these [lost files](StoreStatus::lost_files). That deletes their jobs, with logs and results.
@@ -65,11 +61,7 @@ impl Client {
     pub async fn check_store_room(&self, bytes: u64, payer: (&str, Option<&str>)) -> Result<(), ClientError> {
         let target =
             Target::new(&["v1", "store"])?.query("bytes", &bytes.to_string()).query_if(payer.0, payer.1);
-        match self.call::<StoreStatus>(Request::new(Method::Get, target)).await {
-            // A server of release 0.4 refuses only the upload.
-            Err(error) if error.code() == Some(ProblemCode::InvalidRequest) => Ok(()),
-            answer => answer.map(drop),
-        }
+        self.call::<StoreStatus>(Request::new(Method::Get, target)).await.map(drop)
     }
 
     /// Refuses a folder whose new chunks do not fit. Only a store that may be too full costs a second
@@ -277,10 +269,9 @@ impl Client {
         let target = Target::new(&["v1", "task-managers", agent, "results", job, "chunks", &id.to_string()])?;
         // An earlier try of the pack, or an earlier agent, may have stored it.
         if bytes.len() > SMALL_BODY_BYTES_MAX {
-            match self.call(Request::new(Method::Get, target.clone()).waiting(STORE_WAIT)).await {
-                Ok(ChunkStatus { stored: true }) => return Ok(()),
-                Err(error) if !is_unknown_route(&error) => return Err(error),
-                _ => {}
+            let question = Request::new(Method::Get, target.clone()).waiting(STORE_WAIT);
+            if self.call::<ChunkStatus>(question).await?.stored {
+                return Ok(());
             }
         }
         self.raw_call(self.admitted_upload(target, bytes).await?.waiting(STORE_WAIT)).await.map(drop)

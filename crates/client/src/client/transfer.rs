@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use slotkeeper_api::headers;
 use slotkeeper_api::store::{TransferStatus, TransferTurn};
-use slotkeeper_api::{ProblemCode, headers};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::attempt::{
@@ -98,7 +98,7 @@ impl Transport {
         let response = self.request(self.connections.for_probes(), server, &request).send().await.ok()?;
         let node = read_metadata(response.headers()).node;
 
-        // A server before release 0.7 does not know the route.
+        // Any other answer, such as a proxy's, shows no work on the transfer.
         let status = serde_json::from_slice::<TransferStatus>(&response.bytes().await.ok()?);
         Some((status.is_ok_and(|status| status.active), node))
     }
@@ -121,21 +121,7 @@ impl Client {
         let Some(number) = upload.transfer else { return Ok(upload) };
 
         let turn = Request::new(Method::Get, Target::new(&["v1", "transfers", &number.to_string(), "turn"])?);
-        loop {
-            match self.call::<TransferTurn>(turn.clone().waiting(TURN_WAIT)).await {
-                Ok(TransferTurn { admitted: false }) => {}
-                // A leader before release 0.7 admits every upload.
-                Err(error) if !is_unknown_route(&error) => return Err(error),
-                _ => return Ok(upload),
-            }
-        }
+        while !self.call::<TransferTurn>(turn.clone().waiting(TURN_WAIT)).await?.admitted {}
+        Ok(upload)
     }
-}
-
-/// Whether the server, or the leader behind it, is of an earlier release.
-pub(super) fn is_unknown_route(error: &ClientError) -> bool {
-    matches!(
-        error.code(),
-        Some(ProblemCode::NotFound | ProblemCode::MethodNotAllowed | ProblemCode::UpgradeNotFinalized)
-    )
 }

@@ -9,9 +9,6 @@ use super::request::{Method, Request, Target};
 
 impl Client {
     /// Reports what a TaskManager has measured. Reports are idempotent, so they carry no key.
-    ///
-    /// # Errors
-    /// See [`ClientError`]; a server of the first release answers `not_found`.
     pub async fn report_usage(&self, id: &str, report: &UsageReport) -> Result<UsageTaken, ClientError> {
         let target = Target::new(&["v1", "task-managers", id, "usage"])?;
         self.call(Request::new(Method::Post, target).with_body(report)?.unkeyed()).await
@@ -23,7 +20,6 @@ impl Client {
     }
 
     /// The record of use, with the parameters of `GET /v1/usage`.
-    #[doc(hidden)] // Internal.
     pub async fn past_use(&self, parameters: &[(&str, Option<String>)]) -> Result<PastUse, ClientError> {
         let mut target = Target::new(&["v1", "usage"])?;
         for (name, value) in parameters {

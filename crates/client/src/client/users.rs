@@ -6,17 +6,17 @@ use super::request::{Method, Request, Target};
 use super::{Client, ClientError};
 
 impl Client {
-    #[doc(hidden)] // Internal.
+    /// All users.
     pub async fn all_users(&self) -> Result<Vec<User>, ClientError> {
         self.all_pages("users", None).await
     }
 
-    #[doc(hidden)] // Internal.
+    /// One user.
     pub async fn user(&self, name: &str) -> Result<UserDetails, ClientError> {
         self.call(Request::new(Method::Get, Target::new(&["v1", "users", name])?)).await
     }
 
-    #[doc(hidden)] // Internal.
+    /// Changes the named fields of a user.
     pub async fn patch_user(&self, name: &str, patch: &PatchUser) -> Result<UserDetails, ClientError> {
         self.call(Request::new(Method::Patch, Target::new(&["v1", "users", name])?).with_body(patch)?).await
     }

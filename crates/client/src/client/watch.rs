@@ -1,6 +1,6 @@
 //! Long polls for the end of a batch or an allocation.
 //!
-//! A server may answer early, and one of release 0.4 refuses to wait. The reads then keep a growing distance.
+//! A server may answer early. The reads then keep a growing distance.
 
 use std::time::Duration;
 
@@ -25,7 +25,6 @@ const DISTANCE_MAX: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub struct Watch<'client> {
     client: &'client Client,
-    can_wait: bool,
     wait: Duration,
     distance: Duration,
     next_at: Instant,
@@ -33,7 +32,7 @@ pub struct Watch<'client> {
 
 impl<'client> Watch<'client> {
     pub fn new(client: &'client Client) -> Self {
-        Self { client, can_wait: true, wait: SHORT_WAIT, distance: DISTANCE_MIN, next_at: Instant::now() }
+        Self { client, wait: SHORT_WAIT, distance: DISTANCE_MIN, next_at: Instant::now() }
     }
 
     /// Reads an allocation when it ends, when the number of its job's slots changes, or after some seconds.
@@ -47,7 +46,8 @@ impl<'client> Watch<'client> {
             tokio::time::sleep_until(self.next_at).await;
         }
         let began = Instant::now();
-        let answer = self.ask(target).await;
+        let target = target.query("wait", &DurationText::from(self.wait).to_string());
+        let answer = self.client.call(Request::new(Method::Get, target).waiting(self.wait)).await;
 
         if answer.is_ok() && began.elapsed() >= self.wait {
             self.wait = LONG_WAIT;
@@ -58,18 +58,5 @@ impl<'client> Watch<'client> {
         }
         self.next_at = began + self.distance;
         answer
-    }
-
-    async fn ask<T: DeserializeOwned>(&mut self, target: Target) -> Result<T, ClientError> {
-        if self.can_wait {
-            let target = target.clone().query("wait", &DurationText::from(self.wait).to_string());
-            match self.client.call(Request::new(Method::Get, target).waiting(self.wait)).await {
-                Err(ClientError::Refused(problem)) if problem.field.as_deref() == Some("wait") => {
-                    self.can_wait = false
-                }
-                answer => return answer,
-            }
-        }
-        self.client.call(Request::new(Method::Get, target)).await
     }
 }

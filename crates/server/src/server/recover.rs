@@ -39,16 +39,16 @@ pub struct RecoverOptions {
     #[arg(long, value_name = "HOST:PORT")]
     pub peer_addr: String,
     /// Proceed even if the directories form a quorum, which could be started without loss
-    #[arg(long = "force-quorum", alias = "although-quorum")]
+    #[arg(long = "force-quorum")]
     pub although_quorum: bool,
     /// Proceed even if the log is outdated or damaged and may lack acknowledged writes
-    #[arg(long = "force-incomplete", alias = "although-incomplete")]
+    #[arg(long = "force-incomplete")]
     pub although_incomplete: bool,
     /// Proceed even if a former member's address accepts connections
-    #[arg(long = "force-running", alias = "although-running")]
+    #[arg(long = "force-running")]
     pub although_running: bool,
     /// Proceed even if these directories were recovered before; that cluster's writes are lost
-    #[arg(long = "force-recovered", alias = "although-recovered")]
+    #[arg(long = "force-recovered")]
     pub although_recovered: bool,
 }
 

@@ -6,9 +6,8 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use indicatif::HumanBytes;
-use slotkeeper_api::ProblemCode;
 use slotkeeper_api::store::CopyState;
-use slotkeeper_model::domain::{FeatureLevel, StorePlace};
+use slotkeeper_model::domain::StorePlace;
 use slotkeeper_server::server::backup::{self, BackupError, Contents, RestoreOptions};
 use slotkeeper_server::server::store_backup::ArchiveWriter;
 
@@ -76,10 +75,7 @@ pub(crate) async fn run(options: &Backup, context: &Context) -> Result<(), Failu
         return Ok(());
     }
 
-    // A cluster below feature level 6 keeps no such date.
-    if let Err(error) = context.client.confirm_backup(contents.store_objects.is_some()).await
-        && !matches!(error.code(), Some(ProblemCode::UpgradeNotFinalized | ProblemCode::NotFound))
-    {
+    if let Err(error) = context.client.confirm_backup(contents.store_objects.is_some()).await {
         context
             .printer
             .talk(&format!("warning: the backup is complete, but the cluster has not noted it: {error}"));
@@ -104,7 +100,6 @@ fn left_out(contents: &Contents) -> Option<String> {
         _ if contents.store_objects.is_some() => return None,
         Some(StorePlace::Replicated) => "it does not count for the backup alerts".to_owned(),
         Some(StorePlace::Shared(location)) => format!("it is at `{location}`"),
-        None if contents.feature_level < FeatureLevel::SIX.0 => "copy it too, if there is one".to_owned(),
         None => return None,
     };
     Some(format!("this backup leaves out the store, with {STORE_CONTENT}; {remedy}"))

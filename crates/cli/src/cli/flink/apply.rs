@@ -241,12 +241,6 @@ async fn specify(
     current: Option<&Specification>,
 ) -> Result<(Specification, Upload), Failure> {
     let client = &controller.context.client;
-    if client.cluster().await?.feature_level < 3 {
-        let failure = Failure::new(Exit::Refused, "`flink apply` needs feature level 3");
-        return Err(
-            failure.with_hint("upgrade the servers and agents, and run `slotkeeper finalize-upgrade`")
-        );
-    }
     let queue = controller.cluster.as_ref().and_then(|known| QueueName::new(known.queue.as_deref()?).ok());
     if let Some(queue) = queue.filter(|queue| wanted.up.queue.get_or_insert_with(|| queue.clone()) != queue) {
         let problem = format!("the application and its recovery data belong to the queue `{queue}`");

@@ -99,7 +99,7 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// Returns `None` if the cluster has neither a job nor an election. It works with the servers of 0.2.0.
+    /// Returns `None` if the cluster has neither a job nor an election.
     pub(super) async fn read(
         client: &Client,
         servers: &[String],

@@ -36,17 +36,8 @@ const DECLARATIONS_MAX: usize = 5;
 /// Together longer than the controller's lease.
 const HANDOVER_POLLS_MAX: usize = 150;
 const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The controller gets only these options, so that a bad version cannot keep it from starting. The variables
-/// are for a controller of 0.4.0, which reaches the storage itself.
-const OWN_OPTIONS: [&str; 7] = [
-    "slotkeeper.image",
-    "slotkeeper.cluster",
-    "slotkeeper.queue",
-    "containerized.master.env.AWS_",
-    "containerized.master.env.AZURE_",
-    "containerized.master.env.GOOGLE_",
-    "containerized.master.env.HADOOP_USER_NAME",
-];
+/// The controller gets only these options, so that a bad version cannot keep it from starting.
+const OWN_OPTIONS: [&str; 3] = ["slotkeeper.image", "slotkeeper.cluster", "slotkeeper.queue"];
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]

@@ -18,17 +18,7 @@ use crate::cli::failure::Failure;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const ACCEPTED: &str = "accepted; the work goes on if this command ends";
-const OUTDATED: &str = "the controller's agent has the plug-in of 0.3.0, which ignores `flink restart` and \
-                        the newer keys of the file; upgrade the agents, and repeat `flink install`";
-const WITHOUT_COMMIT_CHECK: &str = "the controller's agent has the plug-in of 0.4.0, which does not notice a \
-    lost commit; upgrade the agents, and repeat `flink install`";
-const WITHOUT_HANDOVER: &str = "the controller's agent has the plug-in of 0.5.0, which stops the job before the \
-    new version's `main()` runs, ignores `commit`, `notify` and `spare_taskmanagers`, and does not spread \
-    TaskManagers; upgrade the agents, and repeat `flink install`";
-const WITHOUT_BATCH_RULES: &str = "the controller's agent has the plug-in of 0.6.0, which runs all INSERTs of an \
-    SQL file as one job, restarts a failed batch application, and stops a job for a version that cannot \
-    restore; upgrade the agents, and repeat `flink install`";
-const WITHOUT_QUESTIONS: &str = "the controller's agent has the plug-in of 0.7.0, which gives a changed SQL \
+const OUTDATED: &str = "the controller's agent has the plug-in of 0.7.0 or earlier, which gives a changed SQL \
     query the earlier state without asking, and can lose Kafka output in an outage of the servers; upgrade the \
     agents, and repeat `flink install`";
 
@@ -256,14 +246,7 @@ async fn step(
 
 fn print_new_warnings(controller: &Controller<'_>, application: &FlinkApplication, seen: &mut Seen) {
     let warnings = application.warning.iter().chain(&application.problem).flat_map(|all| all.lines());
-    let outdated = match application.revision {
-        0 => OUTDATED,
-        1 => WITHOUT_COMMIT_CHECK,
-        2 => WITHOUT_HANDOVER,
-        3 => WITHOUT_BATCH_RULES,
-        _ => WITHOUT_QUESTIONS,
-    };
-    for warning in warnings.chain((application.revision < REVISION).then_some(outdated)) {
+    for warning in warnings.chain((application.revision < REVISION).then_some(OUTDATED)) {
         if seen.warnings.insert(warning.to_owned()) {
             controller.context.printer.talk(&format!("warning: {}", printable(warning)));
         }

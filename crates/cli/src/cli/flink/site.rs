@@ -1,14 +1,10 @@
 //! The queue, the launcher, the Flink version and the TLS that `flink up` uses where its options name none.
 
-use std::collections::BTreeSet;
-
-use slotkeeper_agent::agent::flink::{self, LAUNCHER, VERSION_LABEL};
-use slotkeeper_api::ProblemCode;
+use slotkeeper_agent::agent::flink::{self, LAUNCHER};
 use slotkeeper_api::ids::{Name, QueueName};
 use slotkeeper_api::jobs::DEFAULT_QUEUE;
 use slotkeeper_api::launchers::LauncherOffers;
-use slotkeeper_api::task_managers::TaskManagerState;
-use slotkeeper_client::client::{Client, TaskManagerFilter};
+use slotkeeper_client::client::Client;
 
 use super::options::Up;
 use crate::cli::exit::Exit;
@@ -29,18 +25,13 @@ impl Site {
             Some(queue) => queue.clone(),
             None => default_queue(client).await?,
         };
-        let offers = match client.launchers(Some(&queue)).await {
-            // A server of release 0.2 lacks the route.
-            Err(error) if error.code() == Some(ProblemCode::NotFound) => None,
-            offers => Some(offers?),
-        };
-        let version = match (&up.flink_version, &offers) {
+        let offers = client.launchers(Some(&queue)).await?;
+        let version = match &up.flink_version {
             _ if up.image.is_some() => None,
-            (Some(version), _) => Some(version.clone()),
-            (None, Some(offers)) => Some(only_version(&offers.flink_versions)?),
-            (None, None) => Some(only_version(&versions_of_fleet(client).await?)?),
+            Some(version) => Some(version.clone()),
+            None => Some(only_version(&offers.flink_versions)?),
         };
-        let launcher = up.launcher.clone().map_or_else(|| only_launcher(&offers.unwrap_or_default()), Ok)?;
+        let launcher = up.launcher.clone().map_or_else(|| only_launcher(&offers), Ok)?;
         let tls = up.tls.or(client.credentials().token().map(|_| true));
         Ok(Self { queue, launcher, version, tls })
     }
@@ -82,20 +73,4 @@ fn only_version(versions: &[String]) -> Result<String, Failure> {
         several => Err(Failure::usage(format!("the agents offer Flink {}", several.join(" and ")))
             .with_hint("choose one with `--flink-version`")),
     }
-}
-
-async fn versions_of_fleet(client: &Client) -> Result<Vec<String>, Failure> {
-    let agents =
-        client.all_task_managers(TaskManagerFilter::default()).await.map_err(|error| match error.code() {
-            Some(ProblemCode::Forbidden) => {
-                Failure::from(error).with_hint("a tenant cannot see the agents; give `--flink-version`")
-            }
-            _ => error.into(),
-        })?;
-    let active = agents.iter().filter(|agent| agent.state == TaskManagerState::Active);
-    let pools = client.all_pools().await?;
-    let templates = pools.iter().filter(|pool| !pool.deleting).map(|pool| &pool.template.labels);
-    let labels = active.map(|agent| &agent.labels).chain(templates);
-    let versions: BTreeSet<_> = labels.filter_map(|labels| labels.get(&flink::name(VERSION_LABEL))).collect();
-    Ok(versions.into_iter().cloned().collect())
 }

@@ -21,7 +21,7 @@ pub(super) const OPTION: &str = "slotkeeper.tls";
 /// Flink's default ciphers need an RSA key.
 const CIPHERS: &str = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_AES_128_GCM_SHA256";
 
-/// Whether an older agent has refused the process. The leader then tries the other agents.
+/// Whether an agent of 0.7.0 has refused the process. The leader then tries the other agents.
 pub(super) fn needs_newer_agent(ended: &EndedAllocation) -> bool {
     ended.reason_detail.as_ref().is_some_and(|detail| detail.contains(TLS_VARIABLE))
 }

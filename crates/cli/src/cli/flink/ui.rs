@@ -97,9 +97,6 @@ fn cause(error: &ClientError) -> String {
 fn failure(error: ClientError, name: &ClusterName) -> Failure {
     match error.code() {
         Some(ProblemCode::UnknownJob) => name.unknown(),
-        Some(ProblemCode::NotFound) => {
-            Failure::new(Exit::Refused, "`flink ui` needs servers that are newer than 0.5.0")
-        }
         Some(ProblemCode::Forbidden) => Failure::from(error)
             .with_hint("the web UI can cancel jobs, so only the owner and operators open it"),
         _ => error.into(),

@@ -100,7 +100,7 @@ async fn start_jobmanagers(
     up: &Up,
     context: &Context,
     site: &Site,
-    mut declaration: Declaration,
+    declaration: Declaration,
 ) -> Result<(), Failure> {
     let (client, job_id) = (&context.client, up.name.jobmanagers_job());
     if site.tls.is_some() {
@@ -109,17 +109,8 @@ async fn start_jobmanagers(
         tls::replace_key(client, &up.name, Some(site.queue.clone())).await?;
     }
 
-    let mut declared = client.declare(&job_id, &declaration).await;
-    // Servers below feature level 3 refuse both members. Any other fault comes back from the second try.
-    let refusal = declared.as_ref().err().and_then(ClientError::code);
-    if matches!(refusal, Some(ProblemCode::UpgradeNotFinalized | ProblemCode::InvalidRequest)) {
-        declaration.requirements[0].on_disconnect = None;
-        declaration.requirements[0].migrate = None;
-        declared = client.declare(&job_id, &declaration).await.inspect(|_| {
-            context.printer.talk("the servers are below feature level 3, so their outage stops this cluster");
-        });
-    }
-    Ok(declared.map(drop)?)
+    client.declare(&job_id, &declaration).await?;
+    Ok(())
 }
 
 /// Removes a cluster that has not started. Its inbox would keep the name from other users.

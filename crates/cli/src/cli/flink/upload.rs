@@ -19,7 +19,7 @@ use super::specification::{Specification, option_of};
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 
-/// Where a process finds the uploaded programs. Older plug-ins need an absolute path.
+/// Where a process finds the uploaded programs. Stored versions name them by this absolute path.
 pub(super) const FOLDER: &str = "/proc/self/cwd/.slotkeeper/";
 const FOLDER_IN_UPLOAD: &str = ".slotkeeper";
 pub(super) const TOO_LARGE: &str = "an application's local files have at most 512 MiB together";
@@ -160,8 +160,6 @@ async fn obstacle_to_store(wanted: &Wanted, client: &Client) -> Result<Option<&'
     let bytes = wanted.private.bytes + wanted.artifacts.iter().map(|artifact| artifact.bytes).sum::<u64>();
     Ok(if bytes > DIR_BYTES_MAX {
         Some(TOO_LARGE)
-    } else if client.cluster().await?.feature_level < 5 {
-        Some("the store carries local files only after `slotkeeper finalize-upgrade` to feature level 5")
     } else if !client.store().await?.configured {
         Some("the cluster has no store to carry local files; its servers need the option `store`")
     } else {

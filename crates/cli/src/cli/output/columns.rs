@@ -15,7 +15,7 @@ const EVENT_COLUMNS: [&str; 7] =
 const FIRST: [&str; 7] =
     ["allocation_id", "worker_id", "token_id", "node_id", "name", "job_id", "task_manager_id"];
 
-/// These columns of a job come last, so that scripts find the others where release 0.3 has them.
+/// These columns of a job come last, because scripts rely on the positions of the others.
 const LAST_OF_JOB: [&str; 4] = ["owner", "name", "status", "owner_only"];
 
 /// The rows of an answer.

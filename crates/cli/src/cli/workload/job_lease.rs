@@ -24,14 +24,6 @@ pub(super) fn new_master(command: &str) -> JobMasterId {
     JobMasterId::new(&format!("{command}-{:016x}", rand::random::<u64>())).expect("the id is valid")
 }
 
-/// For a cluster below feature level 7, whose submissions have no lease.
-pub(super) async fn add(job: &JobId, master: &JobMasterId, client: &Client) -> Result<(), ClientError> {
-    let mut patch = PatchJob::default();
-    patch.job_master_id = Some(Some(master.clone()));
-    patch.lease = Some(Some(LEASE));
-    client.patch_job(job.as_str(), &patch, None).await.map(drop)
-}
-
 pub(super) async fn keep(job: &JobId, job_master_id: JobMasterId, client: &Client) -> Infallible {
     let heartbeat = JobHeartbeat { job_master_id };
     // A longer deadline could leave less than two tries within the lease.

@@ -61,41 +61,6 @@ impl NewJob {
         submission
     }
 
-    /// Creates the job with its work in one write. `None` if the id is in use, or the cluster is older.
-    pub(crate) async fn submit(
-        &self,
-        id: Option<&JobId>,
-        work: Option<&(BatchRequest, Vec<InputFile>)>,
-        context: &Context,
-    ) -> Result<Option<Submitted>, ClientError> {
-        let submission = self.submission(id, work);
-        let needs_steps =
-            [ProblemCode::BatchConflict, ProblemCode::MethodNotAllowed, ProblemCode::UpgradeNotFinalized];
-        match context.client.submit_job(&submission).await {
-            Err(error) if error.code().is_some_and(|code| needs_steps.contains(&code)) => Ok(None),
-            answer => answer.map(Some),
-        }
-    }
-
-    /// Creates the job under the cluster's next number.
-    pub(crate) async fn create_numbered(&self, context: &Context) -> Result<JobId, Failure> {
-        let id =
-            keyed_client("number", context).next_job_number().await.map_err(|error| match error.code() {
-                Some(ProblemCode::NotFound | ProblemCode::UpgradeNotFinalized) => {
-                    Failure::usage("the job needs an id, because only a cluster of release 0.4 gives numbers")
-                }
-                _ => error.into(),
-            })?;
-        // With a key, the job may be that of the first try.
-        if !self.create(&id, None, context).await? && context.idempotency_key.is_none() {
-            return Err(Failure::new(
-                Exit::Refused,
-                format!("another job has just taken the id {id}; try again"),
-            ));
-        }
-        Ok(id)
-    }
-
     /// Returns false if the job is running already. It then stays as it is.
     pub(crate) async fn create(
         &self,
@@ -144,7 +109,7 @@ impl NewJob {
 }
 
 /// Submits without asking the cluster anything first. Returns `None` after a refusal, which creates nothing.
-/// The caller then takes the steps that serve an existing job or an older cluster, and explain a refusal.
+/// The caller then takes the steps that serve an existing job, or explain a refusal.
 pub(crate) async fn submit_directly(
     submission: &Submission,
     context: &Context,

@@ -10,7 +10,7 @@ use crate::cli::context::Context;
 const FIRST_LOOK: Duration = Duration::from_millis(1500);
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// Empty if the cluster is of an earlier release, or away. The caller's own requests report that.
+/// Empty if the cluster is away. The caller's own requests report that.
 pub(crate) async fn of(job: &str, context: &Context) -> JobImages {
     context.client.job_images(job).await.unwrap_or_default()
 }

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
+use slotkeeper_api::ProblemCode;
 use slotkeeper_api::allocations::{Allocation, AllocationDetails, EndedAllocation, Release, SlotRequest};
 use slotkeeper_api::attempts::LEFT_PROCESSES;
 use slotkeeper_api::batches::InputFile;
@@ -13,8 +14,8 @@ use slotkeeper_api::ids::{AllocationId, JobId, JobMasterId};
 use slotkeeper_api::jobs::JobEndReason;
 use slotkeeper_api::reasons::RefusalReasonCount;
 use slotkeeper_api::resources::Profile;
+use slotkeeper_api::submission::Submission;
 use slotkeeper_api::units::DurationText;
-use slotkeeper_api::{Problem, ProblemCode};
 use slotkeeper_base::terminal::status_of_process;
 use slotkeeper_client::client::watch::Watch;
 use slotkeeper_client::client::{Client, ClientError};
@@ -112,15 +113,11 @@ pub(crate) async fn run(run: &Run, context: &Context) -> Result<ExitCode, Failur
     // From here on, Ctrl-C leaves no job behind.
     let signals = StopSignals::listen()
         .map_err(|error| Failure::new(Exit::Unavailable, format!("signals cannot be received: {error}")))?;
-    let mut submission = run.new_job.submission(run.job.as_ref(), None);
+    let master = job_lease::new_master("run");
+    let mut submission = empty_job(run, &master);
     submission.allocation = Some(work.0.clone());
     submission.files.clone_from(&work.1);
     submission.choose_launcher = run.process.launcher.is_none();
-    let master = job_lease::new_master("run");
-    if run.job.is_none() {
-        submission.job_master_id = Some(master.clone());
-        submission.lease = Some(job_lease::LEASE);
-    }
 
     let (job, granted) = match submit_directly(&submission, context).await? {
         Some(submitted) => {
@@ -149,6 +146,16 @@ pub(crate) async fn run(run: &Run, context: &Context) -> Result<ExitCode, Failur
     status
 }
 
+/// A job without a given id has a lease, so that it ends with this command.
+fn empty_job(run: &Run, master: &JobMasterId) -> Submission {
+    let mut submission = run.new_job.submission(run.job.as_ref(), None);
+    if run.job.is_none() {
+        submission.job_master_id = Some(master.clone());
+        submission.lease = Some(job_lease::LEASE);
+    }
+    submission
+}
+
 async fn tell_expired_lease(job: &JobId, context: &Context) {
     let found = client_for_a_look(context).job(job.as_str()).await;
     if found.is_ok_and(|job| job.end_reason == Some(JobEndReason::LeaseExpired)) {
@@ -160,7 +167,7 @@ async fn tell_expired_lease(job: &JobId, context: &Context) {
     }
 }
 
-/// For a job that exists, or a cluster of an earlier release.
+/// For a job that exists, or after the cluster has refused the whole submission.
 async fn create_job(
     run: &Run,
     request: &mut SlotRequest,
@@ -174,12 +181,7 @@ async fn create_job(
     }
 
     let Some(job) = &run.job else {
-        let job = match run.new_job.submit(None, None, context).await? {
-            Some(submitted) => submitted.job_id,
-            None => run.new_job.create_numbered(context).await?,
-        };
-        job_lease::add(&job, master, &context.client).await?;
-        return Ok(job);
+        return Ok(context.client.submit_job(&empty_job(run, master)).await?.job_id);
     };
 
     run.new_job.create(job, None, context).await?;
@@ -272,14 +274,6 @@ pub(crate) async fn keep_uploaded(
     }
 }
 
-/// Leaves out a member that a cluster of release 0.2 has refused. Returns whether there was one.
-fn drop_new_member(request: &mut SlotRequest, problem: &Problem) -> bool {
-    let names = |member| problem.to_string().contains(member);
-    let is_old_level = problem.code == ProblemCode::UpgradeNotFinalized;
-    (names("waiting_since_revision") && request.waiting_since_revision.take().is_some())
-        || ((is_old_level || names("`ranks`")) && std::mem::take(&mut request.ranks))
-}
-
 /// Gets all slots, or none if `is_stopped` says so first.
 pub(crate) async fn allocate(
     job: &JobId,
@@ -298,7 +292,6 @@ pub(crate) async fn allocate(
                 return Ok(granted.allocations);
             }
             Err(ClientError::Refused(problem)) if problem.reasons.is_some() => problem,
-            Err(ClientError::Refused(problem)) if drop_new_member(&mut request, &problem) => continue,
             // The wait outlasts an outage. The key keeps a repeated request from being granted twice.
             Err(error @ (ClientError::OutcomeUnknown { .. } | ClientError::Unavailable { .. })) => {
                 if began.elapsed() >= patience || is_stopped() {

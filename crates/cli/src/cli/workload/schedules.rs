@@ -153,7 +153,7 @@ pub(super) fn report_change(schedule: &Schedule, earlier: Option<&Schedule>, con
             printer.talk("note: this has replaced the schedule's earlier version, with these changes:");
             changes.iter().for_each(|change| printer.talk(&format!("  {}", printable(change))));
         }
-        // A server before release 0.7 does not list them.
+        // A replayed answer lists none, nor does one to a caller who may not read the earlier version.
         (None, Some(_)) => printer.talk("note: this has replaced the schedule's earlier command and options"),
         (None, None) => {}
     }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use slotkeeper_agent::agent::flink::{env_file_doubt, read_env_file};
-use slotkeeper_api::ProblemCode;
 use slotkeeper_api::ids::{JobId, QueueName};
 use slotkeeper_api::launchers::is_variable_name;
 use slotkeeper_api::secrets::{EnvFile, NewSecret, SECRETS_MAX};
@@ -12,7 +11,6 @@ use slotkeeper_base::terminal::printable;
 
 use super::warnings::refuse_unless_confirmed;
 use crate::cli::context::Context;
-use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 
 #[derive(Debug, thiserror::Error)]
@@ -113,13 +111,7 @@ pub(crate) async fn upload(
     let mut uploaded = BTreeMap::new();
     for LocalSecret { name, path, value } in secrets {
         let secret = NewSecret { value, job_id: job.cloned() };
-        let stored =
-            context.client.store_secret(&secret, queue).await.map_err(|error| match error.code() {
-                Some(ProblemCode::NotFound) => {
-                    Failure::new(Exit::Refused, "`--env-file` needs servers of release 0.7")
-                }
-                _ => error.into(),
-            })?;
+        let stored = context.client.store_secret(&secret, queue).await?;
         if stored.owner.is_none() && context.client.credentials().token().is_some() {
             context
                 .printer

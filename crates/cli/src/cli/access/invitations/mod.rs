@@ -69,15 +69,6 @@ pub(crate) async fn invite(verb: &Invite, context: &Context) -> Result<(), Failu
             (InvitationKind::User, Some(name.clone()), *role, queues.clone())
         }
     };
-    if kind == InvitationKind::Server
-        && context.client.store().await.is_ok_and(|store| store.used_bytes > 0 && store.kind.is_none())
-        && context.client.cluster().await?.members.len() == 1
-    {
-        context.confirm(
-            "A lone server's default store ends when a second one joins, and with it the folders and results of \
-             jobs; unless the option `store` is set, first run `slotkeeper finalize-upgrade`. Invite a server now?",
-        )?;
-    }
 
     let request = CreateInvitation {
         kind,

@@ -40,7 +40,6 @@ pub(super) async fn run(name: Option<&str>, context: &Context) -> Result<(), Fai
     let provider = client.sso_provider().await?;
     let device_flow::Tokens { id_token, access_token } =
         device_flow::tokens(&provider, &client, context).await?;
-    let access_token = if provider.takes_access_token { access_token } else { None };
     let token = Secret::generate();
     let accepted = client.sso_login(&SsoLogin { id_token, access_token, token: token.clone() }).await;
     let mut accepted = accepted.map_err(device_flow::without_hint)?;

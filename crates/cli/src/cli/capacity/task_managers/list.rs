@@ -23,7 +23,7 @@ pub(crate) struct List {
     watch: WatchOption,
 }
 
-/// The server also takes a malformed selector as one literal value, for the first release's clients.
+/// A malformed selector is a usage error, and needs no request.
 fn checked_selector(text: &str) -> Result<String, String> {
     selector::parse(text).map(|_| text.to_owned())
 }

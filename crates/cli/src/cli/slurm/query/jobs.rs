@@ -146,7 +146,7 @@ pub(in crate::cli::slurm) async fn add_expected_starts(rows: &mut [Row], context
     let firsts = pending.into_iter().filter(|row| asked.insert(row.job.listed.job_id.clone()));
     let mut notes = Vec::new();
     for row in firsts.take(EXPECTED_STARTS_MAX) {
-        // A server of an earlier release does not know it, and the job may have been deleted.
+        // The job may have been deleted.
         let id = row.job.listed.job_id.as_str();
         let expected = context.client.expected_start(id).await.ok();
         let Some(expected) = expected.filter(|expected| expected.basis.is_some()) else { continue };

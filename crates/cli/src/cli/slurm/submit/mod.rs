@@ -298,7 +298,7 @@ fn request(
     Ok(request)
 }
 
-/// `now` needs no server of release 0.6.
+/// `now` gives no date, so that a difference between the clocks cannot delay the job.
 fn begin(given: &ParsedOptions) -> Result<Option<Timestamp>, Failure> {
     if given.get("begin") == Some("now") {
         return Ok(None);

@@ -19,7 +19,6 @@ use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::slurm::getopt::ParsedOptions;
 use crate::cli::slurm::refused;
-use crate::cli::workload::batch::submit::send;
 use crate::cli::workload::job_options::placeholder_launcher;
 use crate::cli::workload::new_job::{NewJob, submit_directly};
 
@@ -74,11 +73,6 @@ pub(super) async fn submit_to(
             variables.set(PARTITION_VARIABLE, queue);
             work.0.launch =
                 launch(offers.command_launcher().map_err(refused)?, &description, variables, script)?;
-            // A server before release 0.6 refuses the members.
-            if !work.0.notify.is_empty() && is_without_notifications(context).await {
-                work.0.notify.clear();
-                work.0.mail_user = None;
-            }
             send_with_allowed_grace(&job, work, context).await?
         }
     };
@@ -108,10 +102,6 @@ async fn has_default_memory(job: &NewJob, context: &Context) -> Result<bool, Fai
     Ok(context.client.queue(queue.as_str()).await?.effective_limits.memory_per_core_default.is_some())
 }
 
-async fn is_without_notifications(context: &Context) -> bool {
-    context.client.notification_status().await.is_err_and(|error| error.code() == Some(ProblemCode::NotFound))
-}
-
 /// The job's queue, and what it may use.
 async fn offers(job: &NewJob, context: &Context) -> Result<(QueueName, LauncherOffers), Failure> {
     let offers = context.client.launchers(job.queue.as_ref()).await.map_err(|error| {
@@ -121,7 +111,7 @@ async fn offers(job: &NewJob, context: &Context) -> Result<(QueueName, LauncherO
         }
     })?;
     let queue = job.queue.as_ref().or(offers.default_queue.as_ref()).cloned();
-    Ok((queue.ok_or_else(|| refused("Slurm's commands need servers of release 0.4"))?, offers))
+    Ok((queue.ok_or_else(|| refused("the server names no default partition"))?, offers))
 }
 
 /// An empty fleet may only be starting, and a drained or lost machine may return.
@@ -163,11 +153,8 @@ async fn machines_for(
     context: &Context,
 ) -> Result<Vec<Machine>, Failure> {
     let mut machines = context.client.machines().await?.items;
-    // Servers of release 0.4 list no labels.
-    let has_labels = machines.iter().any(|machine| !machine.labels.is_empty());
     machines.retain(|machine| {
-        machine.queues.contains(queue)
-            && (!has_labels || constraints.iter().all(|own| machine.satisfies(own)))
+        machine.queues.contains(queue) && constraints.iter().all(|own| machine.satisfies(own))
     });
     Ok(machines)
 }
@@ -177,28 +164,15 @@ async fn send_job(
     work: &(BatchRequest, Vec<InputFile>),
     context: &Context,
 ) -> Result<Submitted, Failure> {
-    if let Some(submitted) = job.submit(None, Some(work), context).await.map_err(failure)? {
-        return Ok(submitted);
-    }
-
-    // Earlier releases cannot defer a token.
-    let mut work = work.clone();
-    work.0.launch.terms_mut().request_token();
-    let id = job.create_numbered(context).await?;
-    send(id.as_str(), true, work, context).await.map_err(failure)?;
-    Ok(Submitted::new(id, None, None))
+    context.client.submit_job(&job.submission(None, Some(work))).await.map_err(failure)
 }
 
 async fn refuse_if_never_fits(id: &str, given: &ParsedOptions, context: &Context) -> Result<(), Failure> {
-    // Only the batch has the cause while the job waits for another, and only the explanation before 0.6.
-    let of_batch = context.client.batch(id).await.ok().and_then(|batch| batch.never_fits);
-    let of_batch = of_batch.filter(|found| found.job_id.as_str() == id).map(|found| found.detail);
-    let causes = context.client.explain_job(id).await.map(|explained| explained.causes).unwrap_or_default();
-    let explained = causes.into_iter().find(|cause| cause.cause == "never_fits").map(|cause| cause.detail);
-    let Some(cause) = of_batch.or(explained) else { return Ok(()) };
+    let never_fits = context.client.batch(id).await.ok().and_then(|batch| batch.never_fits);
+    let Some(found) = never_fits.filter(|found| found.job_id.as_str() == id) else { return Ok(()) };
 
     context.client.delete_job(id).await?;
-    Err(size::unavailable(given).with_hint(printable(&cause)))
+    Err(size::unavailable(given).with_hint(printable(&found.detail)))
 }
 
 fn invalid_partition(name: &str) -> Failure {

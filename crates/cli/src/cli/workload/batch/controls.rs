@@ -73,9 +73,7 @@ pub(crate) async fn signal(Signal { id, name, task }: &Signal, context: &Context
     if !sent.unreachable.is_empty() {
         let agents: Vec<_> = sent.unreachable.iter().map(|agent| format!("`{agent}`")).collect();
         let message = format!("{sentence}, but not those on {}", agents.join(", "));
-        return Err(
-            Failure::new(Exit::Unavailable, message).with_hint("an agent must run, at 0.4.0 or later")
-        );
+        return Err(Failure::new(Exit::Unavailable, message).with_hint("their agents must run"));
     }
     if sent.processes == 0 {
         let subject = task.map_or_else(|| format!("job {id}"), |task| format!("task {task} of job {id}"));

@@ -38,22 +38,9 @@ fn never_fits_text(batch: &Batch) -> Option<String> {
     })
 }
 
-async fn warn_if_never_fits(batch: &Batch, could_fit: Option<bool>, context: &Context) {
+fn warn_if_never_fits(batch: &Batch, context: &Context) {
     if let Some(text) = never_fits_text(batch) {
-        return context.printer.talk(&format!("warning: {text}"));
-    }
-
-    // A server before release 0.6 has the cause only in its explanation.
-    let is_from_older_server = batch.requested.is_none();
-    if !is_from_older_server || could_fit == Some(true) || batch.progress.status != BatchStatus::Waiting {
-        return;
-    }
-    let id = batch.job_id.as_str();
-    let causes = context.client.explain_job(id).await.map(|explained| explained.causes).unwrap_or_default();
-    for cause in causes.iter().filter(|cause| cause.cause == "never_fits") {
-        context
-            .printer
-            .talk(&format!("warning: no task can start on this fleet: {}", printable(&cause.detail)));
+        context.printer.talk(&format!("warning: {text}"));
     }
 }
 

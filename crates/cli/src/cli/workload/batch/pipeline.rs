@@ -109,7 +109,6 @@ pub(super) fn failure(
 
 fn refusal(error: ClientError) -> Failure {
     match error.code() {
-        Some(ProblemCode::NotFound) => Failure::new(Exit::Refused, "a pipeline needs servers of release 0.7"),
         Some(ProblemCode::BatchConflict) => Failure::from(error).with_hint(
             "nothing was submitted; give the pipeline a new id, as in `slotkeeper submit NEW --spec FILE`",
         ),

@@ -83,7 +83,7 @@ impl RetryVerb {
         request.gpus = self.gpus;
         request.time = self.time;
         match &self.task {
-            // Servers before release 0.6 know no list.
+            // The leader then asks only about this task's results.
             Some(list) if list.indexes.len() == 1 => request.task = list.indexes.first().copied(),
             list => request.tasks.clone_from(list),
         }

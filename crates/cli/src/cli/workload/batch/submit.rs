@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use slotkeeper_api::ProblemCode;
 use slotkeeper_api::batches::{Batch, BatchRequest, BatchStatus, InputFile};
 use slotkeeper_api::ids::JobId;
 use slotkeeper_api::job_options::TaskIndexes;
@@ -273,29 +274,27 @@ async fn submit_once(submit: &Submit, given: Submission, context: &Context) -> R
 
     let mut submission = job.submission(named.as_ref(), Some(&work));
     submission.choose_launcher = chooses_launcher;
-    let mut submitted = submit_directly(&submission, context).await;
-    if matches!(submitted, Ok(None)) {
-        if chooses_launcher {
-            let queue = job.queue_of(named.as_ref(), context).await;
-            work.0.launch.launcher = command_launcher(queue.as_ref(), context).await?;
+    let direct = submit_directly(&submission, context).await;
+    let submitted = match direct.map_err(|error| source.failure(error, Failure::from))? {
+        Some(submitted) => submitted,
+        None => {
+            if chooses_launcher {
+                let queue = job.queue_of(named.as_ref(), context).await;
+                work.0.launch.launcher = command_launcher(queue.as_ref(), context).await?;
+            }
+            submit_to_new_or_existing(named.as_ref(), &job, work, &source, context).await?
         }
-        // A job that exists has its own queue, and takes only the batch.
-        if !exists(named.as_ref(), context).await {
-            submitted = job.submit(named.as_ref(), Some(&work), context).await;
-        }
-    }
+    };
 
-    let submitted = submitted.map_err(|error| source.failure(error, Failure::from))?;
-    let has_store = submitted.as_ref().is_some_and(|submitted| submitted.has_store == Some(true));
-    if let Some(Submitted { job_id: id, is_named_as_schedule: true, .. }) = &submitted {
+    let Submitted { job_id, batch, has_store, is_named_as_schedule, .. } = submitted;
+    if is_named_as_schedule {
         context.printer.talk(&format!(
-            "warning: this job runs once, and schedule {id} is unchanged; `slotkeeper schedules set {id}` changes it"
+            "warning: this job runs once, and schedule {job_id} is unchanged; `slotkeeper schedules set {job_id}` changes it"
         ));
     }
-    let (batch, could_fit) = match submitted {
-        Some(Submitted { batch: Some(batch), could_fit, .. }) => (batch, could_fit),
-        Some(Submitted { job_id, .. }) => (context.client.batch(job_id.as_str()).await?, None),
-        None => (submit_in_steps(named.as_ref(), &job, work, &source, context).await?, None),
+    let batch = match batch {
+        Some(batch) => batch,
+        None => context.client.batch(job_id.as_str()).await?,
     };
 
     let id = batch.job_id.as_str();
@@ -306,7 +305,7 @@ async fn submit_once(submit: &Submit, given: Submission, context: &Context) -> R
         context
             .printer
             .done(&batch, &format!("job {id} is submitted; `slotkeeper wait job {id}` waits for it"));
-        super::warn_if_never_fits(&batch, could_fit, context).await;
+        super::warn_if_never_fits(&batch, context);
         if let Some(text) = super::blocked_text(&batch) {
             context.printer.talk(&format!("warning: {text}"));
         }
@@ -320,7 +319,7 @@ async fn submit_once(submit: &Submit, given: Submission, context: &Context) -> R
             .talk(&format!("note: the time of `--begin`, {date}, has passed, and does not delay the job"));
     }
     let may_lack_launcher = !chooses_launcher && batch.progress.waits_for.is_some();
-    if may_lack_launcher || !has_store {
+    if may_lack_launcher || has_store != Some(true) {
         warn_of_cluster(&batch, &job, context).await;
     }
 
@@ -331,25 +330,43 @@ async fn submit_once(submit: &Submit, given: Submission, context: &Context) -> R
     Ok(())
 }
 
-async fn exists(id: Option<&JobId>, context: &Context) -> bool {
-    let Some(id) = id else { return false };
-    // With a key, the job may be that of the first try, whose answer the cluster repeats.
-    let may_be_own = |job: &Job| context.idempotency_key.is_some() && job.batch.is_some();
-    context.client.job(id.as_str()).await.is_ok_and(|job| job.state == JobState::Running && !may_be_own(&job))
-}
-
-/// For a job that exists, or a cluster of an earlier release.
-async fn submit_in_steps(
+async fn submit_to_new_or_existing(
     named: Option<&JobId>,
     job: &NewJob,
     work: (BatchRequest, Vec<InputFile>),
     source: &Source,
     context: &Context,
+) -> Result<Submitted, Failure> {
+    let submission = job.submission(named, Some(&work));
+    let failure = |error| source.failure(error, Failure::from);
+    let Some(id) = named else { return context.client.submit_job(&submission).await.map_err(failure) };
+
+    // A job that exists has its own queue, and takes only the batch.
+    if !exists(id, context).await {
+        match context.client.submit_job(&submission).await {
+            Err(error) if error.code() == Some(ProblemCode::BatchConflict) => {}
+            answer => return answer.map_err(failure),
+        }
+    }
+    let batch = submit_in_steps(id, job, work, source, context).await?;
+    Ok(Submitted::new(id.clone(), Some(batch), None))
+}
+
+async fn exists(id: &JobId, context: &Context) -> bool {
+    // With a key, the job may be that of the first try, whose answer the cluster repeats.
+    let may_be_own = |job: &Job| context.idempotency_key.is_some() && job.batch.is_some();
+    context.client.job(id.as_str()).await.is_ok_and(|job| job.state == JobState::Running && !may_be_own(&job))
+}
+
+/// For an id that is in use.
+async fn submit_in_steps(
+    id: &JobId,
+    job: &NewJob,
+    work: (BatchRequest, Vec<InputFile>),
+    source: &Source,
+    context: &Context,
 ) -> Result<Batch, Failure> {
-    let (id, is_new) = match named {
-        Some(id) => (id.clone(), job.create(id, None, context).await?),
-        None => (job.create_numbered(context).await?, true),
-    };
+    let is_new = job.create(id, None, context).await?;
     let id = id.as_str();
     // With a key, this repeats a submission whose outcome was not known.
     let may_have_batch = !is_new && context.idempotency_key.is_none();
@@ -371,18 +388,10 @@ async fn submit_in_steps(
     if sent.is_ok() && earlier.is_some() {
         context.printer.talk(&format!("note: job {id} has this very batch already, so nothing new starts"));
     }
-    sent.map_err(|error| {
-        let is_unknown = named.is_none() && matches!(error, ClientError::OutcomeUnknown { .. });
-        let failure = source.failure(error, Failure::from);
-        if is_unknown {
-            failure.with_hint(format!("`slotkeeper jobs get {id}` shows whether it has a batch"))
-        } else {
-            failure
-        }
-    })
+    sent.map_err(|error| source.failure(error, Failure::from))
 }
 
-pub(crate) async fn send(
+async fn send(
     id: &str,
     is_new: bool,
     (mut request, files): (BatchRequest, Vec<InputFile>),

@@ -36,7 +36,7 @@ pub(crate) async fn run(
     if matches!(first.progress.waits_for.as_deref(), Some("hold" | "begin")) {
         context.printer.talk(&format!("note: {}", summary(&first)));
     }
-    super::warn_if_never_fits(&first, None, context).await;
+    super::warn_if_never_fits(&first, context);
 
     let mut never_fits = first.never_fits.clone().map(|found| found.job_id);
     let (bar, mut last) = (progress_bar(), summary(&first));

@@ -31,7 +31,7 @@ struct Explained {
 pub(super) async fn run(explain: &Explain, context: &Context) -> Result<(), Failure> {
     watch::show(context, explain.watch, |context| async move {
         let job = context.client.explain_job(&explain.id).await?;
-        // A server of an earlier release does not know it.
+        // The explanation is useful without the estimate.
         let expected =
             if job.missing > 0 { context.client.expected_start(&explain.id).await.ok() } else { None };
         let expected_start = expected.filter(|expected| expected.basis.is_some());

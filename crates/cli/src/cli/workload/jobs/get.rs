@@ -55,7 +55,6 @@ async fn of_batch(id: &str, context: &Context) -> Result<OfBatch, Failure> {
     let mut text = format!("\n{}", batch::details(&batch));
     text.extend(report.lines().map(|line| line + "\n"));
 
-    // A server before release 0.6 has neither `requested` nor the usage.
     let mut batch_usage = None;
     if let Some(requested) = &batch.requested {
         let used = batch_usage.insert(context.client.batch_usage(id).await?);

@@ -1,10 +1,8 @@
 //! The jobs that one command acts on: by their ids, or by a filter.
 
-use slotkeeper_api::ProblemCode;
 use slotkeeper_api::batches::BatchStatus;
 use slotkeeper_api::jobs::{Job, JobState};
 use slotkeeper_api::moment::Moment;
-use slotkeeper_client::client::JobFilter;
 
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
@@ -67,37 +65,29 @@ impl State {
 
 impl Filter {
     pub(super) async fn jobs(&self, context: &Context, skips_lost: bool) -> Result<Vec<Job>, Failure> {
-        let state = self.state.filter(|state| *state != State::Finished).map(|_| JobState::Running);
-        let filter = JobFilter { queue: self.queue.clone(), state, ..JobFilter::default() };
+        let state = match self.state {
+            None | Some(State::Finished) => None,
+            // The API calls a job running until the job is deleted or expires.
+            Some(_) => Some("running".to_owned()),
+        };
         let owner = if self.mine { Some(own_name(context).await?) } else { self.owner.clone() };
         let parameters = [
             ("queue", self.queue.clone()),
-            ("state", state.map(|_| "running".to_owned())),
+            ("state", state),
             (
                 "ended",
                 self.state.map(|state| (!matches!(state, State::Running | State::Waiting)).to_string()),
             ),
             ("status", self.state.and_then(State::status).map(|status| status.as_str().to_owned())),
-            ("owner", owner.clone()),
+            ("owner", owner),
             ("job_name", self.name.clone()),
             ("since", self.since.map(|since| since.to_string())),
             ("before", self.before.map(|before| before.to_string())),
             ("skip_lost", skips_lost.then(|| "true".to_owned())),
         ];
 
-        let has_dates = self.since.is_some() || self.before.is_some();
-        let mut jobs = match context.client.jobs_matching(&parameters).await {
-            // An older server has fewer filters.
-            Err(error) if error.code() == Some(ProblemCode::InvalidRequest) && !has_dates => {
-                context.client.all_jobs(filter).await?
-            }
-            answer => answer?,
-        };
-        jobs.retain(|job| {
-            self.state.is_none_or(|state| state.includes(job))
-                && (self.name.is_none() || self.name == job.name)
-                && (owner.is_none() || owner == job.owner)
-        });
+        let mut jobs = context.client.jobs_matching(&parameters).await?;
+        jobs.retain(|job| self.state.is_none_or(|state| state.includes(job)));
         // Job 9 comes before job 10.
         jobs.sort_by_cached_key(|job| (job.job_id.as_str().parse::<u64>().ok(), job.job_id.clone()));
         jobs.dedup_by(|left, right| left.job_id == right.job_id);

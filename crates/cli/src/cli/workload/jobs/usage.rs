@@ -10,8 +10,7 @@ use crate::cli::output::table::Table;
 /// How long a command waits for figures that it can do without.
 const PATIENCE: std::time::Duration = std::time::Duration::from_secs(2);
 
-/// Empty if no slot is measured, and also if the server cannot tell: it may be of the first release, or have
-/// no leader.
+/// Empty if no slot is measured, and also if the server cannot tell, for example without a leader.
 pub(super) async fn fetch(context: &Context, job: &Job) -> Vec<UsageGroup> {
     if job.slots_allocated == 0 {
         return Vec::new();

@@ -96,7 +96,7 @@ pub(crate) fn unreachable(agents: &[TaskManagerId]) -> Option<Failure> {
     };
     Some(
         Failure::new(Exit::Unavailable, message)
-            .with_hint("what the store does not have is only on that machine; its agent must run, at 0.3.0 or later. A stopped worker of a pool has lost it"),
+            .with_hint("what the store does not have is only on that machine; its agent must run. A stopped worker of a pool has lost it"),
     )
 }
 

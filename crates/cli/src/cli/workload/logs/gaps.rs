@@ -180,7 +180,8 @@ pub(crate) async fn of_results(batch: &Batch, context: &Context) -> ResultReport
 async fn list_for_report(batch: &Batch, context: &Context) -> Result<(Processes, u64), ClientError> {
     let job = batch.job_id.as_str();
     let is_large = batch.progress.tasks as usize > PROCESSES_PER_PAGE && !batch.gang;
-    if is_large && let Some(problems) = context.client.batch_problems(job).await? {
+    if is_large {
+        let problems = context.client.batch_problems(job).await?;
         let mut listed = Processes::default();
         listed.items = problems.items;
         if is_whole(batch, &listed, problems.other_tasks) {
