@@ -251,7 +251,7 @@ step_upgrade() {
   chaos/upgrade --unfinalized ${UPGRADE[@]+"${UPGRADE[@]}"}
 }
 
-# The released CLI, agent and Rust program against this version.
+# The released CLI and agent against this version.
 step_compatibility() {
   local status=0
   tests/compatibility/run || status=$?

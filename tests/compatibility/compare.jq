@@ -12,9 +12,6 @@ def grows: IN("feature_level", "feature_level_max");
 
 def version: [scan("[0-9]+") | tonumber];
 
-# A cluster that 0.7.0 founds has another default strategy. Remove this with the next baseline.
-def as_in_new_cluster: if . == "least_utilization" then "auto" else . end;
-
 # Whether $now keeps the input. A range that lists its choices may gain some.
 def is_kept_by($now):
   def choices: strings | select(startswith("one of ")) | ltrimstr("one of ") | split(", ");
@@ -27,6 +24,5 @@ def is_kept_by($now):
 | select($found == [] or if any($path[]; varies) then ($was | type) != ($found[0] | type)
     elif $path[-1] | grows then ($was | type) != ($found[0] | type) or $found[0] < $was
     elif $path[-1] == "release" then ($found[0] | version) < ($was | version)
-    elif $path[-1] == "strategy" then $was | as_in_new_cluster | is_kept_by($found[0]) | not
     else $was | is_kept_by($found[0]) | not end)
 | "\($path | map(tostring) | join(" / ")): \($was | tojson) is now \(if $found == [] then "missing" else $found[0] | tojson end)"
