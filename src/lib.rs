@@ -21,9 +21,9 @@ pub use slotkeeper_client::api;
 /// The worker's agent, which registers, sends heartbeats, and runs granted work in its slots.
 pub mod agent {
     pub use slotkeeper_agent::agent::{
-        Agent, AgentBuilder, AgentConfig, AgentEnd, AgentHandle, AgentStartError, AgentState, AgentView,
-        CommandHooks, HookFailure, Hooks, LaunchConfig, LaunchSetupError, Launcher, NoHooks, SlotState,
-        SlotView, StopReason, Surroundings, Work, new_session_id,
+        Agent, AgentBuilder, AgentConfig, AgentEnd, AgentHandle, AgentState, AgentView, CommandHooks,
+        HookFailure, Hooks, LaunchConfig, LaunchSetupError, Launcher, NoHooks, SlotState, SlotView,
+        StopReason, Surroundings, Work, new_session_id,
     };
 }
 

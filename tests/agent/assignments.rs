@@ -1,10 +1,9 @@
 //! Which allocations the agent takes, in which order it acts on them, and what it reports.
 
-use serde_json::json;
 use slotkeeper_testkit::scripted_server::Reply;
 use slotkeeper_testkit::wait::eventually;
 
-use super::stage::{Stage, allocation, id, running};
+use super::stage::{Stage, allocation, full_list, id, running};
 
 #[tokio::test]
 async fn new_work_is_started_and_confirmed_and_withdrawn_work_is_stopped() {
@@ -37,7 +36,7 @@ async fn an_older_generation_by_long_poll_is_refused() {
         script.generation = 9;
         script.allocations = vec![];
     });
-    let polls = || stage.server.count("GET /v1/task-managers/tm-1/allocations");
+    let polls = || stage.server.count("GET /v1/task-managers/tm-1/assignments");
     let had = polls();
     eventually("the old list was told some times", async || polls() >= had + 3).await;
     stage.more_heartbeats(3).await;
@@ -131,11 +130,7 @@ async fn a_start_that_does_not_end_holds_back_no_report() {
 #[tokio::test]
 async fn a_heartbeat_brings_the_list_when_the_poll_for_changes_hangs() {
     let stage = Stage::with(vec![allocation(1, 0)]).await;
-    let changes = json!({
-        "epoch": 1, "generation": 10, "version": id(9), "changed": [{"allocation": allocation(1, 0)}],
-        "removed": [], "launches": {}, "removed_launches": [],
-    });
-    stage.change(|script| script.changes = Some(Reply::ok(changes)));
+    stage.change(|script| script.changes = Some(Reply::ok(full_list(script))));
     let _agent = stage.settled_agent().await;
     eventually("a heartbeat asks for no list", async || {
         stage.server.asked().iter().any(|asked| asked.query == "omit_allocations=true")
@@ -144,5 +139,4 @@ async fn a_heartbeat_brings_the_list_when_the_poll_for_changes_hangs() {
 
     stage.assign(vec![]);
     eventually("the work is stopped", async || stage.hooks.has("stop 1 withdrawn")).await;
-    assert_eq!(stage.server.count("GET /v1/task-managers/tm-1/allocations"), 0);
 }

@@ -1,10 +1,12 @@
 //! Launched processes: their input, their exit, their output, and that none is left behind.
 
+use std::io::Write as _;
+use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use slotkeeper::agent::{Agent, AgentEnd, AgentHandle, LaunchConfig, Launcher};
+use slotkeeper::agent::{AgentEnd, AgentHandle, LaunchConfig, Launcher};
 use slotkeeper::api::ids::Name;
 use slotkeeper_testkit::launch_site::is_frozen;
 use slotkeeper_testkit::wait::eventually;
@@ -37,10 +39,7 @@ fn launched(number: u64, launch: Value) -> Value {
 
 impl Machine {
     async fn with(allocations: Vec<Value>, stop_grace: Duration) -> Self {
-        Self::on(Stage::with(allocations).await, stop_grace).await
-    }
-
-    async fn on(stage: Stage, stop_grace: Duration) -> Self {
+        let stage = Stage::with(allocations).await;
         let dir = tempfile::tempdir().unwrap();
         let mut launcher = Launcher::new(["sh", "-c"]);
         launcher.env_allowed = vec!["APP_*".to_owned(), "SLOTKEEPER_*".to_owned()];
@@ -48,8 +47,7 @@ impl Machine {
         launcher.stop_grace = stop_grace;
         let mut launch = LaunchConfig::new(dir.path()).with(Name::new("sh").unwrap(), launcher);
         (launch.isolate, launch.output_file_bytes, launch.ended_kept) = (false, 4096, 2);
-        let agent =
-            Agent::start_with_launchers(stage.config(), stage.surroundings(), stage.hooks.clone(), launch);
+        let agent = stage.builder(stage.config()).launch(launch).start();
         Self { agent: agent.await.unwrap(), stage, dir }
     }
 
@@ -233,10 +231,22 @@ async fn a_displaced_or_dropped_agent_kills_its_processes() {
 }
 
 #[tokio::test]
-async fn a_cluster_that_takes_no_launchers_yet_still_gets_the_slots() {
-    let stage = Stage::with(vec![allocation(1, 0)]).await;
-    stage.change(|script| script.mood = Mood::NotFinalized);
-    let machine = Machine::on(stage, ENDLESS).await;
-    eventually("the work runs", async || running(&machine.agent.view()) == 1).await;
-    assert_eq!(machine.stage.registrations(), 2);
+async fn an_outdated_supervisor_is_refused_with_the_steps_to_take() {
+    let dir = tempfile::tempdir().unwrap();
+    let sockets = dir.path().join("supervisors");
+    std::fs::create_dir(&sockets).unwrap();
+    let listener = UnixListener::bind(sockets.join("0000000a")).unwrap();
+    let supervisor = std::thread::spawn(move || {
+        let (mut agent, _) = listener.accept().unwrap();
+        writeln!(agent, "{}", json!({"version": 1, "takes_job_files": true, "running": []})).unwrap();
+        std::io::read_to_string(agent).unwrap()
+    });
+
+    let stage = Stage::with(vec![]).await;
+    let started = stage.builder(stage.config()).launch(LaunchConfig::new(dir.path())).start().await;
+
+    let refusal = started.unwrap_err().to_string();
+    assert!(refusal.contains("older than release 0.7.0") && refusal.contains("drain"), "{refusal}");
+    assert_eq!(supervisor.join().unwrap(), "", "the agent leaves that supervisor's work alone");
+    assert_eq!(stage.registrations(), 0);
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::Value;
-use slotkeeper::agent::{Agent, AgentEnd, AgentStartError, AgentState};
+use slotkeeper::agent::{AgentEnd, AgentState, LaunchSetupError};
 use slotkeeper_testkit::wait::eventually;
 
 use super::stage::{Mood, Stage, TASK_MANAGER, allocation};
@@ -103,7 +103,7 @@ async fn the_local_socket_shows_the_current_view_and_goes_with_the_agent() {
     let stage = Stage::with(vec![allocation(3, 1)]).await;
     let mut config = stage.config();
     config.socket = Some(path.clone());
-    let agent = Agent::start(config.clone(), stage.surroundings(), stage.hooks.clone()).await.unwrap();
+    let agent = stage.builder(config.clone()).start().await.unwrap();
     eventually("the work runs", async || stage.confirmed().len() == 1).await;
 
     let view = read_view(&path).await;
@@ -118,9 +118,9 @@ async fn the_local_socket_shows_the_current_view_and_goes_with_the_agent() {
     );
     assert_eq!(slot["profile"]["cpu_cores"], 1.5);
 
-    let second = Agent::start(config, stage.surroundings(), stage.hooks.clone()).await;
+    let second = stage.builder(config).start().await;
     assert!(
-        matches!(second, Err(AgentStartError::Socket { .. })),
+        matches!(second, Err(LaunchSetupError::Socket { .. })),
         "the socket of a living agent is not taken over"
     );
     agent.leave().await;

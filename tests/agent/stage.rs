@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use serde_json::{Value, json};
 use slotkeeper::agent::{
-    Agent, AgentConfig, AgentHandle, AgentView, HookFailure, Hooks, SlotState, StopReason, Surroundings, Work,
+    Agent, AgentBuilder, AgentConfig, AgentHandle, AgentView, HookFailure, Hooks, SlotState, StopReason,
+    Surroundings, Work,
 };
 use slotkeeper::client::{Client, ClientDeps, ClientOptions};
 use slotkeeper_base::clock::ManualClock;
@@ -36,8 +37,6 @@ pub enum Mood {
     RefusingRegistration,
     /// Another process has the id.
     Displaced,
-    /// The upgrade that brings launchers is not finalized.
-    NotFinalized,
 }
 
 /// What the scripted cluster knows.
@@ -50,7 +49,7 @@ pub struct Script {
     pub heartbeat_generation: Option<u64>,
     /// How long the answer to a heartbeat is on its way.
     pub heartbeat_delay: Duration,
-    /// The answer to the next poll for changes. Without any, the cluster is of release 0.5.
+    /// The answer to the next poll for changes, after which all polls hang.
     pub changes: Option<Reply>,
     pub heartbeat_interval_ms: u64,
     pub lease_ms: u64,
@@ -118,8 +117,12 @@ impl Stage {
         config
     }
 
+    pub fn builder(&self, config: AgentConfig) -> AgentBuilder {
+        Agent::builder(config, self.surroundings()).hooks(self.hooks.clone())
+    }
+
     pub async fn agent(&self) -> AgentHandle {
-        Agent::start(self.config(), self.surroundings(), self.hooks.clone()).await.unwrap()
+        self.builder(self.config()).start().await.unwrap()
     }
 
     /// An agent whose allocations all run and are confirmed.
@@ -192,6 +195,16 @@ impl Stage {
     }
 }
 
+/// The answer to a poll for changes that replaces the agent's list.
+pub fn full_list(script: &Script) -> Value {
+    let changed: Vec<_> =
+        script.allocations.iter().map(|allocation| json!({"allocation": allocation})).collect();
+    json!({
+        "epoch": script.epoch, "generation": script.generation, "version": id(9), "changed": changed,
+        "removed": [], "launches": {}, "removed_launches": [],
+    })
+}
+
 fn answer(script: &mut Script, asked: &Asked) -> Reply {
     let is_heartbeat = asked.path.ends_with("/heartbeat");
     match script.mood {
@@ -205,9 +218,6 @@ fn answer(script: &mut Script, asked: &Asked) -> Reply {
     match (asked.method.as_str(), asked.path.rsplit('/').next().unwrap_or_default()) {
         ("POST", "task-managers") if script.mood == Mood::RefusingRegistration => {
             Reply::problem(400, "invalid_request", false)
-        }
-        ("POST", _) if script.mood == Mood::NotFinalized && asked.body["launchers"].is_array() => {
-            Reply::problem(409, "upgrade_not_finalized", false)
         }
         ("POST", _) if script.mood == Mood::Displaced => {
             Reply::problem(409, if registers { "task_manager_id_in_use" } else { "stale_epoch" }, false)
@@ -235,20 +245,16 @@ fn answer(script: &mut Script, asked: &Asked) -> Reply {
             }
             Reply::After(script.heartbeat_delay, Box::new(Reply::ok(answer)))
         }
-        ("GET", "allocations") => {
-            let answer = json!({
-                "epoch": script.epoch, "generation": script.generation, "allocations": script.allocations
-            });
-            if asked.query.contains(&format!("generation={}&", script.generation)) {
-                return Reply::After(Duration::from_millis(50), Box::new(Reply::ok(answer)));
+        ("GET", "assignments") => {
+            if let Some(next) = &mut script.changes {
+                return std::mem::replace(next, Reply::Hang);
             }
-            Reply::ok(answer)
+            let answer = Reply::ok(full_list(script));
+            if asked.query.contains(&format!("generation={}&", script.generation)) {
+                return Reply::After(Duration::from_millis(50), Box::new(answer));
+            }
+            answer
         }
-        ("GET", "assignments") => match &mut script.changes {
-            Some(next) => std::mem::replace(next, Reply::Hang),
-            None => Reply::problem(404, "not_found", false),
-        },
-        ("GET", "questions") => Reply::Hang,
         ("POST", "confirm") => Reply::ok(json!({"active": 0, "failed": 0, "unknown": 0, "revision": 1})),
         ("PUT", "stuck-slots") => match script.stuck_refusal {
             Some((status, code)) => Reply::problem(status, code, false),

@@ -31,16 +31,14 @@ async fn a_stuck_slot_is_reported_before_the_work_that_it_blocks_and_until_it_is
 }
 
 #[tokio::test]
-async fn a_cluster_that_knows_no_stuck_slots_still_gets_the_reports() {
-    for (status, code) in [(404, "not_found"), (405, "method_not_allowed"), (409, "upgrade_not_finalized")] {
-        let stage = Stage::with(vec![allocation(1, 0)]).await;
-        stage.change(|script| script.stuck_refusal = Some((status, code)));
-        let _agent = stage.settled_agent().await;
-        stage.hooks.fail_stop(1, true);
-        stage.assign(vec![allocation(2, 0)]);
-        eventually("the blocked work is given up", async || stage.failure(2).is_some()).await;
-        assert_eq!(stage.registrations(), 1);
-    }
+async fn a_refused_list_of_stuck_slots_holds_back_no_report() {
+    let stage = Stage::with(vec![allocation(1, 0)]).await;
+    stage.change(|script| script.stuck_refusal = Some((400, "invalid_request")));
+    let _agent = stage.settled_agent().await;
+    stage.hooks.fail_stop(1, true);
+    stage.assign(vec![allocation(2, 0)]);
+    eventually("the blocked work is given up", async || stage.failure(2).is_some()).await;
+    assert_eq!(stage.registrations(), 1);
 }
 
 #[tokio::test]

@@ -15,7 +15,10 @@ use crate::scripted_server::{Asked, Reply, ScriptedServer};
 /// A cluster that registers one TaskManager and gives it one allocation until it leaves.
 async fn cluster(registered: Arc<Mutex<Option<Value>>>) -> ScriptedServer {
     ScriptedServer::start(move |asked: &Asked| {
-        let assigned = json!({"epoch": 1, "generation": 10, "allocations": [allocation()]});
+        let assigned = json!({
+            "epoch": 1, "generation": 10, "version": uuid::Uuid::nil(), "changed": [{"allocation": allocation()}],
+            "removed": [], "launches": {}, "removed_launches": [],
+        });
         match asked.line().as_str() {
             "POST /v1/task-managers" => {
                 *registered.lock().unwrap() = Some(asked.body.clone());
@@ -30,7 +33,7 @@ async fn cluster(registered: Arc<Mutex<Option<Value>>>) -> ScriptedServer {
             "POST /v1/task-managers/tm-1/heartbeat" => {
                 Reply::ok(json!({"generation": 10, "deadline_ms": 60000}))
             }
-            "GET /v1/task-managers/tm-1/allocations" => {
+            "GET /v1/task-managers/tm-1/assignments" => {
                 Reply::After(Duration::from_millis(200), Box::new(Reply::ok(assigned)))
             }
             "DELETE /v1/task-managers/tm-1" => Reply::ok(json!({"task_manager_id": "tm-1", "revision": 9})),

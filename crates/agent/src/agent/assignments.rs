@@ -7,13 +7,12 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use slotkeeper_api::ProblemCode;
-use slotkeeper_api::assignments::{AssignmentChanges, Gap, ReceivedAssignments};
+use slotkeeper_api::assignments::{Gap, ReceivedAssignments};
 use slotkeeper_api::relay::Question;
 use slotkeeper_base::logging::debug;
 use slotkeeper_client::client::ClientError;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::contact::{Contact, RETRY_PAUSE, epoch_of};
 use super::message::{Message, Position};
@@ -22,8 +21,6 @@ use super::work::Work;
 
 /// How long one long poll waits for a change.
 const POLL_WAIT: Duration = Duration::from_secs(30);
-/// How long the agent does without a kind of request that an older server has refused.
-const UNSUPPORTED_FOR: Duration = Duration::from_secs(60);
 /// How long a poll may lag behind the heartbeats. A cancelled poll costs its connection.
 const LAG_MAX: Duration = Duration::from_secs(2);
 
@@ -34,19 +31,10 @@ pub(super) type QuestionSender = mpsc::UnboundedSender<BTreeMap<u64, Question>>;
 pub(super) struct Polls {
     /// Whether the long poll for changes works, so that heartbeats need no list.
     pub(super) follows_changes: AtomicBool,
-    /// Whether questions need a poll of their own, because the leader is older than 0.7.
-    pub(super) needs_question_poll: watch::Sender<bool>,
     /// The number of the last question that has arrived.
     pub(super) last_question: AtomicU64,
-    /// Changes when a job may have been deleted. `None` from a leader older than 0.7.
+    /// Changes when a job may have been deleted. `None` before the first heartbeat's answer.
     pub(super) jobs_version: watch::Sender<Option<u64>>,
-}
-
-struct PollState {
-    received: ReceivedAssignments<Work>,
-    questions: QuestionSender,
-    changes_refused_at: Option<Instant>,
-    questions_refused_at: Option<Instant>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -60,21 +48,15 @@ enum PollError {
 impl Contact {
     /// Passes each new generation of the list to the event loop.
     pub(super) async fn follow_assignments(mut self, questions: QuestionSender) {
-        let mut state = PollState {
-            received: ReceivedAssignments::default(),
-            questions,
-            changes_refused_at: None,
-            questions_refused_at: None,
-        };
+        let mut received = ReceivedAssignments::default();
         loop {
             let Ok(registration) = self.registered(|_| true).await else { return };
             let is_outdated = |position: &Position| position.registration != Some(registration);
             let answer = tokio::select! {
-                answer = self.poll(&mut state, registration.generation) => answer,
+                answer = self.poll(&mut received, registration.generation, &questions) => answer,
                 () = until_overtaken(self.position.clone(), registration) => continue,
             };
-            let follows_changes = answer.is_ok() && state.changes_refused_at.is_none();
-            self.polls.follows_changes.store(follows_changes, Ordering::Relaxed);
+            self.polls.follows_changes.store(answer.is_ok(), Ordering::Relaxed);
 
             let message = match answer {
                 Ok((version, _)) if version.generation == registration.generation => continue,
@@ -96,58 +78,24 @@ impl Contact {
         }
     }
 
+    /// Also passes on the questions that come with the changes.
     async fn poll(
         &self,
-        state: &mut PollState,
+        received: &mut ReceivedAssignments<Work>,
         generation: u64,
+        questions: &QuestionSender,
     ) -> Result<(Registration, Vec<Work>), PollError> {
-        state.changes_refused_at.take_if(|at| at.elapsed() >= UNSUPPORTED_FOR);
-        if state.changes_refused_at.is_none() {
-            match self.poll_changes(state, generation).await {
-                Err(error) if is_unsupported(&error) => state.changes_refused_at = Some(Instant::now()),
-                answer => {
-                    let changes = answer?;
-                    let version = Registration { epoch: changes.epoch.0, generation: changes.generation.0 };
-                    let list = state.received.apply(changes, |allocation| Work::from(&allocation))?;
-                    return Ok((version, list.cloned().collect()));
-                }
-            }
-        }
-
-        let full =
-            self.surroundings.client.assigned_allocations(self.id.as_str(), generation, POLL_WAIT).await?;
-        let version = Registration { epoch: full.epoch.0, generation: full.generation.0 };
-        Ok((version, full.allocations.iter().map(Work::from).collect()))
-    }
-
-    /// Also passes on the questions that come with the changes.
-    async fn poll_changes(
-        &self,
-        state: &mut PollState,
-        generation: u64,
-    ) -> Result<AssignmentChanges, ClientError> {
         let client = &self.surroundings.client;
-        let id = self.id.as_str();
-        let since = state.received.version().map(|version| version.to_string());
+        let since = received.version().map(|version| version.to_string());
+        let after = Some(self.polls.last_question.load(Ordering::Relaxed));
+        let mut changes = client
+            .assignment_changes(self.id.as_str(), generation, since.as_deref(), after, POLL_WAIT)
+            .await?;
+        self.pass_questions(std::mem::take(&mut changes.questions), questions);
 
-        state.questions_refused_at.take_if(|at| at.elapsed() >= UNSUPPORTED_FOR);
-        if state.questions_refused_at.is_none() {
-            self.polls.needs_question_poll.send_if_modified(std::mem::take);
-            let after = Some(self.polls.last_question.load(Ordering::Relaxed));
-            match client.assignment_changes(id, generation, since.as_deref(), after, POLL_WAIT).await {
-                Err(error) if is_unsupported(&error) => {
-                    state.questions_refused_at = Some(Instant::now());
-                    self.polls.needs_question_poll.send_replace(true);
-                }
-                answer => {
-                    let mut changes = answer?;
-                    self.pass_questions(std::mem::take(&mut changes.questions), &state.questions);
-                    return Ok(changes);
-                }
-            }
-        }
-
-        client.assignment_changes(id, generation, since.as_deref(), None, POLL_WAIT).await
+        let version = Registration { epoch: changes.epoch.0, generation: changes.generation.0 };
+        let list = received.apply(changes, |allocation| Work::from(&allocation))?;
+        Ok((version, list.cloned().collect()))
     }
 }
 
@@ -158,13 +106,4 @@ async fn until_overtaken(mut position: watch::Receiver<Position>, polled: Regist
         _ = position.wait_for(|now| epoch_of(now) != Some(polled.epoch)) => {}
         () = sleep(LAG_MAX) => {}
     }
-}
-
-/// Whether an older server, or a proxy, does not know the request.
-pub(super) fn is_unsupported(error: &ClientError) -> bool {
-    matches!(error, ClientError::Unreadable(_))
-        || matches!(
-            error.code(),
-            Some(ProblemCode::NotFound | ProblemCode::InvalidRequest | ProblemCode::Forbidden)
-        )
 }

@@ -6,9 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use slotkeeper_api::ProblemCode;
 use slotkeeper_api::ids::{Epoch, TaskManagerId};
 use slotkeeper_api::task_managers::{self, StuckSlot, StuckSlots, TaskManagerRegistered};
-use slotkeeper_api::{Problem, ProblemCode};
 use slotkeeper_base::logging::{debug, info, warn};
 use slotkeeper_client::client::ClientError;
 use tokio::sync::{mpsc, watch};
@@ -111,9 +111,7 @@ impl Contact {
                     return if self.send_to_actor(message).await { Some(answer) } else { None };
                 }
                 Err(ClientError::Refused(problem)) if problem.code == ProblemCode::InvalidRequest => {
-                    if is_unknown_field_error(&problem) && drop_new_fields(&mut registration) {
-                        debug!("registering without the members that an older server does not know");
-                    } else if let Some(earlier) = accepted.take().filter(|earlier| *earlier != registration) {
+                    if let Some(earlier) = accepted.take().filter(|earlier| *earlier != registration) {
                         warn!(%problem, "the cluster refuses the reloaded configuration; registering as before");
                         registration = earlier;
                     } else {
@@ -121,16 +119,6 @@ impl Contact {
                         return None;
                     }
                     continue;
-                }
-                Err(error)
-                    if error.code() == Some(ProblemCode::UpgradeNotFinalized)
-                        && can_register_with_less(&registration) =>
-                {
-                    warn!(
-                        "registering without launchers and devices: restart this agent after `slotkeeper finalize-upgrade`"
-                    );
-                    registration.launchers.clear();
-                    registration.devices.clear();
                 }
                 Err(error) if error.code() == Some(ProblemCode::TaskManagerIdInUse) => {
                     if !is_displaced {
@@ -207,34 +195,23 @@ impl Contact {
         if stuck.is_due(position) {
             let slots = position.stuck.clone();
             let request = StuckSlots { epoch: Epoch(epoch), slots: slots.clone() };
-            *stuck =
-                StuckReport { slots, registrations: position.registrations, delivery: Delivery::Unknown };
-            stuck.delivery = match client.report_stuck_slots(self.id(), &request).await {
-                Ok(_) => Delivery::Accepted,
+            *stuck = StuckReport { slots, registrations: position.registrations, is_in_doubt: true };
+            match client.report_stuck_slots(self.id(), &request).await {
+                Ok(_) => {}
                 Err(error) if is_registration_lost(&error) => return Err(error),
+                // A repetition would be refused too, and would hold back all reports.
                 Err(ClientError::Refused(problem)) if problem.status < 500 => {
-                    debug!(%problem, "the cluster does not take stuck slots");
-                    Delivery::Refused
+                    warn!(%problem, "the cluster refuses the list of stuck slots");
                 }
                 Err(error) => return Err(error),
-            };
+            }
+            stuck.is_in_doubt = false;
         }
 
         if !position.has_news() {
             return Ok(());
         }
-        match client.report_status(self.id(), &position.report.request(epoch, &position.ends)).await {
-            // An older server accepts the report without the new fields, which only add detail.
-            Err(ClientError::Refused(problem)) if is_unknown_field_error(&problem) => {
-                let is_of_release_4 = problem.to_string().contains("termination_message");
-                let mut ends = if is_of_release_4 { position.ends.clone() } else { Vec::new() };
-                for end in &mut ends {
-                    end.termination_message = None;
-                }
-                client.report_status(self.id(), &position.report.request(epoch, &ends)).await.map(drop)
-            }
-            answer => answer.map(drop),
-        }
+        client.report_status(self.id(), &position.report.request(epoch, &position.ends)).await.map(drop)
     }
 
     /// Waits until there is a registration and `ready` holds.
@@ -248,47 +225,6 @@ impl Contact {
     }
 }
 
-/// Whether the agent may register without its launchers and devices until the upgrade is finalized.
-fn can_register_with_less(registration: &task_managers::RegisterTaskManager) -> bool {
-    // An agent that is reserved for some queues serves none until the upgrade.
-    let is_reserved = !registration.queues.is_empty() || !registration.launcher_queues.is_empty();
-    let has_launchers_or_devices = !registration.launchers.is_empty() || !registration.devices.is_empty();
-    !is_reserved && has_launchers_or_devices
-}
-
-/// Whether an older server has refused a request for a field of a later release.
-fn is_unknown_field_error(problem: &Problem) -> bool {
-    const NEW_FIELDS: [&str; 8] = [
-        "host",
-        "enforces_limits",
-        "resumes",
-        "stop_graces",
-        "problem",
-        "ends",
-        "launcher_rules",
-        "termination_message",
-    ];
-
-    let text = problem.to_string();
-    text.contains("unknown") && NEW_FIELDS.iter().any(|field| text.contains(field))
-}
-
-/// Removes fields that older servers do not know, the newest first. Returns whether any was set.
-fn drop_new_fields(registration: &mut task_managers::RegisterTaskManager) -> bool {
-    // A server of release 0.3 knows all but these.
-    let had_problem = registration.problem.take().is_some();
-    let had_rules = !std::mem::take(&mut registration.launcher_rules).is_empty();
-    if had_problem || had_rules {
-        return true;
-    }
-
-    // `|` does not short-circuit, so every field is removed.
-    registration.enforces_limits.take().is_some()
-        | registration.host.take().is_some()
-        | registration.resumes.take().is_some()
-        | !std::mem::take(&mut registration.stop_graces).is_empty()
-}
-
 pub(super) fn epoch_of(position: &Position) -> Option<u64> {
     position.registration.map(|registration| registration.epoch)
 }
@@ -299,27 +235,14 @@ struct StuckReport {
     slots: Vec<StuckSlot>,
     /// The agent's count of registrations when it sent the list.
     registrations: u64,
-    delivery: Delivery,
-}
-
-#[derive(Default, PartialEq, Eq)]
-enum Delivery {
-    #[default]
-    Accepted,
-    /// The call failed, and may have taken effect.
-    Unknown,
-    /// The cluster is older, or its upgrade is not finalized.
-    Refused,
+    /// Whether the call has failed, and may have taken effect.
+    is_in_doubt: bool,
 }
 
 impl StuckReport {
     fn is_due(&self, position: &Position) -> bool {
-        // The upgrade may have been finalized since, which matters once work is given up.
-        let is_retried = self.delivery == Delivery::Refused && !position.report.failed.is_empty();
-        let is_repeated = is_retried || self.registrations != position.registrations;
-        self.delivery == Delivery::Unknown
-            || self.slots != position.stuck
-            || (is_repeated && !self.slots.is_empty())
+        let is_repeated = self.registrations != position.registrations && !self.slots.is_empty();
+        self.is_in_doubt || self.slots != position.stuck || is_repeated
     }
 }
 

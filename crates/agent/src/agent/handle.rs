@@ -1,8 +1,6 @@
 //! Public handle to start, inspect and stop an agent.
 
 use std::collections::BTreeMap;
-use std::io;
-use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -49,19 +47,6 @@ pub enum AgentEnd {
     Abandoned,
 }
 
-/// Why an agent did not start.
-#[derive(Debug, thiserror::Error)]
-pub enum AgentStartError {
-    /// The local socket can not be served.
-    #[error("the socket `{}` can not be served: {error}", path.display())]
-    Socket {
-        /// Where it should be.
-        path: PathBuf,
-        /// What the system said.
-        error: io::Error,
-    },
-}
-
 /// A running TaskManager.
 pub struct Agent;
 
@@ -77,31 +62,6 @@ impl Agent {
             launch: None,
             health_check: None,
         }
-    }
-
-    /// Starts an agent; it registers by itself, now or as soon as a server answers.
-    ///
-    /// # Errors
-    /// If the local socket can not be served.
-    pub async fn start(
-        config: AgentConfig,
-        surroundings: Surroundings,
-        hooks: Arc<dyn Hooks>,
-    ) -> Result<AgentHandle, AgentStartError> {
-        Self::builder(config, surroundings).hooks(hooks).run(None, mpsc::channel(INBOX_LENGTH)).await
-    }
-
-    /// [`Agent::builder`] with hooks and launchers.
-    ///
-    /// # Errors
-    /// As [`AgentBuilder::start`].
-    pub async fn start_with_launchers(
-        config: AgentConfig,
-        surroundings: Surroundings,
-        hooks: Arc<dyn Hooks>,
-        launch: LaunchConfig,
-    ) -> Result<AgentHandle, LaunchSetupError> {
-        Self::builder(config, surroundings).hooks(hooks).launch(launch).start().await
     }
 }
 
@@ -169,14 +129,14 @@ impl AgentBuilder {
             opened =
                 Some(done.await.map_err(|error| LaunchSetupError::WorkDir { path, error: error.into() })??);
         }
-        Ok(self.run(opened, (messages, inbox)).await?)
+        self.run(opened, (messages, inbox)).await
     }
 
     async fn run(
         self,
         opened: Option<(Launches, Adopted)>,
         (messages, inbox): (mpsc::Sender<Message>, mpsc::Receiver<Message>),
-    ) -> Result<AgentHandle, AgentStartError> {
+    ) -> Result<AgentHandle, LaunchSetupError> {
         let Self { config, surroundings, hooks, devices, queues, health_check, .. } = self;
         let socket = bind(&config).await?;
         let (launches, adopted) = opened.map(|(launches, adopted)| (Arc::new(launches), adopted)).unzip();
@@ -208,9 +168,8 @@ impl AgentBuilder {
         };
         network_tasks.spawn(contact.clone().stay_registered().boxed());
         let (questions, asked) = mpsc::unbounded_channel();
-        network_tasks.spawn(contact.clone().follow_assignments(questions.clone()).boxed());
+        network_tasks.spawn(contact.clone().follow_assignments(questions).boxed());
         if let Some(launches) = &launches {
-            network_tasks.spawn(contact.clone().poll_questions(questions).boxed());
             let (results, weak) = (launches.results.clone(), Arc::downgrade(launches));
             network_tasks.spawn(contact.clone().answer_questions(asked, results, weak).boxed());
             spawn_launch_duties(&mut network_tasks, &contact, launches);
@@ -287,10 +246,10 @@ fn add_command_labels(registration: &mut RegisterTaskManager) {
     }
 }
 
-async fn bind(config: &AgentConfig) -> Result<Option<ViewSocket>, AgentStartError> {
+async fn bind(config: &AgentConfig) -> Result<Option<ViewSocket>, LaunchSetupError> {
     let Some(path) = &config.socket else { return Ok(None) };
     let bound = ViewSocket::bind(path).await;
-    bound.map(Some).map_err(|error| AgentStartError::Socket { path: path.clone(), error })
+    bound.map(Some).map_err(|error| LaunchSetupError::Socket { path: path.clone(), error })
 }
 
 /// The handle of a running agent. Dropping it ends the agent as if its process had died: nothing is

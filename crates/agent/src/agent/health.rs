@@ -115,8 +115,7 @@ impl Monitor {
         let Some(launches) = self.launches.upgrade() else { return };
         registration.send_if_modified(|registration| {
             let rules = launches.launcher_rules();
-            // An older server has refused the rules, if there are none.
-            let is_news = !registration.launcher_rules.is_empty() && registration.launcher_rules != rules;
+            let is_news = registration.launcher_rules != rules;
             if is_news {
                 registration.launcher_rules = rules;
             }

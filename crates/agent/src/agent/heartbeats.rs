@@ -17,7 +17,6 @@ use slotkeeper_client::client::{ClientError, HeartbeatKind};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::assignments::is_unsupported;
 use super::beat::Beat;
 use super::contact::{Contact, Outage, RETRY_PAUSE, epoch_of, is_registration_lost};
 use super::message::{Message, Position};
@@ -170,7 +169,6 @@ impl Contact {
         let sent_at = self.surroundings.clock.now();
         let answered = self.surroundings.client.renew_lease(self.id.as_str(), &heartbeat, kind, lease).await;
         let answer = match answered {
-            Err(error) if kind == HeartbeatKind::WithoutList && is_unsupported(&error) => Ok(None),
             Ok(answer) if kind == HeartbeatKind::WithoutList => {
                 Ok(self.has_list_soon(answer.generation.0, lease).await.then_some(answer))
             }

@@ -36,7 +36,7 @@ mod work;
 
 pub use command_hooks::CommandHooks;
 pub use config::{AgentConfig, Surroundings, new_session_id};
-pub use handle::{Agent, AgentBuilder, AgentEnd, AgentHandle, AgentStartError};
+pub use handle::{Agent, AgentBuilder, AgentEnd, AgentHandle};
 pub use health::HealthCheck;
 pub use hooks::{HookFailure, Hooks, NoHooks};
 #[cfg(fuzzing)]

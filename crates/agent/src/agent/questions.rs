@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::OptionFuture;
-use slotkeeper_api::ProblemCode;
 use slotkeeper_api::ids::TaskManagerId;
 use slotkeeper_api::relay::{ANSWER_TIMEOUT, Finding, KEPT_JOBS_MAX, KeptJobs, Question, Topic};
 use slotkeeper_base::logging::debug;
@@ -20,9 +19,6 @@ use super::assignments::QuestionSender;
 use super::contact::Contact;
 use super::launch::{Launches, Results};
 
-const PAUSE: Duration = Duration::from_millis(250);
-/// The pause after a server of an earlier release has refused the route.
-const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(4);
 /// The shortest and the longest time between two checks for deleted jobs.
 const DELETION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const DELETION_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(300);
@@ -55,27 +51,6 @@ impl Contact {
         }
     }
 
-    /// Polls for questions while the leader does not send them with the assignments.
-    pub(super) async fn poll_questions(mut self, to: QuestionSender) {
-        let mut is_needed = self.polls.needs_question_poll.subscribe();
-        while is_needed.wait_for(|needed| *needed).await.is_ok() && self.registered(|_| true).await.is_ok() {
-            let after = self.polls.last_question.load(Ordering::Relaxed);
-            let polled = tokio::select! {
-                polled = self.surroundings.client.questions(self.id.as_str(), after) => polled,
-                _ = is_needed.wait_for(|needed| !needed) => continue,
-            };
-
-            match polled {
-                Ok(open) => self.pass_questions(open.questions, &to),
-                Err(error) => {
-                    debug!(%error, "the poll for questions failed");
-                    let is_unsupported = error.code() == Some(ProblemCode::NotFound);
-                    self.sleep_with_jitter(if is_unsupported { UNSUPPORTED_PAUSE } else { PAUSE }).await;
-                }
-            }
-        }
-    }
-
     /// Runs for as long as the agent does. It asks only if it has results of a batch, and a heartbeat's
     /// answer says that a job may have been deleted.
     pub(super) async fn remove_deleted_results(self, results: Results) {
@@ -86,7 +61,7 @@ impl Contact {
             let version = *self.polls.jobs_version.borrow();
             // A task of a deleted job may end later, so a check counts only for the results that it has seen.
             let current = Some((version, results.kept_bytes()));
-            if version.is_some() && checked == current && checked_at.elapsed() < DELETION_CHECK_INTERVAL_MAX {
+            if checked == current && checked_at.elapsed() < DELETION_CHECK_INTERVAL_MAX {
                 continue;
             }
 

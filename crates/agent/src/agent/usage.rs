@@ -1,7 +1,6 @@
 //! The agent's task that samples the real use of slots and reports it.
 //!
-//! Reports have a route of their own, so a server that does not know it loses nothing else. A lost report is
-//! not repeated: the next one holds the totals again.
+//! A lost report is not repeated: the next one holds the totals again.
 
 use std::sync::Arc;
 use std::time::Duration;

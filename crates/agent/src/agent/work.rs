@@ -59,7 +59,7 @@ impl Work {
         Launch::deserialize(self.document.get("launch")?).ok()
     }
 
-    /// Equal for the work that may share a Unix user. A leader that is not upgraded yet names no owner, and
+    /// Equal for the work that may share a Unix user. A leader of release 0.7 names no owner, and
     /// each job then counts as one.
     pub(super) fn owner(&self) -> String {
         let named = self.document.get("owner_key").and_then(serde_json::Value::as_str);

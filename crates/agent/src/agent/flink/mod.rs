@@ -78,6 +78,9 @@ pub enum FlinkError {
         plugin::JAR
     )]
     NoCompiler(PathBuf),
+    /// The installed plug-in would ignore the arguments of its process.
+    #[error("the plug-in in `{0}/lib` is too old for this agent; run `slotkeeper flink install {0}`")]
+    OutdatedPlugin(PathBuf),
     /// The build script failed.
     #[error("the Flink plug-in does not compile:\n{0}")]
     Build(String),
@@ -131,12 +134,8 @@ impl FlinkHome {
     /// It uses the plug-in in the installation's `lib/`. Without one, it builds one into `cache`, once.
     ///
     /// # Errors
-    /// If the plug-in cannot be built.
-    pub fn launcher(&self, cache: &Path, host: &str, servers: &[String]) -> Result<Launcher, FlinkError> {
-        self.launcher_with(PluginBuild::Blocking, cache, host, servers)
-    }
-
-    pub fn launcher_with(
+    /// If the plug-in cannot be built, or the installed one is too old.
+    pub fn launcher(
         &self,
         build: PluginBuild,
         cache: &Path,
@@ -147,12 +146,11 @@ impl FlinkHome {
         let jar =
             if installed.exists() { installed } else { plugin::cached(self, &absolute(cache)?, build)? };
 
-        let mut launcher = base_launcher(host, servers);
         if plugin::is_outdated(&jar) {
-            launcher.has_arguments_file = false;
-            launcher.env_allowed.clear();
+            return Err(FlinkError::OutdatedPlugin(self.path.clone()));
         }
 
+        let mut launcher = base_launcher(host, servers);
         let inherited = INHERITED.iter().copied().filter_map(|name| Some((name, env::var(name).ok()?)));
         let own =
             [("FLINK_HOME", self.path.display().to_string()), (PLUGIN_VARIABLE, jar.display().to_string())];
@@ -289,6 +287,21 @@ fn absolute(path: &Path) -> Result<PathBuf, FlinkError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_outdated_installed_plugin_is_refused_with_the_command_that_replaces_it() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("lib")).unwrap();
+        fs::write(dir.path().join("lib").join(plugin::JAR), "io/slotkeeper/flink/Other.class").unwrap();
+        let home = FlinkHome { path: dir.path().to_owned(), version: "2.3.0".to_owned() };
+
+        let refusal = home.launcher(PluginBuild::Blocking, dir.path(), "here", &[]).unwrap_err().to_string();
+
+        assert!(
+            refusal.ends_with(&format!("`slotkeeper flink install {}`", dir.path().display())),
+            "{refusal}"
+        );
+    }
 
     #[test]
     fn java_releases_are_read_in_the_old_and_the_new_form() {

@@ -148,7 +148,7 @@ fn path_in(cache: &Path, flink: &str) -> PathBuf {
     cache.join(format!("slotkeeper-flink-{flink}-{:.16}.jar", hasher.finalize().to_hex()))
 }
 
-/// Whether an installed plug-in is of 0.4.0 or earlier. A jar lists its classes as plain text.
+/// Whether an installed plug-in cannot read the file of arguments. A jar lists its classes as plain text.
 pub(super) fn is_outdated(jar: &Path) -> bool {
     const CLASS: &[u8] = b"io/slotkeeper/flink/launch/Arguments.class";
     fs::read(jar).is_ok_and(|bytes| !bytes.windows(CLASS.len()).any(|window| window == CLASS))

@@ -17,7 +17,7 @@ use slotkeeper_api::task_managers::Resumes;
 use slotkeeper_base::logging::{info, warn};
 use uuid::Uuid;
 
-use super::link::Link;
+use super::link::Connected;
 use super::protocol::{End, EndDetails};
 use super::table::Table;
 use super::work_dir::{Sessions, WorkDir};
@@ -58,10 +58,14 @@ pub fn kill_launched_work(work_dir: &Path) -> io::Result<()> {
 impl Adopted {
     /// Takes over running processes, and kills those without a supervisor. Also returns the allocations that
     /// need no report, oldest first.
-    pub(super) fn find(work_dir: &WorkDir, table: &Table) -> io::Result<(Self, Vec<Uuid>)> {
+    pub(super) fn find(
+        work_dir: &WorkDir,
+        table: &Table,
+        supervisors: Vec<Connected>,
+    ) -> io::Result<(Self, Vec<Uuid>)> {
         let mut adopted = Self::default();
         let in_supervisor = |error| io::Error::other(format!("the supervisor of an earlier agent: {error}"));
-        for connected in Link::to_earlier(work_dir).map_err(in_supervisor)? {
+        for connected in supervisors {
             adopted.running.extend(table.adopt(connected).map_err(in_supervisor)?);
         }
         let running: BTreeSet<Uuid> = adopted.running.iter().map(|work| work.allocation_id).collect();

@@ -331,9 +331,17 @@ pub enum LaunchSetupError {
         /// Why its mode cannot be changed.
         error: io::Error,
     },
-    /// The agent itself did not start.
-    #[error(transparent)]
-    Agent(#[from] crate::agent::AgentStartError),
+    /// The local socket cannot be served.
+    #[error("the socket `{}` can not be served: {error}", path.display())]
+    Socket {
+        /// Where it should be.
+        path: PathBuf,
+        /// The cause.
+        error: io::Error,
+    },
+    /// The work directory has a supervisor whose work cannot be adopted.
+    #[error("the supervisor of an earlier agent cannot be adopted: {0}")]
+    EarlierSupervisor(io::Error),
     /// No supervisor can be started.
     #[error("the supervisor cannot be started: {0}")]
     Supervisor(io::Error),

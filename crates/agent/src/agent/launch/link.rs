@@ -18,6 +18,8 @@ use super::{LaunchConfig, cgroup};
 
 /// How long a supervisor may take to answer a new connection.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(30);
+const OUTDATED_SUPERVISOR: &str = "it is older than release 0.7.0. If it has work, start the agent of its release, \
+     and drain this worker. If it is a service, upgrade its program. Then start this agent again";
 
 /// Where an agent's supervisor runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -123,6 +125,10 @@ impl Link {
                 hello.version
             )));
         }
+        if !hello.takes_inputs {
+            return Err(io::Error::other(OUTDATED_SUPERVISOR));
+        }
+
         stream.set_read_timeout(None)?;
         let requests = protocol::writer(stream.try_clone()?)?;
         let link = Self { stream, requests, is_process, answers_pings: hello.answers_pings, pinged_at: None };

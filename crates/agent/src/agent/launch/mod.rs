@@ -80,12 +80,12 @@ pub use self::config::{LaunchConfig, LaunchSetupError, Launcher};
 use self::gpus::GpuAccess;
 pub(super) use self::gpus::note_gang_gpus;
 pub use self::gpus::{AMD_VISIBLE_GPUS, VISIBLE_GPUS, gpu_count};
-use self::link::Link;
+use self::link::{Connected, Link};
 pub use self::link::{Supervision, prepare_cgroups, spawn_supervisor};
 pub(super) use self::meter::Meters;
 use self::owner::Identity;
 pub(super) use self::protocol::EndDetails;
-use self::protocol::{JobPaths, Request, boot_clock};
+use self::protocol::{Request, boot_clock};
 pub(super) use self::results::Results;
 pub use self::secrets::{doubt as env_file_doubt, value as read_env_file};
 pub(crate) use self::socket_path::with_socket;
@@ -197,7 +197,8 @@ impl Launches {
         };
 
         launches.close_credentials()?;
-        let adopted = launches.adopt().map_err(unusable)?;
+        let earlier = Link::to_earlier(&launches.work_dir).map_err(LaunchSetupError::EarlierSupervisor)?;
+        let adopted = launches.adopt(earlier).map_err(unusable)?;
         let supervisor = Link::start(&config, &launches.work_dir, config.runtimes());
         let supervisor = supervisor.map_err(LaunchSetupError::Supervisor)?;
 
@@ -220,10 +221,8 @@ impl Launches {
 
     /// Records and logs which container runtime the supervisor has found.
     fn note_runtime(&mut self, found: Option<Result<PathBuf, String>>) {
-        if self.config.runtimes().is_empty() {
-            return;
-        }
-        self.runtime = found.unwrap_or_else(|| Err(OLD_SUPERVISOR.to_owned()));
+        let Some(found) = found else { return };
+        self.runtime = found;
 
         // `--allow-commands` accepts images where it can. The operator did not ask for them, so a missing
         // runtime needs no warning.
@@ -249,8 +248,8 @@ impl Launches {
     }
 
     /// Takes over the processes and results of earlier agents in this work directory.
-    fn adopt(&self) -> io::Result<Adopted> {
-        let (mut adopted, ended) = Adopted::find(&self.work_dir, &self.table)?;
+    fn adopt(&self, supervisors: Vec<Connected>) -> io::Result<Adopted> {
+        let (mut adopted, ended) = Adopted::find(&self.work_dir, &self.table, supervisors)?;
         locked(&self.ended_locally).extend(adopted.ended());
         ended.into_iter().for_each(|id| self.results.ended(id));
 
@@ -289,8 +288,7 @@ impl Launches {
     }
 
     pub(super) fn signal(&self, ids: &[AllocationId], name: &str) -> Finding {
-        let count = self.table.signal(ids.iter().map(|id| id.0), name);
-        count.map_or_else(|| Finding::Failed(OLD_SUPERVISOR.to_owned()), Finding::Count)
+        Finding::Count(self.table.signal(ids.iter().map(|id| id.0), name))
     }
 
     /// Replaces the launchers for later starts. Running processes keep their settings.
@@ -396,13 +394,6 @@ impl Launches {
         self.ensure_supervisor()
             .await
             .map_err(|error| HookFailure(LaunchSetupError::Supervisor(error).to_string()))?;
-        let needs_new_supervisor = chunks.is_some() || image.is_some() || plan.paths != JobPaths::default();
-        if self.table.is_own_old() && needs_new_supervisor {
-            return Err(HookFailure(OLD_SUPERVISOR.to_owned()));
-        }
-        if (plan.dir_replaces_files || !plan.inputs.is_empty()) && !self.table.takes_inputs() {
-            return Err(HookFailure("the supervisor is older than 0.6.0".to_owned()));
-        }
 
         // The preparation may have outlasted the lease.
         self.table.wait_for_lease(plan.keep_for).await;
@@ -450,7 +441,6 @@ impl Drop for Launches {
 const GRACE_OF_REMOVED_LAUNCHER: Duration = Duration::from_secs(300);
 const CAUSE_BYTES_MAX: usize = 256;
 const AGENT_ENDED: &str = "the agent has ended";
-const OLD_SUPERVISOR: &str = "the supervisor is older than 0.4.0";
 
 #[async_trait]
 impl Hooks for Launches {

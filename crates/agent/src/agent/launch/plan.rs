@@ -216,7 +216,7 @@ fn job_variables(
     own: &[(&str, String)],
 ) -> Result<BTreeMap<String, String>, String> {
     let mut launch = launch.clone();
-    // The servers repeat the variables of a task here.
+    // A server of release 0.7 repeats the variables of a task here.
     launch.env.retain(|variable, value| !own.iter().any(|own| own.0 == variable && own.1 == *value));
     let mut rule = launcher.rule();
     rule.env_reserved.extend(own.iter().map(|(name, _)| (*name).to_owned()));

@@ -52,17 +52,16 @@ pub(super) struct Hello {
     /// Why it limits no process, although it was asked to.
     #[serde(default)]
     pub(super) no_limits: Option<String>,
-    /// Whether it obeys `Plan::denied_devices`, or why not. `None` without cgroups, and from release 0.3.0.
+    /// Whether it obeys `Plan::denied_devices`, or why not. `None` without cgroups.
     #[serde(default)]
     pub(super) denies_devices: Option<Result<(), String>>,
     /// The first of `Open::runtimes` that works, or why none does. `None` if it has tried none.
     #[serde(default)]
     pub(super) runtime: Option<Result<PathBuf, String>>,
-    /// Whether it obeys `Signal`, `Exec`, and the `dir_chunks`, `paths` and `container` of a plan. False in
-    /// release 0.3.
+    /// Always true. An agent of release 0.7 needs it.
     #[serde(default)]
     pub(super) takes_job_files: bool,
-    /// Whether it obeys the `inputs` and `dir_replaces_files` of a plan. False before release 0.6.
+    /// A supervisor without it would ignore parts of a plan, so the agent refuses it.
     #[serde(default)]
     pub(super) takes_inputs: bool,
     /// False in release 0.7.
@@ -268,7 +267,7 @@ pub(super) enum End {
     Expired,
 }
 
-/// What a supervisor of release 0.3 does not say of an [`End`].
+/// More facts about an [`End`]. The exit records of release 0.3 have none.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::agent) struct EndDetails {

@@ -2,7 +2,7 @@
 
 mod watchdog;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use uuid::Uuid;
 use self::watchdog::Check;
 use super::link::{Connected, Link};
 use super::meter::Meters;
-use super::protocol::{End, EndDetails, Hello, Notice, Plan, Reader, Request, boot_clock};
+use super::protocol::{End, EndDetails, Notice, Plan, Reader, Request, boot_clock};
 use super::work_dir::WorkDir;
 use crate::agent::message::Message;
 use crate::agent::work::{StopTerms, Work};
@@ -52,10 +52,6 @@ struct State {
     /// By a number that is never reused.
     links: BTreeMap<u64, Link>,
     last_link: u64,
-    /// The links to supervisors of release 0.3.
-    old_links: BTreeSet<u64>,
-    /// The links to supervisors before release 0.6.
-    links_without_inputs: BTreeSet<u64>,
     /// The link that gets new processes.
     own: Option<u64>,
     processes: BTreeMap<Uuid, Process>,
@@ -112,12 +108,12 @@ impl Table {
     }
 
     /// Takes a new supervisor for all later starts.
-    pub(super) fn use_own(&self, Connected { link, hello, notices }: Connected) -> io::Result<()> {
+    pub(super) fn use_own(&self, Connected { link, notices, .. }: Connected) -> io::Result<()> {
         let mut state = self.state();
         if let Some(ends_at) = state.lease_ends_at.filter(|_| link.is_process) {
             link.send(Request::Lease(ends_at));
         }
-        state.own = Some(self.follow(&mut state, link, &hello, notices)?);
+        state.own = Some(self.follow(&mut state, link, notices)?);
         Ok(())
     }
 
@@ -125,25 +121,15 @@ impl Table {
         self.state().own.is_some()
     }
 
-    pub(super) fn is_own_old(&self) -> bool {
+    /// Returns how many of these processes run.
+    pub(super) fn signal(&self, ids: impl Iterator<Item = Uuid>, name: &str) -> u32 {
         let state = self.state();
-        state.own.is_some_and(|own| state.old_links.contains(&own))
-    }
-
-    pub(super) fn takes_inputs(&self) -> bool {
-        let state = self.state();
-        state.own.is_none_or(|own| !state.links_without_inputs.contains(&own))
-    }
-
-    /// Returns how many of these processes run. `None` if a supervisor would ignore the signal.
-    pub(super) fn signal(&self, ids: impl Iterator<Item = Uuid>, name: &str) -> Option<u32> {
-        let state = self.state();
-        let mut count = Some(0);
+        let mut count = 0;
         for (id, process) in ids.filter_map(|id| Some((id, state.processes.get(&id)?))) {
             let is_running = matches!(*process.progress.borrow(), Progress::Running);
             if let Some(link) = state.links.get(&process.link).filter(|_| is_running) {
                 link.send(Request::Signal { id, name: name.to_owned() });
-                count = count.filter(|_| !state.old_links.contains(&process.link)).map(|count| count + 1);
+                count += 1;
             }
         }
         count
@@ -155,7 +141,7 @@ impl Table {
             return Ok(Vec::new());
         }
         let (mut state, mut adopted) = (self.state(), Vec::new());
-        let link = self.follow(&mut state, link, &hello, notices)?;
+        let link = self.follow(&mut state, link, notices)?;
         for running in hello.running {
             let work = Work::from(&serde_json::from_value(running.allocation)?);
             let (id, progress) = (work.allocation_id, watch::Sender::new(Progress::Running));
@@ -168,7 +154,7 @@ impl Table {
         Ok(adopted)
     }
 
-    fn follow(&self, state: &mut State, link: Link, hello: &Hello, mut notices: Reader) -> io::Result<u64> {
+    fn follow(&self, state: &mut State, link: Link, mut notices: Reader) -> io::Result<u64> {
         if state.is_closed {
             return Err(io::Error::other("the agent has ended"));
         }
@@ -181,8 +167,6 @@ impl Table {
             this.link_closed(number);
         })?;
         state.links.insert(number, link);
-        state.links_without_inputs.extend((!hello.takes_inputs).then_some(number));
-        state.old_links.extend((!hello.takes_job_files).then_some(number));
         Ok(number)
     }
 
@@ -217,9 +201,6 @@ impl Table {
             .get(&id)
             .filter(|process| matches!(*process.progress.borrow(), Progress::Running));
         let process = process.ok_or(super::supervisor::exec::SLOT_ENDED)?;
-        if state.old_links.contains(&process.link) {
-            return Err(super::OLD_SUPERVISOR);
-        }
         Ok((process.launcher.clone(), process.progress.subscribe()))
     }
 

@@ -9,7 +9,6 @@ use slotkeeper_api::ids::Name;
 use slotkeeper_api::launch_terms::LaunchTerms;
 use slotkeeper_api::relay::Finding;
 use slotkeeper_api::tokens::{CreateAllocationToken, Secret};
-use slotkeeper_base::logging::warn;
 use slotkeeper_base::sync::locked;
 use slotkeeper_client::client::ClientError;
 use uuid::Uuid;
@@ -72,16 +71,12 @@ impl Launches {
             allocation_id: work.allocation_id,
             token: if is_deferred { Secret::generate_deferred(plan.id) } else { Secret::generate() },
         };
-        if !is_deferred
-            && let Err(error) =
-                until_answered(|| self.client.create_allocation_token(&self.task_manager_id, &request)).await
-        {
-            if !matches!(error.code(), Some(ProblemCode::NotFound | ProblemCode::UpgradeNotFinalized)) {
-                return Err(format!("the cluster gives the process no token: {error}"));
-            }
-            warn!(allocation = %plan.id, "the process gets no token of its own below feature level 3");
-            return Ok(plan);
+        if !is_deferred {
+            until_answered(|| self.client.create_allocation_token(&self.task_manager_id, &request))
+                .await
+                .map_err(|error| format!("the cluster gives the process no token: {error}"))?;
         }
+
         // The scratch directory is removed when the process ends, so no kept result has the token.
         let dir = self.work_dir.of(plan.id);
         let file = dir.scratch().join(FILE_NAME);

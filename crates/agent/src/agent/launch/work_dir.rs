@@ -30,7 +30,7 @@
 //! ```
 //!
 //! Each record is JSON with a `version`. `open`, `running` and `user` begin as hard links to one record,
-//! because a new file costs more than a name. Agents of earlier releases read each as they always have.
+//! because a new file costs more than a name.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, Permissions, TryLockError};

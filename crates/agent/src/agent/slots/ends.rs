@@ -43,7 +43,7 @@ impl Slots {
         let stopped_by = match (details.stopped_by, reason) {
             (Some(StoppedBy::Cluster), Some(StopReason::Leaving)) => Some(StoppedBy::Agent),
             (Some(StoppedBy::Cluster), Some(StopReason::LeaseExpired)) => Some(StoppedBy::Lease),
-            // An earlier agent requested the stop, or the supervisor is of release 0.3.
+            // An earlier agent requested the stop.
             (Some(StoppedBy::Cluster), None) => Some(StoppedBy::Supervisor),
             (stopped_by, _) => stopped_by,
         };

@@ -26,7 +26,7 @@ pub(crate) fn offer(
     let home = flink_home.map(FlinkHome::open).transpose()?;
     let host = flink::host_of(address);
     let mut launcher = match &home {
-        Some(home) => home.launcher_with(build, &launch.work_dir, host, &context.servers)?,
+        Some(home) => home.launcher(build, &launch.work_dir, host, &context.servers)?,
         None => flink::launcher_for_images(host, &context.servers),
     };
     if let Some(path) = token_file {

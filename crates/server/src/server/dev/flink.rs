@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use slotkeeper_agent::agent::flink::{self, FlinkError, FlinkHome, LAUNCHER};
+use slotkeeper_agent::agent::flink::{self, FlinkError, FlinkHome, LAUNCHER, PluginBuild};
 use slotkeeper_agent::agent::{LaunchConfig, Launcher};
 use slotkeeper_api::task_managers::RegisterTaskManager;
 
@@ -21,7 +21,8 @@ impl DevFlink {
             |error: FlinkError| ConfigError::Option { option: "--flink-home", problem: error.to_string() };
         let home = FlinkHome::open(home).map_err(refused)?;
         let servers: Vec<String> = servers.iter().map(|server| server.api_addr.clone()).collect();
-        let mut launcher = home.launcher(data_dir, "127.0.0.1", &servers).map_err(refused)?;
+        let mut launcher =
+            home.launcher(PluginBuild::Blocking, data_dir, "127.0.0.1", &servers).map_err(refused)?;
         // All processes run on this machine, so a local directory is a shared one.
         let storage = std::path::absolute(data_dir.join("flink"))
             .map_err(|error| ServerError::Unavailable(format!("no folder for Flink's data: {error}")))?;

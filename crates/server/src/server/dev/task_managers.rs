@@ -2,12 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
 
 use futures::future::try_join_all;
 use slotkeeper_agent::agent::{
-    Agent, AgentConfig, AgentHandle, AgentState, LaunchConfig, Launcher, NoHooks, Surroundings,
-    new_session_id,
+    Agent, AgentConfig, AgentHandle, AgentState, LaunchConfig, Launcher, Surroundings, new_session_id,
 };
 use slotkeeper_api::resources::Profile;
 use slotkeeper_api::task_managers::RegisterTaskManager;
@@ -67,9 +65,7 @@ async fn start_one(
     surroundings: Surroundings,
 ) -> Result<AgentHandle, ServerError> {
     let id = registration.task_manager_id.clone();
-    let started =
-        Agent::start_with_launchers(AgentConfig::new(registration), surroundings, Arc::new(NoHooks), launch)
-            .await;
+    let started = Agent::builder(AgentConfig::new(registration), surroundings).launch(launch).start().await;
     let agent = started.map_err(|error| ServerError::Broken(error.to_string()))?;
     let mut view = agent.watch();
     let registered = view.wait_for(|view| view.state == AgentState::Registered).await;

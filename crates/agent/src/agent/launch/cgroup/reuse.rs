@@ -15,7 +15,7 @@ use super::{Cgroup, subtree};
 
 /// The most memory of earlier tasks, such as their file cache, that may count towards the next one's peak.
 const LEFT_BYTES_MAX: u64 = 1 << 20;
-/// Longer tasks gain nothing. It also bounds the error of an agent before 0.6, which reads the total.
+/// Longer tasks gain nothing.
 const CPU_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// The memory peak since a reset. In v2 only the descriptor that has reset it shows that.

@@ -102,7 +102,7 @@ impl Setup<'_> {
 
     /// The cgroup that the container sees as the top one, in v2.
     fn top_cgroup(&self) -> Option<&Path> {
-        // The systemd unit of release 0.4 forbids this namespace.
+        // A systemd unit can forbid this namespace.
         static IS_ALLOWED: LazyLock<bool> = LazyLock::new(|| {
             Command::new("unshare")
                 .args(["--user", "--cgroup", "true"])

@@ -53,7 +53,7 @@ pub(in crate::agent) struct Restriction {
 /// Why launched work can open all GPUs.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum Unrestricted {
-    #[error("the supervisor has no cgroups, or is of an earlier release")]
+    #[error("the supervisor has no cgroups")]
     NotSupported,
     #[error("{0}")]
     Refused(String),

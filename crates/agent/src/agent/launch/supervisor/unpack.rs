@@ -126,7 +126,7 @@ pub(super) fn unpack(chunks: &[PathBuf], allocation: &Path, rules: &Rules<'_>) -
     Ok(paths)
 }
 
-/// A client of release 0.4 sends none.
+/// A folder that release 0.4 has stored has none.
 fn read_attributes(mut rest: impl Read) -> io::Result<Vec<EntryAttributes>> {
     let mut bytes = Vec::new();
     rest.read_to_end(&mut bytes)?;

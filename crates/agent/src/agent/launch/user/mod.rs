@@ -132,7 +132,7 @@ fn other_owner(dir: &Path) -> Option<User> {
     let record = fs::read(parent.join(RECORD)).unwrap_or_default();
     let recorded = serde_json::from_slice::<User>(&record).ok();
     let recorded = recorded.filter(|user| user.uid == found.uid() && user.is_ordinary());
-    // Supervisors of release 0.3.0 write no record.
+    // The work directories of release 0.3 have no record.
     recorded.or(Some(User::new(found.uid(), found.gid(), Vec::new())))
 }
 

@@ -8,7 +8,7 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
-use slotkeeper_agent::agent::flink::FlinkHome;
+use slotkeeper_agent::agent::flink::{FlinkHome, PluginBuild};
 use slotkeeper_api::units::DurationText;
 use slotkeeper_client::client::read_token;
 use slotkeeper_provider::provider::AgentOptions;
@@ -150,7 +150,7 @@ impl Start {
         settings["agentConfig"] = checked_file("--agent-config", self.agent_config.as_deref())?;
 
         if let Some(home) = &self.flink_home {
-            let launcher = FlinkHome::open(home)?.launcher(scratch, "", &[])?;
+            let launcher = FlinkHome::open(home)?.launcher(PluginBuild::Blocking, scratch, "", &[])?;
             settings["flinkHome"] = json!(launcher.env.get("FLINK_HOME"));
             settings["flinkPlugin"] = json!(launcher.env.get("SLOTKEEPER_FLINK_PLUGIN"));
         }
