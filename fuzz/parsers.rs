@@ -15,7 +15,7 @@ use slotkeeper_api::images::{ImageName, PullReport, normalized_pattern};
 use slotkeeper_api::invitations::{
     AcceptInvitation, CreateInvitation, InvitationKind, InvitationLine, RenewToken,
 };
-use slotkeeper_api::relay::{DeletedWork, Finding, KeptJobs, Questions};
+use slotkeeper_api::relay::{DeletedWork, Finding, KeptJobs};
 use slotkeeper_api::store::{NewDir, Pack};
 use slotkeeper_api::streams::{ExecRequest, ForwardRequest, Frame, frame_codec};
 use slotkeeper_api::tokens::CreateAllocationToken;
@@ -58,7 +58,6 @@ pub fn is_private_body(bytes: &[u8]) -> bool {
         | is_body::<RenewToken>(bytes)
         | is_body::<Retry>(bytes)
         | is_body::<SignalRequest>(bytes)
-        | is_json::<Questions>(bytes)
         | is_json::<DeletedWork>(bytes)
 }
 

@@ -45,6 +45,8 @@ fn gpu_fleet(size: u32) -> (State, u32) {
             labels: Labels::from([(name("model"), model.to_owned())]),
             capabilities: Capabilities { devices, ..Capabilities::default() },
             resumes: None,
+            launchers: Default::default(),
+            problem: None,
         };
         assert!(apply(&mut state, command).result.is_ok());
         offered += gpus * 1000;

@@ -22,7 +22,7 @@ pub fn name(text: &str) -> Name {
 pub fn apply(state: &mut State, command: Command) -> Outcome {
     let (session, at) = (state.session(), state.now());
     let mut round = state.begin_round(session, at);
-    let outcome = state.apply_command(&mut round, &KeyedCommand { key: None, command });
+    let outcome = state.apply_step(&mut round, &Step::new(None, command));
     state.end_round(round);
     outcome
 }
@@ -60,6 +60,8 @@ pub fn fleet(task_managers: u32, mix: Mix) -> State {
             labels,
             capabilities: Default::default(),
             resumes: None,
+            launchers: Default::default(),
+            problem: None,
         };
         assert!(apply(&mut state, command).result.is_ok());
     }
@@ -74,7 +76,18 @@ pub fn fleet(task_managers: u32, mix: Mix) -> State {
 
 fn put_job(state: &mut State, id: &str) {
     let (id, queue) = (JobId::new(id).unwrap(), QueueName::new("default").unwrap());
-    apply(state, Command::PutJob { id, queue, priority: 0, job_master_id: None, lease_ms: None });
+    apply(
+        state,
+        Command::PutJob {
+            id,
+            queue,
+            priority: 0,
+            job_master_id: None,
+            lease_ms: None,
+            details: Default::default(),
+            takeover: None,
+        },
+    );
 }
 
 /// Declares a requirement of `job` for each pair of slot count and profile.
@@ -92,6 +105,7 @@ pub fn declare(state: &mut State, job: &str, lines: &[(u32, Option<ResourceProfi
         job_master_id: None,
         version: RequirementVersion(1),
         requirements: requirements.collect(),
+        release: Vec::new(),
     });
     assert!(apply(state, command).result.is_ok());
 }
@@ -120,7 +134,7 @@ pub fn decide(state: &mut State, scheduler: &mut Scheduler, request: SlotRequest
     };
     let (took, is_granted) = (begin.elapsed(), !answer.placements.is_empty());
     let mut round = state.begin_round(state.session(), state.now());
-    state.apply_command(&mut round, &KeyedCommand { key: None, command: Command::Allocate(answer) });
+    state.apply_step(&mut round, &Step::new(None, Command::Allocate(answer)));
     let events = state.end_round(round).events;
     scheduler.observe(state, &events);
     scheduler.withdraw(state, ticket);

@@ -18,7 +18,7 @@ const STEPS: usize = 20_000;
 /// Applies a command, and returns the time that the scheduler takes to observe it.
 pub fn observed(state: &mut State, scheduler: &mut Scheduler, command: Command) -> Duration {
     let mut round = state.begin_round(state.session(), state.now());
-    assert!(state.apply_command(&mut round, &KeyedCommand { key: None, command }).result.is_ok());
+    assert!(state.apply_step(&mut round, &Step::new(None, command)).result.is_ok());
     let events = state.end_round(round).events;
     let begin = Instant::now();
     scheduler.observe(state, &events);
@@ -87,6 +87,8 @@ fn crowded(parents: u32) -> State {
                 priority: 0,
                 job_master_id: None,
                 lease_ms: None,
+                details: Default::default(),
+                takeover: None,
             },
         );
         declare(&mut state, &job, &[(32, None)]);

@@ -6,33 +6,42 @@
 #![no_main]
 
 use slotkeeper_model::codec;
-use slotkeeper_model::domain::{FeatureLevel, State};
-use slotkeeper_raft::replica::Replica;
-use slotkeeper_model::domain::testing::{LogRecord, apply_record};
-use slotkeeper_raft::replica::format::seal_record;
+use slotkeeper_model::domain::{Command, FeatureLevel, Record, State};
+use slotkeeper_raft::replica::{Replica, seal};
 
 /// Checking costs time in proportion to the state, after each record.
 const RECORDS_MAX: usize = 64;
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
-    let records = records(input);
-    let mut state = State::new();
-    for record in &records {
+    let (mut state, mut applied) = (State::new(), Vec::new());
+    for record in records(input) {
+        if !is_allowed(&state, &record) {
+            continue;
+        }
         let before = state.clone();
-        apply_record(&mut state, record);
+        state.apply(&record);
         assert_eq!(state.violations(), [], "after {record:?}");
         assert_eq!(state.violations_since(&before), [], "after {record:?}");
+        applied.push(record);
     }
-    assert_eq!(restored_in_the_middle(&records), state.hash(), "a restored replica goes another way");
+    assert_eq!(restored_in_the_middle(&applied), state.hash(), "a restored replica goes another way");
 });
 
-fn records(mut input: &[u8]) -> Vec<LogRecord> {
+/// Whether a leader would write the record: the cluster's level holds each command, except a raise.
+fn is_allowed(state: &State, record: &Record) -> bool {
+    record.round().into_iter().flat_map(|round| &round.steps).all(|step| {
+        matches!(step.command, Command::RaiseFeatureLevel { .. })
+            || codec::at_level(state.feature_level(), || codec::encode(step)).is_ok()
+    })
+}
+
+fn records(mut input: &[u8]) -> Vec<Record> {
     let mut records = Vec::new();
     while let Some((length, rest)) = input.split_first_chunk::<2>() {
         let (content, rest) = rest.split_at(usize::from(u16::from_le_bytes(*length)).min(rest.len()));
         let decode =
             |level| codec::at_level(FeatureLevel(level), || codec::decode(content, content.len())).ok();
-        records.extend((1..=FeatureLevel::NEWEST.0).find_map::<LogRecord, _>(decode));
+        records.extend((1..=FeatureLevel::NEWEST.0).find_map::<Record, _>(decode));
         input = rest;
         if records.len() == RECORDS_MAX {
             break;
@@ -41,17 +50,17 @@ fn records(mut input: &[u8]) -> Vec<LogRecord> {
     records
 }
 
-fn restored_in_the_middle(records: &[LogRecord]) -> slotkeeper_model::domain::StateHash {
+fn restored_in_the_middle(records: &[Record]) -> slotkeeper_model::domain::StateHash {
     let (first, second) = records.split_at(records.len() / 2);
     let replica = Replica::new();
     let restored = Replica::new();
     for record in first {
-        replica.apply(&seal_record(record)).expect("a record is one");
+        replica.apply(&seal(record)).expect("a record is one");
     }
     let snapshot = replica.snapshot().encode().expect("a state has an encoded form");
     restored.install(&snapshot).expect("a snapshot of a replica can be installed");
     for record in second {
-        restored.apply(&seal_record(record)).expect("a record is one");
+        restored.apply(&seal(record)).expect("a record is one");
     }
     restored.state_hash().1
 }

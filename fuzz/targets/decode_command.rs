@@ -2,14 +2,13 @@
 #![no_main]
 
 use slotkeeper_model::codec::{self, FeatureLevel};
-use slotkeeper_raft::replica::record_format;
-use slotkeeper_raft::replica::format::{open_record, seal_record};
+use slotkeeper_raft::replica::{open, record_format, seal};
 
 libfuzzer_sys::fuzz_target!(|content: &[u8]| {
     for level in (1..=FeatureLevel::NEWEST.0).map(FeatureLevel) {
-        let Ok(record) = open_record(&codec::seal_bytes(record_format(level), content)) else { continue };
+        let Ok(record) = open(&codec::seal_bytes(record_format(level), content)) else { continue };
         assert_eq!(
-            open_record(&seal_record(&record)).as_ref(),
+            open(&seal(&record)).as_ref(),
             Ok(&record),
             "a record reads otherwise after it was written again"
         );

@@ -22,11 +22,10 @@ use slotkeeper::api::task_managers::{Drain, Heartbeat, RegisterTaskManager, Stat
 use slotkeeper::api::tokens::{Bootstrap, CreateToken};
 use slotkeeper::api::usage::UsageReport;
 use slotkeeper_model::codec;
-use slotkeeper_model::domain::{Record, State};
+use slotkeeper_model::domain::{FeatureLevel, Record, State};
 use slotkeeper_raft::replica::{RECORD_FORMAT, Replica, STATE_FORMAT, open, seal};
 
 use super::stored::played;
-use slotkeeper_model::domain::FeatureLevel;
 use slotkeeper_raft::replica::{record_format, state_format};
 
 const TARGETS: [&str; 6] =

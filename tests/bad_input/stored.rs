@@ -6,7 +6,7 @@ use std::sync::Arc;
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use slotkeeper_model::codec::{self, Format};
-use slotkeeper_model::domain::{Record, State};
+use slotkeeper_model::domain::{FeatureLevel, Record, State};
 use slotkeeper_raft::consensus::{Bootstrap, Consensus, ConsensusOptions, StartError};
 use slotkeeper_raft::replica::{self, RECORD_FORMAT, Replica, STATE_FORMAT, seal};
 use slotkeeper_raft::storage::{DataDir, DataDirOptions, Identity, RealDisk};
@@ -16,7 +16,6 @@ use super::consensus_cluster::{Cluster, Place, Settings, record, session};
 use super::generator::{Played, play, run};
 use super::mutation::{Dice, cases, mutated};
 use crate::repeat::Repeat;
-use slotkeeper_model::domain::FeatureLevel;
 
 /// A deterministic run of up to `steps` records.
 pub fn played(seed: u8, steps: usize) -> Played {

@@ -80,9 +80,7 @@ async fn without_a_cluster_or_a_flink_agent_the_commands_say_what_is_missing() {
         ("GET /v1/jobs/flink.a.taskmanagers", Reply::problem(404, "unknown_job", false)),
         ("GET /v1/jobs/flink.a.controller", Reply::problem(404, "unknown_job", false)),
         ("GET /v1/elections/flink.a", Reply::ok(election)),
-        ("GET /v1/launchers", Reply::problem(404, "not_found", false)),
-        ("GET /v1/task-managers", Reply::ok(json!({"items": []}))),
-        ("GET /v1/pools", Reply::ok(json!({"items": []}))),
+        ("GET /v1/launchers", Reply::ok(json!({"items": [], "pools": 0, "flink_versions": []}))),
     ])
     .await;
     run(&server, &["flink", "up", "a"]).await.assert_status(1).assert_err(&[

@@ -54,7 +54,7 @@ async fn settings_are_shown_with_defaults_and_ranges() {
     let shown = run(&server, &["settings", "get"]).await;
     shown.assert_status(0).assert_err(&[]);
     let lines: Vec<&str> = shown.out.lines().collect();
-    assert_eq!(lines.len(), 19);
+    assert_eq!(lines.len(), 22);
     let line = |name: &str| *lines.iter().find(|line| line.starts_with(name)).unwrap();
     let words = |name: &str| line(name).split_whitespace().collect::<Vec<_>>();
     assert_eq!(words("heartbeat_timeout"), ["heartbeat_timeout", "10s", "5s", "revision", "8", "-"]);

@@ -5,7 +5,7 @@ def varies: IN(
   "allocation_id", "SLOTKEEPER_ALLOCATION_ID", "released", "cluster_id", "session_id", "epoch", "generation", "term", "hash",
   "revision", "changed_in_revision", "changed_in_revisions", "applied_index", "last_log_index", "lag",
   "created_at", "finished_at", "registered_at", "drain_deadline", "last_heartbeat_ago_ms",
-  "resource_seconds", "bench");
+  "at", "duration_ms", "resource_seconds", "bench");
 
 # Members that a later release may raise.
 def grows: IN("feature_level", "feature_level_max");

@@ -50,6 +50,10 @@ fn later(schema: &Value, strict: &mut BTreeSet<String>) -> Value {
         ("object", _) => {
             let members = schema["properties"].as_object().into_iter().flatten();
             let mut object: Value = members.map(|(name, member)| (name, later(member, strict))).collect();
+            // The only text of an answer that is an amount of memory.
+            if let Some(memory) = object.get_mut("memory_per_core_default") {
+                *memory = json!("1GiB");
+            }
             object["later_member"] = json!({"nested": [1]});
             object
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use slotkeeper_model::domain::{Applied, Batch, ClusterId, LogicalTime, Record, SessionNumber, SessionStart};
+use slotkeeper_model::domain::{Applied, ClusterId, LogicalTime, Record, Round, SessionNumber, SessionStart};
 use slotkeeper_raft::consensus::{
     Bootstrap, Consensus, ConsensusOptions, NodeIdMinter, PeerListener, ProposeError,
     SNAPSHOT_INTERVAL_ENTRIES, StartError, Status, TcpTransport, Timing, Transport,
@@ -32,7 +32,7 @@ pub const TIMING: Timing =
 
 /// A record that can be told from others by its time.
 pub fn record(at: u64) -> Bytes {
-    seal(&Record::Round(Batch { session: SessionNumber(1), at: LogicalTime(at), commands: Vec::new() }))
+    seal(&Record::Round(Round { session: SessionNumber(1), at: LogicalTime(at), steps: Vec::new() }))
 }
 
 /// A record that begins a session.

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use slotkeeper_model::domain::{
-    AllocationId, Batch, ClusterId, Command, Epoch, KeyedCommand, LogicalTime, Record, Revision,
-    SessionNumber, TaskManagerId,
+    AllocationId, ClusterId, Command, Epoch, LogicalTime, Record, Revision, Round, SessionNumber, Step,
+    TaskManagerId,
 };
 use slotkeeper_raft::consensus::{BarrierError, ProposeError, RECORD_BYTES_MAX, Timing};
 use slotkeeper_raft::replica::seal;
@@ -133,6 +133,6 @@ fn confirmation(started: u64) -> bytes::Bytes {
         started: (0..started).map(|counter| AllocationId::minted(cluster, counter)).collect(),
         failed: Vec::new(),
     };
-    let commands = vec![KeyedCommand { key: None, command }];
-    seal(&Record::Round(Batch { session: SessionNumber(1), at: LogicalTime(2_000), commands }))
+    let commands = vec![Step::new(None, command)];
+    seal(&Record::Round(Round { session: SessionNumber(1), at: LogicalTime(2_000), steps: commands }))
 }

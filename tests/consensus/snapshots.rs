@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use slotkeeper_model::codec::{self, Format};
 use slotkeeper_model::domain::{
-    Batch, Command, JobId, KeyedCommand, LogicalTime, QueueName, Record, Revision, SessionNumber,
+    Command, JobId, LogicalTime, QueueName, Record, Revision, Round, SessionNumber, Step,
 };
 use slotkeeper_raft::consensus::{Bootstrap, BoxedStream, PeerListener, StartError, TcpTransport, Transport};
 use slotkeeper_raft::replica::{STATE_FORMAT, seal};
@@ -335,18 +335,22 @@ async fn snapshots_go_on_while_records_are_applied_on_every_node() {
 
 /// A round that puts a thousand jobs.
 fn jobs(round: usize) -> Bytes {
-    let commands = (0..1_000).map(|number| KeyedCommand {
-        key: None,
-        command: Command::PutJob {
-            id: JobId::new(&format!("a-job-with-a-long-name-{:0>80}", round * 1_000 + number)).unwrap(),
-            queue: QueueName::new("default").unwrap(),
-            priority: 0,
-            job_master_id: None,
-            lease_ms: None,
-        },
+    let commands = (0..1_000).map(|number| {
+        Step::new(
+            None,
+            Command::PutJob {
+                id: JobId::new(&format!("a-job-with-a-long-name-{:0>80}", round * 1_000 + number)).unwrap(),
+                queue: QueueName::new("default").unwrap(),
+                priority: 0,
+                job_master_id: None,
+                lease_ms: None,
+                details: Default::default(),
+                takeover: None,
+            },
+        )
     });
     let (session, at) = (SessionNumber(1), LogicalTime(2_000));
-    seal(&Record::Round(Batch { session, at, commands: commands.collect() }))
+    seal(&Record::Round(Round { session, at, steps: commands.collect() }))
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,6 +3,7 @@
 //! To add a variant, append its example to the list of its type. It needs a level that is not frozen
 //! (CONTRIBUTING.md).
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug};
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use slotkeeper_model::codec;
 use slotkeeper_model::domain::*;
 use uuid::Uuid;
 
-use super::{elections, examples_operations, examples_work, rules_credentials, rules_extension};
+use super::{elections, examples_operations, examples_work, follower, rules_credentials};
 use crate::support::*;
 use crate::{pools, tokens};
 
@@ -86,14 +87,28 @@ impl<'de> Deserializer<'de> for VariantNames {
     }
 }
 
+pub fn commands_of_all_levels() -> Vec<Command> {
+    let later = [examples_work::commands(), examples_operations::commands(), wrapped_commands()];
+    [commands(), further_commands(), later.concat()].concat()
+}
+
+/// The commands that the levels 4 to 7 store in a wrapper.
+pub fn wrapped_commands() -> Vec<Command> {
+    [
+        follower::examples(),
+        super::rules_history::examples(),
+        super::rules_schedules::examples(),
+        vec![Command::SetTimeLimit(job("job"), Some(60_000))],
+        super::rules_takeover::examples(),
+        super::rules_runs::examples(),
+    ]
+    .concat()
+}
+
 /// Every example, each type with every variant.
 pub fn all() -> Vec<Example> {
     let mut examples = Vec::new();
-    add(
-        &mut examples,
-        "Command",
-        [commands(), examples_work::commands(), examples_operations::commands()].concat(),
-    );
+    add(&mut examples, "Command", commands_of_all_levels());
     add(&mut examples, "Record", records());
     add(&mut examples, "Reply", [replies(), examples_work::replies()].concat());
     add(
@@ -156,27 +171,12 @@ pub fn all() -> Vec<Example> {
 }
 
 fn of_level_4() -> Vec<Example> {
-    use slotkeeper_model::domain::testing::BatchControl::{CancelTask, Hold, Resume, Retry, SetParallel};
-    use slotkeeper_model::domain::testing::StoppedBy::{
+    use slotkeeper_model::domain::BatchControl::{CancelTask, Hold, Resume, Retry, SetParallel};
+    use slotkeeper_model::domain::StoppedBy::{
         Agent, Cluster, Crash, Lease, Notice, Supervisor, SupervisorLoss, TimeLimit,
     };
-    use slotkeeper_model::domain::testing::{AwaitedEnd, Operation};
 
     let mut examples = Vec::new();
-    add(
-        &mut examples,
-        "ExtendedCommand",
-        [
-            rules_extension::examples(),
-            super::rules_history::examples(),
-            super::rules_schedules::examples(),
-            vec![slotkeeper_model::domain::testing::ExtendedCommand::SetTimeLimit(job("job"), Some(60_000))],
-            super::rules_takeover::examples(),
-            super::rules_runs::examples(),
-        ]
-        .concat(),
-    );
-    add(&mut examples, "Operation", vec![Operation::from(rules_extension::examples().remove(0))]);
     add(&mut examples, "CredentialCommand", rules_credentials::examples());
     add(&mut examples, "BatchControl", vec![Hold, Resume, Retry(None), CancelTask(3), SetParallel(4)]);
     add(&mut examples, "AwaitedEnd", vec![AwaitedEnd::Success, AwaitedEnd::Any, AwaitedEnd::Failure]);
@@ -198,7 +198,11 @@ where
         let variant = variant_of(value);
         let count = counts.entry(variant.clone()).or_default();
         *count += 1;
-        let (_, level) = codec::needed_by(|| codec::encode(value));
+        let (_, mut level) = codec::needed_by(|| codec::encode(value));
+        // Below level 8, only a `Step` holds a command that needs a wrapper.
+        if (value as &dyn Any).downcast_ref().is_some_and(|command| wrapped_commands().contains(command)) {
+            level = FeatureLevel::EIGHT;
+        }
         let bytes = codec::at_level(level, || codec::encode(value)).unwrap();
         let decoded: T = codec::at_level(level, || codec::decode(&bytes, bytes.len())).unwrap();
         assert_eq!(decoded, *value, "decode(encode(x)) is x");
@@ -306,6 +310,9 @@ fn patch() -> SettingsPatch {
         idempotency_keys_max: Some(9),
         scheduling: Default::default(),
         keep_for_ms: None,
+        history_memory_bytes: None,
+        job_retention_ms: None,
+        usage_half_life_ms: None,
     }
 }
 
@@ -337,7 +344,13 @@ fn commands() -> Vec<Command> {
         work: None,
     };
     let version = RequirementVersion(5);
-    let put = PutRequirements { job: job("job"), job_master_id: None, version, requirements: vec![line()] };
+    let put = PutRequirements {
+        job: job("job"),
+        job_master_id: None,
+        version,
+        requirements: vec![line()],
+        release: Vec::new(),
+    };
     let fulfil = Fulfil { job: job("job"), version, requirement, placements: placements() };
     vec![
         Command::RegisterTaskManager {
@@ -348,6 +361,8 @@ fn commands() -> Vec<Command> {
             labels: labels(),
             capabilities: Default::default(),
             resumes: None,
+            launchers: Default::default(),
+            problem: None,
         },
         Command::DeregisterTaskManager { id: id.clone() },
         expire("tm", Epoch(7)),
@@ -367,6 +382,8 @@ fn commands() -> Vec<Command> {
             priority: -3,
             job_master_id: Some(job_master("leader")),
             lease_ms: Some(30_000),
+            details: Default::default(),
+            takeover: None,
         },
         Command::DeleteJob { id: job("job") },
         Command::ExpireJob { id: job("job"), epoch: Epoch(8) },
@@ -374,6 +391,11 @@ fn commands() -> Vec<Command> {
         release("job", &[allocation(1)]),
         Command::PutRequirements(put),
         Command::Fulfil(fulfil),
+    ]
+}
+
+fn further_commands() -> Vec<Command> {
+    vec![
         Command::PutQueue { name: queue("team"), maximum: limit(), phase: QueuePhase::Stopped },
         Command::DeleteQueue { name: queue("team") },
         Command::PatchSettings(patch()),
@@ -386,6 +408,7 @@ fn commands() -> Vec<Command> {
             started: vec![allocation(1)],
             failed: vec![failed_work()],
             exited: Vec::new(),
+            ends: Vec::new(),
         },
         Command::EndNotHeld { id: task_manager("tm"), epoch: Epoch(7), allocations: vec![allocation(1)] },
         Command::ChangeSettings(patch()),
@@ -397,25 +420,23 @@ fn commands() -> Vec<Command> {
 }
 
 fn records() -> Vec<Record> {
-    let commands = vec![
-        KeyedCommand { key: Some(request_key("key", 3)), command: Command::ExpireDue },
-        KeyedCommand { key: None, command: Command::ExpireDue },
-    ];
+    let commands =
+        vec![Step::new(Some(request_key("key", 3)), Command::ExpireDue), Step::new(None, Command::ExpireDue)];
     vec![
         Record::Begin(SessionStart { cluster: cluster(), node_id: 1, at: LogicalTime(START_MS) }),
-        Record::Round(Batch {
+        Record::Round(Round {
             session: SessionNumber(1),
             at: LogicalTime(START_MS),
-            commands: commands.clone(),
+            steps: commands.clone(),
         }),
-        Record::RoundAfter(RoundAfter {
-            after: Revision(7),
-            batch: Batch { session: SessionNumber(1), at: LogicalTime(START_MS), commands },
-        }),
-        Record::Found {
-            level: FeatureLevel::TWO,
-            start: SessionStart { cluster: cluster(), node_id: 1, at: LogicalTime(START_MS) },
-        },
+        Record::RoundAfter(
+            Revision(7),
+            Round { session: SessionNumber(1), at: LogicalTime(START_MS), steps: commands },
+        ),
+        Record::Found(
+            FeatureLevel::TWO,
+            SessionStart { cluster: cluster(), node_id: 1, at: LogicalTime(START_MS) },
+        ),
     ]
 }
 
@@ -465,6 +486,7 @@ fn replies() -> Vec<Reply> {
         is_lowered_by_force: false,
         meter: Default::default(),
         policy: Default::default(),
+        limits: Default::default(),
     };
     vec![
         Reply::Done,

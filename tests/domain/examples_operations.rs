@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use slotkeeper_model::domain::testing::*;
 use slotkeeper_model::domain::*;
 
 use crate::level_3::*;
@@ -21,6 +20,8 @@ pub fn commands() -> Vec<Command> {
             labels: Labels::new(),
             capabilities: Capabilities { enforces_limits: Some(true), ..Default::default() },
             resumes: Some(Arc::new(resumes)),
+            launchers: Default::default(),
+            problem: None,
         },
         Command::ChangeSettings(SettingsPatch { keep_for_ms: Some(600_000), ..Default::default() }),
         submit("job", requirement("tasks", 0, 2), 5, 1),

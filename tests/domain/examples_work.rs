@@ -48,6 +48,7 @@ pub fn job_writes() -> Vec<JobWrite> {
         priority: Some(-3),
         job_master_id: Some(Some(job_master("next"))),
         lease_ms: Some(None),
+        details: Default::default(),
     };
     vec![JobWrite::Release(vec![allocation()]), JobWrite::Delete, JobWrite::Patch(patch)]
 }
@@ -79,6 +80,7 @@ pub fn commands() -> Vec<Command> {
         running_jobs_max: Some(Some(5)),
         pending_max: Some(None),
         strategy: Some(Some("best_fit".parse().unwrap())),
+        limits: Default::default(),
     };
     vec![
         with_gpus(capable(register("tm", "session", offer), &["sleep"], Some(4)), 2),

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use slotkeeper_model::domain::{
-    Allocate, AllocationId, AllocationMode, Applied, Batch, Command, Constraint, Epoch, FailedWork,
-    FailureCause, Fulfil, KeyedCommand, LabelOperator, LogicalTime, Name, Offer, Placement, PutRequirements,
-    QueuePhase, Record, RequestKey, Requirement, RequirementVersion, ResourceProfile, RoundAfter,
-    SessionNumber, SessionStart, SettingsPatch, State, TaskManagerSession,
+    self, Allocate, AllocationId, AllocationMode, Applied, Command, Constraint, Epoch, FailedWork,
+    FailureCause, FeatureLevel, Fulfil, LabelOperator, LogicalTime, Name, Offer, Placement, PutRequirements,
+    QueuePhase, Record, RequestKey, Requirement, RequirementVersion, ResourceProfile, Round, SessionNumber,
+    SessionStart, SettingsPatch, State, TaskManagerId, TaskManagerSession,
 };
 use uuid::Uuid;
 
@@ -22,7 +22,6 @@ use super::{elections, generator_work};
 use crate::support::*;
 use crate::{pools, tokens};
 use slotkeeper_model::codec;
-use slotkeeper_model::domain::{FeatureLevel, TaskManagerId};
 
 /// One command to come: what kind, and numbers from which the rest is chosen.
 #[derive(Debug, Clone)]
@@ -122,7 +121,7 @@ fn furnished() -> Step {
 struct Player {
     played: Played,
     wall_ms: u64,
-    history: Vec<KeyedCommand>,
+    history: Vec<domain::Step>,
     model: Model,
 }
 
@@ -130,8 +129,7 @@ impl Player {
     fn begin(&mut self, node_id: u64, founds: bool) -> Result<(), TestCaseError> {
         let at = LogicalTime(self.wall_ms);
         let start = SessionStart { cluster: cluster(), node_id, at };
-        let record =
-            if founds { Record::Found { level: FeatureLevel::NEWEST, start } } else { Record::Begin(start) };
+        let record = if founds { Record::Found(FeatureLevel::NEWEST, start) } else { Record::Begin(start) };
         let before = self.played.state.clone();
         let applied = self.played.state.apply(&record);
         self.check(&before)?;
@@ -159,7 +157,7 @@ impl Player {
             let keyed = self.keyed(choice);
             let before = self.played.state.clone();
             let told = round.events().len();
-            let outcome = self.played.state.apply_command(&mut round, &keyed);
+            let outcome = self.played.state.apply_step(&mut round, &keyed);
             self.check(&before)?;
             if let (Ok(reply), false) = (&*outcome.result, outcome.replayed) {
                 self.model.follow(&before, &keyed.command, reply, &round.events()[told..])?;
@@ -185,8 +183,8 @@ impl Player {
             applied
         );
         prop_assert_eq!(self.played.state.violations_since(&before), []);
-        let batch = Batch { session, at, commands };
-        self.played.log.push(Record::RoundAfter(RoundAfter { after: before.revision(), batch }));
+        let batch = Round { session, at, steps: commands };
+        self.played.log.push(Record::RoundAfter(before.revision(), batch));
         self.played.applied.push(applied);
         Ok(())
     }
@@ -198,13 +196,13 @@ impl Player {
     }
 
     /// The command of a choice, or a retry of an earlier one.
-    fn keyed(&self, choice: &Choice) -> KeyedCommand {
+    fn keyed(&self, choice: &Choice) -> domain::Step {
         if choice.kind >= 250 && !self.history.is_empty() {
             return self.history[usize::from(choice.who) % self.history.len()].clone();
         }
         let text = |number| super::generator_operations::key(&self.played.state, number);
         let key = choice.key.map(|number| RequestKey { ..request_key(&text(number), choice.what % 2) });
-        KeyedCommand { key, command: self.command(choice) }
+        domain::Step::new(key, self.command(choice))
     }
 
     fn command(&self, choice: &Choice) -> Command {
@@ -328,7 +326,7 @@ impl Player {
         let cause = causes[usize::from(choice.what % 3)];
         let failed =
             failed.into_iter().map(|(allocation, detail)| FailedWork { allocation, cause, detail }).collect();
-        Command::Report { id, epoch, started, failed, exited: Vec::new() }
+        Command::Report { id, epoch, started, failed, exited: Vec::new(), ends: Vec::new() }
     }
 
     fn not_held_choice(&self, choice: &Choice) -> Command {
@@ -381,7 +379,13 @@ impl Player {
         }
         let requirements = lines.into_values().collect();
         let job_master_id = (choice.amount > 240).then(|| job_master("leader-1"));
-        Command::PutRequirements(PutRequirements { job: id, job_master_id, version, requirements })
+        Command::PutRequirements(PutRequirements {
+            job: id,
+            job_master_id,
+            version,
+            requirements,
+            release: Vec::new(),
+        })
     }
 
     fn fulfil_choice(&self, choice: &Choice) -> Command {
@@ -444,6 +448,8 @@ fn register_choice(choice: &Choice) -> Command {
         labels: zone,
         capabilities: Default::default(),
         resumes: None,
+        launchers: Default::default(),
+        problem: None,
     }
 }
 
@@ -455,6 +461,8 @@ fn put_job_choice(choice: &Choice) -> Command {
         priority,
         job_master_id: (leader < 2).then(|| job_master(&format!("leader-{leader}"))),
         lease_ms: (choice.what > 128).then_some(30_000),
+        details: Default::default(),
+        takeover: None,
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use slotkeeper_model::domain::testing::*;
 use slotkeeper_model::domain::*;
 
 use super::generator::Choice;

@@ -4,9 +4,10 @@
 //!   names, so only these bytes show a swapped or added field.
 //! - `tests/golden/log-1.txt` has a log of level 1 with its chain hash and state hash.
 //! - `tests/golden/values-2.txt` and the later ones have every example that their level holds.
+//! - `formats.rs` describes `tests/golden/logs.txt.gz`.
 //! - The files of released levels are frozen by their hash. `tests/regenerate` writes that of an open level.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use slotkeeper_model::codec;
@@ -15,7 +16,7 @@ use slotkeeper_model::domain::*;
 use super::{examples, story};
 
 /// The files of released levels, with the BLAKE3 hash of each. Never change a line of this table.
-const FROZEN: [(&str, &str); 8] = [
+const FROZEN: [(&str, &str); 10] = [
     ("values.txt", "d948c1eddba7780441af0756f031c32e150e446cb435846335d9941ef4427df4"),
     ("log-1.txt", "1f75e056a5e20f12bfb28be96b98f1217c608768930b18c2380f4fdac50a96d8"),
     ("values-2.txt", "992ddc6beaca08d91cc531c3f20b117a89a014b4cd9378bf8f0fb592e3a4cf0e"),
@@ -24,12 +25,14 @@ const FROZEN: [(&str, &str); 8] = [
     ("values-5.txt", "57898fa85811bb02a8fb8136583e37d733154aeacc9918a8ca0511d1ca80d697"),
     ("values-6.txt", "4b772e18e462d23e4daf125d50ca1f4ef020bdcd9e748c4a54ae4c12614c4052"),
     ("values-7.txt", "45ddc7760f8247c18da4b2e9bcc46cc3e08e71dbb999f9dc1cbdb00f190218a5"),
+    ("logs.txt.gz", "4785e355bec34784717cd94edf6491059129461ef6d2dd8561bb805679076591"),
+    ("directories/hashes.txt", "6e3f191f9269afd4e89e309f89884f0bf2869e3360356b286b37570adccd9f49"),
 ];
 
 const HOW_TO_CHANGE: &str =
     "released levels are frozen; run tests/regenerate for the open one (CONTRIBUTING.md)";
 
-fn path(name: &str) -> std::path::PathBuf {
+pub fn path(name: &str) -> std::path::PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name)
 }
 
@@ -41,7 +44,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn from_hex(text: &str) -> Vec<u8> {
+pub fn from_hex(text: &str) -> Vec<u8> {
     let digits: Vec<_> = text.chars().map(|digit| digit.to_digit(16).expect("a hex digit")).collect();
     assert!(digits.len() % 2 == 0, "an odd number of hex digits");
     digits.chunks(2).map(|pair| u8::try_from(pair[0] * 16 + pair[1]).unwrap()).collect()
@@ -61,8 +64,12 @@ fn recorded(text: &str) -> BTreeMap<String, String> {
 #[test]
 fn the_files_of_released_levels_are_frozen() {
     for (name, hash) in FROZEN {
-        let text = read(name).replace("\r\n", "\n");
-        assert_eq!(blake3::hash(text.as_bytes()).to_string(), hash, "{name} changed; {HOW_TO_CHANGE}");
+        let bytes = if name.ends_with(".gz") {
+            std::fs::read(path(name)).unwrap()
+        } else {
+            read(name).replace("\r\n", "\n").into_bytes()
+        };
+        assert_eq!(blake3::hash(&bytes).to_string(), hash, "{name} changed; {HOW_TO_CHANGE}");
     }
 }
 
@@ -91,7 +98,34 @@ fn the_bytes_of_each_later_level_are_the_recorded_ones() {
             let lines: String = found.iter().map(|(label, hex)| format!("{label} {hex}\n")).collect();
             std::fs::write(path(&name), lines).unwrap();
         }
-        assert_eq!(found, recorded(&read(&name)), "{name}: {HOW_TO_CHANGE}");
+        let mut golden = recorded(&read(&name));
+        golden.retain(|label, _| wrapped_step(label, "").is_none());
+        assert_eq!(found, golden, "{name}: {HOW_TO_CHANGE}");
+    }
+}
+
+/// The bytes of a step without a key, if the line has a wrapper of the levels 4 to 7.
+fn wrapped_step(label: &str, hex: &str) -> Option<Vec<u8>> {
+    match label.split_once('/')?.0 {
+        "ExtendedCommand" => Some(from_hex(&format!("0040{hex}"))),
+        "Operation" => Some(from_hex(&format!("00{hex}"))),
+        _ => None,
+    }
+}
+
+#[test]
+fn the_wrapped_commands_of_each_level_have_the_recorded_bytes() {
+    for level in (4..=7).map(FeatureLevel) {
+        let golden = recorded(&read(&format!("values-{level}.txt")));
+        let golden: BTreeSet<_> = golden.iter().filter_map(|(label, hex)| wrapped_step(label, hex)).collect();
+
+        let mut found = BTreeSet::new();
+        for step in examples::wrapped_commands().into_iter().map(Step::from) {
+            let Ok(bytes) = codec::at_level(level, || codec::encode(&step)) else { continue };
+            assert_eq!(codec::at_level(level, || codec::decode(&bytes, bytes.len())), Ok(step));
+            found.insert(bytes);
+        }
+        assert_eq!(found, golden, "level {level}: {HOW_TO_CHANGE}");
     }
 }
 

@@ -187,8 +187,7 @@ impl Model {
                 .filter(|(id, _)| spared.contains(id))
                 .for_each(|(_, held)| held.revoked_for = None),
             Command::Move(moving)
-                if moving.step == slotkeeper_model::domain::testing::MoveStep::StopOld
-                    && !told.is_empty() =>
+                if moving.step == slotkeeper_model::domain::MoveStep::StopOld && !told.is_empty() =>
             {
                 self.held.get_mut(&moving.old).unwrap().is_stopping = true;
                 self.end(|id, _| *id == moving.old && !is_sole_copy(before, id));

@@ -41,11 +41,12 @@ fn holds(property: impl Fn(&Played, usize) -> Result<(), TestCaseError>) {
 
 /// Encodes and decodes a record, as replication does.
 fn through_bytes(record: &Record) -> Record {
-    slotkeeper_raft::replica::open(&slotkeeper_raft::replica::seal(record)).unwrap()
+    slotkeeper_raft::replica::open(&slotkeeper_raft::replica::seal_at(codec::FeatureLevel::SEVEN, record))
+        .unwrap()
 }
 
 /// Encodes and decodes a state and rebuilds its indexes, as installing a snapshot does.
-fn through_snapshot(state: &State) -> State {
+pub fn through_snapshot(state: &State) -> State {
     let parts = (state.without_indexes(), state.setting_changes(), state.former_timeout());
     let bytes = codec::at_level(state.feature_level(), || codec::encode(&parts)).unwrap();
     let (restored, changes, former): (State, SettingChanges, Option<FormerTimeout>) =

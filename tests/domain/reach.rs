@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
-use slotkeeper_model::domain::{Command, Event, Record, Rejection, RoundAfter, StaleDecision};
+use slotkeeper_model::domain::{Command, Event, Record, Rejection, StaleDecision};
 use slotkeeper_testkit::counts::{by_tier, is_thorough};
 
 use super::examples::{variant_of, variants_of};
@@ -40,8 +40,8 @@ fn counts(runs: usize, steps: usize) -> Counts {
             for event in &applied.events {
                 *counts.told.entry(variant_of(event)).or_default() += 1;
             }
-            let Record::RoundAfter(RoundAfter { batch, .. }) = record else { continue };
-            for (keyed, outcome) in batch.commands.iter().zip(&applied.outcomes) {
+            let Record::RoundAfter(_, batch) = record else { continue };
+            for (keyed, outcome) in batch.steps.iter().zip(&applied.outcomes) {
                 match &*outcome.result {
                     Ok(_) => *counts.done.entry(variant_of(&keyed.command)).or_default() += 1,
                     Err(rejection) => *counts.refused.entry(variant_of(rejection)).or_default() += 1,
@@ -68,19 +68,17 @@ fn random_runs_reach_every_command_event_and_refusal() {
         "done {:?}\nrefused {:?}\nstale {:?}\ntold {:?}",
         counts.done, counts.refused, counts.stale, counts.told
     );
+    // The simulation sends the commands that follow `Batch`.
+    let all = variants_of::<Command>();
+    let commands = &all[..=all.iter().position(|name| *name == "Batch").unwrap()];
     if !is_thorough() {
         // A few runs cannot reach the rare cases, but they show a generator whose commands are mostly refused.
-        let commands = variants_of::<Command>();
         let undone = missing(commands, &counts.done);
         assert!(undone.len() <= commands.len() / 4, "commands that were never done: {undone:?}");
         return;
     }
 
-    assert_eq!(
-        missing(variants_of::<Command>(), &counts.done),
-        [""; 0],
-        "commands that were hardly ever done"
-    );
+    assert_eq!(missing(commands, &counts.done), [""; 0], "commands that were hardly ever done");
     assert_eq!(missing(variants_of::<Event>(), &counts.told), [""; 0], "events that were hardly ever told");
     assert_eq!(
         missing(variants_of::<StaleDecision>(), &counts.stale),

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
 use rand::{RngExt, SeedableRng};
-use slotkeeper_model::domain::testing::*;
 use slotkeeper_model::domain::*;
 
 use crate::level_2::*;
@@ -64,11 +63,11 @@ fn a_failed_task_is_retried_with_backoff_and_keeps_its_cause() {
     // The ledger's checks would take long for each minute of a month.
     let mut state = ledger.state.clone();
     let minutes = (1..50_000).find(|_| {
-        let commands = vec![KeyedCommand { key: None, command: Command::ExpireDue }];
-        state.apply(&Record::Round(Batch {
+        let commands = vec![Step::new(None, Command::ExpireDue)];
+        state.apply(&Record::Round(Round {
             session: state.session(),
             at: state.now().after(60_000),
-            commands,
+            steps: commands,
         }));
         !state.jobs().get(&job("job")).unwrap().is_running()
     });
@@ -115,6 +114,7 @@ fn finished_and_waiting_tasks_take_no_room() {
                 started: vec![],
                 failed: vec![],
                 exited,
+                ends: Vec::new(),
             });
             slotkeeper_model::codec::at_level(FeatureLevel::THREE, || {
                 slotkeeper_model::codec::encode(ledger.find_job("job"))

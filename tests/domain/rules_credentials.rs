@@ -1,10 +1,10 @@
 //! Invitations, and the keys of workers.
 
-use slotkeeper_model::domain::testing::*;
+use slotkeeper_model::domain::people::PersonPatch;
 use slotkeeper_model::domain::token::{Access, TokenHash};
 use slotkeeper_model::domain::*;
 
-use super::rules_extension::Follower;
+use super::follower::Follower;
 use crate::support::*;
 
 const END_MS: u64 = 100;
@@ -67,12 +67,12 @@ pub fn examples() -> Vec<CredentialCommand> {
 impl Follower {
     #[track_caller]
     fn take(&self, command: CredentialCommand) {
-        self.apply(ExtendedCommand::Credential(command)).unwrap();
+        self.apply(Command::Credential(command)).unwrap();
     }
 
     #[track_caller]
     fn refuse(&self, command: CredentialCommand, cause: &str) {
-        let said = self.apply(ExtendedCommand::Credential(command)).unwrap_err().to_string();
+        let said = self.apply(Command::Credential(command)).unwrap_err().to_string();
         assert!(said.contains(cause), "{said}");
     }
 
@@ -89,7 +89,7 @@ fn a_persons_invitation_gives_one_token_also_if_the_request_is_repeated() {
     cluster.take(accept("secret", Acceptor::Person, "first", 1));
     cluster.take(accept("secret", Acceptor::Person, "first", 2));
     cluster.refuse(accept("secret", Acceptor::Person, "second", 2), "used");
-    cluster.apply_released(Command::Token(TokenCommand::Revoke(hash("first").id())));
+    cluster.accept(Command::Token(TokenCommand::Revoke(hash("first").id())));
     cluster.refuse(accept("secret", Acceptor::Person, "first", 3), "used");
 }
 
@@ -116,7 +116,7 @@ fn a_key_renews_until_any_of_its_tokens_is_revoked() {
     }
     assert_eq!(cluster.has_tokens(["1", "2", "3"]), [false, true, true]);
     cluster.refuse(renew("other", "4"), "revoked or replaced");
-    cluster.apply_released(Command::Token(TokenCommand::Revoke(hash("2").id())));
+    cluster.accept(Command::Token(TokenCommand::Revoke(hash("2").id())));
     assert_eq!(cluster.has_tokens(["3"]), [false]);
     cluster.refuse(renew("key", "4"), "revoked or replaced");
 }
@@ -125,13 +125,9 @@ fn a_key_renews_until_any_of_its_tokens_is_revoked() {
 fn only_a_worker_that_is_gone_loses_its_id() {
     let cluster = inviting(Invitee::Worker);
     cluster.take(accept("secret", worker("key"), "1", 1));
-    cluster.apply_released(register(
-        "tm",
-        "session",
-        Offer::Static { slots: 1, slot_profile: Default::default() },
-    ));
+    cluster.accept(register("tm", "session", Offer::Static { slots: 1, slot_profile: Default::default() }));
     cluster.refuse(accept("secret", worker("twin"), "2", 1), "living worker");
-    cluster.apply_released(Command::DeregisterTaskManager { id: task_manager("tm") });
+    cluster.accept(Command::DeregisterTaskManager { id: task_manager("tm") });
     cluster.take(accept("secret", worker("twin"), "2", 1));
     assert_eq!(cluster.has_tokens(["1", "2"]), [false, true]);
     cluster.refuse(renew("key", "3"), "revoked or replaced");

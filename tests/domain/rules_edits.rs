@@ -90,6 +90,8 @@ fn led() -> (Ledger, Vec<AllocationId>) {
         priority: 7,
         job_master_id: Some(job_master("new")),
         lease_ms: Some(30_000),
+        details: Default::default(),
+        takeover: None,
     });
     let granted = ledger.allocate("job", &["tm"]);
     (ledger, granted)

@@ -139,6 +139,7 @@ fn an_exit_opens_the_election_at_once_also_after_a_release() {
             started: Vec::new(),
             failed: Vec::new(),
             exited,
+            ends: Vec::new(),
         });
         assert!(is_fenced(&mut ledger, term));
         assert!(win(&mut ledger, "b") > Some(term));
@@ -198,12 +199,12 @@ fn a_recovery_keeps_the_records_revokes_the_lease_and_skips_the_lost_terms() {
 fn first_limit(commands: impl Iterator<Item = (usize, ElectionAction)>) -> usize {
     let keyed = |(election, action): (usize, _)| {
         let name = format!("election-{election}").parse().unwrap();
-        KeyedCommand { key: None, command: Command::Election(ElectionCommand { name, action }) }
+        Step::new(None, Command::Election(ElectionCommand { name, action }))
     };
     let mut state = ledger().state;
     let mut round = state.begin_round(state.session(), state.now());
     let refusal =
-        commands.map(keyed).find_map(|keyed| (*state.apply_command(&mut round, &keyed).result).clone().err());
+        commands.map(keyed).find_map(|keyed| (*state.apply_step(&mut round, &keyed).result).clone().err());
     assert_eq!(state.violations(), []);
     let Some(Rejection::LimitReached { limit, .. }) = refusal else { panic!("{refusal:?}") };
     usize::try_from(limit).unwrap()

@@ -101,7 +101,7 @@ fn the_level_rises_once_and_never_falls() {
 #[test]
 fn only_the_first_session_founds_a_cluster_at_a_level() {
     let start = SessionStart { cluster: cluster(), node_id: 1, at: LogicalTime(START_MS) };
-    let found = Record::Found { level: FeatureLevel::TWO, start };
+    let found = Record::Found(FeatureLevel::TWO, start);
     let (mut new, mut existing) = (State::new(), Ledger::new().state);
     new.apply(&found);
     existing.apply(&found);

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use slotkeeper_model::domain::testing::*;
+use slotkeeper_model::domain::history::SegmentFile;
 use slotkeeper_model::domain::*;
 use slotkeeper_model::domain::{StorePlace, StoreRecord, TaskOverride};
 use slotkeeper_model::scheduler::{Blocklist, Decision, Registry, Scheduler, SlotRequest};
 use slotkeeper_raft::replica::format::*;
 use slotkeeper_testkit::counts::by_tier;
 
-use super::rules_extension::Follower;
+use super::follower::Follower;
 use crate::level_2::*;
 use crate::level_3::*;
 use crate::support::*;
@@ -34,25 +34,23 @@ fn after(id: &str, awaits: AwaitedEnd) -> BatchOptions {
     BatchOptions { after: vec![Dependency { job: job(id), awaits }], ..BatchOptions::default() }
 }
 
-fn settings(job_retention_ms: Option<u64>, history_memory_bytes: Option<u64>) -> ExtendedCommand {
-    let command = Command::ChangeSettings(SettingsPatch::default());
-    ExtendedCommand::ChangeAllSettings {
-        command,
-        usage_half_life_ms: None,
+fn settings(job_retention_ms: Option<u64>, history_memory_bytes: Option<u64>) -> Command {
+    Command::ChangeSettings(SettingsPatch {
         job_retention_ms,
         history_memory_bytes,
-    }
+        ..SettingsPatch::default()
+    })
 }
 
-fn store(number: u64, jobs: Vec<(JobId, Revision)>) -> ExtendedCommand {
-    ExtendedCommand::History(HistoryCommand::Store {
+fn store(number: u64, jobs: Vec<(JobId, Revision)>) -> Command {
+    Command::History(HistoryCommand::Store {
         file: SegmentFile { number, key: "history/1".into(), dirs: Default::default() },
         jobs,
     })
 }
 
 /// One of each variant of level 5, for the golden file.
-pub fn examples() -> Vec<ExtendedCommand> {
+pub fn examples() -> Vec<Command> {
     // A packed job names the level of its encoding.
     let follower = Follower::at(FeatureLevel::FIVE);
     follower.apply(settings(None, Some(0))).unwrap();
@@ -60,23 +58,23 @@ pub fn examples() -> Vec<ExtendedCommand> {
     let record = follower.0.read().history().record(&job("job")).unwrap();
 
     vec![
-        ExtendedCommand::RetryLost {
+        Command::RetryLost {
             job: job("job"),
             task: Some(1),
             lost: [AllocationId::minted(cluster(), 7)].into(),
         },
-        ExtendedCommand::SubmitJob(JobSubmission {
+        Command::SubmitJob(JobSubmission {
             files: input_files(&["a"], 2),
             batch: None,
             ..submission(Some("job"), BatchOptions::default())
         }),
         store(1, vec![(job("job"), Revision(2))]),
-        ExtendedCommand::History(HistoryCommand::Unpack { job: job("job"), stored: Some((1, record)) }),
-        ExtendedCommand::History(HistoryCommand::Drop),
+        Command::History(HistoryCommand::Unpack { job: job("job"), stored: Some((1, record)) }),
+        Command::History(HistoryCommand::Drop),
         settings(Some(1_000), Some(2)),
-        ExtendedCommand::CorrectDate { from: LogicalTime(1), offset_ms: -2 },
-        ExtendedCommand::ConfirmBackup(()),
-        ExtendedCommand::History(HistoryCommand::Forget(1)),
+        Command::CorrectDate { from: LogicalTime(1), offset_ms: -2 },
+        Command::ConfirmBackup,
+        Command::History(HistoryCommand::Forget(1)),
         set_store(StorePlace::Replicated),
         set_store(StorePlace::Shared("s3://bucket/prefix".to_owned())),
         slotkeeper_testkit::start_rules::retry_with(
@@ -93,8 +91,8 @@ pub fn examples() -> Vec<ExtendedCommand> {
     ]
 }
 
-fn set_store(place: StorePlace) -> ExtendedCommand {
-    ExtendedCommand::SetStore(Some(StoreRecord { id: cluster().0, place, salt: [3; 32] }.into()))
+fn set_store(place: StorePlace) -> Command {
+    Command::SetStore(Some(StoreRecord { id: cluster().0, place, salt: [3; 32] }.into()))
 }
 
 /// It packs every batch at its end.
@@ -107,14 +105,14 @@ fn packing() -> Follower {
 impl Follower {
     fn pass_minutes(&self, minutes: u32) {
         for _ in 0..minutes {
-            self.apply_after(Operation::Released(Command::ExpireDue), 60_000).unwrap();
+            self.apply_after(Command::ExpireDue, 60_000).unwrap();
         }
     }
 
     fn add_cancelled(&self, id: &str) {
-        self.apply(ExtendedCommand::SubmitJob(submission(Some(id), BatchOptions::default()))).unwrap();
-        self.apply_released(batch_action(id, BatchAction::Cancel));
-        self.apply_released(Command::ExpireDue);
+        self.apply(Command::SubmitJob(submission(Some(id), BatchOptions::default()))).unwrap();
+        self.accept(batch_action(id, BatchAction::Cancel));
+        self.accept(Command::ExpireDue);
     }
 
     fn phase_of(&self, id: &str) -> Option<BatchPhase> {
@@ -137,18 +135,16 @@ fn packing_changes_the_outcome_of_no_command() {
             let [id, other] = [(); 2].map(|()| IDS[random.random_range(0..4)]);
             let awaits = [AwaitedEnd::Success, AwaitedEnd::Any][random.random_range(0..2)];
             let operation = match random.random_range(0..9) {
-                0 => ExtendedCommand::SubmitJob(submission(Some(id), BatchOptions::default())).into(),
-                1..=3 => ExtendedCommand::SubmitJob(submission(Some(id), after(other, awaits))).into(),
-                4 | 5 => Operation::Released(batch_action(id, BatchAction::Cancel)),
-                6 | 7 => {
-                    ExtendedCommand::ControlBatch { job: job(id), control: BatchControl::Retry(None) }.into()
-                }
-                _ => Operation::Released(Command::DeleteJob { id: job(id) }),
+                0 => Command::SubmitJob(submission(Some(id), BatchOptions::default())),
+                1..=3 => Command::SubmitJob(submission(Some(id), after(other, awaits))),
+                4 | 5 => batch_action(id, BatchAction::Cancel),
+                6 | 7 => Command::ControlBatch { job: job(id), control: BatchControl::Retry(None) },
+                _ => Command::DeleteJob { id: job(id) },
             };
 
             let [found, expected] = pair.each_ref().map(|follower| {
                 let rejection = follower.apply_after(operation.clone(), 0).err();
-                follower.apply_after(Operation::Released(Command::ExpireDue), 15_000).unwrap();
+                follower.apply_after(Command::ExpireDue, 15_000).unwrap();
                 (rejection, IDS.map(|id| follower.phase_of(id)), follower.0.read().ended_batches())
             });
             assert_eq!(found, expected, "seed {seed}, job {id}");
@@ -179,9 +175,9 @@ fn a_job_that_changed_while_its_file_was_written_stays_in_memory() {
         follower.0.read().history().record(&job(id)).unwrap()
     });
     follower
-        .apply(ExtendedCommand::ControlBatch { job: job("changed"), control: BatchControl::Retry(None) })
+        .apply(Command::ControlBatch { job: job("changed"), control: BatchControl::Retry(None) })
         .unwrap();
-    follower.apply_released(batch_action("changed", BatchAction::Cancel));
+    follower.accept(batch_action("changed", BatchAction::Cancel));
     follower.pass_minutes(4);
 
     let command = store(0, [&same, &changed].map(|record| (record.id.clone(), record.job.packed_in)).into());
@@ -189,10 +185,10 @@ fn a_job_that_changed_while_its_file_was_written_stays_in_memory() {
     assert!(follower.apply(command).is_err(), "an earlier leader's file has the same number");
     assert_eq!(follower.0.read().history().jobs.keys().collect::<Vec<_>>(), [&changed.id]);
 
-    let twin = ExtendedCommand::SubmitJob(submission(Some("same"), BatchOptions::default()));
+    let twin = Command::SubmitJob(submission(Some("same"), BatchOptions::default()));
     assert_eq!(follower.apply(twin), Err(Rejection::BatchConflict(job("same"))));
     follower
-        .apply(ExtendedCommand::History(HistoryCommand::Unpack { job: job("same"), stored: Some((0, same)) }))
+        .apply(Command::History(HistoryCommand::Unpack { job: job("same"), stored: Some((0, same)) }))
         .unwrap();
     assert_eq!(follower.phase_of("same"), Some(BatchPhase::Cancelled));
 }
@@ -206,7 +202,7 @@ fn history_ends_with_its_retention_whatever_the_date() {
     follower.apply(store(0, vec![(job("stored"), packed_in)])).unwrap();
 
     follower
-        .apply(ExtendedCommand::CorrectDate { from: LogicalTime(START_MS), offset_ms: 400 * 86_400_000 })
+        .apply(Command::CorrectDate { from: LogicalTime(START_MS), offset_ms: 400 * 86_400_000 })
         .unwrap();
     follower.pass_minutes(2);
     assert_eq!(follower.0.read().ended_batches().total(), 2);
@@ -225,12 +221,11 @@ fn a_forgotten_file_frees_only_its_own_ids() {
     }
 
     for _ in 0..2 {
-        follower.apply(ExtendedCommand::History(HistoryCommand::Forget(1))).unwrap();
+        follower.apply(Command::History(HistoryCommand::Forget(1))).unwrap();
         assert_eq!(follower.0.read().ended_batches().total(), 2);
     }
-    let is_free = |id| {
-        follower.apply(ExtendedCommand::SubmitJob(submission(Some(id), BatchOptions::default()))).is_ok()
-    };
+    let is_free =
+        |id| follower.apply(Command::SubmitJob(submission(Some(id), BatchOptions::default()))).is_ok();
     assert_eq!(["older", "lost", "newer"].map(is_free), [false, true, false]);
 }
 
@@ -252,11 +247,11 @@ fn a_refused_submission_leaves_no_job_no_file_and_no_gap_in_the_numbers() {
         files: input_files(&["script"], 10),
         ..submission(None, after("absent", AwaitedEnd::Any))
     };
-    assert!(follower.apply(ExtendedCommand::SubmitJob(orphan)).is_err());
+    assert!(follower.apply(Command::SubmitJob(orphan)).is_err());
     assert!(follower.0.read().jobs().is_empty());
     assert_eq!(follower.0.read().input_bytes_by_queue().count(), 0);
 
-    follower.apply(ExtendedCommand::SubmitJob(submission(None, BatchOptions::default()))).unwrap();
+    follower.apply(Command::SubmitJob(submission(None, BatchOptions::default()))).unwrap();
     assert_eq!(follower.phase_of("1"), Some(BatchPhase::Waiting));
 }
 
@@ -277,7 +272,7 @@ fn a_waiting_request_is_answered_when_its_job_is_packed() {
     // The request arrives before or after the end of the batch.
     for arrival in 0..commands.len() {
         let follower = packing();
-        follower.apply(ExtendedCommand::SubmitJob(submission(Some("job"), BatchOptions::default()))).unwrap();
+        follower.apply(Command::SubmitJob(submission(Some("job"), BatchOptions::default()))).unwrap();
         let mut scheduler = Scheduler::new(Registry::default(), &follower.0.read());
         let next = |scheduler: &mut Scheduler| {
             scheduler.next(&follower.0.read(), &Blocklist::default(), LogicalTime(START_MS), &mut 100)
@@ -290,15 +285,15 @@ fn a_waiting_request_is_answered_when_its_job_is_packed() {
             }
             assert!(next(&mut scheduler).is_none());
 
-            let record = follower.record(Operation::Released(command.clone()), 0);
-            let applied = follower.0.apply(&seal_record(&record)).unwrap();
+            let record = follower.record(command.clone(), 0);
+            let applied = follower.0.apply(&seal(&record)).unwrap();
             scheduler.observe(&follower.0.read(), &applied.events);
         }
 
         assert!(follower.0.read().history().jobs.contains_key(&job("job")));
         let Some(Decision::Answer(answered, answer)) = next(&mut scheduler) else { panic!("no answer") };
         assert_eq!(Some(answered), ticket);
-        let outcome = follower.apply_after(Operation::Released(Command::Allocate(answer)), 0);
+        let outcome = follower.apply_after(Command::Allocate(answer), 0);
         assert_eq!(outcome, Err(Rejection::UnknownJob(job("job"))));
 
         scheduler.withdraw(&follower.0.read(), answered);

@@ -1,8 +1,7 @@
 //! Rules of idempotency keys.
 
 use slotkeeper_model::domain::{
-    Batch, Command, KeyedCommand, LogicalTime, Record, Rejection, Reply, RoundAfter, SettingsPatch,
-    StaleDecision,
+    Command, LogicalTime, Record, Rejection, Reply, Round, SettingsPatch, StaleDecision, Step,
 };
 
 use crate::support::*;
@@ -31,7 +30,7 @@ fn a_retry_within_one_round_gets_the_first_answer() {
     ledger.static_task_manager("tm", 5);
     ledger.job("job");
     let command = Command::Allocate(ledger.allocation("job", &["tm"]));
-    let keyed = slotkeeper_model::domain::KeyedCommand { key: Some(request_key("key", 1)), command };
+    let keyed = slotkeeper_model::domain::Step::new(Some(request_key("key", 1)), command);
     let applied = ledger.round(vec![keyed.clone(), keyed]);
     assert_eq!(applied.outcomes[0].result, applied.outcomes[1].result);
     assert!(applied.outcomes[1].replayed);
@@ -106,8 +105,8 @@ fn a_key_is_kept_for_the_retention_in_real_time_at_whatever_rate_the_clock_runs(
 
 /// A round as leaders of this release write it, without a command.
 fn quiet(ledger: &mut Ledger, at: LogicalTime) {
-    let batch = Batch { session: ledger.state.session(), at, commands: Vec::new() };
-    ledger.apply(Record::RoundAfter(RoundAfter { after: ledger.state.revision(), batch }));
+    let batch = Round { session: ledger.state.session(), at, steps: Vec::new() };
+    ledger.apply(Record::RoundAfter(ledger.state.revision(), batch));
     assert_eq!(ledger.state.now(), at);
 }
 
@@ -115,8 +114,7 @@ fn quiet(ledger: &mut Ledger, at: LogicalTime) {
 fn fill_the_table(ledger: &mut Ledger) {
     ledger.patch(SettingsPatch { idempotency_keys_max: Some(1_000), ..Default::default() });
     let keys = (0..1_000).map(|number| request_key(&format!("key-{number}"), 1));
-    ledger
-        .round(keys.map(|key| KeyedCommand { key: Some(key), command: put_job("job", "default") }).collect());
+    ledger.round(keys.map(|key| Step::new(Some(key), put_job("job", "default"))).collect());
 }
 
 #[test]

@@ -1,16 +1,16 @@
 //! A job's owner, name and images.
 
-use slotkeeper_model::domain::testing::*;
 use slotkeeper_model::domain::*;
 
-use super::rules_extension::{Follower, put, with_details};
+use super::follower::{Follower, put, with_details};
 use crate::support::*;
 
 impl Follower {
     #[track_caller]
     fn assert_details(&self, owner: Option<&str>, name: Option<&str>) {
-        let details = job_details(&self.0.read(), &job("job"));
-        assert_eq!((details.owner.as_ref().map(Name::as_str), details.name.as_deref()), (owner, name));
+        let found = self.0.read().jobs().get(&job("job")).cloned();
+        let found = found.as_ref().map(|job| (job.owner.as_ref().map(Name::as_str), job.name.as_deref()));
+        assert_eq!(found.unwrap_or_default(), (owner, name));
     }
 }
 
@@ -19,7 +19,7 @@ fn a_job_keeps_its_first_owner_and_its_name_until_that_is_changed() {
     let follower = Follower::at(FeatureLevel::FOUR);
     follower.apply(with_details(put("job"), Some("alice"), Some(Some("first")))).unwrap();
     follower.apply(with_details(put("job"), Some("bob"), None)).unwrap();
-    follower.apply_released(put("job"));
+    follower.accept(put("job"));
     follower.assert_details(Some("alice"), Some("first"));
     let patch = Command::WriteJob {
         id: job("job"),
@@ -48,17 +48,17 @@ fn the_details_last_as_long_as_the_record_of_their_job() {
     let follower = Follower::at(FeatureLevel::FOUR);
     let create_and_delete = || {
         follower.apply(with_details(put("job"), Some("alice"), Some(Some("first")))).unwrap();
-        follower.apply_released(Command::DeleteJob { id: job("job") });
+        follower.accept(Command::DeleteJob { id: job("job") });
         follower.assert_details(Some("alice"), Some("first"));
     };
     create_and_delete();
-    follower.apply_released(put("job"));
+    follower.accept(put("job"));
     follower.assert_details(None, None);
-    follower.apply_released(Command::DeleteJob { id: job("job") });
+    follower.accept(Command::DeleteJob { id: job("job") });
 
     create_and_delete();
     while follower.0.read().due_at().is_some() {
-        follower.apply_after(Operation::Released(Command::ExpireDue), limits::TIME_STEP_MAX_MS).unwrap();
+        follower.apply_after(Command::ExpireDue, limits::TIME_STEP_MAX_MS).unwrap();
     }
     follower.assert_details(None, None);
 }
@@ -85,7 +85,6 @@ fn a_refused_write_changes_neither_the_job_nor_its_details() {
         follower.apply(with_details(fenced, None, Some(None))),
         Err(Rejection::StaleJobMaster(job("job")))
     );
-    assert!(follower.apply(with_details(Command::DeleteJob { id: job("job") }, None, Some(None))).is_err());
     follower.assert_details(None, Some(&"x".repeat(256)));
 }
 
@@ -94,12 +93,12 @@ fn grant_with_image(follower: &Follower, rule: LauncherRule, image: &str) -> Res
     let launcher = Name::new("any").unwrap();
     let mut command =
         register("tm", "session", Offer::Static { slots: 64, slot_profile: ResourceProfile::default() });
-    if let Command::RegisterTaskManager { capabilities, .. } = &mut command {
+    if let Command::RegisterTaskManager { capabilities, launchers, .. } = &mut command {
         capabilities.launchers.insert(launcher.clone());
+        *launchers = std::sync::Arc::new([(launcher.clone(), rule)].into());
     }
-    let launchers = std::sync::Arc::new([(launcher.clone(), rule)].into());
-    follower.apply(ExtendedCommand::Register { command, problem: None, launchers })?;
-    follower.apply_released(put("job"));
+    follower.apply(command)?;
+    follower.accept(put("job"));
     let launch = Launch { launcher, args: vec![], env: [("slotkeeper:image".into(), image.into())].into() };
     let work = WorkSpec { launch: Some(launch), max_duration_ms: Some(60_000), ..WorkSpec::default() };
     let request = Allocate {
@@ -113,7 +112,7 @@ fn grant_with_image(follower: &Follower, rule: LauncherRule, image: &str) -> Res
         shortfall: None,
         work: Some(work.into()),
     };
-    match follower.apply_after(Operation::Released(Command::Allocate(request)), 0)? {
+    match follower.apply_after(Command::Allocate(request), 0)? {
         Reply::Allocated { allocations, .. } => Ok(allocations[0].id),
         other => panic!("{other:?}"),
     }
@@ -142,9 +141,8 @@ fn an_image_goes_only_to_a_launcher_that_allows_it_and_has_a_runtime() {
 #[test]
 fn the_first_digest_holds_and_the_time_limit_starts_after_the_pull() {
     let follower = Follower::at(FeatureLevel::FOUR);
-    let pin = |allocation, digest: &str| {
-        follower.apply(ExtendedCommand::PinImage { allocation, digest: digest.into() })
-    };
+    let pin =
+        |allocation, digest: &str| follower.apply(Command::PinImage { allocation, digest: digest.into() });
     let ids = ["first", "second"].map(|digest| {
         let id = grant_with_image(&follower, taking("*"), "a.example/x:1").unwrap();
         pin(id, digest).map(|_| id).unwrap()
@@ -156,15 +154,16 @@ fn the_first_digest_holds_and_the_time_limit_starts_after_the_pull() {
         started: vec![ids[0]],
         failed: vec![],
         exited: vec![],
+        ends: Vec::new(),
     };
-    follower.apply_after(Operation::Released(report), 1_000).unwrap();
+    follower.apply_after(report, 1_000).unwrap();
     assert_eq!(follower.0.read().due_at(), Some(LogicalTime(START_MS + 61_000)));
 
     for number in 0..40 {
         let id = grant_with_image(&follower, taking("*"), &format!("a.example/other:{number}")).unwrap();
         pin(id, "other").unwrap();
-        follower.apply_released(Command::Release { job: job("job"), allocations: vec![id] });
+        follower.accept(Command::Release { job: job("job"), allocations: vec![id] });
     }
-    let images = job_details(&follower.0.read(), &job("job")).images;
+    let images = follower.0.read().jobs().get(&job("job")).unwrap().images.clone();
     assert!(images.len() <= 16 && &*images["a.example/x:1"] == "first", "{images:?}");
 }

@@ -14,6 +14,8 @@ fn put_with_leader(id: &str, leader: &str) -> Command {
         priority: 3,
         job_master_id,
         lease_ms: Some(30_000),
+        details: Default::default(),
+        takeover: None,
     }
 }
 

@@ -101,7 +101,15 @@ fn lines_are_served_by_priority_then_by_how_long_they_wait() {
     ledger.static_task_manager("tm", 4);
     for (id, priority) in [("low", 0), ("high", 10), ("early", 0)] {
         let queue = queue("default");
-        ledger.reply(Command::PutJob { id: job(id), queue, priority, job_master_id: None, lease_ms: None });
+        ledger.reply(Command::PutJob {
+            id: job(id),
+            queue,
+            priority,
+            job_master_id: None,
+            lease_ms: None,
+            details: Default::default(),
+            takeover: None,
+        });
     }
     ledger.declare("early", 1, &[("a", 0, 1)]);
     ledger.wait_ms(10);

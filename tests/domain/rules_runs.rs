@@ -3,15 +3,15 @@
 use slotkeeper_api::pipelines::Pipeline;
 use slotkeeper_model::domain::AwaitedEnd::{Any, Failure, Success};
 use slotkeeper_model::domain::notifications::NotificationEvent;
+use slotkeeper_model::domain::people::PersonPatch;
 use slotkeeper_model::domain::schedules::{DueRun, ScheduleAction};
-use slotkeeper_model::domain::testing::*;
 use slotkeeper_model::domain::*;
 use slotkeeper_model::domain::{Gpus, QueueLimitsPatch, TaskOverride};
 use slotkeeper_raft::leader::schedules::{parse_run_date, run_date};
 use slotkeeper_testkit::schedules::*;
 use slotkeeper_testkit::start_rules::retry_with;
 
-use super::rules_extension::Follower;
+use super::follower::Follower;
 use super::rules_schedules::{MINUTE_MS, NEW_YEAR_MS, each_minute, each_minute_at};
 use crate::level_2::name;
 use crate::level_3::batch_action;
@@ -21,7 +21,7 @@ const FIRST: &str = "s-20270101T000100Z";
 const SECOND: &str = "s-20270101T000200Z";
 
 /// The variants and fields of level 7, for the golden file.
-pub fn examples() -> Vec<ExtendedCommand> {
+pub fn examples() -> Vec<Command> {
     let date = || "1970-01-01T00:00:00+00:00".into();
     let actions = [
         ScheduleAction::RunAt { date_ms: 1, date: date(), job: Some(job("a-1")) },
@@ -37,12 +37,12 @@ pub fn examples() -> Vec<ExtendedCommand> {
     let gpus = Some(Gpus { device_millis: 1, amount: 2 });
 
     let mut all = vec![
-        ExtendedCommand::SubmitPipeline(Some(job("a")), three_stages()),
+        Command::SubmitPipeline(Some(job("a")), three_stages()),
         put_pipeline("a", three_stages(), 5_000, 1),
         retry_with(&job("a"), &[], TaskOverride { gpus, ..TaskOverride::default() }),
         set_tasks_only(),
     ];
-    all.extend(actions.map(|action| ExtendedCommand::Schedule(job("a"), action)));
+    all.extend(actions.map(|action| Command::Schedule(job("a"), action)));
     all
 }
 
@@ -50,9 +50,10 @@ fn three_stages() -> Vec<JobSubmission> {
     vec![stage("load", &[]), stage("merge", &[("load", Success)]), stage("clean", &[("merge", Any)])]
 }
 
-fn set_tasks_only() -> ExtendedCommand {
-    let patch = Command::PatchQueue { name: queue("default"), patch: Box::default(), force: false };
-    ExtendedCommand::PatchQueue(patch, QueueLimitsPatch { tasks_only: Some(true), ..Default::default() })
+fn set_tasks_only() -> Command {
+    let limits = QueueLimitsPatch { tasks_only: Some(true), ..Default::default() };
+    let patch = Box::new(QueuePatch { limits, ..QueuePatch::default() });
+    Command::PatchQueue { name: queue("default"), patch, force: false }
 }
 
 fn minute(number: u64) -> u64 {
@@ -76,7 +77,7 @@ impl Follower {
     }
 
     fn cancel(&self, id: &str) {
-        self.apply_released(batch_action(id, BatchAction::Cancel));
+        self.accept(batch_action(id, BatchAction::Cancel));
     }
 
     fn retry(&self, id: &str) -> Result<Reply, Rejection> {
@@ -84,8 +85,7 @@ impl Follower {
     }
 
     fn change_alice(&self, patch: PersonPatch) {
-        self.apply(ExtendedCommand::Credential(CredentialCommand::ChangePerson(name("alice"), patch)))
-            .unwrap();
+        self.apply(Command::Credential(CredentialCommand::ChangePerson(name("alice"), patch))).unwrap();
     }
 
     fn status_of(&self, pipeline: &str) -> Option<String> {
@@ -139,8 +139,7 @@ fn a_schedule_recovers_when_its_owner_has_access_again() {
 
     for (cause, lose_access) in losses {
         let follower = each_minute();
-        follower
-            .apply_released(Command::ChangeQueues(crate::level_2::change([crate::level_2::spec("other")])));
+        follower.accept(Command::ChangeQueues(crate::level_2::change([crate::level_2::spec("other")])));
         follower.apply(turn_on_sso(ISSUER)).unwrap();
         follower.apply(sign_in("1", "alice", &["default"], 1)).unwrap();
 
@@ -176,7 +175,7 @@ fn a_run_of_level_6_is_not_retried_beside_one_of_level_7() {
     let follower = each_minute_at(FeatureLevel::SIX);
     follower.runs_at(minute(1));
     let confirmed_in = follower.0.read().session();
-    follower.apply_released(Command::RaiseFeatureLevel { level: FeatureLevel::SEVEN, confirmed_in });
+    follower.accept(Command::RaiseFeatureLevel { level: FeatureLevel::SEVEN, confirmed_in });
 
     follower.lead_at(minute(2));
     assert!(follower.retry(FIRST).is_err());
@@ -197,7 +196,7 @@ fn a_refused_stage_leaves_no_job_of_its_pipeline() {
     ] {
         let before = follower.0.read().clone();
         let stages = [three_stages(), vec![last]].concat();
-        assert!(follower.apply(ExtendedCommand::SubmitPipeline(Some(job("p")), stages)).is_err());
+        assert!(follower.apply(Command::SubmitPipeline(Some(job("p")), stages)).is_err());
 
         let after = follower.0.read();
         assert_eq!(
@@ -247,9 +246,9 @@ fn a_stage_behind_a_failure_that_did_not_come_reports_no_failure() {
     for (awaited, reported) in [(Failure, 0), (Any, 1)] {
         let follower = each_minute();
         let stages = vec![stage("a", &[]), stage("b", &[("a", awaited)]), stage("c", &[("b", Success)])];
-        follower.apply(ExtendedCommand::SubmitPipeline(Some(job("p")), stages)).unwrap();
+        follower.apply(Command::SubmitPipeline(Some(job("p")), stages)).unwrap();
 
-        follower.apply_released(Command::DeleteJob { id: job("p-b") });
+        follower.accept(Command::DeleteJob { id: job("p-b") });
         assert_eq!(follower.failures().len(), reported);
     }
 }
@@ -258,12 +257,10 @@ fn a_stage_behind_a_failure_that_did_not_come_reports_no_failure() {
 fn a_pipeline_with_a_deleted_stage_has_not_succeeded() {
     let follower = each_minute();
     let stages = vec![stage("load", &[]), stage("alert", &[("load", Failure)])];
-    follower.apply(ExtendedCommand::SubmitPipeline(Some(job("p")), stages.clone())).unwrap();
-    assert!(
-        follower.apply(ExtendedCommand::SubmitPipeline(Some(job("p")), vec![stage("other", &[])])).is_err()
-    );
+    follower.apply(Command::SubmitPipeline(Some(job("p")), stages.clone())).unwrap();
+    assert!(follower.apply(Command::SubmitPipeline(Some(job("p")), vec![stage("other", &[])])).is_err());
 
-    follower.apply_released(Command::DeleteJob { id: job("p-load") });
+    follower.accept(Command::DeleteJob { id: job("p-load") });
     assert_eq!(follower.status_of("p").as_deref(), Some("cancelled"));
 }
 
@@ -308,10 +305,11 @@ fn a_queue_for_tasks_only_lets_a_service_shrink_but_not_grow() {
             job_master_id: None,
             version: RequirementVersion(version),
             requirements,
+            release: Vec::new(),
         };
-        follower.apply_after(Operation::Released(Command::PutRequirements(put)), 0)
+        follower.apply_after(Command::PutRequirements(put), 0)
     };
-    follower.apply_released(put_job("web", "default"));
+    follower.accept(put_job("web", "default"));
     declare(1, 2).unwrap();
     follower.apply(set_tasks_only()).unwrap();
 

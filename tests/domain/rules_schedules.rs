@@ -3,15 +3,15 @@
 use slotkeeper_model::domain::notifications::{
     NOTIFICATION_AGE_MAX_MS, NotificationCommand, NotificationEvent,
 };
+use slotkeeper_model::domain::people::PersonPatch;
 use slotkeeper_model::domain::schedules::{DueRun, Recurrence, Schedule, ScheduleAction};
 use slotkeeper_model::domain::sso::SsoCommand;
-use slotkeeper_model::domain::testing::*;
 use slotkeeper_model::domain::*;
 use slotkeeper_model::domain::{QueueLimits, QueueLimitsPatch};
 use slotkeeper_raft::leader::schedules::{Calendar, next_action};
 use slotkeeper_testkit::schedules::*;
 
-use super::rules_extension::Follower;
+use super::follower::Follower;
 use crate::level_2::{change, name, slots, spec};
 use crate::level_3::batch_action;
 use crate::support::*;
@@ -22,7 +22,7 @@ const YEAR_MS: u64 = 365 * 86_400_000;
 pub const NEW_YEAR_MS: u64 = 1_798_761_600_000;
 
 /// One of each further variant of level 6, for the golden file.
-pub fn examples() -> Vec<ExtendedCommand> {
+pub fn examples() -> Vec<Command> {
     let limits = QueueLimits {
         time_default_ms: Some(1),
         time_max_ms: Some(2),
@@ -30,7 +30,8 @@ pub fn examples() -> Vec<ExtendedCommand> {
         owner_maximum: slots(4),
         tasks_only: false,
     };
-    let patch = Command::PatchQueue { name: queue("a"), patch: Box::default(), force: false };
+    let no_maximum = QueueLimitsPatch { time_max_ms: Some(None), ..Default::default() };
+    let patch = Box::new(QueuePatch { limits: no_maximum, ..QueuePatch::default() });
     let actions = [
         ScheduleAction::Pause("by hand".into()),
         ScheduleAction::Resume { next_ms: 1 },
@@ -41,20 +42,17 @@ pub fn examples() -> Vec<ExtendedCommand> {
     ];
 
     let mut all = vec![
-        ExtendedCommand::ChangeQueues(change([spec("a")]), vec![(queue("a"), limits)]),
-        ExtendedCommand::PatchQueue(
-            patch,
-            QueueLimitsPatch { time_max_ms: Some(None), ..Default::default() },
-        ),
+        with_limits(change([spec("a")]), &queue("a"), limits),
+        Command::PatchQueue { name: queue("a"), patch, force: false },
         put_schedule("a", "alice", Recurrence::Period { ms: 5_000 }, 1),
         put_schedule("a", "alice", cron("0 2 * * *", "UTC"), 1),
-        ExtendedCommand::Notification(NotificationCommand::Delivered(1)),
-        ExtendedCommand::Notification(NotificationCommand::Obstacle(job("a"), Some("cause".into()))),
+        Command::Notification(NotificationCommand::Delivered(1)),
+        Command::Notification(NotificationCommand::Obstacle(job("a"), Some("cause".into()))),
         turn_on_sso(ISSUER),
         sign_in("1", "alice", &["a"], 1),
-        ExtendedCommand::Sso(SsoCommand::Link(name("alice"), "1".into())),
+        Command::Sso(SsoCommand::Link(name("alice"), "1".into())),
     ];
-    all.extend(actions.map(|action| ExtendedCommand::Schedule(job("a"), action)));
+    all.extend(actions.map(|action| Command::Schedule(job("a"), action)));
     all
 }
 
@@ -71,7 +69,7 @@ pub fn each_minute_at(level: FeatureLevel) -> Follower {
     let follower = Follower::at(level);
     let now = follower.0.read().now();
     let offset_ms = NEW_YEAR_MS.checked_signed_diff(now.0).unwrap();
-    follower.apply(ExtendedCommand::CorrectDate { from: now, offset_ms }).unwrap();
+    follower.apply(Command::CorrectDate { from: now, offset_ms }).unwrap();
 
     let put = put_schedule("s", "alice", Recurrence::Period { ms: MINUTE_MS }, NEW_YEAR_MS + MINUTE_MS);
     follower.apply(put).unwrap();
@@ -84,7 +82,7 @@ impl Follower {
     }
 
     pub fn act(&self, action: ScheduleAction) -> Result<Reply, Rejection> {
-        self.apply(ExtendedCommand::Schedule(job("s"), action))
+        self.apply(Command::Schedule(job("s"), action))
     }
 
     /// Does all that a leader does at this date, and returns the ids of the new runs.
@@ -92,8 +90,13 @@ impl Follower {
         let mut runs = Vec::new();
         for _ in 0..10 {
             let before = self.schedule();
-            let level = self.0.read().feature_level();
-            let Some(action) = next_action(&job("s"), &before, date_ms, level) else { return runs };
+            let Some(mut action) = next_action(&job("s"), &before, date_ms) else { return runs };
+            // A leader of level 6 gave a run no date.
+            if let ScheduleAction::Fire(run) = &mut action
+                && self.0.read().feature_level() < FeatureLevel::SEVEN
+            {
+                run.date = None;
+            }
             self.act(action).unwrap();
 
             let after = self.schedule();
@@ -107,7 +110,7 @@ impl Follower {
     /// As [`Self::lead_at`], with runs that are cancelled at once.
     pub fn runs_at(&self, date_ms: u64) -> Vec<String> {
         let runs = self.lead_at(date_ms);
-        runs.iter().for_each(|run| self.apply_released(batch_action(run, BatchAction::Cancel)));
+        runs.iter().for_each(|run| self.accept(batch_action(run, BatchAction::Cancel)));
         runs
     }
 
@@ -119,10 +122,9 @@ impl Follower {
 #[test]
 fn a_repeated_command_submits_no_second_run() {
     let follower = each_minute();
-    let fire =
-        next_action(&job("s"), &follower.schedule(), NEW_YEAR_MS + MINUTE_MS, FeatureLevel::NEWEST).unwrap();
+    let fire = next_action(&job("s"), &follower.schedule(), NEW_YEAR_MS + MINUTE_MS).unwrap();
     follower.act(fire.clone()).unwrap();
-    follower.apply_released(Command::DeleteJob { id: job("s-20270101T000100Z") });
+    follower.accept(Command::DeleteJob { id: job("s-20270101T000100Z") });
 
     assert!(matches!(follower.act(fire), Err(Rejection::StaleDecision(_))));
     assert_eq!(follower.schedule().run_count, 1);
@@ -173,9 +175,7 @@ fn level_6_pauses_a_schedule_when_its_owner_is_disabled() {
     follower.apply(turn_on_sso(ISSUER)).unwrap();
     follower.apply(sign_in("1", "alice", &["default"], 1)).unwrap();
     let disable = PersonPatch { is_disabled: Some(true), ..PersonPatch::default() };
-    follower
-        .apply(ExtendedCommand::Credential(CredentialCommand::ChangePerson(name("alice"), disable)))
-        .unwrap();
+    follower.apply(Command::Credential(CredentialCommand::ChangePerson(name("alice"), disable))).unwrap();
 
     assert_eq!(follower.lead_at(NEW_YEAR_MS + MINUTE_MS).len(), 0);
     assert!(follower.act(ScheduleAction::Resume { next_ms: NEW_YEAR_MS + 2 * MINUTE_MS }).is_err());
@@ -185,7 +185,7 @@ fn level_6_pauses_a_schedule_when_its_owner_is_disabled() {
 #[test]
 fn a_run_that_the_queue_refuses_is_reported_and_the_schedule_goes_on() {
     let follower = each_minute();
-    follower.apply_released(put_job("s-20270101T000100Z", "default"));
+    follower.accept(put_job("s-20270101T000100Z", "default"));
 
     assert_eq!(follower.lead_at(NEW_YEAR_MS + MINUTE_MS).len(), 0);
     assert_eq!(follower.notifications(), [("s-20270101T000100Z".to_owned(), NotificationEvent::Fail)]);
@@ -196,12 +196,12 @@ fn a_run_that_the_queue_refuses_is_reported_and_the_schedule_goes_on() {
 fn a_notification_outlives_its_job_and_is_dropped_after_three_days() {
     let follower = each_minute();
     let run = follower.runs_at(NEW_YEAR_MS + MINUTE_MS).remove(0);
-    follower.apply_released(Command::DeleteJob { id: job(&run) });
+    follower.accept(Command::DeleteJob { id: job(&run) });
     assert_eq!(follower.notifications(), [(run, NotificationEvent::End)]);
 
     for _ in 0..NOTIFICATION_AGE_MAX_MS / MINUTE_MS {
         assert_eq!(follower.notifications().len(), 1);
-        follower.apply_after(Operation::Released(Command::ExpireDue), MINUTE_MS).unwrap();
+        follower.apply_after(Command::ExpireDue, MINUTE_MS).unwrap();
     }
     assert_eq!((follower.notifications().len(), follower.0.read().outbox().dropped), (0, 1));
 }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use slotkeeper_model::domain::{
-    Batch, ClusterId, Command, Event, KeyedCommand, LogicalTime, Record, Rejection, Reply, Revision,
-    RoundAfter, SessionNumber, SessionStart, State,
+    ClusterId, Command, Event, LogicalTime, Record, Rejection, Reply, Revision, Round, SessionNumber,
+    SessionStart, State, Step,
 };
 use uuid::Uuid;
 
@@ -31,9 +31,9 @@ fn a_deposed_leader_decides_nothing_and_moves_no_clock() {
     ledger.begin(2);
     let before = ledger.state.clone();
     let key = Some(request_key("key", 1));
-    let commands = vec![KeyedCommand { key, command: put_job("job", "default") }];
+    let commands = vec![Step::new(key, put_job("job", "default"))];
     let at = LogicalTime(START_MS + 30_000);
-    let applied = ledger.apply(Record::Round(Batch { session: old, at, commands }));
+    let applied = ledger.apply(Record::Round(Round { session: old, at, steps: commands }));
     assert_eq!(*applied.outcomes[0].result, Err(Rejection::StaleSession));
     assert_eq!(difference(&before, &ledger.state), None);
     assert_eq!(ledger.state.now(), before.now());
@@ -44,8 +44,8 @@ fn a_deposed_leader_decides_nothing_and_moves_no_clock() {
 #[test]
 fn nothing_is_decided_before_the_first_session() {
     let mut state = State::new();
-    let commands = vec![KeyedCommand { key: None, command: put_job("job", "default") }];
-    let batch = Batch { session: SessionNumber(0), at: LogicalTime(START_MS), commands };
+    let commands = vec![Step::new(None, put_job("job", "default"))];
+    let batch = Round { session: SessionNumber(0), at: LogicalTime(START_MS), steps: commands };
     let applied = state.apply(&Record::Round(batch));
     assert_eq!(*applied.outcomes[0].result, Err(Rejection::StaleSession));
 }
@@ -94,14 +94,14 @@ fn the_leaders_copy_and_a_replica_take_different_ways_to_the_same_state() {
     let (session, at) = (copy.session(), LogicalTime(START_MS + 7));
     let commands: Vec<_> =
         [Command::Allocate(ledger.allocation("job", &["tm"])), put_job("other", "default")]
-            .map(|command| KeyedCommand { key: None, command })
+            .map(|command| Step::new(None, command))
             .into();
     let mut round = copy.begin_round(session, at);
     for command in &commands {
-        copy.apply_command(&mut round, command);
+        copy.apply_step(&mut round, command);
     }
     let led = copy.end_round(round);
-    let followed = replica.apply(&Record::Round(Batch { session, at, commands }));
+    let followed = replica.apply(&Record::Round(Round { session, at, steps: commands }));
     assert_eq!(led, followed);
     assert_eq!(copy.hash(), replica.hash());
 }
@@ -111,11 +111,8 @@ fn a_round_does_nothing_on_another_state_than_the_one_it_was_decided_on() {
     let mut ledger = Ledger::new();
     let (session, after) = (ledger.state.session(), ledger.state.revision());
     let round = |id: &str| {
-        let commands = vec![KeyedCommand { key: Some(request_key(id, 1)), command: put_job(id, "default") }];
-        Record::RoundAfter(RoundAfter {
-            after,
-            batch: Batch { session, at: LogicalTime(START_MS), commands },
-        })
+        let commands = vec![Step::new(Some(request_key(id, 1)), put_job(id, "default"))];
+        Record::RoundAfter(after, Round { session, at: LogicalTime(START_MS), steps: commands })
     };
     let first = ledger.apply(round("first"));
     assert!(first.outcomes[0].result.is_ok());

@@ -1,11 +1,11 @@
 //! Who signs in as whom.
 
+use slotkeeper_model::domain::people::PersonPatch;
 use slotkeeper_model::domain::sso::SsoCommand;
-use slotkeeper_model::domain::testing::*;
 use slotkeeper_model::domain::*;
 use slotkeeper_testkit::schedules::*;
 
-use super::rules_extension::Follower;
+use super::follower::Follower;
 use crate::level_2::name;
 
 fn with_alice() -> Follower {
@@ -28,7 +28,7 @@ fn the_subject_identifies_a_user_and_the_name_does_not() {
     let refusal = follower.apply(sign_in("2", "alice", &["default"], 3)).unwrap_err();
     assert!(refusal.to_string().contains("--sso-subject"), "{refusal}");
 
-    follower.apply(ExtendedCommand::Sso(SsoCommand::Link(name("alice"), "2".into()))).unwrap();
+    follower.apply(Command::Sso(SsoCommand::Link(name("alice"), "2".into()))).unwrap();
     assert_eq!(logins(&follower, "alice"), 0, "the earlier subject has lost its logins");
     follower.apply(sign_in("2", "alice", &["default"], 3)).unwrap();
     assert!(follower.apply(sign_in("1", "alice", &["default"], 4)).is_err());
@@ -52,9 +52,7 @@ fn a_user_without_a_group_loses_every_login() {
 fn a_disabled_user_stays_out_under_any_name() {
     let follower = with_alice();
     let disable = PersonPatch { is_disabled: Some(true), ..PersonPatch::default() };
-    follower
-        .apply(ExtendedCommand::Credential(CredentialCommand::ChangePerson(name("alice"), disable)))
-        .unwrap();
+    follower.apply(Command::Credential(CredentialCommand::ChangePerson(name("alice"), disable))).unwrap();
 
     assert!(follower.apply(sign_in("1", "renamed", &["default"], 2)).is_err());
     assert_eq!(follower.0.read().tokens().all().len(), 0);

@@ -320,7 +320,14 @@ fn an_old_process_that_leaves_does_not_deregister_its_successor() {
 
 fn report(epoch: Epoch, allocation: AllocationId, cause: FailureCause) -> Command {
     let failed = vec![FailedWork { allocation, cause, detail: "in its own words".into() }];
-    Command::Report { id: task_manager("tm"), epoch, started: Vec::new(), failed, exited: Vec::new() }
+    Command::Report {
+        id: task_manager("tm"),
+        epoch,
+        started: Vec::new(),
+        failed,
+        exited: Vec::new(),
+        ends: Vec::new(),
+    }
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Tests that one command for many slots equals many single-slot commands in the same round.
 
-use slotkeeper_model::domain::{Allocate, AllocationId, Command, Event, Fulfil, KeyedCommand, Offer};
+use slotkeeper_model::domain::{Allocate, AllocationId, Command, Event, Fulfil, Offer, Step};
 
 use crate::support::*;
 
@@ -21,7 +21,7 @@ fn furnished() -> Ledger {
 
 /// Applies the commands in one round and gives its events.
 fn round(ledger: &mut Ledger, commands: Vec<Command>) -> Vec<Event> {
-    let commands = commands.into_iter().map(|command| KeyedCommand { key: None, command });
+    let commands = commands.into_iter().map(|command| Step::new(None, command));
     let applied = ledger.round(commands.collect());
     assert!(applied.outcomes.iter().all(|outcome| outcome.result.is_ok()), "{:?}", applied.outcomes);
     applied.events

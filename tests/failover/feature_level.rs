@@ -12,16 +12,16 @@ async fn a_new_cluster_is_at_the_newest_level_and_keeps_a_cordon_across_a_failov
     let leader = drill.cluster.leader().await;
     let mut caller = Caller::new(&drill.cluster.api_addrs(), (leader + 1) % 3);
     let cluster = cluster_document(&mut caller).await;
-    assert_eq!(cluster["feature_level"], 7);
+    assert_eq!(cluster["feature_level"], 8);
     let members = cluster["members"].as_array().unwrap();
     let reported = members.iter().find(|member| member["state"] == "leader").unwrap();
     assert_eq!(
         (&reported["release"], &reported["feature_level_max"]),
-        (&json!(env!("CARGO_PKG_VERSION")), &json!(7))
+        (&json!(env!("CARGO_PKG_VERSION")), &json!(8))
     );
     let finalized =
         must(&mut caller, ("POST", "/v1/cluster/finalize-upgrade"), "finalize", &Value::Null).await;
-    assert_eq!(finalized.body, json!({"feature_level": 7, "previous_feature_level": 7}));
+    assert_eq!(finalized.body, json!({"feature_level": 8, "previous_feature_level": 8}));
 
     let register = |session| json!({"task_manager_id": "repaired", "session_id": session, "address": "repaired:1", "slots": 1});
     let path = "/v1/task-managers/repaired";

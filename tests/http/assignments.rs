@@ -2,14 +2,12 @@
 
 use serde_json::{Value, json};
 use slotkeeper_http::http::HttpOptions;
-use slotkeeper_model::domain::FeatureLevel;
 
 use super::api::Api;
 use super::cluster::Cluster;
 
 async fn with_worker() -> (Cluster, Api) {
     let cluster = Cluster::start(2, HttpOptions::default()).await;
-    cluster.raise_level(FeatureLevel::NEWEST).await;
     let api = cluster.api(1);
     offer(&api, "first").await;
     (cluster, api)

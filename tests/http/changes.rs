@@ -2,15 +2,13 @@
 
 use reqwest::Method;
 use serde_json::{Value, json};
-use slotkeeper_model::domain::FeatureLevel;
 
 use super::api::Api;
 use super::cluster::Cluster;
 use super::resources::text;
 
-async fn at_level_2() -> (Cluster, Api) {
+async fn started() -> (Cluster, Api) {
     let cluster = Cluster::single().await;
-    cluster.finalize_upgrade().await;
     let api = cluster.api(0);
     api.register("tm", 4).await;
     (cluster, api)
@@ -18,7 +16,7 @@ async fn at_level_2() -> (Cluster, Api) {
 
 #[tokio::test]
 async fn a_replaced_master_is_refused_on_every_route_that_writes() {
-    let (_cluster, api) = at_level_2().await;
+    let (_cluster, api) = started().await;
     api.put("/v1/jobs/job", json!({"job_master_id": "new"})).await.expect(201);
     let held = api.allocate("job", 3).await;
     for (method, path, body) in [
@@ -45,15 +43,10 @@ async fn a_replaced_master_is_refused_on_every_route_that_writes() {
 }
 
 #[tokio::test]
-async fn a_name_needs_level_4_and_changes_only_when_a_write_names_it() {
+async fn a_name_changes_only_when_a_write_names_it() {
     let cluster = Cluster::single().await;
-    cluster.raise_level(FeatureLevel::THREE).await;
     let api = cluster.api(0);
     let named = json!({"name": "<b>Größe</b>, \"=1\""});
-    assert_eq!(api.put("/v1/jobs/job", named.clone()).await.expect(409).code(), "upgrade_not_finalized");
-    api.get("/v1/jobs/job").await.expect(404);
-
-    cluster.raise_level(FeatureLevel::FOUR).await;
     assert_eq!(api.put("/v1/jobs/job", named.clone()).await.expect(201).json()["name"], named["name"]);
     api.put("/v1/jobs/job", json!({"priority": 1})).await.expect(200);
     let listed = api.get("/v1/jobs").await.json()["items"][0].clone();
@@ -74,7 +67,7 @@ async fn a_name_needs_level_4_and_changes_only_when_a_write_names_it() {
 
 #[tokio::test]
 async fn a_patch_keeps_what_it_omits_and_clears_what_is_null() {
-    let (_cluster, api) = at_level_2().await;
+    let (_cluster, api) = started().await;
     let spec = json!({"weight": 3, "maximum": {"slots": 9}, "guaranteed": {"slots": 2}, "pending_max": 5});
     api.put("/v1/queues/q", spec).await.expect(201);
     let queue =
@@ -96,7 +89,7 @@ async fn a_patch_keeps_what_it_omits_and_clears_what_is_null() {
 
 #[tokio::test]
 async fn a_tree_is_changed_whole_and_its_limits_bind() {
-    let (_cluster, api) = at_level_2().await;
+    let (_cluster, api) = started().await;
     let put = json!({"a": {"parent": "org"}, "org": {"maximum": {"slots": 3}, "pending_max": 1}});
     api.patch("/v1/queues", json!({"put": put, "dry_run": true})).await.expect(200);
     for dry_run in [true, false] {

@@ -17,8 +17,10 @@ use slotkeeper_http::http::{
     BarrierFailure, ClusterMember, ClusterPicture, ClusterView, HttpOptions, MemberReport, MembershipFailure,
     Services,
 };
+use slotkeeper_model::domain::FeatureLevel;
 use slotkeeper_model::domain::{Applied, ClusterId};
 use slotkeeper_model::scheduler::Registry;
+use slotkeeper_raft::consensus::OutdatedMember;
 use slotkeeper_raft::leader::{
     BarrierFailed, Leader, LeaderAddress, LeaderDeps, LeaderOptions, Leadership, Log, NodeIdentity,
     ProposalError,
@@ -122,6 +124,11 @@ struct NodeView {
 }
 
 impl Log for NodeView {
+    /// These tests write the forms of the previous release. Those of real processes write the newest.
+    fn common_feature_level(&self) -> BoxFuture<'static, Result<FeatureLevel, OutdatedMember>> {
+        Box::pin(async { Ok(FeatureLevel::OLDEST_SERVED) })
+    }
+
     fn propose(&self, payload: Bytes) -> BoxFuture<'static, Result<Arc<Applied>, ProposalError>> {
         let rule = self.shared.rule.lock().unwrap();
         let result = if rule.leader == Some(self.index) && !rule.is_cut_off {
@@ -286,21 +293,6 @@ impl Cluster {
             let serves = tokio::time::timeout(Duration::from_secs(10), self.leaders[leader].serving());
             serves.await.expect("the new leader serves");
         }
-    }
-
-    /// Raises the cluster, which the first node leads, to feature level 2.
-    pub async fn finalize_upgrade(&self) {
-        self.raise_level(slotkeeper_model::domain::FeatureLevel::TWO).await;
-    }
-
-    pub async fn raise_level(&self, level: slotkeeper_model::domain::FeatureLevel) {
-        use slotkeeper_model::domain::Command;
-        use slotkeeper_raft::leader::{Intent, Submission};
-
-        let confirmed_in = self.replica(0).read().session();
-        let command = Command::RaiseFeatureLevel { level, confirmed_in };
-        let outcome = self.leaders[0].submit(Submission::unkeyed(Intent::Command(command))).await.unwrap();
-        assert!(outcome.result.is_ok(), "{outcome:?}");
     }
 
     /// Says whether the disk of node `index` is full.

@@ -13,7 +13,6 @@ fn registration(id: &str, devices: Value) -> Value {
 
 async fn furnished() -> (Cluster, Api) {
     let cluster = Cluster::single().await;
-    cluster.finalize_upgrade().await;
     let api = cluster.api(0);
     api.job("job").await;
     let devices =

@@ -18,7 +18,6 @@ const RECORDS: &str = "/v1/elections/e/records";
 
 pub(super) async fn start() -> (Cluster, Api) {
     let cluster = Cluster::start(2, HttpOptions::default()).await;
-    cluster.finalize_upgrade().await;
     let api = cluster.api(1);
     (cluster, api)
 }
@@ -238,11 +237,4 @@ async fn bad_input_names_its_field() {
     assert_eq!(field(api.get(&format!("{RECORDS}?after=1&wait=61s")).await), "wait");
     assert_eq!(field(api.get(&format!("{RECORDS}?prefix={}", "x".repeat(257))).await), "prefix");
     assert_eq!(api.get("/v1/elections").await.json()["items"], json!([]));
-}
-
-#[tokio::test]
-async fn elections_need_a_finalized_upgrade() {
-    let cluster = Cluster::single().await;
-    let refused = cluster.api(0).post(CAMPAIGN, json!({"candidate": "a", "lease": "1s"})).await;
-    assert_eq!(refused.expect(409).code(), "upgrade_not_finalized");
 }

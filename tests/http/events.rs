@@ -163,10 +163,10 @@ async fn a_stream_that_the_history_overtakes_ends_without_a_gap() {
     let ahead = slotkeeper_raft::replica::Replica::new();
     ahead.install(&cluster.replica(1).snapshot().encode().unwrap()).unwrap();
     let (session, at) = (ahead.read().session(), ahead.read().now());
-    let round = slotkeeper_model::domain::Record::Round(slotkeeper_model::domain::Batch {
+    let round = slotkeeper_model::domain::Record::Round(slotkeeper_model::domain::Round {
         session,
         at,
-        commands: Vec::new(),
+        steps: Vec::new(),
     });
     ahead.apply(&slotkeeper_raft::replica::seal(&round)).unwrap();
     cluster.replica(1).install(&ahead.snapshot().encode().unwrap()).unwrap();

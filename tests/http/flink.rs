@@ -12,7 +12,6 @@ const WEB_UI: &str = "http://127.0.0.1:8081";
 /// A cluster, its leader and its follower.
 async fn start() -> (Cluster, Api, Api) {
     let cluster = Cluster::start(2, Default::default()).await;
-    cluster.finalize_upgrade().await;
     let (leader, follower) = (cluster.api(0), cluster.api(1));
     (cluster, leader, follower)
 }

@@ -1,14 +1,12 @@
 //! What a framework relies on: takeovers, and declarations that name the slots to release.
 
 use serde_json::{Value, json};
-use slotkeeper_model::domain::FeatureLevel;
 
 use super::api::{Answered, Api};
 use super::cluster::Cluster;
 
 async fn start() -> (Cluster, Api) {
     let (cluster, api) = super::elections::start().await;
-    cluster.raise_level(FeatureLevel::SEVEN).await;
     (cluster, api)
 }
 

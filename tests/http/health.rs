@@ -10,9 +10,8 @@ use super::resources::text;
 
 const TM: &str = "/v1/task-managers/tm";
 
-async fn at_level_2() -> (Cluster, Api) {
+async fn started() -> (Cluster, Api) {
     let cluster = Cluster::single().await;
-    cluster.finalize_upgrade().await;
     let api = cluster.api(0);
     api.job("job").await;
     (cluster, api)
@@ -43,7 +42,7 @@ async fn refusal(api: &Api, job: &str, request: Value) -> Value {
 
 #[tokio::test]
 async fn a_silent_task_manager_gets_no_slots_until_its_next_heartbeat() {
-    let (_cluster, api) = at_level_2().await;
+    let (_cluster, api) = started().await;
     let timing = json!({"heartbeat_interval": "100ms", "heartbeat_timeout": "1s", "lease_grace": "10m"});
     api.patch("/v1/settings", timing).await.expect(200);
     api.register("tm", 2).await;
@@ -57,7 +56,7 @@ async fn a_silent_task_manager_gets_no_slots_until_its_next_heartbeat() {
 
 #[tokio::test]
 async fn an_allocation_shows_the_drain_of_its_task_manager() {
-    let (_cluster, api) = at_level_2().await;
+    let (_cluster, api) = started().await;
     api.register("tm", 1).await;
     api.allocate("job", 1).await;
     let shown = async || api.get("/v1/jobs/job/allocations").await.json()["items"][0].clone();
@@ -70,7 +69,7 @@ async fn an_allocation_shows_the_drain_of_its_task_manager() {
 
 #[tokio::test]
 async fn a_drain_lasts_while_released_work_is_still_stopping() {
-    let (cluster, api) = at_level_2().await;
+    let (cluster, api) = started().await;
     api.register("tm", 1).await;
     let id = api.allocate("job", 1).await[0]["allocation_id"].clone();
     beat(&api, json!([id])).await;
@@ -90,7 +89,7 @@ async fn a_drain_lasts_while_released_work_is_still_stopping() {
 
 #[tokio::test]
 async fn a_stuck_slot_is_shown_and_withheld() {
-    let (_cluster, api) = at_level_2().await;
+    let (_cluster, api) = started().await;
     let epoch = api.register("tm", 2).await;
     let id = api.allocate("job", 1).await[0]["allocation_id"].clone();
     api.delete(&format!("/v1/jobs/job/allocations/{}", text(&id))).await.expect(200);
@@ -107,7 +106,7 @@ async fn a_stuck_slot_is_shown_and_withheld() {
 
 #[tokio::test]
 async fn n_offered_slots_are_n_slots() {
-    let (_cluster, api) = at_level_2().await;
+    let (_cluster, api) = started().await;
     let offer = json!({
         "task_manager_id": "tm", "session_id": "s", "address": "tm:1", "slots": 4,
         "total_profile": {"extended_resources": {"gpu": 7}}
@@ -120,7 +119,7 @@ async fn n_offered_slots_are_n_slots() {
 
 #[tokio::test]
 async fn a_launch_reaches_its_agent_and_the_exit_is_shown() {
-    let (_cluster, api) = at_level_2().await;
+    let (_cluster, api) = started().await;
     let offer = json!({"task_manager_id": "tm", "session_id": "s", "address": "tm:1", "slots": 2, "launchers": ["sleep"]});
     let epoch = api.post("/v1/task-managers", offer).await.expect(201).json()["epoch"].clone();
     assert_eq!(
@@ -156,7 +155,7 @@ async fn a_launch_reaches_its_agent_and_the_exit_is_shown() {
 
 #[tokio::test]
 async fn the_leader_ends_an_allocation_at_its_max_duration() {
-    let (cluster, api) = at_level_2().await;
+    let (cluster, api) = started().await;
     api.patch("/v1/settings", json!({"heartbeat_timeout": "10m"})).await.expect(200);
     api.register("tm", 1).await;
     api.post("/v1/jobs/job/allocations", json!({"slots": 1, "max_duration": "1s"})).await.expect(200);

@@ -10,7 +10,6 @@ const BATCH: &str = "/v1/jobs/j/batch";
 #[tokio::test]
 async fn a_wait_for_a_batch_ends_with_the_batch_also_under_a_new_leader() {
     let (cluster, api) = start().await;
-    cluster.raise_level(slotkeeper_model::domain::FeatureLevel::THREE).await;
     api.job("j").await;
     api.put(BATCH, json!({"launch": {"launcher": "sh"}})).await.expect(200);
     assert_eq!(api.get(&format!("{BATCH}?wait=61s")).await.expect(400).json()["field"], "wait");

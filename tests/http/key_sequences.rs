@@ -6,7 +6,6 @@ use serde_json::json;
 use slotkeeper::api::jobs::PutJob;
 use slotkeeper::client::{Client, ClientDeps, ClientError, ClientOptions};
 use slotkeeper_http::http::HttpOptions;
-use slotkeeper_model::domain::FeatureLevel;
 
 use super::cluster::Cluster;
 use super::express::{ALLOCATE, Raw, request, slots_of};
@@ -20,7 +19,6 @@ fn client(server: impl ToString) -> Client {
 #[tokio::test]
 async fn the_client_takes_one_entry_for_each_concurrent_write() {
     let cluster = Cluster::single().await;
-    cluster.raise_level(FeatureLevel::THREE).await;
     let (client, put) = (client(cluster.address(0)), PutJob::default());
     for _ in 0..20 {
         tokio::try_join!(client.put_job("a", &put), client.put_job("b", &put)).unwrap();
@@ -57,7 +55,6 @@ fn allocation(number: u32, body: &str) -> String {
 #[tokio::test]
 async fn the_fast_path_serves_a_sequence_and_the_next_leader_knows_it() {
     let cluster = Cluster::start(2, HttpOptions::default()).await;
-    cluster.raise_level(FeatureLevel::THREE).await;
     cluster.api(0).register("tm", 8).await;
     cluster.api(0).job("job").await;
     let (mut raw, body) = (Raw::connect(cluster.address(0)).await, json!({"slots": 1}).to_string());

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::json;
-use slotkeeper_model::domain::FeatureLevel;
 use slotkeeper_raft::telemetry::Metrics;
 
 use super::cluster::Cluster;
@@ -63,7 +62,6 @@ fn families(text: &str) -> BTreeMap<&str, Family<'_>> {
 async fn the_reference_lists_what_a_server_exposes() {
     let cluster = Cluster::single().await;
     cluster.api(0).job("job").await;
-    cluster.raise_level(FeatureLevel::NEWEST).await;
     super::flink::run_application(&cluster.api(0)).await;
     cluster.name_provider("local");
     let pool = json!({"provider": "local", "template": {"slots": 1}, "max": 1});
@@ -115,7 +113,6 @@ async fn the_kept_events_are_counted() {
 #[tokio::test]
 async fn the_age_of_a_backup_counts_only_from_its_confirmation() {
     let cluster = Cluster::single().await;
-    cluster.raise_level(FeatureLevel::NEWEST).await;
     let api = cluster.api(0);
     let value = async |name: &str| {
         let text = api.get("/metrics").await.expect(200).text;

@@ -14,7 +14,7 @@ use super::cluster::Cluster;
 
 /// Codes that other tests provoke (`elections`, `forwarding`, `limits`, the drills, `tests/sso`), or that only
 /// a fault inside the server can.
-const ELSEWHERE: [&str; 26] = [
+const ELSEWHERE: [&str; 27] = [
     "identity_provider_unavailable",
     "store_unavailable",
     "file_unavailable",
@@ -41,6 +41,8 @@ const ELSEWHERE: [&str; 26] = [
     "overloaded",
     "limit_reached",
     "internal_error",
+    // No request needs level 8. `speculation.rs` tests the refusal.
+    "upgrade_not_finalized",
 ];
 
 struct Seen(Mutex<BTreeSet<String>>);
@@ -67,8 +69,7 @@ async fn every_code_is_met_where_the_contract_says() {
     task_managers(&api, &seen).await;
     jobs(&api, &seen).await;
     queues(&api, &seen).await;
-    level_2(&cluster, &seen).await;
-    cluster.raise_level(slotkeeper_model::domain::FeatureLevel::THREE).await;
+    twins(&api, &seen).await;
     batches(&api, &seen).await;
     let chunk = format!("/v1/store/chunks/{}?queue=default", "0".repeat(64));
     seen.expect(api.get(&chunk).await, 409, "no_store");
@@ -91,7 +92,7 @@ async fn requests(api: &Api, seen: &Seen) {
         seen.expect(refused, 403, "cross_site_request");
     }
     api.call(Method::GET, "/v1/jobs", &[("sec-fetch-site", "cross-site")], "").await.expect(200);
-    // This cluster is at level 1, and its members do not tell their releases.
+    // This cluster is at level 7, and its members do not tell their releases.
     let blocked =
         seen.expect(api.post("/v1/cluster/finalize-upgrade", json!({})).await, 409, "upgrade_blocked");
     assert!(blocked["detail"].as_str().unwrap().contains("member 1 at "), "{blocked}");
@@ -164,24 +165,7 @@ async fn jobs(api: &Api, seen: &Seen) {
     seen.expect(api.put(path, declare(5, 2)).await, 409, "version_reused");
 }
 
-async fn level_2(cluster: &Cluster, seen: &Seen) {
-    let api = cluster.api(0);
-    for (method, path, body) in [
-        (Method::PUT, "/v1/queues/q", json!({"weight": 2})),
-        (Method::PATCH, "/v1/queues/q", json!({})),
-        (Method::PATCH, "/v1/jobs/job", json!({"priority": 1})),
-        (Method::PATCH, "/v1/settings", json!({"preemption": "on"})),
-        (Method::POST, "/v1/jobs/job/release?job_master_id=jm-2", json!({"allocation_ids": []})),
-        (Method::POST, "/v1/jobs/job/allocations", json!({"slots": 1, "exclusive": true})),
-        (
-            Method::PUT,
-            "/v1/jobs/job/requirements",
-            json!({"version": 9, "requirements": [{"name": "a", "desired": 1, "max_duration": "1h"}]}),
-        ),
-    ] {
-        seen.expect(api.call(method, path, &[], body.to_string()).await, 409, "upgrade_not_finalized");
-    }
-    cluster.finalize_upgrade().await;
+async fn twins(api: &Api, seen: &Seen) {
     let twin =
         |session| json!({"task_manager_id": "twin", "session_id": session, "address": "a:1", "slots": 1});
     for session in ["first", "second"] {

@@ -234,10 +234,7 @@ async fn settings_are_read_with_defaults_and_changed() {
     let cluster = Cluster::single().await;
     let api = cluster.api(0);
     let before = api.get("/v1/settings").await.expect(200).json();
-    assert_eq!(
-        (&before["strategy"], &before["heartbeat_timeout"]),
-        (&json!("least_utilization"), &json!("5s"))
-    );
+    assert_eq!((&before["strategy"], &before["heartbeat_timeout"]), (&json!("auto"), &json!("5s")));
     assert_eq!(before["ranges"].as_object().unwrap().len(), before["defaults"].as_object().unwrap().len());
     let patch = json!({"strategy": "any_fit", "heartbeat_timeout": "10s", "confirm_timeout": "30s"});
     let after = api.patch("/v1/settings", patch).await.expect(200);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use slotkeeper_model::domain::{Command, FeatureLevel, LogicalTime};
+use slotkeeper_model::domain::{Command, LogicalTime};
 use slotkeeper_raft::leader::Intent;
 
 use super::rig::{Rig, eventually, keyed, put_job};
@@ -30,7 +30,7 @@ async fn the_first_record_takes_the_wall_clock_as_it_is_and_later_beginnings_do_
 
 #[tokio::test]
 async fn a_change_of_leader_loses_no_time_and_still_distrusts_the_wall_clock() {
-    for (wall_ahead_ms, expected_ms) in [(0, 16_000), (HOUR_MS, 20_000)] {
+    for wall_ahead_ms in [0, HOUR_MS] {
         let rig = Rig::manual().await;
         rig.log.follow(None);
         eventually("the session is over", || !rig.leader.is_serving()).await;
@@ -38,7 +38,7 @@ async fn a_change_of_leader_loses_no_time_and_still_distrusts_the_wall_clock() {
         rig.clock.advance(Duration::from_secs(16));
         rig.serve(2).await;
         rig.job("first", 0).await;
-        assert_eq!(now_ms(&rig), expected_ms);
+        assert_eq!(now_ms(&rig), 16_000);
     }
 }
 
@@ -56,19 +56,6 @@ async fn a_wall_clock_that_is_set_forward_makes_nobody_forget_a_key() {
     assert!((rig.metrics.rounds.clock_offset_seconds.get() - 3_600.0).abs() < 1e-9);
 }
 
-#[tokio::test]
-async fn below_level_5_time_goes_on_at_three_to_five_quarters_whatever_the_wall_clock_shows() {
-    let rig = Rig::manual().await;
-    rig.clock.set_wall_ms(START_MS - HOUR_MS);
-    rig.clock.advance(Duration::from_secs(1));
-    rig.job("behind", 0).await;
-    assert_eq!(now_ms(&rig), 750);
-    rig.clock.set_wall_ms(START_MS + HOUR_MS);
-    rig.clock.advance(Duration::from_secs(1));
-    rig.job("ahead", 0).await;
-    assert_eq!(now_ms(&rig), 2_000);
-}
-
 /// tokio's paused clock jumps to the next timer, while the real wall clock hardly moves.
 #[tokio::test(start_paused = true)]
 async fn the_time_is_recorded_also_while_nothing_is_decided() {
@@ -80,17 +67,18 @@ async fn the_time_is_recorded_also_while_nothing_is_decided() {
         tokio::time::timeout(QUIET, revisions.changed()).await.expect("the time is recorded").unwrap();
     }
     assert!(rig.leader.is_serving());
-    let (passed, rounds) = (began.elapsed(), rig.rounds().len());
+    // The wall clock falls behind here, so the leader also corrects the date.
+    let is_correction = |round: &&Vec<Command>| matches!(round[..], [Command::CorrectDate { .. }]);
+    let (passed, rounds) =
+        (began.elapsed(), rig.rounds().iter().filter(|round| !is_correction(round)).count());
     assert!(passed <= QUIET, "60 s of the state's clock took {passed:?}");
     assert!(rounds <= 4, "{rounds} rounds only to record the time");
 }
 
 #[tokio::test(start_paused = true)]
-async fn from_level_5_on_a_wall_clock_that_is_set_changes_dates_and_no_duration() {
+async fn a_wall_clock_that_is_set_changes_dates_and_no_duration() {
     for wall_ms in [START_MS + 10_000 * HOUR_MS, START_MS - HOUR_MS] {
         let rig = Rig::manual().await;
-        let confirmed_in = rig.replica.read().session();
-        rig.submit(Command::RaiseFeatureLevel { level: FeatureLevel::NEWEST, confirmed_in }).await;
         rig.clock.advance(Duration::from_secs(1));
         rig.clock.set_wall_ms(wall_ms);
 

@@ -4,7 +4,7 @@ use std::future;
 use std::time::Duration;
 
 use slotkeeper_model::domain::election::{Candidacy, ElectionName};
-use slotkeeper_model::domain::{Command, FeatureLevel, Record, SessionStart, SettingsPatch};
+use slotkeeper_model::domain::{Record, SessionStart, SettingsPatch};
 use slotkeeper_raft::leader::{HeartbeatError, Standing, SubmitError};
 use slotkeeper_raft::replica;
 use tokio::task::JoinHandle;
@@ -16,8 +16,6 @@ const GRACE_MS: u64 = 400;
 
 async fn rig() -> Rig {
     let rig = Rig::manual().await;
-    let confirmed_in = rig.replica.read().session();
-    rig.submit(Command::RaiseFeatureLevel { level: FeatureLevel::TWO, confirmed_in }).await;
     rig.patch(SettingsPatch { lease_grace_ms: Some(GRACE_MS), ..Default::default() }).await;
     rig
 }

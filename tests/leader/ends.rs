@@ -159,9 +159,9 @@ async fn a_round_that_rests_on_one_that_was_not_taken_does_nothing() {
 async fn a_result_that_differs_from_the_copy_stops_the_node() {
     let rig = Rig::new().await;
     rig.log.tamper(|record| match record {
-        Record::RoundAfter(mut round) => {
-            round.batch.commands.iter_mut().for_each(|keyed| keyed.command = Command::ExpireDue);
-            Record::RoundAfter(round)
+        Record::RoundAfter(after, mut round) => {
+            round.steps.iter_mut().for_each(|keyed| keyed.command = Command::ExpireDue);
+            Record::RoundAfter(after, round)
         }
         other => other,
     });

@@ -26,8 +26,14 @@ impl Rig {
     }
 
     async fn confirm(&self, epoch: Epoch, started: Vec<AllocationId>) {
-        let report =
-            Command::Report { id: tm_id("tm"), epoch, started, failed: Vec::new(), exited: Vec::new() };
+        let report = Command::Report {
+            id: tm_id("tm"),
+            epoch,
+            started,
+            failed: Vec::new(),
+            exited: Vec::new(),
+            ends: Vec::new(),
+        };
         assert!(self.submit(report).await.result.is_ok());
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use slotkeeper_model::domain::{Command, FeatureLevel, Rejection, SettingsPatch};
+use slotkeeper_model::domain::{Command, Rejection, SettingsPatch};
 use slotkeeper_raft::leader::{Intent, LeaderOptions};
 
 use super::rig::{Rig, granted, job_id, keyed, put_job, register, request};
@@ -59,8 +59,6 @@ async fn a_key_that_waits_waits_once() {
 #[tokio::test]
 async fn a_waiting_request_takes_no_slot_once_its_key_is_superseded() {
     let rig = Rig::new().await;
-    let confirmed_in = rig.replica.read().session();
-    rig.submit(Command::RaiseFeatureLevel { level: FeatureLevel::THREE, confirmed_in }).await;
     rig.job("job", 0).await;
     let late = rig.leader.hand_in(ask("slotkeeper-seq:a:1", 1, 30_000)).unwrap();
     let next = rig.leader.hand_in(ask("other", 1, 30_000)).unwrap();
@@ -143,6 +141,8 @@ async fn answers_that_are_few_and_large_fill_no_memory() {
             labels,
             capabilities: Default::default(),
             resumes: None,
+            launchers: Default::default(),
+            problem: None,
         })
         .await;
     }

@@ -6,7 +6,9 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use slotkeeper_model::domain::FeatureLevel;
 use slotkeeper_model::domain::{Applied, ClusterId, Record};
+use slotkeeper_raft::consensus::OutdatedMember;
 use slotkeeper_raft::leader::{BarrierFailed, LeaderAddress, Leadership, Log, NodeIdentity, ProposalError};
 use slotkeeper_raft::replica::{self, Replica};
 use tokio::sync::{oneshot, watch};
@@ -24,6 +26,8 @@ struct Inner {
     is_held: bool,
     pending: VecDeque<(Bytes, Applying)>,
     proposed: Vec<Record>,
+    outdated: Option<OutdatedMember>,
+    questions_for_levels: u64,
     barriers: u64,
     barriers_fail: bool,
     held_barriers: Option<Vec<oneshot::Sender<()>>>,
@@ -82,6 +86,14 @@ impl LoopbackLog {
         self.inner.lock().unwrap().proposed.clone()
     }
 
+    pub fn set_outdated(&self, member: Option<OutdatedMember>) {
+        self.inner.lock().unwrap().outdated = member;
+    }
+
+    pub fn questions_for_levels(&self) -> u64 {
+        self.inner.lock().unwrap().questions_for_levels
+    }
+
     pub fn barriers(&self) -> u64 {
         self.inner.lock().unwrap().barriers
     }
@@ -122,11 +134,17 @@ fn address(node_id: u64) -> LeaderAddress {
 }
 
 impl Log for LoopbackLog {
+    fn common_feature_level(&self) -> BoxFuture<'static, Result<FeatureLevel, OutdatedMember>> {
+        let mut inner = self.inner.lock().unwrap();
+        inner.questions_for_levels += 1;
+        Box::pin(std::future::ready(inner.outdated.clone().map_or(Ok(FeatureLevel::NEWEST), Err)))
+    }
+
     fn propose(&self, payload: Bytes) -> BoxFuture<'static, Result<Arc<Applied>, ProposalError>> {
         let (applying, applied) = oneshot::channel();
         let is_held = {
             let mut inner = self.inner.lock().unwrap();
-            slotkeeper_raft::replica::format::open_record(&payload).unwrap();
+            slotkeeper_raft::replica::format::open(&payload).unwrap();
             // The released type cannot hold an extended command.
             inner.proposed.extend(replica::open(&payload).ok());
             inner.pending.push_back((payload, applying));

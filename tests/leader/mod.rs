@@ -7,6 +7,7 @@ mod clock;
 mod duties;
 mod elections;
 mod ends;
+mod floor;
 mod held;
 mod keys;
 mod leases;

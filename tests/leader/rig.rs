@@ -7,7 +7,7 @@ use slotkeeper_base::clock::{Clock, ManualClock, SystemClock};
 use slotkeeper_model::domain::{
     AllocationMode, Command, Epoch, Grant, IdempotencyKey, JobId, Offer, Outcome, PlacementRules,
     PutRequirements, QueueName, Record, Rejection, Reply, RequestKey, Requirement, RequirementName,
-    RequirementVersion, ResourceProfile, RoundAfter, SettingsPatch, State, TaskManagerId, TaskManagerSession,
+    RequirementVersion, ResourceProfile, SettingsPatch, State, TaskManagerId, TaskManagerSession,
 };
 use slotkeeper_model::scheduler::Registry;
 use slotkeeper_raft::leader::{
@@ -61,6 +61,11 @@ impl Rig {
         let rig = Self { clock: clock.clone(), ..Self::following(options(), clock) };
         rig.serve(1).await;
         rig
+    }
+
+    /// A node that does not lead yet.
+    pub fn follower() -> Self {
+        Self::following(options(), Arc::new(SystemClock))
     }
 
     fn following(options: LeaderOptions, clock: Arc<dyn Clock>) -> Self {
@@ -125,11 +130,11 @@ impl Rig {
         let records = self.log.proposed().into_iter();
         records
             .filter_map(|record| match record {
-                Record::Round(batch) => Some(batch.commands.into_iter().map(|keyed| keyed.command).collect()),
-                Record::RoundAfter(RoundAfter { batch, .. }) => {
-                    Some(batch.commands.into_iter().map(|keyed| keyed.command).collect())
+                Record::Round(batch) => Some(batch.steps.into_iter().map(|keyed| keyed.command).collect()),
+                Record::RoundAfter(_, batch) => {
+                    Some(batch.steps.into_iter().map(|keyed| keyed.command).collect())
                 }
-                Record::Begin(_) | Record::Found { .. } => None,
+                Record::Begin(_) | Record::Found(_, _) => None,
             })
             .skip(self.own_rounds)
             .collect()
@@ -159,7 +164,15 @@ pub fn tm_id(id: &str) -> TaskManagerId {
 
 pub fn put_job(id: &str, priority: i32, lease_ms: Option<u64>) -> Command {
     let queue = QueueName::new("default").unwrap();
-    Command::PutJob { id: job_id(id), queue, priority, job_master_id: None, lease_ms }
+    Command::PutJob {
+        id: job_id(id),
+        queue,
+        priority,
+        job_master_id: None,
+        lease_ms,
+        details: Default::default(),
+        takeover: None,
+    }
 }
 
 pub fn register(id: &str, session: &str, slots: u32) -> Command {
@@ -171,6 +184,8 @@ pub fn register(id: &str, session: &str, slots: u32) -> Command {
         labels: Default::default(),
         capabilities: Default::default(),
         resumes: None,
+        launchers: Default::default(),
+        problem: None,
     }
 }
 
@@ -216,12 +231,13 @@ pub fn declare(job: &str, version: u64, lines: &[(&str, u32, u32)]) -> Submissio
         rules: Default::default(),
         work: None,
     });
-    Submission::unkeyed(Intent::PutRequirements(PutRequirements {
+    Submission::unkeyed(Intent::Command(Command::PutRequirements(PutRequirements {
         job: job_id(job),
         job_master_id: None,
         version: RequirementVersion(version),
         requirements: requirements.collect(),
-    }))
+        release: Vec::new(),
+    })))
 }
 
 pub fn holds(state: &State, job: &str) -> usize {

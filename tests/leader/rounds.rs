@@ -234,12 +234,3 @@ async fn a_plan_decides_nothing() {
     let unknown = rig.leader.plan(request("nobody", 1, 0)).await.unwrap();
     assert_eq!(unknown, Err(Rejection::UnknownJob(job_id("nobody"))));
 }
-
-#[tokio::test]
-async fn a_refusal_for_the_feature_level_follows_a_committed_round_without_the_command() {
-    let rig = Rig::manual().await;
-    let before = rig.rounds().len();
-    let refused = rig.submit(Command::CancelRevocations { for_job: "job".parse().unwrap() }).await;
-    assert!(matches!(*refused.result, Err(Rejection::UpgradeNotFinalized { .. })), "{refused:?}");
-    assert_eq!(rig.rounds()[before..], [Vec::<Command>::new()]);
-}

@@ -139,6 +139,8 @@ fn in_zone(id: &str, slots: u32, zone: &str) -> Command {
         labels,
         capabilities: Default::default(),
         resumes: None,
+        launchers: Default::default(),
+        problem: None,
     }
 }
 
@@ -149,7 +151,9 @@ async fn what_can_not_be_served_gives_nobody_of_lower_priority_its_place() {
         rig.job(job, priority).await;
     }
     let mut hopeless = declare("hopeless", 1, &[("line", 1, 1)]);
-    let Intent::PutRequirements(put) = &mut hopeless.intent else { unreachable!("it declares") };
+    let Intent::Command(Command::PutRequirements(put)) = &mut hopeless.intent else {
+        unreachable!("it declares")
+    };
     zoned(&mut put.requirements[0].rules);
     rig.leader.submit(hopeless).await.unwrap();
     rig.leader.submit(declare("growing", 1, &[("line", 0, 1)])).await.unwrap();
@@ -221,7 +225,9 @@ async fn wanting_label(rig: &Rig, (job, priority): (&str, i32), label: &str) {
     // Without minimums, so that each is a demand of its own and not part of one gang.
     let lines: Vec<_> = names.iter().map(|name| (name.as_str(), 0, 1)).collect();
     let mut declaration = declare(job, 1, &lines);
-    let Intent::PutRequirements(put) = &mut declaration.intent else { unreachable!("it declares") };
+    let Intent::Command(Command::PutRequirements(put)) = &mut declaration.intent else {
+        unreachable!("it declares")
+    };
     put.requirements.iter_mut().for_each(|line| labelled(&mut line.rules, label));
     rig.job(job, priority).await;
     rig.leader.submit(declaration).await.unwrap();
@@ -272,7 +278,9 @@ async fn a_spread_is_looked_at_again_when_a_cordoned_task_manager_moves_elsewher
     rig.job("job", 0).await;
     rig.submit(in_zone("one", 4, "a")).await;
     let mut declaration = declare("job", 1, &[("line", 0, 2)]);
-    let Intent::PutRequirements(put) = &mut declaration.intent else { unreachable!("it declares") };
+    let Intent::Command(Command::PutRequirements(put)) = &mut declaration.intent else {
+        unreachable!("it declares")
+    };
     let spread = Constraint::SpreadBy { label: Name::new("zone").unwrap(), per_value_max: 1 };
     put.requirements[0].rules.constraints.push(spread);
     rig.leader.submit(declaration).await.unwrap();

@@ -1,22 +1,31 @@
 //! Golden data directories: what a release stored opens whole, with its idempotency keys and fencing tokens.
 //!
-//! `tests/golden/directories/store` writes the archives, once for each release.
+//! `tests/golden/directories/store` writes the archives and a backup, once for each release. `hashes.txt` has
+//! the chain hash and the state hash of each, and both again after a raise to level 7.
 
 use std::fs::File;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
+use std::sync::Arc;
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
+use slotkeeper_model::domain::FeatureLevel;
+use slotkeeper_raft::consensus::{RandomSource, read_directory};
+use slotkeeper_raft::replica::{Replica, seal};
 use slotkeeper_testkit::process::{Running, slotkeeper};
+use slotkeeper_testkit::support::{hashes, raise_record};
 use slotkeeper_testkit::wait::{DEADLINE, until};
 
 use super::waiting::{free_addresses, get};
 
 /// Members that describe the moment or the answering build, not the stored state.
 const NOT_STORED: [&str; 4] = ["last_heartbeat_ago_ms", "resource_seconds", "defaults", "ranges"];
+/// Up to release 0.7, a launch repeated these variables of its `task`, which is compared.
+const REPEATED_FROM_TASK: [&str; 3] =
+    ["SLOTKEEPER_ATTEMPT", "SLOTKEEPER_TASK_COUNT", "SLOTKEEPER_TASK_INDEX"];
 /// The addresses that the stored server advertised.
 const NAMES: [&str; 4] =
     ["--advertise-api-addr", "stored.invalid:1", "--advertise-peer-addr", "stored.invalid:2"];
@@ -40,12 +49,25 @@ struct Stored {
     folder: tempfile::TempDir,
 }
 
+fn golden(name: &str) -> String {
+    format!("{}/tests/golden/directories/{name}", env!("CARGO_MANIFEST_DIR"))
+}
+
+fn unpacked(name: &str) -> tempfile::TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    let unzipped = flate2::read::GzDecoder::new(File::open(golden(&format!("{name}.tar.gz"))).unwrap());
+    tar::Archive::new(unzipped).unpack(folder.path()).unwrap();
+    folder
+}
+
+/// An outage postpones time limits and a batch's retention, but no token's end (ADR 47).
+fn deadlines(path: &str) -> &'static [&'static str] {
+    if path.ends_with("/batch") { &["expires_at"] } else { &["revoke_at"] }
+}
+
 impl Stored {
     fn open(name: &str) -> Self {
-        let archive = format!("{}/tests/golden/directories/{name}.tar.gz", env!("CARGO_MANIFEST_DIR"));
-        let folder = tempfile::tempdir().unwrap();
-        let unzipped = flate2::read::GzDecoder::new(File::open(archive).unwrap());
-        tar::Archive::new(unzipped).unpack(folder.path()).unwrap();
+        let folder = unpacked(name);
         let [api, peer] = free_addresses();
         Self { running: start(&folder.path().join("data"), &api, &peer), api, peer, folder }
     }
@@ -80,12 +102,14 @@ impl Stored {
         self.ask("GET", path, "", "").1
     }
 
-    /// From level 5 on, an outage postpones time limits and a batch's retention, but no token's end (ADR 47).
-    fn deadlines(&self, path: &str) -> &'static [&'static str] {
-        if self.read("/v1/cluster")["feature_level"].as_u64() < Some(5) {
-            return &[];
-        }
-        if path.ends_with("/batch") { &["expires_at"] } else { &["revoke_at"] }
+    fn await_snapshot(&self) {
+        let snapshots = || self.running.said().matches("snapshot saved").count();
+        let before = snapshots();
+        until("the server saves a snapshot", || {
+            // A record that changes nothing.
+            self.ask("POST", "/v1/jobs/asks/release", "", UNKNOWN_ALLOCATION);
+            snapshots() > before
+        });
     }
 
     fn assert_state_is_whole(&self) {
@@ -102,10 +126,7 @@ impl Stored {
                 let count = |member: &str| answer[member].as_u64().unwrap();
                 answer["slots_free"] = (count("slots_free") + count("slots_unavailable")).into();
             }
-            assert!(
-                has_all(&answer, &stored, self.deadlines(&path)),
-                "{path}:\n{answer}\nin place of\n{stored}"
-            );
+            assert!(has_all(&answer, &stored, deadlines(&path)), "{path}:\n{answer}\nin place of\n{stored}");
         }
     }
 
@@ -113,10 +134,7 @@ impl Stored {
         for StoredWrite { key, method, path, body, answer: stored } in self.file::<Vec<_>>("writes.json") {
             let (head, answer) = self.ask(&method, &path, &format!("idempotency-key: {key}\r\n"), &body);
             assert!(head.contains("slotkeeper-replayed: true"), "the write `{key}` ran again: {head}");
-            assert!(
-                has_all(&answer, &stored, self.deadlines(&path)),
-                "{key}:\n{answer}\nin place of\n{stored}"
-            );
+            assert!(has_all(&answer, &stored, deadlines(&path)), "{key}:\n{answer}\nin place of\n{stored}");
         }
     }
 
@@ -163,6 +181,7 @@ fn has_all(answer: &Value, stored: &Value, deadlines: &[&str]) -> bool {
                 deadlines.contains(&name.as_str()) && stored.is_string() && found.as_str() > stored.as_str()
             };
             NOT_STORED.contains(&name.as_str())
+                || (REPEATED_FROM_TASK.contains(&name.as_str()) && !answer.contains_key(name))
                 || answer
                     .get(name)
                     .is_some_and(|found| has_all(found, stored, deadlines) || is_postponed(found))
@@ -183,31 +202,60 @@ fn has_all(answer: &Value, stored: &Value, deadlines: &[&str]) -> bool {
     }
 }
 
+/// Checks a state against the hashes that release 0.7.0 has computed, before and after a raise to level 7.
+fn assert_has_pinned_hashes(name: &str, replica: &Replica) {
+    let pinned = std::fs::read_to_string(golden("hashes.txt")).unwrap();
+    let line = pinned.lines().find_map(|line| line.strip_prefix(&format!("{name} "))).unwrap();
+
+    let mut state = replica.read().clone();
+    let stored = hashes(&state);
+    state.apply(&raise_record(&state, FeatureLevel::SEVEN));
+    assert_eq!(
+        format!("{stored} {}", hashes(&state)),
+        line,
+        "{name}: replicas of two releases would diverge"
+    );
+}
+
+fn stored_replica(folder: &Path) -> Replica {
+    let random: RandomSource = Arc::new(rand::random);
+    read_directory(&folder.join("data"), &random).unwrap().2
+}
+
 fn opens_whole_and_goes_on(name: &str) {
+    assert_has_pinned_hashes(name, &stored_replica(unpacked(name).path()));
+
+    let assert_whole = |server: &Stored, level: FeatureLevel| {
+        assert_eq!(server.read("/v1/cluster")["feature_level"], level.0, "{name}");
+        server.assert_state_is_whole();
+        server.assert_keys_replay();
+        server.assert_state_is_whole();
+    };
     let server = Stored::open(name);
-    server.assert_state_is_whole();
-    server.assert_keys_replay();
-    server.assert_state_is_whole();
+    assert_whole(&server, FeatureLevel::SEVEN);
+
+    let (_, finalized) = server.ask("POST", "/v1/cluster/finalize-upgrade", "", "");
+    assert_eq!(finalized, json!({"feature_level": FeatureLevel::NEWEST.0, "previous_feature_level": 7}));
+
+    // First from the release's snapshot and the log, then from a snapshot of the new level.
+    let server = server.kill_and_restart();
+    assert_whole(&server, FeatureLevel::NEWEST);
+    server.await_snapshot();
+    let server = server.kill_and_restart();
+    assert_whole(&server, FeatureLevel::NEWEST);
 
     let first = server.allocate();
     assert!(first > server.stored_token(), "fencing token {first} was given out before");
     let allocations = server.read("/v1/allocations");
     let server = server.kill_and_restart();
     let restarted = server.read("/v1/allocations");
-    match server.deadlines("/v1/allocations") {
-        [] => assert_eq!(restarted, allocations),
-        deadlines => assert!(has_all(&restarted, &allocations, deadlines), "{restarted}\n{allocations}"),
-    }
+    assert!(has_all(&restarted, &allocations, deadlines("/v1/allocations")), "{restarted}\n{allocations}");
     assert!(server.allocate() > first);
 }
 
 #[test]
-fn the_directory_of_a_killed_first_release_opens_whole_and_goes_on() {
+fn the_directories_of_level_1_open_whole_and_go_on() {
     opens_whole_and_goes_on("bdb4f87-killed");
-}
-
-#[test]
-fn the_directory_of_a_stopped_first_release_opens_whole_and_goes_on() {
     opens_whole_and_goes_on("bdb4f87-stopped");
 }
 
@@ -248,53 +296,38 @@ fn the_directories_of_level_7_open_whole_and_go_on() {
 }
 
 #[test]
-fn a_backup_of_each_level_with_batches_is_restored_with_its_work_on_hold() {
-    for release in ["0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"] {
-        let server = Stored::open(&format!("{release}-stopped"));
-        let succeed = |line: &str| {
-            let output = slotkeeper(&line.split(' ').collect::<Vec<_>>())
-                .current_dir(&server.folder)
-                .output()
-                .unwrap();
-            assert!(output.status.success(), "{release}: {line}: {output:?}");
-            String::from_utf8(output.stderr).unwrap()
-        };
+fn the_backup_of_each_release_is_restored_with_its_work_on_hold_and_finalized() {
+    for release in ["bdb4f87", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"] {
+        let (name, backup) = (format!("{release}.backup"), Replica::new());
+        backup.install(&std::fs::read(golden(&name)).unwrap()).unwrap();
+        assert_has_pinned_hashes(&name, &backup);
 
-        succeed(&format!("--servers {} backup backup", server.api));
-        let said = succeed("restore backup --data-dir new --api-addr a:1 --peer-addr a:2");
-        assert!(said.contains("is on hold") && !said.contains("batches: 0"), "{release}: {said}");
-        // This also checks the invariants.
-        succeed("inspect new");
+        let folder = tempfile::tempdir().unwrap();
+        let addresses = ["--api-addr", NAMES[1], "--peer-addr", NAMES[3]];
+        let mut restore =
+            slotkeeper(&[&["restore", &golden(&name), "--data-dir", "data"], &addresses[..]].concat());
+        let output = restore.current_dir(&folder).output().unwrap();
+        assert!(output.status.success(), "{release}: {output:?}");
+        let said = String::from_utf8(output.stderr).unwrap();
+        let has_batches = backup.read().feature_level() >= FeatureLevel::THREE;
+        assert_eq!(
+            said.contains("is on hold") && !said.contains("batches: 0"),
+            has_batches,
+            "{release}: {said}"
+        );
+
+        let restored = stored_replica(folder.path());
+        let record = raise_record(&restored.read(), FeatureLevel::NEWEST);
+        restored.apply(&seal(&record)).unwrap();
+        let finalized = Replica::new();
+        finalized.install(&restored.snapshot().encode().unwrap()).unwrap();
+
+        let (before, after) = (backup.read(), finalized.read());
+        assert_eq!((after.feature_level(), after.violations()), (FeatureLevel::NEWEST, vec![]), "{release}");
+        assert!(after.counters().fencing_token > before.counters().fencing_token);
+        for (id, job) in before.jobs() {
+            let found = after.jobs().get(id).unwrap();
+            assert_eq!((&found.owner, &found.name, &found.images), (&job.owner, &job.name, &job.images));
+        }
     }
-}
-
-#[test]
-fn a_directory_of_the_first_release_stays_at_level_1_until_it_is_finalized() {
-    let server = Stored::open("bdb4f87-killed").kill_and_restart();
-    assert_eq!(server.read("/v1/cluster")["feature_level"], 1);
-
-    let (_, finalized) = server.ask("POST", "/v1/cluster/finalize-upgrade", "", "");
-    let cluster = server.read("/v1/cluster");
-    let level = cluster["feature_level"].as_u64().unwrap();
-    assert!(level > 1 && cluster["members"][0]["feature_level_max"] == level, "{cluster}");
-    assert_eq!(finalized, serde_json::json!({"feature_level": level, "previous_feature_level": 1}));
-
-    let assert_whole = |server: &Stored| {
-        assert_eq!(server.read("/v1/cluster")["feature_level"], level);
-        server.assert_state_is_whole();
-        server.assert_keys_replay();
-    };
-    // First from the release's snapshot and the log, then from a snapshot of the new level.
-    let server = server.kill_and_restart();
-    assert_whole(&server);
-    let snapshots = || server.running.said().matches("snapshot saved").count();
-    let before = snapshots();
-    until("the server saves a snapshot", || {
-        // A record that changes nothing.
-        server.ask("POST", "/v1/jobs/asks/release", "", UNKNOWN_ALLOCATION);
-        snapshots() > before
-    });
-    let server = server.kill_and_restart();
-    assert_whole(&server);
-    assert!(server.allocate() > server.stored_token());
 }

@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use std::sync::Arc;
 
-use slotkeeper_model::domain::testing::{ExtendedCommand, ProcessEnd, Resumption, StoppedBy};
 use slotkeeper_model::domain::{
-    AllocationId, Command, Epoch, Exit, FailedWork, FailureCause, FeatureLevel, FencingToken, Generation,
-    Grant, IdempotencyKey, Labels, Offer, Reply, RequestKey, State, TaskManagerId, TaskManagerSession,
+    AllocationId, Command, Epoch, Exit, FailedWork, FailureCause, FencingToken, Generation, Grant,
+    IdempotencyKey, Labels, Offer, ProcessEnd, Reply, RequestKey, Resumption, State, StoppedBy,
+    TaskManagerId, TaskManagerSession,
 };
-use slotkeeper_raft::leader::{Heartbeat, HeartbeatError, Intent, Submission, SubmitError};
+use slotkeeper_raft::leader::{Heartbeat, HeartbeatError, SubmitError};
 
 use crate::calls::{Answer, CallId, Calls, Request, place_of};
 use crate::draw::Draw;
@@ -92,7 +92,7 @@ fn process_end(state: &State, (allocation, exit): &(AllocationId, Exit)) -> Proc
         out_of_memory: false,
         memory_peak_bytes: 1 << 20,
         left_processes: false,
-        termination_message: (state.feature_level() >= FeatureLevel::FIVE).then(|| "steps".into()),
+        termination_message: Some("steps".into()),
         results_stored: !allocation.0.as_u64_pair().1.is_multiple_of(3)
             && market::requires_results(state, allocation),
     }
@@ -199,10 +199,10 @@ impl Agent {
     }
 
     /// What the registration says of earlier processes.
-    fn resumes(&self, state: &State) -> Option<Arc<Resumption>> {
+    fn resumes(&self) -> Option<Arc<Resumption>> {
         let sessions = (self.first_process..self.process).map(session).collect();
         let resumption = Resumption { sessions, allocations: self.resumed.clone() };
-        (state.feature_level() >= FeatureLevel::THREE).then(|| Arc::new(resumption))
+        Some(Arc::new(resumption))
     }
 
     /// Checks that the lease was over when the TaskManager was declared lost, allowing for a fast clock on
@@ -227,12 +227,10 @@ impl Agent {
             return;
         }
         // As an operator does after the upgrade is finalized.
-        if self.devices.as_ref().is_some_and(Vec::is_empty)
-            && oracle.state().feature_level() >= FeatureLevel::TWO
-        {
+        if self.devices.as_ref().is_some_and(Vec::is_empty) {
             self.restart();
         }
-        self.devices.get_or_insert_with(|| market::devices(&mut self.draw, oracle.state()));
+        self.devices.get_or_insert_with(|| market::devices(&mut self.draw));
         let is_over = |_: &u32, grant: &mut Grant| now_ms >= self.deadline_ms + keep_for_ms(grant);
         if self.held.extract_if(.., is_over).count() > 0 {
             trace::note(&format!("{} stops by itself", self.id));
@@ -252,7 +250,7 @@ impl Agent {
             match self.epoch {
                 Some(epoch) if self.beating.is_none() => self.beat(now_ms, epoch, calls, oracle),
                 Some(_) => {}
-                None => self.register(now_ms, calls, oracle.state()),
+                None => self.register(now_ms, calls),
             }
         }
     }
@@ -298,27 +296,22 @@ impl Agent {
                 launch_of(id).is_some_and(|launch| launch.env.contains_key(market::IMAGE_VARIABLE))
             };
             for id in started.iter().filter(has_image) {
-                let pin = ExtendedCommand::PinImage { allocation: *id, digest: id.to_string().into() };
-                calls.send(now_ms, self.place, Request::SubmitExtended(None, Box::new(pin)));
+                let pin = Command::PinImage { allocation: *id, digest: id.to_string().into() };
+                calls.send(now_ms, self.place, Request::submit(None, pin));
             }
             let cause = FailureCause::StartFailed;
             let work = |allocation| FailedWork { allocation, cause, detail: "no disk".into() };
             let failed = failed.into_iter().map(work).collect();
             let ends: Vec<_> = exited.iter().map(|exit| process_end(state, exit)).collect();
             self.stopped.extend(ends.iter().filter(|end| end.stopped_by.is_some()).map(|end| end.allocation));
-            let command = Command::Report { id: self.id.clone(), epoch, started, failed, exited };
-            let request = if state.feature_level() >= FeatureLevel::FOUR {
-                Request::SubmitExtended(None, Box::new(ExtendedCommand::Report { command, ends }))
-            } else {
-                Request::Submit(Box::new(Submission::unkeyed(Intent::Command(command))))
-            };
-            calls.send(now_ms, self.place, request);
+            let command = Command::Report { id: self.id.clone(), epoch, started, failed, exited, ends };
+            calls.send(now_ms, self.place, Request::submit(None, command));
         }
         held
     }
 
-    fn register(&mut self, now_ms: u64, calls: &mut Calls, state: &State) {
-        let resumes = self.resumes(state);
+    fn register(&mut self, now_ms: u64, calls: &mut Calls) {
+        let resumes = self.resumes();
         if self.registering.is_none() {
             self.keys += 1;
             let key = IdempotencyKey::new(&format!("{}-{}-{}", self.id, self.process, self.keys)).unwrap();
@@ -328,6 +321,7 @@ impl Agent {
         if registering.call.is_some() {
             return;
         }
+        self.fails_a_check = self.keys.is_multiple_of(4);
         let command = Command::RegisterTaskManager {
             id: self.id.clone(),
             session: session(self.process),
@@ -340,17 +334,15 @@ impl Agent {
                 ..Default::default()
             },
             resumes,
+            problem: self.fails_a_check.then(|| "no disk".into()),
+            launchers: Arc::new(if self.devices.is_some() {
+                market::launcher_rules()
+            } else {
+                BTreeMap::new()
+            }),
         };
         let key = Some(RequestKey { key: registering.key.clone(), fingerprint: [0; 16] });
-        self.fails_a_check = state.feature_level() >= FeatureLevel::FOUR && self.keys.is_multiple_of(4);
-        let takes_images = state.feature_level() >= FeatureLevel::FOUR && self.devices.is_some();
-        let request = if self.fails_a_check || takes_images {
-            let problem = self.fails_a_check.then(|| "no disk".into());
-            let launchers = Arc::new(if takes_images { market::launcher_rules() } else { BTreeMap::new() });
-            Request::SubmitExtended(key, Box::new(ExtendedCommand::Register { command, problem, launchers }))
-        } else {
-            Request::Submit(Box::new(Submission { key, intent: Intent::Command(command) }))
-        };
+        let request = Request::submit(key, command);
         self.last_sent_ms = now_ms;
         registering.call = Some((calls.send(now_ms, self.place, request), now_ms));
     }

@@ -5,8 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use slotkeeper_model::domain::election::{Candidacy, ElectionName};
-use slotkeeper_model::domain::testing::{ExtendedCommand, Operation};
-use slotkeeper_model::domain::{AllocationId, JobId, JobMasterId, Outcome, RequestKey, Revision};
+use slotkeeper_model::domain::{AllocationId, Command, JobId, JobMasterId, Outcome, RequestKey, Revision};
 use slotkeeper_raft::consensus::{Consensus, MembershipError};
 use slotkeeper_raft::leader::{
     Heartbeat, HeartbeatAnswer, HeartbeatError, Leader, Log, Standing, Submission, SubmitError,
@@ -30,8 +29,6 @@ pub struct Server {
 #[derive(Debug, Clone)]
 pub enum Request {
     Submit(Box<Submission>),
-    /// A command of feature level 4.
-    SubmitExtended(Option<RequestKey>, Box<ExtendedCommand>),
     Heartbeat(Heartbeat),
     JobHeartbeat(JobId, Option<JobMasterId>),
     /// Which allocations the job holds, linearizable.
@@ -194,10 +191,6 @@ async fn answer(leader: &Leader, replica: &Replica, log: &dyn Log, request: Requ
             let result = leader.submit(*submission).await;
             Answer::Submitted(result, replica.read().settings().heartbeat_timeout_ms)
         }
-        Request::SubmitExtended(key, command) => {
-            let result = submit_operation(leader, key, Operation::Extended(command)).await;
-            Answer::Submitted(result, replica.read().settings().heartbeat_timeout_ms)
-        }
         Request::Heartbeat(heartbeat) => Answer::Heartbeat(leader.heartbeat(heartbeat).await),
         Request::JobHeartbeat(job, master) => {
             Answer::JobHeartbeat(leader.job_heartbeat(&job, master.as_ref()).await)
@@ -228,10 +221,8 @@ async fn change_members(consensus: &Consensus, change: MemberChange) -> Result<u
     changed.map(|member| member.node_id)
 }
 
-pub async fn submit_operation(
-    leader: &Leader,
-    key: Option<RequestKey>,
-    operation: Operation,
-) -> Result<Outcome, SubmitError> {
-    leader.hand_in_since(key, slotkeeper_raft::leader::Request::Apply(operation), None)?.await
+impl Request {
+    pub fn submit(key: Option<RequestKey>, command: Command) -> Self {
+        Self::Submit(Box::new(Submission { key, intent: command.into() }))
+    }
 }

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use slotkeeper_model::domain::testing::{ExtendedCommand, JobDetailsPatch};
 use slotkeeper_model::domain::{
-    AllocationId, AllocationMode, Command, FeatureLevel, IdempotencyKey, JobId, JobMasterId, Name, Outcome,
-    PutRequirements, QueueName, Rejection, Reply, RequestKey, Requirement, RequirementName,
+    AllocationId, AllocationMode, Command, IdempotencyKey, JobDetailsPatch, JobId, JobMasterId, Name,
+    Outcome, PutRequirements, QueueName, Rejection, Reply, RequestKey, Requirement, RequirementName,
     RequirementVersion, Revision,
 };
 use slotkeeper_raft::leader::{AllocationRequest, HeartbeatError, Intent, Submission, SubmitError};
+use slotkeeper_testkit::support::{with_job_details, with_options};
 
 use crate::calls::{Answer, CallId, Calls, Request, place_of};
 use crate::draw::Draw;
@@ -69,8 +69,6 @@ pub struct Client {
 struct Pending {
     key: IdempotencyKey,
     submission: Submission,
-    /// A command of feature level 4, which is sent in place of the submission's.
-    extended: Option<ExtendedCommand>,
     call: Option<(CallId, u64)>,
     tries: u32,
     next_try_ms: u64,
@@ -78,10 +76,7 @@ struct Pending {
 
 impl Pending {
     fn request(&self) -> Request {
-        match self.extended.clone() {
-            Some(command) => Request::SubmitExtended(self.submission.key.clone(), Box::new(command)),
-            None => Request::Submit(Box::new(self.submission.clone())),
-        }
+        Request::Submit(Box::new(self.submission.clone()))
     }
 }
 
@@ -184,18 +179,17 @@ impl Client {
             return self.submit(Intent::Command(step));
         }
         if !self.is_put {
-            return self.put_job(oracle.state().feature_level(), is_tenant);
+            return self.put_job(is_tenant);
         }
         if self.load == Load::Competing {
             return self.compete(oracle);
         }
-        if self.version == 0 && self.life % 3 == 1 && oracle.state().feature_level() >= FeatureLevel::THREE {
+        if self.version == 0 && self.life % 3 == 1 {
             self.version += 1;
             return self.submit_batch(oracle.state());
         }
-        if let Some(command) = self.draw_extended_command(oracle.state()) {
-            self.submit(Intent::Command(Command::ExpireDue));
-            return self.extend(|_| command);
+        if let Some(command) = self.draw_control(oracle.state()) {
+            return self.submit(Intent::Command(command));
         }
         // A steady client acts seldom, so more of its acts are upkeep.
         let upkeep_to = if self.load == Load::Steady { 93 } else { 81 };
@@ -205,7 +199,7 @@ impl Client {
                 let mut requirements = tenants::requirements(&mut self.draw);
                 let workers = requirements.last_mut().unwrap();
                 market::add_devices(&mut self.draw, oracle.state(), &mut workers.work, &mut workers.rules);
-                market::add_keep_for(&mut self.draw, oracle.state(), &mut workers.work);
+                market::add_keep_for(&mut self.draw, &mut workers.work);
                 self.put_requirements(requirements);
             }
             65..=74 if self.load == Load::Steady => {
@@ -252,7 +246,7 @@ impl Client {
         }
     }
 
-    fn put_job(&mut self, level: FeatureLevel, is_tenant: bool) {
+    fn put_job(&mut self, is_tenant: bool) {
         let priority = i32::from(self.draw.byte() % 3);
         let queue =
             if is_tenant { tenants::leaf(&mut self.draw) } else { QueueName::new("default").unwrap() };
@@ -262,8 +256,10 @@ impl Client {
             priority,
             job_master_id: self.master.clone(),
             lease_ms: self.lease_ms,
+            details: Default::default(),
+            takeover: None,
         }));
-        if level >= FeatureLevel::FOUR && self.life.is_multiple_of(2) {
+        if self.life.is_multiple_of(2) {
             let name = Some(Some(format!("life {}", self.life).into()));
             let details = JobDetailsPatch {
                 must_be_new: false,
@@ -272,58 +268,46 @@ impl Client {
                 is_owned_by_user: self.life.is_multiple_of(4),
                 hides_env: false,
             };
-            self.extend(|command| ExtendedCommand::WriteJob { command, details });
+            self.extend(|command| with_job_details(command, details));
         }
     }
 
-    fn draw_extended_command(&mut self, state: &slotkeeper_model::domain::State) -> Option<ExtendedCommand> {
-        if state.feature_level() < FeatureLevel::FOUR {
-            return None;
-        }
-
+    fn draw_control(&mut self, state: &slotkeeper_model::domain::State) -> Option<Command> {
         let has_batch = state.jobs().get(&self.job).is_some_and(|job| job.batch.is_some());
-        let can_pack_sooner =
-            state.feature_level() >= FeatureLevel::FIVE && state.history().settings.memory_bytes > 0;
+        let can_pack_sooner = state.history().settings.memory_bytes > 0;
         if has_batch && can_pack_sooner && self.draw.percent(50) {
             return Some(tenants::pack_ended_jobs_at_once());
         }
         if has_batch && self.draw.percent(15) {
             let control = start_rules::random_control(|| self.draw.index(180));
-            if matches!(control, slotkeeper_model::domain::testing::BatchControl::Retry(_))
-                && state.feature_level() >= FeatureLevel::SIX
-            {
+            if matches!(control, slotkeeper_model::domain::BatchControl::Retry(_)) {
                 return Some(start_rules::random_retry(&self.job, || self.draw.index(180)));
             }
-            if let slotkeeper_model::domain::testing::BatchControl::SetParallel(count @ 1..=2) = control
-                && state.feature_level() >= FeatureLevel::SEVEN
-            {
-                return Some(ExtendedCommand::SetTimeLimit(self.job.clone(), (count == 1).then_some(2_000)));
+            if let slotkeeper_model::domain::BatchControl::SetParallel(count @ 1..=2) = control {
+                return Some(Command::SetTimeLimit(self.job.clone(), (count == 1).then_some(2_000)));
             }
-            return Some(ExtendedCommand::ControlBatch { job: self.job.clone(), control });
+            return Some(Command::ControlBatch { job: self.job.clone(), control });
         }
 
         let is_tenant = self.load != Load::Plain;
-        (is_tenant && self.draw.percent(4)).then(|| tenants::extended_change(&mut self.draw))
+        (is_tenant && self.draw.percent(4)).then(|| tenants::administrative_change(&mut self.draw))
     }
 
     fn submit_batch(&mut self, state: &slotkeeper_model::domain::State) {
         let batch = market::batch(&mut self.draw, state, &self.job);
         self.submit(Intent::Command(batch));
-        if state.feature_level() >= FeatureLevel::FOUR && self.draw.percent(40) {
+        if self.draw.percent(40) {
             let options = start_rules::random_options(|| self.draw.index(60), &start_rules::batches(state));
-            self.extend(|command| ExtendedCommand::SubmitBatch { command, options: options.into() });
+            self.extend(|command| with_options(command, options.into()));
         }
     }
 
-    /// Replaces the command that was just submitted by one of feature level 4.
-    fn extend(&mut self, make: impl FnOnce(Command) -> ExtendedCommand) {
-        let pending = self.pending.as_mut().unwrap();
-        let command = match &pending.submission.intent {
-            Intent::Command(command) => command.clone(),
-            Intent::PutRequirements(put) => Command::PutRequirements(put.clone()),
-            Intent::Allocate(_) => panic!("it is no command"),
+    /// Changes the command that was just submitted.
+    fn extend(&mut self, change: impl FnOnce(Command) -> Command) {
+        let Intent::Command(command) = &mut self.pending.as_mut().unwrap().submission.intent else {
+            panic!("it is no command")
         };
-        pending.extended = Some(make(command));
+        *command = change(command.clone());
     }
 
     fn submit(&mut self, intent: Intent) {
@@ -331,8 +315,7 @@ impl Client {
         let key = IdempotencyKey::new(&format!("{}{}:{}", self.key_prefix, self.name, self.keys)).unwrap();
         let request = RequestKey { key: key.clone(), fingerprint: [0; 16] };
         let submission = Submission { key: Some(request), intent };
-        self.pending =
-            Some(Pending { key, submission, extended: None, call: None, tries: 0, next_try_ms: 0 });
+        self.pending = Some(Pending { key, submission, call: None, tries: 0, next_try_ms: 0 });
     }
 
     fn allocate(&mut self, state: &slotkeeper_model::domain::State) {
@@ -342,7 +325,7 @@ impl Client {
         let (profile, mut rules, mut work) =
             (market::profile(&mut self.draw), market::rules(&mut self.draw), None);
         market::add_devices(&mut self.draw, state, &mut work, &mut rules);
-        market::add_keep_for(&mut self.draw, state, &mut work);
+        market::add_keep_for(&mut self.draw, &mut work);
         self.submit(Intent::Allocate(AllocationRequest {
             job: self.job.clone(),
             job_master_id: self.master.clone(),
@@ -372,23 +355,27 @@ impl Client {
             min,
             desired,
             rules,
-            work: market::migrating(state, self.version),
+            work: market::migrating(self.version),
         }]);
 
         let oldest = state.jobs().get(&self.job).and_then(|job| job.allocations.iter().next().copied());
-        if state.feature_level() >= FeatureLevel::SEVEN && self.version.is_multiple_of(2) {
-            self.extend(|command| ExtendedCommand::ReleaseAndDeclare(command, oldest.into_iter().collect()));
+        if self.version.is_multiple_of(2) {
+            self.extend(|command| {
+                let Command::PutRequirements(put) = command else { panic!("it is no declaration") };
+                Command::PutRequirements(PutRequirements { release: oldest.into_iter().collect(), ..put })
+            });
         }
     }
 
     fn put_requirements(&mut self, requirements: Vec<Requirement>) {
         self.version += 1;
-        self.submit(Intent::PutRequirements(PutRequirements {
+        self.submit(Intent::Command(Command::PutRequirements(PutRequirements {
             job: self.job.clone(),
             job_master_id: self.master.clone(),
             version: RequirementVersion(self.version),
             requirements,
-        }));
+            release: Vec::new(),
+        })));
     }
 
     fn take_answers(&mut self, now_ms: u64, calls: &mut Calls, oracle: &mut Oracle) {

@@ -10,7 +10,9 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use slotkeeper_model::domain::FeatureLevel;
 use slotkeeper_model::domain::{Applied, ClusterId};
+use slotkeeper_raft::consensus::OutdatedMember;
 use slotkeeper_raft::leader::{BarrierFailed, LeaderAddress, Leadership, Log, NodeIdentity, ProposalError};
 use slotkeeper_raft::replica::Replica;
 use tokio::sync::{oneshot, watch};
@@ -237,6 +239,10 @@ impl Shared {
 }
 
 impl Log for Gate {
+    fn common_feature_level(&self) -> BoxFuture<'static, Result<FeatureLevel, OutdatedMember>> {
+        Box::pin(async { Ok(FeatureLevel::OLDEST_SERVED) })
+    }
+
     fn propose(&self, payload: Bytes) -> BoxFuture<'static, Result<Arc<Applied>, ProposalError>> {
         let mut shared = self.shared.lock().unwrap();
         let Some(believed) = shared.sides[self.place].leadership.borrow().term else {

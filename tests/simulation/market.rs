@@ -4,11 +4,10 @@
 
 use std::sync::Arc;
 
-use slotkeeper_model::domain::testing::{BatchAction, BatchCommand, BatchSpec, OnDisconnect};
-use slotkeeper_model::domain::{AllocationId, Launch};
 use slotkeeper_model::domain::{
-    Command, Constraint, Device, DeviceDemand, FeatureLevel, JobId, LabelOperator, Labels, Name, Offer,
-    PlacementRules, Requirement, ResourceProfile, State, TaskManagerId, WorkSpec,
+    AllocationId, BatchAction, BatchCommand, BatchSpec, Command, Constraint, Device, DeviceDemand, JobId,
+    LabelOperator, Labels, Launch, Name, Offer, OnDisconnect, PlacementRules, Requirement, ResourceProfile,
+    State, TaskManagerId, WorkSpec,
 };
 
 use crate::draw::Draw;
@@ -67,10 +66,9 @@ pub fn rules(draw: &mut Draw) -> PlacementRules {
 pub const IMAGE_VARIABLE: &str = "slotkeeper:image";
 
 /// What the launchers of a TaskManager with devices allow.
-pub fn launcher_rules() -> std::collections::BTreeMap<Name, slotkeeper_model::domain::testing::LauncherRule> {
-    let images =
-        slotkeeper_model::domain::testing::ImageRule { patterns: vec!["*".to_owned()], is_required: false };
-    [(gpu(), slotkeeper_model::domain::testing::LauncherRule { images, ..Default::default() })].into()
+pub fn launcher_rules() -> std::collections::BTreeMap<Name, slotkeeper_model::domain::LauncherRule> {
+    let images = slotkeeper_model::domain::ImageRule { patterns: vec!["*".to_owned()], is_required: false };
+    [(gpu(), slotkeeper_model::domain::LauncherRule { images, ..Default::default() })].into()
 }
 
 fn gpu() -> Name {
@@ -78,8 +76,8 @@ fn gpu() -> Name {
 }
 
 /// One or two GPUs, once the cluster can store them.
-pub fn devices(draw: &mut Draw, state: &State) -> Vec<Device> {
-    let count = if state.feature_level() >= FeatureLevel::TWO { draw.within(1..=2) } else { 0 };
+pub fn devices(draw: &mut Draw) -> Vec<Device> {
+    let count = draw.within(1..=2);
     (0..count).map(|id| Device { kind: gpu(), id: Name::new(&id.to_string()).unwrap() }).collect()
 }
 
@@ -93,7 +91,7 @@ pub fn add_devices(
     if state.task_managers().values().any(|known| known.status.devices.is_some()) && draw.percent(25) {
         let devices = DeviceDemand([(gpu(), *draw.one_of(&[300, 460, 460, 810, 1_000, 2_000]))].into());
         // A TaskManager has a launcher for each kind of its devices. Only launched work gets tokens.
-        let has_image = state.feature_level() >= FeatureLevel::FOUR && state.revision().0.is_multiple_of(2);
+        let has_image = state.revision().0.is_multiple_of(2);
         let env =
             has_image.then(|| (IMAGE_VARIABLE.to_owned(), "a.example/x:1".to_owned())).into_iter().collect();
         let launch = Some(Launch { launcher: gpu(), args: Vec::new(), env });
@@ -104,8 +102,8 @@ pub fn add_devices(
 }
 
 /// At times lets the work outlive its lease, once the cluster can store that.
-pub fn add_keep_for(draw: &mut Draw, state: &State, work: &mut Option<Arc<WorkSpec>>) {
-    if state.feature_level() >= FeatureLevel::THREE && draw.percent(50) {
+pub fn add_keep_for(draw: &mut Draw, work: &mut Option<Arc<WorkSpec>>) {
+    if draw.percent(50) {
         // The grace, the kill margin and a failover together hide an early replacement of up to 3 s.
         let terms = OnDisconnect { keep_for_ms: draw.within(500..=8_000), replace: draw.percent(20) };
         let max_duration_ms = draw.percent(20).then(|| draw.within(500..=3_000));
@@ -115,24 +113,23 @@ pub fn add_keep_for(draw: &mut Draw, state: &State, work: &mut Option<Arc<WorkSp
 }
 
 /// Lets the slots of every other declaration move, once the cluster can store that.
-pub fn migrating(state: &State, version: u64) -> Option<Arc<WorkSpec>> {
-    let migrate = Some(slotkeeper_model::domain::testing::Migrate { max_parallel: 1, ready_after_ms: 100 });
-    (state.feature_level() >= FeatureLevel::THREE && version % 2 == 1)
-        .then(|| Arc::new(WorkSpec { migrate, ..WorkSpec::default() }))
+pub fn migrating(version: u64) -> Option<Arc<WorkSpec>> {
+    let migrate = Some(slotkeeper_model::domain::Migrate { max_parallel: 1, ready_after_ms: 100 });
+    (version % 2 == 1).then(|| Arc::new(WorkSpec { migrate, ..WorkSpec::default() }))
 }
 
 /// A gang of two, or six tasks of which two run at a time.
 pub fn batch(draw: &mut Draw, state: &State, job: &JobId) -> Command {
     let ((min, tasks), mut work) = (*draw.one_of(&[(2, 2), (0, 6)]), None);
     let has_launcher = state.task_managers().values().any(|known| known.status.devices.is_some());
-    if has_launcher && state.feature_level() >= FeatureLevel::FIVE && state.revision().0.is_multiple_of(2) {
+    if has_launcher && state.revision().0.is_multiple_of(2) {
         let env = [(Launch::REQUIRES_RESULTS.to_owned(), "1".to_owned())].into();
         work = Some(Arc::new(WorkSpec {
             launch: Some(Launch { launcher: gpu(), args: Vec::new(), env }),
             ..WorkSpec::default()
         }));
     }
-    add_keep_for(draw, state, &mut work);
+    add_keep_for(draw, &mut work);
     let requirement = Requirement {
         name: "tasks".parse().unwrap(),
         profile: None,
@@ -141,7 +138,7 @@ pub fn batch(draw: &mut Draw, state: &State, job: &JobId) -> Command {
         rules: PlacementRules::default(),
         work,
     };
-    let action = BatchAction::Submit(Arc::new(BatchSpec { requirement, tasks, retries: 2 }));
+    let action = BatchAction::Submit(Arc::new(BatchSpec { requirement, tasks, retries: 2 }), Arc::default());
     Command::Batch(BatchCommand { job: job.clone(), action })
 }
 

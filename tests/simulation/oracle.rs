@@ -5,11 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use slotkeeper_model::domain::testing::{self, BatchControl, BatchPhase, ExtendedCommand, Operation, Round};
 use slotkeeper_model::domain::{
-    AllocationId, Applied, ChainHash, Command, Condition, EndReason, Event, FeatureLevel, FencingToken,
-    Grant, IdempotencyKey, JobId, LogicalTime, Outcome, Rejection, Reply, Revision, State, StateHash,
-    TaskManagerId,
+    AllocationId, Applied, BatchControl, BatchPhase, ChainHash, Command, Condition, EndReason, Event,
+    FencingToken, Grant, IdempotencyKey, JobId, LogicalTime, Outcome, Rejection, Reply, Revision, Round,
+    State, StateHash, TaskManagerId,
 };
 use slotkeeper_raft::replica::Replica;
 
@@ -43,8 +42,6 @@ pub struct Oracle {
     fates: Vec<Fate>,
     /// The state's clock after the first record.
     began_at: Option<LogicalTime>,
-    /// The real time that has passed below level 5.
-    slewed_ms: u64,
     /// The tasks outside gangs whose exit with status 0 is in the log, and was not after a cancellation.
     succeeded: BTreeSet<(JobId, u32)>,
     /// The allocations whose task a user has cancelled.
@@ -67,7 +64,6 @@ impl Oracle {
             told: Revision(0),
             fates: Vec::new(),
             began_at: None,
-            slewed_ms: 0,
             succeeded: BTreeSet::new(),
             cancelled: BTreeSet::new(),
             rules: Rules::default(),
@@ -87,10 +83,9 @@ impl Oracle {
 
     /// Applies and checks the next committed record.
     pub fn committed(&mut self, payload: &[u8]) {
-        let record =
-            slotkeeper_raft::replica::format::open_record(payload).expect("a committed record can be read");
+        let record = slotkeeper_raft::replica::format::open(payload).expect("a committed record can be read");
         let previous = self.state.clone();
-        let applied = testing::apply_record(&mut self.state, &record);
+        let applied = self.state.apply(&record);
         self.records += 1;
         self.began_at.get_or_insert(self.state.now());
         self.chains.push(applied.chain);
@@ -99,19 +94,18 @@ impl Oracle {
         let steps = record.round().into_iter().flat_map(|round| &round.steps);
         for (step, outcome) in steps.zip(&applied.outcomes) {
             self.answered(step.key.as_ref().map(|key| &key.key), outcome);
-            self.check_details(&step.operation, outcome);
-            self.check_digest(&step.operation, outcome, &previous);
-            self.schedules.check(&step.operation, outcome, &self.state);
-            self.note_cancellation(&step.operation, outcome, &previous);
-            if let Some(Command::RegisterTaskManager { id, .. }) = step.operation.released()
+            self.check_details(&step.command, outcome);
+            self.check_digest(&step.command, outcome, &previous);
+            self.schedules.check(&step.command, outcome, &self.state);
+            self.note_cancellation(&step.command, outcome, &previous);
+            if let Command::RegisterTaskManager { id, .. } = &step.command
                 && let Err(Rejection::TaskManagerIdInUse(_) | Rejection::WorkMayStillRun(_)) =
                     &*outcome.result
             {
                 self.fates.push(Fate::Replaced(id.clone()));
             }
         }
-        let operations =
-            record.round().into_iter().flat_map(|round| &round.steps).map(|step| &step.operation);
+        let operations = record.round().into_iter().flat_map(|round| &round.steps).map(|step| &step.command);
         self.starts.follow(operations.zip(&applied.outcomes), &applied.events, &self.state);
         (0..std::mem::take(&mut self.starts.late_starts)).for_each(|_| tally::saw(Effect::LateStart));
         (self.state.dates() != previous.dates()).then(|| tally::saw(Effect::CorrectedDate));
@@ -131,25 +125,26 @@ impl Oracle {
     }
 
     /// A job has the owner and the name that it was created with. Clients never change them.
-    fn check_details(&self, operation: &Operation, outcome: &Outcome) {
-        let Operation::Extended(command) = operation else { return };
-        let ExtendedCommand::WriteJob { command: Command::PutJob { id, .. }, details } = &**command else {
-            return;
-        };
+    fn check_details(&self, operation: &Command, outcome: &Outcome) {
+        let Command::PutJob { id, details, .. } = operation else { return };
         if matches!(*outcome.result, Ok(Reply::JobPut { created: true, .. })) && !outcome.replayed {
-            let found = testing::job_details(&self.state, id);
-            assert_eq!((&found.owner, Some(&found.name)), (&details.owner, details.name.as_ref()), "{id}");
-            tally::saw(Effect::NamedJob);
+            let found = self.state.jobs().get(id).unwrap();
+            assert_eq!(
+                (&found.owner, &found.name),
+                (&details.owner, &details.name.clone().flatten()),
+                "{id}"
+            );
+            found.name.is_some().then(|| tally::saw(Effect::NamedJob));
         }
     }
 
     /// A job keeps the first digest of its image.
-    fn check_digest(&self, operation: &Operation, outcome: &Outcome, before: &State) {
-        let Operation::Extended(command) = operation else { return };
-        let ExtendedCommand::PinImage { allocation, .. } = &**command else { return };
+    fn check_digest(&self, operation: &Command, outcome: &Outcome, before: &State) {
+        let Command::PinImage { allocation, .. } = operation else { return };
         let held = self.state.allocations().get(allocation).filter(|_| outcome.result.is_ok());
         let Some(job) = held.map(|held| &held.job) else { return };
-        let [earlier, now] = [before, &self.state].map(|state| testing::job_details(state, job).images);
+        let [earlier, now] = [before, &self.state]
+            .map(|state| state.jobs().get(job).map(|job| job.images.clone()).unwrap_or_default());
         assert!(now.len() == 1 && (earlier.is_empty() || earlier == now), "{job}: {earlier:?}, {now:?}");
         tally::saw(Effect::PinnedImage);
     }
@@ -174,16 +169,10 @@ impl Oracle {
         std::mem::take(&mut self.rules.seen).into_keys().for_each(|case| tally::saw(Effect::Sharing(case)));
     }
 
-    /// The state's clock is no faster than real time, which begins at zero. Below level 5 it may gain a quarter.
-    pub fn check_time(&mut self, now_ms: u64) {
-        if self.state.feature_level() < FeatureLevel::FIVE {
-            self.slewed_ms = now_ms;
-        }
+    /// The state's clock is no faster than real time, which begins at zero.
+    pub fn check_time(&self, now_ms: u64) {
         let gone_ms = self.began_at.map_or(0, |began_at| self.state.now().0 - began_at.0);
-        assert!(
-            gone_ms <= now_ms + self.slewed_ms / 4,
-            "the state's clock went on by {gone_ms} ms in {now_ms} ms"
-        );
+        assert!(gone_ms <= now_ms, "the state's clock went on by {gone_ms} ms in {now_ms} ms");
     }
 
     fn answered(&mut self, key: Option<&IdempotencyKey>, outcome: &Outcome) {
@@ -248,10 +237,8 @@ impl Oracle {
         }
     }
 
-    fn note_cancellation(&mut self, operation: &Operation, outcome: &Outcome, before: &State) {
-        let Operation::Extended(command) = operation else { return };
-        let ExtendedCommand::ControlBatch { job, control: BatchControl::CancelTask(index) } = &**command
-        else {
+    fn note_cancellation(&mut self, operation: &Command, outcome: &Outcome, before: &State) {
+        let Command::ControlBatch { job, control: BatchControl::CancelTask(index) } = operation else {
             return;
         };
         if outcome.result.is_err() || outcome.replayed {

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use slotkeeper_base::clock::Clock;
-use slotkeeper_model::domain::AwaitedEnd;
 use slotkeeper_model::domain::notifications::NotificationCommand;
 use slotkeeper_model::domain::schedules::{Recurrence, ScheduleAction};
-use slotkeeper_model::domain::testing::{BatchAction, BatchCommand, ExtendedCommand, Operation};
-use slotkeeper_model::domain::{Command, FeatureLevel, JobId, LogicalTime, Outcome, State};
+use slotkeeper_model::domain::{
+    AwaitedEnd, BatchAction, BatchCommand, Command, FeatureLevel, JobId, LogicalTime, Outcome, State,
+};
 use slotkeeper_testkit::schedules::{ISSUER, put_pipeline, put_schedule, sign_in, stage, turn_on_sso};
 
 use crate::calls::Request;
@@ -49,7 +49,7 @@ impl ScheduleRules {
     }
 
     /// `after` is the state at the end of the step's round.
-    pub fn check(&mut self, operation: &Operation, outcome: &Outcome, after: &State) {
+    pub fn check(&mut self, operation: &Command, outcome: &Outcome, after: &State) {
         // Each outage is reported under the schedule's name.
         let of_runs = after.outbox().pending.iter().filter(|(_, own)| !SCHEDULES.contains(&own.job.as_str()));
         for (number, notification) in of_runs {
@@ -60,8 +60,7 @@ impl ScheduleRules {
             self.recent.clear();
         }
 
-        let Operation::Extended(command) = operation else { return };
-        let ExtendedCommand::Schedule(name, action) = &**command else { return };
+        let Command::Schedule(name, action) = operation else { return };
         match action {
             _ if outcome.result.is_err() => {}
             ScheduleAction::Reschedule { .. } => tally::saw(Effect::Rescheduled),
@@ -173,19 +172,14 @@ fn requests_of_users(world: &mut World) -> Vec<Request> {
         commands.push(sign_in(subject, user, queues, world.draw.byte()));
     }
     let oldest = state.outbox().pending.keys().next();
-    commands
-        .extend(oldest.map(|number| ExtendedCommand::Notification(NotificationCommand::Delivered(*number))));
+    commands.extend(oldest.map(|number| Command::Notification(NotificationCommand::Delivered(*number))));
 
     let active =
         state.jobs().iter().filter(|(_, job)| job.batch.as_ref().is_some_and(|own| own.ended_at.is_none()));
     let cancellations = active.map(|(id, _)| {
         released(Command::Batch(BatchCommand { job: id.clone(), action: BatchAction::Cancel }))
     });
-    commands
-        .into_iter()
-        .map(|command| Request::SubmitExtended(None, Box::new(command)))
-        .chain(cancellations)
-        .collect()
+    commands.into_iter().map(|command| Request::submit(None, command)).chain(cancellations).collect()
 }
 
 fn released(command: Command) -> Request {

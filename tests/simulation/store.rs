@@ -9,10 +9,10 @@ mod user;
 
 use std::sync::{Arc, Mutex};
 
-use super::calls::submit_operation;
-use slotkeeper_model::domain::{ExtendedCommand, StorePlace, StoreRecord};
+use slotkeeper_model::domain::{Command, StorePlace, StoreRecord};
 use slotkeeper_raft::consensus::Status;
 use slotkeeper_raft::consensus::store::Room;
+use slotkeeper_raft::leader::Submission;
 use uuid::Uuid;
 
 use self::copy::{Files, MemoryCopy};
@@ -108,11 +108,11 @@ impl Run {
 
         let Some(store) = running.replication.current() else {
             let record = StoreRecord { id: Uuid::max(), place: StorePlace::Replicated, salt: [1; 32] };
-            let operation = ExtendedCommand::SetStore(Some(record.into())).into();
+            let operation = Command::SetStore(Some(record.into()));
             let leader = server.leader.clone();
             return server
                 .machine
-                .spawn(async move { drop(submit_operation(&leader, None, operation).await) });
+                .spawn(async move { drop(leader.submit(Submission::unkeyed(operation.into())).await) });
         };
         let user = User { store, consensus: running.consensus.clone(), ledger: Arc::clone(&self.ledger) };
         let [key, first, second] =

@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 
-use slotkeeper_model::domain::testing::ExtendedCommand;
 use slotkeeper_model::domain::{
     Command, FeatureLevel, JobOrdering, PlacementRules, Preemption, QueueChange, QueueConfig, QueueName,
     QueuePolicy, Requirement, RequirementName, ResourceLimit, SchedulingPatch, SettingsPatch, State,
@@ -101,39 +100,32 @@ pub fn requirements(draw: &mut Draw) -> Vec<Requirement> {
 }
 
 /// With the default `history_memory`, an ended job stays in the working state for longer than a seed runs.
-pub fn pack_ended_jobs_at_once() -> ExtendedCommand {
-    ExtendedCommand::ChangeAllSettings {
-        command: Command::ChangeSettings(SettingsPatch::default()),
-        usage_half_life_ms: None,
-        job_retention_ms: None,
-        history_memory_bytes: Some(0),
-    }
+pub fn pack_ended_jobs_at_once() -> Command {
+    Command::ChangeSettings(SettingsPatch { history_memory_bytes: Some(0), ..SettingsPatch::default() })
 }
 
 /// Sets `history_memory` or `usage_half_life`, or invites, admits, disables or renews a person or a worker.
-pub fn extended_change(draw: &mut Draw) -> ExtendedCommand {
+pub fn administrative_change(draw: &mut Draw) -> Command {
     if draw.percent(10) {
-        return ExtendedCommand::ConfirmBackup(());
+        return Command::ConfirmBackup;
     }
 
-    use slotkeeper_model::domain::testing::{
-        Acceptor, CredentialCommand, Invitation, Invitee, NewToken, PersonPatch,
-    };
+    use slotkeeper_model::domain::people::PersonPatch;
     use slotkeeper_model::domain::token::{Access, TokenHash};
+    use slotkeeper_model::domain::{Acceptor, CredentialCommand, Invitation, Invitee, NewToken};
     use slotkeeper_model::domain::{LogicalTime, Name, TaskManagerId};
     let is_worker = draw.percent(60);
     let secret = TokenHash::of(&[u8::from(is_worker)]);
     let key = TokenHash::of(&[draw.byte() % 2]);
     let new = NewToken { hash: TokenHash::of(&[draw.byte() % 8]), at: LogicalTime(0), life_ms: 1_000 };
     let id = TaskManagerId::new("invited").unwrap();
-    ExtendedCommand::Credential(match draw.index(7) {
+    Command::Credential(match draw.index(7) {
         0 => return pack_ended_jobs_at_once(),
         1 | 2 => {
-            let command = Command::ChangeSettings(SettingsPatch::default());
-            return ExtendedCommand::ChangeSettings {
-                command,
-                usage_half_life_ms: *draw.one_of(&[0, 1_000, 8_000]),
-            };
+            return Command::ChangeSettings(SettingsPatch {
+                usage_half_life_ms: Some(*draw.one_of(&[0, 1_000, 8_000])),
+                ..SettingsPatch::default()
+            });
         }
         3 => {
             let person =

@@ -4,13 +4,12 @@
 //! `amends` undoes every restriction. `clients.rs` sends the requests.
 
 use slotkeeper_model::domain::{
-    Command, QueueName, QueuePhase, ResourceLimit, SettingsPatch, State, TaskManager,
+    Command, FeatureLevel, QueueName, QueuePhase, ResourceLimit, SettingsPatch, State, TaskManager,
 };
 
 use crate::agents::{GRACE_MS, INTERVAL_MS, TIMEOUT_MS};
 use crate::draw::Draw;
 use crate::market::{TASK_MANAGERS_MAX, task_manager};
-use slotkeeper_model::domain::FeatureLevel;
 
 /// The first clients set the cluster up.
 pub fn first_command(number: usize, draw: &mut Draw) -> Option<Command> {

@@ -16,7 +16,7 @@ use super::allocations::Allocation;
 use super::ids::{AllocationId, Epoch, Generation, TaskManagerId};
 use super::launch::Launch;
 use super::relay::Question;
-use super::render::{self, AssignmentDetails};
+use super::render::AssignmentDetails;
 
 /// A TaskManager keeps so many launches without an allocation, because their batches may have more tasks.
 const UNUSED_LAUNCHES_MAX: usize = 32;
@@ -132,13 +132,10 @@ impl SentAssignments {
 
     /// Returns the id of the allocation's launch.
     fn add(&mut self, mut allocation: Allocation, changes: &mut AssignmentChanges) -> Option<Arc<str>> {
-        let Some(mut launch) = allocation.launch.take() else {
+        let Some(launch) = allocation.launch.take() else {
             changes.changed.push(ChangedAllocation { allocation, launch_id: None });
             return None;
         };
-        for (name, _) in render::repeated_variables(allocation.task.as_deref()) {
-            launch.env.remove(&name);
-        }
 
         let json = serde_json::to_vec(&launch).expect("a launch is always JSON");
         let hash = hex::encode(&blake3::hash(&json).as_bytes()[..16]);
@@ -212,9 +209,7 @@ impl<T> ReceivedAssignments<T> {
 
         for ChangedAllocation { mut allocation, launch_id } in changes.changed {
             if let Some(launch_id) = launch_id {
-                let mut launch = self.launches.get(&launch_id).ok_or(Gap)?.clone();
-                launch.env.extend(render::repeated_variables(allocation.task.as_deref()));
-                allocation.launch = Some(launch);
+                allocation.launch = Some(self.launches.get(&launch_id).ok_or(Gap)?.clone());
             }
             self.allocations.insert(allocation.allocation_id, convert(allocation));
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use slotkeeper_model::domain::{self, FeatureLevel, InputSource};
+use slotkeeper_model::domain::{self, InputSource};
 
 use super::launch::Launch;
 use super::secrets::{StoredSecret, StoredSecrets};
@@ -11,8 +11,6 @@ use super::tables::StoredTable;
 use super::units::DurationText;
 use super::work_files::WorkFiles;
 
-/// No launcher of an agent before 0.4 allows a name with a colon, so such an agent refuses work that it would
-/// misread.
 pub(crate) const RESERVED_PREFIX: &str = domain::Launch::RESERVED_PREFIX;
 
 const IMAGE: &str = domain::Launch::IMAGE;
@@ -141,29 +139,13 @@ impl<'a> LaunchTerms<&'a Variables> {
         self.0.contains_key(WANTS_TOKEN)
     }
 
-    /// Whether the cluster stores that token only at its first use. Agents of 0.4 store it at once.
+    /// Whether the cluster stores that token only at its first use.
     pub fn defers_token(&self) -> bool {
         self.0.get(WANTS_TOKEN).is_some_and(|value| value == ON_FIRST_USE)
     }
 
     pub fn uses_entrypoint(&self) -> bool {
         self.0.contains_key(ENTRYPOINT)
-    }
-
-    /// A lower feature level would misjudge the work.
-    pub(crate) fn needed_level(&self) -> FeatureLevel {
-        let has_any = |names: &[&str]| names.iter().any(|name| self.0.contains_key(*name));
-        if self.has_partial_inputs() || self.has_secrets() {
-            FeatureLevel::SEVEN
-        } else if has_any(&[TABLE, INPUT_FROM]) {
-            FeatureLevel::SIX
-        } else if has_any(&[ENTRYPOINT, REQUIRES_RESULTS]) {
-            FeatureLevel::FIVE
-        } else if has_any(&[STOP_GRACE, STOP_SIGNAL, FILES, IMAGE]) {
-            FeatureLevel::FOUR
-        } else {
-            FeatureLevel::ONE
-        }
     }
 
     /// Whether it has a variable that only servers may set.
@@ -256,7 +238,6 @@ impl LaunchTerms<&mut Variables> {
         self.0.insert(STOP_SIGNAL.to_owned(), signal.to_string());
     }
 
-    /// Needs feature level 5.
     pub fn request_deferred_token(self) {
         self.0.insert(WANTS_TOKEN.to_owned(), ON_FIRST_USE.to_owned());
     }

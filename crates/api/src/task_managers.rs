@@ -51,8 +51,8 @@ pub struct HeartbeatAnswer {
     /// no more than it should.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allocations: Option<Vec<Allocation>>,
-    /// The pause until the next heartbeat. It is longer while `held` is empty, and grows with the fleet and the
-    /// leader's load, up to a third of `deadline_ms`.
+    /// The pause until the next heartbeat. It is longer while `held` is empty, and grows with the fleet and
+    /// the leader's load, up to a third of `deadline_ms`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub interval_ms: Option<u64>,

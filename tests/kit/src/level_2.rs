@@ -146,7 +146,14 @@ pub fn capable(mut registration: Command, launchers: &[&str], default_slots: Opt
 /// The report that a process has ended.
 pub fn exited(id: &str, epoch: Epoch, allocation: AllocationId, exit: Exit) -> Command {
     let exited = vec![(allocation, exit)];
-    Command::Report { id: task_manager(id), epoch, started: Vec::new(), failed: Vec::new(), exited }
+    Command::Report {
+        id: task_manager(id),
+        epoch,
+        started: Vec::new(),
+        failed: Vec::new(),
+        exited,
+        ends: Vec::new(),
+    }
 }
 
 /// The notice that allocations are preempted.

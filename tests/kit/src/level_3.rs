@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use slotkeeper_model::domain::testing::*;
 use slotkeeper_model::domain::*;
 
 use crate::support::*;
@@ -37,7 +36,7 @@ pub fn batch_action(id: &str, action: BatchAction) -> Command {
 
 /// A gang if the requirement has a minimum.
 pub fn submit(id: &str, requirement: Requirement, tasks: u32, retries: u32) -> Command {
-    batch_action(id, BatchAction::Submit(Arc::new(BatchSpec { requirement, tasks, retries })))
+    batch_action(id, BatchAction::Submit(Arc::new(BatchSpec { requirement, tasks, retries }), Arc::default()))
 }
 
 pub fn input_files(paths: &[&str], bytes_each: usize) -> Arc<[InputFile]> {

@@ -45,6 +45,7 @@ pub mod repeat;
 
 // Fixtures and rules of the replicated state.
 mod batches;
+mod commands;
 pub mod level_2;
 pub mod level_3;
 pub mod pools;

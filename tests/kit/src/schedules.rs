@@ -5,8 +5,8 @@ use std::sync::Arc;
 use slotkeeper_model::domain::notifications::Notify;
 use slotkeeper_model::domain::schedules::{Recurrence, ScheduleAction, ScheduleSpec};
 use slotkeeper_model::domain::sso::{SignIn, SsoCommand, SsoSettings};
-use slotkeeper_model::domain::testing::*;
 use slotkeeper_model::domain::token::TokenHash;
+use slotkeeper_model::domain::*;
 use slotkeeper_model::domain::{AwaitedEnd, Dependency, LogicalTime, Requirement};
 
 use crate::level_2::{launching, name};
@@ -30,7 +30,7 @@ pub fn submission_of(owner: &str) -> JobSubmission {
     }
 }
 
-pub fn put_schedule(schedule: &str, owner: &str, recurrence: Recurrence, next_ms: u64) -> ExtendedCommand {
+pub fn put_schedule(schedule: &str, owner: &str, recurrence: Recurrence, next_ms: u64) -> Command {
     let spec = Arc::new(ScheduleSpec {
         recurrence,
         begin_ms: None,
@@ -38,7 +38,7 @@ pub fn put_schedule(schedule: &str, owner: &str, recurrence: Recurrence, next_ms
         later_stages: Vec::new(),
         period_zone: None,
     });
-    ExtendedCommand::Schedule(job(schedule), ScheduleAction::Put { spec, next_ms, must_be_new: false })
+    Command::Schedule(job(schedule), ScheduleAction::Put { spec, next_ms, must_be_new: false })
 }
 
 /// A stage of `alice` with these dependencies.
@@ -50,12 +50,7 @@ pub fn stage(name: &str, after: &[(&str, AwaitedEnd)]) -> JobSubmission {
     stage
 }
 
-pub fn put_pipeline(
-    schedule: &str,
-    mut stages: Vec<JobSubmission>,
-    period_ms: u64,
-    next_ms: u64,
-) -> ExtendedCommand {
+pub fn put_pipeline(schedule: &str, mut stages: Vec<JobSubmission>, period_ms: u64, next_ms: u64) -> Command {
     let spec = Arc::new(ScheduleSpec {
         recurrence: Recurrence::Period { ms: period_ms },
         begin_ms: None,
@@ -63,11 +58,11 @@ pub fn put_pipeline(
         later_stages: stages,
         period_zone: Some("Europe/Berlin".into()),
     });
-    ExtendedCommand::Schedule(job(schedule), ScheduleAction::Put { spec, next_ms, must_be_new: false })
+    Command::Schedule(job(schedule), ScheduleAction::Put { spec, next_ms, must_be_new: false })
 }
 
-pub fn turn_on_sso(issuer: &str) -> ExtendedCommand {
-    ExtendedCommand::Sso(SsoCommand::Configure(Some(Arc::new(SsoSettings {
+pub fn turn_on_sso(issuer: &str) -> Command {
+    Command::Sso(SsoCommand::Configure(Some(Arc::new(SsoSettings {
         issuer: issuer.into(),
         client_id: "slotkeeper".into(),
         groups: [("staff".to_owned(), vec![queue("default")])].into(),
@@ -80,8 +75,8 @@ pub fn turn_on_sso(issuer: &str) -> ExtendedCommand {
 }
 
 /// A sign-in at [`ISSUER`], whose token has the hash of `secret`.
-pub fn sign_in(subject: &str, user: &str, queues: &[&str], secret: u8) -> ExtendedCommand {
-    ExtendedCommand::Sso(SsoCommand::SignIn(SignIn {
+pub fn sign_in(subject: &str, user: &str, queues: &[&str], secret: u8) -> Command {
+    Command::Sso(SsoCommand::SignIn(SignIn {
         identity: (ISSUER.into(), subject.into()),
         name: name(user),
         queues: queues.iter().map(|own| queue(own)).collect(),

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use slotkeeper_model::domain::testing::*;
+use slotkeeper_model::domain::*;
 use slotkeeper_model::domain::{Command, Event, JobId, Outcome, State, TaskOverride, TaskRetry};
 
 #[derive(Default)]
@@ -24,7 +24,7 @@ impl StartRules {
     /// Judges the grants of one round. Within it, a condition may hold at any time.
     pub fn follow<'a>(
         &mut self,
-        steps: impl Iterator<Item = (&'a Operation, &'a Outcome)>,
+        steps: impl Iterator<Item = (&'a Command, &'a Outcome)>,
         events: &[Event],
         after: &State,
     ) {
@@ -73,14 +73,13 @@ impl StartRules {
         }
     }
 
-    fn take(&mut self, operation: &Operation) {
-        let Operation::Extended(command) = operation else { return };
-        match &**command {
-            ExtendedCommand::SubmitBatch { command: Command::Batch(batch), options } => {
-                self.awaited.insert(batch.job.clone(), options.after.clone());
-                self.held.extend(options.hold.then(|| batch.job.clone()));
+    fn take(&mut self, operation: &Command) {
+        match operation {
+            Command::Batch(BatchCommand { job, action: BatchAction::Submit(_, options) }) => {
+                self.awaited.insert(job.clone(), options.after.clone());
+                self.held.extend(options.hold.then(|| job.clone()));
             }
-            ExtendedCommand::ControlBatch { job, control } => match *control {
+            Command::ControlBatch { job, control } => match *control {
                 BatchControl::Hold => self.held.extend([job.clone()]),
                 BatchControl::Resume => self.controlled.extend(self.held.take(job)),
                 BatchControl::CancelTask(index) => self.cancelled.extend([(job.clone(), index)]),
@@ -90,7 +89,7 @@ impl StartRules {
                 }
                 BatchControl::SetParallel(_) => {}
             },
-            ExtendedCommand::RetryTasks(TaskRetry { job, tasks, .. }) => {
+            Command::RetryTasks(TaskRetry { job, tasks, .. }) => {
                 self.cancelled.retain(|(of, index)| {
                     of != job || tasks.as_ref().is_some_and(|all| !all.contains(index))
                 });
@@ -136,19 +135,13 @@ pub fn random_control(mut random: impl FnMut() -> usize) -> BatchControl {
     }
 }
 
-pub fn retry_with(job: &JobId, tasks: &[u32], change: TaskOverride) -> ExtendedCommand {
+pub fn retry_with(job: &JobId, tasks: &[u32], change: TaskOverride) -> Command {
     let tasks = (!tasks.is_empty()).then(|| tasks.iter().copied().collect());
-    ExtendedCommand::RetryTasks(TaskRetry {
-        job: job.clone(),
-        tasks,
-        lost: BTreeSet::new(),
-        change,
-        table: None,
-    })
+    Command::RetryTasks(TaskRetry { job: job.clone(), tasks, lost: BTreeSet::new(), change, table: None })
 }
 
 /// A retry of some tasks below 6, or of all, with one of three time limits.
-pub fn random_retry(job: &JobId, mut random: impl FnMut() -> usize) -> ExtendedCommand {
+pub fn random_retry(job: &JobId, mut random: impl FnMut() -> usize) -> Command {
     let tasks: Vec<_> = (0..random() % 3).map(|_| u32::try_from(random() % 6).unwrap()).collect();
     let max_duration_ms = Some([3_600_000, 7_200_000, 10_800_000][random() % 3]);
     retry_with(job, &tasks, TaskOverride { max_duration_ms, ..TaskOverride::default() })

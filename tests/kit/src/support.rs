@@ -6,13 +6,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use slotkeeper_model::domain::{
-    Allocate, AllocationId, AllocationMode, Applied, Batch, ClusterId, Command, Epoch, Event, Fulfil,
-    Generation, Grant, IdempotencyKey, Job, JobId, JobMasterId, KeyedCommand, LogicalTime, Offer, Outcome,
-    Placement, PlacementRules, PutRequirements, Queue, QueueName, QueuePhase, Record, Rejection, Reply,
-    RequestKey, Requirement, RequirementName, RequirementVersion, ResourceLimit, ResourceProfile,
-    SessionStart, SettingsPatch, State, TaskManager, TaskManagerId, TaskManagerSession,
+    Allocate, AllocationId, AllocationMode, Applied, ClusterId, Command, Epoch, Event, FeatureLevel, Fulfil,
+    Generation, Grant, IdempotencyKey, Job, JobId, JobMasterId, LogicalTime, Offer, Outcome, Placement,
+    PlacementRules, PutRequirements, Queue, QueueName, QueuePhase, Record, Rejection, Reply, RequestKey,
+    Requirement, RequirementName, RequirementVersion, ResourceLimit, ResourceProfile, Round, SessionStart,
+    SettingsPatch, State, Step, TaskManager, TaskManagerId, TaskManagerSession,
 };
 use uuid::Uuid;
+
+pub use crate::commands::{with_job_details, with_limits, with_options};
 
 /// The wall clock when a ledger begins.
 pub const START_MS: u64 = 1_700_000_000_000;
@@ -68,14 +70,14 @@ impl Ledger {
     }
 
     /// Applies one round in the current session.
-    pub fn round(&mut self, commands: Vec<KeyedCommand>) -> Applied {
+    pub fn round(&mut self, commands: Vec<Step>) -> Applied {
         let at = LogicalTime(self.wall_ms);
-        self.apply(Record::Round(Batch { session: self.state.session(), at, commands }))
+        self.apply(Record::Round(Round { session: self.state.session(), at, steps: commands }))
     }
 
     /// One round with one command and perhaps a key.
     pub fn run(&mut self, key: Option<RequestKey>, command: Command) -> Outcome {
-        self.round(vec![KeyedCommand { key, command }]).outcomes.remove(0)
+        self.round(vec![Step::new(key, command)]).outcomes.remove(0)
     }
 
     /// The answer to a command that must not be refused.
@@ -309,6 +311,8 @@ pub fn register(id: &str, session: &str, offer: Offer) -> Command {
         labels: BTreeMap::new(),
         capabilities: Default::default(),
         resumes: None,
+        launchers: Default::default(),
+        problem: None,
     }
 }
 
@@ -325,13 +329,21 @@ pub fn put_job(id: &str, queue_name: &str) -> Command {
         priority: 0,
         job_master_id: None,
         lease_ms: None,
+        details: Default::default(),
+        takeover: None,
     }
 }
 
 /// The command that declares requirements.
 pub fn declaration(job_id: &str, version: u64, requirements: Vec<Requirement>) -> Command {
     let version = RequirementVersion(version);
-    Command::PutRequirements(PutRequirements { job: job(job_id), job_master_id: None, version, requirements })
+    Command::PutRequirements(PutRequirements {
+        job: job(job_id),
+        job_master_id: None,
+        version,
+        requirements,
+        release: Vec::new(),
+    })
 }
 
 /// The command that gives slots back.
@@ -353,4 +365,16 @@ pub fn confirm(id: &str, epoch: Epoch, started: &[AllocationId]) -> Command {
 pub fn fail(id: &str, epoch: Epoch, failed: &[AllocationId], reason: &str) -> Command {
     let failed = failed.iter().map(|allocation| (*allocation, Arc::from(reason))).collect();
     Command::Confirm { id: task_manager(id), epoch, started: Vec::new(), failed }
+}
+
+/// The chain hash and the state hash, as the golden files have them.
+pub fn hashes(state: &State) -> String {
+    let chain: String = state.chain().0.iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("{chain} {}", state.hash())
+}
+
+/// The next round for `state`, which only raises the feature level.
+pub fn raise_record(state: &State, level: FeatureLevel) -> Record {
+    let steps = vec![Command::RaiseFeatureLevel { level, confirmed_in: state.session() }.into()];
+    Record::RoundAfter(state.revision(), Round { session: state.session(), at: state.now(), steps })
 }

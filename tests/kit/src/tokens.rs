@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use slotkeeper_model::domain::testing::AllocationToken;
 use slotkeeper_model::domain::token::{Access, Token, TokenHash};
-use slotkeeper_model::domain::{Command, LogicalTime, Name, QueueName, State, TaskManagerId, TokenCommand};
+use slotkeeper_model::domain::{
+    AllocationToken, Command, LogicalTime, Name, QueueName, State, TaskManagerId, TokenCommand,
+};
 
 pub fn token(text: u8, access: Access) -> Arc<Token> {
     let (hash, name) = (TokenHash::of(&[text]), Name::new("name").unwrap());

@@ -16,8 +16,8 @@ use std::sync::Arc;
 use slotkeeper_model::domain;
 use slotkeeper_model::domain::slot_request;
 use slotkeeper_model::domain::{
-    Capabilities, Command, FeatureLevel, JobId, Name, Offer, PlacementRules, Preemption, ResourceLimit,
-    ResourceProfile, SchedulingPatch, SettingsPatch, StrategyName, limits,
+    Capabilities, Command, JobId, Name, Offer, PlacementRules, Preemption, ResourceLimit, ResourceProfile,
+    SchedulingPatch, SettingsPatch, StrategyName, limits,
 };
 
 use self::terms::Terms;
@@ -129,21 +129,17 @@ pub(crate) fn kept_queues(
 }
 
 /// A registration.
-pub fn registration(request: RegisterTaskManager, level: FeatureLevel) -> Result<Command, InvalidField> {
+pub fn registration(request: RegisterTaskManager) -> Result<Command, InvalidField> {
     check_address("address", &request.address)?;
     check_labels("labels", &request.labels)?;
     let offer = offer(request.slots, request.slot_profile.as_ref(), request.total_profile.as_ref())?;
     check_count("launchers", request.launchers.len(), limits::LAUNCHERS_MAX)?;
-    // Level 1 cannot store the count, and must still take the registration.
     let default_slots = request.slots.filter(|slots| {
-        level >= FeatureLevel::TWO
-            && matches!(&offer, Offer::Dynamic { total, slot_profile } if total.times(slot_profile) > *slots)
+        matches!(&offer, Offer::Dynamic { total, slot_profile } if total.times(slot_profile) > *slots)
     });
     let devices = devices::offered("devices", request.devices)?;
-    // An agent names these by itself, so a lower level must still take the registration.
-    let is_level_3 = level >= FeatureLevel::THREE;
-    let enforces_limits = request.enforces_limits.filter(|_| is_level_3);
-    let resumes = request.resumes.filter(|_| is_level_3).map(resumption).transpose()?;
+    let enforces_limits = request.enforces_limits;
+    let resumes = request.resumes.map(resumption).transpose()?;
     let mut kept_for = domain::KeptFor::default();
     kept_for.machine = kept_queues("queues", request.queues)?;
     for (launcher, queues) in request.launcher_queues {
@@ -153,10 +149,10 @@ pub fn registration(request: RegisterTaskManager, level: FeatureLevel) -> Result
         kept_for.launchers.insert(launcher, kept_queues("launcher_queues", queues)?);
     }
     let launchers = request.launchers.into_iter().collect();
-    let graces = request.stop_graces.into_iter().filter(|_| is_level_3);
+    let graces = request.stop_graces.into_iter();
     let stop_graces_ms = graces.map(|(launcher, grace)| (launcher, grace.ms)).collect();
     request.host.iter().try_for_each(|host| check_address("host", host))?;
-    let host = request.host.filter(|_| is_level_3).map(Arc::from);
+    let host = request.host.map(Arc::from);
     let capabilities =
         Capabilities { launchers, host, kept_for, default_slots, devices, enforces_limits, stop_graces_ms };
     Ok(Command::RegisterTaskManager {
@@ -167,6 +163,8 @@ pub fn registration(request: RegisterTaskManager, level: FeatureLevel) -> Result
         labels: request.labels,
         capabilities,
         resumes,
+        problem: request.problem.map(Arc::from),
+        launchers: request.launcher_rules.into(),
     })
 }
 
@@ -303,6 +301,7 @@ pub fn declaration(
         job_master_id: request.job_master_id,
         version: request.version,
         requirements: lines.collect::<Result<_, _>>()?,
+        release: request.release,
     })
 }
 
@@ -428,6 +427,9 @@ pub fn settings_patch(patch: SettingsChange) -> SettingsPatch {
             reservation_delay_ms: patch.reservation_delay.map(|duration| duration.ms),
             reservation_timeout_ms: patch.reservation_timeout.map(|duration| duration.ms),
         },
+        usage_half_life_ms: patch.usage_half_life.map(|duration| duration.ms),
+        job_retention_ms: patch.job_retention.map(|duration| duration.ms),
+        history_memory_bytes: patch.history_memory.map(|memory| memory.bytes),
     }
 }
 

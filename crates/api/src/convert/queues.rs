@@ -1,7 +1,7 @@
 //! Validation of queues, and their conversion to the domain's types.
 
 use slotkeeper_model::domain::{
-    JobOrdering, QueueChange, QueueConfig, QueueLimits, QueueLimitsPatch, QueueName, QueuePhase, QueuePolicy,
+    JobOrdering, QueueChange, QueueConfig, QueueLimits, QueueLimitsPatch, QueuePhase, QueuePolicy,
     ResourceLimit, limits,
 };
 
@@ -23,6 +23,7 @@ pub fn queue_change(request: ChangeQueues) -> Result<QueueChange, InvalidField> 
 
 /// `within` is the path of the object in the request.
 pub fn config(within: &str, spec: QueueSpec) -> Result<QueueConfig, InvalidField> {
+    let limits = limits_of(within, &spec)?;
     let policy = QueuePolicy {
         parent: spec.parent,
         weight: spec.weight.unwrap_or(1),
@@ -35,28 +36,22 @@ pub fn config(within: &str, spec: QueueSpec) -> Result<QueueConfig, InvalidField
         priority_max: spec.priority_max,
         strategy: spec.strategy,
     };
-    Ok(QueueConfig { maximum: limit(within, "maximum", spec.maximum)?, phase: phase(spec.state), policy })
+    Ok(QueueConfig {
+        maximum: limit(within, "maximum", spec.maximum)?,
+        phase: phase(spec.state),
+        policy,
+        limits,
+    })
 }
 
-/// The limits of those queues in a change that have any.
-pub fn limits_of_all(request: &ChangeQueues) -> Result<Vec<(QueueName, QueueLimits)>, InvalidField> {
-    let mut all = Vec::new();
-    for (name, spec) in &request.put {
-        all.extend(limits_of(&format!("put.{name}."), spec)?.map(|limits| (name.clone(), limits)));
-    }
-    Ok(all)
-}
-
-/// `None` if the queue has no limits on time, memory or owners.
-pub fn limits_of(within: &str, spec: &QueueSpec) -> Result<Option<QueueLimits>, InvalidField> {
-    let limits = QueueLimits {
+fn limits_of(within: &str, spec: &QueueSpec) -> Result<QueueLimits, InvalidField> {
+    Ok(QueueLimits {
         time_default_ms: spec.time_default.map(|time| time.0.ms),
         time_max_ms: spec.time_max.map(|time| time.0.ms),
         memory_per_core_default_bytes: spec.memory_per_core_default.map(|memory| memory.0.bytes),
         owner_maximum: limit(within, "owner_maximum", spec.owner_maximum.clone())?,
         tasks_only: spec.tasks_only,
-    };
-    Ok((limits != QueueLimits::default()).then_some(limits))
+    })
 }
 
 pub fn limits_patch(request: &PatchQueue) -> Result<QueueLimitsPatch, InvalidField> {

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use slotkeeper_model::domain::{self, FeatureLevel, InputSource, Rejection, WorkSpec, limits};
+use slotkeeper_model::domain::{self, InputSource, WorkSpec, limits};
 
 use super::{InvalidField, check_count, devices};
 use crate::devices::DeviceRequest;
 use crate::images::ImageName;
 use crate::launch::{Launch, OnDisconnect};
-use crate::launch_terms::{LaunchTerms, RESERVED_PREFIX};
+use crate::launch_terms::RESERVED_PREFIX;
 use crate::requirements::Migrate;
 use crate::secrets::StoredSecrets;
 use crate::stop::StopSignal;
@@ -17,16 +17,6 @@ use crate::units::DurationText;
 use crate::work_files::WorkFiles;
 
 const STOP_GRACE_MAX_MS: u64 = 86_400_000;
-
-/// Refuses a grace, a signal, paths or an image at a level that would misjudge such work.
-pub fn check_level(work: Option<&WorkSpec>, current: FeatureLevel) -> Result<(), Rejection> {
-    let launch = work.and_then(|work| work.launch.as_ref());
-    let needed = launch.map_or(FeatureLevel::ONE, |launch| LaunchTerms(&launch.env).needed_level());
-    if current < needed {
-        return Err(Rejection::UpgradeNotFinalized { needed, current });
-    }
-    Ok(())
-}
 
 /// The members that requests and requirements share.
 #[derive(Default)]

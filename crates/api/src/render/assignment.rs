@@ -2,22 +2,15 @@
 
 use std::sync::Arc;
 
-use slotkeeper_model::domain::{self, FeatureLevel, Grant, Name, Owner, QueueName, State};
+use slotkeeper_model::domain::{self, Grant, Name, Owner, QueueName, State};
 
 use crate::allocations::Allocation;
-use crate::batches::Task;
 use crate::stop::StopNotice;
 use crate::units::Timestamp;
 
 /// What a TaskManager should hold, with the notices of its tasks.
 pub fn assignments(state: &State, grants: &[Grant]) -> Vec<Allocation> {
     grants.iter().map(|grant| AssignmentDetails::of(state, grant).render(grant)).collect()
-}
-
-/// An agent of release 0.2 ignores `task`. These variables of the launch make it refuse the work instead.
-pub(crate) fn repeated_variables(task: Option<&Task>) -> impl Iterator<Item = (String, String)> {
-    let task = task.filter(|task| task.batch || task.files_id.is_some());
-    task.into_iter().flat_map(Task::variables).map(|(name, value)| (name.to_owned(), value))
 }
 
 /// What the rest of the state adds to a grant.
@@ -34,9 +27,6 @@ impl AssignmentDetails {
     pub(crate) fn of(state: &State, grant: &Grant) -> Self {
         let revoke_at = grant.deadline.map(|deadline| Timestamp { unix_ms: state.dates().of(deadline) });
         let owner = queue_and_owner(state, grant);
-        if state.feature_level() < FeatureLevel::FOUR {
-            return Self { revoke_at, owner, user: None, notice: None, run_at: None };
-        }
         Self {
             revoke_at,
             owner,
@@ -74,7 +64,14 @@ fn queue_and_owner(state: &State, grant: &Grant) -> Option<(QueueName, Option<Ow
 /// The job's owner, for a launcher with `as_owner`.
 fn unix_user(state: &State, grant: &Grant) -> Option<Name> {
     let launch = grant.work.as_ref()?.launch.as_ref()?;
-    if !state.launchers_of(&grant.task_manager)?.get(&launch.launcher)?.as_owner {
+    if !state
+        .task_managers()
+        .get(&grant.task_manager)?
+        .launcher_rules
+        .as_ref()?
+        .get(&launch.launcher)?
+        .as_owner
+    {
         return None;
     }
 

@@ -229,7 +229,6 @@ pub(super) fn task(grant: &Grant) -> Option<Task> {
 pub fn listed(state: &State, id: &JobId, tasks_max: u32) -> Option<ListedBatch> {
     let job = state.jobs().get(id)?;
     let batch = job.batch.as_deref()?;
-    let details = state.job_details(id);
     let progress = progress(batch);
     let mut tasks = Vec::new();
     if progress.waiting < progress.tasks && progress.tasks <= tasks_max {
@@ -241,8 +240,8 @@ pub fn listed(state: &State, id: &JobId, tasks_max: u32) -> Option<ListedBatch> 
     let profile = requirement.profile.as_ref().map(Profile::from).unwrap_or_default();
     Some(ListedBatch {
         job_id: id.clone(),
-        name: details.name.map(|name| name.to_string()),
-        owner: details.owner.map(|owner| owner.to_string()),
+        name: job.name.as_deref().map(str::to_owned),
+        owner: job.owner.as_ref().map(ToString::to_string),
         queue: job.queue.clone(),
         priority: job.priority,
         progress,

@@ -28,8 +28,8 @@ use crate::settings::{PreemptionMode, ReclaimMode, SettingValues, Settings};
 use crate::task_managers::TaskManagerState;
 use crate::units::{DurationText, MemorySize, Timestamp};
 
+pub(crate) use assignment::AssignmentDetails;
 pub use assignment::assignments;
-pub(crate) use assignment::{AssignmentDetails, repeated_variables};
 
 /// A time of the state.
 pub fn timestamp(time: LogicalTime) -> Timestamp {
@@ -37,7 +37,8 @@ pub fn timestamp(time: LogicalTime) -> Timestamp {
 }
 
 tokio::task_local! {
-    /// The dates of the state that is being rendered. They are no parameter, because nearly every function needs them.
+    /// The dates of the state that is being rendered. They are no parameter, because nearly every
+    /// function needs them.
     pub static DATES: domain::Dates;
 }
 
@@ -48,10 +49,7 @@ pub fn wall_timestamp(time: LogicalTime) -> Timestamp {
 
 /// A living allocation.
 pub fn allocation(grant: &Grant) -> Allocation {
-    let (task, mut launch) = (batches::task(grant), launch(grant.work.as_deref()));
-    if let Some(launch) = &mut launch {
-        launch.env.extend(repeated_variables(task.as_ref()));
-    }
+    let (task, launch) = (batches::task(grant), launch(grant.work.as_deref()));
     Allocation {
         allocation_id: grant.id,
         job_id: grant.job.clone(),
@@ -159,21 +157,12 @@ pub fn ended_allocation(ended: &domain::EndedAllocation) -> EndedAllocation {
         slot_index: ended.slot_index,
         fencing_token: ended.fencing_token,
         state: Ended::Ended,
-        reason: end_reason(&ended.reason).to_owned(),
+        reason: ended.reason.code().to_owned(),
         reason_detail: reason_detail(&ended.reason),
         cause: ended.reason.cause().map(str::to_owned),
         exit: exit(&ended.reason),
         ended_at: timestamp(ended.ended_at),
         ended_in_revision: ended.ended_in,
-    }
-}
-
-/// The `reason` of an ended allocation, in answers and events.
-pub fn end_reason(reason: &EndReason) -> &'static str {
-    match reason {
-        // Programs tell success from failure by the two reasons of an exit.
-        EndReason::Exited { .. } => reason.code(),
-        _ => reason.cause().unwrap_or(reason.code()),
     }
 }
 
@@ -221,22 +210,21 @@ pub fn job_state(phase: JobPhase) -> JobState {
 }
 
 /// A job.
-pub fn job(state: &domain::State, id: &JobId, record: &domain::Job) -> Job {
-    let batch = record.batch.as_deref().map(batches::progress);
-    job_from_parts(id, &record.summary(), state.job_details(id), batch)
+pub fn job(id: &JobId, record: &domain::Job) -> Job {
+    job_from_parts(id, &record.summary(), Some(record), record.batch.as_deref().map(batches::progress))
 }
 
-/// The answer to a write. A replayed answer may be of an earlier job with this id, and then has no details.
+/// The answer to a write. A replayed answer may be of an earlier job with this id, and then has no owner or
+/// name.
 pub fn written_job(state: &domain::State, id: &JobId, summary: &JobSummary) -> Job {
-    let is_present = state.jobs().get(id).is_some_and(|present| present.created_at == summary.created_at);
-    let details = if is_present { state.job_details(id) } else { domain::JobDetails::default() };
-    job_from_parts(id, summary, details, None)
+    let record = state.jobs().get(id).filter(|present| present.created_at == summary.created_at);
+    job_from_parts(id, summary, record.map(|record| &**record), None)
 }
 
 fn job_from_parts(
     id: &JobId,
     job: &JobSummary,
-    details: domain::JobDetails,
+    record: Option<&domain::Job>,
     batch: Option<BatchProgress>,
 ) -> Job {
     let (finished_at, end_reason) = match job.phase {
@@ -248,7 +236,7 @@ fn job_from_parts(
             (Some(timestamp(at)), Some(JobEndReason::LeaseExpired))
         }
     };
-    let domain::JobDetails { owner, name, is_owned_by_user, has_private_env, .. } = details;
+    let owner = record.and_then(|record| record.owner.as_ref());
     let status =
         batch.as_ref().map(|batch| if finished_at.is_some() { "finished" } else { batch.status.as_str() });
 
@@ -269,9 +257,9 @@ fn job_from_parts(
         created_at: timestamp(job.created_at),
         batch,
         status: status.map(str::to_owned),
-        owner_only: owner.is_some().then_some(is_owned_by_user || has_private_env),
+        owner_only: owner.and(record).map(|record| record.is_owned_by_user || record.has_private_env),
         owner: owner.map(|owner| owner.to_string()),
-        name: name.as_deref().map(str::to_owned),
+        name: record.and_then(|record| record.name.as_deref()).map(str::to_owned),
     }
 }
 
@@ -321,7 +309,7 @@ pub fn queue(state: &domain::State, name: &QueueName, queue: &domain::Queue, now
         pending: state.queue_load(name).pending_slots,
         jobs: queue.jobs,
         changed_in_revision: queue.changed_in,
-        limits: queue_limits(&state.queue_limits(name)),
+        limits: queue_limits(&state.queues().get(name).unwrap_or(queue).limits),
         effective_limits: queue_limits(&state.effective_queue_limits(name)),
     }
 }

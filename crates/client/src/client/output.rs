@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use slotkeeper_api::ids::{AllocationId, TaskManagerId};
 use slotkeeper_api::output::{BatchProblems, FileListing, LogPiece, Processes, StdinPiece, StdinProgress};
-use slotkeeper_api::relay::{ANSWER_TIMEOUT, DeletedWork, Finding, KeptJobs, POLL_WAIT_MS_MAX, Questions};
+use slotkeeper_api::relay::{ANSWER_TIMEOUT, DeletedWork, Finding, KeptJobs};
 
 use super::call::Client;
 use super::error::ClientError;
@@ -141,14 +141,6 @@ impl Client {
             allocation_id,
             task_manager_id: task_manager_id.clone(),
         }
-    }
-
-    #[doc(hidden)] // Internal.
-    pub async fn questions(&self, id: &str, after: u64) -> Result<Questions, ClientError> {
-        let target = Target::new(&["v1", "task-managers", id, "questions"])?;
-        let target =
-            target.query("after", &after.to_string()).query("wait", &format!("{POLL_WAIT_MS_MAX}ms"));
-        self.call(Request::new(Method::Get, target).waiting(Duration::from_millis(POLL_WAIT_MS_MAX))).await
     }
 
     #[doc(hidden)] // Internal.

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use slotkeeper_base::clock::Clock;
 use slotkeeper_base::logging;
 use slotkeeper_model::domain::{
-    ClusterId, FeatureLevel, JobId, Outcome, Rejection, Reply, RequestKey, Revision, State, StrategyName,
+    ClusterId, JobId, Outcome, Rejection, Reply, RequestKey, Revision, State, StrategyName,
 };
 use slotkeeper_raft::consensus::{Fitness, SystemResolver};
-use slotkeeper_raft::leader::{Intent, Leader, Leadership, Request, SubmitError};
+use slotkeeper_raft::leader::{Intent, Leader, Leadership, SubmitError};
 use slotkeeper_raft::replica::Replica;
 use slotkeeper_raft::telemetry::Metrics;
 use slotkeeper_store::store::service::StoreService;
@@ -152,15 +152,6 @@ impl App {
         }))
     }
 
-    /// Refuses a request that an older leader would misread, until the upgrade is finalized.
-    pub(crate) fn require_level(&self, needed: FeatureLevel) -> Result<(), Refusal> {
-        let current = self.state().feature_level();
-        if current < needed {
-            return Err(Refusal::from(&Rejection::UpgradeNotFinalized { needed, current }));
-        }
-        Ok(())
-    }
-
     /// This node; 0 before it has an id. A node never changes its id.
     pub fn node_id(&self) -> u64 {
         if let Some(node_id) = self.node_id.get() {
@@ -218,16 +209,7 @@ impl App {
     }
 
     /// Submits a write to the leader and waits for its outcome.
-    pub async fn submit(&self, key: Option<RequestKey>, intent: Intent) -> Result<Written, Refusal> {
-        self.submit_request(key, intent.into()).await
-    }
-
-    /// Like `submit`, for a request of any level.
-    pub(crate) async fn submit_request(
-        &self,
-        key: Option<RequestKey>,
-        request: Request,
-    ) -> Result<Written, Refusal> {
+    pub async fn submit(&self, key: Option<RequestKey>, request: Intent) -> Result<Written, Refusal> {
         let Outcome { result, revision, replayed } = self.outcome_of(key, request, None).await?;
         match Arc::unwrap_or_clone(result) {
             Ok(reply) => Ok(Written { reply, revision, replayed }),
@@ -239,11 +221,11 @@ impl App {
     pub(crate) async fn outcome_of(
         &self,
         key: Option<RequestKey>,
-        request: Request,
+        request: Intent,
         waiting_since: Option<Revision>,
     ) -> Result<Outcome, Refusal> {
         let in_progress = self.admit(&request)?;
-        let waits = matches!(&request, Request::Allocate(request) if request.wait_ms > 0);
+        let waits = matches!(&request, Intent::Allocate(request) if request.wait_ms > 0);
         let submitted = self.services.leader.hand_in_since(key, request, waiting_since)?;
         let outcome = if waits {
             // Boxed, so that the many requests that do not wait need no memory for this future.
@@ -272,7 +254,7 @@ impl App {
     }
 
     /// Under overload, sheds a write that adds demand.
-    fn admit(&self, request: &Request) -> Result<InProgress<'_>, Refusal> {
+    fn admit(&self, request: &Intent) -> Result<InProgress<'_>, Refusal> {
         if !request.asks_for_more() {
             return Ok(self.admission.enter());
         }

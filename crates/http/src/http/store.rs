@@ -13,9 +13,9 @@ use slotkeeper_api::secrets::{EnvFile, SECRETS_MAX, StoredSecret, StoredSecrets}
 use slotkeeper_api::work_files::StoredDir;
 use slotkeeper_base::clock::Clock;
 use slotkeeper_model::domain::{
-    ClusterId, ExtendedCommand, Job, JobId, Name, QueueName, StoreRecord, is_variable_name, limits,
+    ClusterId, Command, Job, JobId, Name, QueueName, StoreRecord, is_variable_name, limits,
 };
-use slotkeeper_raft::leader::Request;
+use slotkeeper_raft::leader::Intent;
 use slotkeeper_raft::replica::Replica;
 use slotkeeper_store::store::StoreError;
 use slotkeeper_store::store::service::{Host, OpenStore, ServiceError, no_store};
@@ -119,7 +119,7 @@ impl Host for App {
 
     fn set_store(&self, record: Option<Arc<StoreRecord>>) -> BoxFuture<'_, Result<(), StoreError>> {
         let submitted = async {
-            match self.submit_request(None, Request::Apply(ExtendedCommand::SetStore(record).into())).await {
+            match self.submit(None, Intent::Command(Command::SetStore(record))).await {
                 Ok(_) => Ok(()),
                 Err(refusal) if refusal.code() == ProblemCode::NoLeader => Err(StoreError::NotLeader),
                 Err(refusal) => {

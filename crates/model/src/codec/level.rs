@@ -35,8 +35,12 @@ impl FeatureLevel {
     pub const SIX: Self = Self(6);
     /// The level of release 0.7.
     pub const SEVEN: Self = Self(7);
+    /// The level of release 0.8.
+    pub const EIGHT: Self = Self(8);
     /// The highest level that this release supports.
-    pub const NEWEST: Self = Self::SEVEN;
+    pub const NEWEST: Self = Self::EIGHT;
+    /// A leader raises a lower level to this one before it serves.
+    pub const OLDEST_SERVED: Self = Self::SEVEN;
 }
 
 impl Default for FeatureLevel {
@@ -152,6 +156,16 @@ macro_rules! attributes {
             }
         }
 
+        /// Marks a variant without fields that this level added. The attribute goes on the variant.
+        pub mod unit {
+            pub use super::variant::deserialize;
+
+            /// Notes that the value needs this level.
+            pub fn serialize<S: serde::Serializer>(serializer: S) -> Result<S::Ok, S::Error> {
+                super::variant::serialize(&(), serializer)
+            }
+        }
+
         /// Marks a variant that this level added. The attribute goes on the variant's first field.
         pub mod variant {
             use serde::de::Error as _;
@@ -197,16 +211,6 @@ pub mod level_2 {
 /// Marks a field that level 3 added. The default of its type must mean "as at level 2".
 pub mod level_3 {
     attributes!(FeatureLevel::THREE);
-
-    /// Marks a variant without fields.
-    pub mod unit {
-        pub use super::variant::deserialize;
-
-        /// Notes that the value needs this level.
-        pub fn serialize<S: serde::Serializer>(serializer: S) -> Result<S::Ok, S::Error> {
-            super::variant::serialize(&(), serializer)
-        }
-    }
 }
 
 /// Marks a field that level 4 added. The default of its type must mean "as at level 3".
@@ -227,6 +231,23 @@ pub mod level_6 {
 /// Marks a field that level 7 added. The default of its type must mean "as at level 6".
 pub mod level_7 {
     attributes!(FeatureLevel::SEVEN);
+}
+
+/// Marks a field that level 8 added. The default of its type must mean "as at level 7".
+pub mod level_8 {
+    attributes!(FeatureLevel::EIGHT);
+}
+
+/// Marks a field that the levels below 8 store in another place, to which `domain/formats` moves it. Below
+/// level 8 it takes no bytes here, even if it is set.
+pub mod moved_in_8 {
+    use serde::{Serialize, Serializer};
+
+    pub use super::level_8::deserialize;
+
+    pub fn serialize<T: Serialize, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
+        if super::level_8::is_in_use() { value.serialize(serializer) } else { serializer.serialize_unit() }
+    }
 }
 
 #[cfg(test)]

@@ -14,7 +14,6 @@ mod compression;
 mod envelope;
 mod error;
 mod level;
-pub mod level_2_unit;
 mod pieces;
 mod plain;
 
@@ -24,6 +23,6 @@ pub use envelope::{
 };
 pub use error::CodecError;
 pub use level::{FeatureLevel, at_level, level_2, needed_by};
-pub use level::{level_3, level_4, level_5, level_6, level_7};
+pub use level::{level_3, level_4, level_5, level_6, level_7, level_8, moved_in_8};
 pub use pieces::{Pieces, seal_into};
 pub use plain::{LARGEST_DECODABLE_BYTES, decode, decode_yielding, encode, encode_onto, encoded_bytes};

@@ -106,7 +106,7 @@ pub struct IndexEntry {
 }
 
 /// The index.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Capacity {
     seats: CowMap<TaskManagerId, IndexEntry>,
     open: Groups,
@@ -117,37 +117,12 @@ pub struct Capacity {
     totals: BTreeMap<Availability, Totals>,
     offered: ResourceSum,
     free: ResourceSum,
-    /// Not part of equality, as a rebuilt index has not seen the changes.
-    history: History,
 }
-
-/// Change counters, by which callers invalidate cached results.
-#[derive(Debug, Clone, Default)]
-struct History {
-    changes: u64,
-    growth: u64,
-}
-
-impl PartialEq for Capacity {
-    fn eq(&self, other: &Self) -> bool {
-        self.seats == other.seats
-            && self.open == other.open
-            && self.full == other.full
-            && self.offers == other.offers
-            && self.labels == other.labels
-            && self.device_sets == other.device_sets
-            && self.totals == other.totals
-            && self.offered == other.offered
-            && self.free == other.free
-    }
-}
-
-impl Eq for Capacity {}
 
 impl Capacity {
     /// Adds a TaskManager to the index, or updates its entry.
     pub fn insert(&mut self, id: &TaskManagerId, task_manager: &TaskManager) {
-        let earlier = self.take_out(id);
+        self.remove(id);
         let offer = self.offers.take(&task_manager.offer);
         let labels = self.labels.take(&task_manager.labels);
         self.device_sets.take(&task_manager.status.device_room.emptied());
@@ -172,9 +147,7 @@ impl Capacity {
             self.free.add(shape.slots_free().into(), &shape.free(), 1);
             self.free.add(0, &shape.devices().free(), 1);
         }
-        let seat = IndexEntry { epoch: task_manager.epoch, standing, shape, labels };
-        self.history.note_insert(earlier.as_ref(), &seat);
-        self.seats.insert(id.clone(), seat);
+        self.seats.insert(id.clone(), IndexEntry { epoch: task_manager.epoch, standing, shape, labels });
     }
 
     /// Like [`Capacity::insert`], but cheaper if only the usage changed, as after a grant or a release.
@@ -204,13 +177,9 @@ impl Capacity {
         if shape.has_free_slot() { &mut self.open } else { &mut self.full }
     }
 
-    /// Removes a TaskManager, if it is known. Adding it again always counts as growth.
+    /// Removes a TaskManager, if it is known.
     pub fn remove(&mut self, id: &TaskManagerId) {
-        self.take_out(id);
-    }
-
-    fn take_out(&mut self, id: &TaskManagerId) -> Option<IndexEntry> {
-        let seat = self.seats.remove(id)?;
+        let Some(seat) = self.seats.remove(id) else { return };
         if seat.standing == Availability::Active {
             let member = Placement { task_manager: id.clone(), epoch: seat.epoch };
             self.groups_of(&seat.shape).remove(&member, &seat.shape, &seat.labels);
@@ -238,8 +207,6 @@ impl Capacity {
                 self.totals.remove(&seat.standing);
             }
         }
-        self.history.changes += 1;
-        Some(seat)
     }
 
     /// What the TaskManagers that are not lost offer. Slots count up to the most that each can hold.
@@ -303,34 +270,6 @@ impl Capacity {
     /// Sums over the TaskManagers of one condition.
     pub fn totals(&self, standing: Availability) -> Totals {
         self.totals.get(&standing).copied().unwrap_or_default()
-    }
-
-    /// Grows with every change. Counts from when this copy of the index was built, so it means nothing
-    /// elsewhere.
-    pub fn changes(&self) -> u64 {
-        self.history.changes
-    }
-
-    /// Counts the changes that may create room. While it is unchanged, demand that did not fit still does
-    /// not. Local to this copy, like [`Capacity::changes`].
-    pub fn growth(&self) -> u64 {
-        self.history.growth
-    }
-}
-
-impl History {
-    fn note_insert(&mut self, earlier: Option<&IndexEntry>, seat: &IndexEntry) {
-        let has_grown = earlier.is_none_or(|earlier| {
-            earlier.standing != seat.standing
-                || earlier.labels != seat.labels
-                || seat.shape.grew_from(&earlier.shape)
-        });
-        self.note(seat.standing == Availability::Active && has_grown);
-    }
-
-    fn note(&mut self, may_make_room: bool) {
-        self.changes += 1;
-        self.growth += u64::from(may_make_room);
     }
 }
 

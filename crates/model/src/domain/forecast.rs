@@ -27,13 +27,13 @@ impl std::ops::Deref for Forecast {
 
 impl Forecast {
     pub(crate) fn of(state: &State) -> Self {
-        let Indexes { capacity, queue_loads, lenders, revoked, ids_by_epoch, .. } = &state.indexes;
+        let Indexes { capacity, queue_loads, lenders, revoked, has_queue_limits, .. } = &state.indexes;
         let indexes = Indexes {
             capacity: capacity.clone(),
             queue_loads: queue_loads.clone(),
             lenders: lenders.clone(),
             revoked: revoked.clone(),
-            ids_by_epoch: ids_by_epoch.clone(),
+            has_queue_limits: *has_queue_limits,
             ..Indexes::default()
         };
         Self(State { indexes, ..state.without_indexes().into_earlier() })
@@ -102,7 +102,7 @@ impl Forecast {
     fn charge(&mut self, id: &JobId, slots: i64, change: impl Fn(&Usage) -> Option<Usage>) {
         if let Some(job) = self.jobs.get(id).filter(|job| self.limited_owner(job).is_some()) {
             let (payer, now) = (self.payer_of(id, &job.queue), self.now);
-            self.0.extension.usage.charge(payer, now, |used| change(used).or_else(|| Some(used.clone())));
+            self.0.usage.charge(payer, now, |used| change(used).or_else(|| Some(used.clone())));
         }
 
         let State { jobs, queues, indexes, .. } = &mut self.0;

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use self::charges::Charges;
 use self::sequences::Sequences;
-use super::command::RequestKey;
+use super::RequestKey;
 use super::ids::{IdempotencyKey, LogicalTime, Revision};
 use super::outcome::{Outcome, Rejection, Reply};
 use super::settings::Settings;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::allocation::EndedAllocation;
 use super::capacity::Capacity;
 use super::history::Counts;
-use super::ids::{AllocationId, Epoch, JobId, LogicalTime, RequirementName, Revision, TaskManagerId};
+use super::ids::{AllocationId, JobId, LogicalTime, RequirementName, Revision, TaskManagerId};
 use super::job::{Job, JobPhase, RequirementState};
 use super::state::State;
 use super::task_manager::{Condition, TaskManager};
@@ -88,8 +88,8 @@ pub struct Indexes {
     pub(super) masters: CowSet<(super::Endpoint, AllocationId)>,
     /// The queues with a lending limit.
     pub(super) lenders: Vec<QueueName>,
-    /// The released functions of the quota get a job without its id, and need its owner.
-    pub(super) ids_by_epoch: CowMap<Epoch, JobId>,
+    /// Whether any queue has `limits`.
+    pub(super) has_queue_limits: bool,
     /// The batches that wait for a date, by that date.
     pub(super) begins: CowSet<(u64, JobId)>,
     /// The batches without a running task whose owners want to hear of a failure.
@@ -178,6 +178,7 @@ impl Indexes {
             rest();
         }
         indexes.lenders = state.lenders();
+        indexes.has_queue_limits = state.has_queue_limits();
         for (name, schedule) in state.schedules() {
             indexes.schedules.add(name, schedule);
             rest();
@@ -203,7 +204,7 @@ impl Indexes {
         let deadline = self.deadlines.iter().next().map(|(at, _)| *at);
         let flapping = self.flapping.first().map(|(until, _)| *until);
         let job = self.job_timers.first().map(|(at, _)| *at);
-        let quarantine = state.extension.quarantines.iter().next().map(|(until, _)| *until);
+        let quarantine = state.quarantines.iter().next().map(|(until, _)| *until);
         let begin = self.begins.iter().next().map(|(date_ms, _)| state.dates().time_of(*date_ms));
         [
             drain,
@@ -363,7 +364,6 @@ impl Indexes {
     /// Lists a job as it is.
     pub(super) fn add_job(&mut self, id: &JobId, job: &Job) {
         self.add_work_of(id, job);
-        self.ids_by_epoch.insert(job.epoch, id.clone());
         self.change_load(&job.queue, |load| {
             load.running_jobs += u64::from(job.usage.slots > 0);
             load.pending_slots += job.pending();
@@ -380,7 +380,6 @@ impl Indexes {
     /// Undoes [`Self::add_job`] for a job that has not changed since.
     pub(super) fn remove_job(&mut self, id: &JobId, job: &Job) {
         self.remove_work_of(id, job);
-        self.ids_by_epoch.remove(&job.epoch);
         self.change_load(&job.queue, |load| {
             load.running_jobs -= u64::from(job.usage.slots > 0);
             load.pending_slots -= job.pending();

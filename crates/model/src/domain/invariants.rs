@@ -13,11 +13,11 @@ mod amounts;
 mod batches;
 mod devices;
 mod elections;
-mod extension;
 mod growth;
 mod history;
 mod membership;
 mod pools;
+mod references;
 mod sharing;
 mod teams;
 mod tokens;
@@ -64,8 +64,8 @@ pub struct Invariant {
     check: Check,
 }
 
-/// The invariants of release 0.2.0, in the order of their numbers.
-pub const INVARIANTS: [Invariant; 26] = [
+/// In the order of their numbers. Append only.
+const INVARIANTS: &[Invariant] = &[
     Invariant {
         number: 1,
         name: "one allocation per slot",
@@ -222,10 +222,6 @@ pub const INVARIANTS: [Invariant; 26] = [
         description: "A token is found under its hash, any token closes the bootstrap, and the tokens of a pool's worker end with it.",
         check: Check::State(tokens::tokens_are_consistent),
     },
-];
-
-/// The later ones, because the length of `INVARIANTS` is part of its public type. Append only.
-const LATER_INVARIANTS: &[Invariant] = &[
     Invariant {
         number: 27,
         name: "only sole copies linger",
@@ -252,9 +248,9 @@ const LATER_INVARIANTS: &[Invariant] = &[
     },
     Invariant {
         number: 31,
-        name: "details end with their subjects",
-        description: "Only a known job has an owner, a name, digests of images or input files. A TaskManager is unhealthy exactly while it fails a check or is quarantined for all work.",
-        check: Check::State(extension::details_end_with_their_subjects),
+        name: "tables agree with their entities",
+        description: "The shared input files are those of the jobs' uploads, and the list of quarantines is that of the TaskManagers. A TaskManager is unhealthy exactly while it fails a check or is quarantined for all work.",
+        check: Check::State(references::tables_agree_with_their_entities),
     },
     Invariant {
         number: 32,
@@ -312,10 +308,6 @@ const LATER_INVARIANTS: &[Invariant] = &[
     },
 ];
 
-fn all() -> impl Iterator<Item = &'static Invariant> {
-    INVARIANTS.iter().chain(LATER_INVARIANTS)
-}
-
 /// A state to check, with a callback that lets the caller yield.
 #[derive(Clone, Copy)]
 pub struct Checked<'a> {
@@ -352,7 +344,7 @@ impl Checked<'_> {
             Check::State(check) => invariant.found(check(self)),
             Check::Step(_) => None,
         };
-        all().filter_map(found).collect()
+        INVARIANTS.iter().filter_map(found).collect()
     }
 
     /// Every invariant that the way from `previous`, an earlier state of the same log, to this state breaks.
@@ -361,7 +353,7 @@ impl Checked<'_> {
             Check::State(_) => None,
             Check::Step(check) => invariant.found(check(previous, self)),
         };
-        all().filter_map(found).collect()
+        INVARIANTS.iter().filter_map(found).collect()
     }
 
     /// Iterates over `items`, and calls `rest` before each.

@@ -8,7 +8,7 @@
 //!
 //! `entities` has the types, `state` holds them, `log` has commands and outcomes, and `apply` executes the
 //! commands. `indexes` and `capacity` are derived data. `check`, `limits` and `invariants` state the rules.
-//! `extension` has the containers through which level 4 and later levels extend the state and the log.
+//! `formats` reads and writes the forms of earlier feature levels.
 
 #![deny(
     clippy::float_arithmetic,
@@ -24,8 +24,8 @@ pub mod capacity;
 mod charge;
 pub mod check;
 mod entities;
-mod extension;
 mod forecast;
+mod formats;
 pub mod idempotency;
 pub mod indexes;
 pub mod invariants;
@@ -38,7 +38,6 @@ mod shares;
 pub mod slot_request;
 pub mod state;
 mod state_hash;
-pub mod testing;
 
 pub use entities::{
     allocation, constraint, devices, election, ids, job, pool, queue, resources, settings, task_manager,
@@ -55,11 +54,7 @@ pub use allocation::{Allocation, AllocationPhase, EndReason, EndedAllocation, Fa
 pub use allocation::{Revocation, RevocationCause};
 pub use apply::RoundInProgress;
 pub(crate) use charge::Charging;
-pub use command::JobWrite;
-pub use command::{
-    Allocate, AllocationMode, Batch, Command, Fulfil, KeyedCommand, Placement, PutRequirements, Record,
-    RequestKey, RoundAfter, SessionStart,
-};
+pub use command::{Allocate, AllocationMode, Command, Fulfil, JobWrite, Placement, PutRequirements};
 pub use constraint::{Constraint, LabelOperator, Labels, PlacementRules, Preference};
 pub use devices::{Device, DeviceDemand, DeviceRoom, DeviceShare};
 pub(crate) use entities::attempt::Verdict;
@@ -78,34 +73,27 @@ pub use entities::credentials::{
     Acceptor, CredentialCommand, Invitation, Invitee, NewToken, Owner, Unaccepted,
 };
 pub use entities::dates::Dates;
-pub(crate) use entities::disconnect::{Lingering, Stopping};
-pub use entities::disconnect::{OnDisconnect, Resumption};
+pub use entities::disconnect::{Lingering, OnDisconnect, Resumption, Stopping};
 pub use entities::history;
-pub use entities::job_details::JobDetails;
 pub use entities::kept_for::KeptFor;
 pub use entities::launchers::{ImageRule, LauncherRule, LauncherRules, is_variable_name};
 pub use entities::machine_health::MachineHealth;
 pub use entities::machine_kinds::MachineKind;
-pub use entities::moves::{Migrate, Moves};
-pub(crate) use entities::moves::{MoveCommand, MoveStep, SlotMove};
+pub(crate) use entities::moves::SlotMove;
+pub use entities::moves::{Migrate, MoveCommand, MoveStep, Moves};
 pub use entities::queue_limits::{QueueLimits, QueueLimitsPatch};
 pub use entities::resource_kind::{Resource, ResourceSum};
 pub use entities::scheduling_settings::Reclaim;
 pub use entities::scheduling_settings::{Preemption, SchedulingPatch, SchedulingSettings};
 pub use entities::store::{ClusterStore, StorePlace, StoreRecord};
 pub use entities::taken_slots::TakenSlots;
-pub(crate) use entities::task::Endpoint;
-pub use entities::task::{FilesId, InputFile, Task, Upload};
+pub use entities::task::{Endpoint, FilesId, InputFile, Task, Upload};
 pub use entities::usage::{Amounts, DAY_MS, DayUse, HALF_LIFE_RANGE, Payer};
 pub use entities::work::InputSource;
 pub use entities::work::{Exit, Launch, WorkSpec};
 pub use entities::worker_status::{Capabilities, Health, StuckSlot, WorkerStatus};
 pub use entities::{notifications, people, runs, schedules, sso};
 pub use event::Event;
-pub use extension::command::TaskRetry;
-pub use extension::command::{ExtendedCommand, ExtendedReply, JobDetailsPatch};
-pub use extension::command::{HistoryCommand, JobSubmission};
-pub use extension::record::{LogRecord, Operation, Round, Step};
 pub(crate) use forecast::Forecast;
 pub use ids::{
     AllocationId, ClusterId, Epoch, FencingToken, Generation, IdempotencyKey, JobId, JobMasterId,
@@ -122,6 +110,8 @@ pub use log::election::{
     LeaseEnd,
 };
 pub use log::pool::{PoolCommand, PoolEvent, WorkerReport};
+pub use log::record::{Record, RequestKey, Round, SessionStart, Step};
+pub use log::submission::{HistoryCommand, JobDetailsPatch, JobSubmission, TaskRetry};
 pub use log::token::AllocationToken;
 pub use log::token::{TokenCommand, TokenEvent, TokenRejection};
 pub use outcome::{

@@ -10,8 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::apply::shape::{check_length, check_room, invalid};
 use super::state::{DEFAULT_QUEUE, State};
 use super::{
-    FeatureLevel, Job, JobId, Queue, QueueConfig, QueueLoad, QueueName, Rejection, Resource, Usage, WorkSpec,
-    limits,
+    FeatureLevel, Job, Queue, QueueConfig, QueueLoad, QueueName, Rejection, Resource, Usage, WorkSpec, limits,
 };
 
 type Queues = BTreeMap<QueueName, Queue>;
@@ -57,11 +56,9 @@ impl State {
         Lineage { queues: &self.queues, leaf, lacks_person: false }
     }
 
-    pub(crate) fn lineage_of<'a>(&'a self, id: &JobId, job: &'a Job, work: Option<&WorkSpec>) -> Lineage<'a> {
+    pub(crate) fn lineage_of<'a>(&'a self, job: &'a Job, work: Option<&WorkSpec>) -> Lineage<'a> {
         let is_launched = work.is_some_and(|work| work.launch.is_some());
-        let lacks_person =
-            is_launched && !self.extension.jobs.get(id).is_some_and(|details| details.is_owned_by_user);
-        Lineage { lacks_person, ..self.lineage(&job.queue) }
+        Lineage { lacks_person: is_launched && !job.is_owned_by_user, ..self.lineage(&job.queue) }
     }
 
     /// The queue `name` and its ancestors, upwards.
@@ -100,6 +97,10 @@ impl State {
         lenders.map(|(name, _)| name.clone()).collect()
     }
 
+    pub(super) fn has_queue_limits(&self) -> bool {
+        self.queues.values().any(|queue| queue.limits != super::QueueLimits::default())
+    }
+
     /// The queues as they would be after `change`.
     ///
     /// # Errors
@@ -129,9 +130,9 @@ impl State {
             if !queues.contains_key(name) {
                 check_room("queues", queues.len(), limits::QUEUES_MAX)?;
             }
-            let QueueConfig { maximum, phase, policy } = config.clone();
+            let QueueConfig { maximum, phase, policy, limits } = config.clone();
             let queue = queues.entry(name.clone()).or_default();
-            (queue.maximum, queue.phase, queue.policy) = (maximum, phase, policy);
+            (queue.maximum, queue.phase, queue.policy, queue.limits) = (maximum, phase, policy, limits);
             queue.changed_in = self.revision.next();
         }
         check_tree(&queues, &change.delete)?;

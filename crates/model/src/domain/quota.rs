@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::{
-    AllocationId, Job, Name, Queue, QueueName, QueuePhase, QueuePolicy, Rejection, Resource, ResourceLimit,
-    State, StrategyName,
+    Job, Name, Queue, QueueName, QueuePhase, QueuePolicy, Rejection, Resource, ResourceLimit, State,
+    StrategyName,
 };
 
 /// The setting of a queue that a [`Headroom`] comes from.
@@ -40,12 +40,17 @@ pub struct Headroom<'a> {
     pub resource: Resource,
     /// The amount.
     pub left: u64,
+    /// The person whom an `owner_maximum` limits.
+    pub owner: Option<&'a Name>,
 }
 
 impl fmt::Display for Headroom<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { queue, kind, resource, left } = self;
+        let Self { queue, kind, resource, left, owner } = self;
         let left = resource.format(*left);
+        if let Some(owner) = owner {
+            return write!(f, "the owner_maximum of queue `{queue}` leaves {left} {resource} to `{owner}`");
+        }
         match kind {
             LimitKind::Maximum => write!(f, "the maximum of queue `{queue}` leaves {left} {resource}"),
             LimitKind::Borrowing => {
@@ -56,31 +61,6 @@ impl fmt::Display for Headroom<'_> {
             }
             LimitKind::RunningJobs => write!(f, "queue `{queue}` is at its running_jobs_max"),
         }
-    }
-}
-
-/// A [`Headroom`] that also tells an `owner_maximum` from a `maximum`, which the released type cannot.
-#[derive(Debug)]
-pub(crate) struct Limit<'a> {
-    headroom: Headroom<'a>,
-    /// The person whom an `owner_maximum` limits.
-    pub(crate) owner: Option<&'a Name>,
-}
-
-impl<'a> std::ops::Deref for Limit<'a> {
-    type Target = Headroom<'a>;
-
-    fn deref(&self) -> &Headroom<'a> {
-        &self.headroom
-    }
-}
-
-impl fmt::Display for Limit<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some(owner) = self.owner else { return self.headroom.fmt(f) };
-        let Headroom { queue, resource, left, .. } = &self.headroom;
-        let left = resource.format(*left);
-        write!(f, "the owner_maximum of queue `{queue}` leaves {left} {resource} to `{owner}`")
     }
 }
 
@@ -130,23 +110,17 @@ impl<'a> Withheld<'a> {
 }
 
 impl State {
-    /// Every limit on a further grant to `job`.
+    /// Every limit on a further grant to `job`. Those of its owner come first.
     pub fn headrooms<'a>(&'a self, job: &'a Job) -> Vec<Headroom<'a>> {
-        self.limits(job).into_iter().map(|limit| limit.headroom).collect()
-    }
-
-    /// As [`Self::headrooms`]. Those of the job's owner come first.
-    pub(crate) fn limits<'a>(&'a self, job: &'a Job) -> Vec<Limit<'a>> {
         let mut found = Vec::new();
         if let Some(owner) = self.limited_owner(job) {
             for (queue, resource, ceiling) in self.owner_ceilings(job) {
                 let left = ceiling.saturating_sub(self.held_by_owner(owner, (queue, &job.queue), &resource));
-                let headroom = Headroom { queue, kind: LimitKind::Maximum, resource, left };
-                found.push(Limit { headroom, owner: Some(owner) });
+                found.push(Headroom { queue, kind: LimitKind::Maximum, resource, left, owner: Some(owner) });
             }
         }
 
-        found.extend(self.queue_headrooms(job).into_iter().map(|headroom| Limit { headroom, owner: None }));
+        found.extend(self.queue_headrooms(job));
         found
     }
 
@@ -155,13 +129,14 @@ impl State {
         for (name, queue) in self.queue_path(&job.queue) {
             found.extend(queue.ceilings().map(|(kind, resource, limit)| {
                 let left = limit.saturating_sub(queue.used.amount(&resource));
-                Headroom { queue: name, kind, resource, left }
+                Headroom { queue: name, kind, resource, left, owner: None }
             }));
             let running_max = queue.policy.running_jobs_max.filter(|_| job.usage.slots == 0);
             if running_max.is_some_and(|max| self.queue_load(name).running_jobs >= max) {
                 found.push(Headroom {
                     queue: name,
                     kind: LimitKind::RunningJobs,
+                    owner: None,
                     resource: Resource::Slots,
                     left: 0,
                 });
@@ -176,7 +151,13 @@ impl State {
         lent.dedup();
         for resource in lent {
             if let Some(left) = self.left_by_lenders(&job.queue, &resource) {
-                found.push(Headroom { queue: &job.queue, kind: LimitKind::Lending, resource, left });
+                found.push(Headroom {
+                    queue: &job.queue,
+                    kind: LimitKind::Lending,
+                    resource,
+                    left,
+                    owner: None,
+                });
             }
         }
         found
@@ -192,17 +173,6 @@ impl State {
     /// Whether some queue has a lending limit.
     pub(crate) fn has_lenders(&self) -> bool {
         !self.indexes.lenders.is_empty()
-    }
-
-    /// What lending limits would leave to `job`, by resource, if these allocations had ended.
-    pub fn lent_without(&self, job: &Job, ended: impl Iterator<Item = AllocationId>) -> Vec<(Resource, u64)> {
-        if self.indexes.lenders.is_empty() {
-            return Vec::new();
-        }
-        let mut after = super::Forecast::of(self);
-        ended.filter_map(|id| self.allocations.get(&id)).for_each(|allocation| after.assume_end(allocation));
-        let lent = after.headrooms(job).into_iter().filter(|limit| limit.kind == LimitKind::Lending);
-        lent.map(|limit| (limit.resource, limit.left)).collect()
     }
 
     /// The most that `leaf` can get without taking what other queues withhold; `None` if they withhold

@@ -108,12 +108,12 @@ impl State {
         self.counters.node_id = jump(self.counters.node_id)?;
         if self.feature_level() >= FeatureLevel::TWO {
             let floor = Term(jump(self.elections().last_term.0)?.max(token));
-            self.level_2.elections.restart_above(floor, self.revision);
+            self.elections.restart_above(floor, self.revision);
         }
         if self.pools().mark.is_some() {
-            self.level_2.pools.last_worker = jump(self.pools().last_worker)?;
+            self.pools.last_worker = jump(self.pools().last_worker)?;
         }
-        if let super::ClusterStore::Recorded { knows_jobs_since, .. } = &mut self.extension.store {
+        if let super::ClusterStore::Recorded { knows_jobs_since, .. } = &mut self.store {
             *knows_jobs_since = begun_at.max(self.now);
         }
         self.register_anew();
@@ -140,7 +140,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::{Batch, Command, KeyedCommand, Record, SessionStart};
+    use crate::domain::{Command, Record, Round, SessionStart, Step};
 
     /// When recoveries begin here.
     const NOW: LogicalTime = LogicalTime(1_800_000_000_000);
@@ -201,8 +201,8 @@ mod tests {
         assert!(applied.outcomes[0].result.is_err());
         let start = SessionStart { cluster: after.cluster().unwrap(), node_id: 1, at: LogicalTime(2_000) };
         assert!(after.apply(&Record::Begin(start)).outcomes[0].result.is_ok());
-        let commands = vec![KeyedCommand { key: None, command: Command::ExpireDue }];
-        let late = Batch { session: before.session(), at: LogicalTime(2_000), commands };
+        let commands = vec![Step::new(None, Command::ExpireDue)];
+        let late = Round { session: before.session(), at: LogicalTime(2_000), steps: commands };
         assert!(after.apply(&Record::Round(late)).outcomes[0].result.is_err());
     }
 

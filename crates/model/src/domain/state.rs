@@ -7,29 +7,29 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::allocation::{Allocation, EndedAllocation};
-use super::command::RequestKey;
 use super::election::Elections;
-use super::entities::cordons::KeptCordons;
-use super::extension::state::Extension;
+use super::entities::attempt::history::AttemptHistory;
+use super::entities::credentials::Credentials;
+use super::entities::machine_kinds::MachineKinds;
+use super::entities::usage::Ledger;
+use super::formats::OldTables;
+use super::history::History;
 use super::idempotency::IdempotencyTable;
-use super::ids::{
-    AllocationId, ClusterId, Epoch, FencingToken, JobId, LogicalTime, QueueName, Revision, SessionNumber,
-    TaskManagerId,
-};
-use super::indexes::Indexes;
-use super::job::Job;
-use super::outcome::{ChainHash, Grant, Outcome};
+use super::notifications::Outbox;
 use super::pool::Pools;
-use super::queue::Queue;
-use super::settings::{FormerTimeout, SettingChanges, Settings};
-use super::task_manager::TaskManager;
+use super::schedules::{Schedule, ScheduleName};
+use super::sso::Sso;
 use super::token::Tokens;
-use crate::codec::{FeatureLevel, level_2, level_3, level_4};
-use crate::collections::cow_map::CowMap;
-use crate::collections::cow_queue::CowQueue;
+use super::{
+    Allocation, AllocationId, ChainHash, ClusterId, ClusterStore, CowMap, CowQueue, CowSet, Dates,
+    EndedAllocation, Epoch, FencingToken, FilesId, FormerTimeout, Grant, Indexes, InputFile, Job, JobId,
+    KeptCordons, LogicalTime, Outcome, Queue, QueueName, RequestKey, Revision, SessionNumber, SettingChanges,
+    Settings, TaskManager, TaskManagerId,
+};
+use crate::codec::{FeatureLevel, level_3, level_8};
 
 /// The last values of everything that the state mints. None of them ever falls.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,48 +55,101 @@ pub struct MintedNode {
     pub peer_addr: String,
 }
 
-/// The parts of the state that feature level 2 added. At level 1 all have their defaults.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Level2 {
-    pub(super) feature_level: FeatureLevel,
-    pub(super) kept_cordons: KeptCordons,
-    pub(super) elections: Elections,
-    pub(super) pools: Pools,
-    pub(super) tokens: Tokens,
-}
-
 /// The whole replicated state. A clone shares what neither side changes, so it is cheap.
+///
+/// The derived functions encode the tables that precede the remembered answers; see [`State::parts`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct State {
     pub(super) cluster: Option<ClusterId>,
+    pub(super) feature_level: FeatureLevel,
     pub(super) revision: Revision,
     pub(super) session: SessionNumber,
     pub(super) session_node: u64,
     pub(super) now: LogicalTime,
+    pub(super) dates: Dates,
     pub(super) chain: ChainHash,
     pub(super) counters: Counters,
     pub(super) settings: Settings,
+
     pub(super) task_managers: CowMap<TaskManagerId, Arc<TaskManager>>,
-    pub(super) jobs: CowMap<JobId, Arc<Job>>,
+    /// The quarantined TaskManagers, by the end of their quarantine.
+    pub(super) quarantines: CowSet<(LogicalTime, TaskManagerId)>,
+    pub(super) kept_cordons: KeptCordons,
+    pub(super) pools: Pools,
+
     pub(super) queues: BTreeMap<QueueName, Queue>,
+    pub(super) usage: Ledger,
+    pub(super) jobs: CowMap<JobId, Arc<Job>>,
+    pub(super) last_job_number: u64,
+    /// The content of the uploads that have no files of their own. Equal uploads share one entry.
+    pub(super) inputs: CowMap<FilesId, Arc<[InputFile]>>,
+    pub(super) attempts: AttemptHistory,
+    pub(super) history: History,
+    pub(super) schedules: CowMap<ScheduleName, Arc<Schedule>>,
     #[serde(deserialize_with = "super::entities::interning::allocations")]
     pub(super) allocations: CowMap<AllocationId, Arc<Allocation>>,
     pub(super) ended: CowQueue<Arc<EndedAllocation>>,
-    #[serde(with = "level_2")]
-    pub(super) level_2: Level2,
-    #[serde(with = "level_4")]
-    pub(super) extension: Extension,
+
+    pub(super) tokens: Tokens,
+    pub(super) credentials: Credentials,
+    pub(super) sso: Sso,
+    pub(super) elections: Elections,
+    pub(super) outbox: Outbox,
+    pub(super) store: ClusterStore,
+    pub(super) last_backup_at: Option<LogicalTime>,
+
+    // A snapshot has these four after the tables.
+    #[serde(skip)]
     pub(super) idempotency: IdempotencyTable,
+    #[serde(skip)]
     pub(super) minted_nodes: Vec<MintedNode>,
-    /// Encoded beside the state (`replica/format.rs`), so that states of earlier logs keep their bytes and
-    /// hashes.
     #[serde(skip)]
     pub(super) setting_changes: SettingChanges,
-    /// Encoded beside the state, too.
     #[serde(skip)]
     pub(super) former_timeout: Option<FormerTimeout>,
+
+    // These two are derived.
     #[serde(skip)]
     pub(super) indexes: Indexes,
+    #[serde(skip)]
+    pub(super) machine_kinds: MachineKinds,
+}
+
+/// The tables of a state, in the form of the level in use.
+struct Tables<S>(S);
+
+impl Serialize for Tables<&State> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if level_8::is_in_use() {
+            State::serialize(self.0, serializer)
+        } else {
+            OldTables::from(self.0).serialize(serializer)
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Tables<State> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        if level_8::is_in_use() {
+            return State::deserialize(deserializer).map(Self);
+        }
+        let state = OldTables::deserialize(deserializer)?.into_state();
+        state.map(Self).ok_or_else(|| D::Error::custom("a table has an entry for an unknown entity"))
+    }
+}
+
+impl Serialize for State {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        (Tables(self), &self.idempotency, &self.minted_nodes).serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for State {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let (Tables::<Self>(tables), idempotency, minted_nodes) = Deserialize::deserialize(deserializer)?;
+        Ok(Self { idempotency, minted_nodes, ..tables })
+    }
 }
 
 /// The name of the queue that always exists.
@@ -114,25 +167,42 @@ impl State {
         let default_queue = QueueName::new(DEFAULT_QUEUE).expect("the default queue has a valid name");
         Self {
             cluster: None,
+            feature_level: FeatureLevel::default(),
             revision: Revision::default(),
             session: SessionNumber::default(),
             session_node: 0,
             now: LogicalTime::default(),
+            dates: Dates::default(),
             chain: ChainHash::default(),
             counters: Counters::default(),
             settings: Settings::default(),
             task_managers: CowMap::new(),
-            jobs: CowMap::new(),
+            quarantines: CowSet::default(),
+            kept_cordons: KeptCordons::default(),
+            pools: Pools::default(),
             queues: BTreeMap::from([(default_queue, Queue::default())]),
+            usage: Ledger::default(),
+            jobs: CowMap::new(),
+            last_job_number: 0,
+            inputs: CowMap::new(),
+            attempts: AttemptHistory::default(),
+            history: History::default(),
+            schedules: CowMap::new(),
             allocations: CowMap::new(),
             ended: CowQueue::default(),
-            level_2: Level2::default(),
-            extension: Extension::default(),
+            tokens: Tokens::default(),
+            credentials: Credentials::default(),
+            sso: Sso::default(),
+            elections: Elections::default(),
+            outbox: Outbox::default(),
+            store: ClusterStore::default(),
+            last_backup_at: None,
             idempotency: IdempotencyTable::default(),
             minted_nodes: Vec::new(),
             setting_changes: SettingChanges::default(),
             former_timeout: None,
             indexes: Indexes::default(),
+            machine_kinds: MachineKinds::default(),
         }
     }
 
@@ -141,25 +211,42 @@ impl State {
     pub fn without_indexes(&self) -> Self {
         Self {
             cluster: self.cluster,
+            feature_level: self.feature_level,
             revision: self.revision,
             session: self.session,
             session_node: self.session_node,
             now: self.now,
+            dates: self.dates.clone(),
             chain: self.chain,
             counters: self.counters.clone(),
             settings: self.settings.clone(),
             task_managers: self.task_managers.clone(),
-            jobs: self.jobs.clone(),
+            quarantines: self.quarantines.clone(),
+            kept_cordons: self.kept_cordons.clone(),
+            pools: self.pools.clone(),
             queues: self.queues.clone(),
+            usage: self.usage.clone(),
+            jobs: self.jobs.clone(),
+            last_job_number: self.last_job_number,
+            inputs: self.inputs.clone(),
+            attempts: self.attempts.clone(),
+            history: self.history.clone(),
+            schedules: self.schedules.clone(),
             allocations: self.allocations.clone(),
             ended: self.ended.clone(),
-            level_2: self.level_2.clone(),
-            extension: self.extension.clone(),
+            tokens: self.tokens.clone(),
+            credentials: self.credentials.clone(),
+            sso: self.sso.clone(),
+            elections: self.elections.clone(),
+            outbox: self.outbox.clone(),
+            store: self.store.clone(),
+            last_backup_at: self.last_backup_at,
             idempotency: self.idempotency.without_index(),
             minted_nodes: self.minted_nodes.clone(),
             setting_changes: self.setting_changes.clone(),
             former_timeout: self.former_timeout,
             indexes: Indexes::default(),
+            machine_kinds: self.machine_kinds.clone(),
         }
     }
 
@@ -192,35 +279,7 @@ impl State {
     /// What a state encodes, in its order: what comes before the remembered answers, these, and what comes
     /// after them. They are most of a state, and encoded already.
     pub fn parts(&self) -> (impl Serialize, &IdempotencyTable, &[MintedNode]) {
-        // All fields are named, so that a new one can not be forgotten. Tuples and structs add nothing to
-        // what they hold.
-        let Self {
-            cluster,
-            revision,
-            session,
-            session_node,
-            now,
-            chain,
-            counters,
-            settings,
-            task_managers,
-            jobs,
-            queues,
-            allocations,
-            ended,
-            level_2: added,
-            extension,
-            idempotency,
-            minted_nodes,
-            // These two come beside the state, and what is derived is not encoded.
-            setting_changes: _,
-            former_timeout: _,
-            indexes: _,
-        } = self;
-        let small = (cluster, revision, session, session_node, now, chain, counters, settings);
-        let later = (level_2::Field(added), level_4::Field(extension));
-        let before = (small, (task_managers, jobs, queues, allocations, ended), later);
-        ((before, level_3::Field(&idempotency.sequences)), idempotency, minted_nodes.as_slice())
+        ((Tables(self), level_3::Field(&self.idempotency.sequences)), &self.idempotency, &self.minted_nodes)
     }
 
     /// The cluster, once the first session has begun.
@@ -230,27 +289,27 @@ impl State {
 
     /// The formats and the behaviour that the cluster uses. It never falls.
     pub fn feature_level(&self) -> FeatureLevel {
-        self.level_2.feature_level
+        self.feature_level
     }
 
     /// Cordons and drains of TaskManagers that are not registered.
     pub fn kept_cordons(&self) -> &KeptCordons {
-        &self.level_2.kept_cordons
+        &self.kept_cordons
     }
 
     /// The elections and their records.
     pub fn elections(&self) -> &Elections {
-        &self.level_2.elections
+        &self.elections
     }
 
     /// The pools and their workers.
     pub fn pools(&self) -> &Pools {
-        &self.level_2.pools
+        &self.pools
     }
 
     /// The access tokens.
     pub fn tokens(&self) -> &Tokens {
-        &self.level_2.tokens
+        &self.tokens
     }
 
     /// How many records have been applied.

@@ -37,7 +37,7 @@ impl State {
         self.hash_with(&self.idempotency.bytes(), yield_now)
     }
 
-    /// The hash in snapshots of version 3 and older, over remembered answers as values: many times as slow.
+    /// The hash over remembered answers as values, which the first release recorded in its golden log.
     pub fn hash_over_values(&self) -> StateHash {
         self.hash_with(&self.idempotency.values(), &|| ())
     }

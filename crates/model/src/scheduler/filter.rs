@@ -57,7 +57,7 @@ impl<'a> Part<'a> {
         let (charging, held) = (Charging::of(state, job.1, profile, work), Some(&job.1.allocations));
         Self {
             job: job.0,
-            queue: state.lineage_of(job.0, job.1, work),
+            queue: state.lineage_of(job.1, work),
             profile,
             rules,
             work,

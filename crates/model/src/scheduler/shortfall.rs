@@ -8,7 +8,7 @@ use super::placer::Placer;
 use crate::domain::capacity::{Capacity, EquivalenceClass};
 use crate::domain::check::effective_profile;
 use crate::domain::devices::{DeviceDemand, DeviceRoom};
-use crate::domain::quota::Limit;
+use crate::domain::quota::Headroom;
 use crate::domain::{
     Constraint, Job, LabelOperator, RefusalCount, RefusalReason, ResourceProfile, State, limits,
 };
@@ -79,9 +79,9 @@ fn causes(placer: &Placer<'_>, job: &Job, part: &Part<'_>, reasons: &[RefusalCou
                 Some(limit) => limit.to_string(),
                 None => placer
                     .state
-                    .limits(job)
+                    .headrooms(job)
                     .iter()
-                    .map(Limit::to_string)
+                    .map(Headroom::to_string)
                     .chain(
                         part.charging
                             .takes_workers()
@@ -128,8 +128,9 @@ pub(super) fn least_cost(parts: &[Part<'_>], resource: &crate::domain::Resource)
 }
 
 /// A limit of the job's queues that `parts` exceed.
-pub(super) fn tightest_limit<'a>(state: &'a State, job: &'a Job, parts: &[Part<'_>]) -> Option<Limit<'a>> {
-    let limit = state.limits(job).into_iter().find(|limit| limit.left < least_cost(parts, &limit.resource));
+pub(super) fn tightest_limit<'a>(state: &'a State, job: &'a Job, parts: &[Part<'_>]) -> Option<Headroom<'a>> {
+    let limit =
+        state.headrooms(job).into_iter().find(|limit| limit.left < least_cost(parts, &limit.resource));
     // On a TaskManager that is charged whole, the number of slots is not what counts.
     limit.filter(|limit| limit.left == 0 || !parts.iter().any(|part| part.charging.takes_workers()))
 }

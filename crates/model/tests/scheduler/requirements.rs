@@ -24,6 +24,7 @@ impl World {
             job_master_id: None,
             version: RequirementVersion(version),
             requirements,
+            release: Vec::new(),
         }));
     }
 
@@ -38,7 +39,7 @@ impl World {
             for command in commands {
                 let Command::Fulfil(fulfil) = &command else { panic!("unexpected: {command:?}") };
                 served.push((format!("{}/{}", fulfil.job, fulfil.requirement), fulfil.placements.len()));
-                let outcome = self.state.apply_command(&mut round, &KeyedCommand { key: None, command });
+                let outcome = self.state.apply_step(&mut round, &Step::new(None, command));
                 assert!(outcome.result.is_ok(), "{outcome:?}");
             }
             let events = self.state.end_round(round).events;

@@ -63,7 +63,7 @@ impl World {
         let mut state = State::new();
         let cluster = ClusterId(uuid::Uuid::from_u128(7 << 64));
         let start = SessionStart { cluster, node_id: 1, at: LogicalTime(1_000) };
-        state.apply(&Record::Found { level: FeatureLevel::NEWEST, start });
+        state.apply(&Record::Found(FeatureLevel::NEWEST, start));
         Self {
             state,
             registry: Registry::default(),
@@ -83,10 +83,10 @@ impl World {
     }
 
     pub fn try_apply(&mut self, command: Command) -> Result<Reply, Rejection> {
-        let batch = Batch {
+        let batch = Round {
             session: self.state.session(),
             at: self.state.now(),
-            commands: vec![KeyedCommand { key: None, command }],
+            steps: vec![Step::new(None, command)],
         };
         let applied = self.state.apply(&Record::Round(batch));
         (*applied.outcomes[0].result).clone()
@@ -105,12 +105,22 @@ impl World {
             labels,
             capabilities: Default::default(),
             resumes: None,
+            launchers: Default::default(),
+            problem: None,
         });
     }
 
     pub fn put_job(&mut self, id: &str, queue: &str, priority: i32) {
         let queue = QueueName::new(queue).unwrap();
-        self.apply(Command::PutJob { id: job(id), queue, priority, job_master_id: None, lease_ms: None });
+        self.apply(Command::PutJob {
+            id: job(id),
+            queue,
+            priority,
+            job_master_id: None,
+            lease_ms: None,
+            details: Default::default(),
+            takeover: None,
+        });
     }
 
     /// Adds or removes a TaskManager's blocklist entry for the job `of`, or for all jobs.

@@ -389,3 +389,11 @@ pub enum StopReason {
     #[error("the peer port failed: {0}")]
     PeerPort(String),
 }
+
+/// A member that could not follow a leader of this release.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("member {node_id} runs release {version}, which is older than 0.7.0; upgrade or stop that member")]
+pub struct OutdatedMember {
+    pub node_id: u64,
+    pub version: String,
+}

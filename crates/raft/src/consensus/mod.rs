@@ -37,7 +37,8 @@ mod types;
 pub use adapter::log_store::LogAdapter;
 pub use adapter::state_machine::StateMachine;
 pub use errors::{
-    BarrierError, MembershipConflict, MembershipError, ProposeError, RecoveryError, StartError, StopReason,
+    BarrierError, MembershipConflict, MembershipError, OutdatedMember, ProposeError, RecoveryError,
+    StartError, StopReason,
 };
 pub use fitness::report::{Check, ProbeError};
 pub use fitness::{Fitness, FitnessProbes};

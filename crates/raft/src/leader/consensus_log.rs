@@ -8,6 +8,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt};
+use slotkeeper_base::logging;
 use slotkeeper_model::domain::{Applied, ClusterId, Command, FeatureLevel, Reply};
 use tokio::sync::watch;
 use uuid::Uuid;
@@ -16,7 +17,7 @@ use super::handle::Leader;
 use super::intent::{Intent, Submission};
 use super::log::{BarrierFailed, LeaderAddress, Leadership, Log, NodeIdentity, ProposalError};
 use super::weak_handle::WeakLeader;
-use crate::consensus::{Consensus, NodeIdMinter, ProposeError, Status};
+use crate::consensus::{Consensus, NodeIdMinter, OutdatedMember, ProposeError, Status};
 
 /// The log of a running node.
 pub struct ConsensusLog {
@@ -88,9 +89,18 @@ impl Log for ConsensusLog {
         Some(NodeIdentity { cluster: ClusterId(status.cluster_id), node_id: status.node_id })
     }
 
-    fn common_feature_level(&self) -> BoxFuture<'static, FeatureLevel> {
+    fn common_feature_level(&self) -> BoxFuture<'static, Result<FeatureLevel, OutdatedMember>> {
         let consensus = self.consensus.clone();
-        async move { consensus.common_feature_level().await }.boxed()
+        async move {
+            let common = consensus.common_feature_level().await;
+            if let Err(outdated) = &common {
+                logging::warn!(%outdated, "this server declines to lead");
+                // A learner cannot lead. The cluster then waits for the operator.
+                let _ = consensus.transfer_leadership(Some(outdated.node_id)).await;
+            }
+            common
+        }
+        .boxed()
     }
 }
 

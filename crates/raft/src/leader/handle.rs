@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use super::alarms::{Alarm, Alarms};
 use super::context::{LeaderDeps, LeaderOptions, Shared};
 use super::fault::LeaderFault;
-use super::intent::{AllocationRequest, Request, Submission, SubmitError, WAIT_MAX_MS};
+use super::intent::{AllocationRequest, Intent, Submission, SubmitError, WAIT_MAX_MS};
 use super::internal_queue::InternalQueue;
 use super::liveness::{Heartbeat, HeartbeatAnswer, health, reconcile};
 use super::round::inbox::{Inbox, InboxReceivers};
@@ -107,22 +107,22 @@ impl Leader {
         &self,
         submission: Submission,
     ) -> Result<impl Future<Output = Result<Outcome, SubmitError>> + use<>, SubmitError> {
-        self.hand_in_since(submission.key, submission.intent.into(), None)
+        self.hand_in_since(submission.key, submission.intent, None)
     }
 
-    /// Like [`Self::hand_in`], for a request of any feature level. With `waiting_since`, the request keeps
-    /// the position of a wait that began at that revision.
+    /// Like [`Self::hand_in`]. With `waiting_since`, the request keeps the position of a wait that began at
+    /// that revision.
     pub fn hand_in_since(
         &self,
         key: Option<RequestKey>,
-        request: Request,
+        request: Intent,
         waiting_since: Option<slotkeeper_model::domain::Revision>,
     ) -> Result<impl Future<Output = Result<Outcome, SubmitError>> + use<>, SubmitError> {
         self.check_accepts_write(request.is_release())?;
 
         let wait_ms = match &request {
-            Request::Allocate(request) => request.wait_ms.min(WAIT_MAX_MS),
-            Request::Apply(_) => 0,
+            Intent::Allocate(request) => request.wait_ms.min(WAIT_MAX_MS),
+            Intent::Command(_) => 0,
         };
         let timeout = self.shared.options.submission_deadline + Duration::from_millis(wait_ms);
 
@@ -137,7 +137,7 @@ impl Leader {
 
     /// Refuses a new key if the applied state has no room for it. All clients get this refusal until keys
     /// expire, so it needs no round.
-    fn refuse_if_key_table_full(&self, key: Option<&RequestKey>, request: &Request) -> Option<Outcome> {
+    fn refuse_if_key_table_full(&self, key: Option<&RequestKey>, request: &Intent) -> Option<Outcome> {
         if !self.shared.lacks_room_for_keys.load(Ordering::Relaxed) || request.is_release() {
             return None;
         }

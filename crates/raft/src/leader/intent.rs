@@ -3,7 +3,7 @@
 //! After any `SubmitError` except `OutcomeUnknown`, nothing was decided and the submission may be retried on
 //! any node. An intent never enters the log; planning turns it into a command first.
 
-use slotkeeper_model::domain::{Command, ExtendedCommand, Operation, PutRequirements, RequestKey};
+use slotkeeper_model::domain::{Command, RequestKey};
 
 use super::log::LeaderAddress;
 
@@ -31,63 +31,40 @@ pub enum Intent {
     Command(Command),
     /// Slots for a job: planned, and waiting for capacity if it says so.
     Allocate(AllocationRequest),
-    /// A declaration. What it lacks is planned in the same round and whenever capacity grows.
-    PutRequirements(PutRequirements),
 }
 
 impl Intent {
-    /// Whether it is a job's wish for slots, or for a place among those that have some.
-    pub fn asks_for_more(&self) -> bool {
-        match self {
-            Self::Command(command) => asks_for_more(command),
-            Self::Allocate(_) | Self::PutRequirements(_) => true,
-        }
-    }
-}
-
-fn asks_for_more(command: &Command) -> bool {
-    matches!(command, Command::PutJob { .. } | Command::Batch(_)) && !command.is_release()
-}
-
-/// Like [`Intent`], with the commands of any level.
-#[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "a box would cost every write an allocation")]
-pub enum Request {
-    /// An operation that needs no planning.
-    Apply(Operation),
-    /// As [`Intent::Allocate`].
-    Allocate(AllocationRequest),
-}
-
-impl From<Intent> for Request {
-    fn from(intent: Intent) -> Self {
-        match intent {
-            Intent::Command(command) => Self::Apply(Operation::Released(command)),
-            Intent::PutRequirements(put) => Self::Apply(Operation::Released(Command::PutRequirements(put))),
-            Intent::Allocate(request) => Self::Allocate(request),
-        }
-    }
-}
-
-impl Request {
-    /// The released command that it is or extends.
     pub fn command(&self) -> Option<&Command> {
         match self {
-            Self::Apply(operation) => operation.released(),
+            Self::Command(command) => Some(command),
             Self::Allocate(_) => None,
         }
     }
 
-    /// As [`Intent::asks_for_more`].
+    /// Whether it is a job's wish for slots, or for a place among those that have some.
     pub fn asks_for_more(&self) -> bool {
-        let is_demand = |command| matches!(command, &Command::PutRequirements(_)) || asks_for_more(command);
-        let is_submission = matches!(self, Self::Apply(Operation::Extended(command)) if matches!(**command, ExtendedCommand::SubmitJob(_) | ExtendedCommand::SubmitPipeline(..)));
-        is_submission || matches!(self, Self::Allocate(_)) || self.command().is_some_and(is_demand)
+        match self {
+            Self::Allocate(_) => true,
+            Self::Command(command @ Command::Batch(_)) => !command.is_release(),
+            Self::Command(command) => matches!(
+                command,
+                Command::PutJob { .. }
+                    | Command::PutRequirements(_)
+                    | Command::SubmitJob(_)
+                    | Command::SubmitPipeline(..)
+            ),
+        }
     }
 
     /// Whether it only ends things, so that it is served also where the disk is full.
     pub(crate) fn is_release(&self) -> bool {
-        matches!(self, Self::Apply(operation) if operation.is_release())
+        self.command().is_some_and(Command::is_release)
+    }
+}
+
+impl From<Command> for Intent {
+    fn from(command: Command) -> Self {
+        Self::Command(command)
     }
 }
 

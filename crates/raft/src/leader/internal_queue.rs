@@ -40,10 +40,7 @@ impl InternalQueue {
 
     /// Hands `command` to the round loop and waits for what comes of it.
     pub(crate) async fn submit(&self, command: Command) -> Answer {
-        self.submit_request(Intent::Command(command).into()).await
-    }
-
-    pub(crate) async fn submit_request(&self, request: super::Request) -> Answer {
+        let request = Intent::Command(command);
         let (reply_to, pending) = reply_to();
         let queued = Queued { key: None, request, reply_to, arrived: self.clock.now(), waiting_since: None };
         match self.lane.try_send(Work::Submit(queued)) {

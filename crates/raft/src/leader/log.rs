@@ -10,6 +10,8 @@ use futures::future::BoxFuture;
 use slotkeeper_model::domain::{Applied, ClusterId, FeatureLevel};
 use tokio::sync::watch;
 
+use crate::consensus::OutdatedMember;
+
 /// The node that leads and where its API is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaderAddress {
@@ -70,8 +72,7 @@ pub trait Log: Send + Sync + 'static {
     /// This node's identity; `None` until it belongs to a cluster.
     fn identity(&self) -> Option<NodeIdentity>;
 
-    /// The highest feature level that every member confirms now. The first leader founds the cluster at it.
-    fn common_feature_level(&self) -> BoxFuture<'static, FeatureLevel> {
-        Box::pin(async { FeatureLevel::ONE })
-    }
+    /// The highest feature level that every member supports. The first leader founds the cluster at it. If a
+    /// member is outdated, this node hands the leadership to it.
+    fn common_feature_level(&self) -> BoxFuture<'static, Result<FeatureLevel, OutdatedMember>>;
 }

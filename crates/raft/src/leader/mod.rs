@@ -40,7 +40,6 @@ pub use context::{LeaderDeps, LeaderOptions};
 pub use elections::leases::Standing;
 pub use fault::{ChainText, LeaderFault};
 pub use handle::{HeartbeatError, Leader, LeaderTask};
-pub use intent::Request;
 pub use intent::{AllocationRequest, Intent, Submission, SubmitError, WAIT_MAX_MS};
 pub use liveness::{Heartbeat, HeartbeatAnswer};
 pub use log::{BarrierFailed, LeaderAddress, Leadership, Log, NodeIdentity, ProposalError};

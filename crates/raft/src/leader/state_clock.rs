@@ -1,9 +1,6 @@
 //! Logical clock that timestamps the leader's records.
 //!
-//! - From feature level 5 on, it runs at the rate of the monotonic clock, and the state notes the date apart.
-//! - Below that level it slews towards the wall clock, at 3/4 to 5/4 of that rate.
-//! - Each stamp is bounded relative to the previous one, not to the start of the session. Otherwise,
-//!   correcting a wall clock that was wrong for an hour would make time jump, or stall for as long.
+//! - It runs at the rate of the monotonic clock. The state notes the date apart.
 //! - Stamps never decrease, because all callers share one reading.
 //! - A new leader continues from the moment at which it applied the last record, so a fail-over loses no
 //!   time.
@@ -15,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use slotkeeper_base::clock::Clock;
 use slotkeeper_base::sync::locked;
-use slotkeeper_model::domain::{Dates, FeatureLevel, LogicalTime, Revision, State, limits};
+use slotkeeper_model::domain::{Dates, LogicalTime, Revision, State, limits};
 
 use crate::replica::Replica;
 
@@ -49,22 +46,19 @@ impl StateClock {
     }
 
     pub(crate) fn stamp_for(&self, state: &State) -> LogicalTime {
-        self.stamp(state.now(), state.feature_level() < FeatureLevel::FIVE)
+        self.stamp(state.now())
     }
 
     /// The stamp for a round on a state at `recorded`. Never more than one step of `apply` beyond that: the
     /// rest would not be taken, and the next rounds would make up for it at once.
-    fn stamp(&self, recorded: LogicalTime, slews: bool) -> LogicalTime {
+    fn stamp(&self, recorded: LogicalTime) -> LogicalTime {
         let mut last = locked(&self.last);
         // Read under the lock, so that readings follow each other as the stamps do.
         let at = self.clock.now();
         let elapsed = at.saturating_duration_since(last.at);
-        let slew = if slews { elapsed / 4 } else { Duration::ZERO };
         let acceptable = Duration::from_millis(recorded.after(limits::TIME_STEP_MAX_MS).0);
-        let most = (last.since_epoch + elapsed + slew).min(acceptable).max(last.since_epoch);
-        let least = (last.since_epoch + elapsed - slew).min(most);
-        let wall = Duration::from_millis(self.clock.wall_ms());
-        *last = Reading { at, since_epoch: wall.clamp(least, most) };
+        *last =
+            Reading { at, since_epoch: (last.since_epoch + elapsed).min(acceptable).max(last.since_epoch) };
         LogicalTime(u64::try_from(last.since_epoch.as_millis()).unwrap_or(u64::MAX))
     }
 
@@ -133,7 +127,7 @@ mod tests {
         fn run(&mut self, steps: u32, step: Duration) -> u64 {
             for _ in 0..steps {
                 self.clock.advance(step);
-                let stamp = self.state.stamp(self.recorded, true);
+                let stamp = self.state.stamp(self.recorded);
                 assert!(stamp >= self.recorded, "time fell");
                 self.recorded = stamp;
             }
@@ -142,40 +136,22 @@ mod tests {
     }
 
     #[test]
-    fn the_wall_clock_is_followed_as_it_is_while_it_is_right() {
-        assert_eq!(Rig::new(START_MS).run(100, Duration::from_millis(10)), 1_000);
-    }
-
-    #[test]
-    fn a_wall_clock_that_is_ahead_or_behind_moves_time_by_a_quarter_at_most() {
-        assert_eq!(Rig::new(START_MS + HOUR_MS).run(100, Duration::from_millis(100)), 12_500);
-        assert_eq!(Rig::new(START_MS - HOUR_MS).run(100, Duration::from_millis(100)), 7_500);
+    fn time_runs_at_the_rate_of_the_monotonic_clock_whatever_the_wall_clock_says() {
+        for wall_ms in [START_MS, START_MS + HOUR_MS, START_MS - HOUR_MS] {
+            assert_eq!(Rig::new(wall_ms).run(100, Duration::from_millis(100)), 10_000);
+        }
     }
 
     #[test]
     fn many_stamps_in_one_millisecond_do_not_hold_time_up() {
-        assert_eq!(Rig::new(START_MS + HOUR_MS).run(100_000, Duration::from_micros(10)), 1_250);
-        assert_eq!(Rig::new(START_MS - HOUR_MS).run(100_000, Duration::from_micros(10)), 750);
-    }
-
-    #[test]
-    fn what_a_wrong_wall_clock_did_is_made_up_for_slowly() {
-        let mut rig = Rig::new(START_MS + HOUR_MS);
-        assert_eq!(rig.run(100, Duration::from_secs(1)), 125_000);
-        rig.clock.set_wall_ms(START_MS + 100_000);
-        assert_eq!(rig.run(10, Duration::from_secs(1)), 132_500, "it goes on, and more slowly");
-        assert_eq!(rig.run(190, Duration::from_secs(1)), 300_000, "and is right in the end");
-        rig.clock.set_wall_ms(START_MS);
-        assert_eq!(rig.run(100, Duration::from_secs(1)), 375_000);
-        rig.clock.set_wall_ms(START_MS + 400_000);
-        assert_eq!(rig.run(10, Duration::from_secs(1)), 387_500, "no burst");
+        assert_eq!(Rig::new(START_MS).run(100_000, Duration::from_micros(10)), 1_000);
     }
 
     #[test]
     fn no_stamp_is_beyond_what_the_state_accepts() {
         let mut rig = Rig::new(START_MS);
         assert_eq!(rig.run(1, Duration::from_secs(3_600)), limits::TIME_STEP_MAX_MS);
-        assert_eq!(rig.run(1, Duration::from_secs(1)), limits::TIME_STEP_MAX_MS + 1_250, "no burst either");
+        assert_eq!(rig.run(1, Duration::from_secs(1)), limits::TIME_STEP_MAX_MS + 1_000, "no burst");
     }
 
     #[test]

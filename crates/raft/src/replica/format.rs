@@ -7,13 +7,11 @@ use std::io;
 
 use bytes::Bytes;
 use slotkeeper_model::codec::{self, CodecError, FeatureLevel, Format, Pieces};
-use slotkeeper_model::domain::{
-    Command, FormerTimeout, KeyedCommand, LogRecord, Record, SettingChanges, State, StateHash, Step,
-};
+use slotkeeper_model::domain::{Command, FormerTimeout, Record, SettingChanges, State, StateHash, Step};
 
 use super::ReplicaError;
 
-/// One entry of the log. Its version is the lowest feature level that holds the record; this is the newest.
+/// One entry of the log. Its version is the feature level of the cluster; this is the newest.
 pub const RECORD_FORMAT: Format = record_format(FeatureLevel::NEWEST);
 
 /// The body of a snapshot. Its version follows the state's feature level; this is the newest.
@@ -32,50 +30,42 @@ pub const fn state_format(level: FeatureLevel) -> Format {
     Format { magic: *b"SKst", version: UNRELEASED_STATE_VERSIONS + level.0 }
 }
 
-/// The bytes under which a record is proposed, stored and sent, at the lowest level that holds it.
+/// The bytes under which a record is proposed, stored and sent in a cluster at `level`.
 ///
 /// # Panics
-/// Never: every field of a record has an encoded form.
-pub fn seal(record: &Record) -> Bytes {
-    seal_record(&record.clone().into())
+/// If that level cannot hold the record. The leader refuses such commands earlier.
+pub fn seal_at(level: FeatureLevel, record: &Record) -> Bytes {
+    let level = level.max(level_set_by(record));
+    codec::at_level(level, || codec::seal(record_format(level), record)).expect("the level holds the record")
 }
 
-/// Like [`seal`], for a record of any level.
-pub fn seal_record(record: &LogRecord) -> Bytes {
-    let seal_at = |level| codec::at_level(level, || codec::seal(record_format(level), record));
-    let (sealed, needed) = codec::needed_by(|| seal_at(level_set_by(record)));
-    sealed.or_else(|_| seal_at(needed)).expect("every record has an encoded form")
+/// [`seal_at`] the newest level.
+pub fn seal(record: &Record) -> Bytes {
+    seal_at(FeatureLevel::NEWEST, record)
 }
 
 /// An older release must refuse the record that sets a level. If it could read it, it would ignore it.
-fn level_set_by(record: &LogRecord) -> FeatureLevel {
-    let raised = |step: &Step| match step.operation.released()? {
-        Command::RaiseFeatureLevel { level, .. } => Some(*level),
+fn level_set_by(record: &Record) -> FeatureLevel {
+    let raised = |step: &Step| match step.command {
+        Command::RaiseFeatureLevel { level, .. } => Some(level),
         _ => None,
     };
     let level = match record {
-        LogRecord::Found(level, _) => Some(*level),
+        Record::Found(level, _) => Some(*level),
         _ => record.round().and_then(|round| round.steps.iter().filter_map(raised).max()),
     };
-    level.unwrap_or_default().clamp(FeatureLevel::ONE, FeatureLevel::NEWEST)
+    level.unwrap_or_default().min(FeatureLevel::NEWEST)
 }
 
-/// How many bytes `keyed` adds to a record at most.
-pub fn command_bytes(keyed: &KeyedCommand) -> usize {
-    measure_command(keyed).0
-}
+/// The most bytes by which the wrapper of level 7 lengthens a step, apart from the names of changed queues.
+const WRAPPER_BYTES: usize = 2;
 
-/// How many bytes `keyed` adds to a record at most, and the feature level that it needs.
+/// How many bytes `step` adds to a record, and the feature level that it needs if that is above 7.
 ///
 /// # Panics
 /// Never: every field of a command has an encoded form.
-pub fn measure_command(keyed: &KeyedCommand) -> (usize, FeatureLevel) {
-    measure_step(&keyed.clone().into())
-}
-
-/// Like [`measure_command`], for a command of any level.
-pub(crate) fn measure_step(step: &Step) -> (usize, FeatureLevel) {
-    let measure = || codec::encoded_bytes(step).expect("every command has an encoded form");
+pub fn measure_step(step: &Step) -> (usize, FeatureLevel) {
+    let measure = || codec::encoded_bytes(step).expect("every command has an encoded form") + WRAPPER_BYTES;
     codec::needed_by(|| codec::at_level(FeatureLevel::NEWEST, measure))
 }
 
@@ -87,17 +77,8 @@ pub fn check_release(body: &[u8]) -> Result<(), ReplicaError> {
 /// The record that `payload` holds.
 ///
 /// # Errors
-/// [`ReplicaError::Record`] names what is wrong with the bytes, or says that they hold a command of a feature
-/// level above 3, for which [`Record`] has no variant.
+/// [`ReplicaError::Record`] names what is wrong with the bytes.
 pub fn open(payload: &[u8]) -> Result<Record, ReplicaError> {
-    open_record(payload)?.into_released().ok_or_else(|| {
-        let reason = "a `Record` cannot hold a command of a feature level above 3".to_owned();
-        ReplicaError::Record(CodecError::Malformed { reason })
-    })
-}
-
-/// Like [`open`], for a record of any level.
-pub fn open_record(payload: &[u8]) -> Result<LogRecord, ReplicaError> {
     let (version, body) = codec::open_known(RECORD_FORMAT, payload).map_err(ReplicaError::Record)?;
     codec::at_level(FeatureLevel(version), || codec::decode(body, body.len())).map_err(ReplicaError::Record)
 }
@@ -160,7 +141,7 @@ fn decoded(version: u16, body: &[u8], yield_now: &dyn Fn()) -> Result<([u8; 32],
 #[cfg(test)]
 mod tests {
     use slotkeeper_model::domain::{
-        Batch, ClusterId, Command, IdempotencyKey, LogicalTime, RequestKey, Revision, SessionNumber,
+        ClusterId, Command, IdempotencyKey, LogicalTime, RequestKey, Revision, Round, SessionNumber,
         SessionStart, SettingsPatch,
     };
 
@@ -186,8 +167,12 @@ mod tests {
     fn changed(patch: SettingsPatch) -> State {
         let mut state = begun();
         let key = Some(RequestKey { key: IdempotencyKey::new("key").unwrap(), fingerprint: [1; 16] });
-        let commands = vec![KeyedCommand { key, command: Command::ChangeSettings(patch) }];
-        state.apply(&Record::Round(Batch { session: SessionNumber(1), at: LogicalTime(2_000), commands }));
+        let commands = vec![Step::new(key, Command::ChangeSettings(patch))];
+        state.apply(&Record::Round(Round {
+            session: SessionNumber(1),
+            at: LogicalTime(2_000),
+            steps: commands,
+        }));
         state
     }
 
@@ -217,10 +202,10 @@ mod tests {
         let commands = (0..200).map(|number| {
             let key = IdempotencyKey::new(&format!("key-{number}")).unwrap();
             let key = Some(RequestKey { key, fingerprint: [1; 16] });
-            KeyedCommand { key, command: Command::ChangeSettings(SettingsPatch::default()) }
+            Step::new(key, Command::ChangeSettings(SettingsPatch::default()))
         });
         let (session, at) = (SessionNumber(1), LogicalTime(3_000));
-        state.apply(&Record::Round(Batch { session, at, commands: commands.collect() }));
+        state.apply(&Record::Round(Round { session, at, steps: commands.collect() }));
         assert_eq!(state.idempotency().len(), 201);
         let whole = (state.hash().0, &state, state.setting_changes(), state.former_timeout());
         assert_eq!(sealed(&state), codec::seal(state_format(FeatureLevel::ONE), &whole).unwrap());
@@ -229,14 +214,15 @@ mod tests {
     #[test]
     fn a_command_adds_to_a_record_what_it_is_measured_to_add() {
         let key = Some(RequestKey { key: IdempotencyKey::new("key").unwrap(), fingerprint: [1; 16] });
-        let keyed = KeyedCommand { key, command: Command::ChangeSettings(SettingsPatch::default()) };
+        let keyed = Step::new(key, Command::ChangeSettings(SettingsPatch::default()));
         let sealed_with = |count| {
             let commands = vec![keyed.clone(); count];
-            seal(&Record::Round(Batch { session: SessionNumber(1), at: LogicalTime(1), commands })).len()
+            seal(&Record::Round(Round { session: SessionNumber(1), at: LogicalTime(1), steps: commands }))
+                .len()
         };
-        assert!((1..=3 * command_bytes(&keyed)).contains(&(sealed_with(3) - sealed_with(0))));
+        assert!((1..=3 * measure_step(&keyed).0).contains(&(sealed_with(3) - sealed_with(0))));
         let at_newest = codec::at_level(FeatureLevel::NEWEST, || codec::encode(&keyed)).unwrap();
-        assert_eq!(measure_command(&keyed), (at_newest.len(), FeatureLevel::ONE));
+        assert_eq!(measure_step(&keyed), (at_newest.len() + WRAPPER_BYTES, FeatureLevel::ONE));
     }
 
     fn version_of(sealed: &[u8]) -> u16 {
@@ -245,8 +231,8 @@ mod tests {
 
     fn round(key: &str, command: Command) -> Record {
         let key = Some(RequestKey { key: IdempotencyKey::new(key).unwrap(), fingerprint: [1; 16] });
-        let commands = vec![KeyedCommand { key, command }];
-        Record::Round(Batch { session: SessionNumber(1), at: LogicalTime(2_000), commands })
+        let commands = vec![Step::new(key, command)];
+        Record::Round(Round { session: SessionNumber(1), at: LogicalTime(2_000), steps: commands })
     }
 
     fn raise() -> Command {
@@ -254,11 +240,11 @@ mod tests {
     }
 
     #[test]
-    fn a_record_has_the_lowest_version_that_holds_it() {
-        let to_3 = Command::RaiseFeatureLevel { level: FeatureLevel::THREE, confirmed_in: SessionNumber(1) };
-        for (command, version) in [(Command::ExpireDue, 1), (raise(), 2), (to_3, 3)] {
+    fn a_record_has_the_version_of_the_cluster_or_of_the_level_that_it_sets() {
+        let to_8 = Command::RaiseFeatureLevel { level: FeatureLevel::EIGHT, confirmed_in: SessionNumber(1) };
+        for (command, version) in [(Command::ExpireDue, 7), (Command::NextJobNumber, 7), (to_8, 8)] {
             let record = round("key", command);
-            let sealed = seal(&record);
+            let sealed = seal_at(FeatureLevel::SEVEN, &record);
             assert_eq!((version_of(&sealed), open(&sealed)), (version, Ok(record)));
         }
     }

@@ -175,7 +175,7 @@ impl History {
 
 #[cfg(test)]
 mod tests {
-    use slotkeeper_model::domain::{Batch, Record, SessionNumber};
+    use slotkeeper_model::domain::{Record, Round, SessionNumber};
 
     use super::*;
 
@@ -188,7 +188,7 @@ mod tests {
         }
 
         fn push(&mut self, event: &Event, count: usize) {
-            let batch = Batch { session: SessionNumber(1), at: LogicalTime(0), commands: Vec::new() };
+            let batch = Round { session: SessionNumber(1), at: LogicalTime(0), steps: Vec::new() };
             let revision = self.1.apply(&Record::Round(batch)).revision;
             self.0.push(revision, EventBlock::split(&vec![event.clone(); count], &self.1));
         }

@@ -20,12 +20,10 @@ use std::sync::{Arc, Mutex, RwLock};
 
 use bytes::Bytes;
 pub use error::ReplicaError;
-pub(crate) use format::measure_step;
 pub use format::{
-    RECORD_FORMAT, STATE_FORMAT, check_release, command_bytes, measure_command, open, record_format, seal,
+    RECORD_FORMAT, STATE_FORMAT, check_release, measure_step, open, record_format, seal, seal_at,
     state_format,
 };
-pub use format::{open_record, seal_record};
 use hashed::Hashed;
 pub use history::{Compacted, EventOffset, EventPage, RecordedEvent};
 use history::{EventBlock, History};
@@ -100,10 +98,10 @@ impl Replica {
     /// # Errors
     /// [`ReplicaError::Record`] if the payload is not a record; nothing is changed and the node has to stop.
     pub fn apply(&self, payload: &[u8]) -> Result<Arc<Applied>, ReplicaError> {
-        let record = open_record(payload)?;
+        let record = open(payload)?;
         let applied = {
             let mut state = self.shared.state.write().expect("a panic while applying ends the process");
-            let applied = Arc::new(state.apply_record(&record));
+            let applied = Arc::new(state.apply(&record));
             self.recent_mut().push(applied.revision, applied.chain);
             let events = EventBlock::split(&applied.events, &state);
             self.history().push(applied.revision, events);
@@ -315,7 +313,7 @@ impl SnapshotView {
 
 #[cfg(test)]
 mod tests {
-    use slotkeeper_model::domain::{Batch, ClusterId, Record, SessionNumber, SessionStart};
+    use slotkeeper_model::domain::{ClusterId, Record, Round, SessionNumber, SessionStart};
 
     use super::*;
 
@@ -325,7 +323,7 @@ mod tests {
     }
 
     fn round(at: u64) -> Bytes {
-        seal(&Record::Round(Batch { session: SessionNumber(1), at: LogicalTime(at), commands: Vec::new() }))
+        seal(&Record::Round(Round { session: SessionNumber(1), at: LogicalTime(at), steps: Vec::new() }))
     }
 
     #[test]

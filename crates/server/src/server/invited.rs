@@ -15,10 +15,8 @@ use slotkeeper_base::sockets::is_loopback;
 use slotkeeper_client::client::{Client, ClientError, ConnectError};
 use slotkeeper_http::http::AuthMode;
 use slotkeeper_model::domain::token::Access;
-use slotkeeper_model::domain::{
-    CredentialCommand, ExtendedCommand, FeatureLevel, Invitation, Invitee, LogicalTime, Name,
-};
-use slotkeeper_raft::leader::{Leader, Request};
+use slotkeeper_model::domain::{Command, CredentialCommand, Invitation, Invitee, LogicalTime, Name};
+use slotkeeper_raft::leader::{Intent, Leader};
 use slotkeeper_raft::replica::Replica;
 
 use super::config::{ClusterStart, ConfigError, ServerConfig};
@@ -251,9 +249,6 @@ impl InvitationOptions {
                 )
                 .into());
             }
-            if contents.feature_level < FeatureLevel::FOUR.0 {
-                return Err(refused("--init", "needs `slotkeeper finalize-upgrade` first").into());
-            }
         }
         self.is_ca_new = true;
         ca.create().map_err(|error| ServerError::Unavailable(error.to_string()))
@@ -376,8 +371,8 @@ impl FirstAdmin {
                     uses: 0,
                     is_revoked: false,
                 };
-                let command = ExtendedCommand::Credential(CredentialCommand::Invite(invitation.into()));
-                if let Ok(outcome) = leader.hand_in_since(None, Request::Apply(command.into()), None)
+                let command = Command::Credential(CredentialCommand::Invite(invitation.into()));
+                if let Ok(outcome) = leader.hand_in_since(None, Intent::Command(command), None)
                     && outcome.await.is_ok_and(|outcome| outcome.result.is_ok())
                 {
                     break;

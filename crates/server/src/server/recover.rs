@@ -10,9 +10,6 @@ use slotkeeper_model::domain::LogicalTime;
 use slotkeeper_raft::consensus::{self, NewDataDir, RecoveryPlan};
 pub use slotkeeper_raft::consensus::{Recovery, RecoveryError, RecoverySource};
 
-// The name of the first release.
-#[doc(hidden)]
-pub use self::RecoverySource as Survivor;
 use super::config::ConfigError;
 use super::former_member;
 use super::own_ca::OwnCa;
@@ -52,14 +49,6 @@ pub struct RecoverOptions {
     pub although_recovered: bool,
 }
 
-/// Recovers as `options` say. Blocks.
-///
-/// # Errors
-/// What is wrong with an address.
-pub fn run(options: &RecoverOptions) -> Result<Result<Recovery, RecoveryError>, ConfigError> {
-    Ok(run_with_damage(options)?.map(|recovered| recovered.log))
-}
-
 /// What a recovery has found in the logs and in the store.
 pub struct Recovered {
     pub log: Recovery,
@@ -67,7 +56,10 @@ pub struct Recovered {
     pub damaged_objects: BTreeSet<String>,
 }
 
-/// Like [`run`], whose released result cannot name the damaged objects.
+/// Recovers as `options` say. Blocks.
+///
+/// # Errors
+/// What is wrong with an address.
 pub fn run_with_damage(options: &RecoverOptions) -> Result<Result<Recovered, RecoveryError>, ConfigError> {
     let checked = |option: &'static str, address: &str| match host_and_port(address) {
         Ok((_, port)) if port > 0 => Ok(address.to_owned()),

@@ -28,7 +28,7 @@ impl WorkerResults {
                 return true;
             };
             // Only an agent that states the rules of its launchers stores results.
-            let known = state.task_managers().get(id).filter(|_| state.launchers_of(id).is_some());
+            let known = state.task_managers().get(id).filter(|known| known.launcher_rules.is_some());
             let Some(known) = known.filter(|known| !known.is_lost()) else { return true };
             let key = (id.clone(), known.generation);
             let wait = || AbortOnDropHandle::new(tokio::spawn(until_stored(Arc::clone(relay), id.clone())));

@@ -4,9 +4,8 @@ use slotkeeper_api::convert;
 use slotkeeper_api::queues::ChangeQueues;
 use slotkeeper_api::settings::SettingsChange;
 use slotkeeper_model::domain::{
-    Capabilities, ClusterId, Command, Device, Event, ExtendedCommand, FeatureLevel, Labels, LogRecord,
-    LogicalTime, Offer, Operation, PoolCommand, Record, Rejection, Round, SessionStart, SettingsPatch, State,
-    Step, TaskManagerId, TaskManagerSession, limits,
+    Capabilities, ClusterId, Command, Device, Event, FeatureLevel, Labels, LogicalTime, Offer, PoolCommand,
+    Record, Rejection, Round, SessionStart, SettingsPatch, State, TaskManagerId, TaskManagerSession, limits,
 };
 use slotkeeper_model::scheduler::{Blocklist, Decision, Outlook, Registry, Scheduler, SlotRequest};
 use slotkeeper_model::solver::{QUESTION_TIME, TimedSolver};
@@ -47,11 +46,12 @@ impl Configuration {
         Cluster::new(self, registry, &[], LogicalTime(0)).map(drop)
     }
 
-    fn commands(&self, registry: &Registry, state: &State) -> Result<[Operation; 2], String> {
+    fn commands(&self, registry: &Registry, state: &State) -> Result<[Command; 2], String> {
         let patch = convert::settings_patch(self.settings.clone());
         registry.requested(patch.strategy.as_ref(), state.settings()).map_err(|error| error.to_string())?;
         let (strategy, scheduling) = (patch.strategy.clone(), patch.scheduling.clone());
-        if patch != (SettingsPatch { strategy, scheduling, ..SettingsPatch::default() }) {
+        let usage_half_life_ms = patch.usage_half_life_ms;
+        if patch != (SettingsPatch { strategy, scheduling, usage_half_life_ms, ..SettingsPatch::default() }) {
             return Err(
                 "only the settings of the strategy, preemption, reservations and past use are simulated"
                     .to_owned(),
@@ -59,7 +59,6 @@ impl Configuration {
         }
         let mut queues =
             convert::queues::queue_change(self.queues.clone()).map_err(|error| error.to_string())?;
-        let limits = convert::queues::limits_of_all(&self.queues).map_err(|error| error.to_string())?;
         for (_, queue) in &queues.put {
             registry
                 .requested(queue.policy.strategy.as_ref(), state.settings())
@@ -67,10 +66,7 @@ impl Configuration {
         }
         // A file for `queues apply` may delete queues that this cluster never had.
         queues.delete.retain(|name| state.queues().contains_key(name));
-        let usage_half_life_ms = self.settings.usage_half_life.map_or(0, |half_life| half_life.ms);
-        let settings =
-            ExtendedCommand::ChangeSettings { command: Command::ChangeSettings(patch), usage_half_life_ms };
-        Ok([settings.into(), queues.with_limits(limits)])
+        Ok([Command::ChangeSettings(patch), Command::ChangeQueues(queues)])
     }
 }
 
@@ -83,10 +79,9 @@ impl Cluster {
     ) -> Result<Self, ReplayError> {
         let mut state = State::new();
         let start = SessionStart { cluster: ClusterId(uuid::Uuid::from_u128(1 << 64)), node_id: 1, at };
-        state.apply(&Record::Found { level: FeatureLevel::NEWEST, start });
+        state.apply(&Record::Found(FeatureLevel::NEWEST, start));
         for command in configuration.commands(registry, &state).map_err(ReplayError::Configuration)? {
-            apply_operation(&mut state, command)
-                .map_err(|error| ReplayError::Configuration(error.to_string()))?;
+            apply(&mut state, command).map_err(|error| ReplayError::Configuration(error.to_string()))?;
         }
         for (name, config) in configuration.pools.configs().map_err(ReplayError::Configuration)? {
             apply(&mut state, Command::Pool(PoolCommand::Put(name.clone(), config)))
@@ -103,11 +98,7 @@ impl Cluster {
     }
 
     pub(super) fn apply(&mut self, command: Command) -> Result<Vec<Event>, Rejection> {
-        self.apply_operation(Operation::Released(command))
-    }
-
-    pub(super) fn apply_operation(&mut self, operation: Operation) -> Result<Vec<Event>, Rejection> {
-        let events = apply_operation(&mut self.state, operation)?;
+        let events = apply(&mut self.state, command)?;
         self.commands += 1;
         self.scheduler.observe(&self.state, &events);
         Ok(events)
@@ -162,17 +153,22 @@ pub(super) fn registration(id: TaskManagerId, offer: Offer, labels: Labels, devi
     let session = TaskManagerSession::new("simulated").expect("the name is valid");
     let (address, capabilities) =
         ("simulated".into(), Capabilities { devices: devices.to_vec(), ..Capabilities::default() });
-    Command::RegisterTaskManager { id, session, address, offer, labels, capabilities, resumes: None }
+    Command::RegisterTaskManager {
+        id,
+        session,
+        address,
+        offer,
+        labels,
+        capabilities,
+        resumes: None,
+        launchers: Default::default(),
+        problem: None,
+    }
 }
 
 fn apply(state: &mut State, command: Command) -> Result<Vec<Event>, Rejection> {
-    apply_operation(state, Operation::Released(command))
-}
-
-fn apply_operation(state: &mut State, operation: Operation) -> Result<Vec<Event>, Rejection> {
-    let round =
-        Round { session: state.session(), at: state.now(), steps: vec![Step { key: None, operation }] };
-    let applied = state.apply_record(&LogRecord::RoundAfter(state.revision(), round));
+    let round = Round { session: state.session(), at: state.now(), steps: vec![command.into()] };
+    let applied = state.apply(&Record::RoundAfter(state.revision(), round));
     match &*applied.outcomes[0].result {
         Ok(_) => Ok(applied.events),
         Err(rejection) => Err(rejection.clone()),

@@ -110,6 +110,8 @@ impl Packing {
                     priority: 0,
                     job_master_id: None,
                     lease_ms: None,
+                    details: Default::default(),
+                    takeover: None,
                 };
                 cluster.apply(put).map_err(|error| ReplayError::NothingRan(error.to_string()))?;
             }

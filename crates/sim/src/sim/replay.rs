@@ -9,8 +9,8 @@ use std::sync::Arc;
 use slotkeeper_model::domain::pool::PoolConfig;
 use slotkeeper_model::domain::state::DEFAULT_QUEUE;
 use slotkeeper_model::domain::{
-    Command, EndReason, Event, ExtendedCommand, JobDetailsPatch, JobId, LogicalTime, Name, PoolCommand,
-    PoolName, PutRequirements, QueueName, Rejection, RequirementVersion, limits,
+    Command, EndReason, Event, JobDetailsPatch, JobId, LogicalTime, Name, PoolCommand, PoolName,
+    PutRequirements, QueueName, Rejection, RequirementVersion, limits,
 };
 use slotkeeper_model::scheduler::{Decision, Registry};
 
@@ -257,13 +257,13 @@ impl<'a> Replay<'a> {
             priority: job.priority,
             job_master_id: None,
             lease_ms: None,
+            details: JobDetailsPatch {
+                owner: job.tenant.as_ref().and_then(|tenant| Name::new(tenant.as_str()).ok()),
+                ..JobDetailsPatch::default()
+            },
+            takeover: None,
         };
-        let owner = job.tenant.as_ref().and_then(|tenant| Name::new(tenant.as_str()).ok());
-        let put = ExtendedCommand::WriteJob {
-            command: put,
-            details: JobDetailsPatch { owner, ..Default::default() },
-        };
-        if let Err(rejection) = self.cluster.apply_operation(put.into()) {
+        if let Err(rejection) = self.cluster.apply(put) {
             self.measures.reject(job, rejection.to_string());
             return Ok(());
         }
@@ -272,6 +272,7 @@ impl<'a> Replay<'a> {
             job_master_id: None,
             version: RequirementVersion(1),
             requirements: vec![requirement],
+            release: Vec::new(),
         };
         if let Err(rejection) = self.cluster.apply(Command::PutRequirements(declaration)) {
             self.measures.reject(job, rejection.to_string());

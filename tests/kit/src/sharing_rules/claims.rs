@@ -206,5 +206,5 @@ fn is_restarting(state: &State, job: &JobId) -> bool {
 /// A move claims the room for its replacement.
 fn is_moving(state: &State, job: &JobId) -> bool {
     let mut lines = state.jobs().get(job).into_iter().flat_map(|job| job.requirements.values());
-    lines.any(slotkeeper_model::domain::testing::awaits_replacement)
+    lines.any(|line| line.unreplaced().next().is_some())
 }

@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use slotkeeper_model::domain::capacity::Availability;
 use slotkeeper_model::domain::quota::LimitKind;
-use slotkeeper_model::domain::testing::{Operation, Round, Step, apply_step};
 use slotkeeper_model::domain::*;
+use slotkeeper_model::domain::{Command, Round, Step};
 
 use self::claims::Claims;
 
@@ -92,13 +92,13 @@ impl Rules {
         for (index, whole) in decided.steps.iter().enumerate() {
             for step in slot_by_slot(&state, whole) {
                 let (before, known) = (state.clone(), round.events().len());
-                let outcome = apply_step(&mut state, &mut round, &step);
+                let outcome = state.apply_step(&mut round, &step);
                 let events = &round.events()[known..];
-                self.check_step(&before, step.operation.released(), events, &state);
+                self.check_step(&before, Some(&step.command), events, &state);
                 self.follow(&before, [(&step, &outcome)], events, &state);
             }
-            if let Some(Command::Fulfil(Fulfil { job: id, requirement, .. })) = whole.operation.released() {
-                let next = decided.steps.get(index + 1).and_then(|next| next.operation.released());
+            if let Command::Fulfil(Fulfil { job: id, requirement, .. }) = &whole.command {
+                let next = decided.steps.get(index + 1).map(|next| &next.command);
                 let goes_on = matches!(next, Some(Command::Fulfil(next)) if next.job == *id);
                 let job = job_of(&state, id);
                 if job.requirements[requirement].requirement.min > 0 && !is_whole(job) {
@@ -124,7 +124,7 @@ impl Rules {
         for (step, outcome) in steps {
             let is_undecided =
                 matches!(*outcome.result, Err(Rejection::StaleSession | Rejection::StaleDecision(_)));
-            match step.operation.released().filter(|_| !is_undecided && !outcome.replayed) {
+            match (!is_undecided && !outcome.replayed).then_some(&step.command) {
                 Some(Command::Allocate(answer)) => self.claims.note_answer(&answer.job),
                 Some(Command::Revoke { for_job, .. }) => self.claims.note_preemption(for_job, after.now()),
                 _ => {}
@@ -338,8 +338,7 @@ impl Rules {
                 self.saw(Case::PriorityPreemption);
                 continue;
             }
-            let takes_any =
-                state.settings().scheduling.reclaim == slotkeeper_model::domain::testing::Reclaim::Any;
+            let takes_any = state.settings().scheduling.reclaim == slotkeeper_model::domain::Reclaim::Any;
             assert!(takes_any || job.priority <= asker.priority, "a victim has a higher priority");
             for (name, queue) in apart(&job.queue, &asker.queue) {
                 // The last victim, or gang, may be only partly borrowed.
@@ -472,14 +471,14 @@ pub fn unused_kept(state: &State, name: &QueueName, resource: &Resource) -> u64 
 
 /// A grant above the minimum is judged slot by slot.
 fn slot_by_slot(state: &State, step: &Step) -> Vec<Step> {
-    match &step.operation {
-        Operation::Released(Command::Fulfil(fulfil))
+    match &step.command {
+        Command::Fulfil(fulfil)
             if job_of(state, &fulfil.job).requirements[&fulfil.requirement].below_minimum() == 0 =>
         {
             let single =
                 |placement: &Placement| Fulfil { placements: vec![placement.clone()], ..fulfil.clone() };
             let commands = fulfil.placements.iter().map(single).map(Command::Fulfil);
-            commands.map(|command| KeyedCommand { key: None, command }.into()).collect()
+            commands.map(|command| Step::new(None, command)).collect()
         }
         _ => vec![step.clone()],
     }
@@ -561,7 +560,7 @@ fn withheld(state: &State, name: Option<&QueueName>, resource: &Resource) -> u64
 
 /// The largest share of slots, cores, memory or GPUs that a leaf's past use stands for, in parts of 2^32.
 fn past_share(state: &State, name: &QueueName) -> f64 {
-    let (half_life_ms, past) = slotkeeper_model::domain::testing::past_use(state, name);
+    let (half_life_ms, past) = (state.usage_half_life_ms(), state.past_use_in(name));
     let mut totals = [0.0; 4];
     for (resource, total) in state.indexes().capacity().offered().iter() {
         match resource {
@@ -640,8 +639,8 @@ fn without<'a>(state: &State, ending: impl Iterator<Item = &'a AllocationId>) ->
             Command::EndNotHeld { id, epoch, allocations: vec![*slot] },
         ]
     };
-    let commands = ending.flat_map(end).map(|command| KeyedCommand { key: None, command }).collect();
+    let commands = ending.flat_map(end).map(|command| Step::new(None, command)).collect();
     let mut after = state.clone();
-    after.apply(&Record::Round(Batch { session: state.session(), at: state.now(), commands }));
+    after.apply(&Record::Round(Round { session: state.session(), at: state.now(), steps: commands }));
     after
 }

@@ -317,23 +317,6 @@ async fn the_readiness_of_a_server_is_asked_once() {
 }
 
 #[tokio::test]
-async fn a_watch_stops_asking_for_a_wait_that_the_server_does_not_know() {
-    let refusal = json!({
-        "type": "/errors/invalid_request", "title": "t", "status": 400, "detail": "no such parameter",
-        "code": "invalid_request", "retryable": false, "field": "wait",
-    });
-    let server = ScriptedServer::start(in_turn(vec![Reply::Json(400, refusal), Reply::ok(job())])).await;
-    let client = client(&[&server]);
-
-    let mut watch = super::watch::Watch::new(&client);
-    for _ in 0..2 {
-        watch.read::<Value>(super::request::Target::new(&["v1"]).unwrap()).await.unwrap();
-    }
-    let waits: Vec<bool> = server.asked().iter().map(|asked| asked.query.starts_with("wait=")).collect();
-    assert_eq!(waits, [true, false, false]);
-}
-
-#[tokio::test]
 async fn many_callers_reach_a_server_without_http2_and_each_write_arrives_once() {
     let server = ScriptedServer::start(in_turn(vec![Reply::ok(job())])).await;
     let client = client(&[&server]).with_limits(Duration::from_secs(60), Duration::from_secs(60));

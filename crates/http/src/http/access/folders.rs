@@ -7,7 +7,7 @@ use slotkeeper_api::flink;
 use slotkeeper_api::launch_terms::LaunchTerms;
 use slotkeeper_api::work_files::StoredDir;
 use slotkeeper_model::domain::election::ElectionName;
-use slotkeeper_model::domain::{FeatureLevel, JobId, Launch, Name, QueueName, Rejection, State};
+use slotkeeper_model::domain::{JobId, Launch, Name, QueueName, Rejection, State};
 
 use super::{Actor, AuthMode};
 use crate::http::response::error::Refusal;
@@ -18,7 +18,7 @@ pub(crate) type Holder<'a> = (&'a QueueName, Option<&'a Name>);
 
 /// Whether a folder that is uploaded without `access` gets a private id.
 pub(crate) fn are_private(app: &App) -> bool {
-    app.security.auth != AuthMode::Off && app.state().feature_level() >= FeatureLevel::FIVE
+    app.security.auth != AuthMode::Off
 }
 
 /// The folder that a request of `job` names. A private id needs no store, so a service can recover without

@@ -15,7 +15,7 @@ use slotkeeper_model::domain::election::{
     ELECTIONS_MAX, ElectionName, RecordKey, TOTAL_BYTES_MAX, record_bytes,
 };
 use slotkeeper_model::domain::schedules::{SCHEDULE_BYTES_MAX, SCHEDULES_MAX, ScheduleName, ScheduleSpec};
-use slotkeeper_model::domain::{FeatureLevel, FilesId, Holdings, QueueName, RequestKey, State, limits};
+use slotkeeper_model::domain::{FilesId, Holdings, QueueName, RequestKey, State, limits};
 
 use super::Actor;
 use crate::http::App;
@@ -236,10 +236,8 @@ pub(crate) fn take_upload(
 }
 
 /// Marks the key of a tenant, whose share the leader then checks. Only the leader knows what an answer costs.
-pub(crate) fn charge_key(app: &App, actor: Option<&Actor>, key: &mut Option<RequestKey>) {
-    if let Some((key, tenant)) = key.as_mut().zip(actor.and_then(Actor::tenant))
-        && app.state().feature_level() >= FeatureLevel::THREE
-    {
+pub(crate) fn charge_key(actor: Option<&Actor>, key: &mut Option<RequestKey>) {
+    if let Some((key, tenant)) = key.as_mut().zip(actor.and_then(Actor::tenant)) {
         key.key = key.key.charged_to(tenant);
     }
 }

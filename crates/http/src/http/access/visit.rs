@@ -10,11 +10,8 @@ use slotkeeper_api::tokens::Secret;
 use slotkeeper_api::{Problem, ProblemCode};
 use slotkeeper_model::domain::election::ElectionName;
 use slotkeeper_model::domain::token::{Access, TokenHash};
-use slotkeeper_model::domain::{
-    AllocationId, Command, CredentialCommand, ExtendedCommand, FeatureLevel, JobId, Operation, QueueName,
-    TokenCommand,
-};
-use slotkeeper_raft::leader::Request;
+use slotkeeper_model::domain::{AllocationId, Command, CredentialCommand, JobId, QueueName, TokenCommand};
+use slotkeeper_raft::leader::Intent;
 use tokio::sync::{Mutex, MutexGuard};
 
 use super::audit::Entry;
@@ -164,7 +161,7 @@ impl<'a> Visit<'a> {
             let _share =
                 (request.method != "DELETE").then(|| shares::take_election(app, queue)).transpose()?;
             let claim = self.claim(name.clone(), queue.clone());
-            app.submit_request(None, Request::Apply(claim)).await?;
+            app.submit(None, Intent::Command(claim)).await?;
             verdict = self.decide(request);
         }
         match verdict {
@@ -181,13 +178,11 @@ impl<'a> Visit<'a> {
     }
 
     /// An operator who names a queue gives the election to that queue alone.
-    fn claim(&self, name: ElectionName, queue: QueueName) -> Operation {
+    fn claim(&self, name: ElectionName, queue: QueueName) -> Command {
         let state = self.app.state();
         match self.actor.as_ref().filter(|actor| actor.is_tenant()).and_then(|actor| actor.person(&state)) {
-            Some(person) if state.feature_level() >= FeatureLevel::FIVE => {
-                ExtendedCommand::Credential(CredentialCommand::ClaimElection(name, queue, person)).into()
-            }
-            _ => Operation::Released(Command::Token(TokenCommand::ClaimElection(name, [queue].into()))),
+            Some(person) => Command::Credential(CredentialCommand::ClaimElection(name, queue, person)),
+            None => Command::Token(TokenCommand::ClaimElection(name, [queue].into())),
         }
     }
 

@@ -119,7 +119,7 @@ pub(super) fn start<'a>(
         }
     }
     if let Ok((_, Key(key))) = &mut call {
-        shares::charge_key(app, visit.actor(), key);
+        shares::charge_key(visit.actor(), key);
     }
 
     // Boxed, so that an idle connection does not hold this future, which is by far its largest part.

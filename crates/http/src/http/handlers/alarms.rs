@@ -183,9 +183,10 @@ pub(super) fn of_slowness(app: &App) -> Vec<Alarm> {
 /// Each server raises it for itself, because each has its own ports and `--auth`.
 pub(super) fn of_open_commands(app: &App) -> Option<Alarm> {
     let state = app.security.is_open_to_network().then(|| app.state())?;
-    let runs_any =
-        |id| state.launchers_of(id).is_some_and(|rules| rules.values().any(|rule| rule.any_command));
-    let (id, _) = state.task_managers().iter().find(|(id, known)| !known.is_lost() && runs_any(id))?;
+    let (id, _) = state.task_managers().iter().find(|(_, known)| {
+        let mut rules = known.launcher_rules.iter().flat_map(|rules| rules.values());
+        !known.is_lost() && rules.any(|rule| rule.any_command)
+    })?;
     let detail = format!(
         "any client that reaches this server can run any command on `{id}`, and read and change what its work can, \
          because this server needs no token and that agent has a launcher with `any_command`; secure the cluster \

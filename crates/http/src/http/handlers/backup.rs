@@ -9,8 +9,8 @@ use axum::response::{IntoResponse as _, Response};
 use slotkeeper_api::cluster::{BackupConfirmed, ConfirmBackup};
 use slotkeeper_api::store::ObjectPage;
 use slotkeeper_api::units::Timestamp;
-use slotkeeper_model::domain::{ExtendedCommand, StorePlace};
-use slotkeeper_raft::leader::Request;
+use slotkeeper_model::domain::{Command, StorePlace};
+use slotkeeper_raft::leader::Intent;
 use tokio::sync::mpsc;
 
 use crate::http::request::extract::{JsonBody, QueryParameters};
@@ -109,7 +109,7 @@ pub(crate) async fn confirm_backup(
         return Err(Refusal::invalid("with_store", problem));
     }
 
-    let written = app.submit_request(None, Request::Apply(ExtendedCommand::ConfirmBackup(()).into())).await?;
+    let written = app.submit(None, Intent::Command(Command::ConfirmBackup)).await?;
     let confirmed_at = Timestamp { unix_ms: app.state().last_backup_ms().unwrap_or_default() };
     Ok(Answer::read(written.revision, BackupConfirmed::new(confirmed_at)))
 }

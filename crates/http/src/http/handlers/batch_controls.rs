@@ -11,10 +11,8 @@ use slotkeeper_api::launch_terms::LaunchTerms;
 use slotkeeper_api::relay::{Finding, Question, Topic};
 use slotkeeper_api::stop::signal_name;
 use slotkeeper_api::{ProblemCode, convert};
-use slotkeeper_model::domain::{
-    AllocationId, BatchControl, ExtendedCommand, FeatureLevel, JobId, RequestKey, TaskRetry,
-};
-use slotkeeper_raft::leader::Request;
+use slotkeeper_model::domain::{AllocationId, BatchControl, Command, JobId, RequestKey, TaskRetry};
+use slotkeeper_raft::leader::Intent;
 
 use super::batch_inputs;
 use super::batches::write;
@@ -43,7 +41,7 @@ async fn control(
     control: BatchControl,
 ) -> Result<Answer<Batch>, Refusal> {
     let job: JobId = path.get("job_id")?;
-    write(app, actor, key, &job.clone(), ExtendedCommand::ControlBatch { job, control }.into()).await
+    write(app, actor, key, &job.clone(), Command::ControlBatch { job, control }).await
 }
 
 /// Holds or resumes a batch, or changes how many of its tasks run at a time. A request does one of the two.
@@ -77,14 +75,13 @@ pub(crate) async fn set_time_limit(
     JsonBody(limit): JsonBody<JobTimeLimit>,
 ) -> Result<Answer<JobTimeLimit>, Refusal> {
     let id: JobId = path.get("job_id")?;
-    app.require_level(FeatureLevel::SEVEN)?;
     let limit_ms = limit.time.map(|time| time.0.ms);
     if let Some(job) = app.state().jobs().get(&id) {
         convert::batch::check_time_limit(limit_ms, job.batch.as_ref().and_then(|batch| batch.launch()))?;
     }
 
-    let command = ExtendedCommand::SetTimeLimit(id, limit_ms);
-    let written = app.submit_request(key, Request::Apply(command.into())).await?;
+    let command = Command::SetTimeLimit(id, limit_ms);
+    let written = app.submit(key, Intent::Command(command)).await?;
     Ok(Answer::written(written.revision, written.replayed, limit))
 }
 
@@ -111,23 +108,11 @@ pub(super) async fn retry(
     retry: Retry,
 ) -> Result<Answer<Batch>, Refusal> {
     let lost = super::processes::lost_results(app, actor, job, retry.task).await?;
-    let mut released = Retry::default();
-    released.task = retry.task;
-    if retry != released || app.state().feature_level() >= FeatureLevel::SIX {
-        app.require_level(FeatureLevel::SIX)?;
-        let retry = task_retry(app, actor, job.clone(), retry, lost).await?;
-        if let (None, Ok(store)) = (&retry.tasks, store::open(app)) {
-            store.give_up_lost_chunks(job).await?;
-        }
-        return write(app, actor, key, job, ExtendedCommand::RetryTasks(retry).into()).await;
+    let retry = task_retry(app, actor, job.clone(), retry, lost).await?;
+    if let (None, Ok(store)) = (&retry.tasks, store::open(app)) {
+        store.give_up_lost_chunks(job).await?;
     }
-
-    let command = if lost.is_empty() || app.state().feature_level() < FeatureLevel::FIVE {
-        ExtendedCommand::ControlBatch { job: job.clone(), control: BatchControl::Retry(retry.task) }
-    } else {
-        ExtendedCommand::RetryLost { job: job.clone(), task: retry.task, lost }
-    };
-    write(app, actor, key, job, command.into()).await
+    write(app, actor, key, job, Command::RetryTasks(retry)).await
 }
 
 /// Also returns the jobs whose results the batch reads to the working state.

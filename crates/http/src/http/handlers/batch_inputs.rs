@@ -11,8 +11,7 @@ use slotkeeper_api::launch_terms::LaunchTerms;
 use slotkeeper_api::sweeps::{self, Mistake, Scripts, TableOutline};
 use slotkeeper_api::tables::{StoredTable, Table, TaskRow, TaskTable};
 use slotkeeper_model::domain::{
-    BatchJob, BatchPhase, FeatureLevel, InputSource, JobId, JobSubmission, Launch, LogicalTime, Rejection,
-    State, limits,
+    BatchJob, BatchPhase, InputSource, JobId, JobSubmission, Launch, LogicalTime, Rejection, State, limits,
 };
 use slotkeeper_store::store::service::results::Content;
 
@@ -160,7 +159,6 @@ async fn read_table(
     holder: Holder<'_>,
     named: &TaskTable,
 ) -> Result<(StoredTable, Arc<Table>), Refusal> {
-    app.require_level(FeatureLevel::SIX)?;
     let dir = folders::stored(app, actor, holder, &named.dir_id).await?;
     let stored = StoredTable { dir, format: named.format };
     let table = store::open(app)?.table(stored.clone()).await?;

@@ -8,14 +8,14 @@ use slotkeeper_api::attempts::Attempt;
 use slotkeeper_api::batch_controls::NeverFits;
 use slotkeeper_api::batch_usage::BatchUsage;
 use slotkeeper_api::batches::{Batch, BatchRequest, BatchStatus, BatchTask};
-use slotkeeper_api::convert::{batch, terms};
+use slotkeeper_api::convert::batch;
 use slotkeeper_api::render::{attempts, batches};
 use slotkeeper_api::{Page, ProblemCode, render};
 use slotkeeper_model::domain::{
-    self, BatchAction, BatchCommand, BatchJob, BatchOptions, BatchSpec, Command, Dependency, ExtendedCommand,
-    JobId, Name, Operation, QueueName, Rejection, RequestKey,
+    self, BatchAction, BatchCommand, BatchJob, BatchOptions, BatchSpec, Command, Dependency, JobId, Name,
+    QueueName, Rejection, RequestKey,
 };
-use slotkeeper_raft::leader::{Request, SubmitError};
+use slotkeeper_raft::leader::{Intent, SubmitError};
 
 use super::{batch_inputs, job_waits, launchers};
 use crate::http::access::Actor;
@@ -60,13 +60,8 @@ pub(crate) async fn put_batch(
         check(&app, &actor, holder, &spec, &options.after).await?;
     }
 
-    let command = Command::Batch(BatchCommand { job: id.clone(), action: BatchAction::Submit(spec.into()) });
-    let operation = if options == BatchOptions::default() {
-        Operation::Released(command)
-    } else {
-        ExtendedCommand::SubmitBatch { command, options: options.into() }.into()
-    };
-    write(&app, &actor, key, &id, operation).await
+    let action = BatchAction::Submit(spec.into(), options.into());
+    write(&app, &actor, key, &id, Command::Batch(BatchCommand { job: id.clone(), action })).await
 }
 
 pub(super) fn job_with_person(app: &App, id: &JobId) -> Result<(Arc<domain::Job>, Option<Name>), Refusal> {
@@ -91,10 +86,7 @@ pub(super) fn convert(
     }
 
     let counts_gpus = request.gpus.is_some() && launchers::counts_gpus(&app.state());
-    let (spec, options) = batch::convert(request, inputs, counts_gpus)?;
-    terms::check_level(spec.requirement.work.as_deref(), app.state().feature_level())
-        .map_err(|rejection| Refusal::from(&rejection))?;
-    Ok((spec, options))
+    Ok(batch::convert(request, inputs, counts_gpus)?)
 }
 
 /// Also returns the jobs that the batch depends on to the working state.
@@ -132,7 +124,7 @@ pub(crate) async fn cancel_batch(
 ) -> Result<Answer<Batch>, Refusal> {
     let id: JobId = path.get("job_id")?;
     let command = Command::Batch(BatchCommand { job: id.clone(), action: BatchAction::Cancel });
-    write(&app, &actor, key, &id, Operation::Released(command)).await
+    write(&app, &actor, key, &id, command).await
 }
 
 pub(super) async fn write(
@@ -140,9 +132,9 @@ pub(super) async fn write(
     actor: &Actor,
     key: Option<RequestKey>,
     id: &JobId,
-    operation: Operation,
+    command: Command,
 ) -> Result<Answer<Batch>, Refusal> {
-    let written = app.submit_request(key, Request::Apply(operation)).await;
+    let written = app.submit(key, Intent::Command(command)).await;
     let written = written.map_err(|refusal| refusal.for_actor(app, actor))?;
     let mut body = {
         let state = app.state();

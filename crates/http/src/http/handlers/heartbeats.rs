@@ -10,12 +10,9 @@ use slotkeeper_api::task_managers::{
     Confirmed, FailedAllocation, FailureCause, Heartbeat, HeartbeatAnswer, StatusReport,
 };
 use slotkeeper_api::task_managers::{ExitedAllocation, StuckSlots, TaskManagerChanged};
-use slotkeeper_model::domain::{
-    self, Command, ExtendedCommand, FailedWork, FeatureLevel, Operation, Reply, Revision, TaskManagerId,
-    limits,
-};
+use slotkeeper_model::domain::{self, Command, FailedWork, Reply, Revision, TaskManagerId, limits};
 use slotkeeper_raft::consensus::Fitness;
-use slotkeeper_raft::leader::{self, Intent, Request};
+use slotkeeper_raft::leader::{self, Intent};
 
 use crate::http::App;
 use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
@@ -104,6 +101,7 @@ pub(crate) async fn confirm_allocations(
     let id: TaskManagerId = path.get("id")?;
     let reported_count = request.allocation_ids.len() + request.failed.len() + request.exited.len();
     convert::check_count("allocation_ids", reported_count, limits::ALLOCATIONS_PER_REQUEST_MAX)?;
+    convert::check_count("ends", request.ends.len(), limits::ALLOCATIONS_PER_REQUEST_MAX)?;
 
     let command = Command::Report {
         id,
@@ -111,29 +109,9 @@ pub(crate) async fn confirm_allocations(
         started: request.allocation_ids,
         failed: request.failed.into_iter().map(failed_work).collect(),
         exited: request.exited.into_iter().map(exit).collect(),
+        ends: request.ends.into_iter().map(convert::process_end).collect(),
     };
-    convert::check_count("ends", request.ends.len(), limits::ALLOCATIONS_PER_REQUEST_MAX)?;
-
-    if !request.ends.is_empty() && app.state().feature_level() < FeatureLevel::FIVE {
-        // A new leader may not have applied the level yet.
-        app.services.leader.caught_up().await?;
-    }
-
-    // Leave out what the cluster's feature level cannot store.
-    let level = app.state().feature_level();
-    let operation = if !request.ends.is_empty() && level >= FeatureLevel::FOUR {
-        let mut ends: Vec<_> = request.ends.into_iter().map(convert::process_end).collect();
-        if level < FeatureLevel::FIVE {
-            for end in &mut ends {
-                end.termination_message = None;
-            }
-        }
-        ExtendedCommand::Report { command, ends }.into()
-    } else {
-        Operation::Released(command)
-    };
-
-    let written = app.submit_request(key, Request::Apply(operation)).await?;
+    let written = app.submit(key, Intent::Command(command)).await?;
     let Reply::Confirmed { active, failed, unknown } = written.reply else {
         return Err(crate::http::app::unexpected(&written.reply));
     };

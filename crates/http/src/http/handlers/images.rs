@@ -4,8 +4,8 @@ use axum::extract::State;
 use slotkeeper_api::images::{
     JobImages, PULL_DETAIL_BYTES_MAX, PULLS_LISTED_MAX, PinnedImage, Pull, PullAnswer, PullReport, is_digest,
 };
-use slotkeeper_model::domain::{AllocationId, ExtendedCommand, JobId, Rejection, TaskManagerId};
-use slotkeeper_raft::leader::Request;
+use slotkeeper_model::domain::{AllocationId, Command, JobId, Rejection, TaskManagerId};
+use slotkeeper_raft::leader::Intent;
 
 use crate::http::App;
 use crate::http::request::extract::{JsonBody, PathParameters, QueryParameters};
@@ -30,7 +30,7 @@ pub(crate) async fn get_job_images(
     let id: JobId = path.get("job_id")?;
     let state = app.state();
     let job = state.jobs().get(&id).ok_or_else(|| Refusal::from(&Rejection::UnknownJob(id.clone())))?;
-    let pinned = state.job_details(&id).images.into_iter();
+    let pinned = job.images.iter();
     let items =
         pinned.map(|(image, digest)| PinnedImage { image: image.to_string(), digest: digest.to_string() });
     let held = job.allocations.iter().filter_map(|id| Some((*id, state.allocations().get(id)?)));
@@ -66,12 +66,14 @@ pub(crate) async fn report_pull(
         let held = state.allocations().get(&id).filter(|held| held.task_manager == agent);
         let held = held.ok_or_else(|| Refusal::from(&Rejection::UnknownAllocation(id)))?;
         Ok::<_, Refusal>(
-            held.image().and_then(|image| state.pinned_digest(&held.job, image)).map(ToString::to_string),
+            held.image()
+                .and_then(|image| state.jobs().get(&held.job)?.images.get(image))
+                .map(ToString::to_string),
         )
     };
     if let (None, Some(digest)) = (pinned()?, &report.digest) {
-        let pin = ExtendedCommand::PinImage { allocation: id, digest: digest.as_str().into() };
-        app.submit_request(None, Request::Apply(pin.into())).await?;
+        let pin = Command::PinImage { allocation: id, digest: digest.as_str().into() };
+        app.submit(None, Intent::Command(pin)).await?;
     }
     let digest = pinned()?;
     let state = app.state();

@@ -14,10 +14,10 @@ use slotkeeper_api::tokens::{CreateToken, Role, Secret, TokenDetails};
 use slotkeeper_api::{Page, ProblemCode, render};
 use slotkeeper_model::domain::token::{Access, TokenId};
 use slotkeeper_model::domain::{
-    Acceptor, CredentialCommand, ExtendedCommand, Invitation, Invitee, LogicalTime, Name, NewToken, Revision,
+    Acceptor, Command, CredentialCommand, Invitation, Invitee, LogicalTime, Name, NewToken, Revision,
     TaskManagerId, Unaccepted,
 };
-use slotkeeper_raft::leader::Request;
+use slotkeeper_raft::leader::Intent;
 
 use super::tokens;
 use crate::http::App;
@@ -40,7 +40,7 @@ fn now(app: &App) -> LogicalTime {
 }
 
 async fn submit(app: &App, command: CredentialCommand) -> Result<Revision, Refusal> {
-    Ok(app.submit_request(None, Request::Apply(ExtendedCommand::Credential(command).into())).await?.revision)
+    Ok(app.submit(None, Intent::Command(Command::Credential(command))).await?.revision)
 }
 
 fn refusal(cause: Unaccepted) -> Refusal {

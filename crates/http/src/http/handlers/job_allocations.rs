@@ -58,8 +58,6 @@ pub(crate) async fn allocate(
     }
     let request = convert::allocation(job.clone(), request, dir, secrets)?;
     if request.work.is_some() {
-        slotkeeper_api::convert::terms::check_level(request.work.as_deref(), app.state().feature_level())
-            .map_err(|rejection| Refusal::from(&rejection))?;
         super::launchers::check_launch(&app.state(), &job, request.work.as_deref())?;
     }
 
@@ -69,7 +67,7 @@ pub(crate) async fn allocate(
     let _share = if waits { Some(limit.open(&app, &actor)?) } else { None };
 
     let result = app
-        .outcome_of(key, Intent::Allocate(request).into(), waiting_since)
+        .outcome_of(key, Intent::Allocate(request), waiting_since)
         .await
         .and_then(|outcome| render_outcome(&outcome));
     let refusal = match result {

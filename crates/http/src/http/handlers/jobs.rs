@@ -11,10 +11,9 @@ use slotkeeper_api::{Page, render};
 use slotkeeper_model::domain::apply::check_job_name;
 use slotkeeper_model::domain::election::{ElectionName, Term};
 use slotkeeper_model::domain::{
-    Command, ExtendedCommand, ExtendedReply, FeatureLevel, JobDetailsPatch, JobId, JobPatch, JobWrite, Name,
-    Operation, QueueName, Rejection, Reply, RequestKey,
+    Command, JobDetailsPatch, JobId, JobPatch, JobWrite, Name, QueueName, Rejection, Reply, RequestKey,
 };
-use slotkeeper_raft::leader::{Intent, Request};
+use slotkeeper_raft::leader::Intent;
 
 use crate::http::App;
 use crate::http::access::{Actor, rules};
@@ -40,9 +39,9 @@ const LEASE_MS_MIN: u64 = 100;
 
 /// Puts a job: creates it (201), or changes the configuration of a running one (200).
 ///
-/// With `election` and `term`, the put is a takeover, which needs feature level 7. It is refused with 409
-/// `stale_term` unless the election has a holder in that term. Of a running job, it changes only
-/// `job_master_id`, and `lease` if the request has one.
+/// With `election` and `term`, the put is a takeover. It is refused with 409 `stale_term` unless the election
+/// has a holder in that term. Of a running job, it changes only `job_master_id`, and `lease` if the request
+/// has one.
 #[utoipa::path(put, path = "/v1/jobs/{job_id}", tag = "Jobs", request_body = PutJob,
     params(("job_master_id" = Option<String>, Query, description = "Refuse with `stale_job_master` unless this is the job's master"),
         ("election" = Option<String>, Query, description = "The election that the new job master has won"),
@@ -57,17 +56,15 @@ pub(crate) async fn put_job(
 ) -> Result<Answer<Job>, Refusal> {
     let (Key(key), actor) = caller;
     let id: JobId = path.get("job_id")?;
-    let election = take_election(&app, &actor, &mut query)?;
+    let takeover = take_election(&app, &actor, &mut query)?;
     let master = fence(query)?;
-    if election.is_some() && (master.is_some() || request.job_master_id.is_none()) {
+    if takeover.is_some() && (master.is_some() || request.job_master_id.is_none()) {
         return Err(Refusal::invalid("job_master_id", "a takeover has it in the body, and not in the query"));
     }
 
     let lease_ms = lease_ms(request.lease)?;
     let PutJob { queue, priority, job_master_id, name, private_env, .. } = request;
-    // Below level 4 the state cannot hold an owner, and the caller has not asked for one.
-    let stores_owner = app.state().feature_level() >= FeatureLevel::FOUR;
-    let owner = actor.0.as_ref().filter(|_| stores_owner).and_then(|token| app.state().owner_behind(token));
+    let owner = actor.0.as_ref().and_then(|token| app.state().owner_behind(token));
     if private_env && actor.is_tenant() {
         let state = app.state();
         if state.jobs().get(&id).is_some_and(|job| job.is_registered()) && !actor.owns(&state, &id) {
@@ -77,26 +74,29 @@ pub(crate) async fn put_job(
     // `POST /v1/jobs` can take the id at any time.
     let must_be_new = actor.is_tenant() && rules::is_new_id(&app.state(), &actor, &id)?;
     let details = JobDetailsPatch {
-        must_be_new: must_be_new && app.state().feature_level() >= FeatureLevel::FIVE,
+        must_be_new,
         is_owned_by_user: owner.as_ref().is_some_and(|owner| owner.is_user),
         owner: owner.map(|owner| owner.name),
         hides_env: private_env,
-        name: name.map(|name| name.map(Arc::from)),
+        name: checked_name(name)?,
     };
     let queue = queue.unwrap_or_else(|| actor.default_queue(&app.state()));
     let command = match master {
-        None => Command::PutJob { id: id.clone(), queue, priority, job_master_id, lease_ms },
+        None => {
+            Command::PutJob { id: id.clone(), queue, priority, job_master_id, lease_ms, details, takeover }
+        }
         master => {
             let patch = JobPatch {
                 queue: Some(queue),
                 priority: Some(priority),
                 job_master_id: Some(job_master_id),
                 lease_ms: Some(lease_ms),
+                details,
             };
             Command::WriteJob { id: id.clone(), job_master_id: master, write: JobWrite::Patch(patch) }
         }
     };
-    write(&app, key, &id, command, details, election).await
+    write(&app, key, &id, command).await
 }
 
 /// The election and the term that a takeover names in its query.
@@ -111,8 +111,6 @@ fn take_election(
         (Some(_), None) => return Err(Refusal::invalid("term", "a takeover needs it beside `election`")),
         (None, Some(_)) => return Err(Refusal::invalid("election", "a takeover needs it beside `term`")),
     };
-    app.require_level(FeatureLevel::SEVEN)?;
-
     if !actor.sees_election(&app.state(), &name) {
         return Err(Refusal::invalid("election", format!("you have no election `{name}`; campaign first")));
     }
@@ -126,8 +124,8 @@ pub(crate) async fn next_job_number(
     Key(key): Key,
     JsonBody(Nothing {}): JsonBody<Nothing>,
 ) -> Result<Answer<JobNumber>, Refusal> {
-    let written = app.submit_request(key, Request::Apply(ExtendedCommand::NextJobNumber.into())).await?;
-    let Some(number) = ExtendedReply::job_number(&written.reply) else {
+    let written = app.submit(key, Intent::Command(Command::NextJobNumber)).await?;
+    let Some(number) = written.reply.as_job_number() else {
         return Err(crate::http::app::unexpected(&written.reply));
     };
     let job_id = JobId::new(&number.to_string()).expect("a number is a valid id");
@@ -147,12 +145,12 @@ pub(crate) async fn patch_job(
 ) -> Result<Answer<Job>, Refusal> {
     let id: JobId = path.get("job_id")?;
     let PatchJob { queue, priority, job_master_id, lease, name, .. } = request;
-    let details =
-        JobDetailsPatch { name: name.map(|name| name.map(Arc::from)), ..JobDetailsPatch::default() };
-    let patch = JobPatch { queue, priority, job_master_id, lease_ms: lease.map(lease_ms).transpose()? };
+    let details = JobDetailsPatch { name: checked_name(name)?, ..JobDetailsPatch::default() };
+    let patch =
+        JobPatch { queue, priority, job_master_id, lease_ms: lease.map(lease_ms).transpose()?, details };
     let command =
         Command::WriteJob { id: id.clone(), job_master_id: fence(query)?, write: JobWrite::Patch(patch) };
-    write(&app, key, &id, command, details, None).await
+    write(&app, key, &id, command).await
 }
 
 /// The job master that a write names in its query.
@@ -175,23 +173,22 @@ pub(super) fn lease_ms(lease: Option<DurationText>) -> Result<Option<u64>, Refus
     Ok(lease.map(|lease| lease.ms))
 }
 
+/// Refuses a bad name before it costs a log entry. `apply` checks again.
+fn checked_name(name: Option<Option<String>>) -> Result<Option<Option<Arc<str>>>, Refusal> {
+    name.iter()
+        .flatten()
+        .try_for_each(|name| check_job_name(name))
+        .map_err(|rejection| Refusal::from(&rejection))?;
+    Ok(name.map(|name| name.map(Arc::from)))
+}
+
 async fn write(
     app: &App,
     key: Option<RequestKey>,
     id: &JobId,
     command: Command,
-    details: JobDetailsPatch,
-    election: Option<(ElectionName, Term)>,
 ) -> Result<Answer<Job>, Refusal> {
-    if let Some(Some(name)) = &details.name {
-        check_job_name(name).map_err(|rejection| Refusal::from(&rejection))?;
-    }
-    let operation = match election {
-        Some((election, term)) => ExtendedCommand::TakeOverJob { command, details, election, term }.into(),
-        None if details == JobDetailsPatch::default() => Operation::Released(command),
-        None => ExtendedCommand::WriteJob { command, details }.into(),
-    };
-    let written = app.submit_request(key, Request::Apply(operation)).await?;
+    let written = app.submit(key, Intent::Command(command)).await?;
     let Reply::JobPut { created, job } = written.reply else {
         return Err(crate::http::app::unexpected(&written.reply));
     };
@@ -242,11 +239,11 @@ pub(crate) async fn list_jobs(
     };
     query.finish()?;
 
-    listing::list(&app, &actor, &page, &filter, |state, id, job| {
+    listing::list(&app, &actor, &page, &filter, |_, id, job| {
         let in_state = wanted.is_none_or(|wanted| render::job_state(job.phase) == wanted);
         let has_ended =
             !job.is_registered() || job.batch.as_ref().is_some_and(|batch| batch.ended_at.is_some());
-        (in_state && ended.is_none_or(|ended| ended == has_ended)).then(|| (render::job(state, id, job), 0))
+        (in_state && ended.is_none_or(|ended| ended == has_ended)).then(|| (render::job(id, job), 0))
     })
     .await
 }
@@ -263,7 +260,7 @@ pub(crate) async fn get_job(
     let id: JobId = path.get("job_id")?;
     let state = app.state();
     let job = state.jobs().get(&id).ok_or_else(|| Refusal::from(&Rejection::UnknownJob(id.clone())))?;
-    Ok(Answer::read(state.revision(), render::job(&state, &id, job)))
+    Ok(Answer::read(state.revision(), render::job(&id, job)))
 }
 
 /// Ends a job: everything that it held is released.

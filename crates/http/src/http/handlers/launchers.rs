@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::extract::State;
-use slotkeeper_api::convert::terms;
 use slotkeeper_api::job_options::GPU;
 use slotkeeper_api::launch::Launch;
 use slotkeeper_api::launchers::{
@@ -139,12 +138,12 @@ fn rules<'a>(
         names.map(move |name| (Some(name), rules.as_ref().and_then(|rules| rules.get(name))))
     });
     let pools = state.pools().all().iter().filter(|(_, pool)| !pool.is_deleted);
-    let of_pools = pools.flat_map(move |(id, pool)| {
+    let of_pools = pools.flat_map(move |(_, pool)| {
         let kept_for = pool.kept_for(&pool.config.template);
         let names = pool.launchers.iter().flatten().map(Some).chain(pool.launchers.is_none().then_some(None));
         let names = names.filter(move |name| admits(&kept_for, *name));
         names.map(move |name| {
-            (name, state.launchers_of_pool(id).zip(name).and_then(|(rules, name)| rules.get(name)))
+            (name, pool.launcher_rules.as_deref().zip(name).and_then(|(rules, name)| rules.get(name)))
         })
     });
     of_machines.chain(of_pools)
@@ -181,9 +180,6 @@ pub(super) fn check_launch(
     work: Option<&WorkSpec>,
 ) -> Result<(), Refusal> {
     let has_image = work.and_then(WorkSpec::image).is_some();
-    if has_image {
-        terms::check_level(work, state.feature_level()).map_err(|rejection| Refusal::from(&rejection))?;
-    }
     let Some((job, launch)) = state.jobs().get(id).zip(render::launch(work)) else { return Ok(()) };
     // If all machines need one, the first does.
     let queues = [&job.queue];

@@ -98,7 +98,8 @@ pub(crate) async fn list_machines(
         queues.iter().filter(admits).cloned().collect::<Vec<_>>()
     };
     let of_machines = state.task_managers().iter().filter_map(|(id, known)| {
-        let queues = admitted(&known.status.capabilities.as_ref()?.kept_for, Some(state.launchers_of(id)?));
+        let queues =
+            admitted(&known.status.capabilities.as_ref()?.kept_for, Some(known.launcher_rules.as_deref()?));
         let state =
             serde_json::to_value(render::task_manager_state(known.condition)).ok()?.as_str()?.to_owned();
         let free = Profile::from(&known.free);
@@ -120,7 +121,7 @@ pub(crate) async fn list_machines(
     });
     let of_pools = state.pools().all().iter().filter(|(_, pool)| !pool.is_deleted).map(|(name, pool)| {
         let template = &pool.config.template;
-        let queues = admitted(&pool.kept_for(template), state.launchers_of_pool(name));
+        let queues = admitted(&pool.kept_for(template), pool.launcher_rules.as_deref());
         let size = sized(&template.offer, &template.devices);
         Machine {
             name: name.to_string(),

@@ -137,7 +137,9 @@ pub(crate) async fn put_process_stdin(
 
 fn file_path(app: &App, route: &PathParameters, query: &mut QueryParameters) -> Result<String, Refusal> {
     let mut path: String = query.take("path")?.unwrap_or_default();
-    if path.starts_with('/') && !app.state().job_details(&route.get("job_id")?).images.is_empty() {
+    if path.starts_with('/')
+        && app.state().jobs().get(&route.get("job_id")?).is_some_and(|job| !job.images.is_empty())
+    {
         path = in_work_dir(&path);
     }
 

@@ -7,7 +7,7 @@ use slotkeeper_api::moment::Moment;
 use slotkeeper_api::past_use::{PastUse, PastUseRow};
 use slotkeeper_api::render;
 use slotkeeper_api::units::DurationText;
-use slotkeeper_model::domain::{DAY_MS, DayUse, FeatureLevel, LogicalTime, Name, QueueName, Rejection};
+use slotkeeper_model::domain::{DAY_MS, DayUse, LogicalTime, Name, QueueName};
 
 use crate::http::App;
 use crate::http::access::Actor;
@@ -48,13 +48,6 @@ pub(crate) async fn get_past_use(
     query.finish()?;
     let (revision, until, days, queues) = {
         let state = app.state();
-        if state.feature_level() < FeatureLevel::FOUR {
-            let current = state.feature_level();
-            return Err(Refusal::from(&Rejection::UpgradeNotFinalized {
-                needed: FeatureLevel::FOUR,
-                current,
-            }));
-        }
         let until = state.time_at(app.services.clock.wall_ms());
         let is_wanted = |queue: &QueueName| {
             actor.sees_queue(&state, queue)

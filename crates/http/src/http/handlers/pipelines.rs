@@ -9,10 +9,8 @@ use slotkeeper_api::pipelines::{Pipeline, PipelineRequest, PipelineStage, Pipeli
 use slotkeeper_api::submission::Submission;
 use slotkeeper_model::domain::apply::check_stages;
 use slotkeeper_model::domain::runs::{Run, stage_id};
-use slotkeeper_model::domain::{
-    BatchAction, BatchCommand, Command, ExtendedCommand, FeatureLevel, JobId, JobSubmission, Operation,
-};
-use slotkeeper_raft::leader::Request;
+use slotkeeper_model::domain::{BatchAction, BatchCommand, Command, JobId, JobSubmission};
+use slotkeeper_raft::leader::Intent;
 
 use super::{batch_controls, submission};
 use crate::http::access::names::UnknownJobs;
@@ -30,7 +28,7 @@ routes! {
     retry_pipeline: Leader, Submit;
 }
 
-/// Creates an ordinary job for each stage: all of them, or none. It needs feature level 7.
+/// Creates an ordinary job for each stage: all of them, or none.
 ///
 /// The body may have 2 MiB. If an id is in use: 409 `batch_conflict`.
 #[utoipa::path(post, path = "/v1/pipelines", tag = "Batches", request_body = PipelineRequest,
@@ -52,8 +50,8 @@ pub(crate) async fn submit_pipeline(
 
     let shares = stages.iter().map(|stage| submission::take_shares(&app, &actor, stage));
     let _shares = shares.collect::<Result<Vec<_>, _>>()?;
-    let command = ExtendedCommand::SubmitPipeline(pipeline_id.clone(), stages);
-    let written = app.submit_request(key, Request::Apply(command.into())).await?;
+    let command = Command::SubmitPipeline(pipeline_id.clone(), stages);
+    let written = app.submit(key, Intent::Command(command)).await?;
 
     let mut body = PipelineSubmitted { pipeline_id, stages: Vec::new() };
     for id in &ids {
@@ -69,7 +67,6 @@ pub(super) async fn validate_stages(
     stages: Vec<Submission>,
     ids: &[JobId],
 ) -> Result<Vec<JobSubmission>, Refusal> {
-    app.require_level(FeatureLevel::SEVEN)?;
     let names: Vec<_> = stages.iter().map(|stage| (stage.job_id.as_ref(), awaited_names(stage))).collect();
     check_stages(&names).map_err(|rejection| Refusal::from(&rejection))?;
 
@@ -135,7 +132,7 @@ pub(crate) async fn cancel_pipeline(
             .is_some_and(|job| job.batch.as_ref().is_some_and(|batch| batch.ended_at.is_none()));
         if is_open {
             let cancel = Command::Batch(BatchCommand { job, action: BatchAction::Cancel });
-            app.submit_request(None, Request::Apply(Operation::Released(cancel))).await?;
+            app.submit(None, Intent::Command(cancel)).await?;
         }
     }
     written(&app, &actor, &run).await

@@ -1,18 +1,15 @@
 //! `/v1/queues`: creates, reads, updates and deletes queues.
 
 use axum::extract::State;
-use slotkeeper_api::convert::queues::{
-    config, limit, limits_of, limits_of_all, limits_patch, ordering, phase, queue_change,
-};
+use slotkeeper_api::convert::queues::{config, limit, limits_patch, ordering, phase, queue_change};
 use slotkeeper_api::queues::Queue;
 use slotkeeper_api::queues::{ChangeQueues, PatchQueue, QueueDeleted, QueueSpec, QueuesChanged};
 use slotkeeper_api::resources::Ceiling;
 use slotkeeper_api::{Page, render};
 use slotkeeper_model::domain::{
-    self, Command, ExtendedCommand, LogicalTime, Operation, QueueChange, QueueLimitsPatch, QueueName,
-    QueuePatch, QueuePolicy, Rejection, Reply, RequestKey,
+    self, Command, LogicalTime, QueueChange, QueueName, QueuePatch, Rejection, Reply, RequestKey,
 };
-use slotkeeper_raft::leader::{Intent, Request};
+use slotkeeper_raft::leader::Intent;
 
 use crate::http::App;
 use crate::http::access::Actor;
@@ -80,21 +77,9 @@ pub(crate) async fn put_queue(
 ) -> Result<Answer<Queue>, Refusal> {
     let name: QueueName = path.get("name")?;
     app.check_strategy("strategy", request.strategy.as_ref())?;
-    let limits = Vec::from_iter(limits_of("", &request)?.map(|limits| (name.clone(), limits)));
-    let config = config("", request)?;
-    let force = force(query)?;
-
-    // The older command works at every feature level.
-    let operation = if config.policy == QueuePolicy::default() && limits.is_empty() && !force {
-        Operation::Released(Command::PutQueue {
-            name: name.clone(),
-            maximum: config.maximum,
-            phase: config.phase,
-        })
-    } else {
-        QueueChange { put: vec![(name.clone(), config)], delete: Vec::new(), force }.with_limits(limits)
-    };
-    write(&app, key, &name, operation).await
+    let put = vec![(name.clone(), config("", request)?)];
+    let change = QueueChange { put, delete: Vec::new(), force: force(query)? };
+    write(&app, key, &name, Command::ChangeQueues(change)).await
 }
 
 /// Changes the named fields of a queue.
@@ -126,15 +111,11 @@ pub(crate) async fn patch_queue(
         pending_max: request.pending_max,
         priority_max: request.priority_max,
         strategy: request.strategy,
+        limits,
     };
 
     let command = Command::PatchQueue { name: name.clone(), patch: Box::new(patch), force: force(query)? };
-    let operation = if limits == QueueLimitsPatch::default() {
-        Operation::Released(command)
-    } else {
-        ExtendedCommand::PatchQueue(command, limits).into()
-    };
-    write(&app, key, &name, operation).await
+    write(&app, key, &name, command).await
 }
 
 /// Puts and deletes several queues, all or nothing. The resulting tree is validated as a whole.
@@ -149,13 +130,11 @@ pub(crate) async fn change_queues(
         app.check_strategy(&format!("put.{name}.strategy"), spec.strategy.as_ref())?;
     }
     let is_dry_run = request.dry_run;
-    let limits = limits_of_all(&request)?;
     let change = queue_change(request)?;
 
     if is_dry_run {
-        for (name, own) in &limits {
-            app.require_level(domain::FeatureLevel::SIX)?;
-            own.check(name).map_err(|rejection| Refusal::from(&rejection))?;
+        for (name, config) in &change.put {
+            config.limits.check(name).map_err(|rejection| Refusal::from(&rejection))?;
         }
         app.services.cluster.read_barrier().await?;
         let state = app.state();
@@ -163,7 +142,7 @@ pub(crate) async fn change_queues(
         return Ok(Answer::read(state.revision(), QueuesChanged { revision: state.revision() }));
     }
 
-    let written = app.submit_request(key, Request::Apply(change.with_limits(limits))).await?;
+    let written = app.submit(key, Intent::Command(Command::ChangeQueues(change))).await?;
     Ok(Answer::written(written.revision, written.replayed, QueuesChanged { revision: written.revision }))
 }
 
@@ -171,9 +150,9 @@ async fn write(
     app: &App,
     key: Option<RequestKey>,
     name: &QueueName,
-    operation: Operation,
+    command: Command,
 ) -> Result<Answer<Queue>, Refusal> {
-    let written = app.submit_request(key, Request::Apply(operation)).await?;
+    let written = app.submit(key, Intent::Command(command)).await?;
     let Reply::QueuePut { created, queue } = written.reply else {
         return Err(crate::http::app::unexpected(&written.reply));
     };

@@ -6,10 +6,8 @@ use axum::extract::State;
 use slotkeeper_api::convert;
 use slotkeeper_api::render;
 use slotkeeper_api::requirements::{Declaration, RequirementStatus, Requirements};
-use slotkeeper_model::domain::{
-    self, Command, ExtendedCommand, FeatureLevel, JobId, Rejection, Reply, Requirement, Revision,
-};
-use slotkeeper_raft::leader::{Intent, Request};
+use slotkeeper_model::domain::{self, Command, JobId, Rejection, Reply, Requirement, Revision};
+use slotkeeper_raft::leader::Intent;
 
 use crate::http::App;
 use crate::http::access::names::UnknownJobs;
@@ -36,7 +34,7 @@ pub(crate) async fn put_requirements(
     path: PathParameters,
     actor: Actor,
     Key(key): Key,
-    JsonBody(mut request): JsonBody<Declaration>,
+    JsonBody(request): JsonBody<Declaration>,
 ) -> Result<Answer<Requirements>, Refusal> {
     let job_id: JobId = path.get("job_id")?;
     convert::check_count(
@@ -44,14 +42,10 @@ pub(crate) async fn put_requirements(
         request.requirements.len(),
         domain::limits::REQUIREMENTS_PER_JOB_MAX,
     )?;
-    let released = std::mem::take(&mut request.release);
-    convert::check_count("release", released.len(), domain::limits::ALLOCATIONS_PER_REQUEST_MAX)?;
+    convert::check_count("release", request.release.len(), domain::limits::ALLOCATIONS_PER_REQUEST_MAX)?;
     let mut dirs = Vec::new();
     for (index, line) in request.requirements.iter().enumerate() {
         app.check_strategy(&format!("requirements[{index}].strategy"), line.strategy.as_ref())?;
-        if line.dir_id.is_some() {
-            app.require_level(FeatureLevel::FIVE)?;
-        }
         dirs.push(folders::named_by(&app, &actor, &job_id, line.dir_id.as_deref()).await?);
     }
 
@@ -60,13 +54,7 @@ pub(crate) async fn put_requirements(
     for line in lines.iter() {
         super::launchers::check_launch(&app.state(), &job_id, line.work.as_deref())?;
     }
-    let written = if released.is_empty() {
-        app.submit(key, Intent::PutRequirements(declaration)).await?
-    } else {
-        app.require_level(FeatureLevel::SEVEN)?;
-        let command = ExtendedCommand::ReleaseAndDeclare(Command::PutRequirements(declaration), released);
-        app.submit_request(key, Request::Apply(command.into())).await?
-    };
+    let written = app.submit(key, Intent::Command(Command::PutRequirements(declaration))).await?;
     let Reply::RequirementsPut { version, requirements } = &written.reply else {
         return Err(crate::http::app::unexpected(&written.reply));
     };

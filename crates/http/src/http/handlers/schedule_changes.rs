@@ -11,7 +11,7 @@ use slotkeeper_api::submission::Submission;
 use slotkeeper_api::units::DurationText;
 use slotkeeper_api::work_files::StoredDir;
 use slotkeeper_model::domain::schedules::{Recurrence, ScheduleAction, ScheduleName, ScheduleSpec};
-use slotkeeper_model::domain::{FeatureLevel, JobSubmission, Launch, Name, RequestKey};
+use slotkeeper_model::domain::{JobSubmission, Launch, Name, RequestKey};
 use slotkeeper_raft::leader::schedules::{Calendar, time_zone};
 
 use super::schedules::{changeable, described, may_use_all_queues, sees_all_stages, submit, visible};
@@ -28,7 +28,7 @@ routes! {
     patch_schedule: Leader, Submit;
 }
 
-/// Creates a schedule (201), or replaces it for its future runs (200). It needs feature level 6.
+/// Creates a schedule (201), or replaces it for its future runs (200).
 ///
 /// The body may have 2 MiB. The caller becomes the owner. A paused schedule stays paused.
 #[utoipa::path(put, path = "/v1/schedules/{name}", tag = "Schedules", request_body = ScheduleRequest,
@@ -40,7 +40,6 @@ pub(crate) async fn put_schedule(
     Key(key): Key,
     JsonBody(request): JsonBody<ScheduleRequest>,
 ) -> Result<Answer<Schedule>, Refusal> {
-    app.require_level(FeatureLevel::SIX)?;
     let name: ScheduleName = path.get("name")?;
     let spec = spec_of(&app, &actor, request).await?;
 
@@ -59,8 +58,7 @@ pub(crate) async fn put_schedule(
     Ok(write(&app, &actor, key, &name, (earlier, spec), &put).await?.created(must_be_new))
 }
 
-/// Changes some options of a schedule for its future runs, or gives it to another user. It needs feature
-/// level 7.
+/// Changes some options of a schedule for its future runs, or gives it to another user.
 #[utoipa::path(patch, path = "/v1/schedules/{name}", tag = "Schedules", request_body = SchedulePatch,
     responses((status = 200, body = Schedule)))]
 pub(crate) async fn patch_schedule(
@@ -70,7 +68,6 @@ pub(crate) async fn patch_schedule(
     Key(key): Key,
     JsonBody(patch): JsonBody<SchedulePatch>,
 ) -> Result<Answer<Schedule>, Refusal> {
-    app.require_level(FeatureLevel::SEVEN)?;
     let name: ScheduleName = path.get("name")?;
     let known = changeable(&app, &actor, &name).await?;
     may_use_all_queues(&app.state(), &actor, &known.spec)?;
@@ -131,9 +128,7 @@ async fn write(
 async fn spec_of(app: &App, actor: &Actor, request: ScheduleRequest) -> Result<ScheduleSpec, Refusal> {
     let ScheduleRequest { every, zone, mut job, mut stages } = request;
     let recurrence = recurrence(&every, zone.as_deref())?;
-    // Below level 7, the runs of a period have no date.
-    let keeps_zone = app.state().feature_level() >= FeatureLevel::SEVEN;
-    let period_zone = period_zone(&recurrence, if keeps_zone { zone.as_deref() } else { None })?;
+    let period_zone = period_zone(&recurrence, zone.as_deref())?;
 
     let first = job.as_mut().or(stages.first_mut()).and_then(|first| first.batch.as_mut());
     let begin_ms = first.and_then(|batch| batch.begin.take()).map(|date| date.unix_ms);

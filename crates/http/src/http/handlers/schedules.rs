@@ -13,10 +13,8 @@ use slotkeeper_model::domain::runs::stage_id;
 use slotkeeper_model::domain::schedules::{
     self as domain, ScheduleAction, ScheduleName, ScheduleSpec, manual_run_id,
 };
-use slotkeeper_model::domain::{
-    ExtendedCommand, ExtendedReply, FeatureLevel, JobId, RequestKey, State as DomainState,
-};
-use slotkeeper_raft::leader::Request;
+use slotkeeper_model::domain::{Command, JobId, RequestKey, State as DomainState};
+use slotkeeper_raft::leader::Intent;
 use slotkeeper_raft::leader::schedules::{Calendar, CalendarError, parse_run_date, run_date, run_id};
 
 use crate::http::App;
@@ -148,7 +146,7 @@ pub(crate) async fn resume_schedule(
 
 /// Submits a run now, also while the schedule is paused. It is refused while another run is active.
 #[utoipa::path(post, path = "/v1/schedules/{name}/run", tag = "Schedules",
-    params(("at" = Option<String>, Query, description = "The run's date or day, by default in the schedule's zone; it needs feature level 7"),
+    params(("at" = Option<String>, Query, description = "The run's date or day, by default in the schedule's zone"),
         ("repeat" = Option<bool>, Query, description = "Whether to run `at` even if a run of that date has succeeded, or is no longer known")),
     responses((status = 201, body = ScheduleRunStarted)))]
 pub(crate) async fn run_schedule(
@@ -183,7 +181,7 @@ pub(crate) async fn run_schedule(
     }
 
     let written = submit(&app, key, &name, action).await?;
-    let job_id = ExtendedReply::job_number(&written.reply).and_then(|number| manual_run_id(&name, number));
+    let job_id = written.reply.as_job_number().and_then(|number| manual_run_id(&name, number));
     let job_id = job_id.or(dated_id).ok_or_else(|| unexpected(&written.reply))?;
     Ok(Answer::written(written.revision, written.replayed, ScheduleRunStarted { job_id }).created(true))
 }
@@ -227,11 +225,6 @@ fn manual_run(
     schedule: &domain::Schedule,
     at: Option<&str>,
 ) -> Result<(ScheduleAction, Option<JobId>), Refusal> {
-    if at.is_none() && app.state().feature_level() < FeatureLevel::SEVEN {
-        return Ok((ScheduleAction::RunNow, None));
-    }
-    app.require_level(FeatureLevel::SEVEN)?;
-
     let now_ms = app.services.clock.wall_ms();
     let date_ms = at.map(|text| parse_run_date(schedule, text)).transpose()?;
     let dated_id = date_ms.map(|date_ms| run_id(name, date_ms)).transpose()?;
@@ -311,7 +304,7 @@ pub(super) async fn submit(
     name: &ScheduleName,
     action: ScheduleAction,
 ) -> Result<Written, Refusal> {
-    app.submit_request(key, Request::Apply(ExtendedCommand::Schedule(name.clone(), action).into())).await
+    app.submit(key, Intent::Command(Command::Schedule(name.clone(), action))).await
 }
 
 async fn answer(

@@ -6,7 +6,6 @@
 use axum::extract::State;
 use slotkeeper_api::launch_terms::LaunchTerms;
 use slotkeeper_api::secrets::{NewSecret, SecretStored, SecretVariables};
-use slotkeeper_model::domain::FeatureLevel;
 
 use super::task_inputs::{allocation_of, launch_of};
 use crate::http::access::Actor;
@@ -21,7 +20,7 @@ routes! {
     get_secrets_of_allocation: Read, WorkerOnly;
 }
 
-/// Stores a value for `env_files`. Work of that queue must name it within an hour. It needs feature level 7.
+/// Stores a value for `env_files`. Work of that queue must name it within an hour.
 #[utoipa::path(post, path = "/v1/store/secrets", tag = "Store", request_body = NewSecret,
     params(("queue" = Option<String>, Query, description = "The queue of the job; the default is that of a new job")),
     responses((status = 200, body = SecretStored)))]
@@ -31,7 +30,6 @@ pub(crate) async fn put_secret(
     query: QueryParameters,
     JsonBody(secret): JsonBody<NewSecret>,
 ) -> Result<Answer<SecretStored>, Refusal> {
-    app.require_level(FeatureLevel::SEVEN)?;
     let queue = super::store::queue_of(&app, &actor, query)?;
     let owner = super::store::owner_for(&app, &actor, secret.job_id.as_ref())?;
 

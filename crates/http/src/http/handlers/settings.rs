@@ -5,10 +5,8 @@ use slotkeeper_api::settings::{Settings, SettingsChange};
 use slotkeeper_api::{convert, render};
 use slotkeeper_model::domain::apply::check_half_life;
 use slotkeeper_model::domain::history::HistorySettings;
-use slotkeeper_model::domain::{
-    self, Command, ExtendedCommand, Operation, Rejection, Reply, RequestKey, SettingsPatch,
-};
-use slotkeeper_raft::leader::Request;
+use slotkeeper_model::domain::{self, Command, Rejection, Reply, RequestKey, SettingsPatch};
+use slotkeeper_raft::leader::Intent;
 
 use crate::http::App;
 use crate::http::request::extract::{JsonBody, Key, QueryParameters};
@@ -60,30 +58,11 @@ pub(crate) async fn patch_settings(
     app.check_strategy("strategy", request.strategy.as_ref())?;
     let half_life_ms = request.usage_half_life.map(|half_life| half_life.ms);
     half_life_ms.map_or(Ok(()), check_half_life).map_err(|rejection| Refusal::from(&rejection))?;
-    let job_retention_ms = request.job_retention.map(|retention| retention.ms);
-    let history_memory_bytes = request.history_memory.map(|memory| memory.bytes);
     let patch = convert::settings_patch(request);
     // A new leader may not have applied the latest settings yet.
     app.services.cluster.read_barrier().await?;
     refuse_early(&app, key.as_ref(), &patch)?;
-    let command = Command::ChangeSettings(patch);
-    // The output of `settings get` can be put back at any feature level.
-    let can_change = app.state().feature_level() >= domain::FeatureLevel::FOUR;
-    let history = app.state().history().settings;
-    let changes_history = job_retention_ms.is_some_and(|ms| ms != history.retention_ms)
-        || history_memory_bytes.is_some_and(|bytes| bytes != history.memory_bytes);
-    let operation = match half_life_ms.filter(|ms| can_change || *ms > 0) {
-        usage_half_life_ms if changes_history => ExtendedCommand::ChangeAllSettings {
-            command,
-            usage_half_life_ms,
-            job_retention_ms,
-            history_memory_bytes,
-        }
-        .into(),
-        Some(usage_half_life_ms) => ExtendedCommand::ChangeSettings { command, usage_half_life_ms }.into(),
-        None => Operation::Released(command),
-    };
-    let written = app.submit_request(key, Request::Apply(operation)).await?;
+    let written = app.submit(key, Intent::Command(Command::ChangeSettings(patch))).await?;
     let Reply::SettingsChanged { settings, changes } = &written.reply else {
         return Err(crate::http::app::unexpected(&written.reply));
     };

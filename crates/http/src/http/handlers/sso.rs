@@ -10,8 +10,8 @@ use slotkeeper_api::invitations::InvitationAccepted;
 use slotkeeper_api::sso::{ID_TOKEN_BYTES_MAX, Sso, SsoLogin, SsoProvider, SsoSettings};
 use slotkeeper_base::oidc::{IdentityProvider, OidcError, SERVER_TIMEOUT};
 use slotkeeper_model::domain::sso::{self as domain, SSO_LOGIN_MS, SignIn, SignInRefused, SsoCommand};
-use slotkeeper_model::domain::{ExtendedCommand, FeatureLevel, LogicalTime, Name, NewToken, RequestKey};
-use slotkeeper_raft::leader::Request;
+use slotkeeper_model::domain::{Command, LogicalTime, Name, NewToken, RequestKey};
+use slotkeeper_raft::leader::Intent;
 
 use crate::http::App;
 use crate::http::access::HIDDEN;
@@ -39,7 +39,7 @@ pub(crate) async fn get_sso(State(app): State<App>, query: QueryParameters) -> R
     Ok(Answer::read(app.state().revision(), body))
 }
 
-/// Turns single sign-on on, or replaces its settings. It needs feature level 6.
+/// Turns single sign-on on, or replaces its settings.
 ///
 /// The leader checks a new issuer first. Existing logins keep their queues until they expire.
 #[utoipa::path(put, path = "/v1/sso", tag = "Tokens", request_body = SsoSettings,
@@ -49,7 +49,6 @@ pub(crate) async fn put_sso(
     Key(key): Key,
     JsonBody(request): JsonBody<SsoSettings>,
 ) -> Result<Answer<Sso>, Refusal> {
-    app.require_level(FeatureLevel::SIX)?;
     if !request.scope.split(' ').any(|scope| scope == "openid") {
         return Err(Refusal::invalid("scope", "it must include `openid`"));
     }
@@ -99,8 +98,6 @@ pub(crate) async fn get_sso_provider(
     query.finish()?;
     let SsoSettings { issuer, client_id, scope, ca_pem, client_secret, device_endpoint, .. } =
         Arc::unwrap_or_clone(settings(&app)?).into();
-    // During an upgrade, the login can reach a leader that refuses the member.
-    let takes_access_token = app.state().feature_level() >= FeatureLevel::SEVEN;
     let has_client_secret = client_secret.is_some();
     let provider = SsoProvider {
         issuer,
@@ -109,7 +106,7 @@ pub(crate) async fn get_sso_provider(
         ca_pem,
         has_client_secret,
         device_endpoint,
-        takes_access_token,
+        takes_access_token: true,
     };
     Ok(Answer::read(app.state().revision(), provider))
 }
@@ -251,5 +248,5 @@ fn shown(app: &App) -> Sso {
 }
 
 async fn submit(app: &App, key: Option<RequestKey>, command: SsoCommand) -> Result<Written, Refusal> {
-    app.submit_request(key, Request::Apply(ExtendedCommand::Sso(command).into())).await
+    app.submit(key, Intent::Command(Command::Sso(command))).await
 }

@@ -11,7 +11,7 @@ use slotkeeper_api::store::{
 use slotkeeper_api::work_files::StoredDir;
 use slotkeeper_model::domain::token::Access;
 use slotkeeper_model::domain::{
-    AllocationId, FeatureLevel, HistoryCommand, JobId, Name, QueueName, Rejection, TaskManagerId,
+    AllocationId, HistoryCommand, JobId, Name, QueueName, Rejection, TaskManagerId,
 };
 use slotkeeper_store::store::service::dirs::{self, Sender};
 use slotkeeper_store::store::service::results::{Content, Source};
@@ -172,9 +172,7 @@ pub(crate) async fn put_dir(
     JsonBody(mut request): JsonBody<NewDir>,
 ) -> Result<Answer<Dir>, Refusal> {
     let queue = queue_of(&app, &actor, query)?;
-    if request.access.is_some() {
-        app.require_level(FeatureLevel::FIVE)?;
-    } else if folders::are_private(&app) {
+    if request.access.is_none() && folders::are_private(&app) {
         request.access = Some(DirAccess::Owner);
     }
 

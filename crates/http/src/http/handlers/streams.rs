@@ -113,8 +113,7 @@ pub(super) async fn ask_agent(
         (Some(Finding::Count(_)), Ok(other)) => Ok(other),
         (Some(Finding::Failed(problem)), _) => Err(Refusal::new(ProblemCode::StreamRefused, problem)),
         _ => {
-            let detail =
-                format!("the agent of `{agent}` opens no stream: it is down, cut off, or older than 0.4.0");
+            let detail = format!("the agent of `{agent}` opens no stream: it is down or cut off");
             Err(Problem::new(ProblemCode::AgentUnreachable, detail).with_retry_after_ms(500).into())
         }
     }

@@ -8,10 +8,10 @@ use slotkeeper_api::batches::Batch;
 use slotkeeper_api::submission::{Submission, Submitted};
 use slotkeeper_api::{ProblemCode, convert, render};
 use slotkeeper_model::domain::{
-    self, Command, ExtendedCommand, ExtendedReply, FeatureLevel, FilesId, IdempotencyKey, JobDetailsPatch,
-    JobId, JobPatch, JobSubmission, JobWrite, Name, RequestKey, Revision, Upload,
+    self, Command, FilesId, IdempotencyKey, JobDetailsPatch, JobId, JobPatch, JobSubmission, JobWrite, Name,
+    RequestKey, Revision, Upload,
 };
-use slotkeeper_raft::leader::{Intent, Request};
+use slotkeeper_raft::leader::Intent;
 
 use super::{job_allocations, launchers};
 use crate::http::access::shares::Taken;
@@ -27,11 +27,9 @@ routes! {
     check_job: Leader, Submit;
 }
 
-/// Creates a job with its input files and its batch: all of it, or nothing. It needs feature level 5.
+/// Creates a job with its input files and its batch: all of it, or nothing.
 ///
 /// The body may have 2 MiB. If a job that is not deleted has the id: 409 `batch_conflict`.
-/// `allocation`, `choose_launcher` and `queue_variable` need feature level 6, and `job_master_id` and
-/// `lease` need level 7.
 #[utoipa::path(post, path = "/v1/jobs", tag = "Batches", request_body = Submission,
     responses((status = 201, body = Submitted)))]
 pub(crate) async fn submit_job(
@@ -40,10 +38,9 @@ pub(crate) async fn submit_job(
     Key(key): Key,
     JsonBody(mut request): JsonBody<Submission>,
 ) -> Result<Answer<Submitted>, Refusal> {
-    app.require_level(FeatureLevel::FIVE)?;
     let launcher = complete_launches(&app, &actor, &mut request)?;
     let slots = request.allocation.take();
-    let master = master_and_lease(&app, &request)?;
+    let master = master_and_lease(&request)?;
     let submission = validate(&app, &actor, request, &[]).await?;
     let JobSubmission { id, files, .. } = &submission;
     let requested_id = id.clone();
@@ -54,9 +51,8 @@ pub(crate) async fn submit_job(
 
     let _shares = take_shares(&app, &actor, &submission)?;
 
-    let written =
-        app.submit_request(key, Request::Apply(ExtendedCommand::SubmitJob(submission).into())).await?;
-    let id_from_number = || JobId::new(&ExtendedReply::job_number(&written.reply)?.to_string()).ok();
+    let written = app.submit(key, Intent::Command(Command::SubmitJob(submission))).await?;
+    let id_from_number = || JobId::new(&written.reply.as_job_number()?.to_string()).ok();
     let id =
         requested_id.or_else(id_from_number).ok_or_else(|| crate::http::app::unexpected(&written.reply))?;
 
@@ -140,18 +136,12 @@ fn is_transient(refusal: &Refusal) -> bool {
     matches!(refusal.code().status(), 429 | 500..)
 }
 
-fn master_and_lease(app: &App, request: &Submission) -> Result<Option<JobPatch>, Refusal> {
+fn master_and_lease(request: &Submission) -> Result<Option<JobPatch>, Refusal> {
     let lease_ms = super::jobs::lease_ms(request.lease)?;
     let Some(master) = request.job_master_id.clone() else {
         return lease_ms.map_or(Ok(None), |_| Err(Refusal::invalid("lease", "it needs `job_master_id`")));
     };
-    app.require_level(FeatureLevel::SEVEN)?;
-    Ok(Some(JobPatch {
-        queue: None,
-        priority: None,
-        job_master_id: Some(Some(master)),
-        lease_ms: Some(lease_ms),
-    }))
+    Ok(Some(JobPatch { job_master_id: Some(Some(master)), lease_ms: Some(lease_ms), ..JobPatch::default() }))
 }
 
 async fn patch_new_job(app: &App, actor: &Actor, id: &JobId, patch: JobPatch) -> Result<Revision, Refusal> {
@@ -171,8 +161,6 @@ pub(super) fn complete_launches(
         return Ok(None);
     }
 
-    // A leader of an earlier release would refuse a retry, although the job may exist.
-    app.require_level(FeatureLevel::SIX)?;
     let state = app.state();
     if request.allocation.as_ref().is_some_and(|slots| slots.wait.ms > 0) {
         return Err(Refusal::invalid(

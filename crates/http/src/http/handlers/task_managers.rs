@@ -47,22 +47,10 @@ routes! {
 pub(crate) async fn register_task_manager(
     State(app): State<App>,
     Key(key): Key,
-    JsonBody(mut request): JsonBody<RegisterTaskManager>,
+    JsonBody(request): JsonBody<RegisterTaskManager>,
 ) -> Result<Answer<TaskManagerRegistered>, Refusal> {
     let task_manager_id = request.task_manager_id.clone();
-    // A level that is too low would drop members of the registration.
-    app.services.leader.caught_up().await?;
-    let level = app.state().feature_level();
-    let problem = request.problem.take().map(Into::into);
-    let launchers = std::mem::take(&mut request.launcher_rules);
-    let command = convert::registration(request, level)?;
-    let is_extended = level >= domain::FeatureLevel::FOUR && (problem.is_some() || !launchers.is_empty());
-    let operation = if is_extended {
-        domain::ExtendedCommand::Register { command, problem, launchers: launchers.into() }.into()
-    } else {
-        domain::Operation::Released(command)
-    };
-    let written = app.submit_request(key, slotkeeper_raft::leader::Request::Apply(operation)).await?;
+    let written = app.submit(key, Intent::Command(convert::registration(request)?)).await?;
     let Reply::TaskManagerRegistered { created, epoch, generation, allocations } = written.reply else {
         return Err(crate::http::app::unexpected(&written.reply));
     };
@@ -148,7 +136,7 @@ fn state_named(text: &str) -> Result<TaskManagerState, String> {
 }
 
 fn label_filter(text: &str) -> Result<Vec<domain::Constraint>, Refusal> {
-    // The first release took all text after `=` as the value. That still holds where it cannot be a list.
+    // A value may have characters that a selector lacks, unless it could be a list.
     let literal = || {
         let (key, value) = text.split_once('=').filter(|(_, value)| !value.contains(','))?;
         Some(vec![Constraint::Label {

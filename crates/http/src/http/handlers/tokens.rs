@@ -12,9 +12,9 @@ use slotkeeper_api::units::DurationText;
 use slotkeeper_api::{Page, ProblemCode};
 use slotkeeper_model::domain::token::{Access, TOKEN_QUEUES_MAX, Token, TokenId};
 use slotkeeper_model::domain::{
-    self, Command, CredentialCommand, ExtendedCommand, LogicalTime, Name, Operation, RequestKey, TokenCommand,
+    self, Command, CredentialCommand, LogicalTime, Name, RequestKey, TokenCommand,
 };
-use slotkeeper_raft::leader::{Intent, Request};
+use slotkeeper_raft::leader::Intent;
 
 use crate::http::App;
 use crate::http::access::Actor;
@@ -95,11 +95,11 @@ async fn create(
         expires_at: request.ttl.map(|ttl| now.after(ttl.ms)),
         rate_limit: request.rate_limit,
     });
-    let operation = match request.user {
-        Some(user) => ExtendedCommand::Credential(CredentialCommand::CreateToken(token.clone(), user)).into(),
-        None => Operation::Released(Command::Token(command(token.clone()))),
+    let creation = match request.user {
+        Some(user) => Command::Credential(CredentialCommand::CreateToken(token.clone(), user)),
+        None => Command::Token(command(token.clone())),
     };
-    let written = app.submit_request(key, Request::Apply(operation)).await?;
+    let written = app.submit(key, Intent::Command(creation)).await?;
     let details = stored(&app.state(), &token);
     Ok(Answer::written(written.revision, written.replayed, TokenCreated::new(secret, details)).created(true))
 }

@@ -1,8 +1,6 @@
 //! `/v1/cluster/finalize-upgrade`: raising the feature level (ADR 20).
 
 use axum::extract::State;
-use axum::http::StatusCode;
-use axum::response::{IntoResponse, Response};
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::cluster::UpgradeFinalized;
 use slotkeeper_base::logging;
@@ -46,17 +44,6 @@ pub(crate) async fn finalize_upgrade(
     }
     let body = UpgradeFinalized { feature_level: level.0, previous_feature_level: previous.0 };
     Ok(Answer::read(revision, body))
-}
-
-/// A leader of the first release answers this route with 404. The forwarding node then names the older
-/// members itself.
-pub(crate) async fn name_older_leader(app: &App, path: &str, response: Response) -> Response {
-    if response.status() != StatusCode::NOT_FOUND || path != "/v1/cluster/finalize-upgrade" {
-        return response;
-    }
-    Box::pin(check_members(app, FeatureLevel::NEWEST))
-        .await
-        .map_or_else(IntoResponse::into_response, |()| response)
 }
 
 async fn check_members(app: &App, level: FeatureLevel) -> Result<(), Refusal> {

@@ -8,8 +8,8 @@ use slotkeeper_api::users::{NAMED_MAX, PatchUser, User, UserDetails};
 use slotkeeper_api::{Page, ProblemCode};
 use slotkeeper_model::domain::people::{Application, Person, PersonPatch};
 use slotkeeper_model::domain::sso::SsoCommand;
-use slotkeeper_model::domain::{CredentialCommand, ExtendedCommand, FeatureLevel, Name};
-use slotkeeper_raft::leader::Request;
+use slotkeeper_model::domain::{Command, CredentialCommand, Name};
+use slotkeeper_raft::leader::Intent;
 
 use crate::http::App;
 use crate::http::access::Actor;
@@ -40,8 +40,6 @@ pub(crate) async fn list_users(
 ) -> Result<Answer<Page<User>>, Refusal> {
     let page = PageOf::<String>::take(&mut query)?;
     query.finish()?;
-    app.require_level(FeatureLevel::FIVE)?;
-
     let state = app.state();
     let after = match page.range().0 {
         Bound::Excluded(cursor) => Bound::Excluded(parsed("cursor", cursor)?),
@@ -89,13 +87,13 @@ pub(crate) async fn patch_user(
 
     let patch = PersonPatch { queues, unix_user, is_disabled: disabled, cancels_jobs: cancel_jobs };
     let command = match sso_subject {
-        None => ExtendedCommand::Credential(CredentialCommand::ChangePerson(name.clone(), patch)),
+        None => Command::Credential(CredentialCommand::ChangePerson(name.clone(), patch)),
         Some(subject) if patch == PersonPatch::default() => {
-            ExtendedCommand::Sso(SsoCommand::Link(name.clone(), subject.into()))
+            Command::Sso(SsoCommand::Link(name.clone(), subject.into()))
         }
         Some(_) => return Err(Refusal::invalid("sso_subject", "change it in a request of its own")),
     };
-    let written = app.submit_request(key, Request::Apply(command.into())).await?;
+    let written = app.submit(key, Intent::Command(command)).await?;
 
     let mut body = details(&app, &name)?;
     if cancel_jobs {
@@ -123,7 +121,6 @@ fn shown(name: &Name, person: &Person) -> User {
 }
 
 fn details(app: &App, name: &Name) -> Result<UserDetails, Refusal> {
-    app.require_level(FeatureLevel::FIVE)?;
     let state = app.state().without_indexes();
     let unknown = || {
         Refusal::new(ProblemCode::NotFound, format!("there is no person `{name}`; `invite user` creates one"))

@@ -123,17 +123,14 @@ impl JobFilter {
             && self.admits_end(state, job.end.phase, Some(job.ended_at))
     }
 
-    fn admits(&self, state: &State, id: &JobId, job: &Job) -> bool {
+    fn admits(&self, state: &State, job: &Job) -> bool {
         let end = match (&job.batch, job.phase) {
             (Some(batch), _) if batch.running.is_empty() => batch.ended_at,
             (None, JobPhase::Finished { at, .. }) => Some(at),
             _ => None,
         };
-        let has_names = || {
-            let details = state.job_details(id);
-            self.admits_names(&job.queue, details.owner.as_ref(), details.name.as_deref())
-        };
-        self.admits_end(state, job.batch.as_ref().map(|batch| batch.phase()), end) && has_names()
+        self.admits_end(state, job.batch.as_ref().map(|batch| batch.phase()), end)
+            && self.admits_names(&job.queue, job.owner.as_ref(), job.name.as_deref())
     }
 
     fn first_end(&self, state: &State) -> LogicalTime {
@@ -268,7 +265,7 @@ pub(crate) async fn list<T>(
     let visible = merged(sources).filter(|(_, found)| actor.sees_queue(&state, found.queue()));
     let mut body = page.fill(visible, |id, found| {
         let record = match found {
-            Found::Working(job) if filter.admits(&state, id, job) => return show(&state, id, job),
+            Found::Working(job) if filter.admits(&state, job) => return show(&state, id, job),
             Found::Packed(job) if filter.admits_packed(&state, job) => state.history().record(id)?,
             Found::Stored(record) if filter.admits_packed(&state, &record.job.summary) => record.clone(),
             _ => return None,

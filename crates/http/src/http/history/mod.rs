@@ -13,8 +13,8 @@ use std::sync::Arc;
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::store::lost_file;
 use slotkeeper_model::domain::history::{Record, Segment};
-use slotkeeper_model::domain::{ExtendedCommand, HistoryCommand, JobId, State};
-use slotkeeper_raft::leader::Request;
+use slotkeeper_model::domain::{Command, HistoryCommand, JobId, State};
+use slotkeeper_raft::leader::Intent;
 use slotkeeper_store::store::service::lost;
 use slotkeeper_store::store::service::segments::Records;
 
@@ -127,5 +127,5 @@ pub(crate) async fn unpack(app: &App, id: &JobId) -> Result<(), Refusal> {
 }
 
 pub(super) async fn submit(app: &App, command: HistoryCommand) -> Result<(), Refusal> {
-    app.submit_request(None, Request::Apply(ExtendedCommand::History(command).into())).await.map(drop)
+    app.submit(None, Intent::Command(Command::History(command))).await.map(drop)
 }

@@ -28,7 +28,7 @@ use super::{head_limits, panics};
 use crate::http::App;
 use crate::http::access::rules::Rule;
 use crate::http::access::{Actor, Credentials, guarded};
-use crate::http::handlers::{flink, ui, upgrade};
+use crate::http::handlers::{flink, ui};
 use crate::http::relay::streams;
 use crate::http::request::body;
 use crate::http::request::extract::Key;
@@ -215,10 +215,7 @@ async fn serve(
 
     match prepare(app, Request::from_parts(head, body), place, target).await {
         Ok(prepared) if prepared.freshness.is_stale_enough => serve_here(app, &prepared, next).await,
-        Ok(prepared) => {
-            let response = serve_by_leader(app, &prepared, next).await;
-            upgrade::name_older_leader(app, prepared.head.uri.path(), response).await
-        }
+        Ok(prepared) => serve_by_leader(app, &prepared, next).await,
         Err(refusal) => refusal.into_response(),
     }
 }

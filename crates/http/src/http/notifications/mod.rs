@@ -12,9 +12,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use slotkeeper_api::overview::Alarm;
 use slotkeeper_base::sync::locked;
+use slotkeeper_model::domain::Command;
 use slotkeeper_model::domain::notifications::NotificationCommand;
-use slotkeeper_model::domain::{ExtendedCommand, FeatureLevel};
-use slotkeeper_raft::leader::Request;
+use slotkeeper_raft::leader::Intent;
 
 use super::App;
 use super::response::error::Refusal;
@@ -55,7 +55,7 @@ impl Notifier {
 }
 
 pub(crate) fn has_receiver(app: &App) -> bool {
-    app.notifier.receiver.is_some() && app.state().feature_level() >= FeatureLevel::SIX
+    app.notifier.receiver.is_some()
 }
 
 /// Works whenever this server leads.
@@ -75,7 +75,7 @@ pub(crate) async fn run(app: App) {
 }
 
 async fn submit(app: &App, command: NotificationCommand) -> Result<(), Refusal> {
-    app.submit_request(None, Request::Apply(ExtendedCommand::Notification(command).into())).await.map(drop)
+    app.submit(None, Intent::Command(Command::Notification(command))).await.map(drop)
 }
 
 /// For the leader.

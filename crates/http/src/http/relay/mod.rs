@@ -227,7 +227,7 @@ pub(crate) async fn ask(
         // An agent names the transfer of its answer by the question's number.
         let is_arriving = |number| app.transfers.is_active(number);
         let answered = while_leading(&app, app.relay.ask_patiently(&agent, question, &is_arriving)).await?;
-        let silent = || unreachable("does not answer: its agent is down, cut off, or older than 0.3.0");
+        let silent = || unreachable("does not answer: its agent is down or cut off");
         answered.ok_or_else(silent)
     };
     // The agent works on after the caller has left, so the question counts until it is answered.

@@ -216,9 +216,9 @@ pub struct Key(pub(crate) Option<RequestKey>);
 impl FromRequestParts<crate::http::App> for Key {
     type Rejection = Refusal;
 
-    async fn from_request_parts(parts: &mut Parts, app: &crate::http::App) -> Result<Self, Refusal> {
+    async fn from_request_parts(parts: &mut Parts, _: &crate::http::App) -> Result<Self, Refusal> {
         let mut key = parts.extensions.get::<Self>().cloned().unwrap_or_default();
-        crate::http::access::shares::charge_key(app, parts.extensions.get(), &mut key.0);
+        crate::http::access::shares::charge_key(parts.extensions.get(), &mut key.0);
         Ok(key)
     }
 }

@@ -49,7 +49,7 @@ event_kinds! {
         {"allocation_id": id, "task_manager_id": task_manager, "slot_index": slot_index, "fencing_token": fencing_token};
     "allocation_active", Event::AllocationActive { id }, None => {"allocation_id": id};
     "allocation_ended", Event::AllocationEnded { id, job, task_manager, reason }, Some(job) => {
-        "allocation_id": id, "task_manager_id": task_manager, "reason": render::end_reason(reason),
+        "allocation_id": id, "task_manager_id": task_manager, "reason": reason.code(),
         "reason_detail": render::reason_detail(reason), "cause": reason.cause()
     };
     "allocation_revoking", Event::AllocationRevoking { id, job, task_manager, at }, Some(job) =>

@@ -44,6 +44,8 @@ mod tests {
             registered_at: Default::default(),
             registered_in: Default::default(),
             status: Default::default(),
+            launcher_rules: None,
+            machine_health: None,
         };
         count(&task_manager).free
     }

@@ -8,19 +8,20 @@
 use std::sync::Arc;
 
 use super::Transaction;
-use super::shape::{check_length, invalid};
+use super::shape::check_length;
 use crate::domain::entities::attempt::history::ATTEMPT_RECORDS_MAX;
 use crate::domain::entities::batch::results::AttemptSummary;
 use crate::domain::{
     Allocation, AllocationId, AttemptCause, AttemptOutcome, AttemptRecord, AttemptResult, AttemptSize,
-    Command, Condition, EndReason, EndedAttempt, Exit, FeatureLevel, JobId, LogicalTime, ProcessEnd,
-    ProcessExit, Rejection, Reply, StopNotice, StoppedBy, TaskManagerId, Verdict, WorkSpec, limits,
+    Condition, EndReason, EndedAttempt, Epoch, Exit, FailedWork, FeatureLevel, JobId, LogicalTime,
+    ProcessEnd, ProcessExit, Rejection, Reply, StopNotice, StoppedBy, TaskManagerId, Verdict, WorkSpec,
+    limits,
 };
 
 /// How many of a job's newest records are searched for one that a late report completes.
 const SEARCHED_RECORDS_MAX: usize = 20_000;
 
-/// What a command knows about the end of a task beyond its `EndReason`, which is a released type.
+/// What a command knows about the end of a task beyond its `EndReason`.
 #[derive(Clone, Copy, Default)]
 pub(super) struct TaskEnd<'a> {
     /// The exact cause, if the task ends for this reason. An earlier eviction can give it another reason.
@@ -182,20 +183,14 @@ impl Transaction<'_> {
         };
         let size = (self.state.feature_level() >= FeatureLevel::SIX)
             .then(|| AttemptSize::of(&allocation.profile, allocation.work.as_deref()));
-        self.state.extension.attempts.add(
-            &allocation.job,
-            &ended.task_manager,
-            size,
-            record,
-            ATTEMPT_RECORDS_MAX,
-        );
+        self.state.attempts.add(&allocation.job, &ended.task_manager, size, record, ATTEMPT_RECORDS_MAX);
     }
 
     /// Marks each member of a gang as interrupted if its outcome differs from that of the whole attempt.
     fn align_member_outcomes(&mut self, job: &JobId, attempt: u32, outcome: AttemptOutcome) {
         let members =
             self.batch_of(job).map_or(1, |batch| usize::try_from(batch.unit_size()).unwrap_or(usize::MAX));
-        let Some(history) = self.state.extension.attempts.of_job_mut(job) else { return };
+        let Some(history) = self.state.attempts.of_job_mut(job) else { return };
 
         let newest = history.records.iter().rev().take(members);
         let differing = newest.filter(|(_, record)| record.attempt == attempt && record.outcome != outcome);
@@ -209,19 +204,19 @@ impl Transaction<'_> {
     /// Applies a report together with what its agent knows of the ends of tasks.
     pub(super) fn report_with_ends(
         &mut self,
-        command: &Command,
+        (id, epoch): (&TaskManagerId, Epoch),
+        started: &[AllocationId],
+        failed: &[FailedWork],
+        exited: &[(AllocationId, Exit)],
         ends: &[ProcessEnd],
     ) -> Result<Reply, Rejection> {
-        let Command::Report { id, epoch, started, failed, exited } = command else {
-            return Err(invalid("command", "only a report has the ends of processes"));
-        };
         let reported_count = started.len() + failed.len() + exited.len();
         check_length("allocation_ids", reported_count, limits::ALLOCATIONS_PER_REQUEST_MAX)?;
         check_length("ends", ends.len(), limits::ALLOCATIONS_PER_REQUEST_MAX)?;
         for text in ends.iter().filter_map(|end| end.termination_message.as_ref()) {
             check_length("termination_message", text.len(), limits::TERMINATION_MESSAGE_BYTES_MAX)?;
         }
-        self.living(id, *epoch)?;
+        self.living(id, epoch)?;
 
         // Compute the CPU use now, because the steps below remove the allocations.
         let measure = |end: &ProcessEnd| {
@@ -229,7 +224,7 @@ impl Transaction<'_> {
         };
         let cpu_uses: std::collections::BTreeMap<_, _> = ends.iter().filter_map(measure).collect();
 
-        // Apply the exact ends first, because the released `Report` has only approximate reasons.
+        // Apply the exact ends first, because `failed` and `exited` have only approximate reasons.
         for end in ends {
             if let Some((reason, cause)) = self.reason_of_stop(id, end) {
                 let task_end = TaskEnd { cause: Some((&reason, cause)), ..TaskEnd::default() };
@@ -239,7 +234,8 @@ impl Transaction<'_> {
             }
         }
 
-        let reply = self.execute(command)?;
+        let failed = failed.iter().map(|work| (work.allocation, work.cause, work.detail.clone())).collect();
+        let reply = self.report((id, epoch), started, failed, exited)?;
         for end in ends {
             if self.held_by(id, end.allocation).is_some_and(|held| held.stopping().is_some()) {
                 let task_end = TaskEnd { process: Some(end), ..TaskEnd::default() };
@@ -296,7 +292,7 @@ impl Transaction<'_> {
             self.state.ended_allocation(end.allocation).filter(|ended| ended.task_manager == *machine);
         let Some(job) = ended.map(|ended| ended.job.clone()) else { return };
         let cpu_ms = end.cpu_ms.filter(|_| self.state.feature_level() >= FeatureLevel::SIX);
-        let Some(history) = self.state.extension.attempts.of_job_mut(&job) else { return };
+        let Some(history) = self.state.attempts.of_job_mut(&job) else { return };
 
         let found = history
             .records
@@ -319,7 +315,7 @@ impl Transaction<'_> {
             history.with_left_processes = history.with_left_processes.saturating_add(1);
         }
         if let Some(text) = &end.termination_message {
-            self.state.extension.attempts.add_message(&job, end.allocation, text);
+            self.state.attempts.add_message(&job, end.allocation, text);
         }
     }
 }

@@ -16,18 +16,17 @@ impl Transaction<'_> {
     pub(super) fn batch_command(
         &mut self,
         BatchCommand { job: id, action }: &BatchCommand,
-        options: &Arc<BatchOptions>,
     ) -> Result<Reply, Rejection> {
         let (job, now) = (self.job_of(id, None)?, self.state.now);
         match (action, &job.batch) {
             (BatchAction::Upload(files), _) => self.upload(id, files)?,
             // Submitting the same batch again changes nothing.
-            (BatchAction::Submit(spec), Some(batch))
+            (BatchAction::Submit(spec, options), Some(batch))
                 if batch.controls.options == *options && self.is_same_spec(job, &batch.spec, spec) => {}
-            (BatchAction::Submit(spec), None) if job.requirements.is_empty() => {
+            (BatchAction::Submit(spec, options), None) if job.requirements.is_empty() => {
                 self.submit_batch(id, spec, options)?
             }
-            (BatchAction::Submit(_), _) => return Err(Rejection::BatchConflict(id.clone())),
+            (BatchAction::Submit(..), _) => return Err(Rejection::BatchConflict(id.clone())),
             (BatchAction::Cancel, None) => {
                 return Err(invalid("job_id", &format!("job `{id}` has no batch")));
             }
@@ -48,7 +47,7 @@ impl Transaction<'_> {
         queue: &QueueName,
         spec: &Arc<BatchSpec>,
     ) -> Result<Arc<BatchSpec>, Rejection> {
-        if self.state.extension.queue_limits.is_empty() {
+        if !self.state.indexes.has_queue_limits {
             return Ok(Arc::clone(spec));
         }
 
@@ -72,10 +71,13 @@ impl Transaction<'_> {
 
         let version = RequirementVersion(job.requirements_version.0.saturating_add(1));
         let requirements = vec![spec.requirement.clone()];
-        self.put_requirements(
-            &PutRequirements { job: id.clone(), job_master_id: None, version, requirements },
-            &[],
-        )?;
+        self.put_requirements(&PutRequirements {
+            job: id.clone(),
+            job_master_id: None,
+            version,
+            requirements,
+            release: Vec::new(),
+        })?;
 
         let mut batch = BatchJob::new(spec.clone(), controls, self.state.now);
         if batch.impossible_dependency().is_some() {

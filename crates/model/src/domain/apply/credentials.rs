@@ -25,7 +25,7 @@ impl Transaction<'_> {
             }
             CredentialCommand::Invite(invitation) => self.invite(invitation)?,
             CredentialCommand::RevokeInvitation(id) => {
-                let known = self.state.extension.credentials.invitations.get_mut(id);
+                let known = self.state.credentials.invitations.get_mut(id);
                 Arc::make_mut(known.ok_or_else(|| refused(Unaccepted::Unknown))?).is_revoked = true;
             }
             CredentialCommand::Accept(hash, acceptor, new) => self.accept(hash, acceptor, *new)?,
@@ -54,7 +54,7 @@ impl Transaction<'_> {
         if let Some(user) = user.filter(|user| !self.state.people().contains_key(*user)) {
             self.note_person(user, &token.access);
         }
-        self.state.extension.credentials.users.extend(user.map(|user| (token.hash.id(), user.clone())));
+        self.state.credentials.users.extend(user.map(|user| (token.hash.id(), user.clone())));
         Ok(is_new)
     }
 
@@ -64,7 +64,7 @@ impl Transaction<'_> {
             check_length("queues", self.person_with(name, access).queues.len(), TOKEN_QUEUES_MAX)?;
         }
 
-        let all = &mut self.state.extension.credentials.invitations;
+        let all = &mut self.state.credentials.invitations;
         if let Some(known) = all.get(&invitation.hash.id()) {
             let is_same = (known.hash, &known.invitee) == (invitation.hash, &invitation.invitee);
             return if is_same { Ok(()) } else { Err(invalid("secret", "another invitation has it")) };
@@ -100,14 +100,14 @@ impl Transaction<'_> {
             }
             self.note_worker_token(id, *key, new.hash.id());
         }
-        if let Some(invitation) = self.state.extension.credentials.invitations.get_mut(&hash.id()) {
+        if let Some(invitation) = self.state.credentials.invitations.get_mut(&hash.id()) {
             Arc::make_mut(invitation).uses += 1;
         }
         Ok(())
     }
 
     fn note_worker_token(&mut self, id: &TaskManagerId, key: TokenHash, token: TokenId) {
-        let workers = &mut self.state.extension.credentials.workers;
+        let workers = &mut self.state.credentials.workers;
         let mut tokens = workers.remove(id).map(|known| known.tokens).unwrap_or_default();
         tokens.push(token);
         let replaced = (tokens.len() > MACHINE_TOKENS_MAX).then(|| tokens.remove(0));
@@ -118,7 +118,7 @@ impl Transaction<'_> {
     }
 
     fn remove_invited_worker(&mut self, id: &TaskManagerId) {
-        let removed = self.state.extension.credentials.workers.remove(id);
+        let removed = self.state.credentials.workers.remove(id);
         for token in removed.into_iter().flat_map(|worker| worker.tokens) {
             self.remove_token(token);
         }
@@ -126,7 +126,7 @@ impl Transaction<'_> {
 
     /// A revoked worker must not get another token with its key, or act with the tokens of its work.
     pub(super) fn end_credentials_of(&mut self, token: &Token) {
-        self.state.extension.credentials.users.remove(&token.hash.id());
+        self.state.credentials.users.remove(&token.hash.id());
         if let Access::Worker(id) = &token.access
             && self.state.is_renewed(token)
         {

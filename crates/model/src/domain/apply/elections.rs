@@ -107,7 +107,7 @@ impl Transaction<'_> {
             ElectionChange::LeaseChanged
         } else {
             election.is_deleted = false;
-            self.state.level_2.tokens.former_owners.remove(name);
+            self.state.tokens.former_owners.remove(name);
             self.next_term(name);
             ElectionChange::Won(granted.candidate.clone())
         };
@@ -155,7 +155,7 @@ impl Transaction<'_> {
         let election = self.election_mut(name);
         if election.is_deleted && election.lease.is_none() {
             self.elections().by_name.remove(name);
-            self.state.level_2.tokens.former_owners.remove(name);
+            self.state.tokens.former_owners.remove(name);
         }
     }
 
@@ -251,7 +251,7 @@ impl Transaction<'_> {
     }
 
     fn elections(&mut self) -> &mut Elections {
-        &mut self.state.level_2.elections
+        &mut self.state.elections
     }
 
     fn election_mut(&mut self, name: &ElectionName) -> &mut Election {

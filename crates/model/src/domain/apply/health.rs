@@ -207,12 +207,11 @@ impl Transaction<'_> {
 
     /// Changes a known TaskManager and its index entries, with an event if its health or stuck slots differ.
     pub(super) fn change_status(&mut self, id: &TaskManagerId, change: impl FnOnce(&mut TaskManager)) {
-        let is_unhealthy = self.state.machine_health(id).is_some_and(MachineHealth::takes_no_work);
         let record = self.state.task_managers.get_mut(id).expect("the TaskManager is known");
         let before = record.clone();
         let changed = Arc::make_mut(record);
         change(changed);
-        if is_unhealthy {
+        if changed.machine_health.as_deref().is_some_and(MachineHealth::takes_no_work) {
             changed.status.health = Health::UNHEALTHY;
         } else if changed.status.health == Health::UNHEALTHY {
             changed.status.health = Health::Healthy;

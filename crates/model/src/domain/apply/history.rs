@@ -7,54 +7,48 @@ use std::sync::Arc;
 
 use super::Transaction;
 use super::shape::{check_room, invalid};
-use crate::domain::history::{BULK_BYTES_MAX, Counts, HistorySettings, Record, Segment, SegmentFile};
+use crate::domain::history::{BULK_BYTES_MAX, Counts, Record, Segment, SegmentFile};
 use crate::domain::{
-    BatchPhase, Command, Event, ExtendedCommand, FeatureLevel, HistoryCommand, JobDetails, JobEnd, JobId,
-    JobSubmission, KnownEnd, LogicalTime, Operation, Rejection, Reply, Revision, SettingError, limits,
+    BatchAction, BatchCommand, BatchPhase, Command, Dependency, Event, FeatureLevel, HistoryCommand, JobEnd,
+    JobId, JobSubmission, KnownEnd, LogicalTime, Rejection, Reply, Revision, TaskRetry, limits,
 };
 
 /// How long an unpacked job stays in the working state. It outlasts the longest wait of a request.
 const HOLD_MS: u64 = 120_000;
 
-/// The jobs that an operation reads or changes, of those that can have an ended batch.
-fn named_jobs(operation: &Operation) -> Vec<&JobId> {
-    let own = match operation.released() {
-        Some(Command::PutJob { id, .. } | Command::DeleteJob { id } | Command::WriteJob { id, .. }) => {
-            Some(id)
+/// The jobs that a command reads or changes, of those that can have an ended batch.
+fn named_jobs(command: &Command) -> Vec<&JobId> {
+    let (own, dependencies): (_, &[Dependency]) = match command {
+        Command::Batch(BatchCommand { job, action: BatchAction::Submit(_, options) }) => {
+            (Some(job), &options.after)
         }
-        Some(Command::Batch(command)) => Some(&command.job),
-        _ => None,
-    };
-    let Operation::Extended(command) = operation else { return own.into_iter().collect() };
-
-    let (own, options) = match &**command {
-        ExtendedCommand::ControlBatch { job, .. }
-        | ExtendedCommand::SetTimeLimit(job, _)
-        | ExtendedCommand::RetryLost { job, .. } => (Some(job), None),
-        ExtendedCommand::RetryTasks(retry) => (Some(&retry.job), None),
-        ExtendedCommand::SubmitBatch { options, .. } => (own, Some(options)),
-        ExtendedCommand::SubmitJob(submission) => {
-            (None, submission.batch.as_ref().map(|(_, options)| options))
-        }
-        ExtendedCommand::SubmitPipeline(_, stages) => {
+        Command::PutJob { id: job, .. }
+        | Command::DeleteJob { id: job }
+        | Command::WriteJob { id: job, .. }
+        | Command::Batch(BatchCommand { job, .. })
+        | Command::ControlBatch { job, .. }
+        | Command::SetTimeLimit(job, _)
+        | Command::RetryLost { job, .. }
+        | Command::RetryTasks(TaskRetry { job, .. }) => (Some(job), &[]),
+        Command::SubmitJob(submission) => (None, submission.dependencies()),
+        Command::SubmitPipeline(_, stages) => {
             let is_stage = |id: &JobId| stages.iter().any(|stage| stage.id.as_ref() == Some(id));
             let awaited =
                 stages.iter().flat_map(JobSubmission::dependencies).map(|dependency| &dependency.job);
             return awaited.filter(|id| !is_stage(id)).collect();
         }
-        _ => (own, None),
+        _ => (None, &[]),
     };
-    let awaited = options.into_iter().flat_map(|options| &options.after).map(|dependency| &dependency.job);
-    own.into_iter().chain(awaited).collect()
+    own.into_iter().chain(dependencies.iter().map(|dependency| &dependency.job)).collect()
 }
 
 impl Transaction<'_> {
     /// A job can be packed between a server's look at it and its command.
-    pub(super) fn unpack_named(&mut self, operation: &Operation) -> Result<(), Rejection> {
+    pub(super) fn unpack_named(&mut self, command: &Command) -> Result<(), Rejection> {
         if self.state.history().jobs.is_empty() {
             return Ok(());
         }
-        named_jobs(operation).into_iter().try_for_each(|id| self.unpack(id, None))
+        named_jobs(command).into_iter().try_for_each(|id| self.unpack(id, None))
     }
 
     pub(super) fn history_command(&mut self, command: &HistoryCommand) -> Result<Reply, Rejection> {
@@ -88,7 +82,7 @@ impl Transaction<'_> {
     }
 
     fn forget_segment(&mut self, number: u64) {
-        let history = &mut self.state.extension.history;
+        let history = &mut self.state.history;
         let key = history.segments.keys().find(|(_, own)| *own == number).copied();
         let Some(segment) = key.and_then(|key| history.segments.remove(&key)) else { return };
         history.counts.subtract(&segment.counts);
@@ -124,9 +118,9 @@ impl Transaction<'_> {
 
         let job = self.state.jobs.remove(&id).expect("it was just packed");
         self.state.indexes.remove_job(&id, &job);
-        self.state.extension.remove_job(&id);
+        self.state.attempts.remove_job(&id);
         self.drop_unused_inputs(job.uploads.keys().copied().collect());
-        self.state.extension.history.insert(record);
+        self.state.history.insert(record);
         true
     }
 
@@ -157,7 +151,7 @@ impl Transaction<'_> {
         }
         self.make_room_for_job()?;
 
-        let history = &mut self.state.extension.history;
+        let history = &mut self.state.history;
         let record = match stored {
             Some((key, record)) => {
                 Arc::make_mut(history.segments.get_mut(&key).expect("it was just found"))
@@ -184,10 +178,7 @@ impl Transaction<'_> {
 
         self.state.indexes.add_job(id, &unpacked.job);
         self.state.jobs.insert(id.clone(), Arc::new(unpacked.job));
-        if unpacked.details != JobDetails::default() {
-            self.state.extension.jobs.insert(id.clone(), Arc::new(unpacked.details));
-        }
-        self.state.extension.attempts.insert_job(id, unpacked.attempts);
+        self.state.attempts.insert_job(id, unpacked.attempts);
         if let Some(files) = record.input_files() {
             // Without room for them, only a retry is refused.
             let _ = self.upload(id, &files);
@@ -208,7 +199,7 @@ impl Transaction<'_> {
 
     /// A job that has changed since the leader read it stays where it is.
     fn store_segment(&mut self, file: &SegmentFile, jobs: &[(JobId, Revision)]) -> Result<(), Rejection> {
-        let history = &mut self.state.extension.history;
+        let history = &mut self.state.history;
         if file.number != history.next_segment {
             return Err(invalid("number", "another segment has it"));
         }
@@ -236,7 +227,7 @@ impl Transaction<'_> {
         let oldest = history.by_end.iter().map(|(_, id)| id).filter(|id| drops_jobs || has_bulk(id));
 
         for id in oldest.take(limits::EXPIRED_PER_COMMAND_MAX).cloned().collect::<Vec<_>>() {
-            let history = &mut self.state.extension.history;
+            let history = &mut self.state.history;
             if !history.must_drop() {
                 return;
             }
@@ -252,7 +243,7 @@ impl Transaction<'_> {
     }
 
     fn forget_packed(&mut self, id: &JobId) {
-        let Some(record) = self.state.extension.history.remove(id) else { return };
+        let Some(record) = self.state.history.remove(id) else { return };
         self.note_forgotten(&Counts::one(&record.job.summary), vec![id.clone()]);
         self.events.push(Event::JobFinished { id: id.clone(), reason: JobEnd::Deleted });
         self.events.push(Event::JobForgotten { id: id.clone() });
@@ -278,37 +269,5 @@ impl Transaction<'_> {
                 });
             }
         }
-    }
-
-    pub(super) fn change_history_settings(
-        &mut self,
-        command: &Command,
-        half_life_ms: Option<u64>,
-        retention_ms: Option<u64>,
-        memory_bytes: Option<u64>,
-    ) -> Result<Reply, Rejection> {
-        let before = self.state.history().settings;
-        let after = HistorySettings {
-            retention_ms: retention_ms.unwrap_or(before.retention_ms),
-            memory_bytes: memory_bytes.unwrap_or(before.memory_bytes),
-        };
-        if let Some((setting, range)) = after.out_of_range() {
-            return Err(Rejection::InvalidSetting(SettingError {
-                setting: setting.to_owned(),
-                range: range.to_owned(),
-            }));
-        }
-        self.change_settings_with(command, half_life_ms.unwrap_or(self.state.usage_half_life_ms()))?;
-
-        self.state.extension.history.settings = after;
-        let changes = [after.retention_ms != before.retention_ms, after.memory_bytes != before.memory_bytes];
-        for ((name, _), has_changed) in HistorySettings::RANGES.into_iter().zip(changes) {
-            if has_changed {
-                self.state.setting_changes.note(name, self.revision);
-                self.state.settings.changed_in = self.revision;
-                self.events.push(Event::SettingsChanged);
-            }
-        }
-        self.change_settings(&Default::default())
     }
 }

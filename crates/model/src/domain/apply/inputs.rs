@@ -80,7 +80,7 @@ impl Transaction<'_> {
         let kept_until = self.state.now.after(limits::UPLOAD_RETENTION_MS);
         let mut upload = Upload { files: files.clone(), kept_until, bytes };
         if self.state.feature_level() >= FeatureLevel::FOUR {
-            self.state.extension.inputs.insert(files_id, std::mem::take(&mut upload.files));
+            self.state.inputs.insert(files_id, std::mem::take(&mut upload.files));
         }
         self.change_work_of(id, |job| job.uploads.insert(files_id, upload));
         Ok(())
@@ -90,7 +90,7 @@ impl Transaction<'_> {
     pub(super) fn drop_unused_inputs(&mut self, uploads: Vec<FilesId>) {
         for files in uploads {
             if !self.state.indexes.input_users.contains_key(&files) {
-                self.state.extension.inputs.remove(&files);
+                self.state.inputs.remove(&files);
             }
         }
     }

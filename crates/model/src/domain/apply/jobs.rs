@@ -12,13 +12,14 @@ use super::Transaction;
 use super::shape::invalid;
 use crate::collections::cow_set::CowSet;
 use crate::domain::allocation::EndReason;
+use crate::domain::election::{ElectionName, Term};
 use crate::domain::event::Event;
 use crate::domain::ids::{Epoch, JobId, JobMasterId, QueueName};
 use crate::domain::job::{Job, JobEnd, JobPhase};
 use crate::domain::outcome::{Rejection, Reply};
 use crate::domain::queue::Queue;
 use crate::domain::resources::Usage;
-use crate::domain::{FeatureLevel, JobWrite};
+use crate::domain::{FeatureLevel, JobDetailsPatch, JobPatch, JobWrite};
 
 /// What a put says of a job.
 pub(super) struct JobPut<'a> {
@@ -26,10 +27,12 @@ pub(super) struct JobPut<'a> {
     pub(super) priority: i32,
     pub(super) job_master_id: Option<JobMasterId>,
     pub(super) lease_ms: Option<u64>,
+    pub(super) details: &'a JobDetailsPatch,
 }
 
 impl Transaction<'_> {
     pub(super) fn put_job(&mut self, id: &JobId, put: JobPut<'_>) -> Result<Reply, Rejection> {
+        self.check_details(id, put.details)?;
         self.check_leaf(put.queue)?;
         let known = self.state.jobs.get(id).cloned();
         // A job keeps the priority that it had before the limit was lowered.
@@ -69,7 +72,7 @@ impl Transaction<'_> {
             if known.is_registered() {
                 self.count_job(&known.queue, |jobs| jobs.checked_sub(1));
             } else {
-                self.state.extension.remove_job(id);
+                self.state.attempts.remove_job(id);
             }
         }
         self.count_job(put.queue, |jobs| jobs.checked_add(1));
@@ -79,6 +82,28 @@ impl Transaction<'_> {
         self.state.jobs.insert(id.clone(), Arc::new(job));
         self.events.push(Event::JobPut { id: id.clone() });
         Ok(Reply::JobPut { created, job: Box::new(summary) })
+    }
+
+    /// A put by the holder of an election. A running job gets only the master, and the lease if any.
+    pub(super) fn take_over_job(
+        &mut self,
+        id: &JobId,
+        put: JobPut<'_>,
+        election: &ElectionName,
+        term: Term,
+    ) -> Result<Reply, Rejection> {
+        self.check_term(election, term)?;
+        // The caller's rights were checked for a new job, so `must_be_new` has to refuse a running one.
+        if put.details.must_be_new || self.job_of(id, None).is_err() {
+            return self.put_job(id, put);
+        }
+
+        let patch = JobPatch {
+            job_master_id: Some(put.job_master_id),
+            lease_ms: put.lease_ms.map(Some),
+            ..JobPatch::default()
+        };
+        self.write_job(id, None, &JobWrite::Patch(patch))
     }
 
     /// Refuses a queue that cannot have jobs.
@@ -125,6 +150,12 @@ impl Transaction<'_> {
                 uploads: BTreeMap::new(),
                 earlier_tokens: (self.state.feature_level() >= FeatureLevel::THREE)
                     .then_some(self.state.counters.fencing_token),
+                owner: put.details.owner.clone(),
+                is_owned_by_user: put.details.is_owned_by_user,
+                has_private_env: false,
+                has_run: false,
+                name: None,
+                images: BTreeMap::new(),
             },
             Arc::unwrap_or_clone,
         );
@@ -133,6 +164,10 @@ impl Transaction<'_> {
         job.job_master_id = put.job_master_id;
         job.lease_ms = put.lease_ms;
         job.epoch = epoch;
+        job.has_private_env |= put.details.hides_env;
+        if let Some(name) = &put.details.name {
+            job.name.clone_from(name);
+        }
         job
     }
 
@@ -142,6 +177,9 @@ impl Transaction<'_> {
         speaker: Option<&JobMasterId>,
         write: &JobWrite,
     ) -> Result<Reply, Rejection> {
+        if let JobWrite::Patch(patch) = write {
+            self.check_details(id, &patch.details)?;
+        }
         let known = self.state.jobs.get(id).ok_or_else(|| Rejection::UnknownJob(id.clone()))?;
         if speaker.is_some() && speaker != known.job_master_id.as_ref() {
             return Err(Rejection::StaleJobMaster(id.clone()));
@@ -157,6 +195,7 @@ impl Transaction<'_> {
                     priority: patch.priority.unwrap_or(job.priority),
                     job_master_id: patch.job_master_id.unwrap_or_else(|| job.job_master_id.clone()),
                     lease_ms: patch.lease_ms.unwrap_or(job.lease_ms),
+                    details: &patch.details,
                 };
                 self.put_job(id, put)
             }
@@ -217,7 +256,7 @@ impl Transaction<'_> {
     pub(super) fn forget_job(&mut self, id: &JobId) {
         let job = self.state.jobs.remove(id).expect("only a known job is forgotten");
         self.state.indexes.remove_job(id, &job);
-        self.state.extension.remove_job(id);
+        self.state.attempts.remove_job(id);
         self.events.push(Event::JobForgotten { id: id.clone() });
     }
 

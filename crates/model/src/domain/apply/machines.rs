@@ -48,7 +48,7 @@ impl Transaction<'_> {
             };
             let empty = entry.shape.emptied();
             let has_launcher = empty.allows(id, work) != Err(RefusalReason::NoLauncher);
-            if has_launcher && empty.serves(self.state.lineage_of(id, job, work), work).is_ok() {
+            if has_launcher && empty.serves(self.state.lineage_of(job, work), work).is_ok() {
                 let by_devices = WorkSpec::devices_of(work)
                     .map_or(u32::MAX, |demand| empty.devices().slots_possible(demand));
                 missing =
@@ -143,7 +143,7 @@ impl Transaction<'_> {
     /// As many of the causes as leave the batch some machines, the gravest first.
     fn to_avoid(&self, id: &JobId, batch: &BatchJob) -> Avoided {
         let queue = self.state.jobs.get(id).map(|job| &job.queue);
-        let quarantined = self.state.extension.quarantines.iter().filter(|(_, machine)| {
+        let quarantined = self.state.quarantines.iter().filter(|(_, machine)| {
             let health = self.state.machine_health(machine);
             health.zip(queue).is_some_and(|(health, queue)| health.quarantining_queues().contains(queue))
         });
@@ -190,8 +190,8 @@ impl Transaction<'_> {
     }
 
     fn may_quarantine_another(&self) -> bool {
-        let machines = self.state.extension.machines.values();
-        let quarantined = machines.filter(|health| health.is_quarantined_for_all).count();
+        let quarantined =
+            self.state.doubtful_machines().filter(|(_, health)| health.is_quarantined_for_all).count();
         let living = self.state.task_managers.values().filter(|known| !known.is_lost()).count();
         quarantined < living.div_ceil(QUARANTINED_ONE_IN)
     }
@@ -236,7 +236,7 @@ impl Transaction<'_> {
 
     /// Ends one quarantine, if one is due.
     pub(super) fn expire_quarantine(&mut self) -> bool {
-        let first = self.state.extension.quarantines.iter().next();
+        let first = self.state.quarantines.iter().next();
         let Some((_, machine)) = first.filter(|(until, _)| *until <= self.state.now).cloned() else {
             return false;
         };
@@ -245,35 +245,40 @@ impl Transaction<'_> {
     }
 
     /// Stores `health`, and updates what follows from it.
-    pub(super) fn set_machine_health(&mut self, machine: &TaskManagerId, mut health: MachineHealth) {
+    fn set_machine_health(&mut self, machine: &TaskManagerId, mut health: MachineHealth) {
         let stored = self.state.machine_health(machine).cloned();
         if stored.is_none() && health == MachineHealth::default() {
             return;
         }
-        let before = stored.unwrap_or_default();
+
+        self.change_quarantine(machine, &stored.unwrap_or_default(), &mut health);
+        let health = (health != MachineHealth::default()).then(|| Arc::new(health));
+        self.change_status(machine, |record| record.machine_health = health);
+    }
+
+    /// Begins or ends the quarantine that `health` calls for, and has the affected batches review it.
+    pub(super) fn change_quarantine(
+        &mut self,
+        machine: &TaskManagerId,
+        before: &MachineHealth,
+        health: &mut MachineHealth,
+    ) {
         let queues = health.quarantining_queues();
         let earlier_queues = before.quarantining_queues();
         let changed_queues: Vec<QueueName> =
             queues.symmetric_difference(&earlier_queues).map(|queue| (*queue).clone()).collect();
         let is_quarantined = health.is_quarantined_for_all || !queues.is_empty();
+
         let until = before.quarantined_until.unwrap_or(self.state.now.after(QUARANTINE_MS));
         health.quarantined_until = is_quarantined.then_some(until);
-        let extension = &mut self.state.extension;
-        extension.quarantines.remove(&(until, machine.clone()));
+        self.state.quarantines.remove(&(until, machine.clone()));
         if is_quarantined {
-            extension.quarantines.insert((until, machine.clone()));
+            self.state.quarantines.insert((until, machine.clone()));
         }
-        if health == MachineHealth::default() {
-            extension.machines.remove(machine);
-        } else {
-            extension.machines.insert(machine.clone(), Arc::new(health));
-        }
+
         if !changed_queues.is_empty() {
             let batches = self.open_batches(|queue, _| changed_queues.contains(queue));
             self.changed_batches.extend(batches);
-        }
-        if self.state.task_managers.contains_key(machine) {
-            self.change_status(machine, |_| ());
         }
     }
 

@@ -1,13 +1,13 @@
 //! The state machine's transition function: applies log records and dispatches their commands.
 //!
 //! - It is total and deterministic.
-//! - Applying a `RoundAfter` is exactly `begin_round`, `apply_command` for each command, and `end_round`.
+//! - Applying a `RoundAfter` is exactly `begin_round`, `apply_step` for each step, and `end_round`.
 //! - A rejected command emits no event and has no effect of its own. The idempotency table may store the
 //!   rejection, and the round still advances revision, time and chain hash.
 //! - A round from a stale session advances only revision and chain hash.
 //!
-//! Each resource has its own file. `shape` validates commands, `placing` validates placements, and `slots`
-//! takes and frees slots.
+//! `dispatch` calls the file of each resource. `shape` validates commands, `placing` validates placements,
+//! and `slots` takes and frees slots.
 
 mod allocations;
 mod attempts;
@@ -15,9 +15,9 @@ mod batch_controls;
 mod batches;
 mod credentials;
 mod disconnect;
+mod dispatch;
 mod elections;
 mod expiry;
-mod extension;
 mod health;
 mod history;
 mod inputs;
@@ -59,18 +59,15 @@ pub use self::batches::check_spec;
 pub use self::inputs::check_files;
 pub use self::job_details::check_job_name;
 pub use self::pipelines::check_stages;
+pub use self::settings::check_half_life;
 pub use self::shape::{check_demand, check_devices};
-pub use self::usage::check_half_life;
-use super::allocation::{FailedWork, FailureCause};
-use super::command::{Command, KeyedCommand, Record};
 use super::event::Event;
 use super::hash::ValueHasher;
 use super::idempotency::{Keeping, KeyDigest, Remembered};
 use super::ids::{JobId, LogicalTime, Revision, SessionNumber};
 use super::outcome::{Applied, ChainHash, Outcome, Rejection, Reply};
-use super::queue::QueueConfig;
 use super::state::State;
-use super::{LogRecord, Operation, Round, Step, limits};
+use super::{Command, Record, Round, Step, limits};
 use crate::codec::{FeatureLevel, at_level};
 
 /// A round between `State::begin_round` and `State::end_round`.
@@ -112,16 +109,11 @@ impl State {
     /// Applies one log record. Increments the revision, and extends the chain hash with the record, its
     /// outcomes and its events.
     pub fn apply(&mut self, record: &Record) -> Applied {
-        self.apply_record(&record.clone().into())
-    }
-
-    /// Like [`Self::apply`], for a record of any level.
-    pub fn apply_record(&mut self, record: &LogRecord) -> Applied {
         match record {
-            LogRecord::Begin(start) => self.begin_session(start, FeatureLevel::ONE),
-            LogRecord::Found(level, start) => self.begin_session(start, *level),
-            LogRecord::Round(round) => self.apply_round(round, true, Keeping::Retention),
-            LogRecord::RoundAfter(after, round) => {
+            Record::Begin(start) => self.begin_session(start, FeatureLevel::ONE),
+            Record::Found(level, start) => self.begin_session(start, *level),
+            Record::Round(round) => self.apply_round(round, true, Keeping::Retention),
+            Record::RoundAfter(after, round) => {
                 self.apply_round(round, *after == self.revision, Keeping::RetentionAtAnyRate)
             }
         }
@@ -175,15 +167,10 @@ impl State {
     fn advance_clock(&mut self, at: LogicalTime) {
         let before = self.now;
         self.now = before.max(at.min(before.after(limits::TIME_STEP_MAX_MS)));
-        self.extension.usage.decay(before, self.now);
+        self.usage.decay(before, self.now);
     }
 
     /// Applies one command of a round, or replays the answer that is stored under its key.
-    pub fn apply_command(&mut self, round: &mut RoundInProgress, keyed: &KeyedCommand) -> Outcome {
-        self.apply_step(round, &keyed.clone().into())
-    }
-
-    /// Like [`Self::apply_command`], for a command of any level.
     pub fn apply_step(&mut self, round: &mut RoundInProgress, step: &Step) -> Outcome {
         self.apply_and_hash(round, step, digest_of(step)).clone()
     }
@@ -223,7 +210,7 @@ impl State {
         }
 
         let Some((request, digest)) = step.key.as_ref().zip(digest) else {
-            return new_outcome(self.execute(round, &step.operation));
+            return new_outcome(self.execute(round, &step.command));
         };
         if let Some(outcome) = self.idempotency.replay_under(digest, request) {
             return outcome;
@@ -231,11 +218,11 @@ impl State {
 
         self.idempotency.forget(self.now, &self.settings, round.keeping, FORGOTTEN_PER_KEY_MAX);
         let is_full = self.idempotency.is_full(&self.settings);
-        if is_full && !step.operation.is_release() {
+        if is_full && !step.command.is_release() {
             return new_outcome(Err(Rejection::IdempotencyTableFull));
         }
 
-        let outcome = new_outcome(self.execute(round, &step.operation));
+        let outcome = new_outcome(self.execute(round, &step.command));
         // A stale decision is not stored, so that a retry under the same key is planned again.
         if !is_full && !matches!(&*outcome.result, Err(Rejection::StaleDecision(_))) {
             let result = outcome.result.clone();
@@ -253,7 +240,7 @@ impl State {
         outcome
     }
 
-    fn execute(&mut self, round: &mut RoundInProgress, operation: &Operation) -> Result<Reply, Rejection> {
+    fn execute(&mut self, round: &mut RoundInProgress, command: &Command) -> Result<Reply, Rejection> {
         let (revision, events) = (round.revision, &mut round.events);
         let mut transaction = Transaction {
             state: self,
@@ -263,10 +250,7 @@ impl State {
             changed_notices: BTreeSet::new(),
         };
 
-        let result = transaction.unpack_named(operation).and_then(|()| match operation {
-            Operation::Released(command) => transaction.execute(command),
-            Operation::Extended(command) => transaction.execute_extended(command),
-        });
+        let result = transaction.unpack_named(command).and_then(|()| transaction.execute(command));
 
         transaction.settle_batches();
         transaction.settle_notices();
@@ -282,66 +266,3 @@ fn digest_of(step: &Step) -> Option<KeyDigest> {
 const FORGOTTEN_PER_ROUND_MAX: usize = 1024;
 /// The most expired keys that one new key evicts. With two, the table shrinks while it has expired keys.
 const FORGOTTEN_PER_KEY_MAX: usize = 2;
-
-impl Transaction<'_> {
-    fn execute(&mut self, command: &Command) -> Result<Reply, Rejection> {
-        match command {
-            Command::RegisterTaskManager { .. } => self.register_task_manager(command, None, None),
-            Command::DeregisterTaskManager { id } => self.remove_task_manager(id),
-            Command::ExpireTaskManager { id, epoch } => self.expire_task_manager(id, *epoch),
-            Command::Cordon { id } => self.cordon(id),
-            Command::Uncordon { id } => self.uncordon(id),
-            Command::Drain { id, deadline_ms } => self.drain(id, *deadline_ms),
-            Command::Confirm { id, epoch, started, failed } => {
-                let ended = |(id, reason): &(_, Arc<str>)| (*id, FailureCause::StartFailed, reason.clone());
-                self.report((id, *epoch), started, failed.iter().map(ended).collect(), &[])
-            }
-            Command::PutJob { id, queue, priority, job_master_id, lease_ms } => {
-                let job_master_id = job_master_id.clone();
-                let put = jobs::JobPut { queue, priority: *priority, job_master_id, lease_ms: *lease_ms };
-                self.put_job(id, put)
-            }
-            Command::DeleteJob { id } => self.delete_job(id),
-            Command::ExpireJob { id, epoch } => self.expire_job(id, *epoch),
-            Command::Allocate(allocate) => self.allocate(allocate),
-            Command::Release { job, allocations } => self.release(job, allocations),
-            Command::PutRequirements(put) => self.declare_service(put, &[]),
-            Command::Fulfil(fulfil) => self.fulfil(fulfil),
-            Command::PutQueue { name, maximum, phase } => {
-                let config =
-                    QueueConfig { maximum: maximum.clone(), phase: *phase, ..QueueConfig::default() };
-                self.put_queue(name, config, false)
-            }
-            Command::DeleteQueue { name } => self.delete_queue(name),
-            Command::PatchSettings(patch) => self.patch_settings(patch),
-            Command::ChangeSettings(patch) => self.change_settings(patch),
-            Command::ExpireDue => self.expire_due(),
-            Command::MintNodeId { peer_addr, incarnation } => self.mint_node_id(peer_addr, *incarnation),
-            Command::LeaveTaskManager { id, epoch } => self.leave_task_manager(id, *epoch),
-            Command::Report { id, epoch, started, failed, exited } => {
-                let ended = |failed: &FailedWork| (failed.allocation, failed.cause, failed.detail.clone());
-                self.report((id, *epoch), started, failed.iter().map(ended).collect(), exited)
-            }
-            Command::EndNotHeld { id, epoch, allocations } => self.end_not_held(id, *epoch, allocations),
-            Command::Election(command) => self.election(command),
-            Command::Pool(command) => self.pool_command(command),
-            Command::Token(command) => self.token_command(command),
-            Command::Batch(command) => self.batch_command(command, &Arc::default()),
-            Command::Move(command) => self.move_slot(command),
-            Command::WithdrawNotices(allocations) => self.withdraw_notices(allocations),
-            Command::RaiseFeatureLevel { level, .. } => self.raise_feature_level(*level),
-            Command::WriteJob { id, job_master_id, write } => {
-                self.write_job(id, job_master_id.as_ref(), write)
-            }
-            Command::SetSuspect { id, epoch, is_suspect } => self.set_suspect(id, *epoch, *is_suspect),
-            Command::NoteHeld { id, epoch, idle_at } => self.note_held(id, *epoch, *idle_at),
-            Command::ReportStuck { id, epoch, slots } => self.report_stuck(id, *epoch, slots),
-            Command::ChangeQueues(change) => self.change_queues(change),
-            Command::PatchQueue { name, patch, force } => self.patch_queue(name, patch, *force),
-            Command::Revoke { allocations, for_job, cause, grace_ms } => {
-                self.revoke(allocations, for_job, *cause, *grace_ms)
-            }
-            Command::CancelRevocations { for_job } => Ok(self.cancel_revocations(for_job)),
-        }
-    }
-}

@@ -13,9 +13,7 @@ use crate::domain::{AwaitedEnd, BatchJob, BatchPhase, FeatureLevel, JobId, Queue
 impl Transaction<'_> {
     pub(super) fn notification_command(&mut self, command: &NotificationCommand) -> Reply {
         match command {
-            NotificationCommand::Delivered(number) => {
-                drop(self.state.extension.outbox.pending.remove(number))
-            }
+            NotificationCommand::Delivered(number) => drop(self.state.outbox.pending.remove(number)),
             NotificationCommand::Obstacle(id, cause) => self.note_obstacle(id, cause.as_deref()),
         }
         Reply::Done
@@ -82,12 +80,11 @@ impl Transaction<'_> {
 
     fn notify_of_job(&mut self, id: &JobId, event: NotificationEvent, detail: Option<&str>) {
         let Some(job) = self.state.jobs.get(id) else { return };
-        let details = self.state.job_details(id);
         let batch = job.batch.as_deref();
 
         let notification = Notification {
-            name: details.name,
-            owner: details.owner,
+            name: job.name.clone(),
+            owner: job.owner.clone(),
             mail_user: batch.and_then(|batch| batch.controls.options.notify.mail_user.clone()),
             counts: batch.map(|batch| TaskCounts {
                 phase: batch.phase(),
@@ -97,7 +94,7 @@ impl Transaction<'_> {
             }),
             ..self.new_notification(event, id, &job.queue, detail)
         };
-        self.state.extension.outbox.push(notification);
+        self.state.outbox.push(notification);
     }
 
     pub(super) fn new_notification(
@@ -127,7 +124,7 @@ impl Transaction<'_> {
         let now = self.state.now;
         let is_due = self.state.outbox().expires_at().is_some_and(|at| at <= now);
         if is_due {
-            self.state.extension.outbox.drop_oldest(now);
+            self.state.outbox.drop_oldest(now);
         }
         is_due
     }

@@ -85,7 +85,7 @@ impl Transaction<'_> {
     pub(super) fn note_person(&mut self, name: &Name, access: &Access) {
         if self.state.feature_level() >= FeatureLevel::FIVE {
             let person = self.person_with(name, access);
-            self.state.extension.credentials.people.insert(name.clone(), Arc::new(person));
+            self.state.credentials.people.insert(name.clone(), Arc::new(person));
         }
     }
 
@@ -103,7 +103,7 @@ impl Transaction<'_> {
     fn set_token_queues(&mut self, id: TokenId, queues: BTreeSet<QueueName>) {
         if queues.is_empty() {
             self.remove_token(id);
-        } else if let Some(token) = self.state.level_2.tokens.by_id.get_mut(&id) {
+        } else if let Some(token) = self.state.tokens.by_id.get_mut(&id) {
             Arc::make_mut(token).access = Access::Tenant(queues);
         }
     }
@@ -125,7 +125,7 @@ impl Transaction<'_> {
         }
         person.unix_user = patch.unix_user.clone().or(person.unix_user);
         person.is_disabled = patch.is_disabled.unwrap_or(person.is_disabled);
-        self.state.extension.credentials.people.insert(name.clone(), Arc::new(person));
+        self.state.credentials.people.insert(name.clone(), Arc::new(person));
 
         if let Some(queues) = &patch.queues {
             self.update_logins(name);
@@ -160,7 +160,7 @@ impl Transaction<'_> {
             self.remove_token(id);
         }
         for id in self.state.invitations_of(name) {
-            if let Some(invitation) = self.state.extension.credentials.invitations.get_mut(&id) {
+            if let Some(invitation) = self.state.credentials.invitations.get_mut(&id) {
                 Arc::make_mut(invitation).is_revoked = true;
             }
         }
@@ -201,7 +201,7 @@ impl Transaction<'_> {
         let was_free = self.state.tokens().owner_of(name).is_none();
         self.claim_election(name, &[queue.clone()].into())?;
         if was_free && self.state.tokens().owner_of(name).is_some() {
-            self.state.extension.credentials.election_people.insert(name.clone(), person.clone());
+            self.state.credentials.election_people.insert(name.clone(), person.clone());
         }
         Ok(())
     }
@@ -220,17 +220,12 @@ impl Transaction<'_> {
             self.note_person(name, access);
         }
         // An admin must be able to disable someone who has only jobs left.
-        let owners: BTreeSet<_> =
-            before.extension.jobs.keys().filter_map(|job| before.person_of(job)).collect();
+        let owners: BTreeSet<_> = before.jobs.keys().filter_map(|job| before.person_of(job)).collect();
         owners.iter().for_each(|name| self.note_person(name, &Access::Viewer));
 
         for name in before.tokens().election_owners.keys() {
             let person = self.state.jobs_of_election(name).iter().find_map(|job| before.person_of(job));
-            self.state
-                .extension
-                .credentials
-                .election_people
-                .extend(person.map(|person| (name.clone(), person)));
+            self.state.credentials.election_people.extend(person.map(|person| (name.clone(), person)));
         }
     }
 }

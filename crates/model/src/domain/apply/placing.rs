@@ -91,7 +91,7 @@ impl Transaction<'_> {
             if place.slots == 0 {
                 let owner = place.task_manager.status.owner.as_ref();
                 let (room, work) = (Room::of(place.task_manager), work.map(Arc::as_ref));
-                room.serves(self.state.lineage_of(job_id, job, work), work)
+                room.serves(self.state.lineage_of(job, work), work)
                     .and(room.allows(owner, job_id, work))
                     .map_err(check::stale_decision)?;
                 if owner.is_some() || charging.takes_workers() {

@@ -54,21 +54,22 @@ impl Transaction<'_> {
 
     fn put_pool(&mut self, name: &PoolName, config: &Arc<PoolConfig>) -> Result<Reply, Rejection> {
         check_config(config)?;
-        let pools = &mut self.state.level_2.pools;
+        let pools = &mut self.state.pools;
         let known = pools.by_name.get(name);
         let created = known.is_none();
         if created {
             check_room("pools", pools.by_name.len(), POOLS_MAX)?;
         }
 
+        let launcher_rules = known.and_then(|known| known.launcher_rules.clone());
         pools.mark = pools.mark.or(self.state.cluster);
-        pools.by_name.insert(name.clone(), Pool::new(config.clone()));
+        pools.by_name.insert(name.clone(), Pool { launcher_rules, ..Pool::new(config.clone()) });
         self.events.push(Event::Pool(PoolEvent::Put(name.clone())));
         Ok(Reply::PoolPut(created))
     }
 
     fn delete_pool(&mut self, name: &PoolName) -> Result<(), Rejection> {
-        let pools = &mut self.state.level_2.pools;
+        let pools = &mut self.state.pools;
         pools.by_name.get_mut(name).ok_or_else(|| Rejection::UnknownPool(name.clone()))?.is_deleted = true;
         let workers: Vec<_> = pools.workers_of(name).map(|(id, _)| id.clone()).collect();
         if !workers.is_empty() {
@@ -80,19 +81,18 @@ impl Transaction<'_> {
     }
 
     fn remove_if_deleted(&mut self, name: &PoolName) {
-        let pools = &mut self.state.level_2.pools;
+        let pools = &mut self.state.pools;
         if pools.by_name.get(name).is_some_and(|pool| pool.is_deleted)
             && pools.workers_of(name).next().is_none()
         {
             pools.by_name.remove(name);
-            self.state.extension.pool_launchers.remove(name);
             self.events.push(Event::Pool(PoolEvent::Deleted(name.clone())));
         }
     }
 
     /// The pool must have room.
     fn request_worker(&mut self, pool: &PoolName, needed_until: LogicalTime) {
-        let pools = &mut self.state.level_2.pools;
+        let pools = &mut self.state.pools;
         let config = pools.by_name.get(pool).expect("a pool with room exists").config.clone();
         let prefix = pools.id_prefix().expect("the first pool has set the mark");
         pools.last_worker += 1;
@@ -172,8 +172,8 @@ impl Transaction<'_> {
                     self.end_allocations(unreachable, &EndReason::TaskManagerLost);
                     self.forget_task_manager(id);
                 }
-                self.state.level_2.kept_cordons.remove(id);
-                self.state.level_2.pools.workers.remove(id);
+                self.state.kept_cordons.remove(id);
+                self.state.pools.workers.remove(id);
                 self.remove_worker_tokens(id);
                 let gone =
                     PoolEvent::Worker { id: id.clone(), pool: pool.clone(), phase: None, cause: known_cause };
@@ -187,7 +187,7 @@ impl Transaction<'_> {
     /// Failures within one pause count once, because they come from one attempt.
     fn note_failure(&mut self, pool: &PoolName, cause: &Arc<str>, backs_off: bool) {
         let now = self.state.now;
-        let pool = self.state.level_2.pools.by_name.get_mut(pool).expect("a worker's pool exists");
+        let pool = self.state.pools.by_name.get_mut(pool).expect("a worker's pool exists");
         pool.last_failure = Some((now, cause.clone()));
         if backs_off && now >= pool.retry_at {
             pool.retry_at = now.after((BACKOFF_MS << pool.failures.min(16)).min(BACKOFF_MAX_MS));
@@ -204,7 +204,7 @@ impl Transaction<'_> {
         if self.phase_of(id) != Some(WorkerPhase::Running) {
             return Ok(());
         }
-        let worker = self.state.level_2.pools.workers.get_mut(id).expect("it has a phase");
+        let worker = self.state.pools.workers.get_mut(id).expect("it has a phase");
         worker.has_notice = true;
         let pool = worker.pool.clone();
         self.stop_worker(id, "its loss was announced".into());
@@ -240,7 +240,7 @@ impl Transaction<'_> {
     }
 
     pub(super) fn note_worker_registered(&mut self, id: &TaskManagerId, capabilities: &Capabilities) {
-        let pools = &mut self.state.level_2.pools;
+        let pools = &mut self.state.pools;
         let Some(worker) = pools.workers.get(id).filter(|worker| worker.phase < WorkerPhase::Running) else {
             return;
         };
@@ -266,7 +266,7 @@ impl Transaction<'_> {
     }
 
     fn set_phase(&mut self, id: &TaskManagerId, phase: WorkerPhase, cause: Option<Arc<str>>) {
-        let worker = self.state.level_2.pools.workers.get_mut(id).expect("the worker is known");
+        let worker = self.state.pools.workers.get_mut(id).expect("the worker is known");
         if (worker.phase, &worker.cause) != (phase, &cause) {
             (worker.phase, worker.cause) = (phase, cause.clone());
             let changed =

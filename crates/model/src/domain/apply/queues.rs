@@ -1,33 +1,37 @@
 //! Applies the commands that create, update and delete queues. `queue_tree.rs` has their rules.
 
-use std::sync::Arc;
-
 use super::Transaction;
-use super::shape::invalid;
 use crate::domain::{
-    Command, Event, FeatureLevel, QueueChange, QueueConfig, QueueLimits, QueueLimitsPatch, QueueName,
-    QueuePatch, Rejection, Reply, ResourceLimit,
+    Event, FeatureLevel, Queue, QueueChange, QueueConfig, QueueLimitsPatch, QueueName, QueuePatch, Rejection,
+    Reply, ResourceLimit,
 };
 
 impl Transaction<'_> {
-    /// A change of exactly one queue is answered with that queue.
     pub(super) fn change_queues(&mut self, change: &QueueChange) -> Result<Reply, Rejection> {
-        let mut change = change.clone();
+        change.put.iter().try_for_each(|(name, config)| config.limits.check(name))?;
+        self.store_queues(change.clone())
+    }
+
+    /// A change of exactly one queue is answered with that queue.
+    fn store_queues(&mut self, mut change: QueueChange) -> Result<Reply, Rejection> {
         if self.state.feature_level() >= FeatureLevel::SEVEN {
-            for (_, QueueConfig { maximum, policy, .. }) in &mut change.put {
-                [maximum, &mut policy.guaranteed, &mut policy.borrowing_limit, &mut policy.lending_limit]
-                    .into_iter()
-                    .for_each(ResourceLimit::extend_to_gpu_devices);
+            for (_, QueueConfig { maximum, policy, limits, .. }) in &mut change.put {
+                [
+                    maximum,
+                    &mut policy.guaranteed,
+                    &mut policy.borrowing_limit,
+                    &mut policy.lending_limit,
+                    &mut limits.owner_maximum,
+                ]
+                .into_iter()
+                .for_each(ResourceLimit::extend_to_gpu_devices);
             }
         }
 
         let queues = self.state.changed_queues(&change)?;
         let before = std::mem::replace(&mut self.state.queues, queues);
         self.state.indexes.lenders = self.state.lenders();
-        // A put replaces the whole configuration.
-        for name in change.delete.iter().chain(change.put.iter().map(|(name, _)| name)) {
-            self.state.extension.queue_limits.remove(name);
-        }
+        self.state.indexes.has_queue_limits = self.state.has_queue_limits();
 
         self.events.extend(change.delete.iter().map(|name| Event::QueueDeleted { name: name.clone() }));
         self.events.extend(change.put.iter().map(|(name, _)| Event::QueuePut { name: name.clone() }));
@@ -42,7 +46,7 @@ impl Transaction<'_> {
         config: QueueConfig,
         force: bool,
     ) -> Result<Reply, Rejection> {
-        self.change_queues(&QueueChange { put: vec![(name.clone(), config)], delete: Vec::new(), force })
+        self.store_queues(QueueChange { put: vec![(name.clone(), config)], delete: Vec::new(), force })
     }
 
     pub(super) fn patch_queue(
@@ -51,65 +55,22 @@ impl Transaction<'_> {
         patch: &QueuePatch,
         force: bool,
     ) -> Result<Reply, Rejection> {
-        let queue = self.state.queues.get(name).ok_or_else(|| Rejection::UnknownQueue(name.clone()))?;
-        let limits = self.state.queue_limits(name);
-        let reply = self.put_queue(name, patch.clone().applied_to(queue.config()), force)?;
-        self.set_queue_limits(name, limits);
-        Ok(reply)
-    }
-
-    pub(super) fn change_queues_with_limits(
-        &mut self,
-        change: &QueueChange,
-        limits: &[(QueueName, QueueLimits)],
-    ) -> Result<Reply, Rejection> {
-        for (name, own) in limits {
-            if change.put.iter().all(|(put, _)| put != name) {
-                return Err(invalid("queues", &format!("`{name}` has limits, but is not put")));
-            }
-            own.check(name)?;
+        let known = self.state.queues.get(name);
+        let config = patch.clone().applied_to(known.map(Queue::config).unwrap_or_default());
+        if patch.limits != QueueLimitsPatch::default() {
+            config.limits.check(name)?;
         }
-
-        let reply = self.change_queues(change)?;
-        for (name, own) in limits {
-            self.set_queue_limits(name, own.clone());
+        if known.is_none() {
+            return Err(Rejection::UnknownQueue(name.clone()));
         }
-        Ok(reply)
-    }
-
-    pub(super) fn patch_queue_with_limits(
-        &mut self,
-        command: &Command,
-        limits: &QueueLimitsPatch,
-    ) -> Result<Reply, Rejection> {
-        let Command::PatchQueue { name, patch, force } = command else {
-            return Err(invalid("command", "only a patch of a queue changes single limits"));
-        };
-        let limits = limits.clone().applied_to(self.state.queue_limits(name));
-        limits.check(name)?;
-
-        let reply = self.patch_queue(name, patch, *force)?;
-        self.set_queue_limits(name, limits);
-        Ok(reply)
-    }
-
-    fn set_queue_limits(&mut self, name: &QueueName, mut limits: QueueLimits) {
-        if self.state.feature_level() >= FeatureLevel::SEVEN {
-            limits.owner_maximum.extend_to_gpu_devices();
-        }
-        if limits == QueueLimits::default() {
-            self.state.extension.queue_limits.remove(name);
-        } else {
-            self.state.extension.queue_limits.insert(name.clone(), Arc::new(limits));
-        }
+        self.put_queue(name, config, force)
     }
 
     /// On reaching level 7. A queue whose limits would then contradict those of other queues stays as it is.
     pub(super) fn extend_limits_to_gpu_devices(&mut self) {
         let names_gpus = |name: &&QueueName| {
-            let QueueConfig { maximum, policy, .. } = self.state.queues[*name].config();
-            let of_owner = self.state.queue_limits(name).owner_maximum;
-            [maximum, policy.guaranteed, policy.borrowing_limit, policy.lending_limit, of_owner]
+            let QueueConfig { maximum, policy, limits, .. } = self.state.queues[*name].config();
+            [maximum, policy.guaranteed, policy.borrowing_limit, policy.lending_limit, limits.owner_maximum]
                 .iter()
                 .any(|limit| limit.implied_gpu_devices().is_some())
         };
@@ -122,6 +83,6 @@ impl Transaction<'_> {
     }
 
     pub(super) fn delete_queue(&mut self, name: &QueueName) -> Result<Reply, Rejection> {
-        self.change_queues(&QueueChange { delete: vec![name.clone()], ..QueueChange::default() })
+        self.store_queues(QueueChange { delete: vec![name.clone()], ..QueueChange::default() })
     }
 }

@@ -10,8 +10,8 @@ use super::disconnect::Adopted;
 use super::health::inherited_status;
 use super::shape::{check_devices, check_labels, check_length, check_offer, check_room, cut_reason, invalid};
 use crate::domain::{
-    Capabilities, Command, Condition, Event, FeatureLevel, Labels, LauncherRule, LauncherRules, Offer,
-    Rejection, Reply, Resumption, TaskManager, TaskManagerId, TaskManagerSession, WorkerStatus, limits,
+    Capabilities, Condition, Event, FeatureLevel, Labels, LauncherRule, LauncherRules, Offer, Rejection,
+    Reply, Resumption, TaskManager, TaskManagerId, TaskManagerSession, WorkerStatus, limits,
 };
 
 /// What a TaskManager says of itself when it registers.
@@ -22,12 +22,17 @@ pub(super) struct Registration<'a> {
     pub(super) labels: &'a Labels,
     pub(super) capabilities: &'a Capabilities,
     pub(super) resumes: Option<&'a Resumption>,
-    problem: Option<&'a Arc<str>>,
-    launchers: Option<&'a Arc<LauncherRules>>,
+    pub(super) problem: Option<&'a Arc<str>>,
+    pub(super) launchers: Option<&'a Arc<LauncherRules>>,
 }
 
 impl Registration<'_> {
     fn check(&self) -> Result<(), Rejection> {
+        if let Some(rules) = self.launchers {
+            check_length("launcher_rules", rules.len(), limits::LAUNCHERS_MAX)?;
+            let bytes = rules.values().map(LauncherRule::bytes).sum();
+            check_length("launcher_rules", bytes, limits::LAUNCHER_RULES_BYTES_MAX)?;
+        }
         check_length("address", self.address.len(), limits::ADDRESS_BYTES_MAX)?;
         check_length(
             "host",
@@ -54,34 +59,11 @@ impl Registration<'_> {
 }
 
 impl Transaction<'_> {
-    /// `problem` is the check that the TaskManager fails. Only an extended command has it and `launchers`.
-    pub(super) fn register_task_manager(
+    pub(super) fn register(
         &mut self,
-        command: &Command,
-        problem: Option<&Arc<str>>,
-        launchers: Option<&Arc<LauncherRules>>,
+        id: &TaskManagerId,
+        registration: Registration<'_>,
     ) -> Result<Reply, Rejection> {
-        let Command::RegisterTaskManager { id, session, address, offer, labels, capabilities, resumes } =
-            command
-        else {
-            return Err(invalid("command", "only a registration has the rules of launchers"));
-        };
-
-        let launchers = launchers.filter(|rules| !rules.is_empty());
-        if let Some(rules) = launchers {
-            check_length("launcher_rules", rules.len(), limits::LAUNCHERS_MAX)?;
-            let bytes = rules.values().map(LauncherRule::bytes).sum();
-            check_length("launcher_rules", bytes, limits::LAUNCHER_RULES_BYTES_MAX)?;
-        }
-
-        let resumes = resumes.as_deref();
-        self.register(
-            id,
-            Registration { session, address, offer, labels, capabilities, resumes, problem, launchers },
-        )
-    }
-
-    fn register(&mut self, id: &TaskManagerId, registration: Registration<'_>) -> Result<Reply, Rejection> {
         registration.check()?;
         self.check_worker_may_register(id)?;
         let capabilities = &self.with_queues_of_pool(id, &registration)?;
@@ -210,9 +192,7 @@ impl Transaction<'_> {
         self.state.counters.epoch = epoch;
         let known = self.state.task_managers.get(id).cloned();
         let condition = match &known {
-            None => {
-                self.state.level_2.kept_cordons.remove(id).map_or(Condition::Active, |kept| kept.condition)
-            }
+            None => self.state.kept_cordons.remove(id).map_or(Condition::Active, |kept| kept.condition),
             Some(known) if known.is_lost() => match known.returns_as {
                 Some(Condition::Drained) if !adopted.slots.is_empty() => {
                     Condition::Draining { deadline: known.status.drain_deadline }
@@ -235,6 +215,8 @@ impl Transaction<'_> {
             registered_at: self.state.now,
             registered_in: self.revision,
             status,
+            machine_health: known.as_ref().and_then(|known| known.machine_health.clone()),
+            launcher_rules: registration.launchers.cloned(),
         };
         match known {
             None => self.state.indexes.add_task_manager(id, &record),
@@ -247,18 +229,15 @@ impl Transaction<'_> {
 
     /// Stores the rules of the registration, also for the pool of a worker.
     fn note_registered_launchers(&mut self, id: &TaskManagerId, rules: Option<&Arc<LauncherRules>>) {
-        let pool = self.state.pools().workers().get(id).map(|worker| worker.pool.clone());
-        let extension = &mut self.state.extension;
-        extension.machine_kinds = Default::default();
-        match rules {
-            Some(rules) => extension.launchers.insert(id.clone(), Arc::clone(rules)),
-            None => extension.launchers.remove(id),
-        };
+        self.state.machine_kinds = Default::default();
+        let record = self.state.task_managers.get_mut(id).expect("it has just registered");
+        if record.launcher_rules.as_ref() != rules {
+            Arc::make_mut(record).launcher_rules = rules.cloned();
+        }
 
-        let Some(pool) = pool else { return };
-        match rules {
-            Some(rules) => extension.pool_launchers.insert(pool, Arc::clone(rules)),
-            None => extension.pool_launchers.remove(&pool),
-        };
+        let pools = &mut self.state.pools;
+        if let Some(pool) = pools.workers.get(id).and_then(|worker| pools.by_name.get_mut(&worker.pool)) {
+            pool.launcher_rules = rules.cloned();
+        }
     }
 }

@@ -24,11 +24,7 @@ use crate::domain::{Condition, Constraint, FeatureLevel, Moves, State, WorkSpec}
 
 impl Transaction<'_> {
     /// A service that was there before its queue got `tasks_only` can keep or lower its demand.
-    pub(super) fn declare_service(
-        &mut self,
-        put: &PutRequirements,
-        released: &[AllocationId],
-    ) -> Result<Reply, Rejection> {
+    pub(super) fn declare_service(&mut self, put: &PutRequirements) -> Result<Reply, Rejection> {
         if let Some(job) = self.state.jobs.get(&put.job) {
             let is_known = |line: &Requirement| {
                 job.requirements.get(&line.name).is_some_and(|known| {
@@ -39,15 +35,11 @@ impl Transaction<'_> {
                 self.state.check_services_allowed(&job.queue)?;
             }
         }
-        self.put_requirements(put, released)
+        self.put_requirements(put)
     }
 
-    /// The slots in `released` end first, so that a lower demand ends no others in their place.
-    pub(super) fn put_requirements(
-        &mut self,
-        put: &PutRequirements,
-        released: &[AllocationId],
-    ) -> Result<Reply, Rejection> {
+    pub(super) fn put_requirements(&mut self, put: &PutRequirements) -> Result<Reply, Rejection> {
+        let released = &put.release;
         check_lines(&put.requirements)?;
         let job = self.job_of(&put.job, put.job_master_id.as_ref())?;
         if job.batch.is_some() {

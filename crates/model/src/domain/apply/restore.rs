@@ -25,7 +25,7 @@ impl State {
         transaction.settle_notices();
 
         // The cluster that the backup came from may still run, and use the pools' workers.
-        self.level_2.pools.pause(|id| self.task_managers.contains_key(id));
+        self.pools.pause(|id| self.task_managers.contains_key(id));
         self.rebuild_indexes();
         self
     }

@@ -22,7 +22,7 @@ const NOTHING_TO_CHANGE: &str =
 type LostUnits = BTreeMap<u32, Vec<u64>>;
 
 impl Transaction<'_> {
-    /// The retry of feature level 5.
+    /// Only logs of feature level 5 hold this retry.
     pub(super) fn retry_lost(
         &mut self,
         id: &JobId,
@@ -154,7 +154,7 @@ impl Transaction<'_> {
     fn withdraw_successes(&mut self, id: &JobId, units: LostUnits) {
         for (unit, numbers) in units {
             for number in numbers {
-                let own = self.state.extension.attempts.of_job_mut(id);
+                let own = self.state.attempts.of_job_mut(id);
                 if let Some(record) = own.and_then(|own| own.records.get_mut(&number)) {
                     record.outcome = AttemptOutcome::Interrupted;
                     record.cause = AttemptCause::ResultLost;

@@ -10,7 +10,7 @@ use super::shape::{check_length, invalid};
 use crate::domain::notifications::{Notification, NotificationEvent};
 use crate::domain::runs::{Run, Stage};
 use crate::domain::schedules::{DueRun, Schedule, ScheduleName, Skipping, manual_run_id};
-use crate::domain::{ExtendedReply, JobId, JobSubmission, Rejection, Reply, State};
+use crate::domain::{JobId, JobSubmission, Rejection, Reply, State};
 
 const MISSED: &str =
     "the cluster was unavailable, or its clock jumped; one run was made up for all missed dates";
@@ -53,7 +53,7 @@ impl Transaction<'_> {
             return Err(invalid("name", &problem));
         }
 
-        let last_number = self.state.extension.last_job_number;
+        let last_number = self.state.last_job_number;
         let is_free = |id: &&JobId| !self.is_id_in_use(id) && self.state.pipeline(id).is_none();
         let (reply, id) = match dated_id.filter(is_free) {
             Some(id) => (Reply::Done, id.clone()),
@@ -61,7 +61,7 @@ impl Transaction<'_> {
         };
         let run = self
             .submit_run(name, known, &id, date.map(|(_, text)| text))
-            .inspect_err(|_| self.state.extension.last_job_number = last_number)?;
+            .inspect_err(|_| self.state.last_job_number = last_number)?;
 
         let date_ms = date.map_or(self.state.dates().of(self.state.now), |(date_ms, _)| date_ms);
         self.change_schedule(name, |schedule| schedule.note_run(date_ms, id, run));
@@ -72,7 +72,7 @@ impl Transaction<'_> {
     fn next_manual_run(&mut self, name: &ScheduleName) -> (Reply, JobId) {
         let number = self.next_job_number();
         let id = manual_run_id(name, number).expect("the name leaves room for a number");
-        (ExtendedReply::JobNumber(number).into(), id)
+        (Reply::job_number(number), id)
     }
 
     pub(super) fn fire(
@@ -209,7 +209,7 @@ impl Transaction<'_> {
             is_of_skipped_run: self.reports_all_skips(),
             ..self.new_notification(NotificationEvent::Fail, run, queue, Some(cause))
         };
-        self.state.extension.outbox.push(notification);
+        self.state.outbox.push(notification);
     }
 
     /// The schedule that has submitted a job, and the job's run.

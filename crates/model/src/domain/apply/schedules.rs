@@ -234,12 +234,12 @@ impl Transaction<'_> {
 
     /// `None` deletes it.
     fn store_schedule(&mut self, name: &ScheduleName, schedule: Option<Schedule>) {
-        if let Some(earlier) = self.state.extension.schedules.remove(name) {
+        if let Some(earlier) = self.state.schedules.remove(name) {
             self.state.indexes.schedules.remove(name, &earlier);
         }
         if let Some(schedule) = schedule {
             self.state.indexes.schedules.add(name, &schedule);
-            self.state.extension.schedules.insert(name.clone(), Arc::new(schedule));
+            self.state.schedules.insert(name.clone(), Arc::new(schedule));
         }
     }
 }

@@ -10,7 +10,7 @@ use uuid::Uuid;
 use super::shape::{check_length, check_room};
 use super::{RoundInProgress, Transaction};
 use crate::codec::FeatureLevel;
-use crate::domain::command::SessionStart;
+use crate::domain::SessionStart;
 use crate::domain::event::Event;
 use crate::domain::hash::ValueHasher;
 use crate::domain::idempotency::Keeping;
@@ -36,10 +36,10 @@ impl State {
                 Some(_) => self.advance_clock(start.at),
             }
             if self.cluster.is_none() && is_supported_raise(self.feature_level(), level) {
-                self.level_2.feature_level = level;
+                self.feature_level = level;
                 events.push(Event::FeatureLevelRaised { level });
                 if level >= FeatureLevel::SIX {
-                    self.extension.store = ClusterStore::Undecided;
+                    self.store = ClusterStore::Undecided;
                 }
                 if level >= FeatureLevel::SEVEN {
                     self.settings = Settings::of_new_cluster();
@@ -70,10 +70,9 @@ impl State {
 impl Transaction<'_> {
     pub(super) fn raise_feature_level(&mut self, level: FeatureLevel) -> Result<Reply, Rejection> {
         if is_supported_raise(self.state.feature_level(), level) {
-            let reaches_level_5 =
-                self.state.feature_level() < FeatureLevel::FIVE && level >= FeatureLevel::FIVE;
-            self.state.level_2.feature_level = level;
-            if reaches_level_5 {
+            let before = std::mem::replace(&mut self.state.feature_level, level);
+            let reaches = |step: FeatureLevel| before < step && step <= level;
+            if reaches(FeatureLevel::FIVE) {
                 self.create_people();
             }
 
@@ -82,7 +81,7 @@ impl Transaction<'_> {
                 queue.meter.advance(&queue.used, now);
             }
             self.open_accounts();
-            if level >= FeatureLevel::SEVEN {
+            if reaches(FeatureLevel::SEVEN) {
                 self.extend_limits_to_gpu_devices();
             }
             self.events.push(Event::FeatureLevelRaised { level });

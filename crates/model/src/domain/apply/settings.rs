@@ -4,15 +4,29 @@
 //! rely on it. `domain/entities/settings.rs` defines the ranges.
 
 use super::Transaction;
+use crate::domain::entities::usage::{HALF_LIFE_RANGE, HALF_LIVES_MS};
 use crate::domain::event::Event;
+use crate::domain::history::HistorySettings;
 use crate::domain::limits;
 use crate::domain::outcome::{Rejection, Reply};
-use crate::domain::settings::{FormerTimeout, Settings, SettingsPatch};
+use crate::domain::settings::{FormerTimeout, SettingError, Settings, SettingsPatch};
 
 /// How long a leader may still promise the former timeout after the timestamp of the round that lowers it.
 /// This covers deciding the round and waiting for its outcome; without an outcome the session ends. Deciding
 /// is always shorter than that wait.
 const PROMISED_AFTER_STAMP_MS: u64 = 2 * limits::PROPOSAL_TIMEOUT_MAX_MS;
+
+const HALF_LIFE: &str = "usage_half_life";
+
+pub fn check_half_life(ms: u64) -> Result<(), Rejection> {
+    if ms == 0 || HALF_LIVES_MS.contains(&ms) {
+        return Ok(());
+    }
+    Err(Rejection::InvalidSetting(SettingError {
+        setting: HALF_LIFE.to_owned(),
+        range: HALF_LIFE_RANGE.to_owned(),
+    }))
+}
 
 impl Transaction<'_> {
     pub(super) fn patch_settings(&mut self, patch: &SettingsPatch) -> Result<Reply, Rejection> {
@@ -23,17 +37,50 @@ impl Transaction<'_> {
     }
 
     pub(super) fn change_settings(&mut self, patch: &SettingsPatch) -> Result<Reply, Rejection> {
+        let before = self.state.history.settings;
+        let history = HistorySettings {
+            retention_ms: patch.job_retention_ms.unwrap_or(before.retention_ms),
+            memory_bytes: patch.history_memory_bytes.unwrap_or(before.memory_bytes),
+        };
+        if let Some((setting, range)) = history.out_of_range() {
+            let error = SettingError { setting: setting.to_owned(), range: range.to_owned() };
+            return Err(Rejection::InvalidSetting(error));
+        }
+        let half_life_ms = patch.usage_half_life_ms.unwrap_or(self.state.usage.half_life_ms);
+        check_half_life(half_life_ms)?;
         let mut settings = self.state.settings.patched(patch).map_err(Rejection::InvalidSetting)?;
+
+        if std::mem::replace(&mut self.state.usage.half_life_ms, half_life_ms) != half_life_ms {
+            self.note_changed_setting(HALF_LIFE);
+        }
+
         let changed: Vec<_> = self.state.settings.differing(&settings).collect();
         if !changed.is_empty() {
             for setting in changed {
                 self.state.setting_changes.note(setting, self.revision);
             }
             settings.changed_in = self.revision;
-            self.take_settings(settings.clone());
+            self.take_settings(settings);
         }
+
+        self.state.history.settings = history;
+        let changes =
+            [history.retention_ms != before.retention_ms, history.memory_bytes != before.memory_bytes];
+        for ((name, _), has_changed) in HistorySettings::RANGES.into_iter().zip(changes) {
+            if has_changed {
+                self.note_changed_setting(name);
+            }
+        }
+
         let changes = Box::new(self.state.setting_changes.clone());
-        Ok(Reply::SettingsChanged { settings: Box::new(settings), changes })
+        Ok(Reply::SettingsChanged { settings: Box::new(self.state.settings.clone()), changes })
+    }
+
+    /// Notes the change of a setting that is stored with its subject, and not in `Settings`.
+    fn note_changed_setting(&mut self, name: &str) {
+        self.state.setting_changes.note(name, self.revision);
+        self.state.settings.changed_in = self.revision;
+        self.events.push(Event::SettingsChanged);
     }
 
     fn take_settings(&mut self, settings: Settings) {

@@ -327,7 +327,7 @@ impl Transaction<'_> {
     /// Changes the use of `leaf`, of its ancestors, and of the owner of `job`.
     fn charge_queues(&mut self, job: &JobId, leaf: QueueName, change: impl Fn(&Usage) -> Option<Usage>) {
         self.charge_owner(job, &leaf, &change);
-        let is_metered = self.state.level_2.feature_level >= FeatureLevel::TWO;
+        let is_metered = self.state.feature_level >= FeatureLevel::TWO;
         let mut next = Some(leaf);
         while let Some(name) = next {
             let queue = self

@@ -17,7 +17,7 @@ impl Transaction<'_> {
         match command {
             SsoCommand::Configure(settings) => {
                 settings.as_deref().map_or(Ok(()), |settings| self.check_sso(settings))?;
-                self.state.extension.sso.settings.clone_from(settings);
+                self.state.sso.settings.clone_from(settings);
             }
             SsoCommand::SignIn(sign_in) => self.sign_in(sign_in)?,
             SsoCommand::Link(name, subject) => self.link(name, subject)?,
@@ -71,7 +71,7 @@ impl Transaction<'_> {
         if queues.is_empty() {
             self.revoke_logins(&name, 0, new.at);
             if self.reports_all_skips()
-                && let Some(person) = self.state.extension.credentials.people.get_mut(&name)
+                && let Some(person) = self.state.credentials.people.get_mut(&name)
             {
                 Arc::make_mut(person).has_left_groups = true;
             }
@@ -91,7 +91,7 @@ impl Transaction<'_> {
         let access = Access::Tenant(queues.iter().cloned().collect());
         let token = new.token(name.clone(), access, Some(new.life_ms));
         self.create_token_of(&Arc::new(token), Some(&name))?;
-        self.state.extension.sso.people.insert(identity.clone(), name.clone());
+        self.state.sso.people.insert(identity.clone(), name.clone());
         self.revoke_logins(&name, SSO_LOGINS_MAX, new.at);
         self.change_person(&name, &PersonPatch { queues: Some(queues.clone()), ..PersonPatch::default() })
     }
@@ -127,11 +127,11 @@ impl Transaction<'_> {
 
         // A subject that has signed in under a replaced link must not go on as that person.
         for replaced in earlier.iter().chain([&identity]) {
-            if let Some(person) = self.state.extension.sso.people.remove(replaced) {
+            if let Some(person) = self.state.sso.people.remove(replaced) {
                 self.revoke_logins(&person, 0, self.state.now);
             }
         }
-        self.state.extension.sso.people.insert(identity, name.clone());
+        self.state.sso.people.insert(identity, name.clone());
         Ok(())
     }
 }

@@ -3,10 +3,8 @@
 use std::sync::Arc;
 
 use super::Transaction;
-use crate::domain::{
-    Command, Epoch, ExtendedReply, Job, JobAttempts, JobDetails, JobEnd, JobId, JobSubmission, Rejection,
-    Reply,
-};
+use super::jobs::JobPut;
+use crate::domain::{Epoch, Job, JobAttempts, JobEnd, JobId, JobSubmission, Rejection, Reply};
 
 /// What the creation of a job overwrites, including a deleted job with the same id.
 pub(super) struct BeforeCreation {
@@ -14,7 +12,6 @@ pub(super) struct BeforeCreation {
     events: usize,
     epoch: Epoch,
     deleted: Option<Arc<Job>>,
-    details: Option<Arc<JobDetails>>,
     attempts: Option<JobAttempts>,
 }
 
@@ -25,14 +22,14 @@ impl Transaction<'_> {
         }
         self.make_room_for_job()?;
 
-        let last_number = self.state.extension.last_job_number;
+        let last_number = self.state.last_job_number;
         let number = self.next_job_number();
         let id = JobId::new(&number.to_string()).expect("a number is a valid id");
         if let Err(rejection) = self.create_or_roll_back(&id, submission) {
-            self.state.extension.last_job_number = last_number;
+            self.state.last_job_number = last_number;
             return Err(rejection);
         }
-        Ok(ExtendedReply::JobNumber(number).into())
+        Ok(Reply::job_number(number))
     }
 
     pub(super) fn submit_job_as(
@@ -67,19 +64,14 @@ impl Transaction<'_> {
             events: self.events.len(),
             epoch: self.state.counters.epoch,
             deleted: self.state.jobs.get(id).cloned(),
-            details: self.state.extension.jobs.get(id).cloned(),
             attempts: self.state.attempts_of(id).cloned(),
         };
 
-        let JobSubmission { queue, priority, .. } = submission;
-        let put = Command::PutJob {
-            id: id.clone(),
-            queue: queue.clone(),
-            priority: *priority,
-            job_master_id: None,
-            lease_ms: None,
-        };
-        self.write_job_with_details(&put, &submission.details)?;
+        let JobSubmission { queue, priority, details, .. } = submission;
+        self.put_job(
+            id,
+            JobPut { queue, priority: *priority, job_master_id: None, lease_ms: None, details },
+        )?;
         if let Err(rejection) = self.add_files_and_batch(id, submission) {
             self.roll_back(before);
             return Err(rejection);
@@ -89,7 +81,7 @@ impl Transaction<'_> {
 
     /// Undoes the latest creation, because a rejected command must have no effect.
     pub(super) fn roll_back(&mut self, before: BeforeCreation) {
-        let BeforeCreation { id, events, epoch, deleted, details, attempts } = before;
+        let BeforeCreation { id, events, epoch, deleted, attempts } = before;
         self.finish_job(&id, JobEnd::Deleted);
         self.forget_job(&id);
         self.changed_batches.remove(&id);
@@ -97,8 +89,7 @@ impl Transaction<'_> {
         if let Some(job) = deleted {
             self.state.indexes.add_job(&id, &job);
             self.state.jobs.insert(id.clone(), job);
-            self.state.extension.jobs.extend(details.map(|details| (id.clone(), details)));
-            self.state.extension.attempts.insert_job(&id, attempts.unwrap_or_default());
+            self.state.attempts.insert_job(&id, attempts.unwrap_or_default());
         }
         self.state.counters.epoch = epoch;
         self.events.truncate(events);

@@ -59,23 +59,21 @@ impl Transaction<'_> {
     pub(super) fn forget_task_manager(&mut self, id: &TaskManagerId) {
         let record = self.state.task_managers.remove(id).expect("only a known TaskManager is forgotten");
         self.state.indexes.remove_task_manager(id, &record);
-        self.set_machine_health(id, MachineHealth::default());
-        self.state.extension.launchers.remove(id);
-        self.state.extension.machine_kinds = Default::default();
+        if let Some(health) = &record.machine_health {
+            self.change_quarantine(id, health, &mut MachineHealth::default());
+        }
+        self.state.machine_kinds = Default::default();
         if self.state.feature_level() >= FeatureLevel::TWO
             && let Some(condition) = record.condition_on_return()
         {
-            self.state
-                .level_2
-                .kept_cordons
-                .insert(id, KeptCordon { condition, absent_since: self.state.now });
+            self.state.kept_cordons.insert(id, KeptCordon { condition, absent_since: self.state.now });
         }
         self.events.push(Event::TaskManagerRemoved { id: id.clone() });
     }
 
     /// Changes how an absent TaskManager returns, if its cordon is kept.
     fn change_kept_cordon(&mut self, id: &TaskManagerId, condition: Condition) -> Result<Reply, Rejection> {
-        let cordons = &mut self.state.level_2.kept_cordons;
+        let cordons = &mut self.state.kept_cordons;
         let kept = *cordons.by_id().get(id).ok_or_else(|| Rejection::UnknownTaskManager(id.clone()))?;
         match (kept.condition, condition) {
             (_, Condition::Active) => {

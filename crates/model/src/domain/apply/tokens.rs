@@ -38,7 +38,7 @@ impl Transaction<'_> {
     }
 
     pub(super) fn create_token(&mut self, token: &Arc<Token>) -> Result<(), Rejection> {
-        let (id, tokens) = (token.hash.id(), &mut self.state.level_2.tokens);
+        let (id, tokens) = (token.hash.id(), &mut self.state.tokens);
         match tokens.by_id.get(&id) {
             Some(known)
                 if (known.hash, &known.name, &known.access) == (token.hash, &token.name, &token.access) =>
@@ -63,7 +63,7 @@ impl Transaction<'_> {
             return Err(Rejection::UnknownTaskManager(worker.clone()));
         }
         self.create_token(token)?;
-        let of_workers = &mut self.state.level_2.tokens.of_workers;
+        let of_workers = &mut self.state.tokens.of_workers;
         let mut ids = of_workers.remove(worker).unwrap_or_default();
         ids.push(token.hash.id());
         of_workers.insert(worker.clone(), ids);
@@ -98,14 +98,14 @@ impl Transaction<'_> {
             rate_limit: None,
         };
         self.remove_allocation_token(*allocation);
-        let tokens = &mut self.state.level_2.tokens;
+        let tokens = &mut self.state.tokens;
         tokens.of_work.insert(id, Arc::new(token));
         tokens.of_allocations.insert(*allocation, id);
         Ok(())
     }
 
     pub(super) fn remove_allocation_token(&mut self, allocation: AllocationId) {
-        let tokens = &mut self.state.level_2.tokens;
+        let tokens = &mut self.state.tokens;
         if let Some(id) = tokens.of_allocations.get(&allocation).copied() {
             tokens.of_allocations.remove(&allocation);
             tokens.of_work.remove(&id);
@@ -114,23 +114,23 @@ impl Transaction<'_> {
 
     /// Frees the name of an election that is about to be deleted.
     pub(super) fn disown_election(&mut self, name: &ElectionName) {
-        self.state.extension.credentials.election_people.remove(name);
+        self.state.credentials.election_people.remove(name);
         let is_charged = self.state.feature_level() >= crate::domain::FeatureLevel::THREE
             && self.state.elections().get(name).is_some();
-        let tokens = &mut self.state.level_2.tokens;
+        let tokens = &mut self.state.tokens;
         let owner = tokens.election_owners.remove(name).and_then(|queues| queues.into_iter().next());
         tokens.former_owners.extend(owner.filter(|_| is_charged).map(|queue| (name.clone(), queue)));
     }
 
     /// Removes the tokens of a pool's worker that is gone.
     pub(super) fn remove_worker_tokens(&mut self, worker: &TaskManagerId) {
-        for id in self.state.level_2.tokens.of_workers.remove(worker).unwrap_or_default() {
+        for id in self.state.tokens.of_workers.remove(worker).unwrap_or_default() {
             self.remove_token(id);
         }
     }
 
     pub(super) fn remove_token(&mut self, id: TokenId) -> bool {
-        let Some(token) = self.state.level_2.tokens.by_id.remove(&id) else { return false };
+        let Some(token) = self.state.tokens.by_id.remove(&id) else { return false };
         self.events.push(Event::Token(TokenEvent { id, name: token.name.clone(), exists: false }));
         self.end_credentials_of(&token);
         true
@@ -143,7 +143,7 @@ impl Transaction<'_> {
     ) -> Result<(), Rejection> {
         check_length("queues", queues.len(), TOKEN_QUEUES_MAX)?;
         let exists = self.state.elections().get(name).is_some_and(|election| !election.is_deleted);
-        let owners = &mut self.state.level_2.tokens.election_owners;
+        let owners = &mut self.state.tokens.election_owners;
         if !exists && !owners.contains_key(name) {
             check_room("elections of tenants", owners.len(), OWNED_ELECTIONS_MAX)?;
             owners.insert(name.clone(), queues.clone());

@@ -1,24 +1,9 @@
 //! Enters charges, waits and processor time into the record of use. It begins at feature level 4.
 
+use std::sync::Arc;
+
 use super::Transaction;
-use crate::domain::entities::usage::{HALF_LIFE_RANGE, HALF_LIVES_MS};
-use crate::domain::settings::SettingError;
-use crate::domain::{
-    Allocation, Command, DayUse, Event, FeatureLevel, JobId, Payer, QueueName, Rejection, Reply,
-    RequirementName, Usage,
-};
-
-const HALF_LIFE: &str = "usage_half_life";
-
-pub fn check_half_life(ms: u64) -> Result<(), Rejection> {
-    if ms == 0 || HALF_LIVES_MS.contains(&ms) {
-        return Ok(());
-    }
-    Err(Rejection::InvalidSetting(SettingError {
-        setting: HALF_LIFE.to_owned(),
-        range: HALF_LIFE_RANGE.to_owned(),
-    }))
-}
+use crate::domain::{Allocation, DayUse, FeatureLevel, JobId, Payer, QueueName, RequirementName, Usage};
 
 impl Transaction<'_> {
     fn records_use(&self) -> bool {
@@ -33,7 +18,7 @@ impl Transaction<'_> {
     ) {
         if self.records_use() {
             let payer = self.state.payer_of(job, queue);
-            self.state.extension.usage.charge(payer, self.state.now, change);
+            self.state.usage.charge(payer, self.state.now, change);
         }
     }
 
@@ -41,7 +26,7 @@ impl Transaction<'_> {
     pub(super) fn open_accounts(&mut self) {
         let charges = if self.records_use() { self.state.charges() } else { Default::default() };
         for (payer, used) in charges {
-            self.state.extension.usage.charge(payer, self.state.now, |_| Some(used.clone()));
+            self.state.usage.charge(payer, self.state.now, |_| Some(used.clone()));
         }
     }
 
@@ -59,14 +44,11 @@ impl Transaction<'_> {
         let payer = self.state.payer_of(id, &job.queue);
         let since = match requirement.and_then(|name| job.requirements.get(name)) {
             Some(line) => line.pending_since,
+            None if job.has_run => return,
             None => {
-                let created_at = job.created_at;
-                let mut details = self.state.job_details(id);
-                if std::mem::replace(&mut details.has_run, true) {
-                    return;
-                }
-                self.state.extension.jobs.insert(id.clone(), details.into());
-                created_at
+                let job = Arc::make_mut(self.state.jobs.get_mut(id).expect("the job was just found"));
+                job.has_run = true;
+                job.created_at
             }
         };
         let wait_max_ms = self.state.now.0.saturating_sub(since.0);
@@ -84,24 +66,6 @@ impl Transaction<'_> {
     }
 
     pub(super) fn note_use(&mut self, payer: &Payer, used: &DayUse) {
-        self.state.extension.usage.days.add(payer, self.state.now, used);
-    }
-
-    pub(super) fn change_settings_with(
-        &mut self,
-        command: &Command,
-        half_life_ms: u64,
-    ) -> Result<Reply, Rejection> {
-        let Command::ChangeSettings(patch) = command else {
-            return Err(super::shape::invalid("command", "only a change of the settings has a half-life"));
-        };
-        check_half_life(half_life_ms)?;
-        self.state.settings.patched(patch).map_err(Rejection::InvalidSetting)?;
-        if std::mem::replace(&mut self.state.extension.usage.half_life_ms, half_life_ms) != half_life_ms {
-            self.state.setting_changes.note(HALF_LIFE, self.revision);
-            self.state.settings.changed_in = self.revision;
-            self.events.push(Event::SettingsChanged);
-        }
-        self.change_settings(patch)
+        self.state.usage.days.add(payer, self.state.now, used);
     }
 }

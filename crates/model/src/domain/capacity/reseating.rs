@@ -83,7 +83,6 @@ impl Capacity {
 
     fn move_row(&mut self, Row { standing, labels, before, after, members }: Row) {
         let count = u64::try_from(members.len()).expect("a length in memory fits 64 bits");
-        self.history.note(standing == Availability::Active && after.grew_from(&before));
         let totals = self.totals.entry(standing).or_default();
         totals.remove(&before, count);
         totals.add(&after, count);

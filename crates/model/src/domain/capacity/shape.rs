@@ -260,14 +260,6 @@ impl EquivalenceClass {
             && (is_static || self.free == task_manager.free)
     }
 
-    /// Whether `self` may have room for something that `earlier` had no room for.
-    pub(super) fn grew_from(&self, earlier: &Self) -> bool {
-        let is_shrunk = self.slots_used >= earlier.slots_used
-            && self.free.fits_within(&earlier.free)
-            && self.devices.is_within(&earlier.devices);
-        self.offer != earlier.offer || self.capabilities != earlier.capabilities || !is_shrunk
-    }
-
     fn room(&self) -> Room<'_> {
         Room {
             offer: &self.offer,
@@ -339,14 +331,5 @@ mod tests {
         assert_eq!((possible, shape.slots_used()), (3, 3));
         assert_eq!(shape.takes(Some(&wanted)), Err(RefusalReason::NotEnoughFree));
         assert_eq!(shape.slots_possible(Some(&wanted)), 0);
-    }
-
-    #[test]
-    fn giving_back_is_growth_and_taking_is_not() {
-        let full = dynamic(profile(4000, 0), profile(4000, 0));
-        let less = full.with_slots(&profile(500, 0), 1).unwrap();
-        assert!(!less.grew_from(&full));
-        assert!(full.grew_from(&less));
-        assert!(!full.grew_from(&full));
     }
 }

@@ -46,6 +46,8 @@ fn task_manager(kind: u8, slots: u32, zone: u8, condition: u8) -> TaskManager {
         registered_at: LogicalTime(1),
         registered_in: Revision(1),
         status: Default::default(),
+        launcher_rules: None,
+        machine_health: None,
     }
 }
 
@@ -73,7 +75,6 @@ proptest! {
     fn the_index_equals_a_rebuild_after_any_changes(steps in steps()) {
         let (mut capacity, mut task_managers) = (Capacity::default(), BTreeMap::new());
         for (number, step) in steps {
-            let earlier = capacity.clone();
             match step {
                 None => {
                     capacity.remove(&id(number));
@@ -86,9 +87,6 @@ proptest! {
                 }
             }
             prop_assert_eq!(&capacity, &rebuilt(&task_managers));
-            if capacity.growth() == earlier.growth() {
-                prop_assert!(slots_free(&capacity) <= slots_free(&earlier));
-            }
         }
         prop_assert_eq!(u64::from(capacity.task_managers()), u64::try_from(task_managers.len()).unwrap());
     }
@@ -105,7 +103,6 @@ proptest! {
             after.insert(id(number), moved);
         }
         let (mut capacity, mut singly) = (rebuilt(&before), rebuilt(&before));
-        let (growth, changes) = (capacity.growth(), capacity.changes());
         let mut reseating = capacity.reseating();
         for (id, task_manager) in &after {
             reseating.update(id, task_manager);
@@ -113,13 +110,8 @@ proptest! {
         }
         reseating.finish();
         prop_assert_eq!(&capacity, &rebuilt(&after));
-        prop_assert_eq!(capacity.growth() > growth, singly.growth() > growth);
-        prop_assert!(capacity.changes() > changes);
+        prop_assert_eq!(&capacity, &singly);
     }
-}
-
-fn slots_free(capacity: &Capacity) -> u64 {
-    capacity.totals(Availability::Active).slots_free
 }
 
 #[test]
@@ -136,27 +128,4 @@ fn the_walk_goes_from_the_least_to_the_most_loaded_and_leaves_out_who_has_no_fre
         capacity.totals(Availability::Active),
         Totals { task_managers: 5, slots_total: 20, slots_free: 12 }
     );
-}
-
-#[test]
-fn who_went_and_comes_back_is_growth() {
-    let mut capacity = Capacity::default();
-    let task_manager = task_manager(1, 0, 0, 9);
-    capacity.insert(&id(1), &task_manager);
-    capacity.remove(&id(1));
-    let growth = capacity.growth();
-    capacity.insert(&id(1), &task_manager);
-    assert!(capacity.growth() > growth);
-}
-
-#[test]
-fn taking_slots_is_a_change_but_no_growth() {
-    let mut capacity = Capacity::default();
-    capacity.insert(&id(1), &task_manager(2, 0, 0, 9));
-    let (changes, growth) = (capacity.changes(), capacity.growth());
-    capacity.update(&id(1), &task_manager(2, 1, 0, 9));
-    assert!(capacity.changes() > changes);
-    assert_eq!(capacity.growth(), growth);
-    capacity.update(&id(1), &task_manager(2, 0, 0, 9));
-    assert!(capacity.growth() > growth);
 }

@@ -199,10 +199,10 @@ pub enum EndReason {
     /// The grace period of a revocation ended.
     Revoked(#[serde(with = "level_2::variant")] Arc<Revocation>),
     /// Its `max_duration` was over.
-    #[serde(with = "crate::codec::level_2_unit")]
+    #[serde(with = "crate::codec::level_2::unit")]
     MaxDuration,
     /// It had not started, and stuck work occupies its slot or its resources.
-    #[serde(with = "crate::codec::level_2_unit")]
+    #[serde(with = "crate::codec::level_2::unit")]
     SlotStuck,
     /// Another member of its gang has ended this attempt.
     GangStopped(#[serde(with = "level_3::variant")] u32),
@@ -264,7 +264,7 @@ impl EndReason {
         matches!(self, Self::StartFailed(detail) if detail.starts_with(super::work::Launch::UNUSABLE_IMAGE))
     }
 
-    /// The exact name of a reason that level 2 added. [`Self::code`] gives the nearest older name for it.
+    /// The member `cause` in answers and events, which only some reasons have.
     pub fn cause(&self) -> Option<&'static str> {
         match self {
             Self::Exited { .. } => Some("exited"),
@@ -280,12 +280,12 @@ impl EndReason {
         }
     }
 
-    /// The stable name of the reason in answers and events.
+    /// The member `reason` in answers and events. Programs tell an exit's success from its failure by it.
     pub fn code(&self) -> &'static str {
         match self {
             Self::Released => "released",
             Self::JobFinished => "job_finished",
-            Self::RequirementLowered | Self::GangStopped(_) => "requirement_lowered",
+            Self::RequirementLowered => "requirement_lowered",
             Self::TaskManagerLost => "task_manager_lost",
             Self::TaskManagerLeft => "task_manager_left",
             Self::TaskManagerRestarted => "task_manager_restarted",
@@ -295,8 +295,10 @@ impl EndReason {
             Self::TaskManagerFenced => "task_manager_fenced",
             Self::NotHeld => "not_held",
             Self::Exited { exit, .. } if exit.code == Some(0) => "released",
-            Self::Exited { .. } | Self::SlotStuck => "start_failed",
-            Self::Revoked(_) | Self::MaxDuration => "drain_deadline",
+            Self::Exited { .. } => "start_failed",
+            Self::Revoked(_) | Self::MaxDuration | Self::SlotStuck | Self::GangStopped(_) => {
+                self.cause().expect("these reasons have a cause")
+            }
         }
     }
 }

@@ -56,7 +56,7 @@ pub struct BatchCommand {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BatchAction {
     /// Starts the batch. An equal one changes nothing.
-    Submit(Arc<BatchSpec>),
+    Submit(Arc<BatchSpec>, #[serde(with = "crate::codec::moved_in_8")] Arc<controls::BatchOptions>),
     /// Stops all tasks, and keeps the job.
     Cancel,
     /// Stores input files, or keeps equal ones for longer.

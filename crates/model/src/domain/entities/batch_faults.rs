@@ -86,7 +86,7 @@ impl Streak {
     }
 }
 
-/// The part of a batch that feature level 4 added.
+/// What a batch has learned of the machines on which its tasks fail.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BatchFaults {
     pub(crate) suspects: CowMap<TaskManagerId, Streak>,

@@ -172,7 +172,7 @@ pub struct Owner {
 
 impl State {
     pub fn invitations(&self) -> &CowMap<TokenId, Arc<Invitation>> {
-        &self.extension.credentials.invitations
+        &self.credentials.invitations
     }
 
     pub fn invitation(&self, hash: &TokenHash) -> Option<&Invitation> {
@@ -180,18 +180,18 @@ impl State {
     }
 
     pub fn user_of(&self, token: &Token) -> Option<&Name> {
-        self.extension.credentials.users.get(&token.hash.id())
+        self.credentials.users.get(&token.hash.id())
     }
 
     /// Whether its holder replaces it by itself.
     pub fn is_renewed(&self, token: &Token) -> bool {
         let Access::Worker(id) = &token.access else { return false };
-        let worker = self.extension.credentials.workers.get(id);
+        let worker = self.credentials.workers.get(id);
         worker.is_some_and(|worker| worker.tokens.contains(&token.hash.id()))
     }
 
     pub fn check_key(&self, id: &TaskManagerId, key: &TokenHash) -> Result<(), Unaccepted> {
-        let is_known = self.extension.credentials.workers.get(id).is_some_and(|own| own.key.matches(key));
+        let is_known = self.credentials.workers.get(id).is_some_and(|own| own.key.matches(key));
         if is_known { Ok(()) } else { Err(Unaccepted::UnknownKey(id.clone())) }
     }
 
@@ -237,8 +237,16 @@ impl State {
     }
 
     pub fn owner_of(&self, job: &JobId) -> Option<Owner> {
-        let details = self.extension.jobs.get(job)?;
-        Some(Owner { name: details.owner.clone()?, is_user: details.is_owned_by_user })
+        let job = self.jobs.get(job)?;
+        Some(Owner { name: job.owner.clone()?, is_user: job.is_owned_by_user })
+    }
+
+    pub(crate) fn job_owner(&self, job: &JobId) -> Option<&Name> {
+        self.jobs.get(job)?.owner.as_ref()
+    }
+
+    pub fn has_private_env(&self, job: &JobId) -> bool {
+        self.jobs.get(job).is_some_and(|job| job.has_private_env)
     }
 
     /// The owner of a job, unless the job belongs to its whole queue. That is so if a token without a user

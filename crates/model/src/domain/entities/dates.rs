@@ -54,12 +54,12 @@ impl Dates {
 
 impl State {
     pub fn dates(&self) -> &Dates {
-        &self.extension.dates
+        &self.dates
     }
 
     /// The date of the last confirmed backup.
     pub fn last_backup_ms(&self) -> Option<u64> {
-        self.extension.last_backup_at.map(|time| self.dates().of(time))
+        self.last_backup_at.map(|time| self.dates().of(time))
     }
 
     /// The state's time at `wall_ms`. Its clock stands still between two records, for up to one step.

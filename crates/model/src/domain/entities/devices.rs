@@ -273,14 +273,6 @@ impl DeviceRoom {
     fn kinds_mut(&mut self) -> &mut [KindRoom] {
         self.0.as_mut().map_or(&mut [], Arc::make_mut)
     }
-
-    /// Whether no device has more free than in `earlier`.
-    pub(in crate::domain) fn is_within(&self, earlier: &Self) -> bool {
-        self.kinds().all(|(kind, free)| {
-            let before = earlier.free_of(kind);
-            free.len() == before.len() && free.iter().zip(before).all(|(now, before)| now <= before)
-        })
-    }
 }
 
 /// The position of `device` among those of its kind.

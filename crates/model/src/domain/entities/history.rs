@@ -23,7 +23,7 @@ const RECENT_MAX: u64 = 1_000;
 const RECENT_MS: u64 = 600_000;
 /// So many bytes of `history_memory` allow one of those.
 const BYTES_PER_RECENT: u64 = 256 << 10;
-/// Without a store, so many bytes of input files and attempts stay. Release 0.4 had no room for more.
+/// Without a store, so many bytes of input files and attempts stay.
 pub(in crate::domain) const BULK_BYTES_MAX: u64 = 384 << 20;
 const MEMORY_BYTES_MAX: u64 = 2 << 30;
 
@@ -281,21 +281,21 @@ impl History {
 
 impl State {
     pub fn history(&self) -> &History {
-        &self.extension.history
+        &self.history
     }
 
     /// The entries of each table that evicts by itself.
     pub fn evicting_tables(&self) -> [(&'static str, u64); 9] {
         [
-            ("attempts", self.extension.attempts.count),
+            ("attempts", self.attempts.count),
             ("cordons", to_u64(self.kept_cordons().by_id().len())),
             ("date_corrections", to_u64(self.dates().0.len())),
             ("deleted_jobs", to_u64(self.indexes.finished.len())),
             ("ended_allocations", to_u64(self.ended.len())),
             ("history_files", to_u64(self.history().segments.len())),
             ("invitations", to_u64(self.invitations().len())),
-            ("termination_message_bytes", self.extension.attempts.message_bytes),
-            ("usage_rows", to_u64(self.extension.usage.days.rows.len())),
+            ("termination_message_bytes", self.attempts.message_bytes),
+            ("usage_rows", to_u64(self.usage.days.rows.len())),
         ]
     }
 

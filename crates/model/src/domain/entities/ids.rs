@@ -1,8 +1,7 @@
 //! Newtypes for names, ids and counters.
 //!
 //! - Names are validated on construction. One with `:` or `/` needs feature level 2.
-//! - Job ids and requirement names have neither, because agents of the first release parse them in
-//!   assignments.
+//! - Job ids and requirement names have neither.
 //! - Counters only increase and never wrap.
 //! - No id comes from a clock or randomness. An `AllocationId` is a counter formatted as a UUID, so every
 //!   replica generates the same one.

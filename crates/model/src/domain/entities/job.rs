@@ -12,12 +12,13 @@ use serde::{Deserialize, Serialize};
 use super::batch::BatchJob;
 use super::constraint::PlacementRules;
 use super::ids::{
-    AllocationId, Epoch, JobMasterId, LogicalTime, QueueName, RequirementName, RequirementVersion, Revision,
+    AllocationId, Epoch, JobMasterId, LogicalTime, Name, QueueName, RequirementName, RequirementVersion,
+    Revision,
 };
 use super::resources::{ResourceProfile, Usage};
 use super::task::{FilesId, Upload};
 use super::work::WorkSpec;
-use crate::codec::{level_2, level_3};
+use crate::codec::{level_2, level_3, moved_in_8};
 use crate::collections::cow_set::CowSet;
 
 /// Whether a job may hold slots.
@@ -127,6 +128,24 @@ pub struct Job {
     /// The last fencing token before it was created; `None` for a job created below level 3.
     #[serde(with = "crate::codec::level_3")]
     pub earlier_tokens: Option<super::ids::FencingToken>,
+    /// The user of the token that created it, or else that token's name.
+    #[serde(with = "moved_in_8")]
+    pub owner: Option<Name>,
+    /// Whether the owner is a token's user.
+    #[serde(with = "moved_in_8")]
+    pub is_owned_by_user: bool,
+    /// Whether only its owner and operators see the values of its variables.
+    #[serde(with = "moved_in_8")]
+    pub has_private_env: bool,
+    /// Whether a request has got it launched work.
+    #[serde(with = "moved_in_8")]
+    pub has_run: bool,
+    /// A text for people, which need not be unique.
+    #[serde(with = "moved_in_8")]
+    pub name: Option<Arc<str>>,
+    /// The digest of each image that its work has named.
+    #[serde(with = "moved_in_8")]
+    pub images: BTreeMap<Arc<str>, Arc<str>>,
 }
 
 impl Job {
@@ -223,4 +242,6 @@ pub struct JobPatch {
     pub job_master_id: Option<Option<JobMasterId>>,
     /// See [`Job::lease_ms`].
     pub lease_ms: Option<Option<u64>>,
+    #[serde(with = "moved_in_8")]
+    pub details: crate::domain::JobDetailsPatch,
 }

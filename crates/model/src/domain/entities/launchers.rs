@@ -1,13 +1,12 @@
 //! What the launchers of agents allow, so that work which none could run is refused at its submission.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::domain::{Launch, Name, PoolName, State, TaskManagerId};
+use crate::domain::{Launch, Name};
 
-/// By the name of the launcher. An agent before release 0.4 states none.
+/// By the name of the launcher.
 pub type LauncherRules = BTreeMap<Name, LauncherRule>;
 
 /// What one launcher allows. Agents send it as JSON, so its members keep their names.
@@ -98,15 +97,5 @@ impl ImageRule {
                 .strip_prefix(pattern)
                 .is_some_and(|rest| rest.is_empty() || rest.starts_with([':', '@'])),
         })
-    }
-}
-
-impl State {
-    pub fn launchers_of(&self, id: &TaskManagerId) -> Option<&LauncherRules> {
-        self.extension.launchers.get(id).map(Arc::as_ref)
-    }
-
-    pub fn launchers_of_pool(&self, name: &PoolName) -> Option<&LauncherRules> {
-        self.extension.pool_launchers.get(name).map(Arc::as_ref)
     }
 }

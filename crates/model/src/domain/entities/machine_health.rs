@@ -19,7 +19,6 @@ pub struct Blame {
     pub(crate) top_queue: QueueName,
 }
 
-/// A TaskManager without an entry has the default.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineHealth {
     /// The check that its agent fails.
@@ -46,11 +45,11 @@ impl MachineHealth {
 
 impl State {
     pub fn machine_health(&self, id: &TaskManagerId) -> Option<&MachineHealth> {
-        self.extension.machines.get(id).map(Arc::as_ref)
+        self.task_managers.get(id)?.machine_health.as_deref()
     }
 
     /// The TaskManagers that fail a check or are blamed.
     pub fn doubtful_machines(&self) -> impl Iterator<Item = (&TaskManagerId, &MachineHealth)> {
-        self.extension.machines.iter().map(|(id, health)| (id, &**health))
+        self.task_managers.iter().filter_map(|(id, known)| Some((id, known.machine_health.as_deref()?)))
     }
 }

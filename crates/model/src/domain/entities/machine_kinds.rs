@@ -32,12 +32,6 @@ impl MachineKind {
 #[derive(Clone, Default)]
 pub(in crate::domain) struct MachineKinds(Arc<OnceLock<BTreeSet<MachineKind>>>);
 
-impl PartialEq for MachineKinds {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
 impl fmt::Debug for MachineKinds {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("MachineKinds").finish_non_exhaustive()
@@ -46,12 +40,12 @@ impl fmt::Debug for MachineKinds {
 
 impl State {
     pub fn machine_kinds(&self) -> &BTreeSet<MachineKind> {
-        self.extension.machine_kinds.0.get_or_init(|| {
+        self.machine_kinds.0.get_or_init(|| {
             let mut kinds = BTreeSet::new();
-            for (id, known) in &self.task_managers {
+            for known in self.task_managers.values() {
                 kinds.insert(MachineKind {
                     capabilities: known.status.capabilities.clone(),
-                    rules: self.extension.launchers.get(id).cloned(),
+                    rules: known.launcher_rules.clone(),
                     ..MachineKind::of_resources(&known.offer, known.status.devices())
                 });
             }

@@ -15,7 +15,6 @@ pub mod history;
 pub mod ids;
 pub(crate) mod interning;
 pub mod job;
-pub(super) mod job_details;
 pub(super) mod kept_for;
 pub(super) mod launchers;
 pub(super) mod machine_health;

@@ -104,7 +104,7 @@ impl RequirementState {
     }
 
     /// The moves that wait for a replacement. The next grant goes to the first.
-    pub(crate) fn unreplaced(&self) -> impl Iterator<Item = &SlotMove> {
+    pub fn unreplaced(&self) -> impl Iterator<Item = &SlotMove> {
         self.moves.under_way.iter().filter(|moving| moving.wants_replacement(&self.granted))
     }
 

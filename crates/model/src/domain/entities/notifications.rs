@@ -132,7 +132,7 @@ pub enum NotificationCommand {
 
 impl State {
     pub fn outbox(&self) -> &Outbox {
-        &self.extension.outbox
+        &self.outbox
     }
 
     /// The batches without a running task whose owners want to hear of a failure.

@@ -85,11 +85,11 @@ impl State {
 
     /// Empty below feature level 5.
     pub fn people(&self) -> &CowMap<Name, Arc<Person>> {
-        &self.extension.credentials.people
+        &self.credentials.people
     }
 
     pub fn election_people(&self) -> &CowMap<ElectionName, Name> {
-        &self.extension.credentials.election_people
+        &self.credentials.election_people
     }
 
     pub(in crate::domain) fn is_disabled(&self, name: &Name) -> bool {
@@ -117,8 +117,7 @@ impl State {
     }
 
     pub fn tokens_of(&self, name: &Name) -> Vec<Arc<Token>> {
-        self.extension
-            .credentials
+        self.credentials
             .users
             .iter()
             .filter(|(_, user)| *user == name)
@@ -137,18 +136,13 @@ impl State {
 
     /// Those that hold or may get slots.
     pub fn active_jobs_of(&self, name: &Name) -> Vec<JobId> {
-        let own = self
-            .extension
-            .jobs
-            .iter()
-            .filter(|(_, details)| details.is_owned_by_user && details.owner.as_ref() == Some(name));
-        let is_active = |id: &&JobId| {
-            self.jobs.get(id).is_some_and(|job| {
-                job.is_registered()
-                    && (job.batch.is_none() || self.has_open_batch(id) || !job.allocations.is_empty())
-            })
-        };
-        own.map(|(id, _)| id).filter(is_active).cloned().collect()
+        let own =
+            self.jobs.iter().filter(|(_, job)| job.is_owned_by_user && job.owner.as_ref() == Some(name));
+        let active = own.filter(|(id, job)| {
+            job.is_registered()
+                && (job.batch.is_none() || self.has_open_batch(id) || !job.allocations.is_empty())
+        });
+        active.map(|(id, _)| id.clone()).collect()
     }
 
     /// The running jobs of the Flink cluster that an election belongs to, unless they are of another tenant.

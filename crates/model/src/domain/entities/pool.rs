@@ -80,6 +80,8 @@ impl Template {
                 device_room: DeviceRoom::of(&self.devices),
                 ..WorkerStatus::default()
             },
+            launcher_rules: None,
+            machine_health: None,
         }
     }
 
@@ -151,6 +153,9 @@ pub struct Pool {
     pub last_failure: Option<(LogicalTime, Arc<str>)>,
     /// Whether it goes with its last worker.
     pub is_deleted: bool,
+    /// What the launchers of the last worker allow.
+    #[serde(with = "crate::codec::moved_in_8")]
+    pub launcher_rules: Option<Arc<super::launchers::LauncherRules>>,
 }
 
 impl Pool {
@@ -164,6 +169,7 @@ impl Pool {
             retry_at: LogicalTime::default(),
             last_failure: None,
             is_deleted: false,
+            launcher_rules: None,
         }
     }
 

@@ -6,9 +6,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::ids::{LogicalTime, QueueName, Revision, StrategyName};
+use super::queue_limits::{QueueLimits, QueueLimitsPatch};
 use super::resource_kind::ResourceSum;
 use super::resources::{ResourceLimit, Usage};
-use crate::codec::{level_2, level_3};
+use crate::codec::{level_2, level_3, moved_in_8};
 
 /// Whether a queue takes new grants.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,12 +43,20 @@ pub struct Queue {
     /// Its use over time.
     #[serde(with = "level_2")]
     pub meter: Meter,
+    /// Its own limits on tasks and owners. Those of its ancestors apply too.
+    #[serde(with = "moved_in_8")]
+    pub limits: QueueLimits,
 }
 
 impl Queue {
     /// What an operator has set.
     pub fn config(&self) -> QueueConfig {
-        QueueConfig { maximum: self.maximum.clone(), phase: self.phase, policy: self.policy.clone() }
+        QueueConfig {
+            maximum: self.maximum.clone(),
+            phase: self.phase,
+            policy: self.policy.clone(),
+            limits: self.limits.clone(),
+        }
     }
 }
 
@@ -113,6 +122,9 @@ pub struct QueueConfig {
     pub phase: QueuePhase,
     /// See [`Queue::policy`].
     pub policy: QueuePolicy,
+    /// See [`Queue::limits`].
+    #[serde(with = "moved_in_8")]
+    pub limits: QueueLimits,
 }
 
 /// A change of a queue; `None` leaves a field as it is.
@@ -132,11 +144,13 @@ pub struct QueuePatch {
     pub strategy: Option<Option<StrategyName>>,
     #[serde(with = "level_3")]
     pub priority_max: Option<Option<i32>>,
+    #[serde(with = "moved_in_8")]
+    pub limits: QueueLimitsPatch,
 }
 
 impl QueuePatch {
     /// `config` with this change.
-    pub fn applied_to(self, QueueConfig { maximum, phase, policy }: QueueConfig) -> QueueConfig {
+    pub fn applied_to(self, QueueConfig { maximum, phase, policy, limits }: QueueConfig) -> QueueConfig {
         QueueConfig {
             maximum: self.maximum.unwrap_or(maximum),
             phase: self.phase.unwrap_or(phase),
@@ -152,6 +166,7 @@ impl QueuePatch {
                 strategy: self.strategy.unwrap_or(policy.strategy),
                 priority_max: self.priority_max.unwrap_or(policy.priority_max),
             },
+            limits: self.limits.applied_to(limits),
         }
     }
 }

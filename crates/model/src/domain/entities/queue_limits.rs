@@ -7,14 +7,12 @@ use serde::{Deserialize, Serialize};
 use crate::codec::level_7;
 use crate::domain::apply::shape::invalid;
 use crate::domain::{
-    Command, ExtendedCommand, Job, Name, Operation, QueueChange, QueueName, Rejection, Resource,
-    ResourceLimit, ResourceProfile, State, WorkSpec, limits,
+    Job, Name, QueueName, Rejection, Resource, ResourceLimit, ResourceProfile, State, WorkSpec, limits,
 };
 
 /// As the shortest time limit of a request.
 pub(in crate::domain) const TIME_MIN_MS: u64 = 100;
 
-/// The part of a queue's configuration that feature level 6 added.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueueLimits {
     pub time_default_ms: Option<u64>,
@@ -48,18 +46,6 @@ impl QueueLimitsPatch {
                 .unwrap_or(limits.memory_per_core_default_bytes),
             owner_maximum: self.owner_maximum.unwrap_or(limits.owner_maximum),
             tasks_only: self.tasks_only.unwrap_or(limits.tasks_only),
-        }
-    }
-}
-
-impl QueueChange {
-    /// The operation that makes this change, and gives these queues their limits. Without limits it works at
-    /// earlier feature levels too.
-    pub fn with_limits(self, limits: Vec<(QueueName, QueueLimits)>) -> Operation {
-        if limits.is_empty() {
-            Operation::Released(Command::ChangeQueues(self))
-        } else {
-            ExtendedCommand::ChangeQueues(self, limits).into()
         }
     }
 }
@@ -105,20 +91,14 @@ fn time_text(ms: u64) -> String {
 }
 
 impl State {
-    /// The limits that an operator has set on this very queue.
-    pub fn queue_limits(&self, name: &QueueName) -> QueueLimits {
-        self.extension.queue_limits.get(name).map(|limits| QueueLimits::clone(limits)).unwrap_or_default()
-    }
-
-    /// The queues on the path of `leaf` that have limits, upwards.
+    /// The limits of the queues on the path of `leaf`, upwards.
     fn limits_on_path<'a>(
         &'a self,
         leaf: &QueueName,
     ) -> impl Iterator<Item = (&'a QueueName, &'a QueueLimits)> + use<'a> {
-        let all = &self.extension.queue_limits;
         // Most clusters have no such limits, and every grant asks for them.
-        let path = (!all.is_empty()).then(|| self.queue_path(leaf));
-        path.into_iter().flatten().filter_map(|(name, _)| Some((name, &**all.get(name)?)))
+        let path = self.indexes.has_queue_limits.then(|| self.queue_path(leaf));
+        path.into_iter().flatten().map(|(name, queue)| (name, &queue.limits))
     }
 
     /// The limits that apply in `leaf`: the nearest default and the lowest maximum on its path.
@@ -188,9 +168,9 @@ impl State {
     }
 
     /// The owner of `job`, if a queue on the job's path has an `owner_maximum`.
-    pub(crate) fn limited_owner(&self, job: &Job) -> Option<&Name> {
+    pub(crate) fn limited_owner<'a>(&self, job: &'a Job) -> Option<&'a Name> {
         self.limits_on_path(&job.queue).find(|(_, own)| !own.owner_maximum.is_empty())?;
-        self.job_owner(self.indexes.ids_by_epoch.get(&job.epoch)?)
+        job.owner.as_ref()
     }
 
     /// Each amount of an `owner_maximum` that limits `job`, with its queue.

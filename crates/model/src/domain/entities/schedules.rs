@@ -253,7 +253,7 @@ pub enum ScheduleAction {
         next_ms: u64,
     },
     Delete,
-    /// Submits a run now. The reply has the number in its id.
+    /// Submits a run without a date. Only logs of level 6 hold it.
     RunNow,
     /// Submits or skips a run, and advances the schedule.
     Fire(DueRun),
@@ -322,7 +322,7 @@ impl ScheduleIndex {
 
 impl State {
     pub fn schedules(&self) -> &CowMap<ScheduleName, Arc<Schedule>> {
-        &self.extension.schedules
+        &self.schedules
     }
 
     pub fn schedule_index(&self) -> &ScheduleIndex {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ids::{LogicalTime, Revision, StrategyName};
 use super::scheduling_settings::{SchedulingPatch, SchedulingSettings};
-use crate::codec::{level_2, level_3};
+use crate::codec::{level_2, level_3, moved_in_8};
 use crate::domain::limits;
 
 /// The settings in force.
@@ -126,6 +126,15 @@ pub struct SettingsPatch {
     /// See [`Settings::keep_for_ms`].
     #[serde(with = "level_3")]
     pub keep_for_ms: Option<u64>,
+    /// The half-life of past use; 0 is off.
+    #[serde(with = "moved_in_8")]
+    pub usage_half_life_ms: Option<u64>,
+    /// How long an ended batch stays.
+    #[serde(with = "moved_in_8")]
+    pub job_retention_ms: Option<u64>,
+    /// What ended batches may take.
+    #[serde(with = "moved_in_8")]
+    pub history_memory_bytes: Option<u64>,
 }
 
 /// A setting out of its range.

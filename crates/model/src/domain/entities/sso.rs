@@ -85,7 +85,7 @@ pub enum SignInRefused {
 
 impl State {
     pub fn sso(&self) -> &Sso {
-        &self.extension.sso
+        &self.sso
     }
 
     /// The person who signs in with this identity, who need not exist yet.

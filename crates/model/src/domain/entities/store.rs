@@ -75,6 +75,6 @@ impl ClusterStore {
 
 impl State {
     pub fn store(&self) -> &ClusterStore {
-        &self.extension.store
+        &self.store
     }
 }

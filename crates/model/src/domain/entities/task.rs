@@ -83,7 +83,7 @@ impl State {
     /// The files of one upload of `job`.
     pub fn input_files<'a>(&'a self, job: &'a Job, id: FilesId) -> Option<&'a [InputFile]> {
         let upload = job.uploads.get(&id)?;
-        Some(if upload.is_shared() { self.extension.inputs.get(&id)? } else { &upload.files })
+        Some(if upload.is_shared() { self.inputs.get(&id)? } else { &upload.files })
     }
 
     /// Whether these files already count against the limits of `queue`.

@@ -12,7 +12,7 @@ use super::ids::{Epoch, Generation, LogicalTime, Revision, TaskManagerSession};
 use super::resources::ResourceProfile;
 use super::taken_slots::TakenSlots;
 use super::worker_status::{Health, WorkerStatus};
-use crate::codec::level_2;
+use crate::codec::{level_2, moved_in_8};
 use crate::domain::limits;
 
 /// What a TaskManager offers.
@@ -111,6 +111,12 @@ pub struct TaskManager {
     /// Capabilities, health and stuck slots.
     #[serde(with = "level_2")]
     pub status: WorkerStatus,
+    /// The check that it fails, and the jobs that blame it. `None` is the default.
+    #[serde(with = "moved_in_8")]
+    pub machine_health: Option<Arc<super::machine_health::MachineHealth>>,
+    /// What its launchers allow; `None` if it has none.
+    #[serde(with = "moved_in_8")]
+    pub launcher_rules: Option<Arc<super::launchers::LauncherRules>>,
 }
 
 impl TaskManager {

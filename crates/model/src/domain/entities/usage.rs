@@ -215,12 +215,12 @@ impl Ledger {
 
 impl State {
     pub fn usage_half_life_ms(&self) -> u64 {
-        self.extension.usage.half_life_ms
+        self.usage.half_life_ms
     }
 
     /// The half-life, and the time of the last step of the decay. `None` while past use does not count.
     pub(crate) fn past_use_step(&self) -> Option<(u64, LogicalTime)> {
-        let ledger = &self.extension.usage;
+        let ledger = &self.usage;
         let step_began = LogicalTime(self.now.0 - self.now.0 % ledger.step_ms());
         (ledger.half_life_ms > 0).then_some((ledger.half_life_ms, step_began))
     }
@@ -231,25 +231,25 @@ impl State {
 
     /// What the jobs of `owner` hold in one leaf queue.
     pub(crate) fn used_by_owner(&self, queue: &QueueName, owner: &Name) -> Option<&Usage> {
-        Some(&self.extension.usage.accounts.get(&(queue.clone(), Some(owner.clone())))?.used)
+        Some(&self.usage.accounts.get(&(queue.clone(), Some(owner.clone())))?.used)
     }
 
     /// The decayed use of a payer, in amounts times milliseconds.
     pub fn past_use(&self, payer: &Payer) -> Amounts {
-        self.extension.usage.accounts.get(payer).map(|account| account.past.ranked()).unwrap_or_default()
+        self.usage.accounts.get(payer).map(|account| account.past.ranked()).unwrap_or_default()
     }
 
     /// The sum of [`Self::past_use`] over the owners in one queue, without the queues below it.
-    pub(crate) fn past_use_in(&self, queue: &QueueName) -> Amounts {
-        let later = self.extension.usage.accounts.range((queue.clone(), None)..);
+    pub fn past_use_in(&self, queue: &QueueName) -> Amounts {
+        let later = self.usage.accounts.range((queue.clone(), None)..);
         let own = later.take_while(|((own, _), _)| own == queue);
         own.map(|(_, account)| account.past.ranked()).fold(Amounts::default(), Amounts::plus)
     }
 
     /// The use by day, as if the slots that are held now were held until `until`.
     pub fn use_by_day(&self, until: LogicalTime) -> Days {
-        let mut days = self.extension.usage.days.clone();
-        for (payer, account) in self.extension.usage.accounts.iter().filter(|(_, own)| own.used.slots > 0) {
+        let mut days = self.usage.days.clone();
+        for (payer, account) in self.usage.accounts.iter().filter(|(_, own)| own.used.slots > 0) {
             account.clone().count_until(until, payer, &mut days);
         }
         days

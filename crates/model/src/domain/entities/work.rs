@@ -68,7 +68,7 @@ impl Launch {
     pub const RESERVED_PREFIX: &'static str = "slotkeeper:";
     /// The variable with the job's own grace. An agent that does not know it refuses the work.
     pub const STOP_GRACE_MS: &'static str = "SLOTKEEPER_STOP_GRACE_MS";
-    /// The variable with the full name of the image. No earlier agent allows a name with a colon.
+    /// The variable with the full name of the image.
     pub const IMAGE: &'static str = "slotkeeper:image";
     /// The variable with the folder, the results and the paths of the work, as JSON.
     pub const FILES: &'static str = "slotkeeper:files";

@@ -1,4 +1,4 @@
-//! What level 2 records about a TaskManager: its capabilities, its health and its stuck slots.
+//! A TaskManager's capabilities, health and stuck slots.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -101,7 +101,7 @@ fn holds_its_tasks(state: &State, job: &Job, batch: &BatchJob) -> bool {
 }
 
 pub(super) fn records_agree_with_their_batches(state: &Checked<'_>) -> Finding {
-    let history = &state.extension.attempts;
+    let history = &state.attempts;
     let mut count = 0;
     let mut message_bytes = 0;
     for (id, own) in state.each(&history.by_job) {

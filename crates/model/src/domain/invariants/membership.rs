@@ -98,6 +98,7 @@ pub(super) fn indexes_equal_a_rebuild(state: &Checked<'_>) -> Finding {
         ("flapping", state.indexes.flapping == rebuilt.flapping),
         ("queue_loads", state.indexes.queue_loads == rebuilt.queue_loads),
         ("lenders", state.indexes.lenders == rebuilt.lenders),
+        ("has_queue_limits", state.indexes.has_queue_limits == rebuilt.has_queue_limits),
     ];
     let different: Vec<_> = parts.iter().filter(|(_, equal)| !equal).map(|(name, _)| *name).collect();
     Err(format!("these differ from a rebuild: {}", different.join(", ")))

@@ -5,12 +5,11 @@ use std::collections::BTreeSet;
 use super::{Checked, Finding, require};
 use crate::domain::notifications::{DETAIL_BYTES_MAX, NOTIFICATIONS_MAX};
 use crate::domain::schedules::{RUNS_KEPT, SCHEDULES_MAX, SPANS_MAX};
-use crate::domain::{FeatureLevel, QueueLimits, State};
+use crate::domain::{FeatureLevel, State};
 
 pub(super) fn queue_limits_are_valid(state: &Checked<'_>) -> Finding {
-    for (name, limits) in state.each(&state.extension.queue_limits) {
-        let is_valid = **limits != QueueLimits::default() && limits.check(name).is_ok();
-        require(state.queues.contains_key(name) && is_valid, || format!("queue {name} has invalid limits"))?;
+    for (name, queue) in state.each(&state.queues) {
+        require(queue.limits.check(name).is_ok(), || format!("queue {name} has invalid limits"))?;
     }
     Ok(())
 }

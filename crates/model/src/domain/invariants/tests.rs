@@ -8,11 +8,11 @@ use uuid::Uuid;
 use super::*;
 use crate::domain::election::{Candidacy, Elections, Term};
 use crate::domain::{
-    Allocate, AllocationId, AllocationMode, Batch, ClusterId, Command, Condition, EndReason, EndedAllocation,
-    Epoch, FencingToken, Fulfil, Generation, IdempotencyKey, Job, JobEnd, JobId, JobPhase, KeyedCommand,
-    LogicalTime, MintedNode, Offer, Placement, PlacementRules, PutRequirements, QueueName, Record,
-    RequestKey, Requirement, RequirementName, RequirementVersion, ResourceLimit, ResourceProfile, Revision,
-    SessionNumber, SessionStart, TakenSlots, TaskManager, TaskManagerId, TaskManagerSession, limits,
+    Allocate, AllocationId, AllocationMode, ClusterId, Command, Condition, EndReason, EndedAllocation, Epoch,
+    FencingToken, Fulfil, Generation, IdempotencyKey, Job, JobEnd, JobId, JobPhase, LogicalTime, MintedNode,
+    Offer, Placement, PlacementRules, PutRequirements, QueueName, Record, RequestKey, Requirement,
+    RequirementName, RequirementVersion, ResourceLimit, ResourceProfile, Revision, Round, SessionNumber,
+    SessionStart, Step, TakenSlots, TaskManager, TaskManagerId, TaskManagerSession, limits,
 };
 use crate::domain::{ElectionAction, ElectionCommand, FeatureLevel, KeptCordon};
 use crate::domain::{Launch, Revocation, RevocationCause, StuckSlot, WorkSpec};
@@ -64,6 +64,8 @@ fn sound() -> State {
             labels: BTreeMap::new(),
             capabilities: Default::default(),
             resumes: None,
+            launchers: Default::default(),
+            problem: None,
         },
         Command::PutJob {
             id: job_id(),
@@ -71,6 +73,8 @@ fn sound() -> State {
             priority: 0,
             job_master_id: None,
             lease_ms: None,
+            details: Default::default(),
+            takeover: None,
         },
         Command::Allocate(Allocate {
             job: job_id(),
@@ -88,6 +92,7 @@ fn sound() -> State {
             job_master_id: None,
             version,
             requirements: vec![requirement],
+            release: Vec::new(),
         }),
         Command::Fulfil(Fulfil { job: job_id(), version, requirement: line_name(), placements }),
         Command::MintNodeId { peer_addr: Arc::from("host:2"), incarnation: Uuid::from_u128(3) },
@@ -95,8 +100,8 @@ fn sound() -> State {
     for (number, command) in commands.into_iter().enumerate() {
         let key = IdempotencyKey::new(&format!("key-{number}")).unwrap();
         let key = Some(RequestKey { key, fingerprint: [0; 16] });
-        let commands = vec![KeyedCommand { key, command }];
-        let batch = Batch { session: state.session, at: LogicalTime(2_000), commands };
+        let commands = vec![Step::new(key, command)];
+        let batch = Round { session: state.session, at: LogicalTime(2_000), steps: commands };
         let applied = state.apply(&Record::Round(batch));
         assert!(applied.outcomes.iter().all(|outcome| outcome.result.is_ok()), "{applied:?}");
     }
@@ -151,16 +156,17 @@ fn notices_since(number: u8, damage: impl FnOnce(&mut State)) {
 
 #[test]
 fn the_numbers_are_in_order_and_the_names_differ() {
-    let numbers: Vec<_> = super::all().map(|invariant| invariant.number).collect();
+    let numbers: Vec<_> = super::INVARIANTS.iter().map(|invariant| invariant.number).collect();
     assert_eq!(numbers, (1..).take(numbers.len()).collect::<Vec<u8>>());
-    let names: std::collections::BTreeSet<_> = super::all().map(|invariant| invariant.name).collect();
+    let names: std::collections::BTreeSet<_> =
+        super::INVARIANTS.iter().map(|invariant| invariant.name).collect();
     assert_eq!(names.len(), numbers.len());
 }
 
 #[test]
 fn the_page_of_the_invariants_names_all_of_them() {
     let page = include_str!("../../../../../docs/invariants.md");
-    for Invariant { number, name, description, .. } in super::all() {
+    for Invariant { number, name, description, .. } in super::INVARIANTS.iter() {
         let row = format!("| I{number} | {name} | {description} |");
         assert!(page.contains(&row), "docs/invariants.md lacks the line\n{row}");
     }
@@ -324,7 +330,7 @@ fn i15_notices_a_list_beyond_its_limit() {
 #[test]
 fn i16_notices_a_feature_level_that_fell() {
     let mut earlier = sound();
-    earlier.level_2.feature_level = FeatureLevel::TWO;
+    earlier.feature_level = FeatureLevel::TWO;
     let found: Vec<u8> = sound().violations_since(&earlier).iter().map(|found| found.number).collect();
     assert_eq!(found, [16]);
 }
@@ -338,8 +344,8 @@ fn i17_notices_a_kept_cordon_that_can_not_be() {
         (FeatureLevel::TWO, absent, Condition::Active),
     ] {
         notices(17, |state| {
-            state.level_2.feature_level = level;
-            state.level_2.kept_cordons.insert(&id, KeptCordon { condition, absent_since: LogicalTime(1) });
+            state.feature_level = level;
+            state.kept_cordons.insert(&id, KeptCordon { condition, absent_since: LogicalTime(1) });
         });
     }
 }
@@ -417,11 +423,11 @@ fn i2_notices_a_stuck_slot_that_is_granted_or_not_withheld() {
 /// A sound state with an election that `candidate` has won.
 fn elected(candidate: &str, allocation: AllocationId) -> State {
     let mut state = sound();
-    state.level_2.feature_level = FeatureLevel::TWO;
+    state.feature_level = FeatureLevel::TWO;
     let candidacy = Candidacy { candidate: candidate.into(), lease_ms: 1_000, allocation: Some(allocation) };
     let command = ElectionCommand { name: "e".parse().unwrap(), action: ElectionAction::Campaign(candidacy) };
-    let commands = vec![KeyedCommand { key: None, command: Command::Election(command) }];
-    state.apply(&Record::Round(Batch { session: state.session, at: state.now, commands }));
+    let commands = vec![Step::new(None, Command::Election(command))];
+    state.apply(&Record::Round(Round { session: state.session, at: state.now, steps: commands }));
     assert_eq!(state.violations(), []);
     state
 }
@@ -433,7 +439,7 @@ fn i21_notices_elections_that_do_not_add_up() {
     for damage in damages {
         notices(21, |state| {
             *state = elected("a", first());
-            damage(&mut state.level_2.elections);
+            damage(&mut state.elections);
         });
     }
 }
@@ -468,7 +474,7 @@ fn i25_notices_a_device_that_is_oversold_miscounted_or_not_asked_for() {
 #[test]
 fn i26_notices_tokens_that_outlive_their_worker() {
     notices(26, |state| {
-        state.level_2.tokens.of_workers.insert("gone".parse().unwrap(), Vec::new());
+        state.tokens.of_workers.insert("gone".parse().unwrap(), Vec::new());
     });
 }
 
@@ -488,9 +494,10 @@ fn i28_notices_a_planned_move_of_an_unknown_slot() {
 }
 
 #[test]
-fn i31_notices_the_details_of_an_unknown_job() {
+fn i31_notices_the_quarantine_of_a_healthy_task_manager() {
     notices(31, |state| {
-        state.extension.jobs.insert(JobId::new("gone").unwrap(), Arc::default());
+        let id = state.task_managers.keys().next().unwrap().clone();
+        state.quarantines.insert((state.now, id));
     });
 }
 
@@ -502,7 +509,7 @@ fn i31_notices_an_unhealthy_task_manager_without_a_cause() {
 #[test]
 fn i32_notices_the_attempts_of_an_unknown_job() {
     notices(32, |state| {
-        state.extension.attempts.by_job.insert(JobId::new("gone").unwrap(), Arc::default());
+        state.attempts.by_job.insert(JobId::new("gone").unwrap(), Arc::default());
     });
 }
 
@@ -510,7 +517,6 @@ fn i32_notices_the_attempts_of_an_unknown_job() {
 fn i34_notices_the_user_of_a_revoked_token() {
     notices(34, |state| {
         state
-            .extension
             .credentials
             .users
             .insert("0123456789abcdef".parse().unwrap(), crate::domain::Name::new("a").unwrap());
@@ -521,6 +527,6 @@ fn i34_notices_the_user_of_a_revoked_token() {
 fn i35_notices_an_account_that_pays_for_no_slot() {
     notices(35, |state| {
         let one_slot = crate::domain::Usage { slots: 1, ..Default::default() };
-        state.extension.usage.charge(("gone".parse().unwrap(), None), state.now, |_| Some(one_slot.clone()));
+        state.usage.charge(("gone".parse().unwrap(), None), state.now, |_| Some(one_slot.clone()));
     });
 }

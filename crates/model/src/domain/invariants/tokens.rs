@@ -40,7 +40,7 @@ pub(super) fn rights_end_with_their_subjects(state: &Checked<'_>) -> Finding {
 }
 
 pub(super) fn credentials_agree_with_their_tokens(state: &Checked<'_>) -> Finding {
-    let credentials = &state.extension.credentials;
+    let credentials = &state.credentials;
     let tokens = state.tokens().all();
     for (name, _) in state.each(&credentials.election_people) {
         require(state.tokens().owner_of(name).is_some(), || format!("election {name} has left its owner"))?;

@@ -5,7 +5,7 @@ use crate::domain::entities::usage::DAY_ROWS_MAX;
 use crate::domain::{FeatureLevel, Usage};
 
 pub(super) fn accounts_are_the_charges(state: &Checked<'_>) -> Finding {
-    let ledger = &state.extension.usage;
+    let ledger = &state.usage;
     let mut charges =
         if state.feature_level() >= FeatureLevel::FOUR { state.charges() } else { Default::default() };
     for (payer, account) in state.each(&ledger.accounts) {

@@ -1,101 +1,23 @@
-//! Log records and commands. A command is a finished decision and carries all that `apply` needs.
-//!
-//! These types are released and never change. `domain/extension/` has the later commands.
+//! Commands. A command is a finished decision and carries all that `apply` needs.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::election::ElectionCommand;
-use super::outcome::RefusalCount;
-use crate::codec::{FeatureLevel, level_2, level_3};
-use crate::domain::allocation::FailedWork;
-use crate::domain::constraint::Labels;
-use crate::domain::ids::{
-    AllocationId, ClusterId, Epoch, IdempotencyKey, JobId, JobMasterId, LogicalTime, QueueName,
-    RequirementName, RequirementVersion, Revision, SessionNumber, TaskManagerId, TaskManagerSession,
-};
-use crate::domain::job::{JobPatch, Requirement};
-use crate::domain::queue::QueuePhase;
-use crate::domain::resources::{ResourceLimit, ResourceProfile};
-use crate::domain::settings::SettingsPatch;
-use crate::domain::task_manager::Offer;
+use crate::codec::{FeatureLevel, level_2, level_3, moved_in_8};
+use crate::domain::election::{ElectionName, Term};
+use crate::domain::notifications::NotificationCommand;
+use crate::domain::schedules::{ScheduleAction, ScheduleName};
+use crate::domain::sso::SsoCommand;
 use crate::domain::{
-    BatchAction, BatchCommand, Capabilities, Exit, Generation, QueueChange, QueuePatch, Resumption,
-    RevocationCause, StuckSlot, WorkSpec,
+    AllocationId, BatchAction, BatchCommand, BatchControl, Capabilities, CredentialCommand, ElectionCommand,
+    Epoch, Exit, FailedWork, Generation, HistoryCommand, JobDetailsPatch, JobId, JobMasterId, JobPatch,
+    JobSubmission, Labels, LauncherRules, LogicalTime, Offer, ProcessEnd, QueueChange, QueueName, QueuePatch,
+    QueuePhase, RefusalCount, Requirement, RequirementName, RequirementVersion, ResourceLimit,
+    ResourceProfile, Resumption, RevocationCause, SessionNumber, SettingsPatch, StoreRecord, StuckSlot,
+    TaskManagerId, TaskManagerSession, TaskRetry, WorkSpec,
 };
-
-/// One entry of the log.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum Record {
-    /// A node begins a leadership session; rounds of every older session are refused from here on.
-    Begin(SessionStart),
-    /// What one round of the leader decided, whatever was applied before it. Read from older logs; no longer
-    /// written.
-    Round(Batch),
-    /// What one round of the leader decided on the state of exactly one revision.
-    RoundAfter(RoundAfter),
-    /// The first session of a new cluster, whose members all support `level`. In any later session it is a
-    /// `Begin`.
-    Found {
-        /// The feature level at which the cluster starts.
-        #[serde(with = "level_2::variant")]
-        level: FeatureLevel,
-        /// The session.
-        start: SessionStart,
-    },
-}
-
-/// A round that applies only to the state that it was decided on. Rounds are pipelined, and the log may drop
-/// one; the rounds decided on top of it must then have no effect.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct RoundAfter {
-    /// The revision of that state. If the state has another one, all commands are refused with
-    /// `StaleSession`.
-    pub after: Revision,
-    /// What was decided.
-    pub batch: Batch,
-}
-
-/// The beginning of a leadership session. Its number is the revision at which it is applied.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct SessionStart {
-    /// The cluster; taken by the first record, checked by all others.
-    pub cluster: ClusterId,
-    /// The node that leads.
-    pub node_id: u64,
-    /// Its wall clock, which counts in the first record only; later ones repeat the time of the state.
-    pub at: LogicalTime,
-}
-
-/// The commands of one round, applied in order.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Batch {
-    /// The session that decided them. Another one than the state's: all are refused with `StaleSession`.
-    pub session: SessionNumber,
-    /// When the leader decided, on the state's clock (`leader/state_clock.rs`); `apply` clamps it.
-    pub at: LogicalTime,
-    /// What was decided.
-    pub commands: Vec<KeyedCommand>,
-}
-
-/// A command and the key under which its answer is remembered.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct KeyedCommand {
-    /// The client's key, if it gave one.
-    pub key: Option<RequestKey>,
-    /// What to do.
-    pub command: Command,
-}
-
-/// An idempotency key and what it was used for.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RequestKey {
-    /// The client's key.
-    pub key: IdempotencyKey,
-    /// Hash of method, path and body as the client sent them: the same key with another one is a mistake.
-    pub fingerprint: [u8; 16],
-}
 
 /// Whether a partial grant is acceptable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -151,6 +73,9 @@ pub struct PutRequirements {
     pub version: RequirementVersion,
     /// All requirements; empty clears.
     pub requirements: Vec<Requirement>,
+    /// The allocations that end first, so that a lower demand ends no others in their place.
+    #[serde(with = "moved_in_8")]
+    pub release: Vec<AllocationId>,
 }
 
 /// Slots for one requirement.
@@ -177,7 +102,7 @@ pub enum JobWrite {
     Patch(JobPatch),
 }
 
-/// What can be done to the state.
+/// What can be done to the state. Append only.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Command {
     /// A TaskManager registers, or registers again.
@@ -198,6 +123,12 @@ pub enum Command {
         /// The work that it takes over from its earlier processes.
         #[serde(with = "level_3")]
         resumes: Option<Arc<Resumption>>,
+        /// The check that it fails.
+        #[serde(with = "moved_in_8")]
+        problem: Option<Arc<str>>,
+        /// What its launchers allow.
+        #[serde(with = "moved_in_8")]
+        launchers: Arc<LauncherRules>,
     },
     /// A TaskManager leaves.
     DeregisterTaskManager {
@@ -228,7 +159,7 @@ pub enum Command {
         /// After how long the rest is released; `None` waits for ever.
         deadline_ms: Option<u64>,
     },
-    /// A TaskManager says what it has started and what it could not start.
+    /// A `Report` without causes. Only old logs hold it.
     Confirm {
         /// The TaskManager.
         id: TaskManagerId,
@@ -251,6 +182,12 @@ pub enum Command {
         job_master_id: Option<JobMasterId>,
         /// How long it lives without a heartbeat.
         lease_ms: Option<u64>,
+        #[serde(with = "moved_in_8")]
+        details: JobDetailsPatch,
+        /// The election and the term that the sender must hold. A running job then gets only the master and
+        /// the lease.
+        #[serde(with = "moved_in_8")]
+        takeover: Option<(ElectionName, Term)>,
     },
     /// A job ends.
     DeleteJob {
@@ -277,7 +214,7 @@ pub enum Command {
     PutRequirements(PutRequirements),
     /// Slots for a declaration.
     Fulfil(Fulfil),
-    /// A queue is put.
+    /// Puts a queue without a policy. Only old logs hold it.
     PutQueue {
         /// The queue.
         name: QueueName,
@@ -291,8 +228,7 @@ pub enum Command {
         /// The queue.
         name: QueueName,
     },
-    /// Changes settings; found in logs from before `ChangeSettings`. Records a change even if no value
-    /// differs.
+    /// Changes settings, and records a change even if no value differs. Only old logs hold it.
     PatchSettings(SettingsPatch),
     /// Ends what is due by the state's own clock: drains, unconfirmed grants, tombstones.
     ExpireDue,
@@ -310,8 +246,7 @@ pub enum Command {
         /// Which registration of it.
         epoch: Epoch,
     },
-    /// A TaskManager says what it has started, what it does not run and why. Takes the place of `Confirm`,
-    /// which old logs hold.
+    /// A TaskManager says what it has started, what it does not run and why.
     Report {
         /// The TaskManager.
         id: TaskManagerId,
@@ -324,6 +259,9 @@ pub enum Command {
         /// Launched processes that have ended.
         #[serde(with = "level_2")]
         exited: Vec<(AllocationId, Exit)>,
+        /// How the processes of tasks have ended, also those that the cluster has stopped.
+        #[serde(with = "moved_in_8")]
+        ends: Vec<ProcessEnd>,
     },
     /// The verdict that a TaskManager does not hold what it had confirmed, or has stopped what was taken off
     /// its list. What has ended meanwhile is left alone.
@@ -429,6 +367,39 @@ pub enum Command {
     WithdrawNotices(#[serde(with = "level_3::variant")] Vec<AllocationId>),
     /// A command for the batch or the input files of a job.
     Batch(#[serde(with = "level_3::variant")] BatchCommand),
+    /// Changes a submitted batch.
+    ControlBatch { job: JobId, control: BatchControl },
+    /// Takes the next number that no job has as its id.
+    NextJobNumber,
+    /// Fixes the digest of an allocation's image for its whole job, unless the job has one.
+    PinImage { allocation: AllocationId, digest: Arc<str> },
+    /// Changes invitations, or the tokens that have a user or a key.
+    Credential(CredentialCommand),
+    /// A `RetryTasks` for one task or all, which changes nothing of them. Only old logs hold it.
+    RetryLost { job: JobId, task: Option<u32>, lost: BTreeSet<AllocationId> },
+    /// Creates a job with its work.
+    SubmitJob(JobSubmission),
+    /// Moves jobs of the history.
+    History(HistoryCommand),
+    /// Notes how far the leader's wall clock is ahead of the state's from a time on. No deadline changes.
+    CorrectDate { from: LogicalTime, offset_ms: i64 },
+    /// Notes that a client has stored and verified a backup.
+    ConfirmBackup,
+    /// Records the cluster's store, or that it has none.
+    SetStore(Option<Arc<StoreRecord>>),
+    /// Runs tasks of a batch again.
+    RetryTasks(TaskRetry),
+    /// Changes a schedule, or submits its run.
+    Schedule(ScheduleName, ScheduleAction),
+    /// Changes the outbox of notifications.
+    Notification(NotificationCommand),
+    /// Configures single sign-on, or signs a person in.
+    Sso(SsoCommand),
+    /// Changes the time limit of a job's running and later tasks. `None` is no limit.
+    SetTimeLimit(JobId, Option<u64>),
+    /// Creates the jobs of a pipeline: all of them, or none. The `id` of each is the name of its stage. With
+    /// an id for the pipeline, the ids of the jobs begin with that.
+    SubmitPipeline(Option<JobId>, Vec<JobSubmission>),
 }
 
 impl Command {

@@ -6,4 +6,6 @@ pub mod event;
 pub mod hash;
 pub mod outcome;
 pub mod pool;
+pub mod record;
+pub mod submission;
 pub mod token;

@@ -247,16 +247,16 @@ pub enum RefusalReason {
     /// It has room, but is blocked for this job or for all jobs after recent failed starts.
     StartFailures,
     /// It is suspect or flapping.
-    #[serde(with = "crate::codec::level_2_unit")]
+    #[serde(with = "crate::codec::level_2::unit")]
     Unhealthy,
     /// It does not have the launcher.
-    #[serde(with = "crate::codec::level_2_unit")]
+    #[serde(with = "crate::codec::level_2::unit")]
     NoLauncher,
     /// Another job has it to itself, or the request wants it to itself and it is in use.
-    #[serde(with = "crate::codec::level_2_unit")]
+    #[serde(with = "crate::codec::level_2::unit")]
     Exclusive,
     /// It would do, but it is reserved for demand that is ahead in the order.
-    #[serde(with = "crate::codec::level_2_unit")]
+    #[serde(with = "crate::codec::level_2::unit")]
     Reserved,
     /// It, its pool or the launcher is kept for other queues.
     #[serde(with = "level_3::unit")]
@@ -467,4 +467,16 @@ pub enum StaleDecision {
     /// Fewer slots than the least that is useful.
     #[error("fewer slots than the least that is wanted")]
     TooFew,
+}
+
+impl Reply {
+    /// The reply with the number of a new job. Stored answers and hashes have it as a `NodeId`.
+    pub(in crate::domain) fn job_number(number: u64) -> Self {
+        Self::NodeId(number)
+    }
+
+    /// The number that a command has taken for a new job.
+    pub fn as_job_number(&self) -> Option<u64> {
+        if let Self::NodeId(number) = self { Some(*number) } else { None }
+    }
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::domain::{
-    AllocationId, Command, Fulfil, JobId, KeyedCommand, MoveCommand, MoveStep, Rejection, RequirementName,
-    RevocationCause, State, TaskManagerId,
+    AllocationId, Command, Fulfil, JobId, MoveCommand, MoveStep, Rejection, RequirementName, RevocationCause,
+    State, Step, TaskManagerId,
 };
 use crate::scheduler::blocklist::Blocklist;
 use crate::scheduler::context::PlacementContext;
@@ -55,8 +55,7 @@ impl Rearrangement {
         let mut copy = state.clone();
         let mut round = copy.begin_round(copy.session(), copy.now());
         let mut apply = |copy: &mut State, command: &Command| {
-            let outcome =
-                copy.apply_command(&mut round, &KeyedCommand { key: None, command: command.clone() });
+            let outcome = copy.apply_step(&mut round, &Step::new(None, command.clone()));
             let refused = outcome.result.as_ref().as_ref().err();
             refused.map_or(Ok(()), |rejection| {
                 Err(invalid("moves", format!("the plan does not fit: {rejection}")))

@@ -116,7 +116,7 @@ impl Scheduler {
             }
         };
         let owner_of = |holder| state.limited_owner(state.jobs().get(&self.backlog.get(holder)?.job)?);
-        for limit in state.limits(job) {
+        for limit in state.headrooms(job) {
             let is_lending = limit.kind == LimitKind::Lending;
             let resource = &limit.resource;
             let within = reserved()

@@ -15,7 +15,7 @@ use super::demand::{Demand, Ticket};
 use super::estimates::{Certainty, Lifetime};
 use super::pass::Inputs;
 use super::timeline::{End, Timeline, slots_in_the_way};
-use crate::domain::quota::{Limit, LimitKind};
+use crate::domain::quota::{Headroom, LimitKind};
 use crate::domain::{
     AllocationId, Job, JobId, LogicalTime, Name, QueueName, Resource, State, TaskManagerId, Usage,
 };
@@ -153,12 +153,12 @@ impl Quota {
 
     /// What it leaves to the job.
     pub(super) fn left(&self, state: &State, id: &JobId) -> u64 {
-        let is_this = |limit: &Limit<'_>| {
+        let is_this = |limit: &Headroom<'_>| {
             let has_queue = self.is_lent || self.queue.as_ref() == Some(limit.queue);
             let has_kind = self.is_lent == (limit.kind == LimitKind::Lending);
             has_queue && has_kind && limit.owner == self.owner.as_ref() && limit.resource == self.resource
         };
-        let limits = state.jobs().get(id).into_iter().flat_map(|job| state.limits(job));
+        let limits = state.jobs().get(id).into_iter().flat_map(|job| state.headrooms(job));
         limits.filter(is_this).map(|limit| limit.left).min().unwrap_or(u64::MAX)
     }
 }

@@ -252,7 +252,7 @@ impl Scheduler {
         }
         let class = self.backlog.blocked.get(id)?;
 
-        let limits = state.limits(job);
+        let limits = state.headrooms(job);
         let by_limits =
             limits.iter().filter_map(|limit| limit.left.checked_div(part.least_amount(&limit.resource)));
         let room = u32::try_from(by_limits.fold(room.into(), u64::min)).unwrap_or(room);

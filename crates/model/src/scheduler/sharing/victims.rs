@@ -263,7 +263,7 @@ impl<'a> Search<'a> {
     fn for_quota(&self, step: &Step<'_>, id: &TaskManagerId) -> Option<Unit> {
         let working = step.working;
         let cost = step.part.cost_on(&working.indexes().capacity().seat(id)?.shape, 1)?;
-        let mut exceeded = working.limits(working.jobs().get(step.part.job)?);
+        let mut exceeded = working.headrooms(working.jobs().get(step.part.job)?);
         exceeded.retain(|limit| limit.left < cost.amount(&limit.resource));
         if exceeded.iter().any(|limit| limit.kind == LimitKind::RunningJobs) {
             return None;

@@ -5,11 +5,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use slotkeeper_model::domain::testing::{ExtendedCommand, JobDetailsPatch, Round, Step, apply_step};
 use slotkeeper_model::domain::*;
+use slotkeeper_model::domain::{Command, JobDetailsPatch, Round, Step};
 use slotkeeper_model::scheduler::{
     Blocklist, Cause, Decision, Explanation, Registry, Scheduler, SlotRequest, Ticket,
 };
+use slotkeeper_testkit::support::with_job_details;
 
 use super::rules::Rules;
 use crate::world::{job, tm};
@@ -121,7 +122,7 @@ impl Cluster {
             node_id: 1,
             at: LogicalTime(1_000),
         };
-        state.apply(&Record::Found { level: FeatureLevel::NEWEST, start });
+        state.apply(&Record::Found(FeatureLevel::NEWEST, start));
         let mut cluster = Self {
             scheduler: Scheduler::new(Registry::default(), &state),
             state,
@@ -138,21 +139,21 @@ impl Cluster {
     }
 
     fn round(&mut self, at: LogicalTime, commands: Vec<Command>) -> Result<Reply, Rejection> {
-        let commands = commands.into_iter().map(|command| KeyedCommand { key: None, command }).collect();
-        let batch = Batch { session: self.state.session(), at, commands };
+        let commands = commands.into_iter().map(|command| Step::new(None, command)).collect();
+        let batch = Round { session: self.state.session(), at, steps: commands };
         let is_decision = matches!(
-            batch.commands[0].command,
+            batch.steps[0].command,
             Command::Allocate(_) | Command::Fulfil(_) | Command::Revoke { .. }
         );
         if is_decision {
-            self.rules.check(&self.state, &Round::from(batch.clone()));
+            self.rules.check(&self.state, &batch.clone());
         }
         let before = self.state.clone();
         let mut round = self.state.begin_round(batch.session, at);
         let mut result = Ok(Reply::Done);
-        for keyed in &batch.commands {
+        for keyed in &batch.steps {
             let known = round.events().len();
-            let outcome = self.state.apply_command(&mut round, keyed);
+            let outcome = self.state.apply_step(&mut round, keyed);
             result = result.and((*outcome.result).clone());
             self.scheduler.observe(&self.state, &round.events()[known..]);
         }
@@ -161,7 +162,7 @@ impl Cluster {
             self.rules.follow(&before, [], &events, &self.state);
         }
         if !events.is_empty() && replayed_seed().is_some() {
-            println!("{} ms: {:?}\n  {events:?}", at.0, batch.commands);
+            println!("{} ms: {:?}\n  {events:?}", at.0, batch.steps);
         }
         result
     }
@@ -170,17 +171,19 @@ impl Cluster {
         self.round(self.state.now(), vec![command])
     }
 
-    fn apply_extended(&mut self, command: ExtendedCommand) {
+    fn apply_unchecked(&mut self, command: Command) {
         let mut round = self.state.begin_round(self.state.session(), self.state.now());
-        let outcome = apply_step(&mut self.state, &mut round, &Step { key: None, operation: command.into() });
+        let outcome = self.state.apply_step(&mut round, &Step::new(None, command));
         assert!(outcome.result.is_ok(), "{outcome:?}");
         self.scheduler.observe(&self.state, round.events());
         self.state.end_round(round);
     }
 
     pub fn set_half_life(&mut self, seconds: u64) {
-        let command = Command::ChangeSettings(SettingsPatch::default());
-        self.apply_extended(ExtendedCommand::ChangeSettings { command, usage_half_life_ms: seconds * 1000 });
+        self.apply_unchecked(Command::ChangeSettings(SettingsPatch {
+            usage_half_life_ms: Some(seconds * 1000),
+            ..SettingsPatch::default()
+        }));
     }
 
     pub fn add_owned(&mut self, id: &str, leaf: &str, owner: &str, lines: &[Requirement]) {
@@ -190,9 +193,11 @@ impl Cluster {
             priority: 0,
             job_master_id: None,
             lease_ms: None,
+            details: Default::default(),
+            takeover: None,
         };
         let details = JobDetailsPatch { owner: Name::new(owner).ok(), ..Default::default() };
-        self.apply_extended(ExtendedCommand::WriteJob { command, details });
+        self.apply_unchecked(with_job_details(command, details));
         self.declare(id, lines).unwrap();
     }
 
@@ -265,6 +270,8 @@ impl Cluster {
                 ..Capabilities::default()
             },
             resumes: None,
+            launchers: Default::default(),
+            problem: None,
         })
         .unwrap();
     }
@@ -274,8 +281,15 @@ impl Cluster {
         let id = self.state.allocations().get(&allocation).unwrap().task_manager.clone();
         let epoch = self.state.task_managers().get(&id).unwrap().epoch;
         let exited = vec![(allocation, Exit { code: Some(code), ..Exit::default() })];
-        self.apply(Command::Report { id, epoch, started: vec![allocation], failed: Vec::new(), exited })
-            .unwrap();
+        self.apply(Command::Report {
+            id,
+            epoch,
+            started: vec![allocation],
+            failed: Vec::new(),
+            exited,
+            ends: Vec::new(),
+        })
+        .unwrap();
     }
 
     pub fn lose(&mut self, id: &str) {
@@ -308,6 +322,8 @@ impl Cluster {
             priority,
             job_master_id: None,
             lease_ms: None,
+            details: Default::default(),
+            takeover: None,
         };
         self.apply(put).unwrap();
     }
@@ -318,6 +334,7 @@ impl Cluster {
             job_master_id: None,
             version: RequirementVersion(self.job(id).requirements_version.0 + 1),
             requirements: requirements.to_vec(),
+            release: Vec::new(),
         }))
     }
 

@@ -26,7 +26,7 @@ pub fn after(cluster: &Cluster, plan: &Rearrangement) -> Result<State, Rejection
     let mut state = cluster.state.clone();
     let mut round = state.begin_round(state.session(), state.now());
     for command in plan.commands(&cluster.state, &Blocklist::default())? {
-        assert!(state.apply_command(&mut round, &KeyedCommand { key: None, command }).result.is_ok());
+        assert!(state.apply_step(&mut round, &Step::new(None, command)).result.is_ok());
     }
     state.end_round(round);
     assert_eq!(state.violations(), Vec::new());

@@ -36,6 +36,8 @@ pub fn fleet(nodes: &[(u64, u32, &str)], queues: &[&str]) -> Cluster {
                 labels: Labels::from([(name("model"), (*model).to_owned())]),
                 capabilities: Capabilities { devices, ..Capabilities::default() },
                 resumes: None,
+                launchers: Default::default(),
+                problem: None,
             })
             .unwrap();
     }

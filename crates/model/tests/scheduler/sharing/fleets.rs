@@ -45,6 +45,8 @@ pub fn register(cluster: &mut Cluster, id: &str, offer: Offer, pairs: &[(&str, &
         labels: labels(pairs),
         capabilities: Capabilities::default(),
         resumes: None,
+        launchers: Default::default(),
+        problem: None,
     };
     cluster.apply(command).unwrap();
 }

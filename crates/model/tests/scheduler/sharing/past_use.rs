@@ -1,7 +1,5 @@
 //! The setting `usage_half_life`.
 
-use slotkeeper_model::domain::testing::past_use;
-
 use super::cluster::*;
 use super::properties::{cluster, count, for_seeds};
 use super::rules::Case;
@@ -71,9 +69,9 @@ fn old_use_is_forgotten_and_slots_from_before_the_upgrade_count() {
     cluster.wait(5);
     cluster.finish("old");
     assert_eq!(cluster.state.violations(), []);
-    assert!(past_use(&cluster.state, &queue("a")).1.0[1] > 0);
+    assert!(cluster.state.past_use_in(&queue("a")).0[1] > 0);
     cluster.wait(300);
-    assert_eq!(past_use(&cluster.state, &queue("a")).1.0, [0; 4]);
+    assert_eq!(cluster.state.past_use_in(&queue("a")).0, [0; 4]);
 }
 
 #[test]
@@ -94,7 +92,7 @@ fn d1_holds_with_past_use_and_that_use_decays_as_the_formula_says() {
             core_seconds = core_seconds * kept + cluster.held(["a"])[0] as f64 * (1.0 - kept) / rate;
             cluster.wait(seconds);
             ["a", "b", "c"].into_iter().for_each(|leaf| cluster.finish(leaf));
-            let stored = past_use(&cluster.state, &queue("a")).1.0[1] as f64 / 1e6;
+            let stored = cluster.state.past_use_in(&queue("a")).0[1] as f64 / 1e6;
             assert!((stored / core_seconds - 1.0).abs() < 0.08, "{stored} for {core_seconds}");
         }
         cluster

@@ -1,7 +1,6 @@
 //! Worked examples of preemption.
 
-use slotkeeper_model::domain::testing::OnDisconnect;
-use slotkeeper_model::domain::{Command, Preemption, Requirement, SchedulingPatch, WorkSpec};
+use slotkeeper_model::domain::{Command, OnDisconnect, Preemption, Requirement, SchedulingPatch, WorkSpec};
 
 use super::cluster::*;
 use crate::world::job;

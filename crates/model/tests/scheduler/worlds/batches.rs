@@ -1,6 +1,6 @@
 //! Batches under the real scheduler.
 
-use slotkeeper_model::domain::testing::BatchPhase;
+use slotkeeper_model::domain::BatchPhase;
 use slotkeeper_model::domain::*;
 use slotkeeper_testkit::counts::by_tier;
 

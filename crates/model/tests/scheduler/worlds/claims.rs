@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use slotkeeper_model::domain::Reclaim;
 use slotkeeper_model::domain::pool::PoolConfig;
-use slotkeeper_model::domain::testing::Reclaim;
 use slotkeeper_model::domain::*;
 
 use super::shorthand::{fleet, line};
@@ -112,6 +112,8 @@ fn a_priority_above_the_maximum_of_any_ancestor_is_refused() {
         priority,
         job_master_id: None,
         lease_ms: None,
+        details: Default::default(),
+        takeover: None,
     };
     world.run(put(5));
     assert!(world.try_run(put(6)).unwrap_err().to_string().contains("priority_max of queue `top`"));

@@ -6,7 +6,6 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use rand::{RngExt, SeedableRng};
 use slotkeeper_model::codec::{at_level, decode, encode};
-use slotkeeper_model::domain::testing::*;
 use slotkeeper_model::domain::*;
 use slotkeeper_testkit::counts::by_tier;
 
@@ -35,11 +34,11 @@ impl World {
     fn try_submit(&mut self, id: &str, tasks: u32, options: BatchOptions) -> Result<Reply, Rejection> {
         self.declare(id, "default", 0, Vec::new());
         let command = submit(id, requirement("tasks", 0, tasks.min(2)), tasks, 0);
-        self.try_extended(ExtendedCommand::SubmitBatch { command, options: options.into() })
+        self.try_command(with_options(command, options.into()))
     }
 
     fn control(&mut self, id: &str, control: BatchControl) -> Result<Reply, Rejection> {
-        self.try_extended(ExtendedCommand::ControlBatch { job: job(id), control })
+        self.try_command(Command::ControlBatch { job: job(id), control })
     }
 
     fn batch_of(&self, id: &str) -> &BatchJob {
@@ -172,7 +171,7 @@ fn a_retry_in_a_running_batch_resizes_only_its_own_tasks() {
     world.control("a", BatchControl::CancelTask(3)).unwrap();
 
     let change = TaskOverride { memory_bytes: Some(512), ..TaskOverride::default() };
-    world.try_extended(start_rules::retry_with(&job("a"), &[], change)).unwrap();
+    world.try_command(start_rules::retry_with(&job("a"), &[], change)).unwrap();
     world.change_leader();
     let mut starts = Vec::new();
     for _ in 0..4 {
@@ -202,7 +201,7 @@ fn disturb(world: &mut World, random: &mut StdRng, step: usize) {
         (14, Some(id), _) => drop(world.try_run(batch_action(id.as_str(), BatchAction::Cancel))),
         (16 | 17, Some(id), _) => {
             let retry = start_rules::random_retry(id, || random.random_range(0..180));
-            if world.try_extended(retry).is_err() {
+            if world.try_command(retry).is_err() {
                 assert_eq!(difference(&state, &world.state), None, "a retry was refused");
             }
         }

@@ -1,6 +1,5 @@
 //! Reservations for work without time limits, the expected start, and a time limit that changes.
 
-use slotkeeper_model::domain::testing::*;
 use slotkeeper_model::domain::*;
 use slotkeeper_model::scheduler::{Cause, Certainty};
 
@@ -36,7 +35,7 @@ impl World {
     }
 
     fn set_time_limit(&mut self, id: &str, seconds: Option<u64>) -> Result<Reply, Rejection> {
-        self.try_extended(ExtendedCommand::SetTimeLimit(job(id), seconds.map(|seconds| seconds * 1000)))
+        self.try_command(Command::SetTimeLimit(job(id), seconds.map(|seconds| seconds * 1000)))
     }
 }
 
@@ -117,12 +116,7 @@ fn only_a_task_whose_owner_runs_short_ones_backfills_and_it_may_outlive_its_esti
 fn the_default_limit_of_a_queue_is_no_estimate() {
     let mut world = fleet(&[2]);
     let limits = QueueLimits { time_default_ms: Some(3_600_000), ..QueueLimits::default() };
-    world
-        .try_extended(ExtendedCommand::ChangeQueues(
-            change([spec("default")]),
-            vec![(queue("default"), limits)],
-        ))
-        .unwrap();
+    world.try_command(with_limits(change([spec("default")]), &queue("default"), limits)).unwrap();
     world.teach("quick", 2);
     world.submit_as("ann", "running", task(0, 1));
     world.submit_as("ann", "large", task(2, 2));
@@ -256,12 +250,7 @@ fn a_changed_time_limit_holds_for_running_and_later_tasks_and_moves_the_reservat
 fn a_new_time_limit_must_be_within_the_queues_maximum_and_needs_tasks() {
     let mut world = fleet(&[3]);
     let limits = QueueLimits { time_max_ms: Some(60_000), ..QueueLimits::default() };
-    world
-        .try_extended(ExtendedCommand::ChangeQueues(
-            change([spec("default")]),
-            vec![(queue("default"), limits)],
-        ))
-        .unwrap();
+    world.try_command(with_limits(change([spec("default")]), &queue("default"), limits)).unwrap();
     world.start("web", "default", 0, service(1));
     world.submit_as("ann", "ended", task(0, 1));
     world.finish("ended");
@@ -284,12 +273,7 @@ fn an_urgent_job_gets_past_its_owners_sweep_and_keeps_nothing_from_other_people(
     for preempts in [false, true] {
         let mut world = fleet(&[8]);
         let limits = QueueLimits { owner_maximum: slots(4), ..QueueLimits::default() };
-        world
-            .try_extended(ExtendedCommand::ChangeQueues(
-                change([spec("default")]),
-                vec![(queue("default"), limits)],
-            ))
-            .unwrap();
+        world.try_command(with_limits(change([spec("default")]), &queue("default"), limits)).unwrap();
         world.submit_as("bob", "other", task(0, 2));
         world.submit_as("ann", "sweep", task(0, 50));
         world.pass(10);
@@ -342,7 +326,7 @@ fn gpu_in_a_limit_counts_devices_also_in_a_queue_from_before_the_upgrade() {
         let mut limits = QueueLimits::default();
         *(if is_of_owner { &mut limits.owner_maximum } else { &mut tree.put[0].1.maximum }) =
             two_gpus.clone();
-        world.try_extended(ExtendedCommand::ChangeQueues(tree, vec![(queue("default"), limits)])).unwrap();
+        world.try_command(with_limits(tree, &queue("default"), limits)).unwrap();
         world.run(Command::RaiseFeatureLevel {
             level: FeatureLevel::NEWEST,
             confirmed_in: world.state.session(),

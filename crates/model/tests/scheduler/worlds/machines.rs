@@ -1,8 +1,8 @@
 //! Batches on machines that fail them, under the real scheduler.
 
 use slotkeeper_model::autoscaler::{Action, Call, Observed, Reconciler};
-use slotkeeper_model::domain::testing::{BatchJob, BatchPhase};
 use slotkeeper_model::domain::*;
+use slotkeeper_model::domain::{BatchJob, BatchPhase};
 
 use super::shorthand::{fleet, line};
 use super::world::World;

@@ -1,7 +1,7 @@
 //! Planned moves lose no service.
 
+use slotkeeper_model::domain::Migrate;
 use slotkeeper_model::domain::pool::PoolConfig;
-use slotkeeper_model::domain::testing::Migrate;
 use slotkeeper_model::domain::*;
 use slotkeeper_model::scheduler::{Move, Rearrangement};
 

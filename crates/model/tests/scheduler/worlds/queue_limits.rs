@@ -1,6 +1,5 @@
 //! The limits of a queue on time, memory and owners, and batches that wait for a date.
 
-use slotkeeper_model::domain::testing::*;
 use slotkeeper_model::domain::*;
 use slotkeeper_model::scheduler::Cause;
 
@@ -17,7 +16,7 @@ impl World {
     /// The queues `a` and `b` under `top`, which has these limits.
     fn limit(&mut self, limits: QueueLimits) {
         let tree = change([spec("top"), spec("a").under("top"), spec("b").under("top")]);
-        self.try_extended(ExtendedCommand::ChangeQueues(tree, vec![(queue("top"), limits)])).unwrap();
+        self.try_command(with_limits(tree, &queue("top"), limits)).unwrap();
     }
 
     fn limit_owners(&mut self, count: u64) {

@@ -8,8 +8,8 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use rand::{RngExt, SeedableRng};
 use slotkeeper_model::domain::pool::{PoolConfig, Template};
-use slotkeeper_model::domain::testing::{BatchAction, ExtendedCommand};
 use slotkeeper_model::domain::*;
+use slotkeeper_model::domain::{BatchAction, Command};
 use slotkeeper_testkit::counts::{count_from, is_thorough};
 
 use super::oracle::judge;
@@ -102,8 +102,12 @@ fn build(random: &mut StdRng) -> World {
         world.join(&task_manager(&format!("tm-{number}")), &machine(random));
     }
     if world.state.revision().0.is_multiple_of(2) {
-        let command = Command::ChangeSettings(SettingsPatch::default());
-        world.try_extended(ExtendedCommand::ChangeSettings { command, usage_half_life_ms: 20_000 }).unwrap();
+        world
+            .try_command(Command::ChangeSettings(SettingsPatch {
+                usage_half_life_ms: Some(20_000),
+                ..SettingsPatch::default()
+            }))
+            .unwrap();
     }
     world
 }
@@ -178,7 +182,7 @@ fn act_as_owner(world: &mut World, random: &mut StdRng, step: usize) {
         (1, Some(job)) => {
             let control = start_rules::random_control(|| random.random_range(0..180));
             // A gang, for one, refuses some of them.
-            let _ = world.try_extended(ExtendedCommand::ControlBatch { job, control });
+            let _ = world.try_command(Command::ControlBatch { job, control });
         }
         _ => {
             let options = start_rules::random_options(|| random.random_range(0..60), &batches);

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use slotkeeper_model::domain::testing::{ExtendedCommand, JobDetailsPatch};
 use slotkeeper_model::domain::*;
+use slotkeeper_model::domain::{Command, JobDetailsPatch};
 
 use super::world::World;
 use crate::level_2::{gpu, launching, name};
@@ -42,9 +42,11 @@ impl World {
             priority,
             job_master_id: None,
             lease_ms: None,
+            details: Default::default(),
+            takeover: None,
         };
         let details = JobDetailsPatch { owner: Some(name(owner)), ..JobDetailsPatch::default() };
-        self.try_extended(ExtendedCommand::WriteJob { command, details }).unwrap();
+        self.try_command(with_job_details(command, details)).unwrap();
     }
 
     /// Submits a batch with one task for each slot, and schedules.

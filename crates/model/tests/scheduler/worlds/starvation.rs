@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use slotkeeper_model::domain::testing::*;
 use slotkeeper_model::domain::*;
 use slotkeeper_testkit::counts::count_from;
 
@@ -94,7 +93,7 @@ fn play(seed: u64) {
         2 => limits.owner_maximum = slots(u64::from(size) + 1),
         _ => {}
     }
-    world.try_extended(ExtendedCommand::ChangeQueues(tree, vec![(queue("default"), limits)])).unwrap();
+    world.try_command(with_limits(tree, &queue("default"), limits)).unwrap();
     if random.random() {
         world.start("endless", "default", 0, line(1, 1, WorkSpec::default()));
         let all = machines * size;

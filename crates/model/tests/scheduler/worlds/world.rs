@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use slotkeeper_model::autoscaler::Scaler;
 use slotkeeper_model::domain::pool::{WorkerPhase, is_vacated};
-use slotkeeper_model::domain::testing::{BatchOptions, ExtendedCommand, Operation, Step, apply_step};
 use slotkeeper_model::domain::*;
+use slotkeeper_model::domain::{BatchOptions, Command, Step};
 use slotkeeper_model::scheduler::{Blocklist, Decision, Explanation, Registry, Scheduler};
 
 use crate::level_2::capable;
@@ -40,10 +40,10 @@ impl World {
 
     pub fn at(level: FeatureLevel) -> Self {
         let mut state = State::new();
-        state.apply(&Record::Found {
+        state.apply(&Record::Found(
             level,
-            start: SessionStart { cluster: cluster(), node_id: 1, at: LogicalTime(1_000) },
-        });
+            SessionStart { cluster: cluster(), node_id: 1, at: LogicalTime(1_000) },
+        ));
         Self {
             scheduler: Scheduler::new(Registry::default(), &state),
             state,
@@ -59,26 +59,26 @@ impl World {
         }
     }
 
-    fn apply(&mut self, at: LogicalTime, operation: Operation) -> Result<Reply, Rejection> {
+    fn apply(&mut self, at: LogicalTime, operation: Command) -> Result<Reply, Rejection> {
         let mut round = self.state.begin_round(self.state.session(), at);
-        let step = Step { key: None, operation };
-        let outcome = apply_step(&mut self.state, &mut round, &step);
+        let step = Step::new(None, operation);
+        let outcome = self.state.apply_step(&mut round, &step);
         self.scheduler.observe(&self.state, round.events());
         let events = self.state.end_round(round).events;
         if self.is_traced && !events.is_empty() {
-            println!("{} {:?}", at.0, step.operation);
+            println!("{} {:?}", at.0, step.command);
         }
-        self.starts.follow([(&step.operation, &outcome)].into_iter(), &events, &self.state);
+        self.starts.follow([(&step.command, &outcome)].into_iter(), &events, &self.state);
         self.history.extend(events.into_iter().map(|event| (at, event)));
         (*outcome.result).clone()
     }
 
-    pub fn try_extended(&mut self, command: ExtendedCommand) -> Result<Reply, Rejection> {
-        self.apply(self.state.now(), command.into())
+    pub fn try_command(&mut self, command: Command) -> Result<Reply, Rejection> {
+        self.apply(self.state.now(), command)
     }
 
     pub fn try_run(&mut self, command: Command) -> Result<Reply, Rejection> {
-        self.apply(self.state.now(), Operation::Released(command))
+        self.apply(self.state.now(), command)
     }
 
     pub fn run(&mut self, command: Command) {
@@ -105,6 +105,8 @@ impl World {
             priority,
             job_master_id: None,
             lease_ms: None,
+            details: Default::default(),
+            takeover: None,
         });
         self.run(declaration(id, self.state.revision().0, lines));
     }
@@ -118,7 +120,7 @@ impl World {
     pub fn submit_with(&mut self, id: &str, queue: &str, line: Requirement, options: BatchOptions) {
         self.declare(id, queue, 0, Vec::new());
         let command = batch_of(id, line);
-        self.try_extended(ExtendedCommand::SubmitBatch { command, options: options.into() }).unwrap();
+        self.try_command(with_options(command, options.into())).unwrap();
     }
 
     pub fn preempt(&mut self, grace_seconds: u64) {
@@ -147,6 +149,7 @@ impl World {
             started: Vec::new(),
             failed: Vec::new(),
             exited: vec![(slot, exit)],
+            ends: Vec::new(),
         });
     }
 
@@ -227,10 +230,11 @@ impl World {
                     started: vec![*slot],
                     failed: Vec::new(),
                     exited: Vec::new(),
+                    ends: Vec::new(),
                 });
             }
             self.schedule();
-            self.apply(self.state.now().after(TICK_MS), Operation::Released(Command::ExpireDue)).unwrap();
+            self.apply(self.state.now().after(TICK_MS), Command::ExpireDue).unwrap();
         }
         self.schedule();
         assert_eq!(self.state.violations(), []);

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use openraft::async_runtime::WatchReceiver as _;
-use slotkeeper_model::domain::FeatureLevel;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -166,14 +165,6 @@ impl Fitness {
 
     async fn exchange_reports(&self, target: &Target, within: Duration) -> Result<Report, CallError> {
         let membership = self.membership();
-
-        // An earlier release would close the connection. It reports no fault, and is no witness of the store.
-        let may_be_older = membership.replica.read().feature_level() < FeatureLevel::SIX;
-        if may_be_older && membership.release_of(target, within).await?.feature_level_max < FeatureLevel::SIX
-        {
-            return Ok(Report { store: Check::Unsure, ..Report::default() });
-        }
-
         let request = Request::Fitness(self.reports().to_send().unwrap_or_default());
         match membership.peers.call(target, &request, within).await? {
             Reply::Fitness(report) => Ok(report),

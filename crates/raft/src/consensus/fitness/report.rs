@@ -53,7 +53,7 @@ pub(crate) struct RelayedTransfer {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// The machine's wall clock when the report was sent. Unknown for a member of an earlier release.
+    /// The machine's wall clock when the report was sent.
     pub(super) wall_ms: Option<u64>,
     pub(super) clock: Check,
     pub(super) clock_error_ms: i64,
@@ -67,7 +67,7 @@ pub struct Report {
     pub(super) transfer: Option<RelayedTransfer>,
 }
 
-/// The key in `ports` for a member's links to a majority. No member has this id, so release 0.6 ignores it.
+/// The key in `ports` for a member's links to a majority. No member has this id.
 pub(super) const MAJORITY: u64 = u64::MAX;
 
 impl Report {

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
-use slotkeeper_model::domain::FeatureLevel;
 
 use super::VOTER_WITHIN;
 use crate::consensus::Consensus;
@@ -16,9 +15,7 @@ impl Consensus {
     pub async fn exchange_alarms(&self, own: Vec<(String, String)>) -> BTreeMap<u64, Vec<(String, String)>> {
         self.shared.server.alarms.send_replace(own);
         let membership = &self.shared.membership;
-        if membership.ensure_leader().is_err()
-            || membership.replica.read().feature_level() < FeatureLevel::THREE
-        {
+        if membership.ensure_leader().is_err() {
             return BTreeMap::new();
         }
         let (metrics, mut calls) = (membership.metrics(), Vec::new());

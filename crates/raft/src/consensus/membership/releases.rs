@@ -10,7 +10,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::{Membership, Result};
 use crate::consensus::Consensus;
-use crate::consensus::errors::MembershipError;
+use crate::consensus::errors::{MembershipError, OutdatedMember};
 use crate::consensus::rpc::client::{CallError, Target};
 use crate::consensus::rpc::messages::{Refusal, Release, Reply, Request};
 
@@ -20,11 +20,6 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 impl Release {
     pub(crate) fn own() -> Self {
         Self { version: env!("CARGO_PKG_VERSION").to_owned(), feature_level_max: FeatureLevel::NEWEST }
-    }
-
-    /// The only release that does not know the question.
-    fn first() -> Self {
-        Self { version: "0.1.0".to_owned(), feature_level_max: FeatureLevel::ONE }
     }
 }
 
@@ -42,8 +37,6 @@ impl Membership {
                 Ok(release)
             }
             Ok(_) => Err(CallError::Refused(Refusal::WrongIncarnation)),
-            // A later release that restarts at this moment is mistaken for the first, which is the safe side.
-            Err(CallError::Connection(_)) => self.greet(target).await.map(|()| Release::first()),
             Err(error) => Err(error),
         }
     }
@@ -60,10 +53,7 @@ impl Membership {
     /// Refuses a new node that does not support the cluster's level. Call it after a write of this change has
     /// been applied: only then does the replica show every finalization that came before.
     pub(super) async fn check_supports_level(&self, target: &Target) -> Result<()> {
-        let level = self.replica.read().feature_level();
-        if level == FeatureLevel::ONE {
-            return Ok(());
-        }
+        let level = self.replica.read().feature_level().max(FeatureLevel::OLDEST_SERVED);
         let reason = match self.release_of(target, super::NEW_NODE_WITHIN).await {
             Ok(release) if release.feature_level_max >= level => return Ok(()),
             Ok(Release { version, feature_level_max }) => format!(
@@ -82,13 +72,23 @@ impl Consensus {
         self.shared.membership.releases(ANSWER_WITHIN).await
     }
 
-    /// The highest level that every member confirms now. A member that does not answer counts as level 1.
-    pub async fn common_feature_level(&self) -> FeatureLevel {
+    /// The highest level that every member supports. One that does not answer may run the previous release.
+    ///
+    /// # Errors
+    /// A member supports no level that this release serves.
+    pub async fn common_feature_level(&self) -> std::result::Result<FeatureLevel, OutdatedMember> {
         let membership = &self.shared.membership;
-        let releases = membership.releases(membership.timing.answer_timeout()).await.into_values();
-        let levels =
-            releases.map(|release| release.map_or(FeatureLevel::ONE, |release| release.feature_level_max));
-        levels.min().unwrap_or(FeatureLevel::ONE)
+        let mut common = FeatureLevel::NEWEST;
+        for (node_id, release) in membership.releases(membership.timing.answer_timeout()).await {
+            match release {
+                Some(release) if release.feature_level_max < FeatureLevel::OLDEST_SERVED => {
+                    return Err(OutdatedMember { node_id, version: release.version });
+                }
+                Some(release) => common = common.min(release.feature_level_max),
+                None => common = common.min(FeatureLevel::OLDEST_SERVED),
+            }
+        }
+        Ok(common)
     }
 
     /// Keeps this leader from changing the membership until the guard is dropped.

@@ -87,15 +87,15 @@ pub enum Request {
     Acknowledged,
     /// Asks whether the receiver has disk space for new writes.
     Room,
-    /// Which release do you run? Answered like `Hello`. The first release closes the connection instead.
+    /// Which release do you run? Answered like `Hello`.
     Release,
     /// The sender runs at this address now.
     Moved(NodeAddress),
-    /// Which alarms do you raise? Sent from feature level 3 on.
+    /// Which alarms do you raise?
     Alarms,
-    /// Exchanges fitness reports. Sent to members that support feature level 6.
+    /// Exchanges fitness reports.
     Fitness(Report),
-    /// An operation on the receiver's copy of the store. Sent from feature level 6 on.
+    /// An operation on the receiver's copy of the store.
     Store(StoreRequest),
     /// From now on, the connection carries only `Store`, in messages up to the size of the largest object.
     AllowObjects,

@@ -166,10 +166,8 @@ impl TryFrom<AppendRequest> for raft::AppendEntriesRequest<TypeConfig> {
     }
 }
 
-/// Drops a commit position that the leader of `vote` cannot know.
-///
-/// A leader of release 0.1.0 can send its old vote with the commit position of a later term. The follower
-/// would then commit entries that the later leader has replaced.
+/// Drops a commit position that the leader of `vote` cannot know. With it, the follower would commit entries
+/// that a later leader has replaced.
 fn known_commit(vote: Vote, leader_commit: Option<LogId>) -> Option<LogId> {
     leader_commit.filter(|commit| commit.term <= vote.term)
 }

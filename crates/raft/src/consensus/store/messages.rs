@@ -61,7 +61,7 @@ pub(super) enum Answer {
     /// `None` for an object that is missing, or known to be damaged.
     Sizes(Vec<Option<u64>>),
     Objects(Vec<Object>),
-    /// In place of `Status`. A leader of release 0.6 cannot read it, and takes the server for unreachable.
+    /// In place of `Status`.
     StatusWithoutInodes {
         damaged_keys: Vec<String>,
     },

@@ -2,11 +2,11 @@
 //! current.
 //!
 //! A TaskManager is suspect after three fifths of the heartbeat timeout. Unlike a loss, that takes nothing
-//! from it, so neither the rate limit nor the mass-loss guard applies. Level 1 has none of these commands.
+//! from it, so neither the rate limit nor the mass-loss guard applies.
 
 use std::time::Instant;
 
-use slotkeeper_model::domain::{AllocationId, Command, Condition, FeatureLevel, Health, State};
+use slotkeeper_model::domain::{AllocationId, Command, Condition, Health, State};
 
 use super::{Heartbeat, LeaseTracker, timeout};
 
@@ -16,8 +16,7 @@ const SUSPECTS_PER_CHECK_MAX: usize = 256;
 /// The commands that an answered heartbeat calls for. Usually there is none.
 pub(crate) fn after_heartbeat(state: &State, heartbeat: &Heartbeat) -> Vec<Command> {
     let Heartbeat { id, epoch, generation, held } = heartbeat;
-    let known = state.task_managers().get(id).filter(|_| state.feature_level() >= FeatureLevel::TWO);
-    let Some(task_manager) = known else { return Vec::new() };
+    let Some(task_manager) = state.task_managers().get(id) else { return Vec::new() };
     let mut commands = Vec::new();
     if task_manager.status.health == Health::Suspect {
         commands.push(Command::SetSuspect { id: id.clone(), epoch: *epoch, is_suspect: false });
@@ -47,9 +46,6 @@ impl LeaseTracker {
     pub(crate) fn new_suspects(&self, now: Instant) -> Vec<Command> {
         let held = self.held();
         let state = self.replica.read();
-        if state.feature_level() < FeatureLevel::TWO {
-            return Vec::new();
-        }
         let silent = held.task_managers.running_out(now + timeout(state.settings()) * 2 / 5);
         let unmarked = silent.filter_map(|id| {
             state.task_managers().get(id).filter(|known| known.status.health == Health::Healthy)?;

@@ -9,9 +9,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use slotkeeper_model::domain::{Command, ExtendedCommand, FeatureLevel, limits};
+use slotkeeper_model::domain::{Command, limits};
 
-use crate::leader::Request;
 use crate::leader::context::Shared;
 use crate::leader::internal_queue::InternalQueue;
 use crate::leader::session::Session;
@@ -42,7 +41,7 @@ async fn expire(shared: &Shared, session: &Session, internal_queue: &InternalQue
         revisions.mark_unchanged();
         if let Some(correction) = date_correction(shared, session) {
             // After a failure the next turn tries again.
-            let _ = internal_queue.submit_request(Request::Apply(correction.into())).await;
+            let _ = internal_queue.submit(correction).await;
         }
         match until_due(shared, session) {
             Duration::ZERO => {
@@ -74,12 +73,8 @@ fn until_due(shared: &Shared, session: &Session) -> Duration {
 }
 
 /// After an outage, a restore or a step of the wall clock, the state's time has another date.
-fn date_correction(shared: &Shared, session: &Session) -> Option<ExtendedCommand> {
+fn date_correction(shared: &Shared, session: &Session) -> Option<Command> {
     let state = shared.deps.replica.read();
-    if state.feature_level() < FeatureLevel::FIVE {
-        return None;
-    }
-
     let offset_ms = shared.deps.clock.wall_ms().checked_signed_diff(session.clock.stamp_for(&state).0)?;
     let step_ms = offset_ms.saturating_sub(state.dates().offset_ms());
     if step_ms.unsigned_abs() > limits::TIME_STEP_MAX_MS {
@@ -89,5 +84,5 @@ fn date_correction(shared: &Shared, session: &Session) -> Option<ExtendedCommand
         );
     }
     let is_off = step_ms.unsigned_abs() > DATE_ERROR_MAX_MS;
-    is_off.then(|| ExtendedCommand::CorrectDate { from: state.now().after(1), offset_ms })
+    is_off.then(|| Command::CorrectDate { from: state.now().after(1), offset_ms })
 }

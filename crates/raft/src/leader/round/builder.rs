@@ -19,7 +19,7 @@ use super::speculation::{Awaiting, Draft, Measured, RoundLimits, SealedRound, Sp
 use super::submission::{PlanQuestion, Queued, RETRY_AFTER_MS, ReplyChannel, Work};
 use crate::background;
 use crate::leader::context::Shared;
-use crate::leader::intent::{AllocationRequest, Request, SubmitError, WAIT_MAX_MS};
+use crate::leader::intent::{AllocationRequest, Intent, SubmitError, WAIT_MAX_MS};
 use crate::leader::liveness;
 use crate::leader::scheduling::throttle::Throttle;
 use crate::leader::scheduling::wait_queue::{Attached, WaitQueue, Waiting};
@@ -226,26 +226,26 @@ impl BatchBuilder {
             return Ok(());
         };
 
-        let operation = match request {
-            Request::Apply(operation) => operation,
-            Request::Allocate(request) => {
+        let command = match request {
+            Intent::Command(command) => command,
+            Intent::Allocate(request) => {
                 self.enqueue_allocation(draft, key, request, reply_to, arrived, waiting_since);
                 return Ok(());
             }
         };
-        if operation.released().is_some_and(|command| !self.is_still_valid(command)) {
+        if !self.is_still_valid(&command) {
             reply_to.answer(Err(SubmitError::LeadershipLost));
             return Ok(());
         }
 
-        let measured = Measured::of_step(Step { key, operation });
+        let measured = Measured::of(Step::new(key, command));
         if draft.has_room(&measured) {
             self.decide_command(draft, measured, reply_to);
             return Ok(());
         }
 
-        let Step { key, operation } = measured.step;
-        Err(Box::new(Queued { key, request: Request::Apply(operation), reply_to, arrived, waiting_since }))
+        let Step { key, command, .. } = measured.step;
+        Err(Box::new(Queued { key, request: Intent::Command(command), reply_to, arrived, waiting_since }))
     }
 
     /// Serves a key that is answered or already waiting. For any other key, returns the reply channel.
@@ -253,7 +253,7 @@ impl BatchBuilder {
         &mut self,
         draft: &mut Draft,
         key: Option<&RequestKey>,
-        request: &Request,
+        request: &Intent,
         reply_to: ReplyChannel,
     ) -> Option<ReplyChannel> {
         let Some(key) = key else { return Some(reply_to) };
@@ -324,7 +324,7 @@ impl BatchBuilder {
             return;
         }
 
-        let registering_id = measured.step.operation.released().and_then(registered_id);
+        let registering_id = registered_id(&measured.step.command);
         let timeout_before = liveness::timeout(self.speculation.state().settings());
         let outcome = self.decide(draft, measured, vec![reply_to]);
 

@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use slotkeeper_model::domain::{
-    Applied, ChainHash, Command, Event, FeatureLevel, KeyedCommand, LogRecord, LogicalTime, Outcome,
-    Rejection, Revision, Round, RoundInProgress, SessionNumber, State, Step,
+    Applied, ChainHash, Command, Event, FeatureLevel, LogicalTime, Outcome, Record, Rejection, Revision,
+    Round, RoundInProgress, SessionNumber, State, Step,
 };
 
 use super::submission::ReplyChannel;
@@ -78,13 +78,7 @@ pub(crate) struct Measured {
 }
 
 impl Measured {
-    /// Measures a command of the released `Command` type.
-    pub(crate) fn of(keyed: KeyedCommand) -> Self {
-        Self::of_step(keyed.into())
-    }
-
-    /// Measures a command of any level.
-    pub(crate) fn of_step(step: Step) -> Self {
+    pub(crate) fn of(step: Step) -> Self {
         let (bytes, level) = replica::measure_step(&step);
         Self { step, bytes, level }
     }
@@ -214,7 +208,7 @@ impl Speculation {
     ) -> Outcome {
         // A member that supports only the current level could not read the record.
         let (needed, current) = (measured.level, self.state.feature_level());
-        let is_raise = matches!(measured.step.operation.released(), Some(Command::RaiseFeatureLevel { .. }));
+        let is_raise = matches!(measured.step.command, Command::RaiseFeatureLevel { .. });
         if needed > current && !is_raise {
             // A later leader may have raised the level and done this very command. So the refusal waits
             // for a round, even an empty one, which a deposed leader cannot commit.
@@ -225,7 +219,7 @@ impl Speculation {
         }
 
         if measured.step.key.is_some() && !self.may_take_a_key(draft) {
-            if !measured.step.operation.is_release() {
+            if !measured.step.command.is_release() {
                 return self.refuse(draft, callers, Rejection::IdempotencyTableFull);
             }
             measured.step.key = None;
@@ -234,7 +228,7 @@ impl Speculation {
         let progress = draft.progress.get_or_insert_with(|| self.state.begin_round(self.session, draft.at));
         // Check the tenant's share of keys only now, because `begin_round` evicts expired keys.
         if let Some(tenant) = measured.step.key.as_ref().and_then(|key| self.state.tenant_without_room(key)) {
-            if !measured.step.operation.is_release() {
+            if !measured.step.command.is_release() {
                 return self.refuse(draft, callers, Rejection::KeyShareUsed(tenant));
             }
             measured.step.key = None;
@@ -285,7 +279,7 @@ impl Speculation {
 
         let commands = draft.commands.len();
         let round = Round { session: self.session, at: draft.at, steps: draft.commands };
-        let payload = replica::seal_record(&LogRecord::RoundAfter(after, round));
+        let payload = replica::seal_at(self.state.feature_level(), &Record::RoundAfter(after, round));
         let decided = Decided { revision, chain, touched: Touched::by(&events), awaiting: draft.awaiting };
         Ok(SealedRound { payload, commands, decided })
     }
@@ -310,7 +304,7 @@ mod tests {
     fn round(speculation: &mut Speculation, job: &str) -> SealedRound {
         let mut draft = Draft::new(LogicalTime(1), LIMITS);
         let id = JobId::new(job).unwrap();
-        let keyed = KeyedCommand { key: Some(key_of(job)), command: Command::DeleteJob { id } };
+        let keyed = Step::new(Some(key_of(job)), Command::DeleteJob { id });
         let measured = Measured::of(keyed);
         speculation.decide(&mut draft, measured, Vec::new());
         speculation.seal(draft).unwrap()
@@ -321,7 +315,7 @@ mod tests {
         let release = |count| {
             let (job, id) = (JobId::new("job").unwrap(), AllocationId(Uuid::nil()));
             let command = Command::Release { job, allocations: vec![id; count] };
-            Measured::of(KeyedCommand { key: None, command })
+            Measured::of(Step::new(None, command))
         };
         let mut speculation = Speculation::new(Replica::new().read().clone(), SessionNumber(0));
         let mut draft = Draft::new(LogicalTime(1), RoundLimits { bytes: 1_000, commands: 100 });
@@ -360,7 +354,7 @@ mod tests {
         state.apply(&Record::Begin(SessionStart { cluster, node_id: 1, at: LogicalTime(1) }));
         let mut speculation = Speculation::new(state, SessionNumber(1));
         let new_draft = || Draft::new(LogicalTime(2), RoundLimits { bytes: 1 << 10, commands: 8 });
-        let measured = |command| Measured::of(KeyedCommand { key: None, command });
+        let measured = |command| Measured::of(Step::new(None, command));
         let of_level_2 = || Measured { level: FeatureLevel::TWO, ..measured(Command::ExpireDue) };
 
         let mut draft = new_draft();
@@ -368,6 +362,12 @@ mod tests {
             Rejection::UpgradeNotFinalized { needed: FeatureLevel::TWO, current: FeatureLevel::ONE };
         assert_eq!(*speculation.decide(&mut draft, of_level_2(), Vec::new()).result, Err(refused));
         assert!(speculation.seal(draft).is_err(), "nothing is proposed");
+
+        // A caller gets the refusal only after a round, which proves that this node still leads.
+        let mut draft = new_draft();
+        let (caller, _pending) = super::super::submission::reply_to();
+        speculation.decide(&mut draft, of_level_2(), vec![caller]);
+        assert_eq!(speculation.seal(draft).unwrap().commands, 0);
 
         let mut draft = new_draft();
         let raise = Command::RaiseFeatureLevel { level: FeatureLevel::TWO, confirmed_in: SessionNumber(1) };

@@ -13,7 +13,7 @@ use slotkeeper_model::domain::{JobId, Outcome, Rejection, RequestKey};
 use slotkeeper_model::scheduler::{ExpectedStart, Explanation, Plan};
 use tokio::sync::oneshot;
 
-use crate::leader::intent::{AllocationRequest, Request, SubmitError};
+use crate::leader::intent::{AllocationRequest, Intent, SubmitError};
 
 /// The result of a submission.
 pub(crate) type Answer = Result<Outcome, SubmitError>;
@@ -113,7 +113,7 @@ pub(crate) fn reply_to() -> (ReplyChannel, Pending) {
 #[derive(Debug)]
 pub(crate) struct Queued {
     pub(crate) key: Option<RequestKey>,
-    pub(crate) request: Request,
+    pub(crate) request: Intent,
     pub(crate) reply_to: ReplyChannel,
     pub(crate) arrived: Instant,
     /// The revision at which an earlier wait began. The request keeps that wait's position.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use slotkeeper_base::logging;
 use slotkeeper_model::domain::{
-    FeatureLevel, LogicalTime, Record, Rejection, SessionNumber, SessionStart, State,
+    Applied, Command, FeatureLevel, LogicalTime, Record, Rejection, Round, SessionNumber, SessionStart, State,
 };
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -18,6 +18,8 @@ use tokio_util::sync::CancellationToken;
 use super::SessionLoop;
 use super::inbox::Inbox;
 use super::speculation::Speculation;
+use crate::consensus::OutdatedMember;
+use crate::leader::LeaderDeps;
 use crate::leader::context::Shared;
 use crate::leader::elections::leases::{self as election_leases, ElectionLeases};
 use crate::leader::fault::LeaderFault;
@@ -35,6 +37,8 @@ use crate::{background, replica};
 /// refused only until a quorum has first answered it.
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(2);
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(100);
+/// The further delay while a member is outdated. Each attempt logs a warning.
+const OUTDATED_DELAY: Duration = Duration::from_secs(2);
 /// How long submissions may wait for a session to open before they are refused: longer than an election
 /// takes, shorter than a client would wait.
 const OPENING_WAIT_MAX: Duration = Duration::from_millis(500);
@@ -180,6 +184,8 @@ enum OpenFailure {
     NotProposed(String),
     #[error("another session began in between")]
     Superseded,
+    #[error(transparent)]
+    Outdated(#[from] OutdatedMember),
     #[error("{0}")]
     Fault(LeaderFault),
 }
@@ -196,6 +202,7 @@ async fn open_with_retries(
         match try_open(shared, term, last_applied).await {
             Ok(opened) => return Ok(opened),
             Err(OpenFailure::Fault(fault)) => return Err(fault),
+            Err(OpenFailure::Outdated(_)) => tokio::time::sleep(OUTDATED_DELAY).await,
             Err(failure) if pause == RETRY_DELAY_MAX && !is_logged => {
                 is_logged = true;
                 logging::info!(term, %failure, "no leadership session can be opened");
@@ -225,7 +232,7 @@ async fn session_start_time(shared: &Shared, last_applied: &LastApplied) -> Resu
     Ok(time_from_state().unwrap_or_else(|| LogicalTime(shared.deps.clock.wall_ms())))
 }
 
-/// Commits the session's first record, and copies the state right after that record.
+/// Begins the session, and copies the state right after that.
 async fn try_open(
     shared: &Shared,
     term: u64,
@@ -234,13 +241,7 @@ async fn try_open(
     let identity = shared.deps.log.identity().ok_or(OpenFailure::NoIdentity)?;
     let at = session_start_time(shared, last_applied).await?;
     let begin = SessionStart { cluster: identity.cluster, node_id: identity.node_id, at };
-    let record = first_record(shared, begin).await;
-
-    let proposed = shared.deps.log.propose(replica::seal(&record));
-    let applied = proposed.await.map_err(|error| OpenFailure::NotProposed(error.to_string()))?;
-    if applied.outcomes.iter().any(|outcome| matches!(&*outcome.result, Err(Rejection::WrongCluster))) {
-        return Err(OpenFailure::Fault(LeaderFault::WrongCluster));
-    }
+    let applied = begin_session(shared, begin).await?;
 
     let (replica, clock) = (shared.deps.replica.clone(), shared.deps.clock.clone());
     // Copying a large state on this thread would delay Raft's timers.
@@ -256,7 +257,7 @@ async fn try_open(
 
     let end = CancellationToken::new();
     let session = Session {
-        number: SessionNumber(applied.revision.0),
+        number: state.session(),
         term,
         clock: StateClock::begin(shared.deps.clock.clone(), state.now()),
         leases,
@@ -270,9 +271,38 @@ async fn try_open(
     Ok((Arc::new(session), state))
 }
 
-/// The record that begins a session. A new cluster starts at the highest level that all its members support.
-async fn first_record(shared: &Shared, start: SessionStart) -> Record {
-    let is_new = shared.deps.replica.read().cluster().is_none();
-    let level = if is_new { shared.deps.log.common_feature_level().await } else { FeatureLevel::ONE };
-    if level == FeatureLevel::ONE { Record::Begin(start) } else { Record::Found { level, start } }
+/// Commits the session's first record, and raises a cluster below the oldest level that this release serves.
+/// A new cluster starts at the highest level that all its members support. Returns the last record.
+async fn begin_session(shared: &Shared, start: SessionStart) -> Result<Arc<Applied>, OpenFailure> {
+    let LeaderDeps { log, replica, .. } = &shared.deps;
+    let current_level = || replica.read().feature_level();
+    let commit = |record: Record| {
+        let proposed = log.propose(replica::seal_at(current_level(), &record));
+        proposed.map(|applied| applied.map_err(|error| OpenFailure::NotProposed(error.to_string())))
+    };
+
+    let mut record = Record::Begin(start.clone());
+    if current_level() < FeatureLevel::OLDEST_SERVED {
+        let common = log.common_feature_level().await?;
+        if replica.read().cluster().is_none() {
+            record = Record::Found(common, start);
+        }
+    }
+    let begun = commit(record).await?;
+    if begun.outcomes.iter().any(|outcome| matches!(&*outcome.result, Err(Rejection::WrongCluster))) {
+        return Err(OpenFailure::Fault(LeaderFault::WrongCluster));
+    }
+
+    let (previous, level) = (current_level(), FeatureLevel::OLDEST_SERVED);
+    if previous >= level {
+        return Ok(begun);
+    }
+    let (session, at) = (SessionNumber(begun.revision.0), replica.read().now());
+    let steps = vec![Command::RaiseFeatureLevel { level, confirmed_in: session }.into()];
+    let raised = commit(Record::RoundAfter(begun.revision, Round { session, at, steps })).await?;
+    if raised.outcomes.iter().any(|outcome| outcome.result.is_err()) {
+        return Err(OpenFailure::Superseded);
+    }
+    logging::info!(%previous, %level, "the feature level is raised to the oldest that this release serves");
+    Ok(raised)
 }

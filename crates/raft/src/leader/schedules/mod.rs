@@ -9,11 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use slotkeeper_base::logging;
+use slotkeeper_model::domain::Command;
 use slotkeeper_model::domain::schedules::{DueRun, Schedule, ScheduleAction, ScheduleName};
-use slotkeeper_model::domain::{ExtendedCommand, FeatureLevel};
 
 pub use self::calendar::{Calendar, CalendarError, parse_run_date, run_date, run_id, time_zone};
-use super::Request;
 use super::context::Shared;
 use super::internal_queue::InternalQueue;
 use super::session::Session;
@@ -81,10 +80,9 @@ async fn review_all(shared: &Shared, queue: &InternalQueue) -> bool {
 /// Returns whether the state has accepted all commands.
 async fn advance(shared: &Shared, queue: &InternalQueue, schedules: &[Entry]) -> bool {
     let now_ms = shared.deps.clock.wall_ms();
-    let level = shared.deps.replica.read().feature_level();
     let commands = schedules.iter().filter_map(|(name, schedule)| {
-        let action = next_action(name, schedule, now_ms, level)?;
-        Some(queue.submit_request(Request::Apply(ExtendedCommand::Schedule(name.clone(), action).into())))
+        let action = next_action(name, schedule, now_ms)?;
+        Some(queue.submit(Command::Schedule(name.clone(), action)))
     });
 
     let answers = futures::future::join_all(commands).await;
@@ -92,16 +90,11 @@ async fn advance(shared: &Shared, queue: &InternalQueue, schedules: &[Entry]) ->
 }
 
 /// What a leader whose clock shows `now_ms` does with a schedule.
-pub fn next_action(
-    name: &ScheduleName,
-    schedule: &Schedule,
-    now_ms: u64,
-    level: FeatureLevel,
-) -> Option<ScheduleAction> {
+pub fn next_action(name: &ScheduleName, schedule: &Schedule, now_ms: u64) -> Option<ScheduleAction> {
     if schedule.pause.is_some() {
         return None;
     }
-    action_by_calendar(name, schedule, now_ms, level).unwrap_or_else(|error| {
+    action_by_calendar(name, schedule, now_ms).unwrap_or_else(|error| {
         logging::warn!(schedule = %name, %error, "a schedule is paused");
         Some(ScheduleAction::Pause(format!("because {error}").into()))
     })
@@ -111,7 +104,6 @@ fn action_by_calendar(
     name: &ScheduleName,
     schedule: &Schedule,
     now_ms: u64,
-    level: FeatureLevel,
 ) -> Result<Option<ScheduleAction>, CalendarError> {
     let calendar = Calendar::of(&schedule.spec.recurrence)?;
     let due_ms = schedule.next_ms;
@@ -125,6 +117,6 @@ fn action_by_calendar(
 
     let following_ms = calendar.date_after(due_ms, due_ms)?;
     let job = run_id(name, due_ms)?;
-    let date = (level >= FeatureLevel::SEVEN).then(|| run_date(&schedule.spec, due_ms)).transpose()?;
+    let date = Some(run_date(&schedule.spec, due_ms)?);
     Ok(Some(ScheduleAction::Fire(DueRun { due_ms, following_ms, next_ms, job, date })))
 }

@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use slotkeeper_base::logging;
-use slotkeeper_model::domain::{Allocate, Command, JobId, KeyedCommand, Outcome, Rejection};
+use slotkeeper_model::domain::{Allocate, Command, JobId, Outcome, Rejection, Step};
 use slotkeeper_model::scheduler::{Decision, Ticket};
 
 use crate::leader::intent::SubmitError;
@@ -133,7 +133,7 @@ impl BatchBuilder {
     /// Returns false if this round has no room for the answer.
     fn answer(&mut self, draft: &mut Draft, ticket: Ticket, answer: Allocate) -> bool {
         let key = self.waiting.get_mut(ticket).and_then(|waiting| waiting.key.clone());
-        let measured = Measured::of(KeyedCommand { key, command: Command::Allocate(answer) });
+        let measured = Measured::of(Step::new(key, Command::Allocate(answer)));
         if !draft.has_room(&measured) {
             return false;
         }
@@ -158,7 +158,7 @@ impl BatchBuilder {
     ) -> bool {
         let is_grant = matches!(commands.first(), Some(Command::Fulfil(_)));
         let measured: Vec<_> =
-            commands.into_iter().map(|command| Measured::of(KeyedCommand { key: None, command })).collect();
+            commands.into_iter().map(|command| Measured::of(Step::new(None, command))).collect();
         if is_grant && has_decided && !draft.has_room_for_all(&measured) {
             return false;
         }
@@ -172,9 +172,7 @@ impl BatchBuilder {
             if !is_applied {
                 break;
             }
-            if let Some(Command::Revoke { allocations, cause, grace_ms, .. }) =
-                command.step.operation.released()
-            {
+            if let Command::Revoke { allocations, cause, grace_ms, .. } = &command.step.command {
                 logging::info!(%job, victims = allocations.len(), ?cause, grace_ms, "slots are revoked");
             }
             let outcome = self.decide(draft, command, Vec::new());

@@ -1,7 +1,7 @@
 //! The round loop's part in `optimal` and `defrag`. The solver itself runs on another thread.
 
 use slotkeeper_base::logging;
-use slotkeeper_model::domain::KeyedCommand;
+use slotkeeper_model::domain::Step;
 use slotkeeper_model::solver::{QUESTION_TIME, TimedSolver};
 
 use crate::background;
@@ -31,10 +31,9 @@ impl BatchBuilder {
         let commands = plan.commands(state, self.session.start_failures().avoidance());
         // The first command carries the key and the answer, so nothing is done if the key is refused.
         let measured: Vec<_> = match commands {
-            Ok(commands) => commands
-                .into_iter()
-                .map(|command| Measured::of(KeyedCommand { key: key.take(), command }))
-                .collect(),
+            Ok(commands) => {
+                commands.into_iter().map(|command| Measured::of(Step::new(key.take(), command))).collect()
+            }
             Err(rejection) => return draft.attach_to_batch(reply_to, self.speculation.refusal(rejection)),
         };
         if !draft.fits_with(&measured) {

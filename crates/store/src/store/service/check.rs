@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use slotkeeper_base::sync::locked;
-use slotkeeper_model::domain::{ClusterStore, FeatureLevel, SessionNumber};
+use slotkeeper_model::domain::{ClusterStore, SessionNumber};
 use tokio::time::{Instant, sleep};
 
 use super::health::Health;
@@ -24,7 +24,7 @@ const OTHER_CLUSTER_PAUSE: Duration = Duration::from_secs(120);
 pub async fn run(service: Arc<StoreService>, host: Arc<dyn Host>) {
     let mut misses = 0;
     loop {
-        let checked_at = session_and_level(host.as_ref());
+        let checked_at = session(host.as_ref());
         let checked = check_once(host.as_ref(), &service).await;
         if let Ok(has_term) = checked {
             misses = if has_term { 0 } else { misses + 1 };
@@ -41,17 +41,15 @@ pub async fn run(service: Arc<StoreService>, host: Arc<dyn Host>) {
     }
 }
 
-fn session_and_level(host: &dyn Host) -> (SessionNumber, FeatureLevel) {
-    let state = host.replica().read();
-    (state.session(), state.feature_level())
+fn session(host: &dyn Host) -> SessionNumber {
+    host.replica().read().session()
 }
 
-/// Ends early when this server begins to lead or finalizes an upgrade, because it may have a store to record.
-async fn pause_after(checked_at: (SessionNumber, FeatureLevel), pause: Duration, host: &dyn Host) {
+/// Ends early when this server begins to lead, because it may have a store to record.
+async fn pause_after(checked_at: SessionNumber, pause: Duration, host: &dyn Host) {
     let until = Instant::now() + pause;
-    while Instant::now() < until && !(host.is_leader() && session_and_level(host) != checked_at) {
-        let is_settled =
-            checked_at.1 >= FeatureLevel::SIX && *host.replica().read().store() != ClusterStore::Undecided;
+    while Instant::now() < until && !(host.is_leader() && session(host) != checked_at) {
+        let is_settled = *host.replica().read().store() != ClusterStore::Undecided;
         sleep(if is_settled { pause / 4 } else { SHORT_PAUSE }).await;
     }
 }

@@ -6,16 +6,15 @@
 //! | names a store | of the same kind | the recorded store, by the option's path |
 //! | names a store | another kind, or `off` | none, until the leader has changed the store |
 //! | undecided, in a new cluster | not `off` | none, until the leader has recorded one |
-//! | missing, at level 4 or later | a folder or a bucket | that location |
-//! | missing, at level 4 or later | not given, or `replicated` | its own folder, if it is the only server |
-//! | missing, below level 4 | any | none |
+//! | missing | a folder or a bucket | that location |
+//! | missing | not given, or `replicated` | its own folder, if it is the only server |
 
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Mutex;
 
 use slotkeeper_base::sync::locked;
-use slotkeeper_model::domain::{ClusterStore, FeatureLevel, StorePlace, StoreRecord};
+use slotkeeper_model::domain::{ClusterStore, StorePlace, StoreRecord};
 use slotkeeper_raft::consensus::store::{ReplicatedStore, Replication};
 use slotkeeper_raft::replica::Replica;
 use slotkeeper_raft::storage::STORE_FOLDER;
@@ -99,10 +98,6 @@ impl Stores {
         self.replica.read().store().clone()
     }
 
-    pub(super) fn level(&self) -> FeatureLevel {
-        self.replica.read().feature_level()
-    }
-
     pub(super) fn own_location(&self) -> Option<&str> {
         match &self.setting {
             Some(Setting::At(StorePlace::Shared(location))) => Some(location),
@@ -117,9 +112,7 @@ impl Stores {
             (_, Some(Setting::Off)) => false,
             (_, None) if !self.has_default => false,
             (ClusterStore::Undecided, _) => true,
-            (ClusterStore::Unrecorded, _) => {
-                self.level() >= FeatureLevel::FOUR && (self.own_location().is_some() || member_count() <= 1)
-            }
+            (ClusterStore::Unrecorded, _) => self.own_location().is_some() || member_count() <= 1,
         }
     }
 

@@ -11,7 +11,7 @@ use slotkeeper_api::ProblemCode;
 use slotkeeper_api::launch_terms::LaunchTerms;
 use slotkeeper_api::store::{ContentId, DIR_CHUNKS_MAX, DIR_STREAM_BYTES_MAX, Dir, DirAccess, NewDir};
 use slotkeeper_api::work_files::StoredDir;
-use slotkeeper_model::domain::{FeatureLevel, Name, QueueName, WorkSpec};
+use slotkeeper_model::domain::{Name, QueueName, WorkSpec};
 
 use super::accounts::Payer;
 use super::{OpenStore, ServiceError, chunk_key};
@@ -162,11 +162,7 @@ impl OpenStore {
     }
 
     async fn put_list(&self, dir: &StoredDir, chunk_ids: Vec<ContentId>) -> Result<(), ServiceError> {
-        let list = if self.service.stores.level() >= FeatureLevel::SIX {
-            ChunkList::Hashed { sha256: ChunkList::hash_of(&chunk_ids), chunk_ids }
-        } else {
-            ChunkList::Plain(chunk_ids)
-        };
+        let list = ChunkList::Hashed { sha256: ChunkList::hash_of(&chunk_ids), chunk_ids };
         let list = serde_json::to_vec(&list).expect("ids are plain data");
 
         self.protect(&key_of(dir))?;

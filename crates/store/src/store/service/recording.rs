@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use slotkeeper_base::sync::locked;
-use slotkeeper_model::domain::{ClusterStore, FeatureLevel, StorePlace, StoreRecord};
+use slotkeeper_model::domain::{ClusterStore, StorePlace, StoreRecord};
 use slotkeeper_raft::consensus::store::Lookup;
 use uuid::Uuid;
 
@@ -18,9 +18,6 @@ const COPIES_AT_ONCE: usize = 8;
 impl Stores {
     /// Returns whether it has changed the record.
     pub(super) async fn update_record(&self, host: &dyn Host) -> Result<bool, StoreError> {
-        if self.level() < FeatureLevel::SIX {
-            return Ok(false);
-        }
         let basis = || (self.known(), self.replica.read().session());
         let (known, session) = basis();
         let Some(setting) = self.wanted(&known).await else { return Ok(false) };

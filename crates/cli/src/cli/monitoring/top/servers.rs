@@ -65,7 +65,7 @@ mod tests {
         let members: Vec<_> = states.into_iter().zip(1..).map(member).collect();
         let last =
             json!({"at": "2027-01-05T10:00:00Z", "previous_leader_id": 1, "leader_id": 2, "duration_ms": 40});
-        let cluster = json!({"leader_id": leader, "term": 2, "members": members, "last_failover": last});
+        let cluster = json!({"leader_id": leader, "term": 2, "feature_level": 7, "members": members, "last_failover": last});
         lines(Some(&serde_json::from_value(cluster).unwrap()))
             .iter()
             .map(|line| format!("{line}\n"))

@@ -252,7 +252,7 @@ impl AttemptHistory {
 
 impl State {
     pub fn attempts_of(&self, id: &JobId) -> Option<&JobAttempts> {
-        self.extension.attempts.by_job.get(id).map(Arc::as_ref)
+        self.attempts.by_job.get(id).map(Arc::as_ref)
     }
 }
 

@@ -107,7 +107,7 @@ pub enum BatchControl {
     SetParallel(u32),
 }
 
-/// The part of a batch that feature level 4 added.
+/// The options of a batch, and what its owner has changed since the submission.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Controls {
     pub options: Arc<BatchOptions>,

@@ -8,10 +8,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, at_level, level_6};
+use crate::domain::formats::StoredJob;
 use crate::domain::limits::to_u64;
 use crate::domain::{
-    BatchJob, FeatureLevel, FilesId, InputFile, Job, JobAttempts, JobDetails, JobId, KnownEnd, Launch,
-    LogicalTime, Name, QueueName, Revision, State,
+    BatchJob, FeatureLevel, FilesId, InputFile, Job, JobAttempts, JobId, KnownEnd, Launch, LogicalTime, Name,
+    QueueName, Revision, State,
 };
 
 /// The structures, names and map entries of one job.
@@ -41,7 +42,7 @@ pub struct PackedJob {
     pub packed_in: Revision,
     /// Of the encoded parts.
     level: FeatureLevel,
-    /// The `Job`, its details, and the number of its attempts.
+    /// The `Job`, and the number of its attempts.
     core: Bytes,
     /// Empty if they are dropped.
     pub(in crate::domain) attempts: Bytes,
@@ -78,7 +79,6 @@ pub struct Record {
 /// The entries of a job in the working state, without its uploads.
 pub(in crate::domain) struct Unpacked {
     pub(in crate::domain) job: Job,
-    pub(in crate::domain) details: JobDetails,
     pub(in crate::domain) attempts: JobAttempts,
 }
 
@@ -115,11 +115,10 @@ impl Record {
         };
         let further_dirs = batch.further_dirs().map(Arc::from).collect();
         let variables = variables_of(batch).map(std::mem::take).unwrap_or_default();
-        let details = state.job_details(id);
         let summary = Summary {
             queue: job.queue.clone(),
-            owner: details.owner.clone(),
-            name: details.name.clone(),
+            owner: job.owner.clone(),
+            name: job.name.clone(),
             created_at: job.created_at,
             earlier_tokens: job.earlier_tokens.map_or(0, |token| token.0),
             ended_at: batch.ended_at?,
@@ -135,7 +134,7 @@ impl Record {
             summary,
             packed_in,
             level,
-            core: encode(level, &(job, details, count)),
+            core: encode(level, &(StoredJob(job), count)),
             attempts: attempts.map(|own| encode(level, own)).unwrap_or_default(),
             variables: hash_of(&variables),
             inputs: inputs.as_ref().map(hash_of),
@@ -146,7 +145,7 @@ impl Record {
     /// `is_brief` leaves out what no list shows: the variables, and the attempts of a large batch.
     pub(in crate::domain) fn unpack(&self, is_brief: bool) -> Unpacked {
         let packed = &self.job;
-        let (mut job, details, count): (Job, JobDetails, u64) = packed.decode(&packed.core);
+        let (StoredJob(mut job), count): (StoredJob, u64) = packed.decode(&packed.core);
         let batch = Arc::make_mut(job.batch.as_mut().expect("only a batch is packed"));
         if !is_brief && let Some(variables) = variables_of(batch) {
             *variables = packed.decode(&self.variables);
@@ -161,7 +160,7 @@ impl Record {
         } else {
             attempts = packed.decode(&packed.attempts);
         }
-        Unpacked { job, details, attempts }
+        Unpacked { job, attempts }
     }
 
     pub(in crate::domain) fn input_files(&self) -> Option<Arc<[InputFile]>> {
@@ -194,9 +193,8 @@ impl Record {
 impl State {
     /// Adds a job of the history to a copy that is only read. See `Record::unpack` for `is_brief`.
     pub fn show_record(&mut self, record: &Record, is_brief: bool) {
-        let Unpacked { job, details, attempts } = record.unpack(is_brief);
+        let Unpacked { job, attempts } = record.unpack(is_brief);
         self.jobs.insert(record.id.clone(), Arc::new(job));
-        self.extension.jobs.insert(record.id.clone(), Arc::new(details));
-        self.extension.attempts.by_job.insert(record.id.clone(), Arc::new(attempts));
+        self.attempts.by_job.insert(record.id.clone(), Arc::new(attempts));
     }
 }

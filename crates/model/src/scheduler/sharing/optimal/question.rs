@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Advice, DemandKey, Phase, Places};
-use crate::domain::{Command, Job, KeyedCommand, LogicalTime, Placement, QueueName, State, TaskManagerId};
+use crate::domain::{Command, Job, LogicalTime, Placement, QueueName, State, Step, TaskManagerId};
 use crate::scheduler::blocklist::Blocklist;
 use crate::scheduler::filter::Part;
 use crate::scheduler::packing::{BINS_MAX, Bin, Packing, is_shared};
@@ -129,12 +129,7 @@ impl Question {
                     _ => return None,
                 }
                 let known = round.events().len();
-                state
-                    .apply_command(&mut round, &KeyedCommand { key: None, command })
-                    .result
-                    .as_ref()
-                    .as_ref()
-                    .ok()?;
+                state.apply_step(&mut round, &Step::new(None, command)).result.as_ref().as_ref().ok()?;
                 scheduler.observe(&state, &round.events()[known..]);
             }
             state.end_round(round);
