@@ -207,7 +207,8 @@ fn a_limit_is_checked_before_any_upload() {
            (stages 1; echo '--- {name: b, retries: "1001", command: [env]}') >retries.yaml"#,
     );
     let secrets = |count: u32| format!("$(seq -f '--env-file V%g=p/pw' {count})");
-    let stored = || site.prints("find data -type f -path '*store*' | sort");
+    // The server may still be writing its own files at the top of the store.
+    let stored = || site.prints("find data/store -mindepth 2 -type f | sort");
     let before = stored();
 
     site.refuses("sk submit -f many.yaml", "at most 100 stages");
