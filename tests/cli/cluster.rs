@@ -277,11 +277,27 @@ async fn status_says_when_the_upgrade_can_be_finalized() {
 #[tokio::test]
 async fn finalize_upgrade_says_whether_the_level_rose() {
     for (previous, said) in [
-        (1, "the upgrade is finalized: feature level 1 is now 2"),
-        (2, "the cluster is at feature level 2; there is nothing to finalize"),
+        (7, "the upgrade is finalized: feature level 7 is now 8"),
+        (8, "the cluster is at feature level 8; there is nothing to finalize"),
     ] {
-        let answer = json!({"feature_level": 2, "previous_feature_level": previous});
+        let answer = json!({"feature_level": 8, "previous_feature_level": previous});
         let server = one("POST /v1/cluster/finalize-upgrade", Reply::ok(answer)).await;
         run(&server, &["finalize-upgrade"]).await.assert_status(0).assert_err(&[said]);
     }
+}
+
+#[tokio::test]
+async fn finalize_upgrade_fails_while_the_leader_is_not_upgraded() {
+    let mut mixed = cluster(Some(1));
+    mixed["feature_level"] = json!(7);
+    mixed["members"][0]["feature_level_max"] = json!(7);
+    mixed["members"][0]["release"] = json!("0.7.0");
+    mixed["members"][1]["feature_level_max"] = json!(8);
+    let unchanged = Reply::ok(json!({"feature_level": 7, "previous_feature_level": 7}));
+    let answers =
+        vec![("POST /v1/cluster/finalize-upgrade", unchanged), ("GET /v1/cluster", Reply::ok(mixed))];
+
+    run(&several(answers).await, &["finalize-upgrade"]).await.assert_status(1).assert_err(&[
+        "error: the cluster stays at feature level 7: member 1 runs 0.7.0; upgrade every server first",
+    ]);
 }

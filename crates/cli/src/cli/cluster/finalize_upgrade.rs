@@ -2,8 +2,12 @@
 
 use std::io::IsTerminal as _;
 
+use slotkeeper_model::domain::FeatureLevel;
+
 use crate::cli::context::Context;
+use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
+use crate::cli::monitoring::status::members_behind;
 
 /// Enable this release's features once every server runs it; there is no rollback afterwards
 #[derive(Debug, clap::Args)]
@@ -16,6 +20,16 @@ pub(crate) async fn run(context: &Context) -> Result<(), Failure> {
     }
     let answer = context.client.finalize_upgrade().await?;
     let (previous, level) = (answer.previous_feature_level, answer.feature_level);
+
+    // A leader that is not upgraded yet takes its own level for the newest.
+    if level < FeatureLevel::NEWEST.0
+        && let Some(members) = members_behind(&context.client.cluster().await?)
+    {
+        let message =
+            format!("the cluster stays at feature level {level}: {members}; upgrade every server first");
+        return Err(Failure::new(Exit::Refused, message));
+    }
+
     let sentence = if previous == level {
         format!("the cluster is at feature level {level}; there is nothing to finalize")
     } else {

@@ -177,22 +177,29 @@ fn head(cluster: &Cluster, ready: Option<&Readiness>) -> Details {
 /// A notice while some member supports more than the cluster's feature level.
 fn upgrade_notice(cluster: &Cluster) -> String {
     let level = cluster.feature_level;
-    let newest = cluster.members.iter().filter_map(|member| member.feature_level_max).max();
-    match cluster.finalizable_level() {
-        Some(next) => format!(
+    if let Some(next) = cluster.finalizable_level() {
+        return format!(
             "\nThe cluster is at feature level {level}, and every member supports {next}: run `slotkeeper finalize-upgrade`.\n"
-        ),
-        None if newest > Some(level) => {
-            let behind = cluster.members.iter().filter(|member| member.feature_level_max < newest);
-            let cause = |member: &Member| match &member.release {
-                Some(release) => format!("member {} runs {release}", member.node_id),
-                None => format!("member {} does not answer", member.node_id),
-            };
-            let causes: Vec<String> = behind.map(cause).collect();
-            format!("\nThe cluster stays at feature level {level}: {}.\n", causes.join(", "))
-        }
-        None => String::new(),
+        );
     }
+    let notice = |members| format!("\nThe cluster stays at feature level {level}: {members}.\n");
+    members_behind(cluster).map(notice).unwrap_or_default()
+}
+
+/// The members that keep the cluster below a level that another member supports.
+pub(in crate::cli) fn members_behind(cluster: &Cluster) -> Option<String> {
+    let newest = cluster.members.iter().filter_map(|member| member.feature_level_max).max();
+    if newest <= Some(cluster.feature_level) {
+        return None;
+    }
+
+    let behind = cluster.members.iter().filter(|member| member.feature_level_max < newest);
+    let cause = |member: &Member| match &member.release {
+        Some(release) => format!("member {} runs {release}", member.node_id),
+        None => format!("member {} does not answer", member.node_id),
+    };
+    let causes: Vec<String> = behind.map(cause).collect();
+    (!causes.is_empty()).then(|| causes.join(", "))
 }
 
 /// Names an alarm once, also if several servers raise it.
