@@ -334,6 +334,7 @@ def test_people_get_from_every_route_what_the_table_says(lab):
     with walk.unanswered_exec():
         for admitted in (True, False):
             walk.visit("GET /v1/task-managers/{id}/assignments", leader, admitted=admitted)
+            walk.visit("GET /v1/task-managers/{id}/questions", leader, admitted=admitted)
 
     before, reads = walk.her_objects(), {route for route in routes if route.startswith("GET")}
     for route in sorted(routes):

@@ -13,6 +13,8 @@ use super::output::{FileListing, LogPiece, Process, StdinPiece, StdinProgress};
 
 /// How long an agent may take to answer, beyond the wait that the question asks for.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest wait of an agent's poll. It is below a server's limit for one request.
+pub const POLL_WAIT_MS_MAX: u64 = 10_000;
 pub const KEPT_JOBS_MAX: usize = 1_000;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -104,6 +106,14 @@ impl Question {
             _ => Duration::ZERO,
         }
     }
+}
+
+/// The open questions to one agent.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct Questions {
+    /// By their numbers.
+    #[schema(value_type = Object)]
+    pub questions: BTreeMap<u64, Question>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

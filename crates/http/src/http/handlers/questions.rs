@@ -1,21 +1,48 @@
 //! The routes through which agents serve logs and files without a port of their own.
 
+use std::time::Duration;
+
 use axum::extract::State;
 use bytes::Bytes;
 use slotkeeper_api::convert;
-use slotkeeper_api::relay::{DeletedWork, Finding, KEPT_JOBS_MAX, KeptJobs};
+use slotkeeper_api::relay::{DeletedWork, Finding, KEPT_JOBS_MAX, KeptJobs, POLL_WAIT_MS_MAX, Questions};
+use slotkeeper_api::units::DurationText;
 use slotkeeper_model::domain::TaskManagerId;
 
 use crate::http::App;
-use crate::http::relay::job;
-use crate::http::request::extract::{JsonBody, PathParameters};
+use crate::http::relay::{job, while_leading};
+use crate::http::request::extract::{JsonBody, PathParameters, QueryParameters};
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
 
 routes! {
+    get_questions: Read, WorkerOnly;
     answer_question: Leader, Worker;
     check_kept_jobs: Leader, Worker;
+}
+
+/// The leader's open questions to an agent about logs and files. An agent of 0.7.0 asks here for a minute
+/// after a failed request for its assignments.
+#[utoipa::path(get, path = "/v1/task-managers/{id}/questions", tag = "TaskManagers", params(
+        ("after" = Option<u64>, Query, description = "The number of the last question that the agent has"),
+        ("wait" = Option<String>, Query, description = "How long to wait for a question, at most `10s`; default `0s`")),
+    responses((status = 200, body = Questions)))]
+pub(crate) async fn get_questions(
+    State(app): State<App>,
+    path: PathParameters,
+    mut query: QueryParameters,
+) -> Result<Answer<Questions>, Refusal> {
+    let id: TaskManagerId = path.get("id")?;
+    let after = query.take::<u64>("after")?.unwrap_or(0);
+    let wait = query.take_with("wait", DurationText::parse)?.unwrap_or_default();
+    query.finish()?;
+    if wait.ms > POLL_WAIT_MS_MAX {
+        return Err(Refusal::invalid("wait", "at most 10s"));
+    }
+    let poll = tokio::time::timeout(Duration::from_millis(wait.ms), app.relay.questions(&id, after));
+    let questions = while_leading(&app, poll).await?.unwrap_or_default();
+    Ok(Answer::read(app.services.replica.revision(), Questions { questions }))
 }
 
 /// An agent answers a question. Nothing enters the log.
