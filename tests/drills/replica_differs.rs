@@ -41,8 +41,8 @@ fn altered(body: &[u8]) -> bytes::Bytes {
     replica.install(body).unwrap();
     codec::at_level(replica.read().feature_level(), || {
         let mut json = serde_json::to_value(&*replica.read()).unwrap();
-        let byte = json["chain"][0].as_u64().unwrap();
-        json["chain"][0] = (byte ^ 1).into();
+        let byte = json[0]["chain"][0].as_u64().unwrap();
+        json[0]["chain"][0] = (byte ^ 1).into();
         let state: State = serde_json::from_value(json).unwrap();
         let sealed = (state.hash().0, &state, state.setting_changes(), state.former_timeout());
         codec::seal(STATE_FORMAT, &sealed).unwrap()

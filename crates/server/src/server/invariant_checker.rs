@@ -102,7 +102,7 @@ mod tests {
     /// A state whose default queue is charged for a slot that no job holds.
     fn unsound() -> State {
         let mut json = serde_json::to_value(begun()).unwrap();
-        json["queues"]["default"]["used"]["slots"] = 1.into();
+        json[0]["queues"]["default"]["used"]["slots"] = 1.into();
         let mut state: State = serde_json::from_value(json).unwrap();
         state.rebuild_indexes();
         state
