@@ -8,7 +8,7 @@ PRODUCT='Cargo.toml Cargo.lock .cargo src crates docs/errors flink ui yarn'
 # The sources of the two programs of `build-tests`. A step that runs a test program has Cargo bring that up to date.
 PROGRAMS="$PRODUCT tests/kit chaos/*.rs"
 # What the scripted suites share. They also import each other's modules.
-SUITES="$PROGRAMS clients examples tests/run tests/harness tests/python tests/providers tests/counterparts tests/flink tests/containers tests/cluster"
+SUITES="$PROGRAMS clients examples tests/run tests/system/harness tests/system/python tests/providers tests/system/counterparts tests/system/flink tests/system/containers tests/system/cluster"
 
 # Prints the inputs of step $1 as git's pathspecs. A step that is not listed depends on the whole tree.
 inputs_of() {
@@ -23,19 +23,19 @@ inputs_of() {
     privileged) echo "$PROGRAMS tests docs" ;;
     partition | unfit | storms | build-upgrade | upgrade) echo "$PROGRAMS chaos" ;;
     compatibility) echo "$PROGRAMS chaos/upgrade tests/compatibility" ;;
-    containers | compose-* | providers | kubernetes | helm*) echo "$SUITES chaos deploy docker Dockerfile .dockerignore docker-compose.yml tests/deploy" ;;
-    clients | schemathesis) echo "$SUITES tests/clients docs/api.md" ;;
-    dashboard) echo "$SUITES ruff.toml tests/ui docs/openapi.json" ;;
+    containers | compose-* | providers | kubernetes | helm*) echo "$SUITES chaos deploy docker Dockerfile .dockerignore docker-compose.yml tests/release/deploy" ;;
+    clients | schemathesis) echo "$SUITES tests/system/clients docs/api.md" ;;
+    dashboard) echo "$SUITES ruff.toml tests/system/ui docs/openapi.json" ;;
     flink) echo "$SUITES docs/first-flink-application.md" ;;
     flink-faults | flink-upgrade | survival | training | s3) echo "$SUITES chaos" ;;
-    streaming | everything) echo "$SUITES chaos/everything tests/streaming docs/fraud-detection.md" ;;
-    yarn) echo "$SUITES tests/yarn docs/yarn.md" ;;
-    slurm) echo "$SUITES tests/slurm docs/slurm.md" ;;
-    sso) echo "$SUITES ruff.toml tests/sso docs/sso.md" ;;
-    teams) echo "$SUITES tests/teams docs/notifications.md docs/recipes.md" ;;
+    streaming | everything) echo "$SUITES chaos/everything tests/system/streaming docs/fraud-detection.md" ;;
+    yarn) echo "$SUITES tests/system/yarn docs/yarn.md" ;;
+    slurm) echo "$SUITES tests/system/slurm docs/slurm.md" ;;
+    sso) echo "$SUITES ruff.toml tests/system/sso docs/sso.md" ;;
+    teams) echo "$SUITES tests/system/teams docs/notifications.md docs/recipes.md" ;;
     privacy | images) echo "$SUITES chaos/upgrade tests docs" ;;
     shares | ageing | instructions | overload) echo "$SUITES benches deploy/release" ;;
-    host) echo "$SUITES deploy tests/host CHANGELOG.md LICENSE docs/deploying.md docs/first-cluster.md docs/first-job.md" ;;
+    host) echo "$SUITES deploy tests/release/host CHANGELOG.md LICENSE docs/deploying.md docs/first-cluster.md docs/first-job.md" ;;
     *) echo . ;;
   esac
 }

@@ -132,7 +132,7 @@ step_workflows() {
     not_done WORKFLOWS "actionlint is installed with micromamba, which is missing; the workflows were not checked"
     return
   fi
-  bash -ec '. tests/providers/tools.sh; from_conda actionlint actionlint actionlint=1.7; actionlint .github/workflows/*.yml'
+  bash -ec '. tests/system/providers/tools.sh; from_conda actionlint actionlint actionlint=1.7; actionlint .github/workflows/*.yml'
 }
 
 step_manual() {
@@ -140,16 +140,16 @@ step_manual() {
     not_done MANUAL "mdBook is installed with micromamba, which is missing; the book was not built"
     return
   fi
-  tests/manual/run
+  tests/release/manual/run
 }
 
-step_lint-flink() { tests/flink/lint; }
+step_lint-flink() { tests/system/flink/lint; }
 
-step_lint-yarn() { tests/yarn/lint; }
+step_lint-yarn() { tests/system/yarn/lint; }
 
-step_lint-webhook() { tests/providers/lint; }
+step_lint-webhook() { tests/system/providers/lint; }
 
-step_lint-clients() { tests/clients/lint; }
+step_lint-clients() { tests/system/clients/lint; }
 
 # `cargo install --git` reads every manifest in the repository and refuses if more than one package has a binary.
 step_package() {
@@ -174,20 +174,20 @@ step_build-release() {
 # Installs files of the release, and runs a batch job with each.
 step_install() {
   install_missing systemd-sysusers:systemd-standalone-sysusers
-  tests/install/run "${INSTALLED[@]}"
+  tests/release/install/run "${INSTALLED[@]}"
 }
 
-step_metrics() { tests/check-metrics; }
+step_metrics() { tests/release/deploy/check-metrics; }
 
 # The alert rules, the Grafana dashboard, the systemd units, the AppArmor profile and the Helm chart, without Kubernetes.
 step_deploy() {
-  tests/deploy/lint rules grid units apparmor
-  tests/deploy/monitoring
+  tests/release/deploy/lint rules grid units apparmor
+  tests/release/deploy/monitoring
   if ! command -v micromamba >/dev/null; then
     not_done CONTAINERS "Helm is installed with micromamba, which is missing; the chart was not linted"
     return
   fi
-  tests/deploy/lint chart
+  tests/release/deploy/lint chart
 }
 
 # The shares that no test fills. It asserts no time.
@@ -195,15 +195,15 @@ step_shares() { on_release benches/tenants --seconds 1 records elections; }
 
 step_ageing() { on_release benches/ageing --jobs 20000 --history-memory 4MiB; }
 
-step_host() { on_release tests/host/run "${HOST_PARTS[@]}"; }
+step_host() { on_release tests/release/host/run "${HOST_PARTS[@]}"; }
 
-step_dashboard() { tests/ui/run "${DASHBOARD_TESTS[@]}"; }
+step_dashboard() { tests/system/ui/run "${DASHBOARD_TESTS[@]}"; }
 
-step_python() { tests/python/run; }
+step_python() { tests/system/python/run; }
 
-step_clients() { tests/clients/run generated; }
+step_clients() { tests/system/clients/run generated; }
 
-step_schemathesis() { seeded tests/clients/run schemathesis; }
+step_schemathesis() { seeded tests/system/clients/run schemathesis; }
 
 # Every reading route and a task, as people who must not find what an owner has planted.
 step_privacy() {
@@ -211,7 +211,7 @@ step_privacy() {
     not_done PRIVACY "the test of privacy needs root and network namespaces"
     return
   fi
-  tests/cluster/run -k 'privacy or whole_results'
+  tests/system/cluster/run -k 'privacy or whole_results'
 }
 
 # One fault on real processes in network namespaces.
@@ -254,7 +254,7 @@ step_upgrade() {
 # The released CLI and agent against this version.
 step_compatibility() {
   local status=0
-  tests/compatibility/run || status=$?
+  tests/release/upgrade/run || status=$?
   [ "$status" = 3 ] || return "$status"
   not_done HISTORY "this source has no history back to the last release (git fetch --unshallow)"
 }
@@ -264,7 +264,7 @@ step_flink() {
   local run version names status=0
   for run in "${FLINK_RUNS[@]}"; do
     read -r version names <<<"$run"
-    tests/flink/run --flink="$version" -k "${names// / or }" || status=$?
+    tests/system/flink/run --flink="$version" -k "${names// / or }" || status=$?
   done
   return "$status"
 }
@@ -303,7 +303,7 @@ step_slurm() {
     return
   fi
   local part
-  for part in "${SLURM_PARTS[@]}"; do tests/slurm/run "$part"; done
+  for part in "${SLURM_PARTS[@]}"; do tests/system/slurm/run "$part"; done
 }
 
 # Schedules, notifications and the limits of queues, with a real SMTP server and beside systemd's calendar. The whole suite also has the
@@ -313,7 +313,7 @@ step_teams() {
     not_done TEAMS "the tests of schedules and notifications need root and network namespaces"
     return
   fi
-  tests/teams/run ${TEAM_TESTS[@]+"${TEAM_TESTS[@]}"}
+  tests/system/teams/run ${TEAM_TESTS[@]+"${TEAM_TESTS[@]}"}
 }
 
 # Single sign-on with a real Keycloak.
@@ -322,7 +322,7 @@ step_sso() {
     not_done SSO "the tests of single sign-on need root, network namespaces and nftables"
     return
   fi
-  tests/sso/run
+  tests/system/sso/run
 }
 
 # Images and streams on real runtimes, a real registry and real Jupyter; then all tests of the store and of people.
@@ -331,8 +331,8 @@ step_images() {
     not_done IMAGES "the tests of images need root, network namespaces and micromamba"
     return
   fi
-  tests/containers/run "${IMAGE_TESTS[@]}"
-  tests/cluster/run
+  tests/system/containers/run "${IMAGE_TESTS[@]}"
+  tests/system/cluster/run
 }
 
 # Flink with real Kafka, S3, HDFS, Kerberos, Prometheus and images.
@@ -341,7 +341,7 @@ step_streaming() {
     not_done STREAMING "the tests of Flink with Kafka need root, network namespaces and micromamba"
     return
   fi
-  seeded tests/streaming/run "${STREAMING_TESTS[@]}"
+  seeded tests/system/streaming/run "${STREAMING_TESTS[@]}"
 }
 
 # Pools on a real YARN, also with Kerberos.
@@ -350,7 +350,7 @@ step_yarn() {
     not_done YARN "the tests of YARN need root and network namespaces"
     return
   fi
-  tests/yarn/run "${YARN_TESTS[@]}"
+  tests/system/yarn/run "${YARN_TESTS[@]}"
 }
 
 # The store on a real S3 server.
@@ -375,12 +375,12 @@ with_docker() {
 
 # The providers' contract and real agents, with local processes, the example receiver and a real Docker engine.
 step_providers() {
-  tests/providers/run process
-  tests/providers/run webhook
+  tests/system/providers/run process
+  tests/system/providers/run webhook
 
   # The image's content is downloaded while there is a network.
-  bash -ec '. tests/providers/tools.sh; make_root'
-  with_docker "the provider docker" tests/providers/run docker
+  bash -ec '. tests/system/providers/tools.sh; make_root'
+  with_docker "the provider docker" tests/system/providers/run docker
 }
 
 # Runs a command that starts a real Kubernetes node.
@@ -392,11 +392,11 @@ with_kubernetes() {
   "$@"
 }
 
-step_kubernetes() { with_kubernetes tests/providers/run kubernetes; }
+step_kubernetes() { with_kubernetes tests/system/providers/run kubernetes; }
 
-step_helm() { with_kubernetes tests/deploy/kubernetes; }
+step_helm() { with_kubernetes tests/release/deploy/kubernetes; }
 
-step_helm-ipv6() { IP_FAMILY=IPv6 with_kubernetes tests/deploy/kubernetes; }
+step_helm-ipv6() { IP_FAMILY=IPv6 with_kubernetes tests/release/deploy/kubernetes; }
 
 # A user's first `docker compose up`, with three versions of Compose.
 step_compose-first() {
@@ -404,12 +404,12 @@ step_compose-first() {
     not_done CONTAINERS "the first start with Compose needs root, network namespaces and micromamba"
     return
   fi
-  tests/deploy/compose-first
+  tests/release/deploy/compose-first
 }
 
 step_compose-tls() {
   install_missing jq:jq curl:curl openssl:openssl
-  with_docker "the compose variant with TLS" tests/deploy/compose
+  with_docker "the compose variant with TLS" tests/release/deploy/compose
 }
 
 # Random faults with a linearizability check. Three storms have every kind of fault; the seed selects the first.
@@ -452,5 +452,5 @@ step_containers() {
   export SLOTKEEPER_BINARY="$SLOTKEEPER_BIN"
   with_docker "the cluster in containers" bash -ec 'trap docker/compose-down EXIT; docker/compose-up; "$@"' bash \
     chaos/scenario kill --target compose --seed "$CI_SEED" "${SCENARIO[@]}"
-  with_docker "the job in containers" tests/deploy/compose-job
+  with_docker "the job in containers" tests/release/deploy/compose-job
 }

@@ -1,4 +1,4 @@
-"""A fleet of tests/harness as the Python benchmarks use it, and their option parser.
+"""A fleet of tests/system/harness as the Python benchmarks use it, and their option parser.
 
 Import this module before `harness`: it puts that package on the path, and makes the release build the default.
 The servers inherit the environment, and keep their data below TMPDIR.
@@ -19,7 +19,7 @@ from typing import Any
 
 TOP = Path(__file__).resolve().parents[1]
 os.environ["SLOTKEEPER_BIN"] = os.environ.get("SLOTKEEPER_BIN") or str(TOP / "target/release/slotkeeper")
-sys.path.insert(0, str(TOP / "tests"))
+sys.path.insert(0, str(TOP / "tests/system"))
 
 from harness import PROGRAM, Fleet, Sandbox, Security, clean_environment  # noqa: E402
 

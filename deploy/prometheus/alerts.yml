@@ -1,5 +1,5 @@
 # Each runbook_url is relative to the repository; docs/monitoring.md shows how to make it absolute.
-# The tests are in tests/deploy/alerts.yml.
+# The tests are in tests/release/deploy/alerts.yml.
 groups:
   - name: slotkeeper-availability
     rules:

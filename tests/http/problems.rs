@@ -12,7 +12,7 @@ use slotkeeper_http::http::HttpOptions;
 use super::api::{Answered, Api};
 use super::cluster::Cluster;
 
-/// Codes that other tests provoke (`elections`, `forwarding`, `limits`, the drills, `tests/sso`), or that only
+/// Codes that other tests provoke (`elections`, `forwarding`, `limits`, the drills, `tests/system/sso`), or that only
 /// a fault inside the server can.
 const ELSEWHERE: [&str; 27] = [
     "identity_provider_unavailable",

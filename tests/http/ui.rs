@@ -1,4 +1,4 @@
-//! Tests of how the dashboard's files are served. `tests/ui` runs them in a browser.
+//! Tests of how the dashboard's files are served. `tests/system/ui` runs them in a browser.
 
 use std::fs;
 use std::path::Path;

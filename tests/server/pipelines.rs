@@ -1,4 +1,4 @@
-//! Pipelines, secrets and changed schedules, on real processes. `tests/teams` has tokens and colleagues.
+//! Pipelines, secrets and changed schedules, on real processes. `tests/system/teams` has tokens and colleagues.
 
 use std::fs;
 

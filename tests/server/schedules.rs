@@ -1,4 +1,4 @@
-//! Schedules, notifications and the limits of queues, on real processes. `tests/teams` has tokens and receivers.
+//! Schedules, notifications and the limits of queues, on real processes. `tests/system/teams` has tokens and receivers.
 
 use serde_json::{Value, json};
 use slotkeeper_testkit::wait::until;

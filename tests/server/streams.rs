@@ -1,4 +1,4 @@
-//! `exec`, `shell` and `port-forward` on real processes. `tests/containers` has terminals, TLS and images.
+//! `exec`, `shell` and `port-forward` on real processes. `tests/system/containers` has terminals, TLS and images.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};

@@ -1,4 +1,4 @@
-//! Tables, mended retries and stages, on real processes. `tests/cluster/test_sweeps.py` has tokens and cgroups.
+//! Tables, mended retries and stages, on real processes. `tests/system/cluster/test_sweeps.py` has tokens and cgroups.
 
 use serde_json::json;
 use slotkeeper_testkit::process::Running;
