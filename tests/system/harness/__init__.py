@@ -1,4 +1,4 @@
-"""Starts real servers, agents and `dev` for all Python tests, scenarios and benchmarks. Put tests/ on Python's path.
+"""Starts real servers, agents and `dev` for all Python tests, scenarios and benchmarks. Put tests/system on Python's path.
 
 A `Fleet` is set up as in docs/first-cluster.md, unless its caller asks for less:
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from .waiting import PATIENCE_SECONDS
 
 TOP = Path(__file__).resolve().parents[3]
-TARGET = Path(os.environ.get("CARGO_TARGET_DIR", TOP / "target"))
+TARGET = Path(os.environ.get("CARGO_TARGET_DIR", TOP / "target")).absolute()
 PROGRAM = os.path.abspath(os.environ.get("SLOTKEEPER_BIN") or TARGET / "debug/slotkeeper")
 
 ACCESS_VARIABLES = ("SLOTKEEPER_TOKEN", "SLOTKEEPER_TLS_", "SLOTKEEPER_SERVERS", "SLOTKEEPER_CONTEXT", "SLOTKEEPER_INVITE")
