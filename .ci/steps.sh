@@ -140,7 +140,7 @@ step_manual() {
     not_done MANUAL "mdBook is installed with micromamba, which is missing; the book was not built"
     return
   fi
-  tests/release/manual/run
+  tests/run release/manual
 }
 
 step_lint-flink() { tests/system/flink/lint; }
@@ -177,17 +177,16 @@ step_install() {
   tests/release/install/run "${INSTALLED[@]}"
 }
 
-step_metrics() { tests/release/deploy/check-metrics; }
+step_metrics() { tests/run release/deploy test_metrics; }
 
 # The alert rules, the Grafana dashboard, the systemd units, the AppArmor profile and the Helm chart, without Kubernetes.
 step_deploy() {
-  tests/release/deploy/lint rules grid units apparmor
-  tests/release/deploy/monitoring
+  tests/run release/deploy 'test_files or test_monitoring'
   if ! command -v micromamba >/dev/null; then
     not_done CONTAINERS "Helm is installed with micromamba, which is missing; the chart was not linted"
     return
   fi
-  tests/release/deploy/lint chart
+  tests/run release/deploy test_chart
 }
 
 # The shares that no test fills. It asserts no time.
