@@ -8,7 +8,8 @@ PRODUCT='Cargo.toml Cargo.lock .cargo src crates docs/errors flink ui yarn'
 # The sources of the two programs of `build-tests`. A step that runs a test program has Cargo bring that up to date.
 PROGRAMS="$PRODUCT tests/kit chaos/*.rs"
 # What the scripted suites share. They also import each other's modules.
-SUITES="$PROGRAMS clients examples tests/run tests/system/harness tests/system/python tests/providers tests/system/counterparts tests/system/flink tests/system/containers tests/system/cluster"
+SUITES="$PROGRAMS clients examples tests/run tests/pyproject.toml tests/conftest.py tests/system/tool tests/system/harness"
+SUITES+=" tests/system/python tests/providers tests/system/providers tests/system/counterparts tests/system/flink tests/system/containers tests/system/cluster"
 
 # Prints the inputs of step $1 as git's pathspecs. A step that is not listed depends on the whole tree.
 inputs_of() {
@@ -25,13 +26,13 @@ inputs_of() {
     compatibility) echo "$PROGRAMS chaos/upgrade tests/compatibility" ;;
     containers | compose-* | providers | kubernetes | helm*) echo "$SUITES chaos deploy docker Dockerfile .dockerignore docker-compose.yml tests/release/deploy" ;;
     clients | schemathesis) echo "$SUITES tests/system/clients docs/api.md" ;;
-    dashboard) echo "$SUITES ruff.toml tests/system/ui docs/openapi.json" ;;
+    dashboard) echo "$SUITES tests/system/lint tests/system/ui docs/openapi.json" ;;
     flink) echo "$SUITES docs/first-flink-application.md" ;;
-    flink-faults | flink-upgrade | survival | training | s3) echo "$SUITES chaos" ;;
+    flink-upgrade | survival | training) echo "$SUITES chaos" ;;
     streaming | everything) echo "$SUITES chaos/everything tests/system/streaming docs/fraud-detection.md" ;;
     yarn) echo "$SUITES tests/system/yarn docs/yarn.md" ;;
     slurm) echo "$SUITES tests/system/slurm docs/slurm.md" ;;
-    sso) echo "$SUITES ruff.toml tests/system/sso docs/sso.md" ;;
+    sso) echo "$SUITES tests/system/sso docs/sso.md" ;;
     teams) echo "$SUITES tests/system/teams docs/notifications.md docs/recipes.md" ;;
     privacy | images) echo "$SUITES chaos/upgrade tests docs" ;;
     shares | ageing | instructions | overload) echo "$SUITES benches deploy/release" ;;

@@ -15,11 +15,17 @@ declare -A SIMULATIONS=(
 # The program of the release's binary archive. No step compiles another release build.
 RELEASE_BIN="$BUILT/ci/release/slotkeeper"
 
+# For the suites whose tests take minutes, so that a step that times out shows where it was.
+STEP_BY_STEP=(--capture=no --verbose --durations=0)
+
 # Runs a test command with the seed and the counts of this tier.
 seeded() { env SLOTKEEPER_FIRST_SEED="$CI_SEED" ${COUNTS[@]+"${COUNTS[@]}"} "$@"; }
 
 # Runs a test command with Slotkeeper optimised. It has a target folder of its own, or it would replace the programs of the other steps.
 optimised() { TEST_OPT_LEVEL=1 CARGO_TARGET_DIR="$BUILT/optimised" "$@"; }
+
+# Runs some of the linters, by the names of their tests.
+lint() { tests/run system/lint "$1"; }
 
 on_release() { SLOTKEEPER_BIN=$RELEASE_BIN "$@"; }
 
@@ -56,7 +62,7 @@ step_large-counts() {
 
 step_drills() { seeded tests/run --locked --test drills -- ${DRILLS[@]+"${DRILLS[@]}"}; }
 
-step_privileged() { seeded tests/run-privileged --locked; }
+step_privileged() { seeded tests/run privileged --locked; }
 
 # One after the other, because each uses all processors.
 step_simulation() {
@@ -132,7 +138,7 @@ step_workflows() {
     not_done WORKFLOWS "actionlint is installed with micromamba, which is missing; the workflows were not checked"
     return
   fi
-  bash -ec '. tests/system/providers/tools.sh; from_conda actionlint actionlint actionlint=1.7; actionlint .github/workflows/*.yml'
+  lint workflows
 }
 
 step_manual() {
@@ -143,13 +149,13 @@ step_manual() {
   tests/run release/manual
 }
 
-step_lint-flink() { tests/system/flink/lint; }
+step_lint-flink() { lint flink; }
 
-step_lint-yarn() { tests/system/yarn/lint; }
+step_lint-yarn() { lint yarn; }
 
-step_lint-webhook() { tests/system/providers/lint; }
+step_lint-webhook() { lint webhook; }
 
-step_lint-clients() { tests/system/clients/lint; }
+step_lint-clients() { lint clients; }
 
 # `cargo install --git` reads every manifest in the repository and refuses if more than one package has a binary.
 step_package() {
@@ -196,13 +202,19 @@ step_ageing() { on_release benches/ageing --jobs 20000 --history-memory 4MiB; }
 
 step_host() { on_release tests/release/host/run "${HOST_PARTS[@]}"; }
 
-step_dashboard() { tests/system/ui/run "${DASHBOARD_TESTS[@]}"; }
+step_dashboard() {
+  lint dashboard
+  tests/run system/ui "${DASHBOARD_TESTS[@]}"
+}
 
-step_python() { tests/system/python/run; }
+step_python() {
+  lint python
+  tests/run system/python
+}
 
-step_clients() { tests/system/clients/run generated; }
+step_clients() { tests/run system/clients 'not schemathesis'; }
 
-step_schemathesis() { seeded tests/system/clients/run schemathesis; }
+step_schemathesis() { seeded tests/run system/clients schemathesis; }
 
 # Every reading route and a task, as people who must not find what an owner has planted.
 step_privacy() {
@@ -210,7 +222,7 @@ step_privacy() {
     not_done PRIVACY "the test of privacy needs root and network namespaces"
     return
   fi
-  tests/system/cluster/run -k 'privacy or whole_results'
+  tests/run system/cluster 'privacy or whole_results'
 }
 
 # One fault on real processes in network namespaces.
@@ -263,13 +275,10 @@ step_flink() {
   local run version names status=0
   for run in "${FLINK_RUNS[@]}"; do
     read -r version names <<<"$run"
-    tests/system/flink/run --flink="$version" -k "${names// / or }" || status=$?
+    tests/run system/flink --flink="$version" -k "${names// / or }" "${STEP_BY_STEP[@]}" || status=$?
   done
   return "$status"
 }
-
-# Random faults against a Flink job, whose result must stay exact.
-step_flink-faults() { chaos/flink --seed "$CI_SEED"; }
 
 # Flink and plain processes through an outage of all servers, and restarts of all agents.
 step_survival() { on_release chaos/survival; }
@@ -301,8 +310,7 @@ step_slurm() {
     not_done SLURM "the tests of Slurm's commands need root, network namespaces and micromamba"
     return
   fi
-  local part
-  for part in "${SLURM_PARTS[@]}"; do tests/system/slurm/run "$part"; done
+  tests/run system/slurm "${SLURM_TESTS[@]}"
 }
 
 # Schedules, notifications and the limits of queues, with a real SMTP server and beside systemd's calendar. The whole suite also has the
@@ -312,7 +320,7 @@ step_teams() {
     not_done TEAMS "the tests of schedules and notifications need root and network namespaces"
     return
   fi
-  tests/system/teams/run ${TEAM_TESTS[@]+"${TEAM_TESTS[@]}"}
+  tests/run system/teams ${TEAM_TESTS[@]+"${TEAM_TESTS[@]}"}
 }
 
 # Single sign-on with a real Keycloak.
@@ -321,17 +329,17 @@ step_sso() {
     not_done SSO "the tests of single sign-on need root, network namespaces and nftables"
     return
   fi
-  tests/system/sso/run
+  tests/run system/sso
 }
 
-# Images and streams on real runtimes, a real registry and real Jupyter; then all tests of the store and of people.
+# Images and streams on real runtimes, a real registry and real Jupyter; then all tests of the store, also on S3, and of people.
 step_images() {
   if [ "$(id -u)" != 0 ] || ! command -v micromamba >/dev/null || ! chaos/doctor --need netns; then
     not_done IMAGES "the tests of images need root, network namespaces and micromamba"
     return
   fi
-  tests/system/containers/run "${IMAGE_TESTS[@]}"
-  tests/system/cluster/run
+  tests/run system/containers "${IMAGE_TESTS[@]}" "${STEP_BY_STEP[@]}"
+  tests/run system/cluster
 }
 
 # Flink with real Kafka, S3, HDFS, Kerberos, Prometheus and images.
@@ -340,7 +348,7 @@ step_streaming() {
     not_done STREAMING "the tests of Flink with Kafka need root, network namespaces and micromamba"
     return
   fi
-  seeded tests/system/streaming/run "${STREAMING_TESTS[@]}"
+  seeded tests/run system/streaming "${STREAMING_TESTS[@]}" "${STEP_BY_STEP[@]}"
 }
 
 # Pools on a real YARN, also with Kerberos.
@@ -349,16 +357,7 @@ step_yarn() {
     not_done YARN "the tests of YARN need root and network namespaces"
     return
   fi
-  tests/system/yarn/run "${YARN_TESTS[@]}"
-}
-
-# The store on a real S3 server.
-step_s3() {
-  if [ "$(id -u)" != 0 ] || ! command -v micromamba >/dev/null || ! chaos/doctor --need netns; then
-    not_done S3 "the S3 server needs root, network namespaces and micromamba"
-    return
-  fi
-  chaos/s3
+  tests/run system/yarn "${YARN_TESTS[@]}" "${STEP_BY_STEP[@]}"
 }
 
 # with_docker WHAT COMMAND...: uses the machine's engine, or else a private one, beside which the command can download nothing.
@@ -374,12 +373,11 @@ with_docker() {
 
 # The providers' contract and real agents, with local processes, the example receiver and a real Docker engine.
 step_providers() {
-  tests/system/providers/run process
-  tests/system/providers/run webhook
+  tests/run system/providers 'process or webhook'
 
   # The image's content is downloaded while there is a network.
-  bash -ec '. tests/system/providers/tools.sh; make_root'
-  with_docker "the provider docker" tests/system/providers/run docker
+  tests/system/tool busybox
+  with_docker "the provider docker" tests/run system/providers docker
 }
 
 # Runs a command that starts a real Kubernetes node.
@@ -391,7 +389,7 @@ with_kubernetes() {
   "$@"
 }
 
-step_kubernetes() { with_kubernetes tests/system/providers/run kubernetes; }
+step_kubernetes() { with_kubernetes tests/run system/providers kubernetes; }
 
 step_helm() { with_kubernetes tests/release/deploy/kubernetes; }
 

@@ -24,7 +24,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from cluster import Cluster, between, parser, run
+from common import Cluster, between, parser, run
 from harness import Sandbox, Security, write_toml
 
 SHARE_OF_QUOTA = 0.7

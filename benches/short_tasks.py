@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
+import sys
 import tempfile
 import time
 from pathlib import Path
 
-from cluster import BARE_PROGRAM, cluster, run
-from harness import PROGRAM, Fleet, Sandbox
+from common import BARE_PROGRAM, cluster, run
+from harness import PROGRAM, Fleet, Sandbox, tools
 
 TRUE = "/bin/true"
 # The package has the server, the worker and the client in one process, and no journal.
@@ -45,6 +45,16 @@ print(batch(tasks))
 """
 
 
+def python_with_hyperqueue() -> str:
+    requirement = "hyperqueue==0.27.0"
+
+    def install(folder: Path) -> None:
+        tools.run_installer(sys.executable, "-m", "venv", folder)
+        tools.run_installer(folder / "bin/python", "-I", "-m", "pip", "install", "--quiet", requirement)
+
+    return str(tools.install_once("hyperqueue", install, requirement) / "bin/python")
+
+
 def xargs(tasks: int, slots: int) -> float:
     began = time.monotonic()
     subprocess.run(["xargs", "-n1", f"-P{slots}", TRUE], input=b"x\n" * tasks, check=True)
@@ -53,7 +63,7 @@ def xargs(tasks: int, slots: int) -> float:
 
 def hyperqueue(tasks: int, slots: int) -> float:
     with tempfile.TemporaryDirectory(prefix="slotkeeper-bench-") as folder:
-        printed = run([os.environ["HYPERQUEUE_PYTHON"], "-c", HYPERQUEUE, str(tasks), str(slots), folder])
+        printed = run([python_with_hyperqueue(), "-c", HYPERQUEUE, str(tasks), str(slots), folder])
     return float(printed.split()[-1])
 
 

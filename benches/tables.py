@@ -6,7 +6,7 @@ import statistics
 import time
 from argparse import Namespace
 
-from cluster import run
+from common import run
 from harness import Sandbox
 from short_tasks import TRUE, guide_cluster
 

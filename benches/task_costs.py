@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
 from pathlib import Path
 
-from cluster import run
+from common import run
 from harness import Sandbox
 from short_tasks import TRUE, batch_seconds, guide_cluster
 

@@ -8,7 +8,7 @@ import subprocess
 import time
 from pathlib import Path
 
-from cluster import Cluster, run
+from common import Cluster, run
 from harness import HUB, Sandbox, Security, add_hub, add_machine, throttle, wait_for
 
 MIB = 1 << 20

@@ -16,7 +16,7 @@ import traceback
 from pathlib import Path
 
 import torch
-from clusters import step
+from flink.clusters import step
 from harness import HUB, PATIENCE_SECONDS, TOP, Fleet, Sandbox, Security, add_hub, add_machine, wait_for
 
 AGENTS = {"agent-1": "10.78.0.1", "agent-2": "10.78.0.2"}

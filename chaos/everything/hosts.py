@@ -11,10 +11,10 @@ import ssl
 import subprocess
 from pathlib import Path
 
-from clusters import Flink, FlinkFleet
+from containers.registry import Registry
+from flink.clusters import Flink, FlinkFleet
 from harness import HUB, PROGRAM, WORK_USER, Person, Sandbox, add_hub, add_machine, http, wait_for, write_toml
 from receiver import Receiver
-from registry import Registry
 
 SERVERS = {f"server-{index}": f"10.78.0.{index + 1}" for index in range(3)}
 AGENTS = {f"agent-{index}": f"10.78.0.{index + 11}" for index in range(3)}

@@ -10,11 +10,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from audit import Audit
+from containers.registry import base_layer, entry, layer
 from harness import WORK_USER, wait_for
 from hosts import GUARANTEE_SECONDS, GUARANTEES, Hosts
 from notifications import Notifications
 from records import Records
-from registry import base_layer, entry, layer
 
 HERE = Path(__file__).parent
 KEEP_SECONDS = 25

@@ -4,12 +4,12 @@ import collections
 import shutil
 import uuid
 
-from applications import Applied
-from clusters import FlinkJob
+from counterparts.kafka import Kafka
+from flink.clusters import FlinkJob
+from flink.test_applications import Applied
 from harness import HUB, WORK_USER, wait_for
 from hosts import GUARANTEE_SECONDS, GUARANTEES, Hosts
-from kafka import Kafka
-from production import CONFIG, Installation, Traffic
+from streaming.production import CONFIG, Installation, Traffic
 
 # The value of this key of the running job tells the versions apart.
 NAME_KEY = "pipeline.global-job-parameters.version"

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 #
-# Installs missing programs from Debian's packages. Sourced by tests/run-privileged and by the CI steps.
+# Installs missing programs from Debian's packages. Sourced by tests/run and by the CI steps.
 
 as_root() {
   if [ "$(id -u)" = 0 ]; then "$@"; else sudo -n "$@"; fi
@@ -16,11 +16,4 @@ install_missing() {
   echo "installing ${packages[*]}" >&2
   as_root apt-get update -qq >&2 || echo "apt-get update failed; using the package lists that apt has" >&2
   as_root env DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=600 install -y -qq --no-install-recommends "${packages[@]}" >&2
-}
-
-# Selects the distribution's JDK. Hadoop before 3.4.3, which Flink's S3 plug-ins include, does not run on Java 23 or later.
-use_jdk_for_hadoop() {
-  export JAVA_HOME=/usr/lib/jvm/default-java
-  install_missing "$JAVA_HOME/bin/javac:default-jdk-headless"
-  PATH=$JAVA_HOME/bin:$PATH
 }

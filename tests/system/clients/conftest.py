@@ -1,10 +1,11 @@
 import pytest
-from harness import Fleet, Sandbox
+from harness import Fleet, Sandbox, tools
 
 
 @pytest.fixture(scope="session")
-def fleet():
+def fleet(program):
     """Three servers with TLS and logins, and one worker."""
+    tools.debian("curl", "javac:default-jdk-headless", "mvn:maven")
     with Sandbox() as sandbox:
         # The slow timings keep the leader and the worker while the compilers use all processors.
         fleet = Fleet(sandbox, work_user=None, server_options=["--profile", "wan"])

@@ -11,7 +11,8 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
-from harness import Fleet, Sandbox, Security
+from harness import Fleet, Sandbox, Security, tools
+from harness.suites import tool
 
 SEED = os.environ.get("SLOTKEEPER_FIRST_SEED", "1")
 EXAMPLES = os.environ.get("SLOTKEEPER_API_EXAMPLES", "10")
@@ -42,10 +43,15 @@ CHECKS = [
 ]
 
 
+@tool
+def schemathesis():
+    tools.pypi("schemathesis==4.32.5")
+
+
 @pytest.fixture
-def fleet():
+def fleet(program, schemathesis, namespaces):
     # A later route may be unsafe and not yet be listed above.
-    assert [name for _, name in socket.if_nameindex()] == ["lo"], "start this test with tests/system/clients/run"
+    assert [name for _, name in socket.if_nameindex()] == ["lo"]
 
     with Sandbox() as sandbox:
         fleet = Fleet(sandbox, servers=1, security=Security.FILES, work_user=None)

@@ -1,12 +1,50 @@
 import pytest
-from harness import sandbox_of
-from secured import SecuredCluster
+from counterparts import downloads
+from harness import tools
+from harness.releases import released_program
+from harness.suites import tool
+
+from .secured import SecuredCluster
 
 
-@pytest.fixture
-def sandbox(request):
-    with sandbox_of(request) as sandbox:
-        yield sandbox
+@tool
+def cluster_tools():
+    tools.debian("pgrep:procps", "/usr/bin/python3:python3")
+
+
+@pytest.fixture(scope="session", autouse=True)
+def needs(program, root, cluster_tools, namespaces):
+    pass
+
+
+@tool
+def duckdb():
+    tools.conda("duckdb", "duckdb-cli")
+
+
+@tool
+def haproxy():
+    tools.debian("haproxy")
+
+
+@tool
+def seaweedfs():
+    downloads.install_seaweed()
+
+
+@tool
+def release_0_4():
+    return released_program(4)
+
+
+@tool
+def release_0_5():
+    return released_program(5)
+
+
+@tool
+def release_0_7():
+    return released_program(7)
 
 
 @pytest.fixture

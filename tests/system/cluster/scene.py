@@ -7,7 +7,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from harness import PROGRAM, Fleet, Person, Sandbox, Slotkeeper, free_ports, wait_for
-from markers import Circle, Markers, marker
+
+from .markers import Circle, Markers, marker
 
 QUEUE, OTHER_QUEUE = marker("queue"), "other"
 RUNNING, ENDED, RETRIED, ASKER = (f"{marker('job')}-{name}" for name in ("running", "ended", "retried", "asker"))

@@ -12,8 +12,9 @@ from typing import Any, NamedTuple
 from urllib.parse import urlencode
 
 from harness import PATIENCE_SECONDS, Slotkeeper, wait_for
-from markers import marker
-from scene import ENDED, OTHER_QUEUE, OTHER_WORKER, QUEUE, RUNNING, WORKER, Scene
+
+from .markers import marker
+from .scene import ENDED, OTHER_QUEUE, OTHER_WORKER, QUEUE, RUNNING, WORKER, Scene
 
 # Any other POST must have a body in `bodies`. tests/system/cluster/test_people.py calls these.
 WRITING_POSTS = re.compile(

@@ -1,12 +1,12 @@
 """The tests of ended batches in memory and in the store, and of full tables."""
 
 import json
-import os
 import re
 import subprocess
 
 from harness import TOP, Fleet, Sandbox, Security, wait_for
-from test_results import fetched, store_away, submit
+
+from .test_results import fetched, store_away, submit
 
 
 def used(fleet, what):
@@ -59,7 +59,7 @@ def end_three_jobs(lab):
     assert lab.user.run("wait", "job", "2").returncode != 0
 
 
-def test_history_gives_the_same_answers_from_memory_and_from_the_store(lab):
+def test_history_gives_the_same_answers_from_memory_and_from_the_store(lab, duckdb):
     end_three_jobs(lab)
     expected = answers(lab.user)
     for step in (pack, move_to_store, replace_leader):
@@ -171,16 +171,16 @@ def test_an_object_that_cannot_be_deleted_has_a_steady_alarm_and_holds_up_no_oth
     assert not objects("1")
 
 
-def test_history_of_level_4_converts_while_it_serves(lab):
+def test_history_of_level_4_converts_while_it_serves(lab, release_0_4, release_0_7):
     for index in range(3):
         lab.sandbox.stop(f"server-{index}")
     with Sandbox() as sandbox:
         options = ["--store", sandbox.folder / "store"]
-        fleet = Fleet(sandbox, security=Security.FILES, work_user=None, server_options=options, program=os.environ["LEVEL_4_BIN"])
+        fleet = Fleet(sandbox, security=Security.FILES, work_user=None, server_options=options, program=release_0_4)
         for job in range(30):
             fleet.cli("submit", job, "--launcher", "box", "--hold", "--env", "LONG=" + "x" * 2000, "--", "true")
             fleet.api(f"/v1/jobs/{job}/batch", "DELETE")
-        fleet.restart_all_servers(os.environ["UPGRADE_FROM_BIN"])
+        fleet.restart_all_servers(release_0_7)
         earlier_client = fleet.caller_with(fleet.token_file)
 
         def ask():

@@ -9,8 +9,9 @@ import time
 from pathlib import Path
 
 from harness import PROGRAM, TOP, Fleet, Person, Sandbox, free_ports, write_toml
-from test_history import replace_leader
-from test_people import AGENT, apply_application, call, holder, person, refused, soon, work_of
+
+from .test_history import replace_leader
+from .test_people import AGENT, apply_application, call, holder, person, refused, soon, work_of
 
 
 class Invited(Fleet):
@@ -130,7 +131,7 @@ def start_haproxy(fleet, address):
     return int(re.search(r"timeout client (\d+)s", text)[1])
 
 
-def test_people_and_agents_work_through_haproxy(sandbox):
+def test_people_and_agents_work_through_haproxy(sandbox, haproxy):
     fleet, port = Invited(sandbox, server_options=["--tls-name", "127.0.0.9"]), free_ports(1)[0]
     front, unnamed = f"127.0.0.9:{port}", f"127.0.0.8:{port}"
     idle_timeout = start_haproxy(fleet, f"{front},{unnamed}")

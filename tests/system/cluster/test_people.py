@@ -7,7 +7,6 @@ import hashlib
 import http.client
 import io
 import json
-import os
 import re
 import shutil
 import signal
@@ -16,7 +15,8 @@ import tarfile
 from pathlib import Path
 
 from harness import PROGRAM, TOP, Fleet, Security, wait_for, write_toml
-from test_history import replace_leader
+
+from .test_history import replace_leader
 
 COMMANDS = {"any_command": True, "token": True}
 FLINK_STAND_IN = {"command": ["/bin/sh", "-c", "sleep 600"], "env_allowed": ["*"], "token": True}
@@ -385,10 +385,10 @@ def test_people_own_their_elections_and_those_of_their_applications(lab):
     assert [write_record(client, "vote") for client in (alice, bob)] == [403, 200]
 
 
-def test_people_come_from_the_upgrade_and_keep_their_applications(sandbox):
-    fleet = Fleet(sandbox, security=Security.FILES, work_user=None, program=os.environ["LEVEL_4_BIN"])
+def test_people_come_from_the_upgrade_and_keep_their_applications(sandbox, release_0_4, release_0_7):
+    fleet = Fleet(sandbox, security=Security.FILES, work_user=None, program=release_0_4)
     # The last release serves the cluster at level 4, which has no records of people.
-    fleet.restart_all_servers(os.environ["UPGRADE_FROM_BIN"])
+    fleet.restart_all_servers(release_0_7)
     fleet.api("/v1/settings", "PATCH", {"heartbeat_timeout": "2m"})
     for queue in ("team", "other"):
         fleet.api(f"/v1/queues/{queue}", "PUT", {})

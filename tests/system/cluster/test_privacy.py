@@ -10,11 +10,12 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from harness import PATIENCE_SECONDS, make_opener, sandbox_of, wait_for
-from markers import CONTENTS, NAMES, UPLOADS, Circle, marker
-from scene import ENDED, OTHER_WORKER, RETRIED, RUNNING, SECRET_NAME, SOURCES, WORKER, Scene, write_files
-from sweep import Routes, answers
-from test_history import replace_leader
-from test_people import call
+
+from .markers import CONTENTS, NAMES, UPLOADS, Circle, marker
+from .scene import ENDED, OTHER_WORKER, RETRIED, RUNNING, SECRET_NAME, SOURCES, WORKER, Scene, write_files
+from .sweep import Routes, answers
+from .test_history import replace_leader
+from .test_people import call
 
 OF_THE_QUEUE = {*NAMES, *CONTENTS}
 OF_THE_OWNER = {*UPLOADS, "running-notes", "ended-notes", "executor-outcome", "private-variable", "file-name", "stream"}

@@ -9,7 +9,8 @@ import subprocess
 
 import pytest
 from harness import PROGRAM, Fleet, Security, Slotkeeper, free_addresses, wait_for
-from test_history import alarms, move_to_store, pack
+
+from .test_history import alarms, move_to_store, pack
 
 
 class Site:
@@ -307,9 +308,9 @@ def test_replication_is_in_a_backup_and_in_a_recovery(sandbox):
     assert site.report.count("no survivor has an intact copy") == 1 and "history/9999999999_" in site.report
 
 
-def upgraded(sandbox, **options):
+def upgraded(sandbox, earlier, **options):
     """The store, if there is one, has a result and history from 0.5.0."""
-    site = Site(sandbox, program=os.environ["LEVEL_5_BIN"], **options)
+    site = Site(sandbox, program=earlier, **options)
     if site.fleet.api("/v1/store")["configured"]:
         site.run("old")
         pack(site.fleet)
@@ -322,22 +323,22 @@ def upgraded(sandbox, **options):
     return site
 
 
-def test_replication_takes_over_the_store_of_an_upgraded_lone_server(sandbox):
-    site = upgraded(sandbox, servers=1)
+def test_replication_takes_over_the_store_of_an_upgraded_lone_server(sandbox, release_0_5):
+    site = upgraded(sandbox, release_0_5, servers=1)
     site.fleet.add_servers(2)
     sandbox.kill("server-0")
     site.check(site.fleet)
 
 
-def test_replication_leaves_an_upgraded_cluster_its_folder(sandbox):
-    site = upgraded(sandbox, server_options=["--store", sandbox.folder / "shared"])
+def test_replication_leaves_an_upgraded_cluster_its_folder(sandbox, release_0_5):
+    site = upgraded(sandbox, release_0_5, server_options=["--store", sandbox.folder / "shared"])
     site.wait_for_kind("folder")
     site.run("new")
     site.check()
 
 
-def test_replication_is_off_in_an_upgraded_cluster_until_it_is_named(sandbox):
-    site = upgraded(sandbox)
+def test_replication_is_off_in_an_upgraded_cluster_until_it_is_named(sandbox, release_0_5):
+    site = upgraded(sandbox, release_0_5)
     site.fleet.output("transfer-leadership")
     assert not site.fleet.api("/v1/store")["configured"]
     site.restart_with("replicated")

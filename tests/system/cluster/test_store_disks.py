@@ -6,8 +6,9 @@ import shutil
 from pathlib import Path
 
 from harness import wait_for
-from test_history import alarms
-from test_replication import Site, damage, mounted, objects
+
+from .test_history import alarms
+from .test_replication import Site, damage, mounted, objects
 
 TMPFS = ["tmpfs", "-t", "tmpfs", "-o"]
 

@@ -4,8 +4,9 @@ import json
 from pathlib import Path
 
 from harness import Fleet
-from test_history import move_to_store, pack, replace_leader
-from test_people import refused, soon
+
+from .test_history import move_to_store, pack, replace_leader
+from .test_people import refused, soon
 
 WORKER = ("--allow-commands", "--isolation", "required", "--total-profile", "cpu=4,heap=4GiB", "--slots", "4")
 FILL = 'dd if=/dev/zero of=/dev/null count=1 bs="$SLOTKEEPER_ROW_SIZE" && echo "$SLOTKEEPER_ROW_KEY" >out'

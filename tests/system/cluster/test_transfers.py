@@ -10,7 +10,8 @@ import threading
 
 import pytest
 from harness import HUB, Fleet, Slotkeeper, add_hub, add_machine, throttle, wait_for
-from test_history import alarms
+
+from .test_history import alarms
 
 MIB = 1 << 20
 WORKER = ("--allow-commands", "--slots", 1)

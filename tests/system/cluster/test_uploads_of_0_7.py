@@ -1,14 +1,13 @@
 """Release 0.7.0 has shown uploads to colleagues. After the upgrade, what it has stored is private too."""
 
-import os
-
 from harness import PROGRAM, wait_for
-from scene import OTHER_WORKER, WORKER, Scene
-from test_privacy import check_borrowing, check_copies, check_routes, search_copies, search_in_tasks
+
+from .scene import OTHER_WORKER, WORKER, Scene
+from .test_privacy import check_borrowing, check_copies, check_routes, search_copies, search_in_tasks
 
 
-def test_the_work_of_the_earlier_release_is_private_during_and_after_the_upgrade(sandbox):
-    earlier = os.environ["UPGRADE_FROM_BIN"]
+def test_the_work_of_the_earlier_release_is_private_during_and_after_the_upgrade(sandbox, release_0_7):
+    earlier = release_0_7
     scene = Scene(sandbox, earlier)
     fleet = scene.fleet
 

@@ -10,8 +10,9 @@ from pathlib import Path
 
 import pytest
 from harness import PATIENCE_SECONDS, Fleet, clean_environment, sandbox_of, wait_for
-from scene import write_files
-from test_history import replace_leader
+
+from .scene import write_files
+from .test_history import replace_leader
 
 AGENT = ["--allow-commands", "--slots", 4, "--on-exit", "keep"]
 

@@ -10,7 +10,7 @@ import threading
 import time
 import urllib.parse
 
-from registry import PASSWORD, USER, Registry
+from .registry import PASSWORD, USER, Registry
 
 LOGIN = "Basic " + base64.b64encode(f"{USER}:{PASSWORD}".encode()).decode()
 

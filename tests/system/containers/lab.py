@@ -12,9 +12,10 @@ import subprocess
 import termios
 import time
 
+from cluster.secured import SecuredCluster
 from harness import PATIENCE_SECONDS, Slotkeeper, wait_for
-from registry import Registry, base_layer
-from secured import SecuredCluster
+
+from .registry import Registry, base_layer
 
 AGENT_ID = 61000
 # For a launcher whose user must be known in advance.

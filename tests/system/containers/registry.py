@@ -18,9 +18,9 @@ import tarfile
 import urllib.request
 from pathlib import Path
 
-from harness import TARGET, Sandbox, create_certificates, free_ports, make_opener, wait_for
+from harness import Sandbox, create_certificates, free_ports, make_opener, tools, wait_for
 
-BUSYBOX = TARGET / "tools/busybox-root/bin/busybox"
+BUSYBOX = tools.TOOLS / "busybox/root/bin/busybox"
 USER, PASSWORD = "team", "pass:word"
 MANIFEST = "application/vnd.oci.image.manifest.v1+json"
 ARCHITECTURE = {"x86_64": "amd64", "aarch64": "arm64"}[os.uname().machine]
@@ -160,6 +160,7 @@ class Registry:
 
 
 if __name__ == "__main__":
+    tools.busybox()
     with Sandbox() as own:
         registry = Registry(own)
         registry.push("base:1", [base_layer()])

@@ -1,11 +1,10 @@
 """A real Kerberos KDC and a real HDFS on loopback. Run them in a network namespace: Hadoop opens further ports.
 
-Needs: Java 17, Maven, Debian's krb5-kdc and krb5-admin-server, and tests/ on Python's path.
+They need `use_jdk_for_hadoop` and `install_kerberos` of downloads.py.
 """
 
 from __future__ import annotations
 
-import functools
 import socket
 import subprocess
 import urllib.error
@@ -16,6 +15,8 @@ from xml.sax.saxutils import escape
 
 from harness import PATIENCE_SECONDS, Sandbox, free_ports, http, make_opener
 
+from .downloads import fetch
+
 JVM_OPTIONS = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx512m", "--add-opens=java.base/java.lang=ALL-UNNAMED"]
 # The Hadoop user of every daemon, and so the superuser of HDFS.
 SUPERUSER = "hadoop"
@@ -25,12 +26,6 @@ log4j.appender.console.target=System.err
 log4j.appender.console.layout=org.apache.log4j.PatternLayout
 log4j.appender.console.layout.ConversionPattern=%d{ISO8601} %p %c{2}: %m%n
 """
-
-
-@functools.cache
-def fetch(name: str) -> Path:
-    """The folder with the jars of a name that tests/system/counterparts/fetch knows."""
-    return Path(subprocess.check_output([Path(__file__).with_name("fetch"), name], text=True).strip())
 
 
 def write_site(file: Path, settings: dict) -> None:

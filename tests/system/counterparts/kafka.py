@@ -3,8 +3,10 @@
 import secrets
 import subprocess
 
-from hadoop import JVM_OPTIONS, fetch, is_listening
 from harness import PATIENCE_SECONDS, Sandbox, free_ports
+
+from .downloads import fetch
+from .hadoop import JVM_OPTIONS, is_listening
 
 USER = "team"
 

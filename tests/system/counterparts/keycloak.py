@@ -1,7 +1,8 @@
-"""A real Keycloak on loopback, from the built distribution in KEYCLOAK_HOME. It needs a network namespace."""
+"""A real Keycloak on loopback. It needs a network namespace."""
 
 from __future__ import annotations
 
+import hashlib
 import html
 import json
 import os
@@ -13,14 +14,33 @@ import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from http.cookiejar import CookieJar, DefaultCookiePolicy
+from pathlib import Path
 from typing import Any
 from urllib.error import HTTPError
 from urllib.parse import urlencode, urljoin
 from urllib.request import HTTPCookieProcessor, HTTPSHandler, OpenerDirector, Request
 
-from harness import PATIENCE_SECONDS, Sandbox, create_certificates, free_ports, make_opener
+from harness import PATIENCE_SECONDS, Sandbox, create_certificates, free_ports, make_opener, tools
+
+from .downloads import KEYCLOAK_SHA256, fetch
 
 PASSWORD = secrets.token_hex(12)
+# Without the second compiler, the JVM leaves the processor to the processes under test.
+CHEAP_JVM = {"JAVA_OPTS_APPEND": "-XX:TieredStopAtLevel=1"}
+
+
+def install_keycloak() -> Path:
+    """Keycloak compiles its configuration before the first start, so the result is kept."""
+
+    def build(home: Path) -> None:
+        (archive,) = fetch("keycloak").glob("*.tar.gz")
+        assert hashlib.sha256(archive.read_bytes()).hexdigest() == KEYCLOAK_SHA256, f"{archive} has another checksum"
+
+        home.mkdir()
+        tools.run_installer("tar", "--extract", "--file", archive, "--strip-components", 1, "--directory", home)
+        tools.run_installer(home / "bin/kc.sh", "build", "--db", "dev-file", env=os.environ | CHEAP_JVM)
+
+    return tools.install_once("keycloak", build, KEYCLOAK_SHA256)
 
 
 def nft(script: str) -> str:
@@ -52,13 +72,11 @@ class Keycloak:
             "bootstrap-admin-client-id": "tests",
             "bootstrap-admin-client-secret": PASSWORD,
         }
-        command = [f"{os.environ['KEYCLOAK_HOME']}/bin/kc.sh", "start", "--optimized"]
+        command = [f"{install_keycloak()}/bin/kc.sh", "start", "--optimized"]
         command += [f"--{name}={value}" for name, value in options.items()]
 
-        # Without the second compiler, the JVM leaves the processor to the processes under test.
-        variables = os.environ | {"JAVA_OPTS_APPEND": "-XX:TieredStopAtLevel=1"}
         # The JVM is a child of the script, so signals go to their group.
-        self.group = sandbox.start("keycloak", command, env=variables, preexec_fn=os.setpgrp).pid
+        self.group = sandbox.start("keycloak", command, env=os.environ | CHEAP_JVM, preexec_fn=os.setpgrp).pid
         sandbox.wait_until_ready("keycloak", self._admin_token)
 
     @contextmanager

@@ -47,9 +47,12 @@ class Seaweed:
 
     def files(self, uri: str) -> list[str]:
         """The keys of the files in a top folder of the bucket."""
+        return self.keys(uri.rpartition("/")[2])
+
+    def keys(self, prefix: str) -> list[str]:
         keys, after = [], ""
         for _ in range(1000):
-            listing = self._call(f"?{after}list-type=2&prefix={uri.rpartition('/')[2]}")
+            listing = self._call(f"?{after}list-type=2&prefix={quote(prefix, safe='')}")
             keys += re.findall(r"<Key>([^<]*[^/<])</Key>", listing.stdout)
             if not (token := re.search(r"<NextContinuationToken>([^<]+)", listing.stdout)):
                 break

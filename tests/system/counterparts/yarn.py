@@ -13,8 +13,10 @@ import subprocess
 import urllib.request
 from pathlib import Path
 
-from hadoop import JVM_OPTIONS, SUPERUSER, Hdfs, fetch, is_listening, write_site
 from harness import PATIENCE_SECONDS, free_ports, make_opener, wait_for
+
+from .downloads import fetch
+from .hadoop import JVM_OPTIONS, SUPERUSER, Hdfs, is_listening, write_site
 
 NOBODY = {"user": 65534, "group": 65534, "extra_groups": []}
 NODES = ("nodemanager-0", "nodemanager-1")

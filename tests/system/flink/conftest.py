@@ -1,15 +1,10 @@
 import pytest
-from clusters import Flink
-from harness import Sandbox, sandbox_of
+from harness import Sandbox
+
+from .clusters import Flink
 
 
 @pytest.fixture(scope="session")
-def flink(request):
+def flink(request, program):
     with Sandbox() as shared:
         yield Flink(request.config.getoption("--flink"), shared.folder)
-
-
-@pytest.fixture
-def sandbox(request):
-    with sandbox_of(request) as sandbox:
-        yield sandbox

@@ -3,6 +3,9 @@
 A suite is the tests of one folder. Suites change the path and share servers until their end, so they cannot share a process.
 The first process collects the tests and installs their tools, because namespaces have no network. Then it runs its own
 command line again for each suite.
+
+A test gets other surroundings than the fixture `namespaces` with the mark `started_by(wrapper=FUNCTION)`. The function has
+the signature of `in_namespaces`. Such tests share their process only within their file.
 """
 
 import os
@@ -32,9 +35,16 @@ def tool(install: Callable[[], object]) -> Any:
     return pytest.fixture(scope="session")(install)
 
 
+def wrapper_of(test: Any) -> Any:
+    if mark := test.get_closest_marker("started_by"):
+        return mark.kwargs["wrapper"]
+    return in_namespaces if "namespaces" in test.fixturenames else None
+
+
 def suite_of(test: Any) -> str:
-    folder = str(test.path.parent.relative_to(test.config.rootpath))
-    return f"{folder} in namespaces" if "namespaces" in test.fixturenames else folder
+    file, wrapper = test.path.relative_to(test.config.rootpath), wrapper_of(test)
+    place = file if test.get_closest_marker("started_by") else file.parent
+    return f"{place} {wrapper.__name__}" if wrapper else str(place)
 
 
 @pytest.hookimpl(trylast=True)
@@ -48,33 +58,32 @@ def pytest_runtestloop(session: pytest.Session) -> None:
     if OWN_SUITE or session.config.option.collectonly or session.testsfailed:
         return
 
-    fixtures: dict[str, dict[str, None]] = defaultdict(dict)
+    suites = defaultdict(list)
     for test in session.items:
-        fixtures[suite_of(test)] |= dict.fromkeys(getattr(test, "fixturenames", ()))
-    if len(fixtures) <= 1 and not any("namespaces" in names for names in fixtures.values()):
+        suites[suite_of(test)].append(test)
+    if len(suites) <= 1 and not any(map(wrapper_of, session.items)):
         return
 
     failed = []
-    for suite, names in fixtures.items():
-        if not run_suite(suite, list(names)):
+    for suite, tests in suites.items():
+        if not run_suite(suite, tests):
             failed.append(suite)
             if session.config.option.maxfail:
                 break
 
     # Each suite has printed its own summary. That of this process would say that no test has run.
-    print(f"failed suites: {', '.join(failed)}" if failed else f"passed suites: {', '.join(fixtures)}", flush=True)
+    print(f"failed suites: {', '.join(failed)}" if failed else f"passed suites: {', '.join(suites)}", flush=True)
     os._exit(pytest.ExitCode.TESTS_FAILED if failed else pytest.ExitCode.OK)
 
 
-def run_suite(suite: str, fixtures: list[str]) -> bool:
+def run_suite(suite: str, tests: list[Any]) -> bool:
     print(f"\n{suite}", flush=True)
-    command = [sys.executable, *sys.orig_argv[1:]]
-    if "namespaces" in fixtures and not install_tools(fixtures):
+    try:
+        command, variables = prepare(suite, tests)
+    except Exception:
+        traceback.print_exc(limit=-1)
         return False
 
-    variables = USER_VARIABLES | {SUITE_VARIABLE: suite}
-    if "namespaces" in fixtures:
-        command, variables = in_namespaces(command, variables)
     pytest_of_suite = subprocess.Popen(command, env=variables)
     try:
         return pytest_of_suite.wait() == 0
@@ -83,12 +92,13 @@ def run_suite(suite: str, fixtures: list[str]) -> bool:
         pytest_of_suite.wait()
 
 
-def install_tools(fixtures: list[str]) -> bool:
-    try:
-        for name in fixtures:
+def prepare(suite: str, tests: list[Any]) -> Any:
+    """Returns the command line and the variables of the suite's process."""
+    wrapper = wrapper_of(tests[0])
+    if wrapper:
+        for name in dict.fromkeys(name for test in tests for name in test.fixturenames):
             if name in INSTALLERS:
                 INSTALLERS[name]()
-    except Exception:
-        traceback.print_exc(limit=-1)
-        return False
-    return True
+
+    command, variables = [sys.executable, *sys.orig_argv[1:]], USER_VARIABLES | {SUITE_VARIABLE: suite}
+    return wrapper(command, variables) if wrapper else (command, variables)

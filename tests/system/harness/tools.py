@@ -145,6 +145,32 @@ def conda(name: str, *arguments: str) -> Path:
     return folder
 
 
+def maven(name: str, *artifacts: str) -> Path:
+    """A folder with each `GROUP:ARTIFACT:VERSION` and its dependencies. A further `:TYPE` names an archive that includes them."""
+
+    def dependency(coordinates: str) -> str:
+        group, artifact, version, *archive = coordinates.split(":")
+        text = f"<groupId>{group}</groupId><artifactId>{artifact}</artifactId><version>{version}</version>"
+        if archive:
+            text += f"<type>{archive[0]}</type>"
+            text += "<exclusions><exclusion><groupId>*</groupId><artifactId>*</artifactId></exclusion></exclusions>"
+        return f"<dependency>{text}</dependency>"
+
+    def install(folder: Path) -> None:
+        debian("mvn:maven")
+        folder.mkdir()
+        own = "<modelVersion>4.0.0</modelVersion><groupId>tests</groupId><artifactId>tests</artifactId><version>1</version>"
+        dependencies = "".join(map(dependency, artifacts))
+        (folder / "pom.xml").write_text(f"<project>{own}<dependencies>{dependencies}</dependencies></project>")
+
+        goal = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies"
+        command = ["mvn", "--batch-mode", "--quiet", goal, "-DincludeScope=runtime", "-DoutputDirectory=lib"]
+        cheap = USER_VARIABLES.get("MAVEN_OPTS", "") + " -XX:TieredStopAtLevel=1"
+        run_installer(*command, cwd=folder, env=USER_VARIABLES | {"MAVEN_OPTS": cheap})
+
+    return install_once(f"maven-{name}", install, artifacts) / "lib"
+
+
 def busybox() -> Path:
     """A folder with a root file system in root/, and the same in root.tar."""
 

@@ -1,4 +1,4 @@
-"""Work never outlives the worker of a pool. `tests/system/providers/run KIND` runs these tests with real agents on that provider."""
+"""Work never outlives the worker of a pool. These tests have real agents on each provider."""
 
 import contextlib
 import json
@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 from harness import PROGRAM, TOP, Fleet, Sandbox, free_ports, wait_for, write_toml
+
+from .images import ON_KUBERNETES, image_in_docker
 
 # All processes of an attempt ignore SIGTERM, and inherit its lock. So the next attempt gets the lock only if all are gone.
 TASK = """
@@ -82,10 +84,14 @@ def kubernetes(sandbox, command, env):
     return {"command": command, "env": env, "image": os.environ["TEST_IMAGE"], "pod_template": template, **access}
 
 
-@pytest.fixture(params=[process, webhook, docker, kubernetes])
+KUBERNETES = pytest.param(kubernetes, marks=ON_KUBERNETES)
+
+
+@pytest.fixture(params=[process, webhook, docker, KUBERNETES])
 def fleet(request, tmp_path):
     """A cluster whose pool has the provider under test."""
-    with Sandbox(tmp_path) as sandbox:
+    image = image_in_docker() if request.param is docker else contextlib.nullcontext()
+    with image, Sandbox(tmp_path) as sandbox:
         (tmp_path / "worker.sh").write_text(WORKER)
         command = ["sh", tmp_path / "worker.sh", tmp_path, PROGRAM]
         # `keep` asks the agent to leave its work running, which a pool's worker must not do.
@@ -169,7 +175,7 @@ def test_the_work_stops_with_its_agent(fleet, ending):
     attempt.assert_gone_before_the_next()
 
 
-@pytest.mark.parametrize("fleet", [process, docker, kubernetes], indirect=True)
+@pytest.mark.parametrize("fleet", [process, docker, KUBERNETES], indirect=True)
 def test_the_work_stops_when_the_supervisor_dies_with_its_agent(fleet):
     attempt = FirstAttempt(fleet, keep_for="1h")
     (supervisor,) = processes_where(attempt.is_supervisor)

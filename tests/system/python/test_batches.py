@@ -4,9 +4,10 @@ import os
 from pathlib import Path
 
 import pytest
-from dev_cluster import PATIENCE_SECONDS, dev_cluster, secure_cluster, shell_agent
 from harness import wait_for
 from slotkeeper import Client, Refused, Unavailable
+
+from .dev_cluster import PATIENCE_SECONDS, dev_cluster, secure_cluster, shell_agent
 
 
 def test_a_tenants_batch_gets_its_files_and_names_its_failures(tmp_path):

@@ -12,9 +12,10 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
-from dev_cluster import PATIENCE_SECONDS, DevCluster, dev_cluster, secure_cluster
 from harness import wait_for
 from slotkeeper import Client, OnDisconnect, Refused, Unavailable
+
+from .dev_cluster import PATIENCE_SECONDS, DevCluster, dev_cluster, secure_cluster
 
 EXAMPLE = Path(__file__).parents[3] / "clients/python/example.py"
 

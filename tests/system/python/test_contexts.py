@@ -11,9 +11,10 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from dev_cluster import PATIENCE_SECONDS, invited_cluster
 from harness import create_certificates, free_addresses, wait_for
 from slotkeeper import Client, Refused, Unavailable, transport
+
+from .dev_cluster import PATIENCE_SECONDS, invited_cluster
 
 MEMBERS = "/v1/cluster/servers?consistency=stale"
 

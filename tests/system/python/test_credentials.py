@@ -6,10 +6,11 @@ import subprocess
 import threading
 
 import pytest
-from dev_cluster import PATIENCE_SECONDS, dev_cluster, outputs, secure_cluster, shell_agent
 from harness import PROGRAM, free_addresses, wait_for
 from slotkeeper import Client, Executor, Unavailable
-from test_folders import make
+
+from .dev_cluster import PATIENCE_SECONDS, dev_cluster, outputs, secure_cluster, shell_agent
+from .test_folders import make
 
 TOKEN, OWN_TOKEN = "sk_" + "0a" * 32, "an-admins-token-can-have-any-form"
 TLS_HANDSHAKE = b"\x16\x03"

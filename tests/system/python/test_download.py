@@ -5,8 +5,9 @@ import pickle
 from pathlib import Path
 
 import pytest
-from dev_cluster import PATIENCE_SECONDS, dev_cluster, shell_agent, shell_cluster
 from slotkeeper import Incomplete, Refused
+
+from .dev_cluster import PATIENCE_SECONDS, dev_cluster, shell_agent, shell_cluster
 
 # A warning that no test expects is a fault.
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")

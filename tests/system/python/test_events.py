@@ -3,9 +3,10 @@
 from itertools import islice
 
 import pytest
-from dev_cluster import dev_cluster
 from slotkeeper import MissedEvents, Refused, events
 from slotkeeper.transport import Retry
+
+from .dev_cluster import dev_cluster
 
 
 @pytest.fixture(scope="module")

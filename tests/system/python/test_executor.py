@@ -11,9 +11,10 @@ from pathlib import Path
 
 import cloudpickle
 import pytest
-from dev_cluster import PATIENCE_SECONDS, shell_cluster
 from harness import wait_for
 from slotkeeper import Executor, Refused, TaskFailed, executor
+
+from .dev_cluster import PATIENCE_SECONDS, shell_cluster
 
 # A task inherits only PATH.
 ENV = {"PYTHONPATH": Path(cloudpickle.__file__).parents[1]}

@@ -8,10 +8,11 @@ import subprocess
 import tracemalloc
 
 import pytest
-from dev_cluster import PATIENCE_SECONDS, dev_cluster, secure_cluster, shell_agent
 from slotkeeper import Client
 from slotkeeper.credentials import Credentials
 from slotkeeper.folder import CHUNK_BYTES_MAX, Folder
+
+from .dev_cluster import PATIENCE_SECONDS, dev_cluster, secure_cluster, shell_agent
 
 # A warning that no test expects is a fault.
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")

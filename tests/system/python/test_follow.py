@@ -1,8 +1,9 @@
 """Following the log of a task that has not started."""
 
 import pytest
-from dev_cluster import PATIENCE_SECONDS, shell_cluster
 from slotkeeper import Blocked
+
+from .dev_cluster import PATIENCE_SECONDS, shell_cluster
 
 # A warning that no test expects is a fault.
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")

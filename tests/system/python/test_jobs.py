@@ -4,9 +4,10 @@ import pickle
 from pathlib import Path
 
 import pytest
-from dev_cluster import PATIENCE_SECONDS, dev_cluster, shell_agent
 from harness import wait_for
 from slotkeeper import Blocked, Refused, Unavailable
+
+from .dev_cluster import PATIENCE_SECONDS, dev_cluster, shell_agent
 
 # A warning that no test expects is a fault.
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")

@@ -7,10 +7,11 @@ import threading
 from collections.abc import Callable
 
 import pytest
-from dev_cluster import PATIENCE_SECONDS, dev_cluster
 from harness import Slotkeeper, wait_for
 from harness.leaders import MOCK_CHECKS, Connect, addresses, mock_servers, real_followers_stop_forwarding
 from slotkeeper import Client, transport
+
+from .dev_cluster import PATIENCE_SECONDS, dev_cluster
 
 
 @pytest.fixture(autouse=True)

@@ -7,10 +7,11 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from dev_cluster import PATIENCE_SECONDS, dev_cluster
 from harness import Sandbox, wait_for
 from slotkeeper import Client, Deposed, JobMaster, Refused, Unavailable
 from slotkeeper.worker import now
+
+from .dev_cluster import PATIENCE_SECONDS, dev_cluster
 
 EXAMPLES = Path(__file__).parents[3] / "clients/python"
 # A lease that a busy machine does not let expire.

@@ -3,9 +3,10 @@
 from pathlib import Path
 
 import pytest
-from dev_cluster import batch_with_gaps, dev_cluster, shell_agent
 from harness import wait_for
 from slotkeeper import Refused
+
+from .dev_cluster import batch_with_gaps, dev_cluster, shell_agent
 
 # A warning that no test expects is a fault.
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")

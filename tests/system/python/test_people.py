@@ -3,9 +3,10 @@
 from collections.abc import Iterator
 
 import pytest
-from dev_cluster import PATIENCE_SECONDS, InvitedCluster, invited_cluster
 from harness import wait_for
 from slotkeeper import Client, Refused
+
+from .dev_cluster import PATIENCE_SECONDS, InvitedCluster, invited_cluster
 
 
 @pytest.fixture

@@ -4,8 +4,9 @@ import json
 from datetime import UTC, date, datetime, timedelta
 
 import pytest
-from dev_cluster import PATIENCE_SECONDS, invited_cluster, outputs, shell_cluster
 from slotkeeper import Blocked, Client, Pipeline, Refused, Stage
+
+from .dev_cluster import PATIENCE_SECONDS, invited_cluster, outputs, shell_cluster
 
 # A warning that no test expects is a fault.
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")

@@ -5,9 +5,10 @@ import time
 from datetime import UTC, date, datetime, timedelta, timezone
 
 import pytest
-from dev_cluster import PATIENCE_SECONDS, SecureCluster, invited_cluster, outputs, shell_agent, shell_cluster
 from harness import Fleet, Sandbox, Security, wait_for, write_toml
 from slotkeeper import Refused, Schedule, ScheduledRun, SkippedRun
+
+from .dev_cluster import PATIENCE_SECONDS, SecureCluster, invited_cluster, outputs, shell_agent, shell_cluster
 
 # A warning that no test expects is a fault.
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")

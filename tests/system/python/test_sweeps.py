@@ -4,8 +4,9 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
-from dev_cluster import PATIENCE_SECONDS, dev_cluster, invited_cluster, outputs, shell_cluster
 from slotkeeper import Refused
+
+from .dev_cluster import PATIENCE_SECONDS, dev_cluster, invited_cluster, outputs, shell_cluster
 
 # A warning that no test expects is a fault.
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")

@@ -4,10 +4,11 @@ from datetime import date, timedelta
 from pathlib import Path
 
 import pytest
-from dev_cluster import outputs, shell_cluster
 from harness import wait_for
 from slotkeeper import Client
 from slotkeeper.values import duration_text, ids_of, indexes_text
+
+from .dev_cluster import outputs, shell_cluster
 
 # A warning that no test expects is a fault.
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")

@@ -5,9 +5,10 @@ import threading
 from queue import Queue
 
 import pytest
-from dev_cluster import PATIENCE_SECONDS, dev_cluster
 from harness import wait_for
 from slotkeeper import Client, Refused, Worker, worker
+
+from .dev_cluster import PATIENCE_SECONDS, dev_cluster
 
 
 @pytest.fixture(scope="module")

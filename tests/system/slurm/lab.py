@@ -1,6 +1,6 @@
 """A login machine and its nodes in network namespaces, with Slotkeeper or real Slurm on them.
 
-It changes the mounts, the network and the host name, so it runs only in the namespaces of `exec_in_lab`.
+It changes the mounts, the network and the host name, so it runs only in private namespaces.
 """
 
 import functools
@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from harness import PROGRAM, Fleet, Sandbox, add_hub, add_machine, wait_for
+from harness.tools import TOOLS
 from slotkeeper import Client
 
-TOOLS = Path(os.environ["SLURM_TEST_TOOLS"])
 LOGIN = "10.77.0.1"
 USERS = {"alice": 2001, "bob": 2002}
 # Both clusters count from here, so that ids have one width and a test can find them in any text.
@@ -41,7 +41,7 @@ until = functools.partial(wait_for, seconds=120, interval=0.1)
 
 class Lab(Sandbox):
     def __init__(self, nodes=NODES):
-        assert [name for _, name in socket.if_nameindex()] == ["lo"], "start this with tests/system/slurm/run"
+        assert [name for _, name in socket.if_nameindex()] == ["lo"], "the lab needs private namespaces"
         super().__init__(variables={"PATH": "/usr/sbin:/usr/bin"})
         self.nodes = nodes
         addresses = {name: f"10.77.0.{number}" for number, name in enumerate(nodes, 11)}

@@ -3,7 +3,8 @@
 import os
 
 import pytest
-from lab import until
+
+from .lab import until
 
 COUNT = "touch $SLURM_PROCID; n=0; until [ -e stop ]; do echo $((n += 1)); sleep 0.01; done; echo $n >total-$SLURM_PROCID"
 

@@ -8,7 +8,8 @@ import shlex
 from datetime import datetime
 
 import pytest
-from lab import until
+
+from .lab import until
 
 UNIT, RECORD = "\x1f", "\x1e"
 JOB_FIELDS = """Account JobID BatchHost MinCpus NumCPUs MinTmpDisk NumNodes EndTime Dependency Feature ArrayJobID GroupName

@@ -1,8 +1,9 @@
 """Slurm's steps and Open MPI on agents without `as_owner`, where each owner has a Unix user that has no account."""
 
 import pytest
-from lab import USERS, until
-from test_clients import RANKS
+
+from .lab import USERS, until
+from .test_clients import RANKS
 
 
 @pytest.fixture(scope="module")
@@ -31,7 +32,7 @@ def test_the_steps_of_a_job_run_as_its_owners_user_on_both_nodes(cluster, folder
     assert len({0, *ids.values(), *USERS.values()}) == 5
 
 
-def test_mpirun_spans_both_nodes(cluster, folder):
+def test_mpirun_spans_both_nodes(cluster, slurm_clients, folder):
     line = f"""sbatch -QW -N2 --ntasks-per-node=2 -o mpi.out --wrap "mpirun --bind-to none python -c '{RANKS}'" """
     cluster.output(line, folder=folder, tools="slurm-clients")
     lines = sorted((folder / "mpi.out").read_text().splitlines())

@@ -7,9 +7,12 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
-from lab import TOOLS, until
+
+from .lab import until
 
 CLIENTS = "slurm-workflows"
+
+pytestmark = pytest.mark.usefixtures("slurm_workflows")
 
 
 @pytest.fixture
@@ -33,9 +36,9 @@ def test_toil_finds_a_partition_for_its_gpu_job(cluster, folder):
     assert cluster.output(line, folder=folder, tools=CLIENTS) == "cpus=1,gpus=0 cpus=2,gpus=1"
 
 
-def test_nextflow_retries_a_task_with_more_cpus(cluster, folder):
+def test_nextflow_retries_a_task_with_more_cpus(cluster, folder, nextflow):
     opens = " ".join(f"--add-opens=java.base/{name}=ALL-UNNAMED" for name in ["java.lang", "java.util", "sun.nio.fs"])
-    java = f"{shutil.which('java')} -XX:TieredStopAtLevel=1 {opens} -cp '{TOOLS}/{CLIENTS}/nextflow/*'"
+    java = f"{shutil.which('java')} -XX:TieredStopAtLevel=1 {opens} -cp '{nextflow}/*'"
     offline = "NXF_OFFLINE=true NXF_DISABLE_CHECK_LATEST=true NXF_PLUGINS_DEFAULT=false NXF_HOME=$PWD/home"
     line = f"{offline} {java} nextflow.cli.Launcher -trace nextflow.executor run main.nf -ansi-log false"
     assert {"square=1,cpus=1", "square=4,cpus=2"} <= set(cluster.output(line, folder=folder).splitlines())

@@ -3,15 +3,28 @@
 import shutil
 
 import pytest
-from harness import PATIENCE_SECONDS, Fleet, Sandbox
-from id_tokens import openssl
-from keycloak import Keycloak
+from counterparts.keycloak import Keycloak, install_keycloak
+from harness import PATIENCE_SECONDS, Fleet, Sandbox, tools
+from harness.suites import tool
 from playwright.sync_api import expect, sync_playwright
 
-pytest.register_assert_rewrite("sso_site")
-from sso_site import QUEUES, Site, new_realm  # noqa: E402
+from .id_tokens import openssl
+
+pytest.register_assert_rewrite("sso.sso_site")
+from .sso_site import QUEUES, Site, new_realm  # noqa: E402
 
 expect.set_options(timeout=PATIENCE_SECONDS * 1000)
+
+
+@tool
+def sso_tools():
+    tools.debian("chromium", "openssl", "nft:nftables", "script:bsdutils")
+    install_keycloak()
+
+
+@pytest.fixture(scope="session", autouse=True)
+def needs(program, root, sso_tools, namespaces):
+    pass
 
 
 @pytest.fixture(scope="session")

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.error import HTTPError
 
+from counterparts.keycloak import Keycloak, Realm
 from harness import PATIENCE_SECONDS, TOP, Fleet, Person, Slotkeeper, http, wait_for
-from keycloak import Keycloak, Realm
 
 MANUAL = (TOP / "docs/sso.md").read_text()
 CLIENT = json.loads(re.search(r"```json\n(.*?)```", MANUAL, re.DOTALL)[1])

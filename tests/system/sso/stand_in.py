@@ -11,7 +11,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from urllib.parse import parse_qsl
 
-from id_tokens import build, encode, openssl, rs256
+from .id_tokens import build, encode, openssl, rs256
 
 CLIENT_ID = "slotkeeper"
 

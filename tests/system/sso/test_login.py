@@ -6,10 +6,11 @@ import subprocess
 from datetime import datetime, timedelta
 from urllib.parse import urljoin
 
+from counterparts.keycloak import PASSWORD
 from harness import free_addresses
-from keycloak import PASSWORD
 from playwright.sync_api import expect
-from sso_site import Login, is_revoked, unique, whoami
+
+from .sso_site import Login, is_revoked, unique, whoami
 
 
 def test_a_user_signs_in_with_a_browser_runs_a_job_and_opens_the_dashboard(site, page):

@@ -1,7 +1,8 @@
 """A provider that does not answer, and a killed leader."""
 
 from harness import wait_for
-from sso_site import Login, is_revoked, unique, whoami
+
+from .sso_site import Login, is_revoked, unique, whoami
 
 
 def test_logins_and_invitations_work_while_the_provider_is_down(site):

@@ -1,6 +1,6 @@
 """Which user an identity becomes, and which queues that user gets."""
 
-from sso_site import is_revoked, link_command, may_submit, unique, whoami
+from .sso_site import is_revoked, link_command, may_submit, unique, whoami
 
 
 def test_a_renamed_user_stays_the_same_person_and_the_old_name_gives_nothing(site):

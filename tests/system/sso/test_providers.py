@@ -6,8 +6,9 @@ from contextlib import contextmanager
 
 import pytest
 from harness import Person, wait_for
-from sso_site import MANUAL, is_revoked, link_command, unique, whoami
-from stand_in import CLIENT_ID, Behaviour, StandIn
+
+from .sso_site import MANUAL, is_revoked, link_command, unique, whoami
+from .stand_in import CLIENT_ID, Behaviour, StandIn
 
 ENTRA_GROUP = "6f0b2c1e-8d54-4a7b-9c3e-2f1a5d7e9b40"
 BEHAVIOURS = {

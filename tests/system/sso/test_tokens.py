@@ -8,8 +8,9 @@ import time
 
 import pytest
 from harness import wait_for
-from id_tokens import build, encode, header_and_claims, openssl, rs256
-from sso_site import is_revoked, whoami
+
+from .id_tokens import build, encode, header_and_claims, openssl, rs256
+from .sso_site import is_revoked, whoami
 
 ALGORITHM = "id.token.signed.response.alg"
 

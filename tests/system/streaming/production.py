@@ -11,12 +11,13 @@ import subprocess
 from pathlib import Path
 from unittest import mock
 
-from applications import Applied
-from clusters import CHEAP_JVM, Flink, FlinkFleet
-from hadoop import Hdfs, Kdc, fetch
+from counterparts.downloads import fetch
+from counterparts.hadoop import Hdfs, Kdc
+from counterparts.kafka import Kafka
+from counterparts.seaweed import Seaweed
+from flink.clusters import CHEAP_JVM, Flink, FlinkFleet
+from flink.test_applications import Applied
 from harness import Sandbox, Security, Slotkeeper, wait_for
-from kafka import Kafka
-from seaweed import Seaweed
 
 TICKET_SECONDS = 90
 # Flink's classes need no verification in a test, which saves a fifth of each start.

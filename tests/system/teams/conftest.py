@@ -1,14 +1,13 @@
 import pytest
-from harness import sandbox_of
+from harness import tools
+from harness.suites import tool
 
 
-@pytest.fixture
-def sandbox(request):
-    with sandbox_of(request) as sandbox:
-        yield sandbox
+@tool
+def systemd_analyze():
+    tools.debian("systemd-analyze:systemd")
 
 
-@pytest.fixture(scope="module")
-def module_sandbox(request):
-    with sandbox_of(request) as sandbox:
-        yield sandbox
+@pytest.fixture(scope="session", autouse=True)
+def needs(program, root, systemd_analyze, namespaces):
+    pass

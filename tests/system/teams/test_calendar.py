@@ -13,7 +13,8 @@ from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
 import pytest
-from team import Team, seconds_of
+
+from .team import Team, seconds_of
 
 HOUR, DAY = 3_600, 86_400
 # The product computes only future dates.

@@ -9,8 +9,9 @@ from urllib.request import Request
 
 import pytest
 from harness import TOP, free_ports, make_opener, wait_for
-from team import Team, from_manual
-from webhook import Webhook
+
+from .team import Team, from_manual
+from .webhook import Webhook
 
 (PORT,) = free_ports(1)
 

@@ -10,7 +10,8 @@ import sys
 import pytest
 from aiosmtpd.controller import Controller
 from harness import PATIENCE_SECONDS, TOP, free_ports, wait_for
-from team import Team, from_manual
+
+from .team import Team, from_manual
 
 HEADERS = {"Content-Type", "MIME-Version", "Content-Transfer-Encoding", "Subject", "From", "To", "Date", "Message-ID"}
 HEADERS |= {"Auto-Submitted"}

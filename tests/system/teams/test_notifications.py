@@ -6,8 +6,9 @@ import secrets
 
 import pytest
 from harness import TOP, wait_for
-from team import SKIPPED, Team
-from webhook import Webhook
+
+from .team import SKIPPED, Team
+from .webhook import Webhook
 
 FAILING = "notifications_failing"
 

@@ -5,7 +5,8 @@ import os
 
 import pytest
 from harness import wait_for
-from team import Team, seconds_of
+
+from .team import Team, seconds_of
 
 TASKS = 6
 

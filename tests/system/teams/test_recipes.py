@@ -1,22 +1,22 @@
 """Runs the recipes of docs/recipes.md with the real packages, on the guide's cluster with workers on two machines."""
 
 import contextlib
-import os
 import re
 import subprocess
 from urllib.error import HTTPError
 
 import pytest
-from harness import HUB, PATIENCE_SECONDS, PROGRAM, TARGET, TOP, Fleet, add_hub, add_machine, http, wait_for, write_toml
-from team import SERVER_KEYS, SETTINGS
+from harness import HUB, PATIENCE_SECONDS, PROGRAM, TOP, Fleet, add_hub, add_machine, http, tools, wait_for, write_toml
+from harness.suites import tool
+
+from .team import SERVER_KEYS, SETTINGS
 
 PAGE = (TOP / "docs/recipes.md").read_text()
-VERSIONS = dict(package.split("==") for package in os.environ.get("RECIPE_PACKAGES", "").split())
+VERSIONS = {"distributed": "2027.1.0", "cryptography": "51.0.1", "ray": "2.61.0", "pyspark": "4.3.0"}
+VERSIONS |= {"optuna": "5.1.0", "apache-airflow": "3.4.1"}
 MACHINES = {"east": "10.78.0.1", "west": "10.78.0.2"}
 # Spark needs a name for its user. This is the step of docs/agent.md, in a /run of the machine's own.
 NAME_USERS = 'mount -t tmpfs none /run; ln -s "$0/users" /run/userdb; exec "$@"'
-
-pytestmark = pytest.mark.skipif(not VERSIONS, reason="`tests/system/teams/run -k recipes` installs the packages")
 
 # A computation calls `hold()` to say that it has begun, and to wait until the test lets it go on.
 HOLD = """
@@ -63,13 +63,22 @@ def recipe(heading, language, replacements=()):
 
 
 def variables_for(packages, *programs):
-    folders = [TARGET / f"tools/{package}-{VERSIONS[package]}" for package in packages]
+    folders = [tools.TOOLS / f"{package}-{VERSIONS[package]}" for package in packages]
     path = [*programs, *(folder / "bin" for folder in folders), "/usr/bin", "/bin"]
     return {"PATH": ":".join(map(str, path)), "PYTHONPATH": ":".join(map(str, folders))}
 
 
+@tool
+def recipe_packages():
+    tools.debian("/usr/bin/pip3:python3-pip", "/usr/bin/java:default-jre-headless", "openssl", "ps:procps")
+    tools.debian("/usr/share/doc/libnss-systemd:libnss-systemd")
+    # The work user may be unable to run any Python but the system's.
+    for package, version in VERSIONS.items():
+        tools.pypi_folder(f"{package}=={version}", "/usr/bin/python3")
+
+
 @pytest.fixture(scope="module")
-def fleet(module_sandbox):
+def fleet(module_sandbox, recipe_packages):
     sandbox = module_sandbox
     add_hub()
     machines = {name: add_machine(sandbox, name, address) for name, address in MACHINES.items()}
@@ -83,7 +92,7 @@ def fleet(module_sandbox):
     # Each machine holds two tasks of a gang, so that a gang of three both shares a machine and spans two.
     variables = {
         **variables_for(["distributed", "ray", "pyspark"]),
-        "SPARK_HOME": TARGET / f"tools/pyspark-{VERSIONS['pyspark']}/pyspark",
+        "SPARK_HOME": tools.TOOLS / f"pyspark-{VERSIONS['pyspark']}/pyspark",
     }
     config = write_toml(sandbox.folder / "agent.toml", {"launchers": {"command": {"any_command": True, "env": variables}}})
     for name in MACHINES:

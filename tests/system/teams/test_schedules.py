@@ -10,7 +10,8 @@ import time
 
 import pytest
 from harness import PATIENCE_SECONDS, clean_environment, wait_for
-from team import AGENT_OPTIONS, SKIPPED, Team, seconds_of
+
+from .team import AGENT_OPTIONS, SKIPPED, Team, seconds_of
 
 PERIOD_SECONDS = 5
 EVERY = ("--every", f"{PERIOD_SECONDS}s")

@@ -8,7 +8,8 @@ from contextlib import suppress
 
 import pytest
 from harness import wait_for
-from team import Team
+
+from .team import Team
 
 SNAPSHOT_ENTRIES = 100
 SCRIPT = 'printf %s "$DB" | wc -c >length; cat length; test "$1" = good'

@@ -3,14 +3,21 @@
 import shutil
 
 import pytest
-from dev_cluster import PATIENCE_SECONDS, dev_cluster
+from harness import tools
 from playwright.sync_api import expect, sync_playwright
+from python.dev_cluster import PATIENCE_SECONDS, dev_cluster
 
 expect.set_options(timeout=PATIENCE_SECONDS * 1000)
 
 
+@pytest.fixture(scope="session", autouse=True)
+def needs(program):
+    pass
+
+
 @pytest.fixture(scope="session")
 def browser():
+    tools.debian("chromium")
     with sync_playwright() as playwright:
         yield playwright.chromium.launch(executable_path=shutil.which("chromium"))
 

@@ -1,13 +1,14 @@
-"""Fills a development cluster with a made-up fleet, and photographs the dashboard. `tests/system/ui/picture` runs it."""
+"""No test: makes the pictures in docs/pictures, from a development cluster with a made-up fleet.
+
+tests/run system/ui/picture.py
+
+The pictures use the font Inter (Debian: fonts-inter) if it is installed.
+"""
 
 import math
-import shutil
-import sys
-from pathlib import Path
 
-from dev_cluster import dev_cluster
-from harness import wait_for
-from playwright.sync_api import sync_playwright
+from harness import TOP, wait_for
+from python.dev_cluster import dev_cluster
 
 QUEUES = {
     "production": {"guaranteed": {"slots": 140}, "weight": 3},
@@ -53,10 +54,10 @@ def vary_the_load(cluster, page, seconds):
         page.wait_for_timeout(500)
 
 
-def main(folder):
-    with dev_cluster() as cluster, sync_playwright() as playwright:
+def test_take_the_pictures(browser):
+    folder = TOP / "docs/pictures"
+    with dev_cluster() as cluster:
         fill(cluster)
-        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"))
         page = browser.new_page(viewport={"width": 1400, "height": 680}, color_scheme="light")
         page.goto(f"http://{cluster.members('follower')[0]['api_addr']}/ui/#/fleet")
         page.locator(".machine").first.wait_for()
@@ -70,7 +71,3 @@ def main(folder):
         cluster.dev("restart")
         vary_the_load(cluster, page, seconds=30)
         page.screenshot(path=folder / "cluster.png")
-
-
-if __name__ == "__main__":
-    main(Path(sys.argv[1]))

@@ -6,10 +6,11 @@ import signal
 from pathlib import Path
 
 import pytest
-from dev_cluster import PATIENCE_SECONDS, DevCluster, batch_with_gaps, dev_cluster, secure_cluster, shell_agent
 from harness import wait_for
 from playwright.sync_api import Page, Route, expect
-from test_dashboard import MARKUP, row, visit
+from python.dev_cluster import PATIENCE_SECONDS, DevCluster, batch_with_gaps, dev_cluster, secure_cluster, shell_agent
+
+from .test_dashboard import MARKUP, row, visit
 
 DATE, DURATION, SIZE = (re.compile(text) for text in (r"\d{4}, \d\d:\d\d:\d\d$", r"^\d+ (s|min)$", r"^[\d.]+ [KM]iB$"))
 NONE = "\N{EN DASH}"

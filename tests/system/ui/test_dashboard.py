@@ -6,8 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import quote
 
 import pytest
-from dev_cluster import DevCluster, dev_cluster, secure_cluster
 from playwright.sync_api import Error, Page, expect
+from python.dev_cluster import DevCluster, dev_cluster, secure_cluster
 
 # Without blanks, so that it is also a valid address.
 MARKUP = "\"'><img/src=x/onerror=alert(1)><script>alert(1)</script>&amp;"

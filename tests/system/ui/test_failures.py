@@ -3,11 +3,12 @@
 import re
 from pathlib import Path
 
-from dev_cluster import PATIENCE_SECONDS, DevCluster, shell_agent
 from harness import wait_for
 from playwright.sync_api import Locator, Page, expect
-from test_batches import card, echo
-from test_dashboard import MARKUP, row, visit
+from python.dev_cluster import PATIENCE_SECONDS, DevCluster, shell_agent
+
+from .test_batches import card, echo
+from .test_dashboard import MARKUP, row, visit
 
 TRAIN = """import os, sys
 task = int(os.environ["SLOTKEEPER_TASK_INDEX"])

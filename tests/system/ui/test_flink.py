@@ -10,11 +10,12 @@ from pathlib import Path
 from threading import Thread
 
 import pytest
-from dev_cluster import DevCluster, secure_cluster
 from playwright.sync_api import Page, expect
+from python.dev_cluster import DevCluster, secure_cluster
 from slotkeeper import Client
-from test_batches import card
-from test_dashboard import MARKUP, publish_flink_address, row, visit
+
+from .test_batches import card
+from .test_dashboard import MARKUP, publish_flink_address, row, visit
 
 
 @pytest.fixture

@@ -14,10 +14,10 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
-from dev_cluster import PATIENCE_SECONDS
 from flink.clusters import LEASE, Flink, FlinkFleet, Launched, RunningSums
 from harness import WORK_USER, Fleet, Sandbox, Slotkeeper, http, wait_for
 from playwright.sync_api import Browser, expect
+from python.dev_cluster import PATIENCE_SECONDS
 
 # Only root can run work as another user, as an installed agent does.
 OTHER_USER = WORK_USER if os.geteuid() == 0 else None

@@ -5,12 +5,13 @@ import re
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-from dev_cluster import PATIENCE_SECONDS, DevCluster, SecureCluster, batch_with_gaps, secure_cluster, shell_agent
 from harness import wait_for
 from playwright.sync_api import Locator, Page, Route, expect
+from python.dev_cluster import PATIENCE_SECONDS, DevCluster, SecureCluster, batch_with_gaps, secure_cluster, shell_agent
 from slotkeeper import Client
-from test_batches import card, echo
-from test_dashboard import MARKUP, row, visit
+
+from .test_batches import card, echo
+from .test_dashboard import MARKUP, row, visit
 
 
 def sign_in(page: Page, admin: SecureCluster, token: str, view: str) -> Locator:

@@ -6,14 +6,15 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from dev_cluster import DevCluster, SecureCluster, invited_cluster, secure_cluster
 from harness import wait_for
 from playwright.sync_api import Page, expect
+from python.dev_cluster import DevCluster, SecureCluster, invited_cluster, secure_cluster
 from slotkeeper import Client
-from test_batches import card
-from test_dashboard import visit
-from test_owner import fact, sign_in
-from test_sign_in import start_dashboard
+
+from .test_batches import card
+from .test_dashboard import visit
+from .test_owner import fact, sign_in
+from .test_sign_in import start_dashboard
 
 MENU = ["Cluster", "Fleet", "Queues", "Jobs", "Pools", "Events", "Flink", "Usage", "Schedules"]
 ACTIONS = "main button[aria-haspopup]"

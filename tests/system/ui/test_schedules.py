@@ -6,14 +6,15 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from dev_cluster import PATIENCE_SECONDS, DevCluster, SecureCluster, secure_cluster
 from harness import wait_for
 from playwright.sync_api import Page, expect
+from python.dev_cluster import PATIENCE_SECONDS, DevCluster, SecureCluster, secure_cluster
 from slotkeeper import Client
-from test_batches import NONE, card
-from test_dashboard import MARKUP, row, visit
-from test_owner import fact, sign_in
-from test_roles import token_of
+
+from .test_batches import NONE, card
+from .test_dashboard import MARKUP, row, visit
+from .test_owner import fact, sign_in
+from .test_roles import token_of
 
 NAMES = "td:first-child > a"
 MANY = [f"a-{number:04}" for number in range(10_000)]

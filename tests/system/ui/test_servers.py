@@ -4,9 +4,10 @@ import re
 import time
 
 import pytest
-from dev_cluster import DevCluster
 from playwright.sync_api import Page, expect
-from test_dashboard import visit
+from python.dev_cluster import DevCluster
+
+from .test_dashboard import visit
 
 LAPTOP, PHONE = {"width": 1366, "height": 768}, {"width": 390, "height": 844}
 

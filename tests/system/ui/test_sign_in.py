@@ -5,10 +5,11 @@ import subprocess
 from pathlib import Path
 from urllib.parse import urljoin
 
-from dev_cluster import DevCluster, InvitedCluster, invited_cluster
 from harness import Person
 from playwright.sync_api import Page, expect
-from test_dashboard import row
+from python.dev_cluster import DevCluster, InvitedCluster, invited_cluster
+
+from .test_dashboard import row
 
 
 def start_dashboard(cluster: InvitedCluster, person: str) -> str:

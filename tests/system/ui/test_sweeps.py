@@ -4,12 +4,13 @@ import re
 import shlex
 from pathlib import Path
 
-from dev_cluster import PATIENCE_SECONDS, DevCluster, secure_cluster, shell_agent
 from harness import Slotkeeper, wait_for
 from playwright.sync_api import Page, expect
-from test_batches import NONE, card
-from test_dashboard import MARKUP, row, visit
-from test_owner import fact, sign_in
+from python.dev_cluster import PATIENCE_SECONDS, DevCluster, secure_cluster, shell_agent
+
+from .test_batches import NONE, card
+from .test_dashboard import MARKUP, row, visit
+from .test_owner import fact, sign_in
 
 MACHINE = {"cpu_cores": 4, "task_heap_memory": "4GiB"}
 SECONDS = re.compile(r"^[\d.]+ s$")

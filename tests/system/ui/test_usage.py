@@ -6,11 +6,12 @@ import re
 from pathlib import Path
 from urllib.parse import parse_qsl, urlsplit
 
-from dev_cluster import PATIENCE_SECONDS, DevCluster, invited_cluster
 from harness import wait_for
 from playwright.sync_api import Page, Route, expect
-from test_dashboard import MARKUP, row, visit
-from test_sign_in import start_dashboard
+from python.dev_cluster import PATIENCE_SECONDS, DevCluster, invited_cluster
+
+from .test_dashboard import MARKUP, row, visit
+from .test_sign_in import start_dashboard
 
 NAMES = [MARKUP, "=1+1", "+1", "-1", "@SUM(A1)", "\t=1", 'a,"b"\n=1', "a;=1", ""]
 

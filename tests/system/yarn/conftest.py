@@ -1,5 +1,36 @@
 import pytest
-from harness import sandbox_of
+from counterparts import downloads
+from harness import sandbox_of, tools
+from harness.suites import tool
+
+from flink import clusters
+
+
+@tool
+def yarn_tools():
+    downloads.use_jdk_for_hadoop()
+    downloads.install_kerberos()
+    tools.debian("jq")
+    downloads.fetch("hadoop")
+    downloads.fetch("yarn-services")
+    clusters.fetch("2.3")
+
+
+@pytest.fixture(scope="session", autouse=True)
+def needs(program, root, yarn_tools, namespaces):
+    pass
+
+
+@tool
+def provider_tests():
+    return tools.rust_tests("real-providers", "TEST_PROGRAM")
+
+
+@tool
+def other_jdks():
+    """The versions on both sides of each end of the supported range."""
+    for version in (8, 11, 22, 23):
+        tools.conda_folder(f"jdk-{version}", "--no-deps", f"openjdk={version}")
 
 
 @pytest.fixture(scope="module")

@@ -10,9 +10,8 @@ import shutil
 import subprocess
 from pathlib import Path
 
+from counterparts.yarn import NOBODY, Yarn, give_to_nobody
 from harness import PATIENCE_SECONDS, PROGRAM, Fleet, Security, wait_for
-
-from yarn import NOBODY, Yarn, give_to_nobody
 
 USER = "alice"
 # The Unix user of YARN, and so of its containers.

@@ -1,0 +1,1 @@
+"""The job, the load and the systems of benches/flink-kafka."""

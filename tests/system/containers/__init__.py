@@ -1,0 +1,4 @@
+"""Images and streams with real crun, runc, Podman, docker-registry, umoci, PyTorch and Jupyter.
+
+Needs: root, cgroups, micromamba.
+"""

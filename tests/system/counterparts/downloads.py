@@ -1,0 +1,76 @@
+"""The pinned releases of real systems that several suites, scenarios and benchmarks use."""
+
+import functools
+import os
+from pathlib import Path
+
+from harness import tools
+
+KAFKA = "4.4.0"
+HADOOP = "3.4.2"
+KEYCLOAK = "26.5.6"
+KEYCLOAK_SHA256 = "fa3dd5df90b9ac006712c2f0991be4e8a6cb30ac538e0439ce2f45fc40f4c692"
+
+
+def hadoop(*parts: str) -> list[str]:
+    return [f"org.apache.hadoop:hadoop-{part}:{HADOOP}" for part in parts]
+
+
+YARN_SERVERS = [f"yarn-server-{name}" for name in ("resourcemanager", "nodemanager", "timelineservice")]
+HDFS_AND_YARN = hadoop("common", "hdfs", "hdfs-client", "yarn-client", *YARN_SERVERS)
+
+ARTIFACTS = {
+    "kafka": [f"org.apache.kafka:kafka_2.13:{KAFKA}", "org.slf4j:slf4j-simple:1.7.36"],
+    "hadoop": HDFS_AND_YARN,
+    "hadoop-client": hadoop("client-api", "client-runtime"),
+    "yarn-services": HDFS_AND_YARN + hadoop("yarn-services-api", "yarn-services-core"),
+    "keycloak": [f"org.keycloak:keycloak-quarkus-dist:{KEYCLOAK}:tar.gz"],
+    # Some modules of later versions could not be resolved.
+    "nextflow": ["io.nextflow:nextflow:24.10.0"],
+    "connector-1.20": ["org.apache.flink:flink-connector-kafka:3.4.0-1.20"],
+    "connector-2.2": ["org.apache.flink:flink-connector-kafka:5.0.0-2.2"],
+    # Flink 2.3 has no connector of its own yet.
+    "connector-2.3": ["org.apache.flink:flink-connector-kafka:5.0.0-2.2"],
+}
+
+
+@functools.cache
+def fetch(name: str) -> Path:
+    """The folder with the jars of a name in ARTIFACTS, or of `s3-RELEASE` or `sql-gateway-RELEASE` for a release of Flink."""
+    # These two fit every patch release of their minor version.
+    match name.rpartition("-"):
+        case "s3", _, release:
+            return tools.maven(name, *(f"org.apache.flink:flink-s3-fs-{kind}:{release}.0" for kind in ("presto", "hadoop")))
+        case "sql-gateway", _, release:
+            return tools.maven(name, f"org.apache.flink:flink-sql-gateway:{release}.0:jar")
+        case _:
+            return tools.maven(name, *ARTIFACTS[name])
+
+
+def use_jdk_for_hadoop() -> None:
+    """Selects Debian's JDK. Hadoop before 3.4.3, which Flink's S3 plug-ins include, does not run on Java 23 or later."""
+    home = Path("/usr/lib/jvm/default-java")
+    tools.debian(f"{home}/bin/javac:default-jdk-headless")
+    os.environ["JAVA_HOME"] = str(home)
+    tools.put_on_path(home / "bin")
+
+
+def install_kerberos() -> None:
+    tools.debian("krb5kdc:krb5-kdc", "kadmin.local:krb5-admin-server")
+
+
+def install_seaweed() -> None:
+    tools.debian("curl")
+    tools.conda("seaweedfs", "seaweedfs")
+
+
+def install_training() -> Path:
+    """PyTorch, Lightning and Accelerate, which take 2 GB. Python compiles the few modules that it loads."""
+    return tools.conda_folder("training", "--no-pyc", "pytorch-cpu=2.14", "lightning=2.6", "accelerate=1.13")
+
+
+def install_kubernetes() -> None:
+    """What tests/system/providers/kubernetes-node needs, except the image."""
+    tools.debian("containerd", "runc", "ip:iproute2", "iptables", "unshare:util-linux", "openssl")
+    tools.conda("kubernetes", "kubernetes-server=1.34", "kubernetes-client=1.34", "etcd")
+    os.environ["CNI_PLUGINS"] = str(tools.debian_unpacked("containernetworking-plugins") / "usr/lib/cni")

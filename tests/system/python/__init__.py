@@ -1,0 +1,4 @@
+"""The Python client, and its wheel.
+
+Needs: nothing else.
+"""

@@ -1,0 +1,4 @@
+"""The dashboard in headless Chromium. The tests `real_flink` download Flink.
+
+Needs: Chromium, or root to install it; a JDK.
+"""
