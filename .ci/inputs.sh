@@ -3,13 +3,13 @@
 # What each step depends on. Sourced by .ci/driver.sh, which keeps a recorded pass until one of the step's inputs changes.
 # When a test begins to read another folder or a page of the manual, add it here.
 
-# All that the program is compiled from. The crates link to the last four.
-PRODUCT='Cargo.toml Cargo.lock .cargo src crates docs/errors flink ui yarn'
+# All that the program is compiled from. The crates link to the last two.
+PRODUCT='Cargo.toml Cargo.lock .cargo src crates docs/errors flink'
 # The sources of the two programs of `build-tests`. A step that runs a test program has Cargo bring that up to date.
 PROGRAMS="$PRODUCT tests/kit chaos/*.rs"
 # What the scripted suites share. They also import each other's modules.
 SUITES="$PROGRAMS clients examples tests/run tests/pyproject.toml tests/conftest.py tests/system/tool tests/system/harness"
-SUITES+=" tests/system/python tests/providers tests/system/providers tests/system/counterparts tests/system/flink tests/system/containers tests/system/cluster"
+SUITES+=" tests/system/python tests/services/providers tests/system/providers tests/system/counterparts tests/system/flink tests/system/containers tests/system/cluster"
 
 # Prints the inputs of step $1 as git's pathspecs. A step that is not listed depends on the whole tree.
 inputs_of() {
@@ -20,10 +20,10 @@ inputs_of() {
     lint) echo "$PRODUCT *.rs *.toml *.lock chaos/lib/rustc-with-coverage" ;;
     lint-more | documentation) echo "$PRODUCT *.rs *.toml *.lock" ;;
     simulation | build-planted | planted) echo "$PRODUCT tests/*.rs tests/kit tests/run chaos/planted chaos/planted-bugs" ;;
-    build-fuzz | fuzz) echo "$PRODUCT fuzz chaos/fuzz" ;;
+    build-fuzz | fuzz) echo "$PRODUCT chaos/fuzz" ;;
     privileged) echo "$PROGRAMS tests docs" ;;
     partition | unfit | storms | build-upgrade | upgrade) echo "$PROGRAMS chaos" ;;
-    compatibility) echo "$PROGRAMS chaos/upgrade tests/compatibility" ;;
+    compatibility) echo "$PROGRAMS chaos/upgrade tests/release/upgrade" ;;
     containers | compose-* | providers | kubernetes | helm*) echo "$SUITES chaos deploy docker Dockerfile .dockerignore docker-compose.yml tests/release/deploy" ;;
     clients | schemathesis) echo "$SUITES tests/system/clients docs/api.md" ;;
     dashboard) echo "$SUITES tests/system/lint tests/system/ui docs/openapi.json" ;;

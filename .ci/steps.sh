@@ -75,7 +75,7 @@ step_simulation() {
 
 step_format() {
   cargo fmt --check --all
-  cargo fmt --check --manifest-path fuzz/Cargo.toml
+  cargo fmt --check --manifest-path chaos/fuzz/Cargo.toml
   cargo fmt --check --manifest-path benches/lab/Cargo.toml
 }
 
@@ -85,7 +85,7 @@ step_lint() {
   cargo clippy --locked --test drills --test privileged --test real-providers -- -D warnings
   # The fuzz targets are a workspace of their own, and call code that only they compile.
   CARGO_TARGET_DIR="$BUILT" RUSTC_WRAPPER="$PWD/chaos/lib/rustc-with-coverage" \
-    cargo check --locked --manifest-path fuzz/Cargo.toml --examples
+    cargo check --locked --manifest-path chaos/fuzz/Cargo.toml --examples
 }
 
 # The program without debug assertions, as users build it, and the laboratory, which is a workspace of its own.
@@ -436,9 +436,9 @@ step_build-planted() { TEST_OPT_LEVEL=$PLANTED_OPT_LEVEL chaos/planted-bugs --bu
 # The simulations must find known bugs. The seeds are fixed, because not every range of seeds finds every bug.
 step_planted() { TEST_OPT_LEVEL=$PLANTED_OPT_LEVEL chaos/planted-bugs "${PLANTED[@]}"; }
 
-step_build-fuzz() { TEST_OPT_LEVEL=1 chaos/fuzz --build; }
+step_build-fuzz() { TEST_OPT_LEVEL=1 chaos/fuzz/run --build; }
 
-step_fuzz() { TEST_OPT_LEVEL=1 chaos/fuzz --seconds "$FUZZ_SECONDS" --seed "$CI_SEED"; }
+step_fuzz() { TEST_OPT_LEVEL=1 chaos/fuzz/run --seconds "$FUZZ_SECONDS" --seed "$CI_SEED"; }
 
 # Twice and ten times the capacity, twelve thousand idle and slow connections, a greedy tenant: nothing is lost, broken or unbounded, and a good
 # part of the capacity is served all the time.

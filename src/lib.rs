@@ -20,7 +20,7 @@ pub use slotkeeper_client::api;
 
 /// The worker's agent, which registers, sends heartbeats, and runs granted work in its slots.
 pub mod agent {
-    pub use slotkeeper_agent::agent::{
+    pub use slotkeeper_agent::{
         Agent, AgentBuilder, AgentConfig, AgentEnd, AgentHandle, AgentState, AgentView, CommandHooks,
         HookFailure, Hooks, LaunchConfig, LaunchSetupError, Launcher, NoHooks, SlotState, SlotView,
         StopReason, Surroundings, Work, new_session_id,
@@ -29,7 +29,7 @@ pub mod agent {
 
 /// The command line, for a program with its own strategies or providers.
 pub mod cli {
-    pub use slotkeeper_cli::cli::{main, main_with};
+    pub use slotkeeper_cli::{main, main_with};
 }
 
 /// The client of the HTTP API.
@@ -52,8 +52,8 @@ pub mod clock {
 
 /// The types that strategies and agents see.
 pub mod domain {
-    pub use slotkeeper_model::domain::capacity::Load;
-    pub use slotkeeper_model::domain::{
+    pub use slotkeeper_state::capacity::Load;
+    pub use slotkeeper_state::{
         Allocation, AllocationId, Device, DeviceDemand, DeviceRoom, DeviceShare, FencingToken, JobId, Labels,
         Name, NameError, Offer, ResourceProfile, StrategyName, TaskManagerId,
     };
@@ -61,23 +61,19 @@ pub mod domain {
 
 /// Providers, which start, stop and list the workers of pools on an outside system.
 pub mod provider {
-    pub use slotkeeper_provider::provider::{
-        Factory, InstanceState, Kinds, Provider, ProviderError, WorkerSpec,
-    };
+    pub use slotkeeper_provider::{Factory, InstanceState, Kinds, Provider, ProviderError, WorkerSpec};
     /// A provider's keys in the configuration file.
     pub use toml::Table;
 }
 
 /// Placement strategies.
 pub mod scheduler {
-    pub use slotkeeper_model::scheduler::{
-        BatchHint, Candidate, Order, PendingDemand, Registry, Strategy, View,
-    };
+    pub use slotkeeper_scheduler::{BatchHint, Candidate, Order, PendingDemand, Registry, Strategy, View};
 }
 
 /// What a program adds to a server.
 pub mod server {
-    pub use slotkeeper_server::server::Extensions;
+    pub use slotkeeper_server::Extensions;
 }
 
 // A dependency only for its features, which Cargo would report as unused.

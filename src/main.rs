@@ -9,9 +9,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[cfg(target_os = "linux")]
 #[used]
 #[unsafe(link_section = ".init_array.00099")]
-static BEFORE_ALLOCATOR: extern "C" fn() = slotkeeper_agent::agent::disable_huge_pages;
+static BEFORE_ALLOCATOR: extern "C" fn() = slotkeeper_agent::disable_huge_pages;
 
 fn main() -> std::process::ExitCode {
-    slotkeeper_agent::agent::restore_huge_pages();
+    slotkeeper_agent::restore_huge_pages();
     slotkeeper::cli::main()
 }

@@ -1,64 +1,31 @@
-//! Architecture tests: the order of the modules inside a crate, where each library may be used, and file length.
-//! The compiler enforces the order of the crates.
+//! Architecture tests: which crates and libraries each crate may use, and the style of the source.
 //!
-//! The tables match `docs/architecture.md`. A failure names the file, the line and the rule. Each exception
-//! has a ceiling, which may only be lowered.
+//! A failure names the file, the line and the rule.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// A module that may not use all that its crate has, and the modules that it may use.
-const MODULES: [(&str, &[&str]); 16] = [
-    ("codec", &[]),
-    ("collections", &["codec"]),
-    ("domain", &["codec", "collections"]),
-    ("scheduler", &["domain"]),
-    ("solver", &["scheduler"]),
-    ("autoscaler", &["domain", "scheduler"]),
-    ("api", &["domain", "scheduler"]),
-    ("client", &["api", "dns", "files", "sockets", "sync", "tls"]),
-    ("background", &["clock"]),
-    ("telemetry", &["sync"]),
-    ("storage", &["codec", "sync"]),
-    ("replica", &["domain", "codec", "sync"]),
-    (
-        "consensus",
-        &["domain", "codec", "clock", "background", "storage", "replica", "telemetry", "tls", "dns", "sync"],
-    ),
-    (
-        "leader",
-        &[
-            "domain",
-            "scheduler",
-            "solver",
-            "clock",
-            "background",
-            "replica",
-            "consensus",
-            "sync",
-            "telemetry",
-        ],
-    ),
-    (
-        "store",
-        &["api", "clock", "codec", "consensus", "domain", "files", "replica", "storage", "sync", "tls"],
-    ),
-    ("agent", &["api", "client", "clock", "files", "fuzzing", "sockets", "sync", "tls"]),
+/// A folder below `crates/`, and the only paths into Slotkeeper's crates that its files may name.
+const LOWER_PARTS: [(&str, &[&str]); 4] = [
+    ("state/src/codec", &["crate::codec"]),
+    ("state/src/collections", &["crate::codec", "crate::collections"]),
+    ("raft-log/src", &["crate::", "slotkeeper_base", "slotkeeper_state::codec"]),
+    ("raft/src/replica", &["crate::replica", "slotkeeper_base", "slotkeeper_state"]),
 ];
 
-/// A library, and the only modules that may name it. The manifests keep it out of the other crates.
-const CRATE_HOMES: [(&str, &[&str]); 15] = [
-    ("bincode", &["codec"]),
-    ("lz4_flex", &["codec"]),
-    ("microlp", &["solver"]),
-    ("sled", &["storage"]),
-    ("openraft", &["consensus"]),
+/// A library, and the only places below `crates/` that may name it.
+const LIBRARY_HOMES: [(&str, &[&str]); 15] = [
+    ("bincode", &["state/src/codec"]),
+    ("lz4_flex", &["state/src/codec"]),
+    ("microlp", &["scheduler/src/solver.rs"]),
+    ("sled", &["raft-log"]),
+    ("openraft", &["raft"]),
     ("axum", &["http"]),
     ("hyper", &["http"]),
     ("hyper_util", &["http"]),
     ("httparse", &["http", "client"]),
-    ("reqwest", &["client", "oidc", "provider", "store"]),
+    ("reqwest", &["client", "base/src/oidc.rs", "provider", "store"]),
     ("croner", &["leader"]),
     ("jsonwebtoken", &["http"]),
     ("object_store", &["store"]),
@@ -66,18 +33,13 @@ const CRATE_HOMES: [(&str, &[&str]); 15] = [
     ("prometheus_client", &["telemetry"]),
 ];
 
-/// Crates that the pure modules may not name: no clock, no I/O, no tasks, no logs, no randomness.
+/// What `state` and `scheduler` may not name: no clock, no I/O, no tasks, no logs, no randomness.
 const IMPURE: [&str; 6] = ["tokio", "tracing", "rand", "futures", "std::fs", "std::net"];
-
-const API_SOURCES: &str = "crates/api/src";
 
 const FILE_LINES_MAX: usize = 500;
 const TEST_FILE_LINES_MAX: usize = 800;
 const COMMENT_COLUMNS_MAX: usize = 110;
 const BANNED_FILE_NAMES: [&str; 5] = ["utils", "helpers", "common", "misc", "manager"];
-
-/// Files that are longer than they should be, with the ceiling that they may not pass.
-const LONG_FILES: [(&str, usize); 0] = [];
 
 struct Source {
     path: PathBuf,
@@ -117,22 +79,9 @@ fn collect(folder: &Path, files: &mut Vec<PathBuf>) {
 }
 
 impl Source {
-    /// The top module of a file in `crates/NAME/src`. The crate `api` counts as one module.
-    fn module(&self) -> Option<String> {
-        if self.path.starts_with(API_SOURCES) {
-            return Some("api".to_owned());
-        }
-        let first = self.path.iter().nth(3)?.to_str()?;
-        self.is_in_src().then(|| first.trim_end_matches(".rs").to_owned())
-    }
-
-    /// The path by which other crates name the top module.
-    fn module_path(&self) -> Option<String> {
-        if self.path.starts_with(API_SOURCES) {
-            return Some("slotkeeper_api".to_owned());
-        }
-        let krate = self.path.iter().nth(1)?.to_str()?;
-        Some(format!("slotkeeper_{krate}::{}", self.module()?))
+    /// Whether the file is in this place below `crates/`.
+    fn is_in(&self, place: &str) -> bool {
+        self.path.starts_with(Path::new("crates").join(place))
     }
 
     fn is_in_src(&self) -> bool {
@@ -177,18 +126,49 @@ fn names(line: &str, path: &str) -> bool {
     false
 }
 
-/// Like [`names`], but also finds `a::b` in `a::{b, c}`.
-fn uses(line: &str, path: &str) -> bool {
-    let Some((parent, name)) = path.split_once("::") else { return names(line, path) };
-    let group = line.split_once(&format!("{parent}::{{")).map_or("", |(_, group)| group);
-    names(line, path) || group.split([',', ':', ' ', '}']).any(|word| word == name)
+fn read_toml(path: &Path) -> toml::Table {
+    fs::read_to_string(root().join(path)).expect("the file is there").parse().expect("the file is TOML")
+}
+
+fn crate_folders() -> impl Iterator<Item = PathBuf> {
+    fs::read_dir(root().join("crates")).unwrap().map(|entry| entry.unwrap().path())
 }
 
 #[test]
-fn no_crate_imports_another_into_its_root() {
+fn each_crate_says_which_crates_it_may_use_and_uses_no_other() {
+    for folder in crate_folders() {
+        let text = fs::read_to_string(folder.join("src/lib.rs")).unwrap();
+        let (_, rest) = text.split_once("//! This crate may use").expect("lib.rs has this sentence");
+        let sentence = rest.split('.').next().unwrap();
+        let allowed: BTreeSet<&str> = sentence.split('`').skip(1).step_by(2).collect();
+
+        let manifest = read_toml(&folder.join("Cargo.toml"));
+        let dependencies = manifest["dependencies"].as_table().unwrap().keys();
+        let used: BTreeSet<&str> = dependencies.filter_map(|name| name.strip_prefix("slotkeeper-")).collect();
+
+        assert_eq!(used, allowed, "{}", folder.display());
+    }
+}
+
+#[test]
+fn no_folder_repeats_the_name_of_its_crate() {
+    let mut findings = Vec::new();
+    for source in sources_below("crates") {
+        let mut folders = source.path.parent().unwrap().iter().skip(1);
+        let name = folders.next().unwrap();
+        if folders.any(|folder| folder == name) {
+            findings.push(source.path.display().to_string());
+        }
+    }
+    assert_none("paths that repeat the crate", &findings);
+}
+
+#[test]
+fn no_crate_imports_another_into_its_root_under_a_second_name() {
     let mut findings = Vec::new();
     for source in sources_below("crates").iter().filter(|source| source.path.ends_with("src/lib.rs")) {
-        for (number, _) in source.code_lines().filter(|(_, line)| line.starts_with("use slotkeeper_")) {
+        let renames = |line: &str| line.starts_with("use slotkeeper_") && !line.contains("::");
+        for (number, _) in source.code_lines().filter(|(_, line)| renames(line)) {
             findings.push(format!("{}:{number}", source.path.display()));
         }
     }
@@ -196,40 +176,29 @@ fn no_crate_imports_another_into_its_root() {
 }
 
 #[test]
-fn a_module_uses_only_the_modules_below_it() {
-    let sources = sources_below("crates");
-    let modules: BTreeMap<String, String> =
-        sources.iter().filter_map(|source| Some((source.module()?, source.module_path()?))).collect();
-
+fn a_lower_part_uses_nothing_above_it() {
     let mut findings = Vec::new();
-    for source in sources.iter().filter(|source| !source.is_test()) {
-        let Some(module) = source.module() else { continue };
-        let Some((_, allowed)) = MODULES.iter().find(|(name, _)| *name == module) else { continue };
-        let has_path = |line: &str| line.contains("crate::") || line.contains("slotkeeper_");
-        for (number, line) in source.code_lines().filter(|(_, line)| has_path(line)) {
-            for (other, path) in &modules {
-                let other = other.as_str();
-                let forbidden = other != module && other != "logging" && !allowed.contains(&other);
-                let is_used_locally = module != "api" && uses(line, &format!("crate::{other}"));
-                if forbidden && (is_used_locally || uses(line, path)) {
-                    findings.push(format!(
-                        "{}:{number}: `{module}` may not use `{other}`",
-                        source.path.display()
-                    ));
-                }
+    for source in sources_below("crates").iter().filter(|source| !source.is_test()) {
+        let Some((part, allowed)) = LOWER_PARTS.iter().find(|(part, _)| source.is_in(part)) else { continue };
+        for (number, line) in source.code_lines() {
+            let paths = line.split(|c: char| !(c.is_alphanumeric() || c == '_' || c == ':'));
+            let own = paths.filter(|path| path.starts_with("crate::") || path.starts_with("slotkeeper_"));
+            for path in own.filter(|path| !allowed.iter().any(|start| path.starts_with(start))) {
+                findings.push(format!("{}:{number}: `{part}` may not use `{path}`", source.path.display()));
             }
         }
     }
-    assert_none("modules", &findings);
+    assert_none("layers", &findings);
 }
 
 #[test]
-fn a_crate_is_named_only_in_its_home() {
+fn a_library_is_named_only_in_its_home() {
     let mut findings = Vec::new();
     for source in sources_below("crates").iter().filter(|source| !source.is_test()) {
-        let Some(module) = source.module() else { continue };
-        let mut foreign = CRATE_HOMES.to_vec();
-        foreign.retain(|(name, homes)| !homes.contains(&module.as_str()) && source.product.contains(name));
+        let mut foreign = LIBRARY_HOMES.to_vec();
+        foreign.retain(|(name, homes)| {
+            source.product.contains(name) && !homes.iter().any(|home| source.is_in(home))
+        });
         for (number, line) in source.code_lines() {
             for (name, homes) in &foreign {
                 if names(line, name) {
@@ -238,40 +207,38 @@ fn a_crate_is_named_only_in_its_home() {
             }
         }
     }
-    assert_none("crates outside their home", &findings);
+    assert_none("libraries outside their home", &findings);
 }
 
 #[test]
-fn the_pure_modules_name_no_clock_no_task_and_no_socket() {
+fn the_state_and_the_scheduler_name_no_clock_no_task_and_no_socket() {
     let mut findings = Vec::new();
-    for source in sources_below("crates").iter().filter(|source| !source.is_test()) {
-        if !matches!(source.module().as_deref(), Some("collections" | "domain" | "scheduler" | "autoscaler"))
-        {
+    for source in ["crates/state", "crates/scheduler"].into_iter().flat_map(sources_below) {
+        if source.is_test() || source.is_in("scheduler/src/solver.rs") {
             continue;
         }
         for (number, line) in source.code_lines() {
             if let Some(name) = IMPURE.iter().find(|name| names(line, name)) {
-                findings.push(format!("{}:{number}: `{name}` in a pure module", source.path.display()));
+                findings.push(format!("{}:{number}: `{name}` in a pure crate", source.path.display()));
             }
         }
     }
-    assert_none("pure modules", &findings);
+    assert_none("pure crates", &findings);
 }
 
 #[test]
 fn every_file_says_what_it_is_and_stays_readable() {
     let mut findings = Vec::new();
-    let folders = ["src", "crates", "tests", "chaos", "benches", "fuzz"];
+    let folders = ["src", "crates", "tests", "chaos", "benches"];
     for source in folders.into_iter().flat_map(sources_below) {
         let path = source.path.display().to_string();
         let lines = source.text.lines().count();
         if !source.text.starts_with("//!") {
             findings.push(format!("{path}: does not start with `//!`"));
         }
-        let ceiling = LONG_FILES.iter().find(|(name, _)| *name == path).map(|(_, ceiling)| *ceiling);
-        let usual = if source.is_test() { TEST_FILE_LINES_MAX } else { FILE_LINES_MAX };
-        if lines > ceiling.unwrap_or(usual) {
-            findings.push(format!("{path}: {lines} lines, at most {}", ceiling.unwrap_or(usual)));
+        let most = if source.is_test() { TEST_FILE_LINES_MAX } else { FILE_LINES_MAX };
+        if lines > most {
+            findings.push(format!("{path}: {lines} lines, at most {most}"));
         }
         let stem = source.path.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
         if BANNED_FILE_NAMES.contains(&stem) {
@@ -288,18 +255,18 @@ fn nothing_is_left_for_later_and_only_the_printer_prints() {
         [["TO", "DO"].concat(), ["FIX", "ME"].concat(), ["todo", "!("].concat(), ["dbg", "!("].concat()];
     let ignored = ["#[ign", "ore"].concat();
     let mut findings = Vec::new();
-    for source in ["src", "crates", "tests", "chaos", "benches", "fuzz"].into_iter().flat_map(sources_below) {
+    for source in ["src", "crates", "tests", "chaos", "benches"].into_iter().flat_map(sources_below) {
         for (index, line) in source.text.lines().enumerate() {
             if left_over.iter().chain([&ignored]).any(|mark| line.contains(mark.as_str())) {
                 findings.push(format!("{}:{}: left over", source.path.display(), index + 1));
             }
         }
         let prints =
-            source.is_in_src() && !source.is_test() && !source.path.ends_with("cli/output/printer.rs");
+            source.is_in_src() && !source.is_test() && !source.path.ends_with("cli/src/output/printer.rs");
         for (number, line) in source.code_lines().filter(|_| prints) {
             if ["println!(", "eprintln!(", "print!(", "eprint!("].iter().any(|print| line.contains(print)) {
                 findings.push(format!(
-                    "{}:{number}: prints outside `cli/output/printer.rs`",
+                    "{}:{number}: prints outside `cli/src/output/printer.rs`",
                     source.path.display()
                 ));
             }
@@ -336,18 +303,13 @@ fn comments_are_wrapped_and_name_the_actor() {
 
 #[test]
 fn the_fuzz_targets_are_locked_to_what_the_product_depends_on() {
-    // `fuzz/` has its own lock file, which `--locked` rejects if it lacks a dependency of the product.
-    let read = |path: &str| -> toml::Table {
-        let text = fs::read_to_string(root().join(path)).expect("the file is there");
-        text.parse().expect("the file is TOML")
-    };
-    let lock = read("fuzz/Cargo.lock");
+    // `chaos/fuzz/` has its own lock file, which `--locked` rejects if it lacks a dependency of the product.
+    let lock = read_toml(Path::new("chaos/fuzz/Cargo.lock"));
     let packages = lock["package"].as_array().expect("a lock file lists packages");
-    let members = fs::read_dir(root().join("crates")).unwrap().map(|entry| entry.unwrap().path());
 
     let mut findings = Vec::new();
-    for folder in members.chain([root()]) {
-        let manifest = read(folder.join("Cargo.toml").to_str().unwrap());
+    for folder in crate_folders().chain([root()]) {
+        let manifest = read_toml(&folder.join("Cargo.toml"));
         let package = packages.iter().find(|package| package["name"] == manifest["package"]["name"]);
         let names = package.and_then(|package| package["dependencies"].as_array()).into_iter().flatten();
         // A crate that is locked in two versions is listed as `NAME VERSION`.
@@ -355,7 +317,10 @@ fn the_fuzz_targets_are_locked_to_what_the_product_depends_on() {
         let dependencies = manifest["dependencies"].as_table().unwrap().keys();
         findings.extend(dependencies.filter(|name| !locked.contains(&name.as_str())).cloned());
     }
-    assert_none("not in fuzz/Cargo.lock; run `cargo metadata --manifest-path fuzz/Cargo.toml`", &findings);
+    assert_none(
+        "not in chaos/fuzz/Cargo.lock; run `cargo metadata --manifest-path chaos/fuzz/Cargo.toml`",
+        &findings,
+    );
 }
 
 #[test]

@@ -8,10 +8,10 @@ use std::ops::Range;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use slotkeeper_api::allocations::{Release, SlotRequest};
-use slotkeeper_api::jobs::PutJob;
-use slotkeeper_api::task_managers::{Heartbeat, RegisterTaskManager, TaskManagerRegistered};
-use slotkeeper_client::client::{Client, ClientError};
+use slotkeeper_api::capacity::task_managers::{Heartbeat, RegisterTaskManager, TaskManagerRegistered};
+use slotkeeper_api::framework::allocations::{Release, SlotRequest};
+use slotkeeper_api::workload::jobs::PutJob;
+use slotkeeper_client::{Client, ClientError};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 

@@ -9,8 +9,8 @@ use hdrhistogram::Histogram;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
-use slotkeeper_model::domain::*;
-use slotkeeper_model::scheduler::{Registry, Scheduler, SlotRequest};
+use slotkeeper_scheduler::{Registry, Scheduler, SlotRequest};
+use slotkeeper_state::*;
 
 use crate::fleet::{Mix, apply, decide, fleet, name};
 

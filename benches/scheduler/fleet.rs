@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use slotkeeper_model::domain::*;
-use slotkeeper_model::scheduler::{Blocklist, Decision, Scheduler, SlotRequest};
+use slotkeeper_scheduler::{Blocklist, Decision, Scheduler, SlotRequest};
+use slotkeeper_state::*;
 
 /// Slots of each TaskManager.
 pub const SLOTS: u32 = 16;

@@ -12,8 +12,8 @@ mod sharing;
 
 use std::time::Instant;
 
-use slotkeeper_model::domain::*;
-use slotkeeper_model::scheduler::{Registry, Scheduler, SlotRequest};
+use slotkeeper_scheduler::{Registry, Scheduler, SlotRequest};
+use slotkeeper_state::*;
 
 use self::fleet::{Mix, SLOTS, cpu, decide, declare, fleet, name, request};
 

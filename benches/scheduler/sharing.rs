@@ -5,8 +5,8 @@
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use slotkeeper_model::domain::*;
-use slotkeeper_model::scheduler::{Blocklist, Decision, Registry, Scheduler};
+use slotkeeper_scheduler::{Blocklist, Decision, Registry, Scheduler};
+use slotkeeper_state::*;
 
 use crate::fleet::{Mix, apply, declare, fleet};
 

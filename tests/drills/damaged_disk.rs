@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use slotkeeper_server::server::exit;
+use slotkeeper_server::exit;
 
 use super::replacement::{Replacement, replace};
 use super::runbook::{steps, steps_after};
@@ -54,7 +54,7 @@ async fn a_server_that_can_not_see_how_far_its_journal_went_is_replaced() {
     assert!(said.await.contains("journal-end is missing"), "the damage is not named");
 }
 
-/// Where only the newest is damaged, the server starts by itself (`tests/consensus/snapshots.rs`).
+/// Where only the newest is damaged, the server starts by itself (`tests/services/raft/snapshots.rs`).
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_without_a_whole_snapshot_is_replaced() {
     let drill = Drill::begin(&SHORT_LOG).await;

@@ -32,7 +32,7 @@ mod teams;
 mod tls;
 mod tokens;
 
-#[path = "../providers/yarn_double.rs"]
+#[path = "../services/providers/yarn_double.rs"]
 #[allow(dead_code)]
 mod yarn_double;
 

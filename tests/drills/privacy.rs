@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
-use slotkeeper_api::store::ContentId;
+use slotkeeper_api::cluster::store::ContentId;
 use slotkeeper_testkit::wait::eventually;
 
 use super::secured::{ADMIN, Secured};

@@ -8,11 +8,11 @@ use std::path::Path;
 use std::time::Instant;
 
 use serde_json::json;
-use slotkeeper_model::codec;
-use slotkeeper_model::domain::State;
 use slotkeeper_raft::replica::{Replica, STATE_FORMAT};
-use slotkeeper_raft::storage::{DataDir, DataDirOptions, SnapshotStore};
-use slotkeeper_server::server::exit;
+use slotkeeper_raft_log::{DataDir, DataDirOptions, SnapshotStore};
+use slotkeeper_server::exit;
+use slotkeeper_state::State;
+use slotkeeper_state::codec;
 use uuid::Uuid;
 
 use super::replacement::replace;

@@ -17,7 +17,7 @@ fn matrix() -> Vec<(&'static str, &'static str)> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_route_admits_exactly_its_roles_on_the_leader_and_through_a_follower() {
-    let document: Value = serde_json::from_str(slotkeeper_http::http::openapi_json()).unwrap();
+    let document: Value = serde_json::from_str(slotkeeper_http::openapi_json()).unwrap();
     let mut routed = BTreeSet::new();
     for (path, item) in document["paths"].as_object().unwrap() {
         routed.extend(

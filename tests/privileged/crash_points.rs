@@ -8,7 +8,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use slotkeeper_raft::storage::SnapshotStore;
+use slotkeeper_raft_log::SnapshotStore;
 
 use crate::child::{self, Role};
 use crate::repeat::Repeat;

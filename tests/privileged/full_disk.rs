@@ -9,7 +9,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use slotkeeper_server::server::exit;
+use slotkeeper_server::exit;
 use slotkeeper_testkit::wait::{Polling, eventually};
 
 use super::cluster::{Cluster, SETTLE};

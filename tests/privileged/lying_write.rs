@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use slotkeeper_raft::storage::StorageError;
+use slotkeeper_raft_log::StorageError;
 
 use crate::child::{self, Role};
 use crate::repeat::Repeat;

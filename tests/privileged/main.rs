@@ -4,14 +4,14 @@
 //! Plain `cargo test` neither builds nor runs these tests. `tests/run-privileged` installs the programs and
 //! runs them. A test fails if the machine cannot inject its fault.
 
-#[path = "../storage/child.rs"]
+#[path = "../services/raft_log/child.rs"]
 mod child;
-#[path = "../storage/opener.rs"]
+#[path = "../services/raft_log/opener.rs"]
 mod opener;
-#[path = "../storage/script.rs"]
+#[path = "../services/raft_log/script.rs"]
 #[allow(dead_code)]
 mod script;
-#[path = "../storage/store.rs"]
+#[path = "../services/raft_log/store.rs"]
 #[allow(dead_code)]
 mod store;
 

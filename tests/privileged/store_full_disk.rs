@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use slotkeeper_raft::storage::{LogStore, StorageError};
+use slotkeeper_raft_log::{LogStore, StorageError};
 use tempfile::TempDir;
 
 use crate::loop_device::{self, Mounted};
@@ -66,11 +66,11 @@ fn open_on_full_disk(mounted: &Mounted, from: &std::path::Path) -> StorageError 
     fs::remove_dir_all(mounted.point.join("data")).unwrap();
     crate::store::copy_directory(from, &home);
     fill_up(mounted);
-    let options = slotkeeper_raft::storage::DataDirOptions {
+    let options = slotkeeper_raft_log::DataDirOptions {
         free_space_floor_bytes: None,
-        ..crate::store::directory_options(std::sync::Arc::new(slotkeeper_raft::storage::RealDisk))
+        ..crate::store::directory_options(std::sync::Arc::new(slotkeeper_raft_log::RealDisk))
     };
-    match slotkeeper_raft::storage::DataDir::open(&home, options) {
+    match slotkeeper_raft_log::DataDir::open(&home, options) {
         Err(error @ StorageError::NoSpace { .. }) => error,
         other => panic!("a full disk is refused at the door, not with {:?}", other.err()),
     }

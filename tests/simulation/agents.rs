@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use std::sync::Arc;
 
-use slotkeeper_model::domain::{
+use slotkeeper_leader::{Heartbeat, HeartbeatError, SubmitError};
+use slotkeeper_state::{
     AllocationId, Command, Epoch, Exit, FailedWork, FailureCause, FencingToken, Generation, Grant,
     IdempotencyKey, Labels, Offer, ProcessEnd, Reply, RequestKey, Resumption, State, StoppedBy,
     TaskManagerId, TaskManagerSession,
 };
-use slotkeeper_raft::leader::{Heartbeat, HeartbeatError, SubmitError};
 
 use crate::calls::{Answer, CallId, Calls, Request, place_of};
 use crate::draw::Draw;
@@ -32,7 +32,7 @@ pub struct Agent {
     offer: Offer,
     labels: Labels,
     /// Chosen at the first step of each process.
-    devices: Option<Vec<slotkeeper_model::domain::Device>>,
+    devices: Option<Vec<slotkeeper_state::Device>>,
     process: u32,
     keys: u32,
     place: usize,
@@ -54,7 +54,7 @@ pub struct Agent {
     failed: BTreeSet<AllocationId>,
     pub failed_starts_percent: u64,
     highest: BTreeMap<u32, FencingToken>,
-    beating: Option<(CallId, u64, slotkeeper_model::domain::Revision)>,
+    beating: Option<(CallId, u64, slotkeeper_state::Revision)>,
     next_at_ms: u64,
     stopped_until_ms: u64,
     /// Until when no message gets through.
@@ -328,7 +328,7 @@ impl Agent {
             address: format!("{}:1", self.id).into(),
             offer: self.offer.clone(),
             labels: self.labels.clone(),
-            capabilities: slotkeeper_model::domain::Capabilities {
+            capabilities: slotkeeper_state::Capabilities {
                 devices: self.devices.clone().unwrap_or_default(),
                 launchers: self.devices.iter().flatten().map(|device| device.kind.clone()).collect(),
                 ..Default::default()

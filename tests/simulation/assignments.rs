@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use slotkeeper::api::allocations::Allocation;
-use slotkeeper_api::assignments::{AssignmentChanges, ReceivedAssignments, SentAssignments};
+use slotkeeper_api::capacity::assignments::{AssignmentChanges, ReceivedAssignments, SentAssignments};
 use slotkeeper_api::render;
-use slotkeeper_model::domain::{State, TaskManagerId};
+use slotkeeper_state::{State, TaskManagerId};
 use uuid::Uuid;
 
 use crate::draw::Draw;

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use slotkeeper_model::domain::election::{Candidacy, ElectionName};
-use slotkeeper_model::domain::{AllocationId, Command, JobId, JobMasterId, Outcome, RequestKey, Revision};
-use slotkeeper_raft::consensus::{Consensus, MembershipError};
-use slotkeeper_raft::leader::{
+use slotkeeper_leader::{
     Heartbeat, HeartbeatAnswer, HeartbeatError, Leader, Log, Standing, Submission, SubmitError,
 };
 use slotkeeper_raft::replica::Replica;
+use slotkeeper_raft::{Consensus, MembershipError};
+use slotkeeper_state::election::{Candidacy, ElectionName};
+use slotkeeper_state::{AllocationId, Command, JobId, JobMasterId, Outcome, RequestKey, Revision};
 
 use crate::draw::Draw;
 use crate::machine::Machine;

@@ -7,12 +7,12 @@
 
 use std::collections::BTreeMap;
 
-use slotkeeper_model::domain::election::{Candidacy, ElectionName, Term};
-use slotkeeper_model::domain::{
+use slotkeeper_leader::{HeartbeatError, Intent, Standing, Submission, SubmitError};
+use slotkeeper_state::election::{Candidacy, ElectionName, Term};
+use slotkeeper_state::{
     AllocationId, Command, ElectionAction, ElectionCommand, ElectionRejection, Outcome, Rejection, Revision,
     State,
 };
-use slotkeeper_raft::leader::{HeartbeatError, Intent, Standing, Submission, SubmitError};
 
 use crate::calls::{Answer, CallId, Calls, Request, place_of};
 use crate::draw::Draw;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use slotkeeper_model::domain::{
+use slotkeeper_leader::{AllocationRequest, HeartbeatError, Intent, Submission, SubmitError};
+use slotkeeper_state::{
     AllocationId, AllocationMode, Command, IdempotencyKey, JobDetailsPatch, JobId, JobMasterId, Name,
     Outcome, PutRequirements, QueueName, Rejection, Reply, RequestKey, Requirement, RequirementName,
     RequirementVersion, Revision,
 };
-use slotkeeper_raft::leader::{AllocationRequest, HeartbeatError, Intent, Submission, SubmitError};
 use slotkeeper_testkit::support::{with_job_details, with_options};
 
 use crate::calls::{Answer, CallId, Calls, Request, place_of};
@@ -272,7 +272,7 @@ impl Client {
         }
     }
 
-    fn draw_control(&mut self, state: &slotkeeper_model::domain::State) -> Option<Command> {
+    fn draw_control(&mut self, state: &slotkeeper_state::State) -> Option<Command> {
         let has_batch = state.jobs().get(&self.job).is_some_and(|job| job.batch.is_some());
         let can_pack_sooner = state.history().settings.memory_bytes > 0;
         if has_batch && can_pack_sooner && self.draw.percent(50) {
@@ -280,10 +280,10 @@ impl Client {
         }
         if has_batch && self.draw.percent(15) {
             let control = start_rules::random_control(|| self.draw.index(180));
-            if matches!(control, slotkeeper_model::domain::BatchControl::Retry(_)) {
+            if matches!(control, slotkeeper_state::BatchControl::Retry(_)) {
                 return Some(start_rules::random_retry(&self.job, || self.draw.index(180)));
             }
-            if let slotkeeper_model::domain::BatchControl::SetParallel(count @ 1..=2) = control {
+            if let slotkeeper_state::BatchControl::SetParallel(count @ 1..=2) = control {
                 return Some(Command::SetTimeLimit(self.job.clone(), (count == 1).then_some(2_000)));
             }
             return Some(Command::ControlBatch { job: self.job.clone(), control });
@@ -293,7 +293,7 @@ impl Client {
         (is_tenant && self.draw.percent(4)).then(|| tenants::administrative_change(&mut self.draw))
     }
 
-    fn submit_batch(&mut self, state: &slotkeeper_model::domain::State) {
+    fn submit_batch(&mut self, state: &slotkeeper_state::State) {
         let batch = market::batch(&mut self.draw, state, &self.job);
         self.submit(Intent::Command(batch));
         if self.draw.percent(40) {
@@ -318,7 +318,7 @@ impl Client {
         self.pending = Some(Pending { key, submission, call: None, tries: 0, next_try_ms: 0 });
     }
 
-    fn allocate(&mut self, state: &slotkeeper_model::domain::State) {
+    fn allocate(&mut self, state: &slotkeeper_state::State) {
         let is_all = self.draw.percent(60);
         let slots = u32::from(self.draw.byte() % 3) + 1;
         let wait_ms = self.draw.within(0..=2) * 400;
@@ -344,7 +344,7 @@ impl Client {
         self.submit(Intent::Command(Command::Release { job: self.job.clone(), allocations }));
     }
 
-    fn declare(&mut self, state: &slotkeeper_model::domain::State) {
+    fn declare(&mut self, state: &slotkeeper_state::State) {
         let desired = u32::from(self.draw.byte() % 4);
         let min = u32::from(self.draw.byte()) % (desired + 1);
         let name = RequirementName::new("line").unwrap();

@@ -5,8 +5,8 @@
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use slotkeeper_model::domain::Revision;
-use slotkeeper_raft::consensus::{Status, StopReason, Timing};
+use slotkeeper_raft::{Status, StopReason, Timing};
+use slotkeeper_state::Revision;
 
 use crate::disk::SimulatedDisk;
 use crate::network::{Network, peer_addr};

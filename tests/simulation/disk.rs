@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use slotkeeper_raft::storage::{Done, Snapshot, StorageError};
+use slotkeeper_raft_log::{Done, Snapshot, StorageError};
 use tokio::sync::watch;
 
 pub use self::image::Promises;

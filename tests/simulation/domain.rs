@@ -1,9 +1,9 @@
 //! The domain simulation: state, scheduler and leader over an ideal log.
 
-use slotkeeper_model::scheduler::Registry;
-use slotkeeper_raft::leader::{Leader, LeaderDeps};
+use slotkeeper_leader::{Leader, LeaderDeps};
 use slotkeeper_raft::replica::Replica;
-use slotkeeper_raft::telemetry::Metrics;
+use slotkeeper_scheduler::Registry;
+use slotkeeper_telemetry::Metrics;
 
 use crate::calls::Server;
 use crate::ideal_log::IdealLog;

@@ -10,11 +10,11 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use slotkeeper_model::domain::FeatureLevel;
-use slotkeeper_model::domain::{Applied, ClusterId};
-use slotkeeper_raft::consensus::OutdatedMember;
-use slotkeeper_raft::leader::{BarrierFailed, LeaderAddress, Leadership, Log, NodeIdentity, ProposalError};
+use slotkeeper_leader::{BarrierFailed, LeaderAddress, Leadership, Log, NodeIdentity, ProposalError};
+use slotkeeper_raft::OutdatedMember;
 use slotkeeper_raft::replica::Replica;
+use slotkeeper_state::FeatureLevel;
+use slotkeeper_state::{Applied, ClusterId};
 use tokio::sync::{oneshot, watch};
 use uuid::Uuid;
 

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use slotkeeper_model::domain::{SessionNumber, Settings, State, TaskManagerId};
+use slotkeeper_state::{SessionNumber, Settings, State, TaskManagerId};
 
 /// Fewer silent TaskManagers are never taken for a mass loss.
 const MASS_LOSS_MIN: usize = 3;
@@ -20,7 +20,7 @@ const BEGIN_MS: u64 = 50;
 pub struct Loss {
     pub id: TaskManagerId,
     /// The process whose registration was lost.
-    pub process: Option<slotkeeper_model::domain::TaskManagerSession>,
+    pub process: Option<slotkeeper_state::TaskManagerSession>,
     pub session: SessionNumber,
     pub settings: Settings,
     /// The TaskManagers that were not lost before this expiry.

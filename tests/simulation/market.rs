@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use slotkeeper_model::domain::{
+use slotkeeper_state::{
     AllocationId, BatchAction, BatchCommand, BatchSpec, Command, Constraint, Device, DeviceDemand, JobId,
     LabelOperator, Labels, Launch, Name, Offer, OnDisconnect, PlacementRules, Requirement, ResourceProfile,
     State, TaskManagerId, WorkSpec,
@@ -66,9 +66,9 @@ pub fn rules(draw: &mut Draw) -> PlacementRules {
 pub const IMAGE_VARIABLE: &str = "slotkeeper:image";
 
 /// What the launchers of a TaskManager with devices allow.
-pub fn launcher_rules() -> std::collections::BTreeMap<Name, slotkeeper_model::domain::LauncherRule> {
-    let images = slotkeeper_model::domain::ImageRule { patterns: vec!["*".to_owned()], is_required: false };
-    [(gpu(), slotkeeper_model::domain::LauncherRule { images, ..Default::default() })].into()
+pub fn launcher_rules() -> std::collections::BTreeMap<Name, slotkeeper_state::LauncherRule> {
+    let images = slotkeeper_state::ImageRule { patterns: vec!["*".to_owned()], is_required: false };
+    [(gpu(), slotkeeper_state::LauncherRule { images, ..Default::default() })].into()
 }
 
 fn gpu() -> Name {
@@ -114,7 +114,7 @@ pub fn add_keep_for(draw: &mut Draw, work: &mut Option<Arc<WorkSpec>>) {
 
 /// Lets the slots of every other declaration move, once the cluster can store that.
 pub fn migrating(version: u64) -> Option<Arc<WorkSpec>> {
-    let migrate = Some(slotkeeper_model::domain::Migrate { max_parallel: 1, ready_after_ms: 100 });
+    let migrate = Some(slotkeeper_state::Migrate { max_parallel: 1, ready_after_ms: 100 });
     (version % 2 == 1).then(|| Arc::new(WorkSpec { migrate, ..WorkSpec::default() }))
 }
 

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
 use async_trait::async_trait;
-use slotkeeper_raft::consensus::{BoxedStream, PeerListener, Transport};
+use slotkeeper_raft::{BoxedStream, PeerListener, Transport};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{mpsc, oneshot};
 

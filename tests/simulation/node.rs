@@ -4,16 +4,14 @@ use std::sync::{Arc, Mutex};
 
 use futures::FutureExt;
 use slotkeeper_base::clock::ClusterClock;
-use slotkeeper_model::scheduler::Registry;
-use slotkeeper_raft::consensus::Fitness;
-use slotkeeper_raft::consensus::store::Replication;
-use slotkeeper_raft::consensus::{
-    Bootstrap, Consensus, ConsensusOptions, StartError, Status, StopReason, Timing,
-};
-use slotkeeper_raft::leader::{ConsensusLog, Leader, LeaderDeps, LeaderFault, LeaderOptions, LogMinter};
+use slotkeeper_leader::{ConsensusLog, Leader, LeaderDeps, LeaderFault, LeaderOptions, LogMinter};
+use slotkeeper_raft::Fitness;
 use slotkeeper_raft::replica::Replica;
-use slotkeeper_raft::storage::{DataDir, DataDirOptions, Disk, RealDisk};
-use slotkeeper_raft::telemetry::Metrics;
+use slotkeeper_raft::store::Replication;
+use slotkeeper_raft::{Bootstrap, Consensus, ConsensusOptions, StartError, Status, StopReason, Timing};
+use slotkeeper_raft_log::{DataDir, DataDirOptions, Disk, RealDisk};
+use slotkeeper_scheduler::Registry;
+use slotkeeper_telemetry::Metrics;
 use tempfile::TempDir;
 use tokio::sync::watch;
 use uuid::Uuid;

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use slotkeeper_raft::consensus::MembershipError;
+use slotkeeper_raft::MembershipError;
 
 use crate::calls::{Answer, CallId, Calls, MemberChange, Request, place_of};
 use crate::draw::Draw;

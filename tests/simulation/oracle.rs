@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use slotkeeper_model::domain::{
+use slotkeeper_raft::replica::Replica;
+use slotkeeper_state::{
     AllocationId, Applied, BatchControl, BatchPhase, ChainHash, Command, Condition, EndReason, Event,
     FencingToken, Grant, IdempotencyKey, JobId, LogicalTime, Outcome, Rejection, Reply, Revision, Round,
     State, StateHash, TaskManagerId,
 };
-use slotkeeper_raft::replica::Replica;
 
 use crate::losses::Loss;
 use crate::schedules::ScheduleRules;
@@ -384,7 +384,7 @@ impl Oracle {
     }
 }
 
-fn tally_shared_devices(before: &State, after: &State, id: slotkeeper_model::domain::AllocationId) {
+fn tally_shared_devices(before: &State, after: &State, id: slotkeeper_state::AllocationId) {
     let Some(granted) = after.allocations().get(&id) else { return };
     let Some(known) = before.task_managers().get(&granted.task_manager) else { return };
     let shared =

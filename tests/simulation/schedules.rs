@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use slotkeeper_base::clock::Clock;
-use slotkeeper_model::domain::notifications::NotificationCommand;
-use slotkeeper_model::domain::schedules::{Recurrence, ScheduleAction};
-use slotkeeper_model::domain::{
+use slotkeeper_state::notifications::NotificationCommand;
+use slotkeeper_state::schedules::{Recurrence, ScheduleAction};
+use slotkeeper_state::{
     AwaitedEnd, BatchAction, BatchCommand, Command, FeatureLevel, JobId, LogicalTime, Outcome, State,
 };
 use slotkeeper_testkit::schedules::{ISSUER, put_pipeline, put_schedule, sign_in, stage, turn_on_sso};
@@ -183,6 +183,6 @@ fn requests_of_users(world: &mut World) -> Vec<Request> {
 }
 
 fn released(command: Command) -> Request {
-    let intent = slotkeeper_raft::leader::Intent::Command(command);
-    Request::Submit(Box::new(slotkeeper_raft::leader::Submission { key: None, intent }))
+    let intent = slotkeeper_leader::Intent::Command(command);
+    Request::Submit(Box::new(slotkeeper_leader::Submission { key: None, intent }))
 }

@@ -1,6 +1,6 @@
 //! Slow disks, slow links and pauses on all servers at once, and the simulation that demands a leader.
 
-use slotkeeper_raft::consensus::Timing;
+use slotkeeper_raft::Timing;
 
 use crate::cluster::Cluster;
 use crate::network::Network;

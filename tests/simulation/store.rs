@@ -9,10 +9,10 @@ mod user;
 
 use std::sync::{Arc, Mutex};
 
-use slotkeeper_model::domain::{Command, StorePlace, StoreRecord};
-use slotkeeper_raft::consensus::Status;
-use slotkeeper_raft::consensus::store::Room;
-use slotkeeper_raft::leader::Submission;
+use slotkeeper_leader::Submission;
+use slotkeeper_raft::Status;
+use slotkeeper_raft::store::Room;
+use slotkeeper_state::{Command, StorePlace, StoreRecord};
 use uuid::Uuid;
 
 use self::copy::{Files, MemoryCopy};

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use slotkeeper_model::domain::{
+use slotkeeper_state::{
     Command, FeatureLevel, JobOrdering, PlacementRules, Preemption, QueueChange, QueueConfig, QueueName,
     QueuePolicy, Requirement, RequirementName, ResourceLimit, SchedulingPatch, SettingsPatch, State,
     WorkSpec,
@@ -110,10 +110,10 @@ pub fn administrative_change(draw: &mut Draw) -> Command {
         return Command::ConfirmBackup;
     }
 
-    use slotkeeper_model::domain::people::PersonPatch;
-    use slotkeeper_model::domain::token::{Access, TokenHash};
-    use slotkeeper_model::domain::{Acceptor, CredentialCommand, Invitation, Invitee, NewToken};
-    use slotkeeper_model::domain::{LogicalTime, Name, TaskManagerId};
+    use slotkeeper_state::people::PersonPatch;
+    use slotkeeper_state::token::{Access, TokenHash};
+    use slotkeeper_state::{Acceptor, CredentialCommand, Invitation, Invitee, NewToken};
+    use slotkeeper_state::{LogicalTime, Name, TaskManagerId};
     let is_worker = draw.percent(60);
     let secret = TokenHash::of(&[u8::from(is_worker)]);
     let key = TokenHash::of(&[draw.byte() % 2]);

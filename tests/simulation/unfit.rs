@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use slotkeeper_raft::consensus::Timing;
-use slotkeeper_raft::consensus::{Check, FitnessProbes, ProbeError};
-use slotkeeper_raft::leader::Leader;
+use slotkeeper_leader::Leader;
+use slotkeeper_raft::Timing;
+use slotkeeper_raft::{Check, FitnessProbes, ProbeError};
 
 use crate::calls::place_of;
 use crate::cluster::Cluster;

@@ -3,7 +3,7 @@
 //!
 //! `amends` undoes every restriction. `clients.rs` sends the requests.
 
-use slotkeeper_model::domain::{
+use slotkeeper_state::{
     Command, FeatureLevel, QueueName, QueuePhase, ResourceLimit, SettingsPatch, State, TaskManager,
 };
 

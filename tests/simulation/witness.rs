@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use slotkeeper_raft::consensus::{Role, Status};
+use slotkeeper_raft::{Role, Status};
 
 use crate::disk::{Promises, SimulatedDisk};
 

@@ -1,8 +1,8 @@
 //! Environment shared by both simulations: clients, TaskManagers, their network and the oracle.
 
-use slotkeeper_model::domain::TaskManagerId;
-use slotkeeper_raft::leader::LeaderOptions;
+use slotkeeper_leader::LeaderOptions;
 use slotkeeper_raft::replica::Replica;
+use slotkeeper_state::TaskManagerId;
 
 use crate::agents::Agent;
 use crate::assignments::AssignmentPolls;

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use uuid::Uuid;
 
-use super::work_files::StoredDir;
+use crate::workload::work_files::StoredDir;
 
 /// The start of the keys of a controller's savepoints.
 pub const SAVEPOINT_PREFIX: &str = "savepoint.";

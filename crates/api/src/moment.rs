@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::UNIX_EPOCH;
 
-use super::units::{DurationText, Timestamp};
+use crate::units::{DurationText, Timestamp};
 
 #[derive(Debug, Clone, Copy)]
 pub enum Moment {

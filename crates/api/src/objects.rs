@@ -127,9 +127,9 @@ pub(super) use object_only;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::allocations::SlotRequest;
-    use crate::jobs::PutJob;
-    use crate::requirements::Declaration;
+    use crate::framework::allocations::SlotRequest;
+    use crate::framework::requirements::Declaration;
+    use crate::workload::jobs::PutJob;
 
     fn is_read<T: for<'de> Deserialize<'de>>(json: &str) -> bool {
         serde_json::from_str::<Object<T>>(json).is_ok()

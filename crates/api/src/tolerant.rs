@@ -9,11 +9,11 @@ use serde::de::DeserializeOwned;
 use serde::de::value::{Error, StrDeserializer};
 use serde::{Deserialize, Deserializer};
 
-use super::allocations::Preference;
-use super::constraints::{Constraint, ConstraintMembers, LabelOperator};
-use super::ids::{Name, TaskManagerId};
-use super::resources::{Ceiling, Profile};
-use super::units::{CpuCores, MemorySize};
+use crate::capacity::resources::{Ceiling, Profile};
+use crate::framework::allocations::Preference;
+use crate::framework::constraints::{Constraint, ConstraintMembers, LabelOperator};
+use crate::ids::{Name, TaskManagerId};
+use crate::units::{CpuCores, MemorySize};
 
 /// An enum of answers.
 pub(super) trait Fallback: DeserializeOwned {

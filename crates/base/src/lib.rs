@@ -1,7 +1,12 @@
-//! Internal to Slotkeeper: clocks, names, files, certificates and log macros.
+//! What several layers need from the operating system: clocks, names, files, threads and certificates.
 //!
-//! Any release may change this crate. Programs use the crate `slotkeeper`.
+//! - Nothing here knows about slots, jobs or Raft.
+//! - Time and name resolution are behind traits, so that a simulation can replace them.
+//! - The macros in `logging` give each log line the target that the manual shows.
+//!
+//! This crate may use no other crate of Slotkeeper. It is internal, so any release may change it.
 
+pub mod background;
 pub mod clock;
 pub mod dns;
 pub mod erased;

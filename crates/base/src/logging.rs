@@ -1,35 +1,24 @@
 //! The macros of `tracing`, with the targets that users know.
 //!
-//! Log filters and collectors name `slotkeeper::leader`, but the module's own path is
-//! `slotkeeper_raft::leader`. These macros drop the suffix of the crate, so the targets also hold in a
-//! program with its own subscriber.
+//! Log filters and collectors name `slotkeeper::leader`, but the crate's own path is `slotkeeper_leader`.
+//! These macros replace the first underscore, so the targets also hold in a program with its own subscriber.
 
 pub use crate::{
     log_debug as debug, log_error as error, log_info as info, log_info_span as info_span, log_warn as warn,
 };
 
-const PROGRAM: &str = "slotkeeper";
-
-/// The part of a module's path after the name of its crate.
-const fn below_crate(path: &str) -> &[u8] {
-    let mut rest = path.as_bytes();
-    while let [first, later @ ..] = rest
-        && *first != b':'
-    {
-        rest = later;
-    }
-    rest
-}
+const CRATE_PREFIX: &str = "slotkeeper_";
+const TARGET_PREFIX: &str = "slotkeeper::";
 
 pub const fn target_length(path: &str) -> usize {
-    PROGRAM.len() + below_crate(path).len()
+    path.len() - CRATE_PREFIX.len() + TARGET_PREFIX.len()
 }
 
 pub const fn target_bytes<const LENGTH: usize>(path: &str) -> [u8; LENGTH] {
     let mut target = [0; LENGTH];
-    let (program, rest) = target.split_at_mut(PROGRAM.len());
-    program.copy_from_slice(PROGRAM.as_bytes());
-    rest.copy_from_slice(below_crate(path));
+    let (prefix, rest) = target.split_at_mut(TARGET_PREFIX.len());
+    prefix.copy_from_slice(TARGET_PREFIX.as_bytes());
+    rest.copy_from_slice(path.as_bytes().split_at(CRATE_PREFIX.len()).1);
     target
 }
 
@@ -75,7 +64,7 @@ macro_rules! log_info_span {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_target_has_the_name_of_the_program_and_not_of_the_crate() {
-        assert_eq!(crate::log_target!(), "slotkeeper::logging::tests");
+    fn a_target_names_the_crate_as_a_module_of_the_program() {
+        assert_eq!(crate::log_target!(), "slotkeeper::base::logging::tests");
     }
 }

@@ -1,6 +1,6 @@
 //! Shorthands for the batch of the job `job`.
 
-use slotkeeper_model::domain::*;
+use slotkeeper_state::*;
 
 use crate::level_2::*;
 use crate::support::*;

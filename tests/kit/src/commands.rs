@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use slotkeeper_model::domain::{
+use slotkeeper_state::{
     BatchAction, BatchCommand, BatchOptions, Command, JobDetailsPatch, JobPatch, JobWrite, QueueChange,
     QueueLimits, QueueName,
 };

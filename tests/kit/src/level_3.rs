@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use slotkeeper_model::domain::*;
+use slotkeeper_state::*;
 
 use crate::support::*;
 

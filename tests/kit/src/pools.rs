@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use slotkeeper_model::domain::pool::*;
-use slotkeeper_model::domain::*;
+use slotkeeper_state::pool::*;
+use slotkeeper_state::*;
 
 use crate::support::*;
 

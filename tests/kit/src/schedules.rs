@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use slotkeeper_model::domain::notifications::Notify;
-use slotkeeper_model::domain::schedules::{Recurrence, ScheduleAction, ScheduleSpec};
-use slotkeeper_model::domain::sso::{SignIn, SsoCommand, SsoSettings};
-use slotkeeper_model::domain::token::TokenHash;
-use slotkeeper_model::domain::*;
-use slotkeeper_model::domain::{AwaitedEnd, Dependency, LogicalTime, Requirement};
+use slotkeeper_state::notifications::Notify;
+use slotkeeper_state::schedules::{Recurrence, ScheduleAction, ScheduleSpec};
+use slotkeeper_state::sso::{SignIn, SsoCommand, SsoSettings};
+use slotkeeper_state::token::TokenHash;
+use slotkeeper_state::*;
+use slotkeeper_state::{AwaitedEnd, Dependency, LogicalTime, Requirement};
 
 use crate::level_2::{launching, name};
 use crate::support::{job, queue, requirement};

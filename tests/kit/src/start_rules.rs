@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use slotkeeper_model::domain::*;
-use slotkeeper_model::domain::{Command, Event, JobId, Outcome, State, TaskOverride, TaskRetry};
+use slotkeeper_state::*;
+use slotkeeper_state::{Command, Event, JobId, Outcome, State, TaskOverride, TaskRetry};
 
 #[derive(Default)]
 pub struct StartRules {

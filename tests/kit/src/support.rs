@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use slotkeeper_model::domain::{
+use slotkeeper_state::{
     Allocate, AllocationId, AllocationMode, Applied, ClusterId, Command, Epoch, Event, FeatureLevel, Fulfil,
     Generation, Grant, IdempotencyKey, Job, JobId, JobMasterId, LogicalTime, Offer, Outcome, Placement,
     PlacementRules, PutRequirements, Queue, QueueName, QueuePhase, Record, Rejection, Reply, RequestKey,

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use slotkeeper_model::domain::token::{Access, Token, TokenHash};
-use slotkeeper_model::domain::{
+use slotkeeper_state::token::{Access, Token, TokenHash};
+use slotkeeper_state::{
     AllocationToken, Command, LogicalTime, Name, QueueName, State, TaskManagerId, TokenCommand,
 };
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use slotkeeper_model::codec;
-use slotkeeper_raft::storage::{LogBounds, LogEntry, Snapshot};
+use slotkeeper_raft_log::{LogBounds, LogEntry, Snapshot};
+use slotkeeper_state::codec;
 
 /// Matches the real store.
 const KEPT_SNAPSHOTS: usize = 2;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use slotkeeper_raft::storage::{
+use slotkeeper_raft_log::{
     DataDir, Done, LogBounds, LogEntry, LogStatistics, LogStorage, NewBody, OpenStores, Snapshot, SnapshotId,
     SnapshotStorage, StorageError, Stores,
 };

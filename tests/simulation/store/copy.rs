@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Mutex, MutexGuard};
 
-use slotkeeper_raft::consensus::store::{Content, Object, Room, StoreDisk};
+use slotkeeper_raft::store::{Content, Object, Room, StoreDisk};
 use uuid::Uuid;
 
 #[derive(Default)]

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
-use slotkeeper_raft::consensus::Consensus;
-use slotkeeper_raft::consensus::store::{Content, Lookup, ReplicatedStore};
+use slotkeeper_raft::Consensus;
+use slotkeeper_raft::store::{Content, Lookup, ReplicatedStore};
 
 use crate::tally::{self, Effect};
 use crate::trace;

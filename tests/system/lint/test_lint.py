@@ -84,17 +84,17 @@ def test_yarn(tmp_path):
     # Hadoop's jars name optional jars and annotations, which `path` and `classfile` would report.
     options = ["-J-XX:TieredStopAtLevel=1", "--release", "8", "-proc:none", "-Xlint:all,-path,-classfile,-options", "-Werror"]
     jars = downloads.fetch("hadoop")
-    check("javac", *options, "-classpath", f"{jars}/*", "-d", tmp_path, *files("yarn/src/io/slotkeeper/yarn/*.java"))
+    check("javac", *options, "-classpath", f"{jars}/*", "-d", tmp_path, *files("crates/cli/yarn/src/io/slotkeeper/yarn/*.java"))
 
-    checkstyle("yarn/src")
-    shellcheck("yarn/run", *files("yarn/*.sh"))
+    checkstyle("crates/cli/yarn/src")
+    shellcheck("crates/cli/yarn/run", *files("crates/cli/yarn/*.sh"))
 
 
 def test_dashboard():
     tools.debian("eslint", "tsc:node-typescript")
     # Only Debian's own Node finds Debian's modules by itself.
-    check("eslint", "--format", "unix", "ui", NODE_PATH="/usr/share/nodejs")
-    check("tsc", "--project", "ui")
+    check("eslint", "--format", "unix", "crates/http/ui", NODE_PATH="/usr/share/nodejs")
+    check("tsc", "--project", "crates/http/ui")
 
 
 def test_clients():

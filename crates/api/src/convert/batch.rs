@@ -1,20 +1,20 @@
 //! Converts a batch with its short options. `apply` checks its counts and its dependencies.
 
-use slotkeeper_model::domain::notifications::Notify;
-use slotkeeper_model::domain::{
-    self, AwaitedEnd, BatchOptions, BatchSpec, Dependency, Gpus, InputSource, TaskArray, TaskOverride, limits,
+use slotkeeper_state::notifications::Notify;
+use slotkeeper_state::{
+    AwaitedEnd, BatchOptions, BatchSpec, Dependency, Gpus, InputSource, TaskArray, TaskOverride, limits,
 };
 
 use super::terms::Terms;
 use super::{InvalidField, rules, wanted};
-use crate::batch_controls::Retry;
-use crate::batches::{BatchRequest, InputFile};
-use crate::job_options::{SlotOptions, SlotTerms};
-use crate::launch_terms::LaunchTerms;
-use crate::notifications::NotifyEvent;
-use crate::secrets::StoredSecrets;
-use crate::tables::StoredTable;
-use crate::work_files::{StoredDir, WorkFiles};
+use crate::workload::batch_controls::Retry;
+use crate::workload::batches::{BatchRequest, InputFile};
+use crate::workload::job_options::{SlotOptions, SlotTerms};
+use crate::workload::launch_terms::LaunchTerms;
+use crate::workload::notifications::NotifyEvent;
+use crate::workload::secrets::StoredSecrets;
+use crate::workload::tables::StoredTable;
+use crate::workload::work_files::{StoredDir, WorkFiles};
 
 /// What a request names in the store. The caller has checked that the job may use it.
 #[derive(Default)]
@@ -65,11 +65,12 @@ pub fn convert(
         ..Terms::default()
     };
     let work = terms.checked("")?;
-    let launch_bytes = work.iter().flat_map(|work| &work.launch).map(domain::Launch::bytes).sum::<usize>();
+    let launch_bytes =
+        work.iter().flat_map(|work| &work.launch).map(slotkeeper_state::Launch::bytes).sum::<usize>();
     let fitting = u32::try_from(limits::LAUNCH_BYTES_TOTAL_MAX / launch_bytes.max(1)).unwrap_or(u32::MAX);
     let parallel = if request.gang { tasks } else { fitting.min(limits::SLOTS_PER_REQUEST_MAX) };
-    let requirement = domain::Requirement {
-        name: domain::RequirementName::new("tasks").expect("the name is valid"),
+    let requirement = slotkeeper_state::Requirement {
+        name: slotkeeper_state::RequirementName::new("tasks").expect("the name is valid"),
         profile: wanted("profile", profile.as_ref())?,
         min: if request.gang { tasks } else { 0 },
         desired: request.parallel.unwrap_or(parallel).min(tasks),
@@ -85,11 +86,12 @@ pub fn check_limits(request: &BatchRequest, files: &[InputFile]) -> Result<(), I
     let (spec, options) = convert(request.clone(), StoredInputs::default(), true)?;
 
     let files: Vec<_> = files.iter().cloned().map(super::input_file).collect();
-    let of_files = if files.is_empty() { Ok(()) } else { domain::apply::check_files(&files) };
-    let checked =
-        of_files.and(domain::apply::check_spec(&spec)).and(domain::apply::check_options(&spec, &options));
+    let of_files = if files.is_empty() { Ok(()) } else { slotkeeper_state::apply::check_files(&files) };
+    let checked = of_files
+        .and(slotkeeper_state::apply::check_spec(&spec))
+        .and(slotkeeper_state::apply::check_options(&spec, &options));
     checked.map_err(|rejection| match rejection {
-        domain::Rejection::InvalidCommand { field, problem } => InvalidField::new(field, problem),
+        slotkeeper_state::Rejection::InvalidCommand { field, problem } => InvalidField::new(field, problem),
         other => InvalidField::new("batch", other.to_string()),
     })
 }
@@ -176,7 +178,10 @@ fn set_tasks_to_rows(request: &mut BatchRequest, rows: u32) -> Result<(), Invali
 }
 
 /// Checks a new time limit for the tasks of a batch that was submitted with `launch`.
-pub fn check_time_limit(limit_ms: Option<u64>, launch: Option<&domain::Launch>) -> Result<(), InvalidField> {
+pub fn check_time_limit(
+    limit_ms: Option<u64>,
+    launch: Option<&slotkeeper_state::Launch>,
+) -> Result<(), InvalidField> {
     let Some((limit_ms, launch)) = limit_ms.zip(launch) else { return Ok(()) };
     let lead_ms = LaunchTerms(&launch.env).stop_signal().map_or(0, |signal| signal.lead.ms);
     if limit_ms < 100 || limit_ms <= lead_ms {
@@ -197,7 +202,7 @@ pub fn check_time_limit(limit_ms: Option<u64>, launch: Option<&domain::Launch>) 
 pub fn task_override(
     retry: &Retry,
     dir: Option<StoredDir>,
-    launch: Option<&domain::Launch>,
+    launch: Option<&slotkeeper_state::Launch>,
     counts_gpus: bool,
 ) -> Result<TaskOverride, InvalidField> {
     let invalid = |(field, problem): (&str, String)| InvalidField::new(field, problem);

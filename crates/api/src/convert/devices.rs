@@ -1,11 +1,11 @@
 //! Validation of devices in requests, and their conversion to the domain's types.
 
-use slotkeeper_model::domain::apply::{check_demand, check_devices};
-use slotkeeper_model::domain::devices::WHOLE_DEVICE;
-use slotkeeper_model::domain::{self, DeviceDemand, Rejection};
+use slotkeeper_state::apply::{check_demand, check_devices};
+use slotkeeper_state::devices::WHOLE_DEVICE;
+use slotkeeper_state::{DeviceDemand, Rejection};
 
 use super::InvalidField;
-use crate::devices::{Device, DeviceRequest, DeviceShare};
+use crate::capacity::devices::{Device, DeviceRequest, DeviceShare};
 
 fn refusal(rejection: Rejection) -> InvalidField {
     match rejection {
@@ -15,8 +15,9 @@ fn refusal(rejection: Rejection) -> InvalidField {
 }
 
 /// The devices of a TaskManager or a template.
-pub fn offered(field: &str, given: Vec<Device>) -> Result<Vec<domain::Device>, InvalidField> {
-    let devices: Vec<_> = given.into_iter().map(|Device { kind, id }| domain::Device { kind, id }).collect();
+pub fn offered(field: &str, given: Vec<Device>) -> Result<Vec<slotkeeper_state::Device>, InvalidField> {
+    let devices: Vec<_> =
+        given.into_iter().map(|Device { kind, id }| slotkeeper_state::Device { kind, id }).collect();
     check_devices(field, &devices).map_err(refusal)?;
     Ok(devices)
 }
@@ -34,12 +35,16 @@ pub fn demand(within: &str, given: DeviceRequest) -> Result<DeviceDemand, Invali
 }
 
 /// The shares of a stuck slot. `apply` finds their positions.
-pub fn stuck(given: Vec<DeviceShare>) -> Result<Vec<domain::DeviceShare>, InvalidField> {
-    super::check_count("slots.devices", given.len(), domain::limits::DEVICES_MAX)?;
+pub fn stuck(given: Vec<DeviceShare>) -> Result<Vec<slotkeeper_state::DeviceShare>, InvalidField> {
+    super::check_count("slots.devices", given.len(), slotkeeper_state::limits::DEVICES_MAX)?;
     let share = |DeviceShare { kind, id, share }| {
         let millis = u16::try_from(share.millis).ok().filter(|millis| *millis <= WHOLE_DEVICE);
         let millis = millis.ok_or_else(|| InvalidField::new("slots.devices.share", "at most 1"))?;
-        Ok(domain::DeviceShare { device: domain::Device { kind, id }, position: 0, millis })
+        Ok(slotkeeper_state::DeviceShare {
+            device: slotkeeper_state::Device { kind, id },
+            position: 0,
+            millis,
+        })
     };
     given.into_iter().map(share).collect()
 }

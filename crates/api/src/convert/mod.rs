@@ -1,6 +1,6 @@
 //! Validation of API requests, and their conversion to the types of the domain and the scheduler.
 //!
-//! The result is within `domain::limits`, so invalid input never reaches the log. An error names the field.
+//! The result is within `slotkeeper_state::limits`, so invalid input never reaches the log. An error names the field.
 //! Checks that need the state happen later.
 
 pub mod batch;
@@ -13,24 +13,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::sync::Arc;
 
-use slotkeeper_model::domain;
-use slotkeeper_model::domain::slot_request;
-use slotkeeper_model::domain::{
+use slotkeeper_state::slot_request;
+use slotkeeper_state::{
     Capabilities, Command, JobId, Name, Offer, PlacementRules, Preemption, ResourceLimit, ResourceProfile,
     SchedulingPatch, SettingsPatch, StrategyName, limits,
 };
 
 use self::terms::Terms;
-use crate::allocations::{ALLOCATION_WAIT_MS_MAX, AllocationMode, Preference, SlotRequest};
-use crate::attempts::{ProcessEnd, StoppedBy};
-use crate::batches::InputFile;
-use crate::constraints::{Constraint, LabelOperator};
-use crate::requirements::{Declaration, RequirementSpec};
-use crate::resources::{Ceiling, Profile};
-use crate::settings::{PreemptionMode, ReclaimMode, SettingsChange};
-use crate::task_managers::{RegisterTaskManager, Resumes};
+use crate::capacity::resources::{Ceiling, Profile};
+use crate::capacity::task_managers::{RegisterTaskManager, Resumes};
+use crate::cluster::settings::{PreemptionMode, ReclaimMode, SettingsChange};
+use crate::framework::allocations::{ALLOCATION_WAIT_MS_MAX, AllocationMode, Preference, SlotRequest};
+use crate::framework::constraints::{Constraint, LabelOperator};
+use crate::framework::requirements::{Declaration, RequirementSpec};
 use crate::units::INTEGER_MAX;
-use crate::work_files::{StoredDir, WorkFiles};
+use crate::workload::attempts::{ProcessEnd, StoppedBy};
+use crate::workload::batches::InputFile;
+use crate::workload::work_files::{StoredDir, WorkFiles};
 use crate::{Problem, ProblemCode};
 
 /// A member of a request, and what is wrong with it.
@@ -122,8 +121,8 @@ pub(crate) fn ceiling(field: &str, ceiling: &Ceiling) -> Result<ResourceLimit, I
 /// The queues that something is kept for.
 pub(crate) fn kept_queues(
     field: &str,
-    queues: Vec<domain::QueueName>,
-) -> Result<std::collections::BTreeSet<domain::QueueName>, InvalidField> {
+    queues: Vec<slotkeeper_state::QueueName>,
+) -> Result<std::collections::BTreeSet<slotkeeper_state::QueueName>, InvalidField> {
     check_count(field, queues.len(), limits::KEPT_QUEUES_MAX)?;
     Ok(queues.into_iter().collect())
 }
@@ -140,7 +139,7 @@ pub fn registration(request: RegisterTaskManager) -> Result<Command, InvalidFiel
     let devices = devices::offered("devices", request.devices)?;
     let enforces_limits = request.enforces_limits;
     let resumes = request.resumes.map(resumption).transpose()?;
-    let mut kept_for = domain::KeptFor::default();
+    let mut kept_for = slotkeeper_state::KeptFor::default();
     kept_for.machine = kept_queues("queues", request.queues)?;
     for (launcher, queues) in request.launcher_queues {
         if !request.launchers.contains(&launcher) {
@@ -168,11 +167,11 @@ pub fn registration(request: RegisterTaskManager) -> Result<Command, InvalidFiel
     })
 }
 
-fn resumption(resumes: Resumes) -> Result<Arc<domain::Resumption>, InvalidField> {
+fn resumption(resumes: Resumes) -> Result<Arc<slotkeeper_state::Resumption>, InvalidField> {
     let Resumes { session_ids: sessions, allocation_ids: allocations } = resumes;
     check_count("resumes.session_ids", sessions.len(), limits::RESUMED_SESSIONS_MAX)?;
     check_count("resumes.allocation_ids", allocations.len(), limits::ALLOCATIONS_PER_REQUEST_MAX)?;
-    Ok(Arc::new(domain::Resumption { sessions, allocations }))
+    Ok(Arc::new(slotkeeper_state::Resumption { sessions, allocations }))
 }
 
 /// With a total, slots are cut from it; with a count alone, they are equal.
@@ -228,7 +227,7 @@ pub fn allocation(
     job: JobId,
     request: SlotRequest,
     dir: Option<StoredDir>,
-    secrets: crate::secrets::StoredSecrets,
+    secrets: crate::workload::secrets::StoredSecrets,
 ) -> Result<slot_request::SlotRequest, InvalidField> {
     check_range("slots", request.slots, 1..=limits::SLOTS_PER_REQUEST_MAX)?;
     if request.wait.ms > ALLOCATION_WAIT_MS_MAX {
@@ -241,8 +240,8 @@ pub fn allocation(
         slots: request.slots,
         profile,
         mode: match request.mode {
-            AllocationMode::AllOrNothing => domain::AllocationMode::AllOrNothing,
-            AllocationMode::BestEffort => domain::AllocationMode::BestEffort,
+            AllocationMode::AllOrNothing => slotkeeper_state::AllocationMode::AllOrNothing,
+            AllocationMode::BestEffort => slotkeeper_state::AllocationMode::BestEffort,
         },
         rules: rules("", request.constraints, request.prefer, request.strategy)?,
         wait_ms: request.wait.ms,
@@ -276,7 +275,7 @@ pub fn declaration(
     job: JobId,
     request: Declaration,
     dirs: Vec<Option<StoredDir>>,
-) -> Result<domain::PutRequirements, InvalidField> {
+) -> Result<slotkeeper_state::PutRequirements, InvalidField> {
     check_count("requirements", request.requirements.len(), limits::REQUIREMENTS_PER_JOB_MAX)?;
     let minimums: u64 =
         request.requirements.iter().map(|line| u64::from(line.min.min(limits::SLOTS_PER_REQUEST_MAX))).sum();
@@ -296,7 +295,7 @@ pub fn declaration(
     }
     let lines = request.requirements.into_iter().zip(dirs).enumerate();
     let lines = lines.map(|(index, (line, dir))| requirement(index, line, dir));
-    Ok(domain::PutRequirements {
+    Ok(slotkeeper_state::PutRequirements {
         job,
         job_master_id: request.job_master_id,
         version: request.version,
@@ -309,7 +308,7 @@ fn requirement(
     index: usize,
     line: RequirementSpec,
     dir: Option<StoredDir>,
-) -> Result<domain::Requirement, InvalidField> {
+) -> Result<slotkeeper_state::Requirement, InvalidField> {
     let within = format!("requirements[{index}].");
     if line.desired > limits::DESIRED_SLOTS_MAX {
         let problem = format!("at most {}", limits::DESIRED_SLOTS_MAX);
@@ -348,7 +347,14 @@ fn requirement(
         ..Terms::default()
     }
     .checked(&within)?;
-    Ok(domain::Requirement { name: line.name, profile, min: line.min, desired: line.desired, rules, work })
+    Ok(slotkeeper_state::Requirement {
+        name: line.name,
+        profile,
+        min: line.min,
+        desired: line.desired,
+        rules,
+        work,
+    })
 }
 
 /// The placement rules; `within` is the path of their object in the request.
@@ -371,29 +377,29 @@ fn rules(
     check_labels(format_args!("{within}prefer.labels"), &prefer.labels)?;
     Ok(PlacementRules {
         constraints: constraints.into_iter().map(constraint).collect(),
-        prefer: domain::Preference { task_managers: prefer.task_managers, labels: prefer.labels },
+        prefer: slotkeeper_state::Preference { task_managers: prefer.task_managers, labels: prefer.labels },
         strategy,
     })
 }
 
 /// The domain's form of a constraint.
-pub fn constraint(constraint: Constraint) -> domain::Constraint {
+pub fn constraint(constraint: Constraint) -> slotkeeper_state::Constraint {
     match constraint {
         Constraint::Label { label, op, values } => {
             let operator = match op {
-                LabelOperator::Equal => domain::LabelOperator::Equal,
-                LabelOperator::NotEqual => domain::LabelOperator::NotEqual,
-                LabelOperator::In => domain::LabelOperator::In,
-                LabelOperator::NotIn => domain::LabelOperator::NotIn,
-                LabelOperator::Exists => domain::LabelOperator::Exists,
-                LabelOperator::NotExists => domain::LabelOperator::NotExists,
+                LabelOperator::Equal => slotkeeper_state::LabelOperator::Equal,
+                LabelOperator::NotEqual => slotkeeper_state::LabelOperator::NotEqual,
+                LabelOperator::In => slotkeeper_state::LabelOperator::In,
+                LabelOperator::NotIn => slotkeeper_state::LabelOperator::NotIn,
+                LabelOperator::Exists => slotkeeper_state::LabelOperator::Exists,
+                LabelOperator::NotExists => slotkeeper_state::LabelOperator::NotExists,
             };
-            domain::Constraint::Label { label, operator, values }
+            slotkeeper_state::Constraint::Label { label, operator, values }
         }
         Constraint::SpreadBy { spread_by, max_per } => {
-            domain::Constraint::SpreadBy { label: spread_by, per_value_max: max_per }
+            slotkeeper_state::Constraint::SpreadBy { label: spread_by, per_value_max: max_per }
         }
-        Constraint::TaskManager(id) => domain::Constraint::TaskManager(id),
+        Constraint::TaskManager(id) => slotkeeper_state::Constraint::TaskManager(id),
     }
 }
 
@@ -418,8 +424,8 @@ pub fn settings_patch(patch: SettingsChange) -> SettingsPatch {
                 PreemptionMode::On => Preemption::On,
             }),
             reclaim: patch.reclaim.map(|mode| match mode {
-                ReclaimMode::LowerPriority => domain::Reclaim::LowerPriority,
-                ReclaimMode::Any => domain::Reclaim::Any,
+                ReclaimMode::LowerPriority => slotkeeper_state::Reclaim::LowerPriority,
+                ReclaimMode::Any => slotkeeper_state::Reclaim::Any,
             }),
             preemption_slots_max: patch.preemption_slots_max,
             strategy_parameters: patch.strategy_parameters,
@@ -433,18 +439,18 @@ pub fn settings_patch(patch: SettingsChange) -> SettingsPatch {
     }
 }
 
-pub fn process_end(end: ProcessEnd) -> domain::ProcessEnd {
+pub fn process_end(end: ProcessEnd) -> slotkeeper_state::ProcessEnd {
     let stopped_by = end.stopped_by.map(|cause| match cause {
-        StoppedBy::Cluster => domain::StoppedBy::Cluster,
-        StoppedBy::TimeLimit => domain::StoppedBy::TimeLimit,
-        StoppedBy::Notice => domain::StoppedBy::Notice,
-        StoppedBy::Agent => domain::StoppedBy::Agent,
-        StoppedBy::Lease => domain::StoppedBy::Lease,
-        StoppedBy::Supervisor => domain::StoppedBy::Supervisor,
-        StoppedBy::SupervisorLoss => domain::StoppedBy::SupervisorLoss,
-        StoppedBy::Crash => domain::StoppedBy::Crash,
+        StoppedBy::Cluster => slotkeeper_state::StoppedBy::Cluster,
+        StoppedBy::TimeLimit => slotkeeper_state::StoppedBy::TimeLimit,
+        StoppedBy::Notice => slotkeeper_state::StoppedBy::Notice,
+        StoppedBy::Agent => slotkeeper_state::StoppedBy::Agent,
+        StoppedBy::Lease => slotkeeper_state::StoppedBy::Lease,
+        StoppedBy::Supervisor => slotkeeper_state::StoppedBy::Supervisor,
+        StoppedBy::SupervisorLoss => slotkeeper_state::StoppedBy::SupervisorLoss,
+        StoppedBy::Crash => slotkeeper_state::StoppedBy::Crash,
     });
-    domain::ProcessEnd {
+    slotkeeper_state::ProcessEnd {
         allocation: end.allocation_id,
         stopped_by,
         code: end.code,
@@ -458,6 +464,6 @@ pub fn process_end(end: ProcessEnd) -> domain::ProcessEnd {
     }
 }
 
-pub fn input_file(InputFile { path, content, executable }: InputFile) -> domain::InputFile {
-    domain::InputFile { path, is_executable: executable, content: content.into() }
+pub fn input_file(InputFile { path, content, executable }: InputFile) -> slotkeeper_state::InputFile {
+    slotkeeper_state::InputFile { path, is_executable: executable, content: content.into() }
 }

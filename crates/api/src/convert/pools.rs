@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use slotkeeper_model::domain::pool::{self, PoolConfig, Template};
-use slotkeeper_model::domain::{self, Offer, limits};
+use slotkeeper_state::pool::{self, PoolConfig, Template};
+use slotkeeper_state::{Offer, limits};
 
 use super::InvalidField;
-use crate::pools::{PoolSpec, ThresholdStep, WorkerTemplate};
+use crate::capacity::pools::{PoolSpec, ThresholdStep, WorkerTemplate};
 
 const IDLE_TIMEOUT_MS: u64 = 60_000;
 const START_TIMEOUT_MS: u64 = 300_000;
@@ -36,7 +36,10 @@ pub fn config(spec: PoolSpec) -> Result<PoolConfig, InvalidField> {
     })
 }
 
-fn template(given: WorkerTemplate, queues: Vec<domain::QueueName>) -> Result<Template, InvalidField> {
+fn template(
+    given: WorkerTemplate,
+    queues: Vec<slotkeeper_state::QueueName>,
+) -> Result<Template, InvalidField> {
     let slots = given.slots.unwrap_or(1);
     super::check_range("template.slots", slots, 1..=limits::SLOTS_PER_TASK_MANAGER_MAX)?;
     super::check_labels("template.labels", &given.labels)?;
@@ -50,7 +53,7 @@ fn template(given: WorkerTemplate, queues: Vec<domain::QueueName>) -> Result<Tem
     let total =
         given.total_profile.map(|total| super::profile("template.total_profile", &total)).transpose()?;
     let offer = match total.filter(|total| !total.is_zero()) {
-        None => Offer::Static { slots, slot_profile: domain::ResourceProfile::default() },
+        None => Offer::Static { slots, slot_profile: slotkeeper_state::ResourceProfile::default() },
         Some(total) => Offer::Dynamic { slot_profile: total.divided_by(slots.into()), total },
     };
     if matches!(&offer, Offer::Dynamic { slot_profile, .. } if slot_profile.is_zero()) {

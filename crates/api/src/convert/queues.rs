@@ -1,13 +1,13 @@
 //! Validation of queues, and their conversion to the domain's types.
 
-use slotkeeper_model::domain::{
+use slotkeeper_state::{
     JobOrdering, QueueChange, QueueConfig, QueueLimits, QueueLimitsPatch, QueuePhase, QueuePolicy,
     ResourceLimit, limits,
 };
 
 use super::InvalidField;
-use crate::queues::{ChangeQueues, PatchQueue, QueueOrdering, QueueSpec, QueueState};
-use crate::resources::Ceiling;
+use crate::capacity::queues::{ChangeQueues, PatchQueue, QueueOrdering, QueueSpec, QueueState};
+use crate::capacity::resources::Ceiling;
 
 /// The domain's form of a change of the tree.
 pub fn queue_change(request: ChangeQueues) -> Result<QueueChange, InvalidField> {

@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
-use slotkeeper_model::domain::{self, InputSource, WorkSpec, limits};
+use slotkeeper_state::{InputSource, WorkSpec, limits};
 
 use super::{InvalidField, check_count, devices};
-use crate::devices::DeviceRequest;
-use crate::images::ImageName;
-use crate::launch::{Launch, OnDisconnect};
-use crate::launch_terms::RESERVED_PREFIX;
-use crate::requirements::Migrate;
-use crate::secrets::StoredSecrets;
-use crate::stop::StopSignal;
-use crate::tables::StoredTable;
+use crate::capacity::devices::DeviceRequest;
+use crate::framework::requirements::Migrate;
 use crate::units::DurationText;
-use crate::work_files::WorkFiles;
+use crate::workload::images::ImageName;
+use crate::workload::launch::{Launch, OnDisconnect};
+use crate::workload::launch_terms::RESERVED_PREFIX;
+use crate::workload::secrets::StoredSecrets;
+use crate::workload::stop::StopSignal;
+use crate::workload::tables::StoredTable;
+use crate::workload::work_files::WorkFiles;
 
 const STOP_GRACE_MAX_MS: u64 = 86_400_000;
 
@@ -134,7 +134,8 @@ impl Terms {
         if self.on_disconnect.is_some_and(|terms| terms.keep_for.ms > limits::KEEP_FOR_MAX_MS) {
             return Err(InvalidField::new(format!("{within}on_disconnect.keep_for"), "at most 30 days"));
         }
-        let files = self.files_id.map(|text| hex::FromHex::from_hex(text).map(domain::FilesId)).transpose();
+        let files =
+            self.files_id.map(|text| hex::FromHex::from_hex(text).map(slotkeeper_state::FilesId)).transpose();
         let files = files.map_err(|_| {
             InvalidField::new("files_id", "it is the answer to an upload: 64 hexadecimal digits")
         })?;
@@ -146,15 +147,16 @@ impl Terms {
             is_ranked: self.ranks,
             launch,
             exclusive: self.exclusive,
-            migrate: self.migrate.map(|terms| domain::Migrate {
+            migrate: self.migrate.map(|terms| slotkeeper_state::Migrate {
                 max_parallel: terms.max_parallel,
                 ready_after_ms: terms.ready_after.ms,
             }),
             devices: devices::demand(within, self.devices)?,
             max_duration_ms: self.max_duration.map(|duration| duration.ms),
-            on_disconnect: self
-                .on_disconnect
-                .map(|terms| domain::OnDisconnect { keep_for_ms: terms.keep_for.ms, replace: terms.replace }),
+            on_disconnect: self.on_disconnect.map(|terms| slotkeeper_state::OnDisconnect {
+                keep_for_ms: terms.keep_for.ms,
+                replace: terms.replace,
+            }),
         };
         Ok((work != WorkSpec::default()).then(|| Arc::new(work)))
     }
@@ -163,8 +165,8 @@ impl Terms {
 fn checked_launch(
     within: &str,
     Launch { launcher, args, env }: Launch,
-) -> Result<domain::Launch, InvalidField> {
-    let launch = domain::Launch { launcher, args, env };
+) -> Result<slotkeeper_state::Launch, InvalidField> {
+    let launch = slotkeeper_state::Launch { launcher, args, env };
     check_count(format_args!("{within}launch.args"), launch.args.len(), limits::LAUNCH_ITEMS_MAX)?;
     check_count(format_args!("{within}launch.env"), launch.env.len(), limits::LAUNCH_ITEMS_MAX)?;
     let refuse =

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use slotkeeper_model::domain::{self, Grant, Name, Owner, QueueName, State};
+use slotkeeper_state::{Grant, Name, Owner, QueueName, State};
 
-use crate::allocations::Allocation;
-use crate::stop::StopNotice;
+use crate::framework::allocations::Allocation;
 use crate::units::Timestamp;
+use crate::workload::stop::StopNotice;
 
 /// What a TaskManager should hold, with the notices of its tasks.
 pub fn assignments(state: &State, grants: &[Grant]) -> Vec<Allocation> {
@@ -88,7 +88,7 @@ fn run_at(state: &State, grant: &Grant) -> Option<Arc<str>> {
 fn notice(state: &State, grant: &Grant) -> Option<StopNotice> {
     grant.task.as_ref()?;
     Some(match state.stop_notice(state.allocations().get(&grant.id)?)? {
-        domain::StopNotice::Drain => StopNotice::Drain,
-        domain::StopNotice::Preemption => StopNotice::Preemption,
+        slotkeeper_state::StopNotice::Drain => StopNotice::Drain,
+        slotkeeper_state::StopNotice::Preemption => StopNotice::Preemption,
     })
 }

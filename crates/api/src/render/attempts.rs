@@ -1,15 +1,15 @@
 //! Conversion of attempts to API types.
 
-use slotkeeper_model::domain::{
-    self, AllocationId, AttemptCause, AttemptRecord, AttemptSize, JobAttempts, JobId, ProcessExit, State,
+use slotkeeper_state::{
+    AllocationId, AttemptCause, AttemptRecord, AttemptSize, JobAttempts, JobId, ProcessExit, State,
 };
 
 use super::timestamp;
-use crate::attempts::{Attempt, AttemptOutcome};
-use crate::batch_usage::{BatchUsage, Measurement, TaskSize};
-use crate::batches::BatchTask;
 use crate::units::DurationText;
-use crate::work_files::StoredDir;
+use crate::workload::attempts::{Attempt, AttemptOutcome};
+use crate::workload::batch_usage::{BatchUsage, Measurement, TaskSize};
+use crate::workload::batches::BatchTask;
+use crate::workload::work_files::StoredDir;
 
 pub fn ended(own: &JobAttempts, record: &AttemptRecord) -> Option<Attempt> {
     let (exit_code, signal) = match record.exit {
@@ -23,9 +23,9 @@ pub fn ended(own: &JobAttempts, record: &AttemptRecord) -> Option<Attempt> {
         allocation_id: record.allocation,
         task_manager_id: own.machine_of(record)?.clone(),
         outcome: match record.outcome {
-            domain::AttemptOutcome::Succeeded => AttemptOutcome::Succeeded,
-            domain::AttemptOutcome::Failed => AttemptOutcome::Failed,
-            domain::AttemptOutcome::Interrupted => AttemptOutcome::Interrupted,
+            slotkeeper_state::AttemptOutcome::Succeeded => AttemptOutcome::Succeeded,
+            slotkeeper_state::AttemptOutcome::Failed => AttemptOutcome::Failed,
+            slotkeeper_state::AttemptOutcome::Interrupted => AttemptOutcome::Interrupted,
         },
         started_at: timestamp(record.started_at),
         ended_at: Some(timestamp(record.started_at.after(record.duration_ms))),
@@ -108,7 +108,8 @@ pub(super) fn size(size: &AttemptSize) -> TaskSize {
 /// Takes some milliseconds for the largest batch.
 pub fn usage(own: &JobAttempts) -> BatchUsage {
     let has_run_to_its_end = |record: &&AttemptRecord| {
-        record.outcome != domain::AttemptOutcome::Interrupted && record.cause != AttemptCause::StartFailed
+        record.outcome != slotkeeper_state::AttemptOutcome::Interrupted
+            && record.cause != AttemptCause::StartFailed
     };
     let mut newest: Vec<_> = own.records.values().rev().filter(has_run_to_its_end).collect();
     // The sort is stable, and quick because tasks end nearly in order.

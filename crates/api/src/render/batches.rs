@@ -2,21 +2,21 @@
 
 use std::collections::BTreeSet;
 
-use slotkeeper_model::domain::{
+use slotkeeper_state::{
     AttemptResult, AttemptSize, AwaitedEnd, BatchJob, BatchPhase, BatchSpec, Dependency, DependencyState,
     EndedAttempt, Grant, JobId, KnownEnd, State, TaskArray,
 };
 
 use super::timestamp;
-use crate::batch_controls::BatchDependency;
-use crate::batch_usage::TaskSize;
-use crate::batches::{
+use crate::capacity::devices::DeviceAmount;
+use crate::capacity::resources::Profile;
+use crate::units::{DurationText, Timestamp};
+use crate::workload::batch_controls::BatchDependency;
+use crate::workload::batch_usage::TaskSize;
+use crate::workload::batches::{
     AvoidedMachine, Batch, BatchProgress, BatchStatus, BatchTask, FailedAttempt, Task, UnreachableMachine,
 };
-use crate::devices::DeviceAmount;
-use crate::listings::ListedBatch;
-use crate::resources::Profile;
-use crate::units::{DurationText, Timestamp};
+use crate::workload::listings::ListedBatch;
 
 pub fn status(phase: BatchPhase) -> BatchStatus {
     match phase {
@@ -171,8 +171,8 @@ pub fn batch(state: &State, id: &JobId, batch: &BatchJob) -> Batch {
         input_from: sources.into_iter().map(|source| source.job).collect(),
         never_fits: None,
         begin: batch.controls.options.begin_ms.map(|unix_ms| Timestamp { unix_ms }),
-        notify: crate::notifications::event_names(&batch.controls.options.notify),
-        env_files: crate::secrets::env_files(secrets),
+        notify: crate::workload::notifications::event_names(&batch.controls.options.notify),
+        env_files: crate::workload::secrets::env_files(secrets),
         table_variables: Vec::new(),
         table_corrected_at: batch.controls.table_corrected_at.map(timestamp),
     }

@@ -7,26 +7,25 @@ pub mod pools;
 pub mod requirements;
 pub mod tokens;
 
-use slotkeeper_model::domain;
-use slotkeeper_model::domain::history::HistorySettings;
-use slotkeeper_model::domain::{
+use slotkeeper_state::history::HistorySettings;
+use slotkeeper_state::{
     AllocationPhase, Condition, EndReason, Grant, JobEnd, JobId, JobOrdering, JobPhase, JobSummary,
     LogicalTime, Preemption, QueueName, QueuePhase, Resource, RevocationCause, WorkSpec,
 };
 
-use crate::allocations::{Allocation, AllocationState, Ended, EndedAllocation};
-use crate::batches::BatchProgress;
-use crate::constraints::{Constraint, LabelOperator};
-use crate::devices::{DeviceAmount, DeviceRequest, DeviceShare, DeviceStatus};
-use crate::job_options::{Memory, TimeLimit};
-use crate::jobs::{Job, JobEndReason, JobState};
-use crate::launch::{Exit, Launch, OnDisconnect};
-use crate::queues::{Queue, QueueLimits, QueueOrdering, QueueState, ResourceSeconds};
-use crate::reasons::RefusalReasonCount;
-use crate::resources::{Ceiling, Profile, Used};
-use crate::settings::{PreemptionMode, ReclaimMode, SettingValues, Settings};
-use crate::task_managers::TaskManagerState;
+use crate::capacity::devices::{DeviceAmount, DeviceRequest, DeviceShare, DeviceStatus};
+use crate::capacity::queues::{Queue, QueueLimits, QueueOrdering, QueueState, ResourceSeconds};
+use crate::capacity::resources::{Ceiling, Profile, Used};
+use crate::capacity::task_managers::TaskManagerState;
+use crate::cluster::settings::{PreemptionMode, ReclaimMode, SettingValues, Settings};
+use crate::framework::allocations::{Allocation, AllocationState, Ended, EndedAllocation};
+use crate::framework::constraints::{Constraint, LabelOperator};
+use crate::framework::reasons::RefusalReasonCount;
 use crate::units::{DurationText, MemorySize, Timestamp};
+use crate::workload::batches::BatchProgress;
+use crate::workload::job_options::{Memory, TimeLimit};
+use crate::workload::jobs::{Job, JobEndReason, JobState};
+use crate::workload::launch::{Exit, Launch, OnDisconnect};
 
 pub(crate) use assignment::AssignmentDetails;
 pub use assignment::assignments;
@@ -39,7 +38,7 @@ pub fn timestamp(time: LogicalTime) -> Timestamp {
 tokio::task_local! {
     /// The dates of the state that is being rendered. They are no parameter, because nearly every
     /// function needs them.
-    pub static DATES: domain::Dates;
+    pub static DATES: slotkeeper_state::Dates;
 }
 
 /// For a time that was read from a wall clock, such as a token's end.
@@ -73,8 +72,8 @@ pub fn allocation(grant: &Grant) -> Allocation {
     }
 }
 
-pub fn device_shares(shares: &[domain::DeviceShare]) -> Vec<DeviceShare> {
-    let shown = |share: &domain::DeviceShare| DeviceShare {
+pub fn device_shares(shares: &[slotkeeper_state::DeviceShare]) -> Vec<DeviceShare> {
+    let shown = |share: &slotkeeper_state::DeviceShare| DeviceShare {
         kind: share.device.kind.clone(),
         id: share.device.id.clone(),
         share: DeviceAmount { millis: share.millis.into() },
@@ -88,7 +87,7 @@ pub fn device_request(work: Option<&WorkSpec>) -> DeviceRequest {
 }
 
 /// The devices of a TaskManager, by kind and then in the order of its registration.
-pub fn devices(status: &domain::WorkerStatus) -> Vec<DeviceStatus> {
+pub fn devices(status: &slotkeeper_state::WorkerStatus) -> Vec<DeviceStatus> {
     let mut shown = Vec::new();
     for (kind, free) in status.device_room.kinds() {
         let own = status.devices().iter().filter(|device| device.kind == *kind);
@@ -102,7 +101,7 @@ pub fn devices(status: &domain::WorkerStatus) -> Vec<DeviceStatus> {
 }
 
 pub fn launch(work: Option<&WorkSpec>) -> Option<Launch> {
-    let domain::Launch { launcher, args, env } = work?.launch.clone()?;
+    let slotkeeper_state::Launch { launcher, args, env } = work?.launch.clone()?;
     Some(Launch { launcher, args, env })
 }
 
@@ -118,7 +117,10 @@ pub fn allocations(grants: &[Grant]) -> Vec<Allocation> {
 
 /// Why work keeps away from a TaskManager, and how that ends. Every role reads it, so it names no job or
 /// queue.
-pub fn machine_problem(id: &domain::TaskManagerId, health: &domain::MachineHealth) -> Option<String> {
+pub fn machine_problem(
+    id: &slotkeeper_state::TaskManagerId,
+    health: &slotkeeper_state::MachineHealth,
+) -> Option<String> {
     if let Some(problem) = &health.problem {
         return Some(format!("{problem}; it gets no new work until it passes its checks"));
     }
@@ -144,12 +146,12 @@ pub(crate) fn allocation_state(phase: AllocationPhase) -> AllocationState {
 
 pub(super) fn exit(reason: &EndReason) -> Option<Exit> {
     let EndReason::Exited { exit, .. } = reason else { return None };
-    let domain::Exit { code, signal, out_of_memory, stderr_tail } = (**exit).clone();
+    let slotkeeper_state::Exit { code, signal, out_of_memory, stderr_tail } = (**exit).clone();
     Some(Exit { code, signal, out_of_memory, stderr_tail })
 }
 
 /// An allocation that ended.
-pub fn ended_allocation(ended: &domain::EndedAllocation) -> EndedAllocation {
+pub fn ended_allocation(ended: &slotkeeper_state::EndedAllocation) -> EndedAllocation {
     EndedAllocation {
         allocation_id: ended.id,
         job_id: ended.job.clone(),
@@ -210,13 +212,13 @@ pub fn job_state(phase: JobPhase) -> JobState {
 }
 
 /// A job.
-pub fn job(id: &JobId, record: &domain::Job) -> Job {
+pub fn job(id: &JobId, record: &slotkeeper_state::Job) -> Job {
     job_from_parts(id, &record.summary(), Some(record), record.batch.as_deref().map(batches::progress))
 }
 
 /// The answer to a write. A replayed answer may be of an earlier job with this id, and then has no owner or
 /// name.
-pub fn written_job(state: &domain::State, id: &JobId, summary: &JobSummary) -> Job {
+pub fn written_job(state: &slotkeeper_state::State, id: &JobId, summary: &JobSummary) -> Job {
     let record = state.jobs().get(id).filter(|present| present.created_at == summary.created_at);
     job_from_parts(id, summary, record.map(|record| &**record), None)
 }
@@ -224,7 +226,7 @@ pub fn written_job(state: &domain::State, id: &JobId, summary: &JobSummary) -> J
 fn job_from_parts(
     id: &JobId,
     job: &JobSummary,
-    record: Option<&domain::Job>,
+    record: Option<&slotkeeper_state::Job>,
     batch: Option<BatchProgress>,
 ) -> Job {
     let (finished_at, end_reason) = match job.phase {
@@ -271,7 +273,12 @@ pub(crate) fn queue_state(phase: QueuePhase) -> QueueState {
 }
 
 /// A queue, metered up to `now`.
-pub fn queue(state: &domain::State, name: &QueueName, queue: &domain::Queue, now: LogicalTime) -> Queue {
+pub fn queue(
+    state: &slotkeeper_state::State,
+    name: &QueueName,
+    queue: &slotkeeper_state::Queue,
+    now: LogicalTime,
+) -> Queue {
     let policy = &queue.policy;
     let metered = queue.meter.reading(&queue.used, now);
     let seconds = |sum: u128, unit: u128| u64::try_from(sum / unit / 1000).unwrap_or(u64::MAX);
@@ -314,7 +321,7 @@ pub fn queue(state: &domain::State, name: &QueueName, queue: &domain::Queue, now
     }
 }
 
-fn queue_limits(limits: &domain::QueueLimits) -> QueueLimits {
+fn queue_limits(limits: &slotkeeper_state::QueueLimits) -> QueueLimits {
     let time = |ms| TimeLimit(DurationText { ms });
     let memory = |bytes| Memory(MemorySize { bytes });
     QueueLimits {
@@ -327,27 +334,31 @@ fn queue_limits(limits: &domain::QueueLimits) -> QueueLimits {
 }
 
 /// A constraint.
-pub fn constraint(constraint: &domain::Constraint) -> Constraint {
+pub fn constraint(constraint: &slotkeeper_state::Constraint) -> Constraint {
     match constraint {
-        domain::Constraint::Label { label, operator, values } => {
+        slotkeeper_state::Constraint::Label { label, operator, values } => {
             let op = match operator {
-                domain::LabelOperator::Equal => LabelOperator::Equal,
-                domain::LabelOperator::NotEqual => LabelOperator::NotEqual,
-                domain::LabelOperator::In => LabelOperator::In,
-                domain::LabelOperator::NotIn => LabelOperator::NotIn,
-                domain::LabelOperator::Exists => LabelOperator::Exists,
-                domain::LabelOperator::NotExists => LabelOperator::NotExists,
+                slotkeeper_state::LabelOperator::Equal => LabelOperator::Equal,
+                slotkeeper_state::LabelOperator::NotEqual => LabelOperator::NotEqual,
+                slotkeeper_state::LabelOperator::In => LabelOperator::In,
+                slotkeeper_state::LabelOperator::NotIn => LabelOperator::NotIn,
+                slotkeeper_state::LabelOperator::Exists => LabelOperator::Exists,
+                slotkeeper_state::LabelOperator::NotExists => LabelOperator::NotExists,
             };
             Constraint::Label { label: label.clone(), op, values: values.clone() }
         }
-        domain::Constraint::SpreadBy { label, per_value_max } => {
+        slotkeeper_state::Constraint::SpreadBy { label, per_value_max } => {
             Constraint::SpreadBy { spread_by: label.clone(), max_per: *per_value_max }
         }
-        domain::Constraint::TaskManager(id) => Constraint::TaskManager(id.clone()),
+        slotkeeper_state::Constraint::TaskManager(id) => Constraint::TaskManager(id.clone()),
     }
 }
 
-fn setting_values(settings: &domain::Settings, half_life_ms: u64, history: HistorySettings) -> SettingValues {
+fn setting_values(
+    settings: &slotkeeper_state::Settings,
+    half_life_ms: u64,
+    history: HistorySettings,
+) -> SettingValues {
     let duration = |ms| DurationText { ms };
     SettingValues {
         strategy: settings.strategy.clone(),
@@ -366,8 +377,8 @@ fn setting_values(settings: &domain::Settings, half_life_ms: u64, history: Histo
             Preemption::On => PreemptionMode::On,
         },
         reclaim: match settings.scheduling.reclaim {
-            domain::Reclaim::LowerPriority => ReclaimMode::LowerPriority,
-            domain::Reclaim::Any => ReclaimMode::Any,
+            slotkeeper_state::Reclaim::LowerPriority => ReclaimMode::LowerPriority,
+            slotkeeper_state::Reclaim::Any => ReclaimMode::Any,
         },
         preemption_slots_max: settings.scheduling.preemption_slots_max,
         strategy_parameters: settings.scheduling.strategy_parameters.clone(),
@@ -381,7 +392,7 @@ fn setting_values(settings: &domain::Settings, half_life_ms: u64, history: Histo
     }
 }
 
-/// The ranges of the settings, in the words of `domain::Settings::patched`, which checks them. The strategy's
+/// The ranges of the settings, in the words of `slotkeeper_state::Settings::patched`, which checks them. The strategy's
 /// range is the list of registered strategies.
 const SETTING_RANGES: [(&str, &str); 10] = [
     ("keep_for", "at most 30 days"),
@@ -399,10 +410,10 @@ const SETTING_RANGES: [(&str, &str); 10] = [
 /// The settings with defaults, ranges and the revisions of their last `changes`; `strategies` are the names
 /// that are registered.
 pub fn settings<'a>(
-    settings: &domain::Settings,
+    settings: &slotkeeper_state::Settings,
     half_life_ms: u64,
     history: HistorySettings,
-    changes: &domain::SettingChanges,
+    changes: &slotkeeper_state::SettingChanges,
     strategies: impl Iterator<Item = &'a str>,
 ) -> Settings {
     let scheduling = settings.scheduling.ranges().map(|(_, name, range)| (name, range));
@@ -410,7 +421,7 @@ pub fn settings<'a>(
         .into_iter()
         .chain(scheduling)
         .chain(HistorySettings::RANGES)
-        .chain([("usage_half_life", domain::HALF_LIFE_RANGE)])
+        .chain([("usage_half_life", slotkeeper_state::HALF_LIFE_RANGE)])
         .chain([("preemption", "off, observe or on"), ("reclaim", "lower_priority or any")]);
     let ranges = all.clone().map(|(name, range)| (name.to_owned(), range.to_owned()));
     let strategies = strategies.collect::<Vec<_>>().join(", ");
@@ -421,14 +432,18 @@ pub fn settings<'a>(
         values: setting_values(settings, half_life_ms, history),
         changed_in_revision: settings.changed_in,
         changed_in_revisions: changed_in,
-        defaults: setting_values(&domain::Settings::of_new_cluster(), 0, HistorySettings::default()),
+        defaults: setting_values(
+            &slotkeeper_state::Settings::of_new_cluster(),
+            0,
+            HistorySettings::default(),
+        ),
         ranges: ranges.chain([strategy]).collect(),
     }
 }
 
 /// Counted reasons as answers show them.
-pub fn reasons(counts: &[domain::RefusalCount]) -> Vec<RefusalReasonCount> {
-    let shown = |count: &domain::RefusalCount| RefusalReasonCount {
+pub fn reasons(counts: &[slotkeeper_state::RefusalCount]) -> Vec<RefusalReasonCount> {
+    let shown = |count: &slotkeeper_state::RefusalCount| RefusalReasonCount {
         reason: count.reason.code().to_owned(),
         task_managers: count.task_managers,
     };
@@ -437,17 +452,17 @@ pub fn reasons(counts: &[domain::RefusalCount]) -> Vec<RefusalReasonCount> {
 
 #[cfg(test)]
 mod tests {
-    use slotkeeper_model::domain::SettingsPatch;
+    use slotkeeper_state::SettingsPatch;
 
     use super::*;
 
     #[test]
     fn the_ranges_that_are_shown_are_those_that_are_checked() {
         let shown = settings(
-            &domain::Settings::default(),
+            &slotkeeper_state::Settings::default(),
             0,
             HistorySettings::default(),
-            &domain::SettingChanges::default(),
+            &slotkeeper_state::SettingChanges::default(),
             std::iter::empty(),
         )
         .ranges;
@@ -463,7 +478,7 @@ mod tests {
             SettingsPatch { idempotency_retention_ms: Some(1), ..nothing() },
             SettingsPatch { idempotency_keys_max: Some(1), ..nothing() },
         ] {
-            let error = domain::Settings::default().patched(&patch).unwrap_err();
+            let error = slotkeeper_state::Settings::default().patched(&patch).unwrap_err();
             assert_eq!(shown.get(&error.setting), Some(&error.range));
         }
     }

@@ -1,16 +1,16 @@
 //! Pools as answers show them.
 
-use slotkeeper_model::domain::pool::{self, WorkerPhase};
-use slotkeeper_model::domain::{self, Offer, PoolName};
+use slotkeeper_state::pool::{self, WorkerPhase};
+use slotkeeper_state::{Offer, PoolName};
 
 use super::timestamp;
-use crate::devices::Device;
-use crate::pools::{Pool, PoolFailure, PoolTemplate, ThresholdStep, Thresholds, WorkerCounts};
-use crate::resources::Profile;
+use crate::capacity::devices::Device;
+use crate::capacity::pools::{Pool, PoolFailure, PoolTemplate, ThresholdStep, Thresholds, WorkerCounts};
+use crate::capacity::resources::Profile;
 use crate::units::DurationText;
 
 #[allow(clippy::cast_precision_loss, reason = "a price has at most 13 digits")]
-pub fn pool(state: &domain::State, name: &PoolName, pool: &pool::Pool) -> Pool {
+pub fn pool(state: &slotkeeper_state::State, name: &PoolName, pool: &pool::Pool) -> Pool {
     let (config, mut workers) = (&pool.config, WorkerCounts::default());
     for (_, worker) in state.pools().workers_of(name) {
         *match worker.phase {

@@ -1,10 +1,10 @@
 //! Requirements as answers show them.
 
-use slotkeeper_model::domain::{self, RefusalCount, Requirement, RequirementState};
+use slotkeeper_state::{RefusalCount, Requirement, RequirementState};
 
-use crate::allocations::Preference;
-use crate::requirements::{Migrate, MoveStatus, RequirementStatus};
-use crate::resources::Profile;
+use crate::capacity::resources::Profile;
+use crate::framework::allocations::Preference;
+use crate::framework::requirements::{Migrate, MoveStatus, RequirementStatus};
 use crate::units::DurationText;
 
 pub fn status(
@@ -12,7 +12,7 @@ pub fn status(
     (granted, pending): (u32, u32),
     reasons: &[RefusalCount],
 ) -> RequirementStatus {
-    let domain::Preference { task_managers, labels } = requirement.rules.prefer.clone();
+    let slotkeeper_state::Preference { task_managers, labels } = requirement.rules.prefer.clone();
     RequirementStatus {
         launch: super::launch(requirement.work.as_deref()),
         devices: super::device_request(requirement.work.as_deref()),

@@ -1,10 +1,10 @@
 //! Tokens as answers show them.
 
-use slotkeeper_model::domain::token::{Access, Token};
-use slotkeeper_model::domain::{self, LogicalTime, Name};
+use slotkeeper_state::token::{Access, Token};
+use slotkeeper_state::{LogicalTime, Name};
 
 use super::wall_timestamp;
-use crate::tokens::{Role, TokenDetails};
+use crate::access::tokens::{Role, TokenDetails};
 
 pub fn role_of(access: &Access) -> Role {
     match access {
@@ -16,7 +16,7 @@ pub fn role_of(access: &Access) -> Role {
     }
 }
 
-pub fn details(state: &domain::State, token: &Token) -> TokenDetails {
+pub fn details(state: &slotkeeper_state::State, token: &Token) -> TokenDetails {
     let (queues, task_manager_id) = match &token.access {
         Access::Tenant(queues) => (queues.iter().cloned().collect(), None),
         Access::Worker(id) => (Vec::new(), Some(id.clone())),

@@ -1,6 +1,6 @@
 //! The grammar of names and units as regular expressions (ECMA-262), for OpenAPI.
 //!
-//! `tests/http/openapi.rs` compares each with its parser. Ranges are beyond a pattern.
+//! `tests/services/http/openapi.rs` compares each with its parser. Ranges are beyond a pattern.
 
 use super::{MEMORY_UNITS, clock_time};
 

@@ -1,7 +1,7 @@
 //! Replica errors. Each is a local failure that stops the node.
 
-use slotkeeper_model::codec::CodecError;
-use slotkeeper_model::domain::{Revision, StateHash};
+use slotkeeper_state::codec::CodecError;
+use slotkeeper_state::{Revision, StateHash};
 use thiserror::Error;
 
 /// Why this replica can not go on.

@@ -6,8 +6,8 @@
 use std::io;
 
 use bytes::Bytes;
-use slotkeeper_model::codec::{self, CodecError, FeatureLevel, Format, Pieces};
-use slotkeeper_model::domain::{Command, FormerTimeout, Record, SettingChanges, State, StateHash, Step};
+use slotkeeper_state::codec::{self, CodecError, FeatureLevel, Format, Pieces};
+use slotkeeper_state::{Command, FormerTimeout, Record, SettingChanges, State, StateHash, Step};
 
 use super::ReplicaError;
 
@@ -140,7 +140,7 @@ fn decoded(version: u16, body: &[u8], yield_now: &dyn Fn()) -> Result<([u8; 32],
 
 #[cfg(test)]
 mod tests {
-    use slotkeeper_model::domain::{
+    use slotkeeper_state::{
         ClusterId, Command, IdempotencyKey, LogicalTime, RequestKey, Revision, Round, SessionNumber,
         SessionStart, SettingsPatch,
     };

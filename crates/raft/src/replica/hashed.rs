@@ -7,7 +7,7 @@
 use std::sync::{Mutex, MutexGuard, TryLockError};
 
 use slotkeeper_base::sync::locked;
-use slotkeeper_model::domain::{Revision, StateHash};
+use slotkeeper_state::{Revision, StateHash};
 
 /// The hash of a state.
 #[derive(Debug, Default)]

@@ -9,8 +9,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use slotkeeper_model::codec;
-use slotkeeper_model::domain::{Event, JobId, LogicalTime, Revision, State, TaskManagerId};
+use slotkeeper_state::codec;
+use slotkeeper_state::{Event, JobId, LogicalTime, Revision, State, TaskManagerId};
 
 /// Events that the history keeps.
 const EVENTS_MAX: usize = 200_000;
@@ -175,7 +175,7 @@ impl History {
 
 #[cfg(test)]
 mod tests {
-    use slotkeeper_model::domain::{Record, Round, SessionNumber};
+    use slotkeeper_state::{Record, Round, SessionNumber};
 
     use super::*;
 

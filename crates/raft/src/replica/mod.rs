@@ -29,9 +29,7 @@ pub use history::{Compacted, EventOffset, EventPage, RecordedEvent};
 use history::{EventBlock, History};
 use recent::Recent;
 use slotkeeper_base::sync::locked;
-use slotkeeper_model::domain::{
-    Applied, ChainHash, LogicalTime, RecoveryRefused, Revision, State, StateHash,
-};
+use slotkeeper_state::{Applied, ChainHash, LogicalTime, RecoveryRefused, Revision, State, StateHash};
 use tokio::sync::{broadcast, watch};
 
 /// Records that a subscriber may fall behind before it is told that it missed some.
@@ -313,7 +311,7 @@ impl SnapshotView {
 
 #[cfg(test)]
 mod tests {
-    use slotkeeper_model::domain::{ClusterId, Record, Round, SessionNumber, SessionStart};
+    use slotkeeper_state::{ClusterId, Record, Round, SessionNumber, SessionStart};
 
     use super::*;
 

@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 
-use slotkeeper_model::domain::{ChainHash, Revision};
+use slotkeeper_state::{ChainHash, Revision};
 
 /// Records whose chain hash is kept.
 const CHAINS_MAX: usize = 65_536;

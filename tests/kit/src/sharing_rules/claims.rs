@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use slotkeeper_model::domain::*;
+use slotkeeper_state::*;
 
 const RESTART_DELAY_MS: u64 = 1_000;
 const RESTART_DELAY_MAX_MS: u64 = 60_000;

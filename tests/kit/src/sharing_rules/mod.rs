@@ -10,10 +10,10 @@ mod claims;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use slotkeeper_model::domain::capacity::Availability;
-use slotkeeper_model::domain::quota::LimitKind;
-use slotkeeper_model::domain::*;
-use slotkeeper_model::domain::{Command, Round, Step};
+use slotkeeper_state::capacity::Availability;
+use slotkeeper_state::quota::LimitKind;
+use slotkeeper_state::*;
+use slotkeeper_state::{Command, Round, Step};
 
 use self::claims::Claims;
 
@@ -338,7 +338,7 @@ impl Rules {
                 self.saw(Case::PriorityPreemption);
                 continue;
             }
-            let takes_any = state.settings().scheduling.reclaim == slotkeeper_model::domain::Reclaim::Any;
+            let takes_any = state.settings().scheduling.reclaim == slotkeeper_state::Reclaim::Any;
             assert!(takes_any || job.priority <= asker.priority, "a victim has a higher priority");
             for (name, queue) in apart(&job.queue, &asker.queue) {
                 // The last victim, or gang, may be only partly borrowed.
@@ -528,7 +528,7 @@ fn launcher(line: &Requirement) -> Option<&Name> {
     Some(&line.work.as_ref()?.launch.as_ref()?.launcher)
 }
 
-fn has_devices(line: &slotkeeper_model::domain::Requirement) -> bool {
+fn has_devices(line: &slotkeeper_state::Requirement) -> bool {
     line.work.as_ref().is_some_and(|work| !work.devices.is_empty())
 }
 

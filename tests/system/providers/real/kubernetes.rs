@@ -36,7 +36,8 @@ async fn bench() -> Bench {
     let mut bench = Bench::new("kubernetes", |folder, script| {
         let template = folder.join("pod.yaml");
         fs::write(&template, TEMPLATE.replace("FOLDER", folder.to_str().unwrap())).unwrap();
-        let kubeconfig = std::env::var("KUBECONFIG").expect("start these tests with tests/system/providers/run");
+        let kubeconfig =
+            std::env::var("KUBECONFIG").expect("start these tests with tests/system/providers/run");
         json!({"image": image(), "command": ["sh", script], "pod_template": template, "kubeconfig": kubeconfig, "context": "provider"})
     });
     bench.keys["namespace"] = json!(bench.cluster);

@@ -3,7 +3,7 @@
 
 mod docker;
 mod kubernetes;
-#[path = "../../../providers"]
+#[path = "../../../services/providers"]
 mod providers {
     pub mod bench;
     pub mod contract;

@@ -1,0 +1,97 @@
+//! The arguments of a launched process: those of its launcher, and then those of its job.
+//!
+//! `sh -c` runs only one argument. After `-- sh job.sh` it would run `sh` without a script, and succeed. So a
+//! command that comes as several words is joined for such a launcher.
+
+use std::path::Path;
+
+use slotkeeper_api::workload::launch::{Launch, SHELLS};
+
+/// A word of its own that is one of these could be meant for the shell or for the program.
+const OPERATORS: [&str; 11] = ["&&", "||", "|", ";", "&", ">", ">>", "<", "2>", "2>&1", "&>"];
+
+/// `command` starts with the program, which is left out.
+pub(crate) fn of(command: &[String], launch: &Launch) -> Vec<String> {
+    let is_one_word = |script: &&str| !script.is_empty() && !script.contains(char::is_whitespace);
+    let of_job = match launch.script_that_ignores_arguments().filter(is_one_word) {
+        Some(program) if awaits_script(command) => vec![joined(program, &launch.args[1..])],
+        _ => launch.args.clone(),
+    };
+    command.iter().skip(1).cloned().chain(of_job).collect()
+}
+
+/// Whether `command` ends with a shell and its options, of which the last has `c`.
+pub(crate) fn awaits_script(command: &[String]) -> bool {
+    let is_shell = |word: &String| {
+        Path::new(word).file_name().is_some_and(|name| SHELLS.iter().any(|shell| name == *shell))
+    };
+    let has_option =
+        |word: &str, letter| word.starts_with('-') && !word.starts_with("--") && word.contains(letter);
+    let Some(shell) = command.iter().rposition(is_shell) else { return false };
+    // `-o` takes a value, as in `-euo pipefail`.
+    let is_option = |pair: &[String]| pair[1].starts_with('-') || has_option(&pair[0], 'o');
+    command[shell..].windows(2).all(is_option) && command.last().is_some_and(|last| has_option(last, 'c'))
+}
+
+/// A script that passes each word on as it is.
+fn joined(program: &str, words: &[String]) -> String {
+    // The process reports it, because a failed start would count against the machine.
+    if let Some(operator) = words.iter().find(|word| OPERATORS.contains(&word.as_str())) {
+        let problem =
+            format!("`{operator}` is a word of its own; put the whole command in one pair of quotes");
+        return format!("echo 'slotkeeper: {problem}' >&2; exit 2");
+    }
+    words.iter().fold(program.to_owned(), |script, word| format!("{script} {}", quoted(word)))
+}
+
+/// A plain word gets no quotes, so that `NAME=VALUE` before the program still sets a variable.
+fn quoted(word: &str) -> String {
+    let is_plain = |text: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || "_-./:,".contains(c));
+    let start = word.split_once('=').filter(|(name, _)| is_plain(name)).map_or(0, |(name, _)| name.len() + 1);
+    let (name, value) = word.split_at(start);
+    if !word.is_empty() && is_plain(value) {
+        return word.to_owned();
+    }
+    format!("{name}'{}'", value.replace('\'', r"'\''"))
+}
+
+#[cfg(test)]
+mod tests {
+    use slotkeeper_api::ids::Name;
+
+    use super::*;
+
+    fn arguments(command: &str, words: &[&str]) -> Vec<String> {
+        let command: Vec<_> = command.split(' ').map(str::to_owned).collect();
+        let args = words.iter().map(|word| (*word).to_owned()).collect();
+        of(&command, &Launch { launcher: Name::new("any").unwrap(), args, env: Default::default() })
+    }
+
+    fn run(words: &[&str]) -> (Option<i32>, String) {
+        let output = std::process::Command::new("sh").args(arguments("sh -c", words)).output().unwrap();
+        (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+    }
+
+    #[test]
+    fn the_words_of_an_unquoted_command_reach_its_program_unchanged() {
+        let words = ["printf", "<%s>", "a b", "", "it's", "$HOME", "*", "--x=y z", "#"];
+        assert_eq!(run(&words), (Some(0), "<a b><><it's><$HOME><*><--x=y z><#>".to_owned()));
+        assert_eq!(run(&["A=1", "B=2 3", "sh", "-c", "echo $A $B"]), (Some(0), "1 2 3\n".to_owned()));
+        let (status, said) = run(&["cd", "/", "&&", "false"]);
+        assert!(status == Some(2) && said.contains("one pair of quotes"), "{said}");
+    }
+
+    #[test]
+    fn only_a_shell_that_awaits_its_script_gets_joined_words() {
+        let is_joined = |command, words: &[&str]| arguments(command, words).last().unwrap().contains(" last");
+        for command in ["/bin/sh -c", "bash -lc", "nice bash -euo pipefail -c", "bash --login -c"] {
+            assert!(is_joined(command, &["first", "last"]), "{command}");
+        }
+        for command in ["sh", "bash --norc", "python3 -c", "sh wrapper.sh -c", "sh -c script name"] {
+            assert!(!is_joined(command, &["first", "last"]), "{command}");
+        }
+        for script in ["\"$@\"", "$0", "${1}", "echo done", "-e", ""] {
+            assert!(!is_joined("sh -c", &[script, "last"]), "{script}");
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! The `TMPDIR` of a task.
+//!
+//! It is not in the work directory, because programs create Unix sockets in it, and the path of a socket has
+//! only about 100 bytes.
+
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use slotkeeper_base::files::remove_tree;
+
+use crate::launch::user::{User, as_user};
+
+const PARENT_BYTES_MAX: usize = 32;
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct TempDir {
+    path: PathBuf,
+    user: Option<User>,
+}
+
+impl TempDir {
+    /// Chooses a name that no other user can guess. The directory does not exist yet.
+    pub(crate) fn new(user: Option<User>) -> Self {
+        // Another user may be unable to enter this process's own `TMPDIR`.
+        let own = std::env::temp_dir();
+        let is_usable = user.is_none() && own.is_absolute() && own.as_os_str().len() <= PARENT_BYTES_MAX;
+        let parent = if is_usable { own } else { "/tmp".into() };
+
+        let (_, random) = uuid::Uuid::new_v4().as_u64_pair();
+        Self { path: parent.join(format!("task-{random:016x}")), user }
+    }
+
+    pub(crate) fn create(&self) -> io::Result<&Path> {
+        DirBuilder::new().mode(0o700).create(&self.path)?;
+        if let Some(user) = &self.user {
+            std::os::unix::fs::lchown(&self.path, Some(user.uid), Some(user.gid))?;
+        }
+        Ok(&self.path)
+    }
+
+    /// Blocks.
+    pub(crate) fn remove(&self) -> io::Result<()> {
+        // Most are empty, and need no change of user.
+        if fs::remove_dir(&self.path).is_ok() || !self.path.exists() {
+            return Ok(());
+        }
+        as_user(self.user.as_ref(), || remove_tree(&self.path))
+    }
+}

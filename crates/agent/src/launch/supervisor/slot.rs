@@ -1,0 +1,317 @@
+//! The directory, user, cgroup and container that all processes of one slot share.
+//!
+//! The first process and each command of `exec` start through here, so they cannot differ.
+
+use std::collections::BTreeMap;
+use std::ffi::{CString, OsStr};
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+
+use rustix::process::Pid;
+
+#[cfg(target_os = "linux")]
+use super::super::process::namespace_filter;
+use super::super::results::survey;
+use super::unpack;
+use crate::launch::container::runtime::Setup;
+use crate::launch::container::{Container, ContainerPlan};
+use crate::launch::kernel;
+use crate::launch::plan::account::is_usable_home;
+use crate::launch::process::cgroup::{self, Cgroup};
+use crate::launch::process::inherited;
+use crate::launch::process::protocol::Plan;
+use crate::launch::process::tree::Tree;
+use crate::launch::user::{self, User};
+use crate::launch::work_dir::{AllocationDir, Processes};
+
+/// Below this limit, the arguments and the first pages of a program may not fit.
+#[cfg(target_os = "linux")]
+const SHARED_MEMORY_LIMIT_MIN: u64 = 4 << 20;
+
+/// Runs in a child between fork and exec. It only makes system calls: it takes no lock and does not allocate.
+type PreExecHook = Box<dyn Fn() -> io::Result<()> + Send + Sync>;
+
+pub(super) struct Slot {
+    pub(super) plan: Arc<Plan>,
+    pub(super) dir: AllocationDir,
+    pub(super) cgroup: Option<Cgroup>,
+    pub(super) container: Option<Container>,
+    temp_dir: Option<PathBuf>,
+}
+
+impl Slot {
+    /// Creates the files, the cgroup and the container. Also returns the files for entering the cgroup.
+    pub(super) fn prepare(
+        plan: Arc<Plan>,
+        dir: AllocationDir,
+        record: &Processes,
+        reuses_cgroup: bool,
+    ) -> Result<(Self, Vec<File>), String> {
+        let mut slot = Self { plan, dir, cgroup: record.cgroup.clone(), container: None, temp_dir: None };
+        slot.create_files(record)?;
+        if let Some(wanted) = &record.temp_dir {
+            // A worker in a container may have no `/tmp` that it can write.
+            slot.temp_dir = Some(wanted.create().map_or_else(|_| slot.dir.scratch(), Path::to_owned));
+        }
+
+        let plan = &slot.plan;
+        if plan.has_upload_and_results() {
+            survey::list_uploaded(&slot.dir, &plan.results)
+                .map_err(|error| format!("the uploaded files cannot be listed: {error}"))?;
+        }
+
+        let cgroup_files = match &slot.cgroup {
+            Some(cgroup) if reuses_cgroup => cgroup.reopen(),
+            Some(cgroup) => cgroup.create(&plan.profile, &plan.denied_devices),
+            None => Ok(Vec::new()),
+        };
+        let cgroup_files = cgroup_files.map_err(|error| format!("the cgroup cannot be created: {error}"))?;
+        let has_pids_limit =
+            reuses_cgroup || slot.cgroup.as_ref().is_some_and(|cgroup| cgroup.limit_pids(plan.pids_max));
+        if plan.pids_max.is_some() && !has_pids_limit {
+            return Err("`pids_max` needs cgroups with the pids controller".to_owned());
+        }
+
+        slot.container =
+            plan.container.as_ref().map(|wanted| slot.create_container(wanted, &cgroup_files)).transpose()?;
+        Ok((slot, cgroup_files))
+    }
+
+    fn create_files(&self, record: &Processes) -> Result<(), String> {
+        let Self { plan, dir, .. } = self;
+        let mut created = dir.create(&plan.allocation, record, plan.user.as_ref());
+        if created.is_ok() && plan.has_upload_and_results() {
+            created = survey::note_unpacking(dir);
+        }
+        let container_dir = if plan.container.is_some() { Some(dir.container()) } else { None };
+        if created.is_ok()
+            && let Some(path) = &container_dir
+        {
+            created = fs::create_dir(path);
+        }
+        created.map_err(|error| format!("`{}` cannot be created: {error}", dir.0.display()))?;
+
+        let mut time = unpack::just_now();
+        for file in &plan.files {
+            let name = file.path.display();
+            // Clients send the oldest file first, and `make` compares the times.
+            time.tv_nsec += 100_000;
+            let created = file.create(&dir.0).and_then(|()| unpack::set_time(&dir.0.join(&file.path), time));
+            created.map_err(|error| format!("the file `{name}` cannot be created: {error}"))?;
+        }
+
+        let mut unpacked = Vec::new();
+        for input in &plan.inputs {
+            let paths = unpack::unpack(&input.chunks, &dir.0, &unpack::Rules::OF_INPUTS);
+            unpacked.extend(paths.map_err(|error| format!("its input cannot be unpacked: {error}"))?);
+        }
+        let rules = unpack::Rules {
+            skipped: &plan.inputs,
+            replaces_files: plan.dir_replaces_files,
+            ..unpack::Rules::OF_FOLDER
+        };
+        let paths = unpack::unpack(&plan.dir_chunks, &dir.0, &rules);
+        unpacked.extend(paths.map_err(|error| format!("the job's folder cannot be unpacked: {error}"))?);
+
+        let Some(user) = &plan.user else { return Ok(()) };
+        let files = plan.files.iter().map(|file| &file.path).chain(&unpacked).map(PathBuf::as_path);
+        let container_dir = container_dir.as_deref().and_then(Path::file_name).map(Path::new);
+        let handed = dir.hand_to(user, files.chain(container_dir));
+        handed.map_err(|error| format!("the files cannot be given to user {}: {error}", user.uid))
+    }
+
+    fn create_container(&self, wanted: &ContainerPlan, cgroup_files: &[File]) -> Result<Container, String> {
+        let Self { plan, dir, .. } = self;
+        let variable = |name: &str| plan.env.get(name).map_or("", String::as_str);
+        let setup = Setup {
+            plan: wanted,
+            dir: &dir.container(),
+            user: plan.user.as_ref(),
+            user_name: variable("USER"),
+            home: Path::new(variable("HOME")),
+            memory_bytes: cgroup::memory_bytes(&plan.profile),
+            cgroup: self.cgroup.as_ref(),
+            confine: &|command| self.confine(command, cgroup_files, &dir.container()),
+        };
+        setup.create().map_err(|error| {
+            let _nothing_more_can_be_done = Tree::left_behind(None, &dir.0, self.cgroup.clone()).kill();
+            let is_out_of_memory = self.cgroup.as_ref().is_some_and(Cgroup::was_out_of_memory);
+            let cause = if is_out_of_memory {
+                "the slot has too little memory".to_owned()
+            } else {
+                error.to_string()
+            };
+            format!("the container cannot be set up: {cause}")
+        })
+    }
+
+    pub(super) fn user(&self) -> Option<&User> {
+        self.plan.user.as_ref()
+    }
+
+    /// The directory in which processes start.
+    pub(super) fn start_dir(&self) -> PathBuf {
+        let image_dir = self.container.as_ref().and_then(|container| container.code_dir.as_ref());
+        match self.plan.paths.chdir.as_ref().or(image_dir) {
+            Some(dir) => self.dir.work().join(dir),
+            None => self.dir.work(),
+        }
+    }
+
+    fn variables(&self) -> BTreeMap<&OsStr, &OsStr> {
+        let home = match &self.container {
+            Some(container) => container.home.as_ref(),
+            None => self.plan.home.as_ref().filter(|home| is_usable_home(home, self.user())),
+        };
+        let planned = self.plan.env.iter().map(|(name, value)| (OsStr::new(name), OsStr::new(value)));
+        let folders = [("HOME", home), ("TMPDIR", self.temp_dir.as_ref())].into_iter();
+        planned
+            .chain(folders.filter_map(|(name, path)| Some((OsStr::new(name), path?.as_os_str()))))
+            .collect()
+    }
+
+    /// A command with the slot's variables.
+    pub(super) fn command(&self, program: &Path, args: &[String]) -> Command {
+        let mut command = Command::new(program);
+        command.args(args).env_clear().envs(self.variables());
+        command
+    }
+
+    /// Starts the plan's process, with `stdio` as its standard input, output and error.
+    pub(super) fn spawn_first(&self, stdio: [OwnedFd; 3], cgroup_files: &[File]) -> Result<Pid, String> {
+        let Plan { program, args, .. } = &*self.plan;
+        #[cfg(target_os = "linux")]
+        if self.may_share_memory() {
+            let spawn = |enter: PreExecHook| {
+                let prepare = || enter().map(|()| inherited::reset_open_files());
+                // SAFETY: both steps only make system calls, and the saved user id stays.
+                unsafe { super::vfork::spawn(program, args, &self.variables(), &stdio, &prepare) }
+            };
+            let spawned = self.pre_exec_hook(cgroup_files, &self.start_dir(), true).and_then(spawn);
+            if self.user().is_some() {
+                let _the_next_child_does_it = user::restore_dumpable(user::was_dumpable());
+            }
+            return spawned.map_err(|error| self.start_failure(program, &error));
+        }
+
+        let [stdin, stdout, stderr] = stdio;
+        let mut command = self.command(program, args);
+        command.stdin(stdin).stdout(stdout).stderr(stderr);
+        self.spawn(command, cgroup_files, false)
+    }
+
+    /// Whether the first process may start by `vfork`, which shares the supervisor's memory until exec. A
+    /// command of `exec` never may: if the slot ran out of memory just then, the kernel would kill the
+    /// supervisor too.
+    #[cfg(target_os = "linux")]
+    fn may_share_memory(&self) -> bool {
+        // The dumpable attribute belongs to the shared address space, and the child may set it.
+        let is_dumpable = user::was_dumpable();
+        // The OOM killer spares a `vfork` child. Its exec would fail instead, with an error that hides the
+        // cause.
+        let has_tiny_limit = (1..SHARED_MEMORY_LIMIT_MIN).contains(&cgroup::memory_bytes(&self.plan.profile));
+        is_dumpable && !has_tiny_limit && self.container.is_none()
+    }
+
+    /// Starts `command` in the slot. With `has_terminal`, its standard input is its controlling terminal.
+    pub(super) fn spawn(
+        &self,
+        mut command: Command,
+        cgroup_files: &[File],
+        has_terminal: bool,
+    ) -> Result<Pid, String> {
+        let confined = self.confine(&mut command, cgroup_files, &self.start_dir());
+        if has_terminal {
+            // SAFETY: between fork and exec the closure only makes one system call, on an open file.
+            let set_terminal =
+                || Ok(rustix::process::ioctl_tiocsctty(unsafe { std::os::fd::BorrowedFd::borrow_raw(0) })?);
+            // SAFETY: as above.
+            unsafe { command.pre_exec(set_terminal) };
+        }
+
+        inherited::restore_defaults(&mut command);
+        let child = confined.and_then(|()| command.spawn());
+        let child = child.map_err(|error| self.start_failure(Path::new(command.get_program()), &error))?;
+        Ok(Pid::from_child(&child))
+    }
+
+    fn start_failure(&self, program: &Path, error: &io::Error) -> String {
+        let hint = match error.kind() {
+            io::ErrorKind::NotFound if self.container.is_some() => "; the image lacks it, or its interpreter",
+            io::ErrorKind::PermissionDenied if self.user().is_some() => {
+                "; the program must be executable, and its user must reach the program and `work_dir`"
+            }
+            _ => "",
+        };
+        let warning = self.plan.warning.as_ref().map(|warning| format!("; {warning}")).unwrap_or_default();
+        format!("`{}` did not start: {error}{hint}{warning}", program.display())
+    }
+
+    fn confine(&self, command: &mut Command, cgroup_files: &[File], start_dir: &Path) -> io::Result<()> {
+        let enter = self.pre_exec_hook(cgroup_files, start_dir, false)?;
+        // SAFETY: the step only makes system calls.
+        unsafe { command.pre_exec(enter) };
+        Ok(())
+    }
+
+    /// Builds the hook that puts a process into its own session and its cgroups before exec, so that no
+    /// descendant escapes them. The hook enters `start_dir` as the work's user, because the supervisor has no
+    /// access to it.
+    fn pre_exec_hook(
+        &self,
+        cgroup_files: &[File],
+        start_dir: &Path,
+        shares_memory: bool,
+    ) -> io::Result<PreExecHook> {
+        let clone_files = |files: &[File]| files.iter().map(File::try_clone).collect::<io::Result<Vec<_>>>();
+        let cgroup_files = clone_files(cgroup_files)?;
+        let namespaces =
+            self.container.as_ref().map(|container| clone_files(&container.namespaces)).transpose()?;
+        let start_dir = CString::new(start_dir.as_os_str().as_encoded_bytes())?;
+        let become_user = self.user().map(|user| user::becoming(user, shares_memory));
+        let has_own_cgroup_view =
+            self.container.as_ref().is_some_and(|container| container.has_cgroup_namespace);
+        // The runtime starts before the container exists, and its hooks need the namespaces.
+        #[cfg(target_os = "linux")]
+        let is_filtered =
+            namespace_filter::is_wanted() && self.plan.container.is_some() == self.container.is_some();
+        let supervisor = rustix::process::getpid();
+        let has_oom_protection = inherited::has_oom_protection();
+
+        Ok(Box::new(move || {
+            inherited::reset_protection(has_oom_protection)?;
+
+            rustix::process::setsid()?;
+            for entry in &cgroup_files {
+                rustix::io::write(entry, b"0")?;
+            }
+
+            match &become_user {
+                Some(switch_user) => switch_user()?,
+                None => user::withhold_capabilities()?,
+            }
+            if let Some(namespaces) = &namespaces {
+                kernel::enter_namespaces(namespaces, has_own_cgroup_view)?;
+            }
+            #[cfg(target_os = "linux")]
+            if is_filtered {
+                namespace_filter::install()?;
+            }
+
+            // A killed supervisor cannot stop the work at its deadline. The kernel sends this signal when the
+            // spawning thread ends, which otherwise outlives the process. A change of user clears it.
+            #[cfg(target_os = "linux")]
+            rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
+            if rustix::process::getppid() != Some(supervisor) {
+                return Err(rustix::io::Errno::SRCH.into());
+            }
+
+            Ok(rustix::process::chdir(start_dir.as_c_str())?)
+        }))
+    }
+}

@@ -1,0 +1,29 @@
+//! JSON types for jobs, and the work that agents launch for them.
+
+pub mod attempts;
+pub mod batch_controls;
+pub mod batch_usage;
+pub mod batches;
+pub mod explain;
+pub mod images;
+pub mod job_options;
+pub mod jobs;
+pub mod launch;
+pub(crate) mod launch_options;
+pub mod launch_terms;
+pub mod launchers;
+pub mod listings;
+pub mod notifications;
+pub mod output;
+pub mod pipelines;
+pub mod relay;
+pub mod schedules;
+pub mod secrets;
+pub mod stop;
+pub mod streams;
+pub mod submission;
+pub mod sweeps;
+pub mod tables;
+pub mod task_inputs;
+pub mod usage;
+pub mod work_files;

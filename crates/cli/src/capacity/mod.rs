@@ -1,0 +1,8 @@
+//! The commands that say which machines there are, and who may use them.
+
+pub(crate) mod defrag;
+pub(crate) mod devices;
+pub(crate) mod pools;
+pub(crate) mod queues;
+pub(crate) mod task_managers;
+pub(crate) mod yarn;

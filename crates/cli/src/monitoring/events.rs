@@ -1,0 +1,85 @@
+//! `slotkeeper events`: prints recent events, and follows new ones.
+
+use serde_json::Value;
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::monitoring::events::{Event, EventStart};
+use slotkeeper_client::{ClientError, EventFilter};
+
+use crate::context::Context;
+use crate::failure::Failure;
+
+/// Print recent changes of the cluster, one a line
+#[derive(Debug, clap::Args)]
+pub(crate) struct Events {
+    /// Keep printing new events until Ctrl-C, also across fail-overs
+    #[arg(long, short = 'f')]
+    follow: bool,
+    /// Start after this revision or event id, at the `earliest` kept event, or `now`
+    #[arg(long, value_name = "ID", default_value = "earliest")]
+    after: EventStart,
+    /// Only events of these jobs
+    #[arg(long, value_name = "JOB,...", value_delimiter = ',')]
+    job: Vec<String>,
+    /// Only events of these kinds, for example `allocation_ended`
+    #[arg(long, value_name = "KIND,...", value_delimiter = ',')]
+    kind: Vec<String>,
+}
+
+pub(crate) async fn run(events: &Events, context: &Context) -> Result<(), Failure> {
+    tokio::select! {
+        ended = print(events, context) => ended,
+        _ = tokio::signal::ctrl_c() => Ok(()),
+    }
+}
+
+async fn print(events: &Events, context: &Context) -> Result<(), Failure> {
+    // The leader's revision, so that the output includes every write that was acknowledged before.
+    let revision = context.client.overview().await?.revision.0;
+    let mut filter = EventFilter::after_revision(revision);
+    if events.after != EventStart::Now {
+        filter.after = events.after;
+    }
+    filter.until = (!events.follow).then_some(revision);
+    (filter.jobs, filter.kinds) = (events.job.clone(), events.kind.clone());
+    context.printer.begin_stream();
+    let mut stream = context.client.events(filter);
+    loop {
+        match stream.next().await {
+            Ok(Some(event)) if context.printer.line(&event, line) => {}
+            Ok(_) => return Ok(()),
+            Err(error @ ClientError::Unavailable { .. }) if events.follow => {
+                context.printer.talk(&format!("{error}: {}; trying again", error.cause()));
+            }
+            Err(error) if error.code() == Some(ProblemCode::RevisionCompacted) => {
+                return Err(
+                    Failure::from(error).with_hint("`--after earliest` starts at the oldest kept event")
+                );
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+/// Time, id and kind, then the other members as `name=value`.
+fn line(event: &Event) -> String {
+    // After an exit, `reason` is `released` or `start_failed`, which would mislead a reader.
+    let cause =
+        event.details.get("cause").and_then(Value::as_str).filter(|_| event.kind == "allocation_ended");
+    let named = [
+        ("job", event.job_id.as_ref().map(ToString::to_string)),
+        ("task_manager", event.task_manager_id.as_ref().map(ToString::to_string)),
+        ("allocation", event.allocation_id.map(|id| id.to_string())),
+        ("reason", cause.map(str::to_owned).or_else(|| event.reason.clone())),
+    ];
+    let named = named.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", value?)));
+    let details = event.details.iter().map(|(name, value)| match value {
+        Value::String(word) if word.bytes().all(|byte| byte.is_ascii_graphic()) => format!("{name}={word}"),
+        // Quoted, so that a hook's message cannot break the line or control the terminal.
+        Value::String(text) => format!("{name}={text:?}"),
+        other => format!("{name}={other}"),
+    });
+    let members = named.chain(details).collect::<Vec<_>>().join(" ");
+    format!("{}  {:<8}  {:<23}  {members}", event.time, event.id.to_string(), event.kind)
+        .trim_end()
+        .to_owned()
+}

@@ -1,0 +1,147 @@
+//! `slotkeeper jobs retry`.
+
+use std::path::PathBuf;
+
+use slotkeeper_api::capacity::devices::DeviceAmount;
+use slotkeeper_api::units::CpuCores;
+use slotkeeper_api::workload::batch_controls::Retry;
+use slotkeeper_api::workload::job_options::{Memory, TaskIndexes, TimeLimit};
+
+use super::pipeline::{self, Changed};
+use super::table::{LocalTable, TableOptions};
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::workload::jobs::selection::{self, Selection};
+use crate::workload::{input_dir, pulls, secrets, warnings};
+
+const SECRETS_NOTE: &str = "note: the tasks keep their submitted secrets; to use new ones, submit the job again, \
+                            or make up the run with `schedules run --at`";
+
+/// Run the failed and cancelled tasks of batches or pipelines again
+#[derive(Debug, clap::Args)]
+#[command(mut_arg("each_line", |option| option.help("The job's file of lines, with corrections")))]
+#[command(mut_arg("each_row", |option| option.help("The job's CSV file, with corrections")))]
+pub(crate) struct RetryVerb {
+    #[command(flatten)]
+    jobs: Selection,
+    /// Only these tasks, for example `6,18-20`
+    #[arg(long, value_name = "LIST", allow_negative_numbers = true, value_parser = TaskIndexes::parse)]
+    task: Option<TaskIndexes>,
+    /// New number of cores for the tasks that run again
+    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = CpuCores::parse)]
+    cpus: Option<CpuCores>,
+    /// Their new memory, for example `8G`
+    #[arg(long, value_name = "SIZE", value_parser = Memory::parse)]
+    mem: Option<Memory>,
+    /// Their new GPUs, or below 1 a share of one
+    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = DeviceAmount::parse)]
+    gpus: Option<DeviceAmount>,
+    /// Their new time limit, for example `2h`
+    #[arg(long, value_name = "TIME", value_parser = TimeLimit::parse)]
+    time: Option<TimeLimit>,
+    /// Their new folder, for example with a corrected script
+    #[arg(long, value_name = "FOLDER")]
+    dir: Option<PathBuf>,
+    #[command(flatten)]
+    table: TableOptions,
+}
+
+pub(crate) async fn run(verb: &RetryVerb, context: &Context) -> Result<(), Failure> {
+    let table = verb.table.read(context.printer)?;
+    let retry = async |id: &str| {
+        let mut request = verb.request();
+        if verb.dir.is_some() || table.is_some() {
+            upload(verb, table.as_ref(), id, &mut request, context).await?;
+        }
+
+        let batch = match context.client.retry_tasks(id, &request).await {
+            // A change is for one stage, and the hint for an unknown job then names the stages.
+            Err(error) if request == Retry::default() => {
+                let found = pipeline::instead_of_job(id, error, context).await?;
+                return Ok(Changed::Pipeline(pipeline::retry(&found, context).await?).with_summary());
+            }
+            answer => answer?,
+        };
+        pulls::note_resolved(id, None, context).await;
+        if !batch.env_files.is_empty() {
+            context.printer.talk(SECRETS_NOTE);
+        }
+        if let Some(text) = super::never_fits_text(&batch) {
+            context.printer.talk(&format!("warning: {text}"));
+        }
+        Ok(Changed::Batch(Box::new(batch)).with_summary())
+    };
+    selection::for_each(&verb.jobs, &verb.jobs.ids(context).await?, context, retry).await
+}
+
+impl RetryVerb {
+    fn request(&self) -> Retry {
+        let mut request = Retry::default();
+        request.cpus = self.cpus;
+        request.mem = self.mem;
+        request.gpus = self.gpus;
+        request.time = self.time;
+        match &self.task {
+            // The leader then asks only about this task's results.
+            Some(list) if list.indexes.len() == 1 => request.task = list.indexes.first().copied(),
+            list => request.tasks.clone_from(list),
+        }
+        request
+    }
+}
+
+async fn upload(
+    verb: &RetryVerb,
+    table: Option<&LocalTable>,
+    id: &str,
+    request: &mut Retry,
+    context: &Context,
+) -> Result<(), Failure> {
+    let job = context.client.job(id).await?;
+    let batch = context.client.batch(id).await?;
+    if let Some(table) = table {
+        if let Some(launch) = &batch.launch {
+            let scripts = input_dir::scripts(launch, &[], verb.dir.as_deref());
+            request.confirmed = warnings::check_batch(launch, &scripts, Some(&table.outline), true, context)?;
+        }
+        // The scripts in the cluster cannot be searched.
+        let dropped = batch.table_variables.iter().find(|name| !table.outline.variables.contains(name));
+        if let (Some(name), None) = (dropped, &verb.dir) {
+            context.confirm(&format!(
+                "The new table no longer gives {name}, which the tasks may read. Retry them?"
+            ))?;
+            request.confirmed = true;
+        }
+    } else if let Some(option) = super::table_option(&batch) {
+        context.printer.talk(&format!(
+            "note: the tasks keep their submitted values; `{option} FILE` sends corrected ones"
+        ));
+    }
+
+    if let Some((folder, launch)) = verb.dir.as_ref().zip(batch.launch.as_ref()) {
+        if table.is_none() {
+            warnings::check_folder(folder, launch, &batch.table_variables, context)?;
+        }
+
+        // The folder of one stage can have the secret of another.
+        let mut secret_files = pipeline::secret_paths_of_stages(id, context).await?;
+        secret_files.extend(secrets::recorded_paths(&batch.env_files));
+        let sent = input_dir::send(
+            folder,
+            &secret_files,
+            (launch, &mut Vec::new()),
+            (Some(&job.queue), Some(&job.job_id)),
+            context,
+        )
+        .await?;
+        let no_store = || Failure::new(Exit::Refused, "a retry with `--dir` needs a cluster with a store");
+        request.dir_id = Some(sent.ok_or_else(no_store)?);
+    }
+
+    // The folder goes first, because it may still be refused for its size.
+    if let Some(table) = table {
+        request.table = Some(table.upload(Some(&job.queue), Some(&job.job_id), context).await?);
+    }
+    Ok(())
+}

@@ -1,0 +1,113 @@
+//! `slotkeeper jobs`: creates, inspects and deletes jobs, with one file per subcommand.
+
+mod delete;
+pub(crate) mod explain;
+mod get;
+mod heartbeat;
+mod list;
+mod put;
+pub(crate) mod selection;
+mod set;
+mod usage;
+
+use slotkeeper_api::units::DurationText;
+use slotkeeper_api::workload::jobs::{Job, JobEndReason, JobState};
+
+use super::batch::controls;
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::amounts::held;
+use crate::output::table::Details;
+
+/// Create, show, change and end jobs
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Jobs {
+    List(list::List),
+    Get(get::Get),
+    /// Show a job, its allocations, and why slots are missing
+    Describe {
+        /// Job id, or a unique prefix
+        #[arg(value_name = "JOB")]
+        id: String,
+    },
+    Explain(explain::Explain),
+    Tasks(super::batch::tasks::Tasks),
+    /// Stop the tasks of batches, and keep the jobs with their output
+    Cancel(controls::Tasks),
+    Retry(super::batch::retry::RetryVerb),
+    /// Start no further task of batches; running ones go on
+    Hold(selection::Selection),
+    /// Resume batches that are on hold
+    Resume(selection::Selection),
+    Signal(controls::Signal),
+    Put(put::Put),
+    Set(set::Set),
+    Delete(delete::Delete),
+    Heartbeat(heartbeat::Heartbeat),
+}
+
+pub(crate) async fn run(verb: &Jobs, context: &Context) -> Result<(), Failure> {
+    match verb {
+        Jobs::List(list) => list::run(list, context).await,
+        Jobs::Get(get) => get::run(get, context).await,
+        Jobs::Describe { id } => describe(crate::prefix::job(id, context).await?, context).await,
+        Jobs::Explain(explain) => explain::run(explain, context).await,
+        Jobs::Tasks(tasks) => super::batch::tasks::run(tasks, context).await,
+        Jobs::Cancel(tasks) => controls::cancel(tasks, context).await,
+        Jobs::Retry(retry) => super::batch::retry::run(retry, context).await,
+        Jobs::Hold(jobs) => controls::hold(jobs, true, context).await,
+        Jobs::Resume(jobs) => controls::hold(jobs, false, context).await,
+        Jobs::Signal(signal) => controls::signal(signal, context).await,
+        Jobs::Put(put) => put::run(put, context).await,
+        Jobs::Set(set) => set::run(set, context).await,
+        Jobs::Delete(delete) => delete::run(delete, context).await,
+        Jobs::Heartbeat(heartbeat) => heartbeat::run(heartbeat, context).await,
+    }
+}
+
+async fn describe(id: String, context: &Context) -> Result<(), Failure> {
+    get::run(&get::Get { id: id.clone() }, context).await?;
+    // Other formats hold one document; `jobs explain` has this one.
+    if context.printer.is_for_people() && context.client.job(&id).await?.state == JobState::Running {
+        let explained = context.client.explain_job(&id).await?;
+        if explained.missing > 0 {
+            context.printer.data(&explained, |job| format!("\n{}", explain::causes(job)));
+        }
+    }
+    Ok(())
+}
+
+fn state_text(job: &Job) -> &'static str {
+    match (job.state, job.end_reason) {
+        (JobState::Running, _) => {
+            job.batch.as_ref().map_or("running", |batch| match batch.waits_for.as_deref() {
+                Some("hold") if batch.running > 0 => "running (hold)",
+                Some("hold") => "waiting (hold)",
+                Some("begin") => "waiting (begin)",
+                Some(_) => "waiting (dependency)",
+                None => batch.status.as_str(),
+            })
+        }
+        (JobState::Finished, None) => "finished",
+        (JobState::Finished, Some(JobEndReason::Deleted)) => "finished (deleted)",
+        (JobState::Finished, Some(JobEndReason::LeaseExpired)) => "finished (lease expired)",
+    }
+}
+
+fn details(job: &Job) -> Details {
+    Details::default()
+        .with("job", &job.job_id)
+        .with_some("name", job.name.as_ref())
+        .with_some("owner", job.owner.as_ref())
+        .with("state", state_text(job))
+        .with_some("finished at", job.finished_at)
+        .with("queue", &job.queue)
+        .with("priority", job.priority)
+        .with("slots", format!("{} ({} pending)", job.slots_allocated, job.slots_pending))
+        .with("holds", held(&job.used))
+        .with("requirements", format!("version {}", job.requirements_version))
+        .with_some("job master", job.job_master_id.as_ref())
+        .with_some("lease", job.lease_ms.map(|ms| DurationText { ms }))
+        .with("epoch", job.epoch)
+        .with("created at", job.created_at)
+}

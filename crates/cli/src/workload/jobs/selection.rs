@@ -1,0 +1,194 @@
+//! The jobs that one command acts on: by their ids, or by a filter.
+
+use slotkeeper_api::moment::Moment;
+use slotkeeper_api::workload::batches::BatchStatus;
+use slotkeeper_api::workload::jobs::{Job, JobState};
+
+use crate::context::Context;
+use crate::failure::Failure;
+
+/// All of these must hold.
+#[derive(Debug, Clone, Default, clap::Args)]
+pub(crate) struct Filter {
+    /// Only jobs of this queue
+    #[arg(long)]
+    queue: Option<String>,
+    /// Only jobs in this state; a batch that has ended is finished, and `jobs list` also counts a waiting one
+    /// as running
+    #[arg(long, value_enum)]
+    state: Option<State>,
+    /// Only jobs with this name
+    #[arg(long)]
+    name: Option<String>,
+    /// Only jobs of this owner
+    #[arg(long)]
+    owner: Option<String>,
+    /// Only your own jobs
+    #[arg(long, conflicts_with = "owner")]
+    mine: bool,
+    /// Leave out jobs that ended before this: a duration such as `7d`, or a date in UTC such as `2026-01-31`
+    #[arg(long, value_name = "WHEN")]
+    since: Option<Moment>,
+    /// Only jobs that ended before this duration or date
+    #[arg(long, value_name = "WHEN")]
+    before: Option<Moment>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum State {
+    Running,
+    Finished,
+    Waiting,
+    Succeeded,
+    Failed,
+    Cancelled,
+}
+
+impl State {
+    fn status(self) -> Option<BatchStatus> {
+        Some(match self {
+            Self::Running | Self::Finished => return None,
+            Self::Waiting => BatchStatus::Waiting,
+            Self::Succeeded => BatchStatus::Succeeded,
+            Self::Failed => BatchStatus::Failed,
+            Self::Cancelled => BatchStatus::Cancelled,
+        })
+    }
+
+    fn includes(self, job: &Job) -> bool {
+        match self.status() {
+            Some(status) => job.batch.as_ref().is_some_and(|batch| batch.status == status),
+            None => job.is_active() == (self == Self::Running),
+        }
+    }
+}
+
+impl Filter {
+    pub(super) async fn jobs(&self, context: &Context, skips_lost: bool) -> Result<Vec<Job>, Failure> {
+        let state = match self.state {
+            None | Some(State::Finished) => None,
+            // The API calls a job running until the job is deleted or expires.
+            Some(_) => Some("running".to_owned()),
+        };
+        let owner = if self.mine { Some(own_name(context).await?) } else { self.owner.clone() };
+        let parameters = [
+            ("queue", self.queue.clone()),
+            ("state", state),
+            (
+                "ended",
+                self.state.map(|state| (!matches!(state, State::Running | State::Waiting)).to_string()),
+            ),
+            ("status", self.state.and_then(State::status).map(|status| status.as_str().to_owned())),
+            ("owner", owner),
+            ("job_name", self.name.clone()),
+            ("since", self.since.map(|since| since.to_string())),
+            ("before", self.before.map(|before| before.to_string())),
+            ("skip_lost", skips_lost.then(|| "true".to_owned())),
+        ];
+
+        let mut jobs = context.client.jobs_matching(&parameters).await?;
+        jobs.retain(|job| self.state.is_none_or(|state| state.includes(job)));
+        // Job 9 comes before job 10.
+        jobs.sort_by_cached_key(|job| (job.job_id.as_str().parse::<u64>().ok(), job.job_id.clone()));
+        jobs.dedup_by(|left, right| left.job_id == right.job_id);
+        Ok(jobs)
+    }
+}
+
+async fn own_name(context: &Context) -> Result<String, Failure> {
+    let own = context.client.whoami().await?;
+    if own.token_id.is_empty() {
+        return Err(Failure::usage(
+            "`--mine` needs a token, and this cluster gives jobs no owner without one",
+        ));
+    }
+    Ok(own.user.unwrap_or(own.name))
+}
+
+/// Ids, or a filter.
+#[derive(Debug, Clone, clap::Args)]
+pub(crate) struct Selection {
+    /// Job ids; without any, the options choose among the jobs with a batch
+    #[arg(value_name = "JOB", required_unless_present = "Filter", conflicts_with = "Filter")]
+    #[arg(value_parser = plain_text)]
+    ids: Vec<String>,
+    #[command(flatten)]
+    filter: Filter,
+}
+
+fn plain_text(id: &str) -> Result<String, &'static str> {
+    if id.contains(char::is_control) { Err("an id has no control character") } else { Ok(id.to_owned()) }
+}
+
+impl Selection {
+    /// The id, if exactly one was given.
+    pub(crate) fn only(&self) -> Option<&str> {
+        self.ids.first().filter(|_| self.ids.len() == 1).map(String::as_str)
+    }
+
+    pub(crate) fn is_filter(&self) -> bool {
+        self.ids.is_empty()
+    }
+
+    /// A filter that matches nothing is an error, because it is more often a mistake than not.
+    pub(crate) async fn ids(&self, context: &Context) -> Result<Vec<String>, Failure> {
+        if context.idempotency_key.is_some() && self.only().is_none() {
+            return Err(Failure::usage("`--idempotency-key` is for one job"));
+        }
+        if !self.is_filter() {
+            return Ok(self.ids.clone());
+        }
+        let jobs = self.filter.jobs(context, false).await?.into_iter();
+        // `jobs list` has always counted a waiting batch as running. To cancel it would surprise.
+        let only_running = self.filter.state == Some(State::Running);
+        let batches = jobs.filter(|job| job.state == JobState::Running && job.batch.is_some());
+        let batches = batches.filter(|job| !(only_running && State::Waiting.includes(job)));
+        let ids: Vec<_> = batches.map(|job| job.job_id.to_string()).collect();
+        if ids.is_empty() {
+            return Err(Failure::new(crate::exit::Exit::Refused, "no job with a batch matches the filter"));
+        }
+        Ok(ids)
+    }
+}
+
+/// `job 7`, or `the 12 jobs 1, 2, ...`.
+pub(crate) fn named(ids: &[String]) -> String {
+    const NAMED_MAX: usize = 10;
+    let more = if ids.len() > NAMED_MAX { ", ..." } else { "" };
+    match ids {
+        [only] => format!("job `{only}`"),
+        _ => format!("the {} jobs {}{more}", ids.len(), ids[..ids.len().min(NAMED_MAX)].join(", ")),
+    }
+}
+
+/// Runs `act` for each job, also after a failure. For programs, several answers are printed as one list.
+pub(crate) async fn for_each<T: serde::Serialize>(
+    selection: &Selection,
+    ids: &[String],
+    context: &Context,
+    act: impl AsyncFn(&str) -> Result<(T, String), Failure>,
+) -> Result<(), Failure> {
+    if let Some(id) = selection.only() {
+        let (answer, sentence) = act(id).await?;
+        context.printer.done(&answer, &sentence);
+        return Ok(());
+    }
+    let mut answers = Vec::new();
+    let mut failures = Vec::new();
+    for id in ids {
+        match act(id).await {
+            Ok((_, sentence)) if context.printer.is_for_people() => context.printer.talk(&sentence),
+            Ok((answer, _)) => answers.push(answer),
+            Err(failure) => {
+                context.printer.failure(&failure);
+                failures.push((id.clone(), failure.exit));
+            }
+        }
+    }
+    if !context.printer.is_for_people() {
+        context.printer.data(&answers, |_| String::new());
+    }
+    let Some(&(_, exit)) = failures.first() else { return Ok(()) };
+    let failed: Vec<_> = failures.into_iter().map(|(id, _)| id).collect();
+    Err(Failure::new(exit, format!("this has not succeeded for {}", named(&failed))))
+}

@@ -1,0 +1,282 @@
+//! Prints logs piece by piece, several at a time.
+
+use std::cell::{Cell, RefCell};
+use std::io;
+use std::time::Duration;
+
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::framework::allocations::AllocationDetails;
+use slotkeeper_api::workload::output::{LOG_WAIT_MS_MAX, LogPiece, LostOutput, Processes};
+use slotkeeper_client::{ClientError, LogQuery, ProcessReader};
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+
+use super::gaps::Missing;
+use super::lines::{self, BAR_INTERVAL, Held, Splitter};
+use super::{choice, not_written};
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+
+/// Requests under way. More logs than this take turns, each with a short wait.
+const READS_MAX: usize = 64;
+const SHORT_WAIT: Duration = Duration::from_millis(200);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// One stream of one process.
+pub(super) struct Log {
+    pub(super) reader: ProcessReader,
+    pub(super) query: LogQuery,
+    /// Stands before each line.
+    pub(super) label: Option<String>,
+    pub(super) to_stderr: bool,
+    pub(super) task: Option<u32>,
+    /// Whether the other stream of the process goes to the same place.
+    pub(super) is_one_of_both: bool,
+}
+
+impl Log {
+    fn process(&self) -> String {
+        let id = self.reader.allocation_id;
+        self.task.map_or_else(|| id.to_string(), |task| format!("task {task} ({id})"))
+    }
+
+    fn of_task(&self, message: &str) -> String {
+        self.task.map_or_else(|| message.to_owned(), |task| format!("task {task}: {message}"))
+    }
+}
+
+fn stream_name(stderr: bool) -> &'static str {
+    if stderr { "standard error" } else { "standard output" }
+}
+
+/// What the logs of one command share.
+pub(super) struct Session<'a> {
+    pub(super) context: &'a Context,
+    follows: bool,
+    /// Whether it has still to say that the stream which it does not print has output.
+    owes_hint: Cell<bool>,
+    open_logs: Cell<usize>,
+    reads: Semaphore,
+    output_closed: CancellationToken,
+    last_failure: RefCell<Option<Failure>>,
+    has_gap: Cell<bool>,
+    is_pipe_broken: Cell<bool>,
+}
+
+impl<'a> Session<'a> {
+    pub(super) fn new(context: &'a Context, follows: bool, prints_both: bool) -> Self {
+        let (open_logs, output_closed, last_failure) = Default::default();
+        let owes_hint = Cell::new(!prints_both);
+        Self {
+            context,
+            follows,
+            owes_hint,
+            open_logs,
+            reads: Semaphore::new(READS_MAX),
+            output_closed,
+            last_failure,
+            has_gap: Cell::new(false),
+            is_pipe_broken: Cell::new(false),
+        }
+    }
+
+    /// Runs `printing` until it ends or the output is closed. Fails if any log has failed or has a gap.
+    pub(super) async fn run(
+        &self,
+        printing: impl Future<Output = Result<(), Failure>>,
+    ) -> Result<(), Failure> {
+        self.output_closed.run_until_cancelled(printing).await.transpose()?;
+        let gap = self.has_gap.get().then(|| Failure::new(Exit::Refused, "the output is not whole"));
+        self.last_failure.take().or(gap).map_or(Ok(()), Err)
+    }
+
+    /// Whether the reader has closed the output, as `head` does.
+    pub(super) fn has_lost_its_reader(&self) -> bool {
+        self.is_pipe_broken.get()
+    }
+
+    pub(super) fn fail(&self, failure: Failure) {
+        if let Some(earlier) = self.last_failure.replace(Some(failure)) {
+            self.warn(&earlier.message);
+        }
+    }
+
+    pub(super) fn warn(&self, text: &str) {
+        self.context.printer.talk(&format!("warning: {text}"));
+    }
+
+    /// Names a gap now, and fails the command after the rest of the output.
+    pub(super) fn note_gap(&self, text: String) {
+        self.has_gap.set(true);
+        self.warn(&text);
+    }
+
+    /// Names what is `missing`, and once the agents that did not answer.
+    pub(super) fn note_gaps(&self, missing: &Missing, listed: &Processes, is_failure: bool) {
+        let outage = choice::unreachable(&listed.unreachable);
+        let is_outage = |gap: &&String| outage.as_ref().is_some_and(|outage| outage.message == **gap);
+        missing.notes.iter().for_each(|note| self.warn(note));
+        missing.gaps.iter().filter(|gap| !is_outage(gap)).for_each(|gap| self.note_gap(gap.clone()));
+        match outage {
+            Some(failure) if is_failure => self.fail(failure),
+            Some(failure) => self.warn(&failure.message),
+            None => {}
+        }
+    }
+
+    /// The failure of one log leaves the others going.
+    pub(super) async fn print(&self, mut log: Log) {
+        self.open_logs.update(|count| count + 1);
+        let has_tail = log.query.tail.is_some();
+        let is_unchanged = self.is_text(&log) && log.label.is_none() && !log.is_one_of_both;
+        let mut held = Held::default();
+        let mut splitter = Splitter::default();
+        let mut first_size = None;
+        let mut told_loss = None;
+        loop {
+            // Held while printing, so that a slow reader bounds the pieces in memory.
+            let _turn = self.reads.acquire().await;
+            let wait = self.wait(first_size.is_none(), held.has_bar());
+            let piece = self.next_piece(&log, wait).await.unwrap_or_else(|error| {
+                let failure = choice::failure(error);
+                self.fail(Failure { message: log.of_task(&failure.message), ..failure });
+                let mut piece = LogPiece::default();
+                piece.ended = true;
+                piece
+            });
+            let backlog_end = piece.size.min(*first_size.get_or_insert(piece.size));
+            let has_backlog = piece.next_offset < backlog_end;
+            let is_last = piece.ended || (!self.follows && !has_backlog);
+            self.tell_gaps(&log, &piece, has_tail, &mut told_loss, is_last);
+            (log.query.offset, log.query.tail) = (log.query.offset.max(piece.next_offset), None);
+            held.push(&piece.data);
+            // For `--tail` a progress bar is one line, of which only the last state counts.
+            if has_tail && piece.offset < backlog_end {
+                held.keep_last_states();
+            }
+            let is_due =
+                if is_unchanged { !(has_tail && has_backlog) } else { !has_backlog && held.is_bar_due() };
+            let bytes = if is_last || is_due { held.take_all() } else { held.take_lines() };
+            let bytes = if is_unchanged { bytes } else { self.formatted(&log, splitter.split(&bytes)) };
+            if let Err(error) = self.context.printer.bytes(bytes, log.to_stderr).await {
+                if error.kind() == io::ErrorKind::BrokenPipe {
+                    self.is_pipe_broken.set(true);
+                } else {
+                    self.fail(not_written(&error));
+                }
+                return self.output_closed.cancel();
+            }
+            if is_last {
+                return self.open_logs.update(|count| count - 1);
+            }
+        }
+    }
+
+    /// A loss that grows is told twice: when it first shows, and in full at the end.
+    fn tell_gaps(
+        &self,
+        log: &Log,
+        piece: &LogPiece,
+        has_tail: bool,
+        told_loss: &mut Option<LostOutput>,
+        is_last: bool,
+    ) {
+        let name = format!("the {} of {}", stream_name(log.query.stderr), log.process());
+        // `--tail` needs no earlier bytes, and a service's log is not expected to be whole.
+        let tell = |is_before_tail: bool, text: String| {
+            if is_before_tail || piece.of_service { self.warn(&text) } else { self.note_gap(text) }
+        };
+
+        let removed = piece.removed_bytes;
+        if removed > 0 {
+            let text = format!("rotation has removed {removed} bytes of {name}, or a file of it was deleted");
+            tell(log.query.tail.is_some(), text);
+        }
+        if let Some(lost) = piece.lost.filter(|lost| told_loss.is_none_or(|told| is_last && told != *lost)) {
+            let LostOutput { bytes, first_offset } = lost;
+            tell(
+                has_tail,
+                format!(
+                    "{bytes} bytes of {name} are lost, the first at byte {first_offset}: \
+                 they could not be written, as on a full disk"
+                ),
+            );
+            *told_loss = Some(lost);
+        }
+        if piece.file_missing && piece.ended {
+            tell(false, format!("{name} is missing: no process has started, or its file was deleted"));
+        }
+        if piece.unsynced && piece.ended {
+            tell(false, format!("{name} may be cut short: the machine restarted before it was synced"));
+        }
+        if piece.other_stream_has_output && self.owes_hint.replace(false) {
+            let options = if log.query.stderr { "`--all-streams`" } else { "`--stderr` or `--all-streams`" };
+            let other = stream_name(!log.query.stderr);
+            self.context
+                .printer
+                .talk(&format!("note: {} has written to {other}; {options} prints it", log.process()));
+        }
+    }
+
+    /// How long the agent may wait for more output.
+    fn wait(&self, is_first: bool, has_bar: bool) -> Duration {
+        if is_first && self.owes_hint.get() {
+            Duration::ZERO
+        } else if self.open_logs.get() > READS_MAX {
+            SHORT_WAIT
+        } else if has_bar {
+            BAR_INTERVAL
+        } else {
+            Duration::from_millis(LOG_WAIT_MS_MAX)
+        }
+    }
+
+    /// Following outlasts an outage of the servers, and one of the agent while the allocation lives.
+    async fn next_piece(&self, log: &Log, wait: Duration) -> Result<LogPiece, ClientError> {
+        if !self.follows {
+            return log.reader.log(log.query).await;
+        }
+        let mut has_failed = false;
+        loop {
+            let mut query = log.query;
+            query.wait = wait;
+            let error = match log.reader.log(query).await {
+                Err(error @ ClientError::Unavailable { .. }) => error,
+                Err(error) if error.code() == Some(ProblemCode::AgentUnreachable) => {
+                    match self.context.client.allocation(&log.reader.allocation_id.to_string()).await {
+                        Ok(AllocationDetails::Ended(_)) | Err(ClientError::Refused(_)) if has_failed => {
+                            return Err(error);
+                        }
+                        _ => error,
+                    }
+                }
+                other => return other,
+            };
+            if !std::mem::replace(&mut has_failed, true) {
+                self.warn(&format!("{error}; still waiting"));
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    fn is_text(&self, log: &Log) -> bool {
+        self.context.printer.is_for_people() || log.to_stderr
+    }
+
+    fn formatted<'b>(&self, log: &Log, lines: impl Iterator<Item = &'b [u8]>) -> Vec<u8> {
+        if self.is_text(log) {
+            let prefix = log.label.as_ref().map(|label| format!("[{label}] ")).unwrap_or_default();
+            return lines.map(|line| lines::prefixed(&prefix, line)).collect::<Vec<_>>().concat();
+        }
+        let item = |line| {
+            let line = String::from_utf8_lossy(line);
+            let mut item = serde_json::json!({"allocation_id": log.reader.allocation_id, "line": line});
+            if log.is_one_of_both {
+                item["stream"] = if log.query.stderr { "stderr" } else { "stdout" }.into();
+            }
+            self.context.printer.item(&item)
+        };
+        lines.map(item).collect::<String>().into_bytes()
+    }
+}

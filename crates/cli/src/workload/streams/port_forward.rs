@@ -1,0 +1,139 @@
+//! `slotkeeper port-forward`: each local connection gets a stream of its own.
+
+use std::cell::RefCell;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use serde_json::json;
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::ids::JobId;
+use slotkeeper_api::workload::streams::ForwardRequest;
+use slotkeeper_base::terminal::printable;
+use slotkeeper_client::ClientError;
+use slotkeeper_client::workload::stream::Stream;
+use slotkeeper_server::signals::StopSignals;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+
+use super::exec::TASK_HELP;
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+
+/// A burst of connections waits here, where no time limit runs, and not at the agent.
+const OPENING_AT_ONCE: usize = 16;
+
+/// Make a port of a running job reachable on this machine, until Ctrl-C
+#[derive(Debug, clap::Args)]
+pub(crate) struct PortForward {
+    /// Job id
+    #[arg(value_name = "JOB")]
+    job: JobId,
+    #[arg(long, value_name = "N", help = TASK_HELP)]
+    task: Option<u32>,
+    /// The port here and that of the job, or one number for both; 0 here takes a free port
+    #[arg(value_name = "LOCAL:REMOTE", value_parser = ports)]
+    ports: (u16, u16),
+    /// Address to listen on; any caller that reaches it reaches the job without a token
+    #[arg(long, value_name = "IP", default_value = "127.0.0.1")]
+    address: IpAddr,
+}
+
+fn ports(text: &str) -> Result<(u16, u16), String> {
+    let (local, remote) = text.split_once(':').unwrap_or((text, text));
+    let local = if local.is_empty() { Some(0) } else { local.parse().ok() };
+    let ports = local.zip(remote.parse().ok().filter(|remote| *remote > 0));
+    ports.ok_or_else(|| "write two ports as in `8080:8888`, each up to 65535".to_owned())
+}
+
+pub(crate) async fn run(verb: &PortForward, context: &Context) -> Result<(), Failure> {
+    let (local, remote) = verb.ports;
+    let wanted = SocketAddr::new(verb.address, local);
+    let unusable =
+        |error: io::Error| Failure::new(Exit::Refused, format!("cannot listen on {wanted}: {error}"));
+    let listener = TcpListener::bind(wanted).await.map_err(unusable)?;
+    let address = listener.local_addr().map_err(unusable)?;
+    let request = ForwardRequest { task: verb.task, port: remote };
+    // A stream that is never started checks the job and the rights, and does not reach the program.
+    context.client.prepare_forward(verb.job.as_str(), &request).await?;
+    let mut signals = StopSignals::listen().map_err(unusable)?;
+    let sentence = format!("forwarding {address} to port {remote} of job `{}`", verb.job);
+    context.printer.line(&json!({"address": address, "job_id": verb.job, "port": remote}), |_| sentence);
+    let last_warning = RefCell::new(String::new());
+    let warn = |problem: String| {
+        if last_warning.replace(problem.clone()) != problem {
+            context.printer.talk(&format!("warning: a connection has failed: {}", printable(&problem)));
+        }
+    };
+    let opening = Semaphore::new(OPENING_AT_ONCE);
+    let mut connections = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            _ = signals.next() => return Ok(()),
+            accepted = listener.accept() => {
+                let (connection, _) = accepted.map_err(unusable)?;
+                connections.push(serve(connection, verb, &request, &opening, context));
+            }
+            Some(served) = connections.next() => match served? {
+                Some(problem) => warn(problem),
+                None => last_warning.borrow_mut().clear(),
+            },
+        }
+    }
+}
+
+/// Returns why this connection has failed. It is an error if no later one can succeed.
+async fn serve(
+    mut connection: TcpStream,
+    verb: &PortForward,
+    request: &ForwardRequest,
+    opening: &Semaphore,
+    context: &Context,
+) -> Result<Option<String>, Failure> {
+    // Unless all data has arrived, the local program sees a reset, and not an early end.
+    let _it_has_closed = connection.set_nodelay(true).and_then(|()| connection.set_zero_linger());
+    let job = verb.job.as_str();
+    let turn = opening.acquire().await;
+    let opened = context.client.forward_port(job, request).await;
+    drop(turn);
+    match opened {
+        Ok(mut stream) => Ok(carry(&mut stream, &mut connection).await.unwrap_or(None)),
+        // The task may run again.
+        Err(error) if error.code() == Some(ProblemCode::StreamRefused) && may_start(verb, context).await => {
+            Ok(Some(error.to_string()))
+        }
+        Err(error @ ClientError::Unavailable { .. }) => Ok(Some(error.to_string())),
+        Err(error) if error.code() == Some(ProblemCode::AgentUnreachable) => Ok(Some(error.to_string())),
+        Err(error) => Err(error.into()),
+    }
+}
+
+async fn may_start(verb: &PortForward, context: &Context) -> bool {
+    context
+        .client
+        .processes(verb.job.as_str(), verb.task, u64::MAX)
+        .await
+        .is_ok_and(|processes| processes.may_start)
+}
+
+/// An error means that the local program has left, which needs no warning.
+async fn carry(stream: &mut Stream, connection: &mut TcpStream) -> io::Result<Option<String>> {
+    let (source, mut sink) = connection.split();
+    let send = async {
+        stream.sender.send_all(source).await?;
+        std::future::pending().await
+    };
+    let receive = async {
+        if let Some(early) = stream.receiver.write_all(&mut sink).await? {
+            return Ok(early.problem);
+        }
+        rustix::net::sockopt::set_socket_linger(sink.as_ref(), None)?;
+        Ok(stream.receiver.next().await.err().and_then(|end| end.problem))
+    };
+    tokio::select! {
+        failed = send => failed,
+        ended = receive => ended,
+    }
+}

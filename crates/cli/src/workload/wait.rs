@@ -1,0 +1,358 @@
+//! `slotkeeper wait`: blocks until a job, an allocation or a TaskManager meets a condition.
+//!
+//! It reads the object, and reads it again after each event about it. The events start before the first read,
+//! so no change is missed.
+
+use std::time::Instant;
+
+use clap::ValueEnum;
+use serde_json::json;
+use slotkeeper_api::ProblemCode;
+use slotkeeper_api::framework::allocations::{AllocationDetails, AllocationState};
+use slotkeeper_api::monitoring::events::Event;
+use slotkeeper_api::units::DurationText;
+use slotkeeper_api::workload::jobs::JobState;
+use slotkeeper_client::{Client, ClientError, EventFilter};
+
+use super::jobs::selection::{self, Selection};
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::output::allocations::end_reason;
+
+/// What to wait for.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Wait {
+    /// Wait for jobs; status 0 only if all meet the condition
+    Job {
+        #[command(flatten)]
+        jobs: Selection,
+        /// Condition to wait for [default: completed for a batch, otherwise satisfied]
+        #[arg(long = "for", value_name = "CONDITION")]
+        condition: Option<JobCondition>,
+    },
+    /// Wait for an allocation
+    Allocation {
+        /// Allocation id
+        #[arg(value_name = "ALLOCATION", value_parser = crate::prefix::allocation_text)]
+        id: String,
+        /// Condition to wait for
+        #[arg(long = "for", value_name = "CONDITION", default_value = "active")]
+        condition: AllocationCondition,
+    },
+    /// Wait for a TaskManager
+    #[command(alias = "tm")]
+    TaskManager {
+        /// TaskManager id
+        #[arg(value_name = "TASK_MANAGER")]
+        id: String,
+        /// Condition to wait for
+        #[arg(long = "for", value_name = "CONDITION", default_value = "active")]
+        condition: TaskManagerCondition,
+    },
+}
+
+/// One object and its condition.
+enum Subject {
+    Job { id: String, condition: Option<JobCondition> },
+    Allocation { id: String, condition: AllocationCondition },
+    TaskManager { id: String, condition: TaskManagerCondition },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum JobCondition {
+    /// The job exists and has not finished
+    Running,
+    /// The job has declared requirements, and all their slots are granted
+    Satisfied,
+    /// The job holds no slots
+    Idle,
+    /// The job was deleted, or its lease expired
+    Finished,
+    /// Its batch has ended; status 0 only if it succeeded. Without `--timeout` the wait has no limit
+    Completed,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum AllocationCondition {
+    /// The TaskManager has started the work
+    Active,
+    /// The allocation has ended, for any reason
+    Ended,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum TaskManagerCondition {
+    /// The TaskManager is registered and takes new slots
+    Active,
+    /// Its drain is complete
+    Drained,
+    /// Its lease has expired
+    Lost,
+    /// It is not registered
+    Removed,
+}
+
+/// The result of one read.
+enum Check {
+    Met,
+    /// No condition was named, and the job has a batch or is a pipeline.
+    HasBatch,
+    /// With the current state, in words.
+    NotYet(String),
+    /// The condition can no longer be met; with the reason.
+    Impossible(String),
+}
+
+impl Check {
+    fn met_if(is_met: bool, state: impl Into<String>) -> Self {
+        if is_met { Self::Met } else { Self::NotYet(state.into()) }
+    }
+}
+
+/// What is printed for a condition that is met.
+#[derive(serde::Serialize)]
+#[serde(untagged)]
+enum Met {
+    Batch(Box<super::batch::wait::Ended>),
+    Pipeline(slotkeeper_api::workload::pipelines::Pipeline),
+    Other(serde_json::Value),
+}
+
+pub(crate) async fn run(wait: &Wait, context: &Context) -> Result<(), Failure> {
+    let began = Instant::now();
+    let subject = match wait {
+        Wait::Job { jobs, condition } => {
+            let wait = async |id: &str| {
+                let subject = Subject::Job { id: id.to_owned(), condition: *condition };
+                until_met(&subject, (began, jobs.only().is_some()), context).await
+            };
+            return selection::for_each(jobs, &jobs.ids(context).await?, context, wait).await;
+        }
+        Wait::Allocation { id, condition } => Subject::Allocation {
+            id: crate::prefix::allocation(id, None, context).await?.to_string(),
+            condition: *condition,
+        },
+        Wait::TaskManager { id, condition } => Subject::TaskManager { id: id.clone(), condition: *condition },
+    };
+    let (met, sentence) = until_met(&subject, (began, true), context).await?;
+    context.printer.done(&met, &sentence);
+    Ok(())
+}
+
+/// `start` is when the command began, and whether it has only this subject.
+async fn until_met(
+    wait: &Subject,
+    start: (Instant, bool),
+    context: &Context,
+) -> Result<(Met, String), Failure> {
+    let (subject, id, condition) = wait.words();
+    let of_batch = async || {
+        let failure = match super::batch::wait::run(&id, start, context).await {
+            Ok((batch, sentence)) => return Ok((Met::Batch(Box::new(batch)), sentence)),
+            Err(failure) if failure.is_unknown_job() => failure,
+            Err(failure) => return Err(failure),
+        };
+        let Ok(pipeline) = context.client.pipeline(&id).await else { return Err(failure) };
+        let (pipeline, sentence) = super::batch::pipeline::wait(&pipeline, start, context).await?;
+        Ok((Met::Pipeline(pipeline), sentence))
+    };
+    if matches!(wait, Subject::Job { condition: Some(JobCondition::Completed), .. }) {
+        return of_batch().await;
+    }
+    let mut state = None;
+    match tokio::time::timeout(context.deadline, follow(wait, &context.client, &mut state)).await {
+        Ok(Ok(Check::HasBatch)) => of_batch().await,
+        Ok(Ok(Check::Met)) => {
+            let met =
+                json!({"id": id, "condition": condition, "revision": context.client.observed_revision()});
+            Ok((Met::Other(met), format!("{subject} {id} is {condition}")))
+        }
+        Ok(Ok(Check::Impossible(reason) | Check::NotYet(reason))) => {
+            Err(Failure::new(Exit::Refused, format!("{subject} {id} will not become {condition}: {reason}")))
+        }
+        Ok(Err(error)) => Err(error.into()),
+        Err(_elapsed) => {
+            let limit = DurationText { ms: u64::try_from(context.deadline.as_millis()).unwrap_or(u64::MAX) };
+            let failure = match state {
+                Some(state) => Failure::new(
+                    Exit::Refused,
+                    format!("{subject} {id} is not {condition} after {limit}: {state}"),
+                ),
+                None => Failure::new(Exit::Unavailable, format!("no server answered within {limit}")),
+            };
+            Err(failure.with_hint("`--timeout 5m` waits longer"))
+        }
+    }
+}
+
+/// Returns once the condition is met or impossible. Keeps the last state that it read in `state`.
+async fn follow(wait: &Subject, client: &Client, state: &mut Option<String>) -> Result<Check, ClientError> {
+    'restart: loop {
+        let mut read_through = client.overview().await?.revision.0;
+        let mut events = client.events(wait.filter(read_through));
+        loop {
+            match wait.check(client).await? {
+                Check::NotYet(current) => *state = Some(current),
+                decided => return Ok(decided),
+            }
+            loop {
+                match events.next().await {
+                    Ok(Some(event)) if !wait.concerns(&event) => {}
+                    Ok(Some(event)) if wait.is_met_by(&event) => return Ok(Check::Met),
+                    Ok(Some(event)) if event.revision.0 <= read_through => {}
+                    Ok(Some(event)) => {
+                        // The next read is linearizable, so it reflects at least this revision.
+                        read_through = event.revision.0.max(client.observed_revision());
+                        break;
+                    }
+                    Err(error) if error.code() != Some(ProblemCode::RevisionCompacted) => return Err(error),
+                    Ok(None) | Err(_) => continue 'restart,
+                }
+            }
+        }
+    }
+}
+
+impl Subject {
+    /// The kind of object, its id and the condition.
+    fn words(&self) -> (&'static str, String, String) {
+        match self {
+            Self::Job { id, condition } => {
+                ("job", id.clone(), name(&condition.unwrap_or(JobCondition::Satisfied)))
+            }
+            Self::Allocation { id, condition } => ("allocation", id.clone(), name(condition)),
+            Self::TaskManager { id, condition } => ("TaskManager", id.clone(), name(condition)),
+        }
+    }
+
+    fn filter(&self, revision: u64) -> EventFilter {
+        let mut filter = EventFilter::after_revision(revision);
+        let kinds: &[&str] = match self {
+            Self::Job { id, .. } => {
+                filter.jobs.push(id.clone());
+                &[]
+            }
+            Self::Allocation { .. } => &["allocation_active", "allocation_ended"],
+            Self::TaskManager { .. } => {
+                &["task_manager_registered", "task_manager_changed", "task_manager_removed"]
+            }
+        };
+        filter.kinds.extend(kinds.iter().map(ToString::to_string));
+        filter
+    }
+
+    fn concerns(&self, event: &Event) -> bool {
+        match self {
+            Self::Job { .. } => true,
+            Self::Allocation { id, .. } => event.allocation_id.is_some_and(|named| named.to_string() == *id),
+            Self::TaskManager { id, .. } => {
+                event.task_manager_id.as_ref().is_some_and(|named| named.as_str() == id)
+            }
+        }
+    }
+
+    /// Recognizes a state that may be over before the next read.
+    fn is_met_by(&self, event: &Event) -> bool {
+        match self {
+            Self::Job { condition: Some(JobCondition::Running), .. } => event.kind == "job_put",
+            Self::Job { condition: Some(JobCondition::Finished), .. } => event.kind == "job_finished",
+            Self::Job { .. } => false,
+            Self::Allocation { condition, .. } => event.kind == format!("allocation_{}", name(condition)),
+            Self::TaskManager { condition: TaskManagerCondition::Removed, .. } => {
+                event.kind == "task_manager_removed"
+            }
+            Self::TaskManager { condition, .. } => {
+                event.details.get("state") == Some(&json!(name(condition)))
+            }
+        }
+    }
+
+    async fn check(&self, client: &Client) -> Result<Check, ClientError> {
+        match self {
+            Self::Job { id, condition } => check_job(client, id, *condition).await,
+            Self::Allocation { id, condition } => check_allocation(client, id, *condition).await,
+            Self::TaskManager { id, condition } => check_task_manager(client, id, *condition).await,
+        }
+    }
+}
+
+fn name(condition: &impl ValueEnum) -> String {
+    condition.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+}
+
+async fn check_job(client: &Client, id: &str, named: Option<JobCondition>) -> Result<Check, ClientError> {
+    let condition = named.unwrap_or(JobCondition::Satisfied);
+    let may_appear = matches!(condition, JobCondition::Running | JobCondition::Satisfied);
+    let job = match client.job(id).await {
+        Err(error) if may_appear && error.code() == Some(ProblemCode::UnknownJob) => {
+            let is_pipeline = named.is_none() && client.pipeline(id).await.is_ok();
+            return Ok(if is_pipeline {
+                Check::HasBatch
+            } else {
+                Check::NotYet("it does not exist".to_owned())
+            });
+        }
+        answer => answer?,
+    };
+    let is_finished = job.state == JobState::Finished;
+    Ok(match condition {
+        _ if named.is_none() && job.batch.is_some() => Check::HasBatch,
+        JobCondition::Running => Check::met_if(!is_finished, "it has finished"),
+        JobCondition::Finished if !is_finished && !job.is_active() => Check::NotYet(
+            "its batch has ended, and the job stays until it is deleted; see `--for completed`".to_owned(),
+        ),
+        JobCondition::Finished => Check::met_if(is_finished, "it is running"),
+        JobCondition::Completed => unreachable!("a batch has its own wait"),
+        JobCondition::Idle => {
+            Check::met_if(job.slots_allocated == 0, format!("slots held: {}", job.slots_allocated))
+        }
+        JobCondition::Satisfied if is_finished => Check::Impossible("it has finished".to_owned()),
+        JobCondition::Satisfied if job.requirements_version.0 == 0 => {
+            Check::NotYet("it has declared no requirements".to_owned())
+        }
+        JobCondition::Satisfied => {
+            Check::met_if(job.slots_pending == 0, format!("slots missing: {}", job.slots_pending))
+        }
+    })
+}
+
+async fn check_allocation(
+    client: &Client,
+    id: &str,
+    condition: AllocationCondition,
+) -> Result<Check, ClientError> {
+    Ok(match (client.allocation(id).await?, condition) {
+        (AllocationDetails::Ended(_), AllocationCondition::Ended) => Check::Met,
+        (AllocationDetails::Ended(ended), AllocationCondition::Active) => {
+            let detail =
+                ended.reason_detail.as_ref().map(|detail| format!(": {detail:?}")).unwrap_or_default();
+            Check::Impossible(format!("it has ended ({}{detail})", end_reason(&ended)))
+        }
+        (AllocationDetails::Living(living), AllocationCondition::Active) => {
+            Check::met_if(living.state == AllocationState::Active, "its TaskManager has not confirmed it")
+        }
+        (AllocationDetails::Living(_), AllocationCondition::Ended) => {
+            Check::NotYet("it is still held".to_owned())
+        }
+    })
+}
+
+async fn check_task_manager(
+    client: &Client,
+    id: &str,
+    condition: TaskManagerCondition,
+) -> Result<Check, ClientError> {
+    match (client.task_manager(id).await, condition) {
+        (Ok(task_manager), _) => {
+            let state = task_manager.state.as_str();
+            Ok(Check::met_if(state == name(&condition), format!("it is {state}")))
+        }
+        (Err(error), TaskManagerCondition::Active | TaskManagerCondition::Removed)
+            if error.code() == Some(ProblemCode::UnknownTaskManager) =>
+        {
+            Ok(Check::met_if(condition == TaskManagerCondition::Removed, "it is not registered"))
+        }
+        (Err(error), _) => Err(error),
+    }
+}

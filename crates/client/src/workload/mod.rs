@@ -1,0 +1,13 @@
+//! Client calls for jobs, and the work that agents launch for them.
+
+pub(crate) mod batches;
+pub mod dir;
+pub(crate) mod images;
+pub(crate) mod jobs;
+pub(crate) mod launchers;
+pub(crate) mod listings;
+pub(crate) mod output;
+pub(crate) mod schedules;
+pub mod stream;
+pub(crate) mod usage;
+pub mod watch;

@@ -1,0 +1,388 @@
+//! Which demand is tried again after a change.
+//!
+//! - Freed room wakes the classes that fit into it, if they may have enough now.
+//! - A lower use of a queue wakes the classes that its limits or its rank have held back.
+//! - A reservation is computed again when a TaskManager that it could use changes.
+//! - If changes have kept the pass from its end for a second, they wait for that end. Otherwise demand behind
+//!   thousands of blocked ones would get no turn.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::Scheduler;
+use super::affinity::Affinity;
+use super::classes::{ClassId, ClassKey, Obstacle};
+use super::demand::{Status, Ticket};
+use super::job_order::JobKey;
+use super::pass::Inputs;
+use super::reservation::{Quota, Reservation, Scope};
+use crate::filter::{Part, has_exclusive_requirement};
+use slotkeeper_state::capacity::IndexEntry;
+use slotkeeper_state::{JobId, LogicalTime, Queue, QueueName, State, TaskManagerId};
+
+/// How long changes may keep restarting a pass before it must reach the end.
+const RESTARTING_MAX_MS: u64 = 1_000;
+/// With more changed TaskManagers, trying a class costs less than comparing it with each.
+const COMPARED_MAX: usize = 32;
+/// The demands of a class that are woken at a time to backfill.
+const BACKFILLS_MAX: usize = 64;
+/// How long after a change demand without an expected start is tried again. Each try computes a timeline.
+const REVIEW_AFTER_MS: u64 = 2_000;
+
+/// What has changed since the pass last took changes in.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Changes {
+    /// TaskManagers that have changed, or have had a slot freed.
+    freed: BTreeSet<TaskManagerId>,
+    /// TaskManagers of reservations that have ended.
+    unreserved: BTreeSet<TaskManagerId>,
+    /// The top queues under which quota was freed.
+    queues: BTreeSet<usize>,
+    /// Whether TaskManagers or workers have come, gone or changed.
+    pub(super) is_fleet: bool,
+    /// Whether any demand may fare otherwise now.
+    pub(super) is_all: bool,
+}
+
+impl Changes {
+    pub(super) fn is_empty(&self) -> bool {
+        self.freed.is_empty()
+            && self.unreserved.is_empty()
+            && self.queues.is_empty()
+            && !self.is_fleet
+            && !self.is_all
+    }
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Retries {
+    pub(super) changes: Changes,
+    /// Woken demand whose result decides on the rest of its class.
+    pub(super) classes: BTreeMap<Ticket, ClassId>,
+    /// Woken demand that is to reserve. If it does not, the next of its affinity is woken.
+    pub(super) heads: BTreeMap<Ticket, Arc<Affinity>>,
+    /// Affinities whose first demand is to be woken.
+    pub(super) headless: BTreeSet<Arc<Affinity>>,
+    /// Demand that does not reserve, because it has no expected start.
+    pub(super) without_start: BTreeSet<Ticket>,
+    /// Since when no pass has reached the end, and the tries since the last restart.
+    pub(super) unfinished: Option<(LogicalTime, usize)>,
+}
+
+fn entries<'a>(
+    state: &'a State,
+    ids: &'a BTreeSet<TaskManagerId>,
+) -> Vec<(&'a TaskManagerId, &'a IndexEntry)> {
+    ids.iter().filter_map(|id| Some((id, state.indexes().capacity().seat(id)?))).collect()
+}
+
+impl Scheduler {
+    /// Records a change. It is dropped if no demand waits.
+    pub(super) fn note(&mut self, change: impl FnOnce(&mut Changes)) {
+        self.requests.last_refusal = None;
+        self.backlog.profiles.note_growth();
+        if self.backlog.waiting_count > 0 {
+            change(&mut self.retries.changes);
+            self.preemptions.note_change();
+            self.is_idle = false;
+        }
+    }
+
+    pub(super) fn note_task_manager(&mut self, state: &State, id: &TaskManagerId) {
+        self.requests.free_indexes.note_change(id);
+        self.note(|changes| changes.freed.extend([id.clone()]));
+        for ticket in std::mem::take(&mut self.retries.without_start) {
+            self.timers.set(ticket, state.now().after(REVIEW_AFTER_MS));
+        }
+        // Claims are not delayed with the other changes.
+        let touched: Vec<_> =
+            self.claims.iter().filter(|claim| claim.near.contains(id)).map(|claim| claim.ticket).collect();
+        touched.into_iter().for_each(|ticket| self.reconsider(state, ticket));
+    }
+
+    pub(super) fn note_freed_quota(&mut self, queue: &QueueName) {
+        let top = self.backlog.tree.find(queue).map(|leaf| self.backlog.tree.top(leaf));
+        self.note(|changes| changes.queues.extend(top));
+    }
+
+    /// Makes a demand ready. It keeps its reservation.
+    pub(super) fn wake(&mut self, state: &State, ticket: Ticket) {
+        self.backlog.set_status(state, ticket, Status::Ready);
+        self.is_idle = false;
+    }
+
+    pub(super) fn wake_job(&mut self, state: &State, job: &JobId) {
+        let blocked = self.backlog.of_job(job).filter(|demand| demand.status == Status::Blocked);
+        blocked
+            .map(|demand| demand.ticket())
+            .collect::<Vec<_>>()
+            .into_iter()
+            .for_each(|ticket| self.wake(state, ticket));
+    }
+
+    /// Makes a demand ready, without its reservation.
+    pub(super) fn reconsider(&mut self, state: &State, ticket: Ticket) {
+        self.wake(state, ticket);
+        if let Some(index) = self.reservations.iter().position(|known| known.holder == ticket) {
+            let Reservation { scope, queue, plan, .. } = self.reservations.remove(index);
+            self.note(|changes| changes.unreserved.extend(plan.reserved.into_keys()));
+            match scope {
+                Scope::Fleet(affinity) => drop(self.retries.heads.insert(ticket, affinity)),
+                Scope::Quota(..) | Scope::Slots(_) => self.note_freed_quota(&queue),
+            }
+        }
+    }
+
+    /// A demand has changed or gone, so the demand that waited for its result is woken.
+    pub(super) fn release(&mut self, state: &State, ticket: Ticket) {
+        let held = self.reservations.iter().filter(|known| known.holder == ticket);
+        let freed: Vec<_> = held.flat_map(|known| known.plan.reserved.keys().cloned()).collect();
+        freed.iter().for_each(|id| self.note_task_manager(state, id));
+        self.reconsider(state, ticket);
+        self.timers.cancel(&ticket);
+        self.retries.without_start.remove(&ticket);
+        self.pass_on(state, ticket);
+    }
+
+    /// The result of `ticket` says nothing of the demand behind it.
+    pub(super) fn pass_on(&mut self, state: &State, ticket: Ticket) {
+        self.retries.headless.extend(self.retries.heads.remove(&ticket));
+        if let Some(id) = self.retries.classes.remove(&ticket)
+            && let Some(first) = self.backlog.blocked.get(&id).and_then(|class| class.first())
+        {
+            self.wake_for_class(state, first.arrival.1);
+        }
+    }
+
+    fn wake_for_class(&mut self, state: &State, ticket: Ticket) {
+        if let Some((id, _)) = self.backlog.blocked.members.get(&ticket) {
+            self.retries.classes.insert(ticket, id.clone());
+            self.wake(state, ticket);
+        }
+    }
+
+    /// Blocks a demand that did not fit, and wakes the next of its class that may. With `is_special`, the
+    /// demand has a class of its own.
+    pub(super) fn block(
+        &mut self,
+        inputs: Inputs<'_>,
+        ticket: Ticket,
+        may_reserve: bool,
+        is_special: bool,
+    ) -> Option<()> {
+        let Inputs { state, blocklist, .. } = inputs;
+        let demand = self.backlog.get(ticket)?;
+        let job = state.jobs().get(&demand.job)?;
+        let (leaf, place) = self.backlog.place(state, demand)?;
+        let parts = demand.parts(state, job, 1);
+        let part = *parts.first()?;
+        let is_special = is_special
+            || parts.len() > 1
+            || part.depends_on_its_job()
+            || has_exclusive_requirement(job)
+            || blocklist.by(&demand.job).is_some();
+        let size = |part: &Part<'_>| (part.profile.cloned(), part.devices().cloned().unwrap_or_default());
+        let key = ClassKey {
+            leaf,
+            sizes: parts.iter().map(size).collect(),
+            launcher: part.launcher().cloned(),
+            image: part.work.and_then(|work| work.image()).map(str::to_owned),
+            lacks_person: part.queue.lacks_person,
+            strategy: part.rules.strategy.clone(),
+            is_running: job.usage.slots > 0,
+            owner: state.limited_owner(job).or(place.owner.as_ref().map(|(owner, _)| owner)).cloned(),
+            only: is_special.then_some(ticket),
+        };
+        let id = (demand.needs.as_ref()?.affinity.clone(), Arc::new(key));
+        let slots = part.slots;
+        let most = self.backlog.blocked.get(&id).map_or(slots, |class| class.most_slots().max(slots));
+        let room = self.placer(inputs, &Queue::default(), &[]).context(part).slots_possible(most);
+        let is_limited = !state.headrooms(job).is_empty() && (room > 0 || !may_reserve);
+        self.backlog.set_status(state, ticket, Status::Blocked);
+        self.backlog.blocked.insert(
+            id.clone(),
+            place.clone(),
+            slots,
+            Obstacle { room, is_limited, may_reserve },
+        );
+        if may_reserve {
+            self.retries.heads.remove(&ticket);
+        }
+        if self.retries.classes.get(&ticket) == Some(&id) {
+            self.retries.classes.remove(&ticket);
+            let class = self.backlog.blocked.get(&id)?;
+            // Smaller demand may be within the limit that keeps this one from reserving.
+            let smaller = class
+                .behind(&place, if may_reserve { room.min(slots - 1) } else { slots - 1 })
+                .next()
+                .map(|key| key.arrival.1);
+            let short = self.backfills(inputs, (&id, &place), room).unwrap_or_default();
+            smaller.into_iter().for_each(|next| self.wake_for_class(state, next));
+            // The result of the last one decides whether more are woken.
+            short.get(BACKFILLS_MAX - 1).into_iter().for_each(|last| self.wake_for_class(state, *last));
+            short.into_iter().for_each(|next| self.wake(state, next));
+        }
+        let is_head = self.retries.heads.contains_key(&ticket);
+        if is_head && self.backlog.blocked.get(&id).is_some_and(|class| class.obstacle.may_reserve) {
+            self.retries.heads.remove(&ticket);
+        }
+        self.pass_on(state, ticket);
+        Some(())
+    }
+
+    /// The shortest demands of a class behind `place` that have room, and may pass a reservation.
+    fn backfills(
+        &self,
+        Inputs { state, now, .. }: Inputs<'_>,
+        (id, place): (&ClassId, &JobKey),
+        room: u32,
+    ) -> Option<Vec<Ticket>> {
+        let job = state.jobs().get(&place.job)?;
+        let part = *self.backlog.get(place.arrival.1)?.parts(state, job, 1).first()?;
+        let is_in_the_way = |known: &&Reservation| match &known.scope {
+            Scope::Quota(quota) => quota.covers(state, part.job, job),
+            Scope::Fleet(_) | Scope::Slots(_) => known.plan.reserved.keys().any(|reserved| {
+                state.indexes().capacity().seat(reserved).is_some_and(|entry| id.0.admits(reserved, entry))
+            }),
+        };
+        let has_start = |known: &&Reservation| known.plan.start.is_some();
+        let passable: Vec<_> = self.reservations.iter().filter(has_start).filter(is_in_the_way).collect();
+        if passable.is_empty() {
+            return None;
+        }
+        let class = self.backlog.blocked.get(id)?;
+
+        let limits = state.headrooms(job);
+        let by_limits =
+            limits.iter().filter_map(|limit| limit.left.checked_div(part.least_amount(&limit.resource)));
+        let room = u32::try_from(by_limits.fold(room.into(), u64::min)).unwrap_or(room);
+        let may_pass = |key: &&JobKey| {
+            passable.iter().any(|known| known.lets_backfill(state, &key.job, key.lifetime, now))
+        };
+        let mut short: Vec<_> = class.behind(place, room).filter(may_pass).collect();
+        short.sort_by_key(|key| (key.priority, key.lifetime.expected_ms));
+        Some(short.into_iter().take(BACKFILLS_MAX).map(|key| key.arrival.1).collect())
+    }
+
+    pub(super) fn take_in_changes(&mut self, state: &State, now: LogicalTime) {
+        // A pass that has made as many tries as there are demands counts as finished.
+        let since = match self.retries.unfinished {
+            Some((since, tries)) if tries < self.backlog.len() => since,
+            _ => now,
+        };
+        if !self.retries.changes.is_empty() && now <= since.after(RESTARTING_MAX_MS) {
+            self.retries.unfinished = Some((since, 0));
+            self.end_outdated_reservations(state);
+            let changes = std::mem::take(&mut self.retries.changes);
+            if changes.is_all || changes.is_fleet {
+                self.follow_fleet(state, &changes);
+            }
+            self.wake_classes(state, &changes);
+        }
+        while let Some(affinity) = self.retries.headless.pop_first() {
+            self.wake_head(state, affinity);
+        }
+    }
+
+    fn end_outdated_reservations(&mut self, state: &State) {
+        let changes = &self.retries.changes;
+        let tree = &self.backlog.tree;
+        let freed = entries(state, &changes.freed);
+        let is_outdated = |known: &&Reservation| {
+            changes.is_all
+                || match &known.scope {
+                    Scope::Fleet(affinity) => {
+                        changes.is_fleet || freed.iter().any(|(id, entry)| affinity.admits(id, entry))
+                    }
+                    Scope::Quota(Quota { queue: None, .. }) => {
+                        !changes.freed.is_empty() || !changes.queues.is_empty()
+                    }
+                    Scope::Quota(..) => {
+                        changes.is_fleet
+                            || tree
+                                .find(&known.queue)
+                                .is_some_and(|leaf| changes.queues.contains(&tree.top(leaf)))
+                    }
+                    Scope::Slots(_) => changes.freed.iter().any(|id| known.plan.reserved.contains_key(id)),
+                }
+        };
+        let outdated: Vec<_> =
+            self.reservations.iter().filter(is_outdated).map(|known| known.holder).collect();
+        outdated.into_iter().for_each(|holder| self.reconsider(state, holder));
+    }
+
+    /// Wakes the demand whose feasibility or share the fleet decides, or all demand.
+    fn follow_fleet(&mut self, state: &State, changes: &Changes) {
+        self.empty_fleet.version += 1;
+        let changed = entries(state, &changes.freed);
+        let is_anywhere = changes.is_all || state.has_lenders() || changed.len() < changes.freed.len();
+        let may_help = |ticket: &&Ticket| {
+            let needs = self.backlog.get(**ticket).and_then(|demand| demand.needs.as_ref());
+            is_anywhere
+                || needs
+                    .is_none_or(|needs| changed.iter().any(|(id, entry)| needs.affinity.admits(id, entry)))
+        };
+        let blocked =
+            self.backlog.blocked.members.iter().filter(|(_, (_, place))| changes.is_all || place.share > 0);
+        let woken: Vec<_> = self
+            .backlog
+            .infeasible
+            .iter()
+            .filter(may_help)
+            .chain(blocked.map(|(ticket, _)| ticket))
+            .copied()
+            .collect();
+        woken.into_iter().for_each(|ticket| self.wake(state, ticket));
+        self.backlog.update_shares(state);
+    }
+
+    fn wake_classes(&mut self, state: &State, changes: &Changes) {
+        let freed = entries(state, &changes.freed);
+        let unreserved = entries(state, &changes.unreserved);
+        let tree = &self.backlog.tree;
+        let blocked = &mut self.backlog.blocked;
+        let mut woken = Vec::new();
+        let is_lent = state.has_lenders() && !(changes.freed.is_empty() && changes.queues.is_empty());
+        let is_related = |leaf: &usize| changes.queues.contains(&tree.top(*leaf));
+        let concerns_queues = is_lent || blocked.by_leaf.keys().any(is_related);
+        for (affinity, classes) in &mut blocked.by_affinity {
+            let usable: Vec<_> =
+                freed.iter().filter(|(id, entry)| affinity.admits(id, entry)).take(COMPARED_MAX).collect();
+            let is_unreserved = unreserved.iter().any(|(id, entry)| affinity.admits(id, entry));
+            if !usable.is_empty() {
+                self.retries.headless.insert(affinity.clone());
+            } else if !is_unreserved && !concerns_queues {
+                continue;
+            }
+            for (key, class) in classes {
+                let gain = if usable.len() == COMPARED_MAX {
+                    u32::MAX
+                } else {
+                    usable.iter().map(|(_, entry)| key.fits(&entry.shape)).sum()
+                };
+                class.obstacle.room = class.obstacle.room.saturating_add(gain);
+                let has_quota = class.obstacle.is_limited && (is_lent || is_related(&key.leaf));
+                // A lower use of its queue can put the class ahead of a reservation that has bound it.
+                let has_gained = gain > 0 || is_unreserved || is_related(&key.leaf);
+                if has_quota || (has_gained && class.has_up_to(class.obstacle.room)) {
+                    woken.extend(class.first().map(|first| first.arrival.1));
+                }
+            }
+        }
+        woken.into_iter().for_each(|ticket| self.wake_for_class(state, ticket));
+    }
+
+    /// Wakes the first blocked demand of an affinity, which is to reserve.
+    fn wake_head(&mut self, state: &State, affinity: Arc<Affinity>) {
+        let classes = self.backlog.blocked.by_affinity.get(&affinity).into_iter().flatten();
+        let firsts = classes
+            .filter(|(_, class)| class.obstacle.may_reserve)
+            .filter_map(|(key, class)| Some((key.leaf, class.first()?)));
+        let head = firsts
+            .reduce(|best, other| if self.backlog.tree.precedes(state, other, best) { other } else { best });
+        if let Some(ticket) = head.map(|(_, place)| place.arrival.1) {
+            self.retries.heads.insert(ticket, affinity);
+            self.wake_for_class(state, ticket);
+        }
+    }
+}

@@ -1,0 +1,3 @@
+//! Applies the commands for what shows the whole cluster.
+
+pub(super) mod usage;

@@ -1,0 +1,154 @@
+//! Puts notifications into the outbox, in the same command as the change that they report.
+
+use std::sync::Arc;
+
+use crate::apply::Transaction;
+use crate::election::{ElectionName, RecordKey};
+use crate::notifications::{
+    DETAIL_BYTES_MAX, FLINK_RECORD, Notification, NotificationCommand, NotificationEvent, Notified, Notify,
+    TaskCounts,
+};
+use crate::{AwaitedEnd, BatchJob, BatchPhase, FeatureLevel, JobId, QueueName, Reply};
+
+impl Transaction<'_> {
+    pub(crate) fn notification_command(&mut self, command: &NotificationCommand) -> Reply {
+        match command {
+            NotificationCommand::Delivered(number) => drop(self.state.outbox.pending.remove(number)),
+            NotificationCommand::Obstacle(id, cause) => self.note_obstacle(id, cause.as_deref()),
+        }
+        Reply::Done
+    }
+
+    fn note_obstacle(&mut self, id: &JobId, cause: Option<&str>) {
+        // The batch may have started since the leader looked at it.
+        let Some(batch) = self.batch_of(id).filter(|batch| batch.is_watched()) else { return };
+        let notified = batch.controls.notified;
+        if cause.is_some() && !notified.of_obstacle {
+            self.notify_of_job(id, NotificationEvent::Fail, cause);
+        }
+        self.set_notified(id, Notified { of_obstacle: cause.is_some(), ..notified });
+    }
+
+    /// Reports the first start and the end of a changed batch.
+    pub(crate) fn notify_of_progress(&mut self, id: &JobId) {
+        let Some(batch) =
+            self.batch_of(id).filter(|batch| batch.controls.options.notify != Notify::default())
+        else {
+            return;
+        };
+        let before = batch.controls.notified;
+        let after = Notified {
+            of_begin: batch.has_started(),
+            of_end: batch.end_for_dependents().phase.is_some(),
+            of_obstacle: before.of_obstacle && batch.is_watched(),
+        };
+        if after == before {
+            return;
+        }
+
+        let reports_begin = after.of_begin && !before.of_begin && batch.controls.options.notify.on_begin;
+        let end = if after.of_end && !before.of_end { end_to_report(id, batch) } else { None };
+        if reports_begin {
+            self.notify_of_job(id, NotificationEvent::Begin, None);
+        }
+        if let Some((event, detail)) = end {
+            self.notify_of_job(id, event, detail.as_deref());
+        }
+        self.set_notified(id, after);
+    }
+
+    fn set_notified(&mut self, id: &JobId, notified: Notified) {
+        self.change_work_of(id, |job| {
+            Arc::make_mut(job.batch.as_mut().expect("the job has a batch")).controls.notified = notified;
+        });
+    }
+
+    /// Reports each new value of the record in which a Flink application's controller names a failure.
+    pub(crate) fn notify_of_record(&mut self, name: &ElectionName, key: &RecordKey, value: &str) {
+        let is_of_controller = name.as_str().starts_with("flink.") && name.as_str().ends_with(".controller");
+        if key.as_str() != FLINK_RECORD || !is_of_controller || self.state.feature_level() < FeatureLevel::SIX
+        {
+            return;
+        }
+
+        // The controller's job has the name of its election.
+        if let Some(job) = self.state.jobs_of_election(name).iter().find(|job| job.as_str() == name.as_str())
+        {
+            self.notify_of_job(job, NotificationEvent::Fail, Some(value));
+        }
+    }
+
+    fn notify_of_job(&mut self, id: &JobId, event: NotificationEvent, detail: Option<&str>) {
+        let Some(job) = self.state.jobs.get(id) else { return };
+        let batch = job.batch.as_deref();
+
+        let notification = Notification {
+            name: job.name.clone(),
+            owner: job.owner.clone(),
+            mail_user: batch.and_then(|batch| batch.controls.options.notify.mail_user.clone()),
+            counts: batch.map(|batch| TaskCounts {
+                phase: batch.phase(),
+                tasks: batch.spec.tasks,
+                succeeded: batch.succeeded,
+                failed: batch.failed,
+            }),
+            ..self.new_notification(event, id, &job.queue, detail)
+        };
+        self.state.outbox.push(notification);
+    }
+
+    pub(crate) fn new_notification(
+        &self,
+        event: NotificationEvent,
+        job: &JobId,
+        queue: &QueueName,
+        detail: Option<&str>,
+    ) -> Notification {
+        Notification {
+            event,
+            job: job.clone(),
+            name: None,
+            owner: None,
+            queue: queue.clone(),
+            mail_user: None,
+            counts: None,
+            detail: detail.map(|text| text[..text.floor_char_boundary(DETAIL_BYTES_MAX)].into()),
+            created_at: self.state.now,
+            date_ms: self.state.dates().of(self.state.now),
+            is_of_skipped_run: false,
+        }
+    }
+
+    /// Gives up the oldest notification if it is too old. Returns whether it was.
+    pub(crate) fn expire_notification(&mut self) -> bool {
+        let now = self.state.now;
+        let is_due = self.state.outbox().expires_at().is_some_and(|at| at <= now);
+        if is_due {
+            self.state.outbox.drop_oldest(now);
+        }
+        is_due
+    }
+}
+
+/// The one message for the end of a batch, with the cause of a failure.
+fn end_to_report(id: &JobId, batch: &BatchJob) -> Option<(NotificationEvent, Option<String>)> {
+    let is_conditional = batch.controls.options.run.as_ref().is_some_and(|run| run.is_conditional(id));
+    let failure = match (batch.phase(), batch.impossible_dependency()) {
+        (BatchPhase::Failed, _) => {
+            let first = batch.failed_ranges.values().find(|range| !range.is_cancelled);
+            Some(first.map(|range| format!("task {}: {}", range.first, range.cause)))
+        }
+        // A job that waits for another's failure is cancelled whenever all goes well.
+        (_, Some(dependency)) if dependency.awaits == AwaitedEnd::Success && !is_conditional => {
+            Some(Some(format!("it needs job `{}`, which can no longer succeed", dependency.job)))
+        }
+        _ => None,
+    };
+
+    let notify = &batch.controls.options.notify;
+    match failure {
+        Some(detail) if notify.on_fail => Some((NotificationEvent::Fail, detail)),
+        _ if notify.on_end => Some((NotificationEvent::End, failure.flatten())),
+        _ => None,
+    }
+}

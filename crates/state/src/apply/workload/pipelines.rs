@@ -1,0 +1,131 @@
+//! Creates the jobs of a pipeline: all of them, or none.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::apply::Transaction;
+use crate::apply::shape::{check_length, invalid};
+use crate::runs::{Run, STAGES_MAX, Stage, stage_id};
+use crate::{InputSource, JobId, JobSubmission, Launch, Rejection, Reply};
+
+/// The job of each stage that has been created, by the stage's name.
+type Created = BTreeMap<JobId, InputSource>;
+
+/// Each stage comes with its name, and the names that it waits for.
+pub fn check_stages<'a>(stages: &[(Option<&'a JobId>, Vec<&'a JobId>)]) -> Result<(), Rejection> {
+    if stages.is_empty() {
+        return Err(invalid("stages", "a pipeline has at least one"));
+    }
+    check_length("stages", stages.len(), STAGES_MAX)?;
+
+    // From the last stage to the first, so that `later` has the stages after the present one.
+    let mut later = BTreeSet::new();
+    for (name, awaited) in stages.iter().rev() {
+        let name = name.ok_or_else(|| invalid("stages", "each stage needs a name"))?;
+        if !later.insert(name) {
+            return Err(invalid("stages", &format!("two stages have the name `{name}`")));
+        }
+        if let Some(other) = awaited.iter().find(|other| later.contains(**other)) {
+            let problem = format!("stage `{name}` waits for `{other}`, which must come before it");
+            return Err(invalid("stages", &problem));
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn check_submissions<'a>(
+    stages: impl Iterator<Item = &'a JobSubmission>,
+) -> Result<(), Rejection> {
+    let mut named = Vec::new();
+    for stage in stages {
+        if stage.batch.is_none() {
+            return Err(invalid("stages", "each stage needs a batch"));
+        }
+        named.push((stage.id.as_ref(), stage.dependencies().iter().map(|own| &own.job).collect()));
+    }
+    check_stages(&named)
+}
+
+impl Transaction<'_> {
+    pub(crate) fn submit_pipeline(
+        &mut self,
+        id: Option<&JobId>,
+        stages: &[JobSubmission],
+    ) -> Result<Reply, Rejection> {
+        check_submissions(stages.iter())?;
+        let run = id.map(|id| {
+            Arc::new(Run { id: id.clone(), stages: Stage::list(stages.iter()), schedule: None, date: None })
+        });
+        if let Some(id) = id.filter(|id| self.is_registered_job(id) || self.state.pipeline(id).is_some()) {
+            return Err(Rejection::BatchConflict(id.clone()));
+        }
+
+        self.submit_stages(run.as_ref(), stages.iter().cloned())?;
+        Ok(Reply::Done)
+    }
+
+    fn is_registered_job(&self, id: &JobId) -> bool {
+        self.state.jobs.get(id).is_some_and(|job| job.is_registered()) || self.state.history().has(id)
+    }
+
+    /// Without a run, the name of a stage is also the id of its job.
+    pub(crate) fn submit_stages(
+        &mut self,
+        run: Option<&Arc<Run>>,
+        stages: impl Iterator<Item = JobSubmission>,
+    ) -> Result<(), Rejection> {
+        let mut created = Created::new();
+        let mut undo = Vec::new();
+        for mut stage in stages {
+            let name = stage.id.clone().expect("the stages were checked");
+            let id = run.map_or(Some(name.clone()), |run| stage_id(&run.id, &name));
+            let id =
+                id.ok_or_else(|| invalid("stages", &format!("the job id of stage `{name}` is too long")));
+
+            link_to_earlier_stages(&mut stage, run, &created);
+            match id.and_then(|id| Ok((self.submit_job_as(&id, &stage)?, id))) {
+                Ok((before, job)) => {
+                    let created_at = self.state.jobs.get(&job).expect("it was just created").created_at;
+                    created.insert(name, InputSource { job, created_at });
+                    undo.push(before);
+                }
+                Err(rejection) => {
+                    undo.into_iter().rev().for_each(|before| self.roll_back(before));
+                    return Err(rejection);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Replaces the names of earlier stages by the ids of their jobs.
+fn link_to_earlier_stages(stage: &mut JobSubmission, run: Option<&Arc<Run>>, created: &Created) {
+    if let Some((_, options)) = &mut stage.batch {
+        let options = Arc::make_mut(options);
+        options.run = run.cloned();
+        for dependency in &mut options.after {
+            if let Some(earlier) = created.get(&dependency.job) {
+                dependency.job = earlier.job.clone();
+            }
+        }
+    }
+
+    let named: Vec<_> = stage.launch().into_iter().flat_map(Launch::input_sources).collect();
+    if named.is_empty() {
+        return;
+    }
+    let sources: Vec<_> =
+        named.iter().map(|source| created.get(&source.job).unwrap_or(source).to_string()).collect();
+
+    // A script finds the results under the stage's name, which is the same in every run.
+    let renamed = named.iter().filter_map(|source| Some((&created.get(&source.job)?.job, &source.job)));
+    let folders: Vec<_> =
+        renamed.filter(|(job, name)| job != name).map(|(job, name)| format!("{job}={name}")).collect();
+
+    let env = &mut stage.launch_mut().expect("it has input sources").env;
+    env.insert(Launch::INPUT_FROM.to_owned(), sources.join(","));
+    if !folders.is_empty() {
+        env.insert(Launch::INPUT_FOLDERS.to_owned(), folders.join(","));
+    }
+}

@@ -1,0 +1,3 @@
+//! The entities for what shows the whole cluster.
+
+pub(crate) mod usage;
