@@ -1,16 +1,38 @@
 //! Slotkeeper: a highly available resource manager, replicated with Raft.
 //!
 //! Workers offer slots, jobs hold them, and three or five servers agree on the assignments through a log.
-//! The code is in the internal crates below `crates/`, which `docs/architecture.md` describes.
+//! The code is in the crates below `crates/`, and `docs/architecture.md` follows four operations through it.
 //!
-//! | Part | Source |
-//! |---|---|
-//! | Raft, with openraft | `crates/raft/src/consensus/adapter/` |
-//! | The log, in sled | `crates/raft/src/storage/log/sled/` |
-//! | The encoding, with bincode | `crates/model/src/codec/plain.rs` |
-//! | The HTTP API, with axum | `crates/http/src/http/router.rs` |
-//! | The state machine | `crates/model/src/domain/apply/` |
-//! | The failover tests | `tests/failover/` |
+//! # Where each library is used
+//!
+//! | Library | Used for | Source |
+//! |---|---|---|
+//! | openraft | consensus | `crates/raft/src/adapter/` |
+//! | sled | the Raft log | `crates/raft-log/src/log/sled/` |
+//! | bincode, serde | log records and snapshots | `crates/state/src/codec/` |
+//! | serde | the JSON types | `crates/api/src/` |
+//! | axum | the HTTP API | `crates/http/src/router.rs` |
+//! | tokio | the tasks of a server | `crates/server/src/node.rs` |
+//! | tracing | the log of a process | `crates/telemetry/src/log.rs` |
+//! | uuid | the ids of allocations and sessions | `crates/state/src/entities/ids.rs` |
+//! | tempfile | the servers of the failover tests | `tests/kit/src/`, `tests/program/failover/` |
+//!
+//! # Where the parts of Flink's ResourceManager are
+//!
+//! | In Flink | What it does | Source |
+//! |---|---|---|
+//! | `SlotManager` | records who holds which slot | `crates/state/src/apply/` |
+//! | | matches requirements with free slots | `crates/leader/src/scheduling/` |
+//! | `ResourceAllocationStrategy` | chooses the worker for each slot | `crates/scheduler/src/` |
+//! | `ResourceAllocator` | decides how many workers run | `crates/scheduler/src/autoscaler/` |
+//! | `ResourceManagerDriver` | starts and stops workers | `crates/provider/src/` |
+//! | `ResourceEventHandler` | learns that a worker has ended | `crates/server/src/autoscaling.rs` |
+//! | `HeartbeatManager` | detects lost workers and jobs | `crates/leader/src/liveness/` |
+//! | `ResourceManagerGateway` | takes the calls of workers and jobs | `crates/http/src/handlers/` |
+//! | `HighAvailabilityServices` | elects the leader | `crates/raft/src/election/` |
+//! | `TaskExecutor` | offers slots, and runs work in them | `crates/agent/src/` |
+//!
+//! # The Rust API
 //!
 //! This crate exports the names that the manual shows, and the types in their signatures. A program that
 //! needs only [`api`] and [`client`] builds sooner with the crate `slotkeeper-client`.
