@@ -9,42 +9,9 @@
 use std::collections::BTreeMap;
 
 use slotkeeper_state::capacity::{Availability, EquivalenceClass, Groups, IndexEntry};
-use slotkeeper_state::{
-    AllocationMode, JobId, Labels, RefusalCount, RefusalReason, RequirementName, State, TaskManagerId,
-};
+use slotkeeper_state::{Labels, RefusalCount, RefusalReason, TaskManagerId};
 
-use crate::blocklist::Blocklist;
 use crate::context::PlacementContext;
-use crate::filter::{Filter, Part};
-use crate::planner::{Explains, plan};
-use crate::registry::Registry;
-
-/// Why a requirement does not get its minimum now, or one slot more. Empty if it lacks nothing, or if there
-/// is room. It needs no `Scheduler`, so a follower can answer, but it does not know the reservations.
-pub fn explain_requirement(
-    state: &State,
-    registry: &Registry,
-    blocklist: &Blocklist,
-    id: &JobId,
-    requirement: &RequirementName,
-) -> Vec<RefusalCount> {
-    let Some(job) = state.jobs().get(id) else { return Vec::new() };
-    let Some(required) = job.requirements.get(requirement) else { return Vec::new() };
-    let Some(quota) = state.quota_of(job) else { return Vec::new() };
-
-    let missing = required.pending();
-    let granted = required.requirement.desired.saturating_sub(missing);
-    let (slots, mode) = match required.requirement.min.saturating_sub(granted) {
-        0 if missing == 0 => return Vec::new(),
-        0 => (1, AllocationMode::BestEffort),
-        below_minimum => (below_minimum, AllocationMode::AllOrNothing),
-    };
-
-    let strategy = registry.of_queue(required.requirement.rules.strategy.as_ref(), &quota, state.settings());
-    let filter = Filter::new(Part::of_requirement(state, id, required, slots), state);
-    let context = PlacementContext::new(state.indexes().capacity(), filter, &quota, blocklist.of(id));
-    plan(context, strategy, (slots, mode), Explains::Refusals).reasons
-}
 
 /// Counts the reasons why no further slot can be placed.
 ///

@@ -45,9 +45,9 @@ mod workload;
 
 pub use blocklist::Blocklist;
 pub use defrag::{DefragGoal, Defragmentation, MOVES_MAX, Move, Rearrangement, defragment};
-pub use explain::explain_requirement;
 pub(crate) use filter::Part;
 pub use filter::PendingDemand;
+pub use planner::explain_requirement;
 pub use programme::{Programme, Row, Solution, Solver, Variable};
 pub use registry::Registry;
 pub use request::{Plan, SlotRequest};

@@ -5,12 +5,15 @@
 //! - A request is refused without a placement attempt if counting shows that it cannot fit.
 //! - Where early choices can cost later slots, an exact search follows a greedy pass that falls short.
 
+use crate::blocklist::Blocklist;
 use crate::context::PlacementContext;
 use crate::exact::{self, Found};
 use crate::explain;
+use crate::filter::{Filter, Part};
+use crate::registry::Registry;
 use crate::request::Plan;
 use crate::strategy::{Strategy, View};
-use slotkeeper_state::AllocationMode;
+use slotkeeper_state::{AllocationMode, JobId, RefusalCount, RequirementName, State};
 
 /// Whether a plan says why slots are missing. That requires a check of every kind of TaskManager.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,6 +31,7 @@ pub(crate) fn plan(
     (slots, mode): (u32, AllocationMode),
     explains: Explains,
 ) -> Plan {
+    // Counting is cheaper than placing, and rules out many requests.
     let is_gang = mode == AllocationMode::AllOrNothing;
     let cannot_fit = if is_gang {
         !context.queue_admits_all(slots) || context.slots_possible(slots) < slots
@@ -76,12 +80,40 @@ pub(crate) fn plan(
     }
 }
 
+/// Why a requirement does not get its minimum now, or one slot more. Empty if it lacks nothing, or if there
+/// is room. It needs no `Scheduler`, so a follower can answer, but it does not know the reservations.
+pub fn explain_requirement(
+    state: &State,
+    registry: &Registry,
+    blocklist: &Blocklist,
+    id: &JobId,
+    requirement: &RequirementName,
+) -> Vec<RefusalCount> {
+    let Some(job) = state.jobs().get(id) else { return Vec::new() };
+    let Some(required) = job.requirements.get(requirement) else { return Vec::new() };
+    let Some(quota) = state.quota_of(job) else { return Vec::new() };
+
+    let missing = required.pending();
+    let granted = required.requirement.desired.saturating_sub(missing);
+    let (slots, mode) = match required.requirement.min.saturating_sub(granted) {
+        0 if missing == 0 => return Vec::new(),
+        0 => (1, AllocationMode::BestEffort),
+        below_minimum => (below_minimum, AllocationMode::AllOrNothing),
+    };
+
+    let strategy = registry.of_queue(required.requirement.rules.strategy.as_ref(), &quota, state.settings());
+    let filter = Filter::new(Part::of_requirement(state, id, required, slots), state);
+    let context = PlacementContext::new(state.indexes().capacity(), filter, &quota, blocklist.of(id));
+    plan(context, strategy, (slots, mode), Explains::Refusals).reasons
+}
+
 /// Places up to `slots` slots, until no TaskManager takes one. Uses the required TaskManager, or else those
 /// preferred by name, then those with the most preferred labels, then the rest. Returns false if advice or
 /// the strategy has left slots unplaced on purpose.
 fn place_greedily(context: &mut PlacementContext<'_>, strategy: &dyn Strategy, slots: u32) -> bool {
     let mut left = slots;
 
+    // The solver's advice replaces the strategy.
     let advice = context.filter.part.advice;
     if !advice.is_empty() {
         for group in advice.chunk_by(|first, second| first == second) {
@@ -96,6 +128,7 @@ fn place_greedily(context: &mut PlacementContext<'_>, strategy: &dyn Strategy, s
         return true;
     }
 
+    // TaskManagers that are preferred by name go before the choices of the strategy.
     for preferred in context.filter.part.near.iter().chain(context.filter.preferred()) {
         left -= context.fill(preferred, left);
     }

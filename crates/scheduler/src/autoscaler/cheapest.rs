@@ -40,6 +40,14 @@ impl Group<'_> {
     }
 }
 
+/// A starting or new worker that the demand needs.
+#[derive(Debug)]
+pub(super) struct PlannedWorker {
+    /// The index of its supply.
+    pub(super) supply: usize,
+    pub(super) slots: u32,
+}
+
 /// One worker: its supply, and its slots by group.
 type Filling = (usize, Vec<u32>);
 
@@ -57,16 +65,17 @@ struct Search<'a> {
     budget: usize,
 }
 
-/// Workers, as supply and slots, that take all slots for less than `limit`; `None` if none were found.
+/// Workers that take all slots for less than `limit`; `None` if none were found.
 pub(super) fn below<'a>(
     limit: u128,
     groups: Vec<Group<'a>>,
     supplies: &'a [Supply<'a>],
     left: Vec<u32>,
-) -> Option<Vec<(usize, u32)>> {
+) -> Option<Vec<PlannedWorker>> {
     if limit == 0 || groups.len() > GROUPS_MAX {
         return None;
     }
+
     let slot_cost = |group: &Group<'_>| {
         let paid =
             supplies.iter().zip(&group.eligible).filter(|(supply, eligible)| **eligible && supply.cost > 0);
@@ -75,6 +84,7 @@ pub(super) fn below<'a>(
     let mut groups: Vec<_> =
         groups.into_iter().map(|group| (slot_cost(&group).unwrap_or(1), group)).collect();
     groups.sort_by_key(|(cost, _)| std::cmp::Reverse(*cost));
+
     let missing = groups.iter().map(|(_, group)| group.slots).collect();
     let mut search = Search {
         groups,
@@ -87,6 +97,8 @@ pub(super) fn below<'a>(
         seen: BTreeMap::new(),
         budget: BUDGET,
     };
+
+    // The greedy pass.
     while let Some(filling) = search.fillings().into_iter().next() {
         while search.left[filling.0] > 0
             && filling.1.iter().zip(&search.missing).all(|(slots, missing)| slots <= missing)
@@ -95,9 +107,15 @@ pub(super) fn below<'a>(
         }
     }
     search.keep_if_best();
+
+    // Branch and bound over the last workers.
     (0..SEARCHED_WORKERS).for_each(|_| search.undo());
     search.branch();
-    Some(search.best.1?.into_iter().map(|(supply, slots)| (supply, slots.iter().sum())).collect())
+
+    let best = search.best.1?;
+    Some(
+        best.into_iter().map(|(supply, slots)| PlannedWorker { supply, slots: slots.iter().sum() }).collect(),
+    )
 }
 
 impl Search<'_> {

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::cheapest::{self, Group};
-use crate::Provision;
+use super::cheapest::{self, Group, PlannedWorker};
+use crate::{Part, Provision, Supply};
 use slotkeeper_state::{JobId, LogicalTime, PoolName, State, TaskManagerId};
 
 /// What the demand needs of the pools.
@@ -26,75 +26,141 @@ pub(super) struct Share {
     pub(super) waiting_since: Option<LogicalTime>,
 }
 
+/// The starting and new workers that the scheduler has planned.
+struct WorkerPlan<'a> {
+    /// The workers that stay as they are planned.
+    fixed: Vec<PlannedWorker>,
+    /// The workers that a cheaper set may replace.
+    movable: Vec<PlannedWorker>,
+    /// The slots of the movable workers.
+    groups: Vec<Group<'a>>,
+    /// By supply: how many workers the fixed ones leave.
+    left: Vec<u32>,
+    /// By supply: since when demand has waited for such a worker.
+    waiting_since: Vec<Option<LogicalTime>>,
+}
+
 impl Needs {
-    pub(super) fn of(state: &State, provision: &Provision<'_>) -> Self {
-        let (supplies, mut needs) = (&provision.supplies, Self::default());
-        let content = |id: &TaskManagerId| provision.assignments.get(id).map_or(&[][..], Vec::as_slice);
-        let slots_on = |id: &TaskManagerId| content(id).iter().map(|assigned| assigned.slots).sum::<u32>();
+    pub(super) fn from_provision(state: &State, provision: &Provision<'_>) -> Self {
         // Under a lending limit even an empty worker counts, so each stays as the scheduler has planned it.
         let has_lenders = state.queues().values().any(|queue| !queue.policy.lending_limit.is_empty());
-        let needs_all = has_lenders && provision.workers().next().is_some();
-        for (id, worker) in state
-            .pools()
-            .workers()
-            .iter()
-            .filter(|(id, _)| state.task_managers().contains_key(id) && (needs_all || slots_on(id) > 0))
-        {
-            needs.claimed.insert(id.clone());
-            needs.by_pool.entry(worker.pool.clone()).or_default().waiting_slots += slots_on(id);
-        }
-        // Workers as (supply, slots).
-        let (mut fixed, mut movable, mut groups) = (Vec::new(), Vec::new(), Vec::new());
-        let mut left: Vec<_> = supplies.iter().map(|supply| supply.count).collect();
-        let mut since = vec![None::<LogicalTime>; supplies.len()];
-        for (supply, id) in provision.workers() {
-            let is_fixed =
-                has_lenders || content(&id).iter().any(|assigned| assigned.part.depends_on_its_job());
-            for assigned in content(&id) {
-                let (part, shape) = (assigned.part, &supplies[supply].shape);
-                // A default slot of another size could exceed the job's limits.
-                let is_limited = state
-                    .jobs()
-                    .get(assigned.job)
-                    .is_some_and(|job| state.limited_resources(job).next().is_some());
-                let eligible: Vec<_> = supplies
-                    .iter()
-                    .map(|other| {
-                        other.fits(&part) > 0
-                            && (!is_limited || part.cost_on(&other.shape, 1) == part.cost_on(shape, 1))
-                    })
-                    .collect();
-                for (since, _) in
-                    since.iter_mut().zip(&eligible).filter(|(_, eligible)| **eligible || has_lenders)
-                {
-                    *since = Some(since.map_or(assigned.since, |known| known.min(assigned.since)));
-                }
-                if supplies[supply].starting.is_empty() {
-                    needs
-                        .ordering
-                        .entry(assigned.job.clone())
-                        .or_default()
-                        .insert(supplies[supply].name.clone());
-                }
-                if !is_fixed {
-                    Group::add(&mut groups, Group { part, eligible, slots: assigned.slots });
-                }
-            }
-            left[supply] -= u32::from(is_fixed);
-            if is_fixed { &mut fixed } else { &mut movable }.push((supply, slots_on(&id)));
-        }
-        let cost = movable.iter().map(|(supply, _)| supplies[*supply].cost).sum();
-        let workers = cheapest::below(cost, groups, supplies, left).unwrap_or(movable);
-        let mut starting: Vec<_> = supplies.iter().map(|supply| supply.starting.iter()).collect();
-        for (supply, slots) in fixed.into_iter().chain(workers) {
-            let share = needs.by_pool.entry(supplies[supply].name.clone()).or_default();
-            share.waiting_slots += slots;
-            share.waiting_since = share.waiting_since.into_iter().chain(since[supply]).min();
-            match starting[supply].next() {
-                Some(id) => needs.claimed.extend([(*id).clone()]),
-                None => share.new_workers += 1,
-            }
-        }
+
+        let mut needs = Self::default();
+        needs.claim_registered_workers(state, provision, has_lenders);
+        let plan = needs.collect_planned_workers(state, provision, has_lenders);
+        needs.add_cheapest_workers(&provision.supplies, plan);
         needs
     }
+
+    /// Claims the pools' registered workers that the demand is about to use.
+    fn claim_registered_workers(&mut self, state: &State, provision: &Provision<'_>, has_lenders: bool) {
+        let needs_all = has_lenders && provision.workers().next().is_some();
+
+        for (id, worker) in state.pools().workers().iter() {
+            if !state.task_managers().contains_key(id) {
+                continue;
+            }
+
+            let slots = provision.slots_on(id);
+            if needs_all || slots > 0 {
+                self.claimed.insert(id.clone());
+                self.by_pool.entry(worker.pool.clone()).or_default().waiting_slots += slots;
+            }
+        }
+    }
+
+    /// Divides the planned workers into fixed and movable ones, and notes the jobs that need new workers.
+    fn collect_planned_workers<'a>(
+        &mut self,
+        state: &State,
+        provision: &Provision<'a>,
+        has_lenders: bool,
+    ) -> WorkerPlan<'a> {
+        let supplies = &provision.supplies;
+        let mut plan = WorkerPlan {
+            fixed: Vec::new(),
+            movable: Vec::new(),
+            groups: Vec::new(),
+            left: supplies.iter().map(|supply| supply.count).collect(),
+            waiting_since: vec![None; supplies.len()],
+        };
+
+        for (index, id) in provision.workers() {
+            let supply = &supplies[index];
+            let assignments = provision.assigned_to(&id);
+            let is_fixed =
+                has_lenders || assignments.iter().any(|assigned| assigned.part.depends_on_its_job());
+
+            for assigned in assignments {
+                let eligible = eligible_supplies(state, assigned.job, &assigned.part, supply, supplies);
+
+                // The slots may move, so they wait for each supply that could take them.
+                for (since, is_eligible) in plan.waiting_since.iter_mut().zip(&eligible) {
+                    if *is_eligible || has_lenders {
+                        *since = Some(since.map_or(assigned.since, |known| known.min(assigned.since)));
+                    }
+                }
+
+                if supply.starting.is_empty() {
+                    self.ordering.entry(assigned.job.clone()).or_default().insert(supply.name.clone());
+                }
+                if !is_fixed {
+                    Group::add(
+                        &mut plan.groups,
+                        Group { part: assigned.part, eligible, slots: assigned.slots },
+                    );
+                }
+            }
+
+            let worker = PlannedWorker { supply: index, slots: provision.slots_on(&id) };
+            if is_fixed {
+                plan.left[index] -= 1;
+                plan.fixed.push(worker);
+            } else {
+                plan.movable.push(worker);
+            }
+        }
+        plan
+    }
+
+    /// Adds the plan's workers to their pools. A cheaper set replaces the movable workers, if there is one.
+    fn add_cheapest_workers(&mut self, supplies: &[Supply<'_>], plan: WorkerPlan<'_>) {
+        let WorkerPlan { fixed, movable, groups, left, waiting_since } = plan;
+        let planned_cost = movable.iter().map(|worker| supplies[worker.supply].cost).sum();
+        let chosen = cheapest::below(planned_cost, groups, supplies, left).unwrap_or(movable);
+
+        let mut starting: Vec<_> = supplies.iter().map(|supply| supply.starting.iter()).collect();
+        for PlannedWorker { supply, slots } in fixed.into_iter().chain(chosen) {
+            let share = self.by_pool.entry(supplies[supply].name.clone()).or_default();
+            share.waiting_slots += slots;
+            share.waiting_since = share.waiting_since.into_iter().chain(waiting_since[supply]).min();
+
+            // A worker that is starting has been ordered already.
+            if let Some(id) = starting[supply].next() {
+                self.claimed.insert((*id).clone());
+            } else {
+                share.new_workers += 1;
+            }
+        }
+    }
+}
+
+/// By supply: whether its workers may take the slots of `part`, which the scheduler has put on `planned`.
+fn eligible_supplies(
+    state: &State,
+    job: &JobId,
+    part: &Part<'_>,
+    planned: &Supply<'_>,
+    supplies: &[Supply<'_>],
+) -> Vec<bool> {
+    // A default slot of another size could exceed the job's limits.
+    let is_limited = state.jobs().get(job).is_some_and(|job| state.limited_resources(job).next().is_some());
+
+    supplies
+        .iter()
+        .map(|other| {
+            other.fits(part) > 0
+                && (!is_limited || part.cost_on(&other.shape, 1) == part.cost_on(&planned.shape, 1))
+        })
+        .collect()
 }

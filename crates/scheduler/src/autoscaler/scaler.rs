@@ -59,7 +59,7 @@ impl Scaler {
         };
         self.orders.forget_served(state);
         let provision = outlook.provision(backs_off, |job| self.orders.is_postponed(job, now));
-        let needs = provision.map(|provision| Needs::of(state, &provision)).unwrap_or_default();
+        let needs = provision.map(|provision| Needs::from_provision(state, &provision)).unwrap_or_default();
         let mut commands = self.replace_unhealthy(state, now);
         let mut censuses = self.count(outlook, &needs, &mut commands);
         let mut after = pools.last_worker();

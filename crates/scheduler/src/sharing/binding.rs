@@ -2,12 +2,11 @@
 
 use std::borrow::Cow;
 
-use super::Scheduler;
 use super::claims::Basis;
 use super::demand::{Demand, Ticket};
-use super::pass::Inputs;
 use super::preemption::victims_for;
 use super::reservation::{Quota, Scope};
+use super::{Inputs, Scheduler};
 use crate::blocklist::Reserved;
 use crate::shortfall;
 use slotkeeper_state::quota::LimitKind;

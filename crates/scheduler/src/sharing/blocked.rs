@@ -9,10 +9,10 @@ use super::binding::Binding;
 use super::claims::Basis;
 use super::demand::{Demand, Status, Ticket};
 use super::estimates::{Certainty, ESTIMATE_MIN_MS};
-use super::pass::Inputs;
 use super::preemption::victims_for;
 use super::reservation::{Quota, Reservation, Scope, Start};
-use super::{Decision, Scheduler};
+use super::retry::Blocking;
+use super::{Decision, Inputs, Scheduler};
 use crate::blocklist::Reserved;
 use crate::filter::Part;
 use crate::placer::Placer;
@@ -205,7 +205,7 @@ impl Scheduler {
                 || self.reserve_for(inputs, &demand, job, binding, is_new),
                 |scope| matches!(scope, Scope::Fleet(_)),
             );
-        self.block(inputs, ticket, may_reserve, has_slots || delay.is_some());
+        self.block(inputs, ticket, Blocking { may_reserve, is_special: has_slots || delay.is_some() });
         decision
     }
 

@@ -6,12 +6,11 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use super::Scheduler;
 use super::binding::Binding;
 use super::demand::{Demand, Status, Ticket};
-use super::pass::Inputs;
 use super::preemption::victims_for;
 use super::reservation::{Plan, Reservation, Scope, reserve_slots};
+use super::{Inputs, Scheduler};
 use crate::blocklist::{Reserved, spare_of};
 use crate::exact::Placed;
 use crate::filter::Part;

@@ -5,13 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use super::Scheduler;
 use super::demand::{Demand, Status};
 use super::estimates::Certainty;
 use super::explain::Cause;
-use super::pass::Inputs;
 use super::reservation::Scope;
 use super::timeline::{End, Timeline, slots_in_the_way};
+use super::{Inputs, Scheduler};
 use crate::blocklist::Blocklist;
 use crate::exact::Placed;
 use crate::filter::Part;

@@ -1,11 +1,10 @@
 //! Why a job waits: one cause for each missing slot, with amounts and the place in its queue.
 
-use super::Scheduler;
 use super::binding::Binding;
 use super::demand::{Demand, Kind};
 use super::outlook::describe_pools;
-use super::pass::Inputs;
 use super::preemption::victims_for;
+use super::{Inputs, Scheduler};
 use crate::blocklist::Blocklist;
 use crate::exact::OUT_OF_BUDGET;
 use crate::filter::Part;

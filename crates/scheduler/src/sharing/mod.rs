@@ -67,6 +67,8 @@ use self::preemption::Preemptions;
 pub(crate) use self::provision::Provision;
 use self::requests::Requests;
 use self::reservation::Reservation;
+use self::retry::Blocking;
+use crate::blocklist::Blocklist;
 use crate::registry::Registry;
 use slotkeeper_state::{Allocate, AllocationId, Command, JobId, LogicalTime, State};
 
@@ -83,6 +85,14 @@ pub enum Decision {
     Commands(JobId, Vec<Command>),
     /// In the mode `observe`: these allocations would be revoked for the job.
     WouldPreempt(JobId, Vec<AllocationId>),
+}
+
+/// The inputs of one call of the scheduler.
+#[derive(Clone, Copy)]
+struct Inputs<'a> {
+    state: &'a State,
+    blocklist: &'a Blocklist,
+    now: LogicalTime,
 }
 
 /// The scheduler of one leadership session, or of one simulation.
@@ -142,13 +152,13 @@ impl Scheduler {
     /// Sets the job's declared demand aside until capacity is freed, because its decision could not be
     /// applied.
     pub fn skip(&mut self, state: &State, job: &JobId) {
-        let inputs = pass::Inputs { state, blocklist: &Default::default(), now: state.now() };
+        let inputs = Inputs { state, blocklist: &Default::default(), now: state.now() };
         let declared = self
             .backlog
             .of_job(job)
             .filter(|demand| !matches!(demand.kind, Kind::Request(_)) && demand.status == Status::Ready);
         for ticket in declared.map(Demand::ticket).collect::<Vec<_>>() {
-            self.block(inputs, ticket, false, true);
+            self.block(inputs, ticket, Blocking { may_reserve: false, is_special: true });
         }
     }
 

@@ -5,9 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use super::pass::Inputs;
 use super::timers::Timers;
-use super::{Decision, Scheduler};
+use super::{Decision, Inputs, Scheduler};
 use crate::filter::Part;
 use crate::forecast::assume_ended;
 use slotkeeper_state::{

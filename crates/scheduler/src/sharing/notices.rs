@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::claims::{Basis, Claim};
 use super::demand::{Ticket, gang_slots};
-use super::pass::Inputs;
 use super::preemption::victims_for;
-use super::{ABSENCE_MAX_MS, Decision, Scheduler};
+use super::{ABSENCE_MAX_MS, Decision, Inputs, Scheduler};
 use crate::blocklist::Reserved;
 use crate::forecast::{Unit, assume_ended, assume_granted};
 use crate::placer::slot_count;

@@ -10,9 +10,8 @@ mod question;
 use std::collections::BTreeMap;
 
 pub use self::question::Question;
-use super::Scheduler;
 use super::demand::{Demand, Kind, Ticket};
-use super::pass::Inputs;
+use super::{Inputs, Scheduler};
 use crate::blocklist::Blocklist;
 use crate::filter::Part;
 use crate::strategies::Optimal;

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use super::binding::Binding;
 use super::demand::{Demand, Kind, Ticket, is_gang_revoked};
 use super::reservation::{Reservation, Scope};
-use super::{Decision, Scheduler};
+use super::retry::Blocking;
+use super::{Decision, Inputs, Scheduler};
 use crate::blocklist::{Blocklist, Reserved};
 use crate::exact::{OUT_OF_BUDGET, STEPS_MAX};
 use crate::filter::{Part, PendingDemand, Waiting};
@@ -20,14 +21,6 @@ use slotkeeper_state::{
 
 /// Slots of one grant to a growing requirement that has no competitor.
 const GROWTH_BATCH_MAX: u32 = 1024;
-
-/// The inputs of one call.
-#[derive(Clone, Copy)]
-pub(super) struct Inputs<'a> {
-    pub(super) state: &'a State,
-    pub(super) blocklist: &'a Blocklist,
-    pub(super) now: LogicalTime,
-}
 
 impl Waiting for super::backlog::Backlog {
     fn workload(&self) -> &crate::workload::Workload {
@@ -60,6 +53,7 @@ impl Scheduler {
         self.follow_decay(state);
         self.fire_timers(state, now);
 
+        // An invalid request gets no placements. The state machine then gives the reason for the refusal.
         if let Some(ticket) = self.requests.invalid.first()
             && let Some(Demand { kind: Kind::Request(request), .. }) = self.backlog.get(*ticket)
         {
@@ -193,7 +187,7 @@ impl Scheduler {
             demand.adds_gang_member(job) && is_gang_revoked(state, job) && self.claim_of(ticket).is_none();
         if is_giving_way {
             self.reconsider(state, ticket);
-            self.block(inputs, ticket, false, true);
+            self.block(inputs, ticket, Blocking { may_reserve: false, is_special: true });
             return None;
         }
 
@@ -207,17 +201,19 @@ impl Scheduler {
 
         let demand = self.backlog.get(ticket).expect("it was just found");
         let decision = match &demand.kind {
+            // If a request cannot wait any longer, it gets an answer, even if that is a refusal.
             Kind::Request(request) if self.requests.finals.contains(&ticket) => {
                 self.requests.free_indexes.update(state.indexes().capacity(), &request.rules.constraints);
-                let known = self
-                    .requests
-                    .last_refusal
-                    .as_ref()
-                    .filter(|(refused, _)| refused == request && self.reservations.is_empty());
-                let answer = known.map_or_else(
-                    || self.answer(inputs, request, job, &binding),
-                    |(_, answer)| answer.clone(),
-                );
+
+                // Without reservations, an equal request gets the last refusal again, which saves a plan.
+                let last_refusal = self.requests.last_refusal.as_ref();
+                let known =
+                    last_refusal.filter(|(refused, _)| refused == request && self.reservations.is_empty());
+                let answer = match known {
+                    Some((_, answer)) => answer.clone(),
+                    None => self.answer(inputs, request, job, &binding),
+                };
+
                 if answer.placements.is_empty() {
                     self.requests.free_indexes.note_refusal(state, &request.rules.constraints);
                 }
@@ -312,6 +308,8 @@ impl Scheduler {
     ) -> (Plan, Option<String>) {
         let state = inputs.state;
         let mut quota = self.quota(state, job, binding);
+
+        // If a reservation holds the quota, plan as for a stopped queue, and correct the reason afterwards.
         let is_held_back = binding.quota.is_some() && quota.phase == QueuePhase::Running;
         if is_held_back {
             quota.to_mut().phase = QueuePhase::Stopped;
@@ -322,9 +320,11 @@ impl Scheduler {
         let part = Part::requested(request, state, job);
         let summary = self.requests.free_indexes.summary(&part);
         let part = Part { summary: summary.as_deref(), ..part };
+
         let mut plan = placer.plan(part, request.mode, Explains::Refusals);
         if plan.missing == 0 && !state.pools().workers().is_empty() {
-            plan.placements = placer.cheapest(&[part], false, vec![(0, plan.placements)]).remove(0).1;
+            let is_elastic = false;
+            plan.placements = placer.cheapest(&[part], is_elastic, vec![(0, plan.placements)]).remove(0).1;
         }
         if is_held_back {
             rename(&mut plan.reasons, RefusalReason::QueueStopped, RefusalReason::Reserved);
@@ -346,7 +346,7 @@ impl Scheduler {
         binding: &Binding,
     ) -> Allocate {
         let (plan, shortfall) = self.plan(inputs, request, job, binding);
-        let shortfall = shortfall.filter(|_| request.mode == AllocationMode::AllOrNothing);
+        let shortfall = if request.mode == AllocationMode::AllOrNothing { shortfall } else { None };
         plan.into_command(request, shortfall.map(Arc::from))
     }
 
@@ -367,11 +367,13 @@ impl Scheduler {
         let request = &mut request.clone();
         request.apply_queue_limits(state)?;
 
+        // The request is planned as if it had arrived last.
         let inputs = Inputs { state, blocklist, now };
         let mut demand = Demand::of_request(request.clone(), state.revision().next(), now);
         demand.arrival.1 = Ticket(u64::MAX);
         demand.estimate(state, &self.backlog.estimates);
         let binding = self.binding(inputs, &demand, job);
+
         let (mut plan, shortfall) = self.plan(inputs, request, job, &binding);
         if !plan.placements.is_empty()
             && let Some(quota) = state.quota_of(job)
@@ -404,6 +406,7 @@ impl Scheduler {
             }
             Decision::WouldPreempt(..) => Vec::new(),
         };
+
         let demand = self.backlog.get(ticket).expect("it was just tried");
         if placements.is_empty() {
             if demand.is_continued {
@@ -436,6 +439,7 @@ impl Scheduler {
             };
             is_touched && !reservation.lets_backfill(state, &demand.job, demand.lifetime, now)
         };
+
         let outdated: Vec<_> = self
             .reservations
             .iter()

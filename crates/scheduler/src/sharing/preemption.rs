@@ -10,9 +10,8 @@ use std::collections::BTreeMap;
 
 use super::claims::{Basis, Claim};
 use super::demand::{Demand, Status, gang_slots};
-use super::pass::Inputs;
 use super::victims::{self, Found, Holders, Search};
-use super::{Decision, Scheduler};
+use super::{Decision, Inputs, Scheduler};
 use slotkeeper_state::{
     AllocationId, Command, Job, JobId, LogicalTime, Preemption, Queue, Reclaim, RevocationCause, State,
     limits,

@@ -7,12 +7,11 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Scheduler;
 use super::demand::{Demand, Kind};
 use super::notices::without_victims;
 use super::outlook::Outlook;
-use super::pass::Inputs;
 use super::victims::{self, Search};
+use super::{Inputs, Scheduler};
 use crate::blocklist::{Blocklist, Reserved};
 use crate::exact::Placed;
 use crate::filter::Part;
@@ -43,7 +42,7 @@ pub(crate) struct Provision<'a> {
     pub(crate) supplies: Vec<Supply<'a>>,
     /// The workers that are needed of each supply.
     counts: Vec<u32>,
-    pub(crate) assignments: BTreeMap<TaskManagerId, Vec<Assignment<'a>>>,
+    assignments: BTreeMap<TaskManagerId, Vec<Assignment<'a>>>,
     future: Forecast,
     ended: BTreeSet<AllocationId>,
 }
@@ -67,6 +66,16 @@ impl<'a> Provision<'a> {
             .zip(&self.counts)
             .enumerate()
             .flat_map(|(index, (supply, count))| (0..*count).map(move |worker| (index, supply.id(worker))))
+    }
+
+    /// The waiting demand that would go to the TaskManager `id`.
+    pub(crate) fn assigned_to(&self, id: &TaskManagerId) -> &[Assignment<'a>] {
+        self.assignments.get(id).map_or(&[][..], Vec::as_slice)
+    }
+
+    /// How many waiting slots would go to the TaskManager `id`.
+    pub(crate) fn slots_on(&self, id: &TaskManagerId) -> u32 {
+        self.assigned_to(id).iter().map(|assigned| assigned.slots).sum()
     }
 
     fn resize(&mut self, supply: usize, to: u32) {

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::Scheduler;
 use super::demand::Status;
-use super::pass::Inputs;
 use super::reservation::{Reservation, Scope};
+use super::{Inputs, Scheduler};
 use crate::blocklist::Reserved;
 use slotkeeper_state::ResourceProfile;
 use slotkeeper_state::capacity::{Availability, Capacity};

@@ -9,12 +9,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::Scheduler;
 use super::affinity::Affinity;
 use super::demand::{Demand, Ticket};
 use super::estimates::{Certainty, Lifetime};
-use super::pass::Inputs;
 use super::timeline::{End, Timeline, slots_in_the_way};
+use super::{Inputs, Scheduler};
 use crate::blocklist::{Reserved, spare_of};
 use crate::exact::Placed;
 use crate::filter::Part;

@@ -9,13 +9,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::Scheduler;
 use super::affinity::Affinity;
 use super::classes::{ClassId, ClassKey, Obstacle};
 use super::demand::{Status, Ticket};
 use super::job_order::JobKey;
-use super::pass::Inputs;
 use super::reservation::{Quota, Reservation, Scope};
+use super::{Inputs, Scheduler};
 use crate::filter::{Part, has_exclusive_requirement};
 use slotkeeper_state::capacity::IndexEntry;
 use slotkeeper_state::{JobId, LogicalTime, Queue, QueueName, State, TaskManagerId};
@@ -74,6 +73,15 @@ fn entries<'a>(
     ids: &'a BTreeSet<TaskManagerId>,
 ) -> Vec<(&'a TaskManagerId, &'a IndexEntry)> {
     ids.iter().filter_map(|id| Some((id, state.indexes().capacity().seat(id)?))).collect()
+}
+
+/// How a demand is blocked.
+#[derive(Clone, Copy)]
+pub(super) struct Blocking {
+    /// Whether the demand reserves TaskManagers, or would if it came first.
+    pub(super) may_reserve: bool,
+    /// Whether the demand gets a class of its own.
+    pub(super) is_special: bool,
 }
 
 impl Scheduler {
@@ -161,14 +169,12 @@ impl Scheduler {
         }
     }
 
-    /// Blocks a demand that did not fit, and wakes the next of its class that may. With `is_special`, the
-    /// demand has a class of its own.
+    /// Blocks a demand that did not fit, and wakes the next of its class that may.
     pub(super) fn block(
         &mut self,
         inputs: Inputs<'_>,
         ticket: Ticket,
-        may_reserve: bool,
-        is_special: bool,
+        Blocking { may_reserve, is_special }: Blocking,
     ) -> Option<()> {
         let Inputs { state, blocklist, .. } = inputs;
         let demand = self.backlog.get(ticket)?;

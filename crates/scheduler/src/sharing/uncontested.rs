@@ -1,8 +1,7 @@
 //! Answers a request without a wait ahead of the order, if no waiting demand could lose by it.
 
 use super::demand::Kind;
-use super::pass::Inputs;
-use super::{Decision, Scheduler};
+use super::{Decision, Inputs, Scheduler};
 use slotkeeper_state::quota::LimitKind;
 use slotkeeper_state::{Job, Placement, State};
 

@@ -13,9 +13,8 @@ use crate::filter::Part;
 use crate::packing::{BINS_MAX, Bin, Packing, is_shared};
 use crate::programme::Solver;
 use crate::sharing::demand::{Demand, Kind};
-use crate::sharing::pass::Inputs;
 use crate::sharing::tree::fraction;
-use crate::sharing::{Decision, Scheduler};
+use crate::sharing::{Decision, Inputs, Scheduler};
 use slotkeeper_state::{Command, Job, LogicalTime, Placement, QueueName, State, Step, TaskManagerId};
 
 /// The demands that one rehearsal may try.
