@@ -48,7 +48,6 @@ pub fn wall_timestamp(time: LogicalTime) -> Timestamp {
 
 /// A living allocation.
 pub fn allocation(grant: &Grant) -> Allocation {
-    let (task, launch) = (batches::task(grant), launch(grant.work.as_deref()));
     Allocation {
         allocation_id: grant.id,
         job_id: grant.job.clone(),
@@ -60,8 +59,8 @@ pub fn allocation(grant: &Grant) -> Allocation {
         fencing_token: grant.fencing_token,
         state: allocation_state(grant.phase),
         requirement: grant.requirement.clone(),
-        launch,
-        task: task.map(Box::new),
+        launch: launch(grant.work.as_deref()),
+        task: batches::task(grant).map(Box::new),
         revoke_at: grant.deadline.map(timestamp),
         on_disconnect: on_disconnect(grant.work.as_deref()),
         unreachable: grant.is_unreachable,
@@ -229,14 +228,14 @@ fn job_from_parts(
     record: Option<&slotkeeper_state::Job>,
     batch: Option<BatchProgress>,
 ) -> Job {
-    let (finished_at, end_reason) = match job.phase {
-        JobPhase::Running => (None, None),
-        JobPhase::Finished { at, reason: JobEnd::Deleted } => {
-            (Some(timestamp(at)), Some(JobEndReason::Deleted))
-        }
-        JobPhase::Finished { at, reason: JobEnd::LeaseExpired } => {
-            (Some(timestamp(at)), Some(JobEndReason::LeaseExpired))
-        }
+    let finished_at = match job.phase {
+        JobPhase::Running => None,
+        JobPhase::Finished { at, .. } => Some(timestamp(at)),
+    };
+    let end_reason = match job.phase {
+        JobPhase::Running => None,
+        JobPhase::Finished { reason: JobEnd::Deleted, .. } => Some(JobEndReason::Deleted),
+        JobPhase::Finished { reason: JobEnd::LeaseExpired, .. } => Some(JobEndReason::LeaseExpired),
     };
     let owner = record.and_then(|record| record.owner.as_ref());
     let status =
@@ -280,12 +279,16 @@ pub fn queue(
     now: LogicalTime,
 ) -> Queue {
     let policy = &queue.policy;
+
+    // The meter counts in milliseconds. Plain resource 0 is thousandths of a core, and 1 to 4 are bytes.
     let metered = queue.meter.reading(&queue.used, now);
     let seconds = |sum: u128, unit: u128| u64::try_from(sum / unit / 1000).unwrap_or(u64::MAX);
     let named = |(resource, sum)| match resource {
         Resource::Extended(name) => Some((name, seconds(sum, 1))),
         _ => None,
     };
+    let memory = (1..5).map(|index| metered.get(&Resource::Plain(index))).fold(0, u128::saturating_add);
+
     Queue {
         parent: policy.parent.clone(),
         weight: policy.weight,
@@ -303,10 +306,7 @@ pub fn queue(
         resource_seconds: ResourceSeconds {
             slots: seconds(metered.get(&Resource::Slots), 1),
             cpu_cores: seconds(metered.get(&Resource::Plain(0)), 1000),
-            memory_mib: seconds(
-                (1..5).map(|index| metered.get(&Resource::Plain(index))).fold(0, u128::saturating_add),
-                1 << 20,
-            ),
+            memory_mib: seconds(memory, 1 << 20),
             extended_resources: metered.iter().filter_map(named).collect(),
         },
         name: name.clone(),
@@ -423,11 +423,14 @@ pub fn settings<'a>(
         .chain(HistorySettings::RANGES)
         .chain([("usage_half_life", slotkeeper_state::HALF_LIFE_RANGE)])
         .chain([("preemption", "off, observe or on"), ("reclaim", "lower_priority or any")]);
+
     let ranges = all.clone().map(|(name, range)| (name.to_owned(), range.to_owned()));
     let strategies = strategies.collect::<Vec<_>>().join(", ");
     let strategy = ("strategy".to_owned(), format!("one of {strategies}"));
+
     let names = all.map(|(name, _)| name).chain(["strategy"]);
     let changed_in = names.map(|name| (name.to_owned(), changes.revision_of(name))).collect();
+
     Settings {
         values: setting_values(settings, half_life_ms, history),
         changed_in_revision: settings.changed_in,

@@ -22,8 +22,7 @@ use slotkeeper_state::{JobId, Name};
 use slotkeeper_telemetry::Counter;
 
 use super::rules::Rule;
-use super::visit::bearer;
-use super::{Actor, Credentials};
+use super::{Actor, Credentials, bearer};
 use crate::App;
 use crate::request::trace::TraceId;
 
@@ -69,23 +68,27 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    pub(super) fn of(app: &App, request: &Credentials<'_>) -> Option<Self> {
+    /// `None` if the request never gets a line.
+    pub(super) fn for_request(app: &App, request: &Credentials<'_>) -> Option<Self> {
         // A backup is the one read that carries the whole state away.
         if request.is_read() && request.rule != Rule::Admin {
             return None;
         }
+
         // A token that is given in the place of its id must not be written down.
         let takes_id =
             request.route.starts_with("/v1/tokens/") || request.route.starts_with("/v1/invitations/");
         let may_hold_token = takes_id && request.subject.len() > 16;
         let path = if may_hold_token || request.route == "none" { request.route } else { request.path };
-        let election = (request.route == CAMPAIGN).then(|| request.subject.parse::<ElectionName>().ok());
+
+        let election =
+            if request.route == CAMPAIGN { request.subject.parse::<ElectionName>().ok() } else { None };
         Some(Self {
             method: request.method,
             path: path[..path.floor_char_boundary(PATH_CHARS_MAX)].to_owned(),
             trace: request.trace,
             only_if_denied: request.rule == Rule::Plan || ROUTINE.contains(&request.route),
-            campaign: election.flatten().map(|name| (name.clone(), app.state().elections().term(&name))),
+            campaign: election.map(|name| (name.clone(), app.state().elections().term(&name))),
             presented: None,
             hides_job: false,
             user: invited_person(app, request),
@@ -161,7 +164,8 @@ impl AuditLog {
             if !options.open(path)?.metadata()?.is_file() {
                 return Err(io::Error::other("it is not a regular file; `-` is standard output"));
             }
-            let (path, limit) = (std::path::absolute(path)?, ContentLimit::BytesSurpassed(FILE_BYTES));
+            let path = std::path::absolute(path)?;
+            let limit = ContentLimit::BytesSurpassed(FILE_BYTES);
             Box::new(FileRotate::new(
                 path,
                 AppendCount::new(FILES_KEPT),
@@ -170,6 +174,8 @@ impl AuditLog {
                 Some(options),
             ))
         };
+
+        // The thread holds a weak reference, so it ends when the log is dropped.
         let shared = Arc::new(Shared { waiting: Mutex::default(), sink: Mutex::new(sink), lost });
         let weak = Arc::downgrade(&shared);
         std::thread::Builder::new().name("audit".to_owned()).spawn(move || {
@@ -196,6 +202,7 @@ impl AuditLog {
         if outcome != "denied" && entry.is_routine(app) {
             return;
         }
+
         // The state still has an expired token. Of a revoked one, only the id is known.
         let stored = entry.presented.and_then(|hash| app.state().tokens().find(&hash).cloned());
         let token = actor.and_then(|actor| actor.0.as_deref()).or(stored.as_deref());
@@ -214,6 +221,7 @@ impl AuditLog {
             revision: entry.revision,
             trace_id: entry.trace.map(|trace| trace.to_string()),
         };
+
         let mut waiting = locked(&self.0.waiting);
         if waiting.len() > WAITING_BYTES_MAX {
             self.0.lost.inc();

@@ -192,14 +192,14 @@ fn verify_with(
 
     super::signatures::install();
     let decoded = jsonwebtoken::decode::<Claims>(token, key, &validation);
-    let claims = decoded.map_err(|error| IdTokenError::Invalid(cause_of(error.kind())))?.claims;
+    let claims = decoded.map_err(|error| IdTokenError::Invalid(refusal_cause(error.kind())))?.claims;
     if claims.azp.as_ref().is_some_and(|client| **client != *settings.client_id) {
-        return Err(IdTokenError::Invalid(cause_of(&ErrorKind::InvalidAudience)));
+        return Err(IdTokenError::Invalid(refusal_cause(&ErrorKind::InvalidAudience)));
     }
     Ok(claims)
 }
 
-fn cause_of(error: &ErrorKind) -> &'static str {
+fn refusal_cause(error: &ErrorKind) -> &'static str {
     match error {
         ErrorKind::InvalidSignature => "its signature is wrong",
         ErrorKind::InvalidIssuer => "it is from another issuer",

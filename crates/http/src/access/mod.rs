@@ -34,9 +34,10 @@ use slotkeeper_state::{JobId, LogicalTime, Name, Owner, QueueName, State};
 
 pub use self::audit::AuditLog;
 use self::rate_limit::RateLimits;
-pub use self::visit::Credentials;
+use self::rules::Rule;
 pub(crate) use self::visit::{Denied, Visit, guarded};
 use crate::App;
+use crate::request::trace::TraceId;
 use crate::response::error::Refusal;
 
 /// Whether a server asks for tokens.
@@ -142,6 +143,7 @@ impl Security {
     pub fn alarms(&self, wall_ms: u64) -> Vec<(&'static str, String)> {
         const DAY_SECONDS: i64 = 86_400;
         let mut alarms = Vec::new();
+
         if self.is_open_to_network() {
             let detail = "any client that reaches this server can delete jobs and start work; set `--auth required` (docs/security.md)";
             alarms.push(("no_authentication", detail.to_owned()));
@@ -150,11 +152,13 @@ impl Security {
             let detail = "this server accepts plain text, so any host can read its traffic and act as a member; require TLS (docs/security.md)";
             alarms.push(("no_tls", detail.to_owned()));
         }
+
         if let Some(problem) = &*self.unusable_file.read().unwrap_or_else(PoisonError::into_inner) {
             let detail =
                 format!("{problem}; the former content stays in use, and this server would not start again");
             alarms.push(("security_file_unusable", detail));
         }
+
         let now = i64::try_from(wall_ms / 1_000).unwrap_or(i64::MAX);
         if let Some(days) = self.tls.as_ref().map(|tls| (tls.expires_at() - now) / DAY_SECONDS)
             && days < 7
@@ -168,6 +172,43 @@ impl Security {
         }
         alarms
     }
+}
+
+/// What decides whether a request may be served.
+#[derive(Clone, Copy)]
+pub struct Credentials<'a> {
+    pub(crate) method: &'static str,
+    pub path: &'a str,
+    /// The pattern of the path.
+    pub(crate) route: &'a str,
+    pub(crate) rule: Rule,
+    /// The first parameter of the path, decoded.
+    pub(crate) subject: &'a str,
+    pub(crate) authorization: Option<&'a [u8]>,
+    pub(crate) trace: Option<TraceId>,
+    pub body: &'a [u8],
+}
+
+impl Credentials<'_> {
+    fn is_read(&self) -> bool {
+        matches!(self.method, "GET" | "HEAD")
+    }
+
+    /// Whether the request is refused on every server, whatever its state.
+    pub(crate) fn lacks_token(&self, app: &App) -> bool {
+        let is_needed = match app.security.auth {
+            AuthMode::Off => false,
+            AuthMode::Permissive => self.rule == Rule::Tokens,
+            AuthMode::Required => self.rule != Rule::Public,
+        };
+        is_needed && self.authorization.is_none()
+    }
+}
+
+/// The hash of the token in a header `Authorization`.
+fn bearer(header: &[u8]) -> Option<TokenHash> {
+    let (scheme, token) = header.split_at_checked(7)?;
+    scheme.eq_ignore_ascii_case(b"bearer ").then(|| TokenHash::of(token.trim_ascii()))
 }
 
 /// The sender of a request: a token, or none where the server is open.

@@ -27,7 +27,7 @@ pub(crate) enum UnknownJobs {
 
 impl Actor {
     /// The reader of a message that goes to the people of `queue`.
-    pub(crate) fn tenant_of(queue: &QueueName) -> Self {
+    pub(crate) fn reader_in_queue(queue: &QueueName) -> Self {
         Self(Some(Arc::new(Token {
             hash: TokenHash::of(&[]),
             name: Name::new("reader").expect("the name is valid"),

@@ -12,15 +12,21 @@ use slotkeeper_state::schedules::{Schedule, ScheduleName};
 use slotkeeper_state::{JobId, Owner, State};
 
 use super::Actor;
-use super::rules::forbidden;
 use crate::response::error::Refusal;
 
 fn check(state: &State, actor: &Actor, owner: Option<Owner>, object: Arguments<'_>) -> Result<(), Refusal> {
-    let (Some(owner), Some(token), true) = (owner, &actor.0, actor.is_tenant()) else { return Ok(()) };
+    if !actor.is_tenant() {
+        return Ok(());
+    }
+
+    let (Some(owner), Some(token)) = (owner, &actor.0) else { return Ok(()) };
     if state.owner_behind(token).as_ref() == Some(&owner) {
         return Ok(());
     }
-    Err(forbidden(format!("{object} belongs to `{}`; only its owner and operators change it", owner.name)))
+    Err(Refusal::forbidden(format!(
+        "{object} belongs to `{}`; only its owner and operators change it",
+        owner.name
+    )))
 }
 
 /// The id of a job that has finished is free for any tenant of its queue.
@@ -83,7 +89,7 @@ pub(crate) fn may_read_record(
     if actor.is_tenant() && may_change_election(state, actor, name).is_ok() {
         return Ok(());
     }
-    Err(forbidden("only the owner and operators read the key of a Flink cluster"))
+    Err(Refusal::forbidden("only the owner and operators read the key of a Flink cluster"))
 }
 
 /// A job of a Flink cluster opens that cluster's elections to its owner.

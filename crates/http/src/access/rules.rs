@@ -1,6 +1,5 @@
 //! Authorization. Every route declares one rule, and what a rule does not allow is denied.
 
-use slotkeeper_api::ProblemCode;
 use slotkeeper_api::access::tokens::Role;
 use slotkeeper_api::capacity::task_managers::RegisterTaskManager;
 use slotkeeper_api::framework::elections::Campaign;
@@ -59,10 +58,6 @@ pub(super) enum Verdict {
     NewJob(QueueName),
     /// Allowed once this queue of the tenant owns this election.
     Claim(ElectionName, QueueName),
-}
-
-pub(crate) fn forbidden(detail: impl Into<String>) -> Refusal {
-    Refusal::new(ProblemCode::Forbidden, detail)
 }
 
 impl Rule {
@@ -140,7 +135,7 @@ fn is_own(own: &TaskManagerId, named: &str) -> Result<(), Refusal> {
     if own.as_str() == named {
         Ok(())
     } else {
-        Err(forbidden(format!("this token acts only as TaskManager `{own}`")))
+        Err(Refusal::forbidden(format!("this token acts only as TaskManager `{own}`")))
     }
 }
 
@@ -157,6 +152,7 @@ fn put_job(state: &State, actor: &Actor, request: &Credentials<'_>) -> Result<Ve
         parse_json::<PatchJob>(request.body)?.queue
     };
     may_use(state, actor, queue.as_ref())?;
+
     let is_new = is_new_id(state, actor, &id)?;
     Ok(if is_new {
         Verdict::NewJob(queue.unwrap_or_else(|| actor.default_queue(state)))
@@ -172,7 +168,7 @@ pub(crate) fn is_new_id(state: &State, actor: &Actor, id: &JobId) -> Result<bool
         return Ok(true);
     }
     if !actor.sees_job(state, id) {
-        return Err(forbidden(format!("the job id `{id}` is taken; choose another")));
+        return Err(Refusal::forbidden(format!("the job id `{id}` is taken; choose another")));
     }
     may_change(state, actor, id).map(|()| false)
 }
@@ -186,7 +182,7 @@ fn election(state: &State, actor: &Actor, request: &Credentials<'_>) -> Result<V
 
     let is_visible = actor.sees_election(state, &name);
     if !is_visible && is_taken(state, &name) {
-        return Err(forbidden(format!("the election name `{name}` is taken; choose another")));
+        return Err(Refusal::forbidden(format!("the election name `{name}` is taken; choose another")));
     }
     if !request.is_read() {
         may_change_election(state, actor, &name)?;
@@ -231,9 +227,9 @@ fn queue_of_campaign(state: &State, actor: &Actor, campaign: Campaign) -> Result
 
 pub(crate) fn may_use(state: &State, actor: &Actor, queue: Option<&QueueName>) -> Result<(), Refusal> {
     match queue.filter(|queue| !actor.sees_queue(state, queue)) {
-        Some(queue) => {
-            Err(forbidden(format!("this token may not use the queue `{queue}`; name one of its queues")))
-        }
+        Some(queue) => Err(Refusal::forbidden(format!(
+            "this token may not use the queue `{queue}`; name one of its queues"
+        ))),
         None => Ok(()),
     }
 }

@@ -114,7 +114,8 @@ impl SharedLimit {
 
     /// Like [`Self::open`], and refuses every role at the limit itself.
     pub(crate) fn open_at_most(self, app: &App, actor: &Actor) -> Result<Taken, Refusal> {
-        let (Self { what, max }, taken) = (self, self.open(app, actor)?);
+        let Self { what, max } = self;
+        let taken = self.open(app, actor)?;
         if app.shares.lock().open.get(what).is_some_and(|(total, _)| *total > max as u64) {
             let detail = format!("this server has its limit of {max} {what} under way");
             return Err(Problem::new(ProblemCode::Overloaded, detail).with_retry_after_ms(1_000).into());
@@ -135,6 +136,8 @@ impl SharedLimit {
     ) -> Result<Taken, Refusal> {
         let Self { what, max } = self;
         let (taken, open, by_tenant) = app.shares.take(what, Some(tenant), amount as u64);
+
+        // The share covers what open requests hold, and what is stored.
         let mut in_requests = by_tenant.iter();
         let all = std::iter::from_fn(|| match in_requests.next() {
             None => held.next(),
@@ -143,6 +146,7 @@ impl SharedLimit {
         if state.is_within_share(tenant, max as u64, stored as u64 + open, all) {
             return Ok(taken);
         }
+
         app.shares.note_refusal(what, tenant, app.services.clock.now());
         let detail = format!(
             "queue `{tenant}` has used up its share of the {max} {what}; the rest is kept for others{}",
@@ -153,7 +157,8 @@ impl SharedLimit {
 }
 
 pub(crate) fn take_job(app: &App, queue: &QueueName) -> Result<Taken, Refusal> {
-    let (limit, state) = (SharedLimit { what: "jobs", max: limits::JOBS_MAX }, app.state());
+    let limit = SharedLimit { what: "jobs", max: limits::JOBS_MAX };
+    let state = app.state();
     let counted = state.jobs_by_queue().map(|(_, jobs)| jobs as usize).sum();
     limit.store(app, &state, queue, 1, counted, state.jobs_by_queue())
 }
@@ -182,7 +187,8 @@ pub(crate) fn take_schedule(
 }
 
 pub(super) fn take_election(app: &App, queue: &QueueName) -> Result<Taken, Refusal> {
-    let (limit, state) = (SharedLimit { what: "elections", max: ELECTIONS_MAX }, app.state());
+    let limit = SharedLimit { what: "elections", max: ELECTIONS_MAX };
+    let state = app.state();
     // A name is owned before its election exists.
     let stored = state.elections().all().len().max(state.tokens().charged_election_count());
     limit.store(
@@ -203,17 +209,23 @@ pub(crate) fn take_record(
     key: &RecordKey,
     value: &str,
 ) -> Result<Option<Taken>, Refusal> {
-    let (limit, state) = (SharedLimit { what: "bytes of records", max: TOTAL_BYTES_MAX }, app.state());
-    let (elections, tokens) = (state.elections(), state.tokens());
+    let limit = SharedLimit { what: "bytes of records", max: TOTAL_BYTES_MAX };
+    let state = app.state();
+    let elections = state.elections();
+    let tokens = state.tokens();
+
     let replaced = elections.get(name).and_then(|election| election.records.get(key));
     let growth =
         record_bytes(key, value).saturating_sub(replaced.map_or(0, |old| record_bytes(key, &old.value)));
-    let owner =
-        tokens.owner_of(name).and_then(|queues| queues.first()).filter(|_| actor.is_tenant() && growth > 0);
+    if !actor.is_tenant() || growth == 0 {
+        return Ok(None);
+    }
+
+    let Some(queue) = tokens.owner_of(name).and_then(|queues| queues.first()) else { return Ok(None) };
     let held = tokens
         .charged_elections()
         .filter_map(|(name, queue)| Some((queue, elections.get(name)?.bytes as u64)));
-    owner.map(|queue| limit.store(app, &state, queue, growth, elections.bytes(), held)).transpose()
+    limit.store(app, &state, queue, growth, elections.bytes(), held).map(Some)
 }
 
 /// Takes the bytes of a tenant's upload, unless its queue has these files already.
@@ -224,7 +236,8 @@ pub(crate) fn take_upload(
     id: FilesId,
     bytes: usize,
 ) -> Result<Option<Taken>, Refusal> {
-    let (max, state) = (limits::INPUT_BYTES_TOTAL_MAX as usize, app.state());
+    let max = limits::INPUT_BYTES_TOTAL_MAX as usize;
+    let state = app.state();
     if !actor.is_tenant() || state.has_input_files(queue, id) {
         return Ok(None);
     }

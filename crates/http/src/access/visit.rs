@@ -10,53 +10,21 @@ use slotkeeper_api::render::tokens::role_of;
 use slotkeeper_api::{Problem, ProblemCode};
 use slotkeeper_leader::Intent;
 use slotkeeper_state::election::ElectionName;
-use slotkeeper_state::token::{Access, TokenHash};
+use slotkeeper_state::token::Access;
 use slotkeeper_state::{AllocationId, Command, CredentialCommand, JobId, QueueName, TokenCommand};
 use tokio::sync::{Mutex, MutexGuard};
 
 use super::audit::Entry;
-use super::rules::{self, Rule, Verdict, forbidden};
+use super::rules::{self, Rule, Verdict};
 use super::shares::{self, Taken};
-use super::{Actor, AuthMode, deferred_token};
+use super::{Actor, AuthMode, Credentials, bearer, deferred_token};
 use crate::middleware::consistency::has_recovered;
-use crate::request::trace::TraceId;
 use crate::response::error::Refusal;
 use crate::response::{REVISION, Undecided};
 use crate::{App, history};
 
 /// How often an open read checks its token, and how long a follower waits for a token that it does not know.
 const RECHECK_AFTER: Duration = Duration::from_millis(250);
-
-/// What decides whether a request may be served.
-#[derive(Clone, Copy)]
-pub struct Credentials<'a> {
-    pub(crate) method: &'static str,
-    pub path: &'a str,
-    /// The pattern of the path.
-    pub(crate) route: &'a str,
-    pub(crate) rule: Rule,
-    /// The first parameter of the path, decoded.
-    pub(crate) subject: &'a str,
-    pub(crate) authorization: Option<&'a [u8]>,
-    pub(crate) trace: Option<TraceId>,
-    pub body: &'a [u8],
-}
-
-impl Credentials<'_> {
-    pub(super) fn is_read(&self) -> bool {
-        matches!(self.method, "GET" | "HEAD")
-    }
-
-    /// Whether the request is refused on every server, whatever its state.
-    pub(crate) fn lacks_token(&self, app: &App) -> bool {
-        let is_needed = match app.security.auth {
-            AuthMode::Off => false,
-            AuthMode::Permissive => self.rule == Rule::Tokens,
-            AuthMode::Required => self.rule != Rule::Public,
-        };
-        is_needed && self.authorization.is_none()
-    }
-}
 
 /// Why a request is not served now.
 pub(crate) enum Denied {
@@ -92,12 +60,8 @@ pub(crate) struct Visit<'a> {
 
 impl<'a> Visit<'a> {
     pub(crate) fn begin(app: &'a App, request: &Credentials<'_>) -> Self {
-        Self {
-            app,
-            actor: None,
-            share: None,
-            entry: app.security.audit.as_ref().and_then(|_| Entry::of(app, request)),
-        }
+        let entry = if app.security.audit.is_some() { Entry::for_request(app, request) } else { None };
+        Self { app, actor: None, share: None, entry }
     }
 
     /// The sender, once it is known.
@@ -117,6 +81,8 @@ impl<'a> Visit<'a> {
         if self.app.security.auth == AuthMode::Off || request.rule == Rule::Public {
             return Ok(Verdict::Allowed);
         }
+
+        // A request may be decided several times, but counts against the rate limit only once.
         let actor = match &self.actor {
             Some(actor) => actor,
             None => {
@@ -129,11 +95,13 @@ impl<'a> Visit<'a> {
                 actor
             }
         };
+
         let role = role_of(actor.access());
         if !request.rule.admits(role, request.is_read()) {
             let detail = format!("the role `{}` may not {} {}", role.as_str(), request.method, request.route);
-            return Err(Denied::Refused(forbidden(detail)));
+            return Err(Denied::Refused(Refusal::forbidden(detail)));
         }
+
         match actor.access() {
             Access::Tenant(_) | Access::Worker(_) => {
                 rules::check_subject(&self.app.state(), actor, request).map_err(Denied::ByState)
@@ -148,6 +116,8 @@ impl<'a> Visit<'a> {
     /// Decides again on a current state, for a request that [`Self::admit`] has not let in.
     async fn admit_after_waiting(&mut self, request: &Credentials<'_>) -> Result<(), Refusal> {
         let app = self.app;
+
+        // Let the state catch up. A follower has no read barrier, so it waits for replication instead.
         if app.leads() {
             app.services.cluster.read_barrier().await?;
         } else if app.services.cluster.hears_leader() && has_recovered(app) && request.is_read() {
@@ -155,15 +125,17 @@ impl<'a> Visit<'a> {
         } else {
             return Err(Refusal::no_leader("this server cannot check the token without a leader").undecided());
         }
+
         let mut verdict = self.decide(request);
         if let Ok(Verdict::Claim(name, queue)) = &verdict {
             // A deletion gives the name back at once.
             let _share =
-                (request.method != "DELETE").then(|| shares::take_election(app, queue)).transpose()?;
+                if request.method == "DELETE" { None } else { Some(shares::take_election(app, queue)?) };
             let claim = self.claim(name.clone(), queue.clone());
             app.submit(None, Intent::Command(claim)).await?;
             verdict = self.decide(request);
         }
+
         match verdict {
             Ok(Verdict::Allowed) => Ok(()),
             Ok(Verdict::NewJob(queue)) => {
@@ -186,14 +158,24 @@ impl<'a> Visit<'a> {
         }
     }
 
-    /// Notes the outcome. A request that the next leader gets has its line there.
+    /// Notes the outcome for the audit line.
     pub(crate) fn end(mut self, status: u16, revision: Option<u64>, is_undecided: bool) {
-        self.entry = self.entry.take().filter(|_| !is_undecided).map(|entry| entry.ended(status, revision));
+        if is_undecided {
+            self.end_undecided();
+        } else {
+            self.entry = self.entry.take().map(|entry| entry.ended(status, revision));
+        }
+    }
+
+    /// Writes no audit line. The request gets its line where it is decided, such as on the next leader.
+    pub(crate) fn end_undecided(mut self) {
+        self.entry = None;
     }
 
     /// Serves a read, unless the token or the subject's owner changes while it waits.
     async fn read(&mut self, request: &Credentials<'_>, serving: impl Future<Output = Response>) -> Response {
-        let (app, actor) = (self.app, self.actor.clone().unwrap_or_default());
+        let app = self.app;
+        let actor = self.actor.clone().unwrap_or_default();
         let revoked = async {
             tokio::time::sleep(RECHECK_AFTER).await;
             while actor.is_valid(app) {
@@ -205,6 +187,7 @@ impl<'a> Visit<'a> {
             response = serving => actor.is_valid(app).then_some(response),
             () = revoked => None,
         };
+
         match (response, self.decide(request)) {
             (None, _) => unknown_token().into_response(),
             (_, Err(Denied::Refused(refusal) | Denied::ByState(refusal))) => refusal.into_response(),
@@ -230,6 +213,7 @@ fn authenticate(app: &App, request: &Credentials<'_>) -> Result<Actor, Denied> {
     if request.lacks_token(app) {
         return Err(refused("this request needs a token, in the header `Authorization: Bearer TOKEN`"));
     }
+
     let Some(header) = request.authorization else {
         app.services.metrics.http.without_token.inc();
         return Ok(Actor(None));
@@ -237,12 +221,6 @@ fn authenticate(app: &App, request: &Credentials<'_>) -> Result<Actor, Denied> {
     let hash =
         bearer(header).ok_or_else(|| refused("the header `Authorization` must be `Bearer TOKEN`, once"))?;
     Actor::with_token(app, &hash).ok_or_else(|| Denied::ByState(unknown_token()))
-}
-
-/// The hash of the token in a header `Authorization`.
-pub(super) fn bearer(header: &[u8]) -> Option<TokenHash> {
-    let (scheme, token) = header.split_at_checked(7)?;
-    scheme.eq_ignore_ascii_case(b"bearer ").then(|| TokenHash::of(token.trim_ascii()))
 }
 
 fn within_rate(app: &App, actor: &Actor) -> Result<(), Refusal> {
@@ -268,8 +246,11 @@ pub(crate) async fn guarded<Serving: Future<Output = Response>>(
         return refusal.into_response();
     }
 
-    let job =
-        matches!(request.rule, Rule::Job | Rule::PutJob).then(|| JobId::new(request.subject).ok()).flatten();
+    // The job may be in the history. A write to it must unpack it first.
+    let job = match request.rule {
+        Rule::Job | Rule::PutJob => JobId::new(request.subject).ok(),
+        _ => None,
+    };
     let serve = async |actor| {
         if let Some(job) = &job
             && !request.is_read()
@@ -301,6 +282,7 @@ async fn admit_and_serve<Serving: Future<Output = Response>>(
     let must_lock =
         request.rule == Rule::PutJob && app.security.auth != AuthMode::Off && !request.lacks_token(app);
     let _job = if must_lock { Some(app.security.job_locks.lock(request.subject).await) } else { None };
+
     let admitted = match visit.admit(request) {
         Ok(()) => Ok(()),
         Err(Denied::Refused(refusal)) => Err(refusal),
@@ -309,12 +291,14 @@ async fn admit_and_serve<Serving: Future<Output = Response>>(
     if let (Err(_), Some(entry)) = (&admitted, &mut visit.entry) {
         entry.kept_out(app, request);
     }
+
     let actor = visit.actor.clone().unwrap_or_default();
     let response = match admitted {
         Err(refusal) => refusal.into_response(),
         Ok(()) if request.is_read() && actor.0.is_some() => Box::pin(visit.read(request, serve(actor))).await,
         Ok(()) => serve(actor).await,
     };
+
     let revision = response.headers().get(REVISION).and_then(|value| value.to_str().ok()?.parse().ok());
     visit.end(response.status().as_u16(), revision, response.extensions().get::<Undecided>().is_some());
     response

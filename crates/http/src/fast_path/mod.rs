@@ -197,6 +197,8 @@ impl FastPath<'_> {
                     Ok(answering) => answering,
                     Err(next_request) => return next_request,
                 };
+
+                // The first poll starts the request, so requests start in the order of their arrival.
                 match futures::poll!(answering.as_mut()) {
                     Poll::Pending => self.in_flight.push_in_flight(bytes, answering),
                     Poll::Ready(answered) => self.in_flight.push_answered((bytes, answered)),
@@ -219,6 +221,8 @@ impl FastPath<'_> {
         while let Some((bytes, answered)) = next {
             let is_last_started = self.in_flight.is_empty();
             self.in_flight_bytes -= bytes;
+
+            // The request stays in the buffer, so hyper reads it again and waits for the next leader.
             if answered.is_for_next_leader() && !self.is_pipelining {
                 step = Step::FallBack;
                 break;

@@ -6,14 +6,10 @@
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::future::{Future, poll_fn};
-use std::pin::Pin;
+use std::future::poll_fn;
 use std::task::{Context, Poll};
 
-use super::serving::Answered;
-
-/// The future of a request's response.
-pub(super) type Answering<'a> = Pin<Box<dyn Future<Output = Answered> + Send + 'a>>;
+use super::serving::{Answered, Answering};
 
 /// A response with the length of its request in bytes.
 pub(super) type Answer = (usize, Answered);

@@ -85,8 +85,8 @@ fn parse_after_head<'a>(
 
     let method = head.method?;
     let path = head.path?;
-    let target = Target::of(method, path)?;
-    let values = HeaderValues::of(head.headers)?;
+    let target = Target::parse(method, path)?;
+    let values = HeaderValues::parse(head.headers)?;
     let length = head_bytes.checked_add(values.body_bytes).filter(|length| *length <= REQUEST_BYTES_MAX)?;
     if values.body_bytes > options.body_bytes_max {
         return None;
@@ -129,7 +129,7 @@ impl Target<'_> {
 }
 
 impl<'a> Target<'a> {
-    fn of(method: &str, path: &'a str) -> Option<Self> {
+    fn parse(method: &str, path: &'a str) -> Option<Self> {
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._:".contains(&byte);
         let below = path.strip_prefix("/v1/").filter(|below| below.bytes().all(is_plain))?;
         let mut parts = below.split('/');
@@ -160,7 +160,7 @@ struct HeaderValues<'a> {
 
 impl<'a> HeaderValues<'a> {
     /// `None` if a header needs the router, is wrongly repeated, or is required and missing.
-    fn of(headers: &[Header<'a>]) -> Option<Self> {
+    fn parse(headers: &[Header<'a>]) -> Option<Self> {
         let mut length = None;
         let mut key = None;
         let mut authorization = None;
@@ -175,7 +175,7 @@ impl<'a> HeaderValues<'a> {
                     return None;
                 }
             } else if is("content-length") {
-                if length.replace(length_of(value)?).is_some() {
+                if length.replace(parse_content_length(value)?).is_some() {
                     return None;
                 }
             } else if is(IDEMPOTENCY_KEY) {
@@ -187,7 +187,7 @@ impl<'a> HeaderValues<'a> {
                     return None;
                 }
             } else if is("traceparent") {
-                trace = TraceId::of(value);
+                trace = TraceId::from_traceparent(value);
             } else if is("connection") && *value == PIPELINING.as_bytes() {
                 offers_pipelining = true;
             } else if is("connection") {
@@ -219,7 +219,7 @@ impl<'a> HeaderValues<'a> {
 }
 
 /// Parses a content length of one to five digits, without a sign or spaces.
-fn length_of(value: &[u8]) -> Option<usize> {
+fn parse_content_length(value: &[u8]) -> Option<usize> {
     let is_number = (1..=5).contains(&value.len()) && value.iter().all(u8::is_ascii_digit);
     if !is_number {
         return None;
@@ -237,7 +237,7 @@ mod tests {
 
     fn target_of(line: &str) -> Option<Target<'_>> {
         let (method, path) = line.split_once(' ').unwrap();
-        Target::of(method, path)
+        Target::parse(method, path)
     }
 
     #[test]

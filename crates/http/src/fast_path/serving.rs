@@ -3,7 +3,7 @@
 //! It uses the same access control, handler, limits and metrics as the router. It never waits for a new
 //! leader.
 
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::time::{Duration, Instant};
 
 use axum::extract::State;
@@ -13,7 +13,6 @@ use slotkeeper_api::framework::allocations::{Release, SlotRequest};
 use slotkeeper_state::{JobId, TaskManagerId};
 
 use super::NextRequest;
-use super::queue::Answering;
 use super::request::{Request, Target};
 use crate::App;
 use crate::access::rules::Rule;
@@ -30,6 +29,9 @@ use crate::response::error::{self, Refusal};
 /// A response with more slots, of about 300 bytes each, is built only after the earlier ones are sent.
 /// Otherwise a client that pipelines and never reads would hold one in memory for each buffered request.
 const PIPELINED_SLOTS_MAX: usize = 100;
+
+/// The future of a request's response.
+pub(super) type Answering<'a> = Pin<Box<dyn Future<Output = Answered> + Send + 'a>>;
 
 /// The outcome of a request.
 #[derive(Debug)]
@@ -102,8 +104,10 @@ pub(super) fn start<'a>(
 ) -> Result<Answering<'a>, NextRequest> {
     let method = request.target.method();
     let route = request.target.route();
+
+    // A body that cannot be parsed still goes through access control, whose refusal comes first.
     let panicked = move || dispatch::panicked(app, method, Some(route));
-    let mut call = panics::contain_now(|| Call::of(request)).unwrap_or_else(|_| Err(panicked()));
+    let mut call = panics::contain_now(|| Call::parse(request)).unwrap_or_else(|_| Err(panicked()));
     if let Ok((call, _)) = &call {
         call.check_can_start(app, request.target, is_alone)?;
     }
@@ -114,11 +118,14 @@ pub(super) fn start<'a>(
     match visit.admit(&credentials) {
         Ok(()) => {}
         Err(Denied::Refused(refusal)) => call = Err(refusal),
+
+        // Only the router can wait for a current state and decide again.
         Err(Denied::ByState(_) | Denied::NotYet) => {
-            visit.end(0, None, true);
+            visit.end_undecided();
             return Err(NextRequest::NeedsHyper);
         }
     }
+
     if let Ok((_, Key(key))) = &mut call {
         shares::charge_key(visit.actor(), key);
     }
@@ -174,17 +181,17 @@ enum Call {
 }
 
 impl Call {
-    fn of(&Request { method, path, target, key, body, .. }: &Request<'_>) -> Result<(Self, Key), Refusal> {
-        let key = key.map(|key| idempotency::key_of(key, method, path, body)).transpose()?;
-        let of_job = |job| PathParameters::of([("job_id", job)]);
+    fn parse(&Request { method, path, target, key, body, .. }: &Request<'_>) -> Result<(Self, Key), Refusal> {
+        let key = key.map(|key| idempotency::parse_key(key, method, path, body)).transpose()?;
+        let job_path = |job| PathParameters::from_pairs([("job_id", job)]);
         let call = match target {
-            Target::Allocate { job } => Self::Allocate(of_job(job), parse_json(body)?),
-            Target::Release { job } => Self::Release(of_job(job), parse_json(body)?),
+            Target::Allocate { job } => Self::Allocate(job_path(job), parse_json(body)?),
+            Target::Release { job } => Self::Release(job_path(job), parse_json(body)?),
             Target::ReleaseOne { job, allocation } => {
-                Self::ReleaseOne(PathParameters::of([("job_id", job), ("allocation_id", allocation)]))
+                Self::ReleaseOne(PathParameters::from_pairs([("job_id", job), ("allocation_id", allocation)]))
             }
             Target::Heartbeat { task_manager } => {
-                Self::Heartbeat(PathParameters::of([("id", task_manager)]), parse_json(body)?)
+                Self::Heartbeat(PathParameters::from_pairs([("id", task_manager)]), parse_json(body)?)
             }
         };
         Ok((call, Key(key)))

@@ -150,14 +150,18 @@ impl Counts {
         if elapsed < WINDOW {
             return;
         }
+
         if self.turned_away == 0 || self.in_progress < self.limit / 2 {
             self.limit = self.limit.max((self.limit + self.limit / 8).min(LIMIT_AT_FIRST));
         } else {
-            let ended_min = share_of(ENDED_PER_SECOND_MIN, target, Duration::from_secs(1));
-            self.limit = share_of(self.ended, target, elapsed).clamp(ended_min, LIMIT_MAX);
+            let ended_min = completions_in(ENDED_PER_SECOND_MIN, target, Duration::from_secs(1));
+            self.limit = completions_in(self.ended, target, elapsed).clamp(ended_min, LIMIT_MAX);
             self.return_spacing = spacing(self.limit, target);
         }
-        (self.window_began, self.ended, self.turned_away) = (now, 0, 0);
+
+        self.window_began = now;
+        self.ended = 0;
+        self.turned_away = 0;
     }
 
     fn shed(&mut self, now: Instant) -> Duration {
@@ -170,7 +174,7 @@ impl Counts {
 }
 
 /// Scales `ended` completions in the period `whole` to the period `part`.
-pub(crate) fn share_of(ended: u64, part: Duration, whole: Duration) -> u64 {
+pub(crate) fn completions_in(ended: u64, part: Duration, whole: Duration) -> u64 {
     let share = u128::from(ended) * part.as_micros() / whole.as_micros().max(1);
     u64::try_from(share).unwrap_or(LIMIT_MAX)
 }

@@ -53,7 +53,10 @@ fn a_long_way_to_the_other_servers_does_not_make_it_less_and_less() {
         in_progress.clear();
         in_progress.extend(fill(&admission));
     }
-    assert_eq!(in_progress.len() as u64, share_of(ENDED_PER_SECOND_MIN, TARGET, Duration::from_secs(1)));
+    assert_eq!(
+        in_progress.len() as u64,
+        completions_in(ENDED_PER_SECOND_MIN, TARGET, Duration::from_secs(1))
+    );
 }
 
 #[test]

@@ -65,7 +65,8 @@ pub(crate) async fn dispatch(
         rule
     };
 
-    let trace = request.headers().get("traceparent").and_then(|value| TraceId::of(value.as_bytes()));
+    let trace =
+        request.headers().get("traceparent").and_then(|value| TraceId::from_traceparent(value.as_bytes()));
     let span =
         trace.map_or_else(tracing::Span::none, |trace| logging::info_span!("request", trace_id = %trace));
     let served = panics::contain(serve(&app, place, rule, trace, request, next)).instrument(span).await;
@@ -198,6 +199,7 @@ async fn serve(
         .unwrap_or_default();
     let target = AccessTarget { rule, subject, trace };
     let credentials = target.credentials(&head, &[]);
+
     if credentials.lacks_token(app)
         && let Some(sign_in) = flink::through_dashboard(&target.subject, &head.uri, &head.headers)
     {

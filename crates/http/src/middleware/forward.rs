@@ -209,7 +209,7 @@ fn upstream_request(
     copy_headers(&outgoing.head.headers, headers);
     // This node has checked `Origin` against its own host; it would not match the leader's.
     headers.remove(header::ORIGIN);
-    if Upgrade::of(outgoing.head).is_some() {
+    if Upgrade::requested_by(outgoing.head).is_some() {
         Upgrade::add_headers(headers);
     }
 

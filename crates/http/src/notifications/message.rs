@@ -47,7 +47,7 @@ pub(super) fn of(
 
 /// A receiver passes the message on to the people of the job's `queue`, so it names nothing of other queues.
 fn detail_for(state: &State, queue: &QueueName, detail: &str) -> String {
-    let reader = Actor::tenant_of(queue);
+    let reader = Actor::reader_in_queue(queue);
     let hidden_text = |job: &JobId| {
         let shown = reader.shown_job(state, job, UnknownJobs::Show);
         (shown != *job).then(|| hidden::job_text(&shown))

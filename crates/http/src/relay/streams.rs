@@ -37,9 +37,9 @@ type Connection = Framed<TokioIo<Upgraded>, LengthDelimitedCodec>;
 pub(crate) struct Upgrade(pub(crate) OnUpgrade);
 
 impl Upgrade {
-    pub(crate) fn of(head: &request::Parts) -> Option<Self> {
+    pub(crate) fn requested_by(head: &request::Parts) -> Option<Self> {
         let is_asked = head.headers.get(header::UPGRADE).is_some_and(|value| value == STREAM_PROTOCOL);
-        head.extensions.get::<OnUpgrade>().filter(|_| is_asked).cloned().map(Self)
+        if is_asked { head.extensions.get::<OnUpgrade>().cloned().map(Self) } else { None }
     }
 
     pub(crate) fn add_headers(headers: &mut HeaderMap) {
@@ -66,7 +66,7 @@ impl FromRequestParts<App> for Upgrade {
     async fn from_request_parts(head: &mut request::Parts, _app: &App) -> Result<Self, Refusal> {
         let problem =
             || format!("a stream needs HTTP/1.1 and `Upgrade: {STREAM_PROTOCOL}`, also through a proxy");
-        Self::of(head).ok_or_else(|| Refusal::invalid("upgrade", problem()))
+        Self::requested_by(head).ok_or_else(|| Refusal::invalid("upgrade", problem()))
     }
 }
 
@@ -97,7 +97,7 @@ impl Streams {
 
 /// If the leader has opened a stream for a forwarded request, joins it with the caller.
 pub(crate) fn pass_on(app: &App, head: &request::Parts, mut response: Response) -> Response {
-    if let Some((caller, leader)) = Upgrade::of(head).zip(response.extensions_mut().remove()) {
+    if let Some((caller, leader)) = Upgrade::requested_by(head).zip(response.extensions_mut().remove()) {
         let app = app.clone();
         tokio::spawn(
             async move { join(&app, caller, Upgrade(leader), std::future::pending()).await }.boxed(),

@@ -130,7 +130,7 @@ impl FromRequestParts<crate::App> for PathParameters {
 
 impl PathParameters {
     /// Parameters that are known already.
-    pub(crate) fn of<const COUNT: usize>(parameters: [(&'static str, &str); COUNT]) -> Self {
+    pub(crate) fn from_pairs<const COUNT: usize>(parameters: [(&'static str, &str); COUNT]) -> Self {
         let known = |(name, text): (&'static str, &str)| (Cow::Borrowed(name), text.to_owned());
         Self(parameters.into_iter().map(known).collect())
     }

@@ -23,14 +23,14 @@ pub(crate) fn request_key(
     if given.next().is_some() {
         return Err(wrong());
     }
-    key_of(value.as_bytes(), method.as_str(), path, body).map(Some)
+    parse_key(value.as_bytes(), method.as_str(), path, body).map(Some)
 }
 
 /// The key that stands in the header as `value`.
 ///
 /// # Errors
 /// As [`request_key`].
-pub(crate) fn key_of(value: &[u8], method: &str, path: &str, body: &[u8]) -> Result<RequestKey, Refusal> {
+pub(crate) fn parse_key(value: &[u8], method: &str, path: &str, body: &[u8]) -> Result<RequestKey, Refusal> {
     let key = std::str::from_utf8(value).ok().and_then(IdempotencyKey::from_header).ok_or_else(wrong)?;
     Ok(RequestKey { key, fingerprint: fingerprint(method, path, body) })
 }

@@ -10,7 +10,7 @@ pub(crate) struct TraceId(u128);
 
 impl TraceId {
     /// Reads `VERSION-TRACE_ID-PARENT_ID-FLAGS`. The standard says to ignore an invalid header.
-    pub(crate) fn of(traceparent: &[u8]) -> Option<Self> {
+    pub(crate) fn from_traceparent(traceparent: &[u8]) -> Option<Self> {
         let mut parts = traceparent.split(|byte| *byte == b'-');
         let mut next = |digits: usize| {
             let part = parts.next().filter(|part| part.len() == digits)?;
@@ -48,7 +48,7 @@ mod tests {
     #[test]
     fn only_a_valid_header_gives_an_id() {
         let id = "0af7651916cd43dd8448eb211c80319c";
-        let read = |text: String| TraceId::of(text.as_bytes()).map(|id| id.to_string());
+        let read = |text: String| TraceId::from_traceparent(text.as_bytes()).map(|id| id.to_string());
         assert_eq!(read(format!("00-{id}-b7ad6b7169203331-01")).as_deref(), Some(id));
         for rest in
             ["", "-b7ad6b7169203331", "-0000000000000000-01", "0-b7ad6b7169203331-01", "-b7ad6b716920333x-01"]

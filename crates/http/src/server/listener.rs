@@ -78,8 +78,7 @@ async fn serve_until_stopped(
 ) {
     let app = App::with_security(services, options, security, files, notifier, stopping.clone());
     let server = Server { router: router::router(app.clone()), app, limiter: ConnectionLimiter::default() };
-    let mut connections = JoinSet::new();
-    let overdue = (server.limiter.clone(), server.app.options.clone());
+
     // Dropping this set aborts the background tasks.
     let mut upkeep = JoinSet::new();
     upkeep.spawn(server.app.long_polls.clone().follow(server.app.services.replica.clone()).boxed());
@@ -92,7 +91,11 @@ async fn serve_until_stopped(
         upkeep.spawn(service::missing::run(Arc::clone(store), host.clone()).boxed());
         upkeep.spawn(service::upkeep::clean(Arc::clone(store), host).boxed());
     }
-    upkeep.spawn(async move { overdue.0.close_the_overdue(&overdue.1).await }.boxed());
+    let limiter = server.limiter.clone();
+    let options = server.app.options.clone();
+    upkeep.spawn(async move { limiter.close_the_overdue(&options).await }.boxed());
+
+    let mut connections = JoinSet::new();
     loop {
         tokio::select! {
             () = stopping.cancelled() => break,
@@ -106,6 +109,8 @@ async fn serve_until_stopped(
             },
         }
     }
+
+    // Refuse new connections, and give the open ones time to finish their requests.
     drop(listener);
     server.limiter.tell_all_to_go();
     let grace = server.app.options.shutdown_grace;
@@ -114,6 +119,8 @@ async fn serve_until_stopped(
         logging::info!("connections are cut because their requests did not end in time");
         connections.shutdown().await;
     }
+
+    // Flush the audit log last, because each request adds its line when it ends.
     let app = server.app.clone();
     // Only a panic of the writer fails here.
     let _ = tokio::task::spawn_blocking(move || app.security.audit.as_ref().map(AuditLog::flush)).await;
@@ -143,9 +150,11 @@ impl Server {
                 return;
             }
         };
+
         // Responses are small and complete, so Nagle's algorithm would only delay them.
         let _ = stream.set_nodelay(true);
-        let (app, router) = (self.app.clone(), self.router.clone());
+        let app = self.app.clone();
+        let router = self.router.clone();
         connections.spawn(async move {
             app.services.metrics.http.connections.inc();
             serve_connection(&app, router, stream, activity).await;
@@ -170,6 +179,7 @@ async fn serve_connection(app: &App, router: Router, stream: TcpStream, activity
         Ok(socket) => ActivityStream::new(socket, Arc::clone(&activity)),
         Err(error) => return logging::debug!(%error, "a connection failed"),
     };
+
     // Both futures are boxed, so that a connection needs memory only for the path that it uses.
     if let Some(stream) = Box::pin(fast_path::serve(app, stream, &activity)).await {
         Box::pin(serve_ordinarily(app, router, stream, activity)).await;
@@ -183,7 +193,9 @@ async fn serve_ordinarily(
     activity: Arc<Activity>,
 ) {
     let service = service_fn(|request: hyper::Request<Incoming>| {
-        let (router, activity, serving) = (router.clone(), Arc::clone(&activity), activity.serve());
+        let router = router.clone();
+        let serving = activity.serve();
+        let activity = Arc::clone(&activity);
         async move {
             let answered = router.oneshot(request.map(Body::new)).await;
             let answered = answered.map(|answer| answer.map(|body| Answer::new(body, activity)));
@@ -193,9 +205,12 @@ async fn serve_ordinarily(
             answered
         }
     });
+
     let builder = builder(&app.options);
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
     tokio::pin!(connection);
+
+    // A busy connection that is told to close may finish its requests, unless it is aborted.
     let mut known = CloseLevel::None;
     loop {
         tokio::select! {

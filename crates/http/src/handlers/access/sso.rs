@@ -16,7 +16,6 @@ use slotkeeper_state::{Command, LogicalTime, Name, NewToken, RequestKey};
 use crate::App;
 use crate::access::HIDDEN;
 use crate::access::id_tokens::{Claims, IdTokenError};
-use crate::access::rules::forbidden;
 use crate::app::Written;
 use crate::request::extract::{JsonBody, Key, NoBody, QueryParameters};
 use crate::response::Answer;
@@ -125,14 +124,15 @@ pub(crate) async fn sso_login(
             return Err(Refusal::invalid(field, format!("it has at most {ID_TOKEN_BYTES_MAX} bytes")));
         }
     }
+
     app.services.cluster.read_barrier().await?;
     let settings = settings(&app)?;
     let mut claims = app.security.signing_keys.verify(&settings, &request.id_token).await?;
-    let groups = groups_of(&mut claims, &settings, request.access_token.as_deref()).await?;
+    let groups = claimed_groups(&mut claims, &settings, request.access_token.as_deref()).await?;
 
     let identity = (Arc::clone(&settings.issuer), claims.sub.as_str().into());
     let name = app.state().person_signing_in(&identity, &name_in(&claims)?);
-    let name = name.map_err(|cause| forbidden(cause.to_string()))?;
+    let name = name.map_err(|cause| Refusal::forbidden(cause.to_string()))?;
     let queues = settings.queues_of(&groups, &app.state());
     let is_known = app.state().sso().people.contains_key(&identity);
     if !is_known {
@@ -160,7 +160,7 @@ pub(crate) async fn sso_login(
 
 fn login(app: &App, token: NewToken) -> Result<InvitationAccepted, Refusal> {
     let stored = app.state().tokens().find(&token.hash).cloned();
-    let stored = stored.ok_or_else(|| forbidden("the login was revoked at once"))?;
+    let stored = stored.ok_or_else(|| Refusal::forbidden("the login was revoked at once"))?;
     let details = super::tokens::stored(&app.state(), &stored);
     let ca_pem = app.security.tls.as_ref().map(|tls| tls.workers_pem()).unwrap_or_default();
     Ok(InvitationAccepted {
@@ -179,18 +179,18 @@ fn name_in(claims: &Claims) -> Result<Name, Refusal> {
     // A subject such as `auth0|17` is no name either.
     let from_subject =
         || Name::of_person(&format!("user-{}", &blake3::hash(claims.sub.as_bytes()).to_hex()[..12]));
-    name.map_or_else(from_subject, Ok).map_err(|error| forbidden(error.to_string()))
+    name.map_or_else(from_subject, Ok).map_err(|error| Refusal::forbidden(error.to_string()))
 }
 
 /// A token without the claim says nothing about the user's groups, so its refusal changes nothing.
-async fn groups_of(
+async fn claimed_groups(
     claims: &mut Claims,
     settings: &domain::SsoSettings,
     access_token: Option<&str>,
 ) -> Result<Vec<String>, Refusal> {
     let claim = &settings.groups_claim;
     if claims.has_too_many(claim) {
-        return Err(forbidden(format!(
+        return Err(Refusal::forbidden(format!(
             "the provider has left the claim `{claim}` out of the ID token, because the user is in too many groups; \
              ask the cluster's operator to let it send only the groups of this application"
         )));
@@ -200,7 +200,7 @@ async fn groups_of(
     }
 
     claims.list(claim).ok_or_else(|| {
-        forbidden(format!(
+        Refusal::forbidden(format!(
             "the user gets no login, because the ID token has no claim `{claim}`: the user is in no group, or the \
              provider does not send groups; ask the cluster's operator"
         ))
@@ -212,14 +212,16 @@ fn check_no_namesake(app: &App, claims: &Claims) -> Result<(), Refusal> {
     let names: Vec<_> =
         ["preferred_username", "email"].into_iter().filter_map(|claim| claims.text(claim)).collect();
     let Some(name) = app.state().unlinked_namesake(&names).cloned() else { return Ok(()) };
-    Err(forbidden(SignInRefused::NameTaken { name, subject: format!("{:?}", claims.sub) }.to_string()))
+    Err(Refusal::forbidden(
+        SignInRefused::NameTaken { name, subject: format!("{:?}", claims.sub) }.to_string(),
+    ))
 }
 
 fn without_queue(name: &Name, groups: &[String]) -> Refusal {
     const NAMED_MAX: usize = 20;
     let more = if groups.len() > NAMED_MAX { " and more" } else { "" };
     let named = &groups[..groups.len().min(NAMED_MAX)];
-    forbidden(format!(
+    Refusal::forbidden(format!(
         "`{name}` gets no login, because none of the user's groups gives a queue; the provider names {named:?}{more}; \
          ask the cluster's operator"
     ))

@@ -14,7 +14,6 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use super::sso::settings;
 use crate::App;
 use crate::access::HIDDEN;
-use crate::access::rules::forbidden;
 use crate::request::extract::{JsonBody, NoBody};
 use crate::response::Answer;
 use crate::response::error::Refusal;
@@ -86,7 +85,7 @@ async fn flow(settings: &SsoSettings) -> Result<(DeviceFlow<'_>, SemaphorePermit
 fn refusal(settings: &SsoSettings, error: &OidcError) -> Refusal {
     let detail = without_secret(settings, &error.to_string());
     match error {
-        OidcError::Refused(_) => forbidden(detail),
+        OidcError::Refused(_) => Refusal::forbidden(detail),
         _ => Refusal::new(ProblemCode::IdentityProviderUnavailable, detail),
     }
 }

@@ -52,18 +52,18 @@ pub(crate) async fn register_task_manager(
     let Reply::TaskManagerRegistered { created, epoch, generation, allocations } = written.reply else {
         return Err(crate::app::unexpected(&written.reply));
     };
-    let (heartbeat_interval_ms, heartbeat_timeout_ms) = {
-        let state = app.state();
-        (state.settings().heartbeat_interval_ms, state.settings().heartbeat_timeout_ms)
-    };
+
+    let state = app.state();
     let body = TaskManagerRegistered {
         task_manager_id,
         epoch,
-        heartbeat_interval_ms,
-        heartbeat_timeout_ms,
+        heartbeat_interval_ms: state.settings().heartbeat_interval_ms,
+        heartbeat_timeout_ms: state.settings().heartbeat_timeout_ms,
         generation: before(generation),
-        allocations: render::assignments(&app.state(), &allocations),
+        allocations: render::assignments(&state, &allocations),
     };
+    drop(state);
+
     Ok(Answer::written(written.revision, written.replayed, body).created(created))
 }
 
@@ -90,6 +90,7 @@ pub(crate) async fn list_task_managers(
     let labels =
         query.take_all("label").iter().map(|text| label_filter(text)).collect::<Result<Vec<_>, _>>()?;
     query.finish()?;
+
     let state = app.state();
     let mut body = page.fill(state.task_managers().range(page.range()), |id, task_manager| {
         let in_state =
@@ -99,6 +100,8 @@ pub(crate) async fn list_task_managers(
         is_listed.then(|| (shown_to(&state, &actor, id, task_manager), task_manager.slots.len()))
     });
     let revision = state.revision();
+
+    // `tell_heartbeat` must not run under the state lock.
     drop(state);
     body.items.iter_mut().for_each(|item| tell_heartbeat(&app, item));
     Ok(Answer::read(revision, body))
@@ -160,10 +163,14 @@ pub(crate) async fn get_task_manager(
 ) -> Result<Answer<TaskManager>, Refusal> {
     query.finish()?;
     let id: TaskManagerId = path.get("id")?;
+
     let state = app.state();
     let known = state.task_managers().get(&id);
     let task_manager = known.ok_or_else(|| Refusal::from(&Rejection::UnknownTaskManager(id.clone())))?;
-    let (revision, mut body) = (state.revision(), shown_to(&state, &actor, &id, task_manager));
+    let revision = state.revision();
+    let mut body = shown_to(&state, &actor, &id, task_manager);
+
+    // `tell_heartbeat` must not run under the state lock.
     drop(state);
     tell_heartbeat(&app, &mut body);
     Ok(Answer::read(revision, body))
@@ -173,6 +180,8 @@ pub(crate) async fn get_task_manager(
 /// leader locks the leases first and the state second.
 fn tell_heartbeat(app: &App, shown: &mut TaskManager) {
     shown.last_heartbeat_ago_ms = app.services.leader.last_heartbeat_ago_ms(&shown.task_manager_id);
+
+    // Work is still stopping if the agent has reported it, and its allocation has ended.
     let mut stopping: std::collections::BTreeSet<_> =
         app.services.leader.last_reported(&shown.task_manager_id).into_iter().collect();
     for allocation in &shown.allocations {
@@ -200,19 +209,25 @@ fn shown(
     id: &TaskManagerId,
     task_manager: &slotkeeper_state::TaskManager,
 ) -> TaskManager {
-    let (drain_deadline, lost_since) = match task_manager.condition {
-        Condition::Draining { deadline } => (deadline.map(render::timestamp), None),
-        Condition::Lost { since } => (None, Some(render::timestamp(since))),
-        _ => (None, None),
+    let drain_deadline = match task_manager.condition {
+        Condition::Draining { deadline } => deadline.map(render::timestamp),
+        _ => None,
     };
+    let lost_since = match task_manager.condition {
+        Condition::Lost { since } => Some(render::timestamp(since)),
+        _ => None,
+    };
+
     let counts = slot_counts::count(task_manager);
     let status = &task_manager.status;
     let (health, held_back_until) = match status.health {
         Health::Healthy => (TaskManagerHealth::Healthy, None),
         Health::Suspect => (TaskManagerHealth::Suspect, None),
+        // This value is a `Flapping` without an end, so it must be matched first.
         Health::UNHEALTHY => (TaskManagerHealth::Unhealthy, None),
         Health::Flapping { until } => (TaskManagerHealth::Flapping, Some(render::timestamp(until))),
     };
+
     let stuck = status.stuck.iter().map(|(index, slot)| StuckSlot {
         allocation_id: slot.allocation,
         slot_index: *index,
@@ -220,6 +235,7 @@ fn shown(
         detail: slot.detail.to_string(),
         devices: render::device_shares(&slot.devices),
     });
+
     TaskManager {
         health,
         held_back_until,

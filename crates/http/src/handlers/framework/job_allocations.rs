@@ -46,17 +46,20 @@ pub(crate) async fn allocate(
     app.check_strategy("strategy", request.strategy.as_ref())?;
 
     let waiting_since = request.waiting_since_revision.map(slotkeeper_state::Revision);
+
     let mut dir = None;
     if request.dir_id.is_some() {
         // Boxed, so that the many requests without a folder need no memory for this future.
         dir =
             Box::pin(crate::access::folders::named_by(&app, &actor, &job, request.dir_id.as_deref())).await?;
     }
+
     let mut secrets = Default::default();
     if !request.env_files.is_empty() {
         let (known, person) = crate::handlers::workload::batches::job_with_person(&app, &job)?;
         secrets = crate::store::secrets_in(&known.queue, person.as_ref(), &request.env_files)?;
     }
+
     let request = convert::allocation(job.clone(), request, dir, secrets)?;
     if request.work.is_some() {
         crate::handlers::workload::launchers::check_launch(&app.state(), &job, request.work.as_deref())?;

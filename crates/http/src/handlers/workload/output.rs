@@ -17,7 +17,7 @@ use slotkeeper_api::workload::work_files::in_work_dir;
 use slotkeeper_state::{Allocation, AllocationId, JobId, Rejection, TaskManagerId};
 use slotkeeper_store::service::OpenStore;
 
-use crate::access::{Actor, ownership, rules};
+use crate::access::{Actor, ownership};
 use crate::relay::job::{self, JobWork};
 use crate::relay::{self, Permit, ask};
 use crate::request::extract::{JsonBody, PathParameters, QueryParameters};
@@ -286,7 +286,7 @@ fn merged(stored: FileListing, of_agent: Option<Finding>) -> FileListing {
 }
 
 fn no_result(job_id: &JobId) -> Refusal {
-    rules::forbidden(format!(
+    Refusal::forbidden(format!(
         "job `{job_id}` has no declared result there; only its owner and operators read its other files"
     ))
 }

@@ -14,7 +14,7 @@ use slotkeeper_state::{BatchAction, BatchCommand, Command, JobId, JobSubmission}
 
 use super::{batch_controls, submission};
 use crate::access::names::UnknownJobs;
-use crate::access::{Actor, ownership, rules};
+use crate::access::{Actor, ownership};
 use crate::request::extract::{JsonBody, Key, NoBody, PathParameters, QueryParameters};
 use crate::response::Answer;
 use crate::response::error::Refusal;
@@ -233,7 +233,7 @@ async fn changeable(
             }
             let state = app.state();
             if !actor.sees_job(&state, &job) {
-                return Err(rules::forbidden("a stage is in a queue that this token may not use"));
+                return Err(Refusal::forbidden("a stage is in a queue that this token may not use"));
             }
             ownership::may_change(&state, actor, &job).map(|()| true)
         };

@@ -16,7 +16,7 @@ use slotkeeper_state::{JobSubmission, Launch, Name, RequestKey};
 
 use super::schedules::{changeable, described, may_use_all_queues, sees_all_stages, submit, visible};
 use super::{batch_inputs, pipelines, submission};
-use crate::access::{Actor, folders, ownership, rules, shares};
+use crate::access::{Actor, folders, ownership, shares};
 use crate::request::extract::{JsonBody, Key, PathParameters};
 use crate::response::Answer;
 use crate::response::error::Refusal;
@@ -47,7 +47,7 @@ pub(crate) async fn put_schedule(
     let known = app.state().schedules().get(&name).cloned();
     if let Some(known) = &known {
         let state = app.state();
-        let taken = |_| rules::forbidden(format!("the schedule name `{name}` is taken; choose another"));
+        let taken = |_| Refusal::forbidden(format!("the schedule name `{name}` is taken; choose another"));
         visible(&state, &actor, &name).map_err(taken)?;
         ownership::may_change_schedule(&state, &actor, &name, known)?;
     }
@@ -173,7 +173,7 @@ fn set_dates(spec: &mut ScheduleSpec, patch: &SchedulePatch) -> Result<(), Refus
 /// The runs act as their owner, so only a caller who can do that anyway may choose one.
 fn set_owner(app: &App, actor: &Actor, spec: &mut ScheduleSpec, owner: &Name) -> Result<(), Refusal> {
     if actor.is_tenant() && actor.person(&app.state()).as_ref() != Some(owner) {
-        return Err(rules::forbidden(format!("only an operator can let a schedule run as `{owner}`")));
+        return Err(Refusal::forbidden(format!("only an operator can let a schedule run as `{owner}`")));
     }
     if !app.state().people().contains_key(owner) {
         return Err(Refusal::invalid("owner", format!("there is no user `{owner}`")));

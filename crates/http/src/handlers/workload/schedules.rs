@@ -19,7 +19,7 @@ use slotkeeper_state::{Command, JobId, RequestKey, State as DomainState};
 
 use crate::App;
 use crate::access::names::UnknownJobs;
-use crate::access::{Actor, hide_variables, ownership, rules, shares};
+use crate::access::{Actor, hide_variables, ownership, shares};
 use crate::app::{Written, unexpected};
 use crate::request::extract::{Key, NoBody, PathParameters, QueryParameters};
 use crate::request::pagination::PageOf;
@@ -283,7 +283,7 @@ pub(crate) fn may_use_all_queues(
     if sees_all_stages(state, actor, spec) {
         return Ok(());
     }
-    Err(rules::forbidden("the schedule has a stage in a queue that this token may not use"))
+    Err(Refusal::forbidden("the schedule has a stage in a queue that this token may not use"))
 }
 
 pub(crate) async fn changeable(

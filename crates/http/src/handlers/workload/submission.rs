@@ -204,7 +204,7 @@ async fn allocate(
 ) -> Result<Answer<AllocationsGranted>, Refusal> {
     // After a replay, the id may be another tenant's.
     rules::is_new_id(&app.state(), actor, id)?;
-    let path = PathParameters::of([("job_id", id.as_str())]);
+    let path = PathParameters::from_pairs([("job_id", id.as_str())]);
     job_allocations::allocate(State(app.clone()), actor.clone(), path, Key(key), JsonBody(slots)).await
 }
 
