@@ -44,7 +44,8 @@ impl Leader {
         key: Option<RequestKey>,
         plan: Rearrangement,
     ) -> Result<Outcome, SubmitError> {
-        self.check_accepts_write(false)?;
+        let is_release = false;
+        self.check_accepts_write(is_release)?;
         let (reply_to, pending) = reply_to();
         self.enqueue(Work::Move(Box::new(Moving { key, plan, reply_to })))?;
         pending.wait(self.shared.options.submission_deadline).await

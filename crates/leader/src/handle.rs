@@ -142,7 +142,8 @@ impl Leader {
             return None;
         }
 
-        let (key, session) = (key?, self.shared.session().ok()?);
+        let key = key?;
+        let session = self.shared.session().ok()?;
         let state = self.shared.deps.replica.read();
         let has_room = state.idempotency().may_take_a_key(session.clock.stamp_for(&state), state.settings());
         if has_room || state.replay(key).is_some() {
@@ -309,7 +310,8 @@ impl Leader {
     fn follow_up(&self, heartbeat: &Heartbeat, not_held: Vec<AllocationId>) {
         let mut commands = health::after_heartbeat(&self.shared.deps.replica.read(), heartbeat);
         if !not_held.is_empty() {
-            let (id, epoch) = (heartbeat.id.clone(), heartbeat.epoch);
+            let id = heartbeat.id.clone();
+            let epoch = heartbeat.epoch;
             logging::warn!(task_manager = %id, allocations = not_held.len(), "confirmed work is not held any more");
             commands.push(Command::EndNotHeld { id, epoch, allocations: not_held });
         }

@@ -1,4 +1,4 @@
-//! The deadlines of the elections' leases in one leadership session, and the task that expires them.
+//! The deadlines of the elections' leases in one leadership session.
 //!
 //! - A lease lasts its full length from the last renewal.
 //! - A new session gives every lease its full length plus `lease_grace`.
@@ -6,26 +6,16 @@
 //! - Lock order: leases, then state.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use futures::FutureExt as _;
-use slotkeeper_base::logging;
 use slotkeeper_base::sync::locked;
+use slotkeeper_raft::replica::Replica;
 use slotkeeper_state::election::{Candidacy, Election, ElectionName, Term};
-use slotkeeper_state::{
-    Command, ElectionAction, ElectionChange, ElectionCommand, Epoch, Event, Rejection, Revision,
-    SessionNumber, State,
-};
+use slotkeeper_state::{ElectionChange, Epoch, Event, Rejection, Revision, SessionNumber, State};
 use tokio::sync::Notify;
 
-use crate::context::Shared;
-use crate::intent::SubmitError;
-use crate::internal_queue::InternalQueue;
-use crate::liveness::failure_detector::PauseGuard;
 use crate::liveness::leases::{Leases, Renewal};
-use crate::session::Session;
-use slotkeeper_raft::replica::Replica;
 
 /// An election as a candidate finds it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,7 +66,7 @@ fn touched_by(events: &[Event]) -> BTreeSet<ElectionName> {
     events.iter().filter_map(touched).collect()
 }
 
-fn lease_of(election: &Election) -> Option<(Epoch, Duration)> {
+fn lease_term_and_length(election: &Election) -> Option<(Epoch, Duration)> {
     let lease = election.lease.as_ref()?;
     Some((Epoch(lease.term.0), Duration::from_millis(lease.granted.lease_ms)))
 }
@@ -86,14 +76,14 @@ impl ElectionLeases {
         let grace = Duration::from_millis(state.settings().lease_grace_ms);
         let mut table = Leases::new();
         for (name, election) in state.elections().all() {
-            if let Some((term, length)) = lease_of(election) {
+            if let Some((term, length)) = lease_term_and_length(election) {
                 table.start(name, term, now + length + grace);
             }
         }
         Self { replica, session: state.session(), table: Mutex::new(table), changed: Notify::new() }
     }
 
-    fn table(&self) -> MutexGuard<'_, Leases<ElectionName>> {
+    pub(super) fn table(&self) -> MutexGuard<'_, Leases<ElectionName>> {
         locked(&self.table)
     }
 
@@ -103,11 +93,13 @@ impl ElectionLeases {
         if touched.is_empty() {
             return;
         }
+
+        // The locks are released before the waiting candidates wake.
         {
             let mut table = self.table();
             let state = self.replica.read();
             for name in &touched {
-                match state.elections().all().get(name).and_then(|election| lease_of(election)) {
+                match state.elections().all().get(name).and_then(|election| lease_term_and_length(election)) {
                     Some((term, length)) => table.start(name, term, now + length),
                     None => table.end(name),
                 }
@@ -128,10 +120,12 @@ impl ElectionLeases {
         if state.session() != self.session {
             return Ok(Step::Superseded);
         }
+
         state.check_candidacy(name, candidacy)?;
         let Some(election) = state.elections().all().get(name) else { return Ok(Step::Propose) };
         let holder = election.holder().cloned();
         let standing = Standing { term: state.elections().term(name), holder, revision: state.revision() };
+
         Ok(match &standing.holder {
             Some(held) if held.covers(candidacy) => {
                 let length = Duration::from_millis(held.lease_ms);
@@ -143,49 +137,5 @@ impl ElectionLeases {
             _ if election.is_open_to(candidacy) => Step::Propose,
             _ => Step::Lost(standing),
         })
-    }
-}
-
-/// Expires leases until the session ends. It wakes at the next deadline, so that a waiting candidate wins at
-/// once.
-pub(crate) async fn expire(shared: Arc<Shared>, session: Arc<Session>, internal_queue: InternalQueue) {
-    let (clock, interval) = (&shared.deps.clock, shared.options.lease_check_interval);
-    let mut pause_guard = PauseGuard::new(interval, clock.now());
-    let mut pause = interval;
-    while session.end.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
-        let now = clock.now();
-        pause = interval;
-        if !pause_guard.allows_expiry(now) {
-            continue;
-        }
-        let mut table = session.elections.table();
-        while let Some((name, term)) = table.begin_next_expiry(now) {
-            tokio::spawn(submit_expiry(session.clone(), internal_queue.clone(), name, term).boxed());
-        }
-        if let Some(due) = table.next_due() {
-            pause = interval.min(due.saturating_duration_since(now));
-        }
-    }
-}
-
-async fn submit_expiry(
-    session: Arc<Session>,
-    internal_queue: InternalQueue,
-    name: ElectionName,
-    term: Epoch,
-) {
-    let action = ElectionAction::Expire { term: Term(term.0), judged_in: session.number };
-    let command = Command::Election(ElectionCommand { name: name.clone(), action });
-    match internal_queue.submit(command).await {
-        Ok(outcome) if outcome.result.is_ok() => {
-            logging::info!(election = %name, %term, "the election's lease ran out");
-        }
-        // The expiry may still be committed, so the lease must not be renewed. The session is over in this
-        // case.
-        Err(SubmitError::OutcomeUnknown) => {}
-        _ => {
-            session.elections.table().cancel_expiry(&name, term);
-            session.elections.changed.notify_waiters();
-        }
     }
 }

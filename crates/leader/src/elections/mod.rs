@@ -4,6 +4,7 @@
 //! - A candidate is told that it holds the election only after its lease was renewed in `leases`.
 //! - Renewals and lost campaigns stay out of the log.
 
+pub(crate) mod expiry;
 pub(crate) mod leases;
 
 use std::pin::pin;

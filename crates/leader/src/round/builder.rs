@@ -160,13 +160,15 @@ impl BatchBuilder {
     fn accept(&mut self, draft: &mut Draft, work: Work) -> Result<(), Box<Queued>> {
         match work {
             Work::Plan(PlanQuestion { request, answer }) => {
-                let (failures, state) = (self.session.start_failures(), self.speculation.state());
+                let failures = self.session.start_failures();
+                let state = self.speculation.state();
                 let plan = self.scheduler.dry_run(state, failures.avoidance(), draft.time(state), &request);
                 let _ = answer.send(Ok(plan));
                 Ok(())
             }
             Work::Outlook(answer) => {
-                let (failures, state) = (self.session.start_failures(), self.speculation.state());
+                let failures = self.session.start_failures();
+                let state = self.speculation.state();
                 let outlook = self.scheduler.outlook(state, failures.avoidance(), draft.time(state));
                 let _ = answer.send(Ok(Box::new(outlook)));
                 Ok(())
@@ -185,14 +187,16 @@ impl BatchBuilder {
                 Ok(())
             }
             Work::Explain(job, answer) => {
-                let (failures, state) = (self.session.start_failures(), self.speculation.state());
+                let failures = self.session.start_failures();
+                let state = self.speculation.state();
                 let explanation =
                     self.scheduler.explain(state, failures.avoidance(), draft.time(state), &job);
                 let _ = answer.send(Ok(explanation));
                 Ok(())
             }
             Work::ExpectedStart(job, answer) => {
-                let (failures, state) = (self.session.start_failures(), self.speculation.state());
+                let failures = self.session.start_failures();
+                let state = self.speculation.state();
                 let start =
                     self.scheduler.expected_start(state, failures.avoidance(), draft.time(state), &job);
                 let _ = answer.send(Ok(start));
@@ -238,12 +242,13 @@ impl BatchBuilder {
             return Ok(());
         }
 
-        let measured = Measured::of(Step::new(key, command));
+        let measured = Measured::new(Step::new(key, command));
         if draft.has_room(&measured) {
             self.decide_command(draft, measured, reply_to);
             return Ok(());
         }
 
+        // The round is full, so the submission goes back to the inbox.
         let Step { key, command, .. } = measured.step;
         Err(Box::new(Queued { key, request: Intent::Command(command), reply_to, arrived, waiting_since }))
     }
@@ -299,9 +304,11 @@ impl BatchBuilder {
             return reply_to.answer(Ok(self.speculation.refusal(rejection)));
         }
 
-        let deadline =
-            (request.wait_ms > 0).then(|| arrived + Duration::from_millis(request.wait_ms.min(WAIT_MAX_MS)));
-        let new_wait = if deadline.is_some() { Some((request.job.clone(), request.slots)) } else { None };
+        let waits = request.wait_ms > 0;
+        let wait = Duration::from_millis(request.wait_ms.min(WAIT_MAX_MS));
+        let deadline = if waits { Some(arrived + wait) } else { None };
+        let new_wait = if waits { Some((request.job.clone(), request.slots)) } else { None };
+
         let ticket = self.scheduler.submit_since(state, request, waiting_since, draft.time(state));
         if let Some((job, slots)) = new_wait {
             self.new_waits.push((ticket, job, slots));

@@ -78,6 +78,8 @@ impl SessionLoop {
         self.session.end.cancel();
         self.shared.session.send_replace(None);
         self.builder.refuse_waiting(&SubmitError::LeadershipLost);
+
+        // The callers of a round that already has its result still get their true answer.
         while let Some((round, result)) = next_finished_round(&mut self.proposed).now_or_never() {
             commit::finish_round_after_session(&self.shared, round, result);
         }

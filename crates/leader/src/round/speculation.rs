@@ -78,7 +78,7 @@ pub(crate) struct Measured {
 }
 
 impl Measured {
-    pub(crate) fn of(step: Step) -> Self {
+    pub(crate) fn new(step: Step) -> Self {
         let (bytes, level) = replica::measure_step(&step);
         Self { step, bytes, level }
     }
@@ -207,7 +207,8 @@ impl Speculation {
         callers: Vec<ReplyChannel>,
     ) -> Outcome {
         // A member that supports only the current level could not read the record.
-        let (needed, current) = (measured.level, self.state.feature_level());
+        let needed = measured.level;
+        let current = self.state.feature_level();
         let is_raise = matches!(measured.step.command, Command::RaiseFeatureLevel { .. });
         if needed > current && !is_raise {
             // A later leader may have raised the level and done this very command. So the refusal waits
@@ -305,7 +306,7 @@ mod tests {
         let mut draft = Draft::new(LogicalTime(1), LIMITS);
         let id = JobId::new(job).unwrap();
         let keyed = Step::new(Some(key_of(job)), Command::DeleteJob { id });
-        let measured = Measured::of(keyed);
+        let measured = Measured::new(keyed);
         speculation.decide(&mut draft, measured, Vec::new());
         speculation.seal(draft).unwrap()
     }
@@ -315,7 +316,7 @@ mod tests {
         let release = |count| {
             let (job, id) = (JobId::new("job").unwrap(), AllocationId(Uuid::nil()));
             let command = Command::Release { job, allocations: vec![id; count] };
-            Measured::of(Step::new(None, command))
+            Measured::new(Step::new(None, command))
         };
         let mut speculation = Speculation::new(Replica::new().read().clone(), SessionNumber(0));
         let mut draft = Draft::new(LogicalTime(1), RoundLimits { bytes: 1_000, commands: 100 });
@@ -354,7 +355,7 @@ mod tests {
         state.apply(&Record::Begin(SessionStart { cluster, node_id: 1, at: LogicalTime(1) }));
         let mut speculation = Speculation::new(state, SessionNumber(1));
         let new_draft = || Draft::new(LogicalTime(2), RoundLimits { bytes: 1 << 10, commands: 8 });
-        let measured = |command| Measured::of(Step::new(None, command));
+        let measured = |command| Measured::new(Step::new(None, command));
         let of_level_2 = || Measured { level: FeatureLevel::TWO, ..measured(Command::ExpireDue) };
 
         let mut draft = new_draft();

@@ -20,7 +20,8 @@ use super::inbox::Inbox;
 use super::speculation::Speculation;
 use crate::LeaderDeps;
 use crate::context::Shared;
-use crate::elections::leases::{self as election_leases, ElectionLeases};
+use crate::elections::expiry as election_expiry;
+use crate::elections::leases::ElectionLeases;
 use crate::fault::LeaderFault;
 use crate::intent::SubmitError;
 use crate::internal_queue::InternalQueue;
@@ -55,7 +56,8 @@ pub(crate) struct Supervisor {
 impl Supervisor {
     /// Runs until the node stops or finds a fault.
     pub(crate) async fn run(self) {
-        let (shared, last_applied) = (self.shared.clone(), LastApplied::default());
+        let shared = self.shared.clone();
+        let last_applied = LastApplied::default();
         tokio::select! {
             biased;
             () = last_applied.follow(&shared.deps.replica, shared.deps.clock.as_ref()) => {}
@@ -140,7 +142,7 @@ impl Supervisor {
                     .boxed(),
             ),
             tokio::spawn(
-                election_leases::expire(self.shared.clone(), session.clone(), self.internal_queue.clone())
+                election_expiry::run(self.shared.clone(), session.clone(), self.internal_queue.clone())
                     .boxed(),
             ),
             tokio::spawn(
@@ -244,7 +246,8 @@ async fn try_open(
     let begin = SessionStart { cluster: identity.cluster, node_id: identity.node_id, at };
     let applied = begin_session(shared, begin).await?;
 
-    let (replica, clock) = (shared.deps.replica.clone(), shared.deps.clock.clone());
+    let replica = shared.deps.replica.clone();
+    let clock = shared.deps.clock.clone();
     // Copying a large state on this thread would delay Raft's timers.
     let copying = background::run(move || {
         let state = replica.read().clone();
@@ -252,6 +255,8 @@ async fn try_open(
         (state, leases)
     });
     let (state, leases) = copying.await.expect("copying the state does not panic");
+
+    // If a record was applied after `Begin`, the copy is not the state from which this session starts.
     if state.revision() != applied.revision || state.chain() != applied.chain {
         return Err(OpenFailure::Superseded);
     }
@@ -264,7 +269,7 @@ async fn try_open(
         leases,
         elections: ElectionLeases::begin(shared.deps.replica.clone(), &state, shared.deps.clock.now()),
         barriers: PacedBarriers::start(shared.deps.log.clone(), shared.options.barrier_spacing, end.clone()),
-        start_failures: Mutex::new(crate::scheduling::blocklist::StartFailures::of(&state)),
+        start_failures: Mutex::new(crate::scheduling::blocklist::StartFailures::from_state(&state)),
         usage: Mutex::default(),
         defrag_turn: Arc::default(),
         end,
@@ -289,16 +294,21 @@ async fn begin_session(shared: &Shared, start: SessionStart) -> Result<Arc<Appli
             record = Record::Found(common, start);
         }
     }
+
     let begun = commit(record).await?;
     if begun.outcomes.iter().any(|outcome| matches!(&*outcome.result, Err(Rejection::WrongCluster))) {
         return Err(OpenFailure::Fault(LeaderFault::WrongCluster));
     }
 
-    let (previous, level) = (current_level(), FeatureLevel::OLDEST_SERVED);
+    let previous = current_level();
+    let level = FeatureLevel::OLDEST_SERVED;
     if previous >= level {
         return Ok(begun);
     }
-    let (session, at) = (SessionNumber(begun.revision.0), replica.read().now());
+
+    // A session's number is the revision of its first record.
+    let session = SessionNumber(begun.revision.0);
+    let at = replica.read().now();
     let steps = vec![Command::RaiseFeatureLevel { level, confirmed_in: session }.into()];
     let raised = commit(Record::RoundAfter(begun.revision, Round { session, at, steps })).await?;
     if raised.outcomes.iter().any(|outcome| outcome.result.is_err()) {

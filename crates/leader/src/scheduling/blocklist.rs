@@ -56,7 +56,7 @@ pub(crate) struct StartFailures {
 
 impl StartFailures {
     /// No failures, and the machines that the batches of `state` avoid.
-    pub(crate) fn of(state: &State) -> Self {
+    pub(crate) fn from_state(state: &State) -> Self {
         let mut failures = Self::default();
         state.jobs().keys().for_each(|job| failures.follow_batch(job, state));
         failures

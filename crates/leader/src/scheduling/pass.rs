@@ -35,6 +35,8 @@ impl BatchBuilder {
     ) -> Result<(), Duration> {
         let began = self.shared.deps.clock.now();
         self.end_waits(began);
+
+        // The throttle limits how long tries without a result may delay the callers.
         let has_callers = is_busy || draft.has_callers() || self.scheduler.has_final_requests();
         let turn = self.throttle.turn(began, has_callers);
         let looks = if self.throttle.is_behind() { 1 } else { LOOKS_PER_STEP };
@@ -43,6 +45,7 @@ impl BatchBuilder {
         let mut fruitless_since = None;
         let mut longest_step = Duration::ZERO;
         for step in 0..STEPS_MAX {
+            // If a request cannot wait any longer, it is tried even when the pass has no turn.
             let step_began = self.shared.deps.clock.now();
             let is_over = !draft.takes_a_command() || (step >= 2 && step_began >= began + PASS_MAX);
             let had_final_requests = self.scheduler.has_final_requests();
@@ -51,8 +54,10 @@ impl BatchBuilder {
             }
 
             let decision = {
-                let (failures, state) = (self.session.start_failures(), self.speculation.state());
-                self.scheduler.next(state, failures.avoidance(), draft.time(state), &mut { looks })
+                let failures = self.session.start_failures();
+                let state = self.speculation.state();
+                let mut looks_left = looks;
+                self.scheduler.next(state, failures.avoidance(), draft.time(state), &mut looks_left)
             };
             let now = self.shared.deps.clock.now();
             longest_step = longest_step.max(now.saturating_duration_since(step_began));
@@ -64,10 +69,14 @@ impl BatchBuilder {
                 }
                 has_decided = true;
                 self.step(watchdog).await?;
+
+                // Send the answers before a search for victims delays them.
                 if had_final_requests && self.postpones_sweep(draft) {
                     self.throttle.note_unfinished(now, None);
                     break;
                 }
+
+                // A useful decision restarts the time that the turn allows.
                 if !is_throttled {
                     fruitless_since = None;
                     continue;
@@ -80,6 +89,7 @@ impl BatchBuilder {
                 break;
             }
 
+            // The step had no useful result. Stop if the turn is over, or if the pass must give way.
             let is_used_up = now >= *fruitless_since.get_or_insert(step_began) + turn.unwrap_or_default();
             let has_new_caller = !has_callers && inbox.waiting() > 0;
             let gives_way = self.throttle.is_behind() && has_new_caller;
@@ -87,6 +97,7 @@ impl BatchBuilder {
                 self.throttle.note_unfinished(now, (has_callers || has_new_caller).then_some(longest_step));
                 break;
             }
+
             tokio::task::yield_now().await;
             watchdog.look()?;
         }
@@ -133,7 +144,7 @@ impl BatchBuilder {
     /// Returns false if this round has no room for the answer.
     fn answer(&mut self, draft: &mut Draft, ticket: Ticket, answer: Allocate) -> bool {
         let key = self.waiting.get_mut(ticket).and_then(|waiting| waiting.key.clone());
-        let measured = Measured::of(Step::new(key, Command::Allocate(answer)));
+        let measured = Measured::new(Step::new(key, Command::Allocate(answer)));
         if !draft.has_room(&measured) {
             return false;
         }
@@ -158,7 +169,7 @@ impl BatchBuilder {
     ) -> bool {
         let is_grant = matches!(commands.first(), Some(Command::Fulfil(_)));
         let measured: Vec<_> =
-            commands.into_iter().map(|command| Measured::of(Step::new(None, command))).collect();
+            commands.into_iter().map(|command| Measured::new(Step::new(None, command))).collect();
         if is_grant && has_decided && !draft.has_room_for_all(&measured) {
             return false;
         }
@@ -168,6 +179,7 @@ impl BatchBuilder {
             // The log would refuse the round, which would end this session and each one after it.
             logging::warn!(%job, "the minimums of the job are too large to be granted at once");
         }
+
         for command in measured {
             if !is_applied {
                 break;
@@ -189,9 +201,11 @@ impl BatchBuilder {
     fn limit_new_waits(&mut self, draft: &mut Draft) {
         while let Some((ticket, job, slots)) = self.new_waits.pop() {
             let state = self.speculation.state();
-            let Some(job) = state.jobs().get(&job).filter(|_| self.waiting.get_mut(ticket).is_some()) else {
+            let Some(job) = state.jobs().get(&job) else { continue };
+            // The request may have been answered or withdrawn meanwhile.
+            if self.waiting.get_mut(ticket).is_none() {
                 continue;
-            };
+            }
 
             let slots = u64::from(slots);
             let others = |queue: &_| self.scheduler.requested_slots(state, queue).saturating_sub(slots);

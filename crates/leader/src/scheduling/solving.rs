@@ -32,7 +32,7 @@ impl BatchBuilder {
         // The first command carries the key and the answer, so nothing is done if the key is refused.
         let measured: Vec<_> = match commands {
             Ok(commands) => {
-                commands.into_iter().map(|command| Measured::of(Step::new(key.take(), command))).collect()
+                commands.into_iter().map(|command| Measured::new(Step::new(key.take(), command))).collect()
             }
             Err(rejection) => return draft.attach_to_batch(reply_to, self.speculation.refusal(rejection)),
         };

@@ -114,6 +114,7 @@ impl Writer {
         let written_bytes = match into_wal_frame(requests) {
             Ok(additions) => self.append_to_wal(additions)?,
             Err(requests) => {
+                // A truncation is a step of its own, so the writes in the WAL get their checkpoint first.
                 if matches!(requests[..], [Request::Truncate(_)]) {
                     self.checkpoint_if_needed()?;
                 }
@@ -154,6 +155,7 @@ impl Writer {
         let written_bytes = self.write(journaled.chain(requests))?;
         self.engine.sync()?;
 
+        // The checkpoint follows the sync, so that it never names data that sled could still lose.
         self.tip.write(self.log_index.tip_state())?;
         self.log_index.note_tip(self.tip.counter());
         self.journal.begin_after(self.tip.counter());

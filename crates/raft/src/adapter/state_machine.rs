@@ -67,7 +67,8 @@ impl SnapshotBody {
         match &self.sealed {
             Sealed::InMemory(sealed) => Ok(sealed.clone()),
             Sealed::OnDisk(snapshots) => {
-                let (snapshots, meta) = (Arc::clone(snapshots), meta.clone());
+                let snapshots = Arc::clone(snapshots);
+                let meta = meta.clone();
                 in_background(move || snapshots.read(&meta)).await
             }
         }
@@ -77,8 +78,8 @@ impl SnapshotBody {
 impl StateMachine {
     /// Creates an empty state machine. openraft restores it from the newest snapshot and the log.
     pub fn new(replica: Replica, snapshots: Arc<dyn SnapshotStorage>) -> Self {
-        let (last_applied, membership) = Default::default();
-        Self { replica, snapshots: SnapshotCatalog::new(snapshots), last_applied, membership }
+        let snapshots = SnapshotCatalog::new(snapshots);
+        Self { replica, snapshots, last_applied: None, membership: StoredMembership::default() }
     }
 
     /// See [`SnapshotCatalog::read_newest`].

@@ -38,6 +38,13 @@ pub(crate) enum Quorum {
     Lost,
 }
 
+/// Whether openraft may send heartbeats.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Heartbeats {
+    Enabled,
+    Paused,
+}
+
 /// Clones share the timer.
 #[derive(Clone)]
 pub(crate) struct ElectionTimer {
@@ -145,7 +152,7 @@ impl ElectionTimer {
                 self.check_quorum(&mut progress, elapsed);
                 interval
             } else {
-                self.publish(Quorum::NotLeading, true);
+                self.publish(Quorum::NotLeading, Heartbeats::Enabled);
                 progress.note_contact(observed, elapsed);
                 self.campaign_if_due(&mut progress, observed.vote).await.min(interval)
             };
@@ -173,8 +180,10 @@ impl ElectionTimer {
         }
     }
 
-    fn publish(&self, quorum: Quorum, sends_heartbeats: bool) {
+    fn publish(&self, quorum: Quorum, heartbeats: Heartbeats) {
         self.quorum.send_if_modified(|current| std::mem::replace(current, quorum) != quorum);
+
+        let sends_heartbeats = heartbeats == Heartbeats::Enabled;
         if self.raft.runtime_config().is_heartbeat_enabled() != sends_heartbeats {
             self.raft.runtime_config().heartbeat(sends_heartbeats);
         }
@@ -192,12 +201,18 @@ impl ElectionTimer {
 
         // A late answer lengthens the lease, so the leader waits a little for it.
         let is_lost = progress.silence > timing.lease() / 2 + self.settling_time(progress);
+        let quorum = if is_lost { Quorum::Lost } else { Quorum::Answers };
+
         // Until openraft's lease is over, this leader's own vote is not available to another candidate.
-        let sends_heartbeats = match progress.silence.checked_sub(timing.lease_max()) {
-            Some(overdue) if is_lost => overdue.as_millis() / timing.quiet_period().as_millis() % 2 == 1,
-            _ => true,
+        // After that, periods without heartbeats alternate with periods in which the quorum can return.
+        let heartbeats = match progress.silence.checked_sub(timing.lease_max()) {
+            Some(overdue) if is_lost => {
+                let period = overdue.as_millis() / timing.quiet_period().as_millis();
+                if period.is_multiple_of(2) { Heartbeats::Paused } else { Heartbeats::Enabled }
+            }
+            _ => Heartbeats::Enabled,
         };
-        self.publish(if is_lost { Quorum::Lost } else { Quorum::Answers }, sends_heartbeats);
+        self.publish(quorum, heartbeats);
     }
 
     fn has_fresh_quorum(&self) -> bool {

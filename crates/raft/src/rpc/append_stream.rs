@@ -91,11 +91,13 @@ impl<S> AppendStream<S> {
             return Err(CallError::Unexpected);
         };
         self.in_flight = self.in_flight.checked_sub(1).ok_or(CallError::Unexpected)?;
+
         if self.purpose == Purpose::Heartbeat {
             // One heartbeat is in flight at a time, and its deadline counts from its sending.
             let sent_at = self.deadline.deadline() - self.timeout;
             self.peers.slowness().note_round_trip(self.target.node_id, sent_at.elapsed());
         }
+
         self.restart_deadline();
         self.peers.acknowledged(&self.target, self.term, &reply)?;
         Ok(reply)
@@ -124,6 +126,7 @@ where
             let Poll::Ready(Some(request)) = self.poll_request(context) else { break };
             self.start_send(request)?;
         }
+
         if let Some(connection) = &mut self.connection {
             // Pending only means that some bytes still wait; the next poll goes on.
             let frames = Pin::new(&mut connection.frames);
@@ -172,6 +175,8 @@ where
             _ => Request::Append(request.into()),
         };
         Pin::new(&mut connection.frames).start_send(seal_request(self.addresses, &request))?;
+
+        // The deadline belongs to the oldest unanswered request.
         if self.in_flight == 0 {
             self.restart_deadline();
         }
@@ -198,12 +203,14 @@ where
         if this.connection.is_none() {
             return Poll::Ready(None);
         }
+
         if let Err(error) = this.poll_send(context) {
             return this.fail(error.into());
         }
         if this.input.is_none() && this.news.is_none() && this.in_flight == 0 {
             return Poll::Ready(None);
         }
+
         match this.poll_answer(context) {
             Poll::Ready(Ok(reply)) => match this.take_answer(reply) {
                 Ok(reply) => Poll::Ready(Some(Ok(reply.into()))),
@@ -221,8 +228,11 @@ where
 
 impl<S> Drop for AppendStream<S> {
     fn drop(&mut self) {
+        // A connection with unanswered requests would give their responses to the next stream.
         let is_finished = self.input.is_none() && self.in_flight == 0;
-        if let Some(connection) = self.connection.take().filter(|_| is_finished) {
+        if let Some(connection) = self.connection.take()
+            && is_finished
+        {
             self.peers.keep(&self.target, self.purpose, connection);
         }
     }
