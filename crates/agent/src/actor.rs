@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use crate::capacity::Amounts;
 use crate::config::{AgentConfig, Surroundings};
 use crate::contact::is_registration_lost;
-use crate::handle::AgentEnd;
+use crate::end::{AgentEnd, LaunchedWork};
 use crate::launch::Adopted;
 use crate::lease::Lease;
 use crate::message::{Message, Position};
@@ -142,7 +142,8 @@ impl Actor {
         self.stop_without_lease();
         let effects = self.decide(message);
         self.runner.perform(effects);
-        // Before the lease, so that work is thawed under the present notices and time limits.
+
+        // Pass the notices before the lease, so that work is thawed under its current time limits.
         if let Some(launches) = &self.runner.launches
             && let Some(notices) = self.state.slots.notices()
         {
@@ -222,10 +223,12 @@ impl Actor {
             Message::StopFinished { id, result } => slots.stop_finished(id, result),
             // Adopted work waits for an agent with a corrected configuration.
             Message::RegistrationRefused(problem) => {
-                self.leave(AgentEnd::Refused(problem), self.state.registrations == 0)
+                let has_registered = self.state.registrations > 0;
+                let launched = if has_registered { LaunchedWork::Stop } else { LaunchedWork::Keep };
+                self.leave(AgentEnd::Refused(problem), launched)
             }
-            Message::Leave => self.leave(AgentEnd::Left, false),
-            Message::Detach => self.leave(AgentEnd::Left, true),
+            Message::Leave => self.leave(AgentEnd::Left, LaunchedWork::Stop),
+            Message::Detach => self.leave(AgentEnd::Left, LaunchedWork::Keep),
             Message::Deregistered => {
                 if let Some(leaving) = &mut self.state.leaving {
                     leaving.step = LeavingStep::Gone;
@@ -321,7 +324,8 @@ impl Actor {
         let effects = self.state.slots.fence(overdue);
         let had_lease = std::mem::take(&mut self.state.has_lease);
         if had_lease || !effects.is_empty() {
-            let (stopped, kept) = (effects.len(), self.state.slots.held().len());
+            let stopped = effects.len();
+            let kept = self.state.slots.held().len();
             warn!(
                 stopped,
                 kept,
@@ -342,13 +346,13 @@ impl Actor {
         }
     }
 
-    fn leave(&mut self, end: AgentEnd, keeps_launched: bool) -> Vec<Effect> {
+    fn leave(&mut self, end: AgentEnd, launched: LaunchedWork) -> Vec<Effect> {
         if self.state.leaving.is_some() {
             return Vec::new();
         }
 
         let until = self.surroundings.clock.now() + self.config.leave_deadline;
-        let detaches = keeps_launched && self.state.slots.prepare_to_detach();
+        let detaches = launched == LaunchedWork::Keep && self.state.slots.prepare_to_detach();
         info!(slots = self.state.slots.held().len(), keeps_launched_work = detaches, "leaving");
         self.state.leaving = Some(Leaving { until, step: LeavingStep::Stopping, end, detaches });
         self.state.slots.leave()
@@ -388,7 +392,9 @@ impl Actor {
             return;
         }
 
-        self.runner.launches.iter().for_each(|launches| launches.results.sync_before_exit());
+        if let Some(launches) = &self.runner.launches {
+            launches.results.sync_before_exit();
+        }
         self.network_tasks.abort_all();
         if let Some(Registration { epoch, .. }) = registration
             && !leaving.detaches

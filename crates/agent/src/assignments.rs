@@ -4,7 +4,7 @@
 //! that poll fails or lags.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use slotkeeper_api::capacity::assignments::{Gap, ReceivedAssignments};
@@ -14,7 +14,7 @@ use slotkeeper_client::ClientError;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::contact::{Contact, RETRY_PAUSE, epoch_of};
+use crate::contact::{Contact, RETRY_PAUSE};
 use crate::message::{Message, Position};
 use crate::slots::Registration;
 use crate::work::Work;
@@ -25,17 +25,6 @@ const POLL_WAIT: Duration = Duration::from_secs(30);
 const LAG_MAX: Duration = Duration::from_secs(2);
 
 pub(crate) type QuestionSender = mpsc::UnboundedSender<BTreeMap<u64, Question>>;
-
-/// What the heartbeats and the polls tell each other.
-#[derive(Default)]
-pub(crate) struct Polls {
-    /// Whether the long poll for changes works, so that heartbeats need no list.
-    pub(crate) follows_changes: AtomicBool,
-    /// The number of the last question that has arrived.
-    pub(crate) last_question: AtomicU64,
-    /// Changes when a job may have been deleted. `None` before the first heartbeat's answer.
-    pub(crate) jobs_version: watch::Sender<Option<u64>>,
-}
 
 #[derive(Debug, thiserror::Error)]
 enum PollError {
@@ -103,7 +92,7 @@ impl Contact {
 async fn until_overtaken(mut position: watch::Receiver<Position>, polled: Registration) {
     let _the_agent_has_ended = position.wait_for(|now| now.registration != Some(polled)).await.is_err();
     tokio::select! {
-        _ = position.wait_for(|now| epoch_of(now) != Some(polled.epoch)) => {}
+        _ = position.wait_for(|now| now.epoch() != Some(polled.epoch)) => {}
         () = sleep(LAG_MAX) => {}
     }
 }

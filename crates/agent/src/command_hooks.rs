@@ -75,7 +75,8 @@ impl CommandHooks {
             if command.trim().is_empty() {
                 return Err(HookFailure(format!("the {hook} command is empty")));
             }
-            let Some(program) = program_of(command) else { continue };
+
+            let Some(program) = plain_program(command) else { continue };
             let looked = Command::new("sh").args(["-c", LOOK_FOR_PROGRAM, "sh", program]).status().await;
             let problem = match looked.ok().and_then(|status| status.code()) {
                 Some(0) => continue,
@@ -97,7 +98,9 @@ impl CommandHooks {
         let failed = |problem: String| HookFailure(format!("the {hook} command {problem}"));
         let mut child =
             self.spawn(command, work, reason).map_err(|error| failed(format!("did not start: {error}")))?;
-        let group = KillOnDrop::of(&child);
+        let group = KillOnDrop::for_child(&child);
+
+        // Each pipe gets its own task, so that a full pipe cannot block the command.
         let allocation = work.allocation_id.to_string();
         if let Some(stdin) = child.stdin.take() {
             tokio::spawn(write_document(stdin, work.document.to_string()).boxed());
@@ -106,10 +109,11 @@ impl CommandHooks {
             tokio::spawn(log_lines(stdout, hook, allocation.clone(), None).boxed());
         }
         let tail = Tail::new(STDERR_BYTES_MAX);
-        let reading = child
+        let stderr_reader = child
             .stderr
             .take()
             .map(|stderr| tokio::spawn(log_lines(stderr, hook, allocation, Some(tail.clone())).boxed()));
+
         let problem = match tokio::time::timeout(self.time_limit, child.wait()).await {
             Ok(Ok(status)) if status.success() => {
                 group.spare();
@@ -122,9 +126,11 @@ impl CommandHooks {
             Ok(Err(error)) => format!("can not be waited for: {error}"),
             Err(_elapsed) => format!("took longer than {:?} and was killed", self.time_limit),
         };
+
+        // Kill the group first, because its processes keep stderr open.
         drop(group);
-        if let Some(reading) = reading {
-            let _ = tokio::time::timeout(DRAIN_TIMEOUT, reading).await;
+        if let Some(stderr_reader) = stderr_reader {
+            let _ = tokio::time::timeout(DRAIN_TIMEOUT, stderr_reader).await;
         }
         Err(failed(match tail.text().trim() {
             "" => problem,
@@ -138,6 +144,7 @@ impl CommandHooks {
         unsafe { shell.pre_exec(crate::launch::withhold_capabilities) };
         inherited::drop_protection(shell.as_std_mut());
         inherited::restore_defaults(shell.as_std_mut());
+
         let variables = work.variables(&self.task_manager_id, reason);
         if variables.iter().any(|(name, _)| *name == VISIBLE_GPUS) {
             // The agent offers only cards of its own lists, and the slot's list is the narrower one.
@@ -145,6 +152,7 @@ impl CommandHooks {
                 shell.env_remove(name);
             }
         }
+
         shell
             .arg("-c")
             .arg(command)
@@ -164,7 +172,7 @@ impl CommandHooks {
 
 /// The program of a command that is a single call with a plain name. Only the shell can resolve other
 /// commands.
-fn program_of(command: &str) -> Option<&str> {
+fn plain_program(command: &str) -> Option<&str> {
     let program = command.split_whitespace().next()?;
     let is_plain = program.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._/+-".contains(&byte));
     (is_plain && !command.contains(['&', '|', ';', '(', '\n'])).then_some(program)
@@ -177,7 +185,7 @@ pub(crate) struct KillOnDrop {
 }
 
 impl KillOnDrop {
-    pub(crate) fn of(child: &Child) -> Self {
+    pub(crate) fn for_child(child: &Child) -> Self {
         let id = child.id().and_then(|id| i32::try_from(id).ok());
         Self { group: id.and_then(rustix::process::Pid::from_raw) }
     }
@@ -240,10 +248,12 @@ async fn read_line(
             return Ok(seen);
         }
         seen = true;
+
         let end = chunk.iter().position(|byte| *byte == b'\n');
         let taken = end.unwrap_or(chunk.len());
         let room = LINE_BYTES_MAX.saturating_sub(line.len());
         line.extend_from_slice(&chunk[..taken.min(room)]);
+
         let consumed = end.map_or(taken, |end| end + 1);
         if let Some(tail) = tail {
             tail.push(&chunk[..consumed]);

@@ -4,6 +4,7 @@
 //! long as the agent runs. `actor` interprets the answers.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use slotkeeper_api::ProblemCode;
@@ -13,7 +14,6 @@ use slotkeeper_base::logging::{debug, info, warn};
 use slotkeeper_client::ClientError;
 use tokio::sync::{mpsc, watch};
 
-use crate::assignments::Polls;
 use crate::beat::Beat;
 use crate::config::Surroundings;
 use crate::message::{Message, Position};
@@ -40,6 +40,17 @@ pub(crate) struct Contact {
     pub(crate) messages: mpsc::Sender<Message>,
     pub(crate) position: watch::Receiver<Position>,
     pub(crate) polls: Arc<Polls>,
+}
+
+/// What the heartbeats and the polls tell each other.
+#[derive(Default)]
+pub(crate) struct Polls {
+    /// Whether the long poll for changes works, so that heartbeats need no list.
+    pub(crate) follows_changes: AtomicBool,
+    /// The number of the last question that has arrived.
+    pub(crate) last_question: AtomicU64,
+    /// Changes when a job may have been deleted. `None` before the first heartbeat's answer.
+    pub(crate) jobs_version: watch::Sender<Option<u64>>,
 }
 
 impl Contact {
@@ -72,7 +83,7 @@ impl Contact {
             let interval = Duration::from_millis(answer.heartbeat_interval_ms);
             let timeout = Duration::from_millis(answer.heartbeat_timeout_ms);
 
-            let applied = self.position.wait_for(|position| epoch_of(position) == Some(epoch)).await.is_ok();
+            let applied = self.position.wait_for(|position| position.epoch() == Some(epoch)).await.is_ok();
             if !applied || !self.send_heartbeats(epoch, Beat::new(interval, timeout)).await {
                 return;
             }
@@ -88,7 +99,8 @@ impl Contact {
         accepted: &mut Option<task_managers::RegisterTaskManager>,
     ) -> Option<TaskManagerRegistered> {
         let mut try_timeout = REGISTRATION_TRY_MIN;
-        let (mut outage, mut is_displaced) = (Outage::default(), false);
+        let mut outage = Outage::default();
+        let mut is_displaced = false;
         let mut registration = self.registration.borrow_and_update().clone();
         registration.host = accepted.as_ref().and_then(|earlier| earlier.host.clone());
 
@@ -154,13 +166,15 @@ impl Contact {
                 return;
             }
 
+            // Wait briefly for more news, so that one report carries all of it.
             let gathered =
                 self.position.wait_for(|position| !position.expects_more() || stuck.is_due(position));
             let _ = tokio::time::timeout(REPORT_DELAY_MAX, gathered).await;
 
             let position = self.position.borrow().clone();
             let Some(registration) = position.registration else { continue };
-            let (epoch, report) = (registration.epoch, &position.report);
+            let epoch = registration.epoch;
+            let report = &position.report;
             let message = match self.report(epoch, &position, &mut stuck).await {
                 Ok(()) if !position.has_news() => continue,
                 Ok(()) => Message::Reported { epoch, report: report.clone(), ends: position.ends.clone() },
@@ -223,10 +237,6 @@ impl Contact {
             self.position.wait_for(|position| position.registration.is_some() && ready(position)).await?;
         Ok(position.registration.expect("it was waited for"))
     }
-}
-
-pub(crate) fn epoch_of(position: &Position) -> Option<u64> {
-    position.registration.map(|registration| registration.epoch)
 }
 
 /// The last list of stuck slots that the agent sent.

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use slotkeeper_api::Problem;
 use slotkeeper_api::capacity::devices::Device;
 use slotkeeper_api::capacity::task_managers::RegisterTaskManager;
 use slotkeeper_api::ids::{Name, QueueName};
@@ -18,6 +17,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use crate::actor::{Actor, ActorState};
 use crate::config::{AgentConfig, Surroundings};
 use crate::contact::Contact;
+use crate::end::AgentEnd;
 use crate::health::{HealthCheck, Monitor};
 use crate::hooks::{Hooks, NoHooks};
 use crate::launch::{Adopted, LaunchConfig, LaunchSetupError, Launchers, Launches};
@@ -30,22 +30,6 @@ use crate::work::GPU;
 
 /// Messages that may wait for the loop; a task that finds it full waits.
 const INBOX_LENGTH: usize = 256;
-
-/// How an agent ended.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum AgentEnd {
-    /// It was asked to leave, and its slots are clean.
-    Left,
-    /// The cluster will never take its registration; its slots are clean.
-    Refused(Box<Problem>),
-    /// It was to end, but work could not be stopped within the deadline.
-    WorkRemains {
-        /// How many slots are not clean.
-        slots: usize,
-    },
-    /// Its tasks were ended from outside.
-    Abandoned,
-}
 
 /// A running TaskManager.
 pub struct Agent;

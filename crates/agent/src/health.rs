@@ -46,7 +46,7 @@ impl HealthCheck {
             Ok(child) => child,
             Err(error) => return Some(format!("health_check did not start: {error}")),
         };
-        let _group = KillOnDrop::of(&child);
+        let _group = KillOnDrop::for_child(&child);
         let output = match tokio::time::timeout(self.time_limit, child.wait_with_output()).await {
             Ok(Ok(output)) if output.status.success() => return None,
             Ok(Ok(output)) => output,

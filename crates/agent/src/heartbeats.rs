@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::beat::Beat;
-use crate::contact::{Contact, Outage, RETRY_PAUSE, epoch_of, is_registration_lost};
+use crate::contact::{Contact, Outage, RETRY_PAUSE, is_registration_lost};
 use crate::message::{Message, Position};
 use crate::slots::Registration;
 
@@ -98,7 +98,7 @@ impl Contact {
 
         // The agent skips the pause before the first heartbeat, and after a stop that the cluster waits for.
         let is_due = |position: &Position| {
-            epoch_of(position) != Some(epoch) || state.served_requests != Some(position.heartbeat_requests)
+            position.epoch() != Some(epoch) || state.served_requests != Some(position.heartbeat_requests)
         };
         tokio::select! {
             biased;

@@ -18,6 +18,7 @@ mod capacity;
 mod command_hooks;
 mod config;
 mod contact;
+mod end;
 pub mod flink;
 mod handle;
 mod health;
@@ -38,7 +39,8 @@ mod work;
 
 pub use command_hooks::CommandHooks;
 pub use config::{AgentConfig, Surroundings, new_session_id};
-pub use handle::{Agent, AgentBuilder, AgentEnd, AgentHandle};
+pub use end::AgentEnd;
+pub use handle::{Agent, AgentBuilder, AgentHandle};
 pub use health::HealthCheck;
 pub use hooks::{HookFailure, Hooks, NoHooks};
 #[cfg(fuzzing)]

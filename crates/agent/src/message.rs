@@ -9,7 +9,7 @@ use slotkeeper_api::workload::launch::Exit;
 use uuid::Uuid;
 
 use crate::launch::EndDetails;
-use crate::report::Report;
+use crate::report::{Report, UploadOutcome};
 use crate::slots::Registration;
 use crate::work::Work;
 
@@ -48,15 +48,6 @@ pub(crate) enum Message {
     Deregistered,
 }
 
-#[derive(Debug)]
-pub(crate) enum UploadOutcome {
-    Stored,
-    /// With the cause.
-    Missing(String),
-    /// The store is full or away, and the agent tries again.
-    Delayed,
-}
-
 /// Where the agent stands, for the tasks that talk to the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Position {
@@ -81,6 +72,10 @@ pub(crate) struct Position {
 }
 
 impl Position {
+    pub(crate) fn epoch(&self) -> Option<u64> {
+        self.registration.map(|registration| registration.epoch)
+    }
+
     pub(crate) fn has_news(&self) -> bool {
         !self.report.is_empty() || !self.ends.is_empty()
     }

@@ -13,6 +13,16 @@ use uuid::Uuid;
 /// Exits in one report. Each may carry kilobytes of stderr, and a request body has a size limit.
 pub(crate) const EXITS_MAX: usize = 32;
 
+/// The result of one try to upload required results. The report of a task's end waits for it.
+#[derive(Debug)]
+pub(crate) enum UploadOutcome {
+    Stored,
+    /// With the cause.
+    Missing(String),
+    /// The store is full or unavailable, and the agent tries again.
+    Delayed,
+}
+
 /// What the cluster has yet to be told.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {

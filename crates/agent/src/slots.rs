@@ -151,12 +151,16 @@ impl Slots {
     /// Takes over the work of an earlier agent. The first registration says what of it is still wanted.
     pub(crate) fn adopt(&mut self, adopted: Adopted) {
         for work in adopted.running {
-            let (index, highest_token) = (work.slot_index, Some(work.fencing_token));
+            let index = work.slot_index;
+            let highest_token = Some(work.fencing_token);
             let work = Arc::new(work);
             self.desired.insert(work.allocation_id, Arc::clone(&work));
             self.slots.insert(index, Slot { phase: Phase::Running(work), highest_token });
         }
-        adopted.exited.into_iter().chain(adopted.crashed).for_each(|exited| self.note_end(exited, None));
+
+        for exited in adopted.exited.into_iter().chain(adopted.crashed) {
+            self.note_end(exited, None);
+        }
         self.given_up.extend(adopted.expired.into_iter().map(|id| (id, lease_expired())));
     }
 
@@ -165,7 +169,7 @@ impl Slots {
     pub fn registered(&mut self, registration: Registration, allocations: Vec<Work>) -> Vec<Effect> {
         self.acknowledged = Report::default();
         self.registration = Some(registration);
-        self.take(allocations)
+        self.replace_desired(allocations)
     }
 
     /// The cluster does not know the registration any more. What runs goes on until the next registration
@@ -180,7 +184,7 @@ impl Slots {
     pub fn displaced(&mut self) -> Vec<Effect> {
         self.registration = None;
         self.admits = false;
-        self.take(Vec::new())
+        self.replace_desired(Vec::new())
     }
 
     /// Applies the list of allocations from a heartbeat or a long poll, unless its `version` is stale.
@@ -188,20 +192,24 @@ impl Slots {
         match &mut self.registration {
             Some(current) if current.epoch == version.epoch && current.generation <= version.generation => {
                 current.generation = version.generation;
-                AssignmentResult::Applied(self.take(allocations))
+                AssignmentResult::Applied(self.replace_desired(allocations))
             }
             _ => AssignmentResult::Refused,
         }
     }
 
-    fn take(&mut self, mut allocations: Vec<Work>) -> Vec<Effect> {
+    /// Makes `allocations` the desired work.
+    fn replace_desired(&mut self, mut allocations: Vec<Work>) -> Vec<Effect> {
         if self.total.has_gpus() {
             allocations.iter_mut().for_each(Work::hide_gpus);
             crate::launch::note_gang_gpus(&mut allocations);
         }
+
         self.desired = allocations.into_iter().map(|work| (work.allocation_id, Arc::new(work))).collect();
         let desired = &self.desired;
         self.notices = desired.iter().filter_map(|(id, work)| Some((*id, work.stop_terms()?))).collect();
+
+        // Work that the cluster no longer lists needs no report.
         self.given_up.retain(|id, _| desired.contains_key(id));
         self.exited.retain(|id, _| desired.contains_key(id));
         self.acknowledged.exited.retain(|id, _| desired.contains_key(id));
@@ -222,6 +230,7 @@ impl Slots {
             // The start was cancelled meanwhile; the stop that follows decides the result.
             return Vec::new();
         };
+
         let Phase::Starting(work) = slot.phase.clone() else { unreachable!("it was found by this phase") };
         match result {
             Ok(()) => {
@@ -259,7 +268,9 @@ impl Slots {
         match (&mut slot.phase, result) {
             (phase, Ok(())) => {
                 let is_kept = phase.work().is_some_and(|work| !work.keep_for().is_zero());
-                self.awaited_stops += u64::from(is_kept && !self.desired.contains_key(&id));
+                if is_kept && !self.desired.contains_key(&id) {
+                    self.awaited_stops += 1;
+                }
                 *phase = Phase::Idle;
                 self.reconcile()
             }
@@ -285,6 +296,7 @@ impl Slots {
             .filter(is_due)
             .filter_map(|slot| stop(slot, StopReason::LeaseExpired))
             .collect();
+
         for effect in &effects {
             if let Effect::Stop(work, _) = effect
                 && self.desired.contains_key(&work.allocation_id)
@@ -300,6 +312,7 @@ impl Slots {
     pub fn leave(&mut self) -> Vec<Effect> {
         self.admits = false;
         self.leaving = true;
+
         let is_detaching = self.is_detaching;
         let stops =
             |slot: &&mut Slot| !(is_detaching && slot.phase.work().is_some_and(|work| work.is_launched()));
@@ -330,7 +343,7 @@ impl Slots {
 
     /// The notices in the list of the current registration.
     pub(crate) fn notices(&self) -> Option<&BTreeMap<Uuid, StopTerms>> {
-        self.registration.map(|_| &self.notices)
+        if self.registration.is_some() { Some(&self.notices) } else { None }
     }
 
     /// Whether the cluster may still have this allocation here.
@@ -349,16 +362,18 @@ impl Slots {
         if self.registration.is_none() {
             return Report::default();
         }
+
         // Work reported as failed or stopped may run elsewhere at once, but a start that timed out may have
         // left processes running.
-        let occupying = self.unreportable();
+        let unreportable = self.unreportable();
         let is_new = |id: &Uuid| !self.acknowledged.failed.contains_key(id);
-        let failed = self.given_up.iter().filter(|(id, _)| is_new(id) && !occupying.contains(id));
+        let failed = self.given_up.iter().filter(|(id, _)| is_new(id) && !unreportable.contains(id));
         let exited = self
             .exited
             .iter()
-            .filter(|(id, _)| !self.acknowledged.exited.contains_key(id) && !occupying.contains(id));
+            .filter(|(id, _)| !self.acknowledged.exited.contains_key(id) && !unreportable.contains(id));
         let exited: BTreeMap<_, _> = exited.take(EXITS_MAX).map(|(id, exit)| (*id, exit.clone())).collect();
+
         let running = self.slots.values().filter_map(|slot| match &slot.phase {
             Phase::Running(work) => Some(&work.allocation_id),
             _ => None,
@@ -370,6 +385,7 @@ impl Slots {
             .filter_map(|id| self.desired.get(id))
             .filter(|work| !work.confirmed && !self.acknowledged.started.contains(&work.allocation_id))
             .map(|work| work.allocation_id);
+
         Report {
             started: started.collect(),
             failed: failed.map(|(id, why)| (*id, why.clone())).collect(),

@@ -211,7 +211,8 @@ impl Launches {
         }
     }
 
-    fn rule_of(&self, launcher: &Launcher) -> LauncherRule {
+    /// The rule of `launcher`, narrowed to what this machine can run.
+    fn advertised_rule(&self, launcher: &Launcher) -> LauncherRule {
         let cause = if launcher.images.is_empty() { None } else { self.runtime.as_ref().err() };
         let no_containers = cause.map(|cause| cause[..cause.floor_char_boundary(CAUSE_BYTES_MAX)].to_owned());
         let mut rule = LauncherRule { no_containers, ..launcher.rule() };
@@ -224,7 +225,9 @@ impl Launches {
     fn adopt(&self, supervisors: Vec<Connected>) -> io::Result<Adopted> {
         let (mut adopted, ended) = Adopted::find(&self.work_dir, &self.table, supervisors)?;
         locked(&self.ended_locally).extend(adopted.ended());
-        ended.into_iter().for_each(|id| self.results.ended(id));
+        for id in ended {
+            self.results.ended(id);
+        }
 
         // The agent must start on a full disk, because only it frees the space.
         if let Err(error) = adopted.continue_sessions(&self.work_dir, &self.task_manager_id, &self.session_id)
@@ -241,9 +244,9 @@ impl Launches {
 
     fn stop_grace(&self, work: &Work) -> Duration {
         let Some(launch) = work.launch() else { return Duration::ZERO };
-        let own = launch.terms().stop_grace().map(|grace| Duration::from_millis(grace.ms));
-        let of_launcher = || Some(locked(&self.launchers).0.get(&launch.launcher)?.0.stop_grace);
-        own.or_else(of_launcher).unwrap_or(GRACE_OF_REMOVED_LAUNCHER)
+        let job_grace = launch.terms().stop_grace().map(|grace| Duration::from_millis(grace.ms));
+        let launcher_grace = || Some(locked(&self.launchers).0.get(&launch.launcher)?.0.stop_grace);
+        job_grace.or_else(launcher_grace).unwrap_or(GRACE_OF_REMOVED_LAUNCHER)
     }
 
     pub(crate) fn launcher_queues(&self) -> BTreeMap<Name, Vec<slotkeeper_api::ids::QueueName>> {
@@ -256,7 +259,7 @@ impl Launches {
         locked(&self.launchers)
             .0
             .iter()
-            .map(|(name, (launcher, _))| (name.clone(), self.rule_of(launcher)))
+            .map(|(name, (launcher, _))| (name.clone(), self.advertised_rule(launcher)))
             .collect()
     }
 
@@ -287,6 +290,7 @@ impl Launches {
             self.dir_cache.shrink_to(0);
             self.images.remove_unused();
         }
+
         // A rotation can replace the token's file by one that every user can read.
         let exposed = || self.close_credentials().err().map(|error| error.to_string());
         self.results.unfit_cause().or_else(|| launchers.iter().find_map(broken)).or_else(exposed)
@@ -326,7 +330,8 @@ impl Launches {
     /// Stores only this session: the cluster has registered it, so the next agent needs no earlier one.
     /// Blocks.
     pub(crate) fn forget_earlier_sessions(&self) -> io::Result<()> {
-        let (task_manager_id, session_ids) = (self.task_manager_id.clone(), vec![self.session_id.clone()]);
+        let task_manager_id = self.task_manager_id.clone();
+        let session_ids = vec![self.session_id.clone()];
         self.work_dir.store_sessions(&Sessions { task_manager_id, session_ids })
     }
 
@@ -341,6 +346,7 @@ impl Launches {
     async fn launch(&self, work: &Work, launch: Launch) -> Result<(), HookFailure> {
         self.results.wait_for_room().await;
         let identity = self.identity_of(work, &launch).await.map_err(HookFailure)?;
+
         // `image` pins its layers in the cache. The future is boxed, so that other work needs no memory for a
         // pull.
         let image = Box::pin(self.image_of(work, &launch, &identity)).await.map_err(HookFailure)?;
@@ -352,8 +358,9 @@ impl Launches {
         let mut plan =
             self.plan(work, &launch, &identity, image.as_ref(), &inputs.secrets).map_err(HookFailure)?;
         self.prepare_flink(&mut plan, &launch).await.map_err(HookFailure)?;
-        plan.files
-            .extend(self.inputs.of(work, &self.client, &self.task_manager_id).await.map_err(HookFailure)?);
+        let uploaded =
+            self.inputs.fetch_files(work, &self.client, &self.task_manager_id).await.map_err(HookFailure)?;
+        plan.files.extend(uploaded);
         inputs.add_to(&mut plan);
 
         // `chunks` pins the job's folder in the cache.
@@ -391,10 +398,12 @@ impl Launches {
             return Ok(());
         }
 
-        let (config, path) = (self.config.clone(), self.work_dir.0.clone());
+        let config = self.config.clone();
+        let path = self.work_dir.0.clone();
         let start = move || Link::start(&config, &WorkDir::create(&path)?, Vec::new());
         let supervisor = tokio::task::spawn_blocking(start).await??;
 
+        // The new supervisor must enforce what the agent has promised the cluster.
         if self.enforces_limits
             && let Some(cause) = supervisor.hello.no_limits.clone()
         {
@@ -428,6 +437,7 @@ impl Hooks for Launches {
         }
 
         let id = work.allocation_id;
+
         // Once the lease has expired, the cluster may start the same work elsewhere, so skip the grace
         // period.
         let (request, grace) = match reason {

@@ -129,7 +129,7 @@ impl Entrance {
         let copies =
             outputs.iter().zip(kinds).map(|(output, kind)| output.send_all(sender, kind, &has_ended));
         let obey = async {
-            let mut processor = ProcessorUse::new(self.work_dir.of(self.id));
+            let mut processor = ProcessorUse::new(self.work_dir.allocation_dir(self.id));
             while let Some(control) = controls.recv().await {
                 // After an error the command has ended.
                 match (control, outputs.first()) {

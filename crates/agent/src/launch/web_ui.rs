@@ -70,7 +70,7 @@ impl Launches {
         let name = name.ok_or(WebUiError::Launcher)?;
         match locked(&self.launchers).get(&name) {
             Ok((launcher, _)) if launcher.is_flink || launcher.exec || launcher.any_command => {
-                Ok(self.work_dir.of(id))
+                Ok(self.work_dir.allocation_dir(id))
             }
             _ => Err(WebUiError::Launcher),
         }

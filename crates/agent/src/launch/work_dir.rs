@@ -212,7 +212,8 @@ impl WorkDir {
         if self.0.metadata()?.mode() & 0o001 != 0 {
             return Ok(());
         }
-        for path in self.allocations().map(|id| self.of(id).0).chain([self.0.join("agent.lock")]) {
+        for path in self.allocations().map(|id| self.allocation_dir(id).0).chain([self.0.join("agent.lock")])
+        {
             // The retention may just have removed it.
             let _ = change_mode(&path, |mode| mode & !0o007);
         }
@@ -253,7 +254,7 @@ impl WorkDir {
         self.0.join("images")
     }
 
-    pub(super) fn of(&self, id: Uuid) -> AllocationDir {
+    pub(super) fn allocation_dir(&self, id: Uuid) -> AllocationDir {
         AllocationDir(self.0.join(id.to_string()))
     }
 
@@ -479,7 +480,7 @@ mod tests {
     #[test]
     fn one_file_is_read_as_each_of_the_released_records() {
         let folder = tempfile::tempdir().unwrap();
-        let dir = WorkDir::create(folder.path()).unwrap().of(Uuid::nil());
+        let dir = WorkDir::create(folder.path()).unwrap().allocation_dir(Uuid::nil());
         let user = serde_json::from_str(r#"{"uid": 7, "gid": 8, "groups": [9]}"#).unwrap();
         let processes = Processes { boot_id: Some("boot".to_owned()), ..Processes::default() };
         dir.create(&"earlier".into(), &processes, None).unwrap();

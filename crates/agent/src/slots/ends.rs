@@ -9,8 +9,7 @@ use uuid::Uuid;
 
 use super::{Effect, Phase, Slots};
 use crate::launch::{EndDetails, Exited};
-use crate::message::UploadOutcome;
-use crate::report::{GivenUp, Report};
+use crate::report::{GivenUp, Report, UploadOutcome};
 use crate::work::StopReason;
 
 /// The most ends in one report, which keeps the report below the size limit of a request.

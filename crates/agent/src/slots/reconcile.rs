@@ -76,7 +76,9 @@ impl Slots {
     /// Decides whether assigned work starts now, waits, or is reported as failed.
     fn action_for(&self, work: &Work, usage: &Usage) -> Action {
         let refuse = |reason| Action::GiveUp(FailureCause::StartFailed, reason);
-        let (index, token) = (work.slot_index, work.fencing_token);
+        let index = work.slot_index;
+        let token = work.fencing_token;
+
         let slot = self.slots.get(&index);
         match slot.map_or(&Phase::Idle, |slot| &slot.phase) {
             Phase::Idle => {}

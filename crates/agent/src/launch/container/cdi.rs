@@ -126,7 +126,7 @@ pub(in crate::launch) fn add_infiniband(folder: &Path, devices: &[DeviceShare], 
     let has_gpu = devices.iter().any(|share| share.kind.as_str() == GPU);
     let is_mounted = plan.mounts.iter().any(|mount| mount.destination.starts_with(folder));
     if has_gpu && !is_mounted && folder.is_dir() {
-        plan.mounts.push(Mount::at_same_path(folder, false));
+        plan.mounts.push(Mount::writable(folder));
     }
 }
 

@@ -40,9 +40,15 @@ pub(super) struct Mount {
 }
 
 impl Mount {
-    pub(super) fn at_same_path(path: impl Into<PathBuf>, is_read_only: bool) -> Self {
+    /// A mount that has the same path in the container.
+    pub(super) fn writable(path: impl Into<PathBuf>) -> Self {
         let source = path.into();
-        Self { destination: source.clone(), source, is_read_only }
+        Self { destination: source.clone(), source, is_read_only: false }
+    }
+
+    /// Like [`Self::writable`], but the container cannot change the files.
+    pub(super) fn read_only(path: impl Into<PathBuf>) -> Self {
+        Self { is_read_only: true, ..Self::writable(path) }
     }
 
     /// Reads `SOURCE[:DESTINATION][:ro]`, and checks that the source exists.
@@ -89,8 +95,8 @@ mod tests {
 
     #[test]
     fn a_mount_is_written_as_for_docker() {
-        assert_eq!(Mount::parse("/etc:ro"), Ok(Mount::at_same_path("/etc", true)));
-        let moved = Mount { destination: "/data".into(), ..Mount::at_same_path("/etc", false) };
+        assert_eq!(Mount::parse("/etc:ro"), Ok(Mount::read_only("/etc")));
+        let moved = Mount { destination: "/data".into(), ..Mount::writable("/etc") };
         assert_eq!(Mount::parse("/etc:/data:rw"), Ok(moved));
         for refused in ["etc", "/etc:data", "/etc:/", "/etc:/a:z", "/no/such/folder"] {
             assert!(Mount::parse(refused).is_err(), "{refused}");

@@ -37,15 +37,15 @@ impl Specification<'_> {
             bytes => format!("size={bytes}"),
         };
         let mut mounts = vec![
-            self.bind(&Mount::at_same_path("/proc", false)),
-            self.bind(&Mount::at_same_path("/sys", true)),
+            self.bind(&Mount::writable("/proc")),
+            self.bind(&Mount::read_only("/sys")),
             new("tmpfs", "/dev", &["nosuid", "mode=755", "size=64m"]),
             new("devpts", "/dev/pts", &["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620"]),
             new("tmpfs", "/dev/shm", &["nosuid", "nodev", "mode=1777", &size]),
         ];
         let network = NETWORK_FILES.iter().filter(|path| Path::new(path).exists());
         let mut given: Vec<_> = network
-            .map(|path| Mount::at_same_path(path, true))
+            .map(Mount::read_only)
             .chain(self.plan.mounts.clone())
             .chain(self.limits.clone())
             .collect();
@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn it_follows_the_specification_and_mounts_parents_first() {
-        let mounts = vec![Mount::at_same_path("/data/job/work", false), Mount::at_same_path("/data", true)];
+        let mounts = vec![Mount::writable("/data/job/work"), Mount::read_only("/data")];
         let plan = ContainerPlan { mounts, ..ContainerPlan::default() };
         let own = Specification {
             plan: &plan,

@@ -129,7 +129,7 @@ impl Launches {
     ) -> Result<Pull<'_>, String> {
         let launchers = locked(&self.launchers);
         let (launcher, _) = launchers.get(&launch.launcher)?;
-        if let Some(problem) = self.rule_of(launcher).refusal_of_image(launch.terms().image()) {
+        if let Some(problem) = self.advertised_rule(launcher).refusal_of_image(launch.terms().image()) {
             return Err(format!("launcher `{}`: {problem}", launch.launcher));
         }
         if identity.user.is_some() {

@@ -26,7 +26,7 @@ pub(super) struct Inputs(Mutex<VecDeque<(String, Vec<StoredFile>)>>);
 
 impl Inputs {
     /// Waits through an outage of the servers. A stop of the work ends the wait.
-    pub(super) async fn of(
+    pub(super) async fn fetch_files(
         &self,
         work: &Work,
         client: &Client,

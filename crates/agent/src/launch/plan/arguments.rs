@@ -10,32 +10,43 @@ use slotkeeper_api::workload::launch::{Launch, SHELLS};
 /// A word of its own that is one of these could be meant for the shell or for the program.
 const OPERATORS: [&str; 11] = ["&&", "||", "|", ";", "&", ">", ">>", "<", "2>", "2>&1", "&>"];
 
-/// `command` starts with the program, which is left out.
-pub(crate) fn of(command: &[String], launch: &Launch) -> Vec<String> {
-    let is_one_word = |script: &&str| !script.is_empty() && !script.contains(char::is_whitespace);
-    let of_job = match launch.script_that_ignores_arguments().filter(is_one_word) {
-        Some(program) if awaits_script(command) => vec![joined(program, &launch.args[1..])],
+/// The arguments of the process. `command` is the launcher's, and its first word, the program, is left out.
+pub(crate) fn process_arguments(command: &[String], launch: &Launch) -> Vec<String> {
+    let job_arguments = match launch.script_that_ignores_arguments() {
+        Some(program) if is_one_word(program) && awaits_script(command) => {
+            vec![joined_script(program, &launch.args[1..])]
+        }
         _ => launch.args.clone(),
     };
-    command.iter().skip(1).cloned().chain(of_job).collect()
+    command.iter().skip(1).cloned().chain(job_arguments).collect()
 }
 
 /// Whether `command` ends with a shell and its options, of which the last has `c`.
 pub(crate) fn awaits_script(command: &[String]) -> bool {
-    let is_shell = |word: &String| {
-        Path::new(word).file_name().is_some_and(|name| SHELLS.iter().any(|shell| name == *shell))
-    };
-    let has_option =
-        |word: &str, letter| word.starts_with('-') && !word.starts_with("--") && word.contains(letter);
-    let Some(shell) = command.iter().rposition(is_shell) else { return false };
-    // `-o` takes a value, as in `-euo pipefail`.
-    let is_option = |pair: &[String]| pair[1].starts_with('-') || has_option(&pair[0], 'o');
-    command[shell..].windows(2).all(is_option) && command.last().is_some_and(|last| has_option(last, 'c'))
+    let Some(shell) = command.iter().rposition(|word| is_shell(word)) else { return false };
+
+    // Each word after the shell is an option, or the value of `-o`, as in `-euo pipefail`.
+    let has_only_options =
+        command[shell..].windows(2).all(|pair| pair[1].starts_with('-') || has_short_option(&pair[0], 'o'));
+    has_only_options && command.last().is_some_and(|last| has_short_option(last, 'c'))
+}
+
+fn is_one_word(text: &str) -> bool {
+    !text.is_empty() && !text.contains(char::is_whitespace)
+}
+
+fn is_shell(program: &str) -> bool {
+    Path::new(program).file_name().is_some_and(|name| SHELLS.iter().any(|shell| name == *shell))
+}
+
+/// Whether `word` is a group of short options, such as `-lc`, that has `letter`.
+fn has_short_option(word: &str, letter: char) -> bool {
+    word.starts_with('-') && !word.starts_with("--") && word.contains(letter)
 }
 
 /// A script that passes each word on as it is.
-fn joined(program: &str, words: &[String]) -> String {
-    // The process reports it, because a failed start would count against the machine.
+fn joined_script(program: &str, words: &[String]) -> String {
+    // The script reports the mistake, because a failed start would count against the machine.
     if let Some(operator) = words.iter().find(|word| OPERATORS.contains(&word.as_str())) {
         let problem =
             format!("`{operator}` is a word of its own; put the whole command in one pair of quotes");
@@ -64,7 +75,10 @@ mod tests {
     fn arguments(command: &str, words: &[&str]) -> Vec<String> {
         let command: Vec<_> = command.split(' ').map(str::to_owned).collect();
         let args = words.iter().map(|word| (*word).to_owned()).collect();
-        of(&command, &Launch { launcher: Name::new("any").unwrap(), args, env: Default::default() })
+        process_arguments(
+            &command,
+            &Launch { launcher: Name::new("any").unwrap(), args, env: Default::default() },
+        )
     }
 
     fn run(words: &[&str]) -> (Option<i32>, String) {

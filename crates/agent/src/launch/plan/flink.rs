@@ -61,7 +61,7 @@ impl Launches {
         })?;
 
         plan.env.insert(PLUGIN_VARIABLE.to_owned(), jar.display().to_string());
-        container.mounts.push(Mount::at_same_path(jar, true));
+        container.mounts.push(Mount::read_only(jar));
         Ok(())
     }
 }

@@ -7,31 +7,28 @@ pub(super) mod owner;
 pub(super) mod secrets;
 pub(super) mod temp_dir;
 pub(super) mod token;
+mod variables;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use slotkeeper_api::workload::images::UNUSABLE_IMAGE;
-use slotkeeper_api::workload::launch::Launch;
-use slotkeeper_api::workload::launch::slurm_description;
+use slotkeeper_api::workload::launch::{Launch, slurm_description};
 use slotkeeper_api::workload::work_files::{WorkFiles, output_path};
 use slotkeeper_base::sync::locked;
 
+use self::arguments::process_arguments;
 use self::owner::Identity;
+use self::variables::{Sources, checked_job_variables, default_variables, image_variables};
 use super::container::start::Start;
 use super::container::{ContainerPlan, Mount, cdi};
 use super::gpus::{VISIBLE_GPUS, gpus_of};
-use super::images::{Defaults, Image};
+use super::images::Image;
 use super::process::protocol::{JobPaths, Plan};
-use super::process::tree;
 use super::{Launcher, Launches, Resolved};
 use crate::work::{GPU, Work};
 
-/// The variable that names a directory which is removed when the process has ended.
-const SCRATCH: &str = "SLOTKEEPER_SCRATCH_DIR";
-/// The `PATH` of an image that sets none.
-const IMAGE_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// A task's output is data, so its rotated files hold 1 GiB.
 const TASK_OUTPUT_FILE_BYTES: u64 = 256 << 20;
 const TASK_OUTPUT_FILES_KEPT: usize = 4;
@@ -39,6 +36,7 @@ const TASK_OUTPUT_FILES_KEPT: usize = 4;
 const FILE_VARIABLES: [&str; 2] = ["SLOTKEEPER_TLS_CA", "SLOTKEEPER_TOKEN_FILE"];
 
 impl Launches {
+    /// Checks the launch against its launcher, and plans its process for the supervisor.
     pub(super) fn plan(
         &self,
         work: &Work,
@@ -49,34 +47,34 @@ impl Launches {
     ) -> Result<Plan, String> {
         let launchers = locked(&self.launchers);
         let (launcher, Resolved { program, .. }) = launchers.get(&launch.launcher)?;
-        let dir = self.work_dir.of(work.allocation_id);
-        let mut own = work.variables(&self.task_manager_id, "granted");
-        own.extend([(SCRATCH, text(dir.scratch())?), (tree::MARKER, text(dir.0)?)]);
         let time_left = work.time_left(SystemTime::now());
-        let deadline = time_left.and_then(|left| SystemTime::UNIX_EPOCH.elapsed().ok()?.checked_add(left));
-        own.extend(deadline.map(|deadline| ("SLOTKEEPER_DEADLINE", deadline.as_secs().to_string())));
-        let variables = job_variables(launcher, launch, &own)?;
+        let agent_variables = self.agent_variables(work, time_left)?;
+        let job_variables = checked_job_variables(launcher, launch, &agent_variables)?;
         let terms = launch.terms();
         let files = terms.files().map_err(|error| error.to_string())?;
+
         // A Slurm job gets the variables that Slurm would give it.
         let is_plain_task = work.task().is_some() && slurm_description(&launch.args).is_none();
-        let mut env = default_variables(launcher, image.is_some(), is_plain_task);
-        env.extend(["USER", "LOGNAME"].map(|variable| (variable.to_owned(), account.name.clone())));
-        env.insert("HOME".to_owned(), text(self.work_dir.of(work.allocation_id).scratch())?);
-        env.extend(image.iter().flat_map(|image| variables_of(&image.defaults)));
-        env.extend(work.thread_count().into_iter().chain(work.rank_variables()).chain(work.device_order()));
-        env.extend(launcher.variables(image.is_some()).chain(variables).chain(job_secrets.clone()));
-        env.entry("SLOTKEEPER_SERVERS".to_owned()).and_modify(|list| self.client.update_server_list(list));
-        env.extend(secrets::read(&launcher.env_files)?);
-        env.extend(own.into_iter().map(|(name, value)| (name.to_owned(), value)));
+        let sources = Sources {
+            defaults: default_variables(launcher, image.is_some(), is_plain_task),
+            account_name: &account.name,
+            image,
+            launcher,
+            job: job_variables,
+            job_secrets,
+            agent: agent_variables,
+        };
+        let mut env = self.merge_variables(work, sources)?;
         let denied_devices = self.gpus.restrict(work, &mut env);
 
+        let (program, args) = match launch.args.split_first() {
+            Some((program, args)) if launcher.any_command => (program.into(), args.to_vec()),
+            _ => (program.clone(), process_arguments(&launcher.command, launch)),
+        };
         let has_own_home = launch.env.contains_key("HOME")
             || launcher.variables(image.is_some()).any(|(name, _)| name == "HOME");
-        let (program, args) = match launch.args.split_first().filter(|_| launcher.any_command) {
-            Some((program, args)) => (program.into(), args.to_vec()),
-            None => (program.clone(), arguments::of(&launcher.command, launch)),
-        };
+        let (output_file_bytes, output_files_kept) = self.output_rotation(work);
+
         let mut plan = Plan {
             id: work.allocation_id,
             allocation: serde_json::Value::clone(&work.document),
@@ -104,21 +102,27 @@ impl Launches {
             signal: terms.stop_signal(),
             time_left,
             is_task: work.task().is_some(),
-            home: account.home.clone().filter(|_| !has_own_home),
+            home: if has_own_home { None } else { account.home.clone() },
             keep_for: work.keep_for(),
             frozen_max: self.config.frozen_max,
-            output_file_bytes: self.config.output_file_bytes,
-            output_files_kept: self.config.output_files_kept,
+            output_file_bytes,
+            output_files_kept,
         };
-        if plan.is_task && !self.config.rotates_tasks {
-            plan.output_file_bytes = TASK_OUTPUT_FILE_BYTES;
-            plan.output_files_kept = TASK_OUTPUT_FILES_KEPT;
-        }
+
         if let Some(image) = image {
             let start = container_start(work, launch, &files, launcher, image);
             self.add_container(&mut plan, work, image, &start, has_own_home)?;
         }
         Ok(plan)
+    }
+
+    /// The size at which an output file is rotated, and how many files are kept.
+    fn output_rotation(&self, work: &Work) -> (u64, usize) {
+        if work.task().is_some() && !self.config.rotates_tasks {
+            (TASK_OUTPUT_FILE_BYTES, TASK_OUTPUT_FILES_KEPT)
+        } else {
+            (self.config.output_file_bytes, self.config.output_files_kept)
+        }
     }
 
     fn add_container(
@@ -130,8 +134,14 @@ impl Launches {
         has_own_home: bool,
     ) -> Result<(), String> {
         let code = start.apply(plan).map_err(|error| format!("{UNUSABLE_IMAGE}{error}"))?;
-        let sets_home = variables_of(&image.defaults).any(|(name, _)| name == "HOME");
-        let home_of = (!has_own_home && !sets_home).then(|| image.defaults.user.clone().unwrap_or_default());
+
+        // If nothing else sets `HOME`, it is the home directory of the image's user.
+        let image_sets_home = image_variables(&image.defaults).any(|(name, _)| name == "HOME");
+        let home_of = if has_own_home || image_sets_home {
+            None
+        } else {
+            Some(image.defaults.user.clone().unwrap_or_default())
+        };
 
         let container = ContainerPlan {
             layers: image.layers(),
@@ -145,16 +155,13 @@ impl Launches {
 
     /// The slot's directories keep their paths, so the variables that name them hold.
     fn plan_mounts(&self, work: &Work, launcher: &Launcher) -> Result<ContainerPlan, String> {
-        let dir = self.work_dir.of(work.allocation_id);
+        let dir = self.work_dir.allocation_dir(work.allocation_id);
         let mut mounts =
             launcher.mounts.iter().map(|mount| Mount::parse(mount)).collect::<Result<Vec<_>, _>>()?;
+
         let files = FILE_VARIABLES.iter().filter_map(|name| launcher.env.get(*name)).map(PathBuf::from);
-        mounts.extend(
-            files
-                .filter(|file| file.is_absolute() && file.exists())
-                .map(|file| Mount::at_same_path(file, true)),
-        );
-        mounts.extend([dir.work(), dir.scratch()].map(|path| Mount::at_same_path(path, false)));
+        mounts.extend(files.filter(|file| file.is_absolute() && file.exists()).map(Mount::read_only));
+        mounts.extend([dir.work(), dir.scratch()].map(Mount::writable));
         Ok(ContainerPlan { runtime: self.runtime.clone()?, mounts, ..ContainerPlan::default() })
     }
 
@@ -168,31 +175,20 @@ impl Launches {
             return Err("a container gets a GPU only from an agent that names it, as in `--device gpu=0,1`"
                 .to_owned());
         }
+
         cdi::apply(&self.config.cdi_dirs, &work.devices(), &mut container, env)?;
         cdi::add_infiniband(Path::new("/dev/infiniband"), &work.devices(), &mut container);
 
         // CUDA numbers the cards that it sees. A UUID means the same card everywhere.
-        let renumbered =
-            |(place, id): (usize, String)| if id.parse::<u32>().is_ok() { place.to_string() } else { id };
+        let renumbered = |(position, id): (usize, String)| {
+            if id.parse::<u32>().is_ok() { position.to_string() } else { id }
+        };
         let visible: Vec<_> = gpus_of(work).into_iter().enumerate().map(renumbered).collect();
-        env.extend((!visible.is_empty()).then(|| (VISIBLE_GPUS.to_owned(), visible.join(","))));
+        if !visible.is_empty() {
+            env.insert(VISIBLE_GPUS.to_owned(), visible.join(","));
+        }
         Ok(container)
     }
-}
-
-/// An image, the launcher and the job can replace each of them.
-fn default_variables(launcher: &Launcher, has_image: bool, is_plain_task: bool) -> BTreeMap<String, String> {
-    let path = if has_image { IMAGE_PATH.to_owned() } else { launcher.path() };
-    let mut env = BTreeMap::from([("PATH".to_owned(), path)]);
-    if is_plain_task {
-        // A kill would lose what Python has printed into its buffer.
-        env.insert("PYTHONUNBUFFERED".to_owned(), "1".to_owned());
-    }
-    if is_plain_task && has_image {
-        // A container has a `/tmp` of its own.
-        env.insert("TMPDIR".to_owned(), "/tmp".to_owned());
-    }
-    env
 }
 
 fn container_start<'a>(
@@ -207,33 +203,6 @@ fn container_start<'a>(
         || !launch.terms().input_sources().is_empty();
     let uses_entrypoint = launcher.use_entrypoint || launch.terms().uses_entrypoint();
     Start { launcher, image: &image.defaults, has_upload, uses_entrypoint }
-}
-
-fn text(path: PathBuf) -> Result<String, String> {
-    path.into_os_string().into_string().map_err(|_| "the work directory's path is not UTF-8".to_owned())
-}
-
-fn variables_of(image: &Defaults) -> impl Iterator<Item = (String, String)> {
-    let pairs = image.env.iter().flatten().filter_map(|variable| variable.split_once('='));
-    pairs.map(|(name, value)| (name.to_owned(), value.to_owned()))
-}
-
-/// Checks the launch, and returns the variables that it gives the process. `own` are those of the agent.
-fn job_variables(
-    launcher: &Launcher,
-    launch: &Launch,
-    own: &[(&str, String)],
-) -> Result<BTreeMap<String, String>, String> {
-    let mut launch = launch.clone();
-    // A server of release 0.7 repeats the variables of a task here.
-    launch.env.retain(|variable, value| !own.iter().any(|own| own.0 == variable && own.1 == *value));
-    let mut rule = launcher.rule();
-    rule.env_reserved.extend(own.iter().map(|(name, _)| (*name).to_owned()));
-    if let Some(problem) = launch.refusal_by(&rule) {
-        return Err(problem);
-    }
-    launch.terms_mut().remove_reserved();
-    Ok(launch.env)
 }
 
 fn job_paths(work: &Work, files: &WorkFiles) -> Result<JobPaths, String> {

@@ -78,7 +78,7 @@ impl Launches {
         }
 
         // The scratch directory is removed when the process ends, so no kept result has the token.
-        let dir = self.work_dir.of(plan.id);
+        let dir = self.work_dir.allocation_dir(plan.id);
         let file = dir.scratch().join(FILE_NAME);
         let path =
             file.strip_prefix(&dir.0).expect("the scratch directory is in the allocation's").to_owned();
@@ -89,7 +89,7 @@ impl Launches {
 
     /// Reads the token from the work's file, so that it also serves an adopted process.
     pub(crate) async fn store_deferred_token(self: Arc<Self>, id: Uuid) -> Finding {
-        let dir = self.work_dir.of(id);
+        let dir = self.work_dir.allocation_dir(id);
         let client = self.client.clone();
         let agent = self.task_manager_id.clone();
         let session_id = self.session_id.clone();

@@ -52,7 +52,7 @@ pub(crate) struct Adopted {
 /// Kills all work that agents have launched in `work_dir`, also if their supervisors are dead.
 pub fn kill_launched_work(work_dir: &Path) -> io::Result<()> {
     let work_dir = WorkDir(work_dir.canonicalize()?);
-    work_dir.allocations().try_for_each(|id| work_dir.of(id).kill_abandoned().map(drop))
+    work_dir.allocations().try_for_each(|id| work_dir.allocation_dir(id).kill_abandoned().map(drop))
 }
 
 impl Adopted {
@@ -71,7 +71,7 @@ impl Adopted {
         let running: BTreeSet<Uuid> = adopted.running.iter().map(|work| work.allocation_id).collect();
         let (mut settled, mut ended) = (Vec::new(), Vec::new());
         for id in work_dir.allocations().filter(|id| !running.contains(id)) {
-            let dir = work_dir.of(id);
+            let dir = work_dir.allocation_dir(id);
             // One call for each, because batches leave many and the lease of adopted work is running.
             if let Some(at) = dir.ended_at() {
                 settled.push((at, id));

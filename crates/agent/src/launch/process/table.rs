@@ -342,7 +342,7 @@ impl Table {
 
     /// Kills what is left of a process, and reports its end. `fault` says what its supervisor does. Blocks.
     fn end_without_supervisor(&self, id: Uuid, cause: StoppedBy, fault: &str) {
-        let dir = self.work_dir.of(id);
+        let dir = self.work_dir.allocation_dir(id);
         while let Err(error) = dir.kill_abandoned() {
             self.set_progress(id, Progress::Stuck(error.to_string()));
         }

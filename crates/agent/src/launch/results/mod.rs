@@ -176,7 +176,7 @@ impl Results {
 
     pub(crate) async fn answer(mut self, mut question: Question) -> Finding {
         if let Topic::Stdin { id, piece } = &question.topic {
-            let passed = stdin::pass(&self.work_dir.of(id.0), piece).await;
+            let passed = stdin::pass(&self.work_dir.allocation_dir(id.0), piece).await;
             return passed.map_or_else(|error| Finding::Failed(error.to_string()), Finding::Stdin);
         }
 
@@ -209,7 +209,7 @@ impl Results {
     }
 
     fn mark_gaps(&self, process: &mut Process) {
-        let dir = self.work_dir.of(process.allocation_id.0);
+        let dir = self.work_dir.allocation_dir(process.allocation_id.0);
         process.work_removed = !process.running && (dir.too_large().exists() || !dir.work().exists());
         process.output_lost = [false, true].iter().any(|stderr| log_files::lost(&dir.log(*stderr)).is_some());
         if process.running && process.task.is_some_and(|task| !task.batch) {
@@ -244,7 +244,7 @@ impl Results {
         let is_meant = |entry: &Entry| entry.job_id == *job_id && entry.process.fencing_token > *after;
         let entry = locked(&self.catalog).get(id).filter(is_meant);
         let Some(Entry { process, .. }) = entry else { return Ok(Finding::Missing) };
-        let dir = self.work_dir.of(id);
+        let dir = self.work_dir.allocation_dir(id);
         let work = dir.work();
         match topic {
             _ if process.removed => Ok(Finding::OverBudget),
@@ -278,7 +278,7 @@ impl Results {
         results: Option<&BTreeSet<String>>,
     ) -> io::Result<Finding> {
         let id = process.allocation_id.0;
-        let dir = self.work_dir.of(id);
+        let dir = self.work_dir.allocation_dir(id);
         let work = dir.work();
         match topic {
             Topic::Files { path, cursor, .. } => {

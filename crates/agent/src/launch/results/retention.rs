@@ -93,7 +93,7 @@ impl Retention {
     pub(super) fn load(&self) {
         let last_sync = syncing::last_sync(&self.work_dir);
         let present = self.work_dir.allocations().filter_map(|id| {
-            let dir = self.work_dir.of(id);
+            let dir = self.work_dir.allocation_dir(id);
             let mut entry =
                 Entry::of(&dir.allocation()?, dir.ended_at().is_none()).filter(|entry| entry.id() == id)?;
             entry.process.unsynced = syncing::mark_if_unsynced(&dir, last_sync);
@@ -115,12 +115,13 @@ impl Retention {
                 Ok(Chore::Pending(id)) => self.mark_pending(id),
                 Ok(Chore::Stored(id, problem)) => {
                     // Without the file, the next agent uploads the task again.
-                    let _ = self.work_dir.of(id).mark_stored(problem.as_deref().unwrap_or_default());
+                    let _ =
+                        self.work_dir.allocation_dir(id).mark_stored(problem.as_deref().unwrap_or_default());
                     self.mark_stored(id, problem);
                 }
                 Ok(Chore::Retain(id)) if locked(&self.catalog).get(id).is_some() => self.retain(id),
                 // Its job was deleted meanwhile.
-                Ok(Chore::Retain(id)) => self.remove(&self.work_dir.of(id).0),
+                Ok(Chore::Retain(id)) => self.remove(&self.work_dir.allocation_dir(id).0),
                 Ok(Chore::Remove(deleted)) => self.remove_deleted(&deleted),
                 Err(RecvTimeoutError::Timeout) => self.free_disk(),
                 Err(RecvTimeoutError::Disconnected) => return,
@@ -133,7 +134,7 @@ impl Retention {
     }
 
     fn keep(&mut self, id: Uuid) {
-        let dir = self.work_dir.of(id);
+        let dir = self.work_dir.allocation_dir(id);
         if dir.ended_at().is_none() {
             dir.mark_ended();
         }
@@ -176,7 +177,7 @@ impl Retention {
     }
 
     fn retain(&mut self, id: Uuid) {
-        let dir = self.work_dir.of(id);
+        let dir = self.work_dir.allocation_dir(id);
         let entry = locked(&self.catalog).get(id);
         let mut bytes = dir.bytes();
         if bytes > self.bytes_max {
@@ -209,7 +210,7 @@ impl Retention {
 
     /// Leaves the logs, and returns their size.
     fn remove_work(&mut self, id: Uuid) -> u64 {
-        let dir = self.work_dir.of(id);
+        let dir = self.work_dir.allocation_dir(id);
         locked(&self.catalog).change(id, |process| process.work_removed = true);
         let _only_for_the_message = File::create_new(dir.too_large());
         self.remove(&dir.work());
@@ -223,7 +224,7 @@ impl Retention {
             && let Some((&oldest, &(id, bytes))) = self.kept.first_key_value()
         {
             info!(allocation = %id, "removing results, because the disk is below `min_free_disk`");
-            let dir = self.work_dir.of(id);
+            let dir = self.work_dir.allocation_dir(id);
             // The logs stay if that is enough, because they may explain what has filled the disk.
             let left = if dir.work().exists() { self.remove_work(id).min(bytes) } else { bytes };
             self.kept.insert(oldest, (id, left));
@@ -244,7 +245,7 @@ impl Retention {
         }
         let task = locked(&self.catalog).change(id, |process| process.removed = true);
         self.bytes -= bytes;
-        self.remove(&self.work_dir.of(id).0);
+        self.remove(&self.work_dir.allocation_dir(id).0);
         if let Some(Err(error)) = task.map(|task| append(&self.work_dir.journal(), &[task])) {
             warn!(%error, "the removal of a task's results cannot be recorded");
         }

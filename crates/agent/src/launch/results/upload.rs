@@ -24,7 +24,8 @@ use super::pack::{Content, Packed};
 use super::retention::Chore;
 use super::survey::Survey;
 use super::{Results, pack, undeclared};
-use crate::message::{Message, UploadOutcome};
+use crate::message::Message;
+use crate::report::UploadOutcome;
 
 /// Tasks that finish within this time share a pack.
 const GATHER_PAUSE: Duration = Duration::from_millis(200);
@@ -287,7 +288,7 @@ impl Uploader {
                     unknown.push(id);
                     continue;
                 };
-                let dir = results.work_dir.of(id);
+                let dir = results.work_dir.allocation_dir(id);
                 // The retention has looked already, unless the allocation still lives.
                 let may_have_new_files = entry.process.has_new_files || entry.process.running;
                 let survey = Some(Surveyed {
@@ -425,7 +426,7 @@ impl Uploader {
         let work_dir = self.results.work_dir.clone();
         let write = move |stream: &mut ChunkWriter| {
             let write_one = |(process, survey): (Process, Survey)| {
-                let dir = work_dir.of(process.allocation_id.0);
+                let dir = work_dir.allocation_dir(process.allocation_id.0);
                 pack::write(stream, content, process, &dir, survey)
             };
             tasks.into_iter().map(write_one).collect()

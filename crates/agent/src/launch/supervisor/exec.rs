@@ -25,7 +25,7 @@ use slotkeeper_base::sync::locked;
 use uuid::Uuid;
 
 use super::child::{self, blocking, reap};
-use super::slot::Slot;
+use super::slot::{Slot, StandardInput};
 use super::warnings::signal_named;
 use crate::launch::kernel;
 use crate::launch::process::cgroup::Cgroup;
@@ -156,7 +156,9 @@ impl Session {
         let mut command = slot.command(Path::new(program), args);
         command.env(MARKER, id).envs(request.terminal.iter().map(|terminal| ("TERM", &terminal.term)));
         command.stdin(stdin).stdout(stdout).stderr(stderr);
-        let pid = match slot.spawn(command, entries, request.terminal.is_some()) {
+        let input_kind =
+            if request.terminal.is_some() { StandardInput::Terminal } else { StandardInput::Plain };
+        let pid = match slot.spawn(command, entries, input_kind) {
             Ok(pid) => pid,
             // A shell's status for a command that it cannot run.
             Err(problem) => return Ok(StreamEnd { code: Some(127), ..StreamEnd::failed(problem) }),

@@ -307,7 +307,7 @@ impl EventLoop {
 
         let (reused, reused_peak) = plan.cgroup_key().and_then(|key| self.idle_cgroups.take(&key)).unzip();
         let job = Arc::new(SupervisedProcess {
-            dir: self.work_dir.of(plan.id),
+            dir: self.work_dir.allocation_dir(plan.id),
             temp_dir: plan.wants_temp_dir.then(|| super::plan::temp_dir::TempDir::new(plan.user.clone())),
             plan,
             commands: Commands::default(),

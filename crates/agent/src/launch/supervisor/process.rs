@@ -98,24 +98,30 @@ pub(super) struct SupervisedProcess {
 impl SupervisedProcess {
     /// Runs on the event loop. Each step that touches the disk runs on a thread.
     pub(super) async fn run(self: Arc<Self>, mut inbox: UnboundedReceiver<Event>) {
-        let (started, inbox) = self.on_thread(|job| (job.spawn(&mut inbox), inbox)).await;
+        let (started, inbox) = self.on_thread(|process| (process.spawn(&mut inbox), inbox)).await;
         let Started { slot, pid, tree, mut output, stdin, early } = match started {
             Ok(started) => started,
-            Err(Unstarted(end, details)) => return self.on_thread(|job| job.finish(end, details)).await,
+            Err(Unstarted(end, details)) => {
+                return self.on_thread(|process| process.finish(end, details)).await;
+            }
         };
 
-        let job = Arc::clone(&self);
-        output.copy(move |text| job.warn(text));
+        let process = Arc::clone(&self);
+        output.copy(move |text| process.warn(text));
         self.commands.open(Arc::clone(&slot));
         self.notify(Notice::Started { id: self.plan.id, cgroup: self.cgroup.clone() });
-        let new_peak =
-            self.cgroup.as_ref().filter(|_| self.reused_peak.is_none()).and_then(Cgroup::open_peak);
+
+        // Watch the process until it has exited or was stopped.
+        let new_peak = match &self.cgroup {
+            Some(cgroup) if self.reused_peak.is_none() => cgroup.open_peak(),
+            _ => None,
+        };
         let peak = self.reused_peak.as_ref().or(new_peak.as_ref());
         let tell = |text: String| {
             output.add_note(&text);
             self.warn(text);
         };
-        let (mut outcome, left) =
+        let (mut outcome, remaining_tree) =
             Watch::run(&slot, peak, pid, tree, (early, inbox), &self.commands, &tell).await;
         if let Some(cgroup) = &self.cgroup {
             outcome.memory.sample(cgroup, peak);
@@ -123,21 +129,21 @@ impl SupervisedProcess {
 
         // A process that keeps forking can escape a search, but not a signal to its group.
         let _ = rustix::process::kill_process_group(pid, Signal::KILL);
-        if let Some(tree) = left {
-            self.on_thread(|job| job.kill(tree)).await;
+        if let Some(tree) = remaining_tree {
+            self.on_thread(|process| process.kill(tree)).await;
         }
 
         drop(stdin);
         output.drain().await;
-        self.on_thread(move |job| job.collect(slot, pid, outcome, output.close())).await;
+        self.on_thread(move |process| process.collect(slot, pid, outcome, output.close())).await;
     }
 
     async fn on_thread<T: Send + 'static>(
         self: &Arc<Self>,
         step: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> T {
-        let job = Arc::clone(self);
-        blocking(move || step(&job)).await
+        let process = Arc::clone(self);
+        blocking(move || step(&process)).await
     }
 
     fn notify(&self, notice: Notice) {
@@ -148,6 +154,7 @@ impl SupervisedProcess {
         self.notify(Notice::Warning { id: self.plan.id, text });
     }
 
+    /// Prepares the slot and starts its first process. Blocks.
     fn spawn(&self, inbox: &mut UnboundedReceiver<Event>) -> Result<Started, Unstarted> {
         let mut record = Processes {
             cgroup: self.cgroup.clone(),
@@ -155,7 +162,7 @@ impl SupervisedProcess {
             boot_id: boot_id(),
             temp_dir: self.temp_dir.clone(),
         };
-        let (slot, entries) =
+        let (slot, cgroup_files) =
             Slot::prepare(Arc::clone(&self.plan), self.dir.clone(), &record, self.reused_peak.is_some())?;
         if self.plan.is_task && self.plan.has_upload() && self.plan.results.is_empty() {
             undeclared::note_unpacked(&self.dir)
@@ -169,7 +176,7 @@ impl SupervisedProcess {
 
         // The preparation can take long, and the work may have been cancelled meanwhile.
         let early = await_clearance(inbox)?;
-        let pid = slot.spawn_first([reader, stdout, stderr], &entries)?;
+        let pid = slot.spawn_first([reader, stdout, stderr], &cgroup_files)?;
 
         let tree = Tree::of_child(pid, &self.dir.0, self.cgroup.clone());
         record.leader = tree.leader();
@@ -184,6 +191,7 @@ impl SupervisedProcess {
         Ok(Started { slot: Arc::new(slot), pid, tree, output, stdin, early })
     }
 
+    /// Blocks until the whole tree is gone, and reports the slot as stuck while it is not.
     fn kill(&self, mut tree: Tree) {
         while let Err(left) = tree.kill() {
             let problem = format!("{left} processes still run {KILL_TIMEOUT:?} after SIGKILL");
@@ -207,6 +215,8 @@ impl SupervisedProcess {
 
         let mut exit = self.exit(reaped.map(|reaped| reaped.status), ending_signal, output.stderr_tail);
         details.memory_peak_bytes = self.peak_bytes(&memory, reaped, exit.out_of_memory);
+
+        // A success counts only if its output and results are complete.
         if exit.code == Some(0)
             && details.stopped_by.is_none()
             && let Some(problem) = self.what_is_not_whole(output.has_lost_output, killed.as_ref())
@@ -217,6 +227,7 @@ impl SupervisedProcess {
         if details.left_processes && exit.code == Some(0) {
             exit.stderr_tail.push_str(LEFT_PROCESSES);
         }
+
         let end = match details.stopped_by {
             _ if has_expired => End::Expired,
             Some(_) => End::Stopped(exit),
@@ -235,6 +246,7 @@ impl SupervisedProcess {
         survey::cut_results(&self.dir, &self.plan.results, killed)
     }
 
+    /// Records the end, frees what the slot still has, and tells the agent.
     fn finish(&self, end: End, details: EndDetails) {
         if let Some(Err(error)) = self.temp_dir.as_ref().map(TempDir::remove) {
             self.warn(format!("its `TMPDIR` cannot be removed: {error}"));
@@ -295,14 +307,16 @@ impl SupervisedProcess {
 
     fn exit(&self, status: Option<ExitStatus>, ending_signal: Option<Signal>, stderr_tail: String) -> Exit {
         let out_of_memory = self.was_out_of_memory();
+
         // Work that has lost a process, or was told to stop, has not succeeded, whatever its first process
         // says.
-        let cause = out_of_memory.then_some(Signal::KILL).or(ending_signal);
+        let cause = if out_of_memory { Some(Signal::KILL) } else { ending_signal };
         let (code, signal) = match status {
             Some(status) if cause.is_some() && status.success() => (None, cause.map(Signal::as_raw)),
             Some(status) => (status.code(), status.signal()),
             None => (None, None),
         };
+
         // The tail enters the replicated state, and a program can print a secret in any form.
         let is_withheld = self.plan.has_secrets && !stderr_tail.is_empty();
         let stderr_tail = if is_withheld { STDERR_WITHHELD.to_owned() } else { stderr_tail };

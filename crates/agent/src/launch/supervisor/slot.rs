@@ -36,6 +36,22 @@ const SHARED_MEMORY_LIMIT_MIN: u64 = 4 << 20;
 /// Runs in a child between fork and exec. It only makes system calls: it takes no lock and does not allocate.
 type PreExecHook = Box<dyn Fn() -> io::Result<()> + Send + Sync>;
 
+/// What a new process has as its standard input.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum StandardInput {
+    Plain,
+    /// A terminal, which becomes the controlling terminal of the process.
+    Terminal,
+}
+
+/// The system call that creates a process.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ForkKind {
+    Fork,
+    /// The child shares the supervisor's memory until exec.
+    Vfork,
+}
+
 pub(super) struct Slot {
     pub(super) plan: Arc<Plan>,
     pub(super) dir: AllocationDir,
@@ -71,17 +87,21 @@ impl Slot {
             None => Ok(Vec::new()),
         };
         let cgroup_files = cgroup_files.map_err(|error| format!("the cgroup cannot be created: {error}"))?;
+
         let has_pids_limit =
             reuses_cgroup || slot.cgroup.as_ref().is_some_and(|cgroup| cgroup.limit_pids(plan.pids_max));
         if plan.pids_max.is_some() && !has_pids_limit {
             return Err("`pids_max` needs cgroups with the pids controller".to_owned());
         }
 
-        slot.container =
-            plan.container.as_ref().map(|wanted| slot.create_container(wanted, &cgroup_files)).transpose()?;
+        if let Some(wanted) = &plan.container {
+            let container = slot.create_container(wanted, &cgroup_files)?;
+            slot.container = Some(container);
+        }
         Ok((slot, cgroup_files))
     }
 
+    /// Creates the slot's directory, fills it with the files of the work, and gives it to the work's user.
     fn create_files(&self, record: &Processes) -> Result<(), String> {
         let Self { plan, dir, .. } = self;
         let mut created = dir.create(&plan.allocation, record, plan.user.as_ref());
@@ -110,6 +130,7 @@ impl Slot {
             let paths = unpack::unpack(&input.chunks, &dir.0, &unpack::Rules::OF_INPUTS);
             unpacked.extend(paths.map_err(|error| format!("its input cannot be unpacked: {error}"))?);
         }
+
         let rules = unpack::Rules {
             skipped: &plan.inputs,
             replaces_files: plan.dir_replaces_files,
@@ -138,6 +159,7 @@ impl Slot {
             cgroup: self.cgroup.as_ref(),
             confine: &|command| self.confine(command, cgroup_files, &dir.container()),
         };
+
         setup.create().map_err(|error| {
             let _nothing_more_can_be_done = Tree::left_behind(None, &dir.0, self.cgroup.clone()).kill();
             let is_out_of_memory = self.cgroup.as_ref().is_some_and(Cgroup::was_out_of_memory);
@@ -192,7 +214,8 @@ impl Slot {
                 // SAFETY: both steps only make system calls, and the saved user id stays.
                 unsafe { super::vfork::spawn(program, args, &self.variables(), &stdio, &prepare) }
             };
-            let spawned = self.pre_exec_hook(cgroup_files, &self.start_dir(), true).and_then(spawn);
+            let spawned =
+                self.pre_exec_hook(cgroup_files, &self.start_dir(), ForkKind::Vfork).and_then(spawn);
             if self.user().is_some() {
                 let _the_next_child_does_it = user::restore_dumpable(user::was_dumpable());
             }
@@ -202,7 +225,7 @@ impl Slot {
         let [stdin, stdout, stderr] = stdio;
         let mut command = self.command(program, args);
         command.stdin(stdin).stdout(stdout).stderr(stderr);
-        self.spawn(command, cgroup_files, false)
+        self.spawn(command, cgroup_files, StandardInput::Plain)
     }
 
     /// Whether the first process may start by `vfork`, which shares the supervisor's memory until exec. A
@@ -218,15 +241,15 @@ impl Slot {
         is_dumpable && !has_tiny_limit && self.container.is_none()
     }
 
-    /// Starts `command` in the slot. With `has_terminal`, its standard input is its controlling terminal.
+    /// Starts `command` in the slot.
     pub(super) fn spawn(
         &self,
         mut command: Command,
         cgroup_files: &[File],
-        has_terminal: bool,
+        input: StandardInput,
     ) -> Result<Pid, String> {
         let confined = self.confine(&mut command, cgroup_files, &self.start_dir());
-        if has_terminal {
+        if input == StandardInput::Terminal {
             // SAFETY: between fork and exec the closure only makes one system call, on an open file.
             let set_terminal =
                 || Ok(rustix::process::ioctl_tiocsctty(unsafe { std::os::fd::BorrowedFd::borrow_raw(0) })?);
@@ -252,8 +275,9 @@ impl Slot {
         format!("`{}` did not start: {error}{hint}{warning}", program.display())
     }
 
+    /// Makes `command` enter the slot before exec.
     fn confine(&self, command: &mut Command, cgroup_files: &[File], start_dir: &Path) -> io::Result<()> {
-        let enter = self.pre_exec_hook(cgroup_files, start_dir, false)?;
+        let enter = self.pre_exec_hook(cgroup_files, start_dir, ForkKind::Fork)?;
         // SAFETY: the step only makes system calls.
         unsafe { command.pre_exec(enter) };
         Ok(())
@@ -266,13 +290,15 @@ impl Slot {
         &self,
         cgroup_files: &[File],
         start_dir: &Path,
-        shares_memory: bool,
+        fork_kind: ForkKind,
     ) -> io::Result<PreExecHook> {
+        // The hook must not allocate, so all that it needs is prepared here.
         let clone_files = |files: &[File]| files.iter().map(File::try_clone).collect::<io::Result<Vec<_>>>();
         let cgroup_files = clone_files(cgroup_files)?;
         let namespaces =
             self.container.as_ref().map(|container| clone_files(&container.namespaces)).transpose()?;
         let start_dir = CString::new(start_dir.as_os_str().as_encoded_bytes())?;
+        let shares_memory = fork_kind == ForkKind::Vfork;
         let become_user = self.user().map(|user| user::becoming(user, shares_memory));
         let has_own_cgroup_view =
             self.container.as_ref().is_some_and(|container| container.has_cgroup_namespace);

@@ -105,7 +105,8 @@ impl Table {
     /// Kills those of the processes that have not stopped. Blocks.
     fn kill_running(&self, ids: Vec<Uuid>) {
         let began = Instant::now();
-        let trees = ids.into_iter().filter_map(|id| Some((id, self.work_dir.of(id).tree().ok()?)));
+        let trees =
+            ids.into_iter().filter_map(|id| Some((id, self.work_dir.allocation_dir(id).tree().ok()?)));
         let mut running: Vec<(Uuid, Tree)> = trees.collect();
         running.retain_mut(|(id, tree)| tree.is_running(began) && self.expire(*id));
 
@@ -173,7 +174,7 @@ impl Table {
             is_silent && matches!(*process.progress.borrow(), Progress::Running)
         };
 
-        if let Ok(Err(left)) = self.work_dir.of(id).tree().map(|mut tree| tree.kill()) {
+        if let Ok(Err(left)) = self.work_dir.allocation_dir(id).tree().map(|mut tree| tree.kill()) {
             self.set_progress(id, Progress::Stuck(format!("{left} processes survive SIGKILL")));
         } else if may_end {
             self.end_without_supervisor(id, StoppedBy::Cluster, "does not answer");
