@@ -241,8 +241,11 @@ impl Connection {
 /// The items of a stream that arrives in two chunks, up to its first failure, for `chaos/fuzz/`.
 #[cfg(fuzzing)]
 pub async fn event_stream_items(first: &[u8], second: &[u8]) -> Vec<(EventId, Option<Event>)> {
-    let mut connection =
-        Connection { body: Streaming::of(second), server: String::new(), unread: BytesMut::from(first) };
+    let mut connection = Connection {
+        body: Streaming::from_body(second),
+        server: String::new(),
+        unread: BytesMut::from(first),
+    };
     let mut items = Vec::new();
     while let Ok(item) = connection.next_item().await {
         items.push(match item {

@@ -15,6 +15,7 @@ use slotkeeper_base::dns::SystemResolver;
 use slotkeeper_base::tls::http_client_config;
 
 use super::connections::{Connections, Settings};
+use super::metadata::ResponseMetadata;
 use super::names::ServerNames;
 use super::pipelined::PipelinedRequest;
 use super::pipelining::{Call, Pipelines};
@@ -24,27 +25,6 @@ use crate::error::Failure;
 
 /// The largest response that the client reads. A larger one fails the attempt.
 pub(crate) const ANSWER_BYTES_MAX: usize = 64 << 20;
-
-/// The metadata in a response's headers.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct ResponseMetadata {
-    pub(crate) revision: Option<u64>,
-    pub(crate) leader: Option<u64>,
-    pub(crate) node: Option<u64>,
-    pub(crate) forwarded_by: Option<u64>,
-}
-
-impl ResponseMetadata {
-    pub(crate) fn read<'a>(header: impl Fn(&str) -> Option<&'a str>) -> Self {
-        let number = |name| header(name)?.parse().ok();
-        Self {
-            revision: number(headers::REVISION),
-            leader: number(headers::LEADER),
-            node: number(headers::NODE),
-            forwarded_by: number(headers::FORWARDED_BY),
-        }
-    }
-}
 
 /// An unparsed response.
 #[derive(Debug)]
@@ -81,6 +61,18 @@ pub(crate) struct RetryableFailure {
     pub(crate) server_failed: bool,
 }
 
+impl RetryableFailure {
+    /// A failure of the server or the network, after which the request is known to have had no effect.
+    pub(crate) fn not_executed(failure: Failure) -> Self {
+        Self { failure, retry_after: None, may_have_executed: false, server_failed: true }
+    }
+
+    /// A failure of the server or the network that leaves the request's outcome unknown.
+    pub(crate) fn maybe_executed(failure: Failure) -> Self {
+        Self { may_have_executed: true, ..Self::not_executed(failure) }
+    }
+}
+
 /// The connections to all servers.
 #[derive(Debug, Clone)]
 pub(crate) struct Transport {
@@ -110,7 +102,7 @@ impl Transport {
         server: &str,
         request: &Request,
     ) -> reqwest::RequestBuilder {
-        let builder = http.request(method_of(request.method), format!("{server}{}", request.target));
+        let builder = http.request(http_method(request.method), format!("{server}{}", request.target));
         match self.credentials.token() {
             Some(token) => builder.bearer_auth(token.expose()),
             None => builder,
@@ -150,7 +142,7 @@ impl Transport {
         timeout: Duration,
     ) -> AttemptOutcome {
         let began = tokio::time::Instant::now();
-        let method = method_of(request.method);
+        let method = http_method(request.method);
         let body = request.body.as_deref().unwrap_or_default();
         let pipelined = PipelinedRequest { method: method.as_str(), target: &request.target, key, body };
         let call = Call { server, request: pipelined, timeout };
@@ -171,19 +163,20 @@ impl Transport {
             }
         }
 
+        // The pipelined request may have been executed, so no later failure proves that it was not.
         let remaining = timeout.saturating_sub(began.elapsed());
         match Box::pin(self.attempt_alone(server, request, key, remaining)).await {
             AttemptOutcome::Retry(failure) if was_sent => {
                 AttemptOutcome::Retry(RetryableFailure { may_have_executed: true, ..failure })
             }
             AttemptOutcome::Unreadable(failure) if was_sent => {
-                AttemptOutcome::Retry(retryable(failure, true))
+                AttemptOutcome::Retry(RetryableFailure::maybe_executed(failure))
             }
             // The next attempt follows the redirect, and the caller knows by then that the outcome is open.
-            AttemptOutcome::Redirect { address } if was_sent => AttemptOutcome::Retry(retryable(
-                Failure::Redirection { server: server.to_owned(), location: address },
-                true,
-            )),
+            AttemptOutcome::Redirect { address } if was_sent => {
+                let failure = Failure::Redirection { server: server.to_owned(), location: address };
+                AttemptOutcome::Retry(RetryableFailure::maybe_executed(failure))
+            }
             outcome => outcome,
         }
     }
@@ -242,7 +235,9 @@ impl Transport {
             place.note_failure(server);
         }
         match outcome {
-            Err(_elapsed) => Err(retryable(Failure::Timeout { server: server.to_owned() }, true)),
+            Err(_elapsed) => {
+                Err(RetryableFailure::maybe_executed(Failure::Timeout { server: server.to_owned() }))
+            }
             Ok(Err(error)) => Err(network_failure(server, &error)),
             Ok(Ok(exchanged)) => Ok(exchanged),
         }
@@ -275,7 +270,8 @@ impl Transport {
 
         match tokio::time::timeout(timeout, open).await {
             Err(_elapsed) => {
-                AttemptOutcome::Retry(retryable(Failure::Timeout { server: server.to_owned() }, false))
+                let failure = Failure::Timeout { server: server.to_owned() };
+                AttemptOutcome::Retry(RetryableFailure::not_executed(failure))
             }
             Ok(Err(error)) => AttemptOutcome::Retry(network_failure(server, &error)),
             Ok(Ok(outcome)) => outcome,
@@ -301,17 +297,14 @@ impl Transport {
             if status == 200 && media_type.starts_with(wanted_type.as_bytes()) {
                 return Ok(Ok(Streaming(response)));
             }
-            Ok::<_, ExchangeError>(Err(classify_response(
-                server,
-                status,
-                &headers,
-                read_body(response).await?,
-            )))
+            let body = read_body(response).await?;
+            Ok::<_, ExchangeError>(Err(classify_response(server, status, &headers, body)))
         };
 
         match tokio::time::timeout(timeout, open).await {
             Err(_elapsed) => {
-                Err(AttemptOutcome::Retry(retryable(Failure::Timeout { server: server.to_owned() }, false)))
+                let failure = Failure::Timeout { server: server.to_owned() };
+                Err(AttemptOutcome::Retry(RetryableFailure::not_executed(failure)))
             }
             Ok(Err(error)) => Err(AttemptOutcome::Retry(network_failure(server, &error))),
             Ok(Ok(opened)) => opened,
@@ -325,7 +318,7 @@ pub(crate) struct Streaming(reqwest::Response);
 
 impl Streaming {
     #[cfg(fuzzing)]
-    pub(crate) fn of(body: &[u8]) -> Self {
+    pub(crate) fn from_body(body: &[u8]) -> Self {
         Self(::http::Response::new(body.to_vec()).into())
     }
 
@@ -370,7 +363,7 @@ async fn read_body(mut response: reqwest::Response) -> Result<Bytes, ExchangeErr
     Ok(body.freeze())
 }
 
-fn method_of(method: Method) -> reqwest::Method {
+fn http_method(method: Method) -> reqwest::Method {
     match method {
         Method::Get => reqwest::Method::GET,
         Method::Post => reqwest::Method::POST,
@@ -380,20 +373,18 @@ fn method_of(method: Method) -> reqwest::Method {
     }
 }
 
-pub(crate) fn retryable(failure: Failure, may_have_executed: bool) -> RetryableFailure {
-    RetryableFailure { failure, retry_after: None, may_have_executed, server_failed: true }
-}
-
 /// Classifies a network error. Only a failure to connect proves that the request was not executed.
 pub(crate) fn network_failure(server: &str, error: &ExchangeError) -> RetryableFailure {
     let server = server.to_owned();
     let problem = root_cause(error);
     match error {
         ExchangeError::Network(error) if error.is_connect() => {
-            retryable(Failure::Connect { server, problem: explained(problem) }, false)
+            RetryableFailure::not_executed(Failure::Connect { server, problem: explained(problem) })
         }
-        ExchangeError::Network(error) if error.is_timeout() => retryable(Failure::Timeout { server }, true),
-        _ => retryable(Failure::Broken { server, problem }, true),
+        ExchangeError::Network(error) if error.is_timeout() => {
+            RetryableFailure::maybe_executed(Failure::Timeout { server })
+        }
+        _ => RetryableFailure::maybe_executed(Failure::Broken { server, problem }),
     }
 }
 
@@ -427,7 +418,7 @@ fn classify_response(server: &str, status: u16, headers: &HeaderMap, body: Bytes
         200..=299 => AttemptOutcome::Answered { status, body, metadata, connection: None },
         307 | 308 => classify_redirect(server, headers),
         _ => match serde_json::from_slice::<Problem>(&body) {
-            Ok(problem) => classify_problem(server, status, metadata, retry_after_of(headers), problem),
+            Ok(problem) => classify_problem(server, status, metadata, read_retry_after(headers), problem),
             Err(_) => classify_foreign_response(server, status, headers, &body),
         },
     }
@@ -462,7 +453,7 @@ fn classify_foreign_response(server: &str, status: u16, headers: &HeaderMap, bod
     let text: String = String::from_utf8_lossy(body).chars().take(200).collect();
     let failure = Failure::Foreign { server: server.to_owned(), status, problem: text };
     if matches!(status, 408 | 429 | 500..) {
-        let retry_after = retry_after_of(headers);
+        let retry_after = read_retry_after(headers);
         return AttemptOutcome::Retry(RetryableFailure {
             failure,
             retry_after,
@@ -494,7 +485,7 @@ pub(crate) fn read_metadata(received: &HeaderMap) -> ResponseMetadata {
 }
 
 /// `Retry-After` in seconds; the form with a date is not used by the API.
-fn retry_after_of(headers: &HeaderMap) -> Option<Duration> {
+fn read_retry_after(headers: &HeaderMap) -> Option<Duration> {
     let seconds = headers.get("retry-after")?.to_str().ok()?.parse().ok()?;
     Some(Duration::from_secs(seconds))
 }

@@ -14,9 +14,10 @@ use serde::de::DeserializeOwned;
 use slotkeeper_api::ProblemCode;
 use tokio::sync::watch;
 
-use super::attempt::{AttemptOutcome, RawResponse, ResponseMetadata, RetryableFailure, Transport, retryable};
+use super::attempt::{AttemptOutcome, RawResponse, RetryableFailure, Transport};
 use super::keys::{KeySequences, TakenKey};
 use super::leader::LeaderProbes;
+use super::metadata::ResponseMetadata;
 use super::request::{Method, Request};
 use super::retries::RetryState;
 use super::servers::{ServerIndex, Servers};
@@ -189,7 +190,9 @@ impl Client {
         };
 
         let answer = self.retry(&request, generated_key.as_ref().map(TakenKey::text).or(caller_key)).await;
-        if let (Some(generated_key), Err(error)) = (&mut generated_key, &answer) {
+        if let Some(generated_key) = &mut generated_key
+            && let Err(error) = &answer
+        {
             generated_key.note_failure(error);
         }
         answer
@@ -206,7 +209,8 @@ impl Client {
                 biased;
                 outcome = self.shared.transport.attempt(&address, request, tries.key_to_send(), limit) => outcome,
                 () = self.until_abandoned(&address, request.wait) => {
-                    AttemptOutcome::Retry(retryable(Failure::Timeout { server: address.clone() }, true))
+                    let failure = Failure::Timeout { server: address.clone() };
+                    AttemptOutcome::Retry(RetryableFailure::maybe_executed(failure))
                 }
             };
 
@@ -226,6 +230,7 @@ impl Client {
                 AttemptOutcome::Redirect { address: location } => {
                     server = self.follow_redirect(&mut tries, &address, location)?;
                 }
+                // The next attempt goes to the same server at once, without the key.
                 AttemptOutcome::Retry(retryable)
                     if request.repeatable && tries.drop_key_if_table_full(&retryable) => {}
                 AttemptOutcome::Retry(retryable) => {
@@ -274,7 +279,10 @@ impl Client {
 
     fn record_metadata(&self, server: ServerIndex, metadata: ResponseMetadata) {
         self.servers().answered(server, metadata.forwarded_by.or(metadata.node), metadata.leader);
-        if let (Some(_), Some(leader)) = (metadata.forwarded_by, metadata.leader)
+
+        // A follower has forwarded the request, so later calls are faster at the leader's own address.
+        if metadata.forwarded_by.is_some()
+            && let Some(leader) = metadata.leader
             && self.servers().preferred() == server
         {
             self.search_leader(leader);

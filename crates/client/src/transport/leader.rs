@@ -14,8 +14,9 @@ use slotkeeper_base::sync::locked;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::attempt::{ResponseMetadata, Transport, read_metadata};
+use super::attempt::{Transport, read_metadata};
 use super::call::Client;
+use super::metadata::ResponseMetadata;
 use super::request::{Method, Request, Target};
 
 /// The pause between two searches for the same leader.

@@ -7,6 +7,7 @@ pub(crate) mod connections;
 pub(crate) mod keys;
 pub(crate) mod leader;
 pub(crate) mod local_address;
+pub(crate) mod metadata;
 pub(crate) mod names;
 pub(crate) mod pipelined;
 pub(crate) mod pipelining;

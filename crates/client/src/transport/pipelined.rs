@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 
-use super::attempt::ResponseMetadata;
+use super::metadata::ResponseMetadata;
 use crate::access::credentials::Credentials;
 use crate::error::Failure;
 use crate::options::normalized_address;

@@ -11,8 +11,7 @@ use slotkeeper_api::headers;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::attempt::{
-    ANSWER_BYTES_MAX, ExchangeError, RawResponse, RetryableFailure, Transport, network_failure,
-    read_metadata, retryable,
+    ANSWER_BYTES_MAX, ExchangeError, RawResponse, RetryableFailure, Transport, network_failure, read_metadata,
 };
 use super::call::Client;
 use super::request::{Method, Request, Target};
@@ -38,7 +37,7 @@ impl Transport {
         number: u64,
         limit: Duration,
     ) -> Result<RawResponse, RetryableFailure> {
-        let silent = || retryable(Failure::Timeout { server: server.to_owned() }, true);
+        let silent = || RetryableFailure::maybe_executed(Failure::Timeout { server: server.to_owned() });
         let failed = |error: reqwest::Error| network_failure(server, &error.into());
 
         let mut builder =
