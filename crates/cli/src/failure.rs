@@ -14,10 +14,19 @@ use crate::exit::Exit;
 #[error("{message}")]
 pub(crate) struct Failure {
     pub(crate) exit: Exit,
+    pub(crate) kind: FailureKind,
     pub(crate) message: String,
     /// From the nearest cause to the farthest.
     pub(crate) causes: Vec<String>,
     pub(crate) hint: Option<String>,
+}
+
+/// Marks the failures that a caller handles differently from the others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FailureKind {
+    /// A Slurm command uses a feature that Slotkeeper does not have.
+    Unsupported,
+    Other,
 }
 
 const OTHER_SERVERS: &str = "name other servers with `--servers` or SLOTKEEPER_SERVERS";
@@ -36,12 +45,16 @@ impl Failure {
     }
 
     pub(crate) fn new(exit: Exit, message: impl Into<String>) -> Self {
-        Self { exit, message: message.into(), causes: Vec::new(), hint: None }
+        Self { exit, kind: FailureKind::Other, message: message.into(), causes: Vec::new(), hint: None }
     }
 
     /// The command line is invalid.
     pub(crate) fn usage(message: impl Into<String>) -> Self {
         Self::new(Exit::Usage, message)
+    }
+
+    pub(crate) fn is_unsupported(&self) -> bool {
+        self.kind == FailureKind::Unsupported
     }
 
     pub(crate) fn is_unknown_job(&self) -> bool {
@@ -95,12 +108,14 @@ impl From<ClientError> for Failure {
             ClientError::Refused(problem) => refused(problem),
             ClientError::Unavailable { last, .. } => Self {
                 exit: Exit::Unavailable,
+                kind: FailureKind::Other,
                 message: error.to_string(),
                 causes,
                 hint: Some(unavailable_hint(last).to_owned()),
             },
             ClientError::OutcomeUnknown { key, .. } => Self {
                 exit: Exit::Unavailable,
+                kind: FailureKind::Other,
                 message: error.to_string(),
                 causes,
                 hint: Some(format!(
@@ -109,6 +124,7 @@ impl From<ClientError> for Failure {
             },
             ClientError::Unreadable(_) => Self {
                 exit: Exit::Unavailable,
+                kind: FailureKind::Other,
                 message: error.to_string(),
                 causes,
                 hint: Some("`--servers` must name the API addresses of a Slotkeeper cluster".to_owned()),
@@ -169,7 +185,13 @@ fn refused(problem: &Problem) -> Failure {
         ProblemCode::JobHoldsSlots => Some("release its slots first"),
         _ => None,
     };
-    Failure { exit, message: problem.to_string(), causes, hint: hint.map(str::to_owned) }
+    Failure {
+        exit,
+        kind: FailureKind::Other,
+        message: problem.to_string(),
+        causes,
+        hint: hint.map(str::to_owned),
+    }
 }
 
 #[cfg(test)]

@@ -5,13 +5,11 @@ use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 use std::str::FromStr;
 
-use crate::slurm::daemon::variable;
 use slotkeeper_base::terminal::printable;
 
+use super::daemon::{hostlist, variable};
 use super::say;
-use crate::failure::Failure;
-
-const UNSUPPORTED: &str = "Slotkeeper does not support";
+use crate::failure::{Failure, FailureKind};
 
 /// The options of a command. Each text lists words such as `time,t=`: the name, a letter, and `=` for a value
 /// or `?` for an optional one. Further names follow `/`.
@@ -31,6 +29,7 @@ enum Support {
     Refused,
 }
 
+/// One option of a `Grammar`.
 #[derive(Clone, Copy)]
 struct Known {
     names: &'static str,
@@ -41,7 +40,8 @@ struct Known {
 }
 
 impl Known {
-    fn of(word: &'static str, support: Support) -> Self {
+    /// Reads one word of a `Grammar`.
+    fn parse(word: &'static str, support: Support) -> Self {
         let bare = word.trim_end_matches(['=', '?']);
         let (names, letter) = bare.split_once(',').unwrap_or((bare, ""));
         let letter = letter.chars().next();
@@ -72,7 +72,7 @@ impl Grammar {
             (self.refused, Support::Refused),
         ];
         lists.into_iter().flat_map(|(lists, support)| {
-            lists.iter().flat_map(|list| list.split_whitespace()).map(move |word| Known::of(word, support))
+            lists.iter().flat_map(|list| list.split_whitespace()).map(move |word| Known::parse(word, support))
         })
     }
 
@@ -93,10 +93,12 @@ impl Grammar {
         [("Options", Support::Supported), ("Ignored", Support::Ignored)].map(section).concat()
     }
 
+    /// Finds an option by its full name, or by an abbreviation that fits only this option.
     fn by_name(&self, name: &str) -> Result<Known, Failure> {
         let exact = self.known().find(|known| known.names.split('/').any(|own| own == name));
-        let mut begun = self.known().filter(|known| known.names.split('/').any(|own| own.starts_with(name)));
-        match (exact, begun.next(), begun.next()) {
+        let mut abbreviated =
+            self.known().filter(|known| known.names.split('/').any(|own| own.starts_with(name)));
+        match (exact, abbreviated.next(), abbreviated.next()) {
             (Some(known), ..) | (None, Some(known), None) => Ok(known),
             (None, Some(_), Some(_)) => Err(Failure::usage(format!("option '--{name}' is ambiguous"))),
             (None, None, _) => Err(Failure::usage(format!("unrecognized option '--{}'", printable(name)))),
@@ -115,8 +117,10 @@ impl Grammar {
             if word == "--" {
                 break;
             } else if let Some(long) = word.strip_prefix("--") {
-                let (name, value) =
-                    long.split_once('=').map_or((long, None), |(name, value)| (name, Some(value)));
+                let (name, value) = match long.split_once('=') {
+                    Some((name, value)) => (name, Some(value)),
+                    None => (long, None),
+                };
                 given.add(self.by_name(name)?, value, &mut rest)?;
             } else if word.len() > 1 && word.starts_with('-') {
                 self.parse_letters(&word[1..], &mut given, &mut rest)?;
@@ -131,6 +135,7 @@ impl Grammar {
         Ok(given)
     }
 
+    /// Reads a group of short options, such as `Hlt5`. A letter that takes a value ends the group.
     fn parse_letters(
         &self,
         letters: &str,
@@ -140,8 +145,9 @@ impl Grammar {
         for (at, letter) in letters.char_indices() {
             let known = self.by_letter(letter)?;
             if known.takes_value {
-                let attached = Some(&letters[at + letter.len_utf8()..]).filter(|value| !value.is_empty());
-                return given.add(known, attached, rest);
+                let attached = &letters[at + letter.len_utf8()..];
+                let value = if attached.is_empty() { None } else { Some(attached) };
+                return given.add(known, value, rest);
             }
             given.add(known, None, rest)?;
         }
@@ -173,6 +179,7 @@ impl Grammar {
 }
 
 impl ParsedOptions {
+    /// Records one option. If it needs a value and has none, it takes the next word of `rest`.
     fn add(
         &mut self,
         known: Known,
@@ -183,6 +190,7 @@ impl ParsedOptions {
         if known.support == Support::Refused {
             return Err(unsupported(&format!("--{name}{}", substitute_for(name))));
         }
+
         let value = match value {
             Some(_) if !known.takes_value => {
                 return Err(Failure::usage(format!("option '--{name}' takes no value")));
@@ -193,11 +201,8 @@ impl ParsedOptions {
                 .as_str(),
             value => value.unwrap_or_default(),
         };
-        if name == "clusters"
-            && !value.split(',').any(|cluster| ["slotkeeper", "all", "-1"].contains(&cluster))
-        {
-            return Err(super::refused(format!("--clusters: there is no cluster '{}'", printable(value)))
-                .with_hint("leave it out; `slotkeeper contexts use` chooses the cluster"));
+        if name == "clusters" {
+            check_clusters(value)?;
         }
 
         // Snakemake and Open MPI pass these on every call, and they ask for what happens anyway.
@@ -259,7 +264,7 @@ impl ParsedOptions {
         }
 
         let lists = self.values.iter().filter(|(own, _)| *own == name);
-        lists.flat_map(|(_, list)| crate::slurm::daemon::hostlist::split(list)).map(str::to_owned).collect()
+        lists.flat_map(|(_, list)| hostlist::split(list)).map(str::to_owned).collect()
     }
 
     pub(super) fn read<T>(
@@ -278,6 +283,15 @@ impl ParsedOptions {
     pub(super) fn count(&self, name: &str) -> Result<Option<u32>, Failure> {
         self.read(name, count)
     }
+}
+
+/// The list of `--clusters` must include this cluster.
+fn check_clusters(list: &str) -> Result<(), Failure> {
+    if list.split(',').any(|cluster| ["slotkeeper", "all", "-1"].contains(&cluster)) {
+        return Ok(());
+    }
+    Err(super::refused(format!("--clusters: there is no cluster '{}'", printable(list)))
+        .with_hint("leave it out; `slotkeeper contexts use` chooses the cluster"))
 }
 
 fn substitute_for(option: &str) -> &'static str {
@@ -300,12 +314,9 @@ pub(super) fn invalid(name: &str, value: &str) -> Failure {
     Failure::usage(format!("invalid value \"{}\" for --{name}", printable(value)))
 }
 
-pub(super) fn is_unsupported(failure: &Failure) -> bool {
-    failure.message.starts_with(UNSUPPORTED)
-}
-
 pub(super) fn unsupported(what: &str) -> Failure {
-    super::refused(format!("{UNSUPPORTED} {}", printable(what))).with_hint("docs/slurm.md lists what works")
+    let refusal = super::refused(format!("Slotkeeper does not support {}", printable(what)));
+    Failure { kind: FailureKind::Unsupported, ..refusal }.with_hint("docs/slurm.md lists what works")
 }
 
 #[cfg(test)]
@@ -343,5 +354,11 @@ mod tests {
         ] {
             assert!(parse(line).unwrap_err().message.contains(said), "{line}");
         }
+    }
+
+    #[test]
+    fn only_a_refused_option_is_unsupported() {
+        assert!(parse("-b now").unwrap_err().is_unsupported());
+        assert!(!parse("--nope").unwrap_err().is_unsupported());
     }
 }

@@ -14,6 +14,7 @@ use slotkeeper_api::units::DurationText;
 use slotkeeper_api::workload::jobs::JobState;
 use slotkeeper_client::{Client, ClientError, EventFilter};
 
+use super::batch::wait::Subjects;
 use super::jobs::selection::{self, Selection};
 use crate::context::Context;
 use crate::exit::Exit;
@@ -123,9 +124,10 @@ pub(crate) async fn run(wait: &Wait, context: &Context) -> Result<(), Failure> {
     let began = Instant::now();
     let subject = match wait {
         Wait::Job { jobs, condition } => {
+            let subjects = if jobs.only().is_some() { Subjects::One } else { Subjects::Several };
             let wait = async |id: &str| {
                 let subject = Subject::Job { id: id.to_owned(), condition: *condition };
-                until_met(&subject, (began, jobs.only().is_some()), context).await
+                until_met(&subject, (began, subjects), context).await
             };
             return selection::for_each(jobs, &jobs.ids(context).await?, context, wait).await;
         }
@@ -135,15 +137,15 @@ pub(crate) async fn run(wait: &Wait, context: &Context) -> Result<(), Failure> {
         },
         Wait::TaskManager { id, condition } => Subject::TaskManager { id: id.clone(), condition: *condition },
     };
-    let (met, sentence) = until_met(&subject, (began, true), context).await?;
+    let (met, sentence) = until_met(&subject, (began, Subjects::One), context).await?;
     context.printer.done(&met, &sentence);
     Ok(())
 }
 
-/// `start` is when the command began, and whether it has only this subject.
+/// `start` is when the command began, and how many subjects it has.
 async fn until_met(
     wait: &Subject,
-    start: (Instant, bool),
+    start: (Instant, Subjects),
     context: &Context,
 ) -> Result<(Met, String), Failure> {
     let (subject, id, condition) = wait.words();

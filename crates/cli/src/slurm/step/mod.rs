@@ -19,7 +19,7 @@ use rustix::process::Signal;
 use slotkeeper_api::workload::streams::ExecRequest;
 
 use self::relay::Relay;
-use super::getopt::{ParsedOptions, is_unsupported};
+use super::getopt::ParsedOptions;
 use super::query::jobs::first_slot;
 use super::submit::interactive::OwnedJob;
 use super::submit::options::SRUN;
@@ -40,7 +40,7 @@ const SIZE_VARIABLES: &str = "ntasks ntasks-per-node NNODES=nodes JOB_NUM_NODES=
 pub(super) async fn run(arguments: &[String], cluster: &Cluster) -> Result<ExitCode, Failure> {
     let outcome = run_in_job(arguments, cluster).await;
     if let Err(failure) = &outcome
-        && is_unsupported(failure)
+        && failure.is_unsupported()
         && let Some(id) = node_folder().and(variable("SLURM_JOB_ID"))
         && fail_job(&id, failure.message.clone(), cluster).await.is_ok()
     {

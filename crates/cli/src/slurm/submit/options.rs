@@ -2,7 +2,7 @@
 
 use slotkeeper_base::terminal::printable;
 
-use super::super::getopt::{Grammar, ParsedOptions, is_unsupported, unsupported};
+use super::super::getopt::{Grammar, ParsedOptions, unsupported};
 use super::super::step::request;
 use super::super::{refused, say};
 use crate::failure::Failure;
@@ -121,7 +121,7 @@ pub(super) fn unsupported_steps(script: &[u8]) -> Vec<Failure> {
             let checked = SRUN
                 .parse(arguments)
                 .and_then(|given| request::check(&given, given.count("ntasks").ok().flatten()));
-            failures.extend(checked.err().filter(is_unsupported));
+            failures.extend(checked.err().filter(Failure::is_unsupported));
         }
     }
     failures.dedup();

@@ -210,7 +210,7 @@ async fn wait_for_stages(
             continue;
         }
 
-        match super::wait::run(job.as_str(), (began, false), context).await {
+        match super::wait::run(job.as_str(), (began, super::wait::Subjects::Several), context).await {
             Ok((ended, sentence)) => {
                 context.printer.talk(&sentence);
                 warn_of_missing_inputs(&batch, context).await;

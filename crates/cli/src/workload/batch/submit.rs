@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::Instant;
 
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::capacity::resources::Profile;
@@ -19,6 +20,7 @@ use super::submission::Submission;
 use super::summary;
 use super::table::TableOptions;
 use super::timing::Timing;
+use super::wait::Subjects;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -125,6 +127,7 @@ pub(super) fn empty_request() -> BatchRequest {
     BatchRequest::new(Launch { launcher: placeholder_launcher(), args: Vec::new(), env: Default::default() })
 }
 
+/// Replaces `value` if the flag was given.
 fn replace<T: Clone>(value: &mut Option<T>, flag: &Option<T>) {
     *value = flag.clone().or(value.take());
 }
@@ -297,6 +300,7 @@ async fn submit_once(submit: &Submit, given: Submission, context: &Context) -> R
         None => context.client.batch(job_id.as_str()).await?,
     };
 
+    // Scripts read the number that the cluster has chosen from standard output.
     let id = batch.job_id.as_str();
     if named.is_none() && context.printer.is_for_people() {
         context.printer.line(&id, |id| (*id).to_owned());
@@ -310,24 +314,32 @@ async fn submit_once(submit: &Submit, given: Submission, context: &Context) -> R
             context.printer.talk(&format!("warning: {text}"));
         }
     }
+
     warn_if_not_notified(&request, &batch.notify, context);
-    if batch.progress.waits_for.as_deref() == Some("begin") {
-        context.printer.talk(&format!("note: {}", summary(&batch)));
-    } else if let Some(date) = request.begin.filter(|date| date.unix_ms <= batch.submitted_at.unix_ms) {
-        context
-            .printer
-            .talk(&format!("note: the time of `--begin`, {date}, has passed, and does not delay the job"));
-    }
+    note_begin(&request, &batch, context);
     let may_lack_launcher = !chooses_launcher && batch.progress.waits_for.is_some();
     if may_lack_launcher || has_store != Some(true) {
         warn_of_cluster(&batch, &job, context).await;
     }
 
     if submit.wait {
-        let (ended, sentence) = super::wait::run(id, (std::time::Instant::now(), true), context).await?;
+        let (ended, sentence) = super::wait::run(id, (Instant::now(), Subjects::One), context).await?;
         context.printer.done(&ended, &sentence);
     }
     Ok(())
+}
+
+/// Tells the user whether `--begin` delays the batch.
+fn note_begin(request: &BatchRequest, batch: &Batch, context: &Context) {
+    if batch.progress.waits_for.as_deref() == Some("begin") {
+        context.printer.talk(&format!("note: {}", summary(batch)));
+    } else if let Some(date) = request.begin
+        && date.unix_ms <= batch.submitted_at.unix_ms
+    {
+        context
+            .printer
+            .talk(&format!("note: the time of `--begin`, {date}, has passed, and does not delay the job"));
+    }
 }
 
 async fn submit_to_new_or_existing(
@@ -368,6 +380,7 @@ async fn submit_in_steps(
 ) -> Result<Batch, Failure> {
     let is_new = job.create(id, None, context).await?;
     let id = id.as_str();
+
     // With a key, this repeats a submission whose outcome was not known.
     let may_have_batch = !is_new && context.idempotency_key.is_none();
     let earlier = if may_have_batch { context.client.batch(id).await.ok() } else { None };
@@ -405,6 +418,7 @@ async fn send(
         keyed_client("batch", context).submit_batch(id, &request).await
     };
     let submitted = submitted.await;
+
     // An empty job would keep its queue and priority from the corrected command.
     if is_new
         && context.idempotency_key.is_none()
@@ -421,8 +435,11 @@ async fn send(
 
 async fn warn_of_cluster(batch: &Batch, job: &NewJob, context: &Context) {
     let (store, offers) = tokio::join!(context.client.store(), context.client.launchers(job.queue.as_ref()));
+
     // The scheduler has no opinion on a batch that does not ask for slots yet.
-    if let (Ok(offers), Some(launch), Some(_)) = (&offers, &batch.launch, &batch.progress.waits_for)
+    if batch.progress.waits_for.is_some()
+        && let Ok(offers) = &offers
+        && let Some(launch) = &batch.launch
         && offers.pools == 0
         && offers.items.iter().all(|offer| offer.name != launch.launcher)
     {
@@ -430,6 +447,7 @@ async fn warn_of_cluster(batch: &Batch, job: &NewJob, context: &Context) {
             .printer
             .talk(&format!("warning: no agent has the launcher `{}` for this queue", launch.launcher));
     }
+
     if store.is_ok_and(|store| !store.configured) {
         if offers.is_ok_and(|offers| offers.pools > 0) {
             context.printer.talk("note: a worker of a pool loses its logs and files when it stops; write results to shared storage, or give the servers the option `store`");

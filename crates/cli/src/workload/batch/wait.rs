@@ -26,10 +26,18 @@ pub(crate) struct Ended {
     report: ResultReport,
 }
 
-/// Returns a batch that has succeeded, with its summary. With `is_alone`, programs also get any other.
+/// How many subjects a command waits for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Subjects {
+    /// A program gets the batch as output even if the batch has not succeeded.
+    One,
+    Several,
+}
+
+/// Returns a batch that has succeeded, with its summary.
 pub(crate) async fn run(
     id: &str,
-    (began, is_alone): (Instant, bool),
+    (began, subjects): (Instant, Subjects),
     context: &Context,
 ) -> Result<(Ended, String), Failure> {
     let first = context.client.batch(id).await?;
@@ -84,7 +92,7 @@ pub(crate) async fn run(
         Failure::new(Exit::Refused, format!("after {limit}, {last}"))
             .with_hint(format!("`slotkeeper jobs describe {id}` shows what runs and what waits"))
     })??;
-    report(batch, is_alone, context).await
+    report(batch, subjects, context).await
 }
 
 /// The batch may wait beside an idle machine. `named` has the machines of earlier notes.
@@ -138,7 +146,7 @@ async fn beside_store<T>(
     }
 }
 
-async fn report(batch: Batch, is_alone: bool, context: &Context) -> Result<(Ended, String), Failure> {
+async fn report(batch: Batch, subjects: Subjects, context: &Context) -> Result<(Ended, String), Failure> {
     let id = &batch.job_id;
     if let Some(text) = super::left_processes_text(&batch) {
         context.printer.talk(&format!("warning: {text}; see `slotkeeper jobs tasks {id}`"));
@@ -153,7 +161,7 @@ async fn report(batch: Batch, is_alone: bool, context: &Context) -> Result<(Ende
     if ended.batch.progress.status == BatchStatus::Succeeded {
         return Ok((ended, sentence));
     }
-    if is_alone && !context.printer.is_for_people() {
+    if subjects == Subjects::One && !context.printer.is_for_people() {
         context.printer.done(&ended, &sentence);
     }
     match super::blocked_text(&ended.batch) {

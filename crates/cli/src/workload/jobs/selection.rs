@@ -5,6 +5,7 @@ use slotkeeper_api::workload::batches::BatchStatus;
 use slotkeeper_api::workload::jobs::{Job, JobState};
 
 use crate::context::Context;
+use crate::exit::Exit;
 use crate::failure::Failure;
 
 /// All of these must hold.
@@ -45,25 +46,32 @@ enum State {
 }
 
 impl State {
-    fn status(self) -> Option<BatchStatus> {
-        Some(match self {
-            Self::Running | Self::Finished => return None,
-            Self::Waiting => BatchStatus::Waiting,
-            Self::Succeeded => BatchStatus::Succeeded,
-            Self::Failed => BatchStatus::Failed,
-            Self::Cancelled => BatchStatus::Cancelled,
-        })
+    /// `None` for the states that a job without a batch can have too.
+    fn batch_status(self) -> Option<BatchStatus> {
+        match self {
+            Self::Running | Self::Finished => None,
+            Self::Waiting => Some(BatchStatus::Waiting),
+            Self::Succeeded => Some(BatchStatus::Succeeded),
+            Self::Failed => Some(BatchStatus::Failed),
+            Self::Cancelled => Some(BatchStatus::Cancelled),
+        }
+    }
+
+    fn has_ended(self) -> bool {
+        !matches!(self, Self::Running | Self::Waiting)
     }
 
     fn includes(self, job: &Job) -> bool {
-        match self.status() {
+        match self.batch_status() {
             Some(status) => job.batch.as_ref().is_some_and(|batch| batch.status == status),
-            None => job.is_active() == (self == Self::Running),
+            None if self == Self::Running => job.is_active(),
+            None => !job.is_active(),
         }
     }
 }
 
 impl Filter {
+    /// The matching jobs, sorted by id. With `skips_lost`, a lost history file is no error.
     pub(super) async fn jobs(&self, context: &Context, skips_lost: bool) -> Result<Vec<Job>, Failure> {
         let state = match self.state {
             None | Some(State::Finished) => None,
@@ -74,11 +82,8 @@ impl Filter {
         let parameters = [
             ("queue", self.queue.clone()),
             ("state", state),
-            (
-                "ended",
-                self.state.map(|state| (!matches!(state, State::Running | State::Waiting)).to_string()),
-            ),
-            ("status", self.state.and_then(State::status).map(|status| status.as_str().to_owned())),
+            ("ended", self.state.map(|state| state.has_ended().to_string())),
+            ("status", self.state.and_then(State::batch_status).map(|status| status.as_str().to_owned())),
             ("owner", owner),
             ("job_name", self.name.clone()),
             ("since", self.since.map(|since| since.to_string())),
@@ -88,6 +93,7 @@ impl Filter {
 
         let mut jobs = context.client.jobs_matching(&parameters).await?;
         jobs.retain(|job| self.state.is_none_or(|state| state.includes(job)));
+
         // Job 9 comes before job 10.
         jobs.sort_by_cached_key(|job| (job.job_id.as_str().parse::<u64>().ok(), job.job_id.clone()));
         jobs.dedup_by(|left, right| left.job_id == right.job_id);
@@ -123,7 +129,10 @@ fn plain_text(id: &str) -> Result<String, &'static str> {
 impl Selection {
     /// The id, if exactly one was given.
     pub(crate) fn only(&self) -> Option<&str> {
-        self.ids.first().filter(|_| self.ids.len() == 1).map(String::as_str)
+        match self.ids.as_slice() {
+            [id] => Some(id.as_str()),
+            _ => None,
+        }
     }
 
     pub(crate) fn is_filter(&self) -> bool {
@@ -138,16 +147,28 @@ impl Selection {
         if !self.is_filter() {
             return Ok(self.ids.clone());
         }
-        let jobs = self.filter.jobs(context, false).await?.into_iter();
-        // `jobs list` has always counted a waiting batch as running. To cancel it would surprise.
-        let only_running = self.filter.state == Some(State::Running);
-        let batches = jobs.filter(|job| job.state == JobState::Running && job.batch.is_some());
-        let batches = batches.filter(|job| !(only_running && State::Waiting.includes(job)));
-        let ids: Vec<_> = batches.map(|job| job.job_id.to_string()).collect();
+
+        // A lost history file is an error, because the command would act on only some of the jobs.
+        let skips_lost = false;
+        let jobs = self.filter.jobs(context, skips_lost).await?;
+        let selected = jobs.iter().filter(|job| self.acts_on(job));
+        let ids: Vec<_> = selected.map(|job| job.job_id.to_string()).collect();
         if ids.is_empty() {
-            return Err(Failure::new(crate::exit::Exit::Refused, "no job with a batch matches the filter"));
+            return Err(Failure::new(Exit::Refused, "no job with a batch matches the filter"));
         }
         Ok(ids)
+    }
+
+    /// Whether a command acts on a job that matches the filter.
+    fn acts_on(&self, job: &Job) -> bool {
+        if job.state != JobState::Running || job.batch.is_none() {
+            return false;
+        }
+        match self.filter.state {
+            // `jobs list` counts a waiting batch as running, but a user would not expect it to be cancelled.
+            Some(State::Running) => !State::Waiting.includes(job),
+            _ => true,
+        }
     }
 }
 
@@ -173,6 +194,7 @@ pub(crate) async fn for_each<T: serde::Serialize>(
         context.printer.done(&answer, &sentence);
         return Ok(());
     }
+
     let mut answers = Vec::new();
     let mut failures = Vec::new();
     for id in ids {
@@ -188,6 +210,8 @@ pub(crate) async fn for_each<T: serde::Serialize>(
     if !context.printer.is_for_people() {
         context.printer.data(&answers, |_| String::new());
     }
+
+    // The first failure decides the exit status.
     let Some(&(_, exit)) = failures.first() else { return Ok(()) };
     let failed: Vec<_> = failures.into_iter().map(|(id, _)| id).collect();
     Err(Failure::new(exit, format!("this has not succeeded for {}", named(&failed))))
