@@ -159,7 +159,7 @@ fn has_room(state: &State, job: &Job) -> bool {
         .iter()
         .filter(|(id, known)| job.constraints.iter().all(|rule| rule.admits(id, &known.labels)));
     let slots = admitted.map(|(_, known)| {
-        Room::of(known)
+        Room::for_task_manager(known)
             .slots_possible(job.profile.as_ref())
             .min(known.status.device_room.slots_possible(&job.devices))
     });

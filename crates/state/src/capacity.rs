@@ -45,7 +45,7 @@ pub enum Availability {
 }
 
 impl Availability {
-    fn of(task_manager: &TaskManager) -> Self {
+    fn for_task_manager(task_manager: &TaskManager) -> Self {
         match Self::from(&task_manager.condition) {
             Self::Active if task_manager.status.health != Health::Healthy => Self::Unhealthy,
             availability => availability,
@@ -123,19 +123,24 @@ impl Capacity {
     /// Adds a TaskManager to the index, or updates its entry.
     pub fn insert(&mut self, id: &TaskManagerId, task_manager: &TaskManager) {
         self.remove(id);
+
+        // TaskManagers with equal offers, labels or devices share one copy of them.
         let offer = self.offers.take(&task_manager.offer);
         let labels = self.labels.take(&task_manager.labels);
         self.device_sets.take(&task_manager.status.device_room.emptied());
-        let shape = EquivalenceClass::of(task_manager, offer);
-        let standing = Availability::of(task_manager);
+
+        // Only an active TaskManager joins a group, because the planner searches the groups.
+        let shape = EquivalenceClass::for_task_manager(task_manager, offer);
+        let standing = Availability::for_task_manager(task_manager);
         let shape = Shared::new(shape);
         let shape = match standing {
             Availability::Active => {
                 let member = Placement { task_manager: id.clone(), epoch: task_manager.epoch };
-                self.groups_of(&shape).add(member, shape.clone(), &labels)
+                self.open_or_full(&shape).add(member, shape.clone(), &labels)
             }
             _ => shape,
         };
+
         let totals = self.totals.entry(standing).or_default();
         totals.task_managers += 1;
         totals.add(&shape, 1);
@@ -147,12 +152,13 @@ impl Capacity {
             self.free.add(shape.slots_free().into(), &shape.free(), 1);
             self.free.add(0, &shape.devices().free(), 1);
         }
+
         self.seats.insert(id.clone(), IndexEntry { epoch: task_manager.epoch, standing, shape, labels });
     }
 
     /// Like [`Capacity::insert`], but cheaper if only the usage changed, as after a grant or a release.
     pub fn update(&mut self, id: &TaskManagerId, task_manager: &TaskManager) {
-        let standing = Availability::of(task_manager);
+        let standing = Availability::for_task_manager(task_manager);
         let is_as_before = |seat: &IndexEntry| {
             seat.epoch == task_manager.epoch
                 && seat.standing == standing
@@ -173,17 +179,20 @@ impl Capacity {
         reseating.finish();
     }
 
-    fn groups_of(&mut self, shape: &EquivalenceClass) -> &mut Groups {
+    /// The groups to which an active TaskManager of this shape belongs.
+    fn open_or_full(&mut self, shape: &EquivalenceClass) -> &mut Groups {
         if shape.has_free_slot() { &mut self.open } else { &mut self.full }
     }
 
     /// Removes a TaskManager, if it is known.
     pub fn remove(&mut self, id: &TaskManagerId) {
         let Some(seat) = self.seats.remove(id) else { return };
+
         if seat.standing == Availability::Active {
             let member = Placement { task_manager: id.clone(), epoch: seat.epoch };
-            self.groups_of(&seat.shape).remove(&member, &seat.shape, &seat.labels);
+            self.open_or_full(&seat.shape).remove(&member, &seat.shape, &seat.labels);
         }
+
         let shape = &seat.shape;
         if seat.standing != Availability::Lost {
             self.offered.remove(
@@ -197,9 +206,11 @@ impl Capacity {
             self.free.remove(shape.slots_free().into(), &shape.free(), 1);
             self.free.remove(0, &shape.devices().free(), 1);
         }
+
         self.offers.release(seat.shape.offer());
         self.labels.release(&seat.labels);
         self.device_sets.release(&Shared::new(seat.shape.devices().emptied()));
+
         if let Some(totals) = self.totals.get_mut(&seat.standing) {
             totals.task_managers -= 1;
             totals.remove(&seat.shape, 1);

@@ -26,7 +26,7 @@ pub struct Room<'a> {
 
 impl<'a> Room<'a> {
     /// The room on a TaskManager, whatever its condition.
-    pub fn of(task_manager: &'a TaskManager) -> Self {
+    pub fn for_task_manager(task_manager: &'a TaskManager) -> Self {
         let TaskManager { offer, free, status, .. } = task_manager;
         Self {
             offer,
@@ -111,6 +111,7 @@ impl<'a> Room<'a> {
         {
             return Err(RefusalReason::NoLauncher);
         }
+
         let is_shared = match owner {
             Some(owner) => owner != job,
             None => self.slots_used > 0 && work.is_some_and(|work| work.exclusive),
@@ -188,6 +189,7 @@ pub fn queue_has_room(
     profile: &ResourceProfile,
     devices: &ResourceProfile,
 ) -> bool {
+    // A sum that overflows counts as above the limit.
     let within =
         |sum: Option<u64>, limit: Option<u64>| sum.is_some_and(|sum| limit.is_none_or(|limit| sum <= limit));
     let mut plain = used.profile.plain().into_iter().zip(profile.plain()).zip(queue.maximum.plain);
@@ -198,6 +200,7 @@ pub fn queue_has_room(
             .try_fold(used.amount(&resource), |sum, more| sum.checked_add(more.amount(&resource)));
         within(sum, queue.maximum.get(&resource))
     };
+
     queue.phase == QueuePhase::Running
         && within(used.slots.checked_add(1), queue.maximum.slots)
         && plain.all(|((used, more), limit)| within(used.checked_add(more), limit))

@@ -430,14 +430,15 @@ impl State {
     pub fn grant(&self, id: AllocationId) -> Option<Grant> {
         let allocation = self.allocations.get(&id)?;
         let task_manager = self.task_managers.get(&allocation.task_manager)?;
-        Some(Grant::of(id, allocation, &task_manager.address))
+        Some(Grant::for_allocation(id, allocation, &task_manager.address))
     }
 
     /// What a TaskManager should hold, in the order of its slots.
     pub fn assigned(&self, id: &TaskManagerId) -> Vec<Grant> {
         let Some(task_manager) = self.task_managers.get(id) else { return Vec::new() };
-        let grant =
-            |id: &AllocationId| Some(Grant::of(*id, self.allocations.get(id)?, &task_manager.address));
+        let grant = |id: &AllocationId| {
+            Some(Grant::for_allocation(*id, self.allocations.get(id)?, &task_manager.address))
+        };
         task_manager.slots.allocations().filter_map(grant).filter(|grant| !grant.is_stopping).collect()
     }
 

@@ -199,7 +199,7 @@ fn input_files_are_checked_and_stay_while_the_batch_needs_them() {
             Rejection::InvalidCommand { .. }
         ));
     }
-    let work = WorkSpec { files: Some(FilesId::of(&files)), ..launching("sh", "") };
+    let work = WorkSpec { files: Some(FilesId::from_files(&files)), ..launching("sh", "") };
     let batch = submit("job", Requirement { work: Some(Arc::new(work)), ..line(0, 1) }, 1, 0);
     assert!(ledger.refusal(batch.clone()).to_string().contains("no such files"));
     for (commands, kept) in [

@@ -59,7 +59,7 @@ pub(super) fn running(state: &State, id: AllocationId) -> Option<Attempt> {
         out_of_memory: false,
         memory_peak_bytes: None,
         cpu_ms: None,
-        granted: Some(size(&AttemptSize::of(&allocation.profile, allocation.work.as_deref()))),
+        granted: Some(size(&AttemptSize::from_profile(&allocation.profile, allocation.work.as_deref()))),
         left_processes: false,
         pulling: allocation.is_pulling(),
         termination_message: None,

@@ -265,5 +265,5 @@ pub fn listed(state: &State, id: &JobId, tasks_max: u32) -> Option<ListedBatch> 
 /// The size of each task, without its folder.
 pub(crate) fn requested(spec: &BatchSpec) -> TaskSize {
     let profile = spec.requirement.profile.clone().unwrap_or_default();
-    super::attempts::size(&AttemptSize::of(&profile, spec.requirement.work.as_deref()))
+    super::attempts::size(&AttemptSize::from_profile(&profile, spec.requirement.work.as_deref()))
 }

@@ -16,7 +16,7 @@ pub(crate) struct SlotCounts {
 /// The slots of `task_manager`; none of a lost one is free.
 pub(crate) fn count(task_manager: &TaskManager) -> SlotCounts {
     let held = u64::from(task_manager.slots_used());
-    let free = u64::from(Room::of(task_manager).slots_possible(None));
+    let free = u64::from(Room::for_task_manager(task_manager).slots_possible(None));
     SlotCounts { total: held + free, free: if task_manager.is_lost() { 0 } else { free } }
 }
 

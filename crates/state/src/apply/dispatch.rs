@@ -24,8 +24,9 @@ impl Transaction<'_> {
                 problem,
                 launchers,
             } => {
-                let (resumes, problem) = (resumes.as_deref(), problem.as_ref());
-                let launchers = (!launchers.is_empty()).then_some(launchers);
+                let resumes = resumes.as_deref();
+                let problem = problem.as_ref();
+                let launchers = if launchers.is_empty() { None } else { Some(launchers) };
                 self.register(
                     id,
                     Registration {
@@ -106,7 +107,8 @@ impl Transaction<'_> {
             Command::PutQueue { name, maximum, phase } => {
                 let config =
                     QueueConfig { maximum: maximum.clone(), phase: *phase, ..QueueConfig::default() };
-                self.put_queue(name, config, false)
+                let force = false;
+                self.put_queue(name, config, force)
             }
             Command::DeleteQueue { name } => self.delete_queue(name),
             Command::Token(command) => self.token_command(command),

@@ -90,7 +90,7 @@ impl Transaction<'_> {
             // it.
             if place.slots == 0 {
                 let owner = place.task_manager.status.owner.as_ref();
-                let (room, work) = (Room::of(place.task_manager), work.map(Arc::as_ref));
+                let (room, work) = (Room::for_task_manager(place.task_manager), work.map(Arc::as_ref));
                 room.serves(self.state.lineage_of(job, work), work)
                     .and(room.allows(owner, job_id, work))
                     .map_err(check::stale_decision)?;
@@ -177,7 +177,7 @@ struct Target<'a> {
 impl<'a> Target<'a> {
     fn of(task_manager: &'a TaskManager, wanted: Option<Cow<'a, ResourceProfile>>) -> Self {
         let slots_max = if task_manager.is_accepting() {
-            Room::of(task_manager).slots_possible(wanted.as_deref())
+            Room::for_task_manager(task_manager).slots_possible(wanted.as_deref())
         } else {
             0
         };
@@ -239,8 +239,8 @@ impl<'a> Target<'a> {
         let slots_used = self.task_manager.slots_used().saturating_add(self.slots);
         // If not even one slot fits, `free` fails for lack of a profile, and nothing was taken.
         let free = self.free().unwrap_or_else(|_| self.task_manager.free.clone());
-        let refused =
-            Room { slots_used, free: &free, ..Room::of(self.task_manager) }.takes(self.wanted.as_deref());
+        let refused = Room { slots_used, free: &free, ..Room::for_task_manager(self.task_manager) }
+            .takes(self.wanted.as_deref());
         refused.map_or_else(check::stale_decision, |_| StaleDecision::Slot)
     }
 

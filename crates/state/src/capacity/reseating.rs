@@ -47,7 +47,7 @@ impl Reindexing<'_> {
             row.members.push(member);
             return;
         }
-        let after = EquivalenceClass::of(task_manager, seat.shape.offer().clone());
+        let after = EquivalenceClass::for_task_manager(task_manager, seat.shape.offer().clone());
         let after = if after.has_free_slot() { open } else { full }.shared(after);
         let before = std::mem::replace(&mut seat.shape, after.clone());
         let (standing, labels, members) = (seat.standing, seat.labels.clone(), [member].into());
@@ -95,8 +95,8 @@ impl Capacity {
                 self.free.remove(0, &before.devices().free(), count * was_shared);
                 self.free.add(0, &after.devices().free(), count * is_shared);
             }
-            self.groups_of(&before).remove_all(&members, &before, &labels);
-            self.groups_of(&after).add_all(members, &after, &labels);
+            self.open_or_full(&before).remove_all(&members, &before, &labels);
+            self.open_or_full(&after).add_all(members, &after, &labels);
         }
     }
 }

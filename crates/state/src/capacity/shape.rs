@@ -41,7 +41,7 @@ pub struct EquivalenceClass {
 
 impl EquivalenceClass {
     /// The shape of `task_manager`, whose offer is `offer`.
-    pub(super) fn of(task_manager: &TaskManager, offer: Shared<Offer>) -> Self {
+    pub(super) fn for_task_manager(task_manager: &TaskManager, offer: Shared<Offer>) -> Self {
         let capabilities = task_manager.status.capabilities.clone();
         Self { capabilities, ..Self::new(offer, task_manager.slots_used(), task_manager.free.clone()) }
             .with_owner_of(&task_manager.status)
@@ -50,7 +50,7 @@ impl EquivalenceClass {
 
     /// The class of a TaskManager that is in no index.
     pub fn alone(task_manager: &TaskManager) -> Self {
-        Self::of(task_manager, Shared::new(task_manager.offer.clone()))
+        Self::for_task_manager(task_manager, Shared::new(task_manager.offer.clone()))
     }
 
     pub(crate) fn with_owner_of(self, status: &WorkerStatus) -> Self {

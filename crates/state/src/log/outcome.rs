@@ -97,7 +97,7 @@ impl Grant {
     }
 
     /// An allocation on a TaskManager that is reached at `address`.
-    pub(crate) fn of(id: AllocationId, allocation: &Allocation, address: &Arc<str>) -> Self {
+    pub(crate) fn for_allocation(id: AllocationId, allocation: &Allocation, address: &Arc<str>) -> Self {
         Self {
             id,
             job: allocation.job.clone(),

@@ -80,7 +80,7 @@ fn job_options(job: &JobSubmission) -> Options {
     options.show("priority", Some(job.priority));
     options.show("name", job.details.name.clone().flatten());
     options.show("private_env", job.details.hides_env.then_some(true));
-    options.hide("files", (!job.files.is_empty()).then(|| FilesId::of(&job.files)));
+    options.hide("files", (!job.files.is_empty()).then(|| FilesId::from_files(&job.files)));
 
     if let Some((spec, batch)) = &job.batch {
         add_size(&mut options, spec);

@@ -12,7 +12,7 @@ use slotkeeper_api::render;
 use slotkeeper_api::workload::launch::Exit;
 use slotkeeper_leader::Intent;
 use slotkeeper_raft::Fitness;
-use slotkeeper_state::{Command, FailedWork, Reply, Revision, TaskManagerId, limits};
+use slotkeeper_state::{Command, FailedWork, Reply, TaskManagerId, limits};
 
 use crate::App;
 use crate::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
@@ -44,9 +44,10 @@ pub(crate) async fn heartbeat_task_manager(
     let id: TaskManagerId = path.get("id")?;
     let omits_allocations = query.take("omit_allocations")?.unwrap_or(false);
     query.finish()?;
+
     let is_idle = request.held.as_ref().is_some_and(Vec::is_empty);
-    let held = request.held.as_ref().map_or(0, Vec::len);
-    convert::check_count("held", held, limits::ALLOCATIONS_PER_REQUEST_MAX)?;
+    let held_count = request.held.as_ref().map_or(0, Vec::len);
+    convert::check_count("held", held_count, limits::ALLOCATIONS_PER_REQUEST_MAX)?;
 
     let heartbeat = slotkeeper_leader::Heartbeat {
         id,
@@ -108,14 +109,14 @@ pub(crate) async fn confirm_allocations(
         epoch: request.epoch,
         started: request.allocation_ids,
         failed: request.failed.into_iter().map(failed_work).collect(),
-        exited: request.exited.into_iter().map(exit).collect(),
+        exited: request.exited.into_iter().map(exited_work).collect(),
         ends: request.ends.into_iter().map(convert::process_end).collect(),
     };
     let written = app.submit(key, Intent::Command(command)).await?;
     let Reply::Confirmed { active, failed, unknown } = written.reply else {
         return Err(crate::app::unexpected(&written.reply));
     };
-    let revision: Revision = written.revision;
+    let revision = written.revision;
     Ok(Answer::written(revision, written.replayed, Confirmed { active, failed, unknown, revision }))
 }
 
@@ -128,7 +129,7 @@ fn failed_work(failed: FailedAllocation) -> FailedWork {
     FailedWork { allocation: failed.allocation_id, cause, detail: Arc::from(failed.reason) }
 }
 
-fn exit(
+fn exited_work(
     ExitedAllocation { allocation_id, exit }: ExitedAllocation,
 ) -> (slotkeeper_state::AllocationId, slotkeeper_state::Exit) {
     let Exit { code, signal, out_of_memory, stderr_tail } = exit;
@@ -163,9 +164,8 @@ pub(crate) async fn put_stuck_slots(
         slots.push((slot.slot_index, stuck));
     }
 
-    let written = app
-        .submit(key, Intent::Command(Command::ReportStuck { id: id.clone(), epoch: request.epoch, slots }))
-        .await?;
+    let command = Command::ReportStuck { id: id.clone(), epoch: request.epoch, slots };
+    let written = app.submit(key, Intent::Command(command)).await?;
     let body = TaskManagerChanged { task_manager_id: id, revision: written.revision };
     Ok(Answer::written(written.revision, written.replayed, body))
 }

@@ -34,7 +34,7 @@ pub(crate) async fn upload_inputs(
 ) -> Result<Answer<FilesUploaded>, Refusal> {
     let files: Arc<[_]> = request.files.into_iter().map(convert::input_file).collect();
     slotkeeper_state::apply::check_files(&files).map_err(|rejection| Refusal::from(&rejection))?;
-    let (job, id) = (path.get("job_id")?, FilesId::of(&files));
+    let (job, id) = (path.get("job_id")?, FilesId::from_files(&files));
     let payer = app
         .state()
         .jobs()

@@ -43,15 +43,17 @@ pub(crate) async fn submit_job(
     let slots = request.allocation.take();
     let master = master_and_lease(&request)?;
     let submission = validate(&app, &actor, request, &[]).await?;
+
     let JobSubmission { id, files, .. } = &submission;
     let requested_id = id.clone();
     let slots = slots.map(|mut slots| {
-        slots.files_id = (!files.is_empty()).then(|| hex::encode(FilesId::of(files).0));
-        (slots, key.as_ref().map(key_of_allocation))
+        slots.files_id =
+            if files.is_empty() { None } else { Some(hex::encode(FilesId::from_files(files).0)) };
+        (slots, key.as_ref().map(derive_allocation_key))
     });
 
+    // The first write creates the job with its files and its batch.
     let _shares = take_shares(&app, &actor, &submission)?;
-
     let written = app.submit(key, Intent::Command(Command::SubmitJob(submission))).await?;
     let id_from_number = || JobId::new(&written.reply.as_job_number()?.to_string()).ok();
     let id = requested_id.or_else(id_from_number).ok_or_else(|| crate::app::unexpected(&written.reply))?;
@@ -60,8 +62,10 @@ pub(crate) async fn submit_job(
     let mut body = Submitted::new(id, batch, could_fit);
     body.launcher = launcher;
     body.is_named_as_schedule = super::schedules::visible(&app.state(), &actor, &body.job_id).is_ok();
-    body.has_store =
-        Some(store::open(&app).err().is_none_or(|refusal| refusal.code() != ProblemCode::NoStore));
+    let lacks_store = store::open(&app).is_err_and(|refusal| refusal.code() == ProblemCode::NoStore);
+    body.has_store = Some(!lacks_store);
+
+    // The job's master and its slots each need a further write.
     let mut revision = written.revision;
     if let Some(patch) = master {
         revision = patch_new_job(&app, &actor, &body.job_id, patch)
@@ -71,7 +75,8 @@ pub(crate) async fn submit_job(
     if let Some((slots, key)) = slots {
         match allocate(&app, &actor, &body.job_id, key, slots).await {
             Ok(granted) => {
-                (body.allocations, revision) = (granted.body().allocations.clone(), granted.body().revision)
+                body.allocations = granted.body().allocations.clone();
+                revision = granted.body().revision;
             }
             Err(refusal) if is_transient(&refusal) => return Err(error::outcome_unknown()),
             // The caller's own request for the slots names the cause.
@@ -107,7 +112,7 @@ pub(crate) fn take_shares(
     if files.is_empty() {
         return Ok([place, None]);
     }
-    Ok([place, shares::take_upload(app, actor, queue, FilesId::of(files), Upload::bytes_of(files))?])
+    Ok([place, shares::take_upload(app, actor, queue, FilesId::from_files(files), Upload::bytes_of(files))?])
 }
 
 /// The batch of a new job, and whether it would fit the empty fleet.
@@ -118,6 +123,7 @@ pub(crate) async fn created_batch(
 ) -> Result<(Option<Batch>, Option<bool>), Refusal> {
     let never_fits = super::batches::never_fits(app, actor, id).await.ok();
     let could_fit = never_fits.as_ref().map(|found| found.as_ref().is_none_or(|found| found.job_id != *id));
+
     let batch = history::with_job(app, id, async {
         let state = app.state();
         // After a replay, the id may be another tenant's.
@@ -139,7 +145,10 @@ fn is_transient(refusal: &Refusal) -> bool {
 fn master_and_lease(request: &Submission) -> Result<Option<JobPatch>, Refusal> {
     let lease_ms = super::jobs::lease_ms(request.lease)?;
     let Some(master) = request.job_master_id.clone() else {
-        return lease_ms.map_or(Ok(None), |_| Err(Refusal::invalid("lease", "it needs `job_master_id`")));
+        return match lease_ms {
+            Some(_) => Err(Refusal::invalid("lease", "it needs `job_master_id`")),
+            None => Ok(None),
+        };
     };
     Ok(Some(JobPatch { job_master_id: Some(Some(master)), lease_ms: Some(lease_ms), ..JobPatch::default() }))
 }
@@ -171,10 +180,12 @@ pub(crate) fn complete_launches(
 
     let queue = request.queue.get_or_insert_with(|| actor.default_queue(&state));
     rules::may_use(&state, actor, Some(queue))?;
-    let chosen = request.choose_launcher.then(|| launchers::command_launcher(&state, queue)).transpose()?;
+    let chosen =
+        if request.choose_launcher { Some(launchers::command_launcher(&state, queue)?) } else { None };
 
-    let of_batch = request.batch.iter_mut().map(|batch| &mut batch.launch);
-    for launch in of_batch.chain(request.allocation.iter_mut().flat_map(|slots| &mut slots.launch)) {
+    let batch_launch = request.batch.iter_mut().map(|batch| &mut batch.launch);
+    let slot_launch = request.allocation.iter_mut().flat_map(|slots| &mut slots.launch);
+    for launch in batch_launch.chain(slot_launch) {
         if let Some(chosen) = &chosen {
             launch.launcher = chosen.clone();
         }
@@ -186,7 +197,7 @@ pub(crate) fn complete_launches(
 }
 
 /// The second write of a submission needs a key of its own, which is the same in each retry.
-fn key_of_allocation(first: &RequestKey) -> RequestKey {
+fn derive_allocation_key(first: &RequestKey) -> RequestKey {
     let hash = blake3::hash(first.key.as_str().as_bytes());
     let mut key = IdempotencyKey::new(&hash.to_hex()).expect("a hash is a valid key");
     if let Some(tenant) = first.key.tenant() {
@@ -241,11 +252,13 @@ pub(crate) async fn validate(
     let JobSubmission { queue, files, .. } = &submission;
     if !files.is_empty() {
         slotkeeper_state::apply::check_files(files).map_err(|rejection| Refusal::from(&rejection))?;
-        batch.files_id = Some(hex::encode(FilesId::of(files).0));
+        batch.files_id = Some(hex::encode(FilesId::from_files(files).0));
     }
 
     let inputs = super::batch_inputs::find(app, actor, (queue, person.as_ref()), &batch, earlier).await?;
     let (spec, options) = super::batches::convert(app, batch, inputs)?;
+
+    // Earlier stages of the pipeline do not exist yet, so only the other dependencies are checked.
     let mut other_jobs = options.after.clone();
     other_jobs.retain(|awaited| earlier.iter().all(|stage| stage.id.as_ref() != Some(&awaited.job)));
     super::batches::check(app, actor, (queue, person.as_ref()), &spec, &other_jobs).await?;

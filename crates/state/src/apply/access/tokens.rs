@@ -1,4 +1,7 @@
-//! Applies the commands of tokens.
+//! Applies the commands that create and revoke tokens, and records which tenants own elections.
+//!
+//! - Creating the same token again succeeds, so that a caller can retry.
+//! - The token of a pool's worker ends with that worker, and the token of an allocation with that allocation.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,6 +22,7 @@ impl Transaction<'_> {
         match command {
             TokenCommand::Create(token) => self.create_token(token)?,
             TokenCommand::Bootstrap(token) => {
+                // Only a retry of the first bootstrap succeeds.
                 let tokens = self.state.tokens();
                 if tokens.is_bootstrapped && tokens.find(&token.hash).is_none() {
                     return Err(Rejection::Token(TokenRejection::AlreadyBootstrapped));
@@ -38,19 +42,17 @@ impl Transaction<'_> {
     }
 
     pub(crate) fn create_token(&mut self, token: &Arc<Token>) -> Result<(), Rejection> {
-        let (id, tokens) = (token.hash.id(), &mut self.state.tokens);
+        let id = token.hash.id();
+        let tokens = &mut self.state.tokens;
         match tokens.by_id.get(&id) {
-            Some(known)
-                if (known.hash, &known.name, &known.access) == (token.hash, &token.name, &token.access) =>
-            {
-                return Ok(());
-            }
+            Some(known) if is_same_token(known, token) => return Ok(()),
             Some(_) => return Err(invalid("token", "another token has this text")),
             None => check_room("tokens", tokens.by_id.len(), TOKENS_MAX)?,
         }
         if let Access::Tenant(queues) = &token.access {
             check_length("queues", queues.len(), TOKEN_QUEUES_MAX)?;
         }
+
         tokens.is_bootstrapped = true;
         tokens.by_id.insert(id, token.clone());
         self.events.push(Event::Token(TokenEvent { id, name: token.name.clone(), exists: true }));
@@ -62,6 +64,7 @@ impl Transaction<'_> {
         if !self.state.pools().workers().contains_key(worker) {
             return Err(Rejection::UnknownTaskManager(worker.clone()));
         }
+
         self.create_token(token)?;
         let of_workers = &mut self.state.tokens.of_workers;
         let mut ids = of_workers.remove(worker).unwrap_or_default();
@@ -70,24 +73,36 @@ impl Transaction<'_> {
         Ok(())
     }
 
+    /// Creates the token with which launched work acts as a tenant of its job's queue.
     fn create_allocation_token(&mut self, given: &AllocationToken) -> Result<(), Rejection> {
-        let (AllocationToken { task_manager, session, allocation, hash }, state) = (given, &*self.state);
-        let slot = state.allocations.get(allocation).filter(|slot| slot.task_manager == *task_manager);
-        let slot = slot.ok_or(Rejection::UnknownAllocation(*allocation))?;
+        let AllocationToken { task_manager, session, allocation, hash } = given;
+        let state = &*self.state;
+
+        // Only the current agent of the allocation's TaskManager may ask for the token.
+        let slot = match state.allocations.get(allocation) {
+            Some(slot) if slot.task_manager == *task_manager => slot,
+            _ => return Err(Rejection::UnknownAllocation(*allocation)),
+        };
         if state.task_managers.get(task_manager).is_none_or(|known| known.session != *session) {
             return Err(invalid("session_id", "another process of this TaskManager has registered"));
         }
         if slot.work.as_ref().is_none_or(|work| work.launch.is_none()) {
             return Err(invalid("allocation_id", "only launched work gets a token"));
         }
-        state.person_of(&slot.job).map_or(Ok(()), |person| self.check_enabled(&person))?;
-        let (id, tokens) = (hash.id(), state.tokens());
-        if tokens.of_allocations.get(allocation) == Some(&id) {
+        if let Some(person) = state.person_of(&slot.job) {
+            self.check_enabled(&person)?;
+        }
+
+        let id = hash.id();
+        let tokens = state.tokens();
+        let is_retry = tokens.of_allocations.get(allocation) == Some(&id);
+        if is_retry {
             return Ok(());
         }
         if tokens.by_id.contains_key(&id) || tokens.of_work.contains_key(&id) {
             return Err(invalid("token", "another token has this text"));
         }
+
         let token = Token {
             hash: *hash,
             name: Name::new(&format!("{ALLOCATION_TOKEN_PREFIX}{allocation}"))
@@ -97,6 +112,8 @@ impl Transaction<'_> {
             expires_at: None,
             rate_limit: None,
         };
+
+        // An allocation has at most one token, so the new token replaces an earlier one.
         self.remove_allocation_token(*allocation);
         let tokens = &mut self.state.tokens;
         tokens.of_work.insert(id, Arc::new(token));
@@ -115,11 +132,15 @@ impl Transaction<'_> {
     /// Frees the name of an election that is about to be deleted.
     pub(crate) fn disown_election(&mut self, name: &ElectionName) {
         self.state.credentials.election_people.remove(name);
+
+        // A deleted election counts towards its owner's share until its lease has ended.
         let is_charged = self.state.feature_level() >= crate::FeatureLevel::THREE
             && self.state.elections().get(name).is_some();
         let tokens = &mut self.state.tokens;
         let owner = tokens.election_owners.remove(name).and_then(|queues| queues.into_iter().next());
-        tokens.former_owners.extend(owner.filter(|_| is_charged).map(|queue| (name.clone(), queue)));
+        if is_charged && let Some(queue) = owner {
+            tokens.former_owners.insert(name.clone(), queue);
+        }
     }
 
     /// Removes the tokens of a pool's worker that is gone.
@@ -129,6 +150,7 @@ impl Transaction<'_> {
         }
     }
 
+    /// Returns false if the token is unknown.
     pub(crate) fn remove_token(&mut self, id: TokenId) -> bool {
         let Some(token) = self.state.tokens.by_id.remove(&id) else { return false };
         self.events.push(Event::Token(TokenEvent { id, name: token.name.clone(), exists: false }));
@@ -136,12 +158,14 @@ impl Transaction<'_> {
         true
     }
 
+    /// Makes `queues` the owners of an election, unless the election exists or has owners.
     pub(crate) fn claim_election(
         &mut self,
         name: &ElectionName,
         queues: &BTreeSet<QueueName>,
     ) -> Result<(), Rejection> {
         check_length("queues", queues.len(), TOKEN_QUEUES_MAX)?;
+
         let exists = self.state.elections().get(name).is_some_and(|election| !election.is_deleted);
         let owners = &mut self.state.tokens.election_owners;
         if !exists && !owners.contains_key(name) {
@@ -150,4 +174,9 @@ impl Transaction<'_> {
         }
         Ok(())
     }
+}
+
+/// Ignores the times, which differ between the tries of one request.
+fn is_same_token(known: &Token, given: &Token) -> bool {
+    known.hash == given.hash && known.name == given.name && known.access == given.access
 }

@@ -27,6 +27,7 @@ impl Transaction<'_> {
         check_work(work.as_deref(), *slots)?;
         check_length("shortfall", shortfall.as_deref().map_or(0, str::len), limits::SHORTFALL_BYTES_MAX)?;
 
+        // The steps below look this job up several times.
         self.state.jobs.turn_to(id);
         let job = self.job_of(id, request.job_master_id.as_ref())?;
         crate::apply::workload::inputs::check_uploaded(job, work.as_deref())?;
@@ -59,7 +60,8 @@ impl Transaction<'_> {
 
         let mut held = Vec::new();
         // The answer is stored, so avoid spare capacity.
-        let (mut released, mut unknown) = (Vec::with_capacity(allocations.len()), Vec::new());
+        let mut released = Vec::with_capacity(allocations.len());
+        let mut unknown = Vec::new();
         let mut seen = BTreeSet::new();
         for allocation in allocations {
             // A single id skips the set, which would allocate memory.
@@ -105,5 +107,5 @@ impl Transaction<'_> {
 
 /// Describes a new allocation for the reply.
 fn to_grant(id: AllocationId, allocation: &Allocation, place: &PlannedPlace) -> Grant {
-    Grant::of(id, allocation, &place.address)
+    Grant::for_allocation(id, allocation, &place.address)
 }

@@ -51,8 +51,8 @@ impl Transaction<'_> {
 
         // A process that fails during its eviction is not at fault.
         let eviction = allocation.stopping().filter(|stopping| {
-            AttemptResult::of(reason) == Some(AttemptResult::Failed)
-                && AttemptResult::of(&stopping.reason).is_some()
+            AttemptResult::from_reason(reason) == Some(AttemptResult::Failed)
+                && AttemptResult::from_reason(&stopping.reason).is_some()
         });
         let reason = eviction.map_or(reason, |stopping| &stopping.reason);
 
@@ -89,14 +89,15 @@ impl Transaction<'_> {
 
     /// Decides why an attempt ended, whether its machine may be at fault, and whether it uses up a retry.
     fn classify_end(&self, allocation: &Allocation, reason: &EndReason, end: TaskEnd<'_>) -> Verdict {
-        let (job, machine) = (&allocation.job, &allocation.task_manager);
+        let job = &allocation.job;
+        let machine = &allocation.task_manager;
         let lacks_results = WorkSpec::requires_results(allocation.work.as_deref()) && !end.has_results();
         // The time limit has passed while the results waited for the store.
         let is_store_late = lacks_results
             && *reason == EndReason::MaxDuration
             && end.process.is_some_and(ProcessEnd::has_finished);
 
-        let cause = if lacks_results && AttemptResult::of(reason) == Some(AttemptResult::Succeeded) {
+        let cause = if lacks_results && AttemptResult::from_reason(reason) == Some(AttemptResult::Succeeded) {
             AttemptCause::ResultMissing
         } else if let Some((expected_reason, exact_cause)) = end.cause
             && expected_reason == reason
@@ -106,7 +107,7 @@ impl Transaction<'_> {
             // An operator has removed a lost TaskManager.
             AttemptCause::TaskManagerLost
         } else {
-            AttemptCause::of(reason)
+            AttemptCause::from_reason(reason)
         };
 
         // A faulty machine could have caused these ends.
@@ -181,8 +182,12 @@ impl Transaction<'_> {
             cpu_ms: 0,
             size: 0,
         };
-        let size = (self.state.feature_level() >= FeatureLevel::SIX)
-            .then(|| AttemptSize::of(&allocation.profile, allocation.work.as_deref()));
+
+        let size = if self.state.feature_level() >= FeatureLevel::SIX {
+            Some(AttemptSize::from_profile(&allocation.profile, allocation.work.as_deref()))
+        } else {
+            None
+        };
         self.state.attempts.add(&allocation.job, &ended.task_manager, size, record, ATTEMPT_RECORDS_MAX);
     }
 
@@ -226,7 +231,7 @@ impl Transaction<'_> {
 
         // Apply the exact ends first, because `failed` and `exited` have only approximate reasons.
         for end in ends {
-            if let Some((reason, cause)) = self.reason_of_stop(id, end) {
+            if let Some((reason, cause)) = self.stop_reason_and_cause(id, end) {
                 let task_end = TaskEnd { cause: Some((&reason, cause)), ..TaskEnd::default() };
                 self.end_stopped_with(end.allocation, reason.clone(), task_end);
             } else if end.results_stored && end.has_finished() {
@@ -236,6 +241,8 @@ impl Transaction<'_> {
 
         let failed = failed.iter().map(|work| (work.allocation, work.cause, work.detail.clone())).collect();
         let reply = self.report((id, epoch), started, failed, exited)?;
+
+        // The end of its process completes the stop of an evicted task.
         for end in ends {
             if self.held_by(id, end.allocation).is_some_and(|held| held.stopping().is_some()) {
                 let task_end = TaskEnd { process: Some(end), ..TaskEnd::default() };
@@ -268,7 +275,11 @@ impl Transaction<'_> {
     }
 
     /// The reason for a living allocation whose process was stopped on its machine.
-    fn reason_of_stop(&self, machine: &TaskManagerId, end: &ProcessEnd) -> Option<(EndReason, AttemptCause)> {
+    fn stop_reason_and_cause(
+        &self,
+        machine: &TaskManagerId,
+        end: &ProcessEnd,
+    ) -> Option<(EndReason, AttemptCause)> {
         let held = self.held_by(machine, end.allocation)?;
         Some(match end.stopped_by? {
             StoppedBy::Cluster => return None,
@@ -291,7 +302,7 @@ impl Transaction<'_> {
         let ended =
             self.state.ended_allocation(end.allocation).filter(|ended| ended.task_manager == *machine);
         let Some(job) = ended.map(|ended| ended.job.clone()) else { return };
-        let cpu_ms = end.cpu_ms.filter(|_| self.state.feature_level() >= FeatureLevel::SIX);
+        let cpu_ms = if self.state.feature_level() >= FeatureLevel::SIX { end.cpu_ms } else { None };
         let Some(history) = self.state.attempts.of_job_mut(&job) else { return };
 
         let found = history
@@ -308,6 +319,7 @@ impl Transaction<'_> {
             record.out_of_memory = end.out_of_memory;
         }
         record.memory_peak_kib = u32::try_from(end.memory_peak_bytes.div_ceil(1024)).unwrap_or(u32::MAX);
+        // A stored 0 means that the time was not measured.
         record.cpu_ms = cpu_ms.map_or(0, |ms| ms.max(1));
         // An agent may repeat its report.
         if end.left_processes && !record.left_processes {

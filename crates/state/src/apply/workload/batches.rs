@@ -17,7 +17,8 @@ impl Transaction<'_> {
         &mut self,
         BatchCommand { job: id, action }: &BatchCommand,
     ) -> Result<Reply, Rejection> {
-        let (job, now) = (self.job_of(id, None)?, self.state.now);
+        let job = self.job_of(id, None)?;
+        let now = self.state.now;
         match (action, &job.batch) {
             (BatchAction::Upload(files), _) => self.upload(id, files)?,
             // Submitting the same batch again changes nothing.
@@ -69,6 +70,7 @@ impl Transaction<'_> {
         super::inputs::check_uploaded(job, spec.requirement.work.as_deref())?;
         self.check_input_sources(spec.requirement.work.as_deref())?;
 
+        // The scheduler sees the batch only as this requirement.
         let version = RequirementVersion(job.requirements_version.0.saturating_add(1));
         let requirements = vec![spec.requirement.clone()];
         self.put_requirements(&PutRequirements {
@@ -115,6 +117,7 @@ impl Transaction<'_> {
             for (allocation, reason) in evictions {
                 self.evict(allocation, reason);
             }
+
             if self.batch_of(&id).is_some_and(BatchJob::has_overrides)
                 && self.change_batch(&id, BatchJob::activate_next_override)
             {
@@ -122,11 +125,14 @@ impl Transaction<'_> {
             }
             self.review_avoided(&id);
             self.notify_of_progress(&id);
+
             // The steps above may have marked this batch as changed again.
             self.changed_batches.remove(&id);
 
             let Some(batch) = self.batch_of(&id) else { continue };
-            let (name, demand, phase) = (batch.spec.requirement.name.clone(), batch.demand(), batch.phase());
+            let name = batch.spec.requirement.name.clone();
+            let demand = batch.demand();
+            let phase = batch.phase();
             let is_over = batch.end_for_dependents().phase.is_some();
             self.change_requirement(&id, &name, |line| {
                 (line.requirement.min, line.requirement.desired) = demand

@@ -67,7 +67,7 @@ impl Transaction<'_> {
 
     pub(crate) fn upload(&mut self, id: &JobId, files: &Arc<[InputFile]>) -> Result<(), Rejection> {
         check_files(files)?;
-        let (job, files_id) = (self.job_of(id, None)?, FilesId::of(files));
+        let (job, files_id) = (self.job_of(id, None)?, FilesId::from_files(files));
         let bytes = u64::try_from(Upload::bytes_of(files)).expect("the files were checked");
         if !job.uploads.contains_key(&files_id) {
             check_room("uploads of one job", job.uploads.len(), limits::UPLOADS_PER_JOB_MAX)?;

@@ -47,7 +47,7 @@ pub enum AttemptCause {
 }
 
 impl AttemptCause {
-    pub(crate) fn of(reason: &EndReason) -> Self {
+    pub(crate) fn from_reason(reason: &EndReason) -> Self {
         match reason {
             EndReason::Exited { .. } => Self::Exited,
             EndReason::MaxDuration => Self::MaxDuration,

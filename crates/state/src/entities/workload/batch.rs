@@ -90,7 +90,7 @@ pub enum AttemptResult {
 
 impl AttemptResult {
     /// `None` for a member that was only stopped with its gang.
-    pub(crate) fn of(reason: &EndReason) -> Option<Self> {
+    pub(crate) fn from_reason(reason: &EndReason) -> Option<Self> {
         Some(match reason {
             EndReason::GangStopped(_) => return None,
             EndReason::Exited { exit, .. } if exit.code == Some(0) => Self::Succeeded,
@@ -145,14 +145,14 @@ impl EndedAttempt {
         match &self.verdict {
             Some(verdict) if verdict.is_excused => Some(AttemptResult::Interrupted),
             Some(verdict) if verdict.cause == AttemptCause::ResultMissing => Some(AttemptResult::Failed),
-            _ => AttemptResult::of(&self.reason),
+            _ => AttemptResult::from_reason(&self.reason),
         }
     }
 
     /// The name of the cause, if the reason has only the nearest.
     pub fn exact_cause(&self) -> Option<&'static str> {
         let cause = self.verdict.as_ref()?.cause;
-        (cause != AttemptCause::of(&self.reason)).then(|| cause.code())
+        (cause != AttemptCause::from_reason(&self.reason)).then(|| cause.code())
     }
 }
 

@@ -36,7 +36,7 @@ pub struct FilesId(pub [u8; 32]);
 
 impl FilesId {
     /// Equal files have the same id.
-    pub fn of(files: &[InputFile]) -> Self {
+    pub fn from_files(files: &[InputFile]) -> Self {
         let mut hasher = blake3::Hasher::new();
         for InputFile { path, is_executable, content } in files {
             hasher.update(blake3::hash(path.as_bytes()).as_bytes()).update(&[u8::from(*is_executable)]);

@@ -84,7 +84,7 @@ pub struct AttemptSize {
 }
 
 impl AttemptSize {
-    pub fn of(profile: &ResourceProfile, work: Option<&WorkSpec>) -> Self {
+    pub fn from_profile(profile: &ResourceProfile, work: Option<&WorkSpec>) -> Self {
         let [cpu_millis, memory @ ..] = profile.plain();
         let launch = work.and_then(|work| work.launch.as_ref());
         Self {
