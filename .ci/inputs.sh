@@ -10,6 +10,8 @@ PROGRAMS="$PRODUCT tests/kit chaos/*.rs"
 # What the scripted suites share. They also import each other's modules.
 SUITES="$PROGRAMS clients examples tests/run tests/pyproject.toml tests/conftest.py tests/system/tool tests/system/harness"
 SUITES+=" tests/system/python tests/services/providers tests/system/providers tests/system/counterparts tests/system/flink tests/system/containers tests/system/cluster"
+# What the suites of tests/release share.
+RELEASE_SUITES="$SUITES tests/release/commands.py tests/release/conftest.py"
 
 # Prints the inputs of step $1 as git's pathspecs. A step that is not listed depends on the whole tree.
 inputs_of() {
@@ -24,7 +26,7 @@ inputs_of() {
     privileged) echo "$PROGRAMS tests docs" ;;
     partition | unfit | storms | build-upgrade | upgrade) echo "$PROGRAMS chaos" ;;
     compatibility) echo "$PROGRAMS chaos/upgrade tests/release/upgrade" ;;
-    containers | compose-* | providers | kubernetes | helm*) echo "$SUITES chaos deploy docker Dockerfile .dockerignore docker-compose.yml tests/release/deploy" ;;
+    containers | compose-* | providers | kubernetes | helm*) echo "$RELEASE_SUITES chaos deploy docker Dockerfile .dockerignore docker-compose.yml tests/release/deploy" ;;
     clients | schemathesis) echo "$SUITES tests/system/clients docs/api.md" ;;
     dashboard) echo "$SUITES tests/system/lint tests/system/ui docs/openapi.json" ;;
     flink) echo "$SUITES docs/first-flink-application.md" ;;

@@ -391,23 +391,23 @@ with_kubernetes() {
 
 step_kubernetes() { with_kubernetes tests/run system/providers kubernetes; }
 
-step_helm() { with_kubernetes tests/release/deploy/kubernetes; }
+step_helm() { with_kubernetes tests/run release/deploy 'test_kubernetes and not ipv6'; }
 
-step_helm-ipv6() { IP_FAMILY=IPv6 with_kubernetes tests/release/deploy/kubernetes; }
+step_helm-ipv6() { with_kubernetes tests/run release/deploy 'test_kubernetes and ipv6'; }
 
-# A user's first `docker compose up`, with three versions of Compose.
-step_compose-first() {
+# Runs tests of Compose, by their names. Each starts a private Docker engine.
+compose_tests() {
   if [ "$(id -u)" != 0 ] || ! command -v micromamba >/dev/null || ! chaos/doctor --need netns; then
-    not_done CONTAINERS "the first start with Compose needs root, network namespaces and micromamba"
+    not_done CONTAINERS "the tests of Compose need root, network namespaces and micromamba"
     return
   fi
-  tests/release/deploy/compose-first
+  tests/run release/deploy "$1"
 }
 
-step_compose-tls() {
-  install_missing jq:jq curl:curl openssl:openssl
-  with_docker "the compose variant with TLS" tests/release/deploy/compose
-}
+# A user's first `docker compose up`, with three versions of Compose.
+step_compose-first() { compose_tests test_compose_first; }
+
+step_compose-tls() { compose_tests cluster_with_tls; }
 
 # Random faults with a linearizability check. Three storms have every kind of fault; the seed selects the first.
 step_storms() {
@@ -449,5 +449,5 @@ step_containers() {
   export SLOTKEEPER_BINARY="$SLOTKEEPER_BIN"
   with_docker "the cluster in containers" bash -ec 'trap docker/compose-down EXIT; docker/compose-up; "$@"' bash \
     chaos/scenario kill --target compose --seed "$CI_SEED" "${SCENARIO[@]}"
-  with_docker "the job in containers" tests/release/deploy/compose-job
+  compose_tests result_outlives
 }
