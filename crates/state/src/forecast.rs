@@ -89,7 +89,7 @@ impl Forecast {
     /// The job's own count of slots only tells whether it runs.
     fn charge(&mut self, id: &JobId, slots: i64, change: impl Fn(&Usage) -> Option<Usage>) {
         if let Some(job) = self.jobs.get(id).filter(|job| self.limited_owner(job).is_some()) {
-            let (payer, now) = (self.payer_of(id, &job.queue), self.now);
+            let (payer, now) = (job.payer(), self.now);
             self.0.usage.charge(payer, now, |used| change(used).or_else(|| Some(used.clone())));
         }
 

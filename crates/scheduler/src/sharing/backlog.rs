@@ -221,9 +221,9 @@ impl Backlog {
         let mut key = JobKey { priority, share: 0, arrival, lifetime, job: demand.job.clone(), owner: None };
 
         if self.tree.is_fair(leaf) {
-            let past_share = owner_share(state, &demand.job, job);
+            let past_share = owner_share(state, job);
             key.share = in_parts(dominant_share(state, &job.usage) + past_share);
-            key.owner = state.job_owner(&demand.job).map(|owner| (owner.clone(), in_parts(past_share)));
+            key.owner = job.owner.as_ref().map(|owner| (owner.clone(), in_parts(past_share)));
         }
         Some((leaf, key))
     }

@@ -49,7 +49,7 @@ impl Scheduler {
                 own_slots = is_slots.then_some(&reservation.plan.reserved);
                 continue;
             }
-            if matches!(&reservation.scope, Scope::Quota(quota) if !quota.covers(state, &demand.job, job)) {
+            if matches!(&reservation.scope, Scope::Quota(quota) if !quota.covers(state, job)) {
                 continue;
             }
             let binds = if is_slots && (own_slots.is_some() || reservation.is_claim) {

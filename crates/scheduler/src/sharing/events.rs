@@ -274,7 +274,7 @@ impl Scheduler {
         } else {
             self.follow_requirements(state, id, false);
         }
-        self.follow_owner(state, id, job);
+        self.follow_owner(state, job);
         // Its share, its spread and whether it counts as running have changed.
         if !self.backlog.blocked.members.is_empty() {
             self.wake_job(state, id);

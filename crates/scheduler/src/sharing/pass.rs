@@ -428,10 +428,7 @@ impl Scheduler {
             let is_touched = match &reservation.scope {
                 Scope::Quota(quota) => {
                     reservation.plan.spare_quota > 0
-                        && state
-                            .jobs()
-                            .get(&demand.job)
-                            .is_some_and(|job| quota.covers(state, &demand.job, job))
+                        && state.jobs().get(&demand.job).is_some_and(|job| quota.covers(state, job))
                 }
                 Scope::Fleet(_) | Scope::Slots(_) => placements
                     .iter()

@@ -35,12 +35,12 @@ pub(super) fn past_share(state: &State, past: Amounts) -> f64 {
 ///
 /// It stops counting for a job that has waited for a half-life without a slot. Otherwise the large job of a
 /// heavy user would starve, while that user's small jobs keep the share high.
-pub(super) fn owner_share(state: &State, id: &JobId, job: &Job) -> f64 {
+pub(super) fn owner_share(state: &State, job: &Job) -> f64 {
     let Some((half_life_ms, step_began)) = state.past_use_step() else { return 0.0 };
     let mut requirements = job.requirements.values().filter(|required| required.pending() > 0);
     let is_overdue = job.usage.slots == 0
         && requirements.any(|required| required.pending_since.after(half_life_ms) <= step_began);
-    if is_overdue { 0.0 } else { past_share(state, state.past_use(&state.payer_of(id, &job.queue))) }
+    if is_overdue { 0.0 } else { past_share(state, state.past_use(&job.payer())) }
 }
 
 impl Scheduler {
@@ -52,19 +52,18 @@ impl Scheduler {
         }
     }
 
-    /// Orders the jobs of one owner again, if the use of job `id` has changed that owner's past share.
-    pub(super) fn follow_owner(&mut self, state: &State, id: &JobId, job: &Job) {
+    /// Orders the jobs of one owner again, if the use of `job` has changed that owner's past share.
+    pub(super) fn follow_owner(&mut self, state: &State, job: &Job) {
         let tree = &self.backlog.tree;
         if state.usage_half_life_ms() == 0 || !tree.find(&job.queue).is_some_and(|leaf| tree.is_fair(leaf)) {
             return;
         }
-        let payer = state.payer_of(id, &job.queue);
+        let payer = job.payer();
         let past = state.past_use(&payer);
         if self.past_use.of_owners.insert(payer.clone(), past) == Some(past) {
             return;
         }
-        let is_own =
-            |id: &&JobId| state.jobs().get(id).is_some_and(|job| state.payer_of(id, &job.queue) == payer);
+        let is_own = |id: &&JobId| state.jobs().get(id).is_some_and(|job| job.payer() == payer);
         let own: Vec<_> = self.backlog.job_ids().filter(is_own).cloned().collect();
         for id in &own {
             self.backlog.relist(state, id);
@@ -91,7 +90,7 @@ impl Scheduler {
         let of_queues = state
             .queue_path(&job.queue)
             .map(|(name, _)| (past_share(state, tree.past_use(state, name)), format!("queue `{name}`")));
-        let of_owner = is_fair.then(|| (owner_share(state, id, job), "its owner".to_owned()));
+        let of_owner = is_fair.then(|| (owner_share(state, job), "its owner".to_owned()));
         let counted = of_queues.chain(of_owner).filter(|(share, _)| *share > 0.0);
         let parts: Vec<_> =
             counted.map(|(share, whom)| format!("{:.2} % for {whom}", (share * 100.0).max(0.01))).collect();

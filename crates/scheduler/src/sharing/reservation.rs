@@ -140,13 +140,13 @@ pub(super) struct Quota {
 
 impl Quota {
     /// Whether the slots of the job count against it.
-    pub(super) fn covers(&self, state: &State, id: &JobId, job: &Job) -> bool {
-        (self.owner.is_none() || self.owner.as_ref() == state.job_owner(id))
+    pub(super) fn covers(&self, state: &State, job: &Job) -> bool {
+        (self.owner.is_none() || self.owner == job.owner)
             && self.queue.as_ref().is_none_or(|queue| state.is_within_queue(&job.queue, queue))
     }
 
     pub(super) fn slots(&self, state: &State) -> Vec<AllocationId> {
-        let jobs = state.jobs().iter().filter(|(id, job)| job.usage.slots > 0 && self.covers(state, id, job));
+        let jobs = state.jobs().iter().filter(|(id, job)| job.usage.slots > 0 && self.covers(state, job));
         jobs.flat_map(|(_, job)| job.allocations.iter().copied()).collect()
     }
 

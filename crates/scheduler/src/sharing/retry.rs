@@ -246,7 +246,7 @@ impl Scheduler {
         let job = state.jobs().get(&place.job)?;
         let part = *self.backlog.get(place.arrival.1)?.parts(state, job, 1).first()?;
         let is_in_the_way = |known: &&Reservation| match &known.scope {
-            Scope::Quota(quota) => quota.covers(state, part.job, job),
+            Scope::Quota(quota) => quota.covers(state, job),
             Scope::Fleet(_) | Scope::Slots(_) => known.plan.reserved.keys().any(|reserved| {
                 state.indexes().capacity().seat(reserved).is_some_and(|entry| id.0.admits(reserved, entry))
             }),

@@ -17,7 +17,7 @@ impl Transaction<'_> {
         change: impl Fn(&Usage) -> Option<Usage>,
     ) {
         if self.records_use() {
-            let payer = self.state.payer_of(job, queue);
+            let payer = (queue.clone(), self.state.job_owner(job).cloned());
             self.state.usage.charge(payer, self.state.now, change);
         }
     }
@@ -41,7 +41,7 @@ impl Transaction<'_> {
     ) {
         let is_counted = self.records_use() && slots > 0 && (requirement.is_some() || is_launched);
         let Some(job) = self.state.jobs.get(id).filter(|_| is_counted) else { return };
-        let payer = self.state.payer_of(id, &job.queue);
+        let payer = job.payer();
         let since = match requirement.and_then(|name| job.requirements.get(name)) {
             Some(line) => line.pending_since,
             None if job.has_run => return,
@@ -61,7 +61,7 @@ impl Transaction<'_> {
         let [cpu_millis, ..] = slot.profile.plain();
         let cpu_granted_ms =
             self.state.now.0.saturating_sub(slot.granted_at.0).saturating_mul(cpu_millis) / 1_000;
-        let payer = self.state.payer_of(&slot.job, &self.state.jobs.get(&slot.job)?.queue);
+        let payer = self.state.jobs.get(&slot.job)?.payer();
         (cpu_millis > 0).then(|| (payer, DayUse { cpu_granted_ms, cpu_used_ms, ..DayUse::default() }))
     }
 

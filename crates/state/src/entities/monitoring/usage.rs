@@ -3,6 +3,7 @@
 //! An account is brought up to date when its charge changes, and at each step of the decay. So a grant costs
 //! no pass over the accounts, and every replica computes the same integers.
 
+use crate::Job;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::level_5;
@@ -213,6 +214,13 @@ impl Ledger {
     }
 }
 
+impl Job {
+    /// The account that the job's use is entered in.
+    pub fn payer(&self) -> Payer {
+        (self.queue.clone(), self.owner.clone())
+    }
+}
+
 impl State {
     pub fn usage_half_life_ms(&self) -> u64 {
         self.usage.half_life_ms
@@ -223,10 +231,6 @@ impl State {
         let ledger = &self.usage;
         let step_began = LogicalTime(self.now.0 - self.now.0 % ledger.step_ms());
         (ledger.half_life_ms > 0).then_some((ledger.half_life_ms, step_began))
-    }
-
-    pub fn payer_of(&self, job: &JobId, queue: &QueueName) -> Payer {
-        (queue.clone(), self.job_owner(job).cloned())
     }
 
     /// What the jobs of `owner` hold in one leaf queue.
@@ -260,7 +264,7 @@ impl State {
         let mut charges = std::collections::BTreeMap::<Payer, Usage>::new();
         let mut add = |job: &JobId, change: &dyn Fn(&Usage) -> Option<Usage>| {
             let Some(known) = self.jobs.get(job) else { return };
-            let sum = charges.entry(self.payer_of(job, &known.queue)).or_default();
+            let sum = charges.entry(known.payer()).or_default();
             *sum = change(sum).unwrap_or_default();
         };
         for machine in self.task_managers.values() {
