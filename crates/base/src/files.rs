@@ -1,11 +1,13 @@
-//! Decodes text files, writes private files, and measures and removes directory trees that other programs
-//! have written. The last two follow no symbolic link.
+//! Decodes text files, replaces files at once, finds a user's folders, and measures and removes directory
+//! trees that other programs have written. The last two follow no symbolic link.
 
 use std::borrow::Cow;
 use std::fs::{self, Metadata, Permissions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
+
+use tempfile::NamedTempFile;
 
 /// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
@@ -26,6 +28,11 @@ pub fn decode_text(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
     }
 }
 
+/// Reads a file with [`decode_text`].
+pub fn read_text(path: &Path) -> io::Result<String> {
+    decode_text(&fs::read(path)?).map(Cow::into_owned).map_err(io::Error::other)
+}
+
 /// The text of a regular file, if the file belongs to this user.
 pub fn read_own(path: &Path) -> Option<String> {
     let metadata = fs::symlink_metadata(path).ok()?;
@@ -35,11 +42,26 @@ pub fn read_own(path: &Path) -> Option<String> {
     fs::read_to_string(path).ok()
 }
 
+/// Slotkeeper's folder in this user's folder for configuration.
+pub fn config_dir() -> Option<PathBuf> {
+    xdg_dir("XDG_CONFIG_HOME").or_else(|| Some(std::env::home_dir()?.join(".config/slotkeeper")))
+}
+
+/// Slotkeeper's folder in this user's folder for caches.
+pub fn cache_dir() -> Option<PathBuf> {
+    xdg_dir("XDG_CACHE_HOME").or_else(|| Some(std::env::home_dir()?.join(".cache/slotkeeper")))
+}
+
+/// The XDG specification says to ignore a relative path.
+fn xdg_dir(variable: &str) -> Option<PathBuf> {
+    let folder = PathBuf::from(std::env::var_os(variable)?);
+    folder.is_absolute().then(|| folder.join("slotkeeper"))
+}
+
 /// The default place of a folder in which work runs: `name` in this user's folder for state.
 pub fn state_dir(name: &str) -> Option<PathBuf> {
-    if let Some(state) = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|dir| dir.is_absolute())
-    {
-        return Some(state.join("slotkeeper").join(name));
+    if let Some(state) = xdg_dir("XDG_STATE_HOME") {
+        return Some(state.join(name));
     }
 
     // The work of root's agents runs as other users, which cannot enter root's home.
@@ -58,23 +80,43 @@ pub fn create_passable(path: &Path) -> io::Result<()> {
     missing.iter().try_for_each(|folder| fs::set_permissions(folder, Permissions::from_mode(0o711)))
 }
 
+/// A new file beside `path`, which is removed unless the caller persists it. The umask applies to `mode`.
+pub fn draft_beside(path: &Path, mode: u32) -> io::Result<NamedTempFile> {
+    let permissions = Permissions::from_mode(mode);
+    tempfile::Builder::new().prefix(".slotkeeper-").permissions(permissions).tempfile_in(folder_of(path))
+}
+
+/// Gives a draft the name `path`, so that the file survives a power cut.
+pub fn persist_durably(draft: NamedTempFile, path: &Path) -> io::Result<()> {
+    draft.as_file().sync_all()?;
+    draft.persist(path)?;
+    fs::File::open(folder_of(path))?.sync_all()
+}
+
+/// Replaces a file at once. It gets `mode`, whatever the umask.
+pub fn replace(path: &Path, content: impl AsRef<[u8]>, mode: u32) -> io::Result<()> {
+    let mut draft = draft_beside(path, mode)?;
+    draft.as_file().set_permissions(Permissions::from_mode(mode))?;
+    draft.as_file_mut().write_all(content.as_ref())?;
+    draft.persist(path)?;
+    Ok(())
+}
+
 /// Replaces a file at once and durably. It, and any folder that is created for it, is closed to other users.
 pub fn write_private(path: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    // Two processes may replace the same file.
-    let beside = path.with_extension(format!("{:x}.tmp", rand::random::<u64>()));
     let write = || {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-        let mut file = fs::File::options().write(true).create_new(true).mode(0o600).open(&beside)?;
-        file.write_all(content.as_ref())?;
-        file.sync_all()?;
-        fs::rename(&beside, path)?;
-        fs::File::open(folder)?.sync_all()
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(folder_of(path))?;
+        let mut draft = draft_beside(path, 0o600)?;
+        draft.as_file_mut().write_all(content.as_ref())?;
+        persist_durably(draft, path)
     };
     write().map_err(|error| {
-        let _ = fs::remove_file(&beside);
         io::Error::new(error.kind(), format!("{} cannot be written: {error}", path.display()))
     })
+}
+
+fn folder_of(path: &Path) -> &Path {
+    path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 /// Removes a tree, also one with read-only directories. A missing tree is no error.

@@ -8,6 +8,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use slotkeeper_base::files::write_private;
 use slotkeeper_client::dev::PORT_STEP;
 
 use crate::exit::ServerError;
@@ -46,20 +47,11 @@ pub(crate) fn addresses(folder: &Path, count: u16, first_port: u16) -> Result<Ve
             let server = usual(count, first_port).map_or_else(|| free(count), Ok);
             let file = AddressFile { server: server.map_err(|error| refused(error.to_string()))? };
             let text = toml::to_string(&file).map_err(|error| refused(error.to_string()))?;
-            write_whole(folder, &path, &text).map_err(|error| refused(error.to_string()))?;
+            write_private(&path, &text).map_err(|error| refused(error.to_string()))?;
             Ok(file.server)
         }
         Err(error) => Err(refused(error.to_string())),
     }
-}
-
-/// Writes the file atomically, because a partial file would keep the cluster from restarting.
-fn write_whole(folder: &Path, path: &Path, text: &str) -> io::Result<()> {
-    let mut file = tempfile::NamedTempFile::new_in(folder)?;
-    file.write_all(text.as_bytes())?;
-    file.as_file().sync_all()?;
-    file.persist(path)?;
-    std::fs::File::open(folder)?.sync_all()
 }
 
 /// The default ports, if all are valid and free.

@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::sync::Weak;
 use std::time::Duration;
 
+use slotkeeper_base::files;
 use slotkeeper_base::logging::debug;
 
 use super::Launches;
@@ -41,10 +42,6 @@ impl Launches {
             format!("# HELP {name} {help}\n# TYPE {name} gauge\n{series} {value}\n")
         });
 
-        let path = self.work_dir.0.join(FILE);
-        let draft = path.with_extension("new");
-        fs::write(&draft, families.concat())?;
-        fs::set_permissions(&draft, Permissions::from_mode(0o640))?;
-        fs::rename(draft, path)
+        files::replace(&self.work_dir.0.join(FILE), families.concat(), 0o640)
     }
 }

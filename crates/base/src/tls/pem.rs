@@ -135,9 +135,7 @@ pub(super) fn read(path: &Path) -> Result<String, TlsError> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
     match read {
-        Ok(length) if length as u64 <= FILE_BYTES_MAX => {
-            Ok(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').to_owned())
-        }
+        Ok(length) if length as u64 <= FILE_BYTES_MAX => Ok(encoding_rs::UTF_8.decode(&bytes).0.into_owned()),
         Ok(_) => Err(TlsError(format!("{} is larger than 4 MiB", path.display()))),
         Err(error) => Err(TlsError(format!("{} cannot be read: {error}", path.display()))),
     }

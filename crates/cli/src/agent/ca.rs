@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use slotkeeper_agent::LaunchConfig;
 use slotkeeper_api::units::DurationText;
+use slotkeeper_base::files;
 use slotkeeper_base::logging;
 use slotkeeper_base::tls::Authorities;
 use tokio::task::JoinSet;
@@ -48,11 +49,8 @@ pub(crate) fn name_copy(launch: &mut LaunchConfig, context: &Context) {
 fn write_copy(path: Option<&Path>, pem: &str) -> io::Result<()> {
     let Some(path) = path else { return Ok(()) };
     path.parent().map_or(Ok(()), fs::create_dir_all)?;
-    let beside = path.with_extension("tmp");
-    fs::write(&beside, pem)?;
     // Flink may run as another user.
-    fs::set_permissions(&beside, Permissions::from_mode(0o644))?;
-    fs::rename(beside, path)
+    files::replace(path, pem, 0o644)
 }
 
 /// Fetches the CAs at this interval, until the returned task is dropped.

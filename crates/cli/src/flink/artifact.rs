@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use super::archive;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use slotkeeper_base::files;
 
 /// A zip archive ends with this record, and a comment of at most 64 KiB.
 const ZIP_END: &[u8] = b"PK\x05\x06";
@@ -102,30 +103,26 @@ impl Artifact {
         if hash_of(&copy).is_ok_and(|found| found == self.hash) {
             return Ok(());
         }
-        let partial = copy.with_extension(format!("{:016x}", rand::random::<u64>()));
-        self.write(&partial, &copy).map_err(|error| {
-            let _ = fs::remove_file(&partial);
+        self.write(&copy).map_err(|error| {
             let (from, to) = (self.original.display(), copy.display());
             Failure::new(Exit::Refused, format!("`{from}` cannot be copied to `{to}`: {error}"))
                 .with_hint("nothing has stopped; this machine must be able to write to the storage directory")
         })
     }
 
-    fn write(&self, partial: &Path, copy: &Path) -> io::Result<()> {
-        let folder = partial.parent().unwrap_or(partial);
-        fs::create_dir_all(folder)?;
+    fn write(&self, copy: &Path) -> io::Result<()> {
+        fs::create_dir_all(copy.parent().unwrap_or(copy))?;
+        let draft = files::draft_beside(copy, 0o644)?;
         match &self.packed {
-            Some(packed) => fs::write(partial, packed)?,
-            None => drop(fs::copy(&self.original, partial)?),
+            Some(packed) => fs::write(&draft, packed)?,
+            None => drop(fs::copy(&self.original, &draft)?),
         }
         // Flink may run as another user.
-        fs::set_permissions(partial, Permissions::from_mode(0o644))?;
-        if hash_of(partial)? != self.hash {
+        fs::set_permissions(&draft, Permissions::from_mode(0o644))?;
+        if hash_of(draft.path())? != self.hash {
             return Err(io::Error::other("it has changed meanwhile"));
         }
-        File::open(partial)?.sync_all()?;
-        fs::rename(partial, copy)?;
-        File::open(folder)?.sync_all()
+        files::persist_durably(draft, copy)
     }
 }
 

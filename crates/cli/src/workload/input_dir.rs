@@ -12,6 +12,7 @@ use slotkeeper_api::ids::{JobId, QueueName};
 use slotkeeper_api::workload::batches::{INPUT_BYTES_MAX, INPUT_FILES_MAX, InputFile};
 use slotkeeper_api::workload::launch::Launch;
 use slotkeeper_api::workload::sweeps::{SCRIPT_BYTES_MAX, Scripts};
+use slotkeeper_base::files;
 use slotkeeper_base::terminal::printable;
 use slotkeeper_client::workload::dir::{LocalDir, OwnCredentials};
 
@@ -203,11 +204,9 @@ struct Memo {
 
 impl Memo {
     fn of(top: &Path, fingerprint: blake3::Hash) -> Option<Self> {
-        let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from).filter(|dir| dir.is_absolute());
-        let cache = cache.or_else(|| Some(std::env::home_dir()?.join(".cache")))?;
         let name = blake3::hash(top.as_os_str().as_encoded_bytes()).to_hex();
         Some(Self {
-            path: cache.join("slotkeeper/dirs").join(name.as_str()),
+            path: files::cache_dir()?.join("dirs").join(name.as_str()),
             fingerprint: fingerprint.to_string(),
         })
     }
@@ -221,9 +220,7 @@ impl Memo {
     /// A failure only costs the next submission some time.
     fn write(&self, chunk_ids: &[ContentId]) {
         let text = serde_json::to_vec(&(&self.fingerprint, chunk_ids)).expect("ids are plain data");
-        let draft = self.path.with_extension(std::process::id().to_string());
         let _ = fs::create_dir_all(self.path.parent().unwrap_or(&self.path))
-            .and_then(|()| fs::write(&draft, text))
-            .and_then(|()| fs::rename(&draft, &self.path));
+            .and_then(|()| files::replace(&self.path, text, 0o600));
     }
 }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::{fs, io};
 
+use slotkeeper_base::files;
 use slotkeeper_base::files::write_private;
 
 use super::credentials::variable;
@@ -27,8 +28,7 @@ pub fn context_name(text: &str) -> Result<String, &'static str> {
 impl Contexts {
     /// `None` without a home directory.
     pub fn of_user() -> Option<Self> {
-        let config = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from).filter(|dir| dir.is_absolute());
-        Some(Self(config.or_else(|| Some(std::env::home_dir()?.join(".config")))?.join("slotkeeper")))
+        files::config_dir().map(Self)
     }
 
     pub fn named(&self, name: &str) -> SavedCluster {
@@ -49,8 +49,8 @@ impl Contexts {
 
     /// The name that the file has; it need not be that of a context.
     pub(crate) fn chosen_name(&self) -> Option<String> {
-        let text = fs::read_to_string(self.current_file()).ok()?;
-        Some(text.trim_start_matches('\u{feff}').trim().to_owned()).filter(|name| !name.is_empty())
+        let text = files::read_text(&self.current_file()).ok()?;
+        Some(text.trim().to_owned()).filter(|name| !name.is_empty())
     }
 
     pub fn current_name(&self) -> Option<String> {

@@ -9,6 +9,7 @@ use std::{fs, io};
 
 use slotkeeper_api::access::invitations::{ClusterServers, InvitationAccepted};
 use slotkeeper_api::access::tokens::Secret;
+use slotkeeper_base::files::read_text;
 use slotkeeper_base::files::write_private;
 use slotkeeper_base::tls::Authorities;
 
@@ -88,9 +89,8 @@ impl SavedCluster {
 
     pub fn servers(&self) -> Result<Vec<String>, CredentialsError> {
         let path = self.0.join("servers");
-        let text = fs::read_to_string(&path).map_err(|error| unusable(&path, error))?;
-        let servers: Vec<_> =
-            text.trim_start_matches('\u{feff}').split_whitespace().map(str::to_owned).collect();
+        let text = read_text(&path).map_err(|error| unusable(&path, error))?;
+        let servers: Vec<_> = text.split_whitespace().map(str::to_owned).collect();
         if servers.is_empty() {
             return Err(unusable(&path, "it names no server"));
         }

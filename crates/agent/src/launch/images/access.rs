@@ -6,6 +6,7 @@ use std::path::Path;
 use base64::Engine as _;
 use serde::Deserialize;
 use slotkeeper_api::workload::images::{DOCKER_HUB, ImageName};
+use slotkeeper_base::files::read_text;
 use slotkeeper_base::sockets::is_loopback;
 
 use crate::launch::Launcher;
@@ -63,9 +64,8 @@ fn scope(key: &str) -> String {
 
 /// No message has any of the file's content.
 fn login(path: &Path, image: Option<&ImageName>) -> Result<Option<(String, String)>, String> {
-    let bytes = std::fs::read(path).map_err(|error| error.to_string())?;
-    let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
-    let file: AuthFile = serde_json::from_slice(text)
+    let text = read_text(path).map_err(|error| error.to_string())?;
+    let file: AuthFile = serde_json::from_str(&text)
         .map_err(|error| format!("line {}: it is not the JSON that `docker login` writes", error.line()))?;
 
     // Of several keys for a registry the shortest wins. Docker's browser login adds longer ones for other

@@ -10,8 +10,10 @@ use std::sync::{Arc, Mutex};
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use slotkeeper_api::cluster::store::ContentId;
+use slotkeeper_base::files::draft_beside;
 use slotkeeper_base::sync::locked;
 use slotkeeper_client::Client;
+use tempfile::NamedTempFile;
 use tokio::sync::OnceCell;
 
 use super::task_inputs::InputError;
@@ -57,22 +59,10 @@ struct Chunk {
 /// The cache keeps these chunks while this lives.
 pub(crate) struct Fetched(Vec<Arc<Chunk>>);
 
-/// A file that is removed unless it has been renamed.
-struct Draft(PathBuf);
-
-impl Draft {
-    fn create(path: &Path) -> io::Result<(Self, fs::File)> {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(path))?;
-        // A cancelled start may still be writing the same file.
-        let draft = path.with_extension(uuid::Uuid::new_v4().to_string());
-        fs::File::create(&draft).map(|file| (Self(draft), file))
-    }
-}
-
-impl Drop for Draft {
-    fn drop(&mut self) {
-        let _has_been_renamed = fs::remove_file(&self.0);
-    }
+/// A cancelled start may still be writing the same file, so each writer has its own draft.
+fn create_draft(path: &Path) -> io::Result<NamedTempFile> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(path))?;
+    draft_beside(path, 0o666)
 }
 
 impl Fetched {
@@ -121,9 +111,10 @@ fn read_list(path: &Path) -> Option<List> {
 }
 
 fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let (draft, mut file) = Draft::create(path)?;
-    io::Write::write_all(&mut file, bytes)?;
-    fs::rename(&draft.0, path)
+    let mut draft = create_draft(path)?;
+    io::Write::write_all(draft.as_file_mut(), bytes)?;
+    draft.persist(path)?;
+    Ok(())
 }
 
 async fn blocking<T: Send + 'static>(
@@ -196,11 +187,11 @@ impl DirCache {
         let chunks = self.take(&[ContentId::of(format!("{} {name}", self.salt).as_bytes())]);
         let archive = &chunks[0];
         let create = || async {
-            let (draft, file) = Draft::create(&archive.path)?;
+            let (file, draft) = create_draft(&archive.path)?.into_parts();
             if let Some(warning) = write(file).await? {
                 let _an_earlier_try_has_set_it = archive.warning.set(warning);
             }
-            fs::rename(&draft.0, &archive.path)?;
+            draft.persist(&archive.path).map_err(io::Error::from)?;
             Ok::<_, InputError>(archive.path.metadata()?.len())
         };
 

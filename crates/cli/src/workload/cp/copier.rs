@@ -13,6 +13,7 @@ use indicatif::{HumanBytes, ProgressBar};
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::workload::output::{FILE_PIECE_BYTES, FileEntry, FileKind};
 use slotkeeper_api::workload::work_files::ResultPattern;
+use slotkeeper_base::files;
 use slotkeeper_client::{ClientError, ProcessReader};
 
 use super::wanted::Wanted;
@@ -37,15 +38,6 @@ pub(super) struct Copier<'a> {
     pub(super) wants_results: bool,
     /// Set when a directory has come from the store, which has only its results.
     pub(super) has_only_results: &'a std::cell::Cell<bool>,
-}
-
-/// A file that is removed unless it has got its final name.
-struct Draft(PathBuf);
-
-impl Drop for Draft {
-    fn drop(&mut self) {
-        let _ = fs::remove_file(&self.0);
-    }
 }
 
 fn incomplete(cause: &str) -> Failure {
@@ -218,17 +210,15 @@ impl Copier<'_> {
         let failed = |error| not_written(local, &error);
         // A name such as `/dev/stdout` is written through, never replaced.
         let is_replaced = !local.symlink_metadata().is_ok_and(|found| !found.is_file());
-        let draft =
-            is_replaced.then(|| Draft(local.with_file_name(format!(".slotkeeper-{}", uuid::Uuid::new_v4()))));
         let mode = if entry.executable { 0o777 } else { 0o666 };
-        let target = draft.as_ref().map_or(local, |draft| &draft.0);
-        let mut file = File::options()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(mode)
-            .open(target)
-            .map_err(failed)?;
+        let (mut file, draft) = if is_replaced {
+            let (file, draft) = files::draft_beside(local, mode).map_err(failed)?.into_parts();
+            (file, Some(draft))
+        } else {
+            let file = File::options().write(true).create(true).truncate(true).mode(mode).open(local);
+            (file.map_err(failed)?, None)
+        };
+
         // A small file is read in one step, so it may have changed since it was listed.
         let count = entry.size / FILE_PIECE_BYTES + 1;
         let version = (count > 1).then_some(entry.version);
@@ -251,7 +241,10 @@ impl Copier<'_> {
         if bytes == count * FILE_PIECE_BYTES {
             return Err(Failure::new(Exit::Refused, format!("{path:?} has changed during the copy")));
         }
-        draft.iter().try_for_each(|draft| fs::rename(&draft.0, local)).map_err(failed)?;
+
+        if let Some(draft) = draft {
+            draft.persist(local).map_err(|failure| failed(failure.error))?;
+        }
         Ok(bytes)
     }
 
