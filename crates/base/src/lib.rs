@@ -15,6 +15,7 @@ pub mod files;
 pub mod fuzzing;
 pub mod logging;
 pub mod oidc;
+pub mod procfs;
 pub mod sockets;
 pub mod sync;
 pub mod terminal;

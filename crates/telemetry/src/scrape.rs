@@ -7,6 +7,8 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
+use rustix::process::{Resource, getrlimit};
+use slotkeeper_base::procfs::{self, TICK};
 
 use crate::metrics::with_counter_suffixes;
 
@@ -32,35 +34,23 @@ impl Scrape {
 
     /// Adds the build, and the standard metrics of a process where `/proc` has them.
     pub fn add_process(&mut self) {
-        /// The unit of times in `/proc`, which Linux fixes for all programs.
-        const TICKS_PER_SECOND: f64 = 100.0;
         let version = vec![("version", env!("CARGO_PKG_VERSION").to_owned())];
         self.gauges("slotkeeper_build_info", "Always 1; the label has the release", [(version, 1.0)]);
-        let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-        let number = |text: Option<&str>, index| text?.split_whitespace().nth(index)?.parse::<f64>().ok();
-        let after = |path, start| number(read(path).lines().find_map(|line| line.strip_prefix(start)), 0);
-        let stat = read("/proc/self/stat");
-        // The fields after the program's name start with the third.
-        let seconds = |field: usize| Some(number(stat.rsplit(')').next(), field - 3)? / TICKS_PER_SECOND);
-        if let (Some(user), Some(system)) = (seconds(14), seconds(15)) {
-            self.0.register(
-                "process_cpu_seconds",
-                "User and system CPU time",
-                ConstCounter::new(user + system),
-            );
-        }
-        let started = after("/proc/stat", "btime").zip(seconds(22)).map(|(boot, since)| boot + since);
-        let resident = after("/proc/self/status", "VmRSS:").map(|kib| kib * 1_024.0);
+
+        let Ok(stat) = procfs::stat("self") else { return };
+        let seconds = |ticks: u64| ticks as f64 * TICK.as_secs_f64();
+        let processor_seconds = ConstCounter::new(seconds(stat.utime + stat.stime));
+        self.0.register("process_cpu_seconds", "User and system CPU time", processor_seconds);
+
+        let started = procfs::kernel_stats().map(|machine| machine.btime as f64 + seconds(stat.starttime));
+        let resident = stat.rss as f64 * rustix::param::page_size() as f64;
         let open = std::fs::read_dir("/proc/self/fd").ok().map(|files| files.count() as f64);
+        let open_max = getrlimit(Resource::Nofile).current.map(|limit| limit as f64);
         for (name, help, value) in [
             ("process_start_time_seconds", "Start of the process since the Unix epoch", started),
-            ("process_resident_memory_bytes", "Resident memory", resident),
+            ("process_resident_memory_bytes", "Resident memory", Some(resident)),
             ("process_open_fds", "Open file descriptors", open),
-            (
-                "process_max_fds",
-                "Limit of open file descriptors",
-                after("/proc/self/limits", "Max open files"),
-            ),
+            ("process_max_fds", "Limit of open file descriptors", open_max),
         ] {
             value.into_iter().for_each(|value| self.gauge(name, help, value));
         }

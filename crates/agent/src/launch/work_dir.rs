@@ -45,6 +45,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use slotkeeper_api::ids::TaskManagerSession;
 use slotkeeper_base::files::{create_passable, remove_tree, tree_bytes};
+use slotkeeper_base::procfs;
 use uuid::Uuid;
 
 use super::plan::temp_dir::TempDir;
@@ -121,9 +122,7 @@ pub(super) struct Sessions {
 
 /// Differs after each start of the machine.
 pub(super) fn boot_id() -> Option<String> {
-    static ID: LazyLock<Option<String>> = LazyLock::new(|| {
-        fs::read_to_string("/proc/sys/kernel/random/boot_id").ok().map(|id| id.trim().to_owned())
-    });
+    static ID: LazyLock<Option<String>> = LazyLock::new(|| procfs::boot_id().ok());
     ID.clone()
 }
 

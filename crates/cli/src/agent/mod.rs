@@ -26,6 +26,7 @@ use slotkeeper_api::capacity::task_managers::RegisterTaskManager;
 use slotkeeper_api::ids::{Name, TaskManagerId, TaskManagerSession};
 use slotkeeper_base::clock::WakingClock;
 use slotkeeper_base::files::{create_passable, state_dir};
+use slotkeeper_base::procfs;
 use slotkeeper_client::ClientError;
 use slotkeeper_server::given_invitation;
 use slotkeeper_server::signals::StopSignals;
@@ -322,8 +323,7 @@ fn registration(verb: &AgentVerb, is_invited: bool) -> Result<RegisterTaskManage
 }
 
 fn host_name() -> Option<TaskManagerId> {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
-    TaskManagerId::new(name.trim()).ok()
+    TaskManagerId::new(&procfs::host_name().ok()?).ok()
 }
 
 async fn hooks(verb: &AgentVerb, registration: &RegisterTaskManager) -> Result<Arc<dyn Hooks>, Failure> {

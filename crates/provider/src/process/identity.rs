@@ -7,6 +7,7 @@ use std::os::fd::OwnedFd;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal};
+use slotkeeper_base::procfs::{self, Stat};
 
 /// The wait after each of SIGTERM and SIGKILL.
 const GRACE: Timespec = Timespec { tv_sec: 5, tv_nsec: 0 };
@@ -18,47 +19,24 @@ pub(super) struct Identity {
     started: u64,
 }
 
-/// What `/proc/PID/stat` says.
-pub(super) struct Stat {
-    identity: Identity,
-    group: i32,
-    pub(super) ended: bool,
-    pub(super) wait_status: i32,
-}
-
-impl Stat {
-    fn parse(line: &str) -> Option<Self> {
-        let pid = Pid::from_raw(line.split_once(' ')?.0.parse().ok().filter(|pid| *pid > 0)?)?;
-        // The second field is the program's name in parentheses, which may contain any character.
-        let fields: Vec<&str> = line.rsplit_once(')')?.1.split_whitespace().collect();
-        let field = |number: usize| fields.get(number - 3).copied();
-        Some(Self {
-            identity: Identity { pid, started: field(22)?.parse().ok()? },
-            group: field(5)?.parse().ok()?,
-            ended: matches!(field(3)?, "Z" | "X"),
-            wait_status: field(52)?.parse().ok()?,
-        })
-    }
-
-    fn of(pid: Pid) -> io::Result<Option<Self>> {
-        match fs::read(format!("/proc/{}/stat", pid.as_raw_pid())) {
-            Ok(line) => Ok(Self::parse(&String::from_utf8_lossy(&line))),
-            Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::NOENT | Errno::SRCH)) => {
-                Ok(None)
-            }
-            Err(error) => Err(error),
-        }
+/// `None` if there is no such process.
+fn read_stat(pid: Pid) -> io::Result<Option<Stat>> {
+    match procfs::stat(pid.as_raw_pid()) {
+        Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::NOENT | Errno::SRCH)) => Ok(None),
+        stat => stat.map(Some),
     }
 }
 
 impl Identity {
-    pub(super) fn parse(stat: &str) -> Option<Self> {
-        Stat::parse(stat).map(|stat| stat.identity)
+    /// Reads a line of `/proc/PID/stat`.
+    pub(super) fn parse(line: &str) -> Option<Self> {
+        let stat = procfs::parse_stat(line.as_bytes()).ok().filter(|stat| stat.pid > 0)?;
+        Some(Self { pid: Pid::from_raw(stat.pid)?, started: stat.starttime })
     }
 
     /// `None` once the process is reaped.
     pub(super) fn stat(self) -> io::Result<Option<Stat>> {
-        Ok(Stat::of(self.pid)?.filter(|stat| stat.identity == self))
+        Ok(read_stat(self.pid)?.filter(|stat| stat.starttime == self.started))
     }
 
     /// Sends SIGTERM to the process's group, waits for the process, and kills what is left of the group.
@@ -80,7 +58,7 @@ impl Identity {
     /// A descriptor stays with its process, so each is checked after it is opened.
     fn group(self) -> io::Result<Vec<OwnedFd>> {
         let is_member =
-            |pid| Stat::of(pid).ok().flatten().is_some_and(|stat| stat.group == self.pid.as_raw_pid());
+            |pid| read_stat(pid).ok().flatten().is_some_and(|stat| stat.pgrp == self.pid.as_raw_pid());
         let pids = fs::read_dir("/proc")?
             .filter_map(|entry| Pid::from_raw(entry.ok()?.file_name().to_str()?.parse().ok()?));
         let mut members = Vec::new();

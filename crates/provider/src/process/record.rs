@@ -15,15 +15,12 @@ use std::time::Duration;
 
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions};
+use slotkeeper_base::procfs::boot_id;
 
 use super::identity::Identity;
 use super::if_found;
 
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(5);
-
-fn boot_id() -> io::Result<String> {
-    Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
-}
 
 /// The right to start or remove one worker.
 pub(super) struct Lock {
@@ -115,8 +112,8 @@ impl Record {
     pub(super) fn end(&self) -> io::Result<Option<String>> {
         let Some(process) = self.process else { return Ok(Some("the machine has restarted".to_owned())) };
         let raw = match process.stat()? {
-            Some(stat) if !stat.ended => return Ok(None),
-            Some(stat) => Some(stat.wait_status),
+            Some(stat) if !matches!(stat.state, 'Z' | 'X') => return Ok(None),
+            Some(stat) => stat.exit_code,
             // The line is missing if the server that started the process has ended first.
             None => text(&self.path)?.lines().nth(2).and_then(|line| line.parse().ok()),
         };

@@ -65,7 +65,7 @@ impl Tree {
     pub(crate) fn of_child(child: Pid, dir: &Path, cgroup: Option<Cgroup>) -> Self {
         // Only the search without a cgroup needs it.
         let leader =
-            cgroup.is_none().then(|| Stat::of(child.as_raw_pid())).flatten().map(|stat| stat.identity);
+            cgroup.is_none().then(|| Stat::read(child.as_raw_pid())).flatten().map(|stat| stat.identity);
         Self { child: Some(child), ..Self::left_behind(leader, dir, cgroup) }
     }
 
@@ -100,7 +100,7 @@ impl Tree {
     pub(crate) fn processor_time(&mut self) -> Duration {
         self.members()
             .iter()
-            .filter_map(|pid| Stat::of(pid.as_raw_pid()))
+            .filter_map(|pid| Stat::read(pid.as_raw_pid()))
             .map(|stat| stat.processor_time)
             .sum()
     }
@@ -136,7 +136,7 @@ impl Tree {
         let members = self.members();
         let is_member = |id: i32| members.iter().any(|member| member.as_raw_pid() == id);
         for pid in &members {
-            if Stat::of(pid.as_raw_pid()).is_some_and(|stat| !is_member(stat.parent)) {
+            if Stat::read(pid.as_raw_pid()).is_some_and(|stat| !is_member(stat.parent)) {
                 // An error means that it has just ended.
                 let _ = rustix::process::kill_process(*pid, signal);
             }

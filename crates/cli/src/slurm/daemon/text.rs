@@ -213,7 +213,7 @@ pub fn unix_user() -> String {
 }
 
 pub fn host_name() -> String {
-    std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
+    slotkeeper_base::procfs::host_name().unwrap_or_default()
 }
 
 #[cfg(test)]

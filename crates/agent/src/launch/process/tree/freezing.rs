@@ -59,7 +59,7 @@ impl Tree {
     pub(in crate::launch) fn thaw(&mut self) {
         self.cgroup.iter().for_each(Cgroup::thaw);
         for (member, _) in std::mem::take(&mut self.stops).sent.into_iter().rev() {
-            if Stat::of(member.pid).is_none_or(|stat| stat.identity == member) {
+            if Stat::read(member.pid).is_none_or(|stat| stat.identity == member) {
                 let _it_has_ended = member.signal(Signal::CONT);
             }
         }
@@ -127,7 +127,7 @@ impl Tree {
             if members.contains_key(&pid) {
                 continue;
             }
-            let Some(mut stat) = Stat::of(pid) else {
+            let Some(mut stat) = Stat::read(pid) else {
                 if Pid::from_raw(pid)
                     .is_some_and(|pid| rustix::process::test_kill_process(pid) != Err(Errno::SRCH))
                 {

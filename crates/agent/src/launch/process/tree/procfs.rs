@@ -1,19 +1,19 @@
 //! Reads the processes of the machine from `/proc`.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::fs;
 use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
+use slotkeeper_base::procfs::{self, TICK};
 use slotkeeper_base::sync::locked;
 
 use super::{Identity, MARKER};
 
 /// A snapshot of another user is dropped at this age.
 const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(10);
-/// The unit of processor time in `/proc` on all common processors.
-const TICK: Duration = Duration::from_millis(10);
 
 /// The fields of `/proc/PID/stat` that place a process in a tree, and say what it does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub(super) struct Stat {
     pub(super) session: i32,
     /// Includes that of the children that it has waited for.
     pub(super) processor_time: Duration,
-    threads: u32,
+    threads: i64,
     /// Whether its first thread has ended.
     is_zombie: bool,
     /// Whether its first thread is stopped or has ended.
@@ -36,26 +36,17 @@ impl Stat {
         fs::read_link("/proc/self").is_ok_and(|link| link == Path::new(&std::process::id().to_string()))
     }
 
-    pub(super) fn of(pid: i32) -> Option<Self> {
-        Self::read(pid, &format!("/proc/{pid}/stat"))
-    }
-
-    fn read(pid: i32, path: &str) -> Option<Self> {
-        Self::parse(pid, &String::from_utf8_lossy(&fs::read(path).ok()?))
-    }
-
-    fn parse(pid: i32, line: &str) -> Option<Self> {
-        // The name of the program comes before, and may contain any character. Numbers are those of proc(5).
-        let fields: Vec<&str> = line.rsplit_once(')')?.1.split_ascii_whitespace().take(20).collect();
-        let field = |number: usize| fields.get(number - 3).copied();
+    pub(super) fn read(process: impl Display) -> Option<Self> {
+        let stat = procfs::stat(process).ok()?;
+        let ticks = (stat.utime + stat.stime).saturating_add_signed(stat.cutime + stat.cstime);
         Some(Self {
-            identity: Identity { pid, started_ticks: field(22)?.parse().ok()? },
-            parent: field(4)?.parse().ok()?,
-            session: field(6)?.parse().ok()?,
-            processor_time: (14..=17).filter_map(|number| Some(TICK * field(number)?.parse().ok()?)).sum(),
-            threads: field(20)?.parse().ok()?,
-            is_zombie: matches!(field(3)?, "Z" | "X"),
-            is_stopped: matches!(field(3)?, "T" | "t" | "Z" | "X"),
+            identity: Identity { pid: stat.pid, started_ticks: stat.starttime },
+            parent: stat.ppid,
+            session: stat.session,
+            processor_time: TICK.mul_f64(ticks as f64),
+            threads: stat.num_threads,
+            is_zombie: matches!(stat.state, 'Z' | 'X'),
+            is_stopped: matches!(stat.state, 'T' | 't' | 'Z' | 'X'),
         })
     }
 
@@ -67,7 +58,7 @@ impl Stat {
     /// One thread can still be writing a file when all others have stopped.
     pub(super) fn has_stopped_all_threads(&self) -> bool {
         let pid = self.identity.pid;
-        let read = |thread| Self::read(thread, &format!("/proc/{pid}/task/{thread}/stat"));
+        let read = |thread| Self::read(format_args!("{pid}/task/{thread}"));
         let others_have_stopped =
             || ids_in(&format!("/proc/{pid}/task")).filter_map(read).all(|thread| thread.is_stopped);
         self.is_stopped && (self.threads == 1 || others_have_stopped())
@@ -127,7 +118,7 @@ impl Snapshot {
         }
 
         let own = rustix::process::getpid().as_raw_pid();
-        let others = ids_in("/proc").filter(|pid| *pid != own).filter_map(Stat::of);
+        let others = ids_in("/proc").filter(|pid| *pid != own).filter_map(Stat::read);
         Self { began, processes: others.map(|stat| Process { stat, marker: OnceLock::new() }).collect() }
     }
 }
@@ -145,28 +136,5 @@ impl Process {
         } else {
             find(variable).as_deref() == Some(variable)
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_program_name_with_spaces_and_brackets_does_not_shift_the_fields() {
-        let line = "7 (a) Z (b) S 5 7 6 0 -1 4194304 90 0 0 0 0 0 0 0 20 0 1 0 1234 5 6";
-        let identity = Identity { pid: 7, started_ticks: 1234 };
-        assert_eq!(
-            Stat::parse(7, line),
-            Some(Stat {
-                identity,
-                parent: 5,
-                session: 6,
-                processor_time: Duration::ZERO,
-                threads: 1,
-                is_zombie: false,
-                is_stopped: false
-            })
-        );
     }
 }

@@ -4,6 +4,7 @@ use std::io;
 use std::task::Poll;
 
 use rustix::process::Signal;
+use slotkeeper_base::procfs;
 use tokio::signal::unix::{self, SignalKind};
 
 const PASSED_ON: [Signal; 9] = [
@@ -23,11 +24,7 @@ pub struct Signals(Vec<(Signal, unix::Signal)>);
 impl Signals {
     /// Leaves SIGHUP ignored under `nohup`.
     pub fn listen() -> io::Result<Self> {
-        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let ignored = status
-            .lines()
-            .find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-        let ignores_hangup = ignored.is_some_and(|mask| mask & 1 == 1);
+        let ignores_hangup = procfs::ignores_hangup();
         let wanted = PASSED_ON.into_iter().filter(|signal| !(ignores_hangup && *signal == Signal::HUP));
         let listen = |signal: Signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
         wanted.map(listen).collect::<io::Result<_>>().map(Self)
