@@ -7,6 +7,7 @@
 //! This crate may use no other crate of Slotkeeper. It is internal, so any release may change it.
 
 pub mod background;
+pub mod backoff;
 pub mod clock;
 pub mod dns;
 pub mod erased;

@@ -11,10 +11,10 @@ use slotkeeper_api::ProblemCode;
 use slotkeeper_api::monitoring::events::{
     EVENT_STREAM_MEDIA_TYPE, Event, EventId, EventStart, KEEP_ALIVE_MS, PROGRESS_PREFIX,
 };
+use slotkeeper_base::backoff::Backoff;
 
 use crate::error::{ClientError, Failure};
 use crate::transport::attempt::{AttemptOutcome, RetryableFailure, Streaming};
-use crate::transport::backoff::Backoff;
 use crate::transport::call::Client;
 use crate::transport::request::{Method, Request, Target};
 use crate::transport::servers::ServerIndex;

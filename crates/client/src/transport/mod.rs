@@ -1,7 +1,6 @@
-//! How a call reaches a server. `call` is the retry loop, built on `attempt`, `backoff`, `servers` and `leader`.
+//! How a call reaches a server. `call` is the retry loop, built on `attempt`, `servers` and `leader`.
 
 pub(crate) mod attempt;
-pub(crate) mod backoff;
 pub(crate) mod call;
 pub(crate) mod connections;
 pub(crate) mod keys;

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use slotkeeper_api::ProblemCode;
+use slotkeeper_base::backoff::Backoff;
 
 use super::attempt::RetryableFailure;
-use super::backoff::Backoff;
 use super::call::Client;
 use super::request::Request;
 use crate::error::{ClientError, Failure};

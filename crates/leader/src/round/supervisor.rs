@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use slotkeeper_base::backoff::Backoff;
 use slotkeeper_base::logging;
 use slotkeeper_state::{
     Applied, Command, FeatureLevel, LogicalTime, Record, Rejection, Round, SessionNumber, SessionStart, State,
@@ -199,9 +200,10 @@ async fn open_with_retries(
     term: u64,
     last_applied: &LastApplied,
 ) -> Result<(Arc<Session>, State), LeaderFault> {
-    let mut pause = RETRY_DELAY_MIN;
+    let mut backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
     let mut is_logged = false;
     loop {
+        let pause = backoff.step();
         match try_open(shared, term, last_applied).await {
             Ok(opened) => return Ok(opened),
             Err(OpenFailure::Fault(fault)) => return Err(fault),
@@ -214,7 +216,6 @@ async fn open_with_retries(
         }
 
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(RETRY_DELAY_MAX);
     }
 }
 

@@ -21,6 +21,7 @@ use slotkeeper_api::workload::images::{
     ImageName, PULL_DETAIL_BYTES_MAX, PullAnswer, PullReport, UNUSABLE_IMAGE,
 };
 use slotkeeper_api::workload::launch::Launch;
+use slotkeeper_base::backoff::Backoff;
 use slotkeeper_base::sync::locked;
 use tokio::time::{Instant, sleep};
 
@@ -112,11 +113,10 @@ impl Launches {
             detail: Some("waiting for the other ranks".to_owned()),
             digest: None,
         };
-        let mut pause = Duration::from_millis(10);
+        let mut backoff = Backoff::new(Duration::from_millis(10), REPORT_INTERVAL);
         let is_rank = work.task().is_some_and(|task| task.count > 1 && task.master_port.is_some());
         while is_rank && self.report(work, &ready).await?.waits_for_gang {
-            sleep(pause).await;
-            pause = (pause * 2).min(REPORT_INTERVAL);
+            sleep(backoff.step()).await;
         }
         Ok(Some(image))
     }
@@ -191,7 +191,7 @@ async fn through_outages<T, Step: Future<Output = Result<T, PullError>>>(
     step: impl Fn() -> Step,
 ) -> Result<T, PullError> {
     let mut away_since = None;
-    let mut pause = Duration::from_millis(250);
+    let mut backoff = Backoff::new(Duration::from_millis(250), RETRY_PAUSE_MAX);
     loop {
         match step().await {
             Err(away @ PullError::Away(_))
@@ -202,7 +202,6 @@ async fn through_outages<T, Step: Future<Output = Result<T, PullError>>>(
             done => return done,
         }
         // Machines that have lost the registry together do not return together.
-        sleep(pause.mul_f64(rand::random_range(0.5..1.0))).await;
-        pause = (pause * 2).min(RETRY_PAUSE_MAX);
+        sleep(backoff.pause(rand::random(), None)).await;
     }
 }

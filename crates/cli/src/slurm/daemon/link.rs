@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::workload::batches::BatchStatus;
 use slotkeeper_api::workload::streams::ExecRequest;
+use slotkeeper_base::backoff::Backoff;
 use slotkeeper_client::Client;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{UnixListener, UnixStream};
@@ -218,7 +219,7 @@ enum Obstacle {
 
 async fn dial(mut end: End, connect: impl AsyncFn() -> Result<Connection, Obstacle>, warn: fn(&str)) {
     let id = Some(rand::random());
-    let mut pause = Duration::from_millis(5);
+    let mut backoff = Backoff::new(Duration::from_millis(5), PAUSE_MAX);
     let mut failures = 0;
     loop {
         match connect().await {
@@ -238,8 +239,7 @@ async fn dial(mut end: End, connect: impl AsyncFn() -> Result<Connection, Obstac
                 }
             }
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        tokio::time::sleep(backoff.step()).await;
     }
 }
 

@@ -16,6 +16,7 @@ use slotkeeper_api::workload::images::ImageName;
 use slotkeeper_api::workload::jobs::PutJob;
 use slotkeeper_api::workload::launch_terms::LaunchTerms;
 use slotkeeper_api::workload::streams::ExecRequest;
+use slotkeeper_base::backoff::Backoff;
 use slotkeeper_client::workload::stream::Stream;
 use slotkeeper_server::signals::StopSignals;
 
@@ -165,11 +166,11 @@ async fn open(
 }
 
 async fn until_started(id: AllocationId, context: &Context) -> Result<(), Failure> {
-    let mut pause = Duration::from_millis(10);
+    let mut backoff = Backoff::new(Duration::from_millis(10), POLL_PAUSE_MAX);
     loop {
         match context.client.allocation(&id.to_string()).await? {
             AllocationDetails::Living(slot) if slot.state == AllocationState::Active => return Ok(()),
-            AllocationDetails::Living(_) => tokio::time::sleep(pause).await,
+            AllocationDetails::Living(_) => tokio::time::sleep(backoff.step()).await,
             AllocationDetails::Ended(end) => {
                 let cause =
                     end.exit.as_ref().map(|exit| exit.stderr_tail.clone()).or(end.reason_detail.clone());
@@ -181,6 +182,5 @@ async fn until_started(id: AllocationId, context: &Context) -> Result<(), Failur
                 return Err(if is_about_image { failure } else { failure.with_hint(hint) });
             }
         }
-        pause = (pause * 2).min(POLL_PAUSE_MAX);
     }
 }

@@ -7,22 +7,27 @@ use std::time::Duration;
 
 /// The pauses of one call.
 #[derive(Debug, Clone)]
-pub(crate) struct Backoff {
+pub struct Backoff {
     next: Duration,
     max: Duration,
 }
 
 impl Backoff {
     /// Starts at `start`, never pauses longer than `max` by itself.
-    pub(crate) fn new(start: Duration, max: Duration) -> Self {
+    pub fn new(start: Duration, max: Duration) -> Self {
         Self { next: start.min(max), max }
     }
 
-    /// The next pause: between half and all of the current step, and at least `asked` (what the server told).
-    pub(crate) fn pause(&mut self, random: u64, asked: Option<Duration>) -> Duration {
+    /// The next pause without jitter.
+    pub fn step(&mut self) -> Duration {
         let step = self.next;
         self.next = step.saturating_mul(2).min(self.max);
-        let half = step / 2;
+        step
+    }
+
+    /// The next pause: between half and all of the current step, and at least `asked` (what the server told).
+    pub fn pause(&mut self, random: u64, asked: Option<Duration>) -> Duration {
+        let half = self.step() / 2;
         let spread_nanos = u64::try_from(half.as_nanos()).unwrap_or(u64::MAX);
         let jitter = Duration::from_nanos(random % spread_nanos.saturating_add(1));
         let own = half + jitter;
