@@ -5,6 +5,7 @@ use std::str::FromStr;
 use std::time::UNIX_EPOCH;
 
 use crate::units::{DurationText, Timestamp};
+use jiff::fmt::temporal::Pieces;
 
 #[derive(Debug, Clone, Copy)]
 pub enum Moment {
@@ -33,11 +34,9 @@ impl FromStr for Moment {
             return Ok(Self::Ago(duration));
         }
 
-        let date = ["", ":00", "T00:00:00"]
-            .iter()
-            .find_map(|rest| humantime::parse_rfc3339_weak(&format!("{text}{rest}")).ok());
-        let since = date.and_then(|date| date.duration_since(UNIX_EPOCH).ok()).ok_or(InvalidMoment)?;
-        Ok(Self::At(Timestamp { unix_ms: DurationText::from(since).ms }))
+        // Without this check, a time in a named zone would be read as one in UTC.
+        let pieces = Pieces::parse(text).ok().filter(|pieces| pieces.time_zone_annotation().is_none());
+        pieces.as_ref().and_then(Timestamp::from_pieces).map(Self::At).ok_or(InvalidMoment)
     }
 }
 

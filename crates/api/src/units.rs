@@ -10,6 +10,10 @@ use std::borrow::Cow;
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use jiff::SignedDuration;
+use jiff::civil::DateTime;
+use jiff::fmt::temporal::Pieces;
+use jiff::tz::Offset;
 use jiff::{Span, SpanRelativeTo};
 use serde::de::{self, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -282,10 +286,23 @@ pub struct Timestamp {
 /// The last millisecond of the year 9999, where RFC 3339 ends; later times are written as this one.
 const LAST_RFC3339_MS: u64 = 253_402_300_799_999;
 
+/// Dates are civil ones in UTC, because `jiff::Timestamp` ends a day before RFC 3339 does.
+const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
+
+impl Timestamp {
+    /// `None` before 1970. A date without a time is its midnight, and one without an offset is in UTC.
+    pub(crate) fn from_pieces(pieces: &Pieces<'_>) -> Option<Self> {
+        let written = pieces.date().to_datetime(pieces.time().unwrap_or_default());
+        let offset = pieces.to_numeric_offset().unwrap_or(Offset::UTC);
+        let since = written.duration_since(EPOCH) - offset.duration_since(Offset::UTC);
+        Some(Self { unix_ms: u64::try_from(since.as_millis()).ok()? })
+    }
+}
+
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let time = UNIX_EPOCH + Duration::from_millis(self.unix_ms.min(LAST_RFC3339_MS));
-        humantime::format_rfc3339_millis(time).fmt(f)
+        let since = SignedDuration::from_millis(self.unix_ms.min(LAST_RFC3339_MS).cast_signed());
+        write!(f, "{:.3}Z", EPOCH + since)
     }
 }
 
@@ -298,12 +315,9 @@ impl Serialize for Timestamp {
 impl<'de> Deserialize<'de> for Timestamp {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
-        // Requests can have any offset, which only jiff reads. It ends a day before RFC 3339 does.
-        let time = humantime::parse_rfc3339(&text)
-            .or_else(|_| text.parse::<jiff::Timestamp>().and_then(SystemTime::try_from));
-        let time = time.map_err(|_| de::Error::custom("expected a date such as `2027-01-31T08:00:00Z`"))?;
-        let since = time.duration_since(UNIX_EPOCH).map_err(de::Error::custom)?;
-        Ok(Self { unix_ms: u64::try_from(since.as_millis()).map_err(de::Error::custom)? })
+        let pieces = Pieces::parse(&text).ok().filter(|pieces| pieces.offset().is_some());
+        let time = pieces.as_ref().and_then(Self::from_pieces);
+        time.ok_or_else(|| de::Error::custom("expected a date such as `2027-01-31T08:00:00Z`"))
     }
 }
 

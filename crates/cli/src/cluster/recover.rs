@@ -1,6 +1,7 @@
 //! `slotkeeper recover`.
 
 use serde::Serialize;
+use slotkeeper_api::units::Timestamp;
 use slotkeeper_server::recover::{self, RecoverOptions, Recovery, RecoveryError};
 
 use crate::context::Context;
@@ -109,7 +110,7 @@ impl Report {
             cluster_id: recovery.cluster_id.to_string(),
             restore_epoch: recovery.restore_epoch,
             last_revision: recovery.last_revision,
-            last_written_at: written_at(recovery.last_written_at_ms),
+            last_written_at: Timestamp { unix_ms: recovery.last_written_at_ms },
             last_fencing_token: recovery.last_fencing_token,
             empty: recovery.empty.iter().map(|path| path.display().to_string()).collect(),
             lost_voters: lost_voters(recovery)
@@ -154,11 +155,6 @@ impl Report {
     }
 }
 
-fn written_at(milliseconds: u64) -> String {
-    let since = std::time::Duration::from_millis(milliseconds);
-    humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + since).to_string()
-}
-
 /// The voters of the former cluster of which no directory was named.
 fn lost_voters(recovery: &Recovery) -> impl Iterator<Item = (&u64, &String)> {
     recovery.voters.iter().filter(move |(id, _)| recovery.survivors.iter().all(|left| left.node_id != **id))
@@ -175,7 +171,7 @@ fn may_be_missing(recovery: &Recovery) -> Vec<String> {
              settings, and the ends of tasks, which then run again",
             recovery.last_log_index,
             recovery.last_revision,
-            written_at(recovery.last_written_at_ms),
+            Timestamp { unix_ms: recovery.last_written_at_ms },
         ));
     }
     if !lines.is_empty() {
