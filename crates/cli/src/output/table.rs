@@ -65,26 +65,14 @@ pub(crate) fn grid(rows: &[Vec<String>]) -> String {
     render_rows(&rows)
 }
 
-fn render_rows<'rows>(rows: impl IntoIterator<Item = &'rows Vec<String>> + Clone) -> String {
-    let mut widths: Vec<usize> = Vec::new();
-    for row in rows.clone() {
-        widths.resize(widths.len().max(row.len()), 0);
-        for (width, cell) in widths.iter_mut().zip(row) {
-            *width = (*width).max(cell.chars().count());
-        }
+fn render_rows<'rows>(rows: impl IntoIterator<Item = &'rows Vec<String>>) -> String {
+    let mut table = comfy_table::Table::new();
+    table.load_style(comfy_table::presets::NOTHING).add_rows(rows);
+    for column in table.column_iter_mut() {
+        column.set_padding((0, 2));
     }
-    let mut text = String::new();
-    for row in rows {
-        let mut line = String::new();
-        for (width, cell) in widths.iter().zip(row) {
-            let padding = width - cell.chars().count() + 2;
-            line.push_str(cell);
-            line.extend(std::iter::repeat_n(' ', padding));
-        }
-        text.push_str(line.trim_end());
-        text.push('\n');
-    }
-    text
+
+    table.lines().map(|line| line.trim_end().to_owned() + "\n").collect()
 }
 
 #[cfg(test)]
@@ -97,6 +85,20 @@ mod tests {
         table.row(["a", "1"]);
         table.row(["longer", ""]);
         assert_eq!(table.render(), "NAME    SLOTS\na       1\nlonger  -\n");
+    }
+
+    #[test]
+    fn a_wide_character_takes_two_columns() {
+        let mut table = Table::new(&["NAME", "SLOTS"]);
+        table.row(["日本語", "1"]);
+        assert_eq!(table.render(), "NAME    SLOTS\n日本語  1\n");
+    }
+
+    #[test]
+    fn a_very_long_cell_stays_whole_and_no_rows_give_no_text() {
+        let long = "x".repeat(70_000);
+        assert_eq!(Details::default().with("command", &long).render(), format!("command  {long}\n"));
+        assert_eq!(Details::default().render(), "");
     }
 
     #[test]
