@@ -17,6 +17,7 @@ pub mod fuzzing;
 pub mod logging;
 pub mod oidc;
 pub mod procfs;
+pub mod shell;
 pub mod sockets;
 pub mod sync;
 pub mod terminal;

@@ -5,6 +5,7 @@ use std::io::Read;
 use std::path::Path;
 
 use serde::de::DeserializeOwned;
+use slotkeeper_base::shell;
 
 use crate::ProviderError;
 use crate::message::Context;
@@ -37,11 +38,7 @@ pub(crate) fn command(command: &[String]) -> Result<(), ProviderError> {
 }
 
 pub(crate) fn env(env: &BTreeMap<String, String>) -> Result<(), ProviderError> {
-    let valid = |name: &str| {
-        name.starts_with(|first: char| !first.is_ascii_digit())
-            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
-    };
-    match env.keys().find(|name| !valid(name)) {
+    match env.keys().find(|name| !shell::is_name(name)) {
         Some(name) => Err(ProviderError(format!("`env`: {name:?} is not a valid name for a variable"))),
         None => Ok(()),
     }
@@ -54,7 +51,7 @@ pub(crate) fn labels(names: &[&str]) -> Result<(), ProviderError> {
             && name.trim_matches('-') == name
             && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
     };
-    match names.iter().find(|name| !valid(name)) {
+    match names.iter().find(|name| !shell::is_name(name)) {
         Some(name) => Err(ProviderError(format!(
             "{name:?} is not a DNS label: 1 to 63 lower-case letters, digits and inner hyphens"
         ))),

@@ -65,8 +65,7 @@ pub(super) fn reason(key: &str) -> Option<&'static str> {
 }
 
 pub(super) fn check_variable(name: &str) -> Result<(), &'static str> {
-    let is_word = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-    if is_word && name.bytes().next().is_some_and(|first| !first.is_ascii_digit()) {
+    if slotkeeper_base::shell::is_name(name) {
         return Ok(());
     }
     Err("a variable's name has letters, digits and `_`, and no digit first")

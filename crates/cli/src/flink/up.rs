@@ -13,6 +13,7 @@ use slotkeeper_api::ids::{AllocationId, RequirementName};
 use slotkeeper_api::units::DurationText;
 use slotkeeper_api::workload::jobs::PutJob;
 use slotkeeper_api::workload::launch::{Launch, OnDisconnect};
+use slotkeeper_base::shell::quoted;
 use slotkeeper_client::{Client, ClientError};
 
 use super::cluster::{self, Cluster, ClusterName};
@@ -24,7 +25,6 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::table::Details;
-use crate::workload::batch::quoted;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

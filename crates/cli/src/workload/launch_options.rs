@@ -98,7 +98,7 @@ impl LaunchOptions {
 }
 
 /// The value is taken exactly as it is given.
-fn variable(text: &str) -> Result<(String, String), String> {
+pub(crate) fn variable(text: &str) -> Result<(String, String), String> {
     let (name, value) =
         text.split_once('=').filter(|(name, _)| !name.is_empty()).ok_or("a variable is NAME=VALUE")?;
     Ok((name.to_owned(), value.to_owned()))

@@ -8,11 +8,11 @@ use slotkeeper_api::ids::{JobId, Name};
 use slotkeeper_api::units::Timestamp;
 use slotkeeper_api::workload::launch::Launch;
 use slotkeeper_api::workload::schedules::{Schedule, SchedulePatch, ScheduleRunStarted};
+use slotkeeper_base::shell::quoted;
 use slotkeeper_base::terminal::printable;
 use slotkeeper_client::ClientError;
 use slotkeeper_leader::schedules::time_zone;
 
-use super::batch::quoted;
 use super::batch::sizes::size_text;
 use super::{input_dir, secrets, warnings};
 use crate::context::Context;

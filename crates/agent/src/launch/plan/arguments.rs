@@ -6,6 +6,7 @@
 use std::path::Path;
 
 use slotkeeper_api::workload::launch::{Launch, SHELLS};
+use slotkeeper_base::shell::quoted;
 
 /// A word of its own that is one of these could be meant for the shell or for the program.
 const OPERATORS: [&str; 11] = ["&&", "||", "|", ";", "&", ">", ">>", "<", "2>", "2>&1", "&>"];
@@ -53,17 +54,6 @@ fn joined_script(program: &str, words: &[String]) -> String {
         return format!("echo 'slotkeeper: {problem}' >&2; exit 2");
     }
     words.iter().fold(program.to_owned(), |script, word| format!("{script} {}", quoted(word)))
-}
-
-/// A plain word gets no quotes, so that `NAME=VALUE` before the program still sets a variable.
-fn quoted(word: &str) -> String {
-    let is_plain = |text: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || "_-./:,".contains(c));
-    let start = word.split_once('=').filter(|(name, _)| is_plain(name)).map_or(0, |(name, _)| name.len() + 1);
-    let (name, value) = word.split_at(start);
-    if !word.is_empty() && is_plain(value) {
-        return word.to_owned();
-    }
-    format!("{name}'{}'", value.replace('\'', r"'\''"))
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use slotkeeper_base::files::decode_text;
 use slotkeeper_base::logging::warn;
+use slotkeeper_base::shell;
 
 use crate::launch::process::log_files::read_at;
 
@@ -53,8 +54,7 @@ fn is_list_of_variables(text: &str) -> bool {
 fn assignment(line: &str) -> Option<(&str, &str)> {
     let (name, value) = line.trim_start_matches("export ").split_once('=')?;
     let name = name.trim();
-    let is_name = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-    is_name.then_some((name, value))
+    shell::is_name(name).then_some((name, value))
 }
 
 /// The text without a byte order mark and without line ends at its end, which editors add.

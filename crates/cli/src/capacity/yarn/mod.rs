@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
+use crate::workload::launch_options::variable;
 use serde_json::{Value, json};
 use slotkeeper_agent::flink::{FlinkHome, PluginBuild};
 use slotkeeper_api::units::DurationText;
@@ -86,11 +87,6 @@ fn dns_label(text: &str) -> Result<String, &'static str> {
         && text.trim_matches('-') == text
         && text.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
     is_label.then(|| text.to_owned()).ok_or("a name has 1 to 63 lower-case letters, digits and inner hyphens")
-}
-
-fn variable(text: &str) -> Result<(String, String), &'static str> {
-    let (name, value) = text.split_once('=').ok_or("a variable is NAME=VALUE")?;
-    Ok((name.to_owned(), value.to_owned()))
 }
 
 pub(crate) fn run(verb: &Yarn, context: &Context) -> Result<(), Failure> {

@@ -18,6 +18,7 @@ use slotkeeper_api::workload::batches::{
 };
 use slotkeeper_api::workload::launchers::COMMAND_LAUNCHER;
 use slotkeeper_api::workload::tables::{TableFormat, TaskRow};
+use slotkeeper_base::shell::quoted;
 use slotkeeper_base::terminal::printable;
 
 use crate::context::Context;
@@ -159,16 +160,6 @@ fn left_processes_text(batch: &Batch) -> Option<String> {
 pub(crate) fn dropped_text(batch: &Batch) -> Option<String> {
     let count = batch.attempts_dropped;
     (count > 0).then(|| format!("the cluster has dropped the records of the {count} oldest attempts"))
-}
-
-/// A word as a shell would need it.
-pub(crate) fn quoted(word: &str) -> String {
-    let is_plain = |character: char| character.is_alphanumeric() || "-_./=:,@%+".contains(character);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
 }
 
 /// What was submitted. The server has hidden private values.
