@@ -4,6 +4,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 pub use procfs_core::process::Stat;
+use procfs_core::process::Status;
 use procfs_core::{ExplicitSystemInfo, FromRead as _, FromReadSI as _, KernelStats};
 
 /// The unit of times in `/proc`, which Linux fixes for all programs.
@@ -18,12 +19,16 @@ pub fn parse_stat(line: &[u8]) -> io::Result<Stat> {
     Stat::from_read(line).map_err(io::Error::other)
 }
 
-/// The times of all processors, and the start of the machine.
-pub fn kernel_stats() -> Option<KernelStats> {
-    // Only conversions that no caller uses need more than the length of a tick.
+/// The start of the machine, in seconds since the Unix epoch.
+pub fn boot_seconds() -> Option<u64> {
+    // The parser uses these only for other figures.
     let system =
         ExplicitSystemInfo { ticks_per_second: 100, boot_time_secs: 0, page_size: 0, is_little_endian: true };
-    KernelStats::from_file("/proc/stat", &system).ok()
+    Some(KernelStats::from_file("/proc/stat", &system).ok()?.btime)
+}
+
+pub fn resident_bytes() -> Option<u64> {
+    Some(Status::from_file("/proc/self/status").ok()?.vmrss? << 10)
 }
 
 /// Whether this process ignores SIGHUP, as under `nohup`.

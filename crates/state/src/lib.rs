@@ -26,6 +26,8 @@ pub mod apply;
 pub mod capacity;
 mod charge;
 pub mod check;
+// Lengths become `u64` here, which loses nothing.
+#[allow(clippy::as_conversions)]
 pub mod codec;
 mod collections;
 mod entities;

@@ -42,13 +42,13 @@ impl Scrape {
         let processor_seconds = ConstCounter::new(seconds(stat.utime + stat.stime));
         self.0.register("process_cpu_seconds", "User and system CPU time", processor_seconds);
 
-        let started = procfs::kernel_stats().map(|machine| machine.btime as f64 + seconds(stat.starttime));
-        let resident = stat.rss as f64 * rustix::param::page_size() as f64;
+        let started = procfs::boot_seconds().map(|boot| boot as f64 + seconds(stat.starttime));
+        let resident = procfs::resident_bytes().map(|bytes| bytes as f64);
         let open = std::fs::read_dir("/proc/self/fd").ok().map(|files| files.count() as f64);
         let open_max = getrlimit(Resource::Nofile).current.map(|limit| limit as f64);
         for (name, help, value) in [
             ("process_start_time_seconds", "Start of the process since the Unix epoch", started),
-            ("process_resident_memory_bytes", "Resident memory", Some(resident)),
+            ("process_resident_memory_bytes", "Resident memory", resident),
             ("process_open_fds", "Open file descriptors", open),
             ("process_max_fds", "Limit of open file descriptors", open_max),
         ] {

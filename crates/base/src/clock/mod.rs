@@ -1,10 +1,9 @@
 //! Injectable clock: the only place that reads the system time.
 //!
 //! Modules take an `Arc<dyn Clock>`, so tests and the simulation control time. The monotonic reading follows
-//! tokio's clock: under a paused runtime it advances with the timers. `processors` reads CPU times.
+//! tokio's clock: under a paused runtime it advances with the timers.
 
 mod cluster;
-mod processors;
 
 use std::fmt;
 use std::sync::Mutex;
@@ -13,7 +12,6 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use crate::sync::locked;
 
 pub use cluster::ClusterClock;
-pub use processors::ProcessorTimes;
 
 /// Where the time comes from.
 pub trait Clock: Send + Sync + fmt::Debug {
