@@ -228,7 +228,7 @@ pub fn index_on_disk(tip: &[u8], journal: &[u8]) -> u64 {
     slots.chain(frames).max().unwrap_or(0)
 }
 
-/// The last index in a frame of the journal, whose layout is `storage/log/wal/mod.rs`.
+/// The last index in a frame of the journal, whose layout is `raft-log/log/wal/mod.rs`.
 fn index_in_frame(frame: &[u8]) -> Option<u64> {
     let mut fields = frame.strip_prefix(b"SKjf")?.get(ENVELOPE_BYTES - 4..)?;
     let _tip_counter = number(&mut fields)?;
@@ -249,7 +249,7 @@ fn index_in_frame(frame: &[u8]) -> Option<u64> {
     last
 }
 
-/// The last index in one tip record, whose layout is `storage/log/wal/checkpoint.rs`.
+/// The last index in one tip record, whose layout is `raft-log/log/wal/checkpoint.rs`.
 fn index_in_slot(slot: &[u8]) -> Option<u64> {
     let mut fields = slot.strip_prefix(b"SKtp")?.get(ENVELOPE_BYTES - 4 + 2..)?;
     let _counter = number(&mut fields)?;

@@ -2,7 +2,7 @@
 //!
 //! A `ServerConfig` is complete and consistent. Each error names the option and the fix. Validation does no
 //! I/O, so a port in use or a foreign data directory shows only at startup. Cluster-wide settings that change
-//! at run time are in `domain/entities/settings.rs`.
+//! at run time are in `state/entities/cluster/settings.rs`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

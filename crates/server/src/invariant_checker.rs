@@ -1,6 +1,6 @@
 //! Periodic invariant checker for the applied state.
 //!
-//! It checks the invariants of `domain/invariants.rs` on a copy of the state in the background, so it never
+//! It checks the invariants of `state/invariants.rs` on a copy of the state in the background, so it never
 //! blocks `apply`. It uses a small share of one core at any state size. On a violation the node names the
 //! invariant and exits rather than serve corrupt state.
 

@@ -1,6 +1,6 @@
 //! Holds tenants to their shares of the limits that all have in common, and raises the alarm.
 //!
-//! `domain/shares.rs` has the rule. A request keeps a [`Taken`] while it is open, so that concurrent requests
+//! `state/shares.rs` has the rule. A request keeps a [`Taken`] while it is open, so that concurrent requests
 //! cannot pass a share together.
 
 use std::collections::BTreeMap;

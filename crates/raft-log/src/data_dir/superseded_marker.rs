@@ -5,7 +5,7 @@
 //!
 //! - In a recovery from this directory, the marker is durable before the new cluster can exist.
 //! - It stores the new restore epoch, so a second recovery from the directory reissues no ids or tokens.
-//! - `consensus` refuses to start a server on a marked directory.
+//! - The crate `raft` refuses to start a server on a marked directory.
 
 use std::path::PathBuf;
 

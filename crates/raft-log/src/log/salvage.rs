@@ -1,6 +1,6 @@
 //! Salvage: reads the intact entries of a log that is too damaged to open.
 //!
-//! Those entries can fill gaps in the logs of other members (`consensus/recovery/log_merge.rs`). sled's file
+//! Those entries can fill gaps in the logs of other members (`raft/recovery/log_merge.rs`). sled's file
 //! is scanned as raw bytes, relying on each value's envelope and each entry's checksum.
 //!
 //! - Every returned entry is exactly as it was written.

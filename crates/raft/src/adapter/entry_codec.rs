@@ -1,7 +1,7 @@
 //! Encoding of a Raft log entry: one byte for its kind, then the content.
 //!
 //! Reading a record is zero-copy. An unknown kind is an error that names the entry, and is never skipped.
-//! `storage` adds the checksum and the version.
+//! `raft-log` adds the checksum and the version.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! openraft's log storage traits, implemented over the log store of `storage`.
+//! openraft's log storage traits, implemented over the log store of `raft-log`.
 //!
 //! - Entries are reported as flushed only once they are durable.
 //! - A vote is durable before `save_vote` returns, and is ordered with the appends.

@@ -1,4 +1,4 @@
-//! openraft's storage traits, implemented over `storage` and `replica`.
+//! openraft's storage traits, implemented over `raft-log` and `replica`.
 
 pub(crate) mod entry_codec;
 pub(crate) mod log_store;

@@ -238,7 +238,7 @@ pub mod level_8 {
     attributes!(FeatureLevel::EIGHT);
 }
 
-/// Marks a field that the levels below 8 store in another place, to which `domain/formats` moves it. Below
+/// Marks a field that the levels below 8 store in another place, to which `formats` moves it. Below
 /// level 8 it takes no bytes here, even if it is set.
 pub mod moved_in_8 {
     use serde::{Serialize, Serializer};

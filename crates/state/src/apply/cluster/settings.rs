@@ -1,7 +1,7 @@
 //! Applies changes to the replicated settings.
 //!
 //! A patch is atomic. When the heartbeat timeout is lowered, the old value is kept for as long as a lease may
-//! rely on it. `domain/entities/settings.rs` defines the ranges.
+//! rely on it. `entities/cluster/settings.rs` defines the ranges.
 
 use crate::apply::Transaction;
 use crate::entities::monitoring::usage::{HALF_LIFE_RANGE, HALF_LIVES_MS};
