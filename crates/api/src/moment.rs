@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::str::FromStr;
-use std::time::UNIX_EPOCH;
 
 use crate::units::{DurationText, Timestamp};
 use jiff::fmt::temporal::Pieces;

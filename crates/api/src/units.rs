@@ -8,7 +8,7 @@ pub mod patterns;
 
 use std::borrow::Cow;
 use std::fmt;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use jiff::SignedDuration;
 use jiff::civil::DateTime;

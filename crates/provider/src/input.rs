@@ -51,7 +51,7 @@ pub(crate) fn labels(names: &[&str]) -> Result<(), ProviderError> {
             && name.trim_matches('-') == name
             && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
     };
-    match names.iter().find(|name| !shell::is_name(name)) {
+    match names.iter().find(|name| !valid(name)) {
         Some(name) => Err(ProviderError(format!(
             "{name:?} is not a DNS label: 1 to 63 lower-case letters, digits and inner hyphens"
         ))),

@@ -36,6 +36,8 @@ mod registry;
 mod request;
 mod sharing;
 mod shortfall;
+// The solver reads the clock for its time limit.
+#[allow(clippy::disallowed_methods)]
 pub mod solver;
 mod strategies;
 mod strategy;

@@ -3,7 +3,7 @@
 //! A reused directory keeps its addresses, because the membership records them. Without a directory, the
 //! default ports are used if they are free.
 
-use std::io::{self, Write as _};
+use std::io;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 

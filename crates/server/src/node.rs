@@ -14,7 +14,7 @@ use slotkeeper_base::logging;
 use slotkeeper_client::Credentials;
 use slotkeeper_http::Security;
 use slotkeeper_http::notifications::Notifier;
-use slotkeeper_http::{ApiProbe, HttpOptions, JobFiles, Services};
+use slotkeeper_http::{ApiProbe, ClusterView, HttpOptions, JobFiles, Services, serve_with};
 use slotkeeper_leader::{ConsensusLog, Leader, LeaderDeps, LeaderOptions, LeaderTask, Log, LogMinter};
 use slotkeeper_raft::replica::Replica;
 use slotkeeper_raft::{Bootstrap, Consensus, ConsensusOptions, PeerListener, Timing, Transport};
@@ -186,8 +186,7 @@ impl Node {
 
         let (cluster, looking) = ConsensusView::new(consensus.clone(), log, &deps.clock, fitness.clone());
         watching.spawn(looking.boxed());
-        let view =
-            (cluster.clone() as Arc<dyn slotkeeper_http::ClusterView>, deps.clock.clone(), security.clone());
+        let view = (cluster.clone() as Arc<dyn ClusterView>, deps.clock.clone(), security.clone());
         let autoscaling = Autoscaling::start(extensions.providers, (&leader, &replica), view, files.clone());
         watching.spawn(space_watch::run(data_dir.clone(), leader.clone(), reserve).boxed());
         let ids = (consensus.status().node_id, place);
@@ -204,14 +203,7 @@ impl Node {
         watching.spawn_on(repairing, &threads);
         watching.spawn_on(fitness.watch_processor(), &threads);
         let notifier = Notifier::new(extensions.receiver.map(|configured| configured.receiver));
-        let serving = slotkeeper_http::serve_with(
-            api,
-            services,
-            (options, security),
-            files,
-            notifier,
-            stopping.clone(),
-        );
+        let serving = serve_with(api, services, (options, security), files, notifier, stopping.clone());
         let serving = threads.spawn(serving);
         let cut_off =
             CutOff { stopping: stopping.clone(), leader: leader.clone(), serving: serving.abort_handle() };

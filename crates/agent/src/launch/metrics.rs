@@ -1,8 +1,6 @@
 //! Writes the sizes of what an agent keeps to a file, for the textfile collector of node_exporter.
 
-use std::fs::{self, Permissions};
 use std::io;
-use std::os::unix::fs::PermissionsExt as _;
 use std::sync::Weak;
 use std::time::Duration;
 

@@ -3,9 +3,8 @@
 //! The answer comes over a connection that the present CAs have verified. Flink's processes follow a copy in
 //! the work directory.
 
-use std::fs::{self, Permissions};
+use std::fs;
 use std::io;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 

@@ -17,7 +17,7 @@ struct Report {
     cluster_id: String,
     restore_epoch: u64,
     last_revision: u64,
-    last_written_at: String,
+    last_written_at: Timestamp,
     last_fencing_token: u64,
     survivors: Vec<SurvivorLine>,
     empty: Vec<String>,

@@ -5,6 +5,9 @@
 
 use slotkeeper_api::pages::PAGE_LIMIT_MAX;
 use slotkeeper_api::units::{INTEGER_MAX, patterns};
+use slotkeeper_api::workload::{
+    images, job_options, listings, output, secrets, stop, streams, sweeps, work_files,
+};
 use slotkeeper_state::{election, limits, schedules, sso, token};
 use slotkeeper_store::service::lost;
 use utoipa::openapi::RefOr;
@@ -74,9 +77,7 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         "by" => Rule::OneOf(&["queue", "owner", "day"]),
         "secret" => Rule::Bounded("^[0-9a-fA-F]{32,}$".to_owned(), 256),
         "token" | "renewal_key" => Rule::Bounded("^[!-~]{32,}$".to_owned(), 256),
-        "signal" if owner.ends_with("Request") => {
-            Rule::Text(slotkeeper_api::workload::stop::SIGNAL_BYTES_MAX)
-        }
+        "signal" if owner.ends_with("Request") => Rule::Text(stop::SIGNAL_BYTES_MAX),
         "strategy_parameters" | "job_name" => Rule::Text(256),
         "weight" if owner.contains("Queue") => Rule::Between(1, limits::QUEUE_WEIGHT_MAX.into()),
         "name" if in_path("/v1/queues") || owner.contains("Queue") || owner.contains("Requirement") => {
@@ -102,13 +103,11 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
             Rule::Duration
         }
         "since" | "before" if in_path("/v1/") => Rule::Text(64),
-        "scripts" => Rule::Text(slotkeeper_api::workload::sweeps::SCRIPT_BYTES_MAX),
+        "scripts" => Rule::Text(sweeps::SCRIPT_BYTES_MAX),
         "job" if in_path("/v1/events") => Rule::Pattern(patterns::list(&patterns::name(""))),
         "kind" if in_path("/v1/events") => Rule::Pattern(patterns::list(&KINDS.join("|"))),
         "job_ids" => Rule::Name(""),
-        "path" if owner.contains("/processes/") => {
-            Rule::Text(slotkeeper_api::workload::output::PATH_BYTES_MAX)
-        }
+        "path" if owner.contains("/processes/") => Rule::Text(output::PATH_BYTES_MAX),
         "Last-Event-ID" => Rule::Pattern(r"^([0-9]+(\.[0-9]+)?)?$".to_owned()),
         "strategy" => Rule::Name(""),
         "consistency" => Rule::OneOf(&["linearizable", "stale"]),
@@ -128,21 +127,16 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
 fn rule_of_work(owner: &str, member: &str) -> Option<Rule> {
     Some(match member {
         "results" | "required_results" | "chdir" | "stdout" | "stderr" if owner.ends_with("Request") => {
-            Rule::Bounded(
-                r"^[^\x00-\x1f\x7f-\x9f]+$".to_owned(),
-                slotkeeper_api::workload::output::PATH_BYTES_MAX,
-            )
+            Rule::Bounded(r"^[^\x00-\x1f\x7f-\x9f]+$".to_owned(), output::PATH_BYTES_MAX)
         }
-        "image" | "digest" => Rule::Text(slotkeeper_api::workload::images::IMAGE_BYTES_MAX),
-        "detail" if owner == "PullReport" => {
-            Rule::Text(slotkeeper_api::workload::images::PULL_DETAIL_BYTES_MAX)
-        }
+        "image" | "digest" => Rule::Text(images::IMAGE_BYTES_MAX),
+        "detail" if owner == "PullReport" => Rule::Text(images::PULL_DETAIL_BYTES_MAX),
         "command" if owner == "ExecRequest" => {
             Rule::Bounded(r"^[^\x00]*$".to_owned(), limits::LAUNCH_BYTES_MAX)
         }
-        "term" if owner == "Terminal" => Rule::Text(slotkeeper_api::workload::streams::TERM_BYTES_MAX),
+        "term" if owner == "Terminal" => Rule::Text(streams::TERM_BYTES_MAX),
         "array" | "tasks" if matches!(owner, "BatchRequest" | "Retry") => {
-            Rule::Text(slotkeeper_api::workload::job_options::ARRAY_BYTES_MAX)
+            Rule::Text(job_options::ARRAY_BYTES_MAX)
         }
         "job" if owner.starts_with("/v1/store") => Rule::Name(""),
         "keys" if owner == "ForgetLost" => Rule::Text(lost::KEY_BYTES_MAX),
@@ -168,7 +162,7 @@ fn key_rule(member: &str) -> Option<Rule> {
         "devices" => Rule::Bounded(patterns::key(), limits::DEVICE_KIND_BYTES_MAX),
         "launcher_queues" => Rule::Key,
         "put" => Rule::Name(""),
-        "scripts" => Rule::Text(slotkeeper_api::workload::sweeps::SCRIPT_BYTES_MAX),
+        "scripts" => Rule::Text(sweeps::SCRIPT_BYTES_MAX),
         "groups" => Rule::Text(sso::SSO_TEXT_BYTES_MAX),
         "env" | "env_files" => Rule::Pattern(r"^[^=\x00]+$".to_owned()),
         _ => return None,
@@ -180,7 +174,7 @@ fn items_max(owner: &str, member: &str) -> Option<usize> {
     Some(match member {
         "labels" => limits::LABELS_MAX,
         "extended_resources" if matches!(owner, "Profile" | "Ceiling") => limits::EXTENDED_RESOURCES_MAX,
-        "job_ids" if owner.contains("/v1/batches") => slotkeeper_api::workload::listings::JOB_IDS_MAX,
+        "job_ids" if owner.contains("/v1/batches") => listings::JOB_IDS_MAX,
         "keys" if owner == "ForgetLost" => slotkeeper_api::cluster::store::LOST_FILES_MAX,
         "constraints" => limits::CONSTRAINTS_MAX,
         "session_ids" => limits::RESUMED_SESSIONS_MAX,
@@ -204,12 +198,12 @@ fn items_max(owner: &str, member: &str) -> Option<usize> {
         }
         "launchers" => limits::LAUNCHERS_MAX,
         "after" | "after_any" | "after_failure" | "input_from" => limits::DEPENDENCIES_MAX,
-        "results" | "required_results" => slotkeeper_api::workload::work_files::RESULT_PATTERNS_MAX,
+        "results" | "required_results" => work_files::RESULT_PATTERNS_MAX,
         "args" | "env" if owner == "Launch" => limits::LAUNCH_ITEMS_MAX,
         "put" | "delete" if owner == "ChangeQueues" => limits::QUEUES_MAX,
         "slots" if owner == "StuckSlots" => limits::SLOTS_PER_TASK_MANAGER_MAX as usize,
-        "env_files" => slotkeeper_api::workload::secrets::SECRETS_MAX,
-        "scripts" => slotkeeper_api::workload::sweeps::SCRIPTS_MAX,
+        "env_files" => secrets::SECRETS_MAX,
+        "scripts" => sweeps::SCRIPTS_MAX,
         "strategy_parameters" => 64,
         "groups" if owner == "SsoSettings" => sso::SSO_GROUPS_MAX,
         _ => return None,

@@ -371,7 +371,7 @@ impl Scheduler {
         };
         let is_occupied = matches!(cause, Cause::NoCapacity | Cause::QueueLimit);
         let obstacle = is_occupied.then(|| self.preemption_obstacle(inputs, demand, job)).flatten();
-        let past = self.describe_past_use(state, &demand.job, job, cause);
+        let past = self.describe_past_use(state, job, cause);
         let finding = |part: &Part<'_>| {
             let plan = placer.plan(*part, AllocationMode::AllOrNothing, Explains::Refusals);
             let shown = Part { slots: if demand.is_elastic() { demand.slots } else { part.slots }, ..*part };

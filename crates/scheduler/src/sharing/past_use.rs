@@ -76,13 +76,7 @@ impl Scheduler {
     }
 
     /// How past use counts against a job, in words.
-    pub(super) fn describe_past_use(
-        &self,
-        state: &State,
-        id: &JobId,
-        job: &Job,
-        cause: Cause,
-    ) -> Option<String> {
+    pub(super) fn describe_past_use(&self, state: &State, job: &Job, cause: Cause) -> Option<String> {
         let is_behind_others = matches!(cause, Cause::NoCapacity | Cause::Reserved);
         state.past_use_step().filter(|_| is_behind_others)?;
         let tree = &self.backlog.tree;

@@ -146,8 +146,8 @@ impl Quota {
     }
 
     pub(super) fn slots(&self, state: &State) -> Vec<AllocationId> {
-        let jobs = state.jobs().iter().filter(|(id, job)| job.usage.slots > 0 && self.covers(state, job));
-        jobs.flat_map(|(_, job)| job.allocations.iter().copied()).collect()
+        let jobs = state.jobs().values().filter(|job| job.usage.slots > 0 && self.covers(state, job));
+        jobs.flat_map(|job| job.allocations.iter().copied()).collect()
     }
 
     /// What it leaves to the job.

@@ -12,6 +12,7 @@ use slotkeeper_client::ClientError;
 
 use super::submission::{Submission, prepare_all};
 use super::submit::warn_if_not_notified;
+use super::wait::Subjects;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -173,7 +174,7 @@ pub(crate) async fn instead_of_job(
 /// Returns a pipeline that has succeeded, with its summary. With `is_alone`, programs also get any other.
 pub(crate) async fn wait(
     pipeline: &Pipeline,
-    (began, is_alone): (Instant, bool),
+    (began, subjects): (Instant, Subjects),
     context: &Context,
 ) -> Result<(Pipeline, String), Failure> {
     let jobs: Vec<_> = pipeline.stages.iter().map(|stage| stage.job_id.clone()).collect();
@@ -185,7 +186,7 @@ pub(crate) async fn wait(
     let waited = wait_for_stages(&jobs, began, context).await;
 
     let ended = context.client.pipeline(pipeline.pipeline_id.as_str()).await?;
-    if waited.is_err() && is_alone && !context.printer.is_for_people() {
+    if waited.is_err() && subjects == Subjects::One && !context.printer.is_for_people() {
         context.printer.done(&ended, &summary(&ended));
     }
     waited?;
