@@ -15,8 +15,10 @@ from harness import create_certificates, free_addresses, wait_for
 from slotkeeper import Client, Refused, Unavailable, transport
 
 from .dev_cluster import PATIENCE_SECONDS, invited_cluster
+from .interfaces import CommandLine, Differs, Refusal, both_interfaces, check, examples, refused
 
 MEMBERS = "/v1/cluster/servers?consistency=stale"
+CALL = "/v1/launchers"
 
 
 class StandIn(http.server.ThreadingHTTPServer):
@@ -38,8 +40,14 @@ class StandIn(http.server.ThreadingHTTPServer):
 
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self) -> None:
-        self.server.seen.append((self.path, self.headers.get("authorization", "").removeprefix("Bearer ")))
-        status, answer = self.server.members if self.path == MEMBERS else (self.server.on_call(), {"from": self.server.address})
+        self.server.seen.append((self.path, self.headers.get("authorization", "").removeprefix("Bearer ").rstrip("-")))
+        # The command line must be able to read the answer, so it is a list of launchers. The only one names this server.
+        offers = {
+            "items": [{"name": str(self.server.server_port), "task_managers": 0, "pools": 0}],
+            "pools": 0,
+            "flink_versions": [],
+        }
+        status, answer = self.server.members if self.path == MEMBERS else (self.server.on_call(), offers)
         if status is None:
             # Ends when the client gives up.
             self.rfile.read(1)
@@ -52,11 +60,11 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
 
 @pytest.fixture
-def serve(tmp_path: Path) -> Iterator[Callable[..., StandIn]]:
+def serve(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[..., StandIn]]:
     """Starts a stand-in with a certificate of the CA of that name."""
 
     def start(ca: str = "ours") -> StandIn:
-        keys = tmp_path / ca
+        keys = tmp_path_factory.getbasetemp() / f"keys-{ca}"
         if not keys.exists():
             create_certificates(keys)
         server = stack.enter_context(StandIn(keys))
@@ -76,54 +84,124 @@ def root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "config/slotkeeper"
 
 
+def padded(token: str) -> str:
+    """The command line refuses a shorter token. A stand-in records it without the padding."""
+    return token.ljust(32, "-")
+
+
 def login(root: Path, server: StandIn, name: str = "lab", token: str = "") -> Path:
     folder = root / "contexts" / name
     folder.mkdir(0o700, parents=True, exist_ok=True)
-    for file, text in {"servers": f"{server.address}\n", "ca.pem": server.ca.read_text(), "token": token or name}.items():
+    for file, text in {"servers": f"{server.address}\n", "ca.pem": server.ca.read_text(), "token": padded(token or name)}.items():
         (folder / file).touch(0o600)
         (folder / file).write_text(text)
     (root / "current").write_text(f"{name}\n")
     return folder
 
 
-def answerer(client: Client) -> str:
-    return client.request("GET", "/call")["from"]
+def answerer(client: Client | CommandLine) -> str:
+    [launcher] = client.run("launchers") if isinstance(client, CommandLine) else client.request("GET", CALL)["items"]
+    return f"127.0.0.1:{launcher['name']}"
 
 
-def test_the_variable_chooses_a_context_before_the_current_one(root, serve, monkeypatch):
-    other, current = serve("theirs"), serve()
-    login(root, other, "other")
-    login(root, current)
-    for name, server in [(" ", current), ("other", other)]:
-        monkeypatch.setenv("SLOTKEEPER_CONTEXT", name)
-        assert answerer(Client()) == server.address
-    assert (current.tokens(), other.tokens()) == ({"lab"}, {"other"})
+def read_context(interface: type[Client | CommandLine]) -> object:
+    """The Python client reads its context when it is created, and the command line at each command."""
+    return Client() if interface is Client else answerer(CommandLine())
 
 
+def change(root: Path, files: dict[str, str | None]) -> None:
+    for file, text in files.items():
+        if text is None:
+            (root / file).unlink()
+        else:
+            (root / file).write_text(text)
+
+
+def no_context(python: str) -> Refusal:
+    return Refusal(Differs(python, "there is no context"))
+
+
+BAD_NAMES = ["..", ".lab", "../contexts/lab", "a b", "x" * 65]
+# The input is SLOTKEEPER_CONTEXT and the changed files, where None removes one. The result is the context that is used.
+CONTEXTS = {
+    "a blank variable": ((" ", {}), "lab"),
+    "the variable": (("other", {}), "other"),
+    "an unknown variable": (("absent", {}), no_context("SLOTKEEPER_CONTEXT names the context `absent`")),
+    "an edited name": (("", {"current": "\ufeffother\r\n"}), "other"),
+    "an edited token": (("", {"contexts/lab/token": f"\ufeff{padded('lab')}\r\n"}), "lab"),
+    "an unknown name": (("", {"current": "absent"}), no_context("current names the context `absent`, which does not exist")),
+    **{f"the name {name}": (("", {"current": name}), no_context("must hold a context's name")) for name in BAD_NAMES},
+    "no servers": (("", {"contexts/lab/servers": None}), Refusal(Differs("cannot read the servers", "servers.*No such file"))),
+    "empty servers": (("", {"contexts/lab/servers": ""}), Refusal(Differs("one HOST:PORT", "names no server"))),
+    "a scheme": (("", {"contexts/lab/servers": "http://127.0.0.1:1"}), Refusal(Differs("one HOST:PORT", "without a scheme"))),
+    "a bad port": (("", {"contexts/lab/servers": "127.0.0.1:65536"}), Refusal(Differs("one HOST:PORT", "the port is not"))),
+    "no CA": (("", {"contexts/lab/ca.pem": None}), Refusal("ca.pem")),
+    "an empty CA": (("", {"contexts/lab/ca.pem": ""}), Refusal("ca.pem")),
+    "no token": (("", {"contexts/lab/token": None}), no_context("cannot read the token")),
+    "an empty token": (("", {"contexts/lab/token": ""}), Refusal(Differs("one token", "a token has 32 to 256"))),
+}
+
+
+@examples(CONTEXTS)
+def test_a_context_is_chosen_or_says_what_is_wrong(interface, root, serve, monkeypatch, given, expected):
+    servers = {"other": serve("theirs"), "lab": serve()}
+    for name, server in servers.items():
+        login(root, server, name)
+    monkeypatch.setenv("SLOTKEEPER_CONTEXT", given[0])
+    change(root, given[1])
+
+    def used():
+        address = answerer(interface())
+        [name] = [name for name, server in servers.items() if server.seen]
+        assert (address, servers[name].tokens()) == (servers[name].address, {name})
+        return name
+
+    check(interface, (lambda: read_context(interface)) if isinstance(expected, Refusal) else used, expected)
+
+
+# In these cases the command line would call port 7400, which is not the test's own.
+@pytest.mark.parametrize(
+    ("files", "message"),
+    [
+        ({"current": None}, "slotkeeper login"),
+        ({"current": "\n"}, "slotkeeper login"),
+        ({"contexts/lab/servers": "127.0.0.1"}, "one HOST:PORT"),
+    ],
+)
+def test_the_python_client_has_no_default_server_or_port(root, serve, files, message):
+    login(root, serve())
+    change(root, files)
+    with pytest.raises(ValueError, match=message):
+        Client()
+
+
+@both_interfaces
 @pytest.mark.parametrize("base", ["", "config"])
-def test_without_an_absolute_base_the_contexts_are_in_the_home_folder(tmp_path, serve, monkeypatch, base):
+def test_without_an_absolute_base_the_contexts_are_in_the_home_folder(interface, tmp_path, serve, monkeypatch, base):
     server = serve()
     login(tmp_path / "home/.config/slotkeeper", server)
     login(tmp_path / "config/slotkeeper", server, "relative")
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     monkeypatch.setenv("XDG_CONFIG_HOME", base)
-    answerer(Client())
+    answerer(interface())
     assert server.tokens() == {"lab"}
 
 
-def test_named_servers_get_nothing_of_a_context(root, serve, monkeypatch):
+@both_interfaces
+def test_named_servers_get_nothing_of_a_context(interface, root, serve, monkeypatch):
     named = serve()
     folder = login(root, serve())
     before = (folder / "servers").read_text()
     monkeypatch.setenv("SLOTKEEPER_CONTEXT", "absent")
-    answerer(Client(named.address, tls_ca=named.ca))
+    answerer(interface(named.address, tls_ca=named.ca))
     monkeypatch.delenv("SLOTKEEPER_CONTEXT")
     monkeypatch.setenv("SLOTKEEPER_SERVERS", f"https://{named.address}")
-    answerer(Client(tls_ca=named.ca))
-    assert named.seen == [("/call", "")] * 2
+    answerer(interface(tls_ca=named.ca))
+    assert named.seen == [(CALL, "")] * 2
     assert (folder / "servers").read_text() == before
-    assert "CERTIFICATE_VERIFY_FAILED" in failed_handshake()
+    if interface is Client:
+        assert "CERTIFICATE_VERIFY_FAILED" in failed_handshake()
 
 
 def failed_handshake(**options: object) -> str:
@@ -145,60 +223,30 @@ def test_only_the_ca_of_the_context_is_trusted(root, serve, monkeypatch):
     assert stranger.seen == []
 
 
-def test_a_given_token_replaces_that_of_the_context(root, serve, monkeypatch, tmp_path):
+@both_interfaces
+def test_a_given_token_replaces_that_of_the_context(interface, root, serve, monkeypatch, tmp_path):
     server = serve()
     (login(root, server) / "token").chmod(0o644)
-    (tmp_path / "file").write_text("file")
-    answerer(Client(token="argument"))
-    answerer(Client(token_file=tmp_path / "file"))
-    monkeypatch.setenv("SLOTKEEPER_TOKEN", "variable")
-    answerer(Client())
+    (tmp_path / "file").write_text(padded("file"))
+    answerer(interface(token=padded("argument")))
+    answerer(interface(token_file=tmp_path / "file"))
+    monkeypatch.setenv("SLOTKEEPER_TOKEN", padded("variable"))
+    answerer(interface())
     assert server.tokens() == {"argument", "file", "variable"}
 
 
+@both_interfaces
 @pytest.mark.parametrize("mode", [0o640, 0o604], ids=oct)
-def test_a_token_that_others_can_read_is_refused(root, serve, mode):
+def test_a_token_that_others_can_read_is_refused(interface, root, serve, mode):
     server = serve()
     file = login(root, server, token="canary") / "token"
-    earlier = Client()
+    earlier = interface()
     file.chmod(mode)
-    for call in (Client, lambda: answerer(earlier)):
-        with pytest.raises(ValueError, match="chmod 600") as failure:
+    for call in (lambda: read_context(interface), lambda: answerer(earlier)):
+        with refused(interface, "chmod 600") as failure:
             call()
         assert str(file) in str(failure.value) and "canary" not in str(failure.value)
     assert server.seen == []
-
-
-@pytest.mark.parametrize(
-    ("file", "text", "message"),
-    [
-        ("current", None, "slotkeeper login"),
-        ("current", "\n", "slotkeeper login"),
-        ("current", "absent", "current names the context `absent`, which does not exist"),
-        *(("current", name, "must hold a context's name") for name in ["..", ".lab", "../contexts/lab", "a b", "x" * 65]),
-        ("contexts/lab/servers", None, "cannot read the servers"),
-        *(("contexts/lab/servers", line, "one HOST:PORT") for line in ["", "http://127.0.0.1:1", "127.0.0.1", "127.0.0.1:65536"]),
-        ("contexts/lab/ca.pem", None, "ca.pem"),
-        ("contexts/lab/ca.pem", "", "ca.pem"),
-        ("contexts/lab/token", None, "cannot read the token"),
-        ("contexts/lab/token", "", "one token"),
-    ],
-)
-def test_a_damaged_context_says_what_is_wrong(root, serve, file, text, message):
-    login(root, serve())
-    if text is None:
-        (root / file).unlink()
-    else:
-        (root / file).write_text(text)
-    with pytest.raises(ValueError, match=message):
-        Client()
-
-
-def test_an_unknown_context_in_the_variable_does_not_fall_back(root, serve, monkeypatch):
-    login(root, serve())
-    monkeypatch.setenv("SLOTKEEPER_CONTEXT", "absent")
-    with pytest.raises(ValueError, match="SLOTKEEPER_CONTEXT names the context `absent`"):
-        Client()
 
 
 def test_a_client_learns_the_members_after_a_success_and_saves_a_change(root, serve, monkeypatch):
@@ -216,17 +264,18 @@ def test_a_client_learns_the_members_after_a_success_and_saves_a_change(root, se
     old.members = (200, {"servers": [new.address]})
     for now[0] in (2.9, 3.0):
         assert answerer(client) == old.address
-    assert [path for path, _ in old.seen] == ["/call", "/call", MEMBERS, "/call", "/call", MEMBERS]
+    assert [path for path, _ in old.seen] == [CALL, CALL, MEMBERS, CALL, CALL, MEMBERS]
     assert answerer(client) == new.address
     assert (file.read_text(), file.stat().st_mode & 0o777) == (f"{new.address}\n", 0o600)
     assert sorted(os.listdir(file.parent)) == ["ca.pem", "servers", "token"]
 
 
-def test_a_fixed_context_learns_no_members(root, serve):
+@both_interfaces
+def test_a_fixed_context_learns_no_members(interface, root, serve):
     tunnel = serve()
     folder, tunnel.members = login(root, tunnel), (200, {"servers": [serve().address]})
     (folder / "fixed").touch()
-    client = Client()
+    client = interface()
     assert [answerer(client), answerer(client)] == [tunnel.address] * 2
     assert (folder / "servers").read_text() == f"{tunnel.address}\n"
 
@@ -299,12 +348,15 @@ def test_a_context_outlives_the_only_server_that_it_began_with(tmp_path):
         assert "job" in command_line.output("--timeout", "2m", "jobs", "list")
 
 
-def test_a_client_starts_at_the_preferred_server_only_if_it_is_listed(root: Path, serve: Callable[..., StandIn]) -> None:
+@both_interfaces
+def test_a_client_starts_at_the_preferred_server_only_if_it_is_listed(interface, root, serve):
     first, second, unlisted = serve(), serve(), serve()
     folder = login(root, first)
     (folder / "fixed").touch()
     (folder / "servers").write_text(f"{first.address}\n{second.address}\n")
-    for text, expected in [(f"{second.address}\n", second), (unlisted.address, first), ("\xff\0", first), ("", first)]:
+    # Without a usable hint, the command line starts at a random server.
+    default = [first] if interface is Client else [first, second]
+    for text, expected in [(f"{second.address}\n", [second]), (unlisted.address, default), ("\xff\0", default), ("", default)]:
         (folder / "preferred").write_text(text, encoding="latin-1")
-        assert answerer(Client()) == expected.address
+        assert answerer(interface()) in [server.address for server in expected]
     assert not unlisted.seen

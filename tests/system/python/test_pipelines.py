@@ -2,11 +2,13 @@
 
 import json
 from datetime import UTC, date, datetime, timedelta
+from functools import partial
 
 import pytest
 from slotkeeper import Blocked, Client, Pipeline, Refused, Stage
 
 from .dev_cluster import PATIENCE_SECONDS, invited_cluster, outputs, shell_cluster
+from .interfaces import CommandLine, Differs, Refusal, both_interfaces, check, connect, examples, refused
 
 # A warning that no test expects is a fault.
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")
@@ -86,33 +88,62 @@ def test_a_refused_pipeline_leaves_no_job(cluster):
         cluster.submit_pipeline("bad", [GRID])
 
 
-def test_a_secret_reaches_its_task_and_no_uploaded_folder(cluster, project):
+@both_interfaces
+def test_a_secret_reaches_its_task_and_no_uploaded_folder(interface, cluster, project):
     secret = {"dir": project, "env_files": {"DB": project / "db"}}
-    batch = cluster.submit(None, "sh", ['echo "$(ls) [$DB]"; test $SLOTKEEPER_ATTEMPT = 2'], **secret)
+    batch = connect(interface, cluster).submit(None, "sh", ['echo "$(ls) [$DB]"; test $SLOTKEEPER_ATTEMPT = 2'], **secret)
     assert cluster.wait(batch, timeout=PATIENCE_SECONDS)["status"] == "failed"
     assert b"".join(cluster.logs(batch)) == b"script [swordfish]\n"
     assert outputs(cluster, cluster.retry(batch, dir=project)) == ["script [swordfish]\n"]
     assert "swordfish" not in json.dumps(cluster.batch(batch))
 
-    stages = {"a": {"dir": project}, "b": {"env_files": secret["env_files"], "env": {"KEY": "own"}}}
+
+def test_a_secret_reaches_only_its_own_stage(cluster, project):
+    stages = {"a": {"dir": project}, "b": {"env_files": {"DB": project / "db"}, "env": {"KEY": "own"}}}
     pipeline = cluster.submit_pipeline("apart", stages, launcher="sh", args=["echo $(ls) $DB $KEY"], env={"KEY": "common"})
     assert [outputs(cluster, stage) for stage in pipeline["stages"]] == [["script common\n"], ["swordfish own\n"]]
 
 
-@pytest.mark.parametrize("content", [b"", b"\n", b"hush\xff", b"hush\0", b"hush" * 20_000, b"A=1\nexport DB=hush"], ids=range(6))
-def test_a_file_that_is_no_value_is_refused_without_its_content(cluster, tmp_path, content):
-    (tmp_path / "db").write_bytes(content)
-    with pytest.raises(ValueError, match="the file of `DB`") as caught:
-        cluster.submit(None, "sh", env_files={"DB": tmp_path / "db"})
-    assert "hush" not in str(caught.value)
+def no_value(python, command_line=None):
+    return Refusal(Differs(f"the file of `DB`.*{python}", f"the secret `DB`.*{command_line or python}"))
 
 
-def test_a_secret_is_neither_a_value_nor_an_input_file(cluster, project):
-    with pytest.raises(FileNotFoundError, match="the file of `DB`") as caught:
-        cluster.submit(None, "sh", env_files={"DB": "hush"})
-    assert "hush" not in str(caught.value)
-    with pytest.raises(ValueError, match="would send the secret"):
-        cluster.submit(None, "sh", files=[project], env_files={"DB": project / "db"})
+SECRETS = {
+    "several lines": ("\ufeffé=1\r\n\ntwo\r\n\n".encode(), ["é=1\r\n\ntwo"]),
+    "Base64": (b"YQ==\n", ["YQ=="]),
+    "an equals sign": (b"pass=word", ["pass=word"]),
+    "empty": (b"", no_value("1 byte to", "empty")),
+    "a line end": (b"\n", no_value("1 byte to", "empty")),
+    "too large": (b"hush" * 20_000, no_value("64 KiB", "more than 65536 bytes")),
+    "NUL": (b"hush\0", no_value("without NUL", "not UTF-8")),
+    "Latin-1": (b"hush\xff", no_value("not UTF-8")),
+    "UTF-16": ("hush".encode("utf-16"), Differs(no_value("not UTF-8"), ["hush"])),
+    "its own name": (b"A=1\nexport DB=hush", no_value("a line `DB=")),
+    "another name": (b"# A comment\nKEY = hush", no_value("list of variables")),
+    "several names": (b"user=me\r\nword=hush", no_value("list of variables")),
+    "a blank at the end": (b"hush \n", Refusal("blanks at the start or the end of the file")),
+}
+
+
+@examples(SECRETS)
+def test_a_file_gives_a_secret_or_is_refused_without_its_content(interface, cluster, tmp_path, given, expected):
+    (tmp_path / "db").write_bytes(given)
+    submit = partial(connect(interface, cluster).submit, None, "sh", ['printf %s "$DB"'], env_files={"DB": tmp_path / "db"})
+    assert "hush" not in check(interface, lambda: outputs(cluster, submit()), expected)
+
+
+@both_interfaces
+def test_a_secret_is_no_input_file(interface, cluster, project):
+    with refused(interface, "would send the secret"):
+        connect(interface, cluster).submit(None, "sh", files=[project], env_files={"DB": project / "db"})
+
+
+@both_interfaces
+def test_a_value_in_place_of_the_file_is_refused(interface, cluster):
+    with refused(interface, Differs("the file of `DB`", "the secret `DB`"), FileNotFoundError) as caught:
+        connect(interface, cluster).submit(None, "sh", env_files={"DB": "hush"})
+    # The command line names the path that it cannot open.
+    assert ("hush" in str(caught.value)) == (interface is CommandLine)
 
 
 def test_a_scheduled_pipeline_is_changed_and_made_up(cluster, project):

@@ -1,12 +1,15 @@
 """Tables, stages, mended retries and the use of a batch."""
 
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 
 import pytest
 from slotkeeper import Refused
 
 from .dev_cluster import PATIENCE_SECONDS, dev_cluster, invited_cluster, outputs, shell_cluster
+from .interfaces import Differs, Refusal, both_interfaces, check, connect, examples, refused
+from .test_folders import make
 
 # A warning that no test expects is a fault.
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")
@@ -22,12 +25,36 @@ PRINT_LINE = ['printf %s "$SLOTKEEPER_TASK_INPUT"']
 PRINT_ROW = ['printf %s "$SLOTKEEPER_ROW_NAME|$SLOTKEEPER_ROW_RATE"']
 
 
-def test_each_value_or_line_gets_a_task(cluster, tmp_path):
+NOT_UTF_8 = Refusal("line 1 is not UTF-8")
+TABLES = {
+    "blank lines and ends": (("each_line", b"a \t\r\n\r\nb\r c"), ["a", "b", " c"]),
+    "no lines": (("each_line", b""), Refusal(Differs("empty", "no line for a task"))),
+    "byte-order mark": (("each_row", "\ufeffname;rate\r\né;0,1\r\n".encode()), ["é|0,1"]),
+    "quotes": (("each_row", b'name\trate\r\n"a,""b""\r\nc"\t1\r\n\r\n'), ['a,"b"\nc|1']),
+    "after a quote": (
+        ("each_row", b'name,rate\n"Hello" she said,1\n'),
+        Refusal("line 2 has text after a closing quote", Refused),
+    ),
+    "too many values": (("each_row", b"name,rate\na,0,5\n"), Refusal("line 2 has 3", Refused)),
+    "too long a row": (("each_row", b"name,rate\n1," + b"a" * (65 << 10)), Refusal("64 KiB")),
+    "Windows-1250": (("each_row", "name;rate\nŁódź;1\n".encode("cp1250")), Refusal("line 2 is not UTF-8")),
+    "Windows-1252": (("each_line", "café".encode("cp1252")), NOT_UTF_8),
+    "UTF-16": (("each_row", "name\trate\né\t1\n".encode("utf-16")), Differs(NOT_UTF_8, ["é|1"])),
+    "UTF-16 without a mark": (("each_line", "a\nb".encode("utf-16-le")), Differs(Refusal("not text", Refused), NOT_UTF_8)),
+}
+
+
+@examples(TABLES)
+def test_a_file_gives_tasks_or_is_refused(interface, cluster, tmp_path, given, expected):
+    option, content = given
+    (tmp_path / "table").write_bytes(content)
+    script, table = PRINT_LINE if option == "each_line" else PRINT_ROW, {option: str(tmp_path / "table")}
+    check(interface, lambda: outputs(cluster, connect(interface, cluster).submit(None, "sh", script, **table)), expected)
+
+
+def test_each_value_gets_a_task(cluster):
     values = [0, Path("a b"), '$(echo x), "é"', " padded "]
     assert outputs(cluster, cluster.submit(None, "sh", PRINT_LINE, each_line=iter(values))) == list(map(str, values))
-
-    (tmp_path / "lines").write_bytes(b"a \t\r\n\r\nb")
-    assert outputs(cluster, cluster.submit(None, "sh", PRINT_LINE, each_line=str(tmp_path / "lines"))) == ["a", "b"]
 
 
 def test_each_dict_gets_a_task_with_its_values_as_they_are(cluster):
@@ -36,37 +63,27 @@ def test_each_dict_gets_a_task_with_its_values_as_they_are(cluster):
     assert outputs(cluster, cluster.submit(None, "sh", PRINT_ROW, each_row=[{"name": "a;b\tc"}], confirmed=True)) == ["a;b\tc|"]
 
 
-def test_text_after_a_closing_quote_is_refused(cluster, tmp_path):
-    (tmp_path / "table").write_text('name\n"Hello" she said\n')
-    with pytest.raises(Refused, match="line 2 has text after a closing quote"):
-        cluster.submit(None, "sh", PRINT_ROW, each_row=tmp_path / "table")
-
-
-def test_a_file_is_utf_8_with_or_without_a_byte_order_mark(cluster, tmp_path):
-    (tmp_path / "table").write_bytes("\ufeffname;rate\r\né;0,1\r\n".encode())
-    assert outputs(cluster, cluster.submit(None, "sh", PRINT_ROW, each_row=tmp_path / "table")) == ["é|0,1"]
-
-    (tmp_path / "table").write_bytes("name;rate\nŁódź;1\n".encode("cp1250"))
-    with pytest.raises(ValueError, match="line 2 is not UTF-8"):
-        cluster.submit(None, "sh", PRINT_ROW, each_row=tmp_path / "table")
-
-
+@both_interfaces
 @pytest.mark.parametrize(
     ("script", "rows", "cause"),
     [
-        ("echo $SLOTKEEPER_ROW_RATE", [{"lr": 1}], "the table does not give"),
-        ("echo ${SLOTKEEPER_ROW_RATE:-1}", [{"lr": 1}], "SLOTKEEPER_ROW_LR is unused"),
+        ("echo $SLOTKEEPER_ROW_RATE", "lr\n1", "the table does not give"),
+        ("echo ${SLOTKEEPER_ROW_RATE:-1}", "lr\n1", "SLOTKEEPER_ROW_LR is unused"),
         ("echo $SLOTKEEPER_ROW_RATE", None, "has no table"),
-        ("echo $SLOTKEEPER_ROW_N\r", [{"n": 1}], "Windows line ends"),
-        ("true", [{"a": "x", "n": 1}, {"a": "y", "n": 5}, {"a": "Total", "n": 6}], "line 4 .* totals"),
+        ("echo $SLOTKEEPER_ROW_N\r", "n\n1", "Windows line ends"),
+        ("true", "a,n\nx,1\ny,5\nTotal,6", "line 4 .* totals"),
     ],
 )
-def test_a_sweep_on_wrong_values_runs_only_if_it_is_confirmed(cluster, tmp_path, script, rows, cause):
-    (tmp_path / "run.sh").write_text(f"true\n{script}\n")
+def test_a_sweep_on_wrong_values_runs_only_if_it_is_confirmed(interface, cluster, tmp_path, script, rows, cause):
+    make(tmp_path, {"run.sh": f"true\n{script}\n", "table": rows})
+    submit = partial(connect(interface, cluster).submit, None, "sh", ["sh run.sh"], each_row=rows and tmp_path / "table")
     for upload in ({"dir": tmp_path}, {"files": [tmp_path / "run.sh"]}):
-        with pytest.raises(Refused, match=cause):
-            cluster.submit(None, "sh", ["sh run.sh"], each_row=rows, **upload)
-    assert outputs(cluster, cluster.submit(None, "sh", ["sh run.sh"], each_row=rows, dir=tmp_path, confirmed=True))
+        with refused(interface, cause, Refused):
+            submit(**upload)
+
+    # Scripts pass `--yes` to every command, so it does not excuse a missing column.
+    expected = Differs(True, Refusal(cause)) if cause == "the table does not give" else True
+    check(interface, lambda: bool(outputs(cluster, submit(dir=tmp_path, confirmed=True))), expected)
 
 
 def test_a_new_folder_or_table_is_checked_too(cluster, tmp_path):
