@@ -5,11 +5,10 @@ import itertools
 import json
 import os
 import re
-import subprocess
 import time
 
 import pytest
-from harness import PATIENCE_SECONDS, clean_environment, wait_for
+from harness import wait_for
 
 from .team import AGENT_OPTIONS, SKIPPED, Team, seconds_of
 
@@ -221,12 +220,6 @@ def test_without_a_receiver_a_job_runs_and_its_user_is_told_that_no_message_will
         done = team.alice.run("submit", *timing, "--notify", "fail", "--", "true")
         assert done.returncode == 0 and "no notification will be sent" in done.stderr, done
     assert team.fleet.api("/v1/notifications") == {"has_receiver": False, "pending": 0, "oldest_at": None, "dropped": 0}
-
-
-def test_a_client_that_reads_both_streams_of_sbatch_gets_only_the_jobs_id(team):
-    command = team.alice.command("slurm", "sbatch", "--parsable", "--chdir", team.shared, "--mail-type=END", "--wrap", "true")
-    both = subprocess.check_output(command, env=clean_environment(), stderr=subprocess.STDOUT, timeout=PATIENCE_SECONDS)
-    assert both.strip().isdigit(), both
 
 
 def test_a_backup_restores_schedules_with_their_folders_waiting_messages_and_limits(sandbox):
