@@ -47,12 +47,16 @@ def fetch(name: str) -> Path:
             return tools.maven(name, *ARTIFACTS[name])
 
 
-def use_jdk_for_hadoop() -> None:
-    """Selects Debian's JDK. Hadoop before 3.4.3, which Flink's S3 plug-ins include, does not run on Java 23 or later."""
+def debians_jdk() -> Path:
     home = Path("/usr/lib/jvm/default-java")
     tools.debian(f"{home}/bin/javac:default-jdk-headless")
-    os.environ["JAVA_HOME"] = str(home)
-    tools.put_on_path(home / "bin")
+    return home
+
+
+def use_jdk_for_hadoop() -> None:
+    """Hadoop before 3.4.3, which Flink's S3 plug-ins include, does not run on Java 23 or later."""
+    os.environ["JAVA_HOME"] = str(debians_jdk())
+    tools.put_on_path(debians_jdk() / "bin")
 
 
 def install_kerberos() -> None:

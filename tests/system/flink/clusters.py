@@ -11,6 +11,7 @@ import time
 import urllib.error
 import urllib.request
 
+from counterparts.downloads import debians_jdk
 from harness import PATIENCE_SECONDS, PROGRAM, TOP, Fleet, Security, free_ports, http, start_dev, wait_for
 from harness.network import PLAIN_OPENER, make_opener
 
@@ -105,6 +106,8 @@ def step(text):
 
 @functools.cache
 def fetch(version):
+    """Downloads Flink, and the Java that its scripts need."""
+    debians_jdk()
     return subprocess.run([TOP / "flink/fetch", version], stdout=subprocess.PIPE, text=True, check=True).stdout.strip()
 
 
@@ -128,7 +131,7 @@ class Flink:
         """Runs `flink run` and returns its output."""
         folders = {"FLINK_LIB_DIR": f"{self.home}/lib", "FLINK_LOG_DIR": f"{self.home}/log"}
         # Flink's scripts do not start Java 24 or later, so they get the distribution's.
-        environment = {**os.environ, **folders, "JAVA_TOOL_OPTIONS": CHEAP_JVM, "JAVA_HOME": "/usr/lib/jvm/default-java"}
+        environment = {**os.environ, **folders, "JAVA_TOOL_OPTIONS": CHEAP_JVM, "JAVA_HOME": str(debians_jdk())}
         command = [self.home / "bin/flink", "run", *map(str, arguments)]
         done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=PATIENCE_SECONDS, check=False)
         if done.returncode != 0:
