@@ -227,7 +227,7 @@ step_privacy() {
 
 # One fault on real processes in network namespaces.
 step_partition() {
-  if [ "$(id -u)" != 0 ] || ! chaos/doctor --need netns,nft,http; then
+  if [ "$(id -u)" != 0 ] || ! chaos/doctor --need netns,nft; then
     not_done PARTITION "this machine can not cut networks (see the table above)"
     return
   fi
@@ -411,7 +411,7 @@ step_compose-tls() { compose_tests cluster_with_tls; }
 
 # Random faults with a linearizability check. Three storms have every kind of fault; the seed selects the first.
 step_storms() {
-  if [ "$(id -u)" != 0 ] || ! chaos/doctor --need netns,nft,tap,tbf,stop,attach,faketime; then
+  if [ "$(id -u)" != 0 ] || ! chaos/doctor --need netns,nft,tap,tbf,attach,faketime; then
     not_done STORMS "this machine can not make the faults (see the table above)"
     return
   fi

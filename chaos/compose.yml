@@ -1,5 +1,5 @@
-# Gives the servers of docker-compose.yml a store and a wall clock that chaos/scenario controls (lib/machines.sh).
-# The script applies this file for one run and sets its variables.
+# Gives the servers of docker-compose.yml a store and a wall clock that chaos/scenario controls (scenarios/machines.rs).
+# The scenario applies this file for one run and sets its variables.
 
 x-server: &server
   volumes: ["${CHAOS_MACHINES}:/chaos"]

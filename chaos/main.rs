@@ -1,10 +1,13 @@
-//! `slotkeeper-chaos`: verifying workload, nemesis runs, linearizability checks and failover measurements.
+//! `slotkeeper-chaos`: scenarios, storms, the verifying workload, and failover measurements.
 //!
 //! Exit status: 0 pass, 1 violation, 2 invalid run (which is not a pass).
 
 mod failover_time;
 mod hand_over;
 mod linear;
+mod outcome;
+mod runner;
+mod scenarios;
 mod storm;
 
 use std::io::{IsTerminal, Write};
@@ -32,6 +35,8 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Verb {
+    /// Runs one fault against three servers under load, and checks that no guarantee was broken.
+    Scenario(scenarios::Options),
     /// Runs TaskManagers and clients against a cluster and writes what they saw.
     Workload {
         /// API addresses of the servers, separated by commas.
@@ -66,7 +71,7 @@ enum Verb {
         report: PathBuf,
     },
     /// Runs servers in network namespaces, clients and faults, and checks that the history is linearizable.
-    Storm(StormArguments),
+    Storm(storm::Options),
     /// Checks the history of a storm again.
     Linearizability {
         /// The history.
@@ -114,54 +119,6 @@ struct HandOverArguments {
     clients: usize,
 }
 
-/// See `chaos/linearizability`, which makes the namespaces.
-#[derive(clap::Args)]
-struct StormArguments {
-    /// The server's program.
-    #[arg(long, default_value_os_t = server_program())]
-    binary: PathBuf,
-    /// The prefix of the namespaces' names, which are `PREFIX-NUMBER`.
-    #[arg(long)]
-    namespaces: String,
-    /// How many servers.
-    #[arg(long, default_value_t = 3)]
-    servers: usize,
-    /// How many extra namespaces there are for servers that join.
-    #[arg(long, default_value_t = 0)]
-    spares: usize,
-    /// How many clients.
-    #[arg(long, default_value_t = 12)]
-    clients: u16,
-    /// How many independent parts they work on.
-    #[arg(long, default_value_t = 4)]
-    parts: u16,
-    /// How long each client waits after an operation.
-    #[arg(long, default_value = "0s", value_parser = humantime::parse_duration)]
-    pause: Duration,
-    /// The minimum duration of the run.
-    #[arg(long, default_value = "45s", value_parser = humantime::parse_duration)]
-    duration: Duration,
-    /// The faults to inject, each at least as often as it is listed. Default: all that fit the cluster.
-    #[arg(long, value_enum, value_delimiter = ',')]
-    faults: Option<Vec<storm::FaultKind>>,
-    /// No faults at all.
-    #[arg(long, conflicts_with = "faults")]
-    calm: bool,
-    /// The longest allowed gap between acknowledged writes, after a fault or during one that leaves a
-    /// majority.
-    #[arg(long, default_value = "5s", value_parser = humantime::parse_duration)]
-    service_within: Duration,
-    /// Asks for reads that may be stale, to see that the check finds them.
-    #[arg(long)]
-    stale_reads: bool,
-    /// Seed of faults and clients.
-    #[arg(long)]
-    seed: u64,
-    /// Where history and logs go.
-    #[arg(long)]
-    folder: PathBuf,
-}
-
 /// Cargo builds this program into `examples/`, one folder below the server.
 fn server_program() -> PathBuf {
     std::env::current_exe().unwrap_or_default().with_file_name("../slotkeeper")
@@ -170,9 +127,16 @@ fn server_program() -> PathBuf {
 #[tokio::main]
 async fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let colours = std::io::stderr().is_terminal();
-    tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(colours).init();
+
+    // A scenario or a storm sets up its own log, which also goes into its folder.
+    if !matches!(arguments.command, Verb::Scenario(_) | Verb::Storm(_)) {
+        let colours = std::io::stderr().is_terminal();
+        tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(colours).init();
+    }
+
     match arguments.command {
+        Verb::Scenario(options) => outcome::exit(scenarios::run(&options).await),
+        Verb::Storm(options) => outcome::exit(storm::run(&options).await),
         Verb::Workload { servers, duration, clients, task_managers, lose_one_after, report, seed } => {
             let stop = Arc::new(AtomicBool::new(false));
             let plan = workload::Plan {
@@ -201,7 +165,6 @@ async fn main() -> ExitCode {
             }
             verdict.violations.is_empty()
         })),
-        Verb::Storm(arguments) => finish(unless_ended(run_storm(arguments)).await),
         Verb::Linearizability { history, each_within } => finish(check_history(&history, each_within, tell)),
         Verb::HandOver(arguments) => finish(unless_ended(run_hand_overs(&arguments)).await),
         Verb::FailoverTime { binary, runs, signal, clients, median_within, all_within } => {
@@ -214,6 +177,11 @@ async fn main() -> ExitCode {
 /// Prints a line, ignoring a closed pipe (`| head`).
 fn tell(line: &str) {
     let _ = writeln!(std::io::stdout(), "{line}");
+}
+
+/// A value as the command line spells it.
+fn value_name(value: &impl ValueEnum) -> String {
+    value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
 }
 
 /// Prints the minimum, median and maximum of the sorted `gaps`. Returns whether they meet the given limits.
@@ -244,45 +212,6 @@ async fn run_hand_overs(arguments: &HandOverArguments) -> Result<bool, String> {
         seen["failures"],
     );
     Ok(seen["failed"] == 0)
-}
-
-async fn run_storm(arguments: StormArguments) -> Result<bool, String> {
-    let fitting = storm::FaultKind::value_variants().iter().copied();
-    let fitting = fitting.filter(|kind| kind.fits(arguments.servers));
-    let fitting = fitting.filter(|kind| arguments.spares > 0 || *kind != storm::FaultKind::Replace);
-    let faults =
-        arguments.faults.unwrap_or_else(|| if arguments.calm { Vec::new() } else { fitting.collect() });
-    if let Some(kind) = faults.iter().find(|kind| !kind.fits(arguments.servers)) {
-        return Err(format!("{kind:?} needs five servers"));
-    }
-    let replacements = faults.iter().filter(|kind| **kind == storm::FaultKind::Replace).count();
-    if replacements > arguments.spares {
-        return Err("each Replace needs a spare server, by `--spares`".to_owned());
-    }
-    let plan = storm::Plan {
-        binary: arguments.binary,
-        namespaces: arguments.namespaces,
-        servers: arguments.servers,
-        spares: arguments.spares,
-        clients: arguments.clients,
-        parts: arguments.parts,
-        pause: arguments.pause,
-        duration: arguments.duration,
-        faults,
-        service_within: arguments.service_within,
-        stale_reads: arguments.stale_reads,
-        seed: arguments.seed,
-        folder: arguments.folder,
-    };
-    let result = storm::run(plan).await?;
-    tell(&result.summary);
-    for violation in &result.violations {
-        tell(&format!("VIOLATION {violation}"));
-    }
-    if result.violations.is_empty() && !result.shortfalls.is_empty() {
-        return Err(result.shortfalls.join("; "));
-    }
-    Ok(result.violations.is_empty())
 }
 
 /// Runs `work` until it ends or SIGINT or SIGTERM arrives. Dropping it kills its servers.

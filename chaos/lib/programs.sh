@@ -7,6 +7,11 @@
 ALONE_SECONDS=1800
 BUILD_COMMAND='cargo build --locked --bin slotkeeper --example slotkeeper-chaos'
 
+invalid() {
+  echo "INVALID $*"
+  exit 2
+}
+
 # Sets SLOTKEEPER_BIN and CHAOS_BIN, unless the caller has. A release build of both is taken if there is one. Otherwise Cargo brings the
 # debug build up to date, which reuses all that `cargo run` or `cargo test` has compiled.
 find_or_build_programs() {

@@ -12,10 +12,12 @@ use tokio::net::TcpStream;
 
 use super::faults::{Evidence, Scene};
 use super::late::{Seen, Weather};
-use super::network::Network;
-use super::relay::{Ends, Relay, Tap};
+use super::network::{Network, batch_here, run_here};
+use super::relay::{Ends, Relay, Scope, Tap};
 use crate::cluster::SETTLE;
 
+/// A round trip between two servers when all links are slow.
+pub const SLOW_ROUND_TRIP: Duration = Duration::from_millis(320);
 /// The timeout of a connection that measures the round trip.
 const MEASURE: Duration = Duration::from_secs(10);
 /// Frames that must have been late, overtaken or doubled before the fault may end.
@@ -24,7 +26,7 @@ const OVERTAKEN_MIN: u64 = 5;
 const DOUBLED_MIN: u64 = 2;
 
 /// A server whose packets pass through the relay.
-struct Detour {
+pub struct Detour {
     number: usize,
     relay: Relay,
     /// Links and addresses before.
@@ -49,24 +51,15 @@ impl Scene {
 
     /// Delays the packets of all servers, which must then replace the leader.
     pub(super) async fn slow_links(&mut self, leader: usize) -> Evidence {
-        // A round trip passes two relays twice.
-        let delay = Duration::from_millis(80);
-        let weather = Weather { delay, jitter: Duration::ZERO, in_order: true, doubled_percent: 0 };
-        let mut detours = Vec::new();
-        for server in self.cluster.running() {
-            detours.push(self.network.divert(server, weather, self.random.random()).await?);
-        }
+        let detours = self.network.slow_links(&self.cluster.running(), Scope::All).await?;
         let election = self.demand_successor(leader).await;
 
         let delayed: u64 = detours.iter().map(|detour| detour.relay.seen().delayed).sum();
-        // Each detour restores the links that it found.
-        for detour in detours.into_iter().rev() {
-            self.network.straighten(detour).await?;
-        }
+        self.network.restore_links(detours).await?;
         if delayed < LATE_MIN {
             return Err(format!("only {delayed} frames were late"));
         }
-        Ok(format!("{delayed} frames were {delay:?} late; {}", election?))
+        Ok(format!("{delayed} frames were late; {}", election?))
     }
 
     /// Packets from and to one server overtake each other.
@@ -94,7 +87,7 @@ impl Scene {
         let seed = self.random.random();
         let hold = Duration::from_millis(self.random.random_range(hold_ms));
         let trip_before = self.network.round_trip(victim).await?;
-        let mut detour = self.network.divert(victim, weather, seed).await?;
+        let mut detour = self.network.divert(victim, weather, Scope::All, seed).await?;
         tokio::time::sleep(hold).await;
         let trip = self.network.round_trip(victim).await?;
         let is_bitten = tokio::time::timeout(SETTLE, detour.relay.wait_for(bites)).await.unwrap_or(false);
@@ -112,29 +105,55 @@ impl Scene {
 }
 
 impl Network {
+    /// Gives these servers a round trip of `SLOW_ROUND_TRIP` to each other.
+    pub async fn slow_links(&self, servers: &[usize], scope: Scope) -> Result<Vec<Detour>, String> {
+        // A round trip passes two relays twice.
+        let delay = SLOW_ROUND_TRIP / 4;
+        let weather = Weather { delay, jitter: Duration::ZERO, in_order: true, doubled_percent: 0 };
+        let mut detours = Vec::new();
+        for server in servers {
+            // This weather leaves nothing to chance, so the seed does not matter.
+            detours.push(self.divert(*server, weather, scope, 0).await?);
+        }
+        Ok(detours)
+    }
+
+    pub async fn restore_links(&self, detours: Vec<Detour>) -> Result<(), String> {
+        // Each detour restores the links that it found.
+        for detour in detours.into_iter().rev() {
+            self.straighten(detour).await?;
+        }
+        Ok(())
+    }
+
     /// Sends what server `number` sends and receives over a relay. The process must be in the namespace of
     /// the clients.
-    async fn divert(&self, number: usize, weather: Weather, seed: u64) -> Result<Detour, String> {
+    async fn divert(
+        &self,
+        number: usize,
+        weather: Weather,
+        scope: Scope,
+        seed: u64,
+    ) -> Result<Detour, String> {
         let before = self.links(number).await?;
-        let hardware = self.run(number, &["cat", "/sys/class/net/eth0/address"], "").await?;
+        let link = self.run(number, &["ip", "-brief", "link", "show", "eth0"], "").await?;
+        let hardware = link.split_whitespace().nth(2).ok_or_else(|| format!("no address in `{link}`"))?;
         let (near, far) = (format!("late{}", number + 1), format!("far{}", number + 1));
         let create = |name: &str| Tap::create(name).map_err(|error| format!("no TAP device: {error}"));
         let ends = Ends { others: create(&near)?, server: create(&far)? };
-        let namespace = format!("{}-{}", self.namespaces, number + 1);
-        self.batch_here(&format!("link set {near} up\nlink set {far} netns {namespace} name late0\n"))
-            .await?;
+        let namespace = &self.hosts[number].namespace;
+        batch_here(&format!("link set {near} up\nlink set {far} netns {namespace} name late0\n")).await?;
         // Both have the address for a moment, so that it is never absent.
         let address = self.address(number);
         let mut script = format!(
-            "link set late0 address {}\naddress add {address}/24 dev late0\nlink set late0 up\n",
-            hardware.trim()
+            "link set late0 address {hardware}\naddress add {address}/24 dev late0\nlink set late0 up\n"
         );
         for (neighbour, hardware) in self.neighbours(number).await? {
             script += &format!("neighbour replace {neighbour} lladdr {hardware} dev late0 nud stale\n");
         }
         self.run(number, &["ip", "-batch", "-"], &script).await?;
-        let relay = Relay::start(ends, weather, seed).map_err(|error| format!("no relay: {error}"))?;
-        self.batch_here(&format!("link set server{} nomaster\nlink set {near} master bridge0\n", number + 1))
+        let relay = Relay::start(ends, weather, scope, seed).map_err(|error| format!("no relay: {error}"))?;
+        batch_here(&format!("link set server{} nomaster\nlink set {near} master bridge0\n", number + 1))
             .await?;
         self.run(number, &["ip", "link", "set", "eth0", "down"], "").await?;
         Ok(Detour { number, relay, before })
@@ -145,7 +164,7 @@ impl Network {
         let Detour { number, relay, before } = detour;
         let ends = relay.finish().await?;
         let near = format!("late{}", number + 1);
-        self.batch_here(&format!("link set {near} nomaster\nlink set server{} master bridge0\n", number + 1))
+        batch_here(&format!("link set {near} nomaster\nlink set server{} master bridge0\n", number + 1))
             .await?;
         self.run(number, &["ip", "link", "set", "eth0", "up"], "").await?;
         drop(ends);
@@ -164,7 +183,7 @@ impl Network {
 
     /// The devices, addresses and routes of server `number`, and the bridge's ports.
     async fn links(&self, number: usize) -> Result<String, String> {
-        let mut text = self.run_here(&["ip", "-brief", "link", "show", "master", "bridge0"], "").await?;
+        let mut text = run_here(&["ip", "-brief", "link", "show", "master", "bridge0"], "").await?;
         for command in [["-brief", "link"], ["-4", "address"], ["-4", "route"]] {
             text += &self.run(number, &["ip", command[0], command[1], "show"], "").await?;
         }
@@ -180,10 +199,6 @@ impl Network {
             Some(((*words.first()?).to_owned(), (*words.get(at + 1)?).to_owned()))
         });
         Ok(known.collect())
-    }
-
-    async fn batch_here(&self, script: &str) -> Result<(), String> {
-        self.run_here(&["ip", "-batch", "-"], script).await.map(drop)
     }
 
     /// The shortest of three round trips between the clients and server `number`.

@@ -12,7 +12,7 @@ use rand::seq::SliceRandom;
 use rustix::process::Signal;
 
 use super::fault_kind::FaultKind;
-use super::network::{Counted, Fate, Flow, Network, Way};
+use super::network::{CLIENTS, Counted, Fate, Flow, Network, Way};
 use crate::cluster::{Cluster, SETTLE};
 use crate::control_group::is_stopped;
 
@@ -91,9 +91,9 @@ impl Scene {
                 self.give_wrong_clock(if leads { leader } else { follower }, leads).await
             }
             FaultKind::StarvedLeader => self.starve(leader).await,
-            FaultKind::BlockedPorts => self.block_ports(leader, "7400, 7401").await,
-            FaultKind::BlockedApi => self.block_ports(leader, "7400").await,
-            FaultKind::BlockedPeer => self.block_ports(leader, "7401").await,
+            FaultKind::BlockedPorts => self.block_ports(leader, &[7400, 7401]).await,
+            FaultKind::BlockedApi => self.block_ports(leader, &[7400]).await,
+            FaultKind::BlockedPeer => self.block_ports(leader, &[7401]).await,
             FaultKind::LostStore => self.take_store(leader).await,
         }
     }
@@ -284,7 +284,7 @@ impl Scene {
     }
 
     async fn cut_clients(&mut self, leader: usize) -> Evidence {
-        self.network.hold_up(leader, &[self.network.clients()], Way::Both, Fate::Drop).await?;
+        self.network.hold_up(leader, &[CLIENTS.to_owned()], Way::Both, Fate::Drop).await?;
         self.hold().await;
         self.lift(vec![leader], 1, Way::Both, Fate::Drop).await
     }

@@ -10,23 +10,22 @@ use rand::RngExt;
 use rand::seq::IndexedRandom;
 use rustix::process::Signal;
 
+use super::disk::{FaultyDisk, SLOW_SYNC_MS, SYNCS};
 use super::faults::{Evidence, Scene};
 use crate::cluster::SETTLE;
 use crate::control_group::Tenth;
-use crate::faketime;
-use crate::strace::{self, Strace};
+use crate::{faketime, strace};
 
 /// The system calls that a broken disk fails, with their error.
 const REFUSALS: [(&str, &str); 3] =
-    [("fsync,fdatasync", "EIO"), ("pwrite64,pwritev", "EIO"), ("pwrite64,pwritev", "ENOSPC")];
+    [(SYNCS, "EIO"), ("pwrite64,pwritev", "EIO"), ("pwrite64,pwritev", "ENOSPC")];
 /// The exit status after a storage error (`docs/operations.md`).
 const STORAGE: i32 = 74;
 /// The time limit for that exit, with room for a busy machine.
 const ENDS_WITHIN: Duration = Duration::from_secs(20);
 
 /// How much longer a sync takes on a slow disk.
-const SLOW_SYNC_MS: Range<u64> = 50..300;
-const ALL_SLOW_SYNC_MS: u64 = 300;
+const SYNC_DELAY_MS: Range<u64> = 50..300;
 /// Syncs that must have been slow.
 const SLOW_SYNCS_MIN: usize = 3;
 
@@ -42,15 +41,14 @@ impl Scene {
     pub(super) async fn break_disk(&mut self, victim: usize) -> Evidence {
         let (calls, error) = *REFUSALS.choose(&mut self.random).expect("the list has entries");
         let pid = self.cluster.pid(victim);
-        let (tracer, trace) = self.inject(victim, calls, &format!("error={error}"))?;
+        let disk = FaultyDisk::broken(pid, self.cluster.folder(), calls, error)?;
         let deadline = Instant::now() + ENDS_WITHIN;
         while !strace::has_exited(pid) && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         let has_exited = strace::has_exited(pid);
         // The process cannot be reaped while it is traced.
-        drop(tracer);
-        let refused = std::fs::read_to_string(trace).unwrap_or_default().matches("(INJECTED)").count();
+        let refused = disk.kill_tracer();
         if !has_exited && refused == 0 {
             return Err(format!("server {victim} asked for no {calls} in {ENDS_WITHIN:?}"));
         }
@@ -75,13 +73,10 @@ impl Scene {
 
     /// Every sync of one server takes longer.
     pub(super) async fn slow_disk(&mut self, victim: usize) -> Evidence {
-        let delay_ms = self.random.random_range(SLOW_SYNC_MS);
-        // In microseconds.
-        let (tracer, trace) =
-            self.inject(victim, "fsync,fdatasync", &format!("delay_enter={delay_ms}000"))?;
+        let delay_ms = self.random.random_range(SYNC_DELAY_MS);
+        let disk = FaultyDisk::slow(self.cluster.pid(victim), self.cluster.folder(), delay_ms)?;
         self.hold_long().await;
-        tracer.detach()?;
-        let slow = std::fs::read_to_string(trace).unwrap_or_default().matches("(DELAYED)").count();
+        let slow = disk.detach()?;
         if slow < SLOW_SYNCS_MIN {
             return Err(format!("only {slow} syncs of server {victim} were slow"));
         }
@@ -90,30 +85,17 @@ impl Scene {
 
     /// Every sync of the followers takes longer, and they must replace the leader.
     pub(super) async fn slow_disks(&mut self, leader: usize, followers: &[usize]) -> Evidence {
-        let delay = format!("delay_enter={ALL_SLOW_SYNC_MS}000");
-        let tracers = followers.iter().map(|follower| self.inject(*follower, "fsync,fdatasync", &delay));
-        let tracers: Vec<_> = tracers.collect::<Result<_, _>>()?;
+        let slow_down = |follower: &usize| {
+            FaultyDisk::slow(self.cluster.pid(*follower), self.cluster.folder(), SLOW_SYNC_MS)
+        };
+        let disks: Vec<_> = followers.iter().map(slow_down).collect::<Result<_, _>>()?;
         let election = self.demand_successor(leader).await;
 
-        let mut slow = 0;
-        for (tracer, trace) in tracers {
-            tracer.detach()?;
-            slow += std::fs::read_to_string(trace).unwrap_or_default().matches("(DELAYED)").count();
-        }
+        let slow = disks.into_iter().map(FaultyDisk::detach).sum::<Result<usize, _>>()?;
         if slow < SLOW_SYNCS_MIN {
             return Err(format!("only {slow} syncs were slow"));
         }
-        Ok(format!("{slow} syncs took {ALL_SLOW_SYNC_MS} ms longer; {}", election?))
-    }
-
-    /// Injects `what` into these system calls of a server. Returns the tracer and its trace file.
-    fn inject(&self, victim: usize, calls: &str, what: &str) -> Result<(Strace, std::path::PathBuf), String> {
-        let pid = self.cluster.pid(victim);
-        let trace = self.cluster.folder().join(format!("disk-of-{victim}-{pid}.trace"));
-        let (traced, injected) = (format!("trace={calls}"), format!("inject={calls}:{what}"));
-        let output = trace.display().to_string();
-        let options = ["-o", &output, "-e", &traced, "-e", &injected];
-        Ok((Strace::attach(&[pid], &options, self.cluster.folder())?, trace))
+        Ok(format!("{slow} syncs took {SLOW_SYNC_MS} ms longer; {}", election?))
     }
 
     /// Runs a server for a while with a wall clock that is off by hours, or with fast or slow clocks. Makes

@@ -4,24 +4,27 @@
 //! requested kind of fault never ran. The only timing check is that a healthy cluster serves within a
 //! generous bound.
 //!
-//! `run` drives the `clients` and the `faults`; `leaders`, `samples` and `service` observe the cluster.
+//! `run` drives the `clients` and the `faults`; `leaders`, `samples` and `service` observe the cluster. The
+//! scenarios inject the faults of the public modules too.
 
 mod changes;
 mod clients;
-mod detour;
+pub mod detour;
+pub mod disk;
 mod elections;
 mod fault_kind;
 mod faults;
 mod late;
 mod leaders;
 mod machines;
-mod network;
+pub mod network;
+mod options;
 mod parts;
-mod relay;
+pub mod relay;
 mod run;
 mod samples;
 mod service;
+pub mod store;
 mod unfit;
 
-pub use fault_kind::FaultKind;
-pub use run::{Plan, run};
+pub use options::{Options, run};

@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::late::{Direction, LateFrames, Seen, Weather};
+use super::network::CLIENTS_MAC;
 
 /// More than a frame of an Ethernet with the usual MTU has.
 const FRAME_BYTES_MAX: usize = 2_048;
@@ -84,6 +85,20 @@ impl Ends {
     }
 }
 
+/// The frames that a relay delays.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    All,
+    BetweenServers,
+}
+
+impl Scope {
+    /// A frame begins with the addresses of its destination and its source.
+    fn includes(self, frame: &[u8]) -> bool {
+        self == Self::All || !frame.chunks(6).take(2).any(|address| address == CLIENTS_MAC)
+    }
+}
+
 /// Carries frames between two devices until it is told to end, or dropped.
 pub struct Relay {
     /// Closing this stops the thread.
@@ -94,11 +109,11 @@ pub struct Relay {
 
 impl Relay {
     /// Begins to carry; both devices must be up.
-    pub fn start(ends: Ends, weather: Weather, seed: u64) -> io::Result<Self> {
+    pub fn start(ends: Ends, weather: Weather, scope: Scope, seed: u64) -> io::Result<Self> {
         let (lifeline, other_end) = UnixStream::pair()?;
         let (sender, seen) = watch::channel(Seen::default());
         let frames = LateFrames::new(weather, seed);
-        let thread = tokio::task::spawn_blocking(move || carry(ends, frames, &other_end, &sender));
+        let thread = tokio::task::spawn_blocking(move || carry(ends, frames, scope, &other_end, &sender));
         Ok(Self { lifeline, seen, thread })
     }
 
@@ -123,6 +138,7 @@ impl Relay {
 fn carry(
     ends: Ends,
     mut frames: LateFrames,
+    scope: Scope,
     lifeline: &UnixStream,
     seen: &watch::Sender<Seen>,
 ) -> io::Result<Ends> {
@@ -145,8 +161,10 @@ fn carry(
         for (device, direction) in
             [(&ends.server, Direction::FromServer), (&ends.others, Direction::ToServer)]
         {
-            if let Some(frame) = device.read()? {
-                frames.take(Instant::now(), direction, frame);
+            match device.read()? {
+                Some(frame) if scope.includes(&frame) => frames.take(Instant::now(), direction, frame),
+                Some(frame) => ends.pass_on(direction, &frame)?,
+                None => {}
             }
         }
         while let Some((direction, frame)) = frames.give(Instant::now()) {

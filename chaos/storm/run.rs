@@ -22,7 +22,7 @@ use super::network::Network;
 use super::samples::Samples;
 use super::service::{Dealt, Service};
 use super::{parts, unfit};
-use crate::cluster::{Cluster, Ground, SETTLE};
+use crate::cluster::{Cluster, SETTLE};
 use crate::history::Recorder;
 use crate::http::Caller;
 use crate::linear::check::{SEARCH_TIME_MAX, check};
@@ -30,8 +30,6 @@ use crate::linear::file::{self, Coverage, HistoryWriter};
 use crate::processes;
 use crate::verdict::{self, Verdict};
 
-/// The prefix of the servers' addresses.
-const HOST: &str = "10.77.0.";
 /// The minimum number of leader changes in a valid run with faults.
 const LEADER_CHANGES_MIN: usize = 2;
 /// The minimum number of completed operations in a valid run.
@@ -48,8 +46,6 @@ const TERMS_IN_CALM_MAX: u64 = 3;
 pub struct Plan {
     /// The server's program.
     pub binary: PathBuf,
-    /// The prefix of the namespaces' names.
-    pub namespaces: String,
     /// How many servers.
     pub servers: usize,
     /// How many extra namespaces there are for servers that join.
@@ -85,9 +81,9 @@ pub struct Result {
 }
 
 /// Runs a storm. `Err` is an invalid run. A run that aborts after a violation still reports it as `Ok`.
-pub async fn run(plan: Plan) -> std::result::Result<Result, String> {
-    let servers = Network { namespaces: plan.namespaces.clone(), host: HOST.to_owned() };
-    let addresses = (0..plan.servers + plan.spares).map(|number| format!("{}:7400", servers.address(number)));
+pub async fn run_storm(plan: Plan) -> std::result::Result<Result, String> {
+    let addresses =
+        (0..plan.servers + plan.spares).map(|number| format!("{}:7400", Network::local_address(number)));
     let shared = Arc::new(shared(&plan, addresses.collect())?);
     let ended = blow(&plan, &shared).await;
     let violations = std::mem::take(&mut *shared.violations.lock().unwrap_or_else(PoisonError::into_inner));
@@ -100,9 +96,8 @@ pub async fn run(plan: Plan) -> std::result::Result<Result, String> {
 }
 
 async fn blow(plan: &Plan, shared: &Arc<Shared>) -> std::result::Result<Result, String> {
-    let network = Network { namespaces: plan.namespaces.clone(), host: HOST.to_owned() };
-    let ground = Ground { host: network.host.clone(), namespaces: Some(plan.namespaces.clone()) };
-    let mut cluster = Cluster::empty_on(ground, &plan.binary, &SERVER_OPTIONS);
+    let network = Network::create(plan.servers + plan.spares).await?;
+    let mut cluster = Cluster::empty_on(Network::ground(), &plan.binary, &SERVER_OPTIONS);
     cluster.keep_folder();
     let peers = cluster.initial_cluster(plan.servers);
     for _ in 0..plan.servers {
@@ -151,7 +146,7 @@ async fn blow(plan: &Plan, shared: &Arc<Shared>) -> std::result::Result<Result, 
     }
     result.violations.append(&mut shared.violations.lock().expect("the clients have ended"));
     shared.history.finish(shortfalls(plan, &dealt, &leaders)).map_err(|error| error.to_string())?;
-    judge(plan, (&dealt, calm_ended_ns), &leaders, &mut result)?;
+    judge(plan, (&dealt, calm_ended_ns), &leaders, &mut result).await?;
     result.summary = format!("{}; {}", result.summary, samples.summary(scene.cluster.folder()));
     Ok(result)
 }
@@ -247,7 +242,7 @@ fn shortfalls(plan: &Plan, dealt: &[Dealt], leaders: &Leaders) -> Vec<String> {
 }
 
 /// Checks the history, and whether it shows enough.
-fn judge(
+async fn judge(
     plan: &Plan,
     (dealt, calm_ended_ns): (&[Dealt], u64),
     leaders: &Leaders,
@@ -258,7 +253,11 @@ fn judge(
     let service = Service::of(dealt, calm_ended_ns, &history.operations);
     let bar_ms = u64::try_from(plan.service_within.as_millis()).unwrap_or(u64::MAX);
     result.violations.extend(service.longer_than(bar_ms));
-    let mut report = check(&history.setting, history.operations, SEARCH_TIME_MAX);
+
+    // The search can take minutes, during which an interrupt must still end the run.
+    let search =
+        tokio::task::spawn_blocking(move || check(&history.setting, history.operations, SEARCH_TIME_MAX));
+    let mut report = search.await.map_err(|error| format!("the search failed: {error}"))?;
     result.violations.append(&mut report.violations);
     for (part, account) in &report.undecided {
         let what = format!("the search in part {part} reached its limit, which is no pass: {account}");
