@@ -175,9 +175,8 @@ def test_a_folder_arrives_whole_in_the_jobs_queue_and_is_stored_once(interface, 
         client = partial(interface, admin.server, PATIENCE_SECONDS, tls_ca=admin.ca)
         with pytest.warns(UserWarning) as caught:
             client(token=token).submit("first", "sh", ["./run"], dir=top)
-        # The command line does not name a relative link whose target is missing.
         named = [str(warning.message).rpartition(": ")[2] for warning in caught]
-        assert named == (["pipe", "out, up"] if interface is Client else ["`pipe`", "`up`"])
+        assert named == (["pipe", "out, up"] if interface is Client else ["`pipe`", "`out`, `up`"])
         assert outputs(tenant, "first") == [f"{hashlib.sha256(large).hexdigest()}  -\nfar\n1"]
         used = admin.request("GET", "/v1/store")["used_bytes"]
         for name in ("pipe", "out", "up"):

@@ -142,8 +142,7 @@ def test_a_secret_is_no_input_file(interface, cluster, project):
 def test_a_value_in_place_of_the_file_is_refused(interface, cluster):
     with refused(interface, Differs("the file of `DB`", "the secret `DB`"), FileNotFoundError) as caught:
         connect(interface, cluster).submit(None, "sh", env_files={"DB": "hush"})
-    # The command line names the path that it cannot open.
-    assert ("hush" in str(caught.value)) == (interface is CommandLine)
+    assert "hush" not in str(caught.value)
 
 
 def test_a_scheduled_pipeline_is_changed_and_made_up(cluster, project):

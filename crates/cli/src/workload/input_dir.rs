@@ -163,7 +163,7 @@ fn warn(dir: &LocalDir, (launch, files): (&Launch, &[InputFile]), has_store: boo
         dir.entries.iter().filter(|entry| entry.metadata.is_symlink()).map(|entry| entry.path.as_path());
     let leads_out = |path: &&Path| {
         let link = dir.top.join(path);
-        fs::read_link(&link).is_ok_and(|target| target.is_absolute())
+        fs::read_link(&link).is_ok_and(|target| target.is_absolute() || climbs_out(path, &target))
             || link.canonicalize().is_ok_and(|target| !target.starts_with(&dir.top))
     };
     let of_links = if has_store {
@@ -194,6 +194,13 @@ fn warn(dir: &LocalDir, (launch, files): (&Launch, &[InputFile]), has_store: boo
         dir.top.join(word).exists() && dir.ignored.iter().any(|ignored| word.starts_with(ignored))
     });
     tell("the command names what an ignore file keeps from being sent", ignored.collect());
+}
+
+/// Whether the relative `target` of `link` starts above the uploaded folder. The target need not exist.
+fn climbs_out(link: &Path, target: &Path) -> bool {
+    let steps_up =
+        target.components().take_while(|part| matches!(part, Component::ParentDir | Component::CurDir));
+    steps_up.filter(|part| *part == Component::ParentDir).count() >= link.components().count()
 }
 
 /// The chunks of a folder's last upload, so that an unchanged folder is not read again.

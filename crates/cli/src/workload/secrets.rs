@@ -89,6 +89,14 @@ pub(crate) fn read_all(
 }
 
 fn read(name: &str, path: &Path, context: &Context) -> Result<LocalSecret, Failure> {
+    // The path is not shown, because a user may have typed the value in its place.
+    if !path.exists() {
+        return Err(Failure::usage(format!(
+            "the file of the secret `{name}` does not exist, or cannot be reached"
+        ))
+        .with_hint(InvalidEnvFile.to_string()));
+    }
+
     let source = printable(&format!("the secret `{name}` in `{}`", path.display()));
     let value = read_env_file(name, path).map_err(|error| Failure::usage(format!("{source}: {error}")))?;
     if value.is_empty() {
