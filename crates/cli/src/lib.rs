@@ -8,7 +8,8 @@
 //! `docs/cli.md` is the reference.
 //!
 //! This crate may use `agent`, `api`, `base`, `client`, `leader`, `provider`, `raft-log`, `scheduler`,
-//! `server`, `simulator`, `state` and `telemetry`. It is internal, so any release may change it.
+//! `server`, `simulator`, `slurm-daemon`, `state` and `telemetry`. It is internal, so any release may change
+//! it.
 
 mod access;
 mod agent;

@@ -18,8 +18,8 @@ use slotkeeper_state::{Allocation, DeviceDemand, JobId, Labels, ResourceProfile,
 
 /// Decides where the next slot goes.
 pub trait Strategy: Send + Sync {
-    /// Its name in requests and settings; a valid [`StrategyName`](slotkeeper_state::StrategyName), unique in a
-    /// registry.
+    /// Its name in requests and settings; a valid [`StrategyName`](slotkeeper_state::StrategyName), unique in
+    /// a registry.
     fn name(&self) -> &'static str;
 
     /// One of the candidates of the view; `None` leaves the slot and all further ones without a place.

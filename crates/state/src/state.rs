@@ -1,8 +1,8 @@
 //! The replicated state and its queries.
 //!
 //! Everything that affects a later outcome is serialized, including counters, the clock and the idempotency
-//! table. Derived indexes are rebuilt instead. Only this crate mutates the fields; the rules are in `apply` and
-//! `check`.
+//! table. Derived indexes are rebuilt instead. Only this crate mutates the fields; the rules are in `apply`
+//! and `check`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Validation of API requests, and their conversion to the types of the domain and the scheduler.
 //!
-//! The result is within `slotkeeper_state::limits`, so invalid input never reaches the log. An error names the field.
-//! Checks that need the state happen later.
+//! The result is within `slotkeeper_state::limits`, so invalid input never reaches the log. An error names
+//! the field. Checks that need the state happen later.
 
 pub mod batch;
 pub mod devices;

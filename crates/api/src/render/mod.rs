@@ -392,8 +392,8 @@ fn setting_values(
     }
 }
 
-/// The ranges of the settings, in the words of `slotkeeper_state::Settings::patched`, which checks them. The strategy's
-/// range is the list of registered strategies.
+/// The ranges of the settings, in the words of `slotkeeper_state::Settings::patched`, which checks them. The
+/// strategy's range is the list of registered strategies.
 const SETTING_RANGES: [(&str, &str); 10] = [
     ("keep_for", "at most 30 days"),
     ("heartbeat_interval", "50ms to 1m"),

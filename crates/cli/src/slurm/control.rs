@@ -2,15 +2,15 @@
 
 use std::process::ExitCode;
 
-use crate::slurm::daemon::link::Link;
-use crate::slurm::daemon::protocol::{Message, Scope};
-use crate::slurm::daemon::{hostlist, text, variable};
 use rustix::process::Signal;
 use slotkeeper_api::units::DurationText;
 use slotkeeper_api::workload::batch_controls::BatchPatch;
 use slotkeeper_api::workload::batch_controls::JobTimeLimit;
 use slotkeeper_api::workload::job_options::TimeLimit;
 use slotkeeper_base::terminal::printable;
+use slotkeeper_slurm_daemon::link::Link;
+use slotkeeper_slurm_daemon::protocol::{Message, Scope};
+use slotkeeper_slurm_daemon::{hostlist, text, variable};
 use tokio::signal::unix::SignalKind;
 
 use super::getopt::{Grammar, ParsedOptions, unsupported};

@@ -1,11 +1,11 @@
 //! The parsers of Slurm's commands, for `chaos/fuzz/`. Nothing here calls a cluster.
 
-use crate::slurm::daemon::description::Variables;
-use crate::slurm::daemon::protocol::Message;
-use crate::slurm::daemon::text::JobName;
-use crate::slurm::daemon::{hostlist, text};
 use slotkeeper_api::workload::job_options::TaskIndexes;
 use slotkeeper_base::fuzzing::is_json;
+use slotkeeper_slurm_daemon::description::Variables;
+use slotkeeper_slurm_daemon::protocol::Message;
+use slotkeeper_slurm_daemon::text::JobName;
+use slotkeeper_slurm_daemon::{hostlist, text};
 
 use super::getopt::{Grammar, ParsedOptions};
 use super::query::jobs::{Selection, State};

@@ -7,9 +7,9 @@ use std::str::FromStr;
 
 use slotkeeper_base::terminal::printable;
 
-use super::daemon::{hostlist, variable};
 use super::say;
 use crate::failure::{Failure, FailureKind};
+use slotkeeper_slurm_daemon::{hostlist, variable};
 
 /// The options of a command. Each text lists words such as `time,t=`: the name, a letter, and `=` for a value
 /// or `?` for an optional one. Further names follow `/`.

@@ -1,10 +1,9 @@
 //! Slurm's commands, translated to batches (ADR 39). This module keeps no state.
 //!
-//! `submit` turns options into a batch, whose slots run `crate::slurm::daemon::node`. `step` is `srun`,
+//! `submit` turns options into a batch, whose slots run `slotkeeper_slurm_daemon::node`. `step` is `srun`,
 //! and `query` has the commands that list jobs.
 
 mod control;
-pub(crate) mod daemon;
 #[cfg(fuzzing)]
 pub(crate) mod fuzzing;
 mod getopt;
@@ -17,11 +16,11 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::sync::OnceLock;
 
-use crate::slurm::daemon::{COMMANDS, Host, SlurmError, link, link_commands, node};
 use clap::{Args as _, FromArgMatches as _};
 use futures::{FutureExt as _, TryFutureExt as _};
 use slotkeeper_base::terminal::printable;
 use slotkeeper_client::Client;
+use slotkeeper_slurm_daemon::{COMMANDS, Host, SlurmError, link, link_commands, node};
 
 use crate::context::{Context, GlobalOptions};
 use crate::exit::Exit;

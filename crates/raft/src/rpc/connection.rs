@@ -126,8 +126,8 @@ fn open<T: DeserializeOwned>(format: codec::Format, message: &BytesMut) -> Resul
     codec::open(format, message).map_err(ConnectionError::Unreadable)
 }
 
-/// Whether these bytes are the content of a request or of an answer, for `chaos/fuzz/`. One that is must read the
-/// same after it was sent on.
+/// Whether these bytes are the content of a request or of an answer, for `chaos/fuzz/`. One that is must read
+/// the same after it was sent on.
 #[cfg(fuzzing)]
 pub fn is_peer_message(content: &[u8]) -> bool {
     fn is<T: Serialize + DeserializeOwned>(format: codec::Format, content: &[u8]) -> bool {

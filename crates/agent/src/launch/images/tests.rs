@@ -1,4 +1,5 @@
-//! Layers that try to leave their root, and the forms of whiteouts. `tests/system/containers` compares with umoci.
+//! Layers that try to leave their root, and the forms of whiteouts. `tests/system/containers` compares with
+//! umoci.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};

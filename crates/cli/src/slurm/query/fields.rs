@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
-use crate::slurm::daemon::description::{Description, Variables};
-use crate::slurm::daemon::node::head::file_name;
-use crate::slurm::daemon::protocol::Status;
-use crate::slurm::daemon::{hostlist, text};
 use slotkeeper_api::workload::batch_usage::TaskSize;
 use slotkeeper_base::terminal::printable;
+use slotkeeper_slurm_daemon::description::{Description, Variables};
+use slotkeeper_slurm_daemon::node::head::file_name;
+use slotkeeper_slurm_daemon::protocol::Status;
+use slotkeeper_slurm_daemon::{hostlist, text};
 
 use super::jobs::{Row, State};
 

@@ -2,16 +2,16 @@
 
 use std::rc::Rc;
 
-use crate::slurm::daemon::accounting::Steps;
-use crate::slurm::daemon::description::Description;
-use crate::slurm::daemon::protocol::machines_of;
-use crate::slurm::daemon::text::{self, JobName};
 use slotkeeper_api::ids::Name;
 use slotkeeper_api::workload::attempts::{Attempt, AttemptOutcome};
 use slotkeeper_api::workload::batches::{BatchStatus, BatchTask};
 use slotkeeper_api::workload::job_options::TaskIndexes;
 use slotkeeper_api::workload::listings::{JOB_IDS_MAX, ListedBatch};
 use slotkeeper_base::terminal::printable;
+use slotkeeper_slurm_daemon::accounting::Steps;
+use slotkeeper_slurm_daemon::description::Description;
+use slotkeeper_slurm_daemon::protocol::machines_of;
+use slotkeeper_slurm_daemon::text::{self, JobName};
 
 use super::super::getopt::ParsedOptions;
 use super::super::refused;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use crate::slurm::daemon::text;
-use crate::slurm::daemon::text::JobName;
+use slotkeeper_slurm_daemon::text;
+use slotkeeper_slurm_daemon::text::JobName;
 
 use super::super::getopt::{Grammar, ParsedOptions, invalid, unsupported};
 use super::super::{Cluster, show};

@@ -2,12 +2,12 @@
 
 use std::process::ExitCode;
 
-use crate::slurm::daemon::{hostlist, text};
 use slotkeeper_api::capacity::queues::QueueLimits;
 use slotkeeper_api::workload::job_options::TimeLimit;
 use slotkeeper_api::workload::launchers::{COMMAND_AGENT_LABEL, COMMAND_SIZE_LABEL, GPUS_RESTRICTED_LABEL};
 use slotkeeper_api::workload::listings::Machine;
 use slotkeeper_base::terminal::printable;
+use slotkeeper_slurm_daemon::{hostlist, text};
 
 use super::super::getopt::{Grammar, ParsedOptions};
 use super::super::submit::demand::hosts;

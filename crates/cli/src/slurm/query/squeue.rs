@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::process::ExitCode;
 
-use crate::slurm::daemon::{hostlist, text};
+use slotkeeper_slurm_daemon::{hostlist, text};
 
 use super::super::getopt::{Grammar, unsupported};
 use super::super::{Cluster, UNKNOWN_JOB, refused, show};

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use crate::slurm::daemon::accounting::{StepRecord, Steps};
-use crate::slurm::daemon::link::Link;
-use crate::slurm::daemon::protocol::{Message, Status};
-use crate::slurm::daemon::{hostlist, text};
 use slotkeeper_base::terminal::printable;
+use slotkeeper_slurm_daemon::accounting::{StepRecord, Steps};
+use slotkeeper_slurm_daemon::link::Link;
+use slotkeeper_slurm_daemon::protocol::{Message, Status};
+use slotkeeper_slurm_daemon::{hostlist, text};
 
 use super::super::{Cluster, say};
 use super::fields::{Field, Style};

@@ -8,15 +8,15 @@ pub(super) mod variables;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::slurm::daemon::link::{Link, slot_command};
-use crate::slurm::daemon::node::FIRST_SLOT;
-use crate::slurm::daemon::node::signals::Signals;
-use crate::slurm::daemon::protocol::{Launch, Message, Status, Step, StepRequest};
-use crate::slurm::daemon::text::JobName;
-use crate::slurm::daemon::{node_folder, variable};
 use futures::future::try_join_all;
 use rustix::process::Signal;
 use slotkeeper_api::workload::streams::ExecRequest;
+use slotkeeper_slurm_daemon::link::{Link, slot_command};
+use slotkeeper_slurm_daemon::node::FIRST_SLOT;
+use slotkeeper_slurm_daemon::node::signals::Signals;
+use slotkeeper_slurm_daemon::protocol::{Launch, Message, Status, Step, StepRequest};
+use slotkeeper_slurm_daemon::text::JobName;
+use slotkeeper_slurm_daemon::{node_folder, variable};
 
 use self::relay::Relay;
 use super::getopt::ParsedOptions;
@@ -170,7 +170,7 @@ async fn start_tasks(
     let attachment = Attachment { passes_input: true, has_terminal: true, idle_timeout: None };
     // As in Slurm, the other tasks have no input, and their output is dropped.
     let others = links.iter_mut().map(async |link| {
-        link.send(Message::Input(crate::slurm::daemon::protocol::Data(Vec::new()))).await;
+        link.send(Message::Input(slotkeeper_slurm_daemon::protocol::Data(Vec::new()))).await;
         while link.incoming.recv().await.is_some() {}
     });
     let others = async {

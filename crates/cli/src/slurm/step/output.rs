@@ -5,9 +5,9 @@ use std::io;
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 
-use crate::slurm::daemon::description::Variables;
-use crate::slurm::daemon::node::head::{file_name, open_output};
-use crate::slurm::daemon::protocol::Step;
+use slotkeeper_slurm_daemon::description::Variables;
+use slotkeeper_slurm_daemon::node::head::{file_name, open_output};
+use slotkeeper_slurm_daemon::protocol::Step;
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt as _;
 

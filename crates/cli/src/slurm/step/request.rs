@@ -2,8 +2,8 @@
 
 use std::num::NonZeroU32;
 
-use crate::slurm::daemon::protocol::{GpuBinding, Gpus, StepRequest};
-use crate::slurm::daemon::variable;
+use slotkeeper_slurm_daemon::protocol::{GpuBinding, Gpus, StepRequest};
+use slotkeeper_slurm_daemon::variable;
 
 use super::super::getopt::{ParsedOptions, count, unsupported};
 use super::super::submit::demand::{Demand, gpu_binding, hosts};

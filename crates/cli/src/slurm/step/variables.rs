@@ -1,8 +1,8 @@
 //! The variables of a step's tasks.
 
-use crate::slurm::daemon::description::Variables;
-use crate::slurm::daemon::protocol::{Part, Step};
-use crate::slurm::daemon::{hostlist, limits, variable};
+use slotkeeper_slurm_daemon::description::Variables;
+use slotkeeper_slurm_daemon::protocol::{Part, Step};
+use slotkeeper_slurm_daemon::{hostlist, limits, variable};
 
 use super::super::getopt::ParsedOptions;
 use crate::failure::Failure;

@@ -3,8 +3,8 @@
 use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
 
-use crate::slurm::daemon::protocol::{GpuBinding, Gpus, Memory};
-use crate::slurm::daemon::{hostlist, text};
+use slotkeeper_slurm_daemon::protocol::{GpuBinding, Gpus, Memory};
+use slotkeeper_slurm_daemon::{hostlist, text};
 
 use super::super::getopt::{ParsedOptions, count, invalid, unsupported};
 use super::super::refused;

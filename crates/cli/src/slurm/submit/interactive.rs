@@ -3,14 +3,14 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::slurm::daemon::description::Variables;
-use crate::slurm::daemon::link::Link;
-use crate::slurm::daemon::node::signals::Signals;
-use crate::slurm::daemon::protocol::{Message, Status};
-use crate::slurm::daemon::variable;
 use rustix::process::{Pid, Signal};
 use slotkeeper_api::workload::batches::BatchStatus;
 use slotkeeper_client::ClientError;
+use slotkeeper_slurm_daemon::description::Variables;
+use slotkeeper_slurm_daemon::link::Link;
+use slotkeeper_slurm_daemon::node::signals::Signals;
+use slotkeeper_slurm_daemon::protocol::{Message, Status};
+use slotkeeper_slurm_daemon::variable;
 use tokio::time::Instant;
 
 use super::super::getopt::ParsedOptions;

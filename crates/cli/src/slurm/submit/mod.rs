@@ -10,9 +10,6 @@ mod size;
 
 use std::collections::BTreeMap;
 
-use crate::slurm::daemon::description::{Description, PACKED_VARIABLES, Variables, Warning, export_items};
-use crate::slurm::daemon::text::JobName;
-use crate::slurm::daemon::{hostlist, limits, text};
 use slotkeeper_api::capacity::devices::DeviceAmount;
 use slotkeeper_api::framework::constraints::{Constraint, LabelOperator};
 use slotkeeper_api::ids::{JobId, Name};
@@ -23,6 +20,9 @@ use slotkeeper_api::workload::launch::{Launch, OnDisconnect};
 use slotkeeper_api::workload::launchers::{COMMAND_AGENT_LABEL, LAUNCH_BYTES_MAX};
 use slotkeeper_api::workload::stop::StopSignal;
 use slotkeeper_base::terminal::printable;
+use slotkeeper_slurm_daemon::description::{Description, PACKED_VARIABLES, Variables, Warning, export_items};
+use slotkeeper_slurm_daemon::text::JobName;
+use slotkeeper_slurm_daemon::{hostlist, limits, text};
 
 use self::demand::Demand;
 use self::partition::submit_to;

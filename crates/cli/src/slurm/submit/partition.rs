@@ -1,6 +1,5 @@
 //! Submits a job to one partition, and takes it back if it can never run there.
 
-use crate::slurm::daemon::{node_folder, text};
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::framework::constraints::Constraint;
 use slotkeeper_api::ids::{JobId, QueueName};
@@ -11,6 +10,7 @@ use slotkeeper_api::workload::listings::Machine;
 use slotkeeper_api::workload::submission::Submitted;
 use slotkeeper_base::terminal::printable;
 use slotkeeper_client::ClientError;
+use slotkeeper_slurm_daemon::{node_folder, text};
 
 use super::demand::Demand;
 use super::size::{self, Size};

@@ -4,10 +4,10 @@ use std::io::Read as _;
 use std::path::Path;
 use std::process::ExitCode;
 
-use crate::slurm::daemon::COMMANDS;
-use crate::slurm::daemon::description::SCRIPT_FILE;
 use slotkeeper_api::workload::batches::{INPUT_BYTES_MAX, InputFile};
 use slotkeeper_base::terminal::printable;
+use slotkeeper_slurm_daemon::COMMANDS;
+use slotkeeper_slurm_daemon::description::SCRIPT_FILE;
 
 use super::super::getopt::unsupported;
 use super::super::query::jobs::{Selection, State};

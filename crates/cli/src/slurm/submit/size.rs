@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use crate::slurm::daemon::protocol::Memory;
 use slotkeeper_api::framework::constraints::{Constraint, LabelOperator};
 use slotkeeper_api::ids::Name;
 use slotkeeper_api::workload::launchers::COMMAND_SIZE_LABEL;
 use slotkeeper_api::workload::listings::Machine;
 use slotkeeper_base::terminal::printable;
+use slotkeeper_slurm_daemon::protocol::Memory;
 
 use super::super::getopt::ParsedOptions;
 use super::super::{refused, say};

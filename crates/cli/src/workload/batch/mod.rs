@@ -176,8 +176,8 @@ fn submitted(batch: &Batch) -> Details {
     }
     size.extend(batch.devices.iter().map(|(kind, amount)| format!("{kind}={}", serde_json::json!(amount))));
 
-    let slurm_script =
-        crate::slurm::daemon::description::Description::of_command(&launch.args).and_then(|job| job.script);
+    let slurm_script = slotkeeper_slurm_daemon::description::Description::of_command(&launch.args)
+        .and_then(|job| job.script);
     Details::default()
         .with_some("launcher", Some(&launch.launcher).filter(|name| name.as_str() != COMMAND_LAUNCHER))
         .with_some("image", image)

@@ -1,6 +1,5 @@
 //! When a batch runs: `--begin`, `--every` and `--zone`.
 
-use crate::slurm::daemon::text;
 use jiff::civil::{DateTime, Time};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, ZonedDateTime};
@@ -8,6 +7,7 @@ use slotkeeper_api::units::{DurationText, Timestamp};
 use slotkeeper_base::clock::{Clock as _, SystemClock};
 use slotkeeper_base::terminal::printable;
 use slotkeeper_leader::schedules::time_zone;
+use slotkeeper_slurm_daemon::text;
 
 use crate::failure::Failure;
 

@@ -53,8 +53,8 @@ pub(crate) fn start_text(expected: &ExpectedStart) -> String {
         Some("begin") => "by its `--begin`",
         _ => "by estimates, because not all tasks have a time limit",
     };
-    let wait_seconds = (at.unix_ms / 1000).saturating_sub(crate::slurm::daemon::text::now());
-    let wait = crate::slurm::daemon::text::duration_text(wait_seconds, false);
+    let wait_seconds = (at.unix_ms / 1000).saturating_sub(slotkeeper_slurm_daemon::text::now());
+    let wait = slotkeeper_slurm_daemon::text::duration_text(wait_seconds, false);
     format!("{at} (in {wait}), {basis}")
 }
 

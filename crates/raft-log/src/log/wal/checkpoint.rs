@@ -192,8 +192,8 @@ fn decode_slot(bytes: &[u8]) -> Result<Slot, CodecError> {
     codec::decode(encoded, BODY_BYTES)
 }
 
-/// Whether these bytes are the content of a slot, for `chaos/fuzz/`. One that is must read the same after it was
-/// written again.
+/// Whether these bytes are the content of a slot, for `chaos/fuzz/`. One that is must read the same after it
+/// was written again.
 #[cfg(fuzzing)]
 pub fn is_tip(content: &[u8]) -> bool {
     let mut body = content.to_vec();

@@ -160,8 +160,8 @@ pub(crate) fn additions_after(
     Ok(all)
 }
 
-/// Whether these bytes are the content of a frame, for `chaos/fuzz/`. One that is must read the same after it was
-/// written again.
+/// Whether these bytes are the content of a frame, for `chaos/fuzz/`. One that is must read the same after it
+/// was written again.
 #[cfg(fuzzing)]
 pub fn is_frame(content: &[u8]) -> bool {
     let Ok(frame) = codec::decode::<Frame<Additions>>(content, content.len()) else { return false };

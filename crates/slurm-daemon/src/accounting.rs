@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 use slotkeeper_api::workload::attempts::TERMINATION_MESSAGE_BYTES_MAX;
 
-use super::protocol::Status;
+use crate::protocol::Status;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]

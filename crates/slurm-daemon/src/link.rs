@@ -25,9 +25,9 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio_util::codec::{Framed, LinesCodec};
 
-use super::protocol::Message;
-use super::{Host, node_folder, refused, variable};
-use crate::slurm::daemon::SlurmError;
+use crate::SlurmError;
+use crate::protocol::Message;
+use crate::{Host, node_folder, refused, variable};
 use slotkeeper_agent::with_socket;
 
 const SOCKET: &str = "socket";

@@ -17,7 +17,7 @@ use super::super::link::Link;
 use super::super::protocol::{Data, Launch, Message, Status};
 use super::super::{limits, node_folder, refused};
 use super::Node;
-use crate::slurm::daemon::SlurmError;
+use crate::SlurmError;
 use slotkeeper_agent::VISIBLE_GPUS;
 
 const CHUNK_BYTES: usize = 32 << 10;

@@ -1,7 +1,11 @@
 //! What runs in the slots of a job that Slurm's commands have submitted (ADR 39).
 //!
+//! - The servers know nothing of Slurm: the steps of a job are scheduled inside its slots.
+//!
 //! `node` is the first process of each slot. It runs the script and schedules its steps. The commands reach
 //! it through `link`, with the messages of `protocol`. `description` is what `sbatch` tells it.
+//!
+//! This crate may use `agent`, `api`, `base` and `client`. It is internal, so any release may change it.
 
 pub mod accounting;
 pub mod description;

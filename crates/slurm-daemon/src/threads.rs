@@ -3,8 +3,8 @@
 
 use slotkeeper_api::capacity::resources::Profile;
 
-use super::description::Variables;
-use super::variable;
+use crate::description::Variables;
+use crate::variable;
 
 pub(super) const THREADS: &str = "OMP_NUM_THREADS";
 /// The value that the node has set, or 0 if the user has set one.

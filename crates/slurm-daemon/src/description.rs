@@ -10,8 +10,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
-use super::{node_folder, refused, threads, variable};
-use crate::slurm::daemon::SlurmError;
+use crate::SlurmError;
+use crate::{node_folder, refused, threads, variable};
 
 pub const PACKED_VARIABLES: &str = "SLOTKEEPER_SLURM_VARIABLES";
 /// The input file with the script.

@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use slotkeeper_api::workload::job_options::{TaskIndexes, TimeLimit};
 use slotkeeper_base::clock::{Clock as _, SystemClock};
 
-use super::variable;
+use crate::variable;
 
 /// Slurm gives each task of an array a job id of its own, from which programs make folders and ports. Here it
 /// is the job times this, plus the task. A prime, so that the last digits differ between jobs too.

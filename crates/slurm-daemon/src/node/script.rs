@@ -7,8 +7,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::slurm::daemon::description::{SCRIPT_FILE, Variables};
-use crate::slurm::daemon::{SlurmError, limits, refused, threads};
+use crate::description::{SCRIPT_FILE, Variables};
+use crate::{SlurmError, limits, refused, threads};
 
 /// A login shell's profile may replace the path. So the shell runs this, and then the script.
 const AFTER_PROFILE: &str = r#"PATH="$SLOTKEEPER_SCRATCH_DIR/slurm/bin:$PATH"; . "$0""#;

@@ -7,8 +7,8 @@ use std::sync::LazyLock;
 use rustix::fs::Mode;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use super::description::Variables;
-use super::{SlurmError, refused};
+use crate::description::Variables;
+use crate::{SlurmError, refused};
 
 const PREFIX: &str = "SLOTKEEPER_RLIMIT_";
 const UMASK: &str = "SLOTKEEPER_UMASK";

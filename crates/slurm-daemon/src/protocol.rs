@@ -9,9 +9,9 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use slotkeeper_api::workload::batches::{BatchStatus, BatchTask};
 
-use super::accounting::Steps;
-use super::description::Variables;
-use super::hostlist;
+use crate::accounting::Steps;
+use crate::description::Variables;
+use crate::hostlist;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -20,7 +20,7 @@ use super::super::protocol::{Machine, Message, Part, Status, Step, StepRequest, 
 use super::super::{hostlist, text, variable};
 use super::layout::{Room, Shape};
 use super::{Node, script};
-use crate::slurm::daemon::SlurmError;
+use crate::SlurmError;
 use slotkeeper_agent::{TERMINATION_MESSAGE_FILE, VISIBLE_GPUS};
 
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(3);

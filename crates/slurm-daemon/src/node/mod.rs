@@ -31,7 +31,7 @@ use super::description::{Description, PACKED_VARIABLES, SCRIPT_FILE, Variables};
 use super::link::{self, Link};
 use super::protocol::{Machine, Message, Scope, Status, machines_of};
 use super::{Host, link_commands, node_folder, refused, text, threads, variable};
-use crate::slurm::daemon::SlurmError;
+use crate::SlurmError;
 use slotkeeper_agent::{VISIBLE_GPUS, until_answered};
 
 /// The slot of the first node, for `srun`.
