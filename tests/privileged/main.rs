@@ -1,7 +1,7 @@
 //! Fault injection that needs root or extra programs: failing system calls, power cuts, full disks, wrong
 //! clocks, resource limits and cut networks.
 //!
-//! Plain `cargo test` neither builds nor runs these tests. `tests/run-privileged` installs the programs and
+//! Plain `cargo test` neither builds nor runs these tests. `tests/run privileged` installs the programs and
 //! runs them. A test fails if the machine cannot inject its fault.
 
 #[path = "../services/raft_log/child.rs"]

@@ -1,7 +1,7 @@
 //! Network namespaces for one test: one for each server, and one for the clients with a bridge between them.
 //!
 //! No packet leaves them, so every run can use the same addresses. A removed server closes no connection.
-//! Dropping the value deletes the namespaces. Needs root and iproute2, which `tests/run-privileged` installs.
+//! Dropping the value deletes the namespaces. Needs root and iproute2, which `tests/run privileged` installs.
 
 use std::fs::File;
 use std::os::fd::AsFd;

@@ -1,4 +1,4 @@
-//! Slurm's commands on two workers. `tests/system/slurm/run` compares them with real Slurm.
+//! Slurm's commands on two workers. `tests/run system/slurm` compares them with real Slurm.
 
 use std::fs;
 

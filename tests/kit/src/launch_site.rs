@@ -13,7 +13,7 @@ use crate::process::{Running, apart, slotkeeper, with_default_signals};
 use crate::program;
 use crate::wait::until;
 
-/// With `TEST_IMAGE`, the scripts of `run` and `submit` run in a container; see `tests/system/containers/run`.
+/// With `TEST_IMAGE`, the scripts of `run` and `submit` run in a container; see `tests/run system/containers`.
 pub fn image() -> Vec<String> {
     std::env::var("TEST_IMAGE").map(|image| vec![format!("--image={image}")]).unwrap_or_default()
 }

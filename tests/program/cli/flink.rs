@@ -1,4 +1,4 @@
-//! Tests of `flink` and `--flink-home` that need no Java. `tests/system/flink/run` has those against real Flink.
+//! Tests of `flink` and `--flink-home` that need no Java. `tests/run system/flink` has those against real Flink.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

@@ -1,4 +1,5 @@
-//! The store on real processes. `chaos/s3` has the same on an S3 server, and `tests/system/cluster/test_replication.py`
+//! The store on real processes. `tests/system/cluster/test_s3.py` has the same on an S3 server, and
+//! `tests/system/cluster/test_replication.py`
 //! has the faults of a replicated one.
 
 use slotkeeper_testkit::wait::until;

@@ -1,4 +1,4 @@
-//! The provider `yarn` against the double. `tests/system/yarn/run -k services` runs it on a real YARN.
+//! The provider `yarn` against the double. `tests/run system/yarn services` runs it on a real YARN.
 
 use std::time::Duration;
 

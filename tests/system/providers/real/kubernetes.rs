@@ -37,7 +37,7 @@ async fn bench() -> Bench {
         let template = folder.join("pod.yaml");
         fs::write(&template, TEMPLATE.replace("FOLDER", folder.to_str().unwrap())).unwrap();
         let kubeconfig =
-            std::env::var("KUBECONFIG").expect("start these tests with tests/system/providers/run");
+            std::env::var("KUBECONFIG").expect("start these tests with tests/run system/providers");
         json!({"image": image(), "command": ["sh", script], "pod_template": template, "kubeconfig": kubeconfig, "context": "provider"})
     });
     bench.keys["namespace"] = json!(bench.cluster);

@@ -1,5 +1,5 @@
-//! The providers that need Docker, Kubernetes or Python. `tests/system/providers/run` sets these up and runs the
-//! tests. `tests/system/yarn/run` does that for YARN.
+//! The providers that need Docker, Kubernetes or Python. `tests/run system/providers` sets these up and runs the
+//! tests. `tests/run system/yarn` does that for YARN.
 
 mod docker;
 mod kubernetes;
@@ -15,7 +15,7 @@ use std::process::Command;
 
 /// An image with BusyBox.
 fn image() -> String {
-    std::env::var("TEST_IMAGE").expect("start these tests with tests/system/providers/run")
+    std::env::var("TEST_IMAGE").expect("start these tests with tests/run system/providers")
 }
 
 /// The output of a command that must succeed.

@@ -1,4 +1,4 @@
-//! The ApplicationMaster on a real YARN, called as a webhook. `tests/system/yarn/run -k contract` starts both.
+//! The ApplicationMaster on a real YARN, called as a webhook. `tests/run system/yarn contract` starts both.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -8,7 +8,7 @@ use crate::providers::bench::Bench;
 
 /// All tests share one ApplicationMaster. Its workers find their test's script by the start of their id.
 fn bench() -> (Bench, ()) {
-    let shared = std::env::var("TEST_YARN_FOLDER").expect("start these tests with tests/system/yarn/run");
+    let shared = std::env::var("TEST_YARN_FOLDER").expect("start these tests with tests/run system/yarn");
     let shared = PathBuf::from(shared);
     let keys = serde_json::from_slice(&fs::read(shared.join("keys.json")).unwrap()).unwrap();
     let bench = Bench::new("webhook", |_, _| keys);
