@@ -178,10 +178,7 @@ step_build-release() {
 }
 
 # Installs files of the release, and runs a batch job with each.
-step_install() {
-  install_missing systemd-sysusers:systemd-standalone-sysusers
-  tests/release/install/run "${INSTALLED[@]}"
-}
+step_install() { tests/run release/install "$INSTALL_TESTS"; }
 
 step_metrics() { tests/run release/deploy test_metrics; }
 

@@ -78,7 +78,7 @@ jobs:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - run: deploy/release "$GITHUB_REF_NAME"
       - name: Install the files and run a batch with each
-        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" tests/release/install/run binary debian wheel
+        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" tests/run release/install 'not compiles'
       - uses: actions/upload-artifact@v6
         with:
           name: slotkeeper-${{ github.ref_name }}
