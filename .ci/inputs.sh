@@ -24,21 +24,21 @@ inputs_of() {
     simulation | build-planted | planted) echo "$PRODUCT tests/*.rs tests/kit tests/run chaos/planted chaos/planted-bugs" ;;
     build-fuzz | fuzz) echo "$PRODUCT chaos/fuzz" ;;
     privileged) echo "$PROGRAMS tests docs" ;;
-    partition | unfit | storms | build-upgrade | upgrade) echo "$PROGRAMS chaos" ;;
-    compatibility) echo "$PROGRAMS chaos/upgrade tests/release/upgrade" ;;
+    partition | unfit | storms) echo "$PROGRAMS chaos" ;;
+    build-upgrade | upgrade | flink-upgrade | compatibility) echo "$RELEASE_SUITES tests/release/upgrade" ;;
     containers | compose-* | providers | kubernetes | helm*) echo "$RELEASE_SUITES chaos deploy docker Dockerfile .dockerignore docker-compose.yml tests/release/deploy" ;;
     clients | schemathesis) echo "$SUITES tests/system/clients docs/api.md" ;;
     dashboard) echo "$SUITES tests/system/lint tests/system/ui docs/openapi.json" ;;
     flink) echo "$SUITES docs/first-flink-application.md" ;;
-    flink-upgrade | survival | training) echo "$SUITES chaos" ;;
+    survival | training) echo "$SUITES chaos" ;;
     streaming | everything) echo "$SUITES chaos/everything tests/system/streaming docs/fraud-detection.md" ;;
     yarn) echo "$SUITES tests/system/yarn docs/yarn.md" ;;
     slurm) echo "$SUITES tests/system/slurm docs/slurm.md" ;;
     sso) echo "$SUITES tests/system/sso docs/sso.md" ;;
     teams) echo "$SUITES tests/system/teams docs/notifications.md docs/recipes.md" ;;
-    privacy | images) echo "$SUITES chaos/upgrade tests docs" ;;
+    privacy | images) echo "$SUITES tests docs" ;;
     shares | ageing | instructions | overload) echo "$SUITES benches deploy/release" ;;
-    host) echo "$SUITES deploy tests/release/host CHANGELOG.md LICENSE docs/deploying.md docs/first-cluster.md docs/first-job.md" ;;
+    host) echo "$RELEASE_SUITES deploy tests/release/host CHANGELOG.md LICENSE docs/deploying.md docs/first-cluster.md docs/first-job.md" ;;
     *) echo . ;;
   esac
 }

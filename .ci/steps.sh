@@ -197,7 +197,7 @@ step_shares() { on_release benches/tenants --seconds 1 records elections; }
 
 step_ageing() { on_release benches/ageing --jobs 20000 --history-memory 4MiB; }
 
-step_host() { on_release tests/release/host/run "${HOST_PARTS[@]}"; }
+step_host() { on_release tests/run release/host "$HOST_TESTS" "${STEP_BY_STEP[@]}"; }
 
 step_dashboard() {
   lint dashboard
@@ -240,32 +240,24 @@ step_unfit() {
 }
 
 # Whether there is the source of the program that a cluster is upgraded from.
-has_baseline() { git cat-file -e "$(chaos/upgrade --baseline)^{commit}" 2>/dev/null; }
+has_baseline() { tests/system/tool released_commit >/dev/null 2>&1; }
 
-step_build-upgrade() { ! has_baseline || chaos/upgrade --build; }
+step_build-upgrade() { ! has_baseline || tests/system/tool released_program; }
 
-# A cluster of the program before this one gets this one, server by server under load, and one of them goes back.
-# The second run starts from a cluster that was never finalized.
-step_upgrade() {
+# Runs tests with the last release's program, by their names.
+upgrade_tests() {
   if ! has_baseline; then
-    not_done HISTORY "this source has no history back to what a cluster is upgraded from (git fetch --unshallow)"
+    not_done HISTORY "this source has no history back to the last release (git fetch --unshallow)"
     return
   fi
-  if [ "$(id -u)" != 0 ] || ! chaos/doctor --need netns,http; then
-    not_done UPGRADE "this machine can not run servers in namespaces (see the table above)"
-    return
-  fi
-  chaos/upgrade ${UPGRADE[@]+"${UPGRADE[@]}"}
-  chaos/upgrade --unfinalized ${UPGRADE[@]+"${UPGRADE[@]}"}
+  seeded tests/run release/upgrade "$1" "${STEP_BY_STEP[@]}"
 }
+
+# The servers are upgraded under load, and one of them goes back. The second run starts from a cluster that was never finalized.
+step_upgrade() { upgrade_tests load; }
 
 # The released CLI and agent against this version.
-step_compatibility() {
-  local status=0
-  tests/release/upgrade/run || status=$?
-  [ "$status" = 3 ] || return "$status"
-  not_done HISTORY "this source has no history back to the last release (git fetch --unshallow)"
-}
+step_compatibility() { upgrade_tests test_compatibility; }
 
 # Real Flink, downloaded with pip. Each entry of FLINK_RUNS is a version and parts of the names of its tests.
 step_flink() {
@@ -280,13 +272,13 @@ step_flink() {
 # Flink and plain processes through an outage of all servers, and restarts of all agents.
 step_survival() { on_release chaos/survival; }
 
-# From the last release to this tree, under a running Flink job. With --unfinalized it also builds 0.6.0.
+# From the last release to this tree, under a running Flink job. The test `flink-unfinalized` also builds 0.6.0.
 step_flink-upgrade() {
   if [ "$(id -u)" != 0 ]; then
     not_done UPGRADE "the upgrade under Flink has a work user, and so needs root"
     return
   fi
-  chaos/flink-upgrade ${FLINK_UPGRADE[@]+"${FLINK_UPGRADE[@]}"}
+  upgrade_tests "$FLINK_UPGRADE"
 }
 
 # All features together under random faults.

@@ -1,6 +1,6 @@
 //! Compatibility with other releases: the answers of a later server.
 //!
-//! `tests/release/upgrade/run` tests against the programs of the last release, which it builds from the git
+//! `tests/release/upgrade` tests against the programs of the last release, which it builds from the git
 //! history.
 
 mod later_answers;

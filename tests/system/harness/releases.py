@@ -20,16 +20,20 @@ BUILD_SECONDS = 1800
 PROFILE = re.compile(r"^\[profile.*\n(?:.+\n)*\n?", re.MULTILINE)
 
 
+def released_commit(level: int = LAST_LEVEL) -> str:
+    lookup = ["git", "-C", str(TOP), "rev-parse", "--verify", "--quiet", f"{RELEASES[level]}^{{commit}}"]
+    commit = subprocess.run(lookup, stdout=subprocess.PIPE, text=True).stdout.strip()
+    if not commit:
+        raise LookupError(f"the history lacks the commit {RELEASES[level]}; run `git fetch --unshallow`")
+    return commit
+
+
 def released_program(level: int = LAST_LEVEL) -> str:
     """Builds the release once. UPGRADE_FROM_BIN names another program for the last release, and LEVEL_N_BIN for level N."""
     if given := os.environ.get("UPGRADE_FROM_BIN" if level == LAST_LEVEL else f"LEVEL_{level}_BIN"):
         return os.path.abspath(given)
 
-    lookup = ["git", "-C", str(TOP), "rev-parse", "--verify", "--quiet", f"{RELEASES[level]}^{{commit}}"]
-    commit = subprocess.run(lookup, stdout=subprocess.PIPE, text=True).stdout.strip()
-    if not commit:
-        raise LookupError(f"the history lacks the commit {RELEASES[level]}; run `git fetch --unshallow`")
-
+    commit = released_commit(level)
     program = FOLDER / f"slotkeeper-{commit}"
     FOLDER.mkdir(parents=True, exist_ok=True)
     # Runs side by side share the folder, and one would build what the other has unpacked.

@@ -1,4 +1,4 @@
-"""What `flink-upgrade` keeps beside its Flink application: a batch, logins, history and a schedule. Each checks itself."""
+"""What the upgrade must keep beside a Flink application: a batch, logins, history and a schedule. Each checks itself."""
 
 import copy
 import shutil
