@@ -13,9 +13,9 @@ const SIZE_MAX: usize = 300_000;
 async fn every_replica_serves_every_file_of_the_dashboard() {
     let cluster = Cluster::start(2, Default::default()).await;
     let api = cluster.api(1);
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/http");
     let mut size = 0;
-    for folder in ["crates/http/ui", "crates/http/ui/views"] {
+    for folder in ["ui", "ui/views"] {
         for entry in fs::read_dir(root.join(folder)).unwrap() {
             let name = entry.unwrap().file_name().into_string().unwrap();
             let media_type = match name.rsplit('.').next() {
