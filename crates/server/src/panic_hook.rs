@@ -160,7 +160,7 @@ mod tests {
             println!("the process lives: {:?}", threads.block_on(lived));
             return threads.shutdown_background();
         }
-        let test = "server::panic_hook::tests::a_panic_in_any_task_of_a_running_server_ends_the_process";
+        let test = "panic_hook::tests::a_panic_in_any_task_of_a_running_server_ends_the_process";
         for task in TASKS {
             let folder = tempfile::tempdir().unwrap();
             let mut server = Command::new(std::env::current_exe().unwrap());
