@@ -4,6 +4,7 @@
 //! terminal would execute their escape sequences.
 
 use slotkeeper_base::terminal::printable;
+use unicode_width::UnicodeWidthStr as _;
 
 /// A table with a header.
 #[derive(Debug, Clone, Default)]
@@ -65,14 +66,28 @@ pub(crate) fn grid(rows: &[Vec<String>]) -> String {
     render_rows(&rows)
 }
 
-fn render_rows<'rows>(rows: impl IntoIterator<Item = &'rows Vec<String>>) -> String {
-    let mut table = comfy_table::Table::new();
-    table.load_style(comfy_table::presets::NOTHING).add_rows(rows);
-    for column in table.column_iter_mut() {
-        column.set_padding((0, 2));
+/// Not `comfy-table`, which breaks a cell that is wider than 65,535 columns.
+fn render_rows<'rows>(rows: impl IntoIterator<Item = &'rows Vec<String>> + Clone) -> String {
+    let mut widths: Vec<usize> = Vec::new();
+    for row in rows.clone() {
+        widths.resize(widths.len().max(row.len()), 0);
+        for (width, cell) in widths.iter_mut().zip(row) {
+            *width = (*width).max(cell.width());
+        }
     }
 
-    table.lines().map(|line| line.trim_end().to_owned() + "\n").collect()
+    let mut text = String::new();
+    for row in rows {
+        let mut line = String::new();
+        for (width, cell) in widths.iter().zip(row) {
+            let padding = width - cell.width() + 2;
+            line.push_str(cell);
+            line.extend(std::iter::repeat_n(' ', padding));
+        }
+        text.push_str(line.trim_end());
+        text.push('\n');
+    }
+    text
 }
 
 #[cfg(test)]
