@@ -12,11 +12,10 @@ from pathlib import Path
 
 import pytest
 from harness import TOP, Sandbox, Security, Slotkeeper, wait_for
+from harness.releases import LAST_RELEASE
 
 from .clusters import FLINK_OPTIONS, LEASE, NO_HANDOVER, Flink, FlinkFleet, Launched, RunningSums, patient_fleet, step
 from .test_recovery import INCREMENTAL, exists
-
-LAST_RELEASE = "cb92453d"
 
 
 class Applied(Launched):
