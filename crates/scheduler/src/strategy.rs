@@ -5,7 +5,7 @@
 //! - It must depend only on the `View`, so that the same state gives the same decision.
 //!
 //! To add one, implement `Strategy` and register it in `Registry`. `strategies/` has short examples,
-//! and `tests/scheduler/fixtures.rs` has an external one.
+//! and `tests/placement/fixtures.rs` has an external one.
 
 use std::cmp::Ordering;
 use std::iter::Peekable;
