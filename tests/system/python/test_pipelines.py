@@ -8,7 +8,7 @@ import pytest
 from slotkeeper import Blocked, Client, Pipeline, Refused, Stage
 
 from .dev_cluster import PATIENCE_SECONDS, invited_cluster, outputs, shell_cluster
-from .interfaces import CommandLine, Differs, Refusal, both_interfaces, check, connect, examples, refused
+from .interfaces import Differs, Refusal, both_interfaces, check, connect, examples, refused
 
 # A warning that no test expects is a fault.
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")
