@@ -130,6 +130,8 @@ def invited_cluster(folder: Path) -> Iterator[InvitedCluster]:
 def shell_cluster(folder: Path, options: str = "") -> Iterator[DevCluster]:
     """A development cluster with the agent of `shell_agent`."""
     with dev_cluster() as cluster, shell_agent(cluster, folder, options):
+        # Until the new cluster has opened its store, a listing of processes warns.
+        wait_for("the store", lambda: cluster.request("GET", "/v1/store")["available"])
         yield cluster
 
 
