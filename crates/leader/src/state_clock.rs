@@ -11,8 +11,9 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use slotkeeper_base::clock::Clock;
+use slotkeeper_base::logging;
 use slotkeeper_base::sync::locked;
-use slotkeeper_state::{Dates, LogicalTime, Revision, State, limits};
+use slotkeeper_state::{Command, Dates, LogicalTime, Revision, State, limits};
 
 use slotkeeper_raft::replica::Replica;
 
@@ -70,6 +71,22 @@ impl StateClock {
         let behind = Duration::from_millis(date_ms.saturating_sub(wall_ms));
         ahead.as_secs_f64() - behind.as_secs_f64()
     }
+}
+
+/// Corrects the dates from the time `from` on, if the date of `now` is not that of the wall clock.
+pub(crate) fn date_correction(
+    clock: &dyn Clock,
+    state: &State,
+    now: LogicalTime,
+    from: LogicalTime,
+) -> Option<Command> {
+    let offset_ms = state.dates().corrected_offset_ms(now, clock.wall_ms())?;
+
+    let step_ms = offset_ms.saturating_sub(state.dates().offset_ms());
+    if step_ms.unsigned_abs() > limits::TIME_STEP_MAX_MS {
+        logging::warn!(step_ms, "the date jumps; unless the cluster was down, check this server's clock");
+    }
+    Some(Command::CorrectDate { from, offset_ms })
 }
 
 /// When this node last saw its replica change, on the monotonic clock.

@@ -260,8 +260,13 @@ pub(crate) async fn guarded<Serving: Future<Output = Response>>(
         }
         serve(actor).await
     };
-    let dates = app.state().dates().clone();
-    let serving = std::pin::pin!(DATES.scope(dates, admit_and_serve(app, request, serve)));
+
+    // Each step reads the dates anew, because a new leader may correct them while the request waits.
+    let mut steps = std::pin::pin!(admit_and_serve(app, request, serve));
+    let serving = std::pin::pin!(std::future::poll_fn(|context| {
+        let dates = app.state().dates().clone();
+        DATES.sync_scope(dates, || steps.as_mut().poll(context))
+    }));
 
     // An unknown caller must not make the server read the store.
     let is_known = || app.security.auth != AuthMode::Required || authenticate(app, request).is_ok();

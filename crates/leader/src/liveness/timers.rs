@@ -14,6 +14,7 @@ use slotkeeper_state::{Command, limits};
 use crate::context::Shared;
 use crate::internal_queue::InternalQueue;
 use crate::session::Session;
+use crate::state_clock;
 
 /// The time is put into the log at least this often: at its fastest it stays below one step of `apply`.
 const RECORDED_EVERY_MS: u64 = limits::TIME_STEP_MAX_MS / 2;
@@ -23,9 +24,6 @@ const SPACING: Duration = Duration::from_millis(200);
 const SLEEP_MAX: Duration = Duration::from_secs(10);
 /// The shortest time between two looks at a state that changes all the time.
 const LOOK_SPACING: Duration = Duration::from_millis(50);
-
-/// How far dates may be from the leader's wall clock.
-const DATE_ERROR_MAX_MS: u64 = 500;
 
 /// Submits expiries until the session ends.
 pub async fn run(shared: Arc<Shared>, session: Arc<Session>, internal_queue: InternalQueue) {
@@ -72,17 +70,9 @@ fn until_due(shared: &Shared, session: &Session) -> Duration {
     Duration::from_millis(due_at.0.saturating_sub(now.0))
 }
 
-/// After an outage, a restore or a step of the wall clock, the state's time has another date.
+/// After a step of the wall clock, the state's time has another date.
 fn date_correction(shared: &Shared, session: &Session) -> Option<Command> {
     let state = shared.deps.replica.read();
-    let offset_ms = shared.deps.clock.wall_ms().checked_signed_diff(session.clock.stamp_for(&state).0)?;
-    let step_ms = offset_ms.saturating_sub(state.dates().offset_ms());
-    if step_ms.unsigned_abs() > limits::TIME_STEP_MAX_MS {
-        slotkeeper_base::logging::warn!(
-            step_ms,
-            "the date jumps; unless the cluster was down, check this server's clock"
-        );
-    }
-    let is_off = step_ms.unsigned_abs() > DATE_ERROR_MAX_MS;
-    is_off.then(|| Command::CorrectDate { from: state.now().after(1), offset_ms })
+    let now = session.clock.stamp_for(&state);
+    state_clock::date_correction(shared.deps.clock.as_ref(), &state, now, state.now().after(1))
 }

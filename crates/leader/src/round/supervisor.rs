@@ -2,7 +2,8 @@
 //!
 //! - Each node runs exactly one.
 //! - Every submission that reaches it is answered.
-//! - A session opens only after its `Begin` record is applied locally, on a copy of exactly that state.
+//! - A session opens only after its first records are applied locally, on a copy of exactly that state.
+//! - Those records correct the date after an outage, so nothing of the session gets a date from before.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -31,7 +32,7 @@ use crate::log::Leadership;
 use crate::read_index::PacedBarriers;
 use crate::schedules;
 use crate::session::{Session, SessionEnd};
-use crate::state_clock::{LastApplied, StateClock};
+use crate::state_clock::{self, LastApplied, StateClock};
 use slotkeeper_base::background;
 use slotkeeper_raft::OutdatedMember;
 use slotkeeper_raft::replica;
@@ -227,13 +228,22 @@ async fn session_start_time(shared: &Shared, last_applied: &LastApplied) -> Resu
         let state = replica.read();
         state.cluster().is_some().then(|| last_applied.stamp(shared.deps.clock.clone(), &state))
     };
-    if let Some(now) = time_from_state() {
+    let has_true_date =
+        |now| replica.read().dates().corrected_offset_ms(now, shared.deps.clock.wall_ms()).is_none();
+    if let Some(now) = time_from_state().filter(|now| has_true_date(*now)) {
         return Ok(now);
     }
 
-    // Nothing is applied yet. The barrier confirms that no record is committed either.
+    // After a restart, committed records may not be applied yet. The barrier waits for them.
     shared.deps.log.read_barrier().await.map_err(|error| OpenFailure::NotProposed(error.to_string()))?;
-    Ok(time_from_state().unwrap_or_else(|| LogicalTime(shared.deps.clock.wall_ms())))
+    if time_from_state().is_none() {
+        return Ok(LogicalTime(shared.deps.clock.wall_ms()));
+    }
+
+    // The date will be corrected from the session's start on. The last record must have an earlier time, so
+    // that it keeps its date.
+    tokio::time::sleep(Duration::from_millis(2)).await;
+    Ok(last_applied.stamp(shared.deps.clock.clone(), &replica.read()))
 }
 
 /// Begins the session, and copies the state right after that.
@@ -245,7 +255,13 @@ async fn try_open(
     let identity = shared.deps.log.identity().ok_or(OpenFailure::NoIdentity)?;
     let at = session_start_time(shared, last_applied).await?;
     let begin = SessionStart { cluster: identity.cluster, node_id: identity.node_id, at };
-    let applied = begin_session(shared, begin).await?;
+    let previous_time = shared.deps.replica.read().now();
+    let begun = begin_session(shared, begin).await?;
+
+    // A session's number is the revision of its first record.
+    let number = SessionNumber(begun.revision.0);
+    let raised = raise_to_oldest_served(shared, number, begun).await?;
+    let applied = correct_date(shared, number, raised, previous_time).await?;
 
     let replica = shared.deps.replica.clone();
     let clock = shared.deps.clock.clone();
@@ -257,7 +273,7 @@ async fn try_open(
     });
     let (state, leases) = copying.await.expect("copying the state does not panic");
 
-    // If a record was applied after `Begin`, the copy is not the state from which this session starts.
+    // If a further record was applied, the copy is not the state from which this session starts.
     if state.revision() != applied.revision || state.chain() != applied.chain {
         return Err(OpenFailure::Superseded);
     }
@@ -278,43 +294,82 @@ async fn try_open(
     Ok((Arc::new(session), state))
 }
 
-/// Commits the session's first record, and raises a cluster below the oldest level that this release serves.
-/// A new cluster starts at the highest level that all its members support. Returns the last record.
+/// Commits the session's first record. A new cluster starts at the highest level that all its members
+/// support.
 async fn begin_session(shared: &Shared, start: SessionStart) -> Result<Arc<Applied>, OpenFailure> {
     let LeaderDeps { log, replica, .. } = &shared.deps;
-    let current_level = || replica.read().feature_level();
-    let commit = |record: Record| {
-        let proposed = log.propose(replica::seal_at(current_level(), &record));
-        proposed.map(|applied| applied.map_err(|error| OpenFailure::NotProposed(error.to_string())))
-    };
-
     let mut record = Record::Begin(start.clone());
-    if current_level() < FeatureLevel::OLDEST_SERVED {
+    if replica.read().feature_level() < FeatureLevel::OLDEST_SERVED {
         let common = log.common_feature_level().await?;
         if replica.read().cluster().is_none() {
             record = Record::Found(common, start);
         }
     }
 
-    let begun = commit(record).await?;
+    let begun = commit(shared, &record).await?;
     if begun.outcomes.iter().any(|outcome| matches!(&*outcome.result, Err(Rejection::WrongCluster))) {
         return Err(OpenFailure::Fault(LeaderFault::WrongCluster));
     }
+    Ok(begun)
+}
 
-    let previous = current_level();
+/// Raises a cluster below the oldest level that this release serves. Returns the session's last record.
+async fn raise_to_oldest_served(
+    shared: &Shared,
+    session: SessionNumber,
+    last: Arc<Applied>,
+) -> Result<Arc<Applied>, OpenFailure> {
+    let previous = shared.deps.replica.read().feature_level();
     let level = FeatureLevel::OLDEST_SERVED;
     if previous >= level {
-        return Ok(begun);
+        return Ok(last);
     }
 
-    // A session's number is the revision of its first record.
-    let session = SessionNumber(begun.revision.0);
-    let at = replica.read().now();
-    let steps = vec![Command::RaiseFeatureLevel { level, confirmed_in: session }.into()];
-    let raised = commit(Record::RoundAfter(begun.revision, Round { session, at, steps })).await?;
-    if raised.outcomes.iter().any(|outcome| outcome.result.is_err()) {
-        return Err(OpenFailure::Superseded);
-    }
+    let command = Command::RaiseFeatureLevel { level, confirmed_in: session };
+    let raised = commit_after(shared, session, &last, command).await?;
     logging::info!(%previous, %level, "the feature level is raised to the oldest that this release serves");
     Ok(raised)
+}
+
+/// Gives the session's start the date of the wall clock, and leaves the dates up to `previous_time` as they
+/// are. Returns the session's last record.
+async fn correct_date(
+    shared: &Shared,
+    session: SessionNumber,
+    last: Arc<Applied>,
+    previous_time: LogicalTime,
+) -> Result<Arc<Applied>, OpenFailure> {
+    let correction = {
+        let state = shared.deps.replica.read();
+        let from = state.now().max(previous_time.after(1));
+        state_clock::date_correction(shared.deps.clock.as_ref(), &state, state.now(), from)
+    };
+
+    match correction {
+        Some(command) => commit_after(shared, session, &last, command).await,
+        None => Ok(last),
+    }
+}
+
+/// Commits a round with one command, which applies only directly after `last`.
+async fn commit_after(
+    shared: &Shared,
+    session: SessionNumber,
+    last: &Applied,
+    command: Command,
+) -> Result<Arc<Applied>, OpenFailure> {
+    let at = shared.deps.replica.read().now();
+    let round = Round { session, at, steps: vec![command.into()] };
+
+    let applied = commit(shared, &Record::RoundAfter(last.revision, round)).await?;
+    if applied.outcomes.iter().any(|outcome| outcome.result.is_err()) {
+        return Err(OpenFailure::Superseded);
+    }
+    Ok(applied)
+}
+
+async fn commit(shared: &Shared, record: &Record) -> Result<Arc<Applied>, OpenFailure> {
+    let level = shared.deps.replica.read().feature_level();
+    let proposed = shared.deps.log.propose(replica::seal_at(level, record));
+    proposed.await.map_err(|error| OpenFailure::NotProposed(error.to_string()))
 }

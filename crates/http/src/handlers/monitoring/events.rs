@@ -45,6 +45,8 @@ routes! {
 
 /// Open streams on one replica.
 pub(crate) const STREAMS_MAX: usize = 1_024;
+/// How long the event of an election waits for the correction of its date.
+const CORRECTION_WAIT: Duration = Duration::from_secs(1);
 /// Values of one filter.
 const FILTER_VALUES_MAX: usize = 100;
 /// How often an idle stream checks the replica's contact with the quorum.
@@ -277,6 +279,7 @@ impl Stream {
                     return None;
                 }
             };
+            self.wait_for_date_correction(&page).await;
             let mut chunk = self.render(&page);
             // A busy cluster always has a further page, so an empty one is not the only sign.
             let is_caught_up = page.blocks.is_empty() || self.offset >= newest;
@@ -318,6 +321,25 @@ impl Stream {
                     && self.actor.sees_election(&self.app.state(), &event.name)
             }
             _ => false,
+        }
+    }
+
+    /// After an outage, the record that follows an election corrects the election's date. An idle cluster has
+    /// an old date too, and sends no such record, so the wait is short.
+    async fn wait_for_date_correction(&self, page: &EventPage) {
+        let newest = {
+            let state = self.app.state();
+            let is_election = state.revision().0 == state.session().0;
+            let wall_ms = self.app.services.clock.wall_ms();
+            let is_date_off = state.dates().corrected_offset_ms(state.now(), wall_ms).is_some();
+            if !is_election || !is_date_off {
+                return;
+            }
+            state.revision()
+        };
+
+        if !page.blocks.is_empty() && page.next.revision == newest && newest <= self.until.revision {
+            let _ = timeout(CORRECTION_WAIT, self.app.services.replica.wait_for(newest.next())).await;
         }
     }
 

@@ -8,6 +8,8 @@ use crate::{LogicalTime, State, limits};
 
 /// Beyond it, the smallest correction is dropped.
 pub(crate) const CORRECTIONS_MAX: usize = 1_000;
+/// How far dates may be from the leader's wall clock.
+const ERROR_MAX_MS: u64 = 500;
 
 /// From which time on the wall clock is ahead by how many milliseconds, oldest first.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -22,6 +24,12 @@ impl Dates {
 
     pub fn offset_ms(&self) -> i64 {
         self.0.last().map_or(0, |(_, offset)| *offset)
+    }
+
+    /// The offset that gives `time` the date `wall_ms`. `None` if the present offset is close enough.
+    pub fn corrected_offset_ms(&self, time: LogicalTime, wall_ms: u64) -> Option<i64> {
+        let offset_ms = wall_ms.checked_signed_diff(time.0)?;
+        (offset_ms.abs_diff(self.offset_ms()) > ERROR_MAX_MS).then_some(offset_ms)
     }
 
     /// The time that has this date, if the present correction stays.
