@@ -201,6 +201,9 @@ pub trait ClusterView: Send + Sync + 'static {
         BTreeMap::new()
     }
 
+    /// On the leader: sends the waiting requests of its replica to the other members.
+    async fn share_waiting_requests(&self) {}
+
     /// Keeps the membership as it is until the returned guard is dropped.
     async fn lock_membership(&self) -> Result<Box<dyn Send>, MembershipFailure> {
         Ok(Box::new(()))

@@ -271,6 +271,10 @@ impl ClusterView for ConsensusView {
         self.consensus.exchange_alarms(own).await
     }
 
+    async fn share_waiting_requests(&self) {
+        self.consensus.share_waiting_requests().await;
+    }
+
     async fn lock_membership(&self) -> Result<Box<dyn Send>, MembershipFailure> {
         Ok(Box::new(self.consensus.lock_membership().await.map_err(failure)?))
     }

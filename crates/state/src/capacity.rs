@@ -45,7 +45,7 @@ pub enum Availability {
 }
 
 impl Availability {
-    fn for_task_manager(task_manager: &TaskManager) -> Self {
+    pub(crate) fn for_task_manager(task_manager: &TaskManager) -> Self {
         match Self::from(&task_manager.condition) {
             Self::Active if task_manager.status.health != Health::Healthy => Self::Unhealthy,
             availability => availability,
@@ -72,23 +72,41 @@ pub struct Totals {
     pub task_managers: u32,
     /// Slots that are taken or free. A dynamic offer counts what is free in default slots.
     pub slots_total: u64,
-    /// Slots that requests without a profile could get, were all of these TaskManagers to take new slots.
+    /// Empty slots that a request of any job can get.
     pub slots_free: u64,
+    /// Empty slots of TaskManagers that take no new work, or that one job has to itself.
+    pub slots_unavailable: u64,
 }
 
 impl Totals {
     /// Counts what so many TaskManagers of one shape have.
-    fn add(&mut self, shape: &EquivalenceClass, count: u64) {
-        let free = u64::from(shape.slots_free());
-        self.slots_total += (u64::from(shape.slots_used()) + free) * count;
-        self.slots_free += free * count;
+    pub(crate) fn add(&mut self, standing: Availability, shape: &EquivalenceClass, count: u64) {
+        let empty = u64::from(shape.slots_free());
+        self.slots_total += (u64::from(shape.slots_used()) + empty) * count;
+        if let Some(counter) = self.counter_for_empty_slots(standing, shape) {
+            *counter += empty * count;
+        }
     }
 
     /// Undoes [`Self::add`].
-    fn remove(&mut self, shape: &EquivalenceClass, count: u64) {
-        let free = u64::from(shape.slots_free());
-        self.slots_total -= (u64::from(shape.slots_used()) + free) * count;
-        self.slots_free -= free * count;
+    fn remove(&mut self, standing: Availability, shape: &EquivalenceClass, count: u64) {
+        let empty = u64::from(shape.slots_free());
+        self.slots_total -= (u64::from(shape.slots_used()) + empty) * count;
+        if let Some(counter) = self.counter_for_empty_slots(standing, shape) {
+            *counter -= empty * count;
+        }
+    }
+
+    fn counter_for_empty_slots(
+        &mut self,
+        standing: Availability,
+        shape: &EquivalenceClass,
+    ) -> Option<&mut u64> {
+        match standing {
+            Availability::Lost => None,
+            Availability::Active if shape.owner().is_none() => Some(&mut self.slots_free),
+            _ => Some(&mut self.slots_unavailable),
+        }
     }
 }
 
@@ -143,7 +161,7 @@ impl Capacity {
 
         let totals = self.totals.entry(standing).or_default();
         totals.task_managers += 1;
-        totals.add(&shape, 1);
+        totals.add(standing, &shape, 1);
         if standing != Availability::Lost {
             self.offered.add(shape.offer().slots_max().into(), &shape.offer().total().unwrap_or_default(), 1);
             self.offered.add(0, &shape.devices().total(), 1);
@@ -213,7 +231,7 @@ impl Capacity {
 
         if let Some(totals) = self.totals.get_mut(&seat.standing) {
             totals.task_managers -= 1;
-            totals.remove(&seat.shape, 1);
+            totals.remove(seat.standing, &seat.shape, 1);
             if totals.task_managers == 0 {
                 self.totals.remove(&seat.standing);
             }
@@ -281,6 +299,16 @@ impl Capacity {
     /// Sums over the TaskManagers of one condition.
     pub fn totals(&self, standing: Availability) -> Totals {
         self.totals.get(&standing).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn totals_without_lost(&self) -> Totals {
+        let living = self.totals.iter().filter(|(standing, _)| **standing != Availability::Lost);
+        living.fold(Totals::default(), |sum, (_, totals)| Totals {
+            task_managers: sum.task_managers + totals.task_managers,
+            slots_total: sum.slots_total + totals.slots_total,
+            slots_free: sum.slots_free + totals.slots_free,
+            slots_unavailable: sum.slots_unavailable + totals.slots_unavailable,
+        })
     }
 }
 

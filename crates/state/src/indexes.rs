@@ -52,6 +52,8 @@ impl PendingRequirement {
 pub struct QueueLoad {
     /// Jobs that hold a slot.
     pub running_jobs: u64,
+    /// Jobs whose requirements lack slots.
+    pub waiting_jobs: u64,
     /// Slots that requirements lack.
     pub pending_slots: u64,
 }
@@ -84,6 +86,11 @@ pub struct Indexes {
     pub(crate) ended_batches: Counts,
     /// Those of them that may move to the history, by their ends.
     pub(crate) packable: CowSet<(LogicalTime, JobId)>,
+    /// The jobs for which [`Job::is_ended_run`] holds.
+    pub(crate) ended_runs: CowSet<JobId>,
+    pub(crate) ended_runs_by_queue: crate::Holdings,
+    /// The stuck slots of the TaskManagers that are not lost.
+    pub(crate) stuck_slots: u64,
     /// The master addresses in use.
     pub(crate) masters: CowSet<(crate::Endpoint, AllocationId)>,
     /// The queues with a lending limit.
@@ -236,12 +243,14 @@ impl Indexes {
     /// Lists a TaskManager that was not listed.
     pub(crate) fn add_task_manager(&mut self, id: &TaskManagerId, task_manager: &TaskManager) {
         self.capacity.insert(id, task_manager);
+        self.stuck_slots += task_manager.stuck_slots();
         self.add_dates(id, task_manager);
     }
 
     /// Undoes [`Self::add_task_manager`] for a TaskManager that has not changed since.
     pub(crate) fn remove_task_manager(&mut self, id: &TaskManagerId, task_manager: &TaskManager) {
         self.capacity.remove(id);
+        self.stuck_slots -= task_manager.stuck_slots();
         self.remove_dates(id, task_manager);
     }
 
@@ -254,6 +263,7 @@ impl Indexes {
     ) {
         self.remove_dates(id, before);
         self.capacity.update(id, after);
+        self.stuck_slots = self.stuck_slots + after.stuck_slots() - before.stuck_slots();
         self.add_dates(id, after);
     }
 
@@ -292,6 +302,7 @@ impl Indexes {
 
     /// Lists the batch and the uploads of a job.
     pub(crate) fn add_work_of(&mut self, id: &JobId, job: &Job) {
+        self.update_ended_run(id, job);
         if let Some(batch) = job.ended_batch() {
             self.ended_batches.add(&Counts::one_in(&job.queue, Some(batch.phase())));
             self.packable.extend(job.packable_since().map(|at| (at, id.clone())));
@@ -317,7 +328,23 @@ impl Indexes {
         }
     }
 
+    /// Lists a job as an ended run if it is one now, and otherwise takes it off that list.
+    pub(crate) fn update_ended_run(&mut self, id: &JobId, job: &Job) {
+        if !job.is_ended_run() {
+            self.remove_ended_run(id, job);
+        } else if self.ended_runs.insert(id.clone()) {
+            self.ended_runs_by_queue.add(&job.queue, 1);
+        }
+    }
+
+    fn remove_ended_run(&mut self, id: &JobId, job: &Job) {
+        if job.has_run && self.ended_runs.remove(id) {
+            self.ended_runs_by_queue.subtract(&job.queue, 1);
+        }
+    }
+
     pub(crate) fn remove_work_of(&mut self, id: &JobId, job: &Job) {
+        self.remove_ended_run(id, job);
         if let Some(batch) = job.ended_batch() {
             self.ended_batches.subtract(&Counts::one_in(&job.queue, Some(batch.phase())));
         }
@@ -366,6 +393,7 @@ impl Indexes {
         self.add_work_of(id, job);
         self.change_load(&job.queue, |load| {
             load.running_jobs += u64::from(job.usage.slots > 0);
+            load.waiting_jobs += u64::from(job.pending() > 0);
             load.pending_slots += job.pending();
         });
         if let JobPhase::Finished { at, .. } = job.phase
@@ -382,6 +410,7 @@ impl Indexes {
         self.remove_work_of(id, job);
         self.change_load(&job.queue, |load| {
             load.running_jobs -= u64::from(job.usage.slots > 0);
+            load.waiting_jobs -= u64::from(job.pending() > 0);
             load.pending_slots -= job.pending();
         });
         if let JobPhase::Finished { at, .. } = job.phase

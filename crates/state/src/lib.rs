@@ -7,8 +7,8 @@
 //!   and `tests/architecture.rs` enforce this.
 //!
 //! `entities` has the types, `state` holds them, `log` has commands and outcomes, and `apply` executes the
-//! commands. `indexes` and `capacity` are derived data. `check`, `limits` and `invariants` state the rules.
-//! `codec` encodes values with bincode, and `formats` has the forms of earlier feature levels. The
+//! commands. `indexes`, `capacity` and `figures` are derived data. `check`, `limits` and `invariants` state
+//! the rules. `codec` encodes values with bincode, and `formats` has the forms of earlier feature levels. The
 //! `collections` make a copy of the state cheap.
 //!
 //! This crate may use no other crate of Slotkeeper. It is internal, so any release may change it.
@@ -31,6 +31,7 @@ pub mod check;
 pub mod codec;
 mod collections;
 mod entities;
+pub mod figures;
 mod forecast;
 mod formats;
 pub mod idempotency;

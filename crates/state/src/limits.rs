@@ -116,6 +116,8 @@ pub(crate) const OVERRIDES_MAX: usize = 200;
 pub(crate) const FAILED_ATTEMPTS_MAX: usize = 50;
 /// How long the job of an ended batch stays, in milliseconds: 30 days.
 pub const BATCH_RETENTION_MS: u64 = 30 * 86_400_000;
+/// The lease with which `run` and `shell` leave a job behind for its files, in milliseconds: 30 days.
+pub const ENDED_RUN_LEASE_MS: u64 = 30 * 86_400_000;
 /// Files of one upload. Beyond it: `invalid_request`.
 pub const INPUT_FILES_MAX: usize = 1_000;
 /// Bytes of the files of one upload. Beyond it: `invalid_request`.

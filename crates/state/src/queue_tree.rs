@@ -83,6 +83,7 @@ impl State {
         let below = loads.iter().filter(|(leaf, _)| self.is_within_queue(leaf, name));
         below.fold(QueueLoad::default(), |sum, (_, load)| QueueLoad {
             running_jobs: sum.running_jobs + load.running_jobs,
+            waiting_jobs: sum.waiting_jobs + load.waiting_jobs,
             pending_slots: sum.pending_slots + load.pending_slots,
         })
     }

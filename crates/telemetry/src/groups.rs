@@ -337,13 +337,17 @@ pub struct StateMetrics {
     task_managers: Family<ConditionLabels, Gauge>,
     /// Slots of TaskManagers that are not lost.
     pub slots_total: Gauge,
-    /// Free slots of TaskManagers that are not lost.
+    /// Slots that a request can get.
     pub slots_free: Gauge,
     /// Living allocations.
     pub allocations: Gauge,
-    /// Running jobs.
+    /// Slots that are neither held nor free.
+    pub slots_unavailable: Gauge,
+    /// Jobs that have not ended.
     pub jobs_running: Gauge,
-    /// Slots that declared requirements still lack.
+    /// Jobs that lack slots.
+    pub jobs_waiting: Gauge,
+    /// Slots that requirements, batches and waiting requests lack.
     pub slots_pending: Gauge,
     /// Idempotency keys that are remembered.
     pub idempotency_keys: Gauge,
@@ -358,10 +362,13 @@ impl StateMetrics {
             feature_level: to.gauge("feature_level", "The feature level of the applied state"),
             task_managers: to.add("task_managers", "TaskManagers by state", Family::default()),
             slots_total: to.gauge("slots", "Slots of TaskManagers that are not lost"),
-            slots_free: to.gauge("slots_free", "Free slots"),
+            slots_free: to.gauge("slots_free", "Free slots that a request can get"),
+            slots_unavailable: to.gauge("slots_unavailable", "Slots that are neither held nor free"),
             allocations: to.gauge("allocations", "Allocations that have not ended"),
-            jobs_running: to.gauge("jobs_running", "Running jobs"),
-            slots_pending: to.gauge("slots_pending", "Slots that declared requirements still lack"),
+            jobs_running: to.gauge("jobs_running", "Jobs that have not ended, including the waiting ones"),
+            jobs_waiting: to.gauge("jobs_waiting", "Jobs that lack slots"),
+            slots_pending: to
+                .gauge("slots_pending", "Slots that requirements, batches and waiting requests lack"),
             idempotency_keys: to.gauge("idempotency_keys", "Idempotency keys that are remembered"),
             idempotency_keys_counted: to.gauge(
                 "idempotency_keys_counted",

@@ -173,7 +173,10 @@ fn pending_max_limits_what_would_wait_and_never_refuses_a_reduction() {
     ledger.reply(wish("b", 1, 1));
     ledger.reply(patch("org", QueuePatch { pending_max: Some(Some(0)), ..Default::default() }, false));
     ledger.reply(wish("a", 2, 11));
-    assert_eq!(ledger.state.queue_load(&queue("org")), QueueLoad { running_jobs: 1, pending_slots: 2 });
+    assert_eq!(
+        ledger.state.queue_load(&queue("org")),
+        QueueLoad { running_jobs: 1, waiting_jobs: 2, pending_slots: 2 }
+    );
 }
 
 fn metered_seconds(ledger: &Ledger, name: &str, resource: &Resource) -> u128 {

@@ -106,10 +106,14 @@ pub struct Queue {
     pub state: QueueState,
     /// What the jobs in its subtree hold.
     pub used: Used,
-    /// Slots that the requirements of its jobs still lack.
+    /// Slots that requirements, batches and waiting requests lack, in it and in the queues below it.
     pub pending: u64,
-    /// Its running jobs.
+    /// Its own jobs that are neither deleted nor expired, including those whose work has ended.
     pub jobs: u64,
+    /// The jobs that have not ended, in it and in the queues below it. Servers of release 0.7 leave it out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub jobs_active: Option<u64>,
     /// The revision of the last change of its configuration.
     #[schema(value_type = u64)]
     pub changed_in_revision: Revision,
@@ -157,6 +161,11 @@ pub struct Queue {
 }
 
 impl Queue {
+    /// The number of jobs to show.
+    pub fn active_jobs(&self) -> u64 {
+        self.jobs_active.unwrap_or(self.jobs)
+    }
+
     /// Its whole configuration, which can be put back.
     pub fn spec(&self) -> QueueSpec {
         let QueueLimits { time_default, time_max, memory_per_core_default, owner_maximum, tasks_only } =

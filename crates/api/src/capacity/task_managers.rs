@@ -227,8 +227,15 @@ pub struct TaskManager {
     pub lost_since: Option<Timestamp>,
     /// Slots; where they are cut from a total, how many default slots are held or still fit.
     pub slots_total: u64,
-    /// The free slots among `slots_total`; 0 where it is lost.
+    /// The free slots among `slots_total` that a request can get.
     pub slots_free: u64,
+    /// The slots among `slots_total` that are neither held nor free, as in the overview; 0 where it is lost.
+    #[serde(default)]
+    pub slots_unavailable: u64,
+    /// The pool that has started it.
+    #[serde(default)]
+    #[schema(value_type = Option<String>)]
+    pub pool: Option<slotkeeper_state::PoolName>,
     /// Its total resources.
     #[serde(deserialize_with = "tolerant::profile")]
     pub total_profile: Profile,

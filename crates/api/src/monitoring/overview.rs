@@ -30,15 +30,15 @@ pub struct Overview {
     pub slots_total: u64,
     /// The free slots among `slots_total` that a request can get.
     pub slots_free: u64,
-    /// The slots among `slots_total` that jobs hold.
+    /// The slots that jobs hold, including those that they keep on a lost TaskManager.
     pub slots_allocated: u64,
-    /// Running jobs.
+    /// Jobs that are neither deleted nor expired, including those whose work has ended.
     pub jobs: u64,
     /// Finished jobs that are still listed.
     pub jobs_finished: u64,
     /// Requirements that lack slots.
     pub pending_requirements: u64,
-    /// Slots that requirements lack.
+    /// Slots that requirements, batches and waiting requests lack.
     pub pending_slots: u64,
     /// Queues.
     pub queues: u64,
@@ -54,12 +54,19 @@ pub struct Overview {
     /// Those of `batches_ended` that have failed.
     #[serde(default)]
     pub batches_failed: u64,
-    /// `jobs` without `batches_ended`.
+    /// Those of `jobs` that have not ended. They include the waiting ones.
     #[serde(default)]
     pub jobs_active: u64,
-    /// The empty slots of TaskManagers that take no new work.
+    /// The slots among `slots_total` that are neither held nor free. They are stuck, or their TaskManager
+    /// takes no new work, or one job has their TaskManager to itself.
     #[serde(default)]
     pub slots_unavailable: u64,
+    /// Jobs that lack slots.
+    #[serde(default)]
+    pub jobs_waiting: u64,
+    /// Jobs that have ended and are still listed: finished ones, and those whose batch or `run` has ended.
+    #[serde(default)]
+    pub jobs_ended: u64,
 }
 
 /// A condition that needs an operator.

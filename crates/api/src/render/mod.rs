@@ -3,14 +3,16 @@
 mod assignment;
 pub mod attempts;
 pub mod batches;
+mod jobs;
 pub mod pools;
 pub mod requirements;
 pub mod tokens;
 
+use slotkeeper_state::figures::WorkCounts;
 use slotkeeper_state::history::HistorySettings;
 use slotkeeper_state::{
-    AllocationPhase, Condition, EndReason, Grant, JobEnd, JobId, JobOrdering, JobPhase, JobSummary,
-    LogicalTime, Preemption, QueueName, QueuePhase, Resource, RevocationCause, WorkSpec,
+    AllocationPhase, Condition, EndReason, Grant, JobOrdering, LogicalTime, Preemption, QueueName,
+    QueuePhase, Resource, RevocationCause, WorkSpec,
 };
 
 use crate::capacity::devices::{DeviceAmount, DeviceRequest, DeviceShare, DeviceStatus};
@@ -22,13 +24,12 @@ use crate::framework::allocations::{Allocation, AllocationState, Ended, EndedAll
 use crate::framework::constraints::{Constraint, LabelOperator};
 use crate::framework::reasons::RefusalReasonCount;
 use crate::units::{DurationText, MemorySize, Timestamp};
-use crate::workload::batches::BatchProgress;
 use crate::workload::job_options::{Memory, TimeLimit};
-use crate::workload::jobs::{Job, JobEndReason, JobState};
 use crate::workload::launch::{Exit, Launch, OnDisconnect};
 
 pub(crate) use assignment::AssignmentDetails;
 pub use assignment::assignments;
+pub use jobs::{job, job_state, written_job};
 
 /// A time of the state.
 pub fn timestamp(time: LogicalTime) -> Timestamp {
@@ -203,67 +204,6 @@ pub fn task_manager_state(condition: Condition) -> TaskManagerState {
     }
 }
 
-pub fn job_state(phase: JobPhase) -> JobState {
-    match phase {
-        JobPhase::Running => JobState::Running,
-        JobPhase::Finished { .. } => JobState::Finished,
-    }
-}
-
-/// A job.
-pub fn job(id: &JobId, record: &slotkeeper_state::Job) -> Job {
-    job_from_parts(id, &record.summary(), Some(record), record.batch.as_deref().map(batches::progress))
-}
-
-/// The answer to a write. A replayed answer may be of an earlier job with this id, and then has no owner or
-/// name.
-pub fn written_job(state: &slotkeeper_state::State, id: &JobId, summary: &JobSummary) -> Job {
-    let record = state.jobs().get(id).filter(|present| present.created_at == summary.created_at);
-    job_from_parts(id, summary, record.map(|record| &**record), None)
-}
-
-fn job_from_parts(
-    id: &JobId,
-    job: &JobSummary,
-    record: Option<&slotkeeper_state::Job>,
-    batch: Option<BatchProgress>,
-) -> Job {
-    let finished_at = match job.phase {
-        JobPhase::Running => None,
-        JobPhase::Finished { at, .. } => Some(timestamp(at)),
-    };
-    let end_reason = match job.phase {
-        JobPhase::Running => None,
-        JobPhase::Finished { reason: JobEnd::Deleted, .. } => Some(JobEndReason::Deleted),
-        JobPhase::Finished { reason: JobEnd::LeaseExpired, .. } => Some(JobEndReason::LeaseExpired),
-    };
-    let owner = record.and_then(|record| record.owner.as_ref());
-    let status =
-        batch.as_ref().map(|batch| if finished_at.is_some() { "finished" } else { batch.status.as_str() });
-
-    Job {
-        job_id: id.clone(),
-        queue: job.queue.clone(),
-        priority: job.priority,
-        state: job_state(job.phase),
-        end_reason,
-        finished_at,
-        job_master_id: job.job_master_id.clone(),
-        lease_ms: job.lease_ms,
-        epoch: job.epoch,
-        requirements_version: job.requirements_version,
-        slots_allocated: job.usage.slots,
-        slots_pending: job.pending,
-        used: Used::from(&job.usage),
-        created_at: timestamp(job.created_at),
-        batch,
-        status: status.map(str::to_owned),
-        owner_only: owner.and(record).map(|record| record.is_owned_by_user || record.has_private_env),
-        owner: owner.map(|owner| owner.to_string()),
-        name: record.and_then(|record| record.name.as_deref()).map(str::to_owned),
-    }
-}
-
 pub(crate) fn queue_state(phase: QueuePhase) -> QueueState {
     match phase {
         QueuePhase::Running => QueueState::Running,
@@ -276,6 +216,7 @@ pub fn queue(
     state: &slotkeeper_state::State,
     name: &QueueName,
     queue: &slotkeeper_state::Queue,
+    work: WorkCounts,
     now: LogicalTime,
 ) -> Queue {
     let policy = &queue.policy;
@@ -313,8 +254,9 @@ pub fn queue(
         maximum: Ceiling::from(&queue.maximum),
         state: queue_state(queue.phase),
         used: Used::from(&queue.used),
-        pending: state.queue_load(name).pending_slots,
+        pending: work.pending_slots,
         jobs: queue.jobs,
+        jobs_active: Some(work.jobs_active),
         changed_in_revision: queue.changed_in,
         limits: queue_limits(&state.queues().get(name).unwrap_or(queue).limits),
         effective_limits: queue_limits(&state.effective_queue_limits(name)),

@@ -119,7 +119,8 @@ pub struct Job {
     pub requirements_version: RequirementVersion,
     /// Slots that it holds.
     pub slots_allocated: u64,
-    /// Slots that its requirements still lack.
+    /// Slots that its requirements, its batch and its waiting requests lack. The answer to a write leaves out
+    /// the waiting requests.
     pub slots_pending: u64,
     /// What it holds.
     pub used: Used,
@@ -137,7 +138,9 @@ pub struct Job {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub name: Option<String>,
-    /// With a batch: its status, or `finished`. `state` stays `running` after a batch's end.
+    /// With a batch: its status, or `finished`. Without one: `waiting` if it lacks slots and holds none,
+    /// `ended` if it stays after its `run` has ended, and otherwise missing. `state` stays `running` after
+    /// the end of the work.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub status: Option<String>,
@@ -148,9 +151,22 @@ pub struct Job {
 }
 
 impl Job {
-    /// Whether it has neither finished nor a batch that has ended.
+    /// The `status` of a job that lacks slots and holds none, and of a batch without a running task.
+    pub const WAITING: &str = "waiting";
+    /// The `status` of a job that stays after its `run` has ended.
+    pub const ENDED: &str = "ended";
+
+    /// Whether neither the job, nor its batch or its `run` has ended.
     pub fn is_active(&self) -> bool {
-        self.state == JobState::Running && self.batch.as_ref().is_none_or(|batch| !batch.status.is_final())
+        self.state == JobState::Running
+            && self.batch.as_ref().is_none_or(|batch| !batch.status.is_final())
+            && self.status.as_deref() != Some(Self::ENDED)
+    }
+
+    /// Whether its `status` is `waiting`.
+    pub fn is_waiting(&self) -> bool {
+        let status = self.batch.as_ref().map(|batch| batch.status.as_str());
+        status.or(self.status.as_deref()) == Some(Self::WAITING)
     }
 }
 

@@ -244,6 +244,9 @@ fn counts(overview: &Overview) -> Table {
         ("JOBS", overview.jobs_active),
         ("PENDING", overview.pending_slots),
     ];
+    if overview.jobs_waiting > 0 {
+        columns.push(("WAITING JOBS", overview.jobs_waiting));
+    }
     if overview.slots_unavailable > 0 {
         columns.push(("UNAVAILABLE", overview.slots_unavailable));
     }

@@ -15,9 +15,8 @@ use ratatui::widgets::{Block, Gauge, Paragraph, Row, Table, TableState, Tabs};
 use slotkeeper_api::cluster::Cluster;
 use slotkeeper_api::monitoring::overview::Overview;
 use slotkeeper_api::units::DurationText;
-use slotkeeper_api::workload::jobs::JobState;
 use slotkeeper_base::terminal::printable;
-use slotkeeper_client::{Client, ClientError, JobFilter, TaskManagerFilter};
+use slotkeeper_client::{Client, ClientError, TaskManagerFilter};
 use slotkeeper_server::signals::StopSignals;
 use tokio::sync::watch;
 
@@ -56,20 +55,16 @@ async fn rows(client: &Client, tab: usize) -> Result<Vec<(u64, [String; 5])>, Cl
         (slots, [name.to_string(), slots.to_string(), other.to_string(), fourth, fifth])
     };
     let mut rows: Vec<_> = match tab {
-        0 => (client
-            .all_jobs(JobFilter { state: Some(JobState::Running), ..JobFilter::default() })
-            .await?
-            .iter())
-        .filter(|job| job.is_active())
-        .map(|job| {
-            row(
-                &job.job_id,
-                job.slots_allocated,
-                job.slots_pending,
-                [job.queue.to_string(), job.priority.to_string()],
-            )
-        })
-        .collect(),
+        0 => (client.jobs_matching(&[("ended", Some("false".to_owned()))]).await?.iter())
+            .map(|job| {
+                row(
+                    &job.job_id,
+                    job.slots_allocated,
+                    job.slots_pending,
+                    [job.queue.to_string(), job.priority.to_string()],
+                )
+            })
+            .collect(),
         1 => (client.all_queues().await?.iter())
             .map(|queue| {
                 row(
@@ -145,8 +140,8 @@ fn draw(frame: &mut Frame<'_>, screen: &Screen, tab: usize, selection: &mut Tabl
         let (task_managers, lost) =
             (counts.task_managers.total - counts.task_managers.lost, counts.task_managers.lost);
         let title = format!(
-            " {task_managers} TaskManagers, {lost} lost, {} jobs, revision {} ",
-            counts.jobs_active, counts.revision
+            " {task_managers} TaskManagers, {lost} lost, {} jobs, {} waiting, revision {} ",
+            counts.jobs_active, counts.jobs_waiting, counts.revision
         );
         let label = format!(
             "{} of {} slots held, {} pending, {} free, {} unavailable",

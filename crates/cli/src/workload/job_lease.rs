@@ -17,7 +17,7 @@ use crate::context::Context;
 
 pub(super) const LEASE: DurationText = DurationText { ms: 60_000 };
 /// How long a job stays for the files that it has written.
-const KEPT_FOR: DurationText = DurationText { ms: 30 * 86_400_000 };
+const KEPT_FOR: DurationText = DurationText { ms: slotkeeper_state::limits::ENDED_RUN_LEASE_MS };
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) fn new_master(command: &str) -> JobMasterId {

@@ -301,7 +301,7 @@ async fn check_job(client: &Client, id: &str, named: Option<JobCondition>) -> Re
     Ok(match condition {
         _ if named.is_none() && job.batch.is_some() => Check::HasBatch,
         JobCondition::Running => Check::met_if(!is_finished, "it has finished"),
-        JobCondition::Finished if !is_finished && !job.is_active() => Check::NotYet(
+        JobCondition::Finished if !is_finished && job.batch.is_some() && !job.is_active() => Check::NotYet(
             "its batch has ended, and the job stays until it is deleted; see `--for completed`".to_owned(),
         ),
         JobCondition::Finished => Check::met_if(is_finished, "it is running"),

@@ -3,12 +3,11 @@
 //! `slotkeeper-revision` is the revision that the body reflects, read under the same lock or taken from the
 //! write's outcome. A response is rendered once, for hyper and the fast path alike.
 //!
-//! `events` converts events, `error` errors, and `slot_counts` counts slots for display.
+//! `events` converts events, and `error` errors.
 
 pub(crate) mod counted;
 pub mod error;
 pub(crate) mod events;
-pub(crate) mod slot_counts;
 
 use axum::body::Body;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};

@@ -83,6 +83,7 @@ async fn serve_until_stopped(
     let mut upkeep = JoinSet::new();
     upkeep.spawn(server.app.long_polls.clone().follow(server.app.services.replica.clone()).boxed());
     upkeep.spawn(crate::handlers::monitoring::alarms::exchange(server.app.clone()).boxed());
+    upkeep.spawn(crate::handlers::monitoring::waiting::share(server.app.clone()).boxed());
     upkeep.spawn(crate::history::upkeep::run(server.app.clone()).boxed());
     upkeep.spawn(notifications::run(server.app.clone()).boxed());
     if let Some(store) = &server.app.store {

@@ -10,8 +10,10 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use slotkeeper_scheduler::{Advice, Scheduler, Ticket};
+use slotkeeper_state::figures::WaitingRequests;
 use slotkeeper_state::{
-    Command, JobId, LogicalTime, Outcome, Rejection, Reply, RequestKey, Step, TaskManager, TaskManagerId,
+    Command, CowMap, JobId, LogicalTime, Outcome, Rejection, Reply, RequestKey, Step, TaskManager,
+    TaskManagerId,
 };
 
 use super::inbox::Inbox;
@@ -120,6 +122,7 @@ impl BatchBuilder {
         self.note_start_failures(&draft);
         self.place(&mut draft, inbox, is_busy, watchdog).await?;
         self.ask_solver(&draft);
+        self.publish_waiting_requests(self.scheduler.requested_slots_by_job().clone());
 
         self.shared.lacks_room_for_keys.store(!self.speculation.may_take_a_key(&draft), Ordering::Relaxed);
         Ok(draft)
@@ -144,6 +147,13 @@ impl BatchBuilder {
     pub(crate) fn refuse_waiting(&mut self, error: &SubmitError) {
         self.new_waits.clear();
         self.waiting.refuse_all(error);
+        self.publish_waiting_requests(CowMap::new());
+    }
+
+    /// The figures read the waiting requests from the replica, so that no read waits for the round loop.
+    fn publish_waiting_requests(&self, slots: CowMap<JobId, u64>) {
+        let requests = WaitingRequests { session: self.session.number, slots };
+        self.shared.deps.replica.note_waiting_requests(requests);
     }
 
     /// Counts one decision. Periodically yields to other tasks, and fails if the process was paused.

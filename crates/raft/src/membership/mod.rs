@@ -16,6 +16,7 @@ pub(crate) mod removal_probe;
 pub(crate) mod replacement;
 pub(crate) mod rollback_guard;
 pub(crate) mod superseded_guard;
+mod waiting;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, OnceLock};

@@ -29,6 +29,7 @@ pub use history::{Compacted, EventOffset, EventPage, RecordedEvent};
 use history::{EventBlock, History};
 use recent::Recent;
 use slotkeeper_base::sync::locked;
+use slotkeeper_state::figures::WaitingRequests;
 use slotkeeper_state::{Applied, ChainHash, LogicalTime, RecoveryRefused, Revision, State, StateHash};
 use tokio::sync::{broadcast, watch};
 
@@ -50,6 +51,7 @@ struct Shared {
     applied: broadcast::Sender<Arc<Applied>>,
     hashed: Hashed,
     slots_held: AtomicUsize,
+    waiting_requests: Mutex<Arc<WaitingRequests>>,
 }
 
 impl Default for Replica {
@@ -70,8 +72,17 @@ impl Replica {
         let (recent, hashed) = (Mutex::default(), Hashed::default());
         let slots_held = state.allocations().len().into();
         let history = Mutex::new(History::after(state.revision()));
-        let shared =
-            Shared { state: RwLock::new(state), recent, history, revision, applied, hashed, slots_held };
+        let waiting_requests = Mutex::default();
+        let shared = Shared {
+            state: RwLock::new(state),
+            recent,
+            history,
+            revision,
+            applied,
+            hashed,
+            slots_held,
+            waiting_requests,
+        };
         Self { shared: Arc::new(shared) }
     }
 
@@ -125,6 +136,19 @@ impl Replica {
     /// The number of live allocations. Does not take the state lock.
     pub fn slots_held(&self) -> usize {
         self.shared.slots_held.load(Ordering::Relaxed)
+    }
+
+    /// The requests that wait at the leader, as last noted here. They may be of an earlier session.
+    pub fn waiting_requests(&self) -> Arc<WaitingRequests> {
+        locked(&self.shared.waiting_requests).clone()
+    }
+
+    /// Keeps the waiting requests for the figures. Ignores a late message of a deposed leader.
+    pub fn note_waiting_requests(&self, requests: WaitingRequests) {
+        let mut known = locked(&self.shared.waiting_requests);
+        if requests.session >= known.session {
+            *known = Arc::new(requests);
+        }
     }
 
     /// Changes with every applied record and every installed snapshot; intermediate values may be skipped.

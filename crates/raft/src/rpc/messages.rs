@@ -12,6 +12,7 @@ use bytes::Bytes;
 use openraft::raft::{AppendError, AppendResult, TransferLeaderError, TransferLeaderResponse};
 use serde::{Deserialize, Serialize};
 use slotkeeper_state::codec::Format;
+use slotkeeper_state::figures::WaitingRequests;
 use slotkeeper_state::{ChainHash, FeatureLevel, Revision, StateHash};
 use uuid::Uuid;
 
@@ -99,6 +100,8 @@ pub enum Request {
     Store(StoreRequest),
     /// From now on, the connection carries only `Store`, in messages up to the size of the largest object.
     AllowObjects,
+    /// The requests that wait at the leader. Only sent from feature level 8 on.
+    Waiting(WaitingRequests),
 }
 
 /// The head of a snapshot.

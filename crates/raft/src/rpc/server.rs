@@ -396,6 +396,10 @@ impl Server {
                 Reply::Chain(applied.map(|(revision, chain)| AppliedChain { revision, chain }))
             }
             (Request::Alarms, Some(_)) => Reply::Alarms(self.alarms.borrow().clone()),
+            (Request::Waiting(requests), Some(_)) => {
+                self.context.replica.note_waiting_requests(requests);
+                Reply::Done
+            }
             (Request::Room, Some(_)) => Reply::Room(self.has_room().await),
             (Request::Removed, Some(_)) => {
                 self.removed.send_replace(true);

@@ -16,7 +16,7 @@ use super::past_use::owner_share;
 use super::ready_profiles::ReadyProfiles;
 use super::tree::{Tree, dominant_share};
 use crate::workload::Workload;
-use slotkeeper_state::{Job, JobId, QueueName, RequirementName, State};
+use slotkeeper_state::{CowMap, Job, JobId, QueueName, RequirementName, State};
 
 #[derive(Debug, Clone, Default)]
 struct JobEntry {
@@ -43,6 +43,8 @@ pub(super) struct Backlog {
     pub(super) ready_count: usize,
     /// The demands that may wait.
     pub(super) waiting_count: usize,
+    /// The slots of the requests that may wait, by job.
+    pub(super) requested_slots: CowMap<JobId, u64>,
     pub(super) infeasible: BTreeSet<Ticket>,
     broken_gangs: BTreeSet<Ticket>,
     pub(super) profiles: ReadyProfiles,
@@ -119,6 +121,7 @@ impl Backlog {
 
     pub(super) fn insert(&mut self, state: &State, mut demand: Demand) -> Ticket {
         self.learn(state, &demand);
+        self.count_request(&demand, true);
         self.last_ticket += 1;
         let ticket = Ticket(self.last_ticket);
         let job = demand.job.clone();
@@ -129,6 +132,21 @@ impl Backlog {
         self.index(ticket, true);
         self.relist(state, &job);
         ticket
+    }
+
+    /// Counts a demand in or out of `requested_slots`.
+    fn count_request(&mut self, demand: &Demand, is_present: bool) {
+        let Kind::Request(request) = &demand.kind else { return };
+        if request.wait_ms == 0 {
+            return;
+        }
+
+        let before = self.requested_slots.remove(&demand.job).unwrap_or(0);
+        let slots = u64::from(request.slots);
+        let after = if is_present { before + slots } else { before - slots };
+        if after > 0 {
+            self.requested_slots.insert(demand.job.clone(), after);
+        }
     }
 
     fn learn(&mut self, state: &State, demand: &Demand) {
@@ -150,7 +168,9 @@ impl Backlog {
     pub(super) fn remove(&mut self, state: &State, ticket: Ticket) {
         let Some(job) = self.get(ticket).map(|demand| demand.job.clone()) else { return };
         self.index(ticket, false);
-        self.demands.remove(&ticket);
+        if let Some(demand) = self.demands.remove(&ticket) {
+            self.count_request(&demand, false);
+        }
         self.jobs.get_mut(&job).expect("a demand's job has an entry").all.remove(&ticket);
         self.relist(state, &job);
     }

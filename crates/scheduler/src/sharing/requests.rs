@@ -6,7 +6,7 @@ use super::Scheduler;
 use super::demand::{Demand, Kind, Ticket};
 use crate::free_index::FreeIndexes;
 use crate::request::SlotRequest;
-use slotkeeper_state::{Allocate, JobId, LogicalTime, QueueName, Revision, State};
+use slotkeeper_state::{Allocate, CowMap, JobId, LogicalTime, QueueName, Revision, State};
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Requests {
@@ -132,12 +132,12 @@ impl Scheduler {
     pub fn requested_slots(&self, state: &State, queue: &QueueName) -> u64 {
         let is_within =
             |job: &JobId| state.jobs().get(job).is_some_and(|job| state.is_within_queue(&job.queue, queue));
-        let waits = |demand: &&Demand| matches!(&demand.kind, Kind::Request(request) if request.wait_ms > 0);
-        self.backlog
-            .iter()
-            .filter(waits)
-            .filter(|demand| is_within(&demand.job))
-            .map(|demand| u64::from(demand.slots))
-            .sum()
+        let within = self.requested_slots_by_job().iter().filter(|(job, _)| is_within(job));
+        within.map(|(_, slots)| slots).sum()
+    }
+
+    /// Slots that requests wait for. A request also counts in the short gap between two tries of its caller.
+    pub fn requested_slots_by_job(&self) -> &CowMap<JobId, u64> {
+        &self.backlog.requested_slots
     }
 }

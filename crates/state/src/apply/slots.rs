@@ -351,6 +351,7 @@ impl Transaction<'_> {
             self.state.indexes.change_load(&job.queue, |load| {
                 load.running_jobs = load.running_jobs + u64::from(is_running) - u64::from(was_running)
             });
+            self.state.indexes.update_ended_run(id, job);
         }
         job.queue.clone()
     }
@@ -383,6 +384,14 @@ impl Transaction<'_> {
         if waits == has_waited {
             return;
         }
+
+        let is_only_waiting_line = job.pending() == after;
+        if is_only_waiting_line {
+            self.state.indexes.change_load(&job.queue, |load| {
+                load.waiting_jobs = load.waiting_jobs + u64::from(waits) - u64::from(has_waited);
+            });
+        }
+
         let line = job.requirements.get(name).expect("it was just changed");
         let entry = PendingRequirement::of(id, job, line);
         let pending = &mut self.state.indexes.pending;

@@ -84,8 +84,8 @@ impl Capacity {
     fn move_row(&mut self, Row { standing, labels, before, after, members }: Row) {
         let count = u64::try_from(members.len()).expect("a length in memory fits 64 bits");
         let totals = self.totals.entry(standing).or_default();
-        totals.remove(&before, count);
-        totals.add(&after, count);
+        totals.remove(standing, &before, count);
+        totals.add(standing, &after, count);
         if standing == Availability::Active {
             let (was_shared, is_shared) =
                 (u64::from(!before.is_charged_whole()), u64::from(!after.is_charged_whole()));

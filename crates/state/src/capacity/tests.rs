@@ -126,6 +126,6 @@ fn the_walk_goes_from_the_least_to_the_most_loaded_and_leaves_out_who_has_no_fre
     assert_eq!(members, [2, 1, 1]);
     assert_eq!(
         capacity.totals(Availability::Active),
-        Totals { task_managers: 5, slots_total: 20, slots_free: 12 }
+        Totals { task_managers: 5, slots_total: 20, slots_free: 12, slots_unavailable: 0 }
     );
 }

@@ -97,6 +97,8 @@ pub(super) fn indexes_equal_a_rebuild(state: &Checked<'_>) -> Finding {
         ("revoked", state.indexes.revoked == rebuilt.revoked),
         ("flapping", state.indexes.flapping == rebuilt.flapping),
         ("queue_loads", state.indexes.queue_loads == rebuilt.queue_loads),
+        ("ended_runs", state.indexes.ended_runs == rebuilt.ended_runs),
+        ("stuck_slots", state.indexes.stuck_slots == rebuilt.stuck_slots),
         ("lenders", state.indexes.lenders == rebuilt.lenders),
         ("has_queue_limits", state.indexes.has_queue_limits == rebuilt.has_queue_limits),
     ];

@@ -27,7 +27,7 @@ pub(super) fn details(queue: &Queue) -> Details {
     let details = Details::default()
         .with("queue", &queue.name)
         .with("state", state_text(queue.state))
-        .with("jobs", queue.jobs)
+        .with("jobs", queue.active_jobs())
         .with("pending", queue.pending)
         .with("holds", held(&queue.used))
         .with("maximum", limits(&queue.maximum));

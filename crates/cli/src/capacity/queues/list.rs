@@ -24,7 +24,7 @@ fn table(queues: &[Queue]) -> Table {
         table.row([
             queue.name.to_string(),
             state_text(queue.state).to_owned(),
-            queue.jobs.to_string(),
+            queue.active_jobs().to_string(),
             queue.pending.to_string(),
             held(&queue.used),
             limits(&queue.maximum),

@@ -62,7 +62,7 @@ fn add_rows(table: &mut Table, children: &Children<'_>, parent: Option<&QueueNam
             limits(&queue.guaranteed),
             percent_of_guarantee(queue).map(|percent| format!("{percent}%")).unwrap_or_default(),
             limits(&queue.maximum),
-            queue.jobs.to_string(),
+            queue.active_jobs().to_string(),
             queue.pending.to_string(),
         ]);
         add_rows(table, children, Some(&queue.name), &format!("{indent}{below}"));

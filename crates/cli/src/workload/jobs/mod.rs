@@ -79,6 +79,8 @@ async fn describe(id: String, context: &Context) -> Result<(), Failure> {
 
 fn state_text(job: &Job) -> &'static str {
     match (job.state, job.end_reason) {
+        (JobState::Running, _) if job.batch.is_none() && job.is_waiting() => Job::WAITING,
+        (JobState::Running, _) if job.batch.is_none() && !job.is_active() => Job::ENDED,
         (JobState::Running, _) => {
             job.batch.as_ref().map_or("running", |batch| match batch.waits_for.as_deref() {
                 Some("hold") if batch.running > 0 => "running (hold)",

@@ -7,6 +7,7 @@ use slotkeeper_api::capacity::resources::Ceiling;
 use slotkeeper_api::convert::queues::{config, limit, limits_patch, ordering, phase, queue_change};
 use slotkeeper_api::{Page, render};
 use slotkeeper_leader::Intent;
+use slotkeeper_state::figures::WorkFigures;
 use slotkeeper_state::{
     Command, LogicalTime, QueueChange, QueueName, QueuePatch, Rejection, Reply, RequestKey,
 };
@@ -41,10 +42,11 @@ pub(crate) async fn list_queues(
     let page = PageOf::<QueueName>::take(&mut query)?;
     query.finish()?;
     let state = app.state();
+    let work = app.work_figures(&state);
 
     let visible =
         state.queues().range::<QueueName, _>(page.range()).filter(|(name, _)| actor.sees_queue(&state, name));
-    let body = page.fill(visible, |name, queue| Some((shown(&app, &state, name, queue), 0)));
+    let body = page.fill(visible, |name, queue| Some((shown(&app, &state, &work, name, queue), 0)));
     Ok(Answer::read(state.revision(), body))
 }
 
@@ -61,7 +63,7 @@ pub(crate) async fn get_queue(
     let state = app.state();
     let queue =
         state.queues().get(&name).ok_or_else(|| Refusal::from(&Rejection::UnknownQueue(name.clone())))?;
-    Ok(Answer::read(state.revision(), shown(&app, &state, &name, queue)))
+    Ok(Answer::read(state.revision(), shown(&app, &state, &app.work_figures(&state), &name, queue)))
 }
 
 /// Puts a queue: creates it (201), or replaces its configuration as a whole (200).
@@ -159,7 +161,8 @@ async fn write(
 
     // The meter stays as it was stored, so that a replay gives the same reading.
     let state = app.state();
-    let body = render::queue(&state, name, &queue, LogicalTime::default());
+    let work = app.work_figures(&state).in_queue(name);
+    let body = render::queue(&state, name, &queue, work, LogicalTime::default());
     Ok(Answer::written(written.revision, written.replayed, body).created(created))
 }
 
@@ -180,11 +183,12 @@ pub(crate) async fn delete_queue(
 fn shown(
     app: &App,
     state: &slotkeeper_state::State,
+    work: &WorkFigures,
     name: &QueueName,
     queue: &slotkeeper_state::Queue,
 ) -> Queue {
     let now = state.time_at(app.services.clock.wall_ms());
-    render::queue(state, name, queue, now)
+    render::queue(state, name, queue, work.in_queue(name), now)
 }
 
 fn force(mut query: QueryParameters) -> Result<bool, Refusal> {

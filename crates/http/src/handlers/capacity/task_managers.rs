@@ -13,6 +13,7 @@ use slotkeeper_api::framework::constraints::{Constraint, LabelOperator, selector
 use slotkeeper_api::render;
 use slotkeeper_leader::Intent;
 use slotkeeper_state::Health;
+use slotkeeper_state::figures::SlotCounts;
 use slotkeeper_state::{Command, Condition, Epoch, Generation, Name, Rejection, Reply, TaskManagerId};
 
 use crate::App;
@@ -21,7 +22,6 @@ use crate::request::extract::{JsonBody, Key, NoBody, Nothing, PathParameters, Qu
 use crate::request::pagination::PageOf;
 use crate::response::Answer;
 use crate::response::error::Refusal;
-use crate::response::slot_counts;
 use crate::routes::routes;
 
 routes! {
@@ -218,7 +218,7 @@ fn shown(
         _ => None,
     };
 
-    let counts = slot_counts::count(task_manager);
+    let counts = SlotCounts::for_task_manager(task_manager);
     let status = &task_manager.status;
     let (health, held_back_until) = match status.health {
         Health::Healthy => (TaskManagerHealth::Healthy, None),
@@ -264,6 +264,8 @@ fn shown(
         lost_since,
         slots_total: counts.total,
         slots_free: counts.free,
+        slots_unavailable: counts.unavailable,
+        pool: state.pools().workers().get(id).map(|worker| worker.pool.clone()),
         total_profile: Profile::from(&task_manager.offer.total().unwrap_or_default()),
         free_profile: Profile::from(&task_manager.free),
         slot_profile: Profile::from(task_manager.offer.slot_profile()),

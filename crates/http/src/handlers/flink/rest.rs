@@ -4,13 +4,14 @@
 
 use axum::extract::State;
 use serde_json::{Value, json};
+use slotkeeper_state::figures::SlotCounts;
 use slotkeeper_state::{JobEnd, JobPhase, Rejection, ResourceProfile, TaskManager, TaskManagerId};
 
 use crate::App;
 use crate::handlers::monitoring::overview::overview;
 use crate::request::extract::PathParameters;
+use crate::response::Answer;
 use crate::response::error::Refusal;
-use crate::response::{Answer, slot_counts};
 use crate::routes::routes;
 
 routes! {
@@ -25,19 +26,19 @@ const JVM_METRICS: &str = "
     nettyShuffleMemorySegmentsUsed nettyShuffleMemorySegmentsTotal nettyShuffleMemoryAvailable
     nettyShuffleMemoryUsed nettyShuffleMemoryTotal";
 
-/// Flink's cluster overview. A job whose lease ran out counts as failed, and a deleted one as finished.
+/// Flink's cluster overview. A job whose lease ran out counts as failed, and any other ended one as finished.
 #[utoipa::path(get, path = "/overview", tag = "Flink", responses((status = 200, body = Object)))]
 pub(crate) async fn flink_overview(State(app): State<App>) -> Answer<Value> {
     let state = app.state();
-    let counts = overview(&state);
+    let counts = overview(&state, &app.work_figures(&state));
     let has_failed = |phase| matches!(phase, JobPhase::Finished { reason: JobEnd::LeaseExpired, .. });
     let failed = state.jobs().values().filter(|job| has_failed(job.phase)).count() as u64;
     let body = json!({
         "taskmanagers": counts.task_managers.total - counts.task_managers.lost,
         "slots-total": counts.slots_total,
         "slots-available": counts.slots_free,
-        "jobs-running": counts.jobs,
-        "jobs-finished": counts.jobs_finished - failed,
+        "jobs-running": counts.jobs_active,
+        "jobs-finished": counts.jobs_ended - failed,
         "jobs-cancelled": 0,
         "jobs-failed": failed,
         "flink-version": concat!("slotkeeper-", env!("CARGO_PKG_VERSION")),
@@ -76,7 +77,8 @@ pub(crate) async fn flink_task_manager(
 }
 
 fn shown(app: &App, id: &TaskManagerId, task_manager: &TaskManager) -> Value {
-    let (counts, total) = (slot_counts::count(task_manager), task_manager.offer.total().unwrap_or_default());
+    let counts = SlotCounts::for_task_manager(task_manager);
+    let total = task_manager.offer.total().unwrap_or_default();
     let memory = total.plain().into_iter().skip(1).fold(0, u64::saturating_add);
     let heard_ago_ms = app.services.leader.last_heartbeat_ago_ms(id);
     // Despite its name, Flink's field holds the time of the last heartbeat.

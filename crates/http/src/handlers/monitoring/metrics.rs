@@ -10,6 +10,7 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
+use slotkeeper_api::monitoring::overview::Overview;
 use slotkeeper_telemetry::Metrics;
 
 use super::events::STREAMS_MAX;
@@ -26,27 +27,30 @@ routes! {
     responses((status = 200, content_type = "text/plain", body = String)))]
 pub(crate) async fn get_metrics(State(app): State<App>) -> Response {
     let flink = flink::encode(&app).await;
-    set_state_figures(&app);
+    let (counts, work) = {
+        let state = app.state();
+        let work = app.work_figures(&state);
+        (overview(&state, &work), work)
+    };
+
+    set_state_figures(&app, &counts);
     set_cluster_figures(&app);
     let streams = STREAMS_MAX - app.event_streams.available_permits();
     app.services.metrics.http.event_streams.set(signed(streams as u64));
-    let mut response =
-        Body::from(labelled::of(&app).encode() + &flink + &app.services.metrics.encode()).into_response();
+
+    let labelled = labelled::scrape(&app, &counts, &work).encode();
+    let mut response = Body::from(labelled + &flink + &app.services.metrics.encode()).into_response();
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(Metrics::media_type()));
     response
 }
 
-fn set_state_figures(app: &App) {
+fn set_state_figures(app: &App, counts: &Overview) {
     app.services.metrics.rounds.queued.set(signed(app.services.leader.queued() as u64));
-    let (counts, ended, keys, counted) = {
+    let (keys, counted) = {
         let state = app.state();
-        (
-            overview(&state),
-            state.ended_batches().total(),
-            state.idempotency().len(),
-            state.idempotency().counted(),
-        )
+        (state.idempotency().len(), state.idempotency().counted())
     };
+
     let figures = &app.services.metrics.state;
     figures.revision.set(signed(counts.revision.0));
     figures.feature_level.set(i64::from(app.state().feature_level().0));
@@ -62,7 +66,9 @@ fn set_state_figures(app: &App) {
     figures.slots_total.set(signed(counts.slots_total));
     figures.slots_free.set(signed(counts.slots_free));
     figures.allocations.set(signed(counts.slots_allocated));
-    figures.jobs_running.set(signed(counts.jobs - ended));
+    figures.slots_unavailable.set(signed(counts.slots_unavailable));
+    figures.jobs_running.set(signed(counts.jobs_active));
+    figures.jobs_waiting.set(signed(counts.jobs_waiting));
     figures.slots_pending.set(signed(counts.pending_slots));
     figures.idempotency_keys.set(signed(keys as u64));
     figures.idempotency_keys_counted.set(signed(counted));

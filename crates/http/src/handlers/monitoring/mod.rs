@@ -8,3 +8,4 @@ pub(crate) mod metrics;
 pub(crate) mod overview;
 pub(crate) mod past_use;
 pub(crate) mod ui;
+pub(crate) mod waiting;

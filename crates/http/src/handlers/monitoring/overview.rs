@@ -4,6 +4,7 @@ use axum::extract::State;
 use slotkeeper_api::monitoring::overview::{Alarm, Overview, TaskManagerCounts};
 use slotkeeper_raft::ProbeError;
 use slotkeeper_state::capacity::Availability;
+use slotkeeper_state::figures::WorkFigures;
 use slotkeeper_state::token::Access;
 
 use crate::access::Actor;
@@ -16,10 +17,6 @@ use crate::{App, ClusterMember};
 routes! {
     get_overview: Read, Any;
 }
-
-/// The TaskManagers that are not lost, and take no new work.
-const TAKES_NO_WORK: [Availability; 4] =
-    [Availability::Cordoned, Availability::Draining, Availability::Drained, Availability::Unhealthy];
 
 /// Counts over the whole state at one revision.
 #[utoipa::path(get, path = "/v1/overview", tag = "Cluster", responses((status = 200, body = Overview)))]
@@ -36,7 +33,7 @@ pub(crate) async fn get_overview(
         alarms = super::alarms::without_other_queues(&state, &actor, alarms);
     }
 
-    Ok(Answer::read(state.revision(), Overview { alarms, ..overview(&state) }))
+    Ok(Answer::read(state.revision(), Overview { alarms, ..overview(&state, &app.work_figures(&state)) }))
 }
 
 /// The alarms of this server.
@@ -109,49 +106,45 @@ fn remedy_for_silence(app: &App, node_id: u64) -> String {
 
 /// Counts over `state`, without alarms, which are not part of it. It passes over no jobs and no
 /// TaskManagers, because applying waits meanwhile.
-pub(crate) fn overview(state: &slotkeeper_state::State) -> Overview {
-    let capacity = state.indexes().capacity();
-    let open = capacity.totals(Availability::Active);
-    let closed = TAKES_NO_WORK.map(|availability| capacity.totals(availability));
-    let [cordoned, draining, drained, unhealthy] = closed.map(|totals| u64::from(totals.task_managers));
-    let active = u64::from(open.task_managers) + unhealthy;
-    let (total, lost) =
-        (capacity.task_managers().into(), capacity.totals(Availability::Lost).task_managers.into());
+pub(crate) fn overview(state: &slotkeeper_state::State, work: &WorkFigures) -> Overview {
+    let slots = state.slot_counts();
     let jobs = state.queues().values().map(|queue| queue.jobs).sum();
-    let pending = state.indexes().pending();
-    let ended = state.ended_batches();
+    let listed_jobs = count(state.jobs().len()) + state.history().counts.total();
+    let ended_batches = state.ended_batches();
 
     Overview {
-        task_managers: TaskManagerCounts { total, active, cordoned, draining, drained, lost },
-        slots_total: open.slots_total + closed.iter().map(|totals| totals.slots_total).sum::<u64>(),
-        slots_free: open.slots_free,
+        task_managers: task_manager_counts(state),
+        slots_total: slots.total,
+        slots_free: slots.free,
+        slots_unavailable: slots.unavailable,
         slots_allocated: count(state.allocations().len()),
         jobs,
-        jobs_finished: count(state.jobs().len()) + state.history().counts.total() - jobs,
-        pending_requirements: count(pending.len()),
-        pending_slots: pending.iter().filter_map(|line| pending_slots(state, line)).sum(),
+        jobs_finished: listed_jobs - jobs,
+        jobs_active: work.cluster.jobs_active,
+        jobs_waiting: work.cluster.jobs_waiting,
+        jobs_ended: listed_jobs - work.cluster.jobs_active,
+        batches_ended: ended_batches.total(),
+        batches_failed: ended_batches.failed,
+        pending_requirements: count(state.indexes().pending().len()),
+        pending_slots: work.cluster.pending_slots,
         queues: count(state.queues().len()),
         revision: state.revision(),
         alarms: Vec::new(),
-        batches_ended: ended.total(),
-        batches_failed: ended.failed,
-        jobs_active: jobs - ended.total(),
-        slots_unavailable: unavailable_slots(state),
     }
 }
 
-/// The empty slots that no request can get.
-pub(crate) fn unavailable_slots(state: &slotkeeper_state::State) -> u64 {
+fn task_manager_counts(state: &slotkeeper_state::State) -> TaskManagerCounts {
     let capacity = state.indexes().capacity();
-    TAKES_NO_WORK.into_iter().map(|availability| capacity.totals(availability).slots_free).sum()
-}
+    let count_in = |availability| u64::from(capacity.totals(availability).task_managers);
 
-fn pending_slots(
-    state: &slotkeeper_state::State,
-    line: &slotkeeper_state::PendingRequirement,
-) -> Option<u64> {
-    let line = state.jobs().get(&line.job)?.requirements.get(&line.requirement)?;
-    Some(u64::from(line.pending()))
+    TaskManagerCounts {
+        total: capacity.task_managers().into(),
+        active: count_in(Availability::Active) + count_in(Availability::Unhealthy),
+        cordoned: count_in(Availability::Cordoned),
+        draining: count_in(Availability::Draining),
+        drained: count_in(Availability::Drained),
+        lost: count_in(Availability::Lost),
+    }
 }
 
 /// A count in memory fits 64 bits.

@@ -201,8 +201,8 @@ async fn write(
         ("queue" = Option<String>, Query, description = "Only in this queue"),
         ("owner" = Option<String>, Query, description = "Only of this owner"),
         ("state" = Option<JobState>, Query, description = "Only in this state"),
-        ("ended" = Option<bool>, Query, description = "Only those that have finished or whose batch has ended, or only the others"),
-        ("status" = Option<BatchStatus>, Query, description = "Only with a batch of this status"),
+        ("ended" = Option<bool>, Query, description = "Only those that have finished or whose batch or `run` has ended, or only the others"),
+        ("status" = Option<BatchStatus>, Query, description = "Only with this status"),
         ("job_name" = Option<String>, Query, description = "Only with this name"),
         ("since" = Option<String>, Query, description = "Without those that ended before this date, or longer ago than this duration"),
         ("before" = Option<String>, Query, description = "Only those that ended before this date, or longer ago than this duration"),
@@ -224,11 +224,13 @@ pub(crate) async fn list_jobs(
     })?;
     let ended = query.take::<bool>("ended")?;
     let status = query.take_with("status", BatchStatus::parse)?;
+    // A job without a batch can wait too, which the filter of batches would miss.
+    let only_waiting = status == Some(BatchStatus::Waiting);
     let filter = JobFilter {
         queue,
         owner: take_owner(&mut query)?,
         name: query.take("job_name")?,
-        status,
+        status: if only_waiting { None } else { status },
         since_ms: listing::take_date(&app, &mut query, "since")?,
         before_ms: listing::take_date(&app, &mut query, "before")?,
         skips_lost: query.take("skip_lost")?.unwrap_or(false),
@@ -239,11 +241,16 @@ pub(crate) async fn list_jobs(
     };
     query.finish()?;
 
-    listing::list(&app, &actor, &page, &filter, |_, id, job| {
-        let in_state = wanted.is_none_or(|wanted| render::job_state(job.phase) == wanted);
-        let has_ended =
-            !job.is_registered() || job.batch.as_ref().is_some_and(|batch| batch.ended_at.is_some());
-        (in_state && ended.is_none_or(|ended| ended == has_ended)).then(|| (render::job(id, job), 0))
+    let requests = app.waiting_requests(&app.state());
+    listing::list(&app, &actor, &page, &filter, |_, id, record| {
+        if wanted.is_some_and(|wanted| render::job_state(record.phase) != wanted) {
+            return None;
+        }
+
+        let job = render::job(id, record, &requests);
+        let is_wanted =
+            ended.is_none_or(|ended| ended != job.is_active()) && (!only_waiting || job.is_waiting());
+        is_wanted.then_some((job, 0))
     })
     .await
 }
@@ -260,7 +267,7 @@ pub(crate) async fn get_job(
     let id: JobId = path.get("job_id")?;
     let state = app.state();
     let job = state.jobs().get(&id).ok_or_else(|| Refusal::from(&Rejection::UnknownJob(id.clone())))?;
-    Ok(Answer::read(state.revision(), render::job(&id, job)))
+    Ok(Answer::read(state.revision(), render::job(&id, job, &app.waiting_requests(&state))))
 }
 
 /// Ends a job: everything that it held is released.

@@ -3,19 +3,21 @@
 
 use std::collections::BTreeMap;
 
+use slotkeeper_api::monitoring::overview::Overview;
 use slotkeeper_raft::Fitness;
+use slotkeeper_state::figures::WorkFigures;
 use slotkeeper_state::pool::WorkerPhase;
 use slotkeeper_state::{Queue, QueueName, Resource, ResourceLimit, State};
 use slotkeeper_telemetry::scrape::{Labels, Scrape};
 
 use crate::App;
-use crate::handlers::monitoring::overview::{KEY_ALARM, alarms, overview, unavailable_slots};
+use crate::handlers::monitoring::overview::{KEY_ALARM, alarms};
 use crate::response::events::worker_state;
 
 /// Resources of one queue that get a series. Agents choose their names, so nothing else bounds them.
 const RESOURCES_MAX: usize = 24;
 
-pub(super) fn of(app: &App) -> Scrape {
+pub(super) fn scrape(app: &App, counts: &Overview, work: &WorkFigures) -> Scrape {
     let mut scrape = Scrape::default();
     scrape.add_process();
     let machine_ms =
@@ -46,18 +48,13 @@ pub(super) fn of(app: &App) -> Scrape {
     add_store_caches(&mut scrape, app);
     let state = app.state();
     scrape.gauge(
-        "slotkeeper_slots_unavailable",
-        "Empty slots of TaskManagers that take no new work",
-        unavailable_slots(&state) as f64,
-    );
-    scrape.gauge(
         "slotkeeper_schedules_skipping",
         "Schedules whose latest run has not happened",
         state.schedule_index().missing_runs.len() as f64,
     );
-    add_queues(&mut scrape, &state);
+    add_queues(&mut scrape, &state, work);
     add_pools(&mut scrape, &state);
-    add_flink_names(&mut scrape, &state);
+    add_flink_names(&mut scrape, &state, counts);
     scrape
 }
 
@@ -141,7 +138,7 @@ fn add_store_caches(scrape: &mut Scrape, app: &App) {
     );
 }
 
-fn add_queues(scrape: &mut Scrape, state: &State) {
+fn add_queues(scrape: &mut Scrape, state: &State, work: &WorkFigures) {
     let each = |value: &dyn Fn(&QueueName, &Queue) -> u64| -> Vec<(Labels, f64)> {
         state
             .queues()
@@ -152,11 +149,15 @@ fn add_queues(scrape: &mut Scrape, state: &State) {
     scrape.gauges("slotkeeper_queue_slots", "Slots that the queue holds", each(&|_, queue| queue.used.slots));
     scrape.gauges(
         "slotkeeper_queue_jobs",
-        "Running jobs of the queue",
-        each(&|name, _| state.active_jobs(name)),
+        "Jobs that have not ended, in the queue and below it",
+        each(&|name, _| work.in_queue(name).jobs_active),
     );
-    let pending = each(&|name, _| state.queue_load(name).pending_slots);
-    scrape.gauges("slotkeeper_queue_slots_pending", "Slots that the queue's requirements lack", pending);
+    let pending = each(&|name, _| work.in_queue(name).pending_slots);
+    scrape.gauges(
+        "slotkeeper_queue_slots_pending",
+        "Slots that jobs lack, in the queue and below it",
+        pending,
+    );
     let by_resource = |amounts: &dyn Fn(&Queue) -> BTreeMap<Resource, u64>| {
         let mut series = Vec::new();
         for (name, queue) in state.queues() {
@@ -203,8 +204,7 @@ fn add_pools(scrape: &mut Scrape, state: &State) {
     scrape.gauges("slotkeeper_pool_start_failures", "Failed starts since a worker last registered", failures);
 }
 
-fn add_flink_names(scrape: &mut Scrape, state: &State) {
-    let counts = overview(state);
+fn add_flink_names(scrape: &mut Scrape, state: &State, counts: &Overview) {
     let starting =
         state.pools().workers().values().filter(|worker| worker.phase < WorkerPhase::Running).count();
     for (name, help, count) in [
@@ -220,11 +220,7 @@ fn add_flink_names(scrape: &mut Scrape, state: &State) {
             counts.slots_total,
         ),
         ("taskSlotsAvailable", "Free slots of Slotkeeper's workers, not Flink's slots", counts.slots_free),
-        (
-            "numRunningJobs",
-            "Slotkeeper's running jobs of any kind, not Flink's jobs",
-            counts.jobs - state.ended_batches().total(),
-        ),
+        ("numRunningJobs", "Slotkeeper's running jobs of any kind, not Flink's jobs", counts.jobs_active),
     ] {
         scrape.gauge(&format!("flink_jobmanager_{name}"), help, count as f64);
     }
