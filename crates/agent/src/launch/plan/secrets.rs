@@ -36,7 +36,8 @@ pub fn doubt(value: &str) -> Option<&'static str> {
     if value.is_empty() {
         return Some("the file is empty");
     }
-    (value.trim() != value).then_some("the blanks at the start or the end of the file are part of the value")
+    let has_blanks = value.trim() != value && !value.contains('\n');
+    has_blanks.then_some("the blanks at the start or the end of the file are part of the value")
 }
 
 fn is_list_of_variables(text: &str) -> bool {
@@ -57,7 +58,8 @@ fn assignment(line: &str) -> Option<(&str, &str)> {
     shell::is_name(name).then_some((name, value))
 }
 
-/// The text without a byte order mark and without line ends at its end, which editors add.
+/// The text without a byte order mark. A single line loses the line ends that editors add. Several lines stay
+/// as they are, because OpenSSH refuses a key without its last line end.
 pub fn value(name: &str, path: &Path) -> io::Result<String> {
     if !fs::metadata(path)?.is_file() {
         return Err(io::Error::other("it is not a regular file"));
@@ -68,7 +70,8 @@ pub fn value(name: &str, path: &Path) -> io::Result<String> {
     }
 
     let text = decode_text(&bytes).map_err(io::Error::other)?;
-    let text = text.trim_end_matches(['\r', '\n']);
+    let line = text.trim_end_matches(['\r', '\n']);
+    let text = if line.contains('\n') { &text } else { line };
     let mut assigned = text.lines().filter_map(|line| line.split_once('='));
     if assigned.any(|(left, _)| left.trim().trim_start_matches("export ") == name) {
         return Err(io::Error::other(format!(
@@ -98,6 +101,7 @@ mod tests {
             assert!(problem.contains("only the value") && !problem.contains("abc"), "{problem}");
         }
         assert_eq!(of("YQ==\n").unwrap(), "YQ==");
+        assert_eq!((of("a\r\nb\r\n").unwrap().as_str(), doubt("a\nb\n")), ("a\r\nb\r\n", None));
         assert_eq!(["", "abc ", "a b"].map(|value| doubt(value).is_some()), [true, true, false]);
     }
 
