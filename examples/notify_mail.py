@@ -34,6 +34,8 @@ def one_line(text: str) -> str:
 
 def compose(message: dict[str, Any], sender: str, recipients: list[str], notes: list[str]) -> bytes:
     members = [f"{key}: {message[key]}" for key in BODY_MEMBERS if message[key]]
+    if row := (message.get("row") or {}).get("text"):
+        members.append(f"row: {row}")
     lines = [message["text"], "", *members, "", *notes]
     mail = MIMEText("\n".join(map(one_line, lines)), "plain", "utf-8")
 

@@ -128,7 +128,16 @@ fn expect_recovery(domain: &mut Domain) {
     let oracle = &domain.world.oracle;
     for (id, job) in oracle.state().jobs() {
         let has_ended = job.batch.as_ref().is_some_and(|batch| batch.ended_at.is_some());
-        assert_eq!(oracle.schedules.notified.contains_key(id), has_ended, "the notification of {id}");
+        // A stage reports its end only after the stages before it.
+        let may_wait = has_ended
+            && oracle
+                .state()
+                .run_of_job(id)
+                .is_some_and(|run| !run.stages.is_empty() && oracle.state().is_run_active(&run));
+        assert!(
+            may_wait || oracle.schedules.notified.contains_key(id) == has_ended,
+            "the notification of {id}"
+        );
     }
 }
 
@@ -158,7 +167,12 @@ fn requests_of_users(world: &mut World) -> Vec<Request> {
             commands.push(if name == SCHEDULES[0] {
                 put_schedule(name, "alice", Recurrence::Period { ms: PERIOD_MS }, first_ms)
             } else {
-                let stages = vec![stage("first", &[]), stage("second", &[("first", AwaitedEnd::Any)])];
+                let stages = vec![
+                    stage("first", &[]),
+                    stage("second", &[("first", AwaitedEnd::Success)]),
+                    stage("alert", &[("first", AwaitedEnd::AnyFailure), ("second", AwaitedEnd::AnyFailure)]),
+                    stage("tidy", &[("second", AwaitedEnd::Any)]),
+                ];
                 put_pipeline(name, stages, PERIOD_MS, first_ms)
             });
         }

@@ -93,9 +93,10 @@ pub use entities::workload::attempt::history::{
 pub use entities::workload::attempt::{AttemptCause, ProcessEnd, StopNotice, StoppedBy};
 pub use entities::workload::batch::array::TaskArray;
 pub use entities::workload::batch::controls::{
-    AwaitedEnd, BatchControl, BatchOptions, Dependency, DependencyState, KnownEnd,
+    Awaited, AwaitedEnd, BatchControl, BatchOptions, Dependency, DependencyState, KnownEnd,
 };
 pub use entities::workload::batch::overrides::{Gpus, TaskOverride};
+pub use entities::workload::batch::stage::StageStatus;
 pub use entities::workload::batch::{
     AttemptResult, BatchAction, BatchCommand, BatchJob, BatchPhase, BatchSpec, EndedAttempt,
 };

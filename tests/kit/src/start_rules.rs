@@ -103,7 +103,7 @@ impl StartRules {
 fn meets(end: Option<BatchPhase>, condition: &Dependency) -> bool {
     match condition.awaits {
         AwaitedEnd::Success => end == Some(BatchPhase::Succeeded),
-        AwaitedEnd::Failure => end == Some(BatchPhase::Failed),
+        AwaitedEnd::Failure | AwaitedEnd::AnyFailure => end == Some(BatchPhase::Failed),
         AwaitedEnd::Any => end.is_some(),
     }
 }
@@ -137,7 +137,14 @@ pub fn random_control(mut random: impl FnMut() -> usize) -> BatchControl {
 
 pub fn retry_with(job: &JobId, tasks: &[u32], change: TaskOverride) -> Command {
     let tasks = (!tasks.is_empty()).then(|| tasks.iter().copied().collect());
-    Command::RetryTasks(TaskRetry { job: job.clone(), tasks, lost: BTreeSet::new(), change, table: None })
+    Command::RetryTasks(TaskRetry {
+        job: job.clone(),
+        tasks,
+        lost: BTreeSet::new(),
+        change,
+        table: None,
+        secrets: Default::default(),
+    })
 }
 
 /// A retry of some tasks below 6, or of all, with one of three time limits.

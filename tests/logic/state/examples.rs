@@ -101,6 +101,7 @@ pub fn wrapped_commands() -> Vec<Command> {
         vec![Command::SetTimeLimit(job("job"), Some(60_000))],
         super::rules_takeover::examples(),
         super::rules_runs::examples(),
+        super::rules_stages::examples(),
     ]
     .concat()
 }
@@ -179,7 +180,11 @@ fn of_level_4() -> Vec<Example> {
     let mut examples = Vec::new();
     add(&mut examples, "CredentialCommand", rules_credentials::examples());
     add(&mut examples, "BatchControl", vec![Hold, Resume, Retry(None), CancelTask(3), SetParallel(4)]);
-    add(&mut examples, "AwaitedEnd", vec![AwaitedEnd::Success, AwaitedEnd::Any, AwaitedEnd::Failure]);
+    add(
+        &mut examples,
+        "AwaitedEnd",
+        vec![AwaitedEnd::Success, AwaitedEnd::Any, AwaitedEnd::Failure, AwaitedEnd::AnyFailure],
+    );
     add(
         &mut examples,
         "StoppedBy",

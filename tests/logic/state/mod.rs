@@ -40,6 +40,7 @@ mod rules_runs;
 mod rules_schedules;
 mod rules_sessions;
 mod rules_sso;
+mod rules_stages;
 mod rules_takeover;
 mod rules_task_managers;
 mod rules_teams;

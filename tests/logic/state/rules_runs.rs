@@ -207,26 +207,30 @@ fn a_refused_stage_leaves_no_job_of_its_pipeline() {
 }
 
 #[test]
-fn a_run_is_active_until_each_stage_has_finished_or_waits_for_a_failed_one() {
+fn a_run_is_active_until_each_stage_has_ended() {
     let follower = scheduled_pipeline();
     assert_eq!(follower.lead_at(minute(1)), [FIRST]);
-    assert_eq!(follower.status_of(FIRST).as_deref(), Some("waiting"));
-
-    follower.cancel(&format!("{FIRST}-load"));
-    assert_eq!(follower.status_of(FIRST).as_deref(), Some("cancelled"));
-    assert_eq!(follower.lead_at(minute(2)), [SECOND]);
-    assert!(follower.retry(&format!("{FIRST}-load")).is_err());
 
     // Only `clean` is left.
-    follower.cancel(&format!("{SECOND}-merge"));
-    follower.cancel(&format!("{SECOND}-load"));
-    assert_eq!(follower.lead_at(minute(3)).len(), 0);
+    follower.cancel(&format!("{FIRST}-load"));
+    assert_eq!(
+        (follower.status_of(FIRST).as_deref(), follower.lead_at(minute(2)).len()),
+        (Some("waiting"), 0)
+    );
+
+    follower.cancel(&format!("{FIRST}-clean"));
+    assert_eq!(
+        (follower.status_of(FIRST).as_deref(), follower.lead_at(minute(3)).len()),
+        (Some("cancelled"), 1)
+    );
+    assert!(follower.retry(&format!("{FIRST}-load")).is_err());
 }
 
 #[test]
-fn a_stage_that_becomes_ready_late_overlaps_no_other_run() {
+fn a_stage_of_level_7_that_becomes_ready_late_overlaps_no_other_run() {
     for has_other_run in [true, false] {
-        let follower = scheduled_pipeline();
+        let follower = each_minute_at(FeatureLevel::SEVEN);
+        follower.apply(put_pipeline("s", three_stages(), MINUTE_MS, minute(1))).unwrap();
         follower.lead_at(minute(1));
         follower.cancel(&format!("{FIRST}-load"));
         follower.lead_at(minute(2));

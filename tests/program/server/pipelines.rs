@@ -285,16 +285,55 @@ fn a_date_that_has_succeeded_runs_again_only_after_a_confirmation() {
 }
 
 #[test]
-fn a_pipeline_tells_of_the_work_that_it_has_left_out() {
-    let site = site(&[]);
+fn a_retry_repeats_a_later_stage_with_the_new_results() {
+    let site = site_on_dev(&[]);
     let _agent = site.commands_agent("w");
-    let stages = "{name: a, results: [out], command: [sh, -c, 'test $SLOTKEEPER_ATTEMPT = 2']}\n---\n\
-                  {name: b, input_from: [a], after_any: [a], command: [date]}";
+    let stages = "{name: a, tasks: 2, required_results: [n], command: [sh, -c, \
+                  'test $SLOTKEEPER_TASK_INDEX = 0 -o $SLOTKEEPER_ATTEMPT = 2 && echo 1 >n']}\n---\n\
+                  {name: b, input_from: [a], after_any: [a], required_results: [sum], \
+                  command: [sh, -c, 'cat inputs/a/*/n | wc -l >sum']}\n---\n\
+                  {name: c, input_from: [b], command: [cat, inputs/b/0/sum]}";
     fs::write(site.path("p.yaml"), stages).unwrap();
 
     site.refuses("sk submit p -f p.yaml --wait", "because of job `p-a`");
-    let said = site.prints("sk jobs retry p-a; sk wait job p 2>&1");
-    assert!(said.contains("job p-b has run without the failed tasks of job p-a"), "{said}");
+    assert_eq!(site.prints("sk logs p-c"), "1");
+
+    // The agent has the first sum in its cache.
+    site.prints("sk dev kill leader; sk jobs retry p-a; sk wait job p");
+    assert_eq!(site.prints("sk logs p-c; sk cp p-b:sum .; cat sum"), "2\n2");
+}
+
+#[test]
+fn a_failed_run_tidies_up_and_alerts_and_one_retry_gives_all_stages_a_new_password() {
+    let site = site(&[]);
+    let _agent = site.commands_agent("w");
+    let out = site.path("out").display().to_string();
+    let stage = |name: &str, keys: &str, script: &str| {
+        format!("--- {{name: {name}, {keys}, command: [sh, -c, 'echo {name} >>{out}; {script}']}}\n")
+    };
+    let stages = [
+        stage("load", "env_files: {DB: pw}", "test $DB = new"),
+        stage("sum", "after: [load], env_files: {DB: pw}", "test $DB = new"),
+        stage("alert", "after_any_failure: [load, sum]", "true"),
+        stage("tidy", "after_any: [sum, alert]", "true"),
+    ];
+    fs::write(site.path("p.yaml"), stages.concat()).unwrap();
+
+    site.refuses("echo old >pw; sk submit p -f p.yaml --wait", "because of job `p-load`");
+    assert_eq!(site.lines(3), ["load", "alert", "tidy"]);
+
+    site.refuses("sk jobs retry p-load --env-file OTHER=pw", "no secret `OTHER`");
+    site.prints("echo new >pw; sk jobs retry p --env-file DB=pw; sk wait job p");
+    assert_eq!(site.lines(6)[3..], ["load", "sum", "tidy"]);
+
+    site.refuses("sed -i s/after_any_failure/after_failure/ p.yaml; sk submit q -f p.yaml", "can never run");
+}
+
+#[test]
+fn a_pipeline_of_which_no_stage_runs_has_not_succeeded() {
+    let site = site(&[]);
+    let _agent = site.commands_agent("w");
+    site.prints("sk submit p-a --wait -- true");
 
     fs::write(site.path("q.yaml"), "{name: a, command: [date]}\n---\n{name: b, command: [date]}").unwrap();
     site.refuses("sk submit q -f q.yaml --after-failure p-a --wait", "no stage has run");

@@ -120,7 +120,10 @@ fn a_cluster_without_a_receiver_says_so() {
     let _agent = site.commands_agent("w");
     for command in ["sk submit --notify end -- true", "sk slurm sbatch --mail-type=FAIL --wrap true"] {
         let (status, _, said) = site.shell(command);
-        assert!(status == Some(0) && said.contains("no notification will be sent"), "{command}: {said}");
+        assert!(
+            status == Some(0) && said.contains("until the cluster's operator has set up a receiver"),
+            "{command}: {said}"
+        );
     }
 
     let both_streams = site.prints("sk slurm sbatch --parsable --mail-type=FAIL --wrap true 2>&1");

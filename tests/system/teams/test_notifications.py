@@ -75,6 +75,19 @@ def test_the_last_job_of_a_pipeline_reports_why_it_cannot_start(team, receiver):
         assert f"{job}-1" in message["detail"]
 
 
+def test_the_last_stage_reports_the_stage_the_row_and_the_cause_of_a_failure(team, receiver):
+    (team.folder / "rates.csv").write_text("rate\n1\n9\n")
+    (team.folder / "night.yaml").write_text(
+        "{name: grid, each_row: rates.csv, command: [sh, -c, 'test $SLOTKEEPER_ROW_RATE != 9']}\n---\n"
+        "{name: sum, after_any: [grid], notify: [fail], command: ['true']}"
+    )
+    team.alice.output("submit", "night", "-f", team.folder / "night.yaml")
+
+    (message,) = receiver.wait_for("night-sum")
+    assert (message["run_id"], message["stage"], message["row"]) == ("night", "grid", {"line": 3, "text": "rate=9"})
+    assert (message["event"], message["status"], message["detail"]) == ("fail", "failed", "task 1: exit status 1")
+
+
 def test_a_refused_run_of_a_schedule_is_reported_with_the_limit(team, receiver):
     team.fleet.output("queues", "put", "shrinking")
     carol = team.fleet.add_person("carol", "shrinking")

@@ -210,16 +210,41 @@ def test_a_batch_starts_after_its_begin_although_the_leader_is_killed(team):
     assert [int(line) >= begin for line in out.read_text().split()] == [True, True]
 
 
-def test_without_a_receiver_a_job_runs_and_its_user_is_told_that_no_message_will_come(team):
+def test_without_a_receiver_a_job_runs_and_its_message_waits_without_an_alarm(team):
     job, warnings = team.sbatch(team.alice, "--quiet", "--mail-type=END", "--mail-user=alice")
-    assert "--mail-type has no effect: no notification will be sent" in warnings
+    assert "--mail-type has no effect yet: no notification is sent until" in warnings
     assert not team.sbatch(team.alice, "--mail-type=NONE")[1]
     team.alice.output("wait", "job", job)
 
     for timing in ([], ["unheard", "--every", "@yearly"]):
         done = team.alice.run("submit", *timing, "--notify", "fail", "--", "true")
-        assert done.returncode == 0 and "no notification will be sent" in done.stderr, done
-    assert team.fleet.api("/v1/notifications") == {"has_receiver": False, "pending": 0, "oldest_at": None, "dropped": 0}
+        assert done.returncode == 0 and "no notification is sent until" in done.stderr, done
+    assert team.schedule("unheard")["notify"] == ["fail"]
+    assert team.fleet.api("/v1/notifications")["pending"] == 1 and not team.alarm("notifications_failing")
+
+
+def test_an_unchanged_definition_changes_nothing_from_a_fresh_checkout_or_as_an_admin(team):
+    def submit(person, checkout, script="true"):
+        folder = team.folder / checkout
+        folder.mkdir()
+        files = {"run.sh": script, "rows.csv": "rate\n1\n", "password": "swordfish"}
+        files["job.yaml"] = "{name: in-git, every: '@yearly', dir: ., each_row: rows.csv, env_files: {DB: password}, command: [sh, run.sh]}"
+        for name, text in files.items():
+            (folder / name).write_text(text)
+        done = person.run("submit", "-f", folder / "job.yaml")
+        assert done.returncode == 0, done
+        return done.stdout + done.stderr
+
+    submit(team.alice, "first")
+    assert "is unchanged" in submit(team.alice, "fresh")
+    assert "is unchanged" in submit(team.fleet, "of-admin")
+    assert "dir: changed" in submit(team.fleet, "edited", script="echo new")
+
+    schedule = team.schedule("in-git")
+    assert (schedule["owner"], schedule["queue"]) == ("alice", "research")
+    job = team.alice.output("schedules", "run", "in-git").strip()
+    team.alice.output("wait", "job", job)
+    assert team.alice.output("logs", job) == "new\n"
 
 
 def test_a_backup_restores_schedules_with_their_folders_waiting_messages_and_limits(sandbox):

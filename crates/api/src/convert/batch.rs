@@ -104,7 +104,8 @@ fn await_sources(request: &mut BatchRequest, sources: &[InputSource]) -> bool {
         if request.after.contains(job) {
             continue;
         }
-        if request.after_any.contains(job) || request.after_failure.contains(job) {
+        let others = [&request.after_any, &request.after_failure, &request.after_any_failure];
+        if others.iter().any(|jobs| jobs.contains(job)) {
             has_partial_inputs = true;
         } else {
             request.after.push(job.clone());
@@ -130,6 +131,7 @@ fn options(request: &mut BatchRequest) -> Result<BatchOptions, InvalidField> {
         (&request.after, AwaitedEnd::Success),
         (&request.after_any, AwaitedEnd::Any),
         (&request.after_failure, AwaitedEnd::Failure),
+        (&request.after_any_failure, AwaitedEnd::AnyFailure),
     ];
     let after =
         named.into_iter().flat_map(|(jobs, awaits)| jobs.iter().map(move |job| (job.clone(), awaits)));
@@ -137,6 +139,10 @@ fn options(request: &mut BatchRequest) -> Result<BatchOptions, InvalidField> {
     super::check_count("after", after.len(), limits::DEPENDENCIES_MAX)?;
     if let Some(job) = request.after.iter().find(|job| request.after_failure.contains(job)) {
         return Err(InvalidField::new("after_failure", format!("job `{job}` cannot both succeed and fail")));
+    }
+    let alternatives = &request.after_any_failure;
+    if !alternatives.is_empty() && alternatives.iter().all(|job| request.after.contains(job)) {
+        return Err(InvalidField::new("after_any_failure", "`after` needs all of these jobs to succeed"));
     }
     Ok(BatchOptions {
         array,

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use slotkeeper_state::{
-    AttemptResult, AttemptSize, AwaitedEnd, BatchJob, BatchPhase, BatchSpec, Dependency, DependencyState,
-    EndedAttempt, Grant, JobId, KnownEnd, State, TaskArray,
+    AttemptResult, AttemptSize, Awaited, AwaitedEnd, BatchJob, BatchPhase, BatchSpec, DependencyState,
+    EndedAttempt, Grant, JobId, State, TaskArray,
 };
 
 use super::timestamp;
@@ -17,6 +17,7 @@ use crate::workload::batches::{
     AvoidedMachine, Batch, BatchProgress, BatchStatus, BatchTask, FailedAttempt, Task, UnreachableMachine,
 };
 use crate::workload::listings::ListedBatch;
+use crate::workload::pipelines::RunOfBatch;
 
 pub fn status(phase: BatchPhase) -> BatchStatus {
     match phase {
@@ -56,13 +57,18 @@ pub fn waits_for(batch: &BatchJob) -> Option<&'static str> {
     (batch.ended_at.is_none() && batch.is_kept_waiting()).then_some(cause)
 }
 
-pub fn dependency((dependency, known): (&Dependency, KnownEnd)) -> BatchDependency {
-    let condition = match dependency.awaits {
+/// The member of a request that names such a dependency.
+pub(crate) fn condition(awaits: AwaitedEnd) -> &'static str {
+    match awaits {
         AwaitedEnd::Success => "after",
         AwaitedEnd::Any => "after_any",
         AwaitedEnd::Failure => "after_failure",
-    };
-    let state = match dependency.state(known) {
+        AwaitedEnd::AnyFailure => "after_any_failure",
+    }
+}
+
+pub fn dependency(Awaited { dependency, known, state }: Awaited<'_>) -> BatchDependency {
+    let state = match state {
         DependencyState::Pending => "pending",
         DependencyState::Met => "met",
         DependencyState::Blocked => "blocked",
@@ -70,16 +76,16 @@ pub fn dependency((dependency, known): (&Dependency, KnownEnd)) -> BatchDependen
     };
     BatchDependency {
         job_id: dependency.job.clone(),
-        condition: condition.to_owned(),
+        condition: condition(dependency.awaits).to_owned(),
         state: state.to_owned(),
         status: known.phase.map(status),
     }
 }
 
 fn directly_blocked_by(batch: &BatchJob) -> Option<BatchDependency> {
-    let has_state =
-        |wanted| batch.dependencies().find(|(dependency, known)| dependency.state(*known) == wanted);
-    let blocked = || has_state(DependencyState::Blocked).filter(|_| batch.ended_at.is_none());
+    let has_state = |wanted| batch.dependencies().find(|awaited| awaited.state == wanted);
+    let awaits_retry = batch.ended_at.is_none() || batch.controls.resumes_itself;
+    let blocked = || if awaits_retry { has_state(DependencyState::Blocked) } else { None };
     has_state(DependencyState::Impossible).or_else(blocked).map(dependency)
 }
 
@@ -175,6 +181,7 @@ pub fn batch(state: &State, id: &JobId, batch: &BatchJob) -> Batch {
         env_files: crate::workload::secrets::env_files(secrets),
         table_variables: Vec::new(),
         table_corrected_at: batch.controls.table_corrected_at.map(timestamp),
+        run: batch.controls.options.run.as_ref().and_then(|run| RunOfBatch::new(run, id)),
     }
 }
 

@@ -7,6 +7,7 @@ use utoipa::ToSchema;
 
 use super::batches::BatchStatus;
 use super::job_options::{Memory, TaskIndexes, TimeLimit};
+use super::secrets::EnvFile;
 use super::tables::TaskTable;
 use crate::ids::{JobId, TaskManagerId};
 use crate::units::CpuCores;
@@ -18,7 +19,7 @@ pub struct BatchDependency {
     /// The other job, or `a-job-of-another-queue` if the caller may not see it.
     #[schema(value_type = String)]
     pub job_id: JobId,
-    /// The member that named it: `after`, `after_any` or `after_failure`.
+    /// The member that named it: `after`, `after_any`, `after_failure` or `after_any_failure`.
     pub condition: String,
     /// `pending`, `met`, `blocked` until the other job is retried, or `impossible`.
     pub state: String,
@@ -118,6 +119,9 @@ pub struct Retry {
     /// Their new folder.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dir_id: Option<String>,
+    /// New values of secrets that the job has. All tasks that start from now on get them.
+    #[serde(default, deserialize_with = "crate::unique_map", skip_serializing_if = "BTreeMap::is_empty")]
+    pub env_files: BTreeMap<String, EnvFile>,
     /// A corrected table. It has as many rows, and keeps those of the running and succeeded tasks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub table: Option<TaskTable>,

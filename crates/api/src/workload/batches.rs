@@ -107,6 +107,10 @@ pub struct BatchRequest {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub after_failure: Vec<JobId>,
+    /// No task starts before at least one of these jobs has failed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub after_any_failure: Vec<JobId>,
     /// Whether it begins on hold.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hold: bool,
@@ -134,7 +138,7 @@ pub struct BatchRequest {
     /// One task for each of its lines or rows, in place of `tasks`. `array` chooses some of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub table: Option<TaskTable>,
-    /// As `after`, unless `after_any` or `after_failure` names the job. Each task also gets the stored
+    /// As `after`, unless another condition names the job. Each task also gets the stored
     /// results of the succeeded tasks of these jobs, in `inputs/JOB/TASK/`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<String>)]
@@ -143,7 +147,7 @@ pub struct BatchRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = DateTime)]
     pub begin: Option<Timestamp>,
-    /// The events to report to the operator's receiver. The cluster ignores them if it has none.
+    /// The events to report to the operator's receiver.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(max_items = 16)]
     pub notify: Vec<NotifyEvent>,
@@ -199,6 +203,7 @@ impl BatchRequest {
             after: Vec::new(),
             after_any: Vec::new(),
             after_failure: Vec::new(),
+            after_any_failure: Vec::new(),
             hold: false,
             max_failures: None,
             dir_id: None,
@@ -377,7 +382,7 @@ pub struct Batch {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = DateTime)]
     pub begin: Option<Timestamp>,
-    /// The events that it reports. It is empty if the cluster had no receiver at the submission.
+    /// The events that it reports.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notify: Vec<String>,
     /// Its secret variables, without their values.
@@ -391,6 +396,9 @@ pub struct Batch {
     /// The variables that its table gives. Only a `GET` has them, once a task has failed or was cancelled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub table_variables: Vec<String>,
+    /// The pipeline or the scheduled run that it belongs to, if that has an id.
+    #[serde(default)]
+    pub run: Option<super::pipelines::RunOfBatch>,
 }
 
 /// A machine that a batch keeps away from.

@@ -98,9 +98,12 @@ impl<'a> LaunchTerms<&'a Variables> {
         named.find_map(|item| item.strip_prefix(job)?.strip_prefix('=')).unwrap_or(job)
     }
 
-    /// Whether it also takes the results of jobs that have not succeeded.
-    pub fn has_partial_inputs(&self) -> bool {
-        self.0.contains_key(PARTIAL_INPUTS)
+    /// Tasks with the same version may share the results that they fetch. `None` if those can be partial.
+    pub fn shared_input_version(&self) -> Option<&'a str> {
+        match self.0.get(PARTIAL_INPUTS) {
+            None => Some(""),
+            Some(value) => value.strip_prefix(slotkeeper_state::Launch::INPUT_VERSION_PREFIX),
+        }
     }
 
     pub fn has_secrets(&self) -> bool {

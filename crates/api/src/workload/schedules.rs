@@ -13,7 +13,7 @@ pub use self::changes::changes;
 use super::batch_usage::TaskSize;
 use super::launch::Launch;
 use super::notifications::event_names;
-use super::pipelines::{Pipeline, PipelineStage};
+use super::pipelines::{AwaitedStage, Pipeline, PipelineStage};
 use super::secrets::{EnvFile, env_files};
 use super::submission::Submission;
 use crate::access::hidden;
@@ -96,7 +96,8 @@ pub struct Schedule {
     /// The date of its next run; null while it is paused.
     #[schema(value_type = Option<String>, format = DateTime)]
     pub next_run_at: Option<Timestamp>,
-    /// Why a run could not start now, even on an empty fleet. A list and a stale read leave it out.
+    /// Why a run could not start now, even on an empty fleet. In a list it can be 30 s old. A stale read
+    /// leaves it out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cannot_start: Option<String>,
     /// The process of each task. For a pipeline, this member and the next seven describe the first stage.
@@ -151,6 +152,9 @@ pub struct ScheduledJob {
     pub launch: Option<Launch>,
     /// The cores, memory and time limit that each task requests.
     pub requested: Option<TaskSize>,
+    /// The earlier stages that it waits for.
+    #[serde(default)]
+    pub waits_for: Vec<AwaitedStage>,
     /// The number of its tasks.
     pub tasks: u32,
     /// How often a failed task is run again.
@@ -176,7 +180,7 @@ pub struct ScheduledRun {
     /// Its job, or its pipeline.
     #[schema(value_type = String)]
     pub job_id: JobId,
-    /// Its status; null if a job was deleted, or is in the store's history.
+    /// Its status; null if the cluster no longer knows it.
     pub status: Option<String>,
     /// The jobs of its pipeline.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -264,6 +268,7 @@ impl ScheduledJob {
             queue: QueueName::new(hidden::QUEUE).expect("the name is valid"),
             launch: None,
             requested: None,
+            waits_for: Vec::new(),
             tasks: 0,
             retries: 0,
             notify: Vec::new(),
@@ -282,6 +287,7 @@ impl ScheduledJob {
             env_files: launch.as_ref().map(|launch| env_files(launch.terms().secrets())).unwrap_or_default(),
             launch,
             requested: batch.map(|(spec, _)| render::batches::requested(spec)),
+            waits_for: job.dependencies().iter().map(|own| AwaitedStage::new(&own.job, own)).collect(),
             tasks: batch.map_or(0, |(spec, _)| spec.tasks),
             retries: batch.map_or(0, |(spec, _)| spec.retries),
             notify: batch.map(|(_, options)| event_names(&options.notify)).unwrap_or_default(),
@@ -299,7 +305,8 @@ impl ScheduledRun {
                 (status, stages)
             }
             None => {
-                let status = state.batch_phase(id).map(render::batches::status);
+                let status =
+                    state.stage_status(id, Some(schedule)).map(|own| render::batches::status(own.phase));
                 (status.map(|status| status.as_str().to_owned()), Vec::new())
             }
         };

@@ -327,9 +327,7 @@ async fn adopt(controller: &Controller<'_>, new: &Specification) -> Result<Optio
 }
 
 async fn warn_if_not_notified(new: &Specification, context: &Context) {
-    let has_receiver =
-        async { context.client.notification_status().await.is_ok_and(|status| status.has_receiver) };
-    if new.policy.notifies_failure && !has_receiver.await {
+    if new.policy.notifies_failure && crate::workload::batch::submit::lacks_receiver(context).await {
         context.printer.talk(&format!("warning: {}", crate::workload::batch::submit::NO_RECEIVER));
     }
 }

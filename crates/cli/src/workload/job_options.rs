@@ -101,7 +101,7 @@ impl JobOptions {
         } else if self.chdir.is_none() {
             super::input_dir::hint_if_forgotten(&launch, &files, context.printer);
         }
-        request.env_files = secrets::upload(local_secrets, queue, job, context).await?;
+        request.env_files = secrets::upload(&local_secrets, queue, job, context).await?;
         request.chdir.clone_from(&self.chdir);
         request.launch = Some(launch);
         Ok((request, files))

@@ -158,11 +158,6 @@ pub(super) fn report_change(schedule: &Schedule, earlier: Option<&Schedule>, con
         (None, None) => {}
     }
 
-    if let Some(owner) =
-        earlier.and_then(|earlier| earlier.owner.as_ref()).filter(|own| Some(*own) != schedule.owner.as_ref())
-    {
-        printer.talk(&format!("warning: this has replaced the schedule of `{owner}`, and you now own it"));
-    }
     if let Some(cause) = &schedule.cannot_start {
         printer.talk(&format!("warning: no run can start on this fleet: {}", printable(cause)));
     }
@@ -196,7 +191,7 @@ async fn set(verb: &Set, context: &Context) -> Result<(), Failure> {
         secret_files.extend(secret_paths(&earlier));
         patch.dir_id = Some(send_dir(folder, &secret_files, &earlier, context).await?);
     }
-    patch.env_files = secrets::upload(local_secrets, Some(&earlier.queue), None, context).await?;
+    patch.env_files = secrets::upload(&local_secrets, Some(&earlier.queue), None, context).await?;
 
     report_change(&context.client.patch_schedule(name, &patch).await?, None, context);
     Ok(())

@@ -8,6 +8,7 @@ use slotkeeper_api::ids::{JobId, QueueName};
 use slotkeeper_api::workload::launchers::is_variable_name;
 use slotkeeper_api::workload::secrets::{EnvFile, NewSecret, SECRETS_MAX};
 use slotkeeper_base::terminal::printable;
+use slotkeeper_client::ClientError;
 
 use super::warnings::refuse_unless_confirmed;
 use crate::context::Context;
@@ -67,8 +68,9 @@ pub(crate) fn check_not_among(secret_files: &[PathBuf], input_files: &[PathBuf])
 }
 
 /// A secret that is read and checked.
+#[derive(Clone)]
 pub(crate) struct LocalSecret {
-    name: String,
+    pub(crate) name: String,
     path: PathBuf,
     value: String,
 }
@@ -111,14 +113,14 @@ fn read(name: &str, path: &Path, context: &Context) -> Result<LocalSecret, Failu
 
 /// `job` names a job that may exist, and whose owner then owns the secrets.
 pub(crate) async fn upload(
-    secrets: Vec<LocalSecret>,
+    secrets: &[LocalSecret],
     queue: Option<&QueueName>,
     job: Option<&JobId>,
     context: &Context,
-) -> Result<BTreeMap<String, EnvFile>, Failure> {
+) -> Result<BTreeMap<String, EnvFile>, ClientError> {
     let mut uploaded = BTreeMap::new();
     for LocalSecret { name, path, value } in secrets {
-        let secret = NewSecret { value, job_id: job.cloned() };
+        let secret = NewSecret { value: value.clone(), job_id: job.cloned() };
         let stored = context.client.store_secret(&secret, queue).await?;
         if stored.owner.is_none() && context.client.credentials().token().is_some() {
             context
@@ -128,7 +130,7 @@ pub(crate) async fn upload(
 
         let mut file = EnvFile::new(stored.secret_id);
         file.path = path.canonicalize().ok().and_then(|path| path.into_os_string().into_string().ok());
-        uploaded.insert(name, file);
+        uploaded.insert(name.clone(), file);
     }
     Ok(uploaded)
 }

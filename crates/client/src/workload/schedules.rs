@@ -1,7 +1,7 @@
 //! Client calls for schedules, pipelines and notifications.
 
 use slotkeeper_api::workload::notifications::NotificationStatus;
-use slotkeeper_api::workload::pipelines::{Pipeline, PipelineRequest, PipelineSubmitted};
+use slotkeeper_api::workload::pipelines::{Pipeline, PipelineRequest, PipelineRetry, PipelineSubmitted};
 use slotkeeper_api::workload::schedules::{
     Schedule, ScheduleDeleted, SchedulePatch, ScheduleRequest, ScheduleRunStarted,
 };
@@ -70,9 +70,21 @@ impl Client {
         self.call(Request::new(Method::Post, Target::new(&["v1", "pipelines", id, "cancel"])?)).await
     }
 
-    /// Runs the unsuccessful stages of a pipeline again.
+    /// Runs the unsuccessful stages of a pipeline again, and the stages after them.
     pub async fn retry_pipeline(&self, id: &str) -> Result<Pipeline, ClientError> {
-        self.call(Request::new(Method::Post, Target::new(&["v1", "pipelines", id, "retry"])?)).await
+        self.retry_pipeline_with(id, &PipelineRetry::default()).await
+    }
+
+    /// As [`Self::retry_pipeline`], with new secrets.
+    pub async fn retry_pipeline_with(
+        &self,
+        id: &str,
+        retry: &PipelineRetry,
+    ) -> Result<Pipeline, ClientError> {
+        self.call(
+            Request::new(Method::Post, Target::new(&["v1", "pipelines", id, "retry"])?).with_body(retry)?,
+        )
+        .await
     }
 
     /// Deletes a schedule.

@@ -113,7 +113,8 @@ async fn attempt(
     }
 
     let cluster = app.cluster_id();
-    let message = message::of(&app.state(), cluster, number, &notification);
+    let row = message::failed_row(&app, &notification).await;
+    let message = message::json_for(&app.state(), cluster, number, &notification, row);
     let too_slow =
         |_| Err(DeliveryError(format!("the receiver took longer than {} s", TIME_LIMIT.as_secs())));
     let result = timeout(TIME_LIMIT, receiver.deliver(&message)).await.unwrap_or_else(too_slow);
@@ -146,6 +147,7 @@ mod tests {
                 detail: None,
                 created_at: LogicalTime(0),
                 is_of_skipped_run: false,
+                failed_task: None,
                 date_ms: 0,
             };
             outbox.pending.insert(number, Arc::new(notification));

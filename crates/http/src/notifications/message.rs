@@ -5,18 +5,39 @@ use slotkeeper_api::access::hidden;
 use slotkeeper_api::render::batches::status;
 use slotkeeper_api::units::Timestamp;
 use slotkeeper_api::workload::notifications::NotifyEvent;
-use slotkeeper_state::notifications::{Notification, NotificationEvent};
+use slotkeeper_api::workload::tables::TaskRow;
+use slotkeeper_state::notifications::{FailedTask, Notification, NotificationEvent};
 use slotkeeper_state::{BatchPhase, ClusterId, JobId, QueueName, State};
 
 use crate::access::Actor;
 use crate::access::names::{UnknownJobs, quoted_after};
+use crate::handlers::workload::batch_inputs::add_rows;
+use crate::{App, history};
 
-pub(super) fn of(
+/// The row of the failed task, as the people of the job's queue may see it.
+pub(super) async fn failed_row(app: &App, notification: &Notification) -> Option<TaskRow> {
+    let FailedTask { job, index, .. } = notification.failed_task.as_ref()?;
+    let reader = Actor::reader_in_queue(&notification.queue);
+
+    // A later job of another queue can have the same id.
+    let mut row = None;
+    let find = async {
+        if reader.sees_job(&app.state(), job) {
+            add_rows(app, &reader, job, vec![(*index, &mut row)]).await;
+        }
+    };
+    history::with_job(app, job, find).await.ok()?;
+    row
+}
+
+pub(super) fn json_for(
     state: &State,
     cluster: Option<ClusterId>,
     number: u64,
     notification: &Notification,
+    row: Option<TaskRow>,
 ) -> Value {
+    let failed = notification.failed_task.as_ref();
     let Notification { event, job, name, owner, queue, mail_user, counts, detail, date_ms, .. } =
         notification;
     let cluster = cluster.map(|id| id.0).unwrap_or_default();
@@ -41,7 +62,11 @@ pub(super) fn of(
         "succeeded": counts.map(|counts| counts.succeeded),
         "failed": counts.map(|counts| counts.failed),
         "detail": detail.as_deref().map(|detail| detail_for(state, queue, detail)),
-        "text": summary(notification),
+        "run_id": failed.and_then(|failed| failed.run.as_ref()),
+        "stage": failed.and_then(|failed| failed.stage.as_ref()),
+        "task": failed.map(|failed| failed.index),
+        "row": row,
+        "text": summary(notification, row.as_ref()),
     })
 }
 
@@ -70,8 +95,8 @@ fn detail_for(state: &State, queue: &QueueName, detail: &str) -> String {
     detail
 }
 
-/// One line for a subject or a chat. Only the job's id comes from a user, and an id has no markup.
-fn summary(notification: &Notification) -> String {
+/// One line for a subject or a chat. Only ids come from a user, and an id has no markup.
+fn summary(notification: &Notification, row: Option<&TaskRow>) -> String {
     let job = &notification.job;
     if notification.is_of_skipped_run {
         return format!("A scheduled run was skipped: {job}");
@@ -85,5 +110,11 @@ fn summary(notification: &Notification) -> String {
         (_, BatchPhase::Failed) => "has failed",
         (_, BatchPhase::Cancelled) => "was cancelled",
     };
-    format!("Job {job} {outcome}: {} of {} tasks succeeded", counts.succeeded, counts.tasks)
+    let subject = match &notification.failed_task {
+        Some(FailedTask { run: Some(run), stage: Some(stage), .. }) => format!("Stage {stage} of run {run}"),
+        Some(failed) => format!("Job {}", failed.job),
+        None => format!("Job {job}"),
+    };
+    let place = row.map(|row| format!(", and the first failure is in line {}", row.line)).unwrap_or_default();
+    format!("{subject} {outcome}: {} of {} tasks succeeded{place}", counts.succeeded, counts.tasks)
 }

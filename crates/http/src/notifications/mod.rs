@@ -84,6 +84,11 @@ pub(crate) fn alarms(app: &App) -> Vec<Alarm> {
     let now = app.state().time_at(app.services.clock.wall_ms());
     let mut alarms = Vec::new();
 
+    // Many Slurm scripts ask for mail, and must also run on a cluster that has never had a receiver.
+    if !has_receiver(app) && !outbox.has_delivered() {
+        return alarms;
+    }
+
     let cause = match &app.notifier.receiver {
         Some(_) => locked(&app.notifier.failure).clone(),
         None => Some(DeliveryError("the leader has no `notify_url` or `notify_command`".to_owned())),

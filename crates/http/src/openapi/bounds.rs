@@ -94,7 +94,11 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         | "session_ids" | "job_master_id" => Rule::Name(":"),
         "label" | "spread_by" if owner == "Constraint" => Rule::Key,
         "labels" | "values" => Rule::LabelValue,
-        "after" | "after_any" | "after_failure" | "input_from" if owner == "BatchRequest" => Rule::Name(""),
+        "after" | "after_any" | "after_failure" | "after_any_failure" | "input_from"
+            if owner == "BatchRequest" =>
+        {
+            Rule::Name("")
+        }
         "files_id" | "dir_id" | "chunk_id" | "chunk_ids" => Rule::Bounded("^[0-9a-fA-F]{64}$".to_owned(), 64),
         "host" | "address" | "api_addr" | "peer_addr" => Rule::Address,
         "time_limit" | "wait" | "lease" | "deadline" | "heartbeat_interval" | "max_duration" | "keep_for"
@@ -197,7 +201,9 @@ fn items_max(owner: &str, member: &str) -> Option<usize> {
             limits::KEPT_QUEUES_MAX
         }
         "launchers" => limits::LAUNCHERS_MAX,
-        "after" | "after_any" | "after_failure" | "input_from" => limits::DEPENDENCIES_MAX,
+        "after" | "after_any" | "after_failure" | "after_any_failure" | "input_from" => {
+            limits::DEPENDENCIES_MAX
+        }
         "results" | "required_results" => work_files::RESULT_PATTERNS_MAX,
         "args" | "env" if owner == "Launch" => limits::LAUNCH_ITEMS_MAX,
         "put" | "delete" if owner == "ChangeQueues" => limits::QUEUES_MAX,

@@ -30,7 +30,7 @@ pub use self::workload::batch_controls::check_options;
 pub use self::workload::batches::check_spec;
 pub use self::workload::inputs::check_files;
 pub use self::workload::job_details::check_job_name;
-pub use self::workload::pipelines::check_stages;
+pub use self::workload::pipelines::{check_conditions, check_stages};
 use crate::codec::{FeatureLevel, at_level};
 use crate::event::Event;
 use crate::hash::ValueHasher;

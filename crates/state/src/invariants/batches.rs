@@ -31,7 +31,8 @@ pub(super) fn tasks_finish_once(previous: &State, state: &Checked<'_>) -> Findin
 
 fn has_lost_results(state: &State, id: &JobId, batch: &BatchJob, unit: u32) -> bool {
     state.attempts_of(id).is_some_and(|own| {
-        let mut lost = own.records.values().filter(|record| record.cause == AttemptCause::ResultLost);
+        let is_withdrawn = |cause| matches!(cause, AttemptCause::ResultLost | AttemptCause::InputChanged);
+        let mut lost = own.records.values().filter(|record| is_withdrawn(record.cause));
         own.dropped > 0 || lost.any(|record| batch.unit_of(record.task) == unit)
     })
 }
@@ -50,17 +51,21 @@ pub(super) fn batches_wait_for_their_conditions(state: &Checked<'_>) -> Finding 
         for other in batch.followed_jobs().filter(|other| !state.history().has(other)) {
             let awaited = state.jobs.get(other).and_then(|other| other.batch.as_ref());
             let end = awaited.map(|awaited| awaited.end_for_dependents());
-            let mut known = batch.dependencies().filter(|(dependency, _)| dependency.job == *other);
-            require(known.all(|(_, known)| Some(known) == end), || {
+            let mut known = batch.dependencies().filter(|own| own.dependency.job == *other);
+            require(known.all(|own| Some(own.known) == end), || {
                 format!("batch {id} does not know the state of job {other}")
             })?;
         }
         require(batch.needed_inputs().all(|source| !state.history().jobs.contains_key(&source)), || {
             format!("an input of batch {id} is in the history, where it can expire")
         })?;
-        let is_met =
-            batch.dependencies().all(|(dependency, known)| dependency.state(known) == DependencyState::Met);
-        require(is_met || !batch.has_started(), || format!("batch {id} has started before its condition"))?;
+        let is_met = batch.dependencies().all(|awaited| awaited.state == DependencyState::Met);
+        // A stage waits again after a retry of an earlier one.
+        let is_unaffected = !batch.has_started() || batch.controls.follows_stages;
+        require(is_met || is_unaffected, || format!("batch {id} has started before its condition"))?;
+        require(batch.ended_at.is_some() || batch.stage_in_the_way().is_none(), || {
+            format!("stage {id} waits for a stage that has ended")
+        })?;
         let may_start = is_met && !batch.controls.is_held && batch.awaited_begin_ms().is_none();
         require(may_start || job.pending() == 0, || format!("batch {id} asks for slots while it must wait"))?;
     }

@@ -1,6 +1,6 @@
 //! The parts of the commands that submit, retry and store jobs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -23,6 +23,9 @@ pub struct TaskRetry {
     pub change: TaskOverride,
     /// A new value of `Launch::TABLE`, for all tasks.
     pub table: Option<Arc<str>>,
+    /// New values of the variables that name its secrets, for all tasks that start from now on.
+    #[serde(with = "crate::codec::level_8")]
+    pub secrets: BTreeMap<String, String>,
 }
 
 /// A new job with its work.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::cluster::store::{
-    ContentId, DIR_CHUNKS_MAX, DIR_STREAM_BYTES_MAX, Dir, DirAccess, NewDir,
+    ContentId, DIR_CHUNKS_MAX, DIR_STREAM_BYTES_MAX, Dir, DirAccess, EntryAttributes, NewDir,
 };
 use slotkeeper_api::workload::launch_terms::LaunchTerms;
 use slotkeeper_api::workload::work_files::StoredDir;
@@ -21,6 +21,10 @@ use crate::Store;
 use crate::objects::ChunkList;
 
 const LOOKUPS_AT_ONCE: usize = 16;
+/// Enough for the attributes of the largest folder.
+const ATTRIBUTE_CHUNKS_MAX: usize = 8;
+/// The permissions in which the usual umasks 002 and 022 differ.
+const UMASK: u32 = 0o022;
 pub(super) const SALT_KEY: &str = "salt";
 
 pub(super) fn prefix_of(queue: &QueueName) -> String {
@@ -203,6 +207,35 @@ impl OpenStore {
             ));
         };
         Ok(Dir { dir_id: dir.id, chunk_ids, owner: None })
+    }
+
+    /// Whether two folders have the same files. Their times and the permissions that a umask changes may differ,
+    /// as they do between two checkouts.
+    pub async fn has_same_files(&self, first: &StoredDir, second: &StoredDir) -> Result<bool, ServiceError> {
+        let first_ids = self.dir(first).await?.chunk_ids;
+        let second_ids = self.dir(second).await?.chunk_ids;
+        if first_ids == second_ids {
+            return Ok(true);
+        }
+
+        // The attributes follow the archive in chunks of their own.
+        let shared = first_ids.iter().zip(&second_ids).take_while(|(first, second)| first == second).count();
+        let modes = self.modes_in(first, &first_ids[shared..]).await?;
+        Ok(shared > 0 && modes.is_some() && modes == self.modes_in(second, &second_ids[shared..]).await?)
+    }
+
+    /// `None` unless the chunks are the attributes of the folder's entries.
+    async fn modes_in(&self, dir: &StoredDir, ids: &[ContentId]) -> Result<Option<Vec<u32>>, ServiceError> {
+        if ids.len() > ATTRIBUTE_CHUNKS_MAX {
+            return Ok(None);
+        }
+
+        let mut bytes = Vec::new();
+        for id in ids {
+            bytes.extend(self.dir_chunk(dir, *id).await?);
+        }
+        let attributes = serde_json::from_slice::<Vec<EntryAttributes>>(&bytes).ok();
+        Ok(attributes.map(|all| all.into_iter().map(|(mode, ..)| mode & !UMASK).collect()))
     }
 
     pub async fn dir_chunk(&self, dir: &StoredDir, id: ContentId) -> Result<Bytes, ServiceError> {

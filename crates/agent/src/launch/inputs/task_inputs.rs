@@ -80,10 +80,10 @@ impl Launches {
         }
 
         // After a retry, a failed job has more results, so no other task may reuse such an archive.
-        let reader = if launch.terms().has_partial_inputs() { allocation.as_str() } else { "" };
+        let version = launch.terms().shared_input_version().unwrap_or(allocation);
         for source in launch.terms().input_sources() {
             let folder = Path::new(INPUTS_FOLDER).join(launch.terms().input_folder(source.job.as_str()));
-            let name = format!("{source} {} {reader}", folder.display());
+            let name = format!("{source} {} {version}", folder.display());
             let write = |file| {
                 self.fetch_results(allocation, source.job.as_str(), Archive::new(file, folder.clone()))
             };

@@ -7,9 +7,10 @@ use slotkeeper_api::workload::batches::BatchRequest;
 use slotkeeper_api::workload::notifications::NotifyEvent::{self, Begin, End, Fail};
 use slotkeeper_base::terminal::printable;
 
+use crate::context::Context;
 use crate::slurm::getopt::ParsedOptions;
 use crate::slurm::say;
-use crate::workload::batch::submit::NO_RECEIVER;
+use crate::workload::batch::submit::{NO_RECEIVER, lacks_receiver};
 
 const MAIL_USER_BYTES_MAX: usize = 256;
 
@@ -47,15 +48,16 @@ fn addresses(given: &ParsedOptions) -> String {
 }
 
 /// Also warns without a terminal, because a user who relies on a mail would otherwise wait for it.
-pub(super) fn warn_of_missing_mail(given: &ParsedOptions, is_accepted: bool) {
+pub(super) async fn warn_of_missing_mail(given: &ParsedOptions, context: &Context) {
     if program_reads_both_streams() {
         return;
     }
-    if !is_accepted && !wanted_events(given).is_empty() {
-        return say(&format!("warning: --mail-type has no effect: {NO_RECEIVER}"));
+    let wants_mail = !wanted_events(given).is_empty();
+    if wants_mail && lacks_receiver(context).await {
+        return say(&format!("warning: --mail-type has no effect yet: {NO_RECEIVER}"));
     }
 
-    if is_accepted && addresses(given).len() > MAIL_USER_BYTES_MAX {
+    if wants_mail && addresses(given).len() > MAIL_USER_BYTES_MAX {
         say(&format!(
             "warning: --mail-user has more than {MAIL_USER_BYTES_MAX} bytes, so only the job's owner gets mail"
         ));

@@ -66,7 +66,7 @@ pub(super) async fn submit_to(
         submission.queue_variable = Some(PARTITION_VARIABLE.to_owned());
         submitted = submit_directly(&submission, context).await.map_err(failure)?;
     }
-    let Submitted { job_id: id, could_fit, batch, .. } = match submitted {
+    let Submitted { job_id: id, could_fit, .. } = match submitted {
         Some(submitted) => submitted,
         None => {
             let (queue, offers) = offers(&job, context).await?;
@@ -81,7 +81,7 @@ pub(super) async fn submit_to(
         refuse_if_never_fits(id.as_str(), given, context).await?;
     }
     given.warn_of_ignored();
-    mail::warn_of_missing_mail(given, batch.is_some_and(|batch| !batch.notify.is_empty()));
+    mail::warn_of_missing_mail(given, context).await;
     Ok(id)
 }
 

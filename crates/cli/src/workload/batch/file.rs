@@ -77,6 +77,7 @@ struct File {
     after: Option<Vec<JobId>>,
     after_any: Option<Vec<JobId>>,
     after_failure: Option<Vec<JobId>>,
+    after_any_failure: Option<Vec<JobId>>,
     #[serde(default)]
     hold: bool,
     max_failures: Option<u32>,
@@ -249,6 +250,7 @@ fn request_of(file: File) -> slotkeeper_api::workload::batches::BatchRequest {
     request.after = file.after.unwrap_or_default();
     request.after_any = file.after_any.unwrap_or_default();
     request.after_failure = file.after_failure.unwrap_or_default();
+    request.after_any_failure = file.after_any_failure.unwrap_or_default();
     request.required_results = file.required_results.unwrap_or_default();
     request.results = file.results.unwrap_or_default();
     request.notify = file.notify.unwrap_or_default().0;

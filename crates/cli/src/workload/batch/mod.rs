@@ -100,6 +100,9 @@ fn blocked_text(batch: &Batch) -> Option<String> {
     let other = batch.blocked_by.as_ref()?;
     let (id, cause) = (&batch.job_id, other.describe());
     Some(match other.state.as_str() {
+        "blocked" if batch.progress.status.is_final() => {
+            format!("job {id} is skipped, because it needs {cause}; it runs after a retry of that job")
+        }
         "blocked" if slotkeeper_api::access::hidden::is_job(&other.job_id) => {
             format!("job {id} waits for {cause}")
         }
@@ -214,6 +217,7 @@ pub(crate) fn details(batch: &Batch) -> String {
         let label = match other.condition.as_str() {
             "after_any" => "after any",
             "after_failure" => "after failure",
+            "after_any_failure" => "after any failure",
             _ => "after",
         };
         details.with(label, other.describe())

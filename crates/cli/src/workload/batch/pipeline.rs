@@ -137,11 +137,7 @@ pub(super) async fn submit(
         let cause = super::never_fits_text(batch).unwrap_or_default();
         context.printer.talk(&format!("warning: job {}: {cause}", batch.job_id));
     }
-    if let Some((given, batch)) =
-        all.iter().zip(&submitted.stages).find(|(given, _)| !given.request.notify.is_empty())
-    {
-        warn_if_not_notified(&given.request, &batch.notify, context);
-    }
+    warn_if_not_notified(all.iter().map(|given| &given.request), context).await;
 
     if waits {
         let ended = wait_for_stages(&jobs, Instant::now(), context).await?;
@@ -190,6 +186,11 @@ pub(crate) async fn wait(
         context.printer.done(&ended, &summary(&ended));
     }
     waited?;
+
+    if ended.status.as_deref() != Some(BatchStatus::Succeeded.as_str()) {
+        let problem = format!("a stage has changed during the wait; {}", summary(&ended));
+        return Err(Failure::new(Exit::Refused, problem).with_hint("wait again"));
+    }
     let sentence = format!("pipeline {} has succeeded", ended.pipeline_id);
     Ok((ended, sentence))
 }
@@ -214,7 +215,6 @@ async fn wait_for_stages(
         match super::wait::run(job.as_str(), (began, super::wait::Subjects::Several), context).await {
             Ok((ended, sentence)) => {
                 context.printer.talk(&sentence);
-                warn_of_missing_inputs(&batch, context).await;
                 succeeded.push(ended);
             }
             Err(failure) if failure.exit != Exit::Refused => return Err(failure),
@@ -241,39 +241,13 @@ async fn wait_for_stages(
 }
 
 fn is_not_needed(batch: &Batch, not_needed: &[&JobId]) -> bool {
-    batch.dependencies.iter().filter(|other| other.state == "impossible").any(|other| {
-        let awaited_failure =
-            other.condition == "after_failure" && other.status == Some(BatchStatus::Succeeded);
-        awaited_failure || not_needed.contains(&&other.job_id)
+    let mut unmet =
+        batch.dependencies.iter().filter(|other| matches!(other.state.as_str(), "impossible" | "blocked"));
+    unmet.any(|other| {
+        let awaits_failure = matches!(other.condition.as_str(), "after_failure" | "after_any_failure");
+        (awaits_failure && other.status == Some(BatchStatus::Succeeded))
+            || not_needed.contains(&&other.job_id)
     })
-}
-
-pub(super) async fn retry(pipeline: &Pipeline, context: &Context) -> Result<Pipeline, Failure> {
-    let retried = context.client.retry_pipeline(pipeline.pipeline_id.as_str()).await?;
-    for stage in retried.stages.iter().filter(|stage| stage.status.as_deref() == Some("succeeded")) {
-        let batch = context.client.batch(stage.job_id.as_str()).await?;
-        warn_of_missing_inputs(&batch, context).await;
-    }
-    Ok(retried)
-}
-
-/// With `after_any`, a stage can succeed on a part of its inputs. A later retry of their job does not repeat
-/// the stage.
-async fn warn_of_missing_inputs(stage: &Batch, context: &Context) {
-    let sources = stage
-        .dependencies
-        .iter()
-        .filter(|other| other.condition == "after_any" && stage.input_from.contains(&other.job_id));
-    for source in sources {
-        let Ok(source) = context.client.batch(source.job_id.as_str()).await else { continue };
-        let has_finished_later = stage.ended_at.is_some() && source.ended_at > stage.ended_at;
-        if source.progress.status != BatchStatus::Succeeded || has_finished_later {
-            context.printer.talk(&format!(
-                "warning: job {} has run without the failed tasks of job {}, and a retry does not repeat it",
-                stage.job_id, source.job_id
-            ));
-        }
-    }
 }
 
 /// `pipeline nightly-7: extract succeeded, report running`.

@@ -6,6 +6,7 @@ use slotkeeper_api::capacity::devices::DeviceAmount;
 use slotkeeper_api::units::CpuCores;
 use slotkeeper_api::workload::batch_controls::Retry;
 use slotkeeper_api::workload::job_options::{Memory, TaskIndexes, TimeLimit};
+use slotkeeper_api::workload::pipelines::{Pipeline, PipelineRetry};
 
 use super::pipeline::{self, Changed};
 use super::table::{LocalTable, TableOptions};
@@ -13,10 +14,10 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::workload::jobs::selection::{self, Selection};
+use crate::workload::secrets::LocalSecret;
 use crate::workload::{input_dir, pulls, secrets, warnings};
 
-const SECRETS_NOTE: &str = "note: the tasks keep their submitted secrets; to use new ones, submit the job again, \
-                            or make up the run with `schedules run --at`";
+const SECRETS_NOTE: &str = "note: the tasks keep their submitted secrets; `--env-file` sends new ones";
 
 /// Run the failed and cancelled tasks of batches or pipelines again
 #[derive(Debug, clap::Args)]
@@ -43,28 +44,46 @@ pub(crate) struct RetryVerb {
     /// Their new folder, for example with a corrected script
     #[arg(long, value_name = "FOLDER")]
     dir: Option<PathBuf>,
+    /// A new value of one of the job's secrets, as in `submit`; may be repeated
+    #[arg(long = "env-file", value_name = "NAME=PATH", value_parser = secrets::env_file)]
+    env_files: Vec<(String, PathBuf)>,
     #[command(flatten)]
     table: TableOptions,
 }
 
 pub(crate) async fn run(verb: &RetryVerb, context: &Context) -> Result<(), Failure> {
     let table = verb.table.read(context.printer)?;
+    let env_files = secrets::by_name(&verb.env_files)?;
+    let local_secrets = secrets::read_all(&env_files, context)?;
+
     let retry = async |id: &str| {
         let mut request = verb.request();
         if verb.dir.is_some() || table.is_some() {
             upload(verb, table.as_ref(), id, &mut request, context).await?;
         }
 
-        let batch = match context.client.retry_tasks(id, &request).await {
-            // A change is for one stage, and the hint for an unknown job then names the stages.
-            Err(error) if request == Retry::default() => {
+        // Any other change is for one stage, and the error for an unknown job then names the stages.
+        let may_be_pipeline = request == Retry::default();
+        let send = async {
+            if !local_secrets.is_empty() {
+                let job = context.client.job(id).await?;
+                request.env_files =
+                    secrets::upload(&local_secrets, Some(&job.queue), Some(&job.job_id), context).await?;
+            }
+            context.client.retry_tasks(id, &request).await
+        };
+        let batch = match send.await {
+            Err(error) if may_be_pipeline => {
                 let found = pipeline::instead_of_job(id, error, context).await?;
-                return Ok(Changed::Pipeline(pipeline::retry(&found, context).await?).with_summary());
+                return Ok(
+                    Changed::Pipeline(retry_pipeline(&found, &local_secrets, context).await?).with_summary()
+                );
             }
             answer => answer?,
         };
+
         pulls::note_resolved(id, None, context).await;
-        if !batch.env_files.is_empty() {
+        if !batch.env_files.is_empty() && local_secrets.is_empty() {
             context.printer.talk(SECRETS_NOTE);
         }
         if let Some(text) = super::never_fits_text(&batch) {
@@ -73,6 +92,37 @@ pub(crate) async fn run(verb: &RetryVerb, context: &Context) -> Result<(), Failu
         Ok(Changed::Batch(Box::new(batch)).with_summary())
     };
     selection::for_each(&verb.jobs, &verb.jobs.ids(context).await?, context, retry).await
+}
+
+async fn retry_pipeline(
+    pipeline: &Pipeline,
+    new: &[LocalSecret],
+    context: &Context,
+) -> Result<Pipeline, Failure> {
+    let mut retry = PipelineRetry::default();
+    let mut unused: Vec<_> = new.iter().collect();
+
+    // The servers expect each secret from the first stage that has it.
+    for stage in &pipeline.stages {
+        if unused.is_empty() {
+            break;
+        }
+        let batch = context.client.batch(stage.job_id.as_str()).await?;
+        let own: Vec<_> =
+            unused.extract_if(.., |secret| batch.env_files.contains_key(&secret.name)).cloned().collect();
+        if !own.is_empty() {
+            let queue = context.client.job(stage.job_id.as_str()).await?.queue;
+            retry.env_files.extend(secrets::upload(&own, Some(&queue), Some(&stage.job_id), context).await?);
+        }
+    }
+
+    if let Some(secret) = unused.first() {
+        return Err(Failure::usage(format!(
+            "no stage has the secret `{}`, and a retry adds none",
+            secret.name
+        )));
+    }
+    Ok(context.client.retry_pipeline_with(pipeline.pipeline_id.as_str(), &retry).await?)
 }
 
 impl RetryVerb {
@@ -127,6 +177,7 @@ async fn upload(
         // The folder of one stage can have the secret of another.
         let mut secret_files = pipeline::secret_paths_of_stages(id, context).await?;
         secret_files.extend(secrets::recorded_paths(&batch.env_files));
+        secret_files.extend(secrets::local_paths(secrets::by_name(&verb.env_files)?.values()));
         let sent = input_dir::send(
             folder,
             &secret_files,

@@ -15,7 +15,7 @@ use crate::workload::schedules;
 /// `all` is one job, or the stages of a pipeline.
 pub(super) async fn put_schedule(
     name: Option<&JobId>,
-    all: &[Submission],
+    all: &mut [Submission],
     every: String,
     context: &Context,
 ) -> Result<(), Failure> {
@@ -35,6 +35,19 @@ pub(super) async fn put_schedule(
         )))?;
     }
 
+    // An upload must go to the queue that the servers keep for its stage.
+    if let Some(earlier) = &earlier {
+        let is_pipeline = all.len() > 1;
+        for given in all.iter_mut() {
+            let name = given.id.as_ref().filter(|_| is_pipeline).map(JobId::as_str);
+            let before = earlier.stages.iter().find(|stage| Some(stage.stage.as_str()) == name);
+            given
+                .job
+                .queue
+                .get_or_insert_with(|| before.map_or(&earlier.queue, |stage| &stage.queue).clone());
+        }
+    }
+
     // A forgotten `--env-file` must not upload the password with the folder.
     let earlier_secrets = earlier.as_ref().map(schedules::secret_paths).unwrap_or_default();
     let mut stages = prepare_all(all, earlier_secrets, context).await?;
@@ -44,12 +57,7 @@ pub(super) async fn put_schedule(
     let schedule = schedule.map_err(|error| super::pipeline::failure(error, all, schedules::failure))?;
 
     schedules::report_change(&schedule, earlier.as_ref(), context);
-    let accepted = schedule.stages.iter().map(|stage| &stage.notify).chain([&schedule.notify]);
-    if let Some((given, accepted)) =
-        all.iter().zip(accepted).find(|(given, _)| !given.request.notify.is_empty())
-    {
-        warn_if_not_notified(&given.request, accepted, context);
-    }
+    warn_if_not_notified(all.iter().map(|given| &given.request), context).await;
     Ok(())
 }
 

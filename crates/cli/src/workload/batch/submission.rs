@@ -100,7 +100,7 @@ impl Submission {
         if let Some(table) = table {
             request.table = Some(table.upload(queue.as_ref(), job_id, context).await?);
         }
-        request.env_files = secrets::upload(secrets, queue.as_ref(), job_id, context).await?;
+        request.env_files = secrets::upload(&secrets, queue.as_ref(), job_id, context).await?;
         Ok((request, files))
     }
 }

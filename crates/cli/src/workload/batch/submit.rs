@@ -35,7 +35,7 @@ use crate::workload::new_job::{NewJob, keyed_client, submit_directly};
 use crate::workload::secrets;
 
 pub(crate) const NO_RECEIVER: &str =
-    "no notification will be sent, because the cluster's operator has not set up a receiver";
+    "no notification is sent until the cluster's operator has set up a receiver";
 pub(crate) const KEEP_FOR: DurationText = DurationText { ms: 600_000 };
 
 /// Submit a command, a batch of tasks, or a gang for distributed training, and return at once
@@ -256,14 +256,21 @@ pub(crate) async fn run(submit: &Submit, context: &Context) -> Result<(), Failur
     let name = if all.len() == 1 { all[0].id.clone() } else { submit.job.clone() };
     match all[0].timing.every.clone() {
         Some(_) if submit.wait => Err(Failure::usage("`--wait` cannot wait for a schedule")),
-        Some(every) => super::scheduling::put_schedule(name.as_ref(), &all, every, context).await,
+        Some(every) => super::scheduling::put_schedule(name.as_ref(), &mut all, every, context).await,
         None if all.len() > 1 => super::pipeline::submit(name, &all, submit.wait, context).await,
         None => submit_once(submit, all.remove(0), context).await,
     }
 }
 
-pub(super) fn warn_if_not_notified(request: &BatchRequest, accepted: &[String], context: &Context) {
-    if !request.notify.is_empty() && accepted.is_empty() {
+pub(crate) async fn lacks_receiver(context: &Context) -> bool {
+    context.client.notification_status().await.is_ok_and(|status| !status.has_receiver)
+}
+
+pub(super) async fn warn_if_not_notified(
+    mut requests: impl Iterator<Item = &BatchRequest>,
+    context: &Context,
+) {
+    if requests.any(|request| !request.notify.is_empty()) && lacks_receiver(context).await {
         context.printer.talk(&format!("warning: {NO_RECEIVER}"));
     }
 }
@@ -315,7 +322,7 @@ async fn submit_once(submit: &Submit, given: Submission, context: &Context) -> R
         }
     }
 
-    warn_if_not_notified(&request, &batch.notify, context);
+    warn_if_not_notified([&request].into_iter(), context).await;
     note_begin(&request, &batch, context);
     let may_lack_launcher = !chooses_launcher && batch.progress.waits_for.is_some();
     if may_lack_launcher || has_store != Some(true) {

@@ -9,10 +9,11 @@ use slotkeeper_api::workload::batch_controls::{BatchPatch, JobTimeLimit, Retry, 
 use slotkeeper_api::workload::batches::Batch;
 use slotkeeper_api::workload::launch_terms::LaunchTerms;
 use slotkeeper_api::workload::relay::{Finding, Question, Topic};
+use slotkeeper_api::workload::secrets::StoredSecrets;
 use slotkeeper_api::workload::stop::signal_name;
 use slotkeeper_api::{ProblemCode, convert};
 use slotkeeper_leader::Intent;
-use slotkeeper_state::{AllocationId, BatchControl, Command, JobId, RequestKey, TaskRetry};
+use slotkeeper_state::{AllocationId, BatchControl, Command, JobId, Launch, RequestKey, TaskRetry};
 
 use super::batch_inputs;
 use super::batches::write;
@@ -87,7 +88,8 @@ pub(crate) async fn set_time_limit(
 
 /// Runs the failed and cancelled tasks again, each with all its retries. Without any, nothing changes.
 ///
-/// A succeeded task runs again only if its `results` are lost, or damaged in the store.
+/// A succeeded task runs again only if its `results` are lost, or damaged in the store. In a pipeline, the
+/// later stages then run again too.
 #[utoipa::path(post, path = "/v1/jobs/{job_id}/batch/retry", tag = "Batches", request_body = Retry,
     responses((status = 200, body = Batch)))]
 pub(crate) async fn retry_batch(
@@ -109,6 +111,7 @@ pub(crate) async fn retry(
 ) -> Result<Answer<Batch>, Refusal> {
     let lost = super::processes::lost_results(app, actor, job, retry.task).await?;
     let retry = task_retry(app, actor, job.clone(), retry, lost).await?;
+    super::pipelines::prepare_later_stages(app, &retry).await?;
     if let (None, Ok(store)) = (&retry.tasks, store::open(app)) {
         store.give_up_lost_chunks(job).await?;
     }
@@ -157,10 +160,26 @@ async fn task_retry(
     }
     let table = table.map(|stored| serde_json::json!(stored).to_string().into());
 
-    for source in launch.map(|launch| LaunchTerms(&launch.env).input_sources()).unwrap_or_default() {
+    let secrets = secret_variables(store::secrets_in(holder.0, holder.1, &retry.env_files)?);
+
+    unpack_sources(app, launch).await?;
+    Ok(TaskRetry { job: id, tasks, lost, change, table, secrets })
+}
+
+/// The variables of a launch that name these secrets.
+pub(super) fn secret_variables(secrets: StoredSecrets) -> BTreeMap<String, String> {
+    let mut variables = BTreeMap::new();
+    for (name, secret) in &secrets {
+        LaunchTerms(&mut variables).set_secret(name, secret);
+    }
+    variables
+}
+
+pub(super) async fn unpack_sources(app: &App, launch: Option<&Launch>) -> Result<(), Refusal> {
+    for source in launch.into_iter().flat_map(Launch::input_sources).collect::<Vec<_>>() {
         history::unpack(app, &source.job).await?;
     }
-    Ok(TaskRetry { job: id, tasks, lost, change, table })
+    Ok(())
 }
 
 /// Cancels one task. A task that has ended keeps its status.

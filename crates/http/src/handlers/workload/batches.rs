@@ -24,7 +24,7 @@ use crate::request::pagination::PageOf;
 use crate::response::Answer;
 use crate::response::error::Refusal;
 use crate::routes::routes;
-use crate::{App, history, notifications, store};
+use crate::{App, history, store};
 
 routes! {
     put_batch: Leader, Job;
@@ -75,14 +75,9 @@ pub(crate) fn job_with_person(
 
 pub(crate) fn convert(
     app: &App,
-    mut request: BatchRequest,
+    request: BatchRequest,
     inputs: batch::StoredInputs,
 ) -> Result<(BatchSpec, BatchOptions), Refusal> {
-    // Many Slurm scripts ask for mail, and must also run where none is sent. The answer shows it.
-    if !request.notify.is_empty() && !notifications::has_receiver(app) {
-        request.notify.clear();
-    }
-
     app.check_strategy("strategy", request.strategy.as_ref())?;
     if !request.required_results.is_empty() {
         store::open(app)?;

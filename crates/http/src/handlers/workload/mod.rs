@@ -1,7 +1,7 @@
 //! The handlers for jobs, and the work that agents launch for them.
 
 pub mod batch_controls;
-pub(super) mod batch_inputs;
+pub(crate) mod batch_inputs;
 pub mod batches;
 pub mod images;
 pub(crate) mod inputs;
@@ -11,11 +11,13 @@ pub(crate) mod launchers;
 pub(crate) mod listings;
 pub(super) mod notifications;
 pub(crate) mod output;
+mod pipeline_secrets;
 pub(super) mod pipelines;
 pub(super) mod processes;
 pub(crate) mod questions;
 pub(super) mod schedule_changes;
-pub(super) mod schedules;
+mod schedule_versions;
+pub(crate) mod schedules;
 pub(super) mod secrets;
 pub mod streams;
 pub(super) mod submission;

@@ -5,14 +5,19 @@ use std::sync::Arc;
 use axum::extract::State;
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::workload::batch_controls::Retry;
-use slotkeeper_api::workload::pipelines::{Pipeline, PipelineRequest, PipelineStage, PipelineSubmitted};
+use slotkeeper_api::workload::pipelines::{
+    AwaitedStage, Pipeline, PipelineRequest, PipelineRetry, PipelineStage, PipelineSubmitted,
+};
 use slotkeeper_api::workload::submission::Submission;
 use slotkeeper_leader::Intent;
-use slotkeeper_state::apply::check_stages;
+use slotkeeper_state::apply::{check_conditions, check_stages};
 use slotkeeper_state::runs::{Run, stage_id};
-use slotkeeper_state::{BatchAction, BatchCommand, Command, JobId, JobSubmission};
+use slotkeeper_state::{
+    BatchAction, BatchCommand, BatchJob, BatchPhase, Command, FeatureLevel, JobId, JobSubmission, Rejection,
+    TaskRetry,
+};
 
-use super::{batch_controls, submission};
+use super::{batch_controls, pipeline_secrets, submission};
 use crate::access::names::UnknownJobs;
 use crate::access::{Actor, ownership};
 use crate::request::extract::{JsonBody, Key, NoBody, PathParameters, QueryParameters};
@@ -85,14 +90,14 @@ pub(crate) async fn validate_stages(
         let job = submission::validate(app, actor, stage, &checked).await.map_err(in_stage)?;
         checked.push(JobSubmission { id: name, ..job });
     }
+    check_conditions(&checked).map_err(|rejection| Refusal::from(&rejection))?;
     Ok(checked)
 }
 
 fn awaited_names(stage: &Submission) -> Vec<&JobId> {
-    let lists = stage
-        .batch
-        .iter()
-        .flat_map(|batch| [&batch.after, &batch.after_any, &batch.after_failure, &batch.input_from]);
+    let lists = stage.batch.iter().flat_map(|batch| {
+        [&batch.after, &batch.after_any, &batch.after_failure, &batch.after_any_failure, &batch.input_from]
+    });
     lists.flatten().collect()
 }
 
@@ -125,12 +130,10 @@ pub(crate) async fn cancel_pipeline(
 
     // The last stage goes first, so that the end of an earlier one starts no stage with `after_any`.
     for job in jobs.into_iter().rev() {
-        let is_open = app
-            .state()
-            .jobs()
-            .get(&job)
-            .is_some_and(|job| job.batch.as_ref().is_some_and(|batch| batch.ended_at.is_none()));
-        if is_open {
+        let batch = app.state().jobs().get(&job).and_then(|job| job.batch.clone());
+        let is_restarting =
+            |batch: &BatchJob| batch.controls.resumes_itself && !batch.stage_status().is_skipped;
+        if batch.is_some_and(|batch| batch.ended_at.is_none() || is_restarting(&batch)) {
             let cancel = Command::Batch(BatchCommand { job, action: BatchAction::Cancel });
             app.submit(None, Intent::Command(cancel)).await?;
         }
@@ -138,14 +141,15 @@ pub(crate) async fn cancel_pipeline(
     written(&app, &actor, &run).await
 }
 
-/// Runs the failed and cancelled tasks of all stages again, in the order of their dependencies.
+/// Runs the failed and cancelled tasks of all stages again, and then each stage that comes after one of them.
 #[utoipa::path(post, path = "/v1/pipelines/{pipeline_id}/retry", tag = "Batches",
+    request_body = Option<PipelineRetry>,
     responses((status = 200, body = Pipeline)))]
 pub(crate) async fn retry_pipeline(
     State(app): State<App>,
     actor: Actor,
     path: PathParameters,
-    _body: NoBody,
+    JsonBody(retry): JsonBody<PipelineRetry>,
 ) -> Result<Answer<Pipeline>, Refusal> {
     let (run, jobs) = changeable(&app, &actor, &path).await?;
     if let Some(gone) = run.jobs().into_iter().find(|job| !jobs.contains(job)) {
@@ -155,16 +159,51 @@ pub(crate) async fn retry_pipeline(
         return Err(Refusal::invalid("pipeline_id", problem));
     }
 
+    for job in &jobs {
+        history::unpack(&app, job).await?;
+    }
+    pipeline_secrets::replace(&app, &jobs, &retry.env_files).await?;
+
     for (stage, job) in run.stages.iter().zip(&jobs) {
         history::unpack(&app, job).await?;
         let batch = app.state().jobs().get(job).and_then(|job| job.batch.clone());
-        let is_not_needed =
-            stage.is_conditional && batch.is_some_and(|batch| batch.impossible_dependency().is_some());
-        if !is_not_needed {
+        let is_not_needed = |batch: Arc<BatchJob>| {
+            batch.stage_in_the_way().is_some()
+                || (stage.is_conditional && batch.impossible_dependency().is_some())
+        };
+        if !batch.is_some_and(is_not_needed) {
             batch_controls::retry(&app, &actor, None, job, Retry::default()).await?;
         }
     }
     written(&app, &actor, &run).await
+}
+
+/// The retry of a stage repeats the stages after it. So this returns all stages, and the jobs whose results
+/// they read, to the working state.
+pub(super) async fn prepare_later_stages(app: &App, retry: &TaskRetry) -> Result<(), Refusal> {
+    let Some(run) = app.state().run_of_job(&retry.job).filter(|run| !run.stages.is_empty()) else {
+        return Ok(());
+    };
+    let current = app.state().feature_level();
+    let may_change_results =
+        !retry.lost.is_empty() || app.state().batch_phase(&retry.job) != Some(BatchPhase::Succeeded);
+
+    for job in run.jobs() {
+        history::unpack(app, &job).await?;
+        let Some(batch) = app.state().batch_in_memory(&job) else { continue };
+        batch_controls::unpack_sources(app, batch.launch()).await?;
+
+        // Below level 8, that stage would keep the result of its earlier input.
+        let has_used_it =
+            batch.has_started() && batch.dependencies().any(|own| own.dependency.job == retry.job);
+        if has_used_it && may_change_results && current < FeatureLevel::EIGHT {
+            return Err(Refusal::from(&Rejection::UpgradeNotFinalized {
+                needed: FeatureLevel::EIGHT,
+                current,
+            }));
+        }
+    }
+    Ok(())
 }
 
 async fn written(app: &App, actor: &Actor, run: &Run) -> Result<Answer<Pipeline>, Refusal> {
@@ -175,6 +214,10 @@ async fn written(app: &App, actor: &Actor, run: &Run) -> Result<Answer<Pipeline>
 /// The pipeline, without the stages of queues that `actor` may not see.
 async fn shown(app: &App, actor: &Actor, run: &Run) -> Result<Pipeline, Refusal> {
     let mut pipeline = Pipeline::of(&app.state(), run);
+    for stage in &mut pipeline.stages {
+        let job = stage.job_id.clone();
+        history::with_job(app, &job, async { stage.add_details(&app.state(), run) }).await?;
+    }
     if !actor.is_tenant() {
         return Ok(pipeline);
     }
@@ -200,6 +243,9 @@ async fn shown(app: &App, actor: &Actor, run: &Run) -> Result<Pipeline, Refusal>
             *stage = PipelineStage::hidden();
         }
     }
+
+    let names: Vec<_> = pipeline.stages.iter().map(|stage| stage.stage.clone()).collect();
+    pipeline.stages.iter_mut().for_each(|stage| AwaitedStage::hide_others(&mut stage.waits_for, &names));
     Ok(pipeline)
 }
 

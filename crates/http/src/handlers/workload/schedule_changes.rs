@@ -15,7 +15,7 @@ use slotkeeper_state::schedules::{Recurrence, ScheduleAction, ScheduleName, Sche
 use slotkeeper_state::{JobSubmission, Launch, Name, RequestKey};
 
 use super::schedules::{changeable, described, may_use_all_queues, sees_all_stages, submit, visible};
-use super::{batch_inputs, pipelines, submission};
+use super::{batch_inputs, pipelines, schedule_versions, submission};
 use crate::access::{Actor, folders, ownership, shares};
 use crate::request::extract::{JsonBody, Key, PathParameters};
 use crate::response::Answer;
@@ -30,7 +30,7 @@ routes! {
 
 /// Creates a schedule (201), or replaces it for its future runs (200).
 ///
-/// The body may have 2 MiB. The caller becomes the owner. A paused schedule stays paused.
+/// The body may have 2 MiB. A new version keeps the owner, a pause, and the queue unless it names another.
 #[utoipa::path(put, path = "/v1/schedules/{name}", tag = "Schedules", request_body = ScheduleRequest,
     responses((status = 201, body = Schedule), (status = 200, body = Schedule)))]
 pub(crate) async fn put_schedule(
@@ -38,11 +38,9 @@ pub(crate) async fn put_schedule(
     actor: Actor,
     path: PathParameters,
     Key(key): Key,
-    JsonBody(request): JsonBody<ScheduleRequest>,
+    JsonBody(mut request): JsonBody<ScheduleRequest>,
 ) -> Result<Answer<Schedule>, Refusal> {
     let name: ScheduleName = path.get("name")?;
-    let spec = spec_of(&app, &actor, request).await?;
-
     app.services.cluster.read_barrier().await?;
     let known = app.state().schedules().get(&name).cloned();
     if let Some(known) = &known {
@@ -54,6 +52,14 @@ pub(crate) async fn put_schedule(
 
     let must_be_new = known.is_none();
     let earlier = known.as_ref().map(|known| &*known.spec);
+    if let Some(earlier) = earlier {
+        schedule_versions::keep_queues(&mut request, earlier);
+    }
+    let mut spec = spec_of(&app, &actor, request).await?;
+    if let Some(earlier) = earlier {
+        schedule_versions::keep_owner_and_uploads(&app, &actor, &mut spec, earlier).await;
+    }
+
     let put = |spec, next_ms| ScheduleAction::Put { spec, next_ms, must_be_new };
     Ok(write(&app, &actor, key, &name, (earlier, spec), &put).await?.created(must_be_new))
 }
@@ -223,14 +229,14 @@ fn set_dir(spec: &mut ScheduleSpec, dir: &StoredDir) -> Result<(), Refusal> {
 
 /// Where a stage gets the value of a variable from.
 #[derive(PartialEq)]
-enum Origin {
+pub(super) enum Origin {
     Plain(String),
     /// Each stage has its own copy of a file's secret, so the ids differ.
     File(String),
     Secret(String),
 }
 
-fn origin(launch: &Launch, variable: &str) -> Option<Origin> {
+pub(super) fn origin(launch: &Launch, variable: &str) -> Option<Origin> {
     match LaunchTerms(&launch.env).secrets().remove(variable) {
         Some(StoredSecret { path: Some(path), .. }) => Some(Origin::File(path)),
         Some(StoredSecret { dir, .. }) => Some(Origin::Secret(dir.id.to_string())),

@@ -1,14 +1,18 @@
 //! `/v1/schedules`: reads, pauses, runs and deletes schedules. `schedule_changes` creates and changes them.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use axum::extract::State;
+use slotkeeper_api::access::hidden;
 use slotkeeper_api::monitoring::overview::Alarm;
 use slotkeeper_api::workload::batches::BatchStatus;
 use slotkeeper_api::workload::launch::Launch;
-use slotkeeper_api::workload::pipelines::{Pipeline, PipelineStage};
+use slotkeeper_api::workload::pipelines::{AwaitedStage, Pipeline, PipelineStage};
 use slotkeeper_api::workload::schedules::{Schedule, ScheduleDeleted, ScheduleRunStarted, ScheduledJob};
 use slotkeeper_api::{Page, ProblemCode, render};
+use slotkeeper_base::sync::locked;
 use slotkeeper_leader::Intent;
 use slotkeeper_leader::schedules::{Calendar, CalendarError, parse_run_date, run_date, run_id};
 use slotkeeper_state::runs::stage_id;
@@ -16,6 +20,7 @@ use slotkeeper_state::schedules::{
     self as domain, ScheduleAction, ScheduleName, ScheduleSpec, manual_run_id,
 };
 use slotkeeper_state::{Command, JobId, RequestKey, State as DomainState};
+use tokio::time::Instant;
 
 use crate::App;
 use crate::access::names::UnknownJobs;
@@ -36,6 +41,11 @@ routes! {
     run_schedule: Leader, Submit;
 }
 
+const OBSTACLE_KEPT: Duration = Duration::from_secs(30);
+/// A list that has not checked all its schedules by then leaves the others to the next list.
+const LIST_CHECKS_MAX: Duration = Duration::from_millis(200);
+const HIDDEN_OBSTACLE: &str = "a stage cannot start; a token for the queues of all stages gets the cause";
+
 /// Lists schedules.
 #[utoipa::path(get, path = "/v1/schedules", tag = "Schedules", params(
         ("limit" = Option<u32>, Query, description = "Items of a page, 1 to 1000, default 100"),
@@ -49,14 +59,61 @@ pub(crate) async fn list_schedules(
     let page = PageOf::<ScheduleName>::take(&mut query)?;
     query.finish()?;
 
-    let state = app.state();
-    // The cursor is a name, so the page must not end at another tenant's schedule.
-    let visible = state
-        .schedules()
-        .range(page.range())
-        .filter(|(_, schedule)| actor.sees_queue(&state, schedule.queue()));
-    let body = page.fill(visible, |name, schedule| Some((shown(&state, &actor, name, schedule), 0)));
-    Ok(Answer::read(state.revision(), body))
+    let (revision, mut body) = {
+        let state = app.state();
+        // The cursor is a name, so the page must not end at another tenant's schedule.
+        let schedules = state.schedules().range(page.range());
+        let visible = schedules.filter(|(_, schedule)| actor.sees_queue(&state, schedule.queue()));
+        (
+            state.revision(),
+            page.fill(visible, |name, schedule| Some((shown(&state, &actor, name, schedule), 0))),
+        )
+    };
+
+    let deadline = Instant::now() + LIST_CHECKS_MAX;
+    for schedule in &mut body.items {
+        let known = app.schedule_obstacles.get(&schedule.name);
+        let is_outdated = known.as_ref().is_none_or(|(checked_at, _)| checked_at.elapsed() >= OBSTACLE_KEPT);
+        let cause = if is_outdated && Instant::now() < deadline {
+            check_start(&app, &schedule.name).await
+        } else {
+            known.and_then(|(_, cause)| cause)
+        };
+        set_obstacle(schedule, cause);
+    }
+    Ok(Answer::read(revision, body))
+}
+
+/// Why each schedule could not start when the scheduler was last asked. It is too costly to ask for each list.
+#[derive(Default)]
+pub(crate) struct Obstacles(Mutex<BTreeMap<ScheduleName, (Instant, Option<String>)>>);
+
+impl Obstacles {
+    fn get(&self, name: &ScheduleName) -> Option<(Instant, Option<String>)> {
+        locked(&self.0).get(name).cloned()
+    }
+
+    fn set(&self, name: &ScheduleName, cause: Option<String>) {
+        let mut all = locked(&self.0);
+        // The names of deleted schedules must not pile up.
+        if all.len() > domain::SCHEDULES_MAX {
+            all.clear();
+        }
+        all.insert(name.clone(), (Instant::now(), cause));
+    }
+}
+
+/// Only the leader knows a cause.
+async fn check_start(app: &App, name: &ScheduleName) -> Option<String> {
+    let cause = app.services.leader.why_run_cannot_start(name.clone()).await.ok()?;
+    app.schedule_obstacles.set(name, cause.clone());
+    cause
+}
+
+/// The cause does not say of which stage it is, and can name that stage's launcher and pools.
+fn set_obstacle(shown: &mut Schedule, cause: Option<String>) {
+    let hides_stage = shown.stages.iter().any(|stage| stage.stage == hidden::STAGE);
+    shown.cannot_start = cause.map(|cause| if hides_stage { HIDDEN_OBSTACLE.to_owned() } else { cause });
 }
 
 /// One schedule, with its next run, its latest runs and the skipped ones.
@@ -195,7 +252,9 @@ fn earlier_success(
 ) -> Option<&'static str> {
     let status = |id: &JobId| match state.pipeline(id) {
         Some(run) => Pipeline::of(state, &run).status,
-        None => state.batch_phase(id).map(|phase| render::batches::status(phase).as_str().to_owned()),
+        None => state
+            .stage_status(id, Some(schedule))
+            .map(|own| render::batches::status(own.phase).as_str().to_owned()),
     };
     let listed = schedule.runs.iter().filter(|(at_ms, _)| *at_ms == date_ms);
     let mut statuses: Vec<_> = listed.map(|(_, id)| status(id)).collect();
@@ -318,11 +377,11 @@ async fn answer(
 
 /// One schedule, with the scheduler's opinion of its next run.
 pub(crate) async fn described(app: &App, actor: &Actor, name: &ScheduleName) -> Result<Schedule, Refusal> {
-    let (mut body, may_change, sees_all) = {
+    let (mut body, may_change) = {
         let state = app.state();
         let schedule = visible(&state, actor, name)?;
         let may_change = ownership::may_change_schedule(&state, actor, name, &schedule).is_ok();
-        (shown(&state, actor, name, &schedule), may_change, sees_all_stages(&state, actor, &schedule.spec))
+        (shown(&state, actor, name, &schedule), may_change)
     };
 
     if may_change {
@@ -332,12 +391,7 @@ pub(crate) async fn described(app: &App, actor: &Actor, name: &ScheduleName) -> 
             stage.table_variables = super::batch_inputs::table_variables(app, table_of(&stage.launch)).await;
         }
     }
-    body.cannot_start = app.services.leader.why_run_cannot_start(name.clone()).await.unwrap_or_default();
-
-    // The cause does not say of which stage it is, and can name that stage's launcher and pools.
-    if !sees_all && let Some(cause) = &mut body.cannot_start {
-        "a stage cannot start; a token for the queues of all stages gets the cause".clone_into(cause);
-    }
+    set_obstacle(&mut body, check_start(app, name).await);
     Ok(body)
 }
 
@@ -376,6 +430,8 @@ fn hide_other_queues(state: &DomainState, actor: &Actor, spec: &ScheduleSpec, sh
             *stage = ScheduledJob::hidden();
         }
     }
+    let names: Vec<_> = shown.stages.iter().map(|stage| stage.stage.clone()).collect();
+    shown.stages.iter_mut().for_each(|stage| AwaitedStage::hide_others(&mut stage.waits_for, &names));
     for launch in shown.stages.iter_mut().map(|stage| &mut stage.launch).chain([&mut shown.launch]).flatten()
     {
         launch.terms_mut().hide_input_sources(&shown_source);

@@ -9,8 +9,8 @@ use crate::apply::Transaction;
 use crate::apply::shape::{check_length, check_requirement, invalid};
 use crate::entities::workload::batch::controls::Controls;
 use crate::{
-    BatchControl, BatchJob, BatchOptions, BatchPhase, BatchSpec, Dependency, EndReason, JobId, KnownEnd,
-    Rejection, Reply, Requirement, limits,
+    BatchControl, BatchJob, BatchOptions, BatchPhase, BatchSpec, Dependency, EndReason, FeatureLevel, JobId,
+    KnownEnd, Rejection, Reply, Requirement, limits,
 };
 
 impl Transaction<'_> {
@@ -24,10 +24,12 @@ impl Transaction<'_> {
         check_options(spec, options)?;
         let known_ends = options.after.iter().map(|dependency| self.end_of(id, dependency));
         let has_passed = |date_ms: u64| self.state.dates().time_of(date_ms) <= self.state.now;
+        let is_stage = options.run.as_ref().is_some_and(|run| !run.stages.is_empty());
         Ok(Controls {
             has_begin_passed: options.begin_ms.is_some_and(has_passed),
             known_ends: Arc::new(known_ends.collect::<Result<_, _>>()?),
             is_held: options.hold,
+            follows_stages: is_stage && self.state.feature_level() >= FeatureLevel::EIGHT,
             options: Arc::clone(options),
             ..Controls::default()
         })
@@ -49,12 +51,16 @@ impl Transaction<'_> {
         let now = self.state.now;
         let dependents = self.state.indexes.dependents.get(id).into_iter().flat_map(|all| all.iter());
         for dependent in dependents.cloned().collect::<Vec<_>>() {
-            let is_news =
-                |(dependency, known): (&Dependency, KnownEnd)| dependency.job == *id && known != end;
-            if self.batch_of(&dependent).is_some_and(|batch| batch.dependencies().any(is_news)) {
-                self.change_batch(&dependent, |batch| batch.learn_end(id, end, now));
-                self.prevent_overlap(&dependent);
+            let Some(batch) = self.batch_of(&dependent) else { continue };
+            let outdated = batch.dependencies().find(|own| own.dependency.job == *id && own.known != end);
+            let Some(earlier) = outdated else { continue };
+
+            let runs_again = earlier.known.phase.is_some() && end.phase.is_none();
+            if runs_again && batch.has_started() && self.are_of_one_run(id, &dependent) {
+                self.discard_progress(&dependent);
             }
+            self.change_batch(&dependent, |batch| batch.learn_end(id, end, now));
+            self.prevent_overlap(&dependent);
         }
     }
 

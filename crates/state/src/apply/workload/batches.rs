@@ -31,6 +31,9 @@ impl Transaction<'_> {
             (BatchAction::Cancel, None) => {
                 return Err(invalid("job_id", &format!("job `{id}` has no batch")));
             }
+            (BatchAction::Cancel, Some(batch)) if batch.controls.resumes_itself => {
+                self.change_batch(id, |batch| batch.controls.resumes_itself = false);
+            }
             (BatchAction::Cancel, Some(batch)) if batch.ended_at.is_some() => {}
             (BatchAction::Cancel, Some(_)) => self.change_batch(id, |batch| batch.end(now)),
         }
@@ -118,6 +121,8 @@ impl Transaction<'_> {
                 self.evict(allocation, reason);
             }
 
+            self.resume_stage(&id);
+            self.name_version_of_inputs(&id);
             if self.batch_of(&id).is_some_and(BatchJob::has_overrides)
                 && self.change_batch(&id, BatchJob::activate_next_override)
             {
@@ -134,11 +139,16 @@ impl Transaction<'_> {
             let demand = batch.demand();
             let phase = batch.phase();
             let is_over = batch.end_for_dependents().phase.is_some();
+            // An ended stage is no longer over while an earlier one runs again.
+            let is_ended_stage = batch.controls.follows_stages && batch.ended_at.is_some();
             self.change_requirement(&id, &name, |line| {
                 (line.requirement.min, line.requirement.desired) = demand
             });
 
             if is_over {
+                self.note_end_in_schedule(&id);
+            }
+            if is_over || is_ended_stage {
                 self.tell_dependents(&id);
             }
             self.events.push(Event::BatchChanged { job: id, phase });

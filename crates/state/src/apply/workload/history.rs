@@ -9,8 +9,9 @@ use crate::apply::Transaction;
 use crate::apply::shape::{check_room, invalid};
 use crate::history::{BULK_BYTES_MAX, Counts, Record, Segment, SegmentFile};
 use crate::{
-    BatchAction, BatchCommand, BatchPhase, Command, Dependency, Event, FeatureLevel, HistoryCommand, JobEnd,
-    JobId, JobSubmission, KnownEnd, LogicalTime, Rejection, Reply, Revision, TaskRetry, limits,
+    BatchAction, BatchCommand, BatchControl, BatchJob, BatchPhase, Command, Dependency, Event, FeatureLevel,
+    HistoryCommand, JobEnd, JobId, JobSubmission, KnownEnd, LogicalTime, Rejection, Reply, Revision,
+    TaskRetry, limits,
 };
 
 /// How long an unpacked job stays in the working state. It outlasts the longest wait of a request.
@@ -48,7 +49,14 @@ impl Transaction<'_> {
         if self.state.history().jobs.is_empty() {
             return Ok(());
         }
-        named_jobs(command).into_iter().try_for_each(|id| self.unpack(id, None))
+        named_jobs(command).into_iter().try_for_each(|id| self.unpack(id, None))?;
+
+        let retried = match command {
+            Command::RetryTasks(TaskRetry { job, .. })
+            | Command::ControlBatch { job, control: BatchControl::Retry(_) } => self.stages_beside(job),
+            _ => Vec::new(),
+        };
+        retried.iter().try_for_each(|id| self.unpack(id, None))
     }
 
     pub(crate) fn history_command(&mut self, command: &HistoryCommand) -> Result<Reply, Rejection> {
@@ -106,6 +114,7 @@ impl Transaction<'_> {
         let Some((_, id)) = self.state.indexes.packable.iter().next().cloned() else { return false };
         // An unsettled batch has yet to tell its dependents.
         let is_idle = self.state.jobs.get(&id).is_some_and(|job| job.allocations.is_empty())
+            && self.batch_of(&id).is_some_and(|batch| batch.end_for_dependents().phase.is_some())
             && !self.changed_batches.contains(&id);
         // Only a job in the history expires, so this also keeps its results.
         let has_readers = self.state.indexes.readers.contains_key(&id);
@@ -169,12 +178,7 @@ impl Transaction<'_> {
         let id = &record.id;
         let mut unpacked = record.unpack(false);
         let batch = Arc::make_mut(unpacked.job.batch.as_mut().expect("only a batch is packed"));
-        // It has not followed the jobs that it depends on.
-        let followed: BTreeMap<_, _> =
-            batch.dependencies().map(|(dependency, known)| (dependency.job.clone(), known)).collect();
-        for other in batch.followed_jobs().cloned().collect::<Vec<_>>() {
-            batch.learn_end(&other, self.present_end(&other, followed[&other]), self.state.now);
-        }
+        self.learn_present_ends(batch);
 
         self.state.indexes.add_job(id, &unpacked.job);
         self.state.jobs.insert(id.clone(), Arc::new(unpacked.job));
@@ -185,6 +189,15 @@ impl Transaction<'_> {
         }
         self.hold(id);
         self.tell_dependents(id);
+    }
+
+    /// For a batch that has not followed the jobs that it depends on.
+    pub(crate) fn learn_present_ends(&self, batch: &mut BatchJob) {
+        let known: BTreeMap<_, _> =
+            batch.dependencies().map(|awaited| (awaited.dependency.job.clone(), awaited.known)).collect();
+        for other in batch.followed_jobs().cloned().collect::<Vec<_>>() {
+            batch.learn_end(&other, self.present_end(&other, known[&other]), self.state.now);
+        }
     }
 
     fn present_end(&self, id: &JobId, known: KnownEnd) -> KnownEnd {
@@ -260,10 +273,10 @@ impl Transaction<'_> {
             let dependents = self.state.indexes.dependents.get(&id).cloned().unwrap_or_default();
             for dependent in dependents.iter() {
                 self.change_batch(dependent, |batch| {
-                    let known = batch.dependencies().find(|(dependency, _)| dependency.job == id);
+                    let known = batch.dependencies().find(|awaited| awaited.dependency.job == id);
                     batch.learn_end(
                         &id,
-                        KnownEnd { phase: known.and_then(|(_, known)| known.phase), is_final: true },
+                        KnownEnd { phase: known.and_then(|awaited| awaited.known.phase), is_final: true },
                         now,
                     );
                 });

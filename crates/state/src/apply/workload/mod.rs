@@ -15,5 +15,6 @@ pub(super) mod ranks;
 pub(super) mod retries;
 pub(super) mod scheduled_runs;
 pub(super) mod schedules;
+pub(super) mod stages;
 pub(super) mod submission;
 pub(super) mod time_limits;

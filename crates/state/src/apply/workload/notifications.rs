@@ -5,8 +5,8 @@ use std::sync::Arc;
 use crate::apply::Transaction;
 use crate::election::{ElectionName, RecordKey};
 use crate::notifications::{
-    DETAIL_BYTES_MAX, FLINK_RECORD, Notification, NotificationCommand, NotificationEvent, Notified, Notify,
-    TaskCounts,
+    DETAIL_BYTES_MAX, FLINK_RECORD, FailedTask, Notification, NotificationCommand, NotificationEvent,
+    Notified, Notify, TaskCounts,
 };
 use crate::{AwaitedEnd, BatchJob, BatchPhase, FeatureLevel, JobId, QueueName, Reply};
 
@@ -47,12 +47,12 @@ impl Transaction<'_> {
         }
 
         let reports_begin = after.of_begin && !before.of_begin && batch.controls.options.notify.on_begin;
-        let end = if after.of_end && !before.of_end { end_to_report(id, batch) } else { None };
+        let end = if after.of_end && !before.of_end { self.end_to_report(id, batch) } else { None };
         if reports_begin {
             self.notify_of_job(id, NotificationEvent::Begin, None);
         }
-        if let Some((event, detail)) = end {
-            self.notify_of_job(id, event, detail.as_deref());
+        if let Some(notification) = end {
+            self.state.outbox.push(notification);
         }
         self.set_notified(id, after);
     }
@@ -79,22 +79,57 @@ impl Transaction<'_> {
     }
 
     fn notify_of_job(&mut self, id: &JobId, event: NotificationEvent, detail: Option<&str>) {
-        let Some(job) = self.state.jobs.get(id) else { return };
-        let batch = job.batch.as_deref();
+        if let Some(notification) = self.notification_for_job(id, event, detail) {
+            self.state.outbox.push(notification);
+        }
+    }
 
-        let notification = Notification {
+    fn notification_for_job(
+        &self,
+        id: &JobId,
+        event: NotificationEvent,
+        detail: Option<&str>,
+    ) -> Option<Notification> {
+        let job = self.state.jobs.get(id)?;
+        let batch = job.batch.as_deref();
+        Some(Notification {
             name: job.name.clone(),
             owner: job.owner.clone(),
             mail_user: batch.and_then(|batch| batch.controls.options.notify.mail_user.clone()),
-            counts: batch.map(|batch| TaskCounts {
-                phase: batch.phase(),
-                tasks: batch.spec.tasks,
-                succeeded: batch.succeeded,
-                failed: batch.failed,
-            }),
+            counts: batch.map(task_counts),
             ..self.new_notification(event, id, &job.queue, detail)
+        })
+    }
+
+    /// The one message for the end of a batch. A stage also reports the failure of a stage before it.
+    fn end_to_report(&self, id: &JobId, batch: &BatchJob) -> Option<Notification> {
+        let notify = &batch.controls.options.notify;
+        let earlier =
+            if batch.phase() == BatchPhase::Failed { None } else { self.state.failed_stage_before(batch) };
+        let (failed_id, failed) = earlier.as_ref().map_or((id, batch), |(id, batch)| (id, batch));
+
+        let cause = failure_cause(failed_id, failed);
+        let is_reported = failed_id != id && failed.controls.options.notify.on_fail;
+        let event = if cause.is_some() && notify.on_fail && !is_reported {
+            NotificationEvent::Fail
+        } else if notify.on_end {
+            NotificationEvent::End
+        } else {
+            return None;
         };
-        self.state.outbox.push(notification);
+
+        // The receiver passes the message on to the people of this job's queue.
+        let queue = |job| self.state.origin_of(job).map(|(queue, _)| queue);
+        if queue(failed_id) != queue(id) {
+            return self.notification_for_job(id, event, Some("a stage of another queue has failed"));
+        }
+
+        let mut notification = self.notification_for_job(id, event, cause.flatten().as_deref())?;
+        notification.counts = Some(task_counts(failed));
+        if self.state.feature_level() >= FeatureLevel::EIGHT && failed.phase() == BatchPhase::Failed {
+            notification.failed_task = failed_task(failed_id, failed);
+        }
+        Some(notification)
     }
 
     pub(crate) fn new_notification(
@@ -116,6 +151,7 @@ impl Transaction<'_> {
             created_at: self.state.now,
             date_ms: self.state.dates().of(self.state.now),
             is_of_skipped_run: false,
+            failed_task: None,
         }
     }
 
@@ -130,25 +166,43 @@ impl Transaction<'_> {
     }
 }
 
-/// The one message for the end of a batch, with the cause of a failure.
-fn end_to_report(id: &JobId, batch: &BatchJob) -> Option<(NotificationEvent, Option<String>)> {
-    let is_conditional = batch.controls.options.run.as_ref().is_some_and(|run| run.is_conditional(id));
-    let failure = match (batch.phase(), batch.impossible_dependency()) {
-        (BatchPhase::Failed, _) => {
-            let first = batch.failed_ranges.values().find(|range| !range.is_cancelled);
-            Some(first.map(|range| format!("task {}: {}", range.first, range.cause)))
-        }
-        // A job that waits for another's failure is cancelled whenever all goes well.
-        (_, Some(dependency)) if dependency.awaits == AwaitedEnd::Success && !is_conditional => {
+fn task_counts(batch: &BatchJob) -> TaskCounts {
+    TaskCounts {
+        phase: batch.phase(),
+        tasks: batch.spec.tasks,
+        succeeded: batch.succeeded,
+        failed: batch.failed,
+    }
+}
+
+fn failed_task(id: &JobId, batch: &BatchJob) -> Option<FailedTask> {
+    let run = batch.controls.options.run.as_ref();
+    Some(FailedTask {
+        job: id.clone(),
+        index: batch.failed_ranges.values().find(|range| !range.is_cancelled)?.first,
+        run: run.filter(|run| !run.is_unnamed).map(|run| run.id.clone()),
+        stage: run.and_then(|run| run.stage_with_job(id)).map(|stage| stage.name.clone()),
+    })
+}
+
+/// `None` if the end of the batch is no failure. The inner value is the cause in words.
+fn failure_cause(id: &JobId, batch: &BatchJob) -> Option<Option<String>> {
+    if batch.phase() == BatchPhase::Failed {
+        let first = batch.failed_ranges.values().find(|range| !range.is_cancelled);
+        return Some(first.map(|range| format!("task {}: {}", range.first, range.cause)));
+    }
+
+    // A job that waits for another's failure is cancelled whenever all goes well.
+    if batch.controls.options.run.as_ref().is_some_and(|run| run.is_conditional(id)) {
+        return None;
+    }
+    match (batch.impossible_dependency(), batch.stage_in_the_way()) {
+        (Some(dependency), _) if dependency.awaits == AwaitedEnd::Success => {
             Some(Some(format!("it needs job `{}`, which can no longer succeed", dependency.job)))
         }
-        _ => None,
-    };
-
-    let notify = &batch.controls.options.notify;
-    match failure {
-        Some(detail) if notify.on_fail => Some((NotificationEvent::Fail, detail)),
-        _ if notify.on_end => Some((NotificationEvent::End, failure.flatten())),
+        (None, Some(stage)) if batch.controls.resumes_itself => {
+            Some(Some(format!("it needs job `{stage}`, which was cancelled")))
+        }
         _ => None,
     }
 }

@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use crate::apply::Transaction;
 use crate::apply::shape::{check_length, invalid};
-use crate::runs::{Run, STAGES_MAX, Stage, stage_id};
-use crate::{InputSource, JobId, JobSubmission, Launch, Rejection, Reply};
+use crate::runs::{Run, STAGES_MAX, Stage};
+use crate::{
+    AwaitedEnd, Dependency, FeatureLevel, InputSource, JobId, JobSubmission, Launch, Rejection, Reply,
+};
 
 /// The job of each stage that has been created, by the stage's name.
 type Created = BTreeMap<JobId, InputSource>;
@@ -46,6 +48,63 @@ pub(crate) fn check_submissions<'a>(
     check_stages(&named)
 }
 
+/// How jobs must have ended before a stage can run.
+type NeededEnds<'a> = BTreeMap<&'a JobId, AwaitedEnd>;
+
+/// Refuses a stage that needs one job both to succeed and to fail, also through the stages between. Only the
+/// API checks this, because stored logs have such pipelines.
+pub fn check_conditions(stages: &[JobSubmission]) -> Result<(), Rejection> {
+    let mut by_stage: BTreeMap<&JobId, NeededEnds<'_>> = BTreeMap::new();
+    for stage in stages {
+        let Some(name) = &stage.id else { continue };
+        let never = |job: &JobId, advice: &str| {
+            let problem =
+                format!("stage `{name}` can never run, because `{job}` would have to succeed and to fail");
+            invalid("stages", &(problem + advice))
+        };
+
+        let mut needed = NeededEnds::new();
+        let mut alternatives = Vec::new();
+        for dependency in stage.dependencies() {
+            match dependency.awaits {
+                AwaitedEnd::Any => {}
+                AwaitedEnd::AnyFailure => alternatives.push(dependency),
+                AwaitedEnd::Success | AwaitedEnd::Failure => {
+                    let advice = "; `after_any_failure` needs only one of its stages to fail";
+                    needed = with_needs(needed, dependency, &by_stage).map_err(|job| never(job, advice))?;
+                }
+            }
+        }
+
+        let tried =
+            alternatives.into_iter().map(|dependency| with_needs(needed.clone(), dependency, &by_stage));
+        let (possible, impossible): (Vec<_>, Vec<_>) = tried.partition(Result::is_ok);
+        match (&possible[..], impossible.first()) {
+            ([], Some(Err(job))) => return Err(never(job, "")),
+            ([Ok(only)], _) => needed.clone_from(only),
+            _ => {}
+        }
+        by_stage.insert(name, needed);
+    }
+    Ok(())
+}
+
+/// Adds the awaited end, and what that job needs to run at all. Fails with a job that would need both ends.
+fn with_needs<'a>(
+    mut needed: NeededEnds<'a>,
+    Dependency { job, awaits }: &'a Dependency,
+    by_stage: &BTreeMap<&JobId, NeededEnds<'a>>,
+) -> Result<NeededEnds<'a>, &'a JobId> {
+    let own_end = if *awaits == AwaitedEnd::Success { AwaitedEnd::Success } else { AwaitedEnd::Failure };
+    let earlier = by_stage.get(job).into_iter().flatten().map(|(job, end)| (*job, *end));
+    for (job, end) in earlier.chain([(job, own_end)]) {
+        if needed.insert(job, end).is_some_and(|other| other != end) {
+            return Err(job);
+        }
+    }
+    Ok(needed)
+}
+
 impl Transaction<'_> {
     pub(crate) fn submit_pipeline(
         &mut self,
@@ -53,8 +112,12 @@ impl Transaction<'_> {
         stages: &[JobSubmission],
     ) -> Result<Reply, Rejection> {
         check_submissions(stages.iter())?;
-        let run = id.map(|id| {
-            Arc::new(Run { id: id.clone(), stages: Stage::list(stages.iter()), schedule: None, date: None })
+        // Below level 8, the jobs of a pipeline without an id know nothing of each other.
+        let first_stage = stages[0].id.as_ref();
+        let run_id = if self.state.feature_level() >= FeatureLevel::EIGHT { id.or(first_stage) } else { id };
+        let run = run_id.map(|run_id| {
+            let stages = Stage::list(stages.iter());
+            Arc::new(Run { id: run_id.clone(), stages, schedule: None, date: None, is_unnamed: id.is_none() })
         });
         if let Some(id) = id.filter(|id| self.is_registered_job(id) || self.state.pipeline(id).is_some()) {
             return Err(Rejection::BatchConflict(id.clone()));
@@ -78,7 +141,7 @@ impl Transaction<'_> {
         let mut undo = Vec::new();
         for mut stage in stages {
             let name = stage.id.clone().expect("the stages were checked");
-            let id = run.map_or(Some(name.clone()), |run| stage_id(&run.id, &name));
+            let id = run.map_or(Some(name.clone()), |run| run.job_for_stage(&name));
             let id =
                 id.ok_or_else(|| invalid("stages", &format!("the job id of stage `{name}` is too long")));
 

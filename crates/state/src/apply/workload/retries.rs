@@ -9,12 +9,14 @@ use crate::apply::shape::{check_length, check_requirement, invalid};
 use crate::entities::workload::batch::count;
 use crate::entities::workload::batch::overrides::Overrides;
 use crate::{
-    AllocationId, AttemptCause, AttemptOutcome, BatchControl, BatchJob, BatchPhase, Dependency, JobId,
-    Launch, Rejection, Reply, Requirement, TaskOverride, TaskRetry, limits,
+    AllocationId, AttemptCause, AttemptOutcome, BatchControl, BatchJob, BatchPhase, Dependency, FeatureLevel,
+    JobId, Launch, Rejection, Reply, Requirement, TaskOverride, TaskRetry, limits,
 };
 
 /// Bytes of the JSON that names a folder in the store.
 const DIR_NAME_BYTES_MAX: usize = 512;
+/// Bytes of the JSON that names a secret, with the path of its file.
+const SECRET_NAME_BYTES_MAX: usize = 32 << 10;
 const NOTHING_TO_CHANGE: &str =
     "no task has failed or was cancelled; to change tasks that wait or run, cancel them first";
 
@@ -40,17 +42,23 @@ impl Transaction<'_> {
     }
 
     pub(crate) fn retry_tasks(&mut self, retry: &TaskRetry) -> Result<Reply, Rejection> {
-        let TaskRetry { job: id, tasks, lost, change, table } = retry;
+        let TaskRetry { job: id, tasks, lost, change, table, secrets } = retry;
         let batch = self.required_batch(id)?;
         tasks.iter().flatten().try_for_each(|index| check_task(id, batch, *index))?;
         for name in change.dir.iter().chain(table) {
             check_length("dir_id", name.len(), DIR_NAME_BYTES_MAX)?;
         }
 
+        check_secrets(batch, secrets)?;
+
         let mut lost = self.lost_units(id, batch, lost);
         lost.retain(|unit, _| tasks.as_ref().is_none_or(|tasks| tasks.contains(unit)));
         let units = units_to_retry(batch, tasks.as_ref(), &lost);
         let has_change = *change != TaskOverride::default();
+        if units.is_empty() && !secrets.is_empty() && !has_change && table.is_none() {
+            self.set_launch_variables(id, secrets.clone());
+            return Ok(Reply::Done);
+        }
         if units.is_empty() {
             let succeeded =
                 tasks.iter().flatten().find(|index| batch.phase_of(**index) == BatchPhase::Succeeded);
@@ -70,15 +78,12 @@ impl Transaction<'_> {
             if let Some(overrides) = overrides {
                 batch.controls.overrides = Some(Arc::new(overrides));
             }
-            if let Some(table) = table
-                && let Some(work) = &mut Arc::make_mut(&mut batch.spec).requirement.work
-                && let Some(launch) = &mut Arc::make_mut(work).launch
-            {
-                launch.env.insert(Launch::TABLE.to_owned(), table.to_string());
+            if table.is_some() && batch.launch().is_some() {
                 batch.controls.table_corrected_at = Some(now);
             }
         });
-        self.update_slot_terms(id);
+        let table = table.iter().map(|table| (Launch::TABLE.to_owned(), table.to_string()));
+        self.set_launch_variables(id, table.chain(secrets.clone()));
         self.reopen(id, tasks.is_some().then_some(&units));
         Ok(Reply::Done)
     }
@@ -160,13 +165,18 @@ impl Transaction<'_> {
                     record.cause = AttemptCause::ResultLost;
                 }
             }
-            self.change_batch(id, |batch| batch.withdraw_success(unit));
+            let repeated_in = (self.state.feature_level() >= FeatureLevel::EIGHT).then_some(self.revision);
+            self.change_batch(id, |batch| {
+                batch.withdraw_success(unit);
+                batch.controls.repeated_in = repeated_in;
+            });
         }
     }
 
     pub(crate) fn check_retry(&self, id: &JobId) -> Result<(), Rejection> {
         let job = self.job_of(id, None)?;
         let batch = job.batch.as_deref().expect("the job has a batch");
+        self.check_stage_retry(id, batch)?;
         if let Some(Dependency { job: other, .. }) = batch.impossible_dependency() {
             let problem = format!("job `{other}` can no longer end as `{id}` needs; submit a new job");
             return Err(invalid("job_id", &problem));
@@ -182,6 +192,7 @@ impl Transaction<'_> {
 
     /// Lets these tasks run again, or all that can.
     pub(crate) fn reopen(&mut self, id: &JobId, tasks: Option<&[u32]>) {
+        self.link_stages(id);
         let batch = self.batch_of(id).expect("the job has a batch");
 
         // Failures from before level 4 have no record.
@@ -202,6 +213,20 @@ impl Transaction<'_> {
         self.make_run_current(id);
         self.tell_dependents(id);
     }
+}
+
+/// A retry adds no variable, because the launcher may not allow it.
+fn check_secrets(batch: &BatchJob, secrets: &BTreeMap<String, String>) -> Result<(), Rejection> {
+    for (variable, stored) in secrets {
+        let name = variable.strip_prefix(Launch::SECRET_PREFIX);
+        if name.is_none() || !batch.launch().is_some_and(|launch| launch.env.contains_key(variable)) {
+            let problem =
+                format!("the job has no secret `{}`, and a retry adds none", name.unwrap_or(variable));
+            return Err(invalid("env_files", &problem));
+        }
+        check_length("env_files", stored.len(), SECRET_NAME_BYTES_MAX)?;
+    }
+    Ok(())
 }
 
 /// In ascending order.

@@ -10,7 +10,7 @@ use crate::apply::shape::{check_length, invalid};
 use crate::notifications::{Notification, NotificationEvent};
 use crate::runs::{Run, Stage};
 use crate::schedules::{DueRun, Schedule, ScheduleName, Skipping, manual_run_id};
-use crate::{JobId, JobSubmission, Rejection, Reply, State};
+use crate::{FeatureLevel, JobId, JobSubmission, Rejection, Reply, State};
 
 const MISSED: &str =
     "the cluster was unavailable, or its clock jumped; one run was made up for all missed dates";
@@ -180,6 +180,7 @@ impl Transaction<'_> {
             stages: Stage::list(spec.jobs()),
             schedule: Some((name.clone(), schedule.created_ms)),
             date: date.cloned(),
+            is_unnamed: false,
         });
 
         if spec.is_pipeline() {
@@ -219,14 +220,13 @@ impl Transaction<'_> {
         }
 
         if let Some(run) = &self.batch_of(job)?.controls.options.run {
-            let (name, created_ms) = run.schedule.as_ref()?;
-            let schedule = self.state.schedules().get(name).filter(|own| own.created_ms == *created_ms)?;
-            return Some((name.clone(), schedule, Arc::clone(run)));
+            let (name, _) = run.schedule.as_ref()?;
+            return Some((name.clone(), self.state.schedule_of_run(run)?, Arc::clone(run)));
         }
 
         // A run of feature level 6 does not name its schedule.
         let (name, schedule) = self.state.schedule_named_in(job)?;
-        let run = Run { id: job.clone(), stages: Vec::new(), schedule: None, date: None };
+        let run = Run { id: job.clone(), stages: Vec::new(), schedule: None, date: None, is_unnamed: false };
         schedule.runs.iter().any(|(_, id)| id == job).then(|| (name.clone(), &**schedule, Arc::new(run)))
     }
 
@@ -256,6 +256,22 @@ impl Transaction<'_> {
         } else if self.batch_of(stage).is_some_and(|batch| batch.ended_at.is_none()) {
             let now = self.state.now;
             self.change_batch(stage, |batch| batch.end(now));
+        }
+    }
+
+    /// A schedule shows the status of its latest runs for longer than the cluster keeps their jobs in memory.
+    pub(crate) fn note_end_in_schedule(&mut self, job: &JobId) {
+        let Some(batch) = self.batch_of(job) else { return };
+        if batch.controls.options.run.is_none() || self.state.feature_level() < FeatureLevel::EIGHT {
+            return;
+        }
+
+        let status = batch.stage_status();
+        if let Some((name, schedule, _)) = self.scheduled_run_of(job)
+            && schedule.lists_job(job)
+            && schedule.ends.get(job) != Some(&status)
+        {
+            self.change_schedule(&name, |schedule| schedule.ends.extend([(job.clone(), status)]));
         }
     }
 

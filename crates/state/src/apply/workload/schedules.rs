@@ -3,7 +3,7 @@
 //! A date is *served* once the schedule has submitted or skipped its run. A schedule remembers the spans of
 //! served dates, so that no date gets a second run when the leader changes or a clock goes back.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use crate::apply::Transaction;
@@ -95,6 +95,7 @@ impl Transaction<'_> {
             current: None,
             pipelines: VecDeque::new(),
             skipping: Skipping::No,
+            ends: BTreeMap::new(),
         });
 
         // A new version with the same dates neither postpones nor loses the next run.

@@ -44,6 +44,9 @@ pub enum AttemptCause {
     ResultMissing,
     /// The attempt had succeeded. Its results were lost, and its owner runs the task again.
     ResultLost,
+    /// The attempt had succeeded. An earlier stage of its pipeline has run again since.
+    #[serde(with = "crate::codec::level_8::unit")]
+    InputChanged,
 }
 
 impl AttemptCause {
@@ -90,6 +93,7 @@ impl AttemptCause {
             Self::SupervisorLost => "supervisor_lost",
             Self::ResultMissing => "result_missing",
             Self::ResultLost => "result_lost",
+            Self::InputChanged => "input_changed",
         }
     }
 

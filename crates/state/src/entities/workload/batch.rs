@@ -8,6 +8,7 @@ pub(crate) mod array;
 pub(crate) mod controls;
 pub(crate) mod overrides;
 pub(crate) mod results;
+pub(crate) mod stage;
 
 use std::collections::VecDeque;
 use std::sync::Arc;

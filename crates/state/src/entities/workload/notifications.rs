@@ -5,10 +5,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::apply::shape::{check_length, invalid};
-use crate::codec::level_7;
+use crate::codec::{level_7, level_8};
 use crate::collections::cow_map::CowMap;
 use crate::collections::cow_set::CowSet;
-use crate::{BatchPhase, JobId, LogicalTime, Name, QueueName, Rejection, State};
+use crate::{BatchPhase, JobId, LogicalTime, Name, QueueName, Rejection, State, limits};
 
 /// Beyond it, the oldest notification is dropped.
 pub const NOTIFICATIONS_MAX: usize = 50_000;
@@ -84,6 +84,19 @@ pub struct Notification {
     /// Whether `job` names a run that was not submitted, or else its schedule.
     #[serde(with = "level_7")]
     pub is_of_skipped_run: bool,
+    /// The task whose failure it reports. `counts` and `detail` are then those of that task's job.
+    #[serde(with = "level_8")]
+    pub failed_task: Option<FailedTask>,
+}
+
+/// The first failed task of the notification's job, or of an earlier stage in the same queue.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailedTask {
+    pub job: JobId,
+    pub index: u32,
+    /// The id of the pipeline or of the scheduled run.
+    pub run: Option<JobId>,
+    pub stage: Option<JobId>,
 }
 
 /// The notifications that the receiver has not taken yet.
@@ -105,6 +118,11 @@ impl Outbox {
         if self.pending.len() > NOTIFICATIONS_MAX {
             self.drop_oldest(now);
         }
+    }
+
+    /// Whether a receiver has ever taken a message.
+    pub fn has_delivered(&self) -> bool {
+        self.last_number > limits::to_u64(self.pending.len()) + self.dropped
     }
 
     pub(crate) fn drop_oldest(&mut self, now: LogicalTime) {

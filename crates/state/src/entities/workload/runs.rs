@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::schedules::ScheduleName;
-use crate::{AwaitedEnd, BatchJob, BatchPhase, DependencyState, JobId, JobSubmission, State};
+use crate::codec::level_8;
+use crate::schedules::{Schedule, ScheduleName};
+use crate::{AwaitedEnd, BatchJob, BatchPhase, DependencyState, JobId, JobSubmission, StageStatus, State};
 
 pub const STAGES_MAX: usize = 100;
 /// The search for a run examines so many of the jobs whose ids begin with the run's id.
@@ -23,6 +24,9 @@ pub struct Run {
     pub schedule: Option<(ScheduleName, u64)>,
     /// The value of `SLOTKEEPER_RUN_AT`.
     pub date: Option<Arc<str>>,
+    /// Whether it was submitted without an id. Each job then has the name of its stage, and `id` is the first.
+    #[serde(with = "level_8")]
+    pub is_unnamed: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,7 +43,7 @@ impl Stage {
         for submission in submissions {
             let Some(name) = submission.id.clone() else { continue };
             let is_conditional = submission.dependencies().iter().any(|dependency| match dependency.awaits {
-                AwaitedEnd::Failure => true,
+                AwaitedEnd::Failure | AwaitedEnd::AnyFailure => true,
                 AwaitedEnd::Success => {
                     stages.iter().any(|own| own.name == dependency.job && own.is_conditional)
                 }
@@ -58,9 +62,23 @@ pub fn stage_id(run: &JobId, stage: &JobId) -> Option<JobId> {
 
 impl Run {
     pub(crate) fn is_conditional(&self, job: &JobId) -> bool {
-        self.stages
-            .iter()
-            .any(|stage| stage.is_conditional && stage_id(&self.id, &stage.name).as_ref() == Some(job))
+        self.stage_with_job(job).is_some_and(|stage| stage.is_conditional)
+    }
+
+    pub fn stage_with_job(&self, job: &JobId) -> Option<&Stage> {
+        let job = job.as_str();
+        let name =
+            if self.is_unnamed { job } else { job.strip_prefix(self.id.as_str())?.strip_prefix('-')? };
+        self.stages.iter().find(|stage| stage.name.as_str() == name)
+    }
+
+    pub(crate) fn has_job(&self, job: &JobId) -> bool {
+        self.stage_with_job(job).is_some()
+    }
+
+    /// `None` if the id would be too long.
+    pub(crate) fn job_for_stage(&self, name: &JobId) -> Option<JobId> {
+        if self.is_unnamed { Some(name.clone()) } else { stage_id(&self.id, name) }
     }
 
     /// In the order of its stages.
@@ -68,7 +86,7 @@ impl Run {
         if self.stages.is_empty() {
             return vec![self.id.clone()];
         }
-        self.stages.iter().filter_map(|stage| stage_id(&self.id, &stage.name)).collect()
+        self.stages.iter().filter_map(|stage| self.job_for_stage(&stage.name)).collect()
     }
 }
 
@@ -92,10 +110,25 @@ impl State {
 
     /// The phase of a job's batch. `None` if the job is unknown, or in the store's history.
     pub fn batch_phase(&self, id: &JobId) -> Option<BatchPhase> {
-        match self.jobs.get(id) {
-            Some(job) => Some(job.batch.as_ref()?.phase()),
-            None => self.history().jobs.get(id)?.summary.end.phase,
+        self.stage_status(id, None).map(|status| status.phase)
+    }
+
+    /// A `schedule` knows the ends of its latest runs also when their jobs are gone.
+    pub fn stage_status(&self, id: &JobId, schedule: Option<&Schedule>) -> Option<StageStatus> {
+        if let Some(job) = self.jobs.get(id) {
+            return Some(job.batch.as_ref()?.stage_status());
         }
+
+        match self.history().jobs.get(id).map(|packed| &packed.summary) {
+            Some(summary) => Some(StageStatus { phase: summary.end.phase?, is_skipped: summary.is_skipped }),
+            None => schedule?.ends.get(id).copied(),
+        }
+    }
+
+    /// The schedule that has submitted a run, unless that is deleted.
+    pub fn schedule_of_run(&self, run: &Run) -> Option<&Schedule> {
+        let (name, created_ms) = run.schedule.as_ref()?;
+        self.schedules().get(name).map(Arc::as_ref).filter(|own| own.created_ms == *created_ms)
     }
 
     /// The pipeline with this id. It is unknown once all its jobs are deleted or in the store's history,
@@ -109,22 +142,49 @@ impl State {
 
         let schedule = self.schedule_named_in(id);
         let of_schedule = schedule.into_iter().flat_map(|(_, schedule)| schedule.pipelines.iter().cloned());
-        of_schedule.chain(of_jobs).find(|run| run.id == *id && !run.stages.is_empty())
+        of_schedule.chain(of_jobs).find(|run| run.id == *id && !run.stages.is_empty() && !run.is_unnamed)
     }
 
-    fn run_of_job(&self, id: &JobId) -> Option<Arc<Run>> {
-        let batch = match self.jobs.get(id) {
+    /// The batch of a job that is not deleted, unless that is in the store. A packed one lacks its variables.
+    pub fn batch_in_memory(&self, id: &JobId) -> Option<Arc<BatchJob>> {
+        match self.jobs.get(id) {
             Some(job) if job.is_registered() => job.batch.clone(),
             Some(_) => None,
             None => self.history().record(id)?.unpack(true).job.batch,
+        }
+    }
+
+    pub fn run_of_job(&self, id: &JobId) -> Option<Arc<Run>> {
+        self.batch_in_memory(id)?.controls.options.run.clone()
+    }
+
+    /// The first failed stage among those that a stage waits for, directly or through others.
+    pub fn failed_stage_before(&self, stage: &BatchJob) -> Option<(JobId, Arc<BatchJob>)> {
+        let awaited = |batch: &BatchJob| -> Vec<JobId> {
+            batch.awaited_stages().map(|awaited| awaited.dependency.job.clone()).collect()
         };
-        batch?.controls.options.run.clone()
+
+        // A stage depends only on earlier ones, so one pass from the last finds them all.
+        let mut earlier = BTreeSet::from_iter(awaited(stage));
+        let mut failed = None;
+        for id in stage.controls.options.run.as_ref()?.jobs().into_iter().rev() {
+            if earlier.contains(&id)
+                && let Some(batch) = self.batch_in_memory(&id)
+            {
+                earlier.extend(awaited(&batch));
+                if batch.phase() == BatchPhase::Failed {
+                    failed = Some((id, batch));
+                }
+            }
+        }
+        failed
     }
 }
 
 fn waits_for_failed_job(batch: &BatchJob, blocked: &BTreeSet<JobId>) -> bool {
-    !batch.has_started()
-        && batch.dependencies().any(|(dependency, known)| {
-            dependency.state(known) == DependencyState::Blocked || blocked.contains(&dependency.job)
+    (!batch.has_started() || batch.controls.follows_stages)
+        && batch.running.is_empty()
+        && batch.dependencies().any(|awaited| {
+            awaited.state == DependencyState::Blocked || blocked.contains(&awaited.dependency.job)
         })
 }

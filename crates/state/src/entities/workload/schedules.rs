@@ -3,16 +3,16 @@
 //! All dates are milliseconds since the Unix epoch. The state knows no calendar, so the leader names each
 //! date.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{self, FeatureLevel, level_7};
+use crate::codec::{self, FeatureLevel, level_7, level_8};
 use crate::collections::cow_map::CowMap;
 use crate::collections::cow_set::CowSet;
 use crate::runs::Run;
-use crate::{Holdings, JobId, JobSubmission, LogicalTime, Owner, QueueName, State, limits};
+use crate::{Holdings, JobId, JobSubmission, LogicalTime, Owner, QueueName, StageStatus, State, limits};
 
 /// Beyond it: `limit_reached`.
 pub const SCHEDULES_MAX: usize = 20_000;
@@ -65,16 +65,18 @@ pub struct ScheduleSpec {
 impl ScheduleSpec {
     /// Its size at the lowest feature level that holds it.
     pub fn bytes(&self) -> usize {
-        let bytes = self.encoded(FeatureLevel::SIX).or_else(|| self.encoded(FeatureLevel::SEVEN));
-        bytes.map_or(0, |bytes| bytes.len())
+        self.encoded_from(FeatureLevel::SIX).len()
     }
 
     pub fn digest(&self) -> [u8; 32] {
-        blake3::hash(&self.encoded(FeatureLevel::SEVEN).unwrap_or_default()).into()
+        blake3::hash(&self.encoded_from(FeatureLevel::SEVEN)).into()
     }
 
-    fn encoded(&self, level: FeatureLevel) -> Option<Vec<u8>> {
-        codec::at_level(level, || codec::encode(self)).ok()
+    /// At the first level from `lowest` on that holds it.
+    fn encoded_from(&self, lowest: FeatureLevel) -> Vec<u8> {
+        let levels = [FeatureLevel::SIX, FeatureLevel::SEVEN, FeatureLevel::EIGHT].into_iter();
+        let encode = |level| codec::at_level(level, || codec::encode(self)).ok();
+        levels.filter(|level| *level >= lowest).find_map(encode).unwrap_or_default()
     }
 
     pub fn is_pipeline(&self) -> bool {
@@ -137,6 +139,9 @@ pub struct Schedule {
     pub pipelines: VecDeque<Arc<Run>>,
     #[serde(with = "level_7")]
     pub(crate) skipping: Skipping,
+    /// How the jobs of `runs` have ended.
+    #[serde(with = "level_8")]
+    pub(crate) ends: BTreeMap<JobId, StageStatus>,
 }
 
 /// Whether a schedule has skipped a run since it last submitted one.
@@ -199,6 +204,15 @@ impl Schedule {
         }
         self.current = run;
         self.skipping = Skipping::No;
+
+        let mut ends = std::mem::take(&mut self.ends);
+        ends.retain(|job, _| self.lists_job(job));
+        self.ends = ends;
+    }
+
+    /// Whether `job` belongs to one of the latest runs.
+    pub(crate) fn lists_job(&self, job: &JobId) -> bool {
+        self.runs.iter().any(|(_, id)| id == job) || self.pipelines.iter().any(|run| run.has_job(job))
     }
 
     pub(crate) fn note_skip(&mut self, date_ms: u64, cause: &str) {

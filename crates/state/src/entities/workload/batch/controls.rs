@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 use super::array::TaskArray;
 use super::overrides::Overrides;
 use super::{BatchJob, BatchPhase, FailedRange, OpenTask};
-use crate::codec::{level_5, level_6, level_7};
+use crate::codec::{level_5, level_6, level_7, level_8};
 use crate::notifications::{Notified, Notify};
 use crate::runs::Run;
-use crate::{JobId, Launch, LogicalTime};
+use crate::{JobId, Launch, LogicalTime, Revision};
 
 /// The bit of `Controls::reopenings` that marks the hold of a restore. It is no field of its own, so that a
 /// backup of a released level can have it. No outcome of a command depends on it.
@@ -57,6 +57,9 @@ pub enum AwaitedEnd {
     Any,
     /// It has failed.
     Failure,
+    /// It has failed, or another job has for which the batch waits in this way.
+    #[serde(with = "level_8::unit")]
+    AnyFailure,
 }
 
 /// What a batch knows of a job that it depends on. It outlasts that job.
@@ -68,28 +71,38 @@ pub struct KnownEnd {
     pub is_final: bool,
 }
 
-/// Whether a [`Dependency`] holds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// Whether a [`Dependency`] holds. A greater state is further from holding.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DependencyState {
-    Pending,
     Met,
+    Pending,
     /// Only a retry of the other job can meet it.
     Blocked,
     Impossible,
 }
 
 impl Dependency {
-    pub fn state(&self, known: KnownEnd) -> DependencyState {
+    fn state(&self, known: KnownEnd) -> DependencyState {
         match (self.awaits, known.phase) {
             (_, None) => DependencyState::Pending,
             (AwaitedEnd::Any, _)
             | (AwaitedEnd::Success, Some(BatchPhase::Succeeded))
-            | (AwaitedEnd::Failure, Some(BatchPhase::Failed)) => DependencyState::Met,
+            | (AwaitedEnd::Failure | AwaitedEnd::AnyFailure, Some(BatchPhase::Failed)) => {
+                DependencyState::Met
+            }
             (_, Some(BatchPhase::Succeeded)) => DependencyState::Impossible,
             _ if known.is_final => DependencyState::Impossible,
             _ => DependencyState::Blocked,
         }
     }
+}
+
+/// A [`Dependency`] as it stands now.
+#[derive(Debug, Clone, Copy)]
+pub struct Awaited<'a> {
+    pub dependency: &'a Dependency,
+    pub known: KnownEnd,
+    pub state: DependencyState,
 }
 
 /// A change of a submitted batch. Append only.
@@ -111,7 +124,7 @@ pub enum BatchControl {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Controls {
     pub options: Arc<BatchOptions>,
-    /// One for each of `options.after`. They no longer change once a task has started.
+    /// One for each of `options.after`. Once a task has started, only those of stages change.
     pub(crate) known_ends: Arc<Vec<KnownEnd>>,
     pub is_held: bool,
     /// Replaces the submitted number.
@@ -133,6 +146,15 @@ pub struct Controls {
     pub(crate) has_begin_passed: bool,
     #[serde(with = "level_6")]
     pub notified: Notified,
+    /// Whether it is a stage, and the rules of `stage` apply to it. A retry sets it in a run of level 7.
+    #[serde(with = "level_8")]
+    pub follows_stages: bool,
+    /// Whether the cluster has ended this stage, and opens it again as soon as it can run.
+    #[serde(with = "level_8")]
+    pub resumes_itself: bool,
+    /// When a success was last withdrawn, so that its results have changed.
+    #[serde(with = "level_8")]
+    pub(crate) repeated_in: Option<Revision>,
 }
 
 impl Controls {
@@ -168,8 +190,20 @@ impl BatchJob {
         self.next > 0
     }
 
-    pub fn dependencies(&self) -> impl Iterator<Item = (&Dependency, KnownEnd)> {
-        self.controls.options.after.iter().zip(self.controls.known_ends.iter().copied())
+    pub fn dependencies(&self) -> impl Iterator<Item = Awaited<'_>> {
+        let all = || self.controls.options.after.iter().zip(self.controls.known_ends.iter().copied());
+        let is_alternative = |dependency: &Dependency| dependency.awaits == AwaitedEnd::AnyFailure;
+
+        // One failure is enough, so all alternatives have the state of the nearest.
+        let alternatives = all().filter(|(dependency, _)| is_alternative(dependency));
+        let nearest = alternatives.map(|(dependency, known)| dependency.state(known)).min();
+        all().map(move |(dependency, known)| {
+            let state = match nearest {
+                Some(nearest) if is_alternative(dependency) => nearest,
+                _ => dependency.state(known),
+            };
+            Awaited { dependency, known, state }
+        })
     }
 
     /// The date for which it waits.
@@ -187,26 +221,25 @@ impl BatchJob {
 
     /// Whether a hold, a date or a dependency keeps its tasks from starting.
     pub fn is_kept_waiting(&self) -> bool {
-        let is_unmet =
-            |(dependency, known): (&Dependency, _)| dependency.state(known) != DependencyState::Met;
+        let may_wait = !self.has_started() || self.controls.follows_stages;
         self.controls.is_held
             || self.awaited_begin_ms().is_some()
-            || (!self.has_started() && self.dependencies().any(is_unmet))
+            || (may_wait && self.dependencies().any(|awaited| awaited.state != DependencyState::Met))
     }
 
     /// A dependency that nothing can meet any more.
     pub fn impossible_dependency(&self) -> Option<&Dependency> {
-        let mut all = self.dependencies();
-        all.find_map(|(dependency, known)| {
-            (dependency.state(known) == DependencyState::Impossible).then_some(dependency)
-        })
+        let found = self.dependencies().find(|awaited| awaited.state == DependencyState::Impossible);
+        found.map(|awaited| awaited.dependency)
     }
 
     /// The jobs whose changes it must learn.
     pub fn followed_jobs(&self) -> impl Iterator<Item = &JobId> {
-        let follows = !self.has_started() && !self.is_deleted();
-        let all = self.dependencies().take(if follows { usize::MAX } else { 0 });
-        all.filter(|(_, known)| !known.is_final).map(|(dependency, _)| &dependency.job)
+        let follows = (!self.has_started() || self.controls.follows_stages) && !self.is_deleted();
+        let all = self.controls.options.after.iter().zip(self.controls.known_ends.iter());
+        let open = all.take(if follows { usize::MAX } else { 0 }).filter(|(_, known)| !known.is_final);
+        open.map(|(dependency, _)| &dependency.job)
+            .filter(|job| !self.has_started() || self.is_own_stage(job))
     }
 
     fn is_deleted(&self) -> bool {
@@ -215,8 +248,14 @@ impl BatchJob {
 
     /// What the batches that depend on it should know.
     pub(crate) fn end_for_dependents(&self) -> KnownEnd {
-        let is_over = self.ended_at.is_some() && self.running.is_empty();
-        let is_final = self.is_deleted() || self.impossible_dependency().is_some();
+        let mut is_over = self.ended_at.is_some() && self.running.is_empty();
+        let mut is_final = self.is_deleted() || self.impossible_dependency().is_some();
+        if self.controls.follows_stages && !self.is_deleted() {
+            is_over = is_over && self.have_earlier_stages_stopped();
+            // A retry of an earlier stage can still meet a condition on that stage.
+            is_final =
+                is_over && self.impossible_dependency().is_some_and(|own| !self.is_own_stage(&own.job));
+        }
         KnownEnd { phase: is_over.then(|| self.phase()), is_final }
     }
 
@@ -225,8 +264,11 @@ impl BatchJob {
         let Controls { options, known_ends, .. } = &mut self.controls;
         let all = options.after.iter().zip(Arc::make_mut(known_ends));
         all.filter(|(dependency, _)| dependency.job == *job).for_each(|(_, known)| *known = end);
-        if self.ended_at.is_none() && self.impossible_dependency().is_some() {
+
+        let is_skipped = self.stage_in_the_way().is_some();
+        if self.ended_at.is_none() && (is_skipped || self.impossible_dependency().is_some()) {
             self.end(now);
+            self.controls.resumes_itself = is_skipped;
         }
     }
 
@@ -257,10 +299,13 @@ impl BatchJob {
         }
     }
 
-    /// Whether a retry may need its input files: it has not succeeded, or has results that can be lost.
+    /// Whether a retry may need its input files: it has not succeeded, has results that can be lost, or
+    /// follows an earlier stage.
     pub(crate) fn may_run_again(&self) -> bool {
         let files = self.launch().and_then(|launch| launch.env.get(Launch::FILES));
-        self.phase() != BatchPhase::Succeeded || files.is_some_and(|json| json.contains(r#""results":"#))
+        self.phase() != BatchPhase::Succeeded
+            || files.is_some_and(|json| json.contains(r#""results":"#))
+            || self.awaited_stages().next().is_some()
     }
 
     /// Turns a succeeded task or gang into a failed one, so that a retry runs it.
@@ -283,6 +328,7 @@ impl BatchJob {
     /// Lets one failed or cancelled task run again, or all. `attempts` has the last attempt of each.
     pub(crate) fn retry(&mut self, wanted: Option<u32>, attempts: &BTreeMap<u32, u32>) {
         self.controls.reopenings = self.controls.reopenings.saturating_add(1);
+        self.controls.resumes_itself = false;
         self.expires_at = None;
         if self.ended_at.take().is_some() {
             self.cancel_unfinished();

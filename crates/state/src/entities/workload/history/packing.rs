@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{self, at_level, level_6};
+use crate::codec::{self, at_level, level_6, level_8};
 use crate::formats::StoredJob;
 use crate::limits::to_u64;
 use crate::{
@@ -33,6 +33,9 @@ pub struct Summary {
     /// As `BatchJob::further_dirs`.
     #[serde(with = "level_6")]
     pub further_dirs: Box<[Arc<str>]>,
+    /// Whether it is a skipped stage.
+    #[serde(with = "level_8")]
+    pub is_skipped: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -125,6 +128,7 @@ impl Record {
             end: batch.end_for_dependents(),
             files: variables.get(Launch::FILES).map(|text| text.as_str().into()),
             further_dirs,
+            is_skipped: batch.stage_status().is_skipped,
         };
 
         let variables = encode(level, &variables);

@@ -1,0 +1,84 @@
+//! What a new version of a schedule keeps of the earlier one: the owner, the queues and equal uploads.
+//!
+//! So a definition that is submitted again, by anyone and from any checkout, changes nothing.
+
+use slotkeeper_api::workload::launch_terms::LaunchTerms;
+use slotkeeper_api::workload::schedules::ScheduleRequest;
+use slotkeeper_state::Launch;
+use slotkeeper_state::schedules::ScheduleSpec;
+use slotkeeper_store::service::OpenStore;
+
+use crate::access::Actor;
+use crate::{App, store};
+
+/// A stage that names no queue stays in its own, and a new stage joins the first.
+pub(super) fn keep_queues(request: &mut ScheduleRequest, earlier: &ScheduleSpec) {
+    for job in request.job.iter_mut().chain(&mut request.stages) {
+        let before = earlier.jobs().find(|before| before.id == job.job_id).unwrap_or(&earlier.submission);
+        job.queue.get_or_insert_with(|| before.queue.clone());
+    }
+}
+
+pub(super) async fn keep_owner_and_uploads(
+    app: &App,
+    actor: &Actor,
+    spec: &mut ScheduleSpec,
+    earlier: &ScheduleSpec,
+) {
+    let is_owner = actor.is_owner(&app.state(), earlier.owner());
+    let store = store::open(app).ok();
+
+    for job in spec.jobs_mut() {
+        job.details.owner.clone_from(&earlier.submission.details.owner);
+        job.details.is_owned_by_user = earlier.submission.details.is_owned_by_user;
+
+        // An upload belongs to one queue.
+        let before = earlier.jobs().find(|before| before.id == job.id && before.queue == job.queue);
+        let (Some(store), Some(before), Some(launch)) =
+            (&store, before.and_then(|job| job.launch()), job.launch_mut())
+        else {
+            continue;
+        };
+        keep_folders(store, launch, before).await;
+        keep_secrets(store, launch, before, is_owner).await;
+    }
+}
+
+/// An upload that the store cannot read counts as changed, so the new one replaces it.
+async fn keep_folders(store: &OpenStore, launch: &mut Launch, before: &Launch) {
+    let earlier = LaunchTerms(&before.env);
+    let earlier_dir = earlier.files().ok().and_then(|files| files.dir);
+    if let Ok(mut files) = LaunchTerms(&launch.env).files()
+        && let (Some(new), Some(earlier)) = (&files.dir, &earlier_dir)
+        && store.has_same_files(new, earlier).await.unwrap_or(false)
+    {
+        files.dir = earlier_dir;
+        LaunchTerms(&mut launch.env).set_files(&files);
+    }
+
+    if let (Some(new), Some(earlier)) = (LaunchTerms(&launch.env).table(), earlier.table())
+        && new.format == earlier.format
+        && store.has_same_files(&new.dir, &earlier.dir).await.unwrap_or(false)
+    {
+        launch
+            .env
+            .extend(before.env.get(Launch::TABLE).map(|table| (Launch::TABLE.to_owned(), table.clone())));
+    }
+}
+
+async fn keep_secrets(store: &OpenStore, launch: &mut Launch, before: &Launch, is_owner: bool) {
+    let mut secrets = LaunchTerms(&launch.env).secrets();
+    for (name, mut earlier) in LaunchTerms(&before.env).secrets() {
+        let Some(new) = secrets.remove(&name) else { continue };
+        let values = (store.secret(&name, &new.dir).await, store.secret(&name, &earlier.dir).await);
+        if !matches!(values, (Ok(new), Ok(earlier)) if new == earlier) {
+            continue;
+        }
+
+        // The owner's later uploads leave out the file at this path.
+        if is_owner {
+            earlier.path = new.path;
+        }
+        LaunchTerms(&mut launch.env).set_secret(&name, &earlier);
+    }
+}
