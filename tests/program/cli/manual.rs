@@ -36,7 +36,7 @@ fn anchors(page: &Path) -> BTreeSet<String> {
 #[test]
 fn every_link_leads_to_a_file_and_a_heading() {
     let mut dead = Vec::new();
-    for page in [".", "docs", "docs/adr", "docs/errors", "chaos"].into_iter().flat_map(pages) {
+    for page in [".", "docs", "docs/design", "docs/errors", "chaos"].into_iter().flat_map(pages) {
         for link in links(&page) {
             let (file, anchor) = link.split_once('#').unwrap_or((&link, ""));
             let target = if file.is_empty() { page.clone() } else { page.with_file_name(file) };
@@ -56,6 +56,7 @@ fn the_readme_leads_to_every_page() {
     let summary = root.join("docs/SUMMARY.md");
     let linked: Vec<PathBuf> = links(&summary).iter().map(|link| summary.with_file_name(link)).collect();
     let is_missing = |page: &PathBuf| *page != summary && !linked.contains(page);
-    let missing: Vec<PathBuf> = pages("docs").into_iter().filter(is_missing).collect();
+    let all = ["docs", "docs/design"].into_iter().flat_map(pages);
+    let missing: Vec<PathBuf> = all.filter(is_missing).collect();
     assert!(missing.is_empty(), "add these to docs/SUMMARY.md: {missing:#?}");
 }
