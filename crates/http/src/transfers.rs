@@ -2,6 +2,9 @@
 //!
 //! A client asks for a turn before it sends a chunk, so a busy link carries only a few chunks at a time.
 //! An upload without a turn is served too.
+//!
+//! Leaving a body unread until it is admitted would not work: a follower or a proxy reads the body anyway,
+//! and a client could not tell the queue from silence.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -2,6 +2,8 @@
 //!
 //! Both use `/livez`, whose headers name the server and its leader. The client probes only its own list, so
 //! it stays with a follower, a tunnel or a load balancer if it cannot reach the leader.
+//!
+//! Behind a tunnel, the address that the leader advertises may belong to another cluster.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard};

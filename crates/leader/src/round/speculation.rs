@@ -6,6 +6,9 @@
 //! - An empty round leaves the copy unchanged.
 //! - Each change exists twice in memory, in the copy and in the replica, so the copy is refreshed
 //!   periodically.
+//!
+//! Publishing the copy would save the second `apply`. But a clone for each round is too expensive at a
+//! million slots, and one locked state would expose uncommitted writes.
 
 use std::sync::Arc;
 

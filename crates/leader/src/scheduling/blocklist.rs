@@ -8,6 +8,8 @@
 //!
 //! The blocklist is advisory and lives in the memory of one session. A new leader relearns each entry at the
 //! cost of at most one more failure. It also lists the machines that batches avoid, which the state decides.
+//!
+//! Ranking such a TaskManager last would not suffice: a job with one candidate would retry in a tight loop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

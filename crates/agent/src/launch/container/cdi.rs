@@ -1,6 +1,9 @@
 //! Gives a container the devices of its slot, by the specifications of the Container Device Interface.
 //!
 //! The device `0` of the kind `gpu` is `VENDOR/gpu=0`, as `nvidia-ctk cdi generate` names it.
+//!
+//! The files are read with serde, because the CDI crate brings a JSON Schema validator, another YAML parser
+//! and a second TLS library.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,6 +1,9 @@
 //! Has crun or runc set up a container, and takes its namespaces over.
 //!
 //! All of it runs as the work's user, who owns the directory and so could change any file in it.
+//!
+//! The programs `unshare` and `mount` set up the overlay. A forked supervisor would have to become traceable
+//! by the work's user for that, while it holds the secrets of other work.
 
 use std::fs::{self, File};
 use std::io;

@@ -6,6 +6,8 @@
 //!
 //! `NAME.lost` says how much output could not be written. It is a symbolic link with two numbers as its
 //! target, because a full disk still takes a short link: it needs no block.
+//!
+//! The crate `file-rotate` cannot record where each file starts, so this module rotates the files itself.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};

@@ -2,6 +2,8 @@
 //!
 //! `std::process::Command` uses `fork` as soon as it has a step before `exec`. The copied page tables, and
 //! the page faults in all other threads afterwards, then cost more than a short task does.
+//!
+//! `posix_spawn` itself can neither enter a cgroup nor set the signal for the parent's death.
 
 use std::collections::BTreeMap;
 use std::ffi::{CString, OsStr, c_char, c_int, c_void};

@@ -1,4 +1,6 @@
 //! Notifications wait in a replicated outbox until the operator's receiver has taken them (ADR 54).
+//!
+//! The stream of events cannot replace the outbox, because each server keeps only the latest events.
 
 use std::sync::Arc;
 
