@@ -1,7 +1,8 @@
 //! Slotkeeper: a highly available resource manager, replicated with Raft.
 //!
 //! Workers offer slots, jobs hold them, and three or five servers agree on the assignments through a log.
-//! The code is in the crates below `crates/`, and `docs/architecture.md` follows four operations through it.
+//! The code is in the crates below `crates/`, and `docs/design/architecture.md` follows four operations
+//! through it.
 //!
 //! # Where each library is used
 //!

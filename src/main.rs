@@ -1,6 +1,6 @@
 //! The `slotkeeper` binary. It selects the memory allocator and calls the library.
 
-/// Requests allocate on one thread and free on another; see ADR 11.
+/// Requests allocate on one thread and free on another, which is slow with the system's allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -94,7 +94,7 @@ impl AgentBuilder {
         self.start_boxed().await
     }
 
-    /// Boxed, so that this crate compiles the agent, and not each crate that awaits this (ADR 42).
+    /// Boxed, so that this crate compiles the agent, and not each crate that awaits this.
     fn start_boxed(self) -> BoxFuture<'static, Result<AgentHandle, LaunchSetupError>> {
         Box::pin(self.open_and_run())
     }

@@ -105,7 +105,7 @@ fn run(line: Line, extensions: Extensions) -> Result<ExitCode, Failure> {
     let line = match line.verb {
         // These commands set up their own runtime and logging.
         Verb::Server(options) => {
-            // They cost a server memory, and save it no time; see ADR 11.
+            // Huge pages cost a server memory, and save it no time.
             slotkeeper_agent::disable_huge_pages();
             return Ok(cluster::server::run_server(*options, extensions, &printer));
         }

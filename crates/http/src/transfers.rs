@@ -1,4 +1,4 @@
-//! Admission control for the chunks of the store, and the list of transfers that are under way (ADR 58).
+//! Admission control for the chunks of the store, and the list of transfers that are under way.
 //!
 //! A client asks for a turn before it sends a chunk, so a busy link carries only a few chunks at a time.
 //! An upload without a turn is served too.

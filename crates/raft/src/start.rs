@@ -66,7 +66,7 @@ impl Consensus {
         Self::start_with(options, StartExtras::default(), replica).await
     }
 
-    /// Boxed, so that this crate compiles openraft, and not each crate that awaits this (ADR 42).
+    /// Boxed, so that this crate compiles openraft, and not each crate that awaits this.
     pub fn start_with(
         options: ConsensusOptions,
         extras: StartExtras,

@@ -5,7 +5,7 @@
 //!   preferences.
 //! - On each TaskManager it places the parts in their given order, as `apply` does.
 //!
-//! `docs/model.md` has the bounds and the complexity.
+//! `docs/design/models.md` has the bounds and the complexity.
 
 mod space;
 

@@ -1,5 +1,5 @@
 //! The CA that `--init` makes. Every server has its key in the folder `tls` of its data directory, and signs
-//! its own certificates (ADR 38). No log, snapshot or backup has that folder.
+//! its own certificates. No log, snapshot or backup has that folder.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What runs in the slots of a job that Slurm's commands have submitted (ADR 39).
+//! What runs in the slots of a job that Slurm's commands have submitted.
 //!
 //! - The servers know nothing of Slurm: the steps of a job are scheduled inside its slots.
 //!

@@ -5,7 +5,7 @@
 //! - A key younger than the retention period, in real time, is never evicted. A full table refuses new keys.
 //! - A client can give up its own answers early by numbering its keys (`sequences`).
 //!
-//! Answers number in the millions and are rarely read, so they are stored encoded (ADR 12). `apply` decides
+//! Answers number in the millions and are rarely read, so they are stored encoded. `apply` decides
 //! which answers to store.
 
 mod charges;

@@ -1,4 +1,4 @@
-//! The share that one tenant gets of a limit of the whole cluster (ADR 27).
+//! The share that one tenant gets of a limit of the whole cluster.
 //!
 //! A tenant must leave free a sixteenth of what its queue holds, and as much for each queue above it. So the
 //! largest holder is refused first, and a team gains little by spreading over its child queues.

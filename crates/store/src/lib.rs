@@ -1,6 +1,6 @@
-//! The store, which keeps users' folders, results and history as bytes under keys (ADR 35).
+//! The store, which keeps users' folders, results and history as bytes under keys.
 //!
-//! - A store is replicated by the servers (ADR 50), a shared folder or a bucket. All kinds have the same
+//! - A store is replicated by the servers, a shared folder or a bucket. All kinds have the same
 //!   files: the `objects`, and a `marker` with the store's id.
 //! - The replicated state only refers to what is in the store, so a slow store delays no allocation.
 //!

@@ -60,7 +60,7 @@ fn unpacked(name: &str) -> tempfile::TempDir {
     folder
 }
 
-/// An outage postpones time limits and a batch's retention, but no token's end (ADR 47).
+/// An outage postpones time limits and a batch's retention, but no token's end.
 fn deadlines(path: &str) -> &'static [&'static str] {
     if path.ends_with("/batch") { &["expires_at"] } else { &["revoke_at"] }
 }

@@ -45,7 +45,7 @@ impl ContentId {
         Self(digest.as_ref().try_into().expect("a SHA-256 has 32 bytes"))
     }
 
-    /// Replaces the second half by a checksum of the first half, the queue and the owner (ADR 43).
+    /// Replaces the second half by a checksum of the first half, the queue and the owner.
     #[must_use]
     pub fn bound_to(mut self, queue: &QueueName, owner: Option<&Name>) -> Self {
         let (content, checksum) = self.0.split_at_mut(16);

@@ -1,4 +1,6 @@
-//! The options of launched work that travel as variables of its launch (ADR 41).
+//! The options of launched work that travel as variables of its launch.
+//!
+//! Their names and values are stored formats, which `docs/design/agent.md` lists.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The leader's questions to an agent about launched work, and the agent's answers (ADR 26).
+//! The leader's questions to an agent about launched work, and the agent's answers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A server's wall clock, checked against the clocks of the voters (ADR 49).
+//! A server's wall clock, checked against the clocks of the voters.
 //!
 //! Clocks are compared by their *origin*: the date that they give to the moment at which this clock was made.
 //! An origin does not age, and it shows a step of the machine's clock at the very next reading.

@@ -1,4 +1,4 @@
-//! The key with which a cluster's ports refuse strangers (ADR 70). The plug-in's `Tls.java` is the other end.
+//! The key with which a cluster's ports refuse strangers. The plug-in's `Tls.java` is the other end.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Slurm's commands, translated to batches (ADR 39). This module keeps no state.
+//! Slurm's commands, translated to batches. This module keeps no state.
 //!
 //! `submit` turns options into a batch, whose slots run `slotkeeper_slurm_daemon::node`. `step` is `srun`,
 //! and `query` has the commands that list jobs.

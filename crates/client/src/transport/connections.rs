@@ -1,4 +1,4 @@
-//! Chooses the connection of an attempt that is not pipelined (ADR 19).
+//! Chooses the connection of an attempt that is not pipelined.
 //!
 //! - A few short calls at a time use HTTP/1.1, which has the server's fast path. Further ones share HTTP/2.
 //! - Heartbeats, long polls, streams and uploads never share a connection.

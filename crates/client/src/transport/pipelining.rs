@@ -1,4 +1,4 @@
-//! Decides when a `Client` pipelines its allocations and releases (ADR 19).
+//! Decides when a `Client` pipelines its allocations and releases.
 //!
 //! - A connection carries several calls only after an answer has confirmed that it ends at a leader's fast
 //!   path. A proxy or a follower gets one request, like from any other client.

@@ -1,4 +1,4 @@
-//! One attempt of a request that moves many bytes. It times out on silence, and not on its duration (ADR 58).
+//! One attempt of a request that moves many bytes. It times out on silence, and not on its duration.
 //!
 //! Buffers and proxies hide how far a body has come. So until the answer starts, the client asks the server
 //! whether it still works on the request. The server in turn gives up on a body that has stalled.

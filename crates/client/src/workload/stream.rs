@@ -1,4 +1,4 @@
-//! One end of a stream of `exec` or `port-forward`, for the caller and for the agent (ADR 37).
+//! One end of a stream of `exec` or `port-forward`, for the caller and for the agent.
 //!
 //! A sender needs credit for its data. So each end can always read its connection, and signals, pings and a
 //! break get through while a slow reader holds the data back.

@@ -1,4 +1,4 @@
-//! Who may use an uploaded folder (ADR 43).
+//! Who may use an uploaded folder.
 //!
 //! Colleagues see the id of a job's folder, so the id alone opens nothing. On a cluster with tokens, the id
 //! of each new folder is bound to its owner.

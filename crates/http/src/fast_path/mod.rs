@@ -1,11 +1,11 @@
 //! Fast path: a minimal HTTP/1.1 server, with pipelining, for the few high-volume requests.
 //!
-//! For these requests hyper and the router cost more CPU than all the cluster's own work (ADR 16).
+//! For these requests hyper and the router cost more CPU than all the cluster's own work.
 //!
 //! - Only the leader uses it, and only for the simple requests that `request` accepts.
 //! - They reach the same handlers, under the same limits, with the same responses (`serving`, `answer`).
 //! - Any other request, and any that was left undecided, falls back to hyper with all bytes read so far.
-//! - Pipelined requests start in order, run concurrently, and are answered in order (`queue`, ADR 19).
+//! - Pipelined requests start in order, run concurrently, and are answered in order (`queue`).
 
 mod answer;
 mod queue;

@@ -1,4 +1,4 @@
-//! Makes a job of the history look like any other to the handlers (ADR 46).
+//! Makes a job of the history look like any other to the handlers.
 //!
 //! A request about one job runs [`with_job`], and `App::state` then shows that job wherever it is. A write
 //! first returns the job to the working state. `listing` fills pages, and `upkeep` moves jobs to the store.

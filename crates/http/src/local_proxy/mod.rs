@@ -1,4 +1,4 @@
-//! The HTTP proxy that `slotkeeper flink ui` runs on the user's machine (ADR 51). It is no part of a server.
+//! The HTTP proxy that `slotkeeper flink ui` runs on the user's machine. It is no part of a server.
 //!
 //! The proxy's key is in the path, because a browser would send a cookie to every port of `127.0.0.1`.
 

@@ -1,4 +1,4 @@
-//! The leader delivers the replicated outbox to the operator's receiver (ADR 54).
+//! The leader delivers the replicated outbox to the operator's receiver.
 //!
 //! `delivery` sends the messages that `message` writes. `obstacles` finds the batches that cannot start.
 

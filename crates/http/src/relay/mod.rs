@@ -1,4 +1,4 @@
-//! Passes questions about launched work to agents, and their answers back (ADR 26).
+//! Passes questions about launched work to agents, and their answers back.
 //!
 //! - Questions live only in the leader's memory. After a leader change the caller asks again.
 //! - A question stays open until it is answered, so a restarted agent gets it again.

@@ -1,4 +1,4 @@
-//! Joins the connection of a caller with that of an agent, or with one to the leader (ADR 37).
+//! Joins the connection of a caller with that of an agent, or with one to the leader.
 //!
 //! Joined connections need no leadership, so they outlast a leader change while their servers run.
 

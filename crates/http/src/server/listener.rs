@@ -56,7 +56,7 @@ pub async fn serve(
 }
 
 /// Like [`serve`], with TLS and tokens.
-/// Boxed, so that this crate compiles the server, and not each crate that awaits this (ADR 42).
+/// Boxed, so that this crate compiles the server, and not each crate that awaits this.
 pub fn serve_with(
     listener: TcpListener,
     services: Services,

@@ -1,4 +1,4 @@
-//! The leader submits the runs of schedules when they are due (ADR 53).
+//! The leader submits the runs of schedules when they are due.
 //!
 //! It only proposes. The state accepts a run only for the schedule's next date, so a command that is
 //! repeated, or that comes from a deposed leader, changes nothing.

@@ -1,7 +1,7 @@
 //! Fast failover: starts an election when the leader's process dies, without the random election timeout.
 //!
 //! - When the leader's last stream closes, this node requests a pre-vote as soon as the leader lease expires.
-//! - If the leader's host refuses connections, the lease counts as expired at once (ADR 18).
+//! - If the leader's host refuses connections, the lease counts as expired at once.
 //! - Attempts repeat until the leader or term changes, the leader returns, or the normal timeout is due.
 //! - Followers start staggered, lowest id first, to avoid a split vote. A vote in progress is not disturbed.
 //!

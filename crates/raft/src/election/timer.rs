@@ -1,4 +1,4 @@
-//! The election timer, whose timeouts follow the measured slowness (ADR 56).
+//! The election timer, whose timeouts follow the measured slowness.
 //!
 //! openraft's timeouts are fixed at its start, so openraft gets long ones, and this timer applies the short
 //! ones:

@@ -1,4 +1,4 @@
-//! Finds a leader that is alive but cannot serve, and moves leadership to a fitter voter (ADR 49).
+//! Finds a leader that is alive but cannot serve, and moves leadership to a fitter voter.
 //!
 //! Each member checks itself and the ports of the others (`probing`), and sends them its `report`. From the
 //! `reports`, `verdict` derives each member's faults. Only the leader acts on them (`handover`), through an

@@ -1,4 +1,4 @@
-//! Which release each member runs, and so which feature level the cluster may use (ADR 20).
+//! Which release each member runs, and so which feature level the cluster may use.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The replicated store: every server keeps a copy of every object, outside the log (ADR 50).
+//! The replicated store: every server keeps a copy of every object, outside the log.
 //!
 //! - A key names its content, so any intact copy of an object is the right one.
 //! - A write succeeds once a majority of the voters has synced it. So "missing" needs a majority's word.

@@ -1,4 +1,4 @@
-//! How long work is expected to hold its slots (ADR 57).
+//! How long work is expected to hold its slots.
 //!
 //! An estimate orders work and places reservations. It never stops a task. The estimates are the leader's own
 //! memory, and a new leader starts from the attempts in the working state.

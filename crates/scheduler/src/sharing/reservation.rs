@@ -1,4 +1,4 @@
-//! Reservations: what blocked demand keeps from the demand behind it, so that it does not starve (ADR 57).
+//! Reservations: what blocked demand keeps from the demand behind it, so that it does not starve.
 //!
 //! A reservation is computed from the state whenever capacity that it could use is freed. It is not
 //! replicated. It holds what its demand will take when enough slots have ended as expected. Work that ends

@@ -1,5 +1,5 @@
-//! The Markov decision process of one pool, and its solution by value iteration. `docs/autoscale.md` derives
-//! it.
+//! The Markov decision process of one pool, and its solution by value iteration. `docs/design/models.md`
+//! derives it.
 //!
 //! A period is one boot time. A state is the load in slots and the number of workers. An action is the number
 //! of workers to have next. Costs are prices for an hour, because the length of a period scales all of them

@@ -1,4 +1,4 @@
-//! Which store a server uses, by its own option `store` and the cluster's record (ADR 50).
+//! Which store a server uses, by its own option `store` and the cluster's record.
 //!
 //! | The cluster's record | The option `store` | The server uses |
 //! |---|---|---|

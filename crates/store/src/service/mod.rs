@@ -1,4 +1,4 @@
-//! The leader's use of the store (ADR 35). Agents and clients reach the store only through it.
+//! The leader's use of the store. Agents and clients reach the store only through it.
 //!
 //! ```text
 //! slotkeeper-store                   the marker, with the store's id

@@ -1,4 +1,4 @@
-//! The leader records the cluster's store, and changes it when the voters ask for another one (ADR 50).
+//! The leader records the cluster's store, and changes it when the voters ask for another one.
 
 use std::sync::Arc;
 

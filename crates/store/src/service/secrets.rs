@@ -1,4 +1,4 @@
-//! The secrets of jobs. The store keeps each as a folder that only its owner can use (ADR 43).
+//! The secrets of jobs. The store keeps each as a folder that only its owner can use.
 //!
 //! The chunk of a secret begins with a prefix that only the servers can compute, so its id confirms no guess
 //! of the value.

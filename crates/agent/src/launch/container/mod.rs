@@ -1,4 +1,4 @@
-//! Containers: the agent's plan of one, and the supervisor's handle of it (ADR 36).
+//! Containers: the agent's plan of one, and the supervisor's handle of it.
 //!
 //! crun or runc sets up the namespaces and the mounts (`runtime`). The supervisor then starts the work in
 //! them as its own child. So signals, exit statuses, limits and adoption are those of any process.

@@ -1,4 +1,4 @@
-//! Pulls the images of launched work (ADR 36).
+//! Pulls the images of launched work.
 //!
 //! `access` has a launcher's rights, and `registry` reads with them. `pull` fills the `cache`, and `unpack`
 //! turns a blob into a layer. This file agrees with the cluster on the digest and on the start.

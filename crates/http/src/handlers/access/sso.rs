@@ -1,4 +1,4 @@
-//! `/v1/sso`: the settings of single sign-on, and the exchange of an ID token for a login (ADR 55).
+//! `/v1/sso`: the settings of single sign-on, and the exchange of an ID token for a login.
 //!
 //! Any client can call the login route, so only a verified token costs a log entry.
 

@@ -1,4 +1,4 @@
-//! `/v1/cluster/finalize-upgrade`: raising the feature level (ADR 20).
+//! `/v1/cluster/finalize-upgrade`: raising the feature level.
 
 use axum::extract::State;
 use slotkeeper_api::ProblemCode;

@@ -1,4 +1,4 @@
-//! The stream behind `slotkeeper flink ui` (ADR 51).
+//! The stream behind `slotkeeper flink ui`.
 //!
 //! The server neither connects to Flink nor reads its pages. It joins the caller with the agent of the
 //! allocation that holds the cluster's election.
@@ -34,8 +34,8 @@ struct JobManager {
 
 /// Opens one connection to the web UI and REST API of the leading JobManager, for its owner and operators.
 ///
-/// The request needs HTTP/1.1 and `Upgrade: slotkeeper-stream`. ADR 37 has the frames, whose data is plain
-/// HTTP. The stream closes when that JobManager no longer leads.
+/// The request needs HTTP/1.1 and `Upgrade: slotkeeper-stream`. `docs/stream-protocol.md` has the frames,
+/// whose data is plain HTTP. The stream closes when that JobManager no longer leads.
 #[utoipa::path(post, path = "/v1/flink/{name}/ui", tag = "Flink",
     responses((status = 101, description = "The stream")))]
 pub(crate) async fn connect_flink_ui(

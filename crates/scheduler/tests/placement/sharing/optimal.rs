@@ -1,4 +1,5 @@
-//! The strategy `optimal`: the worked case of `docs/model.md`, the pause, and a comparison with its heuristic.
+//! The strategy `optimal`: the worked case of `docs/design/models.md`, the pause, and a comparison with its
+//! heuristic.
 
 use slotkeeper_scheduler::{
     Blocklist, Programme, Question, Registry, Scheduler, SlotRequest, Solution, Solver,

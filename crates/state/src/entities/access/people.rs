@@ -1,4 +1,4 @@
-//! People, and what belongs to them (ADR 48).
+//! People, and what belongs to them.
 
 use std::sync::Arc;
 

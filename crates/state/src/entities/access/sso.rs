@@ -1,4 +1,4 @@
-//! Single sign-on: the identity provider, and the person behind each of its subjects (ADR 55).
+//! Single sign-on: the identity provider, and the person behind each of its subjects.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

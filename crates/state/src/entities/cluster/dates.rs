@@ -1,4 +1,4 @@
-//! Turns the state's time, which measures durations, into dates of the wall clock (ADR 47).
+//! Turns the state's time, which measures durations, into dates of the wall clock.
 
 use std::sync::Arc;
 

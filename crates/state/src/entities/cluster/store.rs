@@ -1,4 +1,4 @@
-//! Which store is the cluster's own (ADR 50).
+//! Which store is the cluster's own.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Ended batches outside the working state (ADR 46).
+//! Ended batches outside the working state.
 //!
 //! A job is in exactly one place: in `State::jobs`, packed in [`History::jobs`], or in a [`Segment`] of the
 //! store.

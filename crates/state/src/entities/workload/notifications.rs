@@ -1,4 +1,4 @@
-//! Notifications wait in a replicated outbox until the operator's receiver has taken them (ADR 54).
+//! Notifications wait in a replicated outbox until the operator's receiver has taken them.
 //!
 //! The stream of events cannot replace the outbox, because each server keeps only the latest events.
 

@@ -1,4 +1,4 @@
-//! Runs: the jobs of a named pipeline, or of one date of a schedule (ADR 59).
+//! Runs: the jobs of a named pipeline, or of one date of a schedule.
 //!
 //! A run has no record of its own. Each of its jobs refers to it, and its status follows from theirs.
 

@@ -1,4 +1,4 @@
-//! Schedules: batches that the leader submits again and again (ADR 53).
+//! Schedules: batches that the leader submits again and again.
 //!
 //! All dates are milliseconds since the Unix epoch. The state knows no calendar, so the leader names each
 //! date.

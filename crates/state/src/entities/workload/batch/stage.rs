@@ -1,4 +1,4 @@
-//! How a stage of a pipeline differs from another batch with dependencies (ADR 59).
+//! How a stage of a pipeline differs from another batch with dependencies.
 //!
 //! - A stage that needs a retry of an earlier stage does not wait for it. It is *skipped*: it ends, and opens
 //!   again with that retry.

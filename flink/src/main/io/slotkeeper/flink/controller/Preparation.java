@@ -10,7 +10,7 @@ import org.apache.flink.configuration.Configuration;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
-/** The inbox's record {@code preparation}: how the program of an early leader has fared (ADR 52). */
+/** The inbox's record {@code preparation}: how the program of an early leader has fared. */
 public final class Preparation {
     private static final Logger LOG = LoggerFactory.getLogger(Preparation.class);
     private static final String KEY = "preparation";

@@ -25,7 +25,7 @@ import org.slf4j.LoggerFactory;
  *       of this process are fenced like those of another process.
  *   <li>{@link Leadership} says what a leader may do while no server answers.
  *   <li>An early leader has Flink's leadership before it campaigns. It publishes nothing until it wins, and exits if
- *       it loses (ADR 52).
+ *       it loses.
  * </ul>
  */
 public final class Campaign implements LeaderElectionDriver {

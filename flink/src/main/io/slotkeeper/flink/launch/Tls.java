@@ -26,7 +26,7 @@ import org.apache.flink.configuration.Configuration;
 import org.apache.flink.configuration.SecurityOptions;
 
 /**
- * Closes Flink's ports with mutual TLS. All processes of a cluster show one certificate, and trust only that (ADR 70).
+ * Closes Flink's ports with mutual TLS. All processes of a cluster show one certificate, and trust only that.
  *
  * <p>Flink configures two sides: {@code internal} for RPC, blobs and data, and {@code rest}.
  */

@@ -29,7 +29,7 @@ import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
 /**
- * A child of the controller with the files, variables, JVM properties and Kerberos login of one version (ADR 43).
+ * A child of the controller with the files, variables, JVM properties and Kerberos login of one version.
  *
  * <p>Each call and each answer is one line with a serialized object. Both ends run the same plug-in.
  */
