@@ -31,7 +31,7 @@ inputs_of() {
     dashboard) echo "$SUITES tests/system/lint tests/system/ui docs/openapi.json" ;;
     flink) echo "$SUITES docs/first-flink-application.md" ;;
     survival | training) echo "$SUITES chaos" ;;
-    streaming | everything) echo "$SUITES chaos/everything tests/system/streaming docs/fraud-detection.md" ;;
+    streaming | everything) echo "$SUITES chaos/everything tests/system/streaming docs/flink-production.md" ;;
     yarn) echo "$SUITES tests/system/yarn docs/yarn.md" ;;
     slurm) echo "$SUITES tests/system/slurm docs/slurm.md" ;;
     sso) echo "$SUITES tests/system/sso docs/sso.md" ;;
