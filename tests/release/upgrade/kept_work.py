@@ -86,7 +86,7 @@ class Logins:
 
 
 class History:
-    """A succeeded, a failed and a cancelled batch in each of the three places of docs/store.md.
+    """A succeeded, a failed and a cancelled batch in each of the three places of docs/design/services.md.
 
     Their worker is gone with its disk, so that only the store has their logs and results.
     """
