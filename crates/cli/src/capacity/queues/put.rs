@@ -33,8 +33,16 @@ pub(crate) struct Put {
 }
 
 impl PutBack for QueueSpec {
-    const REPORTED: &[&str] =
-        &["name", "used", "pending", "jobs", "changed_in_revision", "resource_seconds", "effective_limits"];
+    const REPORTED: &[&str] = &[
+        "name",
+        "used",
+        "pending",
+        "jobs",
+        "jobs_active",
+        "changed_in_revision",
+        "resource_seconds",
+        "effective_limits",
+    ];
     const AMOUNTS: &[&str] = super::file::AMOUNTS;
 }
 
