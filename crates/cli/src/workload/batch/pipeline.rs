@@ -204,11 +204,17 @@ async fn wait_for_stages(
     let mut succeeded = Vec::new();
     let mut not_needed: Vec<&JobId> = Vec::new();
     let mut failed = Vec::new();
+    let mut failed_or_skipped: Vec<&JobId> = Vec::new();
     for job in jobs {
         // The stages that it depends on have finished by now.
         let batch = context.client.batch(job.as_str()).await?;
         if is_not_needed(&batch, &not_needed) {
             not_needed.push(job);
+            continue;
+        }
+        if batch.blocked_by.as_ref().is_some_and(|other| failed_or_skipped.contains(&&other.job_id)) {
+            context.printer.talk(&format!("job {job} is skipped"));
+            failed_or_skipped.push(job);
             continue;
         }
 
@@ -221,6 +227,7 @@ async fn wait_for_stages(
             Err(failure) => {
                 context.printer.failure(&failure);
                 failed.push(job.to_string());
+                failed_or_skipped.push(job);
             }
         }
     }
