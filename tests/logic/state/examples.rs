@@ -87,7 +87,7 @@ impl<'de> Deserializer<'de> for VariantNames {
     }
 }
 
-pub fn commands_of_all_levels() -> Vec<Command> {
+pub fn commands_up_to_level_7() -> Vec<Command> {
     let later = [examples_work::commands(), examples_operations::commands(), wrapped_commands()];
     [commands(), further_commands(), later.concat()].concat()
 }
@@ -101,7 +101,6 @@ pub fn wrapped_commands() -> Vec<Command> {
         vec![Command::SetTimeLimit(job("job"), Some(60_000))],
         super::rules_takeover::examples(),
         super::rules_runs::examples(),
-        super::rules_stages::examples(),
     ]
     .concat()
 }
@@ -109,7 +108,7 @@ pub fn wrapped_commands() -> Vec<Command> {
 /// Every example, each type with every variant.
 pub fn all() -> Vec<Example> {
     let mut examples = Vec::new();
-    add(&mut examples, "Command", commands_of_all_levels());
+    add(&mut examples, "Command", [commands_up_to_level_7(), super::rules_stages::examples()].concat());
     add(&mut examples, "Record", records());
     add(&mut examples, "Reply", [replies(), examples_work::replies()].concat());
     add(

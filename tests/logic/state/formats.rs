@@ -94,7 +94,7 @@ fn the_pinned_logs_have_every_command_at_each_level_that_holds_it() {
         }
     }
 
-    for command in examples::commands_of_all_levels() {
+    for command in examples::commands_up_to_level_7() {
         let step = Step::from(command);
         let (_, first) = codec::needed_by(|| at_level(FeatureLevel::SEVEN, || codec::encode(&step)));
         for level in (first.0..=FeatureLevel::SEVEN.0).map(FeatureLevel) {
@@ -114,7 +114,7 @@ fn assert_reads_back(command: &Command) {
 
 #[test]
 fn every_known_command_reads_back_from_the_forms_of_both_releases() {
-    examples::commands_of_all_levels().iter().for_each(assert_reads_back);
+    examples::commands_up_to_level_7().iter().for_each(assert_reads_back);
     for log in pinned_logs() {
         let rounds = log.records.iter().filter_map(Record::round);
         rounds.flat_map(|round| &round.steps).for_each(|step| assert_reads_back(&step.command));

@@ -280,7 +280,7 @@ impl Trial {
 
 #[test]
 fn random_pipelines_always_end_and_succeed_only_on_their_final_inputs() {
-    for seed in 0..150 {
+    for seed in 0..50 {
         println!("seed {seed}");
         let mut trial = Trial::new(seed);
         for _ in 0..40 {

@@ -209,8 +209,8 @@ impl OpenStore {
         Ok(Dir { dir_id: dir.id, chunk_ids, owner: None })
     }
 
-    /// Whether two folders have the same files. Their times and the permissions that a umask changes may differ,
-    /// as they do between two checkouts.
+    /// Whether two folders have the same files. Their times and the permissions that a umask changes may
+    /// differ, as they do between two checkouts.
     pub async fn has_same_files(&self, first: &StoredDir, second: &StoredDir) -> Result<bool, ServiceError> {
         let first_ids = self.dir(first).await?.chunk_ids;
         let second_ids = self.dir(second).await?.chunk_ids;

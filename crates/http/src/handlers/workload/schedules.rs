@@ -84,7 +84,7 @@ pub(crate) async fn list_schedules(
     Ok(Answer::read(revision, body))
 }
 
-/// Why each schedule could not start when the scheduler was last asked. It is too costly to ask for each list.
+/// Why each schedule could not start at its last check. A check for each list would cost too much.
 #[derive(Default)]
 pub(crate) struct Obstacles(Mutex<BTreeMap<ScheduleName, (Instant, Option<String>)>>);
 

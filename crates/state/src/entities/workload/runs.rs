@@ -24,7 +24,7 @@ pub struct Run {
     pub schedule: Option<(ScheduleName, u64)>,
     /// The value of `SLOTKEEPER_RUN_AT`.
     pub date: Option<Arc<str>>,
-    /// Whether it was submitted without an id. Each job then has the name of its stage, and `id` is the first.
+    /// Whether it has no id of its own. Each job then has the name of its stage, and `id` is the first job.
     #[serde(with = "level_8")]
     pub is_unnamed: bool,
 }

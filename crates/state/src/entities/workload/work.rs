@@ -87,7 +87,7 @@ impl Launch {
     pub const INPUT_FOLDERS: &'static str = "slotkeeper:input-folders";
     /// The variable of work that also takes the results of jobs that have not succeeded.
     pub const PARTIAL_INPUTS: &'static str = "slotkeeper:partial-inputs";
-    /// Begins a value of `PARTIAL_INPUTS` that tasks may share their inputs under. Agents of 0.7.0 share none.
+    /// Begins a value of `PARTIAL_INPUTS` under which tasks may share inputs. Agents of 0.7.0 share none.
     pub const INPUT_VERSION_PREFIX: &'static str = "version ";
     /// Comes before the name of a secret variable. The value is the JSON of a folder in the store.
     pub const SECRET_PREFIX: &'static str = "slotkeeper:secret:";
