@@ -87,3 +87,26 @@ async fn a_wall_clock_that_is_set_changes_dates_and_no_duration() {
         assert_eq!(rig.replica.read().dates().of(LogicalTime(START_MS)), START_MS);
     }
 }
+
+#[tokio::test]
+async fn a_new_leader_corrects_the_date_before_it_serves() {
+    let rig = Rig::manual().await;
+    rig.log.follow(None);
+    eventually("the session is over", || !rig.leader.is_serving()).await;
+    rig.clock.advance(Duration::from_millis(1));
+    rig.clock.set_wall_ms(START_MS + HOUR_MS);
+
+    rig.log.hold();
+    rig.log.lead(2);
+    rig.until_held(1).await;
+    rig.log.apply(1);
+    rig.until_held(1).await;
+    assert!(matches!(rig.rounds().last().unwrap()[..], [Command::CorrectDate { .. }]));
+    assert!(!rig.leader.is_serving());
+
+    rig.log.release();
+    eventually("the session is open", || rig.leader.is_serving()).await;
+    let state = rig.replica.read();
+    assert_eq!(state.dates().of(state.now()), START_MS + HOUR_MS, "the date of the election");
+    assert_eq!(state.dates().of(LogicalTime(START_MS)), START_MS, "the date of the record before it");
+}

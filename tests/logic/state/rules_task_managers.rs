@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use slotkeeper_state::figures::SlotCounts;
 use slotkeeper_state::{
     AllocationId, AllocationPhase, Command, Condition, Epoch, Event, FailedWork, FailureCause, LogicalTime,
     Offer, Rejection, Reply, limits,
@@ -376,4 +377,30 @@ fn what_is_not_held_any_more_ends_if_it_was_confirmed_and_the_line_waits_again()
     assert_eq!(ledger.state.indexes().pending().len(), 1);
     let current = ledger.register("tm", "second", slots(2));
     assert_eq!(ledger.refusal(end(epoch, &held)), Rejection::StaleEpoch { given: epoch, current });
+}
+
+#[test]
+fn a_slot_that_costs_nothing_is_free_until_all_resources_are_held() {
+    let mut ledger = Ledger::new();
+    ledger.register("tm", "first", Offer::Dynamic { total: profile(1000, 0), slot_profile: profile(0, 0) });
+    ledger.job("job");
+    assert_eq!(ledger.state.slot_counts().free, u64::from(limits::SLOTS_PER_TASK_MANAGER_MAX));
+
+    let mut request = ledger.allocation("job", &["tm"]);
+    request.profile = Some(profile(1000, 0));
+    ledger.reply(Command::Allocate(request));
+    assert_eq!(ledger.state.slot_counts(), SlotCounts { total: 1, free: 0, unavailable: 0 });
+}
+
+#[test]
+fn a_lost_task_manager_has_neither_free_nor_unavailable_slots() {
+    let mut ledger = Ledger::new();
+    let epoch = ledger.static_task_manager("tm", 2);
+    ledger.reply(expire("tm", epoch));
+
+    assert_eq!(ledger.state.slot_counts(), SlotCounts::default());
+    assert_eq!(
+        SlotCounts::for_task_manager(ledger.find("tm")),
+        SlotCounts { total: 2, free: 0, unavailable: 0 }
+    );
 }

@@ -30,6 +30,7 @@ fn a_development_pool_grows_from_zero_replaces_a_worker_and_returns_to_zero() {
     );
     let ended = ask(&servers, &["run", "once", "--launcher", "sleep", "--wait", "100s", "--", "0"]);
     assert_eq!((&ended[0]["exit"]["code"], workers().len()), (&json!(0), 1));
+    assert_eq!(call(&servers, "task-managers list")[0]["pool"], "a");
 
     call(&servers, "requirements put once --name w --desired 1 --profile cpu=3");
     expect(&servers, "jobs explain once", 0, "no pool's template can serve it");

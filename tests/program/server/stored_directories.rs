@@ -123,8 +123,11 @@ impl Stored {
             let mut answer = self.read(&path);
             // Until release 0.6, the free slots included those that no request can get.
             if path == "/v1/overview" && stored.get("slots_unavailable").is_none() {
-                let count = |member: &str| answer[member].as_u64().unwrap();
-                answer["slots_free"] = (count("slots_free") + count("slots_unavailable")).into();
+                count_unavailable_slots_as_free(&mut answer);
+            }
+            // Until release 0.7, those of each TaskManager did.
+            if path == "/v1/task-managers" && stored["items"][0].get("slots_unavailable").is_none() {
+                answer["items"].as_array_mut().unwrap().iter_mut().for_each(count_unavailable_slots_as_free);
             }
             assert!(has_all(&answer, &stored, deadlines(&path)), "{path}:\n{answer}\nin place of\n{stored}");
         }
@@ -148,6 +151,11 @@ impl Stored {
     fn allocate(&self) -> u64 {
         token(&self.ask("POST", "/v1/jobs/asks/allocations", "", r#"{"slots": 1}"#).1)
     }
+}
+
+fn count_unavailable_slots_as_free(counts: &mut Value) {
+    let count = |member: &str| counts[member].as_u64().unwrap();
+    counts["slots_free"] = (count("slots_free") + count("slots_unavailable")).into();
 }
 
 fn token(granted: &Value) -> u64 {

@@ -11,6 +11,7 @@ mod devices;
 mod elections;
 mod events;
 mod express;
+mod figures;
 mod flink;
 mod forwarding;
 mod frameworks;

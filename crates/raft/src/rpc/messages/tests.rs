@@ -159,6 +159,9 @@ fn the_layout_of_other_requests_does_not_change() {
     golden(Request::Chain(Revision(8)), &[&[12, 8]]);
     golden(Request::Acknowledged, &[&[13]]);
     golden(Request::Room, &[&[14]]);
+    let slots = [("j".parse().unwrap(), 3)].into_iter().collect();
+    let waiting = WaitingRequests { session: slotkeeper_state::SessionNumber(7), slots };
+    golden(Request::Waiting(waiting), &[&[21, 7, 1, 1], b"j", &[3]]);
 }
 
 #[test]
