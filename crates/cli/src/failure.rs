@@ -26,6 +26,10 @@ pub(crate) struct Failure {
 pub(crate) enum FailureKind {
     /// A Slurm command uses a feature that Slotkeeper does not have.
     Unsupported,
+    /// The job has no process, or not the chosen one.
+    NoProcess,
+    /// The working directory is known to lack the path.
+    NoSuchFile,
     Other,
 }
 
@@ -59,6 +63,16 @@ impl Failure {
 
     pub(crate) fn is_unknown_job(&self) -> bool {
         self.message.ends_with("(unknown_job)")
+    }
+
+    /// The id that the server has called unknown.
+    pub(crate) fn unknown_job(&self) -> Option<&str> {
+        if self.is_unknown_job() { self.message.split('`').nth(1) } else { None }
+    }
+
+    #[must_use]
+    pub(crate) fn with_kind(self, kind: FailureKind) -> Self {
+        Self { kind, ..self }
     }
 
     #[must_use]
@@ -151,6 +165,12 @@ fn unavailable_hint(last: &TryFailure) -> &'static str {
     }
 }
 
+/// Whether a 403 is for the token's role or queues. The others are for an owner, a taken name or a login, and
+/// have the same code.
+fn is_about_token(problem: &Problem) -> bool {
+    problem.detail.starts_with("the role ") || problem.detail.contains("this token ")
+}
+
 fn refused(problem: &Problem) -> Failure {
     // A server error is not a refusal: the outcome is unknown.
     let is_outage = problem.status >= 500 || problem.code == ProblemCode::StoreUnavailable;
@@ -164,11 +184,13 @@ fn refused(problem: &Problem) -> Failure {
     }
     let hint = match problem.code {
         ProblemCode::UnknownJob => Some("`slotkeeper jobs list` shows the jobs"),
-        ProblemCode::UnknownTaskManager => Some("`slotkeeper task-managers list` shows the TaskManagers"),
+        ProblemCode::UnknownTaskManager => Some("`slotkeeper workers list` shows the workers"),
         ProblemCode::Unauthenticated => Some(
             "give a valid token with `--token-file` or SLOTKEEPER_TOKEN, or run `slotkeeper login`, with `--sso` if your cluster has single sign-on",
         ),
-        ProblemCode::Forbidden => Some("`slotkeeper tokens whoami` shows what the token may do"),
+        ProblemCode::Forbidden if is_about_token(problem) => {
+            Some("`slotkeeper tokens whoami` shows what the token may do")
+        }
         ProblemCode::UnknownPool => Some("`slotkeeper pools list` shows the pools"),
         ProblemCode::UnknownQueue => Some("`slotkeeper queues list` shows the queues"),
         ProblemCode::UnknownMember => Some("`slotkeeper members list` shows the members"),

@@ -8,6 +8,7 @@ use slotkeeper_client::{AllocationFilter, ClientError, JobFilter, TaskManagerFil
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::workload::runs;
 
 /// The one id that `matches`; `given` itself if none does, so that the server's error names it.
 fn unique(
@@ -30,33 +31,25 @@ fn exists<T>(answer: Result<T, ClientError>) -> Result<bool, ClientError> {
     }
 }
 
+/// The id of a job or a run.
 pub(crate) async fn job(given: &str, context: &Context) -> Result<String, Failure> {
-    if exists(context.client.job(given).await)? {
+    if exists(context.client.job(given).await)? || runs::find(given, context).await?.is_some() {
         return Ok(given.to_owned());
     }
     let jobs = context.client.all_jobs(JobFilter::default()).await?;
     unique(given, jobs.iter().map(|job| job.job_id.to_string()), |id| id.starts_with(given))
 }
 
-/// For a failure that names an unknown job, suggests one with that name or a similar id.
+/// For a failure that names an unknown job, names the stages of that run, or suggests a similar job.
 pub(crate) async fn suggest_job(failure: Failure, context: &Context) -> Failure {
     const SEARCH_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(1);
 
-    if !failure.is_unknown_job() {
-        return failure;
-    }
-    let Some(given) = failure.message.split('`').nth(1) else {
-        return failure;
-    };
+    let failure = runs::name_stages(failure, context).await;
+    let Some(given) = failure.unknown_job() else { return failure };
+
     if let Ok(Ok(_)) = tokio::time::timeout(SEARCH_TIME_MAX, context.client.schedule(given)).await {
         let hint =
             format!("`{given}` is a schedule; `slotkeeper schedules get {given}` lists the jobs of its runs");
-        return failure.with_hint(hint);
-    }
-
-    if let Ok(Ok(pipeline)) = tokio::time::timeout(SEARCH_TIME_MAX, context.client.pipeline(given)).await {
-        let jobs: Vec<_> = pipeline.stages.iter().map(|stage| stage.job_id.as_str()).collect();
-        let hint = format!("`{given}` is a pipeline; name one of its jobs: {}", jobs.join(", "));
         return failure.with_hint(hint);
     }
 

@@ -17,6 +17,7 @@ mod reference;
 mod requirements;
 mod run;
 mod sim;
+mod runs;
 mod task_managers;
 mod usage;
 mod watch;

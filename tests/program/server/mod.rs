@@ -23,6 +23,7 @@ mod packing;
 mod pipelines;
 mod pools;
 mod restore;
+mod runs;
 mod saving;
 mod schedules;
 mod sharing;

@@ -35,7 +35,7 @@ fn a_scheduled_pipeline_is_made_up_and_retried_as_a_whole_across_a_leader_change
     assert_eq!(run, "n-20241231T170000Z");
     site.refuses(&format!("sk wait job {run}"), "task 1 (line 3: rate=9)");
     assert_eq!(site.ask(&["schedules", "get", "n"])["runs"][0]["status"], "failed");
-    site.refuses(&format!("sk logs {run}"), "name one of its jobs");
+    site.refuses(&format!("sk jobs set {run} --time 1h"), "name one of its jobs");
 
     site.must("dev kill leader");
     site.prints(&format!("sk jobs retry {run}; sk wait job {run}"));

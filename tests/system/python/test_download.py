@@ -50,7 +50,7 @@ PATHS = {
     "all below a directory": ("./out/**", ["out/b.csv", "out/deep/c.json", "out/large"]),
     "any depth": ("**/*.json", ["a.json", "out/deep/c.json"]),
     "alternatives": ("out/**/?.{csv,json}", ["out/b.csv", "out/deep/c.json"]),
-    "through a link": ("l*/[a-c].json", Differs(["latest/c.json"], Refusal("no file matches"))),
+    "through a link": ("l*/[a-c].json", ["latest/c.json"]),
     "brackets in a name": ("log[1]", Differs(Refusal("no file matches", Incomplete), ["log[1]"])),
     "escaped brackets": (r"log\[1\]", ["log[1]"]),
     "absent": ("absent", Refusal("absent", Incomplete)),

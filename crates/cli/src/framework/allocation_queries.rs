@@ -15,6 +15,7 @@ use crate::output::amounts::amounts;
 use crate::output::table::{Details, Table};
 use crate::output::watch::{self, WatchOption};
 use crate::prefix;
+use crate::workload::runs::{self, Named};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Allocations {
@@ -36,11 +37,11 @@ pub(crate) struct List {
     /// Short for `--state ended`
     #[arg(long, conflicts_with = "state")]
     ended: bool,
-    /// Only those of this job
+    /// Only those of this job, or of the stages of this pipeline
     #[arg(long, value_name = "JOB")]
     job: Option<JobId>,
-    /// Only those on this TaskManager
-    #[arg(long, value_name = "TASK_MANAGER")]
+    /// Only those on this worker
+    #[arg(long, visible_alias = "worker", value_name = "WORKER")]
     task_manager: Option<TaskManagerId>,
     #[command(flatten)]
     watch: WatchOption,
@@ -57,7 +58,7 @@ pub(crate) async fn run(verb: &Allocations, context: &Context) -> Result<(), Fai
     match verb {
         Allocations::List(list) => {
             watch::show(context, list.watch, |context| async move {
-                match list.state.or(list.ended.then_some(State::Ended)) {
+                match list.state() {
                     None => list_living(list, None, &context).await,
                     Some(State::Pending) => list_living(list, Some(AllocationState::Pending), &context).await,
                     Some(State::Active) => list_living(list, Some(AllocationState::Active), &context).await,
@@ -79,6 +80,10 @@ pub(crate) async fn run(verb: &Allocations, context: &Context) -> Result<(), Fai
 }
 
 impl List {
+    fn state(&self) -> Option<State> {
+        self.state.or(self.ended.then_some(State::Ended))
+    }
+
     fn filter(&self, state: Option<AllocationState>) -> AllocationFilter {
         let task_manager = self.task_manager.as_ref().map(ToString::to_string);
         AllocationFilter { task_manager, state, limit: Some(1000), ..AllocationFilter::default() }
@@ -86,34 +91,73 @@ impl List {
 }
 
 async fn list_living(list: &List, state: Option<AllocationState>, context: &Context) -> Result<(), Failure> {
-    let (mut items, mut filter) = (Vec::new(), list.filter(state));
-    loop {
-        let page = match &list.job {
-            Some(job) => context.client.allocations_of_job(job.as_str(), &filter).await?,
-            None => context.client.allocations(&filter).await?,
-        };
-        items.extend(page.items);
-        filter.cursor = page.next_cursor;
-        if filter.cursor.is_none() {
-            break;
+    let fetch = async |job: Option<&str>| {
+        let mut items = Vec::new();
+        let mut filter = list.filter(state);
+        loop {
+            let page = match job {
+                Some(job) => context.client.allocations_of_job(job, &filter).await?,
+                None => context.client.allocations(&filter).await?,
+            };
+            items.extend(page.items);
+            filter.cursor = page.next_cursor;
+            if filter.cursor.is_none() {
+                return Ok(items);
+            }
         }
-    }
+    };
+
+    let items = fetch_chosen(list, fetch, context).await?;
     context.printer.list(&items, |items| allocations_table(items).render());
     Ok(())
 }
 
 async fn list_ended(list: &List, context: &Context) -> Result<(), Failure> {
-    let (mut items, mut filter) = (Vec::new(), list.filter(None));
-    loop {
-        let page = context.client.ended_allocations(list.job.as_ref().map(JobId::as_str), &filter).await?;
-        items.extend(page.items);
-        filter.cursor = page.next_cursor;
-        if filter.cursor.is_none() {
-            break;
+    let fetch = async |job: Option<&str>| {
+        let mut items = Vec::new();
+        let mut filter = list.filter(None);
+        loop {
+            let page = context.client.ended_allocations(job, &filter).await?;
+            items.extend(page.items);
+            filter.cursor = page.next_cursor;
+            if filter.cursor.is_none() {
+                return Ok(items);
+            }
         }
-    }
+    };
+
+    // The stages of a run come one after the other.
+    let mut items = fetch_chosen(list, fetch, context).await?;
+    items.sort_by_key(|item| std::cmp::Reverse(item.ended_at));
     context.printer.list(&items, |items| ended_table(items).render());
     Ok(())
+}
+
+/// The items of the whole cluster, of the job of `--job`, or of each stage of that run.
+async fn fetch_chosen<T>(
+    list: &List,
+    fetch: impl AsyncFn(Option<&str>) -> Result<Vec<T>, Failure>,
+    context: &Context,
+) -> Result<Vec<T>, Failure> {
+    let Some(id) = list.job.as_ref().map(JobId::as_str) else { return fetch(None).await };
+    let run = match runs::resolve(id, fetch(Some(id)).await, context).await? {
+        // The server lists the ended allocations of any id, because they outlast their job.
+        Named::Job(items) if items.is_empty() && matches!(list.state(), Some(State::Ended)) => {
+            let Some(run) = runs::find(id, context).await? else { return Ok(items) };
+            run
+        }
+        Named::Job(items) => return Ok(items),
+        Named::Run(run) => run,
+    };
+
+    let mut items = Vec::new();
+    for stage in &run.stages {
+        match fetch(Some(runs::job_id(stage)?)).await {
+            Err(failure) if failure.is_unknown_job() => {}
+            own => items.extend(own?),
+        }
+    }
+    Ok(items)
 }
 
 fn ended_table(items: &[EndedAllocation]) -> Table {

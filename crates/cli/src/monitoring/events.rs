@@ -7,6 +7,7 @@ use slotkeeper_client::{ClientError, EventFilter};
 
 use crate::context::Context;
 use crate::failure::Failure;
+use crate::workload::runs;
 
 /// Print recent changes of the cluster, one a line
 #[derive(Debug, clap::Args)]
@@ -17,7 +18,7 @@ pub(crate) struct Events {
     /// Start after this revision or event id, at the `earliest` kept event, or `now`
     #[arg(long, value_name = "ID", default_value = "earliest")]
     after: EventStart,
-    /// Only events of these jobs
+    /// Only events of these jobs, or of the stages of these pipelines
     #[arg(long, value_name = "JOB,...", value_delimiter = ',')]
     job: Vec<String>,
     /// Only events of these kinds, for example `allocation_ended`
@@ -40,7 +41,8 @@ async fn print(events: &Events, context: &Context) -> Result<(), Failure> {
         filter.after = events.after;
     }
     filter.until = (!events.follow).then_some(revision);
-    (filter.jobs, filter.kinds) = (events.job.clone(), events.kind.clone());
+    filter.jobs = jobs_with_stages(&events.job, context).await?;
+    filter.kinds.clone_from(&events.kind);
     context.printer.begin_stream();
     let mut stream = context.client.events(filter);
     loop {
@@ -58,6 +60,17 @@ async fn print(events: &Events, context: &Context) -> Result<(), Failure> {
             Err(error) => return Err(error.into()),
         }
     }
+}
+
+/// The server accepts any id in a filter, so no refusal would show that one names a run.
+async fn jobs_with_stages(ids: &[String], context: &Context) -> Result<Vec<String>, Failure> {
+    let mut jobs = ids.to_vec();
+    for id in ids {
+        if let Some(run) = runs::find(id, context).await? {
+            jobs.extend(run.stages.iter().filter_map(|stage| runs::job_id(stage).ok()).map(str::to_owned));
+        }
+    }
+    Ok(jobs)
 }
 
 /// Time, id and kind, then the other members as `name=value`.

@@ -13,6 +13,7 @@ pub(crate) mod logs;
 pub(crate) mod new_job;
 pub(crate) mod pulls;
 pub(crate) mod run;
+pub(crate) mod runs;
 pub(crate) mod schedules;
 mod secrets;
 mod stdin;

@@ -1,4 +1,4 @@
-//! `slotkeeper wait`: blocks until a job, an allocation or a TaskManager meets a condition.
+//! `slotkeeper wait`: blocks until a job, an allocation or a worker meets a condition.
 //!
 //! It reads the object, and reads it again after each event about it. The events start before the first read,
 //! so no change is missed.
@@ -16,6 +16,7 @@ use slotkeeper_client::{Client, ClientError, EventFilter};
 
 use super::batch::wait::Subjects;
 use super::jobs::selection::{self, Selection};
+use super::runs::{self, Named};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -24,7 +25,7 @@ use crate::output::allocations::end_reason;
 /// What to wait for.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Wait {
-    /// Wait for jobs; status 0 only if all meet the condition
+    /// Wait for jobs or pipelines; status 0 only if all meet the condition
     Job {
         #[command(flatten)]
         jobs: Selection,
@@ -41,11 +42,11 @@ pub(crate) enum Wait {
         #[arg(long = "for", value_name = "CONDITION", default_value = "active")]
         condition: AllocationCondition,
     },
-    /// Wait for a TaskManager
-    #[command(alias = "tm")]
-    TaskManager {
-        /// TaskManager id
-        #[arg(value_name = "TASK_MANAGER")]
+    /// Wait for a worker
+    #[command(visible_alias = "task-manager", alias = "tm")]
+    Worker {
+        /// Worker id
+        #[arg(value_name = "WORKER")]
         id: String,
         /// Condition to wait for
         #[arg(long = "for", value_name = "CONDITION", default_value = "active")]
@@ -76,7 +77,7 @@ pub(crate) enum JobCondition {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum AllocationCondition {
-    /// The TaskManager has started the work
+    /// The worker has started the work
     Active,
     /// The allocation has ended, for any reason
     Ended,
@@ -84,7 +85,7 @@ pub(crate) enum AllocationCondition {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum TaskManagerCondition {
-    /// The TaskManager is registered and takes new slots
+    /// The worker is registered and takes new slots
     Active,
     /// Its drain is complete
     Drained,
@@ -135,7 +136,7 @@ pub(crate) async fn run(wait: &Wait, context: &Context) -> Result<(), Failure> {
             id: crate::prefix::allocation(id, None, context).await?.to_string(),
             condition: *condition,
         },
-        Wait::TaskManager { id, condition } => Subject::TaskManager { id: id.clone(), condition: *condition },
+        Wait::Worker { id, condition } => Subject::TaskManager { id: id.clone(), condition: *condition },
     };
     let (met, sentence) = until_met(&subject, (began, Subjects::One), context).await?;
     context.printer.done(&met, &sentence);
@@ -150,20 +151,20 @@ async fn until_met(
 ) -> Result<(Met, String), Failure> {
     let (subject, id, condition) = wait.words();
     let of_batch = async || {
-        let failure = match super::batch::wait::run(&id, start, context).await {
-            Ok((batch, sentence)) => return Ok((Met::Batch(Box::new(batch)), sentence)),
-            Err(failure) if failure.is_unknown_job() => failure,
-            Err(failure) => return Err(failure),
-        };
-        let Ok(pipeline) = context.client.pipeline(&id).await else { return Err(failure) };
-        let (pipeline, sentence) = super::batch::pipeline::wait(&pipeline, start, context).await?;
-        Ok((Met::Pipeline(pipeline), sentence))
+        let waited = super::batch::wait::run(&id, start, context).await;
+        match runs::resolve(&id, waited, context).await? {
+            Named::Job((batch, sentence)) => Ok((Met::Batch(Box::new(batch)), sentence)),
+            Named::Run(run) => {
+                let (run, sentence) = super::batch::pipeline::wait(&run, start, context).await?;
+                Ok((Met::Pipeline(run), sentence))
+            }
+        }
     };
     if matches!(wait, Subject::Job { condition: Some(JobCondition::Completed), .. }) {
         return of_batch().await;
     }
     let mut state = None;
-    match tokio::time::timeout(context.deadline, follow(wait, &context.client, &mut state)).await {
+    match tokio::time::timeout(context.deadline, follow(wait, context, &mut state)).await {
         Ok(Ok(Check::HasBatch)) => of_batch().await,
         Ok(Ok(Check::Met)) => {
             let met =
@@ -173,7 +174,7 @@ async fn until_met(
         Ok(Ok(Check::Impossible(reason) | Check::NotYet(reason))) => {
             Err(Failure::new(Exit::Refused, format!("{subject} {id} will not become {condition}: {reason}")))
         }
-        Ok(Err(error)) => Err(error.into()),
+        Ok(Err(failure)) => Err(failure),
         Err(_elapsed) => {
             let limit = DurationText { ms: u64::try_from(context.deadline.as_millis()).unwrap_or(u64::MAX) };
             let failure = match state {
@@ -189,12 +190,13 @@ async fn until_met(
 }
 
 /// Returns once the condition is met or impossible. Keeps the last state that it read in `state`.
-async fn follow(wait: &Subject, client: &Client, state: &mut Option<String>) -> Result<Check, ClientError> {
+async fn follow(wait: &Subject, context: &Context, state: &mut Option<String>) -> Result<Check, Failure> {
+    let client = &context.client;
     'restart: loop {
         let mut read_through = client.overview().await?.revision.0;
         let mut events = client.events(wait.filter(read_through));
         loop {
-            match wait.check(client).await? {
+            match wait.check(context).await? {
                 Check::NotYet(current) => *state = Some(current),
                 decided => return Ok(decided),
             }
@@ -208,7 +210,9 @@ async fn follow(wait: &Subject, client: &Client, state: &mut Option<String>) -> 
                         read_through = event.revision.0.max(client.observed_revision());
                         break;
                     }
-                    Err(error) if error.code() != Some(ProblemCode::RevisionCompacted) => return Err(error),
+                    Err(error) if error.code() != Some(ProblemCode::RevisionCompacted) => {
+                        return Err(error.into());
+                    }
                     Ok(None) | Err(_) => continue 'restart,
                 }
             }
@@ -270,11 +274,12 @@ impl Subject {
         }
     }
 
-    async fn check(&self, client: &Client) -> Result<Check, ClientError> {
+    async fn check(&self, context: &Context) -> Result<Check, Failure> {
+        let client = &context.client;
         match self {
-            Self::Job { id, condition } => check_job(client, id, *condition).await,
-            Self::Allocation { id, condition } => check_allocation(client, id, *condition).await,
-            Self::TaskManager { id, condition } => check_task_manager(client, id, *condition).await,
+            Self::Job { id, condition } => check_job(context, id, *condition).await,
+            Self::Allocation { id, condition } => Ok(check_allocation(client, id, *condition).await?),
+            Self::TaskManager { id, condition } => Ok(check_task_manager(client, id, *condition).await?),
         }
     }
 }
@@ -283,17 +288,18 @@ fn name(condition: &impl ValueEnum) -> String {
     condition.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
 }
 
-async fn check_job(client: &Client, id: &str, named: Option<JobCondition>) -> Result<Check, ClientError> {
+async fn check_job(context: &Context, id: &str, named: Option<JobCondition>) -> Result<Check, Failure> {
     let condition = named.unwrap_or(JobCondition::Satisfied);
     let may_appear = matches!(condition, JobCondition::Running | JobCondition::Satisfied);
-    let job = match client.job(id).await {
+    let job = match context.client.job(id).await {
         Err(error) if may_appear && error.code() == Some(ProblemCode::UnknownJob) => {
-            let is_pipeline = named.is_none() && client.pipeline(id).await.is_ok();
-            return Ok(if is_pipeline {
-                Check::HasBatch
-            } else {
-                Check::NotYet("it does not exist".to_owned())
-            });
+            return match (runs::find(id, context).await?, named) {
+                (None, _) => Ok(Check::NotYet("it does not exist".to_owned())),
+                (Some(_), None) => Ok(Check::HasBatch),
+                (Some(_), Some(JobCondition::Running)) => Ok(Check::Met),
+                // The error then names the stages.
+                (Some(_), Some(_)) => Err(error.into()),
+            };
         }
         answer => answer?,
     };

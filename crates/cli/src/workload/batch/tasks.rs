@@ -1,17 +1,21 @@
 //! `slotkeeper jobs tasks`.
 
+use serde::Serialize;
 use slotkeeper_api::units::DurationText;
 use slotkeeper_api::workload::attempts::{Attempt, AttemptOutcome};
 use slotkeeper_api::workload::batches::{Batch, BatchStatus, BatchTask};
+use slotkeeper_api::workload::pipelines::Pipeline;
+use utoipa::ToSchema;
 
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::table::Table;
+use crate::workload::runs::{self, Named, StageFailures};
 
-/// List the tasks of a batch, each with its newest attempt
+/// List the tasks of a batch or a pipeline, each with its newest attempt
 #[derive(Debug, clap::Args)]
 pub(crate) struct Tasks {
-    /// Job id
+    /// Id of a job or a pipeline
     #[arg(value_name = "JOB")]
     id: String,
     /// Filter by the status of the task: waiting, running, succeeded, failed or cancelled
@@ -37,55 +41,132 @@ const HEADER: [&str; 12] = [
     "LIMITS",
 ];
 
+/// The tasks of one batch.
+struct Listing {
+    /// If the batch is a stage of the run that was named.
+    stage: Option<String>,
+    batch: Batch,
+    tasks: Vec<BatchTask>,
+    /// Only with `--attempts`.
+    attempts: Vec<Attempt>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct StageTask {
+    stage: Option<String>,
+    #[serde(flatten)]
+    task: BatchTask,
+}
+
+#[derive(Serialize, ToSchema)]
+struct StageAttempt {
+    stage: Option<String>,
+    #[serde(flatten)]
+    attempt: Attempt,
+}
+
 pub(crate) async fn run(verb: &Tasks, context: &Context) -> Result<(), Failure> {
-    let tasks = context.client.all_batch_tasks(&verb.id, verb.status).await?;
-    // New columns come last, so that scripts find the released ones in their places.
-    let has_rows = tasks.iter().any(|task| task.row.is_some());
-    let header: Vec<_> = HEADER.into_iter().chain(has_rows.then_some("ROW")).collect();
-    let batch = context.client.batch(&verb.id).await?;
-    let with_row = |mut cells: Vec<String>, index: u32, attempt: Option<&Attempt>| {
-        let task = tasks.binary_search_by_key(&index, |task| task.index).ok().map(|place| &tasks[place]);
-        let mut row = task.and_then(|task| task.row.clone());
-        if let Some(row) = &mut row
-            && attempt.is_some_and(|own| may_have_had_other_values(own, &batch))
-        {
-            row.text = None;
-        }
-        cells.extend(has_rows.then(|| cell(row.as_ref().map(super::row_text))));
-        cells
+    let listing = match runs::resolve(&verb.id, fetch(verb, &verb.id, context).await, context).await? {
+        Named::Job(listing) => listing,
+        Named::Run(run) => return list_stages(verb, &run, context).await,
     };
 
+    let text = || table(verb, std::slice::from_ref(&listing)).render();
     if verb.attempts {
-        let mut attempts = context.client.all_batch_attempts(&verb.id, None).await?;
+        context.printer.list(&listing.attempts, |_| text());
+    } else {
+        context.printer.list(&listing.tasks, |_| text());
+    }
+    listing.note_dropped(context);
+    Ok(())
+}
+
+async fn list_stages(verb: &Tasks, run: &Pipeline, context: &Context) -> Result<(), Failure> {
+    let mut failures = StageFailures::default();
+    let mut listings = Vec::new();
+    for stage in &run.stages {
+        let fetched = async { fetch(verb, runs::job_id(stage)?, context).await };
+        if let Some(listing) = failures.keep(stage, fetched.await) {
+            listings.push(Listing { stage: Some(stage.stage.clone()), ..listing });
+        }
+    }
+
+    let mut tasks = Vec::new();
+    let mut attempts = Vec::new();
+    for Listing { stage, tasks: own_tasks, attempts: own_attempts, .. } in &listings {
+        tasks.extend(own_tasks.iter().cloned().map(|task| StageTask { stage: stage.clone(), task }));
+        attempts.extend(
+            own_attempts.iter().cloned().map(|attempt| StageAttempt { stage: stage.clone(), attempt }),
+        );
+    }
+    if verb.attempts {
+        context.printer.list(&attempts, |_| table(verb, &listings).render());
+    } else {
+        context.printer.list(&tasks, |_| table(verb, &listings).render());
+    }
+
+    listings.iter().for_each(|listing| listing.note_dropped(context));
+    failures.check(&format!("the tasks of pipeline `{}` are not all listed", run.pipeline_id))
+}
+
+async fn fetch(verb: &Tasks, job: &str, context: &Context) -> Result<Listing, Failure> {
+    let tasks = context.client.all_batch_tasks(job, verb.status).await?;
+    let batch = context.client.batch(job).await?;
+
+    let mut attempts = Vec::new();
+    if verb.attempts {
+        attempts = context.client.all_batch_attempts(job, None).await?;
         attempts.extend(tasks.iter().filter_map(|task| task.last_attempt.clone()));
         attempts.retain(|attempt| tasks.binary_search_by_key(&attempt.task, |task| task.index).is_ok());
         // The sort is stable, so an attempt that has ended meanwhile keeps its record.
         attempts.sort_by_key(|attempt| (attempt.task, attempt.attempt));
         attempts.dedup_by_key(|attempt| (attempt.task, attempt.attempt));
-        context.printer.list(&attempts, |attempts| {
-            let mut table = Table::new(&header);
-            attempts.iter().for_each(|attempt| {
-                table.row(with_row(
-                    cells(attempt, attempt.outcome.as_str(), None),
-                    attempt.task,
-                    Some(attempt),
-                ))
-            });
-            table.render()
-        });
-    } else {
-        context.printer.list(&tasks, |tasks| {
-            let mut table = Table::new(&header);
-            tasks.iter().for_each(|task| {
-                table.row(with_row(task_cells(task), task.index, task.last_attempt.as_ref()))
-            });
-            table.render()
-        });
     }
-    if let Some(text) = super::dropped_text(&batch) {
-        context.printer.talk(&format!("note: {text}"));
+    Ok(Listing { stage: None, batch, tasks, attempts })
+}
+
+fn table(verb: &Tasks, listings: &[Listing]) -> Table {
+    // New columns of a job come last, so that scripts find the released ones in their places.
+    let has_stages = listings.iter().any(|listing| listing.stage.is_some());
+    let has_rows = listings.iter().flat_map(|listing| &listing.tasks).any(|task| task.row.is_some());
+    let header = has_stages.then_some("STAGE").into_iter().chain(HEADER).chain(has_rows.then_some("ROW"));
+    let mut table = Table::new(&header.collect::<Vec<_>>());
+
+    for listing in listings {
+        let mut add = |cells: Vec<String>, index: u32, attempt: Option<&Attempt>| {
+            let row = has_rows.then(|| listing.row_cell(index, attempt));
+            table.row(listing.stage.iter().cloned().chain(cells).chain(row));
+        };
+        if verb.attempts {
+            for attempt in &listing.attempts {
+                add(cells(attempt, attempt.outcome.as_str(), None), attempt.task, Some(attempt));
+            }
+        } else {
+            for task in &listing.tasks {
+                add(task_cells(task), task.index, task.last_attempt.as_ref());
+            }
+        }
     }
-    Ok(())
+    table
+}
+
+impl Listing {
+    fn row_cell(&self, index: u32, attempt: Option<&Attempt>) -> String {
+        let place = self.tasks.binary_search_by_key(&index, |task| task.index).ok();
+        let mut row = place.and_then(|place| self.tasks[place].row.clone());
+        if let Some(row) = &mut row
+            && attempt.is_some_and(|own| may_have_had_other_values(own, &self.batch))
+        {
+            row.text = None;
+        }
+        cell(row.as_ref().map(super::row_text))
+    }
+
+    fn note_dropped(&self, context: &Context) {
+        if let Some(text) = super::dropped_text(&self.batch) {
+            context.printer.talk(&runs::about(self.stage.as_deref(), &format!("note: {text}")));
+        }
+    }
 }
 
 /// A correction keeps only the rows of the tasks that run or have succeeded.

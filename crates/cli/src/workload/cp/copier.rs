@@ -12,14 +12,14 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use indicatif::{HumanBytes, ProgressBar};
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::workload::output::{FILE_PIECE_BYTES, FileEntry, FileKind};
-use slotkeeper_api::workload::work_files::ResultPattern;
+use slotkeeper_api::workload::work_files::{ResultPattern, in_work_dir};
 use slotkeeper_base::files;
 use slotkeeper_client::{ClientError, ProcessReader};
 
 use super::wanted::Wanted;
 use crate::context::Context;
 use crate::exit::Exit;
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::workload::logs::choice;
 
 /// Pieces that are under way together.
@@ -69,7 +69,7 @@ impl Copier<'_> {
                     "some files were not searched: they were unreadable, or beyond the limits for results",
                 )
             } else {
-                failure
+                failure.with_kind(FailureKind::NoSuchFile)
             });
         }
 
@@ -95,9 +95,14 @@ impl Copier<'_> {
         let mut is_incomplete = false;
         while let Some((directory, mut matched)) = open.pop() {
             pattern.enter(&mut matched);
-            for entry in self.entries(&directory.display().to_string(), &mut is_incomplete).await? {
-                let (next, _) = pattern.step(&matched, entry.name.as_ref());
+            for mut entry in self.entries(&directory.display().to_string(), &mut is_incomplete).await? {
+                let (next, is_named) = pattern.step(&matched, entry.name.as_ref());
                 let path = directory.join(&entry.name);
+                // As for results, no link is followed below `**`, where it could go in circles.
+                if is_named && entry.kind == FileKind::Other && self.leads_to_directory(&path).await? {
+                    entry.kind = FileKind::Directory;
+                }
+
                 if next.contains(&pattern.0.len()) {
                     found.insert(path, entry);
                 } else if !next.is_empty() && entry.kind == FileKind::Directory {
@@ -108,8 +113,37 @@ impl Copier<'_> {
         Ok(is_incomplete)
     }
 
+    /// The agent refuses a link that leads nowhere, or out of the working directory.
+    async fn leads_to_directory(&self, link: &Path) -> Result<bool, Failure> {
+        let link = link.display().to_string();
+        match self.patiently(|| self.reader.files(&link, None)).await {
+            Err(failure) if failure.exit == Exit::Refused => Ok(false),
+            listing => Ok(listing?.file.kind == FileKind::Directory),
+        }
+    }
+
+    /// Whether a directory above `path` shows that it does not exist. A refusal alone can have other causes.
+    async fn is_absent(&self, path: &str) -> bool {
+        let path = in_work_dir(path);
+        let mut directory = PathBuf::new();
+        for name in path.split('/').filter(|name| !matches!(*name, "" | ".")) {
+            let mut is_incomplete = false;
+            match self.entries(&directory.display().to_string(), &mut is_incomplete).await {
+                Ok(entries) if entries.iter().any(|entry| entry.name == name) => directory.push(name),
+                Ok(_) => return !is_incomplete && name != "..",
+                Err(_) => return false,
+            }
+        }
+        false
+    }
+
     async fn path(&self, path: &str, local: &Path) -> Result<(u64, u64), Failure> {
-        let listing = self.patiently(|| self.reader.files(path, None)).await?;
+        let listing = match self.patiently(|| self.reader.files(path, None)).await {
+            Err(failure) if failure.exit == Exit::Refused && self.is_absent(path).await => {
+                return Err(failure.with_kind(FailureKind::NoSuchFile));
+            }
+            listing => listing?,
+        };
         let top = listing.file;
         if top.kind == FileKind::Other {
             return Err(Failure::new(Exit::Refused, format!("{path:?} is neither a file nor a directory")));

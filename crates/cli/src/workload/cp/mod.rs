@@ -2,6 +2,7 @@
 
 mod all_tasks;
 mod copier;
+mod stages;
 mod wanted;
 
 use std::cell::Cell;
@@ -15,16 +16,18 @@ use slotkeeper_server::signals::StopSignals;
 
 use self::copier::Copier;
 use super::logs::choice::{self, Subject};
+use super::runs::{self, Named};
 use crate::context::Context;
 use crate::exit::Exit;
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::output::printer::spinner;
 
 /// Copy a file or a directory out of the working directory of a launched process
 #[derive(Debug, clap::Args)]
 pub(crate) struct Cp {
     /// A job or an allocation, and a path in its working directory; `JOB:.` is all of it. A pattern such as
-    /// `'JOB:*.json'` copies its matches, and `JOB:` the declared results, from every task of a batch
+    /// `'JOB:*.json'` copies its matches, and `JOB:` the declared results, from every task of a batch.
+    /// A pipeline's id copies from each stage, into `LOCAL/STAGE/`
     #[arg(value_name = "JOB:PATH", value_parser = source)]
     source: (String, String),
     /// The name of the copy, or an existing directory to copy into
@@ -36,9 +39,16 @@ pub(crate) struct Cp {
     /// Copy from each task of a batch, into `LOCAL/TASK/`
     #[arg(long, conflicts_with = "task")]
     all_tasks: bool,
+    /// Marks each message, if the job is a stage of the run that was named.
+    #[arg(skip)]
+    stage: Option<String>,
 }
 
 impl Cp {
+    fn talk(&self, text: &str, context: &Context) {
+        context.printer.talk(&runs::about(self.stage.as_deref(), text));
+    }
+
     fn wants_results(&self, wanted: &wanted::Wanted<'_>) -> bool {
         self.source.1.is_empty() && matches!(wanted, wanted::Wanted::Matches(_))
     }
@@ -52,17 +62,11 @@ fn source(text: &str) -> Result<(String, String), &'static str> {
 }
 
 pub(crate) async fn run(verb: &Cp, context: &Context) -> Result<(), Failure> {
-    let has_only_results = &Cell::new(false);
-    let (wanted, is_for_all_tasks) = &wanted::of(verb, context).await?;
-    let wants_results = verb.wants_results(wanted);
     let copy = async {
-        if *is_for_all_tasks {
-            return all_tasks::copy(verb, wanted, has_only_results, context).await;
+        match runs::resolve(&verb.source.0, copy_job(verb, context).await, context).await? {
+            Named::Job(copied) => Ok(copied),
+            Named::Run(run) => stages::copy(verb, &run, context).await,
         }
-        let reader = find(verb, wants_results, context).await?;
-        Copier { reader, context, progress: spinner("copying"), wants_results, has_only_results }
-            .copy(wanted, &verb.local)
-            .await
     };
     let mut signals = StopSignals::listen()
         .map_err(|error| Failure::new(Exit::Unavailable, format!("signals cannot be received: {error}")))?;
@@ -71,23 +75,47 @@ pub(crate) async fn run(verb: &Cp, context: &Context) -> Result<(), Failure> {
         _ = signals.next() => return Err(Failure::new(Exit::Refused, "interrupted: the copy is not complete")),
     };
 
-    if has_only_results.get() && !wants_results {
-        context.printer.talk(
+    context.printer.done(&serde_json::json!({"files": files, "bytes": bytes}), &summary((files, bytes)));
+    Ok(())
+}
+
+fn summary((files, bytes): (u64, u64)) -> String {
+    format!("copied {files} {}, {}", if files == 1 { "file" } else { "files" }, HumanBytes(bytes))
+}
+
+/// Returns the numbers of files and bytes.
+async fn copy_job(verb: &Cp, context: &Context) -> Result<(u64, u64), Failure> {
+    let has_only_results = &Cell::new(false);
+    let (wanted, is_for_all_tasks) = &wanted::of(verb, context).await?;
+    let wants_results = verb.wants_results(wanted);
+    let copied = if *is_for_all_tasks {
+        all_tasks::copy(verb, wanted, has_only_results, context).await
+    } else {
+        let reader = find(verb, wants_results, context).await?;
+        let progress = spinner("copying");
+        Copier { reader, context, progress, wants_results, has_only_results }.copy(wanted, &verb.local).await
+    };
+
+    // A run leaves out a stage that lacks the path, so the user must learn that the search was limited.
+    let is_left_out =
+        verb.stage.is_some() && copied.as_ref().is_err_and(|failure| failure.kind == FailureKind::NoSuchFile);
+    if has_only_results.get() && !wants_results && (copied.is_ok() || is_left_out) {
+        verb.talk(
             "warning: only the stored files are copied, because the job is another user's, or a machine no \
              longer has the directory",
+            context,
         );
     }
+    let copied = copied?;
+
     if (has_only_results.get() || wants_results)
         && let Ok(batch) = context.client.batch(&verb.source.0).await
     {
         for line in super::logs::gaps::of_results(&batch, context).await.lines() {
-            context.printer.talk(&line);
+            verb.talk(&line, context);
         }
     }
-    let sentence =
-        format!("copied {files} {}, {}", if files == 1 { "file" } else { "files" }, HumanBytes(bytes));
-    context.printer.done(&serde_json::json!({"files": files, "bytes": bytes}), &sentence);
-    Ok(())
+    Ok(copied)
 }
 
 async fn find(verb: &Cp, wants_results: bool, context: &Context) -> Result<ProcessReader, Failure> {
@@ -116,10 +144,10 @@ async fn find(verb: &Cp, wants_results: bool, context: &Context) -> Result<Proce
             let hint = format!("`--task {}` copies what is there", task.unwrap_or(0));
             return Err(Failure::new(Exit::Refused, problem).with_hint(hint));
         }
-        context.printer.talk(&format!("warning: {problem}"));
+        verb.talk(&format!("warning: {problem}"), context);
     }
     if let Some(failure) = choice::unreachable(&listed.unreachable) {
-        context.printer.talk(&format!("warning: {}; a later attempt may be there", failure.message));
+        verb.talk(&format!("warning: {}; a later attempt may be there", failure.message), context);
     }
     Ok(context.client.process(job, process.allocation_id, &process.task_manager_id))
 }

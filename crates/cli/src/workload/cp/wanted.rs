@@ -1,5 +1,6 @@
 //! Decides what the path of `cp` means: one file or directory, a pattern, or the declared results.
 
+use slotkeeper_api::workload::batches::Batch;
 use slotkeeper_api::workload::work_files::{ResultPattern, in_work_dir};
 
 use super::Cp;
@@ -26,8 +27,7 @@ pub(super) async fn of<'a>(verb: &'a Cp, context: &Context) -> Result<(Wanted<'a
         Err(slotkeeper_client::ClientError::Refused(problem)) if problem.status == 404 => None,
         answer => Some(answer?),
     };
-    let has_several_tasks =
-        batch.as_ref().is_some_and(|batch| batch.progress.tasks > 1 || batch.table_format.is_some());
+    let has_several_tasks = batch.as_ref().is_some_and(has_several_tasks);
     let texts =
         if is_pattern { vec![path.clone()] } else { batch.map(|batch| batch.results).unwrap_or_default() };
     let is_for_all_tasks = verb.all_tasks || (has_several_tasks && verb.task.is_none());
@@ -38,6 +38,11 @@ pub(super) async fn of<'a>(verb: &'a Cp, context: &Context) -> Result<(Wanted<'a
     let parse = |text: String| ResultPattern::parse(&in_work_dir(&text)).map(|pattern| (text, pattern));
     let patterns = texts.into_iter().map(parse).collect::<Result<_, _>>().map_err(Failure::usage)?;
     Ok((Wanted::Matches(patterns), is_for_all_tasks))
+}
+
+/// A table counts even with one row, so that the folders of a copy do not depend on its length.
+pub(super) fn has_several_tasks(batch: &Batch) -> bool {
+    batch.progress.tasks > 1 || batch.table_format.is_some()
 }
 
 /// A file can have a name such as `out[1].txt`.

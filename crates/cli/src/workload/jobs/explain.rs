@@ -4,16 +4,19 @@ use serde::Serialize;
 use slotkeeper_api::access::hidden;
 use slotkeeper_api::ids::AllocationId;
 use slotkeeper_api::workload::explain::{ExpectedStart, JobExplanation};
+use slotkeeper_api::workload::pipelines::Pipeline;
 
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::table::{Details, Table};
 use crate::output::watch::{self, WatchOption};
+use crate::workload::batch::pipeline;
+use crate::workload::runs::{self, Named, StageFailures};
 
 /// Show why each missing slot of a job is missing, and when the job is expected to start
 #[derive(Debug, clap::Args)]
 pub(crate) struct Explain {
-    /// Job id
+    /// Id of a job, or of a pipeline for its unfinished stages
     #[arg(value_name = "JOB")]
     id: String,
     #[command(flatten)]
@@ -28,17 +31,46 @@ struct Explained {
     expected_start: Option<ExpectedStart>,
 }
 
+#[derive(Serialize)]
+struct ExplainedRun {
+    #[serde(flatten)]
+    run: Pipeline,
+    /// One for each stage that has not ended.
+    explanations: Vec<Explained>,
+}
+
 pub(super) async fn run(explain: &Explain, context: &Context) -> Result<(), Failure> {
     watch::show(context, explain.watch, |context| async move {
-        let job = context.client.explain_job(&explain.id).await?;
-        // The explanation is useful without the estimate.
-        let expected =
-            if job.missing > 0 { context.client.expected_start(&explain.id).await.ok() } else { None };
-        let expected_start = expected.filter(|expected| expected.basis.is_some());
-        context.printer.data(&Explained { job, expected_start }, text);
+        match runs::resolve(&explain.id, fetch(&explain.id, &context).await, &context).await? {
+            Named::Job(explained) => context.printer.data(&explained, text),
+            Named::Run(run) => explain_run(run, &context).await?,
+        }
         Ok(())
     })
     .await
+}
+
+async fn fetch(id: &str, context: &Context) -> Result<Explained, Failure> {
+    let job = context.client.explain_job(id).await?;
+    // The explanation is useful without the estimate.
+    let expected = if job.missing > 0 { context.client.expected_start(id).await.ok() } else { None };
+    Ok(Explained { job, expected_start: expected.filter(|expected| expected.basis.is_some()) })
+}
+
+async fn explain_run(run: Pipeline, context: &Context) -> Result<(), Failure> {
+    let mut failures = StageFailures::default();
+    let mut explanations = Vec::new();
+    for stage in run.stages.iter().filter(|stage| runs::is_unfinished(stage)) {
+        explanations.extend(failures.keep(stage, fetch(stage.job_id.as_str(), context).await));
+    }
+
+    let problem = format!("not all stages of pipeline `{}` are explained", run.pipeline_id);
+    context.printer.data(&ExplainedRun { run, explanations }, |shown| {
+        let mut parts = vec![pipeline::described(&shown.run)];
+        parts.extend(shown.explanations.iter().map(text));
+        parts.join("\n")
+    });
+    failures.check(&problem)
 }
 
 pub(crate) fn start_text(expected: &ExpectedStart) -> String {

@@ -16,13 +16,14 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::allocations::allocations_table;
 use crate::workload::pulls;
+use crate::workload::runs::{self, Named};
 
 /// Show a job, its allocations and their real use
 #[derive(Debug, clap::Args)]
 pub(crate) struct Get {
-    /// Job id
+    /// Id of a job or a pipeline
     #[arg(value_name = "JOB")]
-    pub(super) id: String,
+    id: String,
 }
 
 #[derive(Serialize)]
@@ -70,18 +71,19 @@ async fn of_batch(id: &str, context: &Context) -> Result<OfBatch, Failure> {
 }
 
 pub(super) async fn run(get: &Get, context: &Context) -> Result<(), Failure> {
-    let job = match context.client.job(&get.id).await {
-        Ok(job) => job,
-        Err(error) => {
-            let pipeline = batch::pipeline::instead_of_job(&get.id, error, context).await?;
-            context.printer.data(&pipeline, batch::pipeline::described);
-            return Ok(());
-        }
-    };
-    let allocations = context.client.all_allocations_of_job(&get.id).await?;
+    match runs::resolve(&get.id, context.client.job(&get.id).await, context).await? {
+        Named::Job(job) => show(job, context).await?,
+        Named::Run(run) => context.printer.data(&run, batch::pipeline::described),
+    }
+    Ok(())
+}
+
+pub(super) async fn show(job: Job, context: &Context) -> Result<(), Failure> {
+    let id = job.job_id.as_str();
+    let allocations = context.client.all_allocations_of_job(id).await?;
     let usage = usage::fetch(context, &job).await;
-    let of_batch = if job.batch.is_some() { Some(of_batch(&get.id, context).await?) } else { None };
-    let images = pulls::of(&get.id, context).await;
+    let of_batch = if job.batch.is_some() { Some(of_batch(id, context).await?) } else { None };
+    let images = pulls::of(id, context).await;
     let pinned = images.items.iter().map(|item| format!("image: {} is {}", item.image, item.digest));
     let of_images: String = pinned.chain(pulls::lines(&images)).map(|line| printable(&line) + "\n").collect();
     let images = (!of_images.is_empty()).then_some(images);

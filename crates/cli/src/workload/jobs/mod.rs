@@ -1,6 +1,7 @@
 //! `slotkeeper jobs`: creates, inspects and deletes jobs, with one file per subcommand.
 
 mod delete;
+mod describe;
 pub(crate) mod explain;
 mod get;
 mod heartbeat;
@@ -26,18 +27,18 @@ pub(crate) enum Jobs {
     Get(get::Get),
     /// Show a job, its allocations, and why slots are missing
     Describe {
-        /// Job id, or a unique prefix
+        /// Job id or a unique prefix of one, or the id of a pipeline
         #[arg(value_name = "JOB")]
         id: String,
     },
     Explain(explain::Explain),
     Tasks(super::batch::tasks::Tasks),
-    /// Stop the tasks of batches, and keep the jobs with their output
+    /// Stop the tasks of batches or pipelines, and keep the jobs with their output
     Cancel(controls::Tasks),
     Retry(super::batch::retry::RetryVerb),
-    /// Start no further task of batches; running ones go on
+    /// Start no further task of batches or pipelines; running ones go on
     Hold(selection::Selection),
-    /// Resume batches that are on hold
+    /// Resume batches or pipelines that are on hold
     Resume(selection::Selection),
     Signal(controls::Signal),
     Put(put::Put),
@@ -50,7 +51,7 @@ pub(crate) async fn run(verb: &Jobs, context: &Context) -> Result<(), Failure> {
     match verb {
         Jobs::List(list) => list::run(list, context).await,
         Jobs::Get(get) => get::run(get, context).await,
-        Jobs::Describe { id } => describe(crate::prefix::job(id, context).await?, context).await,
+        Jobs::Describe { id } => describe::run(id, context).await,
         Jobs::Explain(explain) => explain::run(explain, context).await,
         Jobs::Tasks(tasks) => super::batch::tasks::run(tasks, context).await,
         Jobs::Cancel(tasks) => controls::cancel(tasks, context).await,
@@ -63,18 +64,6 @@ pub(crate) async fn run(verb: &Jobs, context: &Context) -> Result<(), Failure> {
         Jobs::Delete(delete) => delete::run(delete, context).await,
         Jobs::Heartbeat(heartbeat) => heartbeat::run(heartbeat, context).await,
     }
-}
-
-async fn describe(id: String, context: &Context) -> Result<(), Failure> {
-    get::run(&get::Get { id: id.clone() }, context).await?;
-    // Other formats hold one document; `jobs explain` has this one.
-    if context.printer.is_for_people() && context.client.job(&id).await?.state == JobState::Running {
-        let explained = context.client.explain_job(&id).await?;
-        if explained.missing > 0 {
-            context.printer.data(&explained, |job| format!("\n{}", explain::causes(job)));
-        }
-    }
-    Ok(())
 }
 
 fn state_text(job: &Job) -> &'static str {

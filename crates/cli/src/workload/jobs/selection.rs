@@ -7,6 +7,7 @@ use slotkeeper_api::workload::jobs::{Job, JobState};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::workload::runs;
 
 /// All of these must hold.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -115,7 +116,7 @@ async fn own_name(context: &Context) -> Result<String, Failure> {
 /// Ids, or a filter.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Selection {
-    /// Job ids; without any, the options choose among the jobs with a batch
+    /// Ids of jobs or pipelines; without any, the options choose among the jobs with a batch
     #[arg(value_name = "JOB", required_unless_present = "Filter", conflicts_with = "Filter")]
     #[arg(value_parser = plain_text)]
     ids: Vec<String>,
@@ -203,6 +204,7 @@ pub(crate) async fn for_each<T: serde::Serialize>(
             Ok((_, sentence)) if context.printer.is_for_people() => context.printer.talk(&sentence),
             Ok((answer, _)) => answers.push(answer),
             Err(failure) => {
+                let failure = runs::name_stages(failure, context).await;
                 context.printer.failure(&failure);
                 failures.push((id.clone(), failure.exit));
             }

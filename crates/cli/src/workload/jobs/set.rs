@@ -6,17 +6,20 @@ use slotkeeper_api::workload::batch_controls::{BatchPatch, JobTimeLimit};
 use slotkeeper_api::workload::batches::BatchStatus;
 use slotkeeper_api::workload::job_options::TimeLimit;
 use slotkeeper_api::workload::jobs::PatchJob;
+use slotkeeper_api::workload::pipelines::Pipeline;
 use slotkeeper_base::clock::{Clock as _, SystemClock};
 
 use super::details;
 use crate::context::Context;
 use crate::failure::Failure;
+use crate::workload::batch::pipeline;
+use crate::workload::runs::{self, Named, StageFailures};
 
 /// Change the named fields of a running job
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("fields").required(true).multiple(true))]
 pub(crate) struct Set {
-    /// Job id
+    /// Job id; with only `--queue` and `--priority`, also the id of a pipeline
     #[arg(value_name = "JOB")]
     id: String,
     /// Move the job to this queue; it must hold no slots
@@ -87,6 +90,27 @@ async fn confirm_stop(id: &str, limit: DurationText, context: &Context) -> Resul
     ))
 }
 
+/// Names, masters and leases belong to single jobs.
+fn fits_all_stages(patch: &PatchJob) -> bool {
+    patch.job_master_id.is_none() && patch.lease.is_none() && patch.name.is_none()
+}
+
+/// Also changes the stages that have ended, because a retry may start them again.
+async fn set_stages(run: &Pipeline, patch: &PatchJob, context: &Context) -> Result<(), Failure> {
+    let client = runs::client_for_changes(run, context)?;
+    let mut failures = StageFailures::default();
+    for stage in &run.stages {
+        match client.patch_job(stage.job_id.as_str(), patch, None).await.map_err(Failure::of_what_stands) {
+            Err(failure) if failure.is_unknown_job() => {}
+            answer => drop(failures.keep(stage, answer)),
+        }
+    }
+
+    failures.check(&format!("not all stages of pipeline `{}` are changed", run.pipeline_id))?;
+    context.printer.data(run, pipeline::described);
+    Ok(())
+}
+
 pub(super) async fn run(set: &Set, context: &Context) -> Result<(), Failure> {
     // Only a job master can renew a lease, so without one the job would end.
     if set.lease.is_some()
@@ -129,7 +153,15 @@ pub(super) async fn run(set: &Set, context: &Context) -> Result<(), Failure> {
         context.client.patch_batch(&set.id, &patch).await?;
     }
     let mut job = if changes_job {
-        context.client.patch_job(&set.id, &patch, fence).await?
+        match context.client.patch_job(&set.id, &patch, fence).await {
+            answer if fits_all_stages(&patch) && fence.is_none() => {
+                match runs::resolve(&set.id, answer, context).await? {
+                    Named::Job(job) => job,
+                    Named::Run(run) => return set_stages(&run, &patch, context).await,
+                }
+            }
+            answer => answer?,
+        }
     } else {
         context.client.job(&set.id).await?
     };

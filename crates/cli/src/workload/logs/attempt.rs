@@ -7,7 +7,7 @@ use futures::StreamExt as _;
 use super::Logs;
 use super::reading::Session;
 use crate::exit::Exit;
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 
 pub(super) async fn print(verb: &Logs, number: u32, session: &Session<'_>) -> Result<(), Failure> {
     let (client, job) = (&session.context.client, verb.subject.as_str());
@@ -23,8 +23,10 @@ pub(super) async fn print(verb: &Logs, number: u32, session: &Session<'_>) -> Re
     if by_task.is_empty() {
         let what =
             verb.task.map_or_else(|| format!("job `{job}`"), |task| format!("task {task} of job `{job}`"));
+        let kind = if dropped.is_some() { FailureKind::Other } else { FailureKind::NoProcess };
         let hint = dropped.unwrap_or_else(|| format!("see `slotkeeper jobs tasks {job} --attempts`"));
-        return Err(Failure::new(Exit::Refused, format!("{what} has no attempt {number}")).with_hint(hint));
+        let failure = Failure::new(Exit::Refused, format!("{what} has no attempt {number}"));
+        return Err(failure.with_kind(kind).with_hint(hint));
     }
     let mut logs = Vec::new();
     for (task, found) in &by_task {

@@ -10,8 +10,9 @@ use slotkeeper_client::{ClientError, ProcessReader};
 
 use crate::context::Context;
 use crate::exit::Exit;
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::prefix;
+use crate::workload::runs;
 
 /// A message names so many unreachable agents, and counts the others.
 const AGENTS_NAMED_MAX: usize = 20;
@@ -23,7 +24,7 @@ pub(crate) enum Subject {
     Allocation(ProcessReader),
 }
 
-/// A job goes first, because its id can look like an allocation's.
+/// A job or a run goes first, because its id can look like an allocation's. A run gives `unknown_job`.
 pub(crate) async fn find(given: &str, task: Option<u32>, context: &Context) -> Result<Subject, Failure> {
     let no_job = match context.client.processes(given, task, 0).await {
         Err(error) if error.code() == Some(ProblemCode::UnknownJob) => Failure::from(error)
@@ -33,6 +34,10 @@ pub(crate) async fn find(given: &str, task: Option<u32>, context: &Context) -> R
     let Some(text) = prefix::allocation_text(given).ok().filter(|_| task.is_none()) else {
         return Err(no_job);
     };
+    if runs::find(given, context).await?.is_some() {
+        return Err(no_job);
+    }
+
     let id = prefix::allocation(&text, None, context).await?;
     let (job, id, agent) = match context.client.allocation(&id.to_string()).await? {
         AllocationDetails::Living(held) => (held.job_id, held.allocation_id, held.task_manager_id),
@@ -42,12 +47,16 @@ pub(crate) async fn find(given: &str, task: Option<u32>, context: &Context) -> R
 }
 
 /// The newest attempt of each task by index, and then the processes without a task, oldest first.
+///
+/// Without tasks, `task` counts the running processes, as in `exec`. It counts the others only if none runs.
 pub(crate) fn newest(listed: &[Process], task: Option<u32>) -> Vec<&Process> {
     let mut tasks: BTreeMap<_, _> =
         listed.iter().filter_map(|process| Some((process.task?.index, process))).collect();
-    let mut others = listed.iter().filter(|process| process.task.is_none());
+    let others = listed.iter().filter(|process| process.task.is_none());
     if let Some(index) = task {
-        return tasks.remove(&index).or_else(|| others.nth(index as usize)).into_iter().collect();
+        let has_running = others.clone().any(|process| process.running);
+        let mut counted = others.filter(|process| process.running || !has_running);
+        return tasks.remove(&index).or_else(|| counted.nth(index as usize)).into_iter().collect();
     }
     // An earlier `run` in the same job may have had more processes.
     let last = listed.iter().rev().find_map(|process| process.task);
@@ -104,7 +113,7 @@ pub(crate) fn unreachable(agents: &[TaskManagerId]) -> Option<Failure> {
 pub(crate) fn nothing(job: &str, task: Option<u32>, listed: &Processes) -> Failure {
     let what = task.map_or_else(|| format!("job `{job}`"), |index| format!("task {index} of job `{job}`"));
     let store = || listed.store_unreachable.then(|| Failure::new(Exit::Unavailable, STORE_UNREACHABLE));
-    store().or_else(|| unreachable(&listed.unreachable)).unwrap_or_else(|| {
+    let failure = store().or_else(|| unreachable(&listed.unreachable)).unwrap_or_else(|| {
         Failure::new(Exit::Refused, format!("no agent has a process of {what}")).with_hint(
             if listed.may_start {
                 "it may not have started yet; `slotkeeper logs --follow` waits for it"
@@ -113,7 +122,8 @@ pub(crate) fn nothing(job: &str, task: Option<u32>, listed: &Processes) -> Failu
              (`ended_kept`, `ended_kept_size`, `min_free_disk`)"
             },
         )
-    })
+    });
+    failure.with_kind(FailureKind::NoProcess)
 }
 
 /// An unreachable agent is an outage, not a refusal.

@@ -1,13 +1,14 @@
 //! `slotkeeper logs`, and the output of `run --follow`.
 //!
 //! `choice` finds the processes, `reading` prints the output of one with the help of `lines`, and `gaps`
-//! names the tasks that are missing.
+//! names the tasks that are missing. `stages` does all that for each stage of a run.
 
 mod attempt;
 pub(crate) mod choice;
 pub(crate) mod gaps;
 mod lines;
 mod reading;
+mod stages;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,15 +27,16 @@ use self::reading::{Log, Session};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::workload::runs::{self, Named};
 
 /// The pause between two searches for new processes grows between these.
 const SEARCH_PAUSE_MIN: Duration = Duration::from_millis(100);
 const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Print the output of a job's launched processes, or of one allocation
-#[derive(Debug, clap::Args)]
+/// Print the output of a job's launched processes, of all stages of a pipeline, or of one allocation
+#[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Logs {
-    /// Job id or allocation id
+    /// Id of a job, a pipeline or an allocation
     #[arg(value_name = "JOB|ALLOCATION")]
     pub(crate) subject: String,
     /// Only this task [default: all, with a prefix on each line if there are several]
@@ -117,22 +119,27 @@ impl Logs {
 
 pub(crate) async fn run(verb: &Logs, context: &Context) -> Result<(), Failure> {
     let session = Session::new(context, verb.follow, verb.all_streams);
-    let printing = async {
-        if let Some(number) = verb.attempt {
-            return attempt::print(verb, number, &session).await;
+    let printed = session.run(print_job(verb, &session)).await;
+    match runs::resolve(&verb.subject, printed, context).await? {
+        Named::Job(()) => Ok(()),
+        Named::Run(run) => stages::print(verb, &run, context).await,
+    }
+}
+
+async fn print_job(verb: &Logs, session: &Session<'_>) -> Result<(), Failure> {
+    if let Some(number) = verb.attempt {
+        return attempt::print(verb, number, session).await;
+    }
+    match choice::find(&verb.subject, verb.task, session.context).await? {
+        Subject::Allocation(reader) => {
+            let prints = verb.streams(&reader, None, None).into_iter().map(|log| session.print(log));
+            let at_once = if verb.follow { 2 } else { 1 };
+            futures::stream::iter(prints).buffer_unordered(at_once).count().await;
+            Ok(())
         }
-        match choice::find(&verb.subject, verb.task, context).await? {
-            Subject::Allocation(reader) => {
-                let prints = verb.streams(&reader, None, None).into_iter().map(|log| session.print(log));
-                let at_once = if verb.follow { 2 } else { 1 };
-                futures::stream::iter(prints).buffer_unordered(at_once).count().await;
-                Ok(())
-            }
-            Subject::Job(listed) if verb.follow => follow(verb, listed, &session).await,
-            Subject::Job(listed) => print_once(verb, &listed, &session).await,
-        }
-    };
-    session.run(printing).await
+        Subject::Job(listed) if verb.follow => follow(verb, listed, session).await.map(drop),
+        Subject::Job(listed) => print_once(verb, &listed, session).await,
+    }
 }
 
 async fn print_once(verb: &Logs, listed: &Processes, session: &Session<'_>) -> Result<(), Failure> {
@@ -157,7 +164,8 @@ async fn print_once(verb: &Logs, listed: &Processes, session: &Session<'_>) -> R
     Ok(())
 }
 
-async fn follow(verb: &Logs, mut listed: Processes, session: &Session<'_>) -> Result<(), Failure> {
+/// Returns the highest fencing token that it has seen.
+async fn follow(verb: &Logs, mut listed: Processes, session: &Session<'_>) -> Result<u64, Failure> {
     let (context, mut printing) = (session.context, FuturesUnordered::new());
     let (mut seen, mut count, mut pause) = (BTreeMap::new(), 0, SEARCH_PAUSE_MIN);
     let without_process = listed.without_process;
@@ -177,7 +185,7 @@ async fn follow(verb: &Logs, mut listed: Processes, session: &Session<'_>) -> Re
             // A process without a task has no later attempt.
             listed.may_start &= verb.task.is_none() || process.task.is_some();
             if let Some(task) = process.task.filter(|task| task.attempt > 1) {
-                context.printer.talk(&format!("task {}: attempt {}", task.index, task.attempt));
+                session.talk(&format!("task {}: attempt {}", task.index, task.attempt));
             }
             for mut log in verb.of(process, count > 1 || listed.may_start, context) {
                 log.query.tail = verb.tail.filter(|_| is_first);
@@ -193,7 +201,7 @@ async fn follow(verb: &Logs, mut listed: Processes, session: &Session<'_>) -> Re
         if !listed.may_start && (listed.unreachable.is_empty() || std::mem::replace(&mut has_waited, true)) {
             break;
         }
-        let mut search = std::pin::pin!(search(verb, after, pause, context));
+        let mut search = std::pin::pin!(search(verb, after, pause, session));
         (is_first, pause) = (false, (pause + pause / 8).min(SEARCH_PAUSE_MAX));
         listed = loop {
             tokio::select! {
@@ -206,6 +214,7 @@ async fn follow(verb: &Logs, mut listed: Processes, session: &Session<'_>) -> Re
         return Err(choice::nothing(&verb.subject, verb.task, &listed));
     }
     printing.count().await;
+    let last_token = seen.last_key_value().map_or(0, |(token, _)| *token);
     let items = seen.into_values().collect();
     let unreachable = unreachable.into_iter().collect();
 
@@ -214,7 +223,7 @@ async fn follow(verb: &Logs, mut listed: Processes, session: &Session<'_>) -> Re
     all.unreachable = unreachable;
     all.without_process = without_process;
     session.note_gaps(&verb.gaps(&all, context).await, &listed, false);
-    Ok(())
+    Ok(last_token)
 }
 
 /// Lists later processes, also across an outage. A deleted job has none.
@@ -222,14 +231,13 @@ async fn search(
     verb: &Logs,
     after: u64,
     mut pause: Duration,
-    context: &Context,
+    session: &Session<'_>,
 ) -> Result<Processes, Failure> {
+    let context = session.context;
     loop {
         tokio::time::sleep(pause).await;
         match context.client.processes(&verb.subject, verb.task, after).await {
-            Err(error @ ClientError::Unavailable { .. }) => {
-                context.printer.talk(&format!("{error}; still waiting"))
-            }
+            Err(error @ ClientError::Unavailable { .. }) => session.talk(&format!("{error}; still waiting")),
             Err(error)
                 if matches!(error.code(), Some(ProblemCode::OutputRemoved | ProblemCode::UnknownJob)) =>
             {
@@ -237,6 +245,12 @@ async fn search(
             }
             Err(error) => return Err(error.into()),
             Ok(mut listed) => {
+                // Only a retry would start a stage that waits for a failed job, so the run has ended.
+                if session.is_for_stage() && listed.may_start {
+                    let batch = context.client.batch(&verb.subject).await;
+                    listed.may_start =
+                        !batch.is_ok_and(|batch| batch.blocked_by.is_some() && batch.progress.running == 0);
+                }
                 listed.may_start |= verb.is_service
                     && context
                         .client

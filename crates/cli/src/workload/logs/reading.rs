@@ -17,6 +17,7 @@ use super::{choice, not_written};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::workload::runs;
 
 /// Requests under way. More logs than this take turns, each with a short wait.
 const READS_MAX: usize = 64;
@@ -50,9 +51,11 @@ fn stream_name(stderr: bool) -> &'static str {
     if stderr { "standard error" } else { "standard output" }
 }
 
-/// What the logs of one command share.
+/// What the logs of one job share.
 pub(super) struct Session<'a> {
     pub(super) context: &'a Context,
+    /// Marks each line and each message, if the job is a stage of the run that was named.
+    stage: Option<&'a str>,
     follows: bool,
     /// Whether it has still to say that the stream which it does not print has output.
     owes_hint: Cell<bool>,
@@ -70,6 +73,7 @@ impl<'a> Session<'a> {
         let owes_hint = Cell::new(!prints_both);
         Self {
             context,
+            stage: None,
             follows,
             owes_hint,
             open_logs,
@@ -79,6 +83,14 @@ impl<'a> Session<'a> {
             has_gap: Cell::new(false),
             is_pipe_broken: Cell::new(false),
         }
+    }
+
+    pub(super) fn for_stage(self, stage: &'a str) -> Self {
+        Self { stage: Some(stage), ..self }
+    }
+
+    pub(super) fn is_for_stage(&self) -> bool {
+        self.stage.is_some()
     }
 
     /// Runs `printing` until it ends or the output is closed. Fails if any log has failed or has a gap.
@@ -96,14 +108,23 @@ impl<'a> Session<'a> {
         self.is_pipe_broken.get()
     }
 
+    /// Whether the output takes nothing more, for any reason.
+    pub(super) fn is_output_closed(&self) -> bool {
+        self.output_closed.is_cancelled()
+    }
+
     pub(super) fn fail(&self, failure: Failure) {
         if let Some(earlier) = self.last_failure.replace(Some(failure)) {
             self.warn(&earlier.message);
         }
     }
 
+    pub(super) fn talk(&self, text: &str) {
+        self.context.printer.talk(&runs::about(self.stage, text));
+    }
+
     pub(super) fn warn(&self, text: &str) {
-        self.context.printer.talk(&format!("warning: {text}"));
+        self.talk(&format!("warning: {text}"));
     }
 
     /// Names a gap now, and fails the command after the rest of the output.
@@ -129,7 +150,7 @@ impl<'a> Session<'a> {
     pub(super) async fn print(&self, mut log: Log) {
         self.open_logs.update(|count| count + 1);
         let has_tail = log.query.tail.is_some();
-        let is_unchanged = self.is_text(&log) && log.label.is_none() && !log.is_one_of_both;
+        let is_unchanged = self.is_text(&log) && self.prefix(&log).is_empty() && !log.is_one_of_both;
         let mut held = Held::default();
         let mut splitter = Splitter::default();
         let mut first_size = None;
@@ -213,9 +234,7 @@ impl<'a> Session<'a> {
         if piece.other_stream_has_output && self.owes_hint.replace(false) {
             let options = if log.query.stderr { "`--all-streams`" } else { "`--stderr` or `--all-streams`" };
             let other = stream_name(!log.query.stderr);
-            self.context
-                .printer
-                .talk(&format!("note: {} has written to {other}; {options} prints it", log.process()));
+            self.talk(&format!("note: {} has written to {other}; {options} prints it", log.process()));
         }
     }
 
@@ -264,14 +283,23 @@ impl<'a> Session<'a> {
         self.context.printer.is_for_people() || log.to_stderr
     }
 
+    /// `[3] `, `[train] ` or `[train 3] `.
+    fn prefix(&self, log: &Log) -> String {
+        let labels: Vec<_> = self.stage.into_iter().chain(log.label.as_deref()).collect();
+        if labels.is_empty() { String::new() } else { format!("[{}] ", labels.join(" ")) }
+    }
+
     fn formatted<'b>(&self, log: &Log, lines: impl Iterator<Item = &'b [u8]>) -> Vec<u8> {
         if self.is_text(log) {
-            let prefix = log.label.as_ref().map(|label| format!("[{label}] ")).unwrap_or_default();
+            let prefix = self.prefix(log);
             return lines.map(|line| lines::prefixed(&prefix, line)).collect::<Vec<_>>().concat();
         }
         let item = |line| {
             let line = String::from_utf8_lossy(line);
             let mut item = serde_json::json!({"allocation_id": log.reader.allocation_id, "line": line});
+            if let Some(stage) = self.stage {
+                item["stage"] = stage.into();
+            }
             if log.is_one_of_both {
                 item["stream"] = if log.query.stderr { "stderr" } else { "stdout" }.into();
             }

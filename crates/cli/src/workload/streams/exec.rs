@@ -21,6 +21,7 @@ use super::terminal::{self, RawMode};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::workload::runs::{self, Named};
 
 pub(super) const TASK_HELP: &str =
     "Task or rank; outside a batch, the slot, counted from 0 [default: the only one that runs]";
@@ -30,7 +31,7 @@ const UNWANTED_INPUT: &str = "standard input has arrived; pass it on with `-i`, 
 /// Run a command in a running job, as its user and within its limits
 #[derive(Debug, clap::Args)]
 pub(crate) struct Exec {
-    /// Job id
+    /// Id of a job, or of a pipeline in which one stage runs
     #[arg(value_name = "JOB")]
     job: JobId,
     #[arg(long, value_name = "N", help = TASK_HELP)]
@@ -72,7 +73,10 @@ pub(crate) async fn run(verb: &Exec, context: &Context) -> Result<ExitCode, Fail
         return Err(Failure::new(Exit::Refused, UNWANTED_INPUT));
     }
 
-    let stream = open(job, &request, context).await?;
+    let stream = match runs::resolve(job.as_str(), open(job, &request, context).await, context).await? {
+        Named::Job(stream) => stream,
+        Named::Run(run) => open(&runs::running_job(&run, context)?, &request, context).await?,
+    };
     attach(stream, attachment, context).await.map(ExitCode::from)
 }
 

@@ -21,14 +21,15 @@ use super::exec::TASK_HELP;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::workload::runs::{self, Named};
 
 /// A burst of connections waits here, where no time limit runs, and not at the agent.
 const OPENING_AT_ONCE: usize = 16;
 
 /// Make a port of a running job reachable on this machine, until Ctrl-C
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, clap::Args)]
 pub(crate) struct PortForward {
-    /// Job id
+    /// Id of a job, or of a pipeline in which one stage runs
     #[arg(value_name = "JOB")]
     job: JobId,
     #[arg(long, value_name = "N", help = TASK_HELP)]
@@ -56,8 +57,7 @@ pub(crate) async fn run(verb: &PortForward, context: &Context) -> Result<(), Fai
     let listener = TcpListener::bind(wanted).await.map_err(unusable)?;
     let address = listener.local_addr().map_err(unusable)?;
     let request = ForwardRequest { task: verb.task, port: remote };
-    // A stream that is never started checks the job and the rights, and does not reach the program.
-    context.client.prepare_forward(verb.job.as_str(), &request).await?;
+    let verb = &PortForward { job: checked_job(&verb.job, &request, context).await?, ..verb.clone() };
     let mut signals = StopSignals::listen().map_err(unusable)?;
     let sentence = format!("forwarding {address} to port {remote} of job `{}`", verb.job);
     context.printer.line(&json!({"address": address, "job_id": verb.job, "port": remote}), |_| sentence);
@@ -82,6 +82,16 @@ pub(crate) async fn run(verb: &PortForward, context: &Context) -> Result<(), Fai
             },
         }
     }
+}
+
+/// A stream that is never started checks the job and the rights, and does not reach the program.
+async fn checked_job(id: &JobId, request: &ForwardRequest, context: &Context) -> Result<JobId, Failure> {
+    let prepared = context.client.prepare_forward(id.as_str(), request).await;
+    let Named::Run(run) = runs::resolve(id.as_str(), prepared, context).await? else { return Ok(id.clone()) };
+
+    let job = runs::running_job(&run, context)?;
+    context.client.prepare_forward(job.as_str(), request).await?;
+    Ok(job)
 }
 
 /// Returns why this connection has failed. It is an error if no later one can succeed.
