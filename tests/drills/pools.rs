@@ -58,7 +58,8 @@ async fn workers_start_with_a_large_bundle_follow_a_new_ca_and_share_no_device()
     );
     secured.run(ADMIN, "pools put a --provider local --min 1 --max 1 --device gpu=0");
     secured.run(ADMIN, "pools put b --provider yarn --min 1 --max 2 --device gpu=0");
-    eventually("both run", async || secured.run(ADMIN, "workers list").matches("running").count() == 2).await;
+    eventually("both run", async || secured.run(ADMIN, "pools workers").matches("running").count() == 2)
+        .await;
     secured.run(ADMIN, "pools put c --provider local --min 1 --max 1 --device gpu=1,0");
     eventually("the device is taken", async || {
         secured.run(ADMIN, "pools get c").contains("gpu=0 belongs to worker-")
@@ -87,7 +88,7 @@ async fn workers_start_with_a_large_bundle_follow_a_new_ca_and_share_no_device()
         secured.run(ADMIN, &format!("pools delete {pool} --yes"));
     }
     let header = "worker_id,task_manager_id,cause,pool,requested_at,state";
-    eventually("no worker is left", async || secured.run(ADMIN, "workers list -o csv") == header).await;
+    eventually("no worker is left", async || secured.run(ADMIN, "pools workers -o csv") == header).await;
 }
 
 /// The workers of a webhook, which never register, and how often it has listed any.

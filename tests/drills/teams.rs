@@ -110,7 +110,7 @@ async fn a_tenant_in_a_nested_queue_follows_the_tutorial() {
     let steps = tutorial::steps_of(&page);
     let mut agents = Vec::new();
     let mut killed = 0;
-    let (_, fleet) = steps.iter().find(|(command, _)| command.ends_with("task-managers list")).unwrap();
+    let (_, fleet) = steps.iter().find(|(command, _)| command.ends_with("workers list")).unwrap();
     for row in fleet.lines().skip(1).map(|row| row.split_whitespace().collect::<Vec<_>>()) {
         let size = "total_profile = 'cpu=8,heap=16GiB,managed=4GiB'";
         let config = format!("{size}\nlabels = '{}'\n[launchers.sleep]\ncommand = ['sleep']", row[5]);

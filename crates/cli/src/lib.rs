@@ -168,7 +168,7 @@ async fn dispatch(verb: &Verb, context: &Context) -> Result<ExitCode, Failure> {
 async fn run_verb(verb: &Verb, context: &Context) -> Result<ExitCode, Failure> {
     match verb {
         Verb::Status(status) => monitoring::status::run(status, context).await?,
-        Verb::TaskManagers { verb } => capacity::task_managers::run(verb, context).await?,
+        Verb::Workers { verb } => capacity::workers::run(verb, context).await?,
         Verb::Launchers(verb) => workload::launchers::run(verb, context).await?,
         Verb::Jobs { verb } => workload::jobs::run(verb, context).await?,
         Verb::Submit(options) => workload::batch::submit::run(options, context).await?,
@@ -189,7 +189,6 @@ async fn run_verb(verb: &Verb, context: &Context) -> Result<ExitCode, Failure> {
         Verb::Flink { verb } => flink::run(verb, context).await?,
         Verb::Queues { verb } => capacity::queues::run(verb, context).await?,
         Verb::Pools { verb } => capacity::pools::run(verb, context).await?,
-        Verb::Workers { verb } => capacity::pools::run_workers(verb, context).await?,
         Verb::Yarn(verb) => capacity::yarn::run(verb, context)?,
         Verb::Elections { verb } => framework::elections::run(verb, context).await?,
         Verb::Settings { verb } => cluster::settings::run(verb, context).await?,

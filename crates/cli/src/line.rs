@@ -18,9 +18,9 @@ use crate::agent::options::AgentVerb;
 use crate::agent::supervisor::SupervisorVerb;
 use crate::bench::BenchOptions;
 use crate::capacity::defrag::Defrag;
-use crate::capacity::pools::{Pools, Workers};
+use crate::capacity::pools::Pools;
 use crate::capacity::queues::Queues;
-use crate::capacity::task_managers::TaskManagers;
+use crate::capacity::workers::Workers;
 use crate::capacity::yarn::Yarn;
 use crate::cluster::backup::{Backup, Inspect};
 use crate::cluster::finalize_upgrade::FinalizeUpgrade;
@@ -77,11 +77,11 @@ pub(crate) enum Verb {
     Top(Top),
     Dashboard(crate::monitoring::dashboard::Dashboard),
     Usage(crate::monitoring::usage::Usage),
-    /// Show TaskManagers and take them out of service
-    #[command(alias = "tm")]
-    TaskManagers {
+    /// Show workers and take them out of service; Flink's name `task-managers` also works
+    #[command(visible_alias = "task-managers", alias = "tm")]
+    Workers {
         #[command(subcommand)]
-        verb: TaskManagers,
+        verb: Workers,
     },
     Launchers(crate::workload::launchers::ListLaunchers),
     /// Create, show, cancel and delete jobs
@@ -119,7 +119,7 @@ pub(crate) enum Verb {
         verb: Flink,
     },
     Events(Events),
-    /// Wait until a job, an allocation or a TaskManager meets a condition, for at most --timeout
+    /// Wait until a job, an allocation or a worker meets a condition, for at most --timeout
     Wait {
         #[command(subcommand)]
         object: Wait,
@@ -133,11 +133,6 @@ pub(crate) enum Verb {
     Pools {
         #[command(subcommand)]
         verb: Pools,
-    },
-    /// Show and forget the workers of pools
-    Workers {
-        #[command(subcommand)]
-        verb: Workers,
     },
     /// Start and stop the ApplicationMaster that runs the workers of pools on YARN
     #[command(subcommand)]

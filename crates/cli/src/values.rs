@@ -4,6 +4,7 @@
 //! here; the server validates the values.
 
 mod bare_memory;
+pub(crate) mod definition;
 pub(crate) mod document;
 pub(crate) mod source;
 
@@ -31,9 +32,9 @@ const MEMBERS: [&[&str]; 6] = [
 ];
 const EXTENDED: &str = "extended_resources";
 
-/// Reads `cpu=1.5,heap=1GiB,gpu=1`, or the JSON of the API.
+/// Reads `cpu=1.5,mem=1GiB,gpu=1`, or the JSON of the API.
 pub(crate) fn profile(text: &str) -> Result<Profile, String> {
-    amounts(text).map_err(|problem| format!("{problem}; for example `cpu=1.5,heap=1GiB,gpu=1`"))
+    amounts(text).map_err(|problem| format!("{problem}; for example `cpu=1.5,mem=1GiB,gpu=1`"))
 }
 
 /// Reads `slots=10,cpu=4`, `none`, or the JSON of the API.
@@ -119,7 +120,7 @@ pub(crate) fn from_members<T: DeserializeOwned>(members: Map<String, Value>) -> 
         .map_err(|error| format!("`{}`: {}", error.path(), in_words_of_json(&error.inner().to_string())))
 }
 
-/// Splits `cpu=1,heap=1 gb gpu=2` into names and amounts. Tables print them with spaces between.
+/// Splits `cpu=1,mem=1 gb gpu=2` into names and amounts. Tables print them with spaces between.
 fn pairs(text: &str) -> Result<Vec<(&str, &str)>, String> {
     let mut pairs = Vec::new();
     for part in text.split(',') {

@@ -63,7 +63,7 @@ const WRONG: [(&str, &str); 58] = [
     ("jobs put j --priority=99999999999", "--priority"),
     ("jobs put j --lease=soon", "--lease"),
     ("jobs heartbeat j", "--job-master-id"),
-    ("task-managers drain", "<TASK_MANAGER"),
+    ("task-managers drain", "<WORKER"),
     ("task-managers drain tm --deadline=soon", "--deadline"),
     ("alloc", "<JOB"),
     ("alloc j --slots=x", "--slots"),

@@ -9,7 +9,7 @@ use crate::scripted_server::{Asked, Reply};
 const ALLOCATE: &str = "POST /v1/jobs/wordcount/allocations";
 const TABLE: [&str; 2] = [
     "ALLOCATION                            JOB        TASK MANAGER  SLOT  ADDRESS        TOKEN  STATE   PROFILE",
-    "6f1c2d52-7d64-4f0e-0000-000000000001  wordcount  tm-1          2     10.0.0.1:6122  7      active  cpu=1.5 heap=1GiB",
+    "6f1c2d52-7d64-4f0e-0000-000000000001  wordcount  tm-1          2     10.0.0.1:6122  7      active  cpu=1.5 mem=1GiB",
 ];
 
 fn granted(missing: u32, reasons: Value) -> Reply {

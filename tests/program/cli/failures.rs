@@ -16,6 +16,54 @@ async fn a_refusal_ends_with_1_and_names_the_code_and_what_to_do() {
 }
 
 #[tokio::test]
+async fn only_a_refusal_for_the_role_or_the_queues_leads_to_whoami() {
+    for (detail, has_hint) in [
+        ("the role `viewer` may not PUT /v1/jobs/{job_id}", true),
+        ("this token may not use the queue `lab`; name one of its queues", true),
+        ("the job id `j` is taken; choose another", false),
+        ("job `j` belongs to `bob`; only its owner and operators change it", false),
+    ] {
+        let problem = json!({
+            "type": "/errors/forbidden", "title": "t", "status": 403, "detail": detail,
+            "code": "forbidden", "retryable": false
+        });
+        let server = one("PUT /v1/jobs/j", Reply::Json(403, problem)).await;
+        let refused = run(&server, &["jobs", "put", "j"]).await;
+        assert_eq!(refused.assert_status(1).err.contains("tokens whoami"), has_hint, "{}", refused.err);
+    }
+}
+
+#[tokio::test]
+async fn an_option_of_submit_is_not_mistaken_for_a_global_one() {
+    for line in [&["requirements", "put", "j", "--env-file", "A=b"][..], &["alloc", "j", "--env-file", "A=b"]]
+    {
+        let refused = run_alone(line).await;
+        assert!(refused.assert_status(2).err.contains("`submit` and `run` take"), "{}", refused.err);
+        assert!(!refused.err.contains("--token-file"), "{}", refused.err);
+    }
+}
+
+#[tokio::test]
+async fn each_definition_is_read_with_the_short_option() {
+    for verb in [
+        "submit",
+        "jobs put j",
+        "requirements put j",
+        "queues put q",
+        "queues apply",
+        "pools put p",
+        "settings set",
+        "flink apply",
+        "flink convert",
+    ] {
+        let server = ScriptedServer::start(|_| Reply::problem(404, "not_found", false)).await;
+        let words: Vec<_> = verb.split(' ').chain(["-f", "absent.yaml"]).collect();
+        let refused = run(&server, &words).await;
+        assert!(refused.assert_status(2).err.contains("`absent.yaml`"), "{verb}: {}", refused.err);
+    }
+}
+
+#[tokio::test]
 async fn a_refused_allocation_counts_the_reasons() {
     let problem = json!({
         "type": "/errors/insufficient_resources", "title": "t", "status": 409, "detail": "4 slots were asked for",

@@ -65,7 +65,7 @@ async fn get_shows_the_job_and_its_slots() {
     expected.extend([
         "",
         "ALLOCATION                            JOB        TASK MANAGER  SLOT  ADDRESS        TOKEN  STATE   PROFILE",
-        "6f1c2d52-7d64-4f0e-0000-000000000001  wordcount  tm-1          2     10.0.0.1:6122  7      active  cpu=1.5 heap=1GiB",
+        "6f1c2d52-7d64-4f0e-0000-000000000001  wordcount  tm-1          2     10.0.0.1:6122  7      active  cpu=1.5 mem=1GiB",
     ]);
     run(&server, &["jobs", "get", "wordcount"]).await.assert_status(0).assert_out(&expected);
     let shown = run(&server, &["jobs", "get", "wordcount", "--output", "json"]).await.json();

@@ -147,7 +147,7 @@ fn neither_an_earlier_attempt_nor_a_run_passes_for_the_result_of_a_task() {
     assert_eq!(site.log(), ["2"]);
     site.expect("pools set a --idle-timeout 1s", 0, "");
     until("the worker has gone", || {
-        ask(&site.servers, &["--timeout", "120s", "workers", "list"]) == json!([])
+        ask(&site.servers, &["--timeout", "120s", "pools", "workers"]) == json!([])
     });
     site.expect(&copy, 3, "only attempt 1");
     end(site.dev);

@@ -82,7 +82,7 @@ fn a_gang_names_the_dead_machine_that_it_waits_for_and_how_to_end_the_wait() {
     until("the wait is explained", || {
         site.must("jobs get train").contains("`dead` is lost with 1 of the tasks")
     });
-    assert!(site.must("jobs explain train").contains("task-managers remove dead"));
+    assert!(site.must("jobs explain train").contains("workers remove dead"));
     site.must("task-managers remove dead --yes");
     assert_eq!(site.wait("train").0, Some(0));
     assert!(!site.must("jobs get train").contains("failed"), "the other rank is not blamed");

@@ -4,6 +4,7 @@
 
 mod attempts;
 mod batches;
+mod consistency;
 mod conveniences;
 mod dev;
 mod dev_failover;

@@ -123,7 +123,7 @@ fn reported_use_gives_a_hint_at_a_better_size() {
         assert_eq!(report(&epoch), (200, json!({"taken": 1})));
         super::dev_failover::status_of(&servers, "jobs get job")
             .1
-            .contains("cpu=0.2 memory=128MiB  cpu=0.3 memory=160MiB")
+            .contains("cpu=0.2 mem=128MiB  cpu=0.3 mem=160MiB")
     });
     end(dev);
 }

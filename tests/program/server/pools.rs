@@ -20,7 +20,7 @@ fn call(servers: &str, line: &str) -> Value {
 fn a_development_pool_grows_from_zero_replaces_a_worker_and_returns_to_zero() {
     let (dev, ready) = start(&["--task-managers", "0"]);
     let servers = servers(&ready);
-    let workers = || call(&servers, "workers list").as_array().unwrap().clone();
+    let workers = || call(&servers, "pools workers").as_array().unwrap().clone();
     call(&servers, "settings set heartbeat_timeout=60s");
     expect(&servers, "pools put a --provider cloud --max 1", 1, "it has `local`");
     expect(&servers, "pools put a --provider local --max 1 --min 2", 1, "above `max`");
@@ -38,6 +38,9 @@ fn a_development_pool_grows_from_zero_replaces_a_worker_and_returns_to_zero() {
     until("the pool is full", || call(&servers, "jobs explain once")["held"] == 4);
     expect(&servers, "jobs explain once", 0, "pool `a` is at its maximum of 2");
     let first = workers()[0]["worker_id"].clone();
+    assert_eq!(call(&servers, "workers list --pool a")[1]["pool"], "a");
+    assert_eq!(call(&servers, "workers list --pool b"), json!([]));
+    assert_eq!(call(&servers, "pools workers a")[0]["worker_id"], first);
     expect(
         &servers,
         &format!("workers forget {} --yes", first.as_str().unwrap()),

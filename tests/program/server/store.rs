@@ -67,12 +67,12 @@ fn a_store_that_is_away_fails_no_task_and_a_pool_keeps_its_worker_meanwhile() {
     assert!(status != Some(0) && said.contains("store_unavailable"), "{said}");
     // Another pool's idle worker leaves meanwhile, which shows that the time for it has passed.
     site.must("pools put b --provider local --min 1 --max 1 --idle-timeout 5s");
-    until("both workers run", || site.must("workers list").matches("running").count() == 2);
+    until("both workers run", || site.must("pools workers").matches("running").count() == 2);
     site.must("pools set b --min 0");
-    until("one worker is left", || site.ask(&["workers", "list"]).as_array().unwrap().len() == 1);
-    assert_eq!(site.ask(&["workers", "list"])[0]["pool"], "a");
+    until("one worker is left", || site.ask(&["pools", "workers"]).as_array().unwrap().len() == 1);
+    assert_eq!(site.ask(&["pools", "workers"])[0]["pool"], "a");
     site.prints("mv away mount/store");
-    until("the pool is empty", || site.ask(&["workers", "list"]).as_array().unwrap().is_empty());
+    until("the pool is empty", || site.ask(&["pools", "workers"]).as_array().unwrap().is_empty());
     site.prints("sk logs job");
     until("the alarm has ended", || !has_alarm(&site, "store_unavailable"));
 }
@@ -83,7 +83,7 @@ fn the_new_files_of_a_run_outlast_the_worker_of_a_pool() {
     site.must("pools put a --provider local --max 1 --idle-timeout 1s");
     let (status, _, said) = site.shell("sk run -- sh -c 'echo weights >model'");
     assert!(status == Some(0) && said.contains("`slotkeeper cp 1:. job-1`"), "{said}");
-    until("the pool is empty", || site.ask(&["workers", "list"]).as_array().unwrap().is_empty());
+    until("the pool is empty", || site.ask(&["pools", "workers"]).as_array().unwrap().is_empty());
     assert_eq!(site.prints("sk cp 1:. job-1 >&2; cat job-1/model"), "weights");
 }
 

@@ -316,7 +316,7 @@ def test_a_pool_grows_from_zero_for_an_image_from_python_and_for_a_shell(lab):
     subprocess.run(["python3", "-Bc", script], env=os.environ | {"PYTHONPATH": TOP / "clients/python"}, check=True)
     dev.cli("wait", "job", "job")
     assert dev.run("logs", "job").stdout.split() == ["busybox"]
-    wait_for("the worker to go", lambda: dev.cli("workers", "list") == [])
+    wait_for("the worker to go", lambda: dev.cli("pools", "workers") == [])
     assert dev.run("shell", "--image", image, "--", "readlink", "/bin/sh").stdout == "busybox\n"
 
 

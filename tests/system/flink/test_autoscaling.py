@@ -81,7 +81,7 @@ def test_an_autoscaled_job_and_its_pool_follow_the_input(sandbox: Sandbox, flink
     app.apply()
     app.set_rate(BASE_RATE)
     app.wait_for_status(FITS)
-    workers = len(dev.cli("workers", "list"))
+    workers = len(dev.cli("pools", "workers"))
 
     step("the input rises fourfold; the job and the pool grow once the queue allows it")
     app.set_rate(4 * BASE_RATE)
@@ -90,7 +90,7 @@ def test_an_autoscaled_job_and_its_pool_follow_the_input(sandbox: Sandbox, flink
     dev.api("/v1/queues/team", "PUT", {})
     wait_for("the job to keep up", app.keeps_up, interval=1)
     chosen, decisions = app.parallelism(), app.scaling()["decisions"]
-    assert chosen[:2] == [1, 4] and len(dev.cli("workers", "list")) == workers + 1, decisions
+    assert chosen[:2] == [1, 4] and len(dev.cli("pools", "workers")) == workers + 1, decisions
     assert decisions[0]["applied"] and "records/s" in decisions[0]["vertices"][0]["reason"]
 
     step("kill -9 of the controller and the JobManager loses no decision")
@@ -112,7 +112,7 @@ def test_an_autoscaled_job_and_its_pool_follow_the_input(sandbox: Sandbox, flink
     wait_for("one TaskManager", lambda: len(app.taskmanagers()) == 1)
     # The new JobManager has started beside the old one, and so not on the controller's worker.
     used = {held["task_manager_id"] for held in dev.api("/v1/allocations")["items"]}
-    wait_for("the other workers to go", lambda: len(dev.cli("workers", "list")) == len(used), interval=1)
+    wait_for("the other workers to go", lambda: len(dev.cli("pools", "workers")) == len(used), interval=1)
 
 
 def test_a_tenants_autoscaler_advises_and_then_scales_within_a_parent_queue(sandbox: Sandbox, flink: Flink) -> None:

@@ -269,22 +269,22 @@ def test_a_pool_grows_from_zero_for_a_job_and_returns_to_zero(sandbox, flink):
     dev = start_flink_dev(sandbox, flink, "--task-managers", 0)
     size = ["--total-profile", "cpu=2,heap=2GiB", "--flink-version", flink.version]
     dev.cli("pools", "put", "flink", "--provider", "local", "--max", 3, "--idle-timeout", "2s", *size)
-    assert dev.cli("workers", "list") == []
+    assert dev.cli("pools", "workers") == []
     cluster = Launched(dev, "demo")
     started = cluster.up(options={**LEASE, "resourcemanager.taskmanager-timeout": "5s"})
-    assert len(dev.cli("workers", "list")) == 1
+    assert len(dev.cli("pools", "workers")) == 1
 
     step("a job starts another worker")
     job = RunningSums(cluster, sandbox.folder / "job")
     job.submit(flink, "-t", "remote", *dashed(started["client_configuration"]))
     job.wait_for_checkpoint()
-    assert len(dev.cli("workers", "list")) == 2
+    assert len(dev.cli("pools", "workers")) == 2
 
     step("without the job only the JobManager's worker stays, and without the cluster none")
     http(cluster.records("leader.rest")["leader.rest"]["value"].split()[1] + f"/jobs/{job.id}?mode=cancel", "PATCH")
-    wait_for("one worker", lambda: len(dev.cli("workers", "list")) == 1)
+    wait_for("one worker", lambda: len(dev.cli("pools", "workers")) == 1)
     dev.cli("flink", "down", "demo")
-    wait_for("no worker", lambda: dev.cli("workers", "list") == [])
+    wait_for("no worker", lambda: dev.cli("pools", "workers") == [])
 
 
 def test_a_session_cluster_without_a_restart_strategy_gives_a_submitted_job_the_default(sandbox, flink):

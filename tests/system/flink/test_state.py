@@ -313,7 +313,7 @@ def test_a_job_on_a_pool_heals_restarts_and_rolls_back(sandbox: Sandbox, flink: 
     size = ["--total-profile", "cpu=2,heap=1300MiB", "--flink-version", flink.version]
     dev.cli("pools", "put", "flink", "--provider", "local", "--max", 6, "--idle-timeout", "2s", *size)
     heal_restart_and_roll_back(Sums(dev, sandbox, flink, spare_taskmanagers=1, commit="early"))
-    wait_for("the workers to go", lambda: dev.cli("workers", "list") == [])
+    wait_for("the workers to go", lambda: dev.cli("pools", "workers") == [])
 
 
 def test_the_file_suspends_and_restart_and_down_keep_the_state(sandbox: Sandbox, flink: Flink) -> None:

@@ -132,7 +132,7 @@ pub fn machine_problem(
     };
     Some(format!(
         "tasks of {} jobs failed on it and succeeded elsewhere; {kept_away} until {until}, a restart of its agent, or \
-         `slotkeeper task-managers uncordon {id}`",
+         `slotkeeper workers uncordon {id}`",
         health.blames.len()
     ))
 }

@@ -13,7 +13,7 @@ use super::overcommit::Factor;
 use crate::capacity::devices;
 use crate::values;
 
-/// Run a TaskManager: register its slots, and run the work that is placed in them
+/// Run a worker: register its slots, and run the work that is placed in them
 #[derive(Debug, Clone, clap::Args)]
 #[command(name = "agent")]
 pub(crate) struct AgentVerb {
@@ -26,16 +26,16 @@ pub(crate) struct AgentVerb {
     /// File with an invitation from `slotkeeper invite worker`; SLOTKEEPER_INVITE may hold the invitation itself
     #[arg(long, env = "SLOTKEEPER_INVITE_FILE", value_name = "FILE")]
     pub(crate) invite_file: Option<PathBuf>,
-    /// The TaskManager's id [default: the name of this host]
-    #[arg(long, env = "SLOTKEEPER_ID", value_name = "TASK_MANAGER")]
+    /// The worker's id [default: the name of this host]
+    #[arg(long, env = "SLOTKEEPER_ID", value_name = "WORKER")]
     pub(crate) id: Option<TaskManagerId>,
-    /// Where jobs reach the TaskManager [default: the id]
+    /// Where jobs reach the worker [default: the id]
     #[arg(long, env = "SLOTKEEPER_ADDRESS", value_name = "ADDRESS")]
     pub(crate) address: Option<String>,
     /// Number of slots [default: 1, or as many as fit into the total profile]
     #[arg(long, env = "SLOTKEEPER_SLOTS", value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub(crate) slots: Option<u32>,
-    /// The resources that slots are cut from, for example `cpu=4,heap=4GiB`; `auto` is all cores and four
+    /// The resources that slots are cut from, for example `cpu=4,mem=4GiB`; `auto` is all cores and four
     /// fifths of the memory
     #[arg(long, env = "SLOTKEEPER_TOTAL_PROFILE", value_name = "PROFILE", value_parser = total_profile)]
     pub(crate) total_profile: Option<Profile>,
@@ -53,7 +53,7 @@ pub(crate) struct AgentVerb {
         value_parser = values::labels
     )]
     pub(crate) labels: Vec<values::Labels>,
-    /// Keep the TaskManager for this queue and those below it; may be repeated [default: all queues]
+    /// Keep the worker for this queue and those below it; may be repeated [default: all queues]
     #[arg(long = "queue", env = "SLOTKEEPER_QUEUES", value_name = "QUEUE", value_delimiter = ',')]
     pub(crate) queues: Vec<QueueName>,
     /// The ids of its devices of one kind, for example `gpu=0,1`; may be repeated

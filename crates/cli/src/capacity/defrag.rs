@@ -10,13 +10,13 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::table::{Details, Table};
 
-/// Show the fewest moves that would empty TaskManagers or make room for a job's minimums
+/// Show the fewest moves that would empty workers or make room for a job's minimums
 #[derive(Debug, clap::Args)]
 pub(crate) struct Defrag {
     /// Make room for the minimums that this job lacks
     #[arg(long, value_name = "JOB", conflicts_with = "free")]
     job: Option<JobId>,
-    /// Empty at most this many TaskManagers [default: as many as possible]
+    /// Empty at most this many workers [default: as many as possible]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     free: Option<u32>,
     /// The most moves, up to 200 [default: 200]

@@ -4,5 +4,5 @@ pub(crate) mod defrag;
 pub(crate) mod devices;
 pub(crate) mod pools;
 pub(crate) mod queues;
-pub(crate) mod task_managers;
+pub(crate) mod workers;
 pub(crate) mod yarn;

@@ -1,7 +1,7 @@
 //! `slotkeeper flink apply`: compares a file with the running version, and requests the upgrade.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde::Serialize;
 use slotkeeper_api::flink::FlinkApplication;
@@ -19,18 +19,21 @@ use super::{artifact, batch, get, lifecycle, options, unsupported, up};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::values::definition::DefinitionFile;
 
 /// A request holds up to two specifications in one record of 64 KiB.
 const SPECIFICATION_BYTES_MAX: usize = 30 << 10;
 const SUMMARY_CHARS_MAX: usize = 200;
 
+const FILE_HELP: &str = "The application, as YAML or JSON; `-` is standard input";
+
 /// Create or upgrade an application from a file; it keeps its state, and a bad version is rolled back
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("wait", |wait| wait.default_value_if("until", "finished", "30d")))]
+#[command(mut_arg("definition", |file| file.help(FILE_HELP)))]
 pub(crate) struct Apply {
-    /// The application, as YAML or JSON; `-` is standard input
-    #[arg(value_name = "FILE")]
-    file: PathBuf,
+    #[command(flatten)]
+    file: DefinitionFile,
     /// Only check the file and show the difference
     #[arg(long)]
     dry_run: bool,
@@ -63,7 +66,7 @@ struct Report<'a> {
 }
 
 pub(super) async fn run(apply: &Apply, context: &Context) -> Result<(), Failure> {
-    let mut wanted = file::read(&apply.file, apply.storage_dir.as_deref())?;
+    let mut wanted = file::read(apply.file.path(), apply.storage_dir.as_deref())?;
     let name = wanted.up.name.clone();
     let controller = Controller::read(context, &name).await?;
     let application = controller.cluster.as_ref().and_then(Cluster::application);

@@ -28,7 +28,7 @@ pub(crate) struct Alloc {
     /// Number of slots
     #[arg(long, default_value_t = 1, value_name = "COUNT", allow_negative_numbers = true, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     slots: u32,
-    /// Resources of each slot, for example `cpu=1,heap=1GiB,gpu=1`, or JSON [default: the default slot]
+    /// Resources of each slot, for example `cpu=1,mem=1GiB,gpu=1`, or JSON [default: the default slot]
     #[arg(long, value_name = "PROFILE", value_parser = values::profile)]
     profile: Option<Profile>,
     /// Whether to accept fewer slots than requested
@@ -46,7 +46,7 @@ pub(crate) struct Alloc {
     #[command(flatten)]
     new_job: NewJob,
     /// Dry run: show what would be decided, and why
-    #[arg(long)]
+    #[arg(long, visible_alias = "dry-run")]
     plan: bool,
     #[command(flatten)]
     process: LaunchOptions,
@@ -64,13 +64,13 @@ pub(crate) struct Rules {
     /// At most COUNT allocations of the job per value of the label [COUNT: 1]
     #[arg(long = "spread-by", value_name = "LABEL[:COUNT]", value_parser = values::spread)]
     spreads: Vec<Constraint>,
-    /// Use only this TaskManager
-    #[arg(long, value_name = "TASK_MANAGER")]
+    /// Use only this worker
+    #[arg(long, value_name = "WORKER")]
     on: Option<TaskManagerId>,
-    /// Prefer this TaskManager; repeatable
-    #[arg(long, value_name = "TASK_MANAGER", value_delimiter = ',')]
+    /// Prefer this worker; repeatable
+    #[arg(long, value_name = "WORKER", value_delimiter = ',')]
     prefer: Vec<TaskManagerId>,
-    /// Next, prefer TaskManagers with the most of these labels
+    /// Next, prefer workers with the most of these labels
     #[arg(long, value_name = "KEY=VALUE", value_parser = values::labels)]
     prefer_label: Vec<values::Labels>,
     /// Placement strategy [default: the queue's, or else the cluster's setting]

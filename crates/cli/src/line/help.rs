@@ -18,10 +18,7 @@ const GROUPS: [(&str, &[&str]); 10] = [
         &["dev", "server", "agent", "supervisor", "config", "tls"],
     ),
     ("Commands for operators who manage access", &["invite", "invitations", "users", "sso", "tokens"]),
-    (
-        "Commands for operators who manage capacity",
-        &["task-managers", "queues", "pools", "workers", "yarn", "defrag"],
-    ),
+    ("Commands for operators who manage capacity", &["workers", "queues", "pools", "yarn", "defrag"]),
     (
         "Commands for operators who maintain or recover a cluster",
         &[

@@ -36,7 +36,7 @@ const SUMMARIES: [Summary; 10] = [
         options: "slots profile wait create-job queue constraint plan",
         examples: &[
             "demo --create-job --slots 2",
-            "demo --profile cpu=2,heap=4GiB --constraint zone=a --wait 30s",
+            "demo --profile cpu=2,mem=4GiB --constraint zone=a --wait 30s",
         ],
     },
     Summary {

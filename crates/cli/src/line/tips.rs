@@ -26,16 +26,27 @@ const SLURM_OPTIONS: [(&[&str], &str); 11] = [
     (&["--wrap"], COMMAND_TIP),
 ];
 
+/// Options of `submit` that `alloc` and `requirements put` lack.
+const SUBMIT_OPTIONS: [(&[&str], &str); 3] = [
+    (&["--cpus", "--mem", "--memory"], "`--profile cpu=4,mem=8G` gives each slot its cores and memory"),
+    (&["--gpus", "--gpu"], "`--device gpu=1` gives each slot a GPU"),
+    (&["--env-file", "--dir"], "`submit` and `run` take `--env-file` and `--dir`, but this command does not"),
+];
+
 const OTHER_COMMANDS: [(&[&str], &str); 4] = [
     (&["cancel", "kill", "stop"], "`slotkeeper jobs cancel JOB` stops a job"),
     (&["retry", "resubmit"], "`slotkeeper jobs retry JOB` runs failed tasks again"),
-    (&["nodes", "node", "machines"], "`slotkeeper task-managers list` shows the machines"),
+    (&["nodes", "node", "machines"], "`slotkeeper workers list` shows the machines"),
     (&["list", "ls", "ps"], "`slotkeeper jobs list` shows the jobs"),
 ];
 
 const OUTPUT_TIP: &str = "`--output` is the format; `submit --stdout FILE` writes a task's output to a file";
 const COMMAND_TIP: &str = "the command follows `--`, as in `-- sh -c 'echo hello'`";
 const WAIT_TIP: &str = "`slotkeeper wait job JOB` waits for a job";
+
+fn look_up(tips: &[(&[&str], &'static str)], given: &str) -> Option<&'static str> {
+    tips.iter().find(|(words, _)| words.contains(&given)).map(|(_, tip)| *tip)
+}
 
 fn tip_for(error: &clap::Error) -> Option<&'static str> {
     let text = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
@@ -48,13 +59,11 @@ fn tip_for(error: &clap::Error) -> Option<&'static str> {
         (ErrorKind::UnknownArgument, Some("submit" | "run" | "exec")) if !given.starts_with('-') => {
             Some(COMMAND_TIP)
         }
-        (ErrorKind::UnknownArgument, Some("submit" | "run")) => {
-            SLURM_OPTIONS.iter().find(|(options, _)| options.contains(&given.as_str())).map(|(_, tip)| *tip)
-        }
+        (ErrorKind::UnknownArgument, Some("submit" | "run")) => look_up(&SLURM_OPTIONS, &given),
+        (ErrorKind::UnknownArgument, Some("alloc" | "requirements")) => look_up(&SUBMIT_OPTIONS, &given),
         (ErrorKind::InvalidSubcommand, Some("wait")) => Some(WAIT_TIP),
         (ErrorKind::InvalidSubcommand, Some("[OPTIONS]" | "<COMMAND>")) => {
-            let given = text(ContextKind::InvalidSubcommand);
-            OTHER_COMMANDS.iter().find(|(names, _)| names.contains(&given.as_str())).map(|(_, tip)| *tip)
+            look_up(&OTHER_COMMANDS, &text(ContextKind::InvalidSubcommand))
         }
         _ => None,
     }
@@ -91,7 +100,7 @@ mod tests {
             ("slotkeeper exec job ls", "follows `--`", "Usage"),
             ("slotkeeper wait squares", "wait job JOB", "Usage"),
             ("slotkeeper cancel 7", "jobs cancel JOB", "launchers"),
-            ("slotkeeper nodes", "task-managers list", "tokens"),
+            ("slotkeeper nodes", "workers list", "tokens"),
         ] {
             assert!(said(line).contains(meant) && !said(line).contains(alike), "{}", said(line));
         }

@@ -3,12 +3,15 @@
 use slotkeeper_api::capacity::resources::{Ceiling, Profile, Used};
 use slotkeeper_api::units::{CpuCores, MemorySize};
 
-/// `cpu=1.5 heap=1GiB gpu=1`; only what is not zero. `-` if everything is.
+const HEAP: &str = "heap";
+const OTHER_MEMORY: [&str; 3] = ["off_heap", "managed", "network"];
+
+/// `cpu=1.5 mem=1GiB gpu=1`; only what is not zero. `-` if everything is.
 pub(crate) fn amounts(profile: &Profile) -> String {
     let memory = |size: MemorySize| (size.bytes > 0).then(|| memory(size));
     let mut parts: Vec<(String, String)> = [
         ("cpu", (profile.cpu_cores.millis > 0).then(|| cores(profile.cpu_cores))),
-        ("heap", memory(profile.task_heap_memory)),
+        (HEAP, memory(profile.task_heap_memory)),
         ("off_heap", memory(profile.task_off_heap_memory)),
         ("managed", memory(profile.managed_memory)),
         ("network", memory(profile.network_memory)),
@@ -27,7 +30,7 @@ pub(crate) fn limits(ceiling: &Ceiling) -> String {
     let mut parts: Vec<(String, String)> = [
         ("slots", ceiling.slots.map(|slots| slots.to_string())),
         ("cpu", ceiling.cpu_cores.map(cores)),
-        ("heap", ceiling.task_heap_memory.map(memory)),
+        (HEAP, ceiling.task_heap_memory.map(memory)),
         ("off_heap", ceiling.task_off_heap_memory.map(memory)),
         ("managed", ceiling.managed_memory.map(memory)),
         ("network", ceiling.network_memory.map(memory)),
@@ -62,7 +65,13 @@ fn joined(parts: Vec<(String, String)>) -> String {
     if parts.is_empty() {
         return "-".to_owned();
     }
-    let parts: Vec<String> = parts.into_iter().map(|(name, amount)| format!("{name}={amount}")).collect();
+
+    // People write `mem`. Only beside Flink's other kinds of memory would that name mislead.
+    let has_other_memory = parts.iter().any(|(name, _)| OTHER_MEMORY.contains(&name.as_str()));
+    let text = |(name, amount): (String, String)| {
+        if name == HEAP && !has_other_memory { format!("mem={amount}") } else { format!("{name}={amount}") }
+    };
+    let parts: Vec<String> = parts.into_iter().map(text).collect();
     parts.join(" ")
 }
 
@@ -94,7 +103,8 @@ mod tests {
         let read = crate::values::profile(text).unwrap();
         assert_eq!(amounts(&read), text);
         assert_eq!(amounts(&Profile::default()), "-");
-        let ceiling = crate::values::ceiling("slots=0,cpu=4").unwrap();
-        assert_eq!(limits(&ceiling), "slots=0 cpu=4");
+        assert_eq!(amounts(&crate::values::profile("cpu=1,mem=1G").unwrap()), "cpu=1 mem=1GiB");
+        let ceiling = crate::values::ceiling("slots=0,cpu=4,mem=0B").unwrap();
+        assert_eq!(limits(&ceiling), "slots=0 cpu=4 mem=0B");
     }
 }

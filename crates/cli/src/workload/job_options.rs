@@ -124,7 +124,8 @@ impl Command {
             return Ok(Launch { launcher, args: words, env });
         }
         if words.is_empty() && LaunchTerms(&env).image().is_none() {
-            return Err(Failure::usage("the job needs a command after `--`, or `--launcher NAME`"));
+            return Err(Failure::usage("the job needs a command after `--`, or `--launcher NAME`")
+                .with_hint("`submit -f FILE` reads a job from a file, whereas `--file` uploads a file"));
         }
         // A program's path may have a space in it.
         if let [program] = words.as_slice()

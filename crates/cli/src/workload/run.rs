@@ -53,7 +53,7 @@ pub(crate) struct Run {
     /// Number of slots, each with one process
     #[arg(long, default_value_t = 1, value_name = "COUNT", allow_negative_numbers = true, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     slots: u32,
-    /// Resources of each slot, for example `cpu=1,heap=1GiB` [default: the default slot]
+    /// Resources of each slot, for example `cpu=1,mem=1GiB` [default: the default slot]
     #[arg(long, value_name = "PROFILE", value_parser = values::profile)]
     profile: Option<Profile>,
     /// How long to wait for slots

@@ -287,7 +287,7 @@ pub(crate) fn way_out(what: &str) -> &'static str {
     match what {
         "bytes of input files" => "; wait for jobs to end or delete some, or send their files with `--dir`",
         "jobs" => "; wait for jobs to end or delete some, or submit many tasks as one array",
-        "TaskManagers" => "; remove some with `task-managers remove`",
+        "TaskManagers" => "; remove some with `workers remove`",
         "queues" => "; delete some with `queues delete`",
         "elections" | "bytes of records" => "; delete unused elections with `elections delete`",
         "tokens" => "; revoke some with `tokens revoke`",

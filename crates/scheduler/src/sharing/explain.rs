@@ -117,7 +117,7 @@ fn describe_lost(state: &State, job: &Job, now: LogicalTime) -> Option<String> {
     let seconds = lost.until.0.saturating_sub(now.0).div_ceil(1000);
     Some(format!(
         "; `{machine}` is lost and may run its members for {seconds} s more; if it is off, \
-         `slotkeeper task-managers remove {machine}` ends the wait"
+         `slotkeeper workers remove {machine}` ends the wait"
     ))
 }
 

@@ -1,4 +1,4 @@
-//! `slotkeeper pools` and `slotkeeper workers`.
+//! `slotkeeper pools`.
 
 mod put;
 mod show;
@@ -20,6 +20,17 @@ pub(crate) enum Pools {
         #[arg(value_name = "POOL")]
         name: String,
     },
+    /// List the workers of pools, also those that start or stop, with the cause of a wait or a stop
+    Workers {
+        /// Only the workers of this pool
+        #[arg(value_name = "POOL")]
+        name: Option<String>,
+        /// The same as POOL
+        #[arg(long, conflicts_with = "name")]
+        pool: Option<String>,
+        #[command(flatten)]
+        watch: WatchOption,
+    },
     Put(Box<put::Put>),
     Set(Box<put::Set>),
     /// Let the pools of a restored cluster start and terminate workers again
@@ -29,24 +40,6 @@ pub(crate) enum Pools {
         /// Pool name
         #[arg(value_name = "POOL")]
         name: String,
-    },
-}
-
-#[derive(Debug, clap::Subcommand)]
-pub(crate) enum Workers {
-    /// List workers, with the cause of a wait or a stop
-    List {
-        /// Only the workers of this pool
-        #[arg(long)]
-        pool: Option<String>,
-        #[command(flatten)]
-        watch: WatchOption,
-    },
-    /// Forget a stopping worker that its provider cannot terminate
-    Forget {
-        /// Worker id
-        #[arg(value_name = "WORKER")]
-        id: String,
     },
 }
 
@@ -60,6 +53,14 @@ pub(crate) async fn run(verb: &Pools, context: &Context) -> Result<(), Failure> 
             .await?;
         }
         Pools::Get { name } => context.printer.data(&context.client.pool(name).await?, show::pool),
+        Pools::Workers { name, pool, watch } => {
+            let pool = name.as_deref().or(pool.as_deref());
+            watch::show(context, *watch, |context| async move {
+                context.printer.list(&context.client.all_workers(pool).await?, show::workers);
+                Ok(())
+            })
+            .await?;
+        }
         Pools::Put(put) => put::run_put(put, context).await?,
         Pools::Set(set) => put::run_set(set, context).await?,
         Pools::Resume => {
@@ -80,25 +81,4 @@ pub(crate) async fn run(verb: &Pools, context: &Context) -> Result<(), Failure> 
         }
     }
     Ok(())
-}
-
-pub(crate) async fn run_workers(verb: &Workers, context: &Context) -> Result<(), Failure> {
-    let (pool, watch) = match verb {
-        Workers::List { pool, watch } => (pool, watch),
-        Workers::Forget { id } => {
-            context.confirm(&format!("Forget worker `{id}`, which may still run and cost money?"))?;
-            let forgotten = context.client.forget_worker(id).await?;
-            context.printer.done(&forgotten, &format!("worker `{}` is forgotten", forgotten.task_manager_id));
-            return Ok(());
-        }
-    };
-    watch::show(context, *watch, |context| async move {
-        let workers = context.client.all_workers(pool.as_deref()).await?;
-        context.printer.list(&workers, show::workers);
-        if workers.is_empty() && context.printer.is_for_people() {
-            context.printer.talk("hint: this lists only the workers of pools; `slotkeeper task-managers list` shows all machines");
-        }
-        Ok(())
-    })
-    .await
 }

@@ -73,7 +73,7 @@ struct Fields {
     /// Default slots of each worker; a new pool has 1
     #[arg(long, value_name = "COUNT")]
     slots: Option<u32>,
-    /// All resources of each worker, for example `cpu=4,heap=8GiB`
+    /// All resources of each worker, for example `cpu=4,mem=8GiB`
     #[arg(long, value_name = "PROFILE", value_parser = values::profile)]
     total_profile: Option<Profile>,
     /// Add a label to each worker; the value `{worker_id}` stands for its id
@@ -131,7 +131,7 @@ impl Fields {
             template.labels.insert(flink::name(AGENT_LABEL), WORKER_ID_VALUE.to_owned());
             if template.total_profile.is_none() {
                 return Err(Failure::usage("`--flink-version` needs `--total-profile`")
-                    .with_hint("for example `cpu=4,heap=8GiB`"));
+                    .with_hint("for example `cpu=4,mem=8GiB`"));
             }
         }
         let thresholds = self.thresholds.as_deref().map(document::read).transpose()?;

@@ -1,7 +1,6 @@
 //! `slotkeeper queues apply`: changes the queue tree from a file, all or nothing.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
 use serde::Serialize;
 use slotkeeper_api::capacity::queues::{ChangeQueues, QueueSpec};
@@ -13,15 +12,18 @@ use super::warn_of_unknown_resources;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::table::Table;
+use crate::values::definition::DefinitionFile;
 use crate::values::document;
+
+const FILE_HELP: &str = "JSON or YAML: `queues` maps names to configurations, `delete` lists names; or the output \
+    of `list`; `-` is standard input";
 
 /// Create, replace and delete queues from a file, all or nothing
 #[derive(Debug, clap::Args)]
+#[command(mut_arg("definition", |file| file.help(FILE_HELP)))]
 pub(crate) struct Apply {
-    /// JSON or YAML: `queues` maps names to configurations, `delete` lists names; or the output of `list`;
-    /// `-` is standard input
-    #[arg(value_name = "FILE")]
-    file: PathBuf,
+    #[command(flatten)]
+    file: DefinitionFile,
     /// Validate and show the difference, but change nothing
     #[arg(long)]
     dry_run: bool,
@@ -48,7 +50,7 @@ struct QueueChange {
 }
 
 pub(super) async fn run(apply: &Apply, context: &Context) -> Result<(), Failure> {
-    let (QueueFile(mut request), source) = document::read_with_source(&apply.file)?;
+    let (QueueFile(mut request), source) = document::read_with_source(apply.file.path())?;
     refuse_empty_amounts("", &source.value())?;
     let failed = |error| source.failure(error, Failure::from);
     let queues = context.client.all_queues().await?;

@@ -4,7 +4,7 @@ mod deployment;
 mod options;
 mod placement;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde_json::{Map, Value, json};
 use slotkeeper_base::terminal::printable;
@@ -13,17 +13,20 @@ use slotkeeper_server::text_file;
 use super::tree::Tree;
 use crate::context::Context;
 use crate::failure::Failure;
+use crate::values::definition::DefinitionFile;
 use crate::values::document;
 
 /// The keys that come first in the printed file. The others follow by name, and the sections last.
 const FIRST_KEYS: [&str; 5] = ["name", "jar", "class", "args", "storage_dir"];
 
+const FILE_HELP: &str = "A manifest of Flink's Kubernetes operator, as YAML or JSON; `-` is standard input";
+
 /// Print the file of `flink apply` for a FlinkDeployment, and name each field that has no counterpart
 #[derive(Debug, clap::Args)]
+#[command(mut_arg("definition", |file| file.help(FILE_HELP)))]
 pub(crate) struct Convert {
-    /// A manifest of Flink's Kubernetes operator, as YAML or JSON; `-` is standard input
-    #[arg(value_name = "FILE")]
-    file: PathBuf,
+    #[command(flatten)]
+    file: DefinitionFile,
 }
 
 /// The new file, and what its reader must know.
@@ -49,7 +52,7 @@ impl Converted {
 }
 
 pub(super) fn run(convert: &Convert, context: &Context) -> Result<(), Failure> {
-    let file = convert.file.as_path();
+    let file = convert.file.path();
     let refused = |problem: String| Failure::usage(format!("`{}`: {}", file.display(), printable(&problem)));
     let text =
         if file == Path::new("-") { text_file::read_from(std::io::stdin()) } else { text_file::read(file) };

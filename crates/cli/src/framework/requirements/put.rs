@@ -65,7 +65,7 @@ pub(crate) struct Put {
     /// Minimum number of slots, granted all at once or not at all
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     min: u32,
-    /// Resources of each slot, for example `cpu=1,heap=1GiB` [default: the default slot]
+    /// Resources of each slot, for example `cpu=1,mem=1GiB` [default: the default slot]
     #[arg(long, value_name = "PROFILE", value_parser = values::profile)]
     profile: Option<Profile>,
     /// The version of the declaration [default: the current one plus 1]

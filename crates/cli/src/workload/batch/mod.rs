@@ -151,7 +151,7 @@ fn unreachable_text(
 ) -> String {
     format!(
         "`{id}` is lost with {tasks} of the tasks, which may run there until {until}; if it is off, \
-         `slotkeeper task-managers remove {id}` ends the wait"
+         `slotkeeper workers remove {id}` ends the wait"
     )
 }
 

@@ -94,7 +94,7 @@ pub(crate) struct Submit {
     /// Send a notification at these events: `begin`, `end` or `fail`, as in `end,fail`
     #[arg(long, value_name = "EVENTS", value_delimiter = ',')]
     notify: Vec<NotifyEvent>,
-    /// Resources of each task, for example `cpu=1,heap=1GiB` [default: the default slot]
+    /// Resources of each task, for example `cpu=1,mem=1GiB` [default: the default slot]
     #[arg(long, value_name = "PROFILE", value_parser = values::profile)]
     profile: Option<Profile>,
     #[command(flatten)]

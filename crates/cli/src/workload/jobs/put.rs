@@ -78,6 +78,12 @@ impl PutBack for JobFile {
         "used",
         "created_at",
         "allocations",
+        "usage",
+        "images",
+        "batch",
+        "batch_details",
+        "batch_usage",
+        "missing_results",
     ];
 }
 

@@ -40,5 +40,5 @@ pub(super) fn render(groups: &[UsageGroup]) -> String {
 }
 
 fn size(size: SlotSize) -> String {
-    format!("cpu={} memory={}MiB", cores(size.cpu_cores), size.memory_bytes.div_ceil(1 << 20))
+    format!("cpu={} mem={}MiB", cores(size.cpu_cores), size.memory_bytes.div_ceil(1 << 20))
 }

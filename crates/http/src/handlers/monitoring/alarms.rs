@@ -208,7 +208,7 @@ fn health_alarms(app: &App) -> Vec<Alarm> {
     });
     let mut named: Vec<_> = details.by_ref().take(NAMED_MAX).collect();
     let more = details.count();
-    named.extend((more > 0).then(|| format!("{more} more; see `slotkeeper task-managers list`")));
+    named.extend((more > 0).then(|| format!("{more} more; see `slotkeeper workers list`")));
     named.into_iter().map(|detail| Alarm { code: "task_manager_unhealthy".to_owned(), detail }).collect()
 }
 

@@ -1,4 +1,4 @@
-//! `slotkeeper task-managers list`.
+//! `slotkeeper workers list`.
 
 use slotkeeper_api::capacity::task_managers::{TaskManager, TaskManagerState};
 use slotkeeper_api::framework::constraints::selector;
@@ -10,7 +10,7 @@ use crate::failure::Failure;
 use crate::output::table::Table;
 use crate::output::watch::{self, WatchOption};
 
-/// List TaskManagers
+/// List the registered workers; `pools workers` also has those that a pool is starting or stopping
 #[derive(Debug, clap::Args)]
 pub(crate) struct List {
     /// Filter by state: active, cordoned, draining, drained or lost
@@ -19,6 +19,9 @@ pub(crate) struct List {
     /// Filter by labels, for example `zone=a,disk=ssd` or `zone in (a,b)`
     #[arg(long, value_name = "SELECTOR", value_parser = checked_selector)]
     label: Option<String>,
+    /// Only the workers of this pool
+    #[arg(long)]
+    pool: Option<String>,
     #[command(flatten)]
     watch: WatchOption,
 }
@@ -40,7 +43,10 @@ pub(super) async fn run(list: &List, context: &Context) -> Result<(), Failure> {
             label: list.label.clone(),
             ..TaskManagerFilter::default()
         };
-        let items = context.client.all_task_managers(filter).await?;
+        let mut items = context.client.all_task_managers(filter).await?;
+        if let Some(pool) = &list.pool {
+            items.retain(|item| item.pool.as_ref().is_some_and(|own| own.as_str() == pool));
+        }
         context.printer.list(&items, |items| table(items).render());
         Ok(())
     })
@@ -60,6 +66,7 @@ fn table(items: &[TaskManager]) -> Table {
         "STOPPING",
         "STUCK",
         "LAUNCHERS",
+        "POOL",
     ]);
     for item in items {
         let labels: Vec<String> = item.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
@@ -76,6 +83,7 @@ fn table(items: &[TaskManager]) -> Table {
             item.slots_stopping.to_string(),
             item.stuck_slots.len().to_string(),
             launchers(item),
+            item.pool.as_ref().map(ToString::to_string).unwrap_or_default(),
         ]);
     }
     table

@@ -1,10 +1,10 @@
-//! `slotkeeper task-managers cordons`.
+//! `slotkeeper workers cordons`.
 
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::table::Table;
 
-/// List the cordons and drains of unregistered TaskManagers
+/// List the cordons and drains of unregistered workers
 #[derive(Debug, clap::Args)]
 pub(crate) struct Cordons {}
 

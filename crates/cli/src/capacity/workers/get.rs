@@ -1,4 +1,4 @@
-//! `slotkeeper task-managers get`.
+//! `slotkeeper workers get`.
 
 use slotkeeper_api::capacity::task_managers::TaskManager;
 
@@ -9,11 +9,11 @@ use crate::output::amounts::amounts;
 use crate::output::table::{Details, Table};
 use crate::workload::launchers::names;
 
-/// Show a TaskManager and its allocations
+/// Show a worker and its allocations
 #[derive(Debug, clap::Args)]
 pub(crate) struct Get {
-    /// TaskManager id
-    #[arg(value_name = "TASK_MANAGER")]
+    /// Worker id
+    #[arg(value_name = "WORKER")]
     pub(super) id: String,
 }
 
@@ -69,6 +69,7 @@ fn details(item: &TaskManager) -> Details {
         .with_some("held back until", item.held_back_until)
         .with_some("drain deadline", item.drain_deadline)
         .with_some("lost since", item.lost_since)
+        .with_some("pool", item.pool.as_ref())
         .with("address", &item.address)
         .with("slots", format!("{} ({} free)", item.slots_total, item.slots_free))
         .with_some("slots stopping", Some(item.slots_stopping).filter(|count| *count > 0))

@@ -1,4 +1,4 @@
-//! `slotkeeper task-managers notice`.
+//! `slotkeeper workers notice`.
 
 use slotkeeper_api::capacity::pools;
 use slotkeeper_api::units::DurationText;
@@ -7,11 +7,11 @@ use super::changed;
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// Announce the loss of a TaskManager: it drains, and its pool orders a replacement
+/// Announce the loss of a worker: it drains, and its pool orders a replacement
 #[derive(Debug, clap::Args)]
 pub(crate) struct Notice {
-    /// TaskManager id
-    #[arg(value_name = "TASK_MANAGER")]
+    /// Worker id
+    #[arg(value_name = "WORKER")]
     id: String,
     /// The time until the loss; the remaining allocations are revoked then
     #[arg(long, value_name = "DURATION", value_parser = DurationText::parse)]

@@ -1,14 +1,14 @@
-//! `slotkeeper task-managers remove`.
+//! `slotkeeper workers remove`.
 
 use super::changed;
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// Deregister a TaskManager and revoke its allocations
+/// Deregister a worker and revoke its allocations
 #[derive(Debug, clap::Args)]
 pub(crate) struct Remove {
-    /// TaskManager id
-    #[arg(value_name = "TASK_MANAGER")]
+    /// Worker id
+    #[arg(value_name = "WORKER")]
     id: String,
     /// Deregister only if this is still its registration epoch
     #[arg(long, value_name = "EPOCH")]

@@ -1,4 +1,4 @@
-//! `slotkeeper task-managers uncordon`.
+//! `slotkeeper workers uncordon`.
 
 use slotkeeper_base::terminal::printable;
 
@@ -6,11 +6,11 @@ use super::changed;
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// Allow new grants on a TaskManager again; also cancels a drain
+/// Allow new grants on a worker again; also cancels a drain
 #[derive(Debug, clap::Args)]
 pub(crate) struct Uncordon {
-    /// TaskManager id
-    #[arg(value_name = "TASK_MANAGER")]
+    /// Worker id
+    #[arg(value_name = "WORKER")]
     id: String,
 }
 

@@ -1,14 +1,14 @@
-//! `slotkeeper task-managers cordon`.
+//! `slotkeeper workers cordon`.
 
 use super::changed;
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// Stop new grants on a TaskManager and keep its allocations
+/// Stop new grants on a worker and keep its allocations
 #[derive(Debug, clap::Args)]
 pub(crate) struct Cordon {
-    /// TaskManager id
-    #[arg(value_name = "TASK_MANAGER")]
+    /// Worker id
+    #[arg(value_name = "WORKER")]
     id: String,
 }
 

@@ -1,4 +1,4 @@
-//! `slotkeeper task-managers drain`.
+//! `slotkeeper workers drain`.
 
 use slotkeeper_api::capacity::task_managers::Drain as DrainRequest;
 use slotkeeper_api::units::DurationText;
@@ -7,11 +7,11 @@ use super::changed;
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// Stop new grants on a TaskManager and let its work finish
+/// Stop new grants on a worker and let its work finish
 #[derive(Debug, clap::Args)]
 pub(crate) struct Drain {
-    /// TaskManager id
-    #[arg(value_name = "TASK_MANAGER")]
+    /// Worker id
+    #[arg(value_name = "WORKER")]
     id: String,
     /// Revoke the remaining allocations after this long [default: no deadline]
     #[arg(long, value_name = "DURATION", value_parser = DurationText::parse)]

@@ -1,4 +1,4 @@
-//! Tests of the `task-managers` subcommands.
+//! Tests of the `workers` subcommands.
 
 use serde_json::json;
 
@@ -9,20 +9,22 @@ use crate::scripted_server::Reply;
 #[tokio::test]
 async fn list_shows_state_slots_and_labels() {
     let server = one("GET /v1/task-managers", Reply::ok(page(task_manager()))).await;
-    let args = ["task-managers", "list", "--state", "draining", "--label", "zone=a"];
+    let args = ["workers", "list", "--state", "draining", "--label", "zone=a"];
     run(&server, &args).await.assert_status(0).assert_err(&[]).assert_out(&[
-        "TASK MANAGER  STATE     SLOTS  FREE  ADDRESS        HEARTBEAT  LABELS           HEALTH   STOPPING  STUCK  LAUNCHERS",
-        "tm-1          draining  4      3     10.0.0.1:6122  12ms ago   disk=ssd,zone=a  healthy  0         0      -",
+        "TASK MANAGER  STATE     SLOTS  FREE  ADDRESS        HEARTBEAT  LABELS           HEALTH   STOPPING  STUCK  LAUNCHERS  POOL",
+        "tm-1          draining  4      3     10.0.0.1:6122  12ms ago   disk=ssd,zone=a  healthy  0         0      -          -",
     ]);
     assert_eq!(server.asked()[0].query, "state=draining&label=zone%3Da");
-    let listed = run(&server, &["tm", "list", "--output", "json"]).await.json();
-    assert_eq!(listed[0]["task_manager_id"], "tm-1");
+    for name in ["task-managers", "tm"] {
+        let listed = run(&server, &[name, "list", "--output", "json"]).await.json();
+        assert_eq!(listed[0]["task_manager_id"], "tm-1");
+    }
 }
 
 #[tokio::test]
 async fn get_shows_one_with_what_it_holds() {
     let server = one("GET /v1/task-managers/tm-1", Reply::ok(task_manager())).await;
-    run(&server, &["task-managers", "get", "tm-1"]).await.assert_status(0).assert_out(&[
+    run(&server, &["workers", "get", "tm-1"]).await.assert_status(0).assert_out(&[
         "task manager    tm-1",
         "state           draining",
         "health          healthy",
@@ -40,7 +42,7 @@ async fn get_shows_one_with_what_it_holds() {
         "registered at   2026-01-01T00:00:00.000Z",
         "",
         "ALLOCATION                            JOB        TASK MANAGER  SLOT  ADDRESS        TOKEN  STATE   PROFILE",
-        "6f1c2d52-7d64-4f0e-0000-000000000001  wordcount  tm-1          2     10.0.0.1:6122  7      active  cpu=1.5 heap=1GiB",
+        "6f1c2d52-7d64-4f0e-0000-000000000001  wordcount  tm-1          2     10.0.0.1:6122  7      active  cpu=1.5 mem=1GiB",
     ]);
 }
 
@@ -53,7 +55,7 @@ async fn get_shows_why_a_task_manager_takes_no_work() {
     item["allocations"] = json!([]);
     item["stuck_slots"] = json!([{"allocation_id": allocation, "slot_index": 1, "profile": {"cpu_cores": 1}, "detail": "busy\nretry"}]);
     let server = one("GET /v1/task-managers/tm-1", Reply::ok(item)).await;
-    let shown = run(&server, &["task-managers", "get", "tm-1"]).await;
+    let shown = run(&server, &["workers", "get", "tm-1"]).await;
     for line in [
         "health          suspect",
         "slots stopping  2",
@@ -75,7 +77,7 @@ async fn each_change_says_what_it_did() {
         (vec!["delete", "tm-1", "--yes"], "DELETE /v1/task-managers/tm-1", "is removed"),
     ] {
         let server = one(line, Reply::ok(changed())).await;
-        let args: Vec<&str> = std::iter::once("task-managers").chain(args).collect();
+        let args: Vec<&str> = std::iter::once("workers").chain(args).collect();
         let sentence = format!("TaskManager `tm-1` {sentence} (revision 21)");
         run(&server, &args).await.assert_status(0).assert_out(&[]).assert_err(&[&sentence]);
         let in_json = run(&server, &[&args[..], &["--output", "json"]].concat()).await;
@@ -86,7 +88,7 @@ async fn each_change_says_what_it_did() {
 #[tokio::test]
 async fn a_drain_may_have_a_deadline() {
     let server = one("POST /v1/task-managers/tm-1/drain", Reply::ok(changed())).await;
-    run(&server, &["task-managers", "drain", "tm-1", "--deadline", "10m"]).await.assert_status(0);
+    run(&server, &["workers", "drain", "tm-1", "--deadline", "10m"]).await.assert_status(0);
     assert_eq!(server.asked()[0].body, json!({"deadline": "10m"}));
 }
 
@@ -96,5 +98,5 @@ async fn cordons_lists_the_absent_task_managers_that_are_out_of_service() {
     let server = one("GET /v1/cordons", Reply::ok(json!({"items": [kept], "next_cursor": null}))).await;
     let table =
         ["TASK MANAGER  RETURNS AS  ABSENT SINCE", "worker-1      drained     2026-01-02T03:04:05.000Z"];
-    run(&server, &["task-managers", "cordons"]).await.assert_status(0).assert_out(&table);
+    run(&server, &["workers", "cordons"]).await.assert_status(0).assert_out(&table);
 }
