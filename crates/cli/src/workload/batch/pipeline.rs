@@ -152,21 +152,6 @@ pub(super) async fn submit(
     Ok(())
 }
 
-/// The pipeline that `id` names, if `error` says that no job has that id.
-pub(crate) async fn instead_of_job(
-    id: &str,
-    error: ClientError,
-    context: &Context,
-) -> Result<Pipeline, Failure> {
-    if error.code() != Some(ProblemCode::UnknownJob) {
-        return Err(error.into());
-    }
-    context.client.pipeline(id).await.map_err(|other| match other.code() {
-        Some(ProblemCode::NotFound) => error.into(),
-        _ => other.into(),
-    })
-}
-
 /// Returns a pipeline that has succeeded, with its summary. With `is_alone`, programs also get any other.
 pub(crate) async fn wait(
     pipeline: &Pipeline,

@@ -14,6 +14,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::workload::jobs::selection::{self, Selection};
+use crate::workload::runs::{self, Named};
 use crate::workload::secrets::LocalSecret;
 use crate::workload::{input_dir, pulls, secrets, warnings};
 
@@ -72,14 +73,17 @@ pub(crate) async fn run(verb: &RetryVerb, context: &Context) -> Result<(), Failu
             }
             context.client.retry_tasks(id, &request).await
         };
-        let batch = match send.await {
-            Err(error) if may_be_pipeline => {
-                let found = pipeline::instead_of_job(id, error, context).await?;
+        let answer = match send.await {
+            Err(error) if !may_be_pipeline => return Err(error.into()),
+            answer => answer,
+        };
+        let batch = match runs::resolve(id, answer, context).await? {
+            Named::Job(batch) => batch,
+            Named::Run(run) => {
                 return Ok(
-                    Changed::Pipeline(retry_pipeline(&found, &local_secrets, context).await?).with_summary()
+                    Changed::Pipeline(retry_pipeline(&run, &local_secrets, context).await?).with_summary()
                 );
             }
-            answer => answer?,
         };
 
         pulls::note_resolved(id, None, context).await;

@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use slotkeeper_api::workload::batches::BatchProgress;
-use slotkeeper_api::workload::pipelines::{Pipeline, PipelineStage};
+use slotkeeper_api::workload::pipelines::{Pipeline, PipelineStage, SKIPPED};
 use tokio_util::sync::CancellationToken;
 
 use super::Logs;
@@ -146,6 +146,9 @@ impl Stages<'_> {
             }
             result => result.map(|()| true)?,
         };
+        if has_process && stage.status.as_deref() == Some(SKIPPED) {
+            session.warn("its output is from before a retry, after which it was skipped");
+        }
         Ok(Printed { has_process, last_token: last_token.get() })
     }
 
