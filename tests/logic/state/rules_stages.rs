@@ -213,20 +213,23 @@ struct Trial {
 }
 
 impl Trial {
-    fn new(seed: u64) -> Self {
+    fn new(seed: u64, level: FeatureLevel) -> Self {
+        let conditions = [Success, Success, Success, Any, Any, Failure, AnyFailure];
+        let conditions = &conditions[..if level < FeatureLevel::EIGHT { 6 } else { 7 }];
+
         let mut random = StdRng::seed_from_u64(seed);
         let names = ["a", "b", "c", "d", "e"];
         let mut stages = Vec::new();
         for (position, name) in names.iter().enumerate() {
             let mut after = Vec::new();
             for earlier in &names[..position] {
-                let awaits = [Success, Success, Success, Any, Any, Failure, AnyFailure].choose(&mut random);
+                let awaits = conditions.choose(&mut random);
                 after.extend(random.random_bool(0.45).then_some((*earlier, *awaits.unwrap())));
             }
             stages.push(with_tasks(stage(name, &after), random.random_range(1..=2)));
         }
 
-        let mut cluster = Cluster::with(stages.clone());
+        let mut cluster = Cluster::at(level, stages.clone());
         // Every other trial packs each job at its end.
         let history_memory_bytes = seed.is_multiple_of(2).then_some(0);
         cluster.0.patch(SettingsPatch { history_memory_bytes, ..SettingsPatch::default() });
@@ -263,6 +266,15 @@ impl Trial {
         self.check_successes();
     }
 
+    fn retry_all(&mut self) {
+        // A skipped stage refuses its retry.
+        for name in ["a", "b", "c", "d", "e"] {
+            drop(self.cluster.retry(name));
+        }
+        self.finish(0.0);
+        assert!(!self.cluster.statuses().contains("failed"), "{}", self.cluster.statuses());
+    }
+
     /// Each task of a succeeded stage has started after the last task of the stages that it needs.
     fn check_successes(&self) {
         for (stage, shown) in self.stages.iter().zip(self.cluster.pipeline().stages) {
@@ -282,7 +294,7 @@ impl Trial {
 fn random_pipelines_always_end_and_succeed_only_on_their_final_inputs() {
     for seed in 0..50 {
         println!("seed {seed}");
-        let mut trial = Trial::new(seed);
+        let mut trial = Trial::new(seed, FeatureLevel::NEWEST);
         for _ in 0..40 {
             let stage = trial.stages.choose(&mut trial.random).unwrap().id.clone().unwrap();
             match trial.random.random_range(0..20) {
@@ -294,12 +306,26 @@ fn random_pipelines_always_end_and_succeed_only_on_their_final_inputs() {
             trial.check_successes();
         }
         trial.finish(0.3);
+        trial.retry_all();
+    }
+}
 
-        // A skipped stage refuses its retry.
-        for name in ["a", "b", "c", "d", "e"] {
-            drop(trial.cluster.retry(name));
+#[test]
+fn random_pipelines_of_level_7_are_stored_in_its_format_and_mended_at_level_8() {
+    for seed in 0..30 {
+        println!("seed {seed}");
+        let mut trial = Trial::new(seed, FeatureLevel::SEVEN);
+        for _ in 0..trial.random.random_range(1..20) {
+            trial.advance(0.4);
+            let state = &trial.cluster.0.state;
+            codec::at_level(FeatureLevel::SEVEN, || {
+                state.jobs().values().try_for_each(|job| codec::encode(job).map(drop))
+            })
+            .unwrap();
         }
-        trial.finish(0.0);
-        assert!(!trial.cluster.statuses().contains("failed"), "{}", trial.cluster.statuses());
+
+        trial.cluster.raise(FeatureLevel::EIGHT);
+        assert!((0..200).any(|_| !trial.advance(0.4)));
+        trial.retry_all();
     }
 }
