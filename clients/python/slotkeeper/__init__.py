@@ -1,13 +1,13 @@
 """A client for Slotkeeper. It retries across servers, and each write takes effect once."""
 
-from .batches import Attempt, Batch, Blocked, Dependency, JobAttempt, NeverFits, Row, Signalled, Size, Task
+from .batches import Attempt, Batch, Blocked, Dependency, JobAttempt, NeverFits, Row, RunOfBatch, Signalled, Size, Task
 from .client import Allocation, Client, OnDisconnect, Requirement
 from .download import Incomplete
 from .events import EventStream, MissedEvents
 from .executor import Executor, TaskFailed
 from .jobs import Job
 from .master import Deposed, JobMaster
-from .pipelines import Pipeline, Stage
+from .runs import AwaitedStage, Pipeline, PipelineFailed, Stage
 from .schedules import Schedule, ScheduledRun, SkippedRun
 from .transport import Refused, SlotkeeperError, Unavailable
 from .usage import BatchUsage, Spread, Usage, UsageRow
@@ -16,6 +16,7 @@ from .worker import Worker
 __all__ = [
     "Allocation",
     "Attempt",
+    "AwaitedStage",
     "Batch",
     "BatchUsage",
     "Blocked",
@@ -32,9 +33,11 @@ __all__ = [
     "NeverFits",
     "OnDisconnect",
     "Pipeline",
+    "PipelineFailed",
     "Refused",
     "Requirement",
     "Row",
+    "RunOfBatch",
     "Schedule",
     "ScheduledRun",
     "Signalled",

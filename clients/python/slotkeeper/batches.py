@@ -101,6 +101,14 @@ class Signalled(TypedDict):
     unreachable: list[str]
 
 
+class RunOfBatch(TypedDict):
+    """The pipeline or the scheduled run that a batch belongs to. A run without stages has the id of its job."""
+
+    id: str
+    stage: str | None
+    schedule: str | None
+
+
 class OptionalBatchMembers(TypedDict, total=False):
     array: str
     waits_for: str
@@ -123,6 +131,7 @@ class OptionalBatchMembers(TypedDict, total=False):
     begin: str
     notify: list[str]
     env_files: dict[str, EnvFile]
+    run: RunOfBatch | None
 
 
 class Batch(OptionalBatchMembers):
@@ -143,6 +152,7 @@ class OptionalTaskMembers(TypedDict, total=False):
     last_attempt: Attempt
     ended: bool
     row: Row
+    stage: str
 
 
 class Task(OptionalTaskMembers):

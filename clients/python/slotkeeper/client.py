@@ -117,7 +117,7 @@ class Client(Schedules, Download, Events):
 
     def batch_usage(self, job_id: JobRef) -> BatchUsage:
         """What the tasks had and what they used, over the newest ended attempt of each."""
-        return cast(BatchUsage, self.request("GET", f"{job_path(job_id)}/batch/usage"))
+        return cast(BatchUsage, self._job_request("GET", job_id, "/batch/usage"))
 
     @overload
     def usage(self, job_id: JobRef) -> list[dict[str, Any]]: ...
@@ -146,4 +146,4 @@ class Client(Schedules, Download, Events):
             return cast(Usage, self.request("GET", f"/v1/usage?{urlencode(query)}"))
         if query:
             raise TypeError("`usage` takes either a job, or `since`, `by`, `queue` and `owner`")
-        return list(self.request("GET", f"{job_path(job_id)}/usage")["groups"])
+        return list(self._job_request("GET", job_id, "/usage")["groups"])

@@ -8,7 +8,7 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import cast
 
-from .batches import Batch, Blocked, Signalled, fit_warnings, is_final
+from .batches import Batch, Signalled, fit_warnings, is_final
 from .jobs import job_path, pause
 from .output import ANSWER_TIMEOUT, Output
 from .results import gaps, is_unsettled
@@ -32,7 +32,8 @@ class Control(Output):
     ) -> Batch:
         """Returns the batch once it has succeeded, failed or been cancelled. `on_progress` gets each reading.
 
-        Raises `Blocked` if the batch waits for a job that has failed. Warns of `results` that a succeeded task lacks.
+        Raises `Blocked` if the batch waits for a job that has failed, or is a stage that was skipped for that reason.
+        Warns of `results` that a succeeded task lacks.
         Warns once if the batch cannot start on the present machines, and waits on, because a machine may come.
         Raises `TimeoutError` at the first reading that ends after `timeout` seconds.
         After its first answer, the wait outlasts an outage of the servers.
@@ -45,14 +46,11 @@ class Control(Output):
             if on_progress:
                 on_progress(batch)
             waited = time.monotonic() - began
+            self._raise_if_blocked(batch)
             if is_final(batch):
-                patience = UPLOAD_WAIT if timeout is None else min(UPLOAD_WAIT, timeout - waited)
-                for gap in self._result_gaps(batch, patience) if batch.get("results") else ():
-                    warn(f"job `{job_id}`: {gap}")
+                self._warn_of_missing_results(batch, None if timeout is None else timeout - waited)
                 return batch
 
-            if batch.get("blocked_by"):
-                raise Blocked(batch)
             for doubt in fit_warnings(batch, told):
                 warn(doubt)
             if timeout is not None and waited >= timeout:
@@ -61,6 +59,11 @@ class Control(Output):
             pause(waited)
             with suppress(Unavailable):
                 batch = self.batch(job_id)
+
+    def _warn_of_missing_results(self, batch: Batch, time_left: float | None) -> None:
+        patience = UPLOAD_WAIT if time_left is None else min(UPLOAD_WAIT, time_left)
+        for gap in self._result_gaps(batch, patience) if batch.get("results") else ():
+            warn(f"job `{batch['job_id']}`: {gap}")
 
     def _is_all_stored(self, batch: Batch, patience: float) -> bool:
         """Whether no task has a problem. The answer does not grow with the batch."""
@@ -93,7 +96,7 @@ class Control(Output):
     def cancel(self, job_id: JobRef, *, task: int | None = None) -> Batch:
         """Stops the tasks of a batch, or one of them. The job stays, with its output."""
         below = "" if task is None else f"/tasks/{task:d}"
-        return cast(Batch, self.request("DELETE", f"{job_path(job_id)}/batch{below}"))
+        return cast(Batch, self._job_request("DELETE", job_id, f"/batch{below}"))
 
     def hold(self, job_id: JobRef) -> Batch:
         """Starts no further task until `resume`. Running tasks go on."""
@@ -109,10 +112,10 @@ class Control(Output):
 
     def set_time_limit(self, job_id: JobRef, time: str | None) -> None:
         """Changes the limit of the running and the later tasks, for example to "12h". None is no limit."""
-        self.request("PUT", f"{job_path(job_id)}/time-limit", {"time": time})
+        self._job_request("PUT", job_id, "/time-limit", {"time": time})
 
     def _patch_batch(self, job_id: JobRef, **change: object) -> Batch:
-        return cast(Batch, self.request("PATCH", f"{job_path(job_id)}/batch", change))
+        return cast(Batch, self._job_request("PATCH", job_id, "/batch", change))
 
     def signal(self, job_id: JobRef, signal: str, *, task: int | None = None) -> Signalled:
         """Sends a signal such as "USR1" to the first process of each running task, or of one.

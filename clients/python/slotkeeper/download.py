@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import uuid
-import warnings
 from collections.abc import Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -13,46 +12,80 @@ from typing import Any, NamedTuple
 from .batches import Task
 from .output import Output
 from .results import NAMED_MAX, is_last_attempt, named
-from .search import Pattern, Search
+from .runs import Pipeline, Stage, chosen_stage, stage_job
+from .search import Pattern, Search, is_file_name
 from .transport import Refused, SlotkeeperError
-from .values import JobRef, Paths, id_of, path_texts
+from .values import JobRef, Paths, path_texts, warn
 
 TASKS_AT_ONCE = 8
+NAME_A_PATH = "name a path, or '.' for all files"
 
 
 class Incomplete(SlotkeeperError):
-    """A download lacks something. `files` have arrived whole, and `missing` has the causes by task."""
+    """A download lacks something. `files` have arrived whole, and `missing` has the causes by task, or for a run by stage."""
 
-    def __init__(self, job_id: str, files: list[Path], missing: dict[int, list[str]]) -> None:
+    def __init__(self, job_id: str, files: list[Path], missing: dict[Any, list[str]]) -> None:
         super().__init__(job_id, files, missing)
         self.job_id, self.files, self.missing = job_id, files, missing
 
     def __str__(self) -> str:
-        by_cause: dict[str, list[str]] = {}
-        for task, causes in self.missing.items():
-            for cause in causes:
-                by_cause.setdefault(cause, []).append(str(task))
+        is_run = any(isinstance(key, str) for key in self.missing)
+        if is_run:
+            lines = [f"stage {stage}: {cause}" for stage, causes in self.missing.items() for cause in causes]
+        else:
+            lines = lines_by_cause(self.missing)
 
-        lines = [f"task{'s' if len(tasks) > 1 else ''} {named(tasks)}: {cause}" for cause, tasks in by_cause.items()]
         if len(lines) > NAMED_MAX:
             lines[NAMED_MAX:] = ["`missing` has the other causes"]
-        return "\n  ".join([f"the copy of job `{self.job_id}` is not complete", *lines])
+        return "\n  ".join([f"the copy of {'pipeline' if is_run else 'job'} `{self.job_id}` is not complete", *lines])
+
+
+def lines_by_cause(missing: Mapping[int, list[str]]) -> list[str]:
+    by_cause: dict[str, list[str]] = {}
+    for task, causes in missing.items():
+        for cause in causes:
+            by_cause.setdefault(cause, []).append(str(task))
+    return [f"task{'s' if len(tasks) > 1 else ''} {named(tasks)}: {cause}" for cause, tasks in by_cause.items()]
 
 
 class Wanted(NamedTuple):
     patterns: list[Pattern]
+    declared: list[str]
     is_all_results: bool
 
 
 class Copy(NamedTuple):
+    """Of one task. `absent` is as in `Search`, and None if the task was not searched."""
+
     files: list[Path]
     problems: list[str]
+    absent: dict[str, str] | None = None
     has_only_results: bool = False
+
+
+def absent_in_all(copies: Mapping[int, Copy], texts: list[str]) -> set[str]:
+    """The patterns that match no file in any searched task."""
+    searched = [copy.absent for copy in copies.values() if copy.absent is not None]
+    return set(texts).intersection(*searched)
+
+
+def problems_except(copy: Copy, excused: set[str]) -> list[str]:
+    """Two patterns can have the same problem, which stays unless both are `excused`."""
+    absent = copy.absent or {}
+    needed = {problem for text, problem in absent.items() if text not in excused}
+    return [problem for problem in copy.problems if problem in needed or problem not in absent.values()]
 
 
 class Download(Output):
     def download(
-        self, job_id: JobRef, path: Paths | None = None, *, to: str | Path, task: int | None = None, attempt: int | None = None
+        self,
+        job_id: JobRef,
+        path: Paths | None = None,
+        *,
+        to: str | Path,
+        stage: str | None = None,
+        task: int | None = None,
+        attempt: int | None = None,
     ) -> list[Path]:
         """Copies files of each succeeded task into `to/TASK/`, or those of one `task` into `to`. Returns the local files.
 
@@ -60,36 +93,91 @@ class Download(Output):
         Files keep their paths in the working directory, and replace local ones.
         If a task or a file is missing, it copies the rest and raises `Incomplete`.
         One `task` need not have succeeded; that gives a warning. So does a folder of which only the results are left.
+
+        For a run, it copies one `stage` as a job, or else each stage into `to/STAGE/TASK/`. A `task` needs a `stage`.
+        It then leaves out the skipped stages, and a path has to exist in only one stage.
         """
         if task is None and attempt is not None:
             raise TypeError("`attempt` needs a `task`")
+        texts = path_texts(path)
+        if path is not None and not texts:
+            raise ValueError(f"`path` is empty; {NAME_A_PATH}")
 
-        job_id = id_of(job_id)
+        def of_job(job: str) -> list[Path]:
+            return self._download_job(job, texts, Path(to), task, attempt)
+
+        def of_run(run: Pipeline) -> list[Path]:
+            return self._download_run(run, texts, Path(to)) if task is None else of_job(chosen_stage(run, None)["job_id"])
+
+        return self._for_job_or_run(job_id, stage, of_job, of_run)
+
+    def _wanted(self, job_id: str, texts: list[str] | None) -> Wanted:
         declared = self.batch(job_id).get("results", [])
-        texts = declared if path is None else path_texts(path)
-        if not texts:
-            cause = f"job `{job_id}` declares no results" if path is None else "`path` is empty"
-            raise ValueError(f"{cause}; name a path, or '.' for all files")
-        wanted = Wanted([Pattern(text) for text in texts], is_all_results=path is None)
+        return Wanted([Pattern(text) for text in texts or declared], declared, is_all_results=texts is None)
+
+    def _download_job(self, job_id: str, texts: list[str] | None, to: Path, task: int | None, attempt: int | None) -> list[Path]:
+        wanted = self._wanted(job_id, texts)
+        if not wanted.patterns:
+            raise ValueError(f"job `{job_id}` declares no results; {NAME_A_PATH}")
 
         if task is None:
-            copies = self._copy_tasks(job_id, wanted, Path(to))
+            copies = self._copy_tasks(job_id, wanted, to)
         else:
             process = self._attempt(job_id, task, attempt)
             outcomes = {record["allocation_id"]: record["outcome"] for record in self._records(job_id, task)}
             if outcomes.get(process["allocation_id"]) != "succeeded":
-                doubt = f"no success is recorded for this attempt of task {task}, so its files may be incomplete"
-                warnings.warn(f"job `{job_id}`: {doubt}", stacklevel=2)
-            copies = {task: self._copy(process, wanted, Path(to))}
-
-        reduced = [str(index) for index, copy in copies.items() if copy.has_only_results]
-        if reduced and not set(texts) <= set(declared):
-            warnings.warn(f"job `{job_id}`: only the stored results are left of these tasks: {named(reduced)}", stacklevel=2)
+                warn(f"job `{job_id}`: no success is recorded for this attempt of task {task}, so its files may be incomplete")
+            copies = {task: self._copy(process, wanted, to)}
+        warn_if_reduced(job_id, copies, wanted)
 
         files = [file for copy in copies.values() for file in copy.files]
         if missing := {index: copy.problems for index, copy in copies.items() if copy.problems}:
             raise Incomplete(job_id, files, missing)
         return files
+
+    def _download_run(self, run: Pipeline, texts: list[str] | None, to: Path) -> list[Path]:
+        by_stage: dict[str, dict[int, Copy]] = {}
+        missing: dict[str, list[str]] = {}
+        for stage in run["stages"]:
+            try:
+                if copies := self._copy_stage(stage, texts, to):
+                    by_stage[stage["stage"]] = copies
+            except (Refused, LookupError) as error:
+                missing[stage["stage"]] = [str(error)]
+        if not by_stage and not missing:
+            if all(stage["status"] == "skipped" for stage in run["stages"]):
+                raise LookupError(f"no stage of pipeline `{run['pipeline_id']}` has run")
+            raise ValueError(f"no stage of pipeline `{run['pipeline_id']}` that has run declares results; {NAME_A_PATH}")
+
+        # A stage may lack a path that another stage has.
+        lacking = {name: absent_in_all(copies, texts or []) for name, copies in by_stage.items()}
+        nowhere = set(texts or ()).intersection(*lacking.values())
+        for name, copies in by_stage.items():
+            problems = {index: problems_except(copy, lacking[name] - nowhere) for index, copy in copies.items()}
+            if lines := lines_by_cause(problems):
+                missing[name] = lines
+
+        files = [file for copies in by_stage.values() for copy in copies.values() for file in copy.files]
+        if missing:
+            raise Incomplete(run["pipeline_id"], files, missing)
+        return files
+
+    def _copy_stage(self, stage: Stage, texts: list[str] | None, to: Path) -> dict[int, Copy]:
+        """Empty for a stage that has nothing to give."""
+        if stage["status"] == "skipped":
+            return {}
+        job_id, name = stage_job(stage), stage["stage"]
+        if not is_file_name(name):
+            raise LookupError("its name is no file name")
+
+        # The failure of a stage without results counts too, because later stages are skipped for it.
+        wanted = self._wanted(job_id, texts)
+        if not wanted.patterns and stage["status"] == "succeeded":
+            return {}
+
+        copies = self._copy_tasks(job_id, wanted, to / name)
+        warn_if_reduced(job_id, copies, wanted)
+        return copies
 
     def _copy_tasks(self, job_id: str, wanted: Wanted, to: Path) -> dict[int, Copy]:
         tasks = list(self.tasks(job_id))
@@ -130,7 +218,13 @@ class Download(Output):
                     files.append(to / path)
                 except Refused as refusal:
                     problems.append(str(refusal))
-        return Copy(files, list(dict.fromkeys(problems)), search.has_only_results)
+        return Copy(files, list(dict.fromkeys(problems)), search.absent, search.has_only_results)
+
+
+def warn_if_reduced(job_id: str, copies: Mapping[int, Copy], wanted: Wanted) -> None:
+    reduced = [str(index) for index, copy in copies.items() if copy.has_only_results]
+    if reduced and any(pattern.text not in wanted.declared for pattern in wanted.patterns):
+        warn(f"job `{job_id}`: only the stored results are left of these tasks: {named(reduced)}")
 
 
 def write_whole(target: Path, pieces: Iterable[bytes], *, is_executable: bool) -> None:

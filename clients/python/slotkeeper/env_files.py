@@ -48,14 +48,18 @@ def read_secret(name: str, path: Path, confirmed: bool) -> Secret:
     with path.open("rb") as file:
         content = file.read(SECRET_BYTES_MAX + 1)
 
-    value = decode_text(content, source).rstrip("\r\n") if len(content) <= SECRET_BYTES_MAX else ""
+    text = decode_text(content, source) if len(content) <= SECRET_BYTES_MAX else ""
+    # Editors add a line end to a single line, but OpenSSH refuses a key without its last one.
+    has_several_lines = "\n" in text.rstrip("\r\n")
+    value = text if has_several_lines else text.rstrip("\r\n")
+
     if not value or "\0" in value:
         raise ValueError(f"{source} must hold 1 byte to 64 KiB of UTF-8 text without NUL")
     if re.search(rf"^[ \t]*(export )?{re.escape(name)}[ \t]*=", value, re.MULTILINE):
         raise ValueError(f"{source} has a line `{name}=...`; it must hold only the value")
     if is_list_of_variables(value):
         raise ValueError(f"{source} is a list of variables; it must hold only the value")
-    if value != value.strip() and not confirmed:
+    if value != value.strip() and not has_several_lines and not confirmed:
         raise ValueError(
             f"the blanks at the start or the end of {source} are part of the value (if it is meant, set `confirmed`)"
         )

@@ -12,34 +12,54 @@ from pathlib import PurePath
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from .batches import Blocked, fit_warnings, is_final
+from .batches import fit_warnings
 from .jobs import Jobs, job_path, pause
+from .runs import Pipeline, chosen_stage, stage_job
 from .transport import Refused, Unavailable
 from .values import (
     JobRef,
     given,
-    id_of,
+    warn,
 )
 
 # Seconds for which the leader waits for an agent, and an agent for more output.
 ANSWER_TIMEOUT, LOG_WAIT = 5, 5
 UNSYNCED = "may be cut short: the machine restarted before it was synced"
+PROCESS_OR_JOB = "give either a process, or a job with `task` and perhaps `attempt`"
 
 
 class Output(Jobs):
     """A process is an item of `processes` or `attempts`, or an allocation. The store answers, or else its agent."""
 
-    def processes(self, job_id: JobRef, *, task: int | None = None) -> list[dict[str, Any]]:
-        """The launched processes of a job, oldest first. Warns if an agent or the store may have more and does not answer."""
-        found, outages = self._processes(id_of(job_id), task)
+    def processes(self, job_id: JobRef, *, stage: str | None = None, task: int | None = None) -> list[dict[str, Any]]:
+        """The launched processes of a job, oldest first. Warns if an agent or the store may have more and does not answer.
+
+        For a run, those of one `stage`, or else those of each stage in turn. A `task` needs a `stage`.
+        """
+
+        def of_job(job: str) -> list[dict[str, Any]]:
+            found = self._listed_processes(job, task)
+            # The agents may still have the processes of a deleted job, so an unknown id gives an empty list.
+            run = None if found or stage else self._find_run(job)
+            return of_run(run) if run else found
+
+        def of_run(run: Pipeline) -> list[dict[str, Any]]:
+            stages = run["stages"] if task is None else [chosen_stage(run, None)]
+            return [process for own in stages for process in self._listed_processes(stage_job(own), task)]
+
+        return self._for_job_or_run(job_id, stage, of_job, of_run)
+
+    def _listed_processes(self, job_id: str, task: int | None) -> list[dict[str, Any]]:
+        found, outages = self._processes(job_id, task)
         for outage in outages:
-            warnings.warn(outage, stacklevel=2)
+            warn(outage)
         return found
 
     def logs(
         self,
         process: JobRef,
         *,
+        stage: str | None = None,
         task: int | None = None,
         attempt: int | None = None,
         stderr: bool = False,
@@ -51,40 +71,59 @@ class Output(Jobs):
         A gap raises `Refused` after the last piece. One before the `tail`, or in a service's log, only warns.
 
         In place of a process it takes a batch, with a `task` if it has several, and reads `attempt` or else the newest.
+        It also takes a run, with a `stage` if it has several.
         With `follow`, the call waits for a task that is still to start, or raises `Blocked` as `wait` does.
         Raises `LookupError` if there is no such attempt.
         """
-        return self._log(self._process(process, task, attempt, waits=follow), stderr=stderr, tail=tail, follow=follow)
+        return self._log(self._process(process, stage, task, attempt, waits=follow), stderr=stderr, tail=tail, follow=follow)
 
     def files(
-        self, process: JobRef, path: str | PurePath = ".", *, task: int | None = None, attempt: int | None = None
+        self,
+        process: JobRef,
+        path: str | PurePath = ".",
+        *,
+        stage: str | None = None,
+        task: int | None = None,
+        attempt: int | None = None,
     ) -> Iterator[dict[str, Any]]:
         """The entries of a directory in the working directory, each with `name`, `kind` and `size`.
 
         Takes a process or a task, as `logs` does. Warns if the list is that of the store, which lacks the other files.
         """
-        return self._files(self._process(process, task, attempt), str(path))
+        return self._files(self._process(process, stage, task, attempt), str(path))
 
     def read_file(
-        self, process: JobRef, path: str | PurePath, *, task: int | None = None, attempt: int | None = None
+        self,
+        process: JobRef,
+        path: str | PurePath,
+        *,
+        stage: str | None = None,
+        task: int | None = None,
+        attempt: int | None = None,
     ) -> Iterator[bytes]:
         """A file of the working directory in pieces. Raises `Refused` if it is missing, changes, or may be cut short.
 
         Takes a process or a task, as `logs` does.
         """
-        return self._file(self._process(process, task, attempt), str(path))
+        return self._file(self._process(process, stage, task, attempt), str(path))
 
-    def _process(self, process: JobRef, task: int | None, attempt: int | None, *, waits: bool = False) -> Mapping[str, Any]:
-        advice = "give either a process, or a job with `task` and perhaps `attempt`"
+    def _process(
+        self, process: JobRef, stage: str | None, task: int | None, attempt: int | None, *, waits: bool = False
+    ) -> Mapping[str, Any]:
         if isinstance(process, Mapping) and "allocation_id" in process:
-            if task is not None or attempt is not None:
-                raise TypeError(advice)
+            if stage is not None or task is not None or attempt is not None:
+                raise TypeError(PROCESS_OR_JOB)
             return process
 
-        job_id = id_of(process)
+        def of_job(job_id: str) -> Mapping[str, Any]:
+            return self._task_process(job_id, task, attempt, waits=waits)
+
+        return self._for_job_or_run(process, stage, of_job, lambda run: of_job(chosen_stage(run, None)["job_id"]))
+
+    def _task_process(self, job_id: str, task: int | None, attempt: int | None, *, waits: bool) -> Mapping[str, Any]:
         if task is None:
             if self.batch(job_id)["tasks"] > 1:
-                raise TypeError(f"job `{job_id}` has several tasks; {advice}")
+                raise TypeError(f"job `{job_id}` has several tasks; {PROCESS_OR_JOB}")
             task = next(self.tasks(job_id))["index"]
 
         if waits:
@@ -99,11 +138,14 @@ class Output(Jobs):
             pause(time.monotonic() - began)
             with suppress(Unavailable):
                 batch = self.batch(job_id)
-                if batch.get("blocked_by") and not is_final(batch):
-                    raise Blocked(batch)
+                self._raise_if_blocked(batch)
                 for doubt in fit_warnings(batch, told):
-                    warnings.warn(doubt, stacklevel=4)
+                    warn(doubt)
                 is_pending = self._is_pending(job_id, task, attempt)
+
+        # A skipped stage has no pending task, and its earlier attempts ran on another input.
+        if attempt is None:
+            self._raise_if_blocked(self.batch(job_id))
 
     def _is_pending(self, job_id: str, task: int, attempt: int | None) -> bool:
         page = self._relayed(job_id, "", task=task)
@@ -121,7 +163,7 @@ class Output(Jobs):
         # Only the agents list a running attempt, and only the records have one whose machine is gone.
         known: dict[int, Mapping[str, Any]] = {record["attempt"]: record for record in self._records(job_id, task)}
         if attempt not in known:
-            known.update((process["task"]["attempt"], process) for process in self.processes(job_id, task=task))
+            known.update((process["task"]["attempt"], process) for process in self._listed_processes(job_id, task))
         wanted = max(known, default=1) if attempt is None else attempt
         if wanted not in known:
             raise LookupError(f"no record and no agent has attempt {wanted} of task {task} of job `{job_id}`")

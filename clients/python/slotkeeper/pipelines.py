@@ -5,40 +5,24 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import timedelta
-from typing import Any, TypedDict, cast
-from urllib.parse import quote
+from typing import Any, cast
 
-from .batches import Blocked, fit_warnings
+from .batches import Batch, fit_warnings, is_final
 from .control import Control
 from .credentials import Credentials
-from .submission import Draft, Submission, draft_of, keep_secrets_out, warn_if_not_notified
-from .values import seconds, warn
+from .env_files import EnvFile, EnvFiles, Secret, read_secrets
+from .jobs import pause
+from .runs import STAGES_MAX, Pipeline, PipelineFailed, is_unfinished, pipeline_path, visible_stages
+from .submission import Draft, Submission, draft_of, keep_secrets_out
+from .transport import Refused, SlotkeeperError, Unavailable
+from .values import JobRef, seconds, warn
 
-STAGES_MAX, PIPELINE_BYTES_MAX = 100, 2 << 20
+PIPELINE_BYTES_MAX = 2 << 20
 
 # The options of `submit` for each stage, by the stage's name.
 Stages = Mapping[str, Mapping[str, Any]]
-
-
-class Stage(TypedDict):
-    """`status` is "skipped" if the stage needed a failure, and None if its job was deleted or is in the store's history."""
-
-    stage: str
-    job_id: str
-    status: str | None
-
-
-class Pipeline(TypedDict):
-    """`status` is as that of a batch, or None if it depends on a stage without a status."""
-
-    pipeline_id: str
-    status: str | None
-    stages: list[Stage]
-
-
-def pipeline_path(pipeline: str | Pipeline) -> str:
-    return f"/v1/pipelines/{quote(pipeline if isinstance(pipeline, str) else pipeline['pipeline_id'], safe='')}"
 
 
 def stage_drafts(credentials: Credentials, stages: Stages, common: Mapping[str, Any]) -> dict[str, Draft]:
@@ -72,9 +56,9 @@ class Pipelines(Submission, Control):
         drafts = stage_drafts(self._credentials(), stages, common)
         answer = self.request("POST", "/v1/pipelines", {"pipeline_id": pipeline_id, "stages": self._complete_stages(drafts)})
 
+        self._warn_if_not_notified(drafts.values())
         told: set[str] = set()
-        for draft, batch in zip(drafts.values(), answer["stages"]):
-            warn_if_not_notified(draft, batch.get("notify", ()))
+        for batch in answer["stages"]:
             for doubt in fit_warnings(batch, told):
                 warn(doubt)
         return self.pipeline(pipeline_id)
@@ -85,48 +69,88 @@ class Pipelines(Submission, Control):
             self._complete(draft, draft.options.get("queue"))
         return [{"job_id": name, **draft.submission()} for name, draft in drafts.items()]
 
-    def pipeline(self, pipeline: str | Pipeline) -> Pipeline:
-        """The status of a pipeline, or of the run of a schedule with stages. Each stage can be passed as a job."""
-        return cast(Pipeline, self.request("GET", pipeline_path(pipeline)))
+    def wait_pipeline(self, pipeline: JobRef, *, timeout: float | timedelta | None = None) -> Pipeline:
+        """Returns the pipeline once it has succeeded. Otherwise raises `PipelineFailed`, once its last stage has ended.
 
-    def wait_pipeline(self, pipeline: str | Pipeline, *, timeout: float | timedelta | None = None) -> Pipeline:
-        """Returns the pipeline once each stage has finished, or waits for a stage that has failed.
-
-        Warns and raises as `wait` does, but raises `Blocked` only for a job outside the pipeline.
-        Also warns of a stage that has succeeded without some of its input.
+        Raises `Blocked` if no stage has failed, and the remaining ones wait for a failed job outside the pipeline.
+        Warns, raises `TimeoutError` and outlasts an outage as `wait` does.
         """
-        deadline = None if timeout is None else time.monotonic() + seconds(timeout)
-        jobs = [stage["job_id"] for stage in self.pipeline(pipeline)["stages"]]
+        timeout = None if timeout is None else seconds(timeout)
+        began, run = time.monotonic(), self.pipeline(pipeline)
+        told: set[str] = set()
 
-        for job in jobs:
+        while is_unfinished(run):
+            with suppress(Unavailable):
+                self._check_progress(run, told)
+
+            waited = time.monotonic() - began
+            if timeout is not None and waited >= timeout:
+                jobs = ", ".join(f"`{stage['job_id']}`" for stage in run["stages"] if is_unfinished(stage))
+                late = f"pipeline `{run['pipeline_id']}` was still {run['status']} at the last answer within {waited:.1f} s"
+                raise TimeoutError(f"{late}; unfinished jobs: {jobs}" if jobs else late)
+
+            pause(waited)
+            with suppress(Unavailable):
+                run = self.pipeline(run)
+
+        self._check_results(run, None if timeout is None else began + timeout)
+        if run["status"] != "succeeded":
+            raise PipelineFailed(run)
+        return run
+
+    def _check_progress(self, run: Pipeline, told: set[str]) -> None:
+        """Warns if the next stage fits no machine, and raises `Blocked` if no unfinished stage can start."""
+        blocked: list[Batch] = []
+        for stage in filter(is_unfinished, run["stages"]):
             try:
-                self.wait(job, timeout=None if deadline is None else deadline - time.monotonic())
-            except Blocked as blocked:
-                if blocked.blocked_by not in jobs:
-                    raise
+                batch = self.batch(stage)
+            except Refused:
+                # The job was just deleted, which the next reading of the pipeline shows.
+                return
 
-        finished = self.pipeline(pipeline)
-        self._warn_of_missing_inputs(finished)
-        return finished
+            for doubt in fit_warnings(batch, told):
+                warn(doubt)
+            if is_final(batch) or not batch.get("blocked_by"):
+                return
+            blocked.append(batch)
 
-    def cancel_pipeline(self, pipeline: str | Pipeline) -> Pipeline:
+        # A stage that the caller may not see can still be running.
+        if blocked and run["status"] == "waiting":
+            self._raise_if_blocked(blocked[0])
+
+    def _check_results(self, run: Pipeline, deadline: float | None) -> None:
+        for stage in run["stages"]:
+            if stage["status"] not in ("succeeded", "failed", "cancelled"):
+                continue
+            try:
+                self._warn_of_missing_results(self.batch(stage), None if deadline is None else deadline - time.monotonic())
+            except SlotkeeperError as error:
+                warn(f"job `{stage['job_id']}`: its results could not be checked: {error}")
+
+    def cancel_pipeline(self, pipeline: JobRef) -> Pipeline:
         """Cancels all stages that have not finished."""
         return cast(Pipeline, self.request("POST", f"{pipeline_path(pipeline)}/cancel"))
 
-    def retry_pipeline(self, pipeline: str | Pipeline) -> Pipeline:
-        """Runs the failed and cancelled tasks of all stages again. To change a stage, pass it to `retry`.
+    def retry_pipeline(self, pipeline: JobRef, *, env_files: EnvFiles | None = None, confirmed: bool = False) -> Pipeline:
+        """Runs the failed and cancelled tasks of all stages again, and then each stage that comes after one of them.
 
-        Warns of a stage that has succeeded without some of its input, because it does not run again.
+        `env_files` replaces each of its secrets in all stages that have it. For any other change, pass a stage to `retry`.
         """
-        retried: Pipeline = self.request("POST", f"{pipeline_path(pipeline)}/retry")
-        self._warn_of_missing_inputs(retried)
-        return retried
+        secrets = read_secrets(env_files, confirmed)
+        body = {"env_files": self._upload_for_stages(secrets, self.pipeline(pipeline))} if secrets else None
+        return cast(Pipeline, self.request("POST", f"{pipeline_path(pipeline)}/retry", body))
 
-    def _warn_of_missing_inputs(self, pipeline: Pipeline) -> None:
-        """With `after_any`, a stage can succeed on a part of its input. A later retry of its source does not repeat it."""
-        batches = {stage["job_id"]: self.batch(stage) for stage in pipeline["stages"] if stage["status"] == "succeeded"}
-        for job, batch in batches.items():
-            unfinished = {other["job_id"] for other in batch.get("dependencies", ()) if other["status"] != "succeeded"}
-            finished_later = {other for other in batches if (batches[other]["ended_at"] or "") > (batch["ended_at"] or "")}
-            for source in sorted((unfinished | finished_later).intersection(batch.get("input_from", ()))):
-                warn(f"job `{job}` has succeeded without the failed tasks of job `{source}`, and does not run again")
+    def _upload_for_stages(self, secrets: Mapping[str, Secret], run: Pipeline) -> dict[str, EnvFile]:
+        """The servers expect each secret in the queue of the first stage that has it, and copy it for the others."""
+        first_jobs: dict[str, str] = {}
+        for stage in visible_stages(run):
+            for name in self.batch(stage).get("env_files", ()):
+                first_jobs.setdefault(name, stage["job_id"])
+        if unknown := sorted(secrets.keys() - first_jobs.keys()):
+            raise ValueError(f"no stage has the secret `{unknown[0]}`, and a retry adds none")
+
+        uploaded: dict[str, EnvFile] = {}
+        for name, secret in secrets.items():
+            job = self.job(first_jobs[name])
+            uploaded |= self._upload_secrets({name: secret}, job["queue"], job["job_id"])
+        return uploaded

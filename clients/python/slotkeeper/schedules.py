@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import date, timedelta
 from pathlib import Path
 from typing import Any, TypedDict, cast
 from urllib.parse import quote, urlencode
 
 from .env_files import EnvFile, EnvFiles, check_count, read_secrets, recorded_paths
-from .pipelines import Pipelines, Stage, Stages, stage_drafts
+from .pipelines import Pipelines, Stages, stage_drafts
+from .runs import Stage
 from .scripts import excerpts
-from .submission import Draft, command_of, read_sources, warn_if_not_notified
+from .submission import Draft, command_of, keep_secrets_out, read_sources
 from .tables import Lines, Rows
 from .transport import Refused
 from .values import Word, date_text, given, warn, word
@@ -22,7 +23,7 @@ class OptionalRunMembers(TypedDict, total=False):
 
 
 class ScheduledRun(OptionalRunMembers):
-    """`status` is None if the job was deleted, or is in the store's history. With `stages`, `job_id` is a pipeline's id."""
+    """`status` is None if the cluster no longer knows it. With `stages`, `job_id` is a pipeline's id."""
 
     at: str
     job_id: str
@@ -68,16 +69,37 @@ def jobs_in(schedule: Schedule) -> Sequence[dict[str, Any]]:
     return schedule.get("stages") or [dict(schedule)]
 
 
-def check_privacy(earlier: Schedule, drafts: Iterable[Draft]) -> None:
+def job_named(schedule: Schedule, stage: str) -> dict[str, Any]:
+    """Empty if there is no such stage. The job of a schedule without stages has the name ""."""
+    return next((job for job in jobs_in(schedule) if job.get("stage", "") == stage), {})
+
+
+def secret_files(schedule: Schedule) -> set[Path]:
+    return recorded_paths(file for job in jobs_in(schedule) for file in job.get("env_files", {}).values())
+
+
+def check_privacy(earlier: Schedule, drafts: Mapping[str, Draft]) -> None:
     """A forgotten option must not show colleagues what was private."""
     was_private = any(job.get("private_env") for job in jobs_in(earlier))
     secrets = {name for job in jobs_in(earlier) for name in job.get("env_files", ())}
 
-    for draft in drafts:
-        variables = set(draft.launch["env"])
-        if draft.private_env is None and (variables & secrets or (was_private and (variables or draft.table))):
+    for stage, draft in drafts.items():
+        # What this stage has shown before stays readable, so that an unchanged definition passes.
+        before = job_named(earlier, stage)
+        public = {} if before.get("private_env") else before
+        shown = set((public.get("launch") or {}).get("env", ())).difference(before.get("env_files", ()))
+        variables = set(draft.launch["env"]) - shown
+        has_new_table = draft.table and not public.get("table_variables")
+
+        if draft.private_env is None and (variables & secrets or (was_private and (variables or has_new_table))):
             advice = "pass `private_env=True`, or `private_env=False` to let your colleagues read the new ones"
             raise ValueError(f"schedule `{earlier['name']}` has private values; {advice}")
+
+
+def keep_queues(earlier: Schedule, drafts: Mapping[str, Draft]) -> None:
+    """An upload must go to the queue that the servers keep: that of the same stage, or else that of the first."""
+    for stage, draft in drafts.items():
+        draft.options.setdefault("queue", job_named(earlier, stage).get("queue", earlier["queue"]))
 
 
 def warn_if_no_run_can_start(schedule: Schedule) -> None:
@@ -106,7 +128,8 @@ class Schedules(Pipelines):
         The other options are those of `submit`, except `hold`, dependencies and `idempotency_key`.
         With `stages`, each run is a pipeline, and the other options are the common ones of `submit_pipeline`.
         No run is earlier than `begin`. Warns if no run can start on the present machines.
-        After a replacement, the answer lists the `changes`. If the schedule had private values, `private_env` must be given.
+        A replacement keeps the owner, and the queue unless it names another. The answer lists the `changes`, which are none
+        if the options and the files' contents are the same. If the schedule had private values, `private_env` must be given.
         """
         options.update(launcher=launcher, args=args, dir=dir, each_line=each_line, each_row=each_row)
         # The API takes the date of the whole schedule from the first stage.
@@ -115,14 +138,16 @@ class Schedules(Pipelines):
         first = next(iter(drafts.values()))
         first.body.update(given(begin=begin))
         if earlier := self._existing_schedule(schedule):
-            check_privacy(earlier, drafts.values())
+            check_privacy(earlier, drafts)
+            keep_queues(earlier, drafts)
+            # A forgotten `env_files` must not upload the password with the folder.
+            keep_secrets_out(list(drafts.values()), secret_files(earlier))
 
         completed = self._complete_stages(drafts)
         work = {"job": first.submission()} if stages is None else {"stages": completed}
         stored: Schedule = self.request("PUT", schedule_path(schedule), given(every=every, zone=zone, **work))
 
-        for draft, job in zip(drafts.values(), jobs_in(stored)):
-            warn_if_not_notified(draft, job["notify"])
+        self._warn_if_not_notified(drafts.values())
         warn_if_no_run_can_start(stored)
         return stored
 
@@ -166,8 +191,7 @@ class Schedules(Pipelines):
             body["env_files"] = self._upload_secrets(secrets, earlier["queue"], None)
         if folder:
             self._require_store("a new `dir`")
-            recorded = recorded_paths(file for job in jobs_in(earlier) for file in job.get("env_files", {}).values())
-            folder.leave_out(recorded | {secret.path for secret in secrets.values()})
+            folder.leave_out(secret_files(earlier) | {secret.path for secret in secrets.values()})
             scripts = excerpts((word for job in jobs_in(earlier) for word in command_of(job)), {}, folder)
             if scripts and not confirmed:
                 body["scripts"] = scripts

@@ -13,6 +13,11 @@ from .ignore import translate
 from .transport import Refused
 
 
+def is_file_name(name: str) -> bool:
+    """A name comes from another machine, and must not lead out of the local folder."""
+    return name not in ("", "..") and PurePath(name).name == name
+
+
 class Pattern:
     """`start` is the path before the first wildcard. Each of `parts` matches one name below it, and None is `**`."""
 
@@ -31,13 +36,17 @@ class Pattern:
 
 
 class Search:
-    """`read_pages` lists a path of the process. `problems` say why files may be missing."""
+    """`read_pages` lists a path of the process. `problems` say why files may be missing.
+
+    `absent` has the problem of each pattern that is known to match no file.
+    """
 
     def __init__(self, read_pages: Callable[[str], Iterator[dict[str, Any]]]) -> None:
         self._read_pages = read_pages
         self._listed: dict[PurePosixPath, list[dict[str, Any]]] = {}
         self.found: dict[PurePosixPath, dict[str, Any]] = {}
         self.problems: list[str] = []
+        self.absent: dict[str, str] = {}
         self.has_only_results = False
 
     def add(self, pattern: Pattern) -> None:
@@ -45,12 +54,28 @@ class Search:
             top = self._pages(pattern.start)[0]["file"]
         except Refused as refusal:
             self.problems.append(str(refusal))
+            if self._is_absent(pattern.start):
+                self.absent[pattern.text] = str(refusal)
             return
 
         found = dict(self._visit(pattern.start, top, pattern.parts, follows_links=True))
         if not any(entry["kind"] == "file" for entry in found.values()):
-            self.problems.append(f"no file matches `{pattern.text}`")
+            self.absent[pattern.text] = f"no file matches `{pattern.text}`"
+            self.problems.append(self.absent[pattern.text])
         self.found.update(found)
+
+    def _is_absent(self, path: PurePosixPath) -> bool:
+        """A missing path and an unreadable one are refused alike, so this asks the directory above."""
+        if path == path.parent:
+            return False
+        try:
+            pages = self._pages(path.parent)
+        except Refused:
+            return self._is_absent(path.parent)
+
+        self.has_only_results |= any(page.get("only_results") for page in pages)
+        is_listed = any(entry["name"] == path.name for page in pages for entry in page["items"])
+        return not is_listed and not any(page.get("incomplete") for page in pages)
 
     def _visit(
         self, path: PurePosixPath, entry: dict[str, Any], parts: Sequence[re.Pattern[str] | None], *, follows_links: bool = False
@@ -85,8 +110,7 @@ class Search:
             if page.get("incomplete"):
                 self.problems.append("some files were unreadable, or beyond the limits for results")
             for entry in page["items"]:
-                # The names come from another machine, and must not lead out of the local folder.
-                if entry["name"] in ("", "..") or PurePath(entry["name"]).name != entry["name"]:
+                if not is_file_name(entry["name"]):
                     self.problems.append(f"the agent lists {entry['name']!r}, which is no file name")
                 else:
                     yield entry

@@ -16,6 +16,7 @@ from .credentials import Credentials
 from .env_files import EnvFiles, Secret, read_secrets, recorded_paths
 from .folder import Folder
 from .jobs import Job, Jobs, job_path
+from .runs import visible_stages
 from .scripts import excerpts
 from .store import Store
 from .tables import Lines, Rows, Table, read_table
@@ -42,7 +43,7 @@ CONVERSIONS: dict[str, Callable[[Any], object]] = {
     "array": lambda indexes: indexes_text(indexes, "array"),
     "begin": date_text,
     "notify": event_names,
-    **dict.fromkeys(["input_from", "after", "after_any", "after_failure"], ids_of),
+    **dict.fromkeys(["input_from", "after", "after_any", "after_failure", "after_any_failure"], ids_of),
     **dict.fromkeys(["results", "required_results"], path_texts),
 }
 
@@ -112,9 +113,9 @@ def draft_of(
     return Draft(job_id, options, private_env, body, inputs, launcher, launch, sources, folder, table, secrets)
 
 
-def keep_secrets_out(drafts: Sequence[Draft]) -> None:
-    """The upload of one stage can have the secret of another."""
-    secret_files = {secret.path for draft in drafts for secret in draft.secrets.values()}
+def keep_secrets_out(drafts: Sequence[Draft], earlier: Iterable[Path] = ()) -> None:
+    """The upload of one stage can have the secret of another, or one of the `earlier` version of a schedule."""
+    secret_files = {secret.path for draft in drafts for secret in draft.secrets.values()}.union(earlier)
     for draft in drafts if secret_files else ():
         for source in draft.input_sources:
             if source.resolve() in secret_files:
@@ -153,11 +154,6 @@ def command_of(job: Mapping[str, Any]) -> list[str]:
     return list((job.get("launch") or {}).get("args", ()))
 
 
-def warn_if_not_notified(draft: Draft, accepted: Sequence[str]) -> None:
-    if "notify" in draft.body and not accepted:
-        warn("no notification will be sent, because the cluster's operator has not set up a receiver")
-
-
 def check_options(job: Job, options: Mapping[str, object]) -> None:
     if "name" in options and job.get("name") != options["name"]:
         known = f"with the name {job['name']!r}" if "name" in job else "without a name"
@@ -193,6 +189,7 @@ class Submission(Jobs, Store):
         after: JobRefs | None = None,
         after_any: JobRefs | None = None,
         after_failure: JobRefs | None = None,
+        after_any_failure: JobRefs | None = None,
         hold: bool = False,
         begin: str | date | timedelta | None = None,
         notify: str | Iterable[str] | None = None,
@@ -220,6 +217,7 @@ class Submission(Jobs, Store):
         Raises `Refused` if the tasks would probably run on wrong values, unless `confirmed` says that this is meant.
         `input_from` waits as `after` does, and puts the stored results of that job's task N into `inputs/JOB/N/`.
         If `after_any` names that job too, the batch goes on with the results of the tasks that have succeeded.
+        `after_failure` needs all of its jobs to fail, and `after_any_failure` only one.
         No task starts before `begin`: a `datetime`, a `timedelta` from now, or a text such as "2027-01-31T08:00:00Z".
         `notify` names the events to report, of "begin", "end" and "fail". Warns if the cluster has no receiver for them.
         With `private_env`, only the job's owner and operators see the values of `env`.
@@ -239,7 +237,8 @@ class Submission(Jobs, Store):
         options: dict[str, Any] = {
             **given(queue=queue, priority=priority, name=name, begin=begin, notify=notify),
             **given(cpus=cpus, mem=mem, gpus=gpus, time=time, hold=hold or None, max_failures=max_failures),
-            **given(array=array, input_from=input_from, after=after, after_any=after_any, after_failure=after_failure),
+            **given(array=array, input_from=input_from, after=after, after_any=after_any),
+            **given(after_failure=after_failure, after_any_failure=after_any_failure),
             **given(chdir=chdir, stdout=stdout, stderr=stderr, results=results, required_results=required_results),
             **given(stop_grace=stop_grace, signal=signal, image=image, use_entrypoint=use_entrypoint or None),
             **given(dir=dir, each_line=each_line, each_row=each_row, env_files=env_files),
@@ -258,7 +257,7 @@ class Submission(Jobs, Store):
             error.job_id = draft.job_id
             raise
 
-        warn_if_not_notified(draft, batch.get("notify", ()))
+        self._warn_if_not_notified([draft])
         for doubt in fit_warnings(batch):
             warn(doubt)
         return batch
@@ -275,33 +274,65 @@ class Submission(Jobs, Store):
         dir: str | Path | None = None,
         each_line: Lines | None = None,
         each_row: Rows | None = None,
+        env_files: EnvFiles | None = None,
         confirmed: bool = False,
     ) -> Batch:
         """Runs the failed and cancelled tasks again, or those of `task`, such as 6, [6, 18] or "20-25".
 
         The other options replace those of `submit` for these tasks. A corrected table has as many rows as the first.
-        Warns if the tasks cannot start on the present machines.
+        `env_files` replaces secrets that the job has, for all tasks that start from now on.
+        The later stages of a pipeline run again too. Warns if the tasks cannot start on the present machines.
         """
         chosen = given(tasks=indexes_text(task, "task")) if isinstance(task, Iterable) else given(task=task)
         body = given(**chosen, cpus=cpus, mem=mem, gpus=gpus, time=time)
+        secrets = read_secrets(env_files, confirmed)
         folder, table = read_sources(self._credentials(), dir, each_line, each_row)
 
-        queue = self.job(job_id)["queue"] if folder or table else None
+        queue = self.job(job_id)["queue"] if folder or table or secrets else None
         if confirmed:
             body["confirmed"] = True
+        if secrets:
+            if unknown := sorted(secrets.keys() - self.batch(job_id).get("env_files", {}).keys()):
+                raise ValueError(f"job `{id_of(job_id)}` has no secret `{unknown[0]}`, and a retry adds none")
+            body["env_files"] = self._upload_secrets(secrets, queue, id_of(job_id))
         if folder:
             self._require_store("a new `dir`")
             earlier = self.batch(job_id)
-            folder.leave_out(recorded_paths(earlier.get("env_files", {}).values()))
+            folder.leave_out(self._secret_files(earlier) | {secret.path for secret in secrets.values()})
             body.update(given(scripts=excerpts(command_of(earlier), {}, folder) or None))
             body["dir_id"] = self._upload(folder.chunks(), queue, job_id=id_of(job_id))
         if table:
             body["table"] = self._upload_table(table, queue, id_of(job_id))
 
-        batch: Batch = self.request("POST", f"{job_path(job_id)}/batch/retry", body)
+        batch: Batch = self._job_request("POST", job_id, "/batch/retry", body)
         for doubt in fit_warnings(batch):
             warn(doubt)
         return batch
+
+    def _secret_files(self, batch: Batch) -> set[Path]:
+        """The files that the secrets of a batch came from, and those of the other stages, which can be in the same folder."""
+        job_id = batch["job_id"]
+        if "run" in batch:
+            run_ids = [batch["run"]["id"]] if batch["run"] else []
+        else:
+            # A server of 0.7.0 does not name the run. A stage's job is `RUN-STAGE`, and both parts can have hyphens.
+            run_ids = [job_id[:end] for end, character in enumerate(job_id) if character == "-"]
+
+        files = recorded_paths(batch.get("env_files", {}).values())
+        for run in filter(None, map(self._find_run, run_ids)):
+            for stage in visible_stages(run):
+                # The job may be deleted.
+                with suppress(Refused):
+                    files |= recorded_paths(self.batch(stage).get("env_files", {}).values())
+        return files
+
+    def _warn_if_not_notified(self, drafts: Iterable[Draft]) -> None:
+        if not any("notify" in draft.body for draft in drafts):
+            return
+        # The work is stored already, so a failure of this question must not look like a failed submission.
+        with suppress(SlotkeeperError):
+            if not self.request("GET", "/v1/notifications")["has_receiver"]:
+                warn("no notification is sent, because the cluster's operator has not set up a receiver")
 
     def _matching_job(self, draft: Draft) -> Job | None:
         running = None if draft.job_id is None else self._running_job(draft.job_id)

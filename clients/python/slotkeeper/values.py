@@ -53,6 +53,8 @@ def id_of(job: object) -> str:
     # An attempt has a `job_id` too, but `cancel(attempt)` must not stop its whole job.
     if isinstance(job, Mapping) and "job_id" in job and "allocation_id" not in job:
         return str(job["job_id"])
+    if isinstance(job, Mapping) and "pipeline_id" in job:
+        raise TypeError(f"`{job['pipeline_id']}` is a pipeline, and a single job is needed; pass one of its `stages`")
     raise TypeError(f"a job is an id, or an answer of `submit`, `batch` or `job`, not {job!r:.80}")
 
 
@@ -60,7 +62,8 @@ def ids_of(jobs: JobRefs | None) -> list[str] | None:
     if jobs is None:
         return None
     # Job "12" is not the jobs 1 and 2, and an answer is not a list of its keys.
-    if isinstance(jobs, str) or not isinstance(jobs, Iterable) or (isinstance(jobs, Mapping) and "job_id" in jobs):
+    is_answer = isinstance(jobs, Mapping) and ("job_id" in jobs or "pipeline_id" in jobs)
+    if isinstance(jobs, str) or not isinstance(jobs, Iterable) or is_answer:
         return [id_of(jobs)]
     return [id_of(job) for job in jobs] or None
 

@@ -1,14 +1,17 @@
 """Schedules, `begin` and `notify`."""
 
 import json
+import os
 import time
+import warnings
 from datetime import UTC, date, datetime, timedelta, timezone
 
 import pytest
 from harness import Fleet, Sandbox, Security, wait_for, write_toml
-from slotkeeper import Refused, Schedule, ScheduledRun, SkippedRun
+from slotkeeper import Refused, Schedule, ScheduledRun, SkippedRun, Unavailable
 
-from .dev_cluster import PATIENCE_SECONDS, SecureCluster, invited_cluster, outputs, shell_agent, shell_cluster
+from .dev_cluster import PATIENCE_SECONDS, SecureCluster, dev_cluster, invited_cluster, outputs, shell_agent, shell_cluster
+from .test_folders import make
 
 # A warning that no test expects is a fault.
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")
@@ -80,11 +83,24 @@ def test_the_receiver_gets_the_events_of_a_batch_and_of_a_scheduled_run(tmp_path
     assert events() == {("good", "end"), (run, "fail")}
 
 
-def test_notify_warns_without_a_receiver(cluster):
-    with pytest.warns(UserWarning, match="no notification will be sent") as caught:
-        cluster.submit(None, "sh", ["true"], notify="fail")
-        cluster.delete_schedule(cluster.put_schedule("silent", "sh", ["true"], every="365d", notify="fail"))
-    assert [warning.filename for warning in caught] == [__file__] * 2
+def test_notify_is_kept_with_a_warning_without_a_receiver(cluster):
+    with pytest.warns(UserWarning, match="has not set up a receiver") as caught:
+        batch = cluster.submit(None, "sh", ["true"], notify="fail")
+        schedule = cluster.put_schedule("silent", "sh", ["true"], every="365d", notify="fail")
+        cluster.submit_pipeline("quiet", {"a": {}, "b": {}}, launcher="sh", args=["true"], notify="fail")
+    assert [warning.filename for warning in caught] == [__file__] * 3
+    assert batch["notify"] == schedule["notify"] == ["fail"]
+
+
+def test_a_submission_stands_if_the_question_for_a_receiver_fails(cluster, monkeypatch):
+    def failing(method, path, *more, **options):
+        if path == "/v1/notifications":
+            raise Unavailable("no leader", None)
+        return request(method, path, *more, **options)
+
+    request = cluster.request
+    monkeypatch.setattr(cluster, "request", failing)
+    assert cluster.submit(None, "sh", ["true"], notify="fail")["notify"] == ["fail"]
 
 
 def test_a_schedule_whose_runs_cannot_start_gives_a_warning(cluster):
@@ -154,6 +170,67 @@ def test_a_bad_schedule_is_refused(cluster, options, text):
     with pytest.raises(Refused, match=text):
         cluster.put_schedule("bad", "sh", ["true"], **{"every": "@daily", **options})
     assert "bad" not in [schedule["name"] for schedule in cluster.schedules()]
+
+
+def checkout(folder, date):
+    """The same files, whose dates begin at `date`. An odd `date` reverses their order."""
+    make(folder, {"report.sh": "echo $DB $SLOTKEEPER_ROW_RATE", "lib/data": "1", "rows.csv": "rate\n2\n", "db": "swordfish"})
+    for age, file in enumerate(sorted(folder.rglob("*"), reverse=date % 2 == 1)):
+        os.utime(file, (date + age, date + age))
+    return folder
+
+
+def work_in(folder):
+    inputs = {"dir": folder, "each_row": folder / "rows.csv", "env_files": {"DB": folder / "db"}}
+    return {"command": ["sh", "report.sh"], **inputs}
+
+
+def test_an_unchanged_definition_changes_nothing_from_a_fresh_folder_or_an_admin(tmp_path):
+    def put(client, folder, **queue):
+        work = work_in(folder)
+        stages = {"private": {**work, "env": {"KEY": 1}, "private_env": True}, "public": {**work, "env": {"RATE": 2}}}
+        return [
+            client.put_schedule("job", every="365d", **work, **queue),
+            client.put_schedule("stages", every="365d", stages=stages, **queue),
+        ]
+
+    # The first administrator's token has no user.
+    warnings.filterwarnings("ignore", "your token has no user")
+    with invited_cluster(make(tmp_path, {"cluster": None}) / "cluster") as cluster:
+        cluster.start_agent("worker")
+        alice = cluster.add_user("alice", "team")
+        put(alice, checkout(tmp_path / "first", 1_000_000_000), queue="team")
+
+        for number, client in enumerate([alice, cluster.client()]):
+            for schedule in put(client, checkout(tmp_path / f"fresh-{number}", 1_100_000_001 + number)):
+                assert (schedule["changes"], schedule["owner"], schedule["queue"]) == ([], "alice", "team")
+
+        # The uploads of a real change must serve the owner's runs too.
+        changed = make(checkout(tmp_path / "changed", 1_200_000_000), {"db": "marlin", "rows.csv": "rate\n3\n"})
+        job, _ = put(cluster.client(), changed)
+        assert job["changes"] and (job["owner"], job["queue"]) == ("alice", "team")
+        assert outputs(alice, alice.run_schedule(job)) == ["marlin 3\n"]
+
+
+def test_a_replaced_stage_keeps_its_queue_and_a_new_stage_joins_the_first(cluster, tmp_path):
+    for queue in ("one", "two", "three"):
+        cluster.request("PUT", f"/v1/queues/{queue}", {})
+    work = {"launcher": "sh", "args": ["cat word"], "every": "365d", "dir": make(tmp_path, {"word": "old"})}
+    cluster.put_schedule("queues", stages={"a": {"queue": "one"}, "b": {"queue": "two"}, "c": {"queue": "two"}}, **work)
+
+    make(tmp_path, {"word": "new"})
+    replaced = cluster.put_schedule("queues", stages={"a": {}, "b": {}, "c": {"queue": "three"}, "d": {}}, **work)
+    assert [stage["queue"] for stage in replaced["stages"]] == ["one", "two", "three", "one"]
+    run = cluster.wait_pipeline(cluster.run_schedule(replaced), timeout=PATIENCE_SECONDS)
+    assert run["schedule"] == "queues"
+    assert [outputs(cluster, stage) for stage in run["stages"]] == [["new"]] * 4
+
+
+def test_without_a_store_files_with_later_dates_in_the_same_order_change_no_schedule(tmp_path):
+    with dev_cluster(options=["--store", "off"]) as cluster, shell_agent(cluster, tmp_path):
+        cluster.put_schedule("small", "sh", ["ls"], every="365d", dir=checkout(tmp_path / "first", 1_000_000_000))
+        fresh = checkout(tmp_path / "fresh", 1_100_000_000)
+        assert cluster.put_schedule("small", "sh", ["ls"], every="365d", dir=fresh)["changes"] == []
 
 
 def test_a_person_schedules_a_command_with_private_values(tmp_path):
