@@ -1,5 +1,7 @@
 // Calls the API of the replica that served the page.
 
+import { words } from "./format.js";
+
 export const TIMEOUT_MS = 15000;
 const TRIES = 8;
 /** How long reads wait for the revision of this page's last write. */
@@ -9,6 +11,9 @@ const RARELY_MS = 10000;
 const TOKEN_KEY = "token";
 const FORWARDED_KEY = "forwarded";
 const TOKEN_PATTERN = /^[!-~]+$/;
+
+/** The other tabs at this address. */
+const tabs = new BroadcastChannel("session");
 
 let lastWrite = { revision: 0, at: -Infinity };
 
@@ -43,6 +48,26 @@ export async function signIn(token) {
   location.reload();
 }
 
+/**
+ * Signs in the new tabs of `slotkeeper dashboard`, whose URL works only once. The token stays out of `localStorage`, which would outlive
+ * the command. A token that the user has typed stays in its tab, because behind a proxy other applications can share the address.
+ */
+export function shareSessionWithTabs() {
+  tabs.onmessage = ({ data }) => {
+    const token = stored(TOKEN_KEY);
+    if (data.kind === "ask" && token && session.isForwarded && !session.refusal) {
+      tabs.postMessage({ kind: "answer", token });
+    } else if (data.kind === "answer" && !token) {
+      sessionStorage.setItem(TOKEN_KEY, data.token);
+      sessionStorage.setItem(FORWARDED_KEY, "true");
+      location.reload();
+    } else if (data.kind === "sign_out" && session.isForwarded) {
+      forgetToken();
+    }
+  };
+  if (!session.token) tabs.postMessage({ kind: "ask" });
+}
+
 /** Asks once whose token the page has. Without a token, or without an answer, it is null. */
 export async function identify() {
   if (session.token) session.identity ??= await read("/v1/whoami").catch(() => null);
@@ -70,16 +95,22 @@ export function mayOpen(section) {
 }
 
 /**
- * Among tenants, only its owner changes a person's job. Any owner counts as a person unless the server says otherwise.
- * @param {Api.Job} job
+ * Among tenants, only its owner changes a person's job or schedule. Any owner counts as a person unless the server says otherwise.
+ * @param {Api.Job | Api.Schedule} object
  */
-export function mayChange({ owner, owner_only: isOwnerOnly = owner !== undefined }) {
+export function mayChange({ owner, owner_only: isOwnerOnly = Boolean(owner) }) {
   if (session.identity?.role !== "tenant") return mayOperate();
   return !isOwnerOnly || owner === ownerOf(session.identity);
 }
 
-/** The reload also drops everything that the page has read. */
 export function signOut() {
+  // Another tab would otherwise sign this one in again.
+  if (session.isForwarded) tabs.postMessage({ kind: "sign_out" });
+  forgetToken();
+}
+
+/** The reload also drops everything that the page has read. */
+function forgetToken() {
   sessionStorage.removeItem(TOKEN_KEY);
   location.reload();
 }
@@ -91,10 +122,19 @@ export class ApiError extends Error {
    * @param {Api.Problem} problem
    */
   constructor(status, problem) {
-    super(problem.detail);
+    super(asSentence(problem));
     this.status = status;
     this.problem = problem;
   }
+}
+
+/**
+ * The server writes a detail in lower case, without a full stop, and after the name of the wrong field.
+ * @param {Api.Problem} problem
+ */
+function asSentence({ detail, field }) {
+  const text = field && detail.startsWith(`${field}: `) ? `The ${words(field)} is not valid${detail.slice(field.length)}` : detail;
+  return text.replace(/^[a-z](?=[a-z]* )/, (letter) => letter.toUpperCase()).replace(/\.?$/, ".");
 }
 
 /** @param {number} milliseconds */

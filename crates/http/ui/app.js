@@ -1,6 +1,6 @@
 // The frame of the dashboard: navigation, keys, and when the current view is loaded again.
 
-import { hasStatus, identify, mayOpen, messageOf, session, signIn, signOut, sleep } from "./api.js";
+import { hasStatus, identify, mayOpen, messageOf, session, shareSessionWithTabs, signIn, signOut, sleep } from "./api.js";
 import { byId, h, render } from "./dom.js";
 import { downloadNotice } from "./download.js";
 import { countVoters, livingServers, servers, watchServers } from "./failover.js";
@@ -14,7 +14,7 @@ import { events } from "./views/events.js";
 import { files } from "./views/files.js";
 import { fleet } from "./views/fleet.js";
 import { flinkItem, flinkList } from "./views/flink.js";
-import { job } from "./views/job.js";
+import { jobOrRun } from "./views/job.js";
 import { jobs } from "./views/jobs.js";
 import { logs } from "./views/logs.js";
 import { pools } from "./views/pools.js";
@@ -35,7 +35,7 @@ const SECTIONS = [
   { name: "cluster", title: "Cluster", list: cluster, icon: "M6 1.5h4v4H6zM1.5 10.5h4v4h-4zM10.5 10.5h4v4h-4zM8 5.5V8M3.5 10.5V8h9v2.5" },
   { name: "fleet", title: "Fleet", list: fleet, item: taskManager, icon: "M2 2h5v5H2zM9 2h5v5H9zM2 9h5v5H2zM9 9h5v5H9z" },
   { name: "queues", title: "Queues", list: queues, icon: "M2 3h12M4 3v10h10M4 8h7" },
-  { name: "jobs", title: "Jobs", list: jobs, item: job, icon: "M4 2.5v11L13 8z" },
+  { name: "jobs", title: "Jobs", list: jobs, item: jobOrRun, icon: "M4 2.5v11L13 8z" },
   { name: "pools", title: "Pools", list: pools, icon: "M8 2l6 3-6 3-6-3zM2 8l6 3 6-3M2 11l6 3 6-3" },
   { name: "events", title: "Events", list: events, icon: "M1.5 8h3l2-5 3 10 2-5h3" },
   { name: "flink", title: "Flink", list: flinkList, item: flinkItem, icon: "M1.5 3.5h3L9 8h5.5M1.5 12.5h3L9 8M12 5.5L14.5 8 12 10.5" },
@@ -222,7 +222,7 @@ function notices() {
   if (servers.contact === "unreachable") return notice("bad", "This server does not answer.", advice);
   if (servers.contact === "no_leader") return notice("warn", "This server has no contact with a leader.", advice);
   return [
-    page.error !== undefined && page.data !== undefined && notice("warn", "The last reload failed.", messageOf(page.error)),
+    page.error !== undefined && page.data !== undefined && notice("warn", "The last reload failed.", sentence(messageOf(page.error))),
     // The cluster still works without that member.
     status.overview?.alarms.map(({ code, detail }) => notice(code === "member_unreachable" ? "warn" : "bad", words(code), sentence(detail))),
   ];
@@ -247,9 +247,23 @@ function outage({ up, total, needed }, links) {
 
 function switchTheme() {
   const theme = document.documentElement.dataset.theme ?? (matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light");
-  document.documentElement.dataset.theme = theme === "dark" ? "light" : "dark";
+  setTheme(theme === "dark" ? "light" : "dark");
+}
+
+/** @param {string} theme */
+function setTheme(theme) {
+  document.documentElement.dataset.theme = theme;
   showView();
-  localStorage.setItem("theme", document.documentElement.dataset.theme);
+  localStorage.setItem("theme", theme);
+}
+
+/** Each server has its own storage, so a page that moves brings its theme in the address. */
+function restoreTheme() {
+  const brought = new URLSearchParams(location.search).get("theme");
+  if (brought) history.replaceState(null, "", location.pathname + location.hash);
+
+  const theme = brought ?? localStorage.getItem("theme");
+  if (theme === "light" || theme === "dark") setTheme(theme);
 }
 
 /** @param {KeyboardEvent} event */
@@ -279,6 +293,7 @@ addEventListener("refused", askForToken);
 addEventListener("resize", showView);
 addEventListener("written", () => Object.assign(page, { isUrgent: true }));
 matchMedia("(prefers-color-scheme: dark)").addEventListener("change", showView);
+shareSessionWithTabs();
 navigate();
 setInterval(loadIfDue, TICK_MS);
 keepSampling();
@@ -290,5 +305,4 @@ follow(() => {
   page.isStale = true;
 });
 // Last, because a browser that blocks storage throws here.
-const storedTheme = localStorage.getItem("theme");
-if (storedTheme) document.documentElement.dataset.theme = storedTheme;
+restoreTheme();

@@ -4,7 +4,7 @@
 // icons instead, which its policy allows, and opens the same view on the first that answers.
 
 import { read, session, sleep } from "./api.js";
-import { visible } from "./live.js";
+import { stream, visible } from "./live.js";
 
 const POLL_MS = 500;
 const TIMEOUT_MS = 3000;
@@ -26,9 +26,14 @@ export const servers = {
 const answering = new Set();
 let lastAnswerAt = performance.now();
 let isLeaving = false;
+/** @type {string | null | undefined} */
+let firstClusterId;
 
 /** @param {string} address */
-const viewAt = (address) => `${location.protocol}//${address}/ui/${location.hash}`;
+function viewAt(address) {
+  const { theme } = document.documentElement.dataset;
+  return `${location.protocol}//${address}/ui/${theme ? `?theme=${theme}` : ""}${location.hash}`;
+}
 
 /** The other servers that answer, each with the address of the current view there. */
 export const livingServers = () => [...answering].sort().map((address) => ({ address, url: viewAt(address) }));
@@ -45,11 +50,12 @@ export function countVoters({ members }) {
  * @param {(isListNew: boolean) => void} onUpdate
  */
 export async function watchServers(isListShown, onUpdate) {
-  const standing = () => [servers.contact, servers.own?.leader_id].join();
+  // A quick restart of the server shows only in the end of the event stream.
+  const standing = () => [servers.contact, servers.own?.leader_id, stream.endCount].join();
+  let standingOfList = "";
   let listDueAt = 0;
   while (!session.refusal) {
     await visible();
-    const before = standing();
     // One failed request may be the fault of its connection.
     const own = await readiness() ?? await readiness();
     if (own) lastAnswerAt = performance.now();
@@ -59,14 +65,23 @@ export async function watchServers(isListShown, onUpdate) {
     else probeOthers();
 
     const began = performance.now();
-    const isDue = standing() !== before || (began >= listDueAt && (isListShown() || !own?.ready || !servers.cluster));
+    const isDue = standing() !== standingOfList || (began >= listDueAt && (isListShown() || !own?.ready || !servers.cluster));
+    standingOfList = standing();
     if (own && isDue) {
       servers.cluster = await read("/v1/cluster").catch(() => servers.cluster);
+      reloadIfNewCluster();
       listDueAt = began + Math.min(LIST_REST.maxMs, Math.max(LIST_REST.minMs, LIST_REST.factor * (performance.now() - began)));
     }
     onUpdate(isDue);
     await sleep(POLL_MS);
   }
+}
+
+/** The events and the samples that the page has collected belong to one cluster. */
+function reloadIfNewCluster() {
+  const id = servers.cluster?.cluster_id;
+  firstClusterId ??= id;
+  if (id && id !== firstClusterId) location.reload();
 }
 
 /**

@@ -45,7 +45,10 @@ export const short = (value) => SHORT.format(value);
 export const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? "" : "s"}`;
 
 /** @param {string} name a name of the API, such as `no_free_slot` */
-export const words = (name) => name.replaceAll("_", " ");
+export const words = (name) => (name === "max_duration" ? "time limit" : name.replaceAll("_", " "));
+
+/** Compares names so that `tm-2` comes before `tm-10`. */
+export const compareNames = new Intl.Collator("en", { numeric: true }).compare;
 
 /** @param {string} word */
 export const quoted = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);

@@ -53,7 +53,8 @@ export function slotGrid(taskManager, holderOf, limit = Infinity) {
   const grouped = [...taskManager.allocations].sort((a, b) => colourOf(holderOf(a)).localeCompare(colourOf(holderOf(b))));
   const held = grouped.slice(0, limit).map((allocation) =>
     h("i", { class: `${colourOf(holderOf(allocation))} ${allocation.state}`, title: `${holderOf(allocation)} (${allocation.state})` }));
-  const rest = Array.from({ length: Math.min(limit, taskManager.slots_total) - held.length }, () => h(takesWork(taskManager) ? "i.free" : "i.unavailable"));
+  const rest = Array.from({ length: Math.min(limit, taskManager.slots_total) - held.length },
+    (_, index) => h(index < taskManager.slots_free ? "i.free" : "i.unavailable"));
   return h("span.slots", {}, held, rest, taskManager.slots_total > limit && h("small", {}, `+${taskManager.slots_total - limit}`));
 }
 

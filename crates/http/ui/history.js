@@ -78,10 +78,11 @@ const percentHeld = ({ held, total }) => (100 * held) / total;
 
 /** @type {(machines: Capacity[], resource: Resource) => Supply} */
 const sumOf = (machines, resource) => machines.map((machine) => machine[resource]).reduce(
-  (sum, { total, held, free }) => ({ total: sum.total + total, held: sum.held + held, free: sum.free + free }), { total: 0, held: 0, free: 0 });
+  (sum, one) => ({ total: sum.total + one.total, held: sum.held + one.held, free: sum.free + one.free, unavailable: sum.unavailable + one.unavailable }),
+  supply(true));
 
 /** @type {(isOpen: boolean, total?: number, rest?: number) => Supply} `rest` is what no job holds */
-const supply = (isOpen, total = 0, rest = 0) => ({ total, held: total - rest, free: isOpen ? rest : 0 });
+const supply = (isOpen, total = 0, rest = 0) => ({ total, held: total - rest, free: isOpen ? rest : 0, unavailable: isOpen ? 0 : rest });
 
 /** @param {Api.TaskManager} taskManager */
 function capacityOfTaskManager(taskManager) {

@@ -20,6 +20,10 @@ export const stream = {
   /** Whether the page has left events out. */
   hasGaps: false,
   isPaused: false,
+  /** @type {string | null} why no events arrive; empty while they do, and null before the first answer */
+  problem: null,
+  /** How often an open stream has ended. */
+  endCount: 0,
 };
 
 let after = "";
@@ -43,10 +47,18 @@ export async function follow(onEvents) {
     } catch (error) {
       // The replica no longer has this place (410), or belongs to a new cluster that has not reached it (504).
       if (error instanceof ApiError && [410, 504].includes(error.status)) skipTo(stream.events.length > 0 ? "now" : "earliest");
+      else setProblem(error instanceof ApiError ? error.message : "The connection to the server has broken.");
     }
     await sleep(stream.isPaused ? PAUSE_MS : 1000);
     stream.isPaused = false;
   }
+}
+
+/** @param {string} problem */
+function setProblem(problem) {
+  if (problem === stream.problem) return;
+  stream.problem = problem;
+  dispatchEvent(new Event("redraw"));
 }
 
 /** @param {string} place */
@@ -60,9 +72,11 @@ async function readStream(onEvents) {
   const connection = new AbortController();
   const watch = () => setTimeout(() => connection.abort(), SILENCE_MS);
   let silence = watch();
+  let isOpen = false;
   try {
     const response = await send(`/v1/events?after=${after}`, { signal: connection.signal });
     const reader = /** @type {ReadableStream} */ (response.body).pipeThrough(new TextDecoderStream()).getReader();
+    isOpen = true;
     let rest = "";
     while (!stream.isPaused && !document.hidden) {
       const { done, value } = await reader.read();
@@ -72,10 +86,12 @@ async function readStream(onEvents) {
       const lines = (rest + value).split("\n");
       rest = lines.pop() ?? "";
       if (take(lines) > 0) onEvents();
+      setProblem("");
     }
   } finally {
     clearTimeout(silence);
     connection.abort();
+    if (isOpen) stream.endCount++;
   }
 }
 

@@ -35,11 +35,13 @@ export function setQuery(changes) {
 }
 
 /**
- * Returns a test for whether a text has every word of the filter `q`. A word in double quotes must match as a whole.
+ * Returns a test for whether a text has every word of the filter `q`. A word in double quotes must match as a whole,
+ * and so must a label such as `rack=r1`.
  * @param {Route} route
  * @returns {(text: string) => boolean}
  */
 export function matcher(route) {
-  const words = (route.query.get("q") ?? "").toLowerCase().split(/\s+/).map((word) => word.replace(/^"(.+)"$/, " $1 "));
+  const typed = (route.query.get("q") ?? "").toLowerCase().split(/\s+/);
+  const words = typed.map((word) => word.replace(/^"(.+)"$|^(.+=.+)$/, " $1$2 "));
   return (text) => words.every((word) => ` ${text.toLowerCase()} `.includes(word));
 }

@@ -1,8 +1,9 @@
-// The search dialog: goes to a job, TaskManager, queue, pool, schedule or allocation by name.
+// The search dialog: goes to a job, run, TaskManager, queue, pool, schedule or allocation by name.
 
 import { mayOpen, path, read } from "./api.js";
 import { byId, h, render } from "./dom.js";
 import { href } from "./route.js";
+import { findRun } from "./views/run.js";
 
 const RESULTS_MAX = 8;
 const TYPING_MS = 150;
@@ -20,11 +21,10 @@ const SOURCES = [
 ];
 
 const dialog = /** @type {HTMLDialogElement} */ (byId("search"));
-/** `job` is the last text that was found as the id of a job. */
-let state = { known: /** @type {Result[]} */ ([]), job: "", text: "", selected: 0 };
+let state = { known: /** @type {Result[]} */ ([]), text: "", selected: 0 };
 
 export function openSearch() {
-  const opened = { known: /** @type {Result[]} */ ([]), job: "", text: "", selected: 0 };
+  const opened = { known: /** @type {Result[]} */ ([]), text: "", selected: 0 };
   state = opened;
   show();
   dialog.showModal();
@@ -42,9 +42,9 @@ export function openSearch() {
 function results() {
   const text = state.text.trim();
   const wanted = text.toLowerCase();
-  const found = state.known.filter(({ name }) => name.toLowerCase().includes(wanted));
-  const { job } = state;
-  if (job && job === text && !found.some(({ kind, name }) => kind === "Job" && name === job)) found.push({ kind: "Job", name: job, target: href("jobs", job) });
+  const matching = state.known.filter(({ name }) => name.toLowerCase().includes(wanted));
+  // A job can be known both from the list and by its id.
+  const found = [...new Map(matching.map((result) => [result.target, result])).values()];
   const best = wanted ? found.sort((a, b) => a.name.length - b.name.length) : found;
   const filters = ["fleet", "jobs"].filter(mayOpen).map((section) =>
     ({ kind: `Filter ${section}`, name: text, target: href(section, "", { q: text, show: section === "jobs" ? "all" : "" }) }));
@@ -56,7 +56,7 @@ async function oninput({ target }) {
   Object.assign(state, { text: target.value, selected: 0 });
   show();
   const id = state.text.trim();
-  if (id) setTimeout(() => findJob(id), TYPING_MS);
+  setTimeout(() => id === state.text.trim() && findById(id), TYPING_MS);
   if (!UUID.test(id) || state.known.some(({ name }) => name === id)) return;
   const allocation = await read(path`/v1/allocations/${id}`).catch(() => null);
   if (allocation) state.known.push({ kind: "Allocation", name: id, target: href("jobs", allocation.job_id, { q: id }) });
@@ -64,15 +64,27 @@ async function oninput({ target }) {
 }
 
 /**
- * Ended jobs are too many to list, so only a whole id finds one.
+ * Ended jobs are too many to list, and runs have no list, so only a whole id finds them.
  * @param {string} id
  */
-async function findJob(id) {
-  if (id !== state.text.trim()) return;
-  const job = await read(path`/v1/jobs/${id}`).catch(() => null);
-  if (job?.job_id !== state.text.trim()) return;
-  state.job = id;
+async function findById(id) {
+  const { known } = state;
+  if (!id || known.some(({ target }) => target === href("jobs", id))) return;
+
+  const [job, run] = await Promise.all([read(path`/v1/jobs/${id}`).catch(() => null), findRun(id).catch(() => null)]);
+  if (job?.job_id === id || run?.pipeline_id === id) known.push({ kind: run ? "Run" : "Job", name: id, target: href("jobs", id) });
   show();
+}
+
+/** The user can press Enter after pasting an id, before the search has asked for that id. */
+async function openSelected() {
+  const text = state.text.trim();
+  if (state.selected === 0 && !state.known.some(({ name }) => name === text)) await findById(text);
+  if (!dialog.open || text !== state.text.trim()) return;
+
+  const found = results();
+  dialog.close();
+  location.hash = (found[state.selected] ?? found[0]).target;
 }
 
 /** @param {KeyboardEvent} event */
@@ -81,8 +93,7 @@ function onkeydown(event) {
   if (!["ArrowDown", "ArrowUp", "Enter"].includes(event.key) || found.length === 0) return;
   event.preventDefault();
   if (event.key === "Enter") {
-    dialog.close();
-    location.hash = (found[state.selected] ?? found[0]).target;
+    openSelected();
   } else {
     state.selected = (state.selected + (event.key === "ArrowDown" ? 1 : found.length - 1)) % found.length;
     show();
@@ -98,9 +109,11 @@ function show() {
   render(dialog,
     h("input", {
       role: "combobox", "aria-label": "Search", "aria-controls": "results", "aria-expanded": "true", "aria-activedescendant": `result-${state.selected}`,
-      placeholder: mayOpen("fleet") ? "Job, TaskManager, queue, pool, schedule or allocation id" : "Job, queue, schedule or allocation id",
+      placeholder: mayOpen("fleet") ? "Job, run, TaskManager, queue, pool, schedule or allocation id" : "Job, run, queue, schedule or allocation id",
       maxlength: 256, value: state.text, oninput, onkeydown,
     }),
     h("div", { id: "results", role: "listbox" }, options),
-    h("footer", {}, h("kbd", {}, "↑↓"), " choose ", h("kbd", {}, "Enter"), " open ", h("kbd", {}, "Esc"), " close"));
+    h("footer", {},
+      h("span", {}, h("kbd", {}, "↑↓"), " choose ", h("kbd", {}, "Enter"), " open ", h("kbd", {}, "Esc"), " close"),
+      h("button", { onclick: () => dialog.close() }, "Close")));
 }

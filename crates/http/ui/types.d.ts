@@ -46,13 +46,18 @@ type Sample = Record<"time" | "changes" | "requests" | "read" | "commit" | "sync
 
 type Resource = "cores" | "memory" | "gpus";
 /** `free` omits the machines that take no work. */
-interface Supply { total: number; held: number; free: number }
+interface Supply { total: number; held: number; free: number; unavailable: number }
 type Capacity = Record<Resource, Supply>;
 
 interface Action {
   verb: string;
+  /** The text of its buttons, if that is not the verb. */
+  label?: string;
   subject: string;
-  effect: string;
+  /** One paragraph, or several. */
+  effect: string | (string | null | undefined)[];
+  /** The same action for one stage of a run. */
+  ofStage?: Action;
   fields?: Tree;
   isDangerous?: boolean;
   run(form: FormData): Promise<void>;
@@ -60,19 +65,20 @@ interface Action {
 
 /** The members of the API's answers that the dashboard reads. */
 declare namespace Api {
-  interface Problem { code: string; detail: string; retryable?: boolean; retry_after_ms?: number }
+  interface Problem { code: string; detail: string; field?: string; retryable?: boolean; retry_after_ms?: number }
   interface Identity { name: string; role: string; user?: string }
   interface Amounts { slots?: number; cpu_cores?: number; task_heap_memory?: number; extended_resources?: Record<string, number> }
   interface Overview {
     task_managers: Record<string, number>;
     slots_total: number;
+    slots_allocated: number;
     slots_free: number;
     slots_unavailable: number;
     jobs_active: number;
-    jobs_finished: number;
+    jobs_waiting: number;
+    jobs_ended: number;
     batches_ended: number;
     batches_failed: number;
-    pending_requirements: number;
     pending_slots: number;
     queues: number;
     revision: number;
@@ -127,6 +133,7 @@ declare namespace Api {
     health: string;
     problem?: string;
     slots_total: number;
+    slots_free: number;
     total_profile: Amounts;
     free_profile: Amounts;
     labels: Record<string, string>;
@@ -139,6 +146,7 @@ declare namespace Api {
     launchers?: string[];
     enforces_limits?: boolean;
     exclusive_to?: string;
+    pool?: string | null;
   }
   interface Machine extends Record<"cpus" | "cpus_free" | "memory_bytes" | "memory_free_bytes" | "gpus" | "gpus_free", number> { state: string }
   interface Job {
@@ -151,7 +159,7 @@ declare namespace Api {
     queue: string;
     priority: number;
     state: string;
-    status: string;
+    status?: string;
     end_reason?: string;
     slots_allocated: number;
     slots_pending: number;
@@ -187,7 +195,10 @@ declare namespace Api {
     never_fits?: { job_id: string; detail: string };
     begin?: string;
     notify?: string[];
+    env_files?: Record<string, unknown>;
+    run?: RunOfBatch | null;
   }
+  interface RunOfBatch { id: string; stage: string | null; schedule: string | null }
   interface Size { cpu_millis: number; memory_bytes: number; max_duration?: string }
   interface Row { line: number; text?: string }
   interface Spread { median: number; max: number; tasks: number }
@@ -294,20 +305,28 @@ declare namespace Api {
     guaranteed: Amounts;
     maximum: Amounts;
     pending: number;
-    jobs: number;
+    jobs_active: number;
+    borrowing_limit?: Amounts | null;
+    lending_limit?: Amounts | null;
+    running_jobs_max?: number | null;
+    pending_max?: number | null;
+    priority_max?: number | null;
     effective_limits?: QueueLimits;
   }
-  interface QueueLimits { time_default?: string; time_max?: string; memory_per_core_default?: string; owner_maximum?: Amounts }
+  interface QueueLimits { time_default?: string; time_max?: string; memory_per_core_default?: string; owner_maximum?: Amounts; tasks_only?: boolean }
   interface Schedule {
     name: string;
     every: string;
     zone: string | null;
     queue: string;
     owner: string | null;
+    owner_only?: boolean;
     paused: string | null;
     next_run_at: string | null;
     cannot_start?: string;
     launch: Allocation["launch"] | null;
+    requested: Size | null;
+    tasks: number;
     notify: string[];
     env_files?: Record<string, unknown>;
     stages?: ScheduledJob[];
@@ -317,9 +336,16 @@ declare namespace Api {
     skip_count: number;
     skipped: SkippedRun[];
   }
-  interface ScheduledJob extends Pick<Schedule, "queue" | "launch" | "notify" | "env_files"> { stage: string; tasks: number }
+  interface ScheduledJob extends Pick<Schedule, "queue" | "launch" | "requested" | "tasks" | "notify" | "env_files"> { stage: string; waits_for?: Awaited[] }
   interface ScheduledRun { at: string; job_id: string; status: string | null; stages?: PipelineStage[] }
-  interface PipelineStage { stage: string; job_id: string; status: string | null }
+  interface Pipeline { pipeline_id: string; status: string | null; schedule?: string | null; stages: PipelineStage[] }
+  interface PipelineStage extends Partial<Record<"tasks" | "succeeded" | "failed", number | null>> {
+    stage: string;
+    job_id: string;
+    status: string | null;
+    waits_for?: Awaited[];
+  }
+  interface Awaited { stage: string; condition: string }
   interface SkippedRun { at: string; reason: string }
   interface Pool {
     name: string;

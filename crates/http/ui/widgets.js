@@ -63,6 +63,9 @@ export function link(section, id) {
   return mayOpen(section) ? h("a", { href: href(section, id) }, id) : id;
 }
 
+/** @param {string} name */
+export const queueLink = (name) => h("a", { href: href("queues", "", { q: name }) }, name);
+
 /**
  * A job in a sentence.
  * @param {string} id
@@ -218,6 +221,20 @@ export function pageLinks({ section, id, query }, next) {
  */
 export function table(columns, rows, limit = rows.length) {
   const head = h("tr", {}, columns.map(([title, , style]) => h("th", { class: style, scope: "col" }, title)));
-  const body = rows.slice(0, limit).map((row) => h("tr", {}, columns.map(([, cell, style]) => h("td", { class: style }, cell(row)))));
+  /** @param {T} row */
+  const cells = (row) => columns.map(([title, cell, style]) => {
+    const content = cell(row);
+    return h("td", { class: style, "data-title": title, "data-is-empty": content === "–" }, content);
+  });
+  const body = rows.slice(0, limit).map((row) => h("tr", {}, cells(row)));
   return [h("div.scroll", {}, h("table", {}, h("thead", {}, head), h("tbody", {}, body))), more(limit, rows.length)];
 }
+
+/**
+ * A table that needs no scrolling: long names wrap, and on a narrow screen the cells of a row follow each other with their titles.
+ * @template T
+ * @param {Column<T>[]} columns the class `untitled` marks those that are clear without their title
+ * @param {T[]} rows
+ * @param {number} [limit]
+ */
+export const fittedTable = (columns, rows, limit) => h("div.fitted", {}, table(columns, rows, limit));

@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-from harness import wait_for
+from harness import Slotkeeper, wait_for
 from playwright.sync_api import Locator, Page, expect
 from python.dev_cluster import PATIENCE_SECONDS, DevCluster, shell_agent
 
@@ -111,3 +111,18 @@ def test_a_count_of_failures_says_what_it_leaves_out(page: Page, cluster: DevClu
     visit(page, cluster.servers[0], "jobs/job")
     expect(card(page, "Failures")).to_contain_text("Only the latest 50 are counted")
     expect(page.locator(".failure pre")).to_have_text(re.compile(r"^\d+%\sno data\s*$"))
+
+
+def test_a_failed_task_comes_before_the_later_failures_that_were_mended(page: Page, cluster: DevCluster, tmp_path: Path) -> None:
+    script = """[ $SLOTKEEPER_TASK_INDEX != 0 ] || { echo bad row >&2; exit 3; }
+    [ $SLOTKEEPER_ATTEMPT = 2 ] || { echo try again >&2; exit 1; }"""
+    with shell_agent(cluster, tmp_path):
+        cluster.submit("job", "sh", [script], tasks=52, parallel=1)
+        cluster.wait("job", timeout=PATIENCE_SECONDS)
+        Slotkeeper(cluster.servers).cli("jobs", "retry", "job", "--task", "1-51")
+        cluster.wait("job", timeout=PATIENCE_SECONDS)
+        assert all(failure["task"] > 0 for failure in cluster.batch("job")["failures"])
+
+        groups = visit(page, cluster.servers[0], "jobs/job").locator(".failure")
+        failed, mended = re.compile(r"^1 task.*status 3bad row\sTask 0 "), re.compile("^50 tasks.*not failed now")
+        expect(groups).to_have_text([failed, mended])

@@ -111,7 +111,7 @@ def test_the_stable_address_leads_only_the_owner_through_the_sign_in(page: Page,
         target = "/jobs/a%2Fb?get=a+b&agg=max"
         page.goto(f"https://{admin.server}/flink/demo{target}")
         sign_in(other)
-        expect(page.locator("main")).to_contain_text("there is no Flink cluster demo")
+        expect(page.locator("main")).to_contain_text("There is no Flink cluster demo")
         page.get_by_role("button", name="Sign out").click()
         with page.expect_request(web_ui + target) as request:
             sign_in(owner)

@@ -124,6 +124,11 @@ def test_a_job_names_the_jobs_that_it_waits_for(page: Page, cluster: DevCluster)
     cluster.cancel("first")
     expect(main.locator(".notice")).to_contain_text("It cannot start, because job first was cancelled. A retry")
 
+    visit(page, cluster.servers[0], "jobs/first").get_by_role("button", name="Delete").click()
+    expect(page.locator("#confirm")).to_contain_text("Any job that still waits for it is cancelled.")
+    page.locator("#confirm").get_by_role("button", name="Delete").click()
+    wait_for("the cancellation", lambda: cluster.batch("third")["status"] == "cancelled")
+
 
 def test_a_tenant_downloads_files_and_logs_also_after_the_machine_is_gone(page: Page, tmp_path: Path) -> None:
     # It has several pieces, and is no text.

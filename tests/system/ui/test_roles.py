@@ -72,6 +72,15 @@ def test_a_tenant_gets_buttons_only_on_its_own_jobs_and_no_way_to_the_fleet(page
     expect(page.locator("a[href^='#/fleet']")).to_have_count(0)
 
 
+def test_a_tenant_is_not_told_the_id_of_the_job_in_its_way(page: Page, admin: SecureCluster) -> None:
+    admin.request("PUT", "/v1/queues/red", {})
+    admin.put_job("mine", queue="red")
+    admin.declare("mine", 1, [{"name": "work", "min": 4, "desired": 4}])
+    main = sign_in(page, admin, token_of(admin, "tenant", queues=["red"]), "jobs/mine")
+    expect(main.locator(".cause").first).to_contain_text("In the way: a job of another queue")
+    expect(main).not_to_contain_text("open")
+
+
 def test_a_worker_gets_only_the_first_page(page: Page, admin: SecureCluster) -> None:
     main = sign_in(page, admin, token_of(admin, "worker", task_manager_id="tm-1"), "cluster")
     expect(main.locator("h1")).to_contain_text("1 of 1 up")

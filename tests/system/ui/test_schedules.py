@@ -64,20 +64,22 @@ def test_a_schedule_shows_its_next_run_and_links_its_last_runs(page: Page, clust
 def test_a_pipeline_shows_its_stages_and_links_the_jobs_of_its_runs(page: Page, cluster: DevCluster, tmp_path: Path) -> None:
     (tmp_path / "db").write_text("swordfish")
     report = {"args": [MARKUP], "after": "load", "env_files": {"DB": tmp_path / "db"}}
-    cluster.put_schedule("nightly", "sh", every="365d", stages={"load": {"tasks": 3}, "report": report})
+    load = {"tasks": 3, "cpus": 2, "mem": "1G", "time": "1h"}
+    cluster.put_schedule("nightly", "sh", every="365d", stages={"load": load, "report": report})
     run = cluster.run_schedule("nightly")
     main = visit(page, cluster.servers[0], "schedules")
     expect(row(page, "nightly")).to_contain_text(f"{run} waiting")
 
-    main.get_by_role("link", name=run).click()
-    stages = [["load", "default", "sh", NONE, NONE, "3"], ["report", "default", re.compile("<script>"), "DB", NONE, "1"]]
-    expect(card(page, "Stages").get_by_role("cell")).to_have_text(stages[0] + stages[1])
+    main.get_by_role("link", name="nightly", exact=True).click()
+    first = ["load", NONE, "default", "sh", "3", "2 cores · 1 GiB", "1h", NONE, NONE]
+    second = ["report", "load succeeds", "default", re.compile("<script>"), "1", "default slot", NONE, "DB", NONE]
+    expect(card(page, "Stages").get_by_role("cell")).to_have_text(first + second)
     expect(fact(page, "Command")).to_have_count(0)
     expect(main.locator("img, script")).to_have_count(0)
 
     cluster.cancel_pipeline(run)
     runs = card(page, "Last runs")
-    expect(runs.get_by_role("link")).to_have_text([f"{run}-load", f"{run}-report"])
+    expect(runs.get_by_role("link")).to_have_text([run, "load", "report"])
     expect(runs.locator(".badge")).to_have_text(["cancelled"] * 3)
     runs.get_by_role("link").last.click()
     expect(main.locator("h1")).to_have_text(f"{run}-reportcancelled")
@@ -105,7 +107,13 @@ def test_a_schedule_says_that_no_run_can_start(page: Page, cluster: DevCluster) 
     cluster.put_schedule("odd", "sh", every="365d")
     notice = visit(page, cluster.members("follower")[0]["api_addr"], "schedules/odd").locator(".notice")
     expect(notice).to_contain_text(re.compile("^No run can start at present.*launcher"))
+    page.get_by_role("link", name="Schedules").first.click()
+    expect(row(page, "odd")).to_contain_text(re.compile("cannot start.*launcher"))
+
     cluster.register("tm-2", launchers=["sh"])
+    expect(row(page, "odd")).not_to_contain_text("cannot start")
+    page.go_back()
+    expect(fact(page, "Next run")).to_be_visible()
     expect(notice).to_have_count(0)
 
 
@@ -162,6 +170,16 @@ def test_a_queue_shows_its_own_and_its_inherited_limits(page: Page, cluster: Dev
     expect(card(page, "Limits").get_by_role("cell")).to_have_text(team + short)
 
 
+def test_a_queue_shows_guarantees_in_any_resource_and_its_other_limits(page: Page, cluster: DevCluster) -> None:
+    cluster.request("PUT", "/v1/queues/red", {"guaranteed": {"cpu_cores": 2}, "running_jobs_max": 7})
+    cluster.request("PUT", "/v1/queues/blue", {"guaranteed": {"slots": 3}, "borrowing_limit": {"slots": 1}})
+    visit(page, cluster.servers[0], "queues")
+    for queue, guarantee in [("red", "2 cores"), ("blue", "3")]:
+        expect(row(page, queue).locator("[data-title=Guarantee]")).to_have_text(guarantee)
+    expect(card(page, "Limits").get_by_role("columnheader")).to_have_text(["Queue", "Borrows at most", "Running jobs at most"])
+    expect(card(page, "Limits").get_by_role("cell")).to_have_text(["blue", "1 slot", NONE, "red", NONE, "7"])
+
+
 def test_a_stage_of_another_queue_has_no_name_and_no_link(page: Page, tmp_path: Path) -> None:
     def stage(name: str, queue: str, *after: str) -> dict:
         return {"job_id": name, "queue": queue, "batch": {"launch": {"launcher": "sh"}, "after": after}}
@@ -174,10 +192,17 @@ def test_a_stage_of_another_queue_has_no_name_and_no_link(page: Page, tmp_path: 
         run = admin.run_schedule("nightly")
 
         sign_in(page, admin, token_of(admin, "tenant", user="bob", queues=["red"]), "schedules/nightly")
-        expect(row(page, "a stage of another queue").get_by_role("cell")).to_have_text(["a stage of another queue", *[NONE] * 5])
-        expect(card(page, "Last runs")).to_contain_text("a job of another queue")
-        expect(card(page, "Last runs").get_by_role("link")).to_have_text([f"{run}-first", f"{run}-last"])
+        hidden = card(page, "Stages").locator("tbody tr").nth(1)
+        expect(hidden.get_by_role("cell")).to_have_text(["a stage of another queue", *[NONE] * 8])
+        expect(card(page, "Last runs")).to_contain_text("a stage of another queue")
+        expect(card(page, "Last runs").get_by_role("link")).to_have_text([run, "first", "last"])
+        expect(page.locator("main")).not_to_contain_text("blue")
 
-        page.get_by_role("link", name=f"{run}-last").click()
+        page.get_by_role("link", name=run).click()
+        expect(page.locator(".stage h3")).to_contain_text(["first", "a stage of another queue", "last"])
+        expect(page.locator("main")).not_to_contain_text("blue")
+        expect(page.locator("main").get_by_role("button")).to_have_count(0)
+
+        page.get_by_role("link", name="last", exact=True).click()
         expect(fact(page, "Starts once")).to_contain_text("a job of another queue")
         expect(page.locator("main")).not_to_contain_text("blue")

@@ -5,14 +5,16 @@ import subprocess
 from pathlib import Path
 from urllib.parse import urljoin
 
-from harness import Person
-from playwright.sync_api import Page, expect
-from python.dev_cluster import DevCluster, InvitedCluster, invited_cluster
+from harness import Fleet, Person
+from playwright.sync_api import Browser, Page, expect
+from python.dev_cluster import DevCluster, invited_cluster, secure_cluster
 
+from .browser import checked_page
 from .test_dashboard import row
+from .test_owner import sign_in
 
 
-def start_dashboard(cluster: InvitedCluster, person: str) -> str:
+def start_dashboard(cluster: Fleet, person: str) -> str:
     """Returns the URL that signs in."""
     command = ["env", "BROWSER=true", *Person(cluster.folder / person, cluster.servers).command("dashboard")]
     url = cluster.sandbox.start(f"dashboard-of-{person}", command, stdout=subprocess.PIPE, text=True).stdout.readline().strip()
@@ -24,7 +26,7 @@ def tab_history(page: Page) -> list[str]:
     return [entry["url"] for entry in page.context.new_cdp_session(page).send("Page.getNavigationHistory")["entries"]]
 
 
-def test_the_url_signs_in_once_and_mine_means_the_user(page: Page, tmp_path: Path) -> None:
+def test_the_url_signs_in_once_and_mine_means_the_user(browser: Browser, page: Page, tmp_path: Path) -> None:
     with invited_cluster(tmp_path) as cluster:
         cluster.add_user("alice", "lab").put_job("laptop")
         cluster.add_user("bob", "lab").put_job("colleague")
@@ -47,13 +49,52 @@ def test_the_url_signs_in_once_and_mine_means_the_user(page: Page, tmp_path: Pat
             page.get_by_role("button", name="Mine").click()
         expect(names).to_have_text(["laptop"])
 
-        second = page.context.new_page()
-        assert token not in second.request.get(url).text()
-        second.goto(url)
-        second.goto(urljoin(url, "/ui/"))
-        expect(second.get_by_label("Token")).to_be_visible()
+        with checked_page(browser) as stranger:
+            assert token not in stranger.request.get(url).text()
+            stranger.goto(url)
+            stranger.goto(urljoin(url, "/ui/"))
+            expect(stranger.get_by_label("Token")).to_be_visible()
         page.get_by_role("button", name="Sign out").click()
         expect(page.get_by_label("Token")).to_be_visible()
+
+
+def test_a_new_tab_is_signed_in_until_any_tab_signs_out(page: Page, tmp_path: Path) -> None:
+    with invited_cluster(tmp_path) as cluster:
+        cluster.add_user("alice", "lab").put_job("hers")
+        page.goto(start_dashboard(cluster, "alice"))
+        link = page.get_by_role("link", name="hers").first.get_attribute("href")
+        tab = page.context.new_page()
+        tab.goto(urljoin(page.url, link))
+        expect(tab.locator("h1")).to_contain_text("hers")
+        expect(tab.locator("#identity b")).to_have_text("alice")
+        assert tab.evaluate("localStorage.length + document.cookie") == "0"
+
+        tab.get_by_role("button", name="Sign out").click()
+        for each in [page, tab]:
+            expect(each.get_by_label("Token")).to_be_visible()
+            assert each.evaluate("sessionStorage.token") is None
+
+
+def test_a_typed_token_stays_in_its_tab_and_its_expiry_keeps_the_view(page: Page, tmp_path: Path) -> None:
+    def new_token(**lifetime: str) -> str:
+        return admin.request("POST", "/v1/tokens", {"name": "reader", "role": "viewer", **lifetime})["token"]
+
+    with secure_cluster(tmp_path) as admin:
+        admin.put_job("job")
+        page.goto(f"https://{admin.server}/ui/")
+        main = sign_in(page, admin, new_token(ttl="15s"), "jobs?q=job")
+        tab = page.context.new_page()
+        tab.goto(page.url)
+        expect(tab.get_by_label("Token")).to_be_visible()
+
+        expect(page.get_by_role("alert")).to_contain_text("expired or was revoked")
+        expect(main.get_by_role("link")).to_have_count(0)
+        assert tab.evaluate("sessionStorage.length") == 0
+
+        page.get_by_label("Token").fill(new_token())
+        page.keyboard.press("Enter")
+        expect(main.get_by_role("searchbox")).to_have_value("job")
+        expect(main.get_by_role("link", name="job", exact=True)).to_be_visible()
 
 
 def test_the_page_stays_signed_in_when_its_server_dies(page: Page, tmp_path: Path) -> None:

@@ -51,6 +51,7 @@ def test_the_command_on_the_page_raises_the_limits_that_were_reached(page: Page,
     visit(page, cluster.servers[0], "jobs/job?task=0")
     notice, used = card(page, "Failures").locator(".notice"), card(page, "Requested and used")
     expect(notice).to_contain_text("1 task reached the memory limit of 512 MiB. 1 task reached the time limit of 10s.")
+    expect(page.locator("main")).not_to_contain_text(re.compile("max.duration"))
     expect(notice.locator("code")).to_have_text("slotkeeper jobs retry job --mem 1G --time 20s")
     expect(used).to_contain_text("1 task ran out of memory and 1 task ran out of time, so the true need is higher")
 

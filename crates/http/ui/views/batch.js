@@ -9,6 +9,7 @@ import {
   badge, card, choice, empty, facts, jobPhrase, link, outputLinks, pageLinks, percent, rowName, sentence, table, taskLink, warning,
 } from "../widgets.js";
 import { loadFailed } from "./failures.js";
+import { conditionLines } from "./run.js";
 import { sizeText } from "./submission.js";
 import { estimate, lengthOf, loadTimeline } from "./timeline.js";
 
@@ -27,13 +28,11 @@ const GAPS = [
   ["result_problem", "The store lacks a result"],
 ];
 
-const CONDITIONS = new Map([["after", "succeeds"], ["after_any", "ends"], ["after_failure", "fails"]]);
-
 /**
  * @typedef {object} BatchData
  * @property {Api.Batch} batch
  * @property {Api.Task[]} tasks
- * @property {Api.Attempt[]} failed
+ * @property {Api.Task[]} failed
  * @property {Api.BatchUsage | null} usage null if it could not be read
  * @property {string} [next]
  * @property {{task: string, attempts: Api.Attempt[]} | null} opened
@@ -171,10 +170,7 @@ function blockage({ job_id: id, state, status }) {
 }
 
 /** @param {Api.Dependency} dependency */
-function dependencyLine({ job_id: id, condition, state }) {
-  const tone = { met: "good", pending: "warn" }[state] ?? "bad";
-  return h("p", {}, jobPhrase(id), ` ${CONDITIONS.get(condition) ?? words(condition)} `, badge(state, tone));
-}
+const dependencyBadge = ({ state }) => badge(state, { met: "good", pending: "warn" }[state] ?? "bad");
 
 /** @param {Api.Progress} progress */
 export function progressBar(progress) {
@@ -195,7 +191,7 @@ export function progressCard({ batch, timeline }, job) {
       && h("li", {}, h("i.swatch", { class: status }), h("b", {}, number(batch[status])), ` ${status}`))),
     facts([
       ["Begin date", batch.begin && date(batch.begin)],
-      ["Starts once", batch.dependencies?.map(dependencyLine)],
+      ["Starts once", batch.dependencies && conditionLines(batch.dependencies, ({ job_id: id }) => jobPhrase(id), dependencyBadge)],
       ["At a time", batch.parallel < batch.tasks && `at most ${number(batch.parallel)}`],
       ["Submitted", date(submitted)],
       ["Estimated end", estimate(batch, timeline)],
@@ -209,6 +205,15 @@ export function progressCard({ batch, timeline }, job) {
 function causeOf({ outcome, cause, out_of_memory: isOutOfMemory, left_processes: hasLeft }) {
   const end = isOutOfMemory ? "out of memory" : outcome !== "succeeded" && cause && words(cause);
   return [end, hasLeft && LEFT_BEHIND].filter(Boolean).join("; ");
+}
+
+/**
+ * The server gives a cause in words, or else the name of a cause.
+ * @param {Api.Task} task
+ */
+function taskCause({ cause, last_attempt: last }) {
+  if (cause) return /^\w+$/.test(cause) ? words(cause) : plain(cause);
+  return (last && causeOf(last)) || "–";
 }
 
 /** @type {Column<Api.Attempt>[]} */
@@ -274,10 +279,10 @@ export function tasksCard({ batch, tasks, next }, job, route) {
       ["Attempt", (task) => number(task.last_attempt?.attempt ?? task.attempt)],
       // With both the row and the start, the links would be out of view.
       ...newestAttemptColumns.filter(([title]) => !batch.table_format || title !== "Started"),
-      ["Cause", ({ cause, last_attempt: last }) => (cause ? plain(cause) : last && causeOf(last)) || "–"],
+      ["Cause", taskCause],
       ["Output", (task) => outputLinks(id, { task: String(task.index) }), "action"],
       // The tasks of a gang stop and start together.
-      ["", (task) => job.state === "running" && !batch.gang && mayChange(job) && taskAction(id, task), "action"],
+      ["", (task) => job.state === "running" && !batch.gang && mayChange(job) && taskAction(id, task, batch), "action"],
     ], tasks),
     pageLinks(route, next));
 }

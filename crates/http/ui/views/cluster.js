@@ -8,7 +8,7 @@ import { bytes, count, date, fineDuration, number } from "../format.js";
 import { sampleCapacity, status } from "../history.js";
 import { stream } from "../live.js";
 import { href } from "../route.js";
-import { badge, card, empty, heading, meter, table, tile } from "../widgets.js";
+import { badge, card, empty, fittedTable, heading, meter, tile } from "../widgets.js";
 import { eventTable } from "./events.js";
 import { created, jobColumns } from "./jobs.js";
 
@@ -17,7 +17,9 @@ const OWN_JOBS_MAX = 10;
 /** @type {[Resource, string, (value: number) => string][]} */
 const RESOURCES = [["cores", "Cores", number], ["memory", "Memory", bytes], ["gpus", "GPUs", number]];
 
-/** @type {View<{tenant?: {name: string, jobs: Api.Job[]}, capacity?: Capacity | null}>} */
+/** @typedef {{name: string, jobs: Api.Job[], queues: Api.Queue[]}} Tenant `name` is the owner of the token's jobs */
+
+/** @type {View<{tenant?: Tenant, capacity?: Capacity | null}>} */
 export const cluster = {
   // The capacity needs a list of the whole fleet, so it is asked for rarely.
   restMs: 10000,
@@ -25,16 +27,26 @@ export const cluster = {
   showsStatus: true,
   load: async (_, onPartial) => {
     const { identity } = session;
-    const first = identity?.role === "tenant" ? { tenant: { name: ownerOf(identity), jobs: await list("/v1/jobs", { state: "running", since: "1d" }) } } : {};
+    const first = identity?.role === "tenant" ? { tenant: await loadTenant(ownerOf(identity)) } : {};
     // The servers show at once, and also if no other read succeeds.
     onPartial(first);
     return mayOpen("usage") ? { ...first, capacity: await sampleCapacity(() => onPartial(first)) } : first;
   },
   render: ({ tenant, capacity }) => [
-    tenant ? forTenant(tenant.name, tenant.jobs, capacity) : forOperator(capacity),
+    tenant ? forTenant(tenant, capacity) : forOperator(capacity),
     mayOpen("events") && card(["Latest events", h("a", { href: href("events") }, "All events")], eventTable(stream.events.slice(0, 6))),
   ],
 };
+
+/**
+ * The jobs are those of the tenant's queues that are current, or whose batch has ended in the last day.
+ * @param {string} name
+ * @returns {Promise<Tenant>}
+ */
+async function loadTenant(name) {
+  const [jobs, queues] = await Promise.all([list("/v1/jobs", { state: "running", since: "1d" }), list("/v1/queues")]);
+  return { name, jobs, queues };
+}
 
 /** @param {Capacity} capacity */
 const hasResources = (capacity) => Object.values(capacity).some(({ total }) => total > 0);
@@ -47,9 +59,7 @@ const permittedHref = (section, query) => (mayOpen(section) ? href(section, "", 
  * @param {Supply} supply
  * @param {(value: number) => string} text
  */
-function supplyTile(label, { total, held, free }, text) {
-  // Amounts have three decimals, so a smaller rest is an error of rounding.
-  const unavailable = Number((total - held - free).toFixed(3));
+function supplyTile(label, { total, held, free, unavailable }, text) {
   const note = [`${text(held)} of ${text(total)} held`, unavailable > 0 && ` · ${text(unavailable)} unavailable`, meter(held, total)];
   return tile(label, [text(free), h("span", {}, " free")], note, permittedHref("fleet"));
 }
@@ -102,40 +112,42 @@ function serverCard({ node_id: id, state, role, api_addr: address, release, lag,
 }
 
 /**
- * @param {string} name the owner of the token's jobs
- * @param {Api.Job[]} jobs those of the tenant's queues that are current, or whose batch has ended in the last day
+ * @param {Tenant} tenant
  * @param {Capacity | null} [capacity]
  */
-function forTenant(name, jobs, capacity) {
-  /** @param {(job: Api.Job) => number} amount */
-  const sum = (amount) => number(jobs.reduce((total, job) => total + amount(job), 0));
+function forTenant({ name, jobs, queues }, capacity) {
+  // The figures of a queue include those of its children.
+  const topQueues = queues.filter(({ parent }) => !queues.some((queue) => queue.name === parent));
+  /** @param {(queue: Api.Queue) => number} amount */
+  const sum = (amount) => number(topQueues.reduce((total, queue) => total + amount(queue), 0));
+  const failed = jobs.filter(({ batch }) => batch?.status === "failed");
   const [note, own] = ["in your queues", jobs.filter((job) => job.owner === name).sort((a, b) => created(b) - created(a))];
   return [
     heading("Cluster", `As ${name} sees it`),
     capacity && resourceTiles(capacity),
     h("div.tiles", {},
-      tile("Slots held", sum((job) => job.slots_allocated), note, href("queues")),
-      tile("Current jobs", sum(({ batch }) => Number(!batch || ["waiting", "running"].includes(batch.status))), note, href("jobs")),
-      tile("Failed batches", sum(({ batch }) => Number(batch?.status === "failed")), "in the last day", href("jobs", "", { show: "failed" })),
-      tile("Missing slots", sum((job) => job.slots_pending), note, href("jobs", "", { show: "waiting" }))),
+      tile("Slots held", sum((queue) => queue.used.slots ?? 0), note, href("queues")),
+      tile("Current jobs", sum((queue) => queue.jobs_active), note, href("jobs")),
+      tile("Failed batches", number(failed.length), "in the last day", href("jobs", "", { show: "failed" })),
+      tile("Missing slots", sum((queue) => queue.pending), note, href("jobs", "", { show: "waiting" }))),
     card(["My newest jobs", h("a", { href: href("jobs", "", { owner: name, show: "all" }) }, "All my jobs")],
       own.length === 0 ? empty("No jobs in the last day", "Submit one with ", h("code", {}, "slotkeeper submit"), ".")
-        : table(jobColumns(), own.slice(0, OWN_JOBS_MAX))),
+        : fittedTable(jobColumns(), own.slice(0, OWN_JOBS_MAX))),
     utilisation(capacity),
   ];
 }
 
 /** @param {Api.Overview} overview */
 function tiles(overview) {
-  const { task_managers: taskManagers, slots_total: total, slots_free: free, batches_ended: ended } = overview;
+  const { task_managers: taskManagers, slots_total: total, slots_allocated: held, slots_free: free, slots_unavailable: unavailable } = overview;
   const states = Object.entries(taskManagers).filter(([state, amount]) => state !== "total" && amount > 0);
   const byState = states.map(([state, amount]) => `${number(amount)}\u00a0${state}`).join(" · ");
   return [
-    supplyTile("Slots", { total, held: total - free - overview.slots_unavailable, free }, number),
+    supplyTile("Slots", { total, held, free, unavailable }, number),
     tile("TaskManagers", number(taskManagers.total), byState || "none registered", permittedHref("fleet")),
-    tile("Current jobs", number(overview.jobs_active), `${number(overview.jobs_finished + ended)} ended`, permittedHref("jobs")),
-    tile("Failed batches", number(overview.batches_failed), `of ${number(ended)} ended and kept`, permittedHref("jobs", { show: "failed" })),
-    tile("Missing slots", number(overview.pending_slots), `in ${count(overview.pending_requirements, "requirement")}`,
+    tile("Current jobs", number(overview.jobs_active), `${number(overview.jobs_ended)} ended`, permittedHref("jobs")),
+    tile("Failed batches", number(overview.batches_failed), `of ${number(overview.batches_ended)} ended and kept`, permittedHref("jobs", { show: "failed" })),
+    tile("Missing slots", number(overview.pending_slots), `in ${count(overview.jobs_waiting, "job")}`,
       permittedHref("jobs", { show: "waiting" })),
   ];
 }

@@ -4,7 +4,7 @@ import { h } from "../dom.js";
 import { clock, date, plain, words } from "../format.js";
 import { stream } from "../live.js";
 import { matcher } from "../route.js";
-import { card, chips, choice, empty, filter, heading, link, rowLimit, table } from "../widgets.js";
+import { card, chips, choice, empty, filter, fittedTable, heading, link, rowLimit, sentence, warning } from "../widgets.js";
 
 const OWN_COLUMNS = ["id", "kind", "revision", "time", "job_id", "task_manager_id", "allocation_id"];
 
@@ -23,7 +23,7 @@ export const events = {
     return [
       heading("Events", summary, filter(route, "Filter by kind, job or TaskManager"),
         choice("updates", isPaused ? "paused" : "", [["", "Live"], ["paused", "Paused"]])),
-      card(null, eventTable(found, rowLimit(route))),
+      card(null, found.length === 0 && shown.length > 0 ? empty("No events", "None matches the filter.") : eventTable(found, rowLimit(route))),
     ];
   },
 };
@@ -33,15 +33,20 @@ export const events = {
  * @param {number} [limit]
  */
 export function eventTable(rows, limit) {
-  if (rows.length === 0) return empty("No events", "Changes of the cluster appear here as they happen.");
-  return table([
-    ["Time", (event) => h("time", { title: `${date(event.time)}, event ${event.id}` }, clock(event.time))],
-    ["Event", (event) => words(event.kind), "nowrap"],
-    ["Job", (event) => event.job_id && link("jobs", event.job_id)],
-    ["TaskManager", (event) => event.task_manager_id && link("fleet", event.task_manager_id)],
-    ["Details", (event) => chips(details(event))],
-  ], rows, limit);
+  const { problem } = stream;
+  if (rows.length > 0) return [problem && warning("No new events arrive. ", sentence(problem)), fittedTable(eventColumns, rows, limit)];
+  if (problem === null) return h("p.loading", {}, "Loading…");
+  return problem ? empty("The events could not be loaded", sentence(problem)) : empty("No events", "Changes of the cluster appear here as they happen.");
 }
+
+/** @type {Column<Api.Event>[]} */
+const eventColumns = [
+  ["Time", (event) => h("time", { title: `${date(event.time)}, event ${event.id}` }, clock(event.time))],
+  ["Event", (event) => words(event.kind), "nowrap untitled"],
+  ["Job", (event) => event.job_id && link("jobs", event.job_id)],
+  ["TaskManager", (event) => event.task_manager_id && link("fleet", event.task_manager_id)],
+  ["Details", (event) => chips(details(event)), "untitled"],
+];
 
 /** @param {Api.Event} event */
 function searchText(event) {

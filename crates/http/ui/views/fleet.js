@@ -2,7 +2,7 @@
 
 import { list } from "../api.js";
 import { h } from "../dom.js";
-import { bytes, count, number, plain } from "../format.js";
+import { bytes, compareNames, count, number, plain } from "../format.js";
 import { CARD_SLOTS_MAX, assignColours, colourOf, fleetMap, slotGrid } from "../grid.js";
 import { status } from "../history.js";
 import { href, matcher, setQuery } from "../route.js";
@@ -21,8 +21,8 @@ export const fleet = {
   reloadsOn: ["colour"],
   load: async (route, onPartial) => {
     const queues = route.query.get("colour") === "queue" ? await queuesByJob() : null;
-    const taskManagers = await list("/v1/task-managers", {}, (first) => onPartial({ taskManagers: first, queues, isComplete: false }));
-    return { taskManagers, queues, isComplete: true };
+    const taskManagers = await list("/v1/task-managers", {}, (first) => onPartial({ taskManagers: sorted(first), queues, isComplete: false }));
+    return { taskManagers: sorted(taskManagers), queues, isComplete: true };
   },
   render: ({ taskManagers, queues, isComplete }, route) => {
     /** @param {Api.Allocation} allocation */
@@ -46,6 +46,9 @@ export const fleet = {
     ];
   },
 };
+
+/** @param {Api.TaskManager[]} taskManagers */
+const sorted = (taskManagers) => [...taskManagers].sort((a, b) => compareNames(a.task_manager_id, b.task_manager_id));
 
 async function queuesByJob() {
   /** @type {Api.Job[]} */
@@ -88,10 +91,10 @@ function taskManagerCard(taskManager, holderOf) {
   const ownLabels = Object.entries(labels).filter(([name]) => !INTERNAL_LABELS.includes(name)).map((label) => label.join("=")).join(" · ");
   const condition = state === "active" ? healthOf(taskManager) : state;
   return h("a.machine", { href: href("fleet", id), class: state },
-    h("span.name", {}, h("b", { title: id }, id), condition === "healthy" ? h("small", {}, `${allocations.length}/${total}`) : badge(condition)),
+    h("span.name", {}, h("b", {}, id), condition === "healthy" ? h("small", {}, `${allocations.length}/${total}`) : badge(condition)),
     slotGrid(taskManager, holderOf, CARD_SLOTS_MAX),
     problem && h("span.problem", { title: plain(problem) }, plain(problem)),
-    h("span.about", {}, resourceLines(taskManager).map((line) => h("small", {}, line)), h("small", { title: ownLabels }, ownLabels)));
+    h("span.about", {}, resourceLines(taskManager).map((line) => h("small", {}, line)), h("small", {}, ownLabels)));
 }
 
 /** @param {Api.TaskManager} taskManager */

@@ -4,12 +4,13 @@ import { batchActions } from "../actions.js";
 import { list, mayChange, path, read, readFromLeader } from "../api.js";
 import { h } from "../dom.js";
 import { flinkCluster, webUiButton } from "../flink.js";
-import { bytes, count, date, duration, number, profileText, words } from "../format.js";
+import { bytes, compareNames, count, date, duration, number, profileText, words } from "../format.js";
 import { href, matcher } from "../route.js";
 import { badge, card, empty, endDetail, filter, heading, link, logLink, meter, rowLimit, sentence, slotSize, table, tile } from "../widgets.js";
 import { attemptsCard, gapsCard, loadBatch, progressCard, tasksCard } from "./batch.js";
 import { failuresCard } from "./failures.js";
 import { jobBadge, jobDetails, neverFits } from "./jobs.js";
+import { findJobOrRun, isSkipped, originLinks, renderRun, withFirstJob } from "./run.js";
 import { submissionCard, usedCard } from "./submission.js";
 import { allocationColumns } from "./task-manager.js";
 import { timelineCard } from "./timeline.js";
@@ -27,67 +28,86 @@ const HELD_MAX = 5000;
  * @property {Api.ExpectedStart | null} expected null unless slots are missing
  * @property {Api.FlinkStatus | null} cluster
  * @property {import("./batch.js").BatchData | null} batch
+ * @property {boolean} skipped whether it is a stage that its run has skipped
  * @property {Api.UsageGroup[]} usage empty without a leader
  */
 
-/** @type {View<JobData>} */
-export const job = {
+/** @type {View<JobData | import("./run.js").RunData>} */
+export const jobOrRun = {
   // A waiting request causes no event.
   pollMs: 10000,
   reloadsOn: ["status", "cursor", "task"],
   load: async ({ id, query }) => {
-    const [target, flink] = [path`/v1/jobs/${id}`, flinkCluster(id)];
-    /** @type {Api.Job} */
-    const found = await read(target);
-    const isRunning = found.state === "running";
-    const [held, ended, declared, explanation, cluster, batch, usage] = await Promise.all([
-      isRunning ? list(`${target}/allocations`, {}, (items) => items.length < HELD_MAX) : [],
-      read(`${target}/allocations`, { state: "ended", limit: String(ENDED_MAX) }),
-      isRunning ? read(`${target}/requirements`) : { requirements: [] },
-      isRunning ? readFromLeader(`${target}/explain`).catch(() => null) : null,
-      flink ? read(path`/v1/flink/${flink}`).catch(() => null) : null,
-      found.batch ? loadBatch(target, query) : null,
-      found.slots_allocated > 0 ? readFromLeader(`${target}/usage`).then(({ groups }) => groups, () => []) : [],
-    ]);
-    const expected = explanation?.missing > 0 ? await readFromLeader(`${target}/expected-start`).catch(() => null) : null;
-    held.sort((a, b) => a.task_manager_id.localeCompare(b.task_manager_id) || a.slot_index - b.slot_index);
-    return { job: found, held, ended: ended.items, requirements: declared.requirements, explanation, expected, cluster, batch, usage };
+    const found = await findJobOrRun(id);
+    return "stages" in found ? withFirstJob(found) : loadJob(found, query);
   },
-  render: ({ job: shown, held, ended, requirements, explanation, expected, cluster, batch, usage }, route) => {
-    const matches = matcher(route);
-    /** @param {Api.Allocation | Api.EndedAllocation} allocation */
-    const isFound = (allocation) => matches(`${allocation.allocation_id} ${allocation.task_manager_id}`);
-    const [heldFound, endedFound] = [held.filter(isFound), ended.filter(isFound)];
-    const firstFailed = batch?.failed.find((attempt) => attempt.outcome === "failed" && attempt.cause !== "gang_stopped");
-    const isCut = held.length >= HELD_MAX && held.length < shown.slots_allocated;
-    return [
-      heading([shown.job_id, batch?.batch.never_fits?.job_id === shown.job_id ? badge("never_fits") : jobBadge(shown, neverFits(explanation))],
-        [h("a", { href: href("jobs") }, "Jobs"), jobDetails(shown) && ` · ${jobDetails(shown)}`, ` · created ${date(shown.created_at)}`],
-        filter(route, "Filter by TaskManager or allocation id"),
-        h("a.button", { href: href("logs", shown.job_id, { task: String(firstFailed?.task ?? "") }) }, "Logs"),
-        h("a.button", { href: href("files", shown.job_id) }, "Files"),
-        batch && mayChange(shown) && batchActions(shown, batch.batch),
-        cluster && [h("a.button", { href: href("flink", cluster.name) }, "Flink cluster"), webUiButton(cluster)]),
-      tiles(shown, explanation?.missing ?? shown.slots_pending),
-      batch && [progressCard(batch, shown), failuresCard(batch, shown, route), gapsCard(batch.batch, shown)],
-      explanation !== null && explanation.causes.length > 0 &&
-        card("Why slots are missing", [expected?.basis && expectedStart(expected), explanation.causes.map(cause)]),
-      batch && [
-        h("div.columns", {}, submissionCard(batch.batch), usedCard(batch.batch, batch.usage)),
-        timelineCard(batch.batch, batch.timeline, route), attemptsCard(batch, route),
-      ],
-      usage.length > 0 && card(["Real use", h("small", {}, "for each slot")], table(usageColumns, usage)),
-      batch && tasksCard(batch, shown, route),
-      requirements.length > 0 && card("Requirements", table(requirementColumns, requirements)),
-      card(["Allocations", isCut && h("small", {}, `Only the first ${number(held.length)} are loaded`)],
-        heldFound.length === 0 ? empty("No allocations", held.length > 0 ? "None matches the filter." : "The job holds no slots.")
-          : table([["TaskManager", (allocation) => link("fleet", allocation.task_manager_id)], ...allocationColumns(mayChange(shown))],
-            heldFound, rowLimit(route, 20))),
-      // A batch's failures tell the same, but a search for an allocation leads here.
-      (!batch || route.query.has("q")) && endedFound.length > 0 && card("Recently ended", table(endedColumns, endedFound)),
-    ];
-  },
+  render: (data, route) => ("run" in data ? renderRun(data) : renderJob(data, route)),
 };
+
+/**
+ * @param {Api.Job} found
+ * @param {URLSearchParams} query
+ * @returns {Promise<JobData>}
+ */
+async function loadJob(found, query) {
+  const target = path`/v1/jobs/${found.job_id}`;
+  const flink = flinkCluster(found.job_id);
+  const isRunning = found.state === "running";
+  const [held, ended, declared, explanation, cluster, batch, usage] = await Promise.all([
+    isRunning ? list(`${target}/allocations`, {}, (items) => items.length < HELD_MAX) : [],
+    read(`${target}/allocations`, { state: "ended", limit: String(ENDED_MAX) }),
+    isRunning ? read(`${target}/requirements`) : { requirements: [] },
+    isRunning ? readFromLeader(`${target}/explain`).catch(() => null) : null,
+    flink ? read(path`/v1/flink/${flink}`).catch(() => null) : null,
+    found.batch ? loadBatch(target, query) : null,
+    found.slots_allocated > 0 ? readFromLeader(`${target}/usage`).then(({ groups }) => groups, () => []) : [],
+  ]);
+  const expected = explanation?.missing > 0 ? await readFromLeader(`${target}/expected-start`).catch(() => null) : null;
+  const skipped = batch !== null && await isSkipped(batch.batch);
+  held.sort((a, b) => compareNames(a.task_manager_id, b.task_manager_id) || a.slot_index - b.slot_index);
+  return { job: found, held, ended: ended.items, requirements: declared.requirements, explanation, expected, cluster, batch, skipped, usage };
+}
+
+/**
+ * @param {JobData} data
+ * @param {Route} route
+ */
+function renderJob({ job: shown, held, ended, requirements, explanation, expected, cluster, batch, skipped, usage }, route) {
+  const matches = matcher(route);
+  /** @param {Api.Allocation | Api.EndedAllocation} allocation */
+  const isFound = (allocation) => matches(`${allocation.allocation_id} ${allocation.task_manager_id}`);
+  const [heldFound, endedFound] = [held.filter(isFound), ended.filter(isFound)];
+  const firstFailed = batch?.failed.find(({ last_attempt: last }) => last?.outcome === "failed" && last.cause !== "gang_stopped");
+  const isCut = held.length >= HELD_MAX && held.length < shown.slots_allocated;
+  const state = batch?.batch.never_fits?.job_id === shown.job_id ? badge("never_fits") : jobBadge(shown, neverFits(explanation));
+  return [
+    heading([shown.job_id, skipped ? badge("skipped") : state],
+      [h("a", { href: href("jobs") }, "Jobs"), batch?.batch.run && originLinks(batch.batch.run),
+        jobDetails(shown) && ` · ${jobDetails(shown)}`, ` · created ${date(shown.created_at)}`],
+      filter(route, "Filter by TaskManager or allocation id"),
+      h("a.button", { href: href("logs", shown.job_id, { task: String(firstFailed?.index ?? "") }) }, "Logs"),
+      h("a.button", { href: href("files", shown.job_id) }, "Files"),
+      batch && mayChange(shown) && batchActions(shown, batch.batch),
+      cluster && [h("a.button", { href: href("flink", cluster.name) }, "Flink cluster"), webUiButton(cluster)]),
+    tiles(shown, explanation?.missing ?? shown.slots_pending),
+    batch && [progressCard(batch, shown), failuresCard(batch, shown, route), gapsCard(batch.batch, shown)],
+    explanation !== null && explanation.causes.length > 0 &&
+      card("Why slots are missing", [expected?.basis && expectedStart(expected), explanation.causes.map(cause)]),
+    batch && [
+      h("div.columns", {}, submissionCard(batch.batch), usedCard(batch.batch, batch.usage)),
+      timelineCard(batch.batch, batch.timeline, route), attemptsCard(batch, route),
+    ],
+    usage.length > 0 && card(["Real use", h("small", {}, "for each slot")], table(usageColumns, usage)),
+    batch && tasksCard(batch, shown, route),
+    requirements.length > 0 && card("Requirements", table(requirementColumns, requirements)),
+    card(["Allocations", isCut && h("small", {}, `Only the first ${number(held.length)} are loaded`)],
+      heldFound.length === 0 ? empty("No allocations", held.length > 0 ? "None matches the filter." : "The job holds no slots.")
+        : table([["TaskManager", (allocation) => link("fleet", allocation.task_manager_id)], ...allocationColumns(mayChange(shown))],
+          heldFound, rowLimit(route, 20))),
+    // A batch's failures tell the same, but a search for an allocation leads here.
+    (!batch || route.query.has("q")) && endedFound.length > 0 && card("Recently ended", table(endedColumns, endedFound)),
+  ];
+}
 
 /**
  * @param {Api.Job} shown

@@ -5,7 +5,7 @@ import { h } from "../dom.js";
 import { flinkCluster } from "../flink.js";
 import { count, duration, number, profileText } from "../format.js";
 import { href, matcher } from "../route.js";
-import { badge, card, choice, empty, filter, heading, link, meter, rowLimit, table } from "../widgets.js";
+import { badge, card, choice, empty, filter, fittedTable, heading, link, meter, queueLink, rowLimit } from "../widgets.js";
 import { progressBar } from "./batch.js";
 
 /** Each explanation costs the leader a plan. */
@@ -45,7 +45,8 @@ export const jobs = {
       && (show !== "failed" || job.status === "failed"));
     found.sort((a, b) => b.slots_pending - a.slots_pending || b.slots_allocated - a.slots_allocated || created(b) - created(a));
     const unfit = explained(`${show} ${owner} ${all.some(isWaiting)}`, () => neverFitting(all));
-    const advice = all.length > 0 || show || owner ? "None matches the filter." : ["Create one with ", h("code", {}, "slotkeeper jobs put NAME"), "."];
+    const isFiltered = all.length > 0 || show || owner;
+    const advice = isFiltered ? "None matches the filter." : ["Submit one with ", h("code", {}, "slotkeeper submit -- COMMAND"), "."];
     const widen = show !== "all" && [" ", h("a", { href: href("jobs", "", { q: route.query.get("q") ?? "", owner, show: "all" }) }, "Show ended jobs too")];
     const cut = FILTERS.has(show) && all.length >= LOADED_MAX && ` · only the first ${number(all.length)} are loaded; choose a shorter period`;
     return [
@@ -53,7 +54,8 @@ export const jobs = {
         FILTERS.has(show) && choice("since", periodOf(route.query), PERIODS, { rows: "" }),
         me && choice("owner", owner, [["", "Everyone's"], [me, "Mine"]], { rows: "" }),
         choice("show", show, [["", "Current"], ["waiting", "Waiting"], ["failed", "Failed"], ["finished", "Ended"], ["all", "All"]])),
-      card(null, found.length === 0 ? empty("No jobs", advice, widen) : table(jobColumns(unfit), found, rowLimit(route))),
+      card(null, found.length === 0 ? empty(isFiltered ? "No jobs" : "No jobs are running or waiting", advice, widen)
+        : fittedTable(jobColumns(unfit), found, rowLimit(route))),
     ];
   },
 };
@@ -98,21 +100,21 @@ export const jobDetails = ({ name, owner }) => [name, owner && `by ${owner}`].fi
 export function jobBadge(job, isUnfit) {
   if (isUnfit && job.slots_pending > 0 && job.slots_allocated === 0) return badge("never_fits");
   if (job.batch?.waits_for) return badge(WAITS.get(job.batch.waits_for) ?? "waiting");
-  return badge(job.end_reason ?? (!job.batch && job.slots_pending > 0 ? "waiting" : job.status ?? job.state));
+  return badge(job.end_reason ?? job.status ?? job.state);
 }
 
 /** @type {(unfit?: Set<string>) => Column<Api.Job>[]} */
 export const jobColumns = (unfit) => [
   ["Job", (job) => [link("jobs", job.job_id), flinkCluster(job.job_id) && h("span.chip", {}, "Flink"),
     jobDetails(job) && h("div", {}, h("small", {}, jobDetails(job)))]],
-  ["State", (job) => jobBadge(job, unfit?.has(job.job_id))],
+  ["State", (job) => jobBadge(job, unfit?.has(job.job_id)), "untitled"],
   ["Tasks", ({ batch }) => batch && [h("small", {}, `${number(batch.succeeded)} of ${number(batch.tasks)} succeeded`,
-    batch.failed > 0 && `, ${number(batch.failed)} failed`), progressBar(batch)], "nowrap"],
-  ["Queue", (job) => h("a", { href: href("queues", "", { q: job.queue }) }, job.queue)],
+    batch.failed > 0 && `, ${number(batch.failed)} failed`), progressBar(batch)], "nowrap untitled"],
+  ["Queue", (job) => queueLink(job.queue), "narrow"],
   ["Priority", (job) => job.priority, "number"],
   ["Slots", ({ slots_allocated: held, slots_pending: missing }) => meter(held, held + missing, missing), "bar"],
   ["Held", (job) => number(job.slots_allocated), "number"],
   ["Missing", (job) => number(job.slots_pending || null), "number"],
-  ["Resources", (job) => h("small", {}, profileText(job.used))],
+  ["Resources", ({ used }) => (profileText(used) === "–" ? "–" : h("small", {}, profileText(used))), "untitled"],
   ["Age", (job) => duration(Date.now() - created(job)), "number"],
 ];

@@ -2,15 +2,17 @@
 
 import { list } from "../api.js";
 import { h } from "../dom.js";
-import { count, date, duration, number, profileText } from "../format.js";
+import { compareNames, count, date, duration, number, profileText } from "../format.js";
 import { matcher } from "../route.js";
-import { badge, card, chips, empty, facts, filter, heading, link, meter, rowLimit, table } from "../widgets.js";
+import { badge, card, chips, empty, facts, filter, fittedTable, heading, link, meter, rowLimit } from "../widgets.js";
 
 /** @type {View<{all: Api.Pool[], workers: Api.Worker[]}>} */
 export const pools = {
+  // A worker's age changes without an event.
+  showsStatus: true,
   load: async () => {
     const [all, workers] = await Promise.all([list("/v1/pools"), list("/v1/workers")]);
-    return { all, workers };
+    return { all, workers: workers.sort((a, b) => compareNames(a.worker_id, b.worker_id)) };
   },
   render: ({ all, workers }, route) => {
     const matches = matcher(route);
@@ -21,7 +23,7 @@ export const pools = {
       heading("Pools", `${count(poolsFound.length, "pool")} · ${count(found.length, "worker")}`, filter(route, "Filter by pool, worker or state")),
       poolsFound.length === 0 ? card(null, empty("No pools", advice)) : [
         h("div.columns", {}, poolsFound.map(poolCard)),
-        card("Workers", found.length === 0 ? empty("No workers", "They start on demand.") : table(workerColumns, found, rowLimit(route))),
+        card("Workers", found.length === 0 ? empty("No workers", "They start on demand.") : fittedTable(workerColumns, found, rowLimit(route))),
       ],
     ];
   },
@@ -49,7 +51,7 @@ function poolCard({ name, template, workers, last_failure: failure, ...pool }) {
 const workerColumns = [
   ["Worker", (worker) => worker.worker_id, "nowrap"],
   ["Pool", (worker) => worker.pool],
-  ["State", (worker) => badge(worker.state)],
+  ["State", (worker) => badge(worker.state), "untitled"],
   ["TaskManager", (worker) => (worker.task_manager_id ? link("fleet", worker.task_manager_id) : "–")],
   ["Cause", (worker) => worker.cause ?? "–"],
   ["Age", (worker) => duration(Date.now() - Date.parse(worker.requested_at)), "number"],

@@ -1,9 +1,10 @@
 // Chooses one launched process of a job, for its logs or its files.
 
-import { list, path, read, readFromLeader, send } from "../api.js";
+import { list, path, readFromLeader, send } from "../api.js";
 import { h } from "../dom.js";
-import { href, setQuery } from "../route.js";
+import { currentRoute, href, setQuery } from "../route.js";
 import { empty, warning } from "../widgets.js";
+import { findJobOrRun, mainStage } from "./run.js";
 
 /** @typedef {Api.Processes & {task: string, batch: Api.Batch | null, ended: Api.Attempt[]}} Listing */
 
@@ -13,9 +14,17 @@ import { empty, warning } from "../widgets.js";
  * @returns {Promise<Listing>}
  */
 export async function loadProcesses(id, query) {
+  const found = await findJobOrRun(id);
+  if ("stages" in found) {
+    const { job_id: job } = mainStage(found);
+    const route = currentRoute();
+    if (route.id === id) location.replace(href(route.section, job, Object.fromEntries(query)));
+    return loadProcesses(job, query);
+  }
+
   const target = path`/v1/jobs/${id}`;
   /** @type {Api.Batch | null} */
-  const batch = (await read(target)).batch ? await readFromLeader(`${target}/batch`) : null;
+  const batch = found.batch ? await readFromLeader(`${target}/batch`) : null;
   const task = query.get("task") ?? (batch ? String(parseInt(batch.array ?? "0")) : "");
   /** @type {Api.Attempt[]} */
   const ended = batch && task ? await list(`${target}/batch/attempts`, { task }) : [];

@@ -4,58 +4,96 @@ import { list } from "../api.js";
 import { h } from "../dom.js";
 import { amount, amounts, amountText, bytes, count, number, resourceName } from "../format.js";
 import { href, matcher } from "../route.js";
-import { badge, card, choice, empty, filter, heading, percent, rowLimit, table } from "../widgets.js";
+import { badge, card, choice, empty, filter, fittedTable, heading, percent, rowLimit } from "../widgets.js";
 
-/** @typedef {{queue: Api.Queue, path: string[], used: number, guaranteed?: number, maximum?: number}} Row */
+/** @typedef {{queue: Api.Queue, path: string[], used: number, guaranteed?: number, maximum?: number, hasChildren: boolean}} Row */
 
 /** @type {View<Api.Queue[]>} */
 export const queues = {
-  load: async (_, onPartial) => {
-    /** @type {Api.Queue[]} */
-    const all = await list("/v1/queues");
-    // A queue's own count includes batches that have ended.
-    const jobs = new Map();
-    const counted = () => all.map((queue) => ({ ...queue, jobs: jobs.get(queue.name) ?? 0 }));
-    for (const { queue } of await list("/v1/jobs", { ended: "false" }, () => onPartial(counted()))) jobs.set(queue, (jobs.get(queue) ?? 0) + 1);
-    return counted();
-  },
+  // A waiting request causes no event.
+  pollMs: 10000,
+  load: () => list("/v1/queues"),
   render: (all, route) => {
     const [resource, matches] = [route.query.get("resource") ?? mostLimited(all), matcher(route)];
     const named = all.flatMap(({ used, guaranteed, maximum }) => [used, guaranteed, maximum].flatMap((profile) => [...amounts(profile)]));
     const resources = new Set(["slots", resource, ...named.filter(([, value]) => value > 0).map(([name]) => name)]);
     const rows = tree(all, resource).filter((row) => matches(row.path.join(" ")));
-    const limited = rows.flatMap(({ queue }) => (queue.effective_limits ? [{ name: queue.name, ...queue.effective_limits }] : []));
     const scale = rows.reduce((most, row) => Math.max(most, row.used, row.guaranteed ?? 0, row.maximum ?? 0), 0);
     const legend = [["c0", "used"], ["c1", "used above the guarantee"], ["guarantee", "guarantee"], ["maximum", "maximum"]];
     return [
       heading("Queues", count(rows.length, "queue"), filter(route, "Filter by name"),
         choice("resource", resource, [...resources].map((name) => [name, resourceName(name)]))),
       h("ul.legend", {}, legend.map(([style, label]) => h("li", {}, h("i.swatch", { class: style }), label))),
-      card(null, rows.length === 0 ? empty("No queues", "None matches the filter.") : table([
+      card(null, rows.length === 0 ? empty("No queues", "None matches the filter.") : fittedTable([
         ["Queue", name, "nowrap"],
         ["Use", (row) => useBar(row, scale), "bar wide"],
         ["Used", (row) => amount(resource, row.used), "number"],
-        ["Guarantee", (row) => amount(resource, row.guaranteed), "number"],
-        ["Maximum", (row) => amount(resource, row.maximum), "number"],
+        ["Guarantee", ({ queue }) => ceilingCell(queue.guaranteed, resource), "number"],
+        ["Maximum", ({ queue }) => ceilingCell(queue.maximum, resource), "number"],
         ["Weight", (row) => number(row.queue.weight), "number"],
-        ["Jobs", ({ queue }) => (queue.jobs > 0 ? h("a", { href: href("jobs", "", { q: `"queue=${queue.name}"` }) }, number(queue.jobs)) : "–"), "number"],
+        ["Jobs", jobsCell, "number"],
         ["Missing slots", (row) => number(row.queue.pending || null), "number"],
       ], rows, rowLimit(route))),
-      limited.length > 0 && card(["Limits", h("small", {}, "including inherited ones")], table(limitColumns, limited, rowLimit(route))),
+      limitsCard(rows.map(({ queue }) => queue), route),
     ];
   },
 };
 
-/** @type {Column<Api.QueueLimits & {name: string}>[]} */
+/**
+ * The amount of the chosen resource, and below it those of the other resources.
+ * @param {Api.Amounts} ceiling
+ * @param {string} resource
+ */
+function ceilingCell(ceiling, resource) {
+  const chosen = amounts(ceiling).get(resource);
+  const others = [...amounts(ceiling)].filter(([name]) => name !== resource).map((part) => h("small.line", {}, amountText(part)));
+  if (others.length === 0) return amount(resource, chosen);
+  return [chosen !== undefined && amount(resource, chosen), others];
+}
+
+/**
+ * The number includes the jobs of the queue's children, which the filter of the jobs would not find.
+ * @param {Row} row
+ */
+function jobsCell({ queue, hasChildren }) {
+  const text = number(queue.jobs_active || null);
+  return queue.jobs_active > 0 && !hasChildren ? h("a", { href: href("jobs", "", { q: `queue=${queue.name}` }) }, text) : text;
+}
+
+/**
+ * A maximum of 0 is a limit too.
+ * @param {Api.Amounts | null | undefined} ceiling
+ */
+const ceilingText = (ceiling) => [...amounts(ceiling ?? {})].map(amountText).join(" · ") || "–";
+
+/** @type {Column<Api.Queue & Api.QueueLimits>[]} */
 const limitColumns = [
-  ["Queue", (limits) => limits.name, "nowrap"],
-  ["Default time", (limits) => limits.time_default ?? "–", "number"],
-  ["Maximum time", (limits) => limits.time_max ?? "–", "number"],
+  ["Default time", (queue) => queue.time_default ?? "–", "number"],
+  ["Maximum time", (queue) => queue.time_max ?? "–", "number"],
   // The server writes it in bytes, as in `1024B`.
   ["Default memory per core", ({ memory_per_core_default: size }) => (size ? bytes(parseInt(size, 10)) : "–"), "number"],
-  // A maximum of 0 is a limit too.
-  ["Maximum per owner", (limits) => [...amounts(limits.owner_maximum ?? {})].map(amountText).join(" · ") || "–"],
+  ["Maximum per owner", (queue) => ceilingText(queue.owner_maximum)],
+  ["Borrows at most", (queue) => ceilingText(queue.borrowing_limit)],
+  ["Lends at most", (queue) => ceilingText(queue.lending_limit)],
+  ["Running jobs at most", (queue) => number(queue.running_jobs_max), "number"],
+  ["Missing slots at most", (queue) => number(queue.pending_max), "number"],
+  ["Highest priority", (queue) => number(queue.priority_max), "number"],
+  ["Work", (queue) => (queue.tasks_only ? "only tasks" : "–")],
 ];
+
+/**
+ * Leaves out the queues without a limit, and the limits that no queue has.
+ * @param {Api.Queue[]} shown
+ * @param {Route} route
+ */
+function limitsCard(shown, route) {
+  const all = shown.map((queue) => ({ ...queue, ...queue.effective_limits }));
+  const columns = limitColumns.filter(([, cell]) => all.some((queue) => cell(queue) !== "–"));
+  const limited = all.filter((queue) => columns.some(([, cell]) => cell(queue) !== "–"));
+
+  return limited.length > 0 && card(["Limits", h("small", {}, "including inherited ones on time, memory and owners")],
+    fittedTable([["Queue", (queue) => queue.name, "name"], ...columns], limited, rowLimit(route)));
+}
 
 /**
  * The resource that most guarantees name, or else most maximums. Slots win a tie.
@@ -90,7 +128,7 @@ function tree(all, resource) {
     // A limit on `gpu` also applies to devices.
     const used = counted + (resource === "gpu" ? (queue.used.extended_resources?.["gpu.millidevices"] ?? 0) / 1000 : 0);
     const path = [...above, queue.name];
-    return [{ queue, path, used, guaranteed, maximum }, ...below(queue.name, path)];
+    return [{ queue, path, used, guaranteed, maximum, hasChildren: children.has(queue.name) }, ...below(queue.name, path)];
   });
   return below(null, []);
 }

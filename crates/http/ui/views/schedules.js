@@ -1,10 +1,13 @@
 // Schedules, with their stages, their next run, their last runs and the skipped ones.
 
-import { path, read, readFromLeader } from "../api.js";
+import { scheduleActions } from "../actions.js";
+import { mayChange, path, readFromLeader } from "../api.js";
 import { h } from "../dom.js";
 import { commandText, count, date, duration, number } from "../format.js";
 import { href, matcher } from "../route.js";
-import { badge, card, empty, facts, filter, heading, link, pageLinks, sentence, table, warning } from "../widgets.js";
+import { badge, card, empty, facts, filter, fittedTable, heading, link, pageLinks, queueLink, sentence, warning } from "../widgets.js";
+import { isHidden, stageConditions, stageLink, statusBadge } from "./run.js";
+import { secretNames, taskSize } from "./submission.js";
 
 const SCHEDULES_PER_PAGE = 100;
 /** The API has no filter, so a filter reads the longest pages that it offers. */
@@ -22,11 +25,11 @@ export const schedules = {
     const found = [];
     let next = route.query.get("cursor") || undefined;
 
-    // A tenant's page can be short or empty although more schedules follow.
+    // Only the leader knows whether a run can start. A tenant's page can be short or empty although more schedules follow.
     do {
       const limit = String(route.query.get("q") ? FILTERED_PER_REQUEST : SCHEDULES_PER_PAGE - found.length);
       /** @type {{items: Api.Schedule[], next_cursor?: string}} */
-      const page = await read("/v1/schedules", { limit, ...(next && { cursor: next }) });
+      const page = await readFromLeader("/v1/schedules", { limit, ...(next && { cursor: next }) });
       found.push(...page.items.filter((item) => matches(searchText(item))));
       next = page.next_cursor;
     } while (next && found.length < SCHEDULES_PER_PAGE && onPartial({ found, isPartial: true }));
@@ -41,7 +44,7 @@ export const schedules = {
     return [
       heading("Schedules", summary, filter(route, "Filter by name, owner or state", { cursor: "" })),
       card(null,
-        found.length > 0 ? table(scheduleColumns, found) : !isPartial && empty(isLaterPage ? "No more schedules" : "No schedules", advice),
+        found.length > 0 ? fittedTable(scheduleColumns, found) : !isPartial && empty(isLaterPage ? "No more schedules" : "No schedules", advice),
         pageLinks(route, next)),
     ];
   },
@@ -50,11 +53,11 @@ export const schedules = {
 /** @type {View<Api.Schedule>} */
 export const schedule = {
   pollMs: POLL_MS,
-  // Only the leader knows whether a run can start.
   load: ({ id }) => readFromLeader(path`/v1/schedules/${id}`),
   render: (shown) => [
     heading([shown.name, badge(stateOf(shown))],
-      [h("a", { href: href("schedules") }, "Schedules"), shown.owner && ` · by ${shown.owner}`, ` · created ${date(shown.created_at)}`]),
+      [h("a", { href: href("schedules") }, "Schedules"), shown.owner && ` · by ${shown.owner}`, ` · created ${date(shown.created_at)}`],
+      mayChange(shown) && scheduleActions(shown, !shown.stages?.some(isHidden))),
     card("Schedule",
       facts([
         ["Every", recurrence(shown)],
@@ -63,10 +66,11 @@ export const schedule = {
       ]),
       shown.paused !== null && warning("The schedule was paused ", sentence(shown.paused), "."),
       shown.cannot_start && h("p.notice.bad", {}, "No run can start at present: ", sentence(shown.cannot_start), ".")),
-    shown.stages && card("Stages", table(stageColumns, shown.stages)),
+    shown.stages && card("Stages", fittedTable(stageColumns, shown.stages)),
     card(["Last runs", newest(shown.runs.length, shown.run_count)],
-      shown.runs.length === 0 ? empty("No runs", "The schedule has not submitted a job yet.") : table(runColumns, shown.runs)),
-    shown.skipped.length > 0 && card(["Skipped runs", newest(shown.skipped.length, shown.skip_count)], table(skipColumns, shown.skipped)),
+      shown.runs.length === 0 ? empty("No runs", "The schedule has not submitted a job yet.")
+        : fittedTable(shown.runs.some((run) => run.stages) ? [...runColumns, stagesColumn] : runColumns, shown.runs)),
+    shown.skipped.length > 0 && card(["Skipped runs", newest(shown.skipped.length, shown.skip_count)], fittedTable(skipColumns, shown.skipped)),
   ],
 };
 
@@ -83,19 +87,16 @@ function searchText(shown) {
 /** @param {Api.Schedule} shown */
 const recurrence = ({ every, zone }) => [h("code", {}, every), zone && h("small", {}, ` ${zone}`)];
 
-/** @param {{queue: string}} shown */
-const queueLink = ({ queue }) => h("a", { href: href("queues", "", { q: queue }) }, queue);
-
-/** @param {Api.Schedule | Api.ScheduledJob} job */
-const secretNames = (job) => Object.keys(job.env_files ?? {}).join(", ");
-
 /**
  * @param {Api.Schedule} shown
  * @returns {Parameters<typeof facts>[0]}
  */
 const jobFacts = (shown) => [
-  ["Queue", queueLink(shown)],
+  ["Queue", queueLink(shown.queue)],
   ["Command", shown.launch && h("pre", {}, commandText(shown.launch))],
+  ["Tasks", number(shown.tasks)],
+  ["Each task", shown.requested && taskSize(shown.requested)],
+  ["Time limit", shown.requested?.max_duration ?? "none"],
   ["Secrets", secretNames(shown)],
   ["Notifications", shown.notify.join(", ")],
 ];
@@ -103,28 +104,22 @@ const jobFacts = (shown) => [
 /** @param {string} at */
 function nextRun(at) {
   const left = Date.parse(at) - Date.now();
-  return [date(at), h("small", {}, left > 0 ? ` in ${duration(left)}` : " due")];
+  return [h("span.nowrap", {}, date(at)), h("small", {}, left > 0 ? ` in ${duration(left)}` : " due")];
 }
 
-/** @param {Api.ScheduledRun | Api.PipelineStage} run */
-const runStatus = ({ status }) => (status ? badge(status) : h("small", {}, "deleted or in the history"));
-
-/** @param {Api.ScheduledJob | Api.PipelineStage} stage */
-const isHidden = ({ stage }) => stage === "a stage of another queue";
+/** @param {Api.Schedule} shown */
+function outlook({ next_run_at: at, paused, cannot_start: cause }) {
+  return [
+    at ? nextRun(at) : [badge("paused"), " ", h("small", {}, sentence(paused ?? ""))],
+    cause && h("div", {}, badge("cannot_start", "bad"), " ", h("small", {}, sentence(cause))),
+  ];
+}
 
 /** @param {Api.PipelineStage} stage */
-const stageLine = (stage) => h("div", {}, link("jobs", stage.job_id), !isHidden(stage) && [" ", runStatus(stage)]);
+const stageChip = (stage) => h("span", {}, stageLink(stage), !isHidden(stage) && [" ", statusBadge(stage)]);
 
-/**
- * A pipeline has no page of its own, so its run leads to the schedule, which links the stages.
- * @param {Api.Schedule} shown
- */
-function lastRun({ name, runs: [last] }) {
-  if (!last) {
-    return "–";
-  }
-  return [last.stages ? h("a", { href: href("schedules", name) }, last.job_id) : link("jobs", last.job_id), " ", runStatus(last)];
-}
+/** @param {Api.Schedule} shown */
+const lastRun = ({ runs: [last] }) => (last ? [link("jobs", last.job_id), " ", statusBadge(last)] : "–");
 
 /**
  * @param {number} shown
@@ -136,32 +131,38 @@ const newest = (shown, total) => shown < total && h("small", {}, `the newest ${n
 const scheduleColumns = [
   ["Schedule", ({ name, owner }) => [link("schedules", name), owner && h("div", {}, h("small", {}, `by ${owner}`))]],
   ["Every", recurrence],
-  ["Next run", ({ next_run_at: at, paused }) => (at ? nextRun(at) : [badge("paused"), " ", h("small", {}, sentence(paused ?? ""))])],
+  ["Next run", outlook],
   ["Last run", lastRun],
-  ["Queue", queueLink],
+  ["Queue", (shown) => queueLink(shown.queue), "narrow"],
   ["Runs", (shown) => number(shown.run_count), "number"],
   ["Skipped", (shown) => number(shown.skip_count || null), "number"],
 ];
 
 /** @type {Column<Api.ScheduledJob>[]} */
 const stageColumns = [
-  ["Stage", (job) => (isHidden(job) ? h("i", {}, job.stage) : job.stage)],
-  ["Queue", (job) => (isHidden(job) ? "–" : queueLink(job))],
-  ["Command", (job) => (job.launch ? h("code", {}, commandText(job.launch)) : "–"), "wrap"],
+  ["Stage", (job) => h(isHidden(job) ? "i" : "b", {}, job.stage), "name"],
+  ["Starts once", (job) => (job.waits_for?.length ? stageConditions(job) : "–"), "name"],
+  ["Queue", (job) => (isHidden(job) ? "–" : queueLink(job.queue)), "narrow"],
+  ["Command", (job) => (job.launch ? h("code.command", {}, commandText(job.launch)) : "–")],
+  ["Tasks", (job) => number(job.tasks || null), "number"],
+  ["Each task", ({ requested }) => (requested ? taskSize(requested) : "–")],
+  ["Time limit", ({ requested }) => requested?.max_duration ?? "–"],
   ["Secrets", (job) => secretNames(job) || "–"],
   ["Notifications", (job) => job.notify.join(", ") || "–"],
-  ["Tasks", (job) => number(job.tasks || null), "number"],
 ];
 
 /** @type {Column<Api.ScheduledRun>[]} */
 const runColumns = [
   ["Date", (run) => date(run.at), "nowrap"],
-  ["Jobs", (run) => run.stages?.map(stageLine) ?? link("jobs", run.job_id)],
-  ["Status", runStatus],
+  ["Run", (run) => link("jobs", run.job_id), "untitled"],
+  ["Status", statusBadge, "untitled"],
 ];
+
+/** @type {Column<Api.ScheduledRun>} */
+const stagesColumn = ["Stages", (run) => h("span.chips.stages", {}, run.stages?.map(stageChip)), "untitled"];
 
 /** @type {Column<Api.SkippedRun>[]} */
 const skipColumns = [
   ["Date", (skipped) => date(skipped.at), "nowrap"],
-  ["Reason", (skipped) => sentence(skipped.reason), "wrap"],
+  ["Reason", (skipped) => sentence(skipped.reason), "wrap untitled"],
 ];

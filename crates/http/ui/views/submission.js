@@ -15,18 +15,27 @@ export function sizeText({ cpu_millis: cpu, memory_bytes: memory, max_duration: 
   return [cpu > 0 && cores(cpu), memory > 0 && bytes(memory), time].filter(Boolean).join(" · ");
 }
 
+/** @param {{env_files?: Record<string, unknown>}} work */
+export const secretNames = (work) => Object.keys(work.env_files ?? {}).join(", ");
+
+/**
+ * What each task asks for, without its time limit.
+ * @param {Api.Size} requested
+ */
+export const taskSize = (requested) => (isDefaultSlot(requested) ? "default slot" : sizeText({ ...requested, max_duration: undefined }));
+
 /** @param {Api.Batch} batch */
 export function submissionCard(batch) {
   const { launch, requested, devices = {}, table_format: format } = batch;
   const variables = Object.entries(launch?.env ?? {}).filter(([name]) => !name.startsWith("slotkeeper:"));
-  const size = [isDefaultSlot(requested) && "default slot", sizeText({ ...requested, max_duration: undefined })];
   /** @type {(tag: string, text: string | undefined) => Child} */
   const literal = (tag, text) => text && h(tag, {}, text);
   return card("Submission", facts([
     ["Command", literal("pre", launch && commandText(launch))],
     ["Image", literal("code", launch?.env?.["slotkeeper:image"])],
     ["Variables", literal("pre", variables.map(([name, value]) => `${name}=${quoted(value)}`).join("\n"))],
-    ["Each task", [...size, ...Object.entries(devices).map(([kind, wanted]) => `${number(wanted)} ${kind}`)].filter(Boolean).join(" · ")],
+    ["Secrets", secretNames(batch)],
+    ["Each task", [taskSize(requested), ...Object.entries(devices).map(([kind, wanted]) => `${number(wanted)} ${kind}`)].join(" · ")],
     ["Time limit", requested.max_duration],
     ["Table", format && (format === "csv" ? "a task for each row of a CSV file" : "a task for each line of a file")],
     ["Indexes", batch.array],

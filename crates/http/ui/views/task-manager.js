@@ -85,6 +85,7 @@ function details(machine) {
   const restricted = machine.labels["gpu.restricted"];
   return facts([
     ["Address", h("code", {}, machine.address)],
+    ["Pool", machine.pool && h("a", { href: href("pools", "", { q: `"${machine.pool}"` }) }, machine.pool)],
     ["Labels", Object.keys(machine.labels).length > 0 && chips(machine.labels)],
     ["Launchers", machine.launchers?.join(", ")],
     ["CPU and memory limits", limits !== undefined && (limits ? "enforced" : badge("not enforced", "warn"))],

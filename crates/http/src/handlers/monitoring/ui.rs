@@ -28,8 +28,8 @@ const FILES: &[(&str, &str)] = embed! {
     "format.js" "grid.js" "history.js" "live.js" "route.js" "search.js" "tail.js" "widgets.js"
     "views/batch.js" "views/cluster.js" "views/events.js" "views/failures.js" "views/files.js" "views/fleet.js"
     "views/flink.js" "views/job.js" "views/jobs.js" "views/logs.js" "views/pools.js" "views/processes.js"
-    "views/queues.js" "views/schedules.js" "views/submission.js" "views/task-manager.js" "views/timeline.js"
-    "views/usage.js"
+    "views/queues.js" "views/run.js" "views/schedules.js" "views/submission.js" "views/task-manager.js"
+    "views/timeline.js" "views/usage.js"
 };
 
 /// Trusted Types make the browser refuse every call that would parse text as markup.
