@@ -1,6 +1,6 @@
 import pytest
 from counterparts import downloads
-from harness import tools
+from harness import add_hub, tools
 from harness.releases import released_program
 from harness.suites import tool
 
@@ -45,6 +45,11 @@ def release_0_5():
 @tool
 def release_0_7():
     return released_program(7)
+
+
+@pytest.fixture(scope="session")
+def hub():
+    add_hub()
 
 
 @pytest.fixture

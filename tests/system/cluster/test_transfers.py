@@ -8,18 +8,12 @@ import subprocess
 import sys
 import threading
 
-import pytest
-from harness import HUB, Fleet, Slotkeeper, add_hub, add_machine, throttle, wait_for
+from harness import HUB, Fleet, Slotkeeper, add_machine, throttle, wait_for
 
 from .test_history import alarms
 
 MIB = 1 << 20
 WORKER = ("--allow-commands", "--slots", 1)
-
-
-@pytest.fixture(scope="session")
-def hub():
-    add_hub()
 
 
 def fleet_with_remote(sandbox, names):

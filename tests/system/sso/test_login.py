@@ -40,6 +40,15 @@ def test_a_user_signs_in_with_a_browser_runs_a_job_and_opens_the_dashboard(site,
         page.goto(urljoin(page.url, f"/ui/#/jobs/{job}"))
         expect(page.locator("main")).to_contain_text("succeeded")
 
+        # The buttons and the list of the user's own jobs depend on the name that the provider has given.
+        expect(page.locator("main").get_by_role("button", name="Delete")).to_be_visible()
+        page.goto(urljoin(page.url, "/ui/#/cluster"))
+        expect(page.locator(".card", has_text="My newest jobs").get_by_role("link", name=job)).to_be_visible()
+
+        site.fleet.output("users", "disable", name)
+        expect(page.get_by_role("alert")).to_contain_text("expired or was revoked")
+        expect(page.locator("main")).not_to_contain_text(job)
+
 
 def test_the_leader_logs_a_user_in_with_the_secret_of_a_confidential_client(site):
     name, _ = site.add_user("research")
