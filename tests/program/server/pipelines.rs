@@ -196,6 +196,17 @@ fn a_changed_schedule_keeps_its_other_options_and_a_replaced_one_lists_the_chang
 }
 
 #[test]
+fn the_dates_of_input_files_are_no_change_of_a_schedule() {
+    let site = site(&[]);
+    let _agent = site.commands_agent("w");
+    let submit = "sk submit n --every @yearly --file a --file b -- true 2>&1";
+
+    site.prints(&format!("echo a >a; echo b >b; touch -d yesterday a; {submit}"));
+    assert!(site.prints(&format!("touch -d '2 days ago' b; {submit}")).contains("nothing has changed"));
+    assert!(site.prints(&format!("echo c >b; {submit}")).contains("files: changed"));
+}
+
+#[test]
 fn a_limit_is_checked_before_any_upload() {
     let site = site(&[]);
     let _agent = site.commands_agent("w");

@@ -223,28 +223,43 @@ def test_without_a_receiver_a_job_runs_and_its_message_waits_without_an_alarm(te
     assert team.fleet.api("/v1/notifications")["pending"] == 1 and not team.alarm("notifications_failing")
 
 
-def test_an_unchanged_definition_changes_nothing_from_a_fresh_checkout_or_as_an_admin(team):
-    def submit(person, checkout, script="true"):
-        folder = team.folder / checkout
-        folder.mkdir()
-        files = {"run.sh": script, "rows.csv": "rate\n1\n", "password": "swordfish"}
-        files["job.yaml"] = "{name: in-git, every: '@yearly', dir: ., each_row: rows.csv, env_files: {DB: password}, command: [sh, run.sh]}"
-        for name, text in files.items():
-            (folder / name).write_text(text)
-        done = person.run("submit", "-f", folder / "job.yaml")
-        assert done.returncode == 0, done
-        return done.stdout + done.stderr
+DEFINITION = {
+    "job.yaml": "{name: in-git, every: 900h, dir: ., each_row: rows.csv, env_files: {DB: password}, command: [sh, run.sh]}",
+    "run.sh": "true",
+    "rows.csv": "rate\n1\n",
+    "password": "swordfish",
+}
 
-    submit(team.alice, "first")
-    assert "is unchanged" in submit(team.alice, "fresh")
-    assert "is unchanged" in submit(team.fleet, "of-admin")
-    assert "dir: changed" in submit(team.fleet, "edited", script="echo new")
 
-    schedule = team.schedule("in-git")
+def submit_checkout(person, folder, files):
+    folder.mkdir()
+    for name, text in files.items():
+        (folder / name).write_text(text)
+    done = person.run("submit", "-f", folder / "job.yaml")
+    assert done.returncode == 0, done
+    return done.stdout + done.stderr
+
+
+def test_an_unchanged_definition_changes_nothing_and_an_admins_edit_belongs_to_the_owner(team):
+    submit_checkout(team.alice, team.folder / "first", DEFINITION)
+    assert "nothing has changed" in submit_checkout(team.alice, team.folder / "fresh", DEFINITION)
+    assert "nothing has changed" in submit_checkout(team.fleet, team.folder / "of-admin", DEFINITION)
+
+    edits = {"run.sh": "echo $DB $SLOTKEEPER_ROW_RATE", "rows.csv": "rate\n2\n", "password": "new"}
+    assert "dir: changed" in submit_checkout(team.fleet, team.folder / "edited", DEFINITION | edits)
+    schedule = team.bob.cli("schedules", "get", "in-git")
     assert (schedule["owner"], schedule["queue"]) == ("alice", "research")
     job = team.alice.output("schedules", "run", "in-git").strip()
     team.alice.output("wait", "job", job)
-    assert team.alice.output("logs", job) == "new\n"
+    assert team.alice.output("logs", job) == "new 2\n"
+
+    batch = {"launch": {"launcher": "command", "args": ["env"]}}
+    shown_ids = set(re.findall("[0-9a-f]{64}", json.dumps(schedule)))
+    assert schedule["env_files"]["DB"]["secret_id"] in shown_ids
+    for shown in shown_ids:
+        for borrowed in ({"env_files": {"DB": {"secret_id": shown}}}, {"dir_id": shown}):
+            with pytest.raises(AssertionError, match="upload it as the job"):
+                team.bob.api("/v1/jobs", "POST", {"batch": batch | borrowed})
 
 
 def test_a_backup_restores_schedules_with_their_folders_waiting_messages_and_limits(sandbox):

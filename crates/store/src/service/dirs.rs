@@ -167,6 +167,13 @@ impl OpenStore {
         Ok(Dir { dir_id: id, chunk_ids, owner })
     }
 
+    /// The id of a private copy. It does not reveal the id of the original.
+    pub async fn copy_dir(&self, dir: &StoredDir, owner: &Name) -> Result<ContentId, ServiceError> {
+        let chunk_ids = self.dir(dir).await?.chunk_ids;
+        let copy = NewDir { chunk_ids, access: Some(DirAccess::Owner), ..NewDir::default() };
+        Ok(self.put_dir(dir.queue.clone(), &Sender::Operator, copy, Some(owner.clone())).await?.dir_id)
+    }
+
     async fn put_list(&self, dir: &StoredDir, chunk_ids: Vec<ContentId>) -> Result<(), ServiceError> {
         let list = ChunkList::Hashed { sha256: ChunkList::hash_of(&chunk_ids), chunk_ids };
         let list = serde_json::to_vec(&list).expect("ids are plain data");

@@ -109,13 +109,17 @@ async fn write(
     actor: &Actor,
     key: Option<RequestKey>,
     name: &ScheduleName,
-    (earlier, spec): (Option<&ScheduleSpec>, ScheduleSpec),
+    (earlier, mut spec): (Option<&ScheduleSpec>, ScheduleSpec),
     action: &(dyn Fn(Arc<ScheduleSpec>, u64) -> ScheduleAction + Sync),
 ) -> Result<Answer<Schedule>, Refusal> {
     let next_ms = Calendar::of(&spec.recurrence)?.first_run(spec.begin_ms, app.services.clock.wall_ms())?;
     // A stored schedule keeps its dates.
     if earlier.is_none_or(|earlier| earlier.recurrence != spec.recurrence) {
         check_days(&spec.recurrence)?;
+    }
+
+    if let Some(earlier) = earlier {
+        schedule_versions::give_new_uploads_to_owner(app, &mut spec, earlier).await?;
     }
 
     // The guards count the schedule against the caller's shares until the write is applied.

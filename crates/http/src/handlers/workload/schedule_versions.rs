@@ -2,13 +2,17 @@
 //!
 //! So a definition that is submitted again, by anyone and from any checkout, changes nothing.
 
+use std::sync::Arc;
+
 use slotkeeper_api::workload::launch_terms::LaunchTerms;
 use slotkeeper_api::workload::schedules::ScheduleRequest;
-use slotkeeper_state::Launch;
+use slotkeeper_api::workload::work_files::StoredDir;
 use slotkeeper_state::schedules::ScheduleSpec;
+use slotkeeper_state::{FilesId, JobSubmission, Launch};
 use slotkeeper_store::service::OpenStore;
 
-use crate::access::Actor;
+use crate::access::{Actor, folders};
+use crate::response::error::Refusal;
 use crate::{App, store};
 
 /// A stage that names no queue stays in its own, and a new stage joins the first.
@@ -34,6 +38,10 @@ pub(super) async fn keep_owner_and_uploads(
 
         // An upload belongs to one queue.
         let before = earlier.jobs().find(|before| before.id == job.id && before.queue == job.queue);
+        if let Some(before) = before {
+            keep_input_files(job, before);
+        }
+
         let (Some(store), Some(before), Some(launch)) =
             (&store, before.and_then(|job| job.launch()), job.launch_mut())
         else {
@@ -41,6 +49,20 @@ pub(super) async fn keep_owner_and_uploads(
         };
         keep_folders(store, launch, before).await;
         keep_secrets(store, launch, before, is_owner).await;
+    }
+}
+
+/// Clients send the files in the order of their dates, which differs between two checkouts.
+fn keep_input_files(job: &mut JobSubmission, before: &JobSubmission) {
+    let are_same =
+        job.files.len() == before.files.len() && before.files.iter().all(|file| job.files.contains(file));
+    if are_same
+        && !job.files.is_empty()
+        && let Some((spec, _)) = &mut job.batch
+        && let Some(work) = &mut Arc::make_mut(spec).requirement.work
+    {
+        Arc::make_mut(work).files = Some(FilesId::from_files(&before.files));
+        job.files = Arc::clone(&before.files);
     }
 }
 
@@ -81,4 +103,47 @@ async fn keep_secrets(store: &OpenStore, launch: &mut Launch, before: &Launch, i
         }
         LaunchTerms(&mut launch.env).set_secret(&name, &earlier);
     }
+}
+
+/// The whole queue can use what an operator without a user has uploaded, and colleagues see the ids in a
+/// schedule. So the schedule gets copies that belong to its owner.
+pub(super) async fn give_new_uploads_to_owner(
+    app: &App,
+    spec: &mut ScheduleSpec,
+    earlier: &ScheduleSpec,
+) -> Result<(), Refusal> {
+    let Some(owner) = spec.owner().filter(|owner| owner.is_user).map(|owner| owner.name) else {
+        return Ok(());
+    };
+    let needs_copy = |dir: &StoredDir| {
+        let id = dir.id.to_string();
+        let mut variables =
+            earlier.jobs().filter_map(JobSubmission::launch).flat_map(|launch| launch.env.values());
+        folders::is_bound_to_owner(dir, None) && !variables.any(|value| value.contains(&id))
+    };
+
+    for launch in spec.jobs_mut().filter_map(JobSubmission::launch_mut).collect::<Vec<_>>() {
+        if let Ok(mut files) = LaunchTerms(&launch.env).files()
+            && let Some(dir) = files.dir.as_mut().filter(|dir| needs_copy(dir))
+        {
+            dir.id = store::open(app)?.copy_dir(dir, &owner).await?;
+            LaunchTerms(&mut launch.env).set_files(&files);
+        }
+
+        if let Some(mut table) = LaunchTerms(&launch.env).table().filter(|table| needs_copy(&table.dir)) {
+            table.dir.id = store::open(app)?.copy_dir(&table.dir, &owner).await?;
+            launch.env.insert(Launch::TABLE.to_owned(), serde_json::json!(table).to_string());
+        }
+
+        for (name, mut secret) in LaunchTerms(&launch.env).secrets() {
+            if needs_copy(&secret.dir) {
+                let store = store::open(app)?;
+                let value = store.secret(&name, &secret.dir).await?;
+                secret.dir.id =
+                    store.put_secret(secret.dir.queue.clone(), Some(owner.clone()), &value).await?.dir_id;
+                LaunchTerms(&mut launch.env).set_secret(&name, &secret);
+            }
+        }
+    }
+    Ok(())
 }
