@@ -124,6 +124,15 @@ impl Transaction<'_> {
         }
 
         self.submit_stages(run.as_ref(), stages.iter().cloned())?;
+
+        // Clients look for a job first, so a deleted one with this id would hide the pipeline.
+        let is_deleted_job =
+            |id: &&JobId| self.state.jobs.get(*id).is_some_and(|job| job.allocations.is_empty());
+        if let Some(id) = id.filter(is_deleted_job)
+            && self.state.feature_level() >= FeatureLevel::EIGHT
+        {
+            self.forget_job(id);
+        }
         Ok(Reply::Done)
     }
 
