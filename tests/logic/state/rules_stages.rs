@@ -137,6 +137,7 @@ fn a_retry_stops_a_later_stage_and_repeats_all_its_tasks() {
     let outdated = cluster.start("sum");
 
     cluster.retry("rows").unwrap();
+    assert_eq!(cluster.statuses(), "waiting: waiting waiting");
     cluster.run_task("rows", 0);
     // The process ends well just as it is told to stop.
     cluster.0.exit(outdated, 0);
@@ -167,6 +168,16 @@ fn a_run_of_level_7_follows_the_rules_from_its_first_retry_at_level_8() {
     cluster.retry("rows").unwrap();
     cluster.run_task("rows", 0);
     assert_eq!(cluster.statuses(), "waiting: succeeded waiting");
+}
+
+#[test]
+fn a_deleted_job_does_not_hide_a_later_pipeline_with_its_id() {
+    let Cluster(mut ledger) = Cluster::with(night());
+    ledger.job("q");
+    ledger.reply(Command::DeleteJob { id: job("q") });
+
+    ledger.reply(Command::SubmitPipeline(Some(job("q")), night()));
+    assert!(!ledger.state.jobs().contains_key(&job("q")));
 }
 
 #[test]

@@ -31,11 +31,12 @@ pub fn status(phase: BatchPhase) -> BatchStatus {
 
 pub fn progress(batch: &BatchJob) -> BatchProgress {
     let (running, cancelled) = match batch.ended_at {
+        Some(_) if batch.stops_for_new_input() => (0, 0),
         None => (u32::try_from(batch.running.len()).unwrap_or(u32::MAX), 0),
         Some(_) => (0, batch.unfinished()),
     };
     BatchProgress {
-        status: status(batch.phase()),
+        status: status(batch.stage_status().phase),
         tasks: batch.spec.tasks,
         waiting: batch.unfinished() - running - cancelled,
         running,

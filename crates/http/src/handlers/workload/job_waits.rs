@@ -31,7 +31,7 @@ pub(crate) async fn for_batch(app: &App, actor: &Actor, id: &JobId, wait: Durati
     let is_over = |state: &State| {
         let batch = state.jobs().get(id).and_then(|job| job.batch.as_deref());
         batch.is_none_or(|batch| {
-            batches::status(batch.phase()).is_final() || batches::blocked_by(state, batch).is_some()
+            batches::progress(batch).status.is_final() || batches::blocked_by(state, batch).is_some()
         })
     };
     let progress = |state: &State| Some(batches::batch(state, id, state.jobs().get(id)?.batch.as_deref()?));

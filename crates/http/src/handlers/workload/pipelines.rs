@@ -131,9 +131,8 @@ pub(crate) async fn cancel_pipeline(
     // The last stage goes first, so that the end of an earlier one starts no stage with `after_any`.
     for job in jobs.into_iter().rev() {
         let batch = app.state().jobs().get(&job).and_then(|job| job.batch.clone());
-        let is_restarting =
-            |batch: &BatchJob| batch.controls.resumes_itself && !batch.stage_status().is_skipped;
-        if batch.is_some_and(|batch| batch.ended_at.is_none() || is_restarting(&batch)) {
+        let runs_again = |batch: &BatchJob| batch.controls.resumes_itself && !batch.stage_status().is_skipped;
+        if batch.is_some_and(|batch| batch.ended_at.is_none() || runs_again(&batch)) {
             let cancel = Command::Batch(BatchCommand { job, action: BatchAction::Cancel });
             app.submit(None, Intent::Command(cancel)).await?;
         }

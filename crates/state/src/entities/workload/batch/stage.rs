@@ -41,7 +41,13 @@ impl BatchJob {
 
     pub fn stage_status(&self) -> StageStatus {
         let is_skipped = self.controls.resumes_itself && self.stage_in_the_way().is_some();
-        StageStatus { phase: self.phase(), is_skipped }
+        let phase = if self.stops_for_new_input() { BatchPhase::Waiting } else { self.phase() };
+        StageStatus { phase, is_skipped }
+    }
+
+    /// Whether it has ended only until the processes with an outdated input have stopped.
+    pub fn stops_for_new_input(&self) -> bool {
+        self.controls.resumes_itself && !self.running.is_empty() && self.stage_in_the_way().is_none()
     }
 
     /// Ends it and cancels its succeeded tasks, because its input is going to change. It runs again by
