@@ -131,8 +131,8 @@ def test_runs_keep_their_status_in_the_store(page: Page, cluster: DevCluster, tm
     with shell_agent(cluster, tmp_path):
         cluster.put_schedule("single", "sh", ["false"], every="365d")
         cluster.put_schedule("staged", "sh", every="365d", stages={"good": {"args": ["true"]}, "bad": {"args": ["false"]}})
-        cluster.wait(cluster.run_schedule("single"), timeout=PATIENCE_SECONDS)
-        run = cluster.wait_pipeline(cluster.run_schedule("staged"), timeout=PATIENCE_SECONDS)["pipeline_id"]
+        single, run = cluster.run_schedule("single"), cluster.run_schedule("staged")
+        wait_for("both runs", lambda: cluster.batch(single)["status"] == cluster.pipeline(run)["status"] == "failed")
     cluster.request("PATCH", "/v1/settings", {"history_memory": "0"})
     wait_for("the move to the store", lambda: 'slotkeeper_batches_ended{place="memory"} 0\n' in metrics(), PATIENCE_SECONDS)
 
