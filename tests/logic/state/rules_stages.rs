@@ -9,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 use slotkeeper_api::workload::pipelines::Pipeline;
 use slotkeeper_state::AwaitedEnd::{Any, AnyFailure, Failure, Success};
 use slotkeeper_state::apply::check_conditions;
-use slotkeeper_state::notifications::NotificationEvent;
+use slotkeeper_state::notifications::{Notification, NotificationEvent};
 use slotkeeper_state::*;
 use slotkeeper_testkit::schedules::stage;
 use slotkeeper_testkit::start_rules::retry_with;
@@ -73,6 +73,17 @@ impl Cluster {
         let Pipeline { status, stages, .. } = self.pipeline();
         let stages: Vec<_> = stages.into_iter().map(|stage| stage.status.unwrap()).collect();
         format!("{}: {}", status.unwrap(), stages.join(" "))
+    }
+
+    /// The event of each notification, and the name, the phase and the succeeded tasks of its subject.
+    fn messages(&self) -> Vec<String> {
+        let text = |message: &Arc<Notification>| {
+            let (subject, counts) = (message.subject.as_ref().unwrap(), message.counts.unwrap());
+            let name =
+                if subject.is_whole_run { "the run" } else { subject.stage.as_ref().unwrap().as_str() };
+            format!("{:?}: {name} {:?} {}", message.event, counts.phase, counts.succeeded)
+        };
+        self.0.state.outbox().pending.values().map(text).collect()
     }
 
     fn ready_jobs(&self) -> Vec<JobId> {
@@ -190,12 +201,43 @@ fn one_notification_names_the_stage_and_the_task_that_failed() {
 
     let pending: Vec<_> = cluster.0.state.outbox().pending.values().cloned().collect();
     let [message] = &pending[..] else { panic!("{pending:?}") };
-    let failed = message.failed_task.clone().unwrap();
+    let subject = message.subject.clone().unwrap();
     assert_eq!(
         (message.event, message.detail.as_deref()),
         (NotificationEvent::Fail, Some("task 1: exit status 3"))
     );
-    assert_eq!((failed.run, failed.stage, failed.index), (Some(job("p")), Some(job("load")), 1));
+    assert_eq!(
+        (subject.run, subject.stage, subject.failed_task),
+        (Some(job("p")), Some(job("load")), Some(1))
+    );
+}
+
+#[test]
+fn the_last_stage_reports_the_whole_run_also_if_it_depends_on_no_stage() {
+    let mut stages = vec![stage("a", &[]), stage("b", &[]), stage("last", &[])];
+    for stage in &mut stages[..2] {
+        Arc::make_mut(&mut stage.batch.as_mut().unwrap().1).notify = Default::default();
+    }
+    let mut cluster = Cluster::with(stages);
+    cluster.0.patch(SettingsPatch { history_memory_bytes: Some(0), ..SettingsPatch::default() });
+
+    for (stage, code) in [("last", 0), ("a", 1), ("b", 0)] {
+        assert_eq!(cluster.messages(), [""; 0]);
+        cluster.run_task(stage, code);
+        cluster.0.expire_after_ms(60_000);
+    }
+    cluster.retry("a").unwrap();
+    cluster.run_task("a", 0);
+    assert_eq!(cluster.messages(), ["Fail: a Failed 0", "End: the run Succeeded 3"]);
+}
+
+#[test]
+fn a_skipped_stage_reports_no_end_and_a_failure_is_reported_once() {
+    let mut cluster = Cluster::with(night());
+    for (stage, code) in [("load", 1), ("tidy", 0), ("alert", 0)] {
+        cluster.run_task(stage, code);
+    }
+    assert_eq!(cluster.messages(), ["Fail: load Failed 0", "End: tidy Succeeded 1"]);
 }
 
 #[test]

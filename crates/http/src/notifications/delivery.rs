@@ -147,7 +147,7 @@ mod tests {
                 detail: None,
                 created_at: LogicalTime(0),
                 is_of_skipped_run: false,
-                failed_task: None,
+                subject: None,
                 date_ms: 0,
             };
             outbox.pending.insert(number, Arc::new(notification));

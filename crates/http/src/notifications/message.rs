@@ -6,7 +6,7 @@ use slotkeeper_api::render::batches::status;
 use slotkeeper_api::units::Timestamp;
 use slotkeeper_api::workload::notifications::NotifyEvent;
 use slotkeeper_api::workload::tables::TaskRow;
-use slotkeeper_state::notifications::{FailedTask, Notification, NotificationEvent};
+use slotkeeper_state::notifications::{Notification, NotificationEvent, Subject};
 use slotkeeper_state::{BatchPhase, ClusterId, JobId, QueueName, State};
 
 use crate::access::Actor;
@@ -14,16 +14,20 @@ use crate::access::names::{UnknownJobs, quoted_after};
 use crate::handlers::workload::batch_inputs::add_rows;
 use crate::{App, history};
 
+/// As the state names it in the cause of a task.
+const TIME_LIMIT_CAUSE: &str = ": max_duration";
+
 /// The row of the failed task, as the people of the job's queue may see it.
 pub(super) async fn failed_row(app: &App, notification: &Notification) -> Option<TaskRow> {
-    let FailedTask { job, index, .. } = notification.failed_task.as_ref()?;
+    let Subject { job, failed_task, .. } = notification.subject.as_ref()?;
+    let index = (*failed_task)?;
     let reader = Actor::reader_in_queue(&notification.queue);
 
     // A later job of another queue can have the same id.
     let mut row = None;
     let find = async {
         if reader.sees_job(&app.state(), job) {
-            add_rows(app, &reader, job, vec![(*index, &mut row)]).await;
+            add_rows(app, &reader, job, vec![(index, &mut row)]).await;
         }
     };
     history::with_job(app, job, find).await.ok()?;
@@ -37,7 +41,7 @@ pub(super) fn json_for(
     notification: &Notification,
     row: Option<TaskRow>,
 ) -> Value {
-    let failed = notification.failed_task.as_ref();
+    let subject = notification.subject.as_ref();
     let Notification { event, job, name, owner, queue, mail_user, counts, detail, date_ms, .. } =
         notification;
     let cluster = cluster.map(|id| id.0).unwrap_or_default();
@@ -61,10 +65,10 @@ pub(super) fn json_for(
         "tasks": counts.map(|counts| counts.tasks),
         "succeeded": counts.map(|counts| counts.succeeded),
         "failed": counts.map(|counts| counts.failed),
-        "detail": detail.as_deref().map(|detail| detail_for(state, queue, detail)),
-        "run_id": failed.and_then(|failed| failed.run.as_ref()),
-        "stage": failed.and_then(|failed| failed.stage.as_ref()),
-        "task": failed.map(|failed| failed.index),
+        "detail": detail.as_deref().map(|detail| detail_for(state, queue, detail).replace(TIME_LIMIT_CAUSE, ": it exceeded its time limit")),
+        "run_id": subject.and_then(|subject| subject.run.as_ref()),
+        "stage": subject.filter(|subject| !subject.is_whole_run).and_then(|subject| subject.stage.as_ref()),
+        "task": subject.and_then(|subject| subject.failed_task),
         "row": row,
         "text": summary(notification, row.as_ref()),
     })
@@ -110,9 +114,11 @@ fn summary(notification: &Notification, row: Option<&TaskRow>) -> String {
         (_, BatchPhase::Failed) => "has failed",
         (_, BatchPhase::Cancelled) => "was cancelled",
     };
-    let subject = match &notification.failed_task {
-        Some(FailedTask { run: Some(run), stage: Some(stage), .. }) => format!("Stage {stage} of run {run}"),
-        Some(failed) => format!("Job {}", failed.job),
+    let subject = match &notification.subject {
+        Some(Subject { is_whole_run: true, run: Some(run), .. }) => format!("Run {run}"),
+        Some(Subject { is_whole_run: true, .. }) => format!("The pipeline of job {job}"),
+        Some(Subject { run: Some(run), stage: Some(stage), .. }) => format!("Stage {stage} of run {run}"),
+        Some(subject) => format!("Job {}", subject.job),
         None => format!("Job {job}"),
     };
     let place = row.map(|row| format!(", and the first failure is in line {}", row.line)).unwrap_or_default();

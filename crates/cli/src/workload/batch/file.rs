@@ -207,6 +207,7 @@ fn submission(mut file: File, source: Source, folder: &Path) -> Result<Submissio
         private_env: file.private_env,
     };
     Ok(Submission {
+        keeps_owner: false,
         id: file.name.take(),
         job,
         dir,

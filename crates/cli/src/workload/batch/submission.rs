@@ -33,6 +33,8 @@ pub(super) struct Submission {
     pub(super) timing: Timing,
     pub(super) request: BatchRequest,
     pub(super) source: Source,
+    /// Whether it replaces a schedule that has an owner.
+    pub(super) keeps_owner: bool,
 }
 
 /// A batch that is read and checked, and of which nothing is uploaded yet.
@@ -76,7 +78,7 @@ impl Submission {
     /// may exist. The folder is sent without `secret_files`.
     pub(super) async fn upload(
         &self,
-        Checked { work, table, secrets }: Checked,
+        Checked { work, table, mut secrets }: Checked,
         job_id: Option<&JobId>,
         secret_files: &[PathBuf],
         context: &Context,
@@ -100,6 +102,7 @@ impl Submission {
         if let Some(table) = table {
             request.table = Some(table.upload(queue.as_ref(), job_id, context).await?);
         }
+        secrets.iter_mut().for_each(|secret| secret.goes_to_owner = self.keeps_owner);
         request.env_files = secrets::upload(&secrets, queue.as_ref(), job_id, context).await?;
         Ok((request, files))
     }

@@ -216,7 +216,6 @@ impl Submit {
         request.after_any.extend_from_slice(&self.after_any);
         request.after_failure.extend_from_slice(&self.after_failure);
         request.input_from.extend_from_slice(&self.input_from);
-        request.notify.extend_from_slice(&self.notify);
         request.on_disconnect.get_or_insert(OnDisconnect::new(KEEP_FOR, false));
     }
 
@@ -247,12 +246,24 @@ impl Submit {
             timing: Timing::default(),
             request,
             source: Source::default(),
+            keeps_owner: false,
         })
     }
 }
 
 pub(crate) async fn run(submit: &Submit, context: &Context) -> Result<(), Failure> {
     let mut all = submit.submissions()?;
+
+    // One stage is enough to report the start of a pipeline, and the last one reports its end.
+    let last = all.len() - 1;
+    for (position, given) in all.iter_mut().enumerate() {
+        given.request.notify.extend(submit.notify.iter().filter(|event| match event {
+            NotifyEvent::Begin => position == 0,
+            NotifyEvent::End => position == last,
+            _ => true,
+        }));
+    }
+
     let name = if all.len() == 1 { all[0].id.clone() } else { submit.job.clone() };
     match all[0].timing.every.clone() {
         Some(_) if submit.wait => Err(Failure::usage("`--wait` cannot wait for a schedule")),

@@ -112,9 +112,13 @@ impl Transaction<'_> {
 
     fn pack_oldest(&mut self) -> bool {
         let Some((_, id)) = self.state.indexes.packable.iter().next().cloned() else { return false };
-        // An unsettled batch has yet to tell its dependents.
+        // An unsettled batch has yet to tell its dependents, and a pipeline's end concerns all stages.
+        let is_over = |batch: &BatchJob| {
+            batch.end_for_dependents().phase.is_some()
+                && !batch.linked_run().is_some_and(|run| self.state.is_run_active(run))
+        };
         let is_idle = self.state.jobs.get(&id).is_some_and(|job| job.allocations.is_empty())
-            && self.batch_of(&id).is_some_and(|batch| batch.end_for_dependents().phase.is_some())
+            && self.batch_of(&id).is_some_and(is_over)
             && !self.changed_batches.contains(&id);
         // Only a job in the history expires, so this also keeps its results.
         let has_readers = self.state.indexes.readers.contains_key(&id);

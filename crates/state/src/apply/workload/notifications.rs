@@ -5,9 +5,10 @@ use std::sync::Arc;
 use crate::apply::Transaction;
 use crate::election::{ElectionName, RecordKey};
 use crate::notifications::{
-    DETAIL_BYTES_MAX, FLINK_RECORD, FailedTask, Notification, NotificationCommand, NotificationEvent,
-    Notified, Notify, TaskCounts,
+    DETAIL_BYTES_MAX, FLINK_RECORD, Notification, NotificationCommand, NotificationEvent, Notified, Notify,
+    Subject, TaskCounts,
 };
+use crate::runs::Run;
 use crate::{AwaitedEnd, BatchJob, BatchPhase, FeatureLevel, JobId, QueueName, Reply};
 
 impl Transaction<'_> {
@@ -29,8 +30,15 @@ impl Transaction<'_> {
         self.set_notified(id, Notified { of_obstacle: cause.is_some(), ..notified });
     }
 
-    /// Reports the first start and the end of a changed batch.
+    /// Reports the first start and the end of a changed batch, and the end of its pipeline.
     pub(crate) fn notify_of_progress(&mut self, id: &JobId) {
+        self.notify_of_own_progress(id);
+        if let Some(last) = self.batch_of(id).and_then(BatchJob::last_stage).filter(|last| last != id) {
+            self.notify_of_own_progress(&last);
+        }
+    }
+
+    fn notify_of_own_progress(&mut self, id: &JobId) {
         let Some(batch) =
             self.batch_of(id).filter(|batch| batch.controls.options.notify != Notify::default())
         else {
@@ -39,7 +47,8 @@ impl Transaction<'_> {
         let before = batch.controls.notified;
         let after = Notified {
             of_begin: batch.has_started(),
-            of_end: batch.end_for_dependents().phase.is_some(),
+            of_end: batch.end_for_dependents().phase.is_some()
+                && !batch.run_that_it_reports(id).is_some_and(|run| self.state.is_run_active(run)),
             of_obstacle: before.of_obstacle && batch.is_watched(),
         };
         if after == before {
@@ -97,39 +106,95 @@ impl Transaction<'_> {
             owner: job.owner.clone(),
             mail_user: batch.and_then(|batch| batch.controls.options.notify.mail_user.clone()),
             counts: batch.map(task_counts),
+            subject: batch.and_then(|batch| self.subject_for(id, batch)),
             ..self.new_notification(event, id, &job.queue, detail)
         })
     }
 
-    /// The one message for the end of a batch. A stage also reports the failure of a stage before it.
+    /// The one message for the end of a batch. A stage also reports a failure that has kept it from running,
+    /// and the last stage reports the whole pipeline.
     fn end_to_report(&self, id: &JobId, batch: &BatchJob) -> Option<Notification> {
         let notify = &batch.controls.options.notify;
-        let earlier =
-            if batch.phase() == BatchPhase::Failed { None } else { self.state.failed_stage_before(batch) };
-        let (failed_id, failed) = earlier.as_ref().map_or((id, batch), |(id, batch)| (id, batch));
+        let whole_run = batch.run_that_it_reports(id);
+        let is_skipped = batch.stage_status().is_skipped;
+        let other = match whole_run {
+            Some(run) => self.failed_stage_to_report(id, run.jobs()),
+            None if is_skipped => self.failed_stage_to_report(id, self.state.stages_before(batch)),
+            None => None,
+        };
+        let (failed_id, failed) = other.as_ref().map_or((id, batch), |(id, batch)| (id, batch));
 
         let cause = failure_cause(failed_id, failed);
         let is_reported = failed_id != id && failed.controls.options.notify.on_fail;
-        let event = if cause.is_some() && notify.on_fail && !is_reported {
-            NotificationEvent::Fail
-        } else if notify.on_end {
-            NotificationEvent::End
-        } else {
-            return None;
+        let event = match cause {
+            Some(_) if notify.on_fail && is_reported => return None,
+            Some(_) if notify.on_fail => NotificationEvent::Fail,
+            _ if notify.on_end && (whole_run.is_some() || !is_skipped) => NotificationEvent::End,
+            _ => return None,
         };
 
         // The receiver passes the message on to the people of this job's queue.
         let queue = |job| self.state.origin_of(job).map(|(queue, _)| queue);
         if queue(failed_id) != queue(id) {
-            return self.notification_for_job(id, event, Some("a stage of another queue has failed"));
+            let mut notification =
+                self.notification_for_job(id, event, Some("a stage of another queue has failed"))?;
+            notification.counts = Some(TaskCounts { phase: BatchPhase::Failed, ..task_counts(batch) });
+            return Some(notification);
         }
 
         let mut notification = self.notification_for_job(id, event, cause.flatten().as_deref())?;
         notification.counts = Some(task_counts(failed));
-        if self.state.feature_level() >= FeatureLevel::EIGHT && failed.phase() == BatchPhase::Failed {
-            notification.failed_task = failed_task(failed_id, failed);
+        notification.subject = self.subject_for(failed_id, failed);
+        if let (Some(run), Some(subject)) = (whole_run, &mut notification.subject)
+            && failed.phase() != BatchPhase::Failed
+        {
+            notification.counts = Some(self.counts_of_run(run));
+            subject.is_whole_run = true;
         }
         Some(notification)
+    }
+
+    /// The first of these stages that has failed, and rather one that `reporter` alone can report.
+    fn failed_stage_to_report(&self, reporter: &JobId, stages: Vec<JobId>) -> Option<(JobId, Arc<BatchJob>)> {
+        let batches =
+            stages.into_iter().filter_map(|id| self.state.batch_in_memory(&id).map(|batch| (id, batch)));
+        let failed = batches.filter(|(_, batch)| batch.phase() == BatchPhase::Failed);
+        failed.min_by_key(|(id, batch)| id != reporter && batch.controls.options.notify.on_fail)
+    }
+
+    /// Of a pipeline in which no stage has failed. It has succeeded only if each needed stage has.
+    fn counts_of_run(&self, run: &Run) -> TaskCounts {
+        let mut counts = TaskCounts { phase: BatchPhase::Succeeded, tasks: 0, succeeded: 0, failed: 0 };
+        for id in run.jobs() {
+            let batch = self.state.batch_in_memory(&id);
+            let has_succeeded = batch.as_ref().is_some_and(|batch| batch.phase() == BatchPhase::Succeeded);
+            if run.is_conditional(&id) && !has_succeeded {
+                continue;
+            }
+
+            if !has_succeeded {
+                counts.phase = BatchPhase::Cancelled;
+            }
+            counts.tasks += batch.as_ref().map_or(0, |batch| batch.spec.tasks);
+            counts.succeeded += batch.map_or(0, |batch| batch.succeeded);
+        }
+
+        if counts.succeeded == 0 {
+            counts.phase = BatchPhase::Cancelled;
+        }
+        counts
+    }
+
+    fn subject_for(&self, id: &JobId, batch: &BatchJob) -> Option<Subject> {
+        let run = batch.controls.options.run.as_ref();
+        let failed = batch.failed_ranges.values().find(|range| !range.is_cancelled);
+        (self.state.feature_level() >= FeatureLevel::EIGHT).then(|| Subject {
+            job: id.clone(),
+            failed_task: failed.filter(|_| batch.phase() == BatchPhase::Failed).map(|range| range.first),
+            run: run.filter(|run| !run.is_unnamed).map(|run| run.id.clone()),
+            stage: run.and_then(|run| run.stage_with_job(id)).map(|stage| stage.name.clone()),
+            is_whole_run: false,
+        })
     }
 
     pub(crate) fn new_notification(
@@ -151,7 +216,7 @@ impl Transaction<'_> {
             created_at: self.state.now,
             date_ms: self.state.dates().of(self.state.now),
             is_of_skipped_run: false,
-            failed_task: None,
+            subject: None,
         }
     }
 
@@ -173,16 +238,6 @@ fn task_counts(batch: &BatchJob) -> TaskCounts {
         succeeded: batch.succeeded,
         failed: batch.failed,
     }
-}
-
-fn failed_task(id: &JobId, batch: &BatchJob) -> Option<FailedTask> {
-    let run = batch.controls.options.run.as_ref();
-    Some(FailedTask {
-        job: id.clone(),
-        index: batch.failed_ranges.values().find(|range| !range.is_cancelled)?.first,
-        run: run.filter(|run| !run.is_unnamed).map(|run| run.id.clone()),
-        stage: run.and_then(|run| run.stage_with_job(id)).map(|stage| stage.name.clone()),
-    })
 }
 
 /// `None` if the end of the batch is no failure. The inner value is the cause in words.

@@ -86,19 +86,21 @@ pub struct Notification {
     /// Whether `job` names a run that was not submitted, or else its schedule.
     #[serde(with = "level_7")]
     pub is_of_skipped_run: bool,
-    /// The task whose failure it reports. `counts` and `detail` are then those of that task's job.
+    /// The job that `counts` and `detail` describe. In a pipeline it can be another stage than `job`.
     #[serde(with = "level_8")]
-    pub failed_task: Option<FailedTask>,
+    pub subject: Option<Subject>,
 }
 
-/// The first failed task of the notification's job, or of an earlier stage in the same queue.
+/// The notification's job, or another stage of its pipeline in the same queue.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FailedTask {
+pub struct Subject {
     pub job: JobId,
-    pub index: u32,
+    pub failed_task: Option<u32>,
     /// The id of the pipeline or of the scheduled run.
     pub run: Option<JobId>,
     pub stage: Option<JobId>,
+    /// Whether `counts` are those of all stages of a pipeline in which none has failed.
+    pub is_whole_run: bool,
 }
 
 /// The notifications that the receiver has not taken yet.

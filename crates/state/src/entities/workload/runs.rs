@@ -158,26 +158,24 @@ impl State {
         self.batch_in_memory(id)?.controls.options.run.clone()
     }
 
-    /// The first failed stage among those that a stage waits for, directly or through others.
-    pub fn failed_stage_before(&self, stage: &BatchJob) -> Option<(JobId, Arc<BatchJob>)> {
+    /// The stages that a stage waits for, directly or through others, in their order.
+    pub(crate) fn stages_before(&self, stage: &BatchJob) -> Vec<JobId> {
         let awaited = |batch: &BatchJob| -> Vec<JobId> {
             batch.awaited_stages().map(|awaited| awaited.dependency.job.clone()).collect()
         };
+        let mut stages = stage.controls.options.run.as_ref().map(|run| run.jobs()).unwrap_or_default();
 
         // A stage depends only on earlier ones, so one pass from the last finds them all.
         let mut earlier = BTreeSet::from_iter(awaited(stage));
-        let mut failed = None;
-        for id in stage.controls.options.run.as_ref()?.jobs().into_iter().rev() {
-            if earlier.contains(&id)
-                && let Some(batch) = self.batch_in_memory(&id)
+        for id in stages.iter().rev() {
+            if earlier.contains(id)
+                && let Some(batch) = self.batch_in_memory(id)
             {
                 earlier.extend(awaited(&batch));
-                if batch.phase() == BatchPhase::Failed {
-                    failed = Some((id, batch));
-                }
             }
         }
-        failed
+        stages.retain(|id| earlier.contains(id));
+        stages
     }
 }
 

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::controls::Awaited;
 use super::{BatchJob, BatchPhase};
+use crate::runs::Run;
 use crate::{DependencyState, JobId, LogicalTime};
 
 /// What the status of a run needs to know of one of its jobs.
@@ -23,6 +24,21 @@ impl BatchJob {
     /// Whether `job` is a stage that this one follows.
     pub(crate) fn is_own_stage(&self, job: &JobId) -> bool {
         self.controls.follows_stages && self.controls.options.run.as_ref().is_some_and(|run| run.has_job(job))
+    }
+
+    /// The pipeline whose stages follow each other, if it is one of them.
+    pub(crate) fn linked_run(&self) -> Option<&Run> {
+        self.controls.options.run.as_deref().filter(|_| self.controls.follows_stages)
+    }
+
+    pub(crate) fn last_stage(&self) -> Option<JobId> {
+        let run = self.linked_run()?;
+        run.job_for_stage(&run.stages.last()?.name)
+    }
+
+    /// The notifications of the last stage are about its whole pipeline. `id` is the batch's job.
+    pub(crate) fn run_that_it_reports(&self, id: &JobId) -> Option<&Run> {
+        self.linked_run().filter(|_| self.last_stage().as_ref() == Some(id))
     }
 
     pub(crate) fn awaited_stages(&self) -> impl Iterator<Item = Awaited<'_>> {
