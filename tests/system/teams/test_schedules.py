@@ -231,10 +231,11 @@ DEFINITION = {
 }
 
 
-def submit_checkout(person, folder, files):
+def submit_checkout(person, folder, files, mode=0o644):
     folder.mkdir()
     for name, text in files.items():
         (folder / name).write_text(text)
+        (folder / name).chmod(mode)
     done = person.run("submit", "-f", folder / "job.yaml")
     assert done.returncode == 0, done
     return done.stdout + done.stderr
@@ -242,8 +243,13 @@ def submit_checkout(person, folder, files):
 
 def test_an_unchanged_definition_changes_nothing_and_an_admins_edit_belongs_to_the_owner(team):
     submit_checkout(team.alice, team.folder / "first", DEFINITION)
-    assert "nothing has changed" in submit_checkout(team.alice, team.folder / "fresh", DEFINITION)
+    assert "nothing has changed" in submit_checkout(team.alice, team.folder / "fresh", DEFINITION, mode=0o600)
     assert "nothing has changed" in submit_checkout(team.fleet, team.folder / "of-admin", DEFINITION)
+
+    same = ("--dir", team.folder / "of-admin", "--env-file", f"DB={team.folder / 'of-admin/password'}")
+    for person in (team.fleet, team.alice):
+        said = person.run("schedules", "set", "in-git", *same).stderr
+        assert "nothing has changed" in said and "whole queue" not in said
 
     edits = {"run.sh": "echo $DB $SLOTKEEPER_ROW_RATE", "rows.csv": "rate\n2\n", "password": "new"}
     assert "dir: changed" in submit_checkout(team.fleet, team.folder / "edited", DEFINITION | edits)

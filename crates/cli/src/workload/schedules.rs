@@ -184,7 +184,9 @@ async fn set(verb: &Set, context: &Context) -> Result<(), Failure> {
     }
 
     let env_files = secrets::by_name(&verb.env_files)?;
-    let local_secrets = secrets::read_all(&env_files, context)?;
+    let mut local_secrets = secrets::read_all(&env_files, context)?;
+    let goes_to_owner = owner.is_some() || belongs_to_user(&earlier, context).await;
+    local_secrets.iter_mut().for_each(|secret| secret.goes_to_owner = goes_to_owner);
     check_added_secrets(&earlier, &env_files)?;
     if let Some(folder) = &verb.dir {
         let mut secret_files = secrets::local_paths(env_files.values());
@@ -195,6 +197,12 @@ async fn set(verb: &Set, context: &Context) -> Result<(), Failure> {
 
     report_change(&context.client.patch_schedule(name, &patch).await?, None, context);
     Ok(())
+}
+
+/// The owner of a schedule can also be a token without a user.
+pub(super) async fn belongs_to_user(schedule: &Schedule, context: &Context) -> bool {
+    let Some(owner) = &schedule.owner else { return false };
+    context.client.user(owner).await.is_ok()
 }
 
 /// A secret that no stage has goes to all of them.

@@ -73,6 +73,8 @@ pub(crate) struct LocalSecret {
     pub(crate) name: String,
     path: PathBuf,
     value: String,
+    /// Whether the servers give it to the owner of the schedule that it is for.
+    pub(crate) goes_to_owner: bool,
 }
 
 pub(crate) fn check_count(count: usize) -> Result<(), Failure> {
@@ -108,7 +110,7 @@ fn read(name: &str, path: &Path, context: &Context) -> Result<LocalSecret, Failu
     if let Some(doubt) = env_file_doubt(&value) {
         refuse_unless_confirmed(format!("{source}: {doubt}"), context)?;
     }
-    Ok(LocalSecret { name: name.to_owned(), path: path.to_owned(), value })
+    Ok(LocalSecret { name: name.to_owned(), path: path.to_owned(), value, goes_to_owner: false })
 }
 
 /// `job` names a job that may exist, and whose owner then owns the secrets.
@@ -119,10 +121,10 @@ pub(crate) async fn upload(
     context: &Context,
 ) -> Result<BTreeMap<String, EnvFile>, ClientError> {
     let mut uploaded = BTreeMap::new();
-    for LocalSecret { name, path, value } in secrets {
+    for LocalSecret { name, path, value, goes_to_owner } in secrets {
         let secret = NewSecret { value: value.clone(), job_id: job.cloned() };
         let stored = context.client.store_secret(&secret, queue).await?;
-        if stored.owner.is_none() && context.client.credentials().token().is_some() {
+        if stored.owner.is_none() && !goes_to_owner && context.client.credentials().token().is_some() {
             context
                 .printer
                 .talk(&format!("warning: your token has no user, so the whole queue can use `{name}`"));

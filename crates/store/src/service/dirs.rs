@@ -23,8 +23,8 @@ use crate::objects::ChunkList;
 const LOOKUPS_AT_ONCE: usize = 16;
 /// Enough for the attributes of the largest folder.
 const ATTRIBUTE_CHUNKS_MAX: usize = 8;
-/// The permissions in which the usual umasks 002 and 022 differ.
-const UMASK: u32 = 0o022;
+/// The permissions in which the usual umasks differ.
+const UMASK: u32 = 0o077;
 pub(super) const SALT_KEY: &str = "salt";
 
 pub(super) fn prefix_of(queue: &QueueName) -> String {

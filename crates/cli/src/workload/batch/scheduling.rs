@@ -38,7 +38,9 @@ pub(super) async fn put_schedule(
     // An upload must go to the queue that the servers keep for its stage.
     if let Some(earlier) = &earlier {
         let is_pipeline = all.len() > 1;
+        let has_user = schedules::belongs_to_user(earlier, context).await;
         for given in all.iter_mut() {
+            given.keeps_owner = has_user;
             let name = given.id.as_ref().filter(|_| is_pipeline).map(JobId::as_str);
             let before = earlier.stages.iter().find(|stage| Some(stage.stage.as_str()) == name);
             given

@@ -57,7 +57,7 @@ pub(crate) async fn put_schedule(
     }
     let mut spec = spec_of(&app, &actor, request).await?;
     if let Some(earlier) = earlier {
-        schedule_versions::keep_owner_and_uploads(&app, &actor, &mut spec, earlier).await;
+        schedule_versions::keep_owner(&mut spec, earlier);
     }
 
     let put = |spec, next_ms| ScheduleAction::Put { spec, next_ms, must_be_new };
@@ -119,6 +119,7 @@ async fn write(
     }
 
     if let Some(earlier) = earlier {
+        schedule_versions::keep_uploads(app, actor, &mut spec, earlier).await;
         schedule_versions::give_new_uploads_to_owner(app, &mut spec, earlier).await?;
     }
 

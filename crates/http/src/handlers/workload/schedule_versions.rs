@@ -23,19 +23,18 @@ pub(super) fn keep_queues(request: &mut ScheduleRequest, earlier: &ScheduleSpec)
     }
 }
 
-pub(super) async fn keep_owner_and_uploads(
-    app: &App,
-    actor: &Actor,
-    spec: &mut ScheduleSpec,
-    earlier: &ScheduleSpec,
-) {
+pub(super) fn keep_owner(spec: &mut ScheduleSpec, earlier: &ScheduleSpec) {
+    for job in spec.jobs_mut() {
+        job.details.owner.clone_from(&earlier.submission.details.owner);
+        job.details.is_owned_by_user = earlier.submission.details.is_owned_by_user;
+    }
+}
+
+pub(super) async fn keep_uploads(app: &App, actor: &Actor, spec: &mut ScheduleSpec, earlier: &ScheduleSpec) {
     let is_owner = actor.is_owner(&app.state(), earlier.owner());
     let store = store::open(app).ok();
 
     for job in spec.jobs_mut() {
-        job.details.owner.clone_from(&earlier.submission.details.owner);
-        job.details.is_owned_by_user = earlier.submission.details.is_owned_by_user;
-
         // An upload belongs to one queue.
         let before = earlier.jobs().find(|before| before.id == job.id && before.queue == job.queue);
         if let Some(before) = before {
