@@ -30,6 +30,8 @@ pub(crate) enum FailureKind {
     NoProcess,
     /// The working directory is known to lack the path.
     NoSuchFile,
+    /// The path is not among the stored files that the caller may read, and no other file is within reach.
+    NotStored,
     Other,
 }
 

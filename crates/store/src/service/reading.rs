@@ -171,7 +171,7 @@ fn not_stored(path: &str, only_results: bool) -> Finding {
     if only_results {
         return Finding::NoResult;
     }
-    let path = path.escape_debug();
+    let path = if path.is_empty() { "." } else { path }.escape_debug();
     Finding::Failed(format!(
         "`{path}`: its machine no longer serves it, and it is not among the task's stored files"
     ))

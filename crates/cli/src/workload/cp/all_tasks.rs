@@ -13,7 +13,7 @@ use super::copier::Copier;
 use super::wanted::Wanted;
 use crate::context::Context;
 use crate::exit::Exit;
-use crate::failure::{Failure, FailureKind};
+use crate::failure::Failure;
 use crate::output::printer::progress_bar;
 use crate::workload::logs::choice;
 use crate::workload::logs::gaps::named;
@@ -75,8 +75,8 @@ pub(super) async fn copy(
     let Some((_, first)) = missing.first() else { return Ok((files, bytes)) };
     let copied = format!("the copy has only {} of {} tasks", tasks.len() - missing.len(), tasks.len());
     let mut failure = Failure::new(first.exit, copied);
-    if missing.len() == tasks.len() && missing.iter().all(|(_, own)| own.kind == FailureKind::NoSuchFile) {
-        failure.kind = FailureKind::NoSuchFile;
+    if missing.len() == tasks.len() && missing.iter().all(|(_, own)| own.kind == first.kind) {
+        failure.kind = first.kind;
     }
     failure.causes = causes(&missing);
     failure.causes.extend(choice::unreachable(&listed.unreachable).map(|outage| outage.message));

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use slotkeeper_api::workload::batches::{Batch, BatchStatus};
 use slotkeeper_api::workload::pipelines::{Pipeline, PipelineStage, SKIPPED};
 
 use super::{Cp, wanted};
@@ -13,9 +14,24 @@ use crate::workload::runs::{self, StageFailures};
 /// Copies from every stage that has the path. Returns the numbers of files and bytes.
 pub(super) async fn copy(verb: &Cp, run: &Pipeline, context: &Context) -> Result<(u64, u64), Failure> {
     let mut failures = StageFailures::default();
-    let mut total = None;
+    let mut stages = Vec::new();
     for stage in run.stages.iter().filter(|stage| stage.status.as_deref() != Some(SKIPPED)) {
-        if let Some((files, bytes)) = failures.keep(stage, copy_stage(verb, stage, context).await).flatten() {
+        let batch = async { Ok(context.client.batch(runs::job_id(stage)?).await?) };
+        stages.extend(failures.keep(stage, batch.await).map(|batch| (stage, batch)));
+    }
+
+    // As for a job, `RUN:` means the declared results if there are any.
+    let wants_results = verb.source.1.is_empty() && stages.iter().any(|(_, batch)| !batch.results.is_empty());
+    let mut total = None;
+    for (stage, batch) in &stages {
+        if wants_results && batch.results.is_empty() && batch.progress.status == BatchStatus::Succeeded {
+            context.printer.talk(&format!("note: stage {} declares no result", stage.stage));
+            continue;
+        }
+
+        if let Some((files, bytes)) =
+            failures.keep(stage, copy_stage(verb, stage, batch, context).await).flatten()
+        {
             let total = total.get_or_insert((0, 0));
             *total = (total.0 + files, total.1 + bytes);
         }
@@ -34,6 +50,7 @@ pub(super) async fn copy(verb: &Cp, run: &Pipeline, context: &Context) -> Result
 async fn copy_stage(
     verb: &Cp,
     stage: &PipelineStage,
+    batch: &Batch,
     context: &Context,
 ) -> Result<Option<(u64, u64)>, Failure> {
     let job = runs::job_id(stage)?;
@@ -42,9 +59,8 @@ async fn copy_stage(
         return Err(Failure::new(Exit::Refused, "its name is no file name"));
     }
 
-    let batch = context.client.batch(job).await?;
     let path = &verb.source.1;
-    let has_several_tasks = wanted::has_several_tasks(&batch);
+    let has_several_tasks = wanted::has_several_tasks(batch);
     match verb.task {
         Some(index) if context.client.batch_task(job, index).await?.is_none() => return Ok(None),
         // If only some tasks have succeeded, the copy takes those, and names the others.
@@ -66,6 +82,10 @@ async fn copy_stage(
     match super::copy_job(&of_stage, context).await {
         Err(failure) if failure.kind == FailureKind::NoSuchFile && !path.is_empty() => {
             context.printer.talk(&format!("note: stage {} has no {path:?}", stage.stage));
+            Ok(None)
+        }
+        Err(failure) if failure.kind == FailureKind::NotStored && batch.results.is_empty() => {
+            context.printer.talk(&format!("note: stage {} has no such stored file for you", stage.stage));
             Ok(None)
         }
         copied => {

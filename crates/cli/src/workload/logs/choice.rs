@@ -118,17 +118,23 @@ pub(crate) fn nothing(job: &str, task: Option<u32>, listed: &Processes) -> Failu
             if listed.may_start {
                 "it may not have started yet; `slotkeeper logs --follow` waits for it"
             } else {
-                "there is no such task, none has started, or the agent has lost or removed its files \
-             (`ended_kept`, `ended_kept_size`, `min_free_disk`)"
+                "there is no such task, none has started (`slotkeeper jobs get` says why), or the agent has lost or \
+                 removed its files (`ended_kept`, `ended_kept_size`, `min_free_disk`)"
             },
         )
     });
     failure.with_kind(FailureKind::NoProcess)
 }
 
+/// These refusals share their codes with others.
+const NOT_STORED: [&str; 2] = ["is not among the task's stored files", "has no declared result there"];
+
 /// An unreachable agent is an outage, not a refusal.
 pub(crate) fn failure(error: ClientError) -> Failure {
     let is_outage = error.code() == Some(ProblemCode::AgentUnreachable);
-    let failure = Failure::from(error);
+    let mut failure = Failure::from(error);
+    if NOT_STORED.iter().any(|words| failure.message.contains(words)) {
+        failure.kind = FailureKind::NotStored;
+    }
     Failure { exit: if is_outage { Exit::Unavailable } else { failure.exit }, ..failure }
 }
