@@ -132,10 +132,16 @@ pub fn usage(own: &JobAttempts) -> BatchUsage {
             dir_id: None,
         },
         cpu_ms: measure(cpu_ms),
-        cpu_millis: measure(|record| cpu_ms(record)?.saturating_mul(1000).checked_div(record.duration_ms)),
+        cpu_millis: measure(|record| cpu_ms(record)?.saturating_mul(1000).checked_div(held_ms(record))),
         memory_peak_bytes: measure(memory_peak_bytes),
-        duration_ms: measure(|record| Some(record.duration_ms)),
+        duration_ms: measure(|record| Some(held_ms(record))),
         out_of_memory: newest.iter().filter(|record| record.out_of_memory).count() as u64,
         timed_out: newest.iter().filter(|record| record.cause == AttemptCause::MaxDuration).count() as u64,
     }
+}
+
+/// From the dates, because the state's clock stands still in an outage.
+fn held_ms(record: &AttemptRecord) -> u64 {
+    let end = timestamp(record.started_at.after(record.duration_ms));
+    end.unix_ms.saturating_sub(timestamp(record.started_at).unix_ms).max(record.duration_ms)
 }
