@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 
+use rustix::process::Signal;
 use serde_json::Value;
 use slotkeeper_testkit::wait::until;
 
@@ -102,6 +103,46 @@ fn cp_gives_each_stage_a_folder_and_fails_unless_the_copy_is_complete() {
     site.refuses("sk submit p -f p.yaml --wait", "p-b");
     site.refuses("sk cp p: part", "stage b: the status is failed");
     assert_eq!(site.prints("ls part; sk cp p:f part --task 0; cat part/*/f"), "a\na\nb");
+}
+
+#[test]
+fn cp_needs_no_stage_without_results_and_no_machine() {
+    let site = site(&[]);
+    let mut agent = site.commands_agent("w");
+    write_stages(
+        &site,
+        &[("sum", "required_results: [total]", "echo 3 >total"), ("tidy", "input_from: [sum]", "echo done")],
+    );
+    site.prints("sk submit p -f p.yaml --wait");
+    let copy = |words| site.prints(&format!("rm -rf got; sk cp {words} got; find got -type f -printf '%P '"));
+    assert_eq!(copy("p:"), "sum/total");
+
+    // An agent that is told to stop first stores its logs.
+    agent.signal(Signal::TERM);
+    assert_eq!(agent.status(), Some(0));
+    assert_eq!([copy("p:"), copy("p:total")], ["sum/total", "sum/total"]);
+}
+
+#[test]
+fn a_job_waits_for_a_whole_run_and_a_skipped_stage_is_not_listed_as_cancelled() {
+    let site = site(&[]);
+    let _agent = site.commands_agent("w");
+    write_stages(
+        &site,
+        &[("a", "", "await go"), ("b", "", "true"), ("alert", "after_any_failure: [a, b]", "true")],
+    );
+    site.prints(
+        "sk submit p -f p.yaml; sk submit next --after p -- true; sk submit page --after-failure p -- true",
+    );
+
+    site.prints("sk wait job p-b");
+    assert!(site.must("jobs explain p").contains("waits for job p-a, which has not ended"));
+    assert_eq!(site.ask(&["jobs", "get", "next"])["batch"]["waits_for"], "dependency");
+
+    site.prints("touch go; sk wait job p next");
+    site.refuses("sk wait job page", "cancelled");
+    assert_eq!(site.prints("sk jobs list --state cancelled -o csv | tail -n +2 | cut -d, -f1"), "page");
+    assert!(site.prints("sk jobs list | grep p-alert").contains("skipped"));
 }
 
 #[test]

@@ -45,6 +45,7 @@ pub fn progress(batch: &BatchJob) -> BatchProgress {
         cancelled: cancelled + batch.controls.cancelled,
         waits_for: waits_for(batch).map(str::to_owned),
         held_by_restore: batch.is_held_by_restore(),
+        skipped: batch.stage_status().is_skipped,
         ended: (batch.is_gang_running() && running < batch.spec.tasks).then(|| batch.spec.tasks - running),
     }
 }

@@ -295,6 +295,9 @@ pub struct BatchProgress {
     /// Whether a restore has put it on hold, because its tasks may have run since the backup.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub held_by_restore: bool,
+    /// Whether it is a stage that is `cancelled` only because an earlier stage has not ended as it needs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skipped: bool,
     /// Those of `waiting` that are members of a running gang, and have ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<u32>,

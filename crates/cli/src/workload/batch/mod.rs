@@ -13,10 +13,12 @@ pub(crate) mod tasks;
 pub(crate) mod timing;
 pub(crate) mod wait;
 
+use slotkeeper_api::workload::batch_controls::BatchDependency;
 use slotkeeper_api::workload::batches::{
     Batch, BatchProgress, BatchStatus, FailedAttempt, UnreachableMachine,
 };
 use slotkeeper_api::workload::launchers::COMMAND_LAUNCHER;
+use slotkeeper_api::workload::pipelines::SKIPPED;
 use slotkeeper_api::workload::tables::{TableFormat, TaskRow};
 use slotkeeper_base::shell::quoted;
 use slotkeeper_base::terminal::printable;
@@ -49,6 +51,9 @@ fn warn_if_never_fits(batch: &Batch, context: &Context) {
 
 /// `16 of 20 tasks succeeded, 4 running`.
 fn counts(progress: &BatchProgress) -> String {
+    if progress.skipped {
+        return "no task runs".to_owned();
+    }
     let BatchProgress { tasks, waiting, running, succeeded, failed, cancelled, .. } = *progress;
     let ended = progress.ended.unwrap_or(0);
     let others = [
@@ -69,12 +74,8 @@ fn summary(batch: &Batch) -> String {
         _ => "is",
     };
     let wait = wait_text(batch).map(|wait| format!("; {wait}")).unwrap_or_default();
-    format!(
-        "job {} {verb} {}: {}{wait}",
-        batch.job_id,
-        batch.progress.status.as_str(),
-        counts(&batch.progress)
-    )
+    let status = if batch.progress.skipped { SKIPPED } else { batch.progress.status.as_str() };
+    format!("job {} {verb} {status}: {}{wait}", batch.job_id, counts(&batch.progress))
 }
 
 /// Why no task starts.
@@ -89,7 +90,9 @@ fn wait_text(batch: &Batch) -> Option<String> {
         _ => {}
     }
 
-    let mut unmet = batch.dependencies.iter().filter(|other| other.state != "met");
+    // Of the alternatives of `after_any_failure`, those that have ended no longer matter.
+    let is_open = |other: &&BatchDependency| other.state != "pending" || other.status.is_none();
+    let mut unmet = batch.dependencies.iter().filter(|other| other.state != "met").filter(is_open);
     let first = batch.blocked_by.as_ref().or(unmet.clone().next())?.describe();
     let more = unmet.nth(1).map(|_| format!(", and for {} more", unmet.count() + 1));
     Some(format!("it waits for {first}{}", more.unwrap_or_default()))
@@ -100,7 +103,10 @@ fn blocked_text(batch: &Batch) -> Option<String> {
     let other = batch.blocked_by.as_ref()?;
     let (id, cause) = (&batch.job_id, other.describe());
     Some(match other.state.as_str() {
-        "blocked" if batch.progress.status.is_final() => {
+        "impossible" if batch.progress.skipped => {
+            format!("job {id} is skipped, because it is `{}` {cause}", other.condition)
+        }
+        "blocked" if batch.progress.skipped => {
             format!("job {id} is skipped, because it needs {cause}; it runs after a retry of that job")
         }
         "blocked" if slotkeeper_api::access::hidden::is_job(&other.job_id) => {

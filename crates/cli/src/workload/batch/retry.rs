@@ -120,6 +120,13 @@ async fn retry_pipeline(
         }
     }
 
+    let failed = pipeline.stages.iter().find(|stage| stage.status.as_deref() == Some("failed"));
+    if let Some(failed) = failed.filter(|_| new.is_empty())
+        && context.client.batch(failed.job_id.as_str()).await.is_ok_and(|batch| !batch.env_files.is_empty())
+    {
+        context.printer.talk(SECRETS_NOTE);
+    }
+
     if let Some(secret) = unused.first() {
         return Err(Failure::usage(format!(
             "no stage has the secret `{}`, and a retry adds none",

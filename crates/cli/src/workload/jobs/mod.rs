@@ -13,6 +13,7 @@ mod usage;
 
 use slotkeeper_api::units::DurationText;
 use slotkeeper_api::workload::jobs::{Job, JobEndReason, JobState};
+use slotkeeper_api::workload::pipelines::SKIPPED;
 
 use super::batch::controls;
 use crate::context::Context;
@@ -76,6 +77,7 @@ fn state_text(job: &Job) -> &'static str {
                 Some("hold") => "waiting (hold)",
                 Some("begin") => "waiting (begin)",
                 Some(_) => "waiting (dependency)",
+                None if batch.skipped => SKIPPED,
                 None => batch.status.as_str(),
             })
         }

@@ -65,7 +65,7 @@ impl State {
     fn includes(self, job: &Job) -> bool {
         match self.batch_status() {
             Some(BatchStatus::Waiting) => job.is_waiting(),
-            Some(status) => job.batch.as_ref().is_some_and(|batch| batch.status == status),
+            Some(status) => job.batch.as_ref().is_some_and(|batch| batch.status == status && !batch.skipped),
             None if self == Self::Running => job.is_active(),
             None => !job.is_active(),
         }

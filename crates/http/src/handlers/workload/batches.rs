@@ -48,11 +48,12 @@ pub(crate) async fn put_batch(
     path: PathParameters,
     Key(key): Key,
     actor: Actor,
-    JsonBody(request): JsonBody<BatchRequest>,
+    JsonBody(mut request): JsonBody<BatchRequest>,
 ) -> Result<Answer<Batch>, Refusal> {
     let id: JobId = path.get("job_id")?;
     let (job, person) = job_with_person(&app, &id)?;
     let holder = (&job.queue, person.as_ref());
+    super::pipelines::expand_awaited_runs(&app, &actor, &mut request, &[]);
     let inputs = batch_inputs::find(&app, &actor, holder, &request, &[]).await?;
     let (spec, options) = convert(&app, request, inputs)?;
     // A repeated submission gets the answer of the first.

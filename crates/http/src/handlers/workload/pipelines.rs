@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::extract::State;
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::workload::batch_controls::Retry;
+use slotkeeper_api::workload::batches::BatchRequest;
 use slotkeeper_api::workload::pipelines::{
     AwaitedStage, Pipeline, PipelineRequest, PipelineRetry, PipelineStage, PipelineSubmitted,
 };
@@ -165,13 +166,19 @@ pub(crate) async fn retry_pipeline(
 
     for (stage, job) in run.stages.iter().zip(&jobs) {
         history::unpack(&app, job).await?;
-        let batch = app.state().jobs().get(job).and_then(|job| job.batch.clone());
-        let is_not_needed = |batch: Arc<BatchJob>| {
-            batch.stage_in_the_way().is_some()
-                || (stage.is_conditional && batch.impossible_dependency().is_some())
+        let is_not_needed = || {
+            app.state().batch_in_memory(job).is_some_and(|batch| {
+                batch.stage_in_the_way().is_some()
+                    || (stage.is_conditional && batch.impossible_dependency().is_some())
+            })
         };
-        if !batch.is_some_and(is_not_needed) {
-            batch_controls::retry(&app, &actor, None, job, Retry::default()).await?;
+
+        // An earlier stage that was just retried can end before this write.
+        if !is_not_needed()
+            && let Err(refusal) = batch_controls::retry(&app, &actor, None, job, Retry::default()).await
+            && !is_not_needed()
+        {
+            return Err(refusal);
         }
     }
     written(&app, &actor, &run).await
@@ -203,6 +210,48 @@ pub(super) async fn prepare_later_stages(app: &App, retry: &TaskRetry) -> Result
         }
     }
     Ok(())
+}
+
+/// Replaces the id of a pipeline in the dependencies of a batch by the jobs of its stages. `earlier` are the
+/// stages before the batch, whose names go first.
+pub(super) fn expand_awaited_runs(
+    app: &App,
+    actor: &Actor,
+    batch: &mut BatchRequest,
+    earlier: &[JobSubmission],
+) {
+    let state = app.state();
+    let run_with_id = |id: &JobId| {
+        let is_job =
+            state.batch_phase(id).is_some() || earlier.iter().any(|stage| stage.id.as_ref() == Some(id));
+        let run = if is_job { None } else { state.pipeline(id) };
+        run.filter(|run| run.jobs().iter().all(|job| actor.sees_job(&state, job)))
+    };
+
+    // The stages that wait for a failure are skipped when all goes well.
+    let needed = |run: Arc<Run>| -> Vec<JobId> {
+        let stages = run.stages.iter().zip(run.jobs());
+        stages.filter(|(stage, _)| !stage.is_conditional).map(|(_, job)| job).collect()
+    };
+    let all = |run: Arc<Run>| run.jobs();
+    let expand = |ids: &mut Vec<JobId>, jobs: &dyn Fn(Arc<Run>) -> Vec<JobId>| {
+        *ids = ids
+            .drain(..)
+            .flat_map(|id| {
+                run_with_id(&id).map(jobs).filter(|jobs| !jobs.is_empty()).unwrap_or_else(|| vec![id])
+            })
+            .collect();
+    };
+
+    // A pipeline has failed if any stage has. That fits `after_any_failure` unless it has other jobs.
+    if batch.after_any_failure.is_empty()
+        && let Some(position) = batch.after_failure.iter().position(|id| run_with_id(id).is_some())
+    {
+        batch.after_any_failure.push(batch.after_failure.remove(position));
+    }
+    expand(&mut batch.after, &needed);
+    expand(&mut batch.after_any, &all);
+    expand(&mut batch.after_any_failure, &all);
 }
 
 async fn written(app: &App, actor: &Actor, run: &Run) -> Result<Answer<Pipeline>, Refusal> {

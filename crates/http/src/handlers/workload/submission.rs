@@ -255,6 +255,7 @@ pub(crate) async fn validate(
         batch.files_id = Some(hex::encode(FilesId::from_files(files).0));
     }
 
+    super::pipelines::expand_awaited_runs(app, actor, &mut batch, earlier);
     let inputs = super::batch_inputs::find(app, actor, (queue, person.as_ref()), &batch, earlier).await?;
     let (spec, options) = super::batches::convert(app, batch, inputs)?;
 
