@@ -134,7 +134,7 @@ def test_runs_keep_their_status_in_the_store(page: Page, cluster: DevCluster, tm
         single, run = cluster.run_schedule("single"), cluster.run_schedule("staged")
         wait_for("both runs", lambda: cluster.batch(single)["status"] == cluster.pipeline(run)["status"] == "failed")
     cluster.request("PATCH", "/v1/settings", {"history_memory": "0"})
-    wait_for("the move to the store", lambda: 'slotkeeper_batches_ended{place="memory"} 0\n' in metrics(), PATIENCE_SECONDS)
+    wait_for("the move to the store", lambda: 'slotkeeper_batches_ended{place="store"} 3' in metrics(), PATIENCE_SECONDS)
 
     main = visit(page, cluster.servers[0], "schedules?q=status%3Dfailed")
     expect(main.locator("td .badge.bad").filter(has_text="failed")).to_have_count(2)
