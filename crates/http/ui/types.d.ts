@@ -167,7 +167,11 @@ declare namespace Api {
     created_at: string;
     batch?: Progress;
   }
-  interface Progress extends Record<"tasks" | "waiting" | "running" | "succeeded" | "failed" | "cancelled", number> { status: string; waits_for?: string }
+  interface Progress extends Record<"tasks" | "waiting" | "running" | "succeeded" | "failed" | "cancelled", number> {
+    status: string;
+    waits_for?: string;
+    skipped?: boolean;
+  }
   interface Dependency { job_id: string; condition: string; state: string; status: string | null }
   interface Batch extends Progress {
     parallel: number;

@@ -253,6 +253,7 @@ fn a_stage_behind_a_failure_that_did_not_come_reports_no_failure() {
         follower.apply(Command::SubmitPipeline(Some(job("p")), stages)).unwrap();
 
         follower.accept(Command::DeleteJob { id: job("p-b") });
+        follower.cancel("p-a");
         assert_eq!(follower.failures().len(), reported);
     }
 }

@@ -267,7 +267,7 @@ def test_a_batch_names_the_lost_machine_that_it_waits_for_and_its_dropped_record
         expect(notices.filter(has_text="dropped")).to_contain_text("1,200 attempts")
         page.unroute_all(behavior="wait")
         wait = notices.filter(has_text="Waits for")
-        expect(wait).to_have_text(re.compile(r"tm-1 until .*\d: .* 2 tasks.* slotkeeper task-managers remove tm-1 ends the wait"))
+        expect(wait).to_have_text(re.compile(r"tm-1 until .*\d: .* 2 tasks.* slotkeeper workers remove tm-1 ends the wait"))
         cluster.request("DELETE", "/v1/task-managers/tm-1")
         expect(wait).to_have_count(0)
 

@@ -53,8 +53,10 @@ def test_a_run_shows_its_stages_in_steps_and_is_retried_as_a_whole(page: Page, c
         expect(box(page, "merge").locator(".conditions p")).to_have_text(["left succeeds", "right succeeds"])
         expect(box(page, "alert").locator(".conditions p")).to_have_text("left fails or right fails")
         expect(box(page, "left")).to_contain_text("0 of 1 succeeded, 1 failed")
+        expect(box(page, "left").locator(".cause")).to_contain_text(re.compile("Task 0.*no data", re.DOTALL))
         box(page, "merge").get_by_role("link", name="merge").click()
         expect(main.locator("h1")).to_have_text("monday-mergeskipped")
+        expect(main).to_contain_text("It is skipped, because")
 
         visit(page, cluster.servers[0], "logs/monday")
         expect(page.get_by_role("log")).to_have_text("no data")

@@ -152,19 +152,24 @@ function warnings(batch, { job_id: id }) {
   return [
     unfit && h("p.notice.bad", {}, unfit.job_id === id ? "It" : ["It waits for job ", link("jobs", unfit.job_id), ", which"],
       " cannot start on the present machines: ", sentence(unfit.detail), ". It keeps waiting, because a machine may join."),
-    batch.blocked_by && blockage(batch.blocked_by),
+    batch.blocked_by && blockage(batch.blocked_by, batch.skipped),
     unreachable.map(({ task_manager_id: machine, tasks, until }) =>
       warning("Waits for ", link("fleet", machine), ` until ${date(until)}: it is lost, and may still run ${count(tasks, "task")}. If it is off, `,
-        h("code", {}, `slotkeeper task-managers remove ${machine}`), " ends the wait.")),
+        h("code", {}, `slotkeeper workers remove ${machine}`), " ends the wait.")),
     avoided.map(({ task_manager_id: machine, until }) => warning("Avoids ", link("fleet", machine), ` until ${date(until)}, because tasks have failed there.`)),
     left > 0 && warning(`${count(left, "attempt")} ${LEFT_BEHIND}. Their output may be cut off.`),
     dropped > 0 && warning(`The cluster has dropped the oldest records: ${count(dropped, "attempt")}.`),
   ];
 }
 
-/** @param {Api.Dependency} dependency */
-function blockage({ job_id: id, state, status }) {
+/**
+ * @param {Api.Dependency} dependency
+ * @param {boolean} [isSkipped]
+ */
+function blockage({ job_id: id, state, status }, isSkipped) {
   const end = status === "cancelled" ? "was cancelled" : `has ${status ?? "ended"}`;
+  if (isSkipped) return warning("It is skipped, because ", jobPhrase(id), ` ${end}.`, state === "blocked" && " It can run after a retry of the run.");
+
   const advice = state === "blocked" ? "A retry of that job can end the wait." : "Submit a new job.";
   return warning("It cannot start, because ", jobPhrase(id), ` ${end}. ${advice}`);
 }
@@ -187,7 +192,7 @@ export function progressCard({ batch, timeline }, job) {
   const { submitted_at: submitted, ended_at: ended, expires_at: expires } = batch;
   return card(`${batch.gang ? "Gang" : "Batch"} of ${count(batch.tasks, "task")}`,
     progressBar(batch),
-    h("ul.legend.progress", {}, STATUSES.map((status) => batch[status] > 0
+    h("ul.legend.progress", {}, STATUSES.map((status) => batch[status] > 0 && !batch.skipped
       && h("li", {}, h("i.swatch", { class: status }), h("b", {}, number(batch[status])), ` ${status}`))),
     facts([
       ["Begin date", batch.begin && date(batch.begin)],

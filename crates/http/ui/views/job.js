@@ -10,7 +10,7 @@ import { badge, card, empty, endDetail, filter, heading, link, logLink, meter, r
 import { attemptsCard, gapsCard, loadBatch, progressCard, tasksCard } from "./batch.js";
 import { failuresCard } from "./failures.js";
 import { jobBadge, jobDetails, neverFits } from "./jobs.js";
-import { findJobOrRun, isSkipped, originLinks, renderRun, withFirstJob } from "./run.js";
+import { findJobOrRun, loadRun, originLinks, renderRun } from "./run.js";
 import { submissionCard, usedCard } from "./submission.js";
 import { allocationColumns } from "./task-manager.js";
 import { timelineCard } from "./timeline.js";
@@ -28,7 +28,6 @@ const HELD_MAX = 5000;
  * @property {Api.ExpectedStart | null} expected null unless slots are missing
  * @property {Api.FlinkStatus | null} cluster
  * @property {import("./batch.js").BatchData | null} batch
- * @property {boolean} skipped whether it is a stage that its run has skipped
  * @property {Api.UsageGroup[]} usage empty without a leader
  */
 
@@ -39,7 +38,7 @@ export const jobOrRun = {
   reloadsOn: ["status", "cursor", "task"],
   load: async ({ id, query }) => {
     const found = await findJobOrRun(id);
-    return "stages" in found ? withFirstJob(found) : loadJob(found, query);
+    return "stages" in found ? loadRun(found) : loadJob(found, query);
   },
   render: (data, route) => ("run" in data ? renderRun(data) : renderJob(data, route)),
 };
@@ -63,16 +62,15 @@ async function loadJob(found, query) {
     found.slots_allocated > 0 ? readFromLeader(`${target}/usage`).then(({ groups }) => groups, () => []) : [],
   ]);
   const expected = explanation?.missing > 0 ? await readFromLeader(`${target}/expected-start`).catch(() => null) : null;
-  const skipped = batch !== null && await isSkipped(batch.batch);
   held.sort((a, b) => compareNames(a.task_manager_id, b.task_manager_id) || a.slot_index - b.slot_index);
-  return { job: found, held, ended: ended.items, requirements: declared.requirements, explanation, expected, cluster, batch, skipped, usage };
+  return { job: found, held, ended: ended.items, requirements: declared.requirements, explanation, expected, cluster, batch, usage };
 }
 
 /**
  * @param {JobData} data
  * @param {Route} route
  */
-function renderJob({ job: shown, held, ended, requirements, explanation, expected, cluster, batch, skipped, usage }, route) {
+function renderJob({ job: shown, held, ended, requirements, explanation, expected, cluster, batch, usage }, route) {
   const matches = matcher(route);
   /** @param {Api.Allocation | Api.EndedAllocation} allocation */
   const isFound = (allocation) => matches(`${allocation.allocation_id} ${allocation.task_manager_id}`);
@@ -81,7 +79,7 @@ function renderJob({ job: shown, held, ended, requirements, explanation, expecte
   const isCut = held.length >= HELD_MAX && held.length < shown.slots_allocated;
   const state = batch?.batch.never_fits?.job_id === shown.job_id ? badge("never_fits") : jobBadge(shown, neverFits(explanation));
   return [
-    heading([shown.job_id, skipped ? badge("skipped") : state],
+    heading([shown.job_id, state],
       [h("a", { href: href("jobs") }, "Jobs"), batch?.batch.run && originLinks(batch.batch.run),
         jobDetails(shown) && ` · ${jobDetails(shown)}`, ` · created ${date(shown.created_at)}`],
       filter(route, "Filter by TaskManager or allocation id"),

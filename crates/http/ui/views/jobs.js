@@ -88,7 +88,7 @@ async function neverFitting(all) {
 
 /** @param {Api.Job} job */
 const searchText = ({ job_id: id, name, owner, queue, batch }) =>
-  [id, name, owner && `owner=${owner}`, `queue=${queue}`, batch && `status=${batch.status}`].filter(Boolean).join(" ");
+  [id, name, owner && `owner=${owner}`, `queue=${queue}`, batch && `status=${batch.skipped ? "skipped" : batch.status}`].filter(Boolean).join(" ");
 
 /** @param {Api.Job} job */
 export const jobDetails = ({ name, owner }) => [name, owner && `by ${owner}`].filter(Boolean).join(" · ");
@@ -99,6 +99,7 @@ export const jobDetails = ({ name, owner }) => [name, owner && `by ${owner}`].fi
  */
 export function jobBadge(job, isUnfit) {
   if (isUnfit && job.slots_pending > 0 && job.slots_allocated === 0) return badge("never_fits");
+  if (job.batch?.skipped && job.state === "running") return badge("skipped");
   if (job.batch?.waits_for) return badge(WAITS.get(job.batch.waits_for) ?? "waiting");
   return badge(job.end_reason ?? job.status ?? job.state);
 }

@@ -5,11 +5,13 @@ import { hasStatus, mayChange, path, read } from "../api.js";
 import { h } from "../dom.js";
 import { date, number, words } from "../format.js";
 import { href } from "../route.js";
-import { badge, card, heading, link, outputLinks, percent } from "../widgets.js";
+import { badge, card, endDetail, heading, link, outputLinks, percent, rowName } from "../widgets.js";
+import { loadFailed } from "./failures.js";
 
 const CONDITIONS = new Map([["after", "succeeds"], ["after_any", "ends"], ["after_failure", "fails"], ["after_any_failure", "fails"]]);
+const FAILED_STAGES_READ_MAX = 5;
 
-/** @typedef {{run: Api.Pipeline, firstJob: Api.Job | null}} RunData */
+/** @typedef {{run: Api.Pipeline, firstJob: Api.Job | null, failures: Map<string, Api.FailedAttempt | undefined>}} RunData */
 
 /**
  * @param {string} id
@@ -34,24 +36,25 @@ export async function findJobOrRun(id) {
 }
 
 /**
- * A run has its owner and its date only in its jobs.
+ * A run has its owner, its date and its failures only in its jobs.
  * @param {Api.Pipeline} run
  * @returns {Promise<RunData>}
  */
-export async function withFirstJob(run) {
+export async function loadRun(run) {
   const { job_id: id } = run.stages.find((stage) => stage.status) ?? mainStage(run);
-  return { run, firstJob: await read(path`/v1/jobs/${id}`).catch(() => null) };
+  const failures = new Map();
+  for (const { job_id: job } of run.stages.filter(({ status }) => status === "failed").slice(0, FAILED_STAGES_READ_MAX)) {
+    failures.set(job, await latestFailure(path`/v1/jobs/${job}`).catch(() => undefined));
+  }
+  return { run, failures, firstJob: await read(path`/v1/jobs/${id}`).catch(() => null) };
 }
 
-/**
- * The batch of a skipped stage counts as cancelled.
- * @param {Api.Batch} batch
- */
-export async function isSkipped({ status, run }) {
-  if (status !== "cancelled" || !run?.stage) return false;
-
-  const found = await findRun(run.id).catch(() => null);
-  return found?.stages.find(({ stage }) => stage === run.stage)?.status === "skipped";
+/** @param {string} job the job's path */
+async function latestFailure(job) {
+  /** @type {Api.Batch} */
+  const batch = await read(`${job}/batch`);
+  const failed = await loadFailed(job, batch);
+  return batch.failures.find(({ task }) => failed.some(({ index }) => index === task));
 }
 
 /** @param {{stage: string}} stage */
@@ -69,14 +72,15 @@ export function mainStage({ stages }) {
 }
 
 /** @param {RunData} data */
-export function renderRun({ run, firstJob }) {
+export function renderRun({ run, firstJob, failures }) {
   const { pipeline_id: id, stages, schedule } = run;
   const origin = [schedule && [" · a run of schedule ", link("schedules", schedule)], firstJob?.owner && ` · by ${firstJob.owner}`];
   return [
     heading([id, statusBadge(run)],
       [h("a", { href: href("jobs") }, "Jobs"), origin, firstJob && ` · created ${date(firstJob.created_at)}`],
       firstJob && mayChange(firstJob) && !stages.some(isHidden) && runActions(run)),
-    card("Stages", h("ol.steps", {}, steps(stages).map((step) => h("li", {}, step.map(stageBox))))),
+    card("Stages", h("ol.steps", {}, steps(stages).map((step, index) =>
+      h("li", {}, h("small", {}, `Step ${index + 1}`), step.map((stage) => stageBox(stage, failures.get(stage.job_id))))))),
   ];
 }
 
@@ -97,13 +101,19 @@ function steps(stages) {
   return all;
 }
 
-/** @param {Api.PipelineStage} stage */
-function stageBox(stage) {
+/**
+ * @param {Api.PipelineStage} stage
+ * @param {Api.FailedAttempt} [failure]
+ */
+function stageBox(stage, failure) {
   const { job_id: job, status, tasks, waits_for: awaited = [] } = stage;
   return h("div.stage", {},
     h("h3", {}, stageLink(stage), !isHidden(stage) && statusBadge(stage)),
     awaited.length > 0 && h("div.conditions", {}, h("small", {}, "Starts once"), stageConditions(stage)),
-    tasks ? taskCounts(tasks, stage.succeeded ?? 0, stage.failed ?? 0) : null,
+    tasks && status !== "skipped" ? taskCounts(tasks, stage.succeeded ?? 0, stage.failed ?? 0) : null,
+    failure && h("div.cause", {},
+      h("p", {}, `Task ${failure.task}`, failure.row && [" · ", rowName(failure.row)], " ", badge(failure.cause, "bad")),
+      endDetail(failure.detail, failure.exit)),
     status && !["waiting", "skipped"].includes(status) && h("p", {}, outputLinks(job, {})));
 }
 
