@@ -231,7 +231,7 @@ fn a_command_for_one_job_names_the_stages() {
         "jobs heartbeat p --job-master-id m",
         "wait job p --for satisfied",
         "wait job p --for finished",
-        "submit --after p -- true",
+        "submit --input-from p -- true",
         "exec p -- true",
         "port-forward p 0:8080",
         "alloc p",

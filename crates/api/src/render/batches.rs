@@ -85,7 +85,13 @@ pub fn dependency(Awaited { dependency, known, state }: Awaited<'_>) -> BatchDep
 }
 
 fn directly_blocked_by(batch: &BatchJob) -> Option<BatchDependency> {
-    let has_state = |wanted| batch.dependencies().find(|awaited| awaited.state == wanted);
+    // The alternatives of `after_any_failure` share a state, but no retry changes a succeeded one.
+    let has_state = |wanted| {
+        let found = batch.dependencies().filter(|awaited| awaited.state == wanted);
+        found.min_by_key(|awaited| {
+            wanted == DependencyState::Blocked && awaited.known.phase == Some(BatchPhase::Succeeded)
+        })
+    };
     let awaits_retry = batch.ended_at.is_none() || batch.controls.resumes_itself;
     let blocked = || if awaits_retry { has_state(DependencyState::Blocked) } else { None };
     has_state(DependencyState::Impossible).or_else(blocked).map(dependency)

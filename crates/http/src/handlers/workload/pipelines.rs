@@ -251,7 +251,7 @@ pub(super) fn expand_awaited_runs(
     }
     expand(&mut batch.after, &needed);
     expand(&mut batch.after_any, &all);
-    expand(&mut batch.after_any_failure, &all);
+    expand(&mut batch.after_any_failure, &needed);
 }
 
 async fn written(app: &App, actor: &Actor, run: &Run) -> Result<Answer<Pipeline>, Refusal> {
