@@ -94,11 +94,6 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         | "session_ids" | "job_master_id" => Rule::Name(":"),
         "label" | "spread_by" if owner == "Constraint" => Rule::Key,
         "labels" | "values" => Rule::LabelValue,
-        "after" | "after_any" | "after_failure" | "after_any_failure" | "input_from"
-            if owner == "BatchRequest" =>
-        {
-            Rule::Name("")
-        }
         "files_id" | "dir_id" | "chunk_id" | "chunk_ids" => Rule::Bounded("^[0-9a-fA-F]{64}$".to_owned(), 64),
         "host" | "address" | "api_addr" | "peer_addr" => Rule::Address,
         "time_limit" | "wait" | "lease" | "deadline" | "heartbeat_interval" | "max_duration" | "keep_for"
@@ -130,6 +125,11 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
 /// As [`rule`], for the options of launched work, its streams and its history.
 fn rule_of_work(owner: &str, member: &str) -> Option<Rule> {
     Some(match member {
+        "after" | "after_any" | "after_failure" | "after_any_failure" | "input_from"
+            if owner == "BatchRequest" =>
+        {
+            Rule::Name("")
+        }
         "results" | "required_results" | "chdir" | "stdout" | "stderr" if owner.ends_with("Request") => {
             Rule::Bounded(r"^[^\x00-\x1f\x7f-\x9f]+$".to_owned(), output::PATH_BYTES_MAX)
         }

@@ -36,7 +36,7 @@ pub(crate) enum Jobs {
     Tasks(super::batch::tasks::Tasks),
     /// Stop the tasks of batches or pipelines, and keep the jobs with their output
     Cancel(controls::Tasks),
-    Retry(super::batch::retry::RetryVerb),
+    Retry(Box<super::batch::retry::RetryVerb>),
     /// Start no further task of batches or pipelines; running ones go on
     Hold(selection::Selection),
     /// Resume batches or pipelines that are on hold

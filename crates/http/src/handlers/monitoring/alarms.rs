@@ -24,7 +24,11 @@ pub(crate) async fn exchange(app: App) {
         let mut all = Vec::new();
         for (node_id, alarms) in app.services.cluster.exchange_alarms(own).await {
             for (code, detail) in alarms {
-                all.push(Alarm { code, detail: format!("node {node_id}: {detail}") });
+                let detail = match detail.strip_prefix(&format!("node {node_id} ")) {
+                    Some(rest) => format!("node {node_id}: this server {rest}"),
+                    None => format!("node {node_id}: {detail}"),
+                };
+                all.push(Alarm { code, detail });
             }
         }
         app.alarms_of_members.send_replace(all);
