@@ -136,4 +136,10 @@ def test_a_session_with_new_servers_has_all_that_the_release_answers(sandbox, la
 
     old, new = dict(leaves(transcript_of_release)), dict(leaves(transcript))
     assert [path for path in old if path not in new] == []
+
+    # The release counted the slots of a worker that takes no work as free. Its CLI drops the new member.
+    for path in old:
+        if path[-1] == "slots_free" and new.get((*path[:-1], "state")) in ("cordoned", "draining", "drained"):
+            assert new[path] == 0 and new.get((*path[:-1], "slots_unavailable"), old[path]) == old[path]
+            new[path] = old[path]
     assert {path: (old[path], new[path]) for path in old if not is_kept(path, old[path], new[path])} == {}

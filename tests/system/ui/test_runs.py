@@ -142,7 +142,7 @@ def test_runs_keep_their_status_in_the_store(page: Page, cluster: DevCluster, tm
     expect(main.locator("td .badge.bad").filter(has_text="failed")).to_have_count(2)
     row(page, "staged").get_by_role("link", name=run).click()
     expect(main.locator("h1")).to_have_text(f"{run}failed")
-    expect(main.locator(".stage .badge")).to_have_text(["succeeded", "failed"])
+    expect(main.locator(".stage h3 .badge")).to_have_text(["succeeded", "failed"])
     expect(page.locator(ACTIONS)).to_have_text(["Retry"])
 
 
