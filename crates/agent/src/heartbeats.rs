@@ -115,7 +115,7 @@ impl Contact {
         registration: Registration,
         position: &Position,
     ) -> Sent {
-        // An idle agent's list is empty, and its plain heartbeats stay on the server's fast path.
+        // An idle agent's list is empty, so leaving it out would save nothing.
         let last_generation = state.last_generation.replace(registration.generation);
         let has_new_list = last_generation.is_some_and(|last| last != registration.generation);
         let is_busy = has_new_list || !position.held.is_empty();

@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::access::Security;
 use crate::access::shares::Shares;
+use crate::access::token_watch::TokenWatch;
 use crate::cluster_view::ClusterView;
 use crate::handlers::capacity::assignments::SentLists;
 use crate::handlers::long_polls::LongPolls;
@@ -65,6 +66,7 @@ pub struct Shared {
     pub(crate) forwarder: Forwarder,
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) long_polls: LongPolls,
+    pub(crate) token_watch: TokenWatch,
     pub(crate) sent_lists: SentLists,
     /// One permit for each event stream that may be opened.
     pub(crate) event_streams: Arc<Semaphore>,
@@ -135,6 +137,7 @@ impl App {
             forwarder,
             leadership,
             long_polls: LongPolls::default(),
+            token_watch: TokenWatch::default(),
             sent_lists: SentLists::default(),
             event_streams: Arc::new(Semaphore::new(STREAMS_MAX)),
             shares: Shares::default(),

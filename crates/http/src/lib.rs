@@ -57,7 +57,6 @@ pub use options::HttpOptions;
 #[cfg(fuzzing)]
 pub use request::extract::read_body;
 pub use router::openapi_json;
-pub use server::listener::serve;
 pub use server::startup::serve_startup;
 pub use {
     access::{AuditLog, Security},

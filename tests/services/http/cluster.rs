@@ -12,10 +12,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use slotkeeper_base::clock::SystemClock;
+use slotkeeper_base::clock::{Clock, SystemClock};
+use slotkeeper_http::notifications::Notifier;
 use slotkeeper_http::{
-    BarrierFailure, ClusterMember, ClusterPicture, ClusterView, HttpOptions, MemberReport, MembershipFailure,
-    Services,
+    BarrierFailure, ClusterMember, ClusterPicture, ClusterView, HttpOptions, JobFiles, MemberReport,
+    MembershipFailure, Security, Services,
 };
 use slotkeeper_leader::{
     BarrierFailed, Leader, LeaderAddress, LeaderDeps, LeaderOptions, Leadership, Log, NodeIdentity,
@@ -262,6 +263,20 @@ impl Cluster {
 
     /// `count` nodes, the first of which leads.
     pub async fn start(count: usize, options: HttpOptions) -> Self {
+        Self::start_with(count, options, Arc::default(), Arc::new(SystemClock)).await
+    }
+
+    /// One node that leads. Only its API reads `clock`.
+    pub async fn secured(security: Arc<Security>, clock: Arc<dyn Clock>) -> Self {
+        Self::start_with(1, HttpOptions::default(), security, clock).await
+    }
+
+    async fn start_with(
+        count: usize,
+        options: HttpOptions,
+        security: Arc<Security>,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
         let mut listeners = Vec::new();
         for _ in 0..count {
             listeners.push(TcpListener::bind(format!("{}1:0", free_host())).await.unwrap());
@@ -277,9 +292,18 @@ impl Cluster {
         let stopping = CancellationToken::new();
         let mut leaders = Vec::new();
         for (index, listener) in listeners.into_iter().enumerate() {
-            let services = services(NodeView { shared: shared.clone(), index });
+            let view = NodeView { shared: shared.clone(), index };
+            let services = Services { clock: clock.clone(), ..services(view) };
             leaders.push(services.leader.clone());
-            tokio::spawn(slotkeeper_http::serve(listener, services, options.clone(), stopping.clone()));
+            let settings = (options.clone(), security.clone());
+            tokio::spawn(slotkeeper_http::serve_with(
+                listener,
+                services,
+                settings,
+                JobFiles::default(),
+                Notifier::default(),
+                stopping.clone(),
+            ));
         }
         let cluster = Self { shared, leaders, stopping };
         cluster.elect(Some(0)).await;

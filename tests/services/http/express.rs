@@ -27,9 +27,9 @@ pub(super) struct Raw {
 /// An answer: the first line, the other lines of the head in order, the body.
 #[derive(Debug, PartialEq)]
 pub(super) struct Answered {
-    status: String,
+    pub(super) status: String,
     pub(super) headers: Vec<String>,
-    body: Value,
+    pub(super) body: Value,
 }
 
 pub(super) fn request(line: &str, headers: &str, body: &str) -> String {

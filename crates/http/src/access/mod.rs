@@ -13,6 +13,7 @@ mod rate_limit;
 pub(crate) mod rules;
 pub(crate) mod shares;
 mod signatures;
+pub(crate) mod token_watch;
 mod visit;
 mod work_tokens;
 
@@ -228,11 +229,19 @@ impl Actor {
 
     /// Whether its token still works, with all its queues.
     pub(crate) fn is_valid(&self, app: &App) -> bool {
-        let has_its_rights = |present: Self| match (self.access(), present.access()) {
+        self.valid_until_ms(app).is_some()
+    }
+
+    /// The date at which its token expires, or `None` if the token is already invalid.
+    fn valid_until_ms(&self, app: &App) -> Option<u64> {
+        let Some(earlier) = &self.0 else { return Some(u64::MAX) };
+        let present = Self::with_token(app, &earlier.hash)?.0?;
+
+        let has_its_queues = match (&earlier.access, &present.access) {
             (Access::Tenant(earlier), Access::Tenant(present)) => earlier.is_subset(present),
             _ => true,
         };
-        self.0.as_ref().is_none_or(|token| Self::with_token(app, &token.hash).is_some_and(has_its_rights))
+        has_its_queues.then(|| present.expires_at.map_or(u64::MAX, |end| end.0))
     }
 
     pub(crate) fn person(&self, state: &State) -> Option<Name> {

@@ -23,8 +23,8 @@ use crate::response::error::Refusal;
 use crate::response::{REVISION, Undecided};
 use crate::{App, history};
 
-/// How often an open read checks its token, and how long a follower waits for a token that it does not know.
-const RECHECK_AFTER: Duration = Duration::from_millis(250);
+/// How long a follower waits for a token that it does not know.
+const REPLICATION_WAIT: Duration = Duration::from_millis(250);
 
 /// Why a request is not served now.
 pub(crate) enum Denied {
@@ -121,7 +121,7 @@ impl<'a> Visit<'a> {
         if app.leads() {
             app.services.cluster.read_barrier().await?;
         } else if app.services.cluster.hears_leader() && has_recovered(app) && request.is_read() {
-            tokio::time::sleep(RECHECK_AFTER).await;
+            tokio::time::sleep(REPLICATION_WAIT).await;
         } else {
             return Err(Refusal::no_leader("this server cannot check the token without a leader").undecided());
         }
@@ -176,16 +176,10 @@ impl<'a> Visit<'a> {
     async fn read(&mut self, request: &Credentials<'_>, serving: impl Future<Output = Response>) -> Response {
         let app = self.app;
         let actor = self.actor.clone().unwrap_or_default();
-        let revoked = async {
-            tokio::time::sleep(RECHECK_AFTER).await;
-            while actor.is_valid(app) {
-                tokio::time::sleep(RECHECK_AFTER).await;
-            }
-        };
         let response = tokio::select! {
             biased;
             response = serving => actor.is_valid(app).then_some(response),
-            () = revoked => None,
+            () = app.token_watch.until_invalid(actor.clone()) => None,
         };
 
         match (response, self.decide(request)) {

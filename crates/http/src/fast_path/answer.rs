@@ -52,6 +52,7 @@ impl ResponseBatch {
     pub(super) fn add(&mut self, answered: &Answered, is_last: bool) {
         match answered {
             Answered::Shed { retry_after_ms } => self.add_refusal(*retry_after_ms, is_last),
+            Answered::Routed { response, .. } => self.bytes.extend_from_slice(response),
             Answered::Served(served) => {
                 // A later response must not report an older revision than this one.
                 let revision = served.answer.facts.revision.unwrap_or_default();

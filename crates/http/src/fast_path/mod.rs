@@ -5,9 +5,11 @@
 //! - Only the leader uses it, and only for the simple requests that `request` accepts.
 //! - They reach the same handlers, under the same limits, with the same responses (`serving`, `answer`).
 //! - Any other request, and any that was left undecided, falls back to hyper with all bytes read so far.
+//! - A heartbeat that needs the router leaves its connection on the fast path (`detour`).
 //! - Pipelined requests start in order, run concurrently, and are answered in order (`queue`).
 
 mod answer;
+mod detour;
 mod queue;
 mod request;
 mod serving;
@@ -17,13 +19,14 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use axum::Router;
 use bytes::{Buf as _, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 
 use self::answer::{NodeHeaders, ResponseBatch};
 use self::queue::{Answer, Queue};
-use self::request::Parsed;
+use self::request::{Parsed, Target};
 use crate::App;
 use crate::server::activity_stream::ActivityStream;
 use crate::server::close_signal::CloseLevel;
@@ -47,6 +50,7 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// the connection has ended.
 pub(crate) async fn serve(
     app: &App,
+    router: &Router,
     stream: ActivityStream<Socket>,
     activity: &Arc<Activity>,
 ) -> Option<ActivityStream<Socket>> {
@@ -68,6 +72,7 @@ pub(crate) async fn serve(
     loop {
         match connection.step().await {
             Step::Continue => {}
+            Step::FallBack if connection.has_only_heartbeat() => connection.start_detour(router),
             Step::FallBack => return Some(connection.stream.with_unread(connection.unanswered.into())),
             Step::Close => {
                 connection.close_gracefully().await;
@@ -208,6 +213,24 @@ impl FastPath<'_> {
         }
     }
 
+    /// Whether the unanswered bytes are exactly one heartbeat, of a client that does not pipeline.
+    fn has_only_heartbeat(&self) -> bool {
+        let Parsed::Complete(request) = request::parse(&self.unanswered, &self.app.options) else {
+            return false;
+        };
+        matches!(request.target, Target::Heartbeat { .. })
+            && request.length == self.unanswered.len()
+            && !self.is_pipelining
+    }
+
+    /// Passes the only unanswered request to the router.
+    fn start_detour(&mut self, router: &Router) {
+        self.serving.get_or_insert_with(|| self.activity.serve());
+        self.in_flight_bytes = self.unanswered.len();
+        let answering = Box::pin(detour::route(router.clone(), self.unanswered.to_vec()));
+        self.in_flight.push_in_flight(self.in_flight_bytes, answering);
+    }
+
     /// Sends `first` and the ready responses that follow it in one write.
     async fn respond(&mut self, first: Answer) -> Step {
         let mut next = Some(first);
@@ -231,7 +254,7 @@ impl FastPath<'_> {
             answered_bytes += bytes;
             answered.count(self.app);
             let is_last = is_last_started && self.activity.close_level() > CloseLevel::None;
-            if is_last {
+            if is_last || answered.ends_connection() {
                 step = Step::Close;
             }
             batch.add(&answered, is_last);

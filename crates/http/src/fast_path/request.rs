@@ -1,8 +1,8 @@
 //! Request parser of the fast path.
 //!
 //! It accepts only complete, small HTTP/1.1 requests that hyper would read identically: no header that
-//! changes its meaning, one content length, no transfer coding, no query and no percent-encoding. It never
-//! rejects a request; anything else falls back to hyper.
+//! changes its meaning, one content length, no transfer coding, no percent-encoding, and no query but that
+//! of a heartbeat. It never rejects a request; anything else falls back to hyper.
 
 use httparse::{Header, Status};
 use slotkeeper_api::headers::{IDEMPOTENCY_KEY, PIPELINING};
@@ -24,7 +24,7 @@ pub(super) enum Target<'a> {
     Allocate { job: &'a str },
     Release { job: &'a str },
     ReleaseOne { job: &'a str, allocation: &'a str },
-    Heartbeat { task_manager: &'a str },
+    Heartbeat { task_manager: &'a str, omits_allocations: bool },
 }
 
 /// A request for the fast path.
@@ -84,8 +84,8 @@ fn parse_after_head<'a>(
     }
 
     let method = head.method?;
-    let path = head.path?;
-    let target = Target::parse(method, path)?;
+    let (path, query) = split_query(head.path?);
+    let target = Target::parse(method, path, query)?;
     let values = HeaderValues::parse(head.headers)?;
     let length = head_bytes.checked_add(values.body_bytes).filter(|length| *length <= REQUEST_BYTES_MAX)?;
     if values.body_bytes > options.body_bytes_max {
@@ -106,6 +106,10 @@ fn parse_after_head<'a>(
         body,
         length,
     }))
+}
+
+fn split_query(uri: &str) -> (&str, Option<&str>) {
+    uri.split_once('?').map_or((uri, None), |(path, query)| (path, Some(query)))
 }
 
 impl Target<'_> {
@@ -129,7 +133,7 @@ impl Target<'_> {
 }
 
 impl<'a> Target<'a> {
-    fn parse(method: &str, path: &'a str) -> Option<Self> {
+    fn parse(method: &str, path: &'a str, query: Option<&str>) -> Option<Self> {
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._:".contains(&byte);
         let below = path.strip_prefix("/v1/").filter(|below| below.bytes().all(is_plain))?;
         let mut parts = below.split('/');
@@ -137,9 +141,17 @@ impl<'a> Target<'a> {
         let id = parts.next().filter(|id| !id.is_empty())?;
 
         match (method, kind, parts.next()?, parts.next(), parts.next()) {
+            ("POST", "task-managers", "heartbeat", None, None) => {
+                let omits_allocations = match query {
+                    None => false,
+                    Some("omit_allocations=true") => true,
+                    Some(_) => return None,
+                };
+                Some(Self::Heartbeat { task_manager: id, omits_allocations })
+            }
+            _ if query.is_some() => None,
             ("POST", "jobs", "allocations", None, None) => Some(Self::Allocate { job: id }),
             ("POST", "jobs", "release", None, None) => Some(Self::Release { job: id }),
-            ("POST", "task-managers", "heartbeat", None, None) => Some(Self::Heartbeat { task_manager: id }),
             ("DELETE", "jobs", "allocations", Some(allocation), None) if !allocation.is_empty() => {
                 Some(Self::ReleaseOne { job: id, allocation })
             }
@@ -236,8 +248,9 @@ mod tests {
     }
 
     fn target_of(line: &str) -> Option<Target<'_>> {
-        let (method, path) = line.split_once(' ').unwrap();
-        Target::parse(method, path)
+        let (method, uri) = line.split_once(' ').unwrap();
+        let (path, query) = split_query(uri);
+        Target::parse(method, path, query)
     }
 
     #[test]
@@ -247,8 +260,10 @@ mod tests {
         assert_eq!(known("POST /v1/jobs/a/release"), Target::Release { job: "a" });
         let one = Target::ReleaseOne { job: "a", allocation: "0-1" };
         assert_eq!(known("DELETE /v1/jobs/a/allocations/0-1"), one);
-        assert_eq!(known("POST /v1/task-managers/t:1/heartbeat"), Target::Heartbeat { task_manager: "t:1" });
-        assert_eq!(known("POST /v1/task-managers/t/heartbeat"), Target::Heartbeat { task_manager: "t" });
+        let heartbeat =
+            |task_manager, omits_allocations| Target::Heartbeat { task_manager, omits_allocations };
+        assert_eq!(known("POST /v1/task-managers/t:1/heartbeat"), heartbeat("t:1", false));
+        assert_eq!(known("POST /v1/task-managers/t/heartbeat?omit_allocations=true"), heartbeat("t", true));
     }
 
     #[test]
@@ -259,6 +274,9 @@ mod tests {
             "POST /v1/jobs//allocations",
             "POST //v1/jobs/a/allocations",
             "POST /v1/jobs/a/allocations?wait=1",
+            "POST /v1/jobs/a/allocations?omit_allocations=true",
+            "POST /v1/task-managers/t/heartbeat?",
+            "POST /v1/task-managers/t/heartbeat?omit_allocations=true&omit_allocations=true",
             "POST /v1/jobs/a%62/allocations",
             "POST /v1/jobs/a/heartbeat",
             "POST /v1/task-managers/t/confirm",

@@ -41,6 +41,11 @@ pub(super) enum Answered {
         retry_after_ms: u64,
     },
     Served(Served),
+    /// The router has answered and counted it.
+    Routed {
+        response: Vec<u8>,
+        has_failed: bool,
+    },
 }
 
 /// The answer of a handler.
@@ -61,7 +66,12 @@ impl Answered {
         matches!(self, Self::Served(served) if served.is_for_next_leader)
     }
 
-    /// Counts the request if a handler has answered it; for the others there is [`count_shed`].
+    /// Whether the connection cannot carry a further response.
+    pub(super) fn ends_connection(&self) -> bool {
+        matches!(self, Self::Routed { has_failed: true, .. })
+    }
+
+    /// Counts the request if the fast path has taken it to a handler; see also [`count_shed`].
     pub(super) fn count(&self, app: &App) {
         let Self::Served(served) = self else { return };
         let metrics = &app.services.metrics.http;
@@ -157,7 +167,7 @@ fn credentials<'a>(
         Target::Allocate { job } | Target::Release { job } | Target::ReleaseOne { job, .. } => {
             (Rule::Job, job)
         }
-        Target::Heartbeat { task_manager } => (Rule::Worker, task_manager),
+        Target::Heartbeat { task_manager, .. } => (Rule::Worker, task_manager),
     };
     Credentials {
         method: target.method(),
@@ -177,7 +187,7 @@ enum Call {
     Allocate(PathParameters, SlotRequest),
     Release(PathParameters, Release),
     ReleaseOne(PathParameters),
-    Heartbeat(PathParameters, Heartbeat),
+    Heartbeat { path: PathParameters, request: Heartbeat, omits_allocations: bool },
 }
 
 impl Call {
@@ -190,8 +200,9 @@ impl Call {
             Target::ReleaseOne { job, allocation } => {
                 Self::ReleaseOne(PathParameters::from_pairs([("job_id", job), ("allocation_id", allocation)]))
             }
-            Target::Heartbeat { task_manager } => {
-                Self::Heartbeat(PathParameters::from_pairs([("id", task_manager)]), parse_json(body)?)
+            Target::Heartbeat { task_manager, omits_allocations } => {
+                let path = PathParameters::from_pairs([("id", task_manager)]);
+                Self::Heartbeat { path, request: parse_json(body)?, omits_allocations }
             }
         };
         Ok((call, Key(key)))
@@ -209,7 +220,7 @@ impl Call {
             (_, Target::Allocate { job }) if is_in_history(app, job) => return Err(NextRequest::NeedsHyper),
             _ if is_alone => return Ok(()),
             (Self::Allocate(_, request), _) => request.slots as usize,
-            (_, Target::Heartbeat { task_manager }) => slots_held_by(app, task_manager),
+            (_, Target::Heartbeat { task_manager, .. }) => slots_held_by(app, task_manager),
             _ => 0,
         };
         if slots > PIPELINED_SLOTS_MAX { Err(NextRequest::Waiting) } else { Ok(()) }
@@ -239,14 +250,10 @@ async fn handle(app: &App, call: Result<(Call, Key), Refusal>) -> Result<Rendere
             job_allocations::release_allocation(app, path, QueryParameters::default(), key).await?.into()
         }
         // Boxed, or every request's future would be as large as a heartbeat's.
-        Call::Heartbeat(path, request) => Box::pin(heartbeats::heartbeat_task_manager(
-            app,
-            path,
-            QueryParameters::default(),
-            JsonBody(request),
-        ))
-        .await?
-        .into(),
+        Call::Heartbeat { path, request, omits_allocations } => {
+            let id = path.get("id")?;
+            Box::pin(heartbeats::renew_lease(&app.0, id, request, omits_allocations)).await?.into()
+        }
     })
 }
 

@@ -28,7 +28,7 @@ use super::connection::Activity;
 use super::connection_limits::{Admitted, ConnectionLimiter};
 use super::socket::{self, Socket};
 use super::write_tracking::Answer;
-use crate::access::{AuditLog, Security};
+use crate::access::{AuditLog, Security, token_watch};
 use crate::middleware::head_limits::{FORWARDING_BYTES, FORWARDING_HEADERS};
 use crate::notifications::{self, Notifier};
 use crate::options::HttpOptions;
@@ -38,24 +38,6 @@ use crate::{App, JobFiles, Services, fast_path, router};
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Serves the API on `listener` until `stopping` is cancelled, then ends gracefully.
-pub async fn serve(
-    listener: TcpListener,
-    services: Services,
-    options: HttpOptions,
-    stopping: CancellationToken,
-) {
-    serve_with(
-        listener,
-        services,
-        (options, Arc::default()),
-        JobFiles::default(),
-        Notifier::default(),
-        stopping,
-    )
-    .await;
-}
-
-/// Like [`serve`], with TLS and tokens.
 /// Boxed, so that this crate compiles the server, and not each crate that awaits this.
 pub fn serve_with(
     listener: TcpListener,
@@ -82,6 +64,7 @@ async fn serve_until_stopped(
     // Dropping this set aborts the background tasks.
     let mut upkeep = JoinSet::new();
     upkeep.spawn(server.app.long_polls.clone().follow(server.app.services.replica.clone()).boxed());
+    upkeep.spawn(token_watch::run(server.app.clone()).boxed());
     upkeep.spawn(crate::handlers::monitoring::alarms::exchange(server.app.clone()).boxed());
     upkeep.spawn(crate::handlers::monitoring::waiting::share(server.app.clone()).boxed());
     upkeep.spawn(crate::history::upkeep::run(server.app.clone()).boxed());
@@ -182,7 +165,7 @@ async fn serve_connection(app: &App, router: Router, stream: TcpStream, activity
     };
 
     // Both futures are boxed, so that a connection needs memory only for the path that it uses.
-    if let Some(stream) = Box::pin(fast_path::serve(app, stream, &activity)).await {
+    if let Some(stream) = Box::pin(fast_path::serve(app, &router, stream, &activity)).await {
         Box::pin(serve_ordinarily(app, router, stream, activity)).await;
     }
 }

@@ -44,7 +44,16 @@ pub(crate) async fn heartbeat_task_manager(
     let id: TaskManagerId = path.get("id")?;
     let omits_allocations = query.take("omit_allocations")?.unwrap_or(false);
     query.finish()?;
+    renew_lease(&app, id, request, omits_allocations).await
+}
 
+/// The fast path calls this directly.
+pub(crate) async fn renew_lease(
+    app: &App,
+    id: TaskManagerId,
+    request: Heartbeat,
+    omits_allocations: bool,
+) -> Result<Answer<HeartbeatAnswer>, Refusal> {
     let is_idle = request.held.as_ref().is_some_and(Vec::is_empty);
     let held_count = request.held.as_ref().map_or(0, Vec::len);
     convert::check_count("held", held_count, limits::ALLOCATIONS_PER_REQUEST_MAX)?;
@@ -62,8 +71,8 @@ pub(crate) async fn heartbeat_task_manager(
         generation: answer.generation,
         deadline_ms: answer.deadline_ms,
         allocations: grants.map(|grants| render::assignments(&app.state(), grants)),
-        interval_ms: Some(interval_ms(&app, answer.deadline_ms, is_idle)),
-        servers: Some(crate::handlers::cluster::status::api_addresses(&app).join(",")),
+        interval_ms: Some(interval_ms(app, answer.deadline_ms, is_idle)),
+        servers: Some(crate::handlers::cluster::status::api_addresses(app).join(",")),
         jobs_version: Some(app.long_polls.jobs_version()),
     };
     Ok(Answer::read(answer.revision, body))
