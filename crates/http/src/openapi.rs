@@ -9,6 +9,7 @@ mod generators;
 
 use slotkeeper_api::access::tokens::Role;
 use slotkeeper_api::problem::PROBLEM_MEDIA_TYPE;
+use slotkeeper_api::workload::listings::BatchField;
 use slotkeeper_api::{Problem, headers};
 use utoipa::OpenApi as _;
 use utoipa::openapi::path::{Operation, Parameter, ParameterBuilder, ParameterIn};
@@ -22,7 +23,7 @@ use crate::routes::{Place, Route, sole_operation};
 
 // utoipa collects the schemas of bodies, but not those of parameters.
 #[derive(utoipa::OpenApi)]
-#[openapi(components(schemas(Problem, ListedState)))]
+#[openapi(components(schemas(Problem, ListedState, BatchField)))]
 struct Base;
 
 /// The document that describes `routes`.

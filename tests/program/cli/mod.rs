@@ -18,6 +18,7 @@ mod requirements;
 mod run;
 mod runs;
 mod sim;
+mod squeue;
 mod usage;
 mod watch;
 mod workers;

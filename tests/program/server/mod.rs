@@ -15,6 +15,7 @@ mod freezing;
 mod hosts;
 mod launchers;
 mod machines;
+mod many_jobs;
 mod open_doors;
 mod ordinary_input;
 mod outage_dates;

@@ -4,6 +4,7 @@
 mod api;
 mod assignments;
 mod bad_input;
+mod batch_lists;
 mod changes;
 mod cluster;
 mod conformance;

@@ -16,7 +16,7 @@ use crate::workload::batch_usage::TaskSize;
 use crate::workload::batches::{
     AvoidedMachine, Batch, BatchProgress, BatchStatus, BatchTask, FailedAttempt, Task, UnreachableMachine,
 };
-use crate::workload::listings::ListedBatch;
+use crate::workload::listings::{BatchField, BatchFields, ListedBatch, SlurmSubmission};
 use crate::workload::pipelines::RunOfBatch;
 
 pub fn status(phase: BatchPhase) -> BatchStatus {
@@ -242,17 +242,24 @@ pub(super) fn task(grant: &Grant) -> Option<Task> {
 
 /// A batch with at most `tasks_max` tasks comes with them.
 pub fn listed(state: &State, id: &JobId, tasks_max: u32) -> Option<ListedBatch> {
+    listed_with(state, id, tasks_max, BatchFields::USUAL)
+}
+
+/// Leaves the costly members empty, unless `fields` has them.
+pub fn listed_with(state: &State, id: &JobId, tasks_max: u32, fields: BatchFields) -> Option<ListedBatch> {
     let job = state.jobs().get(id)?;
     let batch = job.batch.as_deref()?;
     let progress = progress(batch);
     let mut tasks = Vec::new();
-    if progress.waiting < progress.tasks && progress.tasks <= tasks_max {
+    if fields.has(BatchField::Tasks) && progress.waiting < progress.tasks && progress.tasks <= tasks_max {
         tasks.extend(batch.tasks_from(0).map(|index| batch_task(state, batch, index)));
         super::attempts::add_newest(state, id, &mut tasks);
     }
+
     let requirement = &batch.spec.requirement;
     let work = requirement.work.as_deref();
     let profile = requirement.profile.as_ref().map(Profile::from).unwrap_or_default();
+    let args = work.and_then(|work| work.launch.as_ref()).map_or(&[][..], |launch| &launch.args[..]);
     Some(ListedBatch {
         job_id: id.clone(),
         name: job.name.as_deref().map(str::to_owned),
@@ -264,16 +271,14 @@ pub fn listed(state: &State, id: &JobId, tasks_max: u32) -> Option<ListedBatch> 
         gang: batch.is_gang(),
         array: batch.controls.options.array.as_ref().map(array_text),
         dependencies: batch.dependencies().map(dependency).collect(),
-        args: work
-            .and_then(|work| work.launch.as_ref())
-            .map(|launch| launch.args.clone())
-            .unwrap_or_default(),
+        args: if fields.has(BatchField::Args) { args.to_vec() } else { Vec::new() },
         cpu_millis: profile.cpu_cores.millis,
         memory_bytes: profile.task_heap_memory.bytes,
         max_duration: work.and_then(|work| work.max_duration_ms).map(|ms| DurationText { ms }),
         submitted_at: timestamp(batch.submitted_at),
         ended_at: batch.ended_at.map(timestamp),
         tasks,
+        slurm: if fields.has(BatchField::Slurm) { SlurmSubmission::from_args(args) } else { None },
     })
 }
 

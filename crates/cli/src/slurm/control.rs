@@ -1,5 +1,6 @@
 //! `scancel` and `scontrol`.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use rustix::process::Signal;
@@ -7,6 +8,7 @@ use slotkeeper_api::units::DurationText;
 use slotkeeper_api::workload::batch_controls::BatchPatch;
 use slotkeeper_api::workload::batch_controls::JobTimeLimit;
 use slotkeeper_api::workload::job_options::TimeLimit;
+use slotkeeper_api::workload::listings::BatchField;
 use slotkeeper_base::terminal::printable;
 use slotkeeper_slurm_daemon::link::Link;
 use slotkeeper_slurm_daemon::protocol::{Message, Scope};
@@ -15,11 +17,13 @@ use tokio::signal::unix::SignalKind;
 
 use super::getopt::{Grammar, ParsedOptions, unsupported};
 use super::query::fields::{Field, Style};
-use super::query::jobs::{ALWAYS_SECONDS, ENDED_SECONDS, Row, Selection, State, job_names};
+use super::query::jobs::{ALWAYS_SECONDS, ENDED_SECONDS, Row, State};
+use super::query::selection::{Selection, job_names};
 use super::query::sinfo::{node_records, partition_records};
 use super::{Cluster, SLURM_VERSION, UNKNOWN_JOB, refused, say, show};
 use crate::context::Context;
 use crate::failure::Failure;
+use crate::workload::waves::Waves;
 
 pub(super) const SCANCEL: Grammar = Grammar {
     supported: &[
@@ -76,13 +80,30 @@ fn ids_in(words: &[String]) -> Vec<String> {
     lists.flat_map(hostlist::split).map(str::to_owned).collect()
 }
 
-/// Acts on every row, also after a failure.
-async fn for_each(rows: &[Row], act: impl AsyncFn(&Row) -> Result<(), Failure>) -> ExitCode {
+/// Lets a row share a wave with its neighbours, unless only one of them runs.
+fn by_state(row: &Row) -> Option<bool> {
+    Some(row.state == State::Running)
+}
+
+fn one_by_one(_: &Row) -> Option<bool> {
+    None
+}
+
+/// Acts on every row, also after a failure. `kind_for` says which rows go together, as in [`Waves::new`].
+async fn for_each(
+    rows: &[Row],
+    kind_for: impl Fn(&Row) -> Option<bool>,
+    context: &Context,
+    act: impl AsyncFn(&Row) -> Result<(), Failure>,
+) -> ExitCode {
     let mut status = ExitCode::SUCCESS;
-    for row in rows {
-        if let Err(failure) = act(row).await {
-            say(&format!("error: job {}: {}", row.value(Field::Id, Style::Squeue), failure.message));
-            status = ExitCode::FAILURE;
+    let mut waves = Waves::new(rows, kind_for, context.deadline);
+    while let Some(wave) = waves.next(&act).await {
+        for (row, outcome) in wave {
+            if let Err(failure) = outcome {
+                say(&format!("error: job {}: {}", row.value(Field::Id, Style::Squeue), failure.message));
+                status = ExitCode::FAILURE;
+            }
         }
     }
     status
@@ -116,7 +137,7 @@ pub(super) async fn scancel(arguments: &[String], cluster: &Cluster) -> Result<E
     if given.words.iter().any(|id| id.contains('.')) {
         return Err(unsupported("cancelling one step"));
     }
-    let selection = Selection::of_options(&given, &ids_in(&given.words))?;
+    let mut selection = Selection::of_options(&given, &ids_in(&given.words))?;
     let states = State::of_option(&given, "state")?;
     check_no_filter_is_empty(&given)?;
     if selection.ids.is_empty() && given.last_of(&FILTERS).is_none() && !given.has("me") {
@@ -128,25 +149,39 @@ pub(super) async fn scancel(arguments: &[String], cluster: &Cluster) -> Result<E
         Some(_) => Scope::Full,
         None => Scope::Steps,
     };
+    let signal = signal.filter(|signal| *signal != Signal::KILL || scope == Scope::Script);
+
     let context = cluster.context()?;
+    selection.states = states.clone().unwrap_or_default();
+    selection.fields = Some(if signal.is_some() { vec![BatchField::Args] } else { Vec::new() });
     let mut rows = selection.rows(context).await?;
     rows.retain(|row| {
         !row.state.has_ended() && states.as_ref().is_none_or(|states| states.contains(&row.state))
     });
     ignore_sigterm_if_own_job_is_among(&rows)?;
-    if let Some(signal) = signal.filter(|signal| *signal != Signal::KILL || scope == Scope::Script) {
+
+    if let Some(signal) = signal {
         rows.retain(|row| row.state == State::Running);
-        return Ok(for_each(&rows, async |row| send_signal(row, signal, scope, cluster).await).await);
+        let send = async |row: &Row| send_signal(row, signal, scope, cluster).await;
+        return Ok(for_each(&rows, one_by_one, context, send).await);
     }
+
+    let may_select_tasks = states.is_some() || !selection.machines.is_empty();
+    let with_named_tasks: BTreeSet<_> =
+        selection.ids.iter().filter(|id| id.tasks.is_some()).map(|id| id.job.as_str()).collect();
     let is_whole = |row: &Row| {
-        let names_tasks = |id: &text::JobName| id.job == row.job.listed.job_id.as_str() && id.tasks.is_some();
         let has_all = row.tasks.len() == row.job.listed.progress.tasks as usize;
-        has_all
-            || (states.is_none() && selection.machines.is_empty() && !selection.ids.iter().any(names_tasks))
+        has_all || !(may_select_tasks || with_named_tasks.contains(row.job.listed.job_id.as_str()))
     };
+    Ok(cancel_rows(rows, is_whole, context).await)
+}
+
+/// Cancels the whole job of a row that `is_whole`, and the tasks of any other row.
+async fn cancel_rows(mut rows: Vec<Row>, is_whole: impl Fn(&Row) -> bool, context: &Context) -> ExitCode {
     rows.dedup_by(|a, b| is_whole(a) && a.job.listed.job_id == b.job.listed.job_id);
     // Otherwise a waiting job would start in the slot of a cancelled one.
     rows.sort_by_key(|row| row.state == State::Running);
+
     let cancel = async |row: &Row| {
         let id = row.job.listed.job_id.as_str();
         if is_whole(row) {
@@ -158,7 +193,10 @@ pub(super) async fn scancel(arguments: &[String], cluster: &Cluster) -> Result<E
         }
         Ok(())
     };
-    Ok(for_each(&rows, cancel).await)
+
+    // The tasks of one row already go together.
+    let kind_for = |row: &Row| if is_whole(row) || row.tasks.len() == 1 { by_state(row) } else { None };
+    for_each(&rows, kind_for, context, cancel).await
 }
 
 async fn send_signal(row: &Row, signal: Signal, scope: Scope, cluster: &Cluster) -> Result<(), Failure> {
@@ -194,7 +232,7 @@ pub(super) async fn scontrol(arguments: &[String], cluster: &Cluster) -> Result<
     let mut rows = named_rows(&ids_in(rest), ALWAYS_SECONDS, context).await?;
     if verb == "requeue" {
         ignore_sigterm_if_own_job_is_among(&rows)?;
-        return Ok(for_each(&rows, async |row| requeue(row, context).await).await);
+        return Ok(for_each(&rows, one_by_one, context, async |row| requeue(row, context).await).await);
     }
     if job_names(&ids_in(rest))?.iter().any(|id| id.tasks.is_some()) {
         return Err(unsupported("holding or releasing one task of an array"));
@@ -205,7 +243,9 @@ pub(super) async fn scontrol(arguments: &[String], cluster: &Cluster) -> Result<
     let change = async |row: &Row| {
         Ok(context.client.patch_batch(row.job.listed.job_id.as_str(), &patch).await.map(drop)?)
     };
-    Ok(for_each(&rows, change).await)
+    // Released jobs get their slots in the order of their release.
+    let kind_for = if verb == "release" { one_by_one } else { by_state };
+    Ok(for_each(&rows, kind_for, context, change).await)
 }
 
 /// `scontrol update JobId=ID TimeLimit=TIME`. With `+=` or `-=`, or a sign, the time is added or subtracted.
@@ -243,15 +283,15 @@ async fn update(words: &[String], context: &Context) -> Result<ExitCode, Failure
         limit.time = ms.map(|ms| TimeLimit(DurationText { ms }));
         Ok(context.client.set_time_limit(row.job.listed.job_id.as_str(), &limit).await.map(drop)?)
     };
-    Ok(for_each(&rows, set).await)
+    Ok(for_each(&rows, by_state, context, set).await)
 }
 
 async fn named_rows(ids: &[String], ended_seconds: u64, context: &Context) -> Result<Vec<Row>, Failure> {
     let selection =
         Selection { ids: job_names(ids)?, ended_seconds: Some(ended_seconds), ..Selection::default() };
     let rows = if ids.is_empty() { Vec::new() } else { selection.rows(context).await? };
-    let is_known = |id: &text::JobName| rows.iter().any(|row| row.job.listed.job_id.as_str() == id.job);
-    if ids.is_empty() || !selection.ids.iter().all(is_known) {
+    let known: BTreeSet<_> = rows.iter().map(|row| row.job.listed.job_id.as_str()).collect();
+    if ids.is_empty() || !selection.ids.iter().all(|id| known.contains(id.job.as_str())) {
         return Err(refused(UNKNOWN_JOB));
     }
     Ok(rows)

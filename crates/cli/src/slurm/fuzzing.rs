@@ -8,7 +8,8 @@ use slotkeeper_slurm_daemon::text::JobName;
 use slotkeeper_slurm_daemon::{hostlist, text};
 
 use super::getopt::{Grammar, ParsedOptions};
-use super::query::jobs::{Selection, State};
+use super::query::jobs::State;
+use super::query::selection::Selection;
 use super::query::{sacct, squeue};
 use super::submit::offline_request;
 use super::submit::options::{SRUN, directives};

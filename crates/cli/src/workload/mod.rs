@@ -20,3 +20,4 @@ mod stdin;
 pub(crate) mod streams;
 pub(crate) mod wait;
 pub(crate) mod warnings;
+pub(crate) mod waves;

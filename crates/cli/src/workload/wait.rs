@@ -15,7 +15,7 @@ use slotkeeper_api::workload::jobs::JobState;
 use slotkeeper_client::{Client, ClientError, EventFilter};
 
 use super::batch::wait::Subjects;
-use super::jobs::selection::{self, Selection};
+use super::jobs::selection::{self, Pace, Selection};
 use super::runs::{self, Named};
 use crate::context::Context;
 use crate::exit::Exit;
@@ -130,7 +130,7 @@ pub(crate) async fn run(wait: &Wait, context: &Context) -> Result<(), Failure> {
                 let subject = Subject::Job { id: id.to_owned(), condition: *condition };
                 until_met(&subject, (began, subjects), context).await
             };
-            return selection::for_each(jobs, &jobs.ids(context).await?, context, wait).await;
+            return selection::for_each(jobs, &jobs.ids(context).await?, Pace::OneByOne, context, wait).await;
         }
         Wait::Allocation { id, condition } => Subject::Allocation {
             id: crate::prefix::allocation(id, None, context).await?.to_string(),

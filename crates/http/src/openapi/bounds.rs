@@ -15,6 +15,7 @@ use utoipa::openapi::schema::{
     AdditionalProperties, ArrayItems, KnownFormat, Object, Schema, SchemaFormat, SchemaType, Type,
 };
 
+use crate::handlers::workload::listings::SELECTED_VALUES_MAX;
 use crate::response::events::KINDS;
 
 /// The strategies of the default registry, and Flink's names for them. A program can add its own.
@@ -179,6 +180,7 @@ fn items_max(owner: &str, member: &str) -> Option<usize> {
         "labels" => limits::LABELS_MAX,
         "extended_resources" if matches!(owner, "Profile" | "Ceiling") => limits::EXTENDED_RESOURCES_MAX,
         "job_ids" if owner.contains("/v1/batches") => listings::JOB_IDS_MAX,
+        "task_status" | "fields" if owner.contains("/v1/batches") => SELECTED_VALUES_MAX,
         "keys" if owner == "ForgetLost" => slotkeeper_api::cluster::store::LOST_FILES_MAX,
         "constraints" => limits::CONSTRAINTS_MAX,
         "session_ids" => limits::RESUMED_SESSIONS_MAX,

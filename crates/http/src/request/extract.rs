@@ -170,6 +170,16 @@ impl QueryParameters {
         Vec::into_iter(taken).map(|(_, value)| value).collect()
     }
 
+    /// Takes all values of `name`, as `read` reads them.
+    pub(crate) fn take_all_with<T>(
+        &mut self,
+        name: &str,
+        read: impl Fn(&str) -> Result<T, String>,
+    ) -> Result<Vec<T>, Refusal> {
+        let values = self.take_all(name);
+        values.iter().map(|text| read(text).map_err(|problem| Refusal::invalid(name, problem))).collect()
+    }
+
     /// Takes the one value of `name`, as a `T`.
     pub fn take<T>(&mut self, name: &str) -> Result<Option<T>, Refusal>
     where

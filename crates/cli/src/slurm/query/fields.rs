@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use slotkeeper_api::workload::batch_usage::TaskSize;
+use slotkeeper_api::workload::listings::BatchField;
 use slotkeeper_base::terminal::printable;
 use slotkeeper_slurm_daemon::description::{Description, Variables};
 use slotkeeper_slurm_daemon::node::head::file_name;
@@ -71,6 +72,54 @@ pub(in crate::slurm) enum Field {
     /// An option of the job, or a default.
     Option(&'static str, &'static str),
     Fixed(&'static str),
+}
+
+impl Field {
+    /// The members of a listed batch that its value needs, beside those that every row needs.
+    pub(super) fn sources(self) -> &'static [BatchField] {
+        match self {
+            Self::Name => &[BatchField::Name],
+            Self::User | Self::Identity(_) => &[BatchField::Owner],
+            Self::Reason | Self::NodesOrReason | Self::Dependency => &[BatchField::Dependencies],
+            Self::Cpus | Self::CpuTime | Self::CpuSeconds => &[BatchField::CpuMillis],
+            Self::Memory => &[BatchField::MemoryBytes],
+            Self::Resources => &[BatchField::CpuMillis, BatchField::MemoryBytes, BatchField::Args],
+            Self::Submit | Self::Waited | Self::WaitedSeconds => &[BatchField::SubmittedAt],
+            Self::End | Self::Limit | Self::LimitMinutes | Self::Left => &[BatchField::MaxDuration],
+            Self::Stdout | Self::Stderr | Self::Stdin => &[BatchField::Args, BatchField::Name],
+            Self::Tasks
+            | Self::CpusPerTask
+            | Self::Gpus
+            | Self::Command
+            | Self::Comment
+            | Self::WorkDir
+            | Self::HasScript
+            | Self::Requeues
+            | Self::Option(..) => &[BatchField::Args],
+            Self::Id
+            | Self::RawId
+            | Self::ArrayJob
+            | Self::ArrayTask
+            | Self::Partition
+            | Self::Priority
+            | Self::State
+            | Self::ShortState
+            | Self::Exit
+            | Self::DerivedExit
+            | Self::RawExit
+            | Self::RawDerivedExit
+            | Self::Restarts
+            | Self::NodeList
+            | Self::FirstNode
+            | Self::Nodes
+            | Self::PeakMemory
+            | Self::UsedCpu
+            | Self::Start
+            | Self::Elapsed
+            | Self::ElapsedSeconds
+            | Self::Fixed(_) => &[],
+        }
+    }
 }
 
 /// How a command spells times, and what it has no value for.

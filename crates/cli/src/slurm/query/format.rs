@@ -1,5 +1,7 @@
 //! The options `--format` and `--Format` of `squeue` and `sinfo`.
 
+use std::fmt::Write as _;
+
 use super::super::getopt::{ParsedOptions, unsupported};
 use crate::failure::Failure;
 
@@ -138,11 +140,12 @@ impl<F: Copy> Format<F> {
             let Layout { width, is_right } = column.layout;
             let (text, cuts) = text_of(column);
             let most = if cuts { width } else { WIDTH_MAX };
-            line += &match (width, is_right) {
-                (0, _) => text,
-                (width, true) => format!("{text:>width$.most$}"),
-                (width, false) => format!("{text:<width$.most$}"),
+            let written = match (width, is_right) {
+                (0, _) => line.write_str(&text),
+                (width, true) => write!(line, "{text:>width$.most$}"),
+                (width, false) => write!(line, "{text:<width$.most$}"),
             };
+            written.expect("writing to a string does not fail");
             line += &column.suffix;
         }
         line + "\n"

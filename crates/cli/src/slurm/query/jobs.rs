@@ -2,16 +2,14 @@
 
 use std::rc::Rc;
 
-use slotkeeper_api::ids::Name;
 use slotkeeper_api::workload::attempts::{Attempt, AttemptOutcome};
 use slotkeeper_api::workload::batches::{BatchStatus, BatchTask};
 use slotkeeper_api::workload::job_options::TaskIndexes;
-use slotkeeper_api::workload::listings::{JOB_IDS_MAX, ListedBatch};
+use slotkeeper_api::workload::listings::{ListedBatch, SlurmSubmission};
 use slotkeeper_base::terminal::printable;
 use slotkeeper_slurm_daemon::accounting::Steps;
 use slotkeeper_slurm_daemon::description::Description;
 use slotkeeper_slurm_daemon::protocol::machines_of;
-use slotkeeper_slurm_daemon::text::{self, JobName};
 
 use super::super::getopt::ParsedOptions;
 use super::super::refused;
@@ -20,7 +18,6 @@ use crate::failure::Failure;
 
 /// How long `squeue` and `scontrol` know a job after its end.
 pub(in crate::slurm) const ENDED_SECONDS: u64 = 300;
-const SINGLE_TASKS_MAX: usize = 20;
 const EXPECTED_STARTS_MAX: usize = 100;
 /// The longest that the cluster keeps a job.
 pub(in crate::slurm) const ALWAYS_SECONDS: u64 = 3650 * 86_400;
@@ -92,13 +89,23 @@ impl State {
 
 pub(in crate::slurm) struct Job {
     pub(in crate::slurm) listed: ListedBatch,
-    /// `None` for a job that `slotkeeper submit` has made.
+    /// `None` for a job that `slotkeeper submit` has made, and if the selection has left out `args`.
     pub(in crate::slurm) description: Option<Description>,
 }
 
 impl Job {
+    pub(super) fn new(mut listed: ListedBatch) -> Self {
+        let description = Description::of_command(&listed.args);
+
+        // The server sends `slurm` only if the request has `fields`.
+        if let Some(Description { user, is_array, .. }) = &description {
+            listed.slurm = Some(SlurmSubmission { user: user.clone(), is_array: *is_array });
+        }
+        Self { listed, description }
+    }
+
     pub(in crate::slurm) fn is_array(&self) -> bool {
-        let is_by_sbatch = self.description.as_ref().is_some_and(|description| description.is_array);
+        let is_by_sbatch = self.listed.slurm.as_ref().is_some_and(|submission| submission.is_array);
         is_by_sbatch || self.listed.array.is_some() || (self.listed.progress.tasks > 1 && !self.listed.gang)
     }
 
@@ -110,11 +117,8 @@ impl Job {
     }
 
     pub(super) fn user(&self) -> &str {
-        self.listed
-            .owner
-            .as_deref()
-            .or(self.description.as_ref().map(|description| description.user.as_str()))
-            .unwrap_or("unknown")
+        let submitter = self.listed.slurm.as_ref().map(|submission| submission.user.as_str());
+        self.listed.owner.as_deref().or(submitter).unwrap_or("unknown")
     }
 }
 
@@ -171,7 +175,7 @@ pub(in crate::slurm) async fn first_slot(job: &str, context: &Context) -> Result
 }
 
 impl Row {
-    fn of(job: &Rc<Job>, tasks: &[BatchTask], status: BatchStatus) -> Self {
+    pub(super) fn of(job: &Rc<Job>, tasks: &[BatchTask], status: BatchStatus) -> Self {
         let machines = machines_of(tasks);
         let attempts = || tasks.iter().filter_map(|task| task.last_attempt.as_ref());
         let failed = attempts().filter(|attempt| attempt.outcome == AttemptOutcome::Failed);
@@ -206,7 +210,7 @@ impl Row {
         }
     }
 
-    fn unstarted(job: &Rc<Job>, tasks: Vec<u32>, state: State) -> Self {
+    pub(super) fn unstarted(job: &Rc<Job>, tasks: Vec<u32>, state: State) -> Self {
         Self {
             job: Rc::clone(job),
             tasks,
@@ -248,247 +252,4 @@ impl Row {
         }
         self.tasks.iter().map(|task| Self::unstarted(&self.job, vec![*task], self.state)).collect()
     }
-}
-
-#[derive(Debug, Clone, Default)]
-pub(in crate::slurm) struct Users(Vec<String>);
-
-impl Users {
-    pub(in crate::slurm) fn caller() -> Self {
-        Self(vec![text::unix_user()])
-    }
-
-    /// Also returns whether the cluster has tokens. Without them, a job names its user only in its command.
-    async fn owners(&self, context: &Context) -> Result<(Vec<String>, bool), Failure> {
-        let mut owners = self.0.clone();
-        if owners.is_empty() {
-            return Ok((owners, false));
-        }
-
-        // Scripts pass `$USER` or `$UID` for the caller, whose token may have another name.
-        let token = context.client.whoami().await?;
-        let has_tokens = !token.token_id.is_empty();
-        let names_of_caller = [text::unix_user(), rustix::process::getuid().as_raw().to_string()];
-        if let Some(named) = owners.iter_mut().find(|name| names_of_caller.contains(name)) {
-            *named = if has_tokens { token.user.unwrap_or(token.name) } else { text::unix_user() };
-        }
-        Ok((owners, has_tokens))
-    }
-}
-
-/// The jobs that a command is about. An empty list does not restrict.
-#[derive(Debug, Clone, Default)]
-pub(in crate::slurm) struct Selection {
-    pub(in crate::slurm) ids: Vec<JobName>,
-    pub(in crate::slurm) names: Vec<String>,
-    pub(in crate::slurm) users: Users,
-    pub(in crate::slurm) partitions: Vec<String>,
-    pub(in crate::slurm) machines: Vec<String>,
-    /// Also the jobs that have ended at most this many seconds ago.
-    pub(in crate::slurm) ended_seconds: Option<u64>,
-    /// The states of the tasks of arrays that matter. It may leave out the others.
-    pub(in crate::slurm) states: Vec<State>,
-    /// Whether a lost history file leaves its jobs out.
-    pub(in crate::slurm) skips_lost: bool,
-    /// Whether a filter is empty. It matches no job, because scripts pass such lists on to `scancel`.
-    pub(in crate::slurm) is_empty: bool,
-}
-
-pub(in crate::slurm) fn job_names(ids: &[String]) -> Result<Vec<JobName>, Failure> {
-    let parse =
-        |id: &String| JobName::parse(id).ok_or_else(|| refused(format!("Invalid job id {}", printable(id))));
-    ids.iter().map(parse).collect()
-}
-
-impl Selection {
-    pub(in crate::slurm) fn of_job(id: &str) -> Self {
-        Self {
-            ids: vec![JobName { job: id.to_owned(), tasks: None }],
-            ended_seconds: Some(ALWAYS_SECONDS),
-            ..Self::default()
-        }
-    }
-
-    /// From the options that the commands have in common.
-    pub(in crate::slurm) fn of_options(given: &ParsedOptions, ids: &[String]) -> Result<Self, Failure> {
-        Ok(Self {
-            ids: job_names(ids)?,
-            names: given.list("name"),
-            users: if given.last_of(&["me", "user"]) == Some(("me", "")) {
-                Users::caller()
-            } else {
-                Users(given.list("user"))
-            },
-            partitions: given.list("partition"),
-            machines: super::super::submit::demand::hosts(given, "nodelist")?,
-            ended_seconds: None,
-            states: Vec::new(),
-            skips_lost: false,
-            is_empty: ["name", "user", "partition", "nodelist"].iter().any(|name| given.is_empty(name)),
-        })
-    }
-
-    /// In the order of their numbers.
-    pub(in crate::slurm) async fn jobs(&self, context: &Context) -> Result<Vec<Rc<Job>>, Failure> {
-        if self.is_empty {
-            return Ok(Vec::new());
-        }
-
-        let (owners, has_tokens) = self.users.owners(context).await?;
-        let mut common: Vec<_> =
-            self.ended_seconds.iter().map(|seconds| ("since", format!("{seconds}s"))).collect();
-        if self.skips_lost {
-            common.push(("skip_lost", "true".to_owned()));
-        }
-        if let [name] = &self.names[..] {
-            common.push(("job_name", name.clone()));
-        }
-        if let [owner] = &owners[..]
-            && has_tokens
-            && Name::of_person(owner).is_ok()
-        {
-            common.push(("owner", owner.clone()));
-        }
-
-        let mut ids: Vec<_> = self.ids.iter().map(|id| ("job_ids", id.job.clone())).collect();
-        ids.sort();
-        ids.dedup();
-        let mut all = if ids.is_empty() { context.client.all_batches(&common).await? } else { Vec::new() };
-        for some in ids.chunks(JOB_IDS_MAX) {
-            all.extend(context.client.all_batches(&[&common, some].concat()).await?);
-        }
-        all.sort_by_cached_key(|listed| (listed.job_id.as_str().parse::<u64>().ok(), listed.job_id.clone()));
-        all.dedup_by(|left, right| left.job_id == right.job_id);
-
-        let admits =
-            |wanted: &[String], value: &str| wanted.is_empty() || wanted.iter().any(|one| one == value);
-        let jobs =
-            all.into_iter().map(|listed| Job { description: Description::of_command(&listed.args), listed });
-        let is_wanted = |job: &Job| {
-            admits(&self.names, job.listed.name.as_deref().unwrap_or_default())
-                && admits(&owners, job.user())
-                && admits(&self.partitions, job.listed.queue.as_str())
-        };
-        Ok(jobs.filter(is_wanted).map(Rc::new).collect())
-    }
-
-    /// The statuses that the server selects an array's tasks by, in the order of a task's life. `None` for
-    /// all.
-    fn statuses_of(&self, job: &Job) -> Option<Vec<BatchStatus>> {
-        let is_only_open = self.ended_seconds.is_none() && job.listed.ended_at.is_none();
-        if self.states.is_empty() {
-            return is_only_open.then(|| vec![BatchStatus::Waiting, BatchStatus::Running]);
-        }
-
-        let progress = &job.listed.progress;
-        let may_have = [
-            (BatchStatus::Waiting, true, &[State::Pending][..]),
-            (BatchStatus::Running, true, &[State::Running]),
-            (BatchStatus::Succeeded, !is_only_open, &[State::Completed]),
-            (
-                BatchStatus::Failed,
-                !is_only_open && progress.failed > 0,
-                &[State::Failed, State::Timeout, State::OutOfMemory],
-            ),
-            (
-                BatchStatus::Cancelled,
-                !is_only_open && progress.cancelled > 0,
-                &[State::Cancelled, State::Completing],
-            ),
-        ];
-        let is_wanted = |states: &[State]| states.iter().any(|state| self.states.contains(state));
-        Some(
-            may_have
-                .into_iter()
-                .filter(|(_, may_have, states)| *may_have && is_wanted(states))
-                .map(|(status, ..)| status)
-                .collect(),
-        )
-    }
-
-    /// At least the tasks that the selection is about. Of a large array it fetches few others.
-    async fn tasks_of(&self, job: &Job, context: &Context) -> Result<Vec<BatchTask>, Failure> {
-        let (id, client) = (job.listed.job_id.as_str(), &context.client);
-        let named: Option<Vec<_>> =
-            self.ids.iter().filter(|name| name.job == id).map(|name| name.tasks.as_ref()).collect();
-        let named: Vec<u32> = named.into_iter().flatten().flatten().copied().collect();
-
-        let mut tasks = Vec::new();
-        if job.is_array() && (1..=SINGLE_TASKS_MAX).contains(&named.len()) {
-            for index in named {
-                tasks.extend(client.batch_task(id, index).await?);
-            }
-        } else if job.is_array()
-            && let Some(statuses) = self.statuses_of(job)
-        {
-            // The later status comes first in the list, because a task may move on between two calls.
-            for status in statuses {
-                tasks.splice(..0, client.all_batch_tasks(id, Some(status)).await?);
-            }
-        } else {
-            tasks = client.all_batch_tasks(id, None).await?;
-        }
-        tasks.sort_by_key(|task| task.index);
-        tasks.dedup_by_key(|task| task.index);
-        Ok(tasks)
-    }
-
-    pub(in crate::slurm) async fn rows(&self, context: &Context) -> Result<Vec<Row>, Failure> {
-        let mut rows = Vec::new();
-        for job in self.jobs(context).await? {
-            let named = self.ids.iter().filter(|id| id.job == job.listed.job_id.as_str());
-            let names_only_tasks = !self.ids.is_empty() && named.clone().all(|id| id.tasks.is_some());
-            if names_only_tasks && !job.is_array() {
-                continue;
-            }
-
-            let is_wanted = |task: u32| {
-                self.ids.is_empty()
-                    || named.clone().any(|id| id.tasks.as_ref().is_none_or(|tasks| tasks.contains(&task)))
-            };
-            rows.extend(rows_of(&job, self, is_wanted, context).await?);
-        }
-        rows.retain(|row| {
-            self.machines.is_empty() || row.machines.iter().any(|machine| self.machines.contains(machine))
-        });
-        Ok(rows)
-    }
-}
-
-async fn rows_of(
-    job: &Rc<Job>,
-    selection: &Selection,
-    is_wanted: impl Fn(u32) -> bool,
-    context: &Context,
-) -> Result<Vec<Row>, Failure> {
-    let ListedBatch { progress, tasks, .. } = &job.listed;
-    if progress.waiting == progress.tasks {
-        let mut all = job.indexes();
-        all.retain(|task| is_wanted(*task));
-        return Ok(if all.is_empty() { Vec::new() } else { vec![Row::unstarted(job, all, State::Pending)] });
-    }
-
-    let mut tasks = if tasks.is_empty() { selection.tasks_of(job, context).await? } else { tasks.clone() };
-    if !job.is_array() {
-        return Ok(vec![Row::of(job, &tasks, progress.status)]);
-    }
-
-    tasks.retain(|task| is_wanted(task.index));
-    let unstarted_state = |task: &BatchTask| match task.status {
-        BatchStatus::Waiting => Some(State::Pending),
-        BatchStatus::Cancelled if task.last_attempt.is_none() => Some(State::Cancelled),
-        _ => None,
-    };
-    let started = tasks.iter().filter(|task| unstarted_state(task).is_none());
-    let mut rows: Vec<_> =
-        started.map(|task| Row::of(job, std::slice::from_ref(task), task.status)).collect();
-
-    for state in [State::Cancelled, State::Pending] {
-        let indexes: Vec<_> =
-            tasks.iter().filter(|task| unstarted_state(task) == Some(state)).map(|task| task.index).collect();
-        if !indexes.is_empty() {
-            rows.push(Row::unstarted(job, indexes, state));
-        }
-    }
-    Ok(rows)
 }

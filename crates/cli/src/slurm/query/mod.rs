@@ -1,11 +1,12 @@
 //! The commands that list jobs and machines.
 //!
-//! `jobs` makes the rows, `fields` their values, and `format` the lines.
+//! `selection` fetches the jobs, `jobs` makes the rows, `fields` their values, and `format` the lines.
 
 pub(super) mod fields;
 mod format;
 pub(super) mod jobs;
 pub(super) mod sacct;
+pub(super) mod selection;
 pub(super) mod sinfo;
 pub(super) mod squeue;
 mod steps;

@@ -9,7 +9,8 @@ use slotkeeper_slurm_daemon::text::JobName;
 use super::super::getopt::{Grammar, ParsedOptions, invalid, unsupported};
 use super::super::{Cluster, show};
 use super::fields::{Field, Style, in_unit};
-use super::jobs::{ALWAYS_SECONDS, Row, Selection, State, Users};
+use super::jobs::{ALWAYS_SECONDS, Row, State};
+use super::selection::{Selection, Users};
 use super::steps;
 use crate::failure::{Failure, list_despite_lost_files};
 

@@ -9,7 +9,8 @@ use super::super::getopt::{Grammar, unsupported};
 use super::super::{Cluster, UNKNOWN_JOB, refused, show};
 use super::fields::{Field, Style, in_unit};
 use super::format::{Entry, Format, entry};
-use super::jobs::{ENDED_SECONDS, Row, Selection, State};
+use super::jobs::{ENDED_SECONDS, Row, State};
+use super::selection::Selection;
 use crate::failure::Failure;
 
 pub(in crate::slurm) const GRAMMAR: Grammar = Grammar {
@@ -172,9 +173,12 @@ pub(in crate::slurm) async fn run(arguments: &[String], cluster: &Cluster) -> Re
     };
     let states = State::of_option(&given, "states")?.unwrap_or(default_states);
     let needs_ended = ids.len() == 1 || states.iter().any(|state| state.has_ended());
+    let keys = sort_keys(given.get("sort").unwrap_or("P,t,-p"))?;
+    let used = format.fields().chain(keys.iter().map(|key| key.field));
     let selection = Selection {
         ended_seconds: needs_ended.then_some(ENDED_SECONDS),
         states: states.clone(),
+        fields: Some(used.flat_map(Field::sources).copied().collect()),
         ..Selection::of_options(&given, &ids)?
     };
 
@@ -203,7 +207,7 @@ pub(in crate::slurm) async fn run(arguments: &[String], cluster: &Cluster) -> Re
         }
     }
     let last_index = rows.first().and_then(|row| row.job.indexes().pop());
-    sort(&mut rows, given.get("sort").unwrap_or("P,t,-p"))?;
+    sort(&mut rows, &keys);
     let mut text =
         if given.has("long") && !given.has("noheader") { text::date_line() } else { String::new() };
     text += &format.header(&given);
@@ -221,9 +225,15 @@ pub(in crate::slurm) async fn run(arguments: &[String], cluster: &Cluster) -> Re
     Ok(show(text))
 }
 
-/// By keys such as `P,t,-p`. Equal rows stay in the order of their ids.
-fn sort(rows: &mut [Row], keys: &str) -> Result<(), Failure> {
-    for key in keys.rsplit(',').filter(|key| !key.is_empty()) {
+/// One key of `--sort`.
+struct SortKey {
+    field: Field,
+    is_descending: bool,
+}
+
+/// Reads a list such as `P,t,-p`.
+fn sort_keys(list: &str) -> Result<Vec<SortKey>, Failure> {
+    let parse = |key: &str| {
         let entry =
             ENTRIES.iter().find(|entry| key.trim_start_matches(['+', '-']).chars().eq([entry.letter]));
         let &Entry { field, .. } = entry.ok_or_else(|| unsupported(&format!("sorting by {key}")))?;
@@ -232,15 +242,22 @@ fn sort(rows: &mut [Row], keys: &str) -> Result<(), Failure> {
             Field::Elapsed => Field::ElapsedSeconds,
             other => other,
         };
+        Ok(SortKey { field, is_descending: key.starts_with('-') })
+    };
+    list.split(',').filter(|key| !key.is_empty()).map(parse).collect()
+}
+
+/// Equal rows stay in the order of their ids.
+fn sort(rows: &mut [Row], keys: &[SortKey]) {
+    for key in keys.iter().rev() {
         let value_of = |row: &Row| {
-            let value = row.value(field, Style::Sacct);
+            let value = row.value(key.field, Style::Sacct);
             (value.parse::<i64>().ok(), value)
         };
-        if key.starts_with('-') {
+        if key.is_descending {
             rows.sort_by_cached_key(|row| Reverse(value_of(row)));
         } else {
             rows.sort_by_cached_key(value_of);
         }
     }
-    Ok(())
 }

@@ -28,7 +28,7 @@ use self::demand::Demand;
 use self::partition::submit_to;
 use self::size::Size;
 use super::getopt::{ParsedOptions, invalid, unsupported};
-use super::query::jobs::{Selection, Users};
+use super::query::selection::{Selection, Users};
 use super::refused;
 use crate::context::Context;
 use crate::exit::Exit;
@@ -372,6 +372,7 @@ async fn add_dependencies(
                 let selection = Selection {
                     names: job.name.iter().cloned().collect(),
                     users: Users::caller(),
+                    fields: Some(Vec::new()),
                     ..Selection::default()
                 };
                 request

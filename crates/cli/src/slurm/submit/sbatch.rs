@@ -10,7 +10,8 @@ use slotkeeper_slurm_daemon::COMMANDS;
 use slotkeeper_slurm_daemon::description::SCRIPT_FILE;
 
 use super::super::getopt::unsupported;
-use super::super::query::jobs::{Selection, State};
+use super::super::query::jobs::State;
+use super::super::query::selection::Selection;
 use super::super::{Cluster, refused, say, show};
 use super::options::{SBATCH, SBATCH_VARIABLES, VARIABLES, directives, unsupported_steps};
 use super::{Script, submit};

@@ -9,7 +9,7 @@ use super::pipeline::Changed;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::workload::jobs::selection::{self, Selection};
+use crate::workload::jobs::selection::{self, Pace, Selection};
 use crate::workload::runs::{self, Named, StageFailures};
 
 /// Batches, or one task of each.
@@ -40,7 +40,7 @@ pub(crate) async fn cancel(Tasks { jobs, task }: &Tasks, context: &Context) -> R
         };
         Ok(changed.with_summary())
     };
-    selection::for_each(jobs, &ids, context, cancel).await
+    selection::for_each(jobs, &ids, Pace::InWaves, context, cancel).await
 }
 
 /// The job of a `run` or of a service has no batch.
@@ -58,6 +58,7 @@ fn not_cancelled(id: &str, error: ClientError) -> Failure {
 pub(crate) async fn hold(jobs: &Selection, hold: bool, context: &Context) -> Result<(), Failure> {
     let mut patch = BatchPatch::default();
     patch.hold = Some(hold);
+    let pace = if hold { Pace::InWaves } else { Pace::OneByOne };
     let hold = async |id: &str| {
         let answer = context.client.patch_batch(id, &patch).await;
         match runs::resolve(id, answer, context).await? {
@@ -65,7 +66,7 @@ pub(crate) async fn hold(jobs: &Selection, hold: bool, context: &Context) -> Res
             Named::Run(run) => hold_stages(run, &patch, context).await,
         }
     };
-    selection::for_each(jobs, &jobs.ids(context).await?, context, hold).await
+    selection::for_each(jobs, &jobs.ids(context).await?, pace, context, hold).await
 }
 
 async fn hold_stages(

@@ -13,7 +13,7 @@ use super::table::{LocalTable, TableOptions};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::workload::jobs::selection::{self, Selection};
+use crate::workload::jobs::selection::{self, Pace, Selection};
 use crate::workload::runs::{self, Named};
 use crate::workload::secrets::LocalSecret;
 use crate::workload::{input_dir, pulls, secrets, warnings};
@@ -95,7 +95,7 @@ pub(crate) async fn run(verb: &RetryVerb, context: &Context) -> Result<(), Failu
         }
         Ok(Changed::Batch(Box::new(batch)).with_summary())
     };
-    selection::for_each(&verb.jobs, &verb.jobs.ids(context).await?, context, retry).await
+    selection::for_each(&verb.jobs, &verb.jobs.ids(context).await?, Pace::OneByOne, context, retry).await
 }
 
 async fn retry_pipeline(

@@ -4,7 +4,7 @@ use slotkeeper_api::ids::{JobId, JobMasterId};
 use slotkeeper_api::workload::jobs::JobDeleted;
 use slotkeeper_api::workload::pipelines::Pipeline;
 
-use super::selection::{self, Selection};
+use super::selection::{self, Pace, Selection};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::workload::runs::{self, Named};
@@ -42,7 +42,7 @@ pub(super) async fn run(delete: &Delete, context: &Context) -> Result<(), Failur
             Named::Run(run) => delete_run(run, master, context).await,
         }
     };
-    selection::for_each(&delete.jobs, &ids, context, end).await
+    selection::for_each(&delete.jobs, &ids, Pace::InWaves, context, end).await
 }
 
 /// The question names the jobs of a run, so that the user sees all that will end.

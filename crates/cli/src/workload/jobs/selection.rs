@@ -1,13 +1,18 @@
 //! The jobs that one command acts on: by their ids, or by a filter.
 
+use std::collections::BTreeMap;
+
+use slotkeeper_api::ids::JobId;
 use slotkeeper_api::moment::Moment;
 use slotkeeper_api::workload::batches::BatchStatus;
 use slotkeeper_api::workload::jobs::{Job, JobState};
+use slotkeeper_api::workload::listings::{BatchField, BatchFields, JOB_IDS_MAX, ListedBatch};
 
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::workload::runs;
+use crate::workload::waves::Waves;
 
 /// All of these must hold.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -184,10 +189,61 @@ pub(crate) fn named(ids: &[String]) -> String {
     }
 }
 
+/// How a command goes through its jobs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Pace {
+    /// For a command that waits, or that lets jobs start. Those get their slots in the given order.
+    OneByOne,
+    /// For a command that stops jobs. Neighbours with the same [`Standing`] go together.
+    InWaves,
+}
+
+/// Jobs with the same standing can be stopped in any order. None of them awaits the end of another, and
+/// none waits for a slot that another would free.
+#[derive(PartialEq)]
+struct Standing {
+    has_waiting_tasks: bool,
+    dependencies: Vec<JobId>,
+}
+
+impl Standing {
+    /// `None` for a batch that both holds slots and waits for some.
+    fn new(batch: ListedBatch) -> Option<Self> {
+        let has_waiting_tasks = batch.progress.waiting > 0;
+        if has_waiting_tasks && batch.progress.running > 0 {
+            return None;
+        }
+        let dependencies = batch.dependencies.into_iter().map(|other| other.job_id).collect();
+        Some(Self { has_waiting_tasks, dependencies })
+    }
+}
+
+/// Leaves out pipelines, jobs without a batch, and the job that runs this command, whose stop ends it.
+async fn standings(ids: &[String], context: &Context) -> BTreeMap<String, Standing> {
+    let own_job = std::env::var("SLOTKEEPER_JOB_ID").ok();
+    let others = ids.iter().filter(|id| JobId::new(id).is_ok() && own_job.as_ref() != Some(*id));
+    let named: Vec<_> = others.map(|id| ("job_ids", id.clone())).collect();
+    let also_ended = [("since", "1970-01-01".to_owned()), ("skip_lost", "true".to_owned())];
+    let fields = BatchFields::from_iter([BatchField::Dependencies]).parameters();
+
+    let mut standings = BTreeMap::new();
+    for some in named.chunks(JOB_IDS_MAX) {
+        // The remaining jobs then go one by one, and their writes report what is wrong.
+        let parameters = [some, &also_ended[..]].concat();
+        let Ok(batches) = context.client.all_batches_narrowed(&parameters, &fields).await else { break };
+        for batch in batches {
+            let id = batch.job_id.to_string();
+            standings.extend(Standing::new(batch).map(|standing| (id, standing)));
+        }
+    }
+    standings
+}
+
 /// Runs `act` for each job, also after a failure. For programs, several answers are printed as one list.
 pub(crate) async fn for_each<T: serde::Serialize>(
     selection: &Selection,
     ids: &[String],
+    pace: Pace,
     context: &Context,
     act: impl AsyncFn(&str) -> Result<(T, String), Failure>,
 ) -> Result<(), Failure> {
@@ -197,16 +253,24 @@ pub(crate) async fn for_each<T: serde::Serialize>(
         return Ok(());
     }
 
+    // The first two waves are too small to repay the request for the standings.
+    let mut standings =
+        if pace == Pace::InWaves && ids.len() > 3 { standings(ids, context).await } else { BTreeMap::new() };
+    // A repeated id finds no standing, and so follows its first write.
+    let mut waves = Waves::new(ids, |id| standings.remove(id), context.deadline);
+
     let mut answers = Vec::new();
     let mut failures = Vec::new();
-    for id in ids {
-        match act(id).await {
-            Ok((_, sentence)) if context.printer.is_for_people() => context.printer.talk(&sentence),
-            Ok((answer, _)) => answers.push(answer),
-            Err(failure) => {
-                let failure = runs::name_stages(failure, context).await;
-                context.printer.failure(&failure);
-                failures.push((id.clone(), failure.exit));
+    while let Some(wave) = waves.next(async |id: &String| act(id).await).await {
+        for (id, outcome) in wave {
+            match outcome {
+                Ok((_, sentence)) if context.printer.is_for_people() => context.printer.talk(&sentence),
+                Ok((answer, _)) => answers.push(answer),
+                Err(failure) => {
+                    let failure = runs::name_stages(failure, context).await;
+                    context.printer.failure(&failure);
+                    failures.push((id.clone(), failure.exit));
+                }
             }
         }
     }

@@ -7,8 +7,11 @@ use slotkeeper_api::capacity::devices::{DeviceAmount, DeviceStatus};
 use slotkeeper_api::capacity::resources::Profile;
 use slotkeeper_api::convert::check_count;
 use slotkeeper_api::render::batches;
+use slotkeeper_api::workload::batches::{BatchProgress, BatchStatus};
 use slotkeeper_api::workload::job_options::GPU;
-use slotkeeper_api::workload::listings::{JOB_IDS_MAX, ListedBatch, Machine, Machines};
+use slotkeeper_api::workload::listings::{
+    BatchField, BatchFields, JOB_IDS_MAX, ListedBatch, Machine, Machines, SelectedBatch,
+};
 use slotkeeper_api::{Page, render};
 use slotkeeper_state::history::Record;
 use slotkeeper_state::{Device, JobId, KeptFor, LauncherRules, Name, Offer, QueueName};
@@ -22,6 +25,9 @@ use crate::response::Answer;
 use crate::response::error::Refusal;
 use crate::routes::routes;
 
+/// The most values of `task_status`, and of `fields`, in one request.
+pub(crate) const SELECTED_VALUES_MAX: usize = 32;
+
 routes! {
     list_batches: Read, Listing;
     list_machines: Read, Listing;
@@ -32,6 +38,9 @@ routes! {
         ("job_ids" = Option<Vec<String>>, Query, description = "Only these jobs; may be repeated"),
         ("job_name" = Option<String>, Query, description = "Only with this name"),
         ("owner" = Option<String>, Query, description = "Only of this owner"),
+        ("queue" = Option<String>, Query, description = "Only of this queue"),
+        ("task_status" = Option<Vec<BatchStatus>>, Query, description = "Only if the batch or one of its tasks has such a status; may be repeated"),
+        ("fields" = Option<Vec<BatchField>>, Query, description = "Only these members beside `job_id`, `queue` and `progress`, and only if they are not null, empty, false or 0; may be repeated"),
         ("since" = Option<String>, Query, description = "Also those that have ended since this date, or at most this long ago"),
         ("skip_lost" = Option<bool>, Query, description = "Leave out the jobs of lost history files, instead of failing"),
         ("limit" = Option<u32>, Query, description = "Items of a page, 1 to 1000, default 100"),
@@ -41,14 +50,20 @@ pub(crate) async fn list_batches(
     State(app): State<App>,
     actor: Actor,
     mut query: QueryParameters,
-) -> Result<Answer<Page<ListedBatch>>, Refusal> {
+) -> Result<Answer<Page<SelectedBatch>>, Refusal> {
     let page = PageOf::take(&mut query)?;
     let ids: Result<BTreeSet<_>, _> = query.take_all("job_ids").iter().map(|id| JobId::new(id)).collect();
     let ids = ids.map_err(|error| Refusal::invalid("job_ids", error.to_string()))?;
     check_count("job_ids", ids.len(), JOB_IDS_MAX)?;
     let since_ms = listing::take_date(&app, &mut query, "since")?;
+    let statuses: Vec<_> = query.take_all_with("task_status", BatchStatus::parse)?;
+    check_count("task_status", statuses.len(), SELECTED_VALUES_MAX)?;
+    let fields: Vec<_> = query.take_all_with("fields", BatchField::parse)?;
+    check_count("fields", fields.len(), SELECTED_VALUES_MAX)?;
+    let fields = (!fields.is_empty()).then(|| BatchFields::from_iter(fields));
     let filter = JobFilter {
         ids,
+        queue: query.take("queue")?,
         name: query.take("job_name")?,
         owner: super::jobs::take_owner(&mut query)?,
         since_ms: since_ms.or(Some(u64::MAX)),
@@ -58,16 +73,34 @@ pub(crate) async fn list_batches(
     };
     query.finish()?;
 
-    listing::list(&app, &actor, &page, &filter, |state, id, _| {
-        let mut listed = batches::listed(state, id, Record::LISTED_TASKS_MAX)?;
+    listing::list(&app, &actor, &page, &filter, |state, id, job| {
+        let progress = batches::progress(job.batch.as_deref()?);
+        if !statuses.is_empty() && !statuses.iter().any(|status| has_status(&progress, *status)) {
+            return None;
+        }
+
+        let shown = fields.unwrap_or(BatchFields::USUAL);
+        let mut listed = batches::listed_with(state, id, Record::LISTED_TASKS_MAX, shown)?;
         actor.hide_dependencies(state, id, &mut listed.dependencies);
         let messages =
             listed.tasks.iter().filter_map(|task| task.last_attempt.as_ref()?.termination_message.as_ref());
         let weight =
             listed.tasks.len() + listed.args.iter().chain(messages).map(String::len).sum::<usize>() / 256;
-        Some((listed, weight))
+        Some((SelectedBatch { batch: listed, fields }, weight))
     })
     .await
+}
+
+/// Whether the batch or one of its tasks has `status`.
+fn has_status(progress: &BatchProgress, status: BatchStatus) -> bool {
+    let counts = [
+        (BatchStatus::Waiting, progress.waiting),
+        (BatchStatus::Running, progress.running),
+        (BatchStatus::Succeeded, progress.succeeded),
+        (BatchStatus::Failed, progress.failed),
+        (BatchStatus::Cancelled, progress.cancelled),
+    ];
+    progress.status == status || counts.iter().any(|&(own, count)| own == status && count > 0)
 }
 
 /// The machines and pools on which the caller's queues may run any command.
