@@ -114,7 +114,8 @@ fn complete(operation: &mut Operation, route: &Route) {
     operation.responses.responses.insert("default".to_owned(), RefOr::T(response));
 
     if route.rule != Rule::Public {
-        let roles = Role::ALL.into_iter().filter(|role| route.rule.admits(*role, route.method == "GET"));
+        let is_read = crate::routes::is_read(route.method.as_str(), &route.path);
+        let roles = Role::ALL.into_iter().filter(|role| route.rule.admits(*role, is_read));
         // The empty requirement is for a server without `--auth required`.
         operation.security = Some(vec![
             SecurityRequirement::new("token", roles.map(Role::as_str)),

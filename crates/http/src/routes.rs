@@ -121,6 +121,12 @@ pub(crate) fn find<'a>(routes: &'a [Route], method: &Method, path: &str) -> Opti
     routes.iter().find(|route| route.method == method && route.patterns.iter().any(|own| own == path))
 }
 
+/// Whether a request needs only the right to read. A bulk read is a POST because its list is too long for a
+/// query.
+pub(crate) fn is_read(method: &str, route: &str) -> bool {
+    matches!(method, "GET" | "HEAD") || route == "/v1/jobs/{job_id}/reads"
+}
+
 /// Whether `path` reports on the replicas and their progress rather than on the state. Operators need it most
 /// when there is no leader.
 pub(crate) fn is_about_replicas(path: &str) -> bool {

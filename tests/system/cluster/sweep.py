@@ -78,10 +78,23 @@ class Routes:
                     yield Call(f"GET {route}", f"{path}?{urlencode(query | variant)}".removesuffix("?"))
 
     def posts(self, route: str, operation: dict[str, Any]) -> Iterator[Call]:
+        if route.endswith("/reads"):
+            yield from self.bulk_reads(route)
+            return
+
         opens_stream = "101" in operation["responses"]
         for path, _ in self.paths(route):
             for body in self.bodies(route):
                 yield Call(f"POST {route}", path, None if body is None else json.dumps(body), opens_stream)
+
+    def bulk_reads(self, route: str) -> Iterator[Call]:
+        """Each call has one read, because an answer may leave out the later ones."""
+        for process in self.scene.processes:
+            reads: list[dict[str, object]] = [{"part": "logs", "stderr": stderr} for stderr in (False, True)]
+            reads += [{"part": part, "path": path} for part in ("files", "content") for path in ("", *process.paths)]
+            for read in reads:
+                body = {"reads": [{"allocation_id": process.allocation, "task_manager_id": WORKER, **read}]}
+                yield Call(f"POST {route}", route.replace("{job_id}", process.job), json.dumps(body))
 
     def bodies(self, route: str) -> list[object]:
         jobs = [RUNNING, "borrower", "reused"]

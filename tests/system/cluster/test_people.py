@@ -238,6 +238,9 @@ class Walk:
         }
         return line + "".join(f"?{query}" for pattern, query in queries.items() if re.search(pattern, route))
 
+    def read(self, part, **options):
+        return {"allocation_id": self.allocation, "task_manager_id": "agent", "part": part, **options}
+
     def body(self, route):
         """Valid for a tenant's routes. No handler takes the default, so the fleet stays as it is."""
         if route.startswith(("GET", "DELETE")):
@@ -263,6 +266,7 @@ class Walk:
             "/retry": {},
             "/inputs": {"files": self.files},
             "/signal": {"signal": "CONT"},
+            "/reads": {"reads": [self.read("logs"), self.read("files"), self.read("content", path="out")]},
             "/exec": {"command": ["true"]},
             "/port-forward": {"port": 1},
             "/stdin": {"offset": 0, "data": ""},

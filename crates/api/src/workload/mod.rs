@@ -4,6 +4,7 @@ pub mod attempts;
 pub mod batch_controls;
 pub mod batch_usage;
 pub mod batches;
+pub mod bulk_reads;
 pub mod explain;
 pub mod images;
 pub mod job_options;

@@ -271,7 +271,7 @@ pub fn last_states(output: &[u8]) -> Vec<u8> {
     kept
 }
 
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 

@@ -192,7 +192,7 @@ pub struct Credentials<'a> {
 
 impl Credentials<'_> {
     fn is_read(&self) -> bool {
-        matches!(self.method, "GET" | "HEAD")
+        crate::routes::is_read(self.method, self.route)
     }
 
     /// Whether the request is refused on every server, whatever its state.

@@ -50,6 +50,7 @@ pub(crate) fn routes() -> impl Iterator<Item = Route> {
         monitoring::past_use::routes(),
         workload::batch_controls::routes(),
         workload::batches::routes(),
+        workload::bulk_reads::routes(),
         workload::images::routes(),
         workload::inputs::routes(),
         workload::jobs::routes(),

@@ -107,7 +107,9 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         "job" if in_path("/v1/events") => Rule::Pattern(patterns::list(&patterns::name(""))),
         "kind" if in_path("/v1/events") => Rule::Pattern(patterns::list(&KINDS.join("|"))),
         "job_ids" => Rule::Name(""),
-        "path" if owner.contains("/processes/") => Rule::Text(output::PATH_BYTES_MAX),
+        "path" if owner.contains("/processes/") || owner == "ProcessRead" => {
+            Rule::Text(output::PATH_BYTES_MAX)
+        }
         "Last-Event-ID" => Rule::Pattern(r"^([0-9]+(\.[0-9]+)?)?$".to_owned()),
         "strategy" => Rule::Name(""),
         "consistency" => Rule::OneOf(&["linearizable", "stale"]),

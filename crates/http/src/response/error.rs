@@ -108,6 +108,11 @@ impl Refusal {
         self.problem.code
     }
 
+    /// The problem, for an answer that has several.
+    pub(crate) fn into_problem(self) -> Box<Problem> {
+        self.problem
+    }
+
     /// The field that is wrong.
     #[cfg(any(test, fuzzing))]
     pub(crate) fn field(&self) -> Option<&str> {

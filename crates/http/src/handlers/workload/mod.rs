@@ -3,6 +3,7 @@
 pub mod batch_controls;
 pub(crate) mod batch_inputs;
 pub mod batches;
+pub(super) mod bulk_reads;
 pub mod images;
 pub(crate) mod inputs;
 pub(super) mod job_waits;

@@ -7,6 +7,7 @@ use axum::extract::State;
 use axum::response::Response;
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::units::DurationText;
+use slotkeeper_api::workload::bulk_reads::{ProcessPart, ProcessRead, ReadAnswer};
 use slotkeeper_api::workload::launch_terms::LaunchTerms;
 use slotkeeper_api::workload::output::{
     FILES_PER_PAGE, FileKind, FileListing, LOG_PIECE_BYTES, LOG_WAIT_MS_MAX, LogPiece, PATH_BYTES_MAX,
@@ -48,13 +49,16 @@ pub(crate) async fn get_process_log(
     path: PathParameters,
     mut query: QueryParameters,
 ) -> Result<Response, Refusal> {
-    let stderr = query.take("stderr")?.unwrap_or(false);
-    let (offset, tail) = (query.take("offset")?.unwrap_or(0), query.take("tail")?);
+    let mut asked = named_read(&path, &mut query, ProcessPart::Logs)?;
+    asked.stderr = query.take("stderr")?.unwrap_or(false);
+    asked.offset = query.take("offset")?.unwrap_or(0);
+    asked.tail = query.take("tail")?;
     let wait_ms = query.take_with("wait", DurationText::parse)?.unwrap_or_default().ms;
     if wait_ms > LOG_WAIT_MS_MAX {
         return Err(Refusal::invalid("wait", "at most 5s"));
     }
-    read(&app, &actor, &path, query, |id| Topic::Log { id, stderr, offset, tail, wait_ms }).await
+    query.finish()?;
+    respond(&app, &actor, &path, &asked, wait_ms).await
 }
 
 /// A file in the working directory of a process, or a directory there with its entries.
@@ -72,8 +76,11 @@ pub(crate) async fn list_process_files(
     path: PathParameters,
     mut query: QueryParameters,
 ) -> Result<Response, Refusal> {
-    let (file, cursor) = (file_path(&app, &path, &mut query)?, query.take("cursor")?);
-    read(&app, &actor, &path, query, |id| Topic::Files { id, path: file, cursor }).await
+    let mut asked = named_read(&path, &mut query, ProcessPart::Files)?;
+    asked.path = query.take("path")?.unwrap_or_default();
+    asked.cursor = query.take("cursor")?;
+    query.finish()?;
+    respond(&app, &actor, &path, &asked, 0).await
 }
 
 /// Up to 512 KiB of a file in the working directory of a process.
@@ -92,9 +99,12 @@ pub(crate) async fn get_process_file(
     path: PathParameters,
     mut query: QueryParameters,
 ) -> Result<Response, Refusal> {
-    let file = file_path(&app, &path, &mut query)?;
-    let (offset, version) = (query.take("offset")?.unwrap_or(0), query.take("version")?);
-    read(&app, &actor, &path, query, |id| Topic::Content { id, path: file, offset, version }).await
+    let mut asked = named_read(&path, &mut query, ProcessPart::Content)?;
+    asked.path = query.take("path")?.unwrap_or_default();
+    asked.offset = query.take("offset")?.unwrap_or(0);
+    asked.version = query.take("version")?;
+    query.finish()?;
+    respond(&app, &actor, &path, &asked, 0).await
 }
 
 /// Passes a piece of standard input to a process whose request had `stdin`. It is safe to repeat.
@@ -135,11 +145,56 @@ pub(crate) async fn put_process_stdin(
     }
 }
 
-fn file_path(app: &App, route: &PathParameters, query: &mut QueryParameters) -> Result<String, Refusal> {
-    let mut path: String = query.take("path")?.unwrap_or_default();
-    if path.starts_with('/')
-        && app.state().jobs().get(&route.get("job_id")?).is_some_and(|job| !job.images.is_empty())
-    {
+/// A read of the process that the request names.
+fn named_read(
+    path: &PathParameters,
+    query: &mut QueryParameters,
+    part: ProcessPart,
+) -> Result<ProcessRead, Refusal> {
+    let id = AllocationId(path.get("allocation_id")?);
+    let agent = query.take::<TaskManagerId>("task_manager_id")?;
+    let agent = agent.ok_or_else(|| Refusal::invalid("task_manager_id", "it is required"))?;
+    Ok(ProcessRead::new(id, agent, part))
+}
+
+async fn respond(
+    app: &App,
+    actor: &Actor,
+    path: &PathParameters,
+    asked: &ProcessRead,
+    wait_ms: u64,
+) -> Result<Response, Refusal> {
+    let job_id: JobId = path.get("job_id")?;
+    let permit = relay::permit(app, actor)?;
+    match read(app, actor, &job_id, asked, wait_ms, &permit).await? {
+        ReadAnswer::Logs(piece) => Ok(counted_json(&piece, permit)),
+        ReadAnswer::Files(listing) => Ok(counted_json(&listing, permit)),
+        ReadAnswer::Content { bytes } => Ok(counted(BINARY, bytes, permit)),
+        ReadAnswer::Problem(problem) => Err((*problem).into()),
+    }
+}
+
+fn topic_for(app: &App, job_id: &JobId, asked: &ProcessRead, wait_ms: u64) -> Result<Topic, Refusal> {
+    let ProcessRead { allocation_id: id, stderr, offset, tail, version, .. } = *asked;
+    let path = || file_path(app, job_id, &asked.path);
+    Ok(match asked.part {
+        ProcessPart::Logs => Topic::Log { id, stderr, offset, tail, wait_ms },
+        ProcessPart::Files => Topic::Files { id, path: path()?, cursor: file_cursor(asked)? },
+        ProcessPart::Content => Topic::Content { id, path: path()?, offset, version },
+    })
+}
+
+/// The cursor goes to the agent with its other questions, so it must be short.
+fn file_cursor(asked: &ProcessRead) -> Result<Option<String>, Refusal> {
+    if asked.cursor.as_ref().is_some_and(|name| name.len() > PATH_BYTES_MAX) {
+        return Err(Refusal::invalid("cursor", "it is no `next_cursor`"));
+    }
+    Ok(asked.cursor.clone())
+}
+
+fn file_path(app: &App, job_id: &JobId, given: &str) -> Result<String, Refusal> {
+    let mut path = given.to_owned();
+    if path.starts_with('/') && app.state().jobs().get(job_id).is_some_and(|job| !job.images.is_empty()) {
         path = in_work_dir(&path);
     }
 
@@ -153,36 +208,34 @@ fn file_path(app: &App, route: &PathParameters, query: &mut QueryParameters) -> 
 }
 
 /// Reads from one process. The agent and the store check that the process belongs to the job.
-async fn read(
+pub(super) async fn read(
     app: &App,
     actor: &Actor,
-    path: &PathParameters,
-    mut query: QueryParameters,
-    topic: impl FnOnce(AllocationId) -> Topic,
-) -> Result<Response, Refusal> {
-    let (job_id, id) = (path.get::<JobId>("job_id")?, AllocationId(path.get("allocation_id")?));
-    let agent = query.take::<TaskManagerId>("task_manager_id")?;
-    let agent = agent.ok_or_else(|| Refusal::invalid("task_manager_id", "it is required"))?;
-    query.finish()?;
-    let permit = relay::permit(app, actor)?;
+    job_id: &JobId,
+    asked: &ProcessRead,
+    wait_ms: u64,
+    permit: &Arc<Permit>,
+) -> Result<ReadAnswer, Refusal> {
+    let id = asked.allocation_id;
+    let agent = &asked.task_manager_id;
     let unavailable = |detail: String| Refusal::new(ProblemCode::FileUnavailable, detail);
-    let mut topic = topic(id);
+    let mut topic = topic_for(app, job_id, asked, wait_ms)?;
     let is_log = matches!(topic, Topic::Log { .. });
     let (after, is_deleted, is_held) = {
         let state = app.state();
-        let work = JobWork::of(&state, &job_id)?;
+        let work = JobWork::of(&state, job_id)?;
         if !state.was_ever_allocated(id) {
             return Err(Refusal::from(&Rejection::UnknownAllocation(id)));
         }
         let held =
-            state.allocations().get(&id).filter(|held| held.job == job_id && held.task_manager == agent);
+            state.allocations().get(&id).filter(|held| held.job == *job_id && held.task_manager == *agent);
         if held.is_some_and(|held| !job::launches(held.work.as_deref())) {
             return Err(unavailable(format!("allocation {id} has no launched process")));
         }
 
-        if !is_log && !ownership::sees_files(&state, actor, &job_id) {
+        if !is_log && !ownership::sees_files(&state, actor, job_id) {
             if work.has_private_results() {
-                return Err(no_result(&job_id));
+                return Err(no_result(job_id));
             }
             topic = Topic::OnlyResults { of: Box::new(topic) };
         }
@@ -196,13 +249,13 @@ async fn read(
             format!("`{agent}` has no such files of allocation {id}: {cause}"),
         )
     };
-    match read_stored_or_ask(app, &agent, id, question, &permit).await? {
-        Finding::Log(piece) => Ok(counted_json(&piece, permit)),
-        Finding::Files(listing) => Ok(counted_json(&listing, permit)),
-        Finding::Content { bytes } => Ok(counted(BINARY, bytes, permit)),
-        Finding::Missing if is_held && is_log => Ok(counted_json(&LogPiece::default(), permit)),
+    match read_stored_or_ask(app, agent, id, question, permit).await? {
+        Finding::Log(piece) => Ok(ReadAnswer::Logs(piece)),
+        Finding::Files(listing) => Ok(ReadAnswer::Files(listing)),
+        Finding::Content { bytes } => Ok(ReadAnswer::Content { bytes }),
+        Finding::Missing if is_held && is_log => Ok(ReadAnswer::Logs(LogPiece::default())),
         Finding::Missing if is_held => Err(unavailable(format!("the process of {id} has not started yet"))),
-        Finding::Missing if is_deleted => Err(deleted(&job_id)),
+        Finding::Missing if is_deleted => Err(deleted(job_id)),
         Finding::Missing => Err(removed(
             "no process started, or they were removed \
              beyond `ended_kept`, `ended_kept_size` or `min_free_disk`",
@@ -210,7 +263,7 @@ async fn read(
         Finding::OverBudget => Err(removed(
             "they were removed because the disk budget `ended_kept_size` or `min_free_disk` was reached",
         )),
-        Finding::NoResult => Err(no_result(&job_id)),
+        Finding::NoResult => Err(no_result(job_id)),
         Finding::Failed(problem) => Err(unavailable(problem)),
         Finding::Processes(_) | Finding::Stdin(_) | Finding::Count(_) => {
             Err(unavailable("the agent has answered another question".to_owned()))
