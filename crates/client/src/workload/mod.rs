@@ -1,6 +1,7 @@
 //! Client calls for jobs, and the work that agents launch for them.
 
 pub(crate) mod batches;
+pub mod bulk_reads;
 pub mod dir;
 pub(crate) mod images;
 pub(crate) mod jobs;

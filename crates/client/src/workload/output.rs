@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use slotkeeper_api::ids::{AllocationId, TaskManagerId};
+use slotkeeper_api::workload::bulk_reads::{ProcessPart, ProcessRead};
 use slotkeeper_api::workload::output::{
     BatchProblems, FileListing, LogPiece, Processes, StdinPiece, StdinProgress,
 };
@@ -32,7 +33,8 @@ pub struct LogQuery {
 #[derive(Debug, Clone)]
 pub struct ProcessReader {
     client: Client,
-    job_id: String,
+    #[doc(hidden)] // Internal.
+    pub job_id: String,
     #[doc(hidden)] // Internal.
     pub allocation_id: AllocationId,
     task_manager_id: TaskManagerId,
@@ -47,6 +49,12 @@ impl ProcessReader {
         let target =
             Target::new(&["v1", "jobs", &self.job_id, "processes", &self.allocation_id.to_string(), part])?;
         Ok(target.query("task_manager_id", self.task_manager_id.as_str()))
+    }
+
+    /// A read of this process for a `BulkReader`.
+    #[doc(hidden)] // Internal.
+    pub fn read_for(&self, part: ProcessPart) -> ProcessRead {
+        ProcessRead::new(self.allocation_id, self.task_manager_id.clone(), part)
     }
 
     /// A piece of the output.

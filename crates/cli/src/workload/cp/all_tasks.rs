@@ -9,7 +9,7 @@ use slotkeeper_api::workload::batches::{BatchStatus, BatchTask};
 use slotkeeper_api::workload::output::Process;
 
 use super::Cp;
-use super::copier::Copier;
+use super::copier::{Copier, Shared};
 use super::wanted::Wanted;
 use crate::context::Context;
 use crate::exit::Exit;
@@ -18,7 +18,8 @@ use crate::output::printer::progress_bar;
 use crate::workload::logs::choice;
 use crate::workload::logs::gaps::named;
 
-const TASKS_AT_ONCE: usize = 16;
+/// Their reads travel together.
+const TASKS_AT_ONCE: usize = 128;
 const CAUSES_SHOWN: usize = 5;
 
 /// Copies what there is, and fails if any task has not succeeded or lacks the file.
@@ -34,6 +35,7 @@ pub(super) async fn copy(
     let newest = choice::newest(&listed.items, None).into_iter();
     let newest: BTreeMap<u32, &Process> =
         newest.filter_map(|process| Some((process.task?.index, process))).collect();
+    let shared = Shared::new(context, job, verb.wants_results(wanted), has_only_results);
     let copy_one = async |task: &BatchTask| {
         if task.status != BatchStatus::Succeeded {
             return Err(Failure::new(
@@ -47,31 +49,34 @@ pub(super) async fn copy(
         let process = process
             .ok_or_else(|| Failure::new(Exit::Unavailable, "no agent or store has the last attempt"))?;
         let reader = context.client.process(job, process.allocation_id, &process.task_manager_id);
-        let wants_results = verb.wants_results(wanted);
-        let copier =
-            Copier { reader, context, progress: ProgressBar::hidden(), wants_results, has_only_results };
+        let copier = Copier::new(&shared, reader, ProgressBar::hidden()).knowing(process);
         // The last slash makes it a directory to copy into.
         copier.copy(wanted, &verb.local.join(format!("{}/", task.index))).await
     };
     let bar = progress_bar();
     bar.set_length(tasks.len() as u64);
     let copies = tasks.iter().map(|task| async { (task.index, copy_one(task).await) });
-    let mut copies = futures::stream::iter(copies).buffered(TASKS_AT_ONCE);
+    let mut copies = futures::stream::iter(copies).buffer_unordered(TASKS_AT_ONCE);
     let mut files = 0;
     let mut bytes = 0;
     let mut missing = Vec::new();
-    while let Some((index, copied)) = copies.next().await {
-        match copied {
-            Ok(copied) => {
-                files += copied.0;
-                bytes += copied.1;
+    let copying = async {
+        while let Some((index, copied)) = copies.next().await {
+            match copied {
+                Ok(copied) => {
+                    files += copied.0;
+                    bytes += copied.1;
+                }
+                Err(failure) => missing.push((index, failure)),
             }
-            Err(failure) => missing.push((index, failure)),
+            bar.inc(1);
+            bar.set_message(format!("{} of {} tasks, {}", bar.position(), tasks.len(), HumanBytes(bytes)));
         }
-        bar.inc(1);
-        bar.set_message(format!("{} of {} tasks, {}", bar.position(), tasks.len(), HumanBytes(bytes)));
-    }
+    };
+    shared.reads.serve_during(copying).await;
     bar.finish_and_clear();
+
+    missing.sort_by_key(|(index, _)| *index);
     let Some((_, first)) = missing.first() else { return Ok((files, bytes)) };
     let copied = format!("the copy has only {} of {} tasks", tasks.len() - missing.len(), tasks.len());
     let mut failure = Failure::new(first.exit, copied);

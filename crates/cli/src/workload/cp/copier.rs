@@ -1,9 +1,8 @@
 //! Copies a file or a directory of one process, piece by piece.
 
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -11,11 +10,14 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 use indicatif::{HumanBytes, ProgressBar};
 use slotkeeper_api::ProblemCode;
-use slotkeeper_api::workload::output::{FILE_PIECE_BYTES, FileEntry, FileKind};
-use slotkeeper_api::workload::work_files::{ResultPattern, in_work_dir};
-use slotkeeper_base::files;
+use slotkeeper_api::workload::bulk_reads::{ProcessPart, ProcessRead};
+use slotkeeper_api::workload::output::{FILE_PIECE_BYTES, FileEntry, FileKind, FileListing, Process};
+use slotkeeper_api::workload::work_files::{ResultPattern, in_work_dir, normalized};
 use slotkeeper_client::{ClientError, ProcessReader};
+use tokio::sync::Semaphore;
 
+use super::local_file::{self, not_written};
+use super::read_queue::ReadQueue;
 use super::wanted::Wanted;
 use crate::context::Context;
 use crate::exit::Exit;
@@ -24,31 +26,69 @@ use crate::workload::logs::choice;
 
 /// Pieces that are under way together.
 const WINDOW: usize = 3;
-/// Files of one piece that are under way together.
-const SMALL_FILES: usize = 8;
+/// Files of one piece that are under way together, for each process.
+const SMALL_FILES: usize = 128;
+/// Files of several pieces that are under way together, for all processes.
+const LARGE_FILES: usize = 16;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const PASSING: [ProblemCode; 2] = [ProblemCode::AgentUnreachable, ProblemCode::StoreUnavailable];
 const UNSYNCED: &str = "the machine restarted before the files were synced, so they may be cut short";
 
-pub(super) struct Copier<'a> {
-    pub(super) reader: ProcessReader,
-    pub(super) context: &'a Context,
-    pub(super) progress: ProgressBar,
-    /// Whether it copies the declared results, and so no unchanged input.
-    pub(super) wants_results: bool,
+/// What the copiers of one job share.
+pub(super) struct Shared<'a> {
+    context: &'a Context,
+    pub(super) reads: ReadQueue<'a>,
+    large_files: Semaphore,
+    /// Whether the copy is of the declared results, and so has no unchanged input.
+    wants_results: bool,
     /// Set when a directory has come from the store, which has only its results.
-    pub(super) has_only_results: &'a std::cell::Cell<bool>,
+    has_only_results: &'a Cell<bool>,
+}
+
+impl<'a> Shared<'a> {
+    pub(super) fn new(
+        context: &'a Context,
+        job_id: &'a str,
+        wants_results: bool,
+        has_only_results: &'a Cell<bool>,
+    ) -> Self {
+        let reads = ReadQueue::new(&context.client, job_id);
+        Self { context, reads, large_files: Semaphore::new(LARGE_FILES), wants_results, has_only_results }
+    }
+}
+
+pub(super) struct Copier<'a> {
+    shared: &'a Shared<'a>,
+    reader: ProcessReader,
+    progress: ProgressBar,
+    /// Whether the copy is of the declared results, and the store is known to have them all.
+    has_stored_results: bool,
+    /// Listings by their paths, until the copy of the path uses them. That of a small file has its content.
+    listed: RefCell<BTreeMap<String, FileListing>>,
 }
 
 fn incomplete(cause: &str) -> Failure {
     Failure::new(Exit::Refused, format!("the copy is not complete: {cause}"))
 }
 
-fn not_written(path: &Path, error: &io::Error) -> Failure {
-    Failure::new(Exit::Refused, format!("{path:?} cannot be written: {error}"))
+/// Refuses a full piece, because the file has then grown.
+fn last_piece(path: &str, piece: Bytes) -> Result<Bytes, Failure> {
+    if piece.len() as u64 == FILE_PIECE_BYTES {
+        return Err(Failure::new(Exit::Refused, format!("{path:?} has changed during the copy")));
+    }
+    Ok(piece)
 }
 
-impl Copier<'_> {
+impl<'a> Copier<'a> {
+    pub(super) fn new(shared: &'a Shared<'a>, reader: ProcessReader, progress: ProgressBar) -> Self {
+        Self { shared, reader, progress, has_stored_results: false, listed: RefCell::default() }
+    }
+
+    pub(super) fn knowing(self, process: &Process) -> Self {
+        let is_whole = process.stored && process.result_problem.is_none() && !process.unsynced;
+        Self { has_stored_results: self.shared.wants_results && is_whole, ..self }
+    }
+
     /// Returns the numbers of files and bytes.
     pub(super) async fn copy(&self, wanted: &Wanted<'_>, local: &Path) -> Result<(u64, u64), Failure> {
         let patterns = match wanted {
@@ -58,8 +98,12 @@ impl Copier<'_> {
 
         let mut found = BTreeMap::new();
         let mut is_incomplete = false;
-        for (_, pattern) in patterns {
-            is_incomplete |= self.search(pattern, &mut found).await?;
+        for (text, pattern) in patterns {
+            if let Some((path, entry)) = self.stored_result(text).await {
+                found.insert(path, entry);
+            } else {
+                is_incomplete |= self.search(pattern, &mut found).await?;
+            }
         }
         if found.is_empty() {
             let texts: Vec<_> = patterns.iter().map(|(text, _)| format!("{text:?}")).collect();
@@ -83,6 +127,29 @@ impl Copier<'_> {
             }
         }
         self.trees(tops, is_incomplete).await
+    }
+
+    /// The result that a pattern without wildcards names. The store answers for a file by itself, whereas a
+    /// search lists directories, and so asks the agent too.
+    async fn stored_result(&self, pattern: &str) -> Option<(PathBuf, FileEntry)> {
+        let path = normalized(&in_work_dir(pattern));
+        if !self.has_stored_results || path.is_empty() || path.contains(['*', '?', '[', '{', '\\']) {
+            return None;
+        }
+
+        let listing = self.listing(&path, None).await.ok()?;
+        let entry = listing.file.clone();
+        self.listed.borrow_mut().insert(path.clone(), listing);
+        Some((path.into(), entry))
+    }
+
+    async fn listing(&self, path: &str, cursor: Option<&str>) -> Result<FileListing, ClientError> {
+        let read = ProcessRead {
+            path: path.to_owned(),
+            cursor: cursor.map(str::to_owned),
+            ..self.reader.read_for(ProcessPart::Files)
+        };
+        self.shared.reads.read(read).await?.into_listing()
     }
 
     /// Adds the matches of `pattern` to `found`. Returns whether the process has further files out of reach.
@@ -116,7 +183,7 @@ impl Copier<'_> {
     /// The agent refuses a link that leads nowhere, or out of the working directory.
     async fn leads_to_directory(&self, link: &Path) -> Result<bool, Failure> {
         let link = link.display().to_string();
-        match self.patiently(|| self.reader.files(&link, None)).await {
+        match self.patiently(|| self.listing(&link, None)).await {
             Err(failure) if failure.exit == Exit::Refused => Ok(false),
             listing => Ok(listing?.file.kind == FileKind::Directory),
         }
@@ -138,13 +205,13 @@ impl Copier<'_> {
     }
 
     async fn path(&self, path: &str, local: &Path) -> Result<(u64, u64), Failure> {
-        let listing = match self.patiently(|| self.reader.files(path, None)).await {
+        let listing = match self.patiently(|| self.listing(path, None)).await {
             Err(failure) if failure.exit == Exit::Refused && self.is_absent(path).await => {
                 return Err(failure.with_kind(FailureKind::NoSuchFile));
             }
             listing => listing?,
         };
-        let top = listing.file;
+        let top = listing.file.clone();
         if top.kind == FileKind::Other {
             return Err(Failure::new(Exit::Refused, format!("{path:?} is neither a file nor a directory")));
         }
@@ -154,11 +221,9 @@ impl Copier<'_> {
         }
         let name = Path::new(path).file_name().filter(|_| is_into && !path.ends_with("/."));
         let local = name.map_or_else(|| local.to_owned(), |name| local.join(name));
-        if !listing.content.is_empty() {
-            let bytes = self.file(path, &local, &top, Some(listing.content.into())).await?;
-            return if top.unsynced { Err(incomplete(UNSYNCED)) } else { Ok((1, bytes)) };
-        }
-        self.trees(vec![(path.to_owned(), local, top)], listing.incomplete).await
+        let is_incomplete = listing.incomplete;
+        self.listed.borrow_mut().insert(path.to_owned(), listing);
+        self.trees(vec![(path.to_owned(), local, top)], is_incomplete).await
     }
 
     /// Copies each entry from its path to its local path, a directory with all that it has.
@@ -177,7 +242,7 @@ impl Copier<'_> {
             match entry.kind {
                 FileKind::File if entry.size < FILE_PIECE_BYTES => small.push((path, local, entry)),
                 FileKind::File => {
-                    bytes += self.file(&path, &local, &entry, None).await?;
+                    bytes += self.large_file(&path, &local, &entry).await?;
                     files += 1;
                 }
                 FileKind::Directory => {
@@ -191,12 +256,12 @@ impl Copier<'_> {
                     let warning = format!(
                         "warning: skipped {path:?}: a link, a special file, or a name that is not UTF-8"
                     );
-                    self.progress.suspend(|| self.context.printer.talk(&warning));
+                    self.progress.suspend(|| self.shared.context.printer.talk(&warning));
                     missing = Some("links or special files were skipped; `tar` in the job keeps them");
                 }
             }
         }
-        let copies = small.iter().map(|(path, local, entry)| self.file(path, local, entry, None));
+        let copies = small.iter().map(|(path, local, entry)| self.small_file(path, local, entry));
         let sizes: Vec<u64> =
             futures::stream::iter(copies).buffer_unordered(SMALL_FILES).try_collect().await?;
 
@@ -210,8 +275,13 @@ impl Copier<'_> {
 
     async fn entries(&self, path: &str, is_incomplete: &mut bool) -> Result<Vec<FileEntry>, Failure> {
         let (mut entries, mut cursor) = (Vec::new(), None::<String>);
+        let mut first_page = self.listed.borrow_mut().remove(path);
         loop {
-            let page = self.patiently(|| self.reader.files(path, cursor.as_deref())).await?;
+            let page = match first_page.take() {
+                Some(page) => page,
+                None => self.patiently(|| self.listing(path, cursor.as_deref())).await?,
+            };
+
             // The names come from another machine, and must not lead out of the local directory.
             let is_path =
                 |entry: &&FileEntry| Path::new(&entry.name).file_name() != Some(entry.name.as_ref());
@@ -221,10 +291,10 @@ impl Copier<'_> {
                     format!("the agent lists {:?}, which is no file name", entry.name),
                 ));
             }
-            self.has_only_results.update(|earlier| earlier || page.only_results);
+            self.shared.has_only_results.update(|earlier| earlier || page.only_results);
             *is_incomplete |= page.incomplete;
             entries.extend(
-                page.items.into_iter().filter(|entry| !(self.wants_results && entry.unchanged_input)),
+                page.items.into_iter().filter(|entry| !(self.shared.wants_results && entry.unchanged_input)),
             );
             cursor = page.next_cursor;
             if cursor.is_none() {
@@ -233,53 +303,45 @@ impl Copier<'_> {
         }
     }
 
-    /// `content` has come with the listing.
-    async fn file(
-        &self,
-        path: &str,
-        local: &Path,
-        entry: &FileEntry,
-        content: Option<Bytes>,
-    ) -> Result<u64, Failure> {
-        let failed = |error| not_written(local, &error);
-        // A name such as `/dev/stdout` is written through, never replaced.
-        let is_replaced = !local.symlink_metadata().is_ok_and(|found| !found.is_file());
-        let mode = if entry.executable { 0o777 } else { 0o666 };
-        let (mut file, draft) = if is_replaced {
-            let (file, draft) = files::draft_beside(local, mode).map_err(failed)?.into_parts();
-            (file, Some(draft))
-        } else {
-            let file = File::options().write(true).create(true).truncate(true).mode(mode).open(local);
-            (file.map_err(failed)?, None)
+    /// A small file is read in one step, so it may have changed since it was listed.
+    async fn small_file(&self, path: &str, local: &Path, entry: &FileEntry) -> Result<u64, Failure> {
+        let listed = self.listed.borrow_mut().remove(path);
+        let content = match listed {
+            Some(listing) if listing.content.len() as u64 == entry.size => listing.content.into(),
+            _ => self.patiently(|| self.first_piece(path)).await?,
+        };
+        let pieces = futures::stream::iter([Ok(last_piece(path, content)?)]);
+
+        // Many small files are under way, so each is opened only when its content is there.
+        local_file::write(local, entry, pieces, |bytes| self.show_progress(path, bytes, entry)).await
+    }
+
+    async fn first_piece(&self, path: &str) -> Result<Bytes, ClientError> {
+        let read = ProcessRead { path: path.to_owned(), ..self.reader.read_for(ProcessPart::Content) };
+        self.shared.reads.read(read).await?.into_content()
+    }
+
+    async fn large_file(&self, path: &str, local: &Path, entry: &FileEntry) -> Result<u64, Failure> {
+        let _turn = self.shared.large_files.acquire().await;
+        let last = entry.size / FILE_PIECE_BYTES;
+        let piece = |number: u64| async move {
+            let read = || self.reader.content(path, number * FILE_PIECE_BYTES, Some(entry.version));
+            let piece = self.patiently(read).await?;
+            if number == last { last_piece(path, piece) } else { Ok(piece) }
         };
 
-        // A small file is read in one step, so it may have changed since it was listed.
-        let count = entry.size / FILE_PIECE_BYTES + 1;
-        let version = (count > 1).then_some(entry.version);
-        let piece = async |number: u64| match &content {
-            Some(content) => Ok(content.clone()),
-            None => {
-                self.patiently(move || self.reader.content(path, number * FILE_PIECE_BYTES, version)).await
-            }
-        };
-        let (mut pieces, mut bytes) = (futures::stream::iter(0..count).map(&piece).buffered(WINDOW), 0);
-        while let Some(piece) = pieces.try_next().await? {
-            file.write_all(&piece).map_err(failed)?;
-            bytes += piece.len() as u64;
+        let pieces = futures::stream::iter(0..=last).map(piece).buffered(WINDOW);
+        local_file::write(local, entry, pieces, |bytes| self.show_progress(path, bytes, entry)).await
+    }
+
+    fn show_progress(&self, path: &str, bytes: u64, entry: &FileEntry) {
+        if !self.progress.is_hidden() {
             self.progress.set_message(format!(
                 "{path:?}: {} of {}",
                 HumanBytes(bytes),
                 HumanBytes(entry.size)
             ));
         }
-        if bytes == count * FILE_PIECE_BYTES {
-            return Err(Failure::new(Exit::Refused, format!("{path:?} has changed during the copy")));
-        }
-
-        if let Some(draft) = draft {
-            draft.persist(local).map_err(|failure| failed(failure.error))?;
-        }
-        Ok(bytes)
     }
 
     /// Repeats a call while the agent or the store is unreachable, for `--timeout`.
@@ -287,7 +349,7 @@ impl Copier<'_> {
         &self,
         call: impl Fn() -> Call,
     ) -> Result<T, Failure> {
-        let deadline = Instant::now() + self.context.deadline;
+        let deadline = Instant::now() + self.shared.context.deadline;
         loop {
             match call().await {
                 Err(error)

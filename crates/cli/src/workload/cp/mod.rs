@@ -2,6 +2,8 @@
 
 mod all_tasks;
 mod copier;
+mod local_file;
+mod read_queue;
 mod stages;
 mod wanted;
 
@@ -14,7 +16,7 @@ use slotkeeper_api::workload::output::Process;
 use slotkeeper_client::ProcessReader;
 use slotkeeper_server::signals::StopSignals;
 
-use self::copier::Copier;
+use self::copier::{Copier, Shared};
 use super::logs::choice::{self, Subject};
 use super::runs::{self, Named};
 use crate::context::Context;
@@ -92,8 +94,10 @@ async fn copy_job(verb: &Cp, context: &Context) -> Result<(u64, u64), Failure> {
         all_tasks::copy(verb, wanted, has_only_results, context).await
     } else {
         let reader = find(verb, wants_results, context).await?;
-        let progress = spinner("copying");
-        Copier { reader, context, progress, wants_results, has_only_results }.copy(wanted, &verb.local).await
+        let job_id = reader.job_id.clone();
+        let shared = Shared::new(context, &job_id, wants_results, has_only_results);
+        let copier = Copier::new(&shared, reader, spinner("copying"));
+        shared.reads.serve_during(copier.copy(wanted, &verb.local)).await
     };
 
     // A run leaves out a stage that lacks the path, so the user must learn that the search was limited.

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use futures::StreamExt as _;
-
 use super::Logs;
 use super::reading::Session;
 use crate::exit::Exit;
@@ -40,8 +38,7 @@ pub(super) async fn print(verb: &Logs, number: u32, session: &Session<'_>) -> Re
         let label = (by_task.len() > 1).then(|| task.to_string());
         logs.extend(verb.streams(&reader, Some(*task), label.as_deref()));
     }
-    let at_once = if verb.follow { logs.len().max(1) } else { 1 };
-    futures::stream::iter(logs).map(|log| session.print(log)).buffer_unordered(at_once).count().await;
+    session.print_all(logs).await;
     if let Some(text) = dropped.filter(|_| verb.task.is_none()) {
         session.note_gap(text);
     }

@@ -13,8 +13,8 @@ mod stages;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::framework::allocations::{Allocation, EndedAllocation};
 use slotkeeper_api::workload::jobs::JobState;
@@ -132,9 +132,7 @@ async fn print_job(verb: &Logs, session: &Session<'_>) -> Result<(), Failure> {
     }
     match choice::find(&verb.subject, verb.task, session.context).await? {
         Subject::Allocation(reader) => {
-            let prints = verb.streams(&reader, None, None).into_iter().map(|log| session.print(log));
-            let at_once = if verb.follow { 2 } else { 1 };
-            futures::stream::iter(prints).buffer_unordered(at_once).count().await;
+            session.print_all(verb.streams(&reader, None, None)).await;
             Ok(())
         }
         Subject::Job(listed) if verb.follow => follow(verb, listed, session).await.map(drop),
@@ -152,11 +150,8 @@ async fn print_once(verb: &Logs, listed: &Processes, session: &Session<'_>) -> R
         choice::check_is_last(&verb.subject, only, listed, context).await?;
     }
     let gaps = verb.gaps(listed, context).await;
-    for process in chosen.iter().filter(|process| !process.removed) {
-        for log in verb.of(process, chosen.len() > 1, context) {
-            session.print(log).await;
-        }
-    }
+    let kept = chosen.iter().filter(|process| !process.removed);
+    session.print_all(kept.flat_map(|process| verb.of(process, chosen.len() > 1, context)).collect()).await;
     if let Some(removed) = gaps::removed(&chosen) {
         session.fail(Failure::new(Exit::Refused, format!("{removed} (output_removed)")));
     }
@@ -181,6 +176,8 @@ async fn follow(verb: &Logs, mut listed: Processes, session: &Session<'_>) -> Re
             new = verb.choose(&listed.items);
         }
         count += new.len();
+        // A stored log is complete, so it needs no request that waits.
+        let mut stored = Vec::new();
         for process in new {
             // A process without a task has no later attempt.
             listed.may_start &= verb.task.is_none() || process.task.is_some();
@@ -189,9 +186,16 @@ async fn follow(verb: &Logs, mut listed: Processes, session: &Session<'_>) -> Re
             }
             for mut log in verb.of(process, count > 1 || listed.may_start, context) {
                 log.query.tail = verb.tail.filter(|_| is_first);
-                printing.push(session.print(log));
+                if process.stored && !process.running {
+                    stored.push(log);
+                } else {
+                    printing.push(session.print(log).left_future());
+                }
             }
             pause = SEARCH_PAUSE_MIN;
+        }
+        if !stored.is_empty() {
+            printing.push(session.print_in_order(stored).right_future());
         }
         // Until one is chosen, `--task` may have to count the processes from the first.
         let after = if count == 0 { 0 } else { listed.complete_up_to };

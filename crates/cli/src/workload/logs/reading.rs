@@ -1,12 +1,18 @@
 //! Prints logs piece by piece, several at a time.
 
 use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
 use std::io;
+use std::ops::ControlFlow;
 use std::time::Duration;
 
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::framework::allocations::AllocationDetails;
-use slotkeeper_api::workload::output::{LOG_WAIT_MS_MAX, LogPiece, LostOutput, Processes};
+use slotkeeper_api::workload::bulk_reads::{ProcessPart, ProcessRead};
+use slotkeeper_api::workload::output::{LOG_PIECE_BYTES, LOG_WAIT_MS_MAX, LogPiece, LostOutput, Processes};
+use slotkeeper_client::workload::bulk_reads::{BulkReader, Found};
 use slotkeeper_client::{ClientError, LogQuery, ProcessReader};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -19,8 +25,10 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::workload::runs;
 
-/// Requests under way. More logs than this take turns, each with a short wait.
+/// Pieces under way. More logs than this take turns, each with a short wait.
 const READS_MAX: usize = 64;
+/// The most pieces of one log in one request.
+const WINDOW_MAX: usize = 16;
 const SHORT_WAIT: Duration = Duration::from_millis(200);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
@@ -36,7 +44,25 @@ pub(super) struct Log {
     pub(super) is_one_of_both: bool,
 }
 
+/// How far the printing of one log has come.
+#[derive(Default)]
+struct Progress {
+    has_tail: bool,
+    held: Held,
+    splitter: Splitter,
+    /// Where the output ended at the first piece.
+    first_size: Option<u64>,
+    /// Where the output that is to be printed is known to end.
+    known_end: u64,
+    told_loss: Option<LostOutput>,
+}
+
 impl Log {
+    fn read_at(&self, offset: u64) -> ProcessRead {
+        let LogQuery { stderr, tail, .. } = self.query;
+        ProcessRead { stderr, offset, tail, ..self.reader.read_for(ProcessPart::Logs) }
+    }
+
     fn process(&self) -> String {
         let id = self.reader.allocation_id;
         self.task.map_or_else(|| id.to_string(), |task| format!("task {task} ({id})"))
@@ -61,6 +87,7 @@ pub(super) struct Session<'a> {
     owes_hint: Cell<bool>,
     open_logs: Cell<usize>,
     reads: Semaphore,
+    bulk: BulkReader,
     output_closed: CancellationToken,
     last_failure: RefCell<Option<Failure>>,
     has_gap: Cell<bool>,
@@ -78,6 +105,7 @@ impl<'a> Session<'a> {
             owes_hint,
             open_logs,
             reads: Semaphore::new(READS_MAX),
+            bulk: BulkReader::new(&context.client),
             output_closed,
             last_failure,
             has_gap: Cell::new(false),
@@ -146,52 +174,116 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// The failure of one log leaves the others going.
-    pub(super) async fn print(&self, mut log: Log) {
-        self.open_logs.update(|count| count + 1);
-        let has_tail = log.query.tail.is_some();
-        let is_unchanged = self.is_text(&log) && self.prefix(&log).is_empty() && !log.is_one_of_both;
-        let mut held = Held::default();
-        let mut splitter = Splitter::default();
-        let mut first_size = None;
-        let mut told_loss = None;
-        loop {
-            // Held while printing, so that a slow reader bounds the pieces in memory.
-            let _turn = self.reads.acquire().await;
-            let wait = self.wait(first_size.is_none(), held.has_bar());
-            let piece = self.next_piece(&log, wait).await.unwrap_or_else(|error| {
-                let failure = choice::failure(error);
-                self.fail(Failure { message: log.of_task(&failure.message), ..failure });
-                let mut piece = LogPiece::default();
-                piece.ended = true;
-                piece
-            });
-            let backlog_end = piece.size.min(*first_size.get_or_insert(piece.size));
-            let has_backlog = piece.next_offset < backlog_end;
-            let is_last = piece.ended || (!self.follows && !has_backlog);
-            self.tell_gaps(&log, &piece, has_tail, &mut told_loss, is_last);
-            (log.query.offset, log.query.tail) = (log.query.offset.max(piece.next_offset), None);
-            held.push(&piece.data);
-            // For `--tail` a progress bar is one line, of which only the last state counts.
-            if has_tail && piece.offset < backlog_end {
-                held.keep_last_states();
-            }
-            let is_due =
-                if is_unchanged { !(has_tail && has_backlog) } else { !has_backlog && held.is_bar_due() };
-            let bytes = if is_last || is_due { held.take_all() } else { held.take_lines() };
-            let bytes = if is_unchanged { bytes } else { self.formatted(&log, splitter.split(&bytes)) };
-            if let Err(error) = self.context.printer.bytes(bytes, log.to_stderr).await {
-                if error.kind() == io::ErrorKind::BrokenPipe {
-                    self.is_pipe_broken.set(true);
-                } else {
-                    self.fail(not_written(&error));
+    /// Prints logs of one job: side by side when following, and else in their order.
+    pub(super) async fn print_all(&self, logs: Vec<Log>) {
+        if self.follows {
+            logs.into_iter().map(|log| self.print(log)).collect::<FuturesUnordered<_>>().count().await;
+        } else {
+            self.print_in_order(logs).await;
+        }
+    }
+
+    /// Prints one log of a job after the other. One request fetches the first pieces of many.
+    pub(super) async fn print_in_order(&self, logs: Vec<Log>) {
+        // Only one of these logs is open at a time, so it takes no turns with the followed logs.
+        let turns = Semaphore::new(WINDOW_MAX);
+        let mut logs = VecDeque::from(logs);
+        while let Some(next) = logs.front() {
+            let reads = logs.iter().map(|log| log.read_at(log.query.offset));
+            let first_pieces = match self.bulk.read(&next.reader.job_id, reads).await {
+                Ok(answers) => answers.into_iter().map(Found::into_log).collect(),
+                Err(error) => vec![Err(error)],
+            };
+
+            for (log, first) in logs.drain(..first_pieces.len()).zip(first_pieces) {
+                // Following outlasts an outage, so it reads again.
+                let first = if self.follows && first.is_err() { None } else { Some(first) };
+                self.print_from(log, first, &turns).await;
+                if self.is_output_closed() {
+                    return;
                 }
-                return self.output_closed.cancel();
-            }
-            if is_last {
-                return self.open_logs.update(|count| count - 1);
             }
         }
+    }
+
+    pub(super) async fn print(&self, log: Log) {
+        self.print_from(log, None, &self.reads).await;
+    }
+
+    /// The failure of one log leaves the others going.
+    async fn print_from(
+        &self,
+        mut log: Log,
+        mut first: Option<Result<LogPiece, ClientError>>,
+        turns: &Semaphore,
+    ) {
+        self.open_logs.update(|count| count + 1);
+        let mut progress = Progress { has_tail: log.query.tail.is_some(), ..Progress::default() };
+        let mut window = 1;
+        loop {
+            // Held while printing, so that a slow reader bounds the pieces in memory.
+            let _turn = turns.acquire().await;
+            let backlog = progress.known_end.saturating_sub(log.query.offset).div_ceil(LOG_PIECE_BYTES);
+            let count = backlog.min(window.min(turns.available_permits() + 1) as u64) as u32;
+            let _further_turns = turns.try_acquire_many(count.saturating_sub(1));
+
+            let pieces = match first.take() {
+                Some(first) => first.map(|piece| vec![piece]),
+                None => self.next_pieces(&log, count, &progress).await,
+            };
+            let pieces = pieces.unwrap_or_else(|error| vec![self.end_after(error, &log)]);
+            // A small window wastes little if rotation has cut the log into short pieces.
+            window = (2 * pieces.len()).min(WINDOW_MAX);
+
+            for piece in pieces {
+                if self.print_piece(&mut log, &piece, &mut progress).await.is_break() {
+                    return self.open_logs.update(|count| count - 1);
+                }
+            }
+        }
+    }
+
+    /// Notes the failure, and returns a piece that ends the log.
+    fn end_after(&self, error: ClientError, log: &Log) -> LogPiece {
+        let failure = choice::failure(error);
+        self.fail(Failure { message: log.of_task(&failure.message), ..failure });
+
+        let mut piece = LogPiece::default();
+        piece.ended = true;
+        piece
+    }
+
+    /// Breaks after the last piece, and when the output is closed.
+    async fn print_piece(&self, log: &mut Log, piece: &LogPiece, progress: &mut Progress) -> ControlFlow<()> {
+        let Progress { has_tail, held, splitter, first_size, known_end, told_loss } = progress;
+        let backlog_end = piece.size.min(*first_size.get_or_insert(piece.size));
+        let has_backlog = piece.next_offset < backlog_end;
+        let is_last = piece.ended || (!self.follows && !has_backlog);
+        *known_end = if self.follows { piece.size } else { backlog_end };
+        self.tell_gaps(log, piece, *has_tail, told_loss, is_last);
+        (log.query.offset, log.query.tail) = (log.query.offset.max(piece.next_offset), None);
+
+        held.push(&piece.data);
+        // For `--tail` a progress bar is one line, of which only the last state counts.
+        if *has_tail && piece.offset < backlog_end {
+            held.keep_last_states();
+        }
+        let is_unchanged = self.is_text(log) && self.prefix(log).is_empty() && !log.is_one_of_both;
+        let is_due =
+            if is_unchanged { !(*has_tail && has_backlog) } else { !has_backlog && held.is_bar_due() };
+        let bytes = if is_last || is_due { held.take_all() } else { held.take_lines() };
+        let bytes = if is_unchanged { bytes } else { self.formatted(log, splitter.split(&bytes)) };
+
+        if let Err(error) = self.context.printer.bytes(bytes, log.to_stderr).await {
+            if error.kind() == io::ErrorKind::BrokenPipe {
+                self.is_pipe_broken.set(true);
+            } else {
+                self.fail(not_written(&error));
+            }
+            self.output_closed.cancel();
+            return ControlFlow::Break(());
+        }
+        if is_last { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 
     /// A loss that grows is told twice: when it first shows, and in full at the end.
@@ -249,6 +341,42 @@ impl<'a> Session<'a> {
         } else {
             Duration::from_millis(LOG_WAIT_MS_MAX)
         }
+    }
+
+    /// At least one piece. `count` pieces are known to exist, so they need no wait.
+    async fn next_pieces(
+        &self,
+        log: &Log,
+        count: u32,
+        progress: &Progress,
+    ) -> Result<Vec<LogPiece>, ClientError> {
+        if count > 0 {
+            let pieces = self.successive_pieces(log, count).await;
+            if pieces.is_ok() || !self.follows {
+                return pieces;
+            }
+        }
+
+        let wait = self.wait(progress.first_size.is_none(), progress.held.has_bar());
+        Ok(vec![self.next_piece(log, wait).await?])
+    }
+
+    /// Up to `count` pieces in one request. It guesses that each piece is full, and drops those after a wrong
+    /// guess.
+    async fn successive_pieces(&self, log: &Log, count: u32) -> Result<Vec<LogPiece>, ClientError> {
+        let offsets = (0..u64::from(count)).map(|number| log.query.offset + number * LOG_PIECE_BYTES);
+        let reads = offsets.clone().map(|offset| log.read_at(offset));
+        let answers = self.bulk.read(&log.reader.job_id, reads).await?;
+
+        let mut pieces = Vec::<LogPiece>::new();
+        for (offset, answer) in offsets.zip(answers) {
+            match (pieces.last(), answer.into_log()) {
+                (None, first) => pieces.push(first?),
+                (Some(last), Ok(piece)) if last.next_offset == offset => pieces.push(piece),
+                _ => break,
+            }
+        }
+        Ok(pieces)
     }
 
     /// Following outlasts an outage of the servers, and one of the agent while the allocation lives.
