@@ -9,8 +9,9 @@ from datetime import timedelta
 from typing import cast
 
 from .batches import Batch, Signalled, fit_warnings, is_final
+from .bulk import ANSWER_TIMEOUT
 from .jobs import job_path, pause
-from .output import ANSWER_TIMEOUT, Output
+from .output import Output
 from .results import gaps, is_unsettled
 from .transport import SlotkeeperError, Unavailable
 from .values import (

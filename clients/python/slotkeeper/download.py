@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import os
 import uuid
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple
 
-from .batches import Task
+from .bulk import FILE_PIECE_BYTES, Read
 from .output import Output
 from .results import NAMED_MAX, is_last_attempt, named
 from .runs import Pipeline, Stage, chosen_stage, stage_job
@@ -17,7 +17,8 @@ from .search import Pattern, Search, is_file_name
 from .transport import Refused, SlotkeeperError
 from .values import JobRef, Paths, path_texts, warn
 
-TASKS_AT_ONCE = 8
+# The tasks whose reads travel together, and those that fetch larger files at the same time.
+TASKS_PER_GROUP, TASKS_AT_ONCE = 128, 8
 NAME_A_PATH = "name a path, or '.' for all files"
 
 
@@ -61,6 +62,50 @@ class Copy(NamedTuple):
     problems: list[str]
     absent: dict[str, str] | None = None
     has_only_results: bool = False
+
+
+class Source:
+    """One process during its copy into `to`."""
+
+    def __init__(self, process: Mapping[str, Any], to: Path) -> None:
+        self.process, self.to = process, to
+        self.listed: dict[str, list[dict[str, Any]] | Refused] = {}
+        # The paths whose listings the search needs next.
+        self.unlisted: set[str] = set()
+        self.search = Search(self._pages)
+        self.written: set[PurePosixPath] = set()
+
+    def search_listed(self, patterns: list[Pattern]) -> None:
+        """Searches the listings that have arrived. The result counts only if no path is `unlisted` afterwards."""
+        self.unlisted = set()
+        self.search = Search(self._pages)
+        for pattern in patterns:
+            self.search.add(pattern)
+
+    def _pages(self, path: str) -> Iterator[dict[str, Any]]:
+        pages = self.listed.get(path)
+        if pages is None:
+            self.unlisted.add(path)
+            raise Refused({"code": "file_unavailable", "detail": "it is not listed yet"})
+        if isinstance(pages, Refused):
+            raise pages
+        return iter(pages)
+
+    def entries(self, wanted: Wanted) -> list[tuple[PurePosixPath, dict[str, Any]]]:
+        found = sorted(self.search.found.items())
+        return [(path, entry) for path, entry in found if not (wanted.is_all_results and entry.get("unchanged_input"))]
+
+    def listed_content(self, path: PurePosixPath) -> bytes | None:
+        """A small file comes with its own listing."""
+        pages = self.listed.get(str(path))
+        return pages[0]["content"] if isinstance(pages, list) else None
+
+    def write_if_whole(self, path: PurePosixPath, entry: Mapping[str, Any], content: object) -> bool:
+        if not isinstance(content, bytes) or len(content) != entry["size"]:
+            return False
+        write_whole(self.to / path, [content], is_executable=bool(entry.get("executable")))
+        self.written.add(path)
+        return True
 
 
 def absent_in_all(copies: Mapping[int, Copy], texts: list[str]) -> set[str]:
@@ -127,7 +172,7 @@ class Download(Output):
             outcomes = {record["allocation_id"]: record["outcome"] for record in self._records(job_id, task)}
             if outcomes.get(process["allocation_id"]) != "succeeded":
                 warn(f"job `{job_id}`: no success is recorded for this attempt of task {task}, so its files may be incomplete")
-            copies = {task: self._copy(process, wanted, to)}
+            copies = {task: self._copy_group([Source(process, to)], wanted)[0]}
         warn_if_reduced(job_id, copies, wanted)
 
         files = [file for copy in copies.values() for file in copy.files]
@@ -184,31 +229,69 @@ class Download(Output):
         processes, outages = self._processes(job_id, None)
         newest = {process["task"]["index"]: process for process in processes if process.get("task")}
 
-        def copy_task(task: Task) -> Copy:
-            process = newest.get(task["index"])
+        copies: dict[int, Copy] = {}
+        available = []
+        for task in tasks:
+            index, process = task["index"], newest.get(task["index"])
             if task["status"] != "succeeded":
-                return Copy([], [f"the status is {task['status']}; `task=` copies what is there"])
-            if process is None or not is_last_attempt(task, process):
-                return Copy([], ["no agent or store has the last attempt", *outages])
-            return self._copy(process, wanted, to / str(task["index"]))
+                copies[index] = Copy([], [f"the status is {task['status']}; `task=` copies what is there"])
+            elif process is None or not is_last_attempt(task, process):
+                copies[index] = Copy([], ["no agent or store has the last attempt", *outages])
+            else:
+                available.append(index)
 
+        for start in range(0, len(available), TASKS_PER_GROUP):
+            group = available[start : start + TASKS_PER_GROUP]
+            copies.update(zip(group, self._copy_group([Source(newest[index], to / str(index)) for index in group], wanted)))
+        return {task["index"]: copies[task["index"]] for task in tasks}
+
+    def _copy_group(self, sources: Sequence[Source], wanted: Wanted) -> list[Copy]:
+        self._search(sources, wanted.patterns)
+        self._copy_small_files(sources, wanted)
         with ThreadPoolExecutor(TASKS_AT_ONCE) as pool:
-            return dict(zip((task["index"] for task in tasks), pool.map(copy_task, tasks)))
+            return list(pool.map(lambda source: self._copy_rest(source, wanted), sources))
 
-    def _copy(self, process: Mapping[str, Any], wanted: Wanted, to: Path) -> Copy:
-        search = Search(lambda path: self._pages(process, path))
-        for pattern in wanted.patterns:
-            search.add(pattern)
+    def _search(self, sources: Sequence[Source], patterns: list[Pattern]) -> None:
+        """Lists one level of directories at a time, for all sources together."""
+        for source in sources:
+            source.unlisted = {str(pattern.start) for pattern in patterns}
 
+        while sources := [source for source in sources if source.unlisted]:
+            asked = [(source, path) for source in sources for path in sorted(source.unlisted)]
+            answers = self._read_all([Read(source.process, "files", {"path": path}) for source, path in asked])
+            for (source, path), first in zip(asked, answers):
+                try:
+                    source.listed[path] = first if isinstance(first, Refused) else list(self._pages(source.process, path, first))
+                except Refused as refusal:
+                    source.listed[path] = refusal
+
+            for source in sources:
+                source.search_listed(patterns)
+
+    def _copy_small_files(self, sources: Sequence[Source], wanted: Wanted) -> None:
+        """Leaves a file with any problem to `_copy_rest`, which names the problem."""
+        asked, reads = [], []
+        for source in sources:
+            for path, entry in source.entries(wanted):
+                is_small = entry["kind"] == "file" and entry["size"] < FILE_PIECE_BYTES and not entry.get("unsynced")
+                if is_small and not source.write_if_whole(path, entry, source.listed_content(path)):
+                    asked.append((source, path, entry))
+                    reads.append(Read(source.process, "content", {"path": str(path), "version": entry["version"]}))
+
+        for (source, path, entry), content in zip(asked, self._read_all(reads)):
+            source.write_if_whole(path, entry, content)
+
+    def _copy_rest(self, source: Source, wanted: Wanted) -> Copy:
+        process, to, search = source.process, source.to, source.search
         files, problems = [], search.problems
         # Only the agent knows if a match came with the upload, and so is no result.
         if wanted.is_all_results and process.get("result_problem"):
             problems.insert(0, process["result_problem"])
 
-        for path, entry in sorted(search.found.items()):
-            if wanted.is_all_results and entry.get("unchanged_input"):
-                continue
-            if entry["kind"] == "directory":
+        for path, entry in source.entries(wanted):
+            if path in source.written:
+                files.append(to / path)
+            elif entry["kind"] == "directory":
                 (to / path).mkdir(parents=True, exist_ok=True)
             elif entry["kind"] != "file":
                 problems.append(f"`{path}` is a link, a special file, or a name that is not UTF-8")

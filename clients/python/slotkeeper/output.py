@@ -2,33 +2,27 @@
 
 from __future__ import annotations
 
-import base64
-import secrets
 import time
 import warnings
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import PurePath
 from typing import Any
-from urllib.parse import quote, urlencode
 
 from .batches import fit_warnings
-from .jobs import Jobs, job_path, pause
+from .bulk import LOG_PIECE_BYTES, LOG_WAIT, Read, Reads
+from .jobs import pause
 from .runs import Pipeline, chosen_stage, stage_job
 from .transport import Refused, Unavailable
-from .values import (
-    JobRef,
-    given,
-    warn,
-)
+from .values import JobRef, warn
 
-# Seconds for which the leader waits for an agent, and an agent for more output.
-ANSWER_TIMEOUT, LOG_WAIT = 5, 5
+# The most pieces of one log in one request.
+WINDOW_MAX = 16
 UNSYNCED = "may be cut short: the machine restarted before it was synced"
 PROCESS_OR_JOB = "give either a process, or a job with `task` and perhaps `attempt`"
 
 
-class Output(Jobs):
+class Output(Reads):
     """A process is an item of `processes` or `attempts`, or an allocation. The store answers, or else its agent."""
 
     def processes(self, job_id: JobRef, *, stage: str | None = None, task: int | None = None) -> list[dict[str, Any]]:
@@ -184,9 +178,6 @@ class Output(Jobs):
         return found, list(dict.fromkeys(outages))
 
     def _log(self, process: Mapping[str, Any], *, stderr: bool, tail: int | None, follow: bool) -> Iterator[bytes]:
-        options = {"stderr": str(stderr).lower(), "wait": f"{LOG_WAIT if follow else 0}s"}
-        piece = self._read(process, "logs", tail=tail, **options)
-        size = piece["size"]
         gaps: list[str] = []
 
         def note(gap: str, *, is_before_tail: bool = False) -> None:
@@ -195,16 +186,11 @@ class Output(Jobs):
             else:
                 gaps.append(gap)
 
-        is_first = True
-        while True:
+        for number, piece in enumerate(self._pieces(process, stderr=stderr, tail=tail, follow=follow)):
             if removed := piece.get("removed_bytes"):
-                note(f"{removed} bytes of output were removed", is_before_tail=is_first and tail is not None)
+                note(f"{removed} bytes of output were removed", is_before_tail=number == 0 and tail is not None)
             if piece["data"]:
-                yield base64.b64decode(piece["data"])
-            if piece["ended"] or (not follow and piece["next_offset"] >= min(size, piece["size"])):
-                break
-            piece = self._read(process, "logs", offset=piece["next_offset"], **options)
-            is_first = False
+                yield piece["data"]
 
         if lost := piece.get("lost"):
             note(f"{lost['bytes']} bytes of output could not be written", is_before_tail=tail is not None)
@@ -215,25 +201,55 @@ class Output(Jobs):
         if gaps:
             raise Refused({"code": "output_removed", "detail": f"the output is not whole: {'; '.join(gaps)}"})
 
+    def _pieces(self, process: Mapping[str, Any], *, stderr: bool, tail: int | None, follow: bool) -> Iterator[dict[str, Any]]:
+        wait = f"{LOG_WAIT if follow else 0}s"
+        pieces = [self._read(process, "logs", stderr=bool(stderr), tail=tail, wait=wait)]
+        first_size = pieces[0]["size"]
+        while True:
+            for piece in pieces:
+                yield piece
+                end = piece["size"] if follow else min(first_size, piece["size"])
+                if piece["ended"] or (not follow and piece["next_offset"] >= end):
+                    return
+
+            # A small window wastes little if rotation has cut the log into short pieces.
+            window = min(2 * len(pieces), WINDOW_MAX)
+            offset = piece["next_offset"]
+            if offsets := range(offset, end, LOG_PIECE_BYTES)[:window]:
+                pieces = self._successive_pieces(process, offsets, stderr=stderr)
+            else:
+                pieces = [self._read(process, "logs", stderr=bool(stderr), offset=offset, wait=wait)]
+
+    def _successive_pieces(self, process: Mapping[str, Any], offsets: range, *, stderr: bool) -> list[dict[str, Any]]:
+        """At least one. The offsets are a guess that each piece is full, so the pieces after a wrong guess are dropped."""
+        reads = [Read(process, "logs", {"stderr": bool(stderr), "offset": offset}) for offset in offsets]
+        pieces: list[dict[str, Any]] = []
+        for offset, answer in zip(offsets, self._read_all(reads)):
+            if pieces and (isinstance(answer, Refused) or pieces[-1]["next_offset"] != offset):
+                break
+            if isinstance(answer, Refused):
+                raise answer
+            pieces.append(answer)
+        return pieces
+
     def _files(self, process: Mapping[str, Any], path: str) -> Iterator[dict[str, Any]]:
         for number, page in enumerate(self._pages(process, path)):
             if number == 0 and page.get("only_results"):
                 warnings.warn("the machine no longer serves the files, so these are only the stored ones", stacklevel=2)
             yield from page["items"]
 
-    def _pages(self, process: Mapping[str, Any], path: str) -> Iterator[dict[str, Any]]:
-        cursor = None
-        while True:
+    def _pages(self, process: Mapping[str, Any], path: str, first: dict[str, Any] | None = None) -> Iterator[dict[str, Any]]:
+        page = first or self._read(process, "files", path=path)
+        yield page
+        while (cursor := page.get("next_cursor")) is not None:
             page = self._read(process, "files", path=path, cursor=cursor)
             yield page
-            if (cursor := page.get("next_cursor")) is None:
-                return
 
     def _file(self, process: Mapping[str, Any], path: str) -> Iterator[bytes]:
         listing = self._read(process, "files", path=path)
         # A small file comes with its listing.
-        if "content" in listing:
-            yield base64.b64decode(listing["content"])
+        if listing["content"]:
+            yield listing["content"]
         else:
             offset, version = 0, listing["file"]["version"]
             while piece := self._read(process, "content", path=path, offset=offset, version=version):
@@ -242,11 +258,3 @@ class Output(Jobs):
 
         if listing["file"].get("unsynced"):
             raise Refused({"code": "file_unavailable", "detail": f"`{path}` {UNSYNCED}"})
-
-    def _read(self, process: Mapping[str, Any], part: str, **query: object) -> Any:
-        below = f"/{quote(process['allocation_id'], safe='')}/{part}"
-        return self._relayed(process["job_id"], below, task_manager_id=process["task_manager_id"], **query)
-
-    def _relayed(self, job_id: str, below: str, **query: object) -> Any:
-        path = f"{job_path(job_id)}/processes{below}?{urlencode(given(**query))}"
-        return self._retry("GET", path, None, None, ANSWER_TIMEOUT + LOG_WAIT, transfer=secrets.randbits(53))

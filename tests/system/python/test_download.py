@@ -137,11 +137,12 @@ def test_a_broken_copy_leaves_the_local_file_as_it_was(cluster, tree, tmp_path, 
         yield b"half"
         raise Refused({"code": "file_unavailable", "detail": "it has changed"})
 
-    (tmp_path / "a.json").write_text("old")
+    (tmp_path / "out").mkdir()
+    (tmp_path / "out/large").write_text("old")
     monkeypatch.setattr(cluster, "_file", breaking)
     with pytest.raises(Incomplete, match="has changed"):
-        cluster.download(tree, "a.json", to=tmp_path, task=2)
-    assert (names(tmp_path), (tmp_path / "a.json").read_text()) == (["a.json"], "old")
+        cluster.download(tree, "out/large", to=tmp_path, task=2)
+    assert (names(tmp_path), (tmp_path / "out/large").read_text()) == (["out/large"], "old")
 
 
 def test_a_bad_or_incomplete_listing_is_named(cluster, tree, tmp_path, monkeypatch):
