@@ -186,6 +186,8 @@ class Routes:
             "task": [0],
             "ended": ["true"],
             "stderr": ["true"],
+            "task_status": ["waiting", "running"],
+            "fields": self.document["components"]["schemas"]["BatchField"]["enum"],
         }
         values |= known
         assert name in values, f"add telling values for the option `{name}` of {route}"
