@@ -80,6 +80,26 @@ impl Backlog {
         self.kept_for.len() > known
     }
 
+    /// Computes again what a demand competes for. Returns whether that has changed; the demand is then ready.
+    pub(super) fn renew_needs(&mut self, state: &State, ticket: Ticket) -> bool {
+        let Some(known) = self.get(ticket) else { return false };
+        let mut demand = known.clone().with_needs(state, &self.kept_for);
+        let has_changed = known.needs.as_ref().zip(demand.needs.as_ref()).is_some_and(|(before, after)| {
+            (&before.queue, &before.affinity) != (&after.queue, &after.affinity)
+        });
+        if !has_changed {
+            return false;
+        }
+
+        let job = demand.job.clone();
+        demand.status = Status::Ready;
+        self.index(ticket, false);
+        self.demands.insert(ticket, Box::new(demand));
+        self.index(ticket, true);
+        self.relist(state, &job);
+        true
+    }
+
     pub(super) fn len(&self) -> usize {
         self.demands.len()
     }

@@ -20,7 +20,6 @@ pub(super) struct ClassKey {
     pub(super) leaf: usize,
     /// The slots of each part.
     pub(super) sizes: Vec<(Option<ResourceProfile>, DeviceDemand)>,
-    pub(super) launcher: Option<Name>,
     pub(super) image: Option<String>,
     pub(super) lacks_person: bool,
     pub(super) strategy: Option<StrategyName>,

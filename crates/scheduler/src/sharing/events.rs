@@ -63,6 +63,7 @@ impl Scheduler {
     pub fn observe(&mut self, state: &State, events: &[Event]) {
         if events.iter().any(|event| matches!(event, Event::QueuePut { .. } | Event::QueueDeleted { .. })) {
             self.reorder(state);
+            self.renew_affinities(state);
         }
         self.follow_decay(state);
         if events.iter().any(|event| matches!(event, Event::Pool(_))) {
@@ -104,6 +105,15 @@ impl Scheduler {
             self.wake(state, ticket);
         }
         self.note(|changes| changes.is_all = true);
+    }
+
+    /// An affinity names queues, so it follows the tree and the queues that TaskManagers are kept for.
+    fn renew_affinities(&mut self, state: &State) {
+        for ticket in self.backlog.iter().map(Demand::ticket).collect::<Vec<_>>() {
+            if self.backlog.renew_needs(state, ticket) {
+                self.release(state, ticket);
+            }
+        }
     }
 
     fn follow(&mut self, state: &State, event: &Event) {
@@ -317,6 +327,7 @@ impl Scheduler {
         for (ticket, is_valid, absent_until) in
             self.backlog.of_job(id).filter_map(request).collect::<Vec<_>>()
         {
+            self.backlog.renew_needs(state, ticket);
             self.release(state, ticket);
             self.backlog.progress(ticket).feasible_in = None;
             absent_until.into_iter().for_each(|until| self.timers.set(ticket, until));
@@ -333,9 +344,7 @@ impl Scheduler {
         self.note_task_manager(state, id);
         let known = state.task_managers().get(id);
         if known.is_some_and(|known| self.backlog.note_kept_for(known)) {
-            for pending in state.indexes().pending() {
-                self.follow_requirements(state, &pending.job, true);
-            }
+            self.renew_affinities(state);
         }
         if let Some(fleet) = self.empty_fleet.capacity.as_mut().map(Arc::make_mut) {
             match known {

@@ -126,7 +126,7 @@ impl Scheduler {
             }
 
             let (other, other_job) = self.backlog.get(key.arrival.1).zip(state.jobs().get(&key.job))?;
-            if is_holder || self.scope_of(state, other, other_job) == scope {
+            if is_holder || is_same_room(self.scope_of(state, other, other_job).as_ref(), scope.as_ref()) {
                 ahead.push(((!is_holder, key), other.clone()));
             }
             if ahead.len() > STARTS_AHEAD_MAX as usize {
@@ -135,6 +135,14 @@ impl Scheduler {
         }
         ahead.sort_by(|left, right| left.0.cmp(&right.0));
         Some(ahead.into_iter().map(|(_, other)| other).collect())
+    }
+}
+
+/// Whether demand that lacks the one room competes with demand that lacks the other.
+fn is_same_room(left: Option<&Scope>, right: Option<&Scope>) -> bool {
+    match (left, right) {
+        (Some(Scope::Fleet(left)), Some(Scope::Fleet(right))) => left.is_like(right),
+        _ => left == right,
     }
 }
 

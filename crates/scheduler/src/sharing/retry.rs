@@ -9,14 +9,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::affinity::Affinity;
+use super::affinity::{Affinity, Host};
 use super::classes::{ClassId, ClassKey, Obstacle};
 use super::demand::{Status, Ticket};
 use super::job_order::JobKey;
 use super::reservation::{Quota, Reservation, Scope};
 use super::{Inputs, Scheduler};
 use crate::filter::{Part, has_exclusive_requirement};
-use slotkeeper_state::capacity::IndexEntry;
 use slotkeeper_state::{JobId, LogicalTime, Queue, QueueName, State, TaskManagerId};
 
 /// How long changes may keep restarting a pass before it must reach the end.
@@ -68,11 +67,8 @@ pub(super) struct Retries {
     pub(super) unfinished: Option<(LogicalTime, usize)>,
 }
 
-fn entries<'a>(
-    state: &'a State,
-    ids: &'a BTreeSet<TaskManagerId>,
-) -> Vec<(&'a TaskManagerId, &'a IndexEntry)> {
-    ids.iter().filter_map(|id| Some((id, state.indexes().capacity().seat(id)?))).collect()
+fn hosts<'a>(state: &'a State, ids: &'a BTreeSet<TaskManagerId>) -> Vec<Host<'a>> {
+    ids.iter().filter_map(|id| Host::find(state, id)).collect()
 }
 
 /// How a demand is blocked.
@@ -191,7 +187,6 @@ impl Scheduler {
         let key = ClassKey {
             leaf,
             sizes: parts.iter().map(size).collect(),
-            launcher: part.launcher().cloned(),
             image: part.work.and_then(|work| work.image()).map(str::to_owned),
             lacks_person: part.queue.lacks_person,
             strategy: part.rules.strategy.clone(),
@@ -247,9 +242,11 @@ impl Scheduler {
         let part = *self.backlog.get(place.arrival.1)?.parts(state, job, 1).first()?;
         let is_in_the_way = |known: &&Reservation| match &known.scope {
             Scope::Quota(quota) => quota.covers(state, job),
-            Scope::Fleet(_) | Scope::Slots(_) => known.plan.reserved.keys().any(|reserved| {
-                state.indexes().capacity().seat(reserved).is_some_and(|entry| id.0.admits(reserved, entry))
-            }),
+            Scope::Fleet(_) | Scope::Slots(_) => known
+                .plan
+                .reserved
+                .keys()
+                .any(|reserved| Host::find(state, reserved).is_some_and(|host| id.0.admits(&host))),
         };
         let has_start = |known: &&Reservation| known.plan.start.is_some();
         let passable: Vec<_> = self.reservations.iter().filter(has_start).filter(is_in_the_way).collect();
@@ -293,12 +290,12 @@ impl Scheduler {
     fn end_outdated_reservations(&mut self, state: &State) {
         let changes = &self.retries.changes;
         let tree = &self.backlog.tree;
-        let freed = entries(state, &changes.freed);
+        let freed = hosts(state, &changes.freed);
         let is_outdated = |known: &&Reservation| {
             changes.is_all
                 || match &known.scope {
                     Scope::Fleet(affinity) => {
-                        changes.is_fleet || freed.iter().any(|(id, entry)| affinity.admits(id, entry))
+                        changes.is_fleet || freed.iter().any(|host| affinity.admits(host))
                     }
                     Scope::Quota(Quota { queue: None, .. }) => {
                         !changes.freed.is_empty() || !changes.queues.is_empty()
@@ -320,13 +317,11 @@ impl Scheduler {
     /// Wakes the demand whose feasibility or share the fleet decides, or all demand.
     fn follow_fleet(&mut self, state: &State, changes: &Changes) {
         self.empty_fleet.version += 1;
-        let changed = entries(state, &changes.freed);
+        let changed = hosts(state, &changes.freed);
         let is_anywhere = changes.is_all || state.has_lenders() || changed.len() < changes.freed.len();
         let may_help = |ticket: &&Ticket| {
             let needs = self.backlog.get(**ticket).and_then(|demand| demand.needs.as_ref());
-            is_anywhere
-                || needs
-                    .is_none_or(|needs| changed.iter().any(|(id, entry)| needs.affinity.admits(id, entry)))
+            is_anywhere || needs.is_none_or(|needs| changed.iter().any(|host| needs.affinity.admits(host)))
         };
         let blocked =
             self.backlog.blocked.members.iter().filter(|(_, (_, place))| changes.is_all || place.share > 0);
@@ -343,8 +338,8 @@ impl Scheduler {
     }
 
     fn wake_classes(&mut self, state: &State, changes: &Changes) {
-        let freed = entries(state, &changes.freed);
-        let unreserved = entries(state, &changes.unreserved);
+        let freed = hosts(state, &changes.freed);
+        let unreserved = hosts(state, &changes.unreserved);
         let tree = &self.backlog.tree;
         let blocked = &mut self.backlog.blocked;
         let mut woken = Vec::new();
@@ -353,8 +348,8 @@ impl Scheduler {
         let concerns_queues = is_lent || blocked.by_leaf.keys().any(is_related);
         for (affinity, classes) in &mut blocked.by_affinity {
             let usable: Vec<_> =
-                freed.iter().filter(|(id, entry)| affinity.admits(id, entry)).take(COMPARED_MAX).collect();
-            let is_unreserved = unreserved.iter().any(|(id, entry)| affinity.admits(id, entry));
+                freed.iter().filter(|host| affinity.admits(host)).take(COMPARED_MAX).collect();
+            let is_unreserved = unreserved.iter().any(|host| affinity.admits(host));
             if !usable.is_empty() {
                 self.retries.headless.insert(affinity.clone());
             } else if !is_unreserved && !concerns_queues {
@@ -364,7 +359,7 @@ impl Scheduler {
                 let gain = if usable.len() == COMPARED_MAX {
                     u32::MAX
                 } else {
-                    usable.iter().map(|(_, entry)| key.fits(&entry.shape)).sum()
+                    usable.iter().map(|host| key.fits(&host.entry.shape)).sum()
                 };
                 class.obstacle.room = class.obstacle.room.saturating_add(gain);
                 let has_quota = class.obstacle.is_limited && (is_lent || is_related(&key.leaf));

@@ -1,5 +1,6 @@
 //! Answers a request without a wait ahead of the order, if no waiting demand could lose by it.
 
+use super::affinity::Host;
 use super::demand::Kind;
 use super::{Decision, Inputs, Scheduler};
 use slotkeeper_state::quota::LimitKind;
@@ -41,8 +42,7 @@ impl Scheduler {
         let is_contested = |Placement { task_manager: id, .. }: &Placement| {
             let mut rivals =
                 self.backlog.ready_affinities.keys().chain(self.backlog.blocked.by_affinity.keys());
-            let entry = state.indexes().capacity().seat(id);
-            entry.is_some_and(|entry| rivals.any(|rival| rival.admits(id, entry)))
+            Host::find(state, id).is_some_and(|host| rivals.any(|rival| rival.admits(&host)))
         };
         // The sweep may end a claim, and so free the room that the request lacks.
         let is_whole = u32::try_from(answer.placements.len()) == Ok(request.slots);
@@ -78,11 +78,9 @@ impl Scheduler {
             let answer = self.answer(inputs, request, job, &binding);
 
             let is_contested = |Placement { task_manager: id, .. }: &Placement| {
-                let entry = state.indexes().capacity().seat(id);
+                let mut rivals = self.backlog.ready_affinities.keys();
                 shares_quota
-                    || entry.is_some_and(|entry| {
-                        self.backlog.ready_affinities.keys().any(|ready| ready.admits(id, entry))
-                    })
+                    || Host::find(state, id).is_some_and(|host| rivals.any(|rival| rival.admits(&host)))
             };
             if !answer.placements.iter().any(is_contested) {
                 let decision = Decision::Answer(ticket, answer);
