@@ -10,13 +10,13 @@ use std::sync::Arc;
 use super::affinity::Affinity;
 use super::classes::{Classes, count};
 use super::demand::{Arrival, Demand, Kind, Progress, Status, Ticket};
-use super::estimates::{Estimates, Lifetime};
+use super::estimates::{Certainty, Estimates};
 use super::job_order::{JobKey, in_parts};
 use super::past_use::owner_share;
 use super::ready_profiles::ReadyProfiles;
 use super::tree::{Tree, dominant_share};
 use crate::workload::Workload;
-use slotkeeper_state::{CowMap, Job, JobId, QueueName, RequirementName, State};
+use slotkeeper_state::{CowMap, Job, JobId, Name, QueueName, RequirementName, State};
 
 #[derive(Debug, Clone, Default)]
 struct JobEntry {
@@ -38,8 +38,6 @@ pub(super) struct Backlog {
     /// What the ready demand that may wait competes for.
     pub(super) ready_affinities: BTreeMap<Arc<Affinity>, usize>,
     pub(super) ready_queues: BTreeMap<QueueName, usize>,
-    /// The lifetimes of the ready demand that could backfill.
-    pub(super) ready_lifetimes: BTreeMap<Lifetime, usize>,
     pub(super) ready_count: usize,
     /// The demands that may wait.
     pub(super) waiting_count: usize,
@@ -245,9 +243,6 @@ impl Backlog {
                 let entry = self.jobs.get_mut(&demand.job).expect("a demand's job has an entry");
                 put(&mut entry.ready, demand.arrival, is_present);
                 self.profiles.count(&demand.profile, is_present);
-                if !demand.lifetime.is_service() {
-                    count(&mut self.ready_lifetimes, &demand.lifetime, is_present);
-                }
             }
         }
     }
@@ -283,7 +278,7 @@ impl Backlog {
         if entry.listed != place {
             // The new key goes in first, so that the leaf is not idle in between.
             if let Some((leaf, key)) = &place {
-                self.tree.insert(*leaf, key.clone());
+                self.tree.insert(state, *leaf, key.clone());
             }
             if let Some((leaf, key)) = std::mem::replace(&mut entry.listed, place) {
                 self.tree.remove(leaf, &key);
@@ -340,8 +335,31 @@ impl Backlog {
         changed
     }
 
+    /// The use of an owner in a leaf has changed. Without `only`, that of any owner may have.
+    pub(super) fn follow_owners(&mut self, state: &State, only: Option<(usize, &Name)>) {
+        self.tree.follow_owners(state, only);
+        self.blocked.follow_owners(state, only);
+    }
+
+    /// Estimates the first demand of each class again. Returns the number of classes.
+    pub(super) fn renew_estimates(&mut self, state: &State) -> u64 {
+        let firsts = self.blocked.all().filter_map(|class| class.first());
+        let firsts: Vec<_> = firsts.map(|place| (place.ticket(), place.lifetime)).collect();
+
+        for (ticket, known) in firsts.iter().filter(|(_, known)| known.certainty == Certainty::Estimate) {
+            let demand = self.demands.get_mut(ticket).expect("a blocked demand waits");
+            demand.estimate(state, &self.estimates);
+            if demand.lifetime != *known {
+                self.blocked.set_lifetime(*ticket, demand.lifetime);
+            }
+        }
+        firsts.len() as u64
+    }
+
     /// The fleet's totals have changed, and with them the shares of jobs in `fair` leaves.
     pub(super) fn update_shares(&mut self, state: &State) {
+        self.follow_owners(state, None);
+
         // Past use has no share of an empty fleet, and gets one again.
         let counts_past = state.usage_half_life_ms() > 0;
         let has_share =

@@ -38,7 +38,6 @@ impl Scheduler {
         // Until its victims have ended, the free quota may be that of another claim.
         let has_own_quota = is_claimant && victims_for(state, &demand.job).next().is_none();
         let mut binding = Binding { has_own_quota, ..Binding::default() };
-        let delay_ms = state.settings().scheduling.reservation_delay_ms;
         let keeper = keeper_of(state, demand, job);
         let place = self.backlog.place(state, demand);
         let mut own_slots = None;
@@ -63,9 +62,8 @@ impl Scheduler {
             } else {
                 let Some(holder) = self.backlog.get(reservation.holder) else { continue };
                 let (Some(own), Some(ahead)) = (&place, self.backlog.place(state, holder)) else { continue };
-                let is_due =
-                    is_slots || now >= holder.since.after(delay_ms) || own.1.priority > ahead.1.priority;
-                is_due && !self.backlog.tree.precedes(state, (own.0, &own.1), (ahead.0, &ahead.1))
+                reservation.is_due(state, now, own.1.priority > ahead.1.priority)
+                    && !self.backlog.tree.precedes(state, (own.0, &own.1), (ahead.0, &ahead.1))
             };
             match &reservation.scope {
                 _ if !binds || reservation.lets_backfill(state, &demand.job, demand.lifetime, now) => {}

@@ -100,7 +100,8 @@ impl Scheduler {
     /// Recomputes the place of all demand.
     pub(super) fn reorder(&mut self, state: &State) {
         self.backlog.rebuild(state);
-        // The classes name leaves of the old tree.
+        // The classes and the pulls name leaves of the old tree.
+        self.pulls = Default::default();
         while let Some(&ticket) = self.backlog.blocked.members.keys().next() {
             self.wake(state, ticket);
         }
@@ -275,9 +276,14 @@ impl Scheduler {
 
     fn follow_use(&mut self, state: &State, id: &JobId) {
         self.requests.last_refusal = None;
-        let Some(job) = state.jobs().get(id) else { return };
+        // The owner of a job that has gone is not known.
+        let Some(job) = state.jobs().get(id) else { return self.backlog.follow_owners(state, None) };
         if let Some(leaf) = self.backlog.tree.find(&job.queue) {
             self.backlog.tree.touch(leaf);
+            if let Some(owner) = job.owner.as_ref().filter(|_| self.backlog.tree.is_fair(leaf)) {
+                self.backlog.follow_owners(state, Some((leaf, owner)));
+            }
+            self.review_pulls(leaf);
         }
         if job.requirements.is_empty() {
             self.backlog.relist(state, id);
@@ -314,6 +320,9 @@ impl Scheduler {
         }
         self.follow_requirements(state, id, true);
         if state.jobs().get(id).is_some_and(|job| job.usage.slots > 0) {
+            // Its slots may have another owner or queue now.
+            self.backlog.follow_owners(state, None);
+
             // Its time limit may have changed, and with it the start of a reservation.
             let planned = self.reservations.iter().filter(|known| known.plan.start.is_some());
             for holder in planned.map(|known| known.holder).collect::<Vec<_>>() {

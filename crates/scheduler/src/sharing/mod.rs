@@ -13,7 +13,8 @@
 //! 3. If it does not fit, `blocked` sets it aside. It may get a `reservation`, or `preemption` may revoke
 //!    `victims` for it, whose room its entry in `claims` keeps. A reservation follows a `timeline` of the
 //!    ends that `estimates` expects.
-//! 4. After a change that can help its group in `classes`, `retry` makes it ready again.
+//! 4. It waits in one of the `classes`. After a change that can help it, `retry` makes it ready again. Freed
+//!    room does not wake all demand that fits: `pull` wakes the first for which there are `openings`.
 //!
 //! Beside that, `provision` finds the workers that demand needs, `explain` says why it waits, and
 //! `expected_start` for how long. `moves` replaces slots, `past_use` adds to the shares, and `optimal` pauses
@@ -34,12 +35,14 @@ mod guarantees;
 mod job_order;
 mod moves;
 mod notices;
+mod openings;
 mod optimal;
 mod outlook;
 mod pass;
 mod past_use;
 mod preemption;
 mod provision;
+mod pull;
 mod ready_profiles;
 mod requests;
 mod reservation;
@@ -118,6 +121,7 @@ pub struct Scheduler {
 
     // When demand is tried again.
     retries: retry::Retries,
+    pulls: pull::Pulls,
     restarts: restarts::Restarts,
     timers: timers::Timers<Ticket>,
     advising: Advising,
@@ -140,6 +144,7 @@ impl Scheduler {
             empty_fleet: EmptyFleet::default(),
             starting: StartingWorkers { last_order: claims::last_order(state), forecast: None },
             retries: Default::default(),
+            pulls: Default::default(),
             restarts: Default::default(),
             timers: Default::default(),
             advising: Advising::default(),

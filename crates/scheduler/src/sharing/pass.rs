@@ -69,12 +69,13 @@ impl Scheduler {
             if let Some(decision) = self.begin_sweep(inputs).or_else(|| self.next_move(inputs)) {
                 return Some(decision);
             }
-            self.take_in_changes(state, now);
+            self.take_in_changes(inputs);
             if let Some(answer) = self.answer_at_once(inputs) {
                 return Some(answer);
             }
 
             let Some(ticket) = self.next_to_try(inputs) else {
+                self.end_pulls(state);
                 self.retries.unfinished = None;
                 if !self.retries.changes.is_empty() {
                     continue;
@@ -128,8 +129,10 @@ impl Scheduler {
 
         // Demand without room must still be tried if it can revoke slots, or claim a starting worker.
         let needs_free_room = !self.preemptions.is_sweeping() && self.starting.last_order.is_none();
-        if needs_free_room && !self.may_fit(inputs) {
-            return self.requests.finals.first().copied();
+        while needs_free_room && !self.backlog.profiles.may_fit(inputs.state.indexes().capacity()) {
+            if !self.pull_past_ready(inputs) {
+                return self.requests.finals.first().copied();
+            }
         }
 
         match self.backlog.tree.first(inputs.state)? {

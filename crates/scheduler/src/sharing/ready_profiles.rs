@@ -2,12 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::demand::Status;
-use super::reservation::{Reservation, Scope};
-use super::{Inputs, Scheduler};
-use crate::blocklist::Reserved;
 use slotkeeper_state::ResourceProfile;
-use slotkeeper_state::capacity::{Availability, Capacity};
+use slotkeeper_state::capacity::Capacity;
 
 /// Above this many profiles, checking each for room costs more than it saves. Their lower bound is checked.
 const CHECKED_MAX: usize = 64;
@@ -50,10 +46,6 @@ impl ReadyProfiles {
         self.growths += 1;
     }
 
-    fn are_many(&self) -> bool {
-        self.entries.len() > CHECKED_MAX
-    }
-
     fn any_has_room(&mut self, capacity: &Capacity) -> bool {
         self.entries.iter_mut().any(|(profile, entry)| {
             let has_room =
@@ -63,73 +55,25 @@ impl ReadyProfiles {
         })
     }
 
-    fn bound_has_room(&mut self, capacity: &Capacity, reserved: &[&Reserved]) -> bool {
+    fn bound_has_room(&mut self, capacity: &Capacity) -> bool {
         if self.lower_bound.is_none() || self.removals * STALE_SHARE > self.entries.len() {
             let profiles = self.entries.keys().flatten().cloned();
             self.lower_bound = profiles.reduce(|bound, profile| bound.minimum(&profile));
             self.removals = 0;
         }
-        has_room(capacity, self.lower_bound.as_ref(), reserved)
-            || (self.entries.contains_key(&None) && has_room(capacity, None, reserved))
+
+        let has_room = |profile| capacity.slots_possible(profile, 1) > 0;
+        has_room(self.lower_bound.as_ref()) || (self.entries.contains_key(&None) && has_room(None))
     }
-}
 
-/// Whether a slot fits beside the reservations. Of two on one TaskManager, the later one counts.
-fn has_room(capacity: &Capacity, profile: Option<&ResourceProfile>, reserved: &[&Reserved]) -> bool {
-    let spares: BTreeMap<_, _> = reserved.iter().copied().flatten().collect();
-    let withheld = spares.into_iter().filter_map(|(id, spare)| {
-        let entry = capacity.seat(id).filter(|entry| entry.standing == Availability::Active)?;
-        let allowed = spare.as_ref().map_or(0, |spare| spare.slots_possible(profile));
-        Some(entry.shape.slots_possible(profile).saturating_sub(allowed))
-    });
-    let withheld = withheld.fold(0, u32::saturating_add);
-    withheld == u32::MAX || capacity.slots_possible(profile, withheld + 1) > withheld
-}
-
-impl Scheduler {
     /// Whether a slot of some ready demand may fit somewhere.
-    pub(super) fn may_fit(&mut self, inputs: Inputs<'_>) -> bool {
-        let capacity = inputs.state.indexes().capacity();
+    pub(super) fn may_fit(&mut self, capacity: &Capacity) -> bool {
         if capacity.open().is_empty() {
-            return false;
+            false
+        } else if self.entries.len() > CHECKED_MAX {
+            self.bound_has_room(capacity)
+        } else {
+            self.any_has_room(capacity)
         }
-        if !self.backlog.profiles.are_many() {
-            return self.backlog.profiles.any_has_room(capacity);
-        }
-        if !self.backlog.profiles.bound_has_room(capacity, &[]) {
-            return false;
-        }
-        let binding = self.reservations_that_bind_all(inputs);
-        let reserved: Vec<_> =
-            binding.into_iter().map(|index| &self.reservations[index].plan.reserved).collect();
-        reserved.is_empty() || self.backlog.profiles.bound_has_room(capacity, &reserved)
-    }
-
-    /// The reservations that bind the first ready demand, and that no demand behind it can pass: not as a
-    /// claim, not with what its queue keeps from lending, and not by backfilling.
-    fn reservations_that_bind_all(&mut self, inputs: Inputs<'_>) -> Vec<usize> {
-        let Inputs { state, now, .. } = inputs;
-        let lifetimes = &self.backlog.ready_lifetimes;
-        let is_plain = |known: &Reservation| {
-            !matches!(known.scope, Scope::Slots(_))
-                && !lifetimes.keys().any(|lifetime| known.has_time_for(*lifetime, now))
-        };
-        if state.has_lenders() || !self.claims.is_empty() || !self.reservations.iter().all(is_plain) {
-            return Vec::new();
-        }
-        let first = self.backlog.tree.first(state).map(|(first, _)| first);
-        let Some(first) = first.and_then(|ticket| self.backlog.get(ticket)).cloned() else {
-            return Vec::new();
-        };
-        let Some(job) = state.jobs().get(&first.job) else { return Vec::new() };
-        let delay_ms = state.settings().scheduling.reservation_delay_ms;
-        let mut binding = self.binding(inputs, &first, job).fleet;
-        // Before its delay is over, a reservation binds only lower priorities.
-        binding.retain(|index| {
-            let holder = self.backlog.get(self.reservations[*index].holder);
-            holder
-                .is_some_and(|holder| holder.status == Status::Blocked && now >= holder.since.after(delay_ms))
-        });
-        binding
     }
 }

@@ -86,6 +86,12 @@ impl Plan {
 }
 
 impl Reservation {
+    /// Whether it binds demand behind its holder yet. A lower priority is bound without the delay.
+    pub(super) fn is_due(&self, state: &State, now: LogicalTime, has_lower_priority: bool) -> bool {
+        let delay_ms = state.settings().scheduling.reservation_delay_ms;
+        has_lower_priority || matches!(self.scope, Scope::Slots(_)) || now >= self.since.after(delay_ms)
+    }
+
     pub(super) fn lets_backfill(
         &self,
         state: &State,

@@ -1,7 +1,8 @@
 //! Which demand is tried again after a change.
 //!
-//! - Freed room wakes the classes that fit into it, if they may have enough now.
-//! - A lower use of a queue wakes the classes that its limits or its rank have held back.
+//! - Freed room is offered to the groups of classes that can use it, and each of them starts a `pull`.
+//! - A lower use of a queue wakes the classes that its limits have held back. It can also put the queue ahead
+//!   of a reservation, so the reserved room is offered to its groups.
 //! - A reservation is computed again when a TaskManager that it could use changes.
 //! - If changes have kept the pass from its end for a second, they wait for that end. Otherwise demand behind
 //!   thousands of blocked ones would get no turn.
@@ -10,18 +11,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::affinity::{Affinity, Host};
-use super::classes::{ClassId, ClassKey, Obstacle};
+use super::backlog::Backlog;
+use super::classes::{ClassId, ClassKey, Entrant, Obstacle};
 use super::demand::{Status, Ticket};
 use super::job_order::JobKey;
+use super::openings::Offer;
 use super::reservation::{Quota, Reservation, Scope};
 use super::{Inputs, Scheduler};
 use crate::filter::{Part, has_exclusive_requirement};
-use slotkeeper_state::{JobId, LogicalTime, Queue, QueueName, State, TaskManagerId};
+use slotkeeper_state::{Job, JobId, LogicalTime, Queue, QueueName, State, TaskManagerId};
 
 /// How long changes may keep restarting a pass before it must reach the end.
 const RESTARTING_MAX_MS: u64 = 1_000;
-/// With more changed TaskManagers, trying a class costs less than comparing it with each.
-const COMPARED_MAX: usize = 32;
 /// The demands of a class that are woken at a time to backfill.
 const BACKFILLS_MAX: usize = 64;
 /// How long after a change demand without an expected start is tried again. Each try computes a timeline.
@@ -150,6 +151,7 @@ impl Scheduler {
 
     /// The result of `ticket` says nothing of the demand behind it.
     pub(super) fn pass_on(&mut self, state: &State, ticket: Ticket) {
+        self.pulls.note_result(ticket);
         self.retries.headless.extend(self.retries.heads.remove(&ticket));
         if let Some(id) = self.retries.classes.remove(&ticket)
             && let Some(first) = self.backlog.blocked.get(&id).and_then(|class| class.first())
@@ -158,9 +160,9 @@ impl Scheduler {
         }
     }
 
-    fn wake_for_class(&mut self, state: &State, ticket: Ticket) {
-        if let Some((id, _)) = self.backlog.blocked.members.get(&ticket) {
-            self.retries.classes.insert(ticket, id.clone());
+    pub(super) fn wake_for_class(&mut self, state: &State, ticket: Ticket) {
+        if let Some(id) = self.backlog.blocked.note_try(ticket) {
+            self.retries.classes.insert(ticket, id);
             self.wake(state, ticket);
         }
     }
@@ -196,16 +198,11 @@ impl Scheduler {
         };
         let id = (demand.needs.as_ref()?.affinity.clone(), Arc::new(key));
         let slots = part.slots;
-        let most = self.backlog.blocked.get(&id).map_or(slots, |class| class.most_slots().max(slots));
-        let room = self.placer(inputs, &Queue::default(), &[]).context(part).slots_possible(most);
-        let is_limited = !state.headrooms(job).is_empty() && (room > 0 || !may_reserve);
+        let obstacle = self.obstacle(inputs, (&id, job), part, may_reserve);
+        let room = obstacle.room;
         self.backlog.set_status(state, ticket, Status::Blocked);
-        self.backlog.blocked.insert(
-            id.clone(),
-            place.clone(),
-            slots,
-            Obstacle { room, is_limited, may_reserve },
-        );
+        let entrant = Entrant { queue: &job.queue, place: place.clone(), slots, obstacle };
+        self.backlog.blocked.insert(state, id.clone(), entrant);
         if may_reserve {
             self.retries.heads.remove(&ticket);
         }
@@ -229,6 +226,30 @@ impl Scheduler {
         }
         self.pass_on(state, ticket);
         Some(())
+    }
+
+    /// What keeps `part` and the other demand of its class from a grant.
+    fn obstacle(
+        &self,
+        inputs: Inputs<'_>,
+        (id, job): (&ClassId, &Job),
+        part: Part<'_>,
+        may_reserve: bool,
+    ) -> Obstacle {
+        let class = self.backlog.blocked.get(id);
+        let most = class.map_or(part.slots, |class| class.most_slots().max(part.slots));
+        let is_enough = |slots| part.slots <= slots || class.is_some_and(|class| class.has_up_to(slots));
+        let no_quota = Queue::default();
+        let room = self.placer(inputs, &no_quota, &[]).context(part).slots_possible(most);
+
+        // If there is enough room outside all reservations, something else is in the way.
+        let has_open_room = || {
+            let reserved: Vec<_> = self.reservations.iter().map(|known| &known.plan.reserved).collect();
+            is_enough(self.placer(inputs, &no_quota, &reserved).context(part).slots_possible(most))
+        };
+        let may_reserve_quota = !may_reserve && !inputs.state.headrooms(job).is_empty();
+        let is_limited = may_reserve_quota || (is_enough(room) && has_open_room());
+        Obstacle { room, is_limited, may_reserve }
     }
 
     /// The shortest demands of a class behind `place` that have room, and may pass a reservation.
@@ -267,7 +288,8 @@ impl Scheduler {
         Some(short.into_iter().take(BACKFILLS_MAX).map(|key| key.arrival.1).collect())
     }
 
-    pub(super) fn take_in_changes(&mut self, state: &State, now: LogicalTime) {
+    pub(super) fn take_in_changes(&mut self, inputs: Inputs<'_>) {
+        let Inputs { state, now, .. } = inputs;
         // A pass that has made as many tries as there are demands counts as finished.
         let since = match self.retries.unfinished {
             Some((since, tries)) if tries < self.backlog.len() => since,
@@ -275,13 +297,15 @@ impl Scheduler {
         };
         if !self.retries.changes.is_empty() && now <= since.after(RESTARTING_MAX_MS) {
             self.retries.unfinished = Some((since, 0));
+            self.backlog.blocked.changes += 1;
             self.end_outdated_reservations(state);
             let changes = std::mem::take(&mut self.retries.changes);
             if changes.is_all || changes.is_fleet {
                 self.follow_fleet(state, &changes);
             }
-            self.wake_classes(state, &changes);
+            self.offer_changes(state, &changes);
         }
+        self.pull(inputs);
         while let Some(affinity) = self.retries.headless.pop_first() {
             self.wake_head(state, affinity);
         }
@@ -337,37 +361,39 @@ impl Scheduler {
         self.backlog.update_shares(state);
     }
 
-    fn wake_classes(&mut self, state: &State, changes: &Changes) {
+    fn offer_changes(&mut self, state: &State, changes: &Changes) {
+        let Self { backlog: Backlog { tree, blocked, .. }, reservations, retries, pulls, .. } = self;
+        let is_lent = state.has_lenders() && !(changes.freed.is_empty() && changes.queues.is_empty());
+        let has_lower_use = |leaf: &usize| is_lent || changes.queues.contains(&tree.top(*leaf));
+        let concerns_queues = blocked.by_leaf.keys().any(has_lower_use);
+
         let freed = hosts(state, &changes.freed);
         let unreserved = hosts(state, &changes.unreserved);
-        let tree = &self.backlog.tree;
-        let blocked = &mut self.backlog.blocked;
+        let mut reserved = Vec::new();
+        if concerns_queues {
+            let ids = reservations.iter().flat_map(|known| known.plan.reserved.keys());
+            reserved.extend(ids.filter_map(|id| Host::find(state, id)));
+        }
+
         let mut woken = Vec::new();
-        let is_lent = state.has_lenders() && !(changes.freed.is_empty() && changes.queues.is_empty());
-        let is_related = |leaf: &usize| changes.queues.contains(&tree.top(*leaf));
-        let concerns_queues = is_lent || blocked.by_leaf.keys().any(is_related);
-        for (affinity, classes) in &mut blocked.by_affinity {
-            let usable: Vec<_> =
-                freed.iter().filter(|host| affinity.admits(host)).take(COMPARED_MAX).collect();
-            let is_unreserved = unreserved.iter().any(|host| affinity.admits(host));
-            if !usable.is_empty() {
-                self.retries.headless.insert(affinity.clone());
-            } else if !is_unreserved && !concerns_queues {
+        for (affinity, groups) in &blocked.by_affinity {
+            let [freed, unreserved, reserved] = [&freed, &unreserved, &reserved]
+                .map(|hosts| hosts.iter().filter(|host| affinity.admits(host)).collect::<Vec<_>>());
+            if !freed.is_empty() {
+                retries.headless.insert(affinity.clone());
+            } else if unreserved.is_empty() && !concerns_queues {
                 continue;
             }
-            for (key, class) in classes {
-                let gain = if usable.len() == COMPARED_MAX {
-                    u32::MAX
-                } else {
-                    usable.iter().map(|host| key.fits(&host.entry.shape)).sum()
-                };
-                class.obstacle.room = class.obstacle.room.saturating_add(gain);
-                let has_quota = class.obstacle.is_limited && (is_lent || is_related(&key.leaf));
-                // A lower use of its queue can put the class ahead of a reservation that has bound it.
-                let has_gained = gain > 0 || is_unreserved || is_related(&key.leaf);
-                if has_quota || (has_gained && class.has_up_to(class.obstacle.room)) {
-                    woken.extend(class.first().map(|first| first.arrival.1));
+
+            for (leaf, group) in groups {
+                let mut offer = Offer::default();
+                offer.add_freed(group, &freed);
+                offer.add_reserved(group, &unreserved);
+                if has_lower_use(leaf) {
+                    offer.add_reserved(group, &reserved);
+                    woken.extend(group.limited().filter_map(|class| class.first()).map(JobKey::ticket));
                 }
+                pulls.offer((affinity.clone(), *leaf), offer, blocked.changes);
             }
         }
         woken.into_iter().for_each(|ticket| self.wake_for_class(state, ticket));
@@ -375,13 +401,13 @@ impl Scheduler {
 
     /// Wakes the first blocked demand of an affinity, which is to reserve.
     fn wake_head(&mut self, state: &State, affinity: Arc<Affinity>) {
-        let classes = self.backlog.blocked.by_affinity.get(&affinity).into_iter().flatten();
-        let firsts = classes
-            .filter(|(_, class)| class.obstacle.may_reserve)
-            .filter_map(|(key, class)| Some((key.leaf, class.first()?)));
+        let groups = self.backlog.blocked.by_affinity.get(&affinity).into_iter().flatten();
+        let firsts = groups.filter_map(|(leaf, group)| {
+            Some((*leaf, group.firsts.first_where(|_, number| group.classes[&number].obstacle.may_reserve)?))
+        });
         let head = firsts
             .reduce(|best, other| if self.backlog.tree.precedes(state, other, best) { other } else { best });
-        if let Some(ticket) = head.map(|(_, place)| place.arrival.1) {
+        if let Some(ticket) = head.map(|(_, place)| place.ticket()) {
             self.retries.heads.insert(ticket, affinity);
             self.wake_for_class(state, ticket);
         }

@@ -12,10 +12,10 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::demand::{Arrival, Ticket};
-use super::job_order::{JobKey, ReadyJobs};
+use super::job_order::{JobKey, JobOrder};
 use super::past_use::past_share;
 use slotkeeper_state::{
-    Amounts, JobOrdering, Queue, QueueName, Resource, ResourceLimit, ResourceSum, State, Usage,
+    Amounts, JobOrdering, Name, Queue, QueueName, Resource, ResourceLimit, ResourceSum, State, Usage,
 };
 
 const ROOT: usize = 0;
@@ -41,7 +41,8 @@ struct Node {
     kept: ResourceLimit,
     kept_below: ResourceLimit,
     is_fair: bool,
-    jobs: ReadyJobs,
+    /// The jobs with ready demand.
+    jobs: JobOrder<()>,
     is_stale: bool,
     rank: Rank,
     oldest: Arrival,
@@ -55,10 +56,6 @@ struct Node {
 impl Node {
     fn is_active(&self) -> bool {
         self.jobs.len() > 0 || !self.active.is_empty()
-    }
-
-    fn first_job(&self, state: &State) -> Option<&JobKey> {
-        self.jobs.first(state, self.name.as_ref()?)
     }
 }
 
@@ -241,10 +238,20 @@ impl Tree {
         self.update_path(leaf, false);
     }
 
-    pub(super) fn insert(&mut self, leaf: usize, key: JobKey) {
+    /// See [`JobOrder::follow_use`]. Without `only`, it moves all owners of all leaves.
+    pub(super) fn follow_owners(&mut self, state: &State, only: Option<(usize, &Name)>) {
+        let leaves = only.map_or(0..self.nodes.len(), |(leaf, _)| leaf..leaf + 1);
+        for node in &mut self.nodes[leaves] {
+            if let Some(queue) = &node.name {
+                node.jobs.follow_use(state, queue, only.map(|(_, owner)| owner));
+            }
+        }
+    }
+
+    pub(super) fn insert(&mut self, state: &State, leaf: usize, key: JobKey) {
         let node = &mut self.nodes[leaf];
         let was_active = node.is_active();
-        node.jobs.insert(key);
+        node.jobs.insert(state, node.name.as_ref().expect("the root has no jobs"), key, ());
         self.update_path(leaf, !was_active);
     }
 
@@ -295,7 +302,7 @@ impl Tree {
         }
         self.current = Some(index);
         let node = &self.nodes[index];
-        let first = node.first_job(state)?;
+        let first = node.jobs.first()?;
         Some((first.arrival.1, node.jobs.shortest(first.priority).map(|key| key.arrival.1)))
     }
 
@@ -310,13 +317,19 @@ impl Tree {
             let Some(queue) = &self.nodes[left.0].name else { return false };
             return left.1.rank(state, queue) < right.1.rank(state, queue);
         }
-        let [left_path, right_path] = [left.0, right.0].map(|leaf| self.path(leaf).collect::<Vec<_>>());
+        self.compare_leaves(state, left.0, right.0).then(left.1.arrival.cmp(&right.1.arrival)).is_lt()
+    }
+
+    /// The order of two different leaves. If they are equal, the earlier demand goes first.
+    pub(super) fn compare_leaves(&mut self, state: &State, left: usize, right: usize) -> Ordering {
+        let [left_path, right_path] = [left, right].map(|leaf| self.path(leaf).collect::<Vec<_>>());
         let mut pairs = left_path.into_iter().rev().zip(right_path.into_iter().rev());
-        let Some(siblings) = pairs.find(|(left, right)| left != right) else { return false };
+        let Some(siblings) = pairs.find(|(left, right)| left != right) else { return Ordering::Greater };
+
         self.follow_fleet(state);
         self.refresh(state, siblings.0);
         self.refresh(state, siblings.1);
-        (self.nodes[siblings.0].rank, left.1.arrival) < (self.nodes[siblings.1].rank, right.1.arrival)
+        self.nodes[siblings.0].rank.partial_cmp(&self.nodes[siblings.1].rank).unwrap_or(Ordering::Equal)
     }
 
     /// Marks the ranks that a change of the fleet's totals, or of what is exhausted, outdates.
@@ -360,7 +373,7 @@ impl Tree {
         let (dominant, oldest) = if node.children.is_empty() {
             shares
                 .extend(self.totals.iter().map(|(resource, total)| fraction(used.amount(resource), *total)));
-            (shares.iter().copied().fold(0.0, f64::max), node.first_job(state).map(|key| key.arrival))
+            (shares.iter().copied().fold(0.0, f64::max), node.jobs.first().map(|key| key.arrival))
         } else {
             shares.resize(self.totals.len(), 0.0);
             self.sum_rescaled(node, &mut shares);

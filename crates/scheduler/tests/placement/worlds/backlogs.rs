@@ -1,12 +1,15 @@
 //! A backlog in which each job asks for another size, as the steps of a workflow do.
 
 use rand::rngs::StdRng;
+use rand::seq::IteratorRandom;
 use rand::{RngExt, SeedableRng};
+use slotkeeper_scheduler::Decision;
 use slotkeeper_state::*;
 use slotkeeper_testkit::counts::by_tier;
 
-use super::shorthand::fleet;
+use super::shorthand::{fleet, line};
 use super::world::World;
+use crate::level_2::launching;
 use crate::support::*;
 
 const JOBS: u64 = 250;
@@ -50,13 +53,103 @@ fn different_sizes_cost_few_tries_for_each_end_and_do_not_change_the_order() {
 }
 
 #[test]
-fn a_pass_that_ends_early_beside_a_reservation_grants_what_a_whole_pass_does() {
+fn the_quick_test_of_reservations_grants_what_trying_each_demand_does() {
     let seed = 2;
-    // Any lending limit makes the pass try each demand. This one keeps nothing.
+    // With any lending limit, a reservation may be passed, so each demand is tried. This one keeps nothing.
     let mut thorough = fleet(&[8, 8]);
     thorough.queue("idle", |config| config.policy.lending_limit.set(&Resource::Plain(0), 0));
     let (expected, all_tries) = drain(thorough, seed, true, |number| 1 + number);
     let (order, tries) = drain(fleet(&[8, 8]), seed, true, |number| 1 + number);
     assert_eq!(order, expected, "seed {seed}");
     assert!(2 * tries < all_tries, "{tries} of {all_tries} tries with seed {seed}");
+}
+
+/// A `fair` queue on full workers, in which single slots of many owners, sizes and time limits wait.
+fn fair_backlog(random: &mut StdRng, jobs: u64, has_limits: bool) -> World {
+    // Without time limits and with a long delay, no reservation changes the order.
+    let mut world = fleet(&[8; 4]);
+    let reservation_delay_ms = Some(if has_limits { 0 } else { 3_600_000 });
+    let scheduling = SchedulingPatch { reservation_delay_ms, ..Default::default() };
+    world.run(Command::ChangeSettings(SettingsPatch { scheduling, ..Default::default() }));
+    world.queue("default", |config| {
+        config.policy.ordering = JobOrdering::Fair;
+        // A limit that is never reached must cost no tries.
+        config.maximum.set(&Resource::Plain(0), 1_000_000);
+    });
+
+    // A worker that is always free, and that none of the jobs can use.
+    let idle = crate::pools::registration(&task_manager("idle"), &crate::pools::config(8, 0).template);
+    world.run(idle);
+
+    for number in 0..jobs {
+        let max_duration_ms = has_limits.then(|| random.random_range(1..=48) * 600_000);
+        let work = WorkSpec { max_duration_ms, ..launching("sh", "") };
+        let profile = Some(profile(random.random_range(1..=4) * 1_000, 1 + number));
+        let id = format!("job-{number}");
+        world.put_as(&format!("owner-{}", random.random_range(0..20)), &id, "default", 0);
+        world.run(declaration(&id, 1, vec![Requirement { profile, ..line(0, 1, work) }]));
+        world.schedule();
+    }
+    world
+}
+
+fn end_any_job(world: &mut World, random: &mut StdRng) {
+    let id = world.state.allocations().values().choose(random).unwrap().job.clone();
+    world.run(Command::DeleteJob { id });
+}
+
+#[test]
+fn the_tries_for_an_end_do_not_grow_with_a_fair_backlog() {
+    const ENDS: u32 = 30;
+
+    for jobs in [100, by_tier(600, 3_000)] {
+        let random = &mut StdRng::seed_from_u64(1);
+        let mut world = fair_backlog(random, jobs, true);
+        let mut tries = 0;
+        for _ in 0..ENDS {
+            end_any_job(&mut world, random);
+            tries += world.schedule();
+        }
+        assert!(tries < 12 * ENDS, "{tries} tries beside {jobs} jobs");
+    }
+}
+
+/// Of the waiting jobs that fit, the oldest of the owner with the fewest cores. Memory is never scarce.
+fn first_that_fits(state: &State) -> Option<JobId> {
+    let workers = state.task_managers().iter().filter(|(id, _)| id.as_str() != "idle");
+    let room = workers.map(|(_, worker)| worker.free.cpu_millis).max()?;
+    let fits = |job: &Job| {
+        let is_waiting = |line: &&RequirementState| line.pending() > 0;
+        let mut waiting = job.requirements.values().filter(is_waiting);
+        waiting.any(|line| line.requirement.profile.as_ref().unwrap().cpu_millis <= room)
+    };
+    let cores_of = |owner: &Option<Name>| -> u64 {
+        state.jobs().values().filter(|job| job.owner == *owner).map(|job| job.usage.profile.cpu_millis).sum()
+    };
+
+    let fitting = state.jobs().iter().filter(|(_, job)| fits(job));
+    fitting.min_by_key(|(_, job)| (cores_of(&job.owner), job.epoch)).map(|(id, _)| id.clone())
+}
+
+#[test]
+fn freed_room_goes_to_the_first_job_in_the_fair_order_that_fits() {
+    for seed in 0..by_tier(2, 20) {
+        let random = &mut StdRng::seed_from_u64(seed);
+        let mut world = fair_backlog(random, 100, false);
+
+        while !world.state.allocations().is_empty() {
+            end_any_job(&mut world, random);
+            loop {
+                let expected = first_that_fits(&world.state);
+                let decision =
+                    world.scheduler.next(&world.state, &world.blocklist, world.state.now(), &mut 10_000);
+                let Some(Decision::Commands(granted, commands)) = decision else {
+                    assert_eq!(expected, None, "seed {seed}");
+                    break;
+                };
+                assert_eq!(Some(granted), expected, "seed {seed}");
+                commands.into_iter().for_each(|command| world.run(command));
+            }
+        }
+    }
 }
