@@ -69,6 +69,8 @@ async fn a_waiting_or_preempted_job_does_not_learn_who_is_in_its_way() {
         read(&secured, &red, "GET /v1/jobs/second/expected-start").await.contains(HIDDEN_JOB)
     })
     .await;
+    let listed = read(&secured, &red, "GET /v1/expected-starts?job_ids=second&job_ids=blue-gang").await;
+    assert!(listed.contains(HIDDEN_JOB), "{listed}");
     assert!(secured.run(&red, "jobs explain second").contains("(a job of another queue)"));
 }
 

@@ -192,13 +192,6 @@ impl Leader {
         self.ask_at_once(|answer| Work::Explain(job, answer)).await.ok()?.ok()
     }
 
-    pub async fn expected_start(
-        &self,
-        job: JobId,
-    ) -> Result<Option<slotkeeper_scheduler::ExpectedStart>, SubmitError> {
-        self.ask(|answer| Work::ExpectedStart(job, answer)).await
-    }
-
     /// Whether a batch would fit the empty fleet. `None` if this node cannot tell.
     pub async fn could_fit(&self, job: JobId) -> Option<bool> {
         Some(self.first_that_never_fits(vec![job]).await.ok()?.is_none())
@@ -264,7 +257,7 @@ impl Leader {
         self.shared.providers.get().map_or(&[], Vec::as_slice)
     }
 
-    async fn ask_at_once<T>(
+    pub(crate) async fn ask_at_once<T>(
         &self,
         question: impl FnOnce(oneshot::Sender<Result<T, SubmitError>>) -> Work,
     ) -> Result<T, SubmitError> {

@@ -22,6 +22,7 @@ mod consensus_log;
 mod context;
 mod defrag;
 mod elections;
+mod expected_starts;
 mod fault;
 mod handle;
 mod intent;

@@ -34,6 +34,8 @@ pub struct Session {
     pub usage: Mutex<crate::usage::Reports>,
     /// Held while moves are planned, so that planning takes one core at most.
     pub(crate) defrag_turn: Arc<tokio::sync::Mutex<()>>,
+    /// Held while starts are forecast, for the same reason.
+    pub(crate) forecast_turn: Arc<tokio::sync::Mutex<()>>,
     /// Cancelled when the session is over.
     pub end: CancellationToken,
 }

@@ -1,5 +1,7 @@
 //! JSON types that explain why a job lacks slots.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -70,4 +72,12 @@ pub struct ExpectedStart {
     /// `a-job-of-another-queue`.
     #[schema(value_type = Vec<String>)]
     pub in_the_way: Vec<JobId>,
+}
+
+/// The expected starts of several jobs, from one forecast.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ExpectedStarts {
+    /// By job id. It leaves out the jobs that are unknown, or that the caller may not see.
+    #[schema(value_type = BTreeMap<String, ExpectedStart>)]
+    pub jobs: BTreeMap<JobId, ExpectedStart>,
 }

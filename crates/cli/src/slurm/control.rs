@@ -367,7 +367,7 @@ async fn job_records(id: Option<&str>, context: &Context) -> Result<Vec<Vec<Stri
     let rows = match id {
         Some(id) => {
             let mut rows = named_rows(&[id.to_owned()], ALWAYS_SECONDS, context).await?;
-            super::query::jobs::add_expected_starts(&mut rows, context).await;
+            super::query::starts::add_expected_starts(&mut rows, context).await;
             rows
         }
         None => {

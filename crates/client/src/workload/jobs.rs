@@ -2,7 +2,7 @@
 
 use slotkeeper_api::Page;
 use slotkeeper_api::workload::batch_controls::JobTimeLimit;
-use slotkeeper_api::workload::explain::ExpectedStart;
+use slotkeeper_api::workload::explain::{ExpectedStart, ExpectedStarts};
 use slotkeeper_api::workload::jobs::{
     Job, JobDeleted, JobHeartbeat, JobHeartbeatAnswer, JobState, PatchJob, PutJob,
 };
@@ -146,6 +146,13 @@ impl Client {
     /// When a waiting job is expected to start, and which jobs are in its way.
     pub async fn expected_start(&self, job_id: &str) -> Result<ExpectedStart, ClientError> {
         self.call(Request::new(Method::Get, Target::new(&["v1", "jobs", job_id, "expected-start"])?)).await
+    }
+
+    /// The expected starts of at most 100 jobs, from one forecast.
+    pub async fn expected_starts(&self, job_ids: &[&str]) -> Result<ExpectedStarts, ClientError> {
+        let target = Target::new(&["v1", "expected-starts"])?;
+        let target = job_ids.iter().fold(target, |target, id| target.query("job_ids", id));
+        self.call(Request::new(Method::Get, target)).await
     }
 
     /// Changes the time limit of the job's running and later tasks.

@@ -204,12 +204,12 @@ impl BatchBuilder {
                 let _ = answer.send(Ok(explanation));
                 Ok(())
             }
-            Work::ExpectedStart(job, answer) => {
+            Work::StartQuestion(jobs, answer) => {
                 let failures = self.session.start_failures();
                 let state = self.speculation.state();
-                let start =
-                    self.scheduler.expected_start(state, failures.avoidance(), draft.time(state), &job);
-                let _ = answer.send(Ok(start));
+                let question =
+                    self.scheduler.start_question(state, failures.avoidance(), draft.time(state), jobs);
+                let _ = answer.send(Ok(question.map(Box::new)));
                 Ok(())
             }
             Work::Move(moving) => {

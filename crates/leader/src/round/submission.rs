@@ -5,11 +5,12 @@
 //! - A claimed submission that is dropped unanswered resolves to `OutcomeUnknown`, so no code path can omit
 //!   that.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
-use slotkeeper_scheduler::{ExpectedStart, Explanation, Plan};
+use slotkeeper_scheduler::{Explanation, Plan, StartQuestion};
 use slotkeeper_state::{JobId, Outcome, Rejection, RequestKey};
 use tokio::sync::oneshot;
 
@@ -144,7 +145,8 @@ pub(crate) enum Work {
     Plan(PlanQuestion),
     Outlook(oneshot::Sender<Result<Box<slotkeeper_scheduler::Outlook>, SubmitError>>),
     Explain(JobId, oneshot::Sender<Result<Result<Explanation, Rejection>, SubmitError>>),
-    ExpectedStart(JobId, oneshot::Sender<Result<Option<ExpectedStart>, SubmitError>>),
+    /// A copy on which the starts of these jobs can be forecast.
+    StartQuestion(BTreeSet<JobId>, oneshot::Sender<Result<Option<Box<StartQuestion>>, SubmitError>>),
     /// Whether a job would fit the empty fleet.
     FirstThatNeverFits(Vec<JobId>, oneshot::Sender<Result<Option<(JobId, String)>, SubmitError>>),
     /// Whether a run of the schedule with this name could start.
@@ -163,7 +165,7 @@ impl Work {
             Self::Explain(_, answer) => {
                 let _ = answer.send(Err(error));
             }
-            Self::ExpectedStart(_, answer) => {
+            Self::StartQuestion(_, answer) => {
                 let _ = answer.send(Err(error));
             }
             Self::FirstThatNeverFits(_, answer) => {

@@ -289,6 +289,7 @@ async fn try_open(
         start_failures: Mutex::new(crate::scheduling::blocklist::StartFailures::from_state(&state)),
         usage: Mutex::default(),
         defrag_turn: Arc::default(),
+        forecast_turn: Arc::default(),
         end,
     };
     Ok((Arc::new(session), state))

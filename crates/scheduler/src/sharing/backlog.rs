@@ -32,7 +32,8 @@ pub(super) struct Backlog {
     pub(super) tree: Tree,
     pub(super) workload: Workload,
     pub(super) estimates: Estimates,
-    demands: BTreeMap<Ticket, Box<Demand>>,
+    /// Shared with the copies for forecasts.
+    demands: BTreeMap<Ticket, Arc<Demand>>,
     jobs: BTreeMap<JobId, JobEntry>,
     pub(super) blocked: Classes,
     /// What the ready demand that may wait competes for.
@@ -70,6 +71,18 @@ impl Backlog {
         backlog
     }
 
+    /// A copy that is only read. It has all demand, but no classes, and finds only `jobs` by their ids.
+    pub(super) fn copy_for_forecast(&self, jobs: &BTreeSet<JobId>) -> Self {
+        Self {
+            tree: self.tree.clone(),
+            workload: self.workload.clone(),
+            estimates: self.estimates.clone(),
+            demands: self.demands.clone(),
+            jobs: jobs.iter().filter_map(|id| Some((id.clone(), self.jobs.get(id)?.clone()))).collect(),
+            ..Self::default()
+        }
+    }
+
     /// Returns whether the TaskManager names a new queue, which changes affinities.
     pub(super) fn note_kept_for(&mut self, task_manager: &slotkeeper_state::TaskManager) -> bool {
         let known = self.kept_for.len();
@@ -92,7 +105,7 @@ impl Backlog {
         let job = demand.job.clone();
         demand.status = Status::Ready;
         self.index(ticket, false);
-        self.demands.insert(ticket, Box::new(demand));
+        self.demands.insert(ticket, Arc::new(demand));
         self.index(ticket, true);
         self.relist(state, &job);
         true
@@ -103,19 +116,23 @@ impl Backlog {
     }
 
     pub(super) fn get(&self, ticket: Ticket) -> Option<&Demand> {
-        self.demands.get(&ticket).map(Box::as_ref)
+        self.demands.get(&ticket).map(Arc::as_ref)
+    }
+
+    fn demand_mut(&mut self, ticket: Ticket) -> &mut Demand {
+        Arc::make_mut(self.demands.get_mut(&ticket).expect("the demand waits"))
     }
 
     pub(super) fn progress(&mut self, ticket: Ticket) -> &mut Progress {
-        &mut self.demands.get_mut(&ticket).expect("the demand waits").progress
+        &mut self.demand_mut(ticket).progress
     }
 
     pub(super) fn set_absent(&mut self, ticket: Ticket, until: Option<slotkeeper_state::LogicalTime>) {
-        self.demands.get_mut(&ticket).expect("the demand waits").absent_until = until;
+        self.demand_mut(ticket).absent_until = until;
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Demand> {
-        self.demands.values().map(Box::as_ref)
+        self.demands.values().map(Arc::as_ref)
     }
 
     pub(super) fn job_ids(&self) -> impl Iterator<Item = &JobId> {
@@ -146,7 +163,7 @@ impl Backlog {
         demand.arrival.1 = ticket;
         demand.estimate(state, &self.estimates);
         self.jobs.entry(job.clone()).or_default().all.insert(ticket);
-        self.demands.insert(ticket, Box::new(demand.with_needs(state, &self.kept_for)));
+        self.demands.insert(ticket, Arc::new(demand.with_needs(state, &self.kept_for)));
         self.index(ticket, true);
         self.relist(state, &job);
         ticket
@@ -200,7 +217,7 @@ impl Backlog {
             return;
         };
         self.index(ticket, false);
-        let demand = self.demands.get_mut(&ticket).expect("it was just found");
+        let demand = Arc::make_mut(self.demands.get_mut(&ticket).expect("it was just found"));
         demand.status = status;
         if status == Status::Ready {
             demand.estimate(state, &self.estimates);
@@ -319,7 +336,7 @@ impl Backlog {
                 demand.arrival.1 = ticket;
                 demand.estimate(state, &self.estimates);
                 self.index(ticket, false);
-                self.demands.insert(ticket, Box::new(demand.with_needs(state, &self.kept_for)));
+                self.demands.insert(ticket, Arc::new(demand.with_needs(state, &self.kept_for)));
                 self.index(ticket, true);
                 changed.push(ticket);
             }
@@ -347,7 +364,7 @@ impl Backlog {
         let firsts: Vec<_> = firsts.map(|place| (place.ticket(), place.lifetime)).collect();
 
         for (ticket, known) in firsts.iter().filter(|(_, known)| known.certainty == Certainty::Estimate) {
-            let demand = self.demands.get_mut(ticket).expect("a blocked demand waits");
+            let demand = Arc::make_mut(self.demands.get_mut(ticket).expect("a blocked demand waits"));
             demand.estimate(state, &self.estimates);
             if demand.lifetime != *known {
                 self.blocked.set_lifetime(*ticket, demand.lifetime);

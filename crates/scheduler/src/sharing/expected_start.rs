@@ -1,13 +1,14 @@
-//! When a waiting job is expected to start, and which work is in its way.
+//! When waiting jobs are expected to start, and which work is in their way.
 //!
-//! The demand that is ahead and competes for the same room starts in its order on a `timeline`. Later
-//! arrivals and backfilling are not foreseen.
+//! The demand that competes for the same room forms a line, and starts in its order on one `timeline`. Later
+//! arrivals and backfilling are not foreseen. The work is done on a copy, so that no decision waits for it.
 
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::demand::{Demand, Status};
+use super::demand::{Demand, Status, Ticket};
 use super::estimates::Certainty;
-use super::explain::Cause;
+use super::job_order::JobKey;
 use super::reservation::Scope;
 use super::timeline::{End, Timeline, slots_in_the_way};
 use super::{Inputs, Scheduler};
@@ -15,7 +16,7 @@ use crate::blocklist::Blocklist;
 use crate::exact::Placed;
 use crate::filter::Part;
 use crate::placer::{Placer, hosts};
-use slotkeeper_state::{Job, JobId, LogicalTime, Queue, State};
+use slotkeeper_state::{Forecast, Job, JobId, LogicalTime, Queue, State};
 
 /// With more tasks and gangs ahead of a job, it has no expected start yet.
 const STARTS_AHEAD_MAX: u32 = 1_000;
@@ -31,6 +32,39 @@ pub struct ExpectedStart {
     pub certainty: Certainty,
     /// The jobs that must end first, the last one first.
     pub in_the_way: Vec<JobId>,
+}
+
+/// Jobs whose starts are to be forecast. It borrows nothing from the scheduler, so any thread can answer it.
+#[derive(Debug)]
+pub struct StartQuestion {
+    scheduler: Scheduler,
+    state: Forecast,
+    blocklist: Blocklist,
+    now: LogicalTime,
+    jobs: BTreeSet<JobId>,
+}
+
+/// A demand whose start is asked for.
+struct Asker<'a> {
+    demand: Demand,
+    job: &'a Job,
+    /// The holders of the reservations that bind it. They start before it, wherever they wait.
+    holders: Vec<Ticket>,
+}
+
+/// Askers that share a timeline.
+struct Line<'a> {
+    scope: Option<Scope>,
+    /// A job's own services never make room for it, so such a job needs a timeline of its own.
+    has_own_services: bool,
+    askers: Vec<Asker<'a>>,
+}
+
+/// A waiting demand, with the room that it lacks and its place.
+struct Rival {
+    scope: Option<Scope>,
+    leaf: usize,
+    place: JobKey,
 }
 
 /// How many times a demand starts: once, or once for each task of a batch.
@@ -49,46 +83,213 @@ fn place_when_free(timeline: &mut Timeline<'_>, placer: &Placer<'_>, parts: &[Pa
     fits.then(|| placer.place_in(&timeline.future, parts, false))?
 }
 
+impl StartQuestion {
+    /// The start of each job that waits for other work to end.
+    pub fn answer(self) -> BTreeMap<JobId, ExpectedStart> {
+        let Self { mut scheduler, state, blocklist, now, jobs } = self;
+        let inputs = Inputs { state: &state, blocklist: &blocklist, now };
+        scheduler.build_empty_fleet(&state);
+
+        let lines = scheduler.lines(inputs, &jobs);
+        let rivals = scheduler.rivals(&state, &jobs);
+        let mut starts = BTreeMap::new();
+        for line in &lines {
+            let order = scheduler.line_order(&state, &rivals, line);
+            starts.extend(scheduler.starts_in_line(inputs, line, &order));
+        }
+        starts
+    }
+}
+
 impl Scheduler {
-    /// `None` unless the job waits for other work to end.
-    pub fn expected_start(
+    /// Copies what a forecast for `jobs` needs. `None` if none of them waits.
+    pub fn start_question(
         &mut self,
         state: &State,
         blocklist: &Blocklist,
         now: LogicalTime,
-        id: &JobId,
-    ) -> Option<ExpectedStart> {
-        let inputs = Inputs { state, blocklist, now };
-        let job = state.jobs().get(id).filter(|job| job.is_registered())?;
-        let demand = self.backlog.of_job(id).next()?.clone();
+        mut jobs: BTreeSet<JobId>,
+    ) -> Option<StartQuestion> {
+        jobs.retain(|id| self.backlog.of_job(id).next().is_some());
+        jobs.first()?;
+
         self.follow_decay(state);
-        self.build_empty_fleet(state);
-        let waits_for_work = self.findings(inputs, &demand, job).iter().all(|(cause, ..)| {
-            matches!(cause, Cause::NoCapacity | Cause::QueueLimit | Cause::Reserved | Cause::Gang)
-        });
-        if !waits_for_work {
-            return None;
+        let scheduler = Self {
+            backlog: self.backlog.copy_for_forecast(&jobs),
+            reservations: self.reservations.clone(),
+            claims: self.claims.clone(),
+            empty_fleet: self.empty_fleet.clone(),
+            restarts: self.restarts.clone(),
+            ..Self::new(self.registry.clone(), &State::new())
+        };
+        Some(StartQuestion { scheduler, state: Forecast::of(state), blocklist: blocklist.clone(), now, jobs })
+    }
+
+    fn lines<'a>(&mut self, inputs: Inputs<'a>, jobs: &BTreeSet<JobId>) -> Vec<Line<'a>> {
+        let state = inputs.state;
+        let mut lines: Vec<Line<'a>> = Vec::new();
+        for id in jobs {
+            let Some(job) = state.jobs().get(id).filter(|job| job.is_registered()) else { continue };
+            let Some(demand) = self.backlog.of_job(id).next().cloned() else { continue };
+            let binding = self.binding(inputs, &demand, job);
+            if !self.waits_for_work(inputs, &demand, job, &binding) {
+                continue;
+            }
+
+            let scope = self.scope_of(state, &demand, job);
+            let holders = binding.fleet.iter().map(|index| self.reservations[*index].holder);
+            let asker = Asker { demand, job, holders: holders.chain(binding.quota).collect() };
+            let has_own_services = job.usage.slots > 0 && job.batch.is_none();
+            let is_shared = |line: &&mut Line<'a>| {
+                !has_own_services
+                    && !line.has_own_services
+                    && is_same_room(line.scope.as_ref(), scope.as_ref())
+            };
+            match lines.iter_mut().find(is_shared) {
+                Some(line) => line.askers.push(asker),
+                None => lines.push(Line { scope, has_own_services, askers: vec![asker] }),
+            }
+        }
+        lines
+    }
+
+    fn rivals(&self, state: &State, asked: &BTreeSet<JobId>) -> Vec<Rival> {
+        let may_start = |demand: &&Demand| demand.status != Status::Infeasible || asked.contains(&demand.job);
+        let rival = |demand: &Demand| {
+            let (leaf, place) = self.backlog.place(state, demand)?;
+            Some(Rival { scope: self.scope_of(state, demand, state.jobs().get(&demand.job)?), leaf, place })
+        };
+        self.backlog.iter().filter(may_start).filter_map(rival).collect()
+    }
+
+    /// The demand that competes for the room of a line, in order. It ends beyond the limit.
+    fn line_order(&mut self, state: &State, rivals: &[Rival], line: &Line<'_>) -> Vec<Ticket> {
+        let mut leaves = BTreeMap::<usize, Vec<&JobKey>>::new();
+        for rival in rivals.iter().filter(|rival| is_same_room(rival.scope.as_ref(), line.scope.as_ref())) {
+            leaves.entry(rival.leaf).or_default().push(&rival.place);
+        }
+        for places in leaves.values_mut() {
+            let Some(job) = places.first().and_then(|place| state.jobs().get(&place.job)) else { continue };
+            places.sort_by_cached_key(|&place| Reverse(place.rank(state, &job.queue)));
         }
 
-        let scope = self.scope_of(state, &demand, job);
-        let ahead = self.demand_ahead(inputs, &demand, job)?;
-        let starts = ahead.iter().filter_map(|other| Some(start_count(other, state.jobs().get(&other.job)?)));
-        if starts.fold(0, u32::saturating_add) > STARTS_AHEAD_MAX {
-            let in_the_way = first_distinct(ahead.iter().rev().map(|other| &other.job));
-            return Some(ExpectedStart { at: None, certainty: Certainty::Estimate, in_the_way });
+        let tree = &mut self.backlog.tree;
+        let mut order = Vec::new();
+        while order.len() <= STARTS_AHEAD_MAX as usize {
+            let firsts = leaves.iter().filter_map(|(leaf, places)| Some((*leaf, *places.last()?)));
+            let first =
+                firsts.reduce(|best, other| if tree.precedes(state, other, best) { other } else { best });
+            let Some((leaf, _)) = first else { break };
+            order.extend(leaves.get_mut(&leaf).and_then(Vec::pop).map(JobKey::ticket));
         }
+        order
+    }
 
-        let parts = demand.parts(state, job, 1);
+    fn starts_in_line(
+        &self,
+        inputs: Inputs<'_>,
+        line: &Line<'_>,
+        order: &[Ticket],
+    ) -> Vec<(JobId, ExpectedStart)> {
+        let state = inputs.state;
+        let position = |asker: &Asker<'_>| {
+            order.iter().position(|ticket| *ticket == asker.demand.ticket()).unwrap_or(order.len())
+        };
+        let mut askers: Vec<_> = line.askers.iter().map(|asker| (position(asker), asker)).collect();
+        askers.sort_by_key(|(position, _)| *position);
+
         let no_quota = Queue::default();
         let placer = Placer { search_steps: 0, ..self.placer(inputs, &no_quota, &[]) };
+        let mut replay = None;
+        let mut ahead: Vec<&Demand> = Vec::new();
+        let mut listed = BTreeSet::new();
+        let mut starts = Vec::new();
+        for (position, asker) in askers {
+            let earlier =
+                asker.holders.iter().chain(&order[..position]).filter(|ticket| listed.insert(**ticket));
+            ahead.extend(earlier.filter_map(|ticket| self.backlog.get(*ticket)));
+
+            let counts =
+                ahead.iter().filter_map(|other| Some(start_count(other, state.jobs().get(&other.job)?)));
+            let start = if counts.fold(0, u32::saturating_add) > STARTS_AHEAD_MAX {
+                let in_the_way = first_distinct(ahead.iter().rev().map(|other| &other.job));
+                Some(ExpectedStart { at: None, certainty: Certainty::Estimate, in_the_way })
+            } else {
+                let replay = replay.get_or_insert_with(|| self.begin_replay(placer, inputs.now, line, asker));
+                replay.start_in_order(&ahead);
+                replay.expected_start(&asker.demand.parts(state, asker.job, 1), line.scope.as_ref())
+            };
+            starts.extend(start.map(|start| (asker.demand.job.clone(), start)));
+        }
+        starts
+    }
+
+    fn begin_replay<'a>(
+        &self,
+        placer: Placer<'a>,
+        now: LogicalTime,
+        line: &Line<'_>,
+        first: &Asker<'_>,
+    ) -> Replay<'a> {
+        let state = placer.state;
+        let parts: Vec<_> =
+            line.askers.iter().flat_map(|asker| asker.demand.parts(state, asker.job, 1)).collect();
         let mut slots: BTreeSet<_> = slots_in_the_way(&placer, &parts).into_iter().collect();
-        if let Some(Scope::Quota(quota)) = &scope {
+        if let Some(Scope::Quota(quota)) = &line.scope {
             slots.extend(quota.slots(state));
         }
-        let mut timeline = Timeline::new((state, now), &self.backlog.estimates, id, slots, 0);
-        start_in_order(&mut timeline, &placer, &ahead, now);
 
-        let placed = place_when_free(&mut timeline, &placer, &parts)?;
+        let timeline = Timeline::new((state, now), &self.backlog.estimates, &first.demand.job, slots, 0);
+        let mut without_tasks = timeline.clone();
+        without_tasks.end_all_tasks();
+        Replay { placer, now, timeline, without_tasks, started: 0 }
+    }
+}
+
+/// A timeline on which the demand of a line starts, one after another.
+struct Replay<'a> {
+    placer: Placer<'a>,
+    now: LogicalTime,
+    timeline: Timeline<'a>,
+    /// The same fleet with only its services.
+    without_tasks: Timeline<'a>,
+    /// The demands that have had their turn.
+    started: usize,
+}
+
+impl<'a> Replay<'a> {
+    /// Continues with the rest of `ahead`. Demand that has a service in its way does not start.
+    fn start_in_order(&mut self, ahead: &[&'a Demand]) {
+        let Self { placer, now, timeline, without_tasks, started } = self;
+        let state = placer.state;
+
+        for &demand in &ahead[std::mem::replace(started, ahead.len())..] {
+            let Some(job) = state.jobs().get(&demand.job) else { continue };
+            let parts = demand.parts(state, job, 1);
+            for _ in 0..start_count(demand, job) {
+                let can_start = placer.fits_in(&without_tasks.future, &parts);
+                let Some(placed) = can_start.then(|| place_when_free(timeline, placer, &parts)).flatten()
+                else {
+                    break;
+                };
+                if demand.lifetime.is_service()
+                    && let Some(lasting) = placer.place_in(&without_tasks.future, &parts, false)
+                {
+                    without_tasks.grant(&parts, &lasting, *now, demand.lifetime);
+                }
+                timeline.grant(&parts, &placed, clock(timeline, *now), demand.lifetime);
+            }
+        }
+    }
+
+    /// When `parts` start if they are next.
+    fn expected_start(&mut self, parts: &[Part<'_>], scope: Option<&Scope>) -> Option<ExpectedStart> {
+        // Services end only to name them, and must stay for the askers that follow.
+        let needs_services = !self.placer.fits_in(&self.without_tasks.future, parts);
+        let mut copy = needs_services.then(|| self.timeline.clone());
+        let timeline = copy.as_mut().unwrap_or(&mut self.timeline);
+
+        let placed = place_when_free(timeline, &self.placer, parts)?;
         let used: BTreeSet<_> = hosts(&placed).collect();
         let lacks_room = matches!(scope, Some(Scope::Fleet(_)));
         let is_in_the_way = |end: &&End<'_>| !lacks_room || used.contains(&end.task_manager);
@@ -101,40 +302,10 @@ impl Scheduler {
         let is_service_in_the_way = certainty == Certainty::Service;
         ends.retain(|end| end.certainty == Certainty::Service || !is_service_in_the_way);
         Some(ExpectedStart {
-            at: (!is_service_in_the_way).then(|| clock(&timeline, now)),
+            at: (!is_service_in_the_way).then(|| clock(timeline, self.now)),
             certainty,
             in_the_way: first_distinct(ends.into_iter().map(|end| end.job)),
         })
-    }
-
-    /// The demand that goes before `demand` and competes with it, in order. It ends beyond the limit.
-    fn demand_ahead(&mut self, inputs: Inputs<'_>, demand: &Demand, job: &Job) -> Option<Vec<Demand>> {
-        let state = inputs.state;
-        let binding = self.binding(inputs, demand, job);
-        let holders = binding.fleet.iter().map(|index| self.reservations[*index].holder);
-        let holders: BTreeSet<_> = holders.chain(binding.quota).collect();
-        let scope = self.scope_of(state, demand, job);
-        let own = self.backlog.place(state, demand)?;
-
-        let waiting = self.backlog.iter().filter(|other| other.status != Status::Infeasible);
-        let places: Vec<_> = waiting.filter_map(|other| self.backlog.place(state, other)).collect();
-        let mut ahead = Vec::new();
-        for (leaf, key) in places {
-            let is_holder = holders.contains(&key.arrival.1);
-            if !is_holder && !self.backlog.tree.precedes(state, (leaf, &key), (own.0, &own.1)) {
-                continue;
-            }
-
-            let (other, other_job) = self.backlog.get(key.arrival.1).zip(state.jobs().get(&key.job))?;
-            if is_holder || is_same_room(self.scope_of(state, other, other_job).as_ref(), scope.as_ref()) {
-                ahead.push(((!is_holder, key), other.clone()));
-            }
-            if ahead.len() > STARTS_AHEAD_MAX as usize {
-                break;
-            }
-        }
-        ahead.sort_by(|left, right| left.0.cmp(&right.0));
-        Some(ahead.into_iter().map(|(_, other)| other).collect())
     }
 }
 
@@ -153,33 +324,4 @@ fn first_distinct<'a>(jobs: impl Iterator<Item = &'a JobId>) -> Vec<JobId> {
 
 fn clock(timeline: &Timeline<'_>, now: LogicalTime) -> LogicalTime {
     timeline.ended().next_back().map_or(now, |end| end.at.max(now))
-}
-
-/// Demand that has a service in its way does not start, and delays nothing.
-fn start_in_order<'a>(
-    timeline: &mut Timeline<'a>,
-    placer: &Placer<'a>,
-    ahead: &'a [Demand],
-    now: LogicalTime,
-) {
-    let state = placer.state;
-    let mut without_tasks = timeline.clone();
-    without_tasks.end_all_tasks();
-
-    for demand in ahead {
-        let Some(job) = state.jobs().get(&demand.job) else { continue };
-        let parts = demand.parts(state, job, 1);
-        for _ in 0..start_count(demand, job) {
-            let can_start = placer.fits_in(&without_tasks.future, &parts);
-            let Some(placed) = can_start.then(|| place_when_free(timeline, placer, &parts)).flatten() else {
-                break;
-            };
-            if demand.lifetime.is_service()
-                && let Some(lasting) = placer.place_in(&without_tasks.future, &parts, false)
-            {
-                without_tasks.grant(&parts, &lasting, now, demand.lifetime);
-            }
-            timeline.grant(&parts, &placed, clock(timeline, now), demand.lifetime);
-        }
-    }
 }

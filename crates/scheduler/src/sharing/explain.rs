@@ -337,37 +337,79 @@ impl Scheduler {
             .unwrap_or_default()
     }
 
+    /// Why a demand without a common cause waits. `fits` says whether it has room and quota under `binding`.
+    fn cause(
+        &self,
+        inputs: Inputs<'_>,
+        (demand, job): (&Demand, &Job),
+        binding: &Binding,
+        fits: bool,
+    ) -> Cause {
+        let state = inputs.state;
+        let parts = demand.parts(state, job, 1);
+        let no_quota = Queue::default();
+        let no_blocks = Blocklist::default();
+        let unblocked = Inputs { blocklist: &no_blocks, ..inputs };
+        let has_room = |inputs| self.placer(inputs, &no_quota, &[]).fits_in(state, &parts);
+        let is_limited = exceeded_limit(state, job, &parts).is_some();
+        let is_growing = demand.is_elastic() && demand.requirements(job).all(|required| required.held() > 0);
+
+        if fits && binding.quota.is_none() {
+            Cause::Ready
+        } else if !has_room(inputs) && has_room(unblocked) {
+            Cause::Backoff
+        } else if binding.quota.is_none()
+            && self.pools_can_serve(inputs, &parts, &self.reserved(binding), true)
+        {
+            Cause::WaitingForWorkers
+        } else if has_room(inputs) {
+            Cause::Reserved
+        } else if is_limited && is_growing {
+            Cause::QueueLimit
+        } else if !(is_growing && job.batch.is_some() || self.is_feasible(unblocked, demand, job)) {
+            // A growing batch is exempt, because its next task gets the slot of an earlier one.
+            Cause::NeverFits
+        } else if is_limited || self.placer(inputs, &no_quota, &[]).fits(&parts) {
+            Cause::QueueLimit
+        } else {
+            Cause::NoCapacity
+        }
+    }
+
+    /// Whether the demand starts once other work has ended. Needs the empty fleet.
+    pub(super) fn waits_for_work(
+        &self,
+        inputs: Inputs<'_>,
+        demand: &Demand,
+        job: &Job,
+        binding: &Binding,
+    ) -> bool {
+        let quota = self.quota(inputs.state, job, binding);
+        let fits =
+            self.placer(inputs, &quota, &self.reserved(binding)).fits(&demand.parts(inputs.state, job, 1));
+        self.common_cause(inputs, demand, job).is_none()
+            && matches!(
+                self.cause(inputs, (demand, job), binding, fits),
+                Cause::NoCapacity | Cause::QueueLimit | Cause::Reserved
+            )
+    }
+
     /// The cause for each part of a demand.
-    pub(super) fn findings(&mut self, inputs: Inputs<'_>, demand: &Demand, job: &Job) -> Vec<Finding> {
+    fn findings(&mut self, inputs: Inputs<'_>, demand: &Demand, job: &Job) -> Vec<Finding> {
         let Inputs { state, now, .. } = inputs;
         let binding = self.binding(inputs, demand, job);
         let parts = demand.parts(state, job, 1);
         let quota = self.quota(state, job, &binding);
         let reserved = self.reserved(&binding);
         let placer = self.placer(inputs, &quota, &reserved);
-        let no_quota = Queue::default();
         let no_blocks = Blocklist::default();
         let common = self.common_cause(inputs, demand, job);
         let verdict = placer.verdict(&parts);
         let unblocked = Inputs { blocklist: &no_blocks, ..inputs };
-        let has_room = |inputs| self.placer(inputs, &no_quota, &[]).fits_in(state, &parts);
         let limit = exceeded_limit(state, job, &parts);
-        let is_growing = demand.is_elastic() && demand.requirements(job).all(|required| required.held() > 0);
         let cause = match &common {
             Some((cause, _)) => *cause,
-            None if verdict == Some(true) && binding.quota.is_none() => Cause::Ready,
-            None if !has_room(inputs) && has_room(unblocked) => Cause::Backoff,
-            None if binding.quota.is_none() && self.pools_can_serve(inputs, &parts, &reserved, true) => {
-                Cause::WaitingForWorkers
-            }
-            None if has_room(inputs) => Cause::Reserved,
-            None if limit.is_some() && is_growing => Cause::QueueLimit,
-            // The next task of a batch gets the slot of an earlier one.
-            None if !(is_growing && job.batch.is_some() || self.is_feasible(unblocked, demand, job)) => {
-                Cause::NeverFits
-            }
-            None if limit.is_some() || self.placer(inputs, &no_quota, &[]).fits(&parts) => Cause::QueueLimit,
-            None => Cause::NoCapacity,
+            None => self.cause(inputs, (demand, job), &binding, verdict == Some(true)),
         };
         let is_occupied = matches!(cause, Cause::NoCapacity | Cause::QueueLimit);
         let obstacle = is_occupied.then(|| self.preemption_obstacle(inputs, demand, job)).flatten();

@@ -60,7 +60,7 @@ use self::claims::StartingWorkers;
 pub use self::demand::Ticket;
 use self::demand::{Demand, Kind, Status};
 pub use self::estimates::Certainty;
-pub use self::expected_start::ExpectedStart;
+pub use self::expected_start::{ExpectedStart, StartQuestion};
 pub use self::explain::{Cause, Explanation, MissingSlots};
 use self::optimal::Advising;
 pub use self::optimal::{Advice, Question};

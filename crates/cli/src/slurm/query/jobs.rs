@@ -18,7 +18,6 @@ use crate::failure::Failure;
 
 /// How long `squeue` and `scontrol` know a job after its end.
 pub(in crate::slurm) const ENDED_SECONDS: u64 = 300;
-const EXPECTED_STARTS_MAX: usize = 100;
 /// The longest that the cluster keeps a job.
 pub(in crate::slurm) const ALWAYS_SECONDS: u64 = 3650 * 86_400;
 
@@ -135,35 +134,8 @@ pub(in crate::slurm) struct Row {
     pub(super) first: Option<Attempt>,
     /// The processor time on all its machines. As in Slurm, it is 0 until the end.
     pub(super) cpu_ms: Option<u64>,
-    /// Of a pending row, in seconds since 1970. See [`add_expected_starts`].
+    /// Of a pending row, in seconds since 1970. See [`super::starts`].
     pub(super) expected_start: Option<u64>,
-}
-
-/// Asks for the start of the pending jobs that come first. Each answer costs the leader a forecast.
-///
-/// Returns a line for each job with what Slurm's columns cannot say.
-pub(in crate::slurm) async fn add_expected_starts(rows: &mut [Row], context: &Context) -> Vec<String> {
-    let mut pending: Vec<_> = rows.iter_mut().filter(|row| row.state == State::Pending).collect();
-    pending.sort_by_key(|row| std::cmp::Reverse(row.job.listed.priority));
-
-    let mut asked = std::collections::BTreeSet::new();
-    let firsts = pending.into_iter().filter(|row| asked.insert(row.job.listed.job_id.clone()));
-    let mut notes = Vec::new();
-    for row in firsts.take(EXPECTED_STARTS_MAX) {
-        // The job may have been deleted.
-        let id = row.job.listed.job_id.as_str();
-        let expected = context.client.expected_start(id).await.ok();
-        let Some(expected) = expected.filter(|expected| expected.basis.is_some()) else { continue };
-
-        let mut note = format!("job {id}: {}", crate::workload::jobs::explain::start_text(&expected));
-        if !expected.in_the_way.is_empty() {
-            note += "; in the way: ";
-            note += &slotkeeper_api::access::hidden::job_list(&expected.in_the_way);
-        }
-        notes.push(note);
-        row.expected_start = expected.start_at.map(|at| at.unix_ms / 1000);
-    }
-    notes
 }
 
 pub(in crate::slurm) async fn first_slot(job: &str, context: &Context) -> Result<u32, Failure> {

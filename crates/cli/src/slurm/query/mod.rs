@@ -9,4 +9,5 @@ pub(super) mod sacct;
 pub(super) mod selection;
 pub(super) mod sinfo;
 pub(super) mod squeue;
+pub(super) mod starts;
 mod steps;

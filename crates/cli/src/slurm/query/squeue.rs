@@ -200,7 +200,7 @@ pub(in crate::slurm) async fn run(arguments: &[String], cluster: &Cluster) -> Re
     }
     // Tools poll with formats that have the start, so only the option pays for the forecasts.
     if given.has("start") || (!ids.is_empty() && format.fields().any(|field| field == Field::Start)) {
-        let notes = super::jobs::add_expected_starts(&mut rows, context).await;
+        let notes = super::starts::add_expected_starts(&mut rows, context).await;
         let is_for_people = !["noheader", "format", "Format"].into_iter().any(|option| given.has(option));
         if is_for_people {
             notes.iter().for_each(|note| context.printer.talk(note));

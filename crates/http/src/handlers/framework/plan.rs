@@ -1,10 +1,13 @@
 //! Questions to the scheduler: a dry run of a request, why a job waits, and for how long.
 
+use std::collections::BTreeSet;
+
 use axum::extract::State;
 use slotkeeper_api::capacity::resources::Profile;
 use slotkeeper_api::framework::plan::{CandidateScore, DryRun, Plan, PlanDecision, PlannedSlot};
 use slotkeeper_api::units::Timestamp;
-use slotkeeper_api::workload::explain::{ExpectedStart, JobExplanation, MissingSlots};
+use slotkeeper_api::workload::explain::{ExpectedStart, ExpectedStarts, JobExplanation, MissingSlots};
+use slotkeeper_api::workload::listings::JOB_IDS_MAX;
 use slotkeeper_api::{convert, render};
 use slotkeeper_scheduler::Certainty;
 use slotkeeper_state::check::effective_profile;
@@ -22,6 +25,7 @@ routes! {
     plan: Leader, Plan;
     explain_job: Read, Job;
     expected_start: Read, Job;
+    expected_starts: Read, Listing;
 }
 
 /// Dry run: shows what the leader would decide now.
@@ -126,11 +130,47 @@ pub(crate) async fn expected_start(
 ) -> Result<Answer<ExpectedStart>, Refusal> {
     query.finish()?;
     let job_id: JobId = path.get("job_id")?;
-    let found = app.services.leader.expected_start(job_id.clone()).await?;
+    let found = app.services.leader.expected_starts([job_id.clone()].into()).await?;
     let state = app.state();
-    let job = state.jobs().get(&job_id);
-    if job.is_none() && !state.history().has(&job_id) {
-        return Err(Refusal::from(&Rejection::UnknownJob(job_id)));
+    let body = shown_start(&state, &actor, &job_id, found.get(&job_id));
+    let body = body.ok_or_else(|| Refusal::from(&Rejection::UnknownJob(job_id)))?;
+    Ok(Answer::read(state.revision(), body))
+}
+
+/// The expected starts of several jobs, which costs about as much as that of the last one alone.
+///
+/// Only the leader knows, so a follower refuses `consistency=stale` with `no_leader`.
+#[utoipa::path(get, path = "/v1/expected-starts", tag = "Jobs",
+    params(("job_ids" = Option<Vec<String>>, Query, description = "The jobs, at most 100; may be repeated")),
+    responses((status = 200, body = ExpectedStarts)))]
+pub(crate) async fn expected_starts(
+    State(app): State<App>,
+    actor: Actor,
+    mut query: QueryParameters,
+) -> Result<Answer<ExpectedStarts>, Refusal> {
+    let ids: Result<BTreeSet<_>, _> = query.take_all("job_ids").iter().map(|id| JobId::new(id)).collect();
+    let ids = ids.map_err(|error| Refusal::invalid("job_ids", error.to_string()))?;
+    convert::check_count("job_ids", ids.len(), JOB_IDS_MAX)?;
+    query.finish()?;
+
+    let found = app.services.leader.expected_starts(ids.clone()).await?;
+    let state = app.state();
+    let visible = ids.into_iter().filter(|id| actor.sees_job(&state, id));
+    let jobs =
+        visible.filter_map(|id| shown_start(&state, &actor, &id, found.get(&id)).map(|start| (id, start)));
+    Ok(Answer::read(state.revision(), ExpectedStarts { jobs: jobs.collect() }))
+}
+
+/// `None` if the job is unknown.
+fn shown_start(
+    state: &DomainState,
+    actor: &Actor,
+    id: &JobId,
+    found: Option<&slotkeeper_scheduler::ExpectedStart>,
+) -> Option<ExpectedStart> {
+    let job = state.jobs().get(id);
+    if job.is_none() && !state.history().has(id) {
+        return None;
     }
 
     let mut body = ExpectedStart::default();
@@ -145,12 +185,12 @@ pub(crate) async fn expected_start(
         body.start_at = found.at.map(|at| Timestamp { unix_ms: state.dates().of(at) });
         body.basis = Some(basis.to_owned());
         body.in_the_way =
-            found.in_the_way.iter().map(|id| actor.shown_job(&state, id, UnknownJobs::Hide)).collect();
+            found.in_the_way.iter().map(|id| actor.shown_job(state, id, UnknownJobs::Hide)).collect();
     } else if let Some(unix_ms) = batch.and_then(|batch| batch.awaited_begin_ms()) {
         body.start_at = Some(Timestamp { unix_ms });
         body.basis = Some("begin".to_owned());
     }
-    Ok(Answer::read(state.revision(), body))
+    Some(body)
 }
 
 /// The scheduler sees no demand of a batch that is on hold, or waits for a date or another job.

@@ -1,6 +1,8 @@
 //! Reservations for work without time limits, the expected start, and a time limit that changes.
 
-use slotkeeper_scheduler::{Cause, Certainty};
+use std::collections::BTreeMap;
+
+use slotkeeper_scheduler::{Cause, Certainty, ExpectedStart};
 use slotkeeper_state::*;
 
 use super::shorthand::{fleet, line, task};
@@ -26,10 +28,16 @@ impl World {
         self.finish(&id);
     }
 
+    fn expected_starts(&mut self, ids: &[&str]) -> BTreeMap<JobId, ExpectedStart> {
+        let ids = ids.iter().map(|id| job(id)).collect();
+        let question = self.scheduler.start_question(&self.state, &self.blocklist, self.state.now(), ids);
+        question.map(|question| question.answer()).unwrap_or_default()
+    }
+
     /// In seconds from now, with the jobs in the way.
     fn expected(&mut self, id: &str) -> (Option<u64>, Certainty, String) {
         let now = self.state.now();
-        let start = self.scheduler.expected_start(&self.state, &self.blocklist, now, &job(id)).unwrap();
+        let start = self.expected_starts(&[id]).remove(&job(id)).unwrap();
         let jobs: Vec<_> = start.in_the_way.iter().map(JobId::as_str).collect();
         (start.at.map(|at| (at.0 - now.0) / 1000), start.certainty, jobs.join(" "))
     }
@@ -204,9 +212,51 @@ fn the_expected_start_counts_the_jobs_ahead_and_says_what_it_rests_on() {
     world.submit_as("ann", "sweep", task(0, 1_000));
     world.submit_as("bob", "last", task(0, 1));
     assert_eq!(world.expected("last"), (None, Certainty::Estimate, "sweep third second first".to_owned()));
+    assert_eq!(world.expected_starts(&["running", "unknown"]), BTreeMap::new());
+}
+
+#[test]
+fn one_forecast_for_a_list_gives_each_job_the_start_that_it_gets_alone() {
+    let mut world = fleet(&[4, 4]);
+    world.add_machine(2, 2, "");
+    world.start("web", "default", 0, service(2));
+    world.submit_as("bob", "running", limited(8, 8, 100));
+
+    // One job has the service in its way, one lacks other room, and the last is behind too many tasks.
+    let on_gpu = WorkSpec { devices: on_gpus(1_000).devices, ..launching("sh", "") };
+    let waiting = [
+        ("first", limited(6, 6, 50)),
+        ("whole", limited(10, 10, 10)),
+        ("second", limited(0, 5, 200)),
+        ("gpu", line(2, 2, on_gpu)),
+        ("third", task(8, 8)),
+        ("sweep", task(0, 1_000)),
+        ("last", task(0, 1)),
+    ];
+    let ids = waiting.each_ref().map(|(id, _)| *id);
+    for (id, line) in waiting {
+        world.submit_as("ann", id, line);
+    }
+
+    let alone: BTreeMap<_, _> = ids.iter().flat_map(|id| world.expected_starts(&[id])).collect();
+    assert_eq!(alone.len(), ids.len());
+    assert_eq!(alone[&job("whole")].certainty, Certainty::Service);
+    assert_eq!(world.expected_starts(&ids), alone);
+}
+
+#[test]
+fn the_expected_starts_of_a_fair_queue_follow_the_shares_of_the_owners() {
+    let mut world = fleet(&[2]);
+    world.queue("default", |config| config.policy.ordering = JobOrdering::Fair);
+    world.submit_as("ann", "long", limited(0, 1, 1_000));
+    world.submit_as("bob", "short", limited(0, 1, 100));
+    for (owner, id) in [("ann", "earlier"), ("eve", "later"), ("ann", "last")] {
+        world.submit_as(owner, id, limited(0, 1, 10));
+    }
+
     assert_eq!(
-        world.scheduler.expected_start(&world.state, &world.blocklist, world.state.now(), &job("running")),
-        None
+        ["later", "earlier", "last"].map(|id| world.expected(id).0),
+        [Some(100), Some(110), Some(120)]
     );
 }
 
