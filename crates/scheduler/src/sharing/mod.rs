@@ -179,9 +179,15 @@ impl Scheduler {
 
     /// When a timer of the scheduler is due.
     pub fn wake_at(&self) -> Option<LogicalTime> {
-        [self.timers.next(), self.moves.due.next(), self.preemptions.sweep_at(), self.advising.wake_at()]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            self.timers.next(),
+            self.retries.replans.next(),
+            self.moves.due.next(),
+            self.preemptions.sweep_at(),
+            self.advising.wake_at(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 }

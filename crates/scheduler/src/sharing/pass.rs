@@ -52,6 +52,7 @@ impl Scheduler {
         let inputs = Inputs { state, blocklist, now };
         self.follow_decay(state);
         self.fire_timers(state, now);
+        self.end_kept_reservations(state, now);
 
         // An invalid request gets no placements. The state machine then gives the reason for the refusal.
         if let Some(ticket) = self.requests.invalid.first()

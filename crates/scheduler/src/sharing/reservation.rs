@@ -1,8 +1,9 @@
 //! Reservations: what blocked demand keeps from the demand behind it, so that it does not starve.
 //!
-//! A reservation is computed from the state whenever capacity that it could use is freed. It is not
-//! replicated. It holds what its demand will take when enough slots have ended as expected. Work that ends
-//! before that start may use it (EASY backfilling), and so may any work that fits beside the demand.
+//! A reservation is computed from the state, and is not replicated. It holds what its demand will take when
+//! enough slots have ended as expected. Work that ends before that start may use it (EASY backfilling), and
+//! so may any work that fits beside the demand. It is computed again when capacity that it could use is
+//! freed. An end can only bring the start forward, so a plan that was costly stays for up to a second.
 //!
 //! The longer a demand has waited, the less it trusts short estimates. So it cannot starve on wrong ones.
 
@@ -25,6 +26,12 @@ use slotkeeper_state::quota::{Headroom, LimitKind};
 use slotkeeper_state::{
     AllocationId, Job, JobId, LogicalTime, Name, QueueName, Resource, State, TaskManagerId, Usage,
 };
+
+/// How long a plan may outlast the ends of slots, for so many slots in its timeline. That bounds the share of
+/// time that planning takes, and a small timeline is always computed again at once.
+const KEPT_MS: u64 = 32;
+const KEPT_PER_SLOTS: usize = 256;
+const KEPT_MAX_MS: u64 = 1_000;
 
 #[derive(Debug, Clone)]
 pub(super) struct Reservation {
@@ -49,6 +56,8 @@ pub(super) struct Plan {
     /// The jobs with late tasks in the way. The next tasks of their owners are likely to be late too, and do
     /// not backfill. Otherwise each slightly late task of a sweep would let further ones pass.
     pub(super) late_jobs: BTreeSet<JobId>,
+    /// Until this time, an end that gives the holder no new room leaves the plan as it is.
+    pub(super) kept_until: LogicalTime,
 }
 
 /// When the holder of a reservation is expected to start.
@@ -226,6 +235,7 @@ impl Scheduler {
         }
 
         let slots = slots_in_the_way(placer, parts);
+        let kept_until = now.after(((slots.len() / KEPT_PER_SLOTS) as u64 * KEPT_MS).min(KEPT_MAX_MS));
         let plan = plan_on(self.timeline(inputs, demand, slots.clone()), inputs, placer, parts);
         let with_pools = || {
             let mut supplies = Supply::for_parts(state, now, parts);
@@ -245,7 +255,7 @@ impl Scheduler {
 
         let has_start = plan.as_ref().is_some_and(|plan| matches!(plan.start, Some(Start::At(..))));
         let plan = if has_start { plan } else { with_pools().or(plan) };
-        plan.unwrap_or_else(|| Plan::starting(Start::Unknown(demand.since)))
+        Plan { kept_until, ..plan.unwrap_or_else(|| Plan::starting(Start::Unknown(demand.since))) }
     }
 }
 

@@ -3,7 +3,7 @@
 //! - Freed room is offered to the groups of classes that can use it, and each of them starts a `pull`.
 //! - A lower use of a queue wakes the classes that its limits have held back. It can also put the queue ahead
 //!   of a reservation, so the reserved room is offered to its groups.
-//! - A reservation is computed again when a TaskManager that it could use changes.
+//! - A reservation is computed again when a TaskManager that it could use changes, at once or after a pause.
 //! - If changes have kept the pass from its end for a second, they wait for that end. Otherwise demand behind
 //!   thousands of blocked ones would get no turn.
 
@@ -17,6 +17,7 @@ use super::demand::{Status, Ticket};
 use super::job_order::JobKey;
 use super::openings::Offer;
 use super::reservation::{Quota, Reservation, Scope};
+use super::timers::Timers;
 use super::{Inputs, Scheduler};
 use crate::filter::{Part, has_exclusive_requirement};
 use slotkeeper_state::{Job, JobId, LogicalTime, Queue, QueueName, State, TaskManagerId};
@@ -64,6 +65,8 @@ pub(super) struct Retries {
     pub(super) headless: BTreeSet<Arc<Affinity>>,
     /// Demand that does not reserve, because it has no expected start.
     pub(super) without_start: BTreeSet<Ticket>,
+    /// The holders whose plans were kept past an end, and when those plans are computed again.
+    pub(super) replans: Timers<Ticket>,
     /// Since when no pass has reached the end, and the tries since the last restart.
     pub(super) unfinished: Option<(LogicalTime, usize)>,
 }
@@ -130,6 +133,7 @@ impl Scheduler {
         self.wake(state, ticket);
         if let Some(index) = self.reservations.iter().position(|known| known.holder == ticket) {
             let Reservation { scope, queue, plan, .. } = self.reservations.remove(index);
+            self.retries.replans.cancel(&ticket);
             self.note(|changes| changes.unreserved.extend(plan.reserved.into_keys()));
             match scope {
                 Scope::Fleet(affinity) => drop(self.retries.heads.insert(ticket, affinity)),
@@ -298,7 +302,7 @@ impl Scheduler {
         if !self.retries.changes.is_empty() && now <= since.after(RESTARTING_MAX_MS) {
             self.retries.unfinished = Some((since, 0));
             self.backlog.blocked.changes += 1;
-            self.end_outdated_reservations(state);
+            self.end_outdated_reservations(state, now);
             let changes = std::mem::take(&mut self.retries.changes);
             if changes.is_all || changes.is_fleet {
                 self.follow_fleet(state, &changes);
@@ -311,7 +315,32 @@ impl Scheduler {
         }
     }
 
-    fn end_outdated_reservations(&mut self, state: &State) {
+    /// Ends the kept reservations whose pause is over. Another demand may be the first of the affinity now.
+    pub(super) fn end_kept_reservations(&mut self, state: &State, now: LogicalTime) {
+        while let Some(holder) = self.retries.replans.pop_due(now) {
+            self.reconsider(state, holder);
+            self.retries.headless.extend(self.retries.heads.get(&holder).cloned());
+        }
+    }
+
+    /// Whether a plan may stay although slots have ended on `freed`. It must not if its holder has gained
+    /// room outside the plan, because other demand would take that room during the pause.
+    fn may_keep(&self, state: &State, now: LogicalTime, known: &Reservation, freed: &[Host<'_>]) -> bool {
+        let Scope::Fleet(affinity) = &known.scope else { return false };
+        let changes = &self.retries.changes;
+        if now >= known.plan.kept_until || changes.is_all || changes.is_fleet {
+            return false;
+        }
+        let Some(demand) = self.backlog.get(known.holder) else { return false };
+        let Some(job) = state.jobs().get(&demand.job) else { return false };
+
+        let parts = demand.parts(state, job, 1);
+        let mut unplanned = freed.iter().filter(|host| !known.plan.reserved.contains_key(host.id));
+        !unplanned
+            .any(|host| affinity.admits(host) && parts.iter().any(|part| part.fits(&host.entry.shape) > 0))
+    }
+
+    fn end_outdated_reservations(&mut self, state: &State, now: LogicalTime) {
         let changes = &self.retries.changes;
         let tree = &self.backlog.tree;
         let freed = hosts(state, &changes.freed);
@@ -333,9 +362,25 @@ impl Scheduler {
                     Scope::Slots(_) => changes.freed.iter().any(|id| known.plan.reserved.contains_key(id)),
                 }
         };
-        let outdated: Vec<_> =
-            self.reservations.iter().filter(is_outdated).map(|known| known.holder).collect();
-        outdated.into_iter().for_each(|holder| self.reconsider(state, holder));
+
+        let mut ended = Vec::new();
+        let mut kept = Vec::new();
+        for known in self.reservations.iter().filter(is_outdated) {
+            if self.may_keep(state, now, known, &freed) {
+                let has_gained = freed.iter().any(|host| known.plan.reserved.contains_key(host.id));
+                kept.push((known.holder, known.plan.kept_until, has_gained));
+            } else {
+                ended.push(known.holder);
+            }
+        }
+
+        ended.into_iter().for_each(|holder| self.reconsider(state, holder));
+        for (holder, until, has_gained) in kept {
+            self.retries.replans.set(holder, until);
+            if has_gained {
+                self.wake(state, holder);
+            }
+        }
     }
 
     /// Wakes the demand whose feasibility or share the fleet decides, or all demand.

@@ -386,3 +386,63 @@ fn gpu_in_a_limit_counts_devices_also_in_a_queue_from_before_the_upgrade() {
         assert_eq!(world.held(["halves"]), [4], "level {level}");
     }
 }
+
+/// Many workers of four slots, all taken by single tasks, and a gang that has reserved whole workers.
+fn large_fleet_with_a_waiting_gang(members: u32) -> World {
+    let mut world = fleet(&[4; 80]);
+    for number in 0..80 {
+        let constraints = vec![Constraint::TaskManager(task_manager(&format!("tm-{number}")))];
+        let rules = PlacementRules { constraints, ..Default::default() };
+        world.submit_as(
+            "bob",
+            &format!("running-{number}"),
+            Requirement { rules, ..limited(0, 4, 1_000 + number) },
+        );
+    }
+
+    // Without any free worker, the gang would not be tried. This one has no launcher.
+    world.run(crate::pools::registration(&task_manager("idle"), &config(4, 0).template));
+    let whole = Requirement { profile: Some(profile(4_000, 0)), ..limited(members, members, 10) };
+    world.submit_as("ann", "gang", whole);
+
+    // The reservation binds after its delay. An end then makes the gang plan again.
+    world.pass(10);
+    world.exit(slots_on(&world, "tm-0")[0], 0);
+    world.schedule();
+    world
+}
+
+fn slots_on(world: &World, id: &str) -> Vec<AllocationId> {
+    world.state.task_managers().get(&task_manager(id)).unwrap().slots.allocations().copied().collect()
+}
+
+#[test]
+fn a_costly_reservation_outlasts_the_ends_that_do_not_help_it_for_a_moment() {
+    let mut world = large_fleet_with_a_waiting_gang(1);
+    world.exit(slots_on(&world, "tm-7")[0], 0);
+    world.schedule();
+
+    let now = world.state.now();
+    assert!(
+        world.scheduler.wake_at().is_some_and(|at| now < at && at <= now.after(1_000)),
+        "no plan was kept"
+    );
+    world.pass(1);
+    assert!(world.scheduler.wake_at().is_none_or(|at| at > world.state.now().after(1_000)));
+}
+
+#[test]
+fn a_gang_gets_all_room_that_is_freed_for_it_while_its_reservation_is_kept() {
+    let mut world = large_fleet_with_a_waiting_gang(3);
+    let whole = Requirement { profile: Some(profile(4_000, 0)), ..limited(0, 3, 5_000) };
+    world.submit_as("eve", "behind", whole);
+
+    // No time passes, and the plan has expected other workers.
+    for id in ["tm-41", "tm-57", "tm-73"] {
+        for slot in slots_on(&world, id) {
+            world.exit(slot, 0);
+            world.schedule();
+        }
+    }
+    assert_eq!(world.held(["gang", "behind"]), [3, 0]);
+}
