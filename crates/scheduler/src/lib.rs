@@ -56,7 +56,7 @@ pub use request::{Plan, SlotRequest};
 pub(crate) use sharing::Provision;
 pub use sharing::{
     Advice, Cause, Certainty, Decision, ExpectedStart, Explanation, MissingSlots, Outlook, Question,
-    Scheduler, StartQuestion, Ticket, UnmetDemand, UnmetPart,
+    Scheduler, StartQuestion, Ticket, UnmetDemand, UnmetPart, VictimAnswer, VictimQuestion,
 };
 pub use strategies::{
     AnyFit, BestFit, DotProduct, LeastFragmentation, LeastUtilization, MostUtilization, Optimal,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use slotkeeper_scheduler::{Advice, Scheduler, Ticket};
+use slotkeeper_scheduler::{Advice, Scheduler, Ticket, VictimAnswer};
 use slotkeeper_state::figures::WaitingRequests;
 use slotkeeper_state::{
     Command, CowMap, JobId, LogicalTime, Outcome, Rejection, Reply, RequestKey, Step, TaskManager,
@@ -44,12 +44,16 @@ pub(crate) struct BatchBuilder {
     pub(crate) prune_at: Instant,
     /// The solver's work on the last question of the strategy `optimal`.
     pub(crate) solving: Option<background::Working<Advice>>,
+    /// The search for the victims of the last sweep.
+    pub(crate) searching: Option<background::Working<VictimAnswer>>,
     steps: usize,
 }
 
 impl BatchBuilder {
     pub(crate) fn new(shared: Arc<Shared>, session: Arc<Session>, speculation: Speculation) -> Self {
-        let scheduler = Scheduler::new(shared.deps.strategies.clone(), speculation.state()).with_solver();
+        let scheduler = Scheduler::new(shared.deps.strategies.clone(), speculation.state())
+            .with_solver()
+            .with_victim_questions();
         let prune_at = shared.deps.clock.now();
         Self {
             shared,
@@ -61,6 +65,7 @@ impl BatchBuilder {
             new_waits: Vec::new(),
             prune_at,
             solving: None,
+            searching: None,
             steps: 0,
         }
     }
@@ -122,6 +127,7 @@ impl BatchBuilder {
         self.note_start_failures(&draft);
         self.place(&mut draft, inbox, is_busy, watchdog).await?;
         self.ask_solver(&draft);
+        self.search_victims();
         self.publish_waiting_requests(self.scheduler.requested_slots_by_job().clone());
 
         self.shared.lacks_room_for_keys.store(!self.speculation.may_take_a_key(&draft), Ordering::Relaxed);

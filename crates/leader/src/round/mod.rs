@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, FutureExt};
-use slotkeeper_scheduler::Advice;
+use slotkeeper_scheduler::{Advice, VictimAnswer};
 use tokio_util::sync::CancellationToken;
 
 use self::builder::BatchBuilder;
@@ -60,6 +60,8 @@ enum Wake {
     Tick,
     /// The solver has finished. The advice is `None` if the runtime is shutting down.
     SolverDone(Option<Advice>),
+    /// The same for the search for victims.
+    SearchDone(Option<VictimAnswer>),
     BarrierDone(Result<(), SubmitError>),
     SessionEnded(SessionEnd),
 }
@@ -130,7 +132,8 @@ impl SessionLoop {
                 }
                 (round, result) = next_finished_round(&mut self.proposed) => Wake::RoundDone(round, result),
                 result = wait_for_barrier(&mut barrier) => Wake::BarrierDone(result),
-                advice = wait_for_solver(&mut self.builder.solving) => Wake::SolverDone(advice),
+                advice = wait_for_work(&mut self.builder.solving) => Wake::SolverDone(advice),
+                answer = wait_for_work(&mut self.builder.searching) => Wake::SearchDone(answer),
                 _ = ticks.tick() => Wake::Tick,
                 // A timer that is due during a pause would wake the loop again and again.
                 () = sleep(until_timer), if can_propose && pause.is_none() => Wake::Arrival,
@@ -171,6 +174,10 @@ impl SessionLoop {
             }
             Wake::SolverDone(advice) => {
                 self.builder.scheduler.advise(advice.unwrap_or_default());
+                Ok(())
+            }
+            Wake::SearchDone(answer) => {
+                self.builder.scheduler.note_victim_answer(answer.unwrap_or_default());
                 Ok(())
             }
             Wake::Tick | Wake::Arrival => Ok(()),
@@ -265,12 +272,12 @@ async fn next_finished_round(proposed: &mut InFlightRounds) -> (ProposedRound, R
     (round, result)
 }
 
-/// Waits for the solver's advice. Never resolves if the solver is idle.
-async fn wait_for_solver(solving: &mut Option<background::Working<Advice>>) -> Option<Advice> {
-    let Some(working) = solving else { return future::pending().await };
-    let advice = working.await.ok();
-    *solving = None;
-    advice
+/// Waits for the result of work on another thread. Never resolves if there is no such work.
+async fn wait_for_work<T>(work: &mut Option<background::Working<T>>) -> Option<T> {
+    let Some(working) = work else { return future::pending().await };
+    let result = working.await.ok();
+    *work = None;
+    result
 }
 
 /// Sleeps for `duration`, or for ever.

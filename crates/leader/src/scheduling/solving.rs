@@ -1,4 +1,4 @@
-//! The round loop's part in `optimal` and `defrag`. The solver itself runs on another thread.
+//! The round loop's part in `optimal`, preemption and `defrag`. The searches run on other threads.
 
 use slotkeeper_base::logging;
 use slotkeeper_scheduler::solver::{QUESTION_TIME, TimedSolver};
@@ -20,6 +20,13 @@ impl BatchBuilder {
         let question = self.scheduler.take_question(state, failures.avoidance(), draft.time(state));
         self.solving = question
             .map(|question| background::run(move || question.answer(&TimedSolver::new(QUESTION_TIME))));
+    }
+
+    /// Starts the search for victims, if a sweep has asked for one.
+    pub(crate) fn search_victims(&mut self) {
+        if let Some(question) = self.scheduler.take_victim_question() {
+            self.searching = Some(background::run(move || question.answer()));
+        }
     }
 
     /// Puts all commands of a plan into this round, or none.

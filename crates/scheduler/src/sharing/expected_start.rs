@@ -3,7 +3,6 @@
 //! The demand that competes for the same room forms a line, and starts in its order on one `timeline`. Later
 //! arrivals and backfilling are not foreseen. The work is done on a copy, so that no decision waits for it.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::demand::{Demand, Status, Ticket};
@@ -94,7 +93,11 @@ impl StartQuestion {
         let rivals = scheduler.rivals(&state, &jobs);
         let mut starts = BTreeMap::new();
         for line in &lines {
-            let order = scheduler.line_order(&state, &rivals, line);
+            // The order ends just beyond the limit.
+            let in_line =
+                rivals.iter().filter(|rival| is_same_room(rival.scope.as_ref(), line.scope.as_ref()));
+            let places = in_line.map(|rival| (rival.leaf, &rival.place));
+            let order = scheduler.backlog.tree.in_order(&state, places, STARTS_AHEAD_MAX as usize + 1);
             starts.extend(scheduler.starts_in_line(inputs, line, &order));
         }
         starts
@@ -114,14 +117,7 @@ impl Scheduler {
         jobs.first()?;
 
         self.follow_decay(state);
-        let scheduler = Self {
-            backlog: self.backlog.copy_for_forecast(&jobs),
-            reservations: self.reservations.clone(),
-            claims: self.claims.clone(),
-            empty_fleet: self.empty_fleet.clone(),
-            restarts: self.restarts.clone(),
-            ..Self::new(self.registry.clone(), &State::new())
-        };
+        let scheduler = self.copy_for_forecast(&jobs);
         Some(StartQuestion { scheduler, state: Forecast::of(state), blocklist: blocklist.clone(), now, jobs })
     }
 
@@ -160,29 +156,6 @@ impl Scheduler {
             Some(Rival { scope: self.scope_of(state, demand, state.jobs().get(&demand.job)?), leaf, place })
         };
         self.backlog.iter().filter(may_start).filter_map(rival).collect()
-    }
-
-    /// The demand that competes for the room of a line, in order. It ends beyond the limit.
-    fn line_order(&mut self, state: &State, rivals: &[Rival], line: &Line<'_>) -> Vec<Ticket> {
-        let mut leaves = BTreeMap::<usize, Vec<&JobKey>>::new();
-        for rival in rivals.iter().filter(|rival| is_same_room(rival.scope.as_ref(), line.scope.as_ref())) {
-            leaves.entry(rival.leaf).or_default().push(&rival.place);
-        }
-        for places in leaves.values_mut() {
-            let Some(job) = places.first().and_then(|place| state.jobs().get(&place.job)) else { continue };
-            places.sort_by_cached_key(|&place| Reverse(place.rank(state, &job.queue)));
-        }
-
-        let tree = &mut self.backlog.tree;
-        let mut order = Vec::new();
-        while order.len() <= STARTS_AHEAD_MAX as usize {
-            let firsts = leaves.iter().filter_map(|(leaf, places)| Some((*leaf, *places.last()?)));
-            let first =
-                firsts.reduce(|best, other| if tree.precedes(state, other, best) { other } else { best });
-            let Some((leaf, _)) = first else { break };
-            order.extend(leaves.get_mut(&leaf).and_then(Vec::pop).map(JobKey::ticket));
-        }
-        order
     }
 
     fn starts_in_line(

@@ -52,7 +52,10 @@ mod timeline;
 mod timers;
 mod tree;
 mod uncontested;
+mod victim_question;
 mod victims;
+
+use std::collections::BTreeSet;
 
 use self::backlog::Backlog;
 use self::blocked::EmptyFleet;
@@ -71,6 +74,7 @@ pub(crate) use self::provision::Provision;
 use self::requests::Requests;
 use self::reservation::Reservation;
 use self::retry::Blocking;
+pub use self::victim_question::{VictimAnswer, VictimQuestion};
 use crate::blocklist::Blocklist;
 use crate::registry::Registry;
 use slotkeeper_state::{Allocate, AllocationId, Command, JobId, LogicalTime, State};
@@ -113,6 +117,7 @@ pub struct Scheduler {
     /// Oldest first.
     claims: Vec<claims::Claim>,
     preemptions: Preemptions,
+    searching: victim_question::Searching,
     moves: moves::Moves,
 
     // Whether demand can ever fit, or will fit soon.
@@ -140,6 +145,7 @@ impl Scheduler {
             reservations: Vec::new(),
             claims: Vec::new(),
             preemptions: Preemptions::default(),
+            searching: Default::default(),
             moves: Default::default(),
             empty_fleet: EmptyFleet::default(),
             starting: StartingWorkers { last_order: claims::last_order(state), forecast: None },
@@ -152,6 +158,18 @@ impl Scheduler {
         };
         scheduler.restore(state);
         scheduler
+    }
+
+    /// A copy that plans on another thread, and decides nothing. See [`Backlog::copy_for_forecast`].
+    fn copy_for_forecast(&self, jobs: &BTreeSet<JobId>) -> Self {
+        Self {
+            backlog: self.backlog.copy_for_forecast(jobs),
+            reservations: self.reservations.clone(),
+            claims: self.claims.clone(),
+            empty_fleet: self.empty_fleet.clone(),
+            restarts: self.restarts.clone(),
+            ..Self::new(self.registry.clone(), &State::new())
+        }
     }
 
     /// Sets the job's declared demand aside until capacity is freed, because its decision could not be

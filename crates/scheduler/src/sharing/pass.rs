@@ -53,6 +53,7 @@ impl Scheduler {
         self.follow_decay(state);
         self.fire_timers(state, now);
         self.end_kept_reservations(state, now);
+        self.follow_victim_answer(inputs);
 
         // An invalid request gets no placements. The state machine then gives the reason for the refusal.
         if let Some(ticket) = self.requests.invalid.first()
@@ -78,7 +79,7 @@ impl Scheduler {
             let Some(ticket) = self.next_to_try(inputs) else {
                 self.end_pulls(state);
                 self.retries.unfinished = None;
-                if !self.retries.changes.is_empty() {
+                if self.ask_for_victims(inputs) || !self.retries.changes.is_empty() {
                     continue;
                 }
                 self.preemptions.end_pass();

@@ -1,7 +1,8 @@
 //! When to revoke slots: the mode, the throttle, and gangs that block each other.
 //!
 //! - Victims are searched in sweeps over the blocked demand that may preempt: at most four a second, and only
-//!   after a change. A large backlog makes them rarer.
+//!   after a change. A large backlog makes them rarer. A sweep tries all ready demand, poses a
+//!   `victim_question` for the blocked demand, and then tries the demand that has victims.
 //! - A demand that has revoked slots has a claim. `notices` withdraws what it no longer needs.
 //! - Two gangs that each hold a part of their minimum can block each other for ever. The later one then gives
 //!   up its slots, also with preemption off.
@@ -9,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use super::claims::{Basis, Claim};
-use super::demand::{Demand, Status, gang_slots};
+use super::demand::{Demand, Status, Ticket, gang_slots};
 use super::victims::{self, Found, Holders, Search};
 use super::{Decision, Inputs, Scheduler};
 use slotkeeper_state::{
@@ -36,7 +37,11 @@ pub(super) struct Preemptions {
     is_enabled: bool,
     next_sweep: LogicalTime,
     is_sweeping: bool,
-    holders: Option<Holders>,
+    /// Whether the sweep has yet to pose its question.
+    pub(super) has_question: bool,
+    /// What the answer has found, for the demand that has not been tried since.
+    proposed: BTreeMap<Ticket, Found>,
+    pub(super) holders: Option<Holders>,
     /// The start of the throttle's window, and the victims in it.
     window: (LogicalTime, usize),
     /// In the mode `observe`: what was last reported for each job.
@@ -68,14 +73,26 @@ impl Preemptions {
         self.is_sweeping
     }
 
+    /// The next sweep begins without the usual spacing.
+    pub(super) fn sweep_again(&mut self, now: LogicalTime) {
+        self.is_due = true;
+        self.next_sweep = now;
+    }
+
+    pub(super) fn propose(&mut self, ticket: Ticket, found: Found) {
+        self.is_sweeping = true;
+        self.proposed.insert(ticket, found);
+    }
+
     pub(super) fn end_pass(&mut self) {
         self.is_sweeping = false;
+        self.proposed.clear();
         self.holders = None;
     }
 
     /// How many more slots may get notice now; `None` if no preemption is under way. One gang may need more
     /// than the throttle allows, and goes then.
-    fn allowed(&mut self, state: &State, now: LogicalTime) -> Option<usize> {
+    pub(super) fn allowed(&mut self, state: &State, now: LogicalTime) -> Option<usize> {
         if now >= self.window.0.after(SECOND_MS) {
             self.window = (now, 0);
         }
@@ -91,9 +108,6 @@ impl Preemptions {
         demand: &Demand,
         now: LogicalTime,
     ) -> bool {
-        if state.settings().scheduling.preemption == Preemption::Off {
-            return false;
-        }
         let needed = demand.progress.victims_needed.max(1);
         let is_pausing = now < demand.progress.searches_at;
         if is_pausing || self.allowed(state, now).is_some_and(|allowed| allowed < needed) {
@@ -138,15 +152,64 @@ impl Scheduler {
             .max(SWEEP_SPACING_MS);
         own.is_due = !own.unclaimed.is_empty();
         own.next_sweep = now.after(spacing_ms);
-        own.is_sweeping = searches;
+        own.is_sweeping |= searches;
         own.holders = None;
-        let blocked = backlog.iter().filter(|demand| searches && demand.status == Status::Blocked);
-        let askers: Vec<_> = blocked
-            .filter(|demand| demand.is_broken_gang() || own.may_search(state, &backlog.tree, demand, now))
-            .map(Demand::ticket)
-            .collect();
-        askers.into_iter().for_each(|ticket| self.wake(state, ticket));
+        own.has_question = true;
+
+        let is_blocked =
+            |ticket: &Ticket| backlog.get(*ticket).is_some_and(|demand| demand.status == Status::Blocked);
+        let gangs: Vec<_> =
+            backlog.broken_gangs().iter().copied().filter(|ticket| searches && is_blocked(ticket)).collect();
+        gangs.into_iter().for_each(|ticket| self.wake(state, ticket));
         None
+    }
+
+    /// The blocked demand that searches for victims now.
+    pub(super) fn askers(&mut self, inputs: Inputs<'_>) -> Vec<Ticket> {
+        let Inputs { state, now, .. } = inputs;
+        let Self { preemptions, backlog, .. } = self;
+        preemptions.holders = None;
+
+        let blocked = backlog.iter().filter(|demand| demand.status == Status::Blocked);
+        let promising = blocked.filter(|demand| preemptions.may_search(state, &backlog.tree, demand, now));
+        let mut askers: Vec<_> = promising.map(Demand::ticket).collect();
+        askers.retain(|ticket| self.may_revoke(inputs, *ticket));
+        askers
+    }
+
+    /// Whether a demand may take slots from others now. If it may later, a timer is set.
+    fn may_revoke(&mut self, Inputs { state, blocklist, now }: Inputs<'_>, ticket: Ticket) -> bool {
+        let Some(demand) = self.backlog.get(ticket) else { return false };
+        let Some(job) = state.jobs().get(&demand.job) else { return false };
+        let is_delayed =
+            demand.absent_until.is_some() || self.restarts.delayed_until(demand, job, now).is_some();
+        // Notices name only the job, so one demand of it has some at a time.
+        let has_other_notices = victims_for(state, &demand.job).next().is_some()
+            && !self.claim_of(ticket).is_some_and(Claim::has_victims);
+        if is_delayed || has_other_notices {
+            return false;
+        }
+
+        // A retry's wish for another machine is no reason to end the work of others.
+        let batch = job.batch.as_ref().filter(|_| blocklist.by(&demand.job).is_some());
+        // The wish lasts until the state has dropped it.
+        let preference_ends =
+            batch.and_then(|batch| batch.prefers_others_until()).map(|at| at.max(now.after(SECOND_MS)));
+        let later = self.restarts.preempts_again_at(demand, job, now).or(preference_ends);
+        if let Some(at) = later {
+            self.timers.set(ticket, at);
+        }
+        later.is_none()
+    }
+
+    /// A demand was searched for. `throttled` is what the search has found, if that was too much for now.
+    pub(super) fn pause_searches(&mut self, ticket: Ticket, now: LogicalTime, throttled: Option<&Found>) {
+        let pause_ms = SECOND_MS.max(PAUSE_PER_DEMAND_MS * self.backlog.waiting_count as u64);
+        self.preemptions.is_due |= throttled.is_some();
+
+        let progress = self.backlog.progress(ticket);
+        progress.victims_needed = throttled.map_or(0, |found| found.victims.len());
+        progress.searches_at = now.after(pause_ms);
     }
 
     /// During a sweep: the revocation that lets a blocked demand fit, if the rules allow one.
@@ -160,62 +223,33 @@ impl Scheduler {
         let ticket = demand.ticket();
         let job = state.jobs().get(&demand.job)?;
         let settings = &state.settings().scheduling;
-        // Notices name only the job, so one demand of it has some at a time.
-        let has_other_notices = || {
-            victims_for(state, &demand.job).next().is_some()
-                && !self.claim_of(ticket).is_some_and(Claim::has_victims)
-        };
-        if !self.preemptions.is_sweeping || has_other_notices() {
-            return None;
-        }
-        // A retry's wish for another machine is no reason to end the work of others.
-        let batch = job.batch.as_ref().filter(|_| inputs.blocklist.by(&demand.job).is_some());
-        // The wish lasts until the state has dropped it.
-        let preference_ends =
-            batch.and_then(|batch| batch.prefers_others_until()).map(|at| at.max(now.after(SECOND_MS)));
-        if let Some(at) = self.restarts.preempts_again_at(demand, job, now).or(preference_ends) {
-            self.timers.set(ticket, at);
+        if !self.preemptions.is_sweeping || !self.may_revoke(inputs, ticket) {
             return None;
         }
         if let Some(found) = self.gangs_to_dissolve(inputs, demand, job) {
-            return Some(self.revoke(
-                state,
-                demand,
-                found,
-                RevocationCause::GangIncomplete,
-                settings.preemption_grace_ms.min(BROKEN_GANG_MS),
-            ));
+            let grace_ms = settings.preemption_grace_ms.min(BROKEN_GANG_MS);
+            return Some(self.revoke(state, demand, found, RevocationCause::GangIncomplete, grace_ms));
         }
-        if !self.preemptions.may_search(state, &self.backlog.tree, demand, now) {
-            return None;
+
+        let proposed = self.preemptions.proposed.remove(&ticket)?;
+        if settings.preemption != Preemption::On {
+            let victims = proposed.victims;
+            let before = self.preemptions.reported.insert(demand.job.clone(), victims.clone());
+            let is_new = settings.preemption == Preemption::Observe && before.as_ref() != Some(&victims);
+            return is_new.then(|| Decision::WouldPreempt(demand.job.clone(), victims));
         }
+
+        // Slots may have ended or got notice since the copy was taken.
         *looks = looks.saturating_sub(SEARCH_LOOKS);
         let allowed = self.preemptions.allowed(state, now);
-        let found = self.search_victims(inputs, demand, job, allowed, settings.reclaim);
-        let needed = found.as_ref().map_or(0, |found| found.victims.len());
-        let is_throttled = allowed.is_some_and(|allowed| needed > allowed);
-        self.preemptions.is_due |= is_throttled;
-        self.backlog.progress(ticket).victims_needed = if is_throttled { needed } else { 0 };
-        match found.filter(|_| !is_throttled) {
-            Some(found) if settings.preemption == Preemption::On => {
-                self.preemptions.window.1 += needed;
-                Some(self.revoke(
-                    state,
-                    demand,
-                    found,
-                    RevocationCause::Preempted,
-                    settings.preemption_grace_ms,
-                ))
-            }
-            found => {
-                let pause_ms = SECOND_MS.max(PAUSE_PER_DEMAND_MS * self.backlog.waiting_count as u64);
-                self.backlog.progress(ticket).searches_at = now.after(pause_ms);
-                let victims = found?.victims;
-                let is_new = self.preemptions.reported.insert(demand.job.clone(), victims.clone()).as_ref()
-                    != Some(&victims);
-                is_new.then(|| Decision::WouldPreempt(demand.job.clone(), victims))
-            }
+        self.preemptions.holders.get_or_insert_with(|| victims::holders(state));
+        let found = self.search_victims(inputs, demand, job, allowed, settings.reclaim)?;
+        if allowed.is_some_and(|allowed| found.victims.len() > allowed) {
+            self.pause_searches(ticket, now, Some(&found));
+            return None;
         }
+        self.preemptions.window.1 += found.victims.len();
+        Some(self.revoke(state, demand, found, RevocationCause::Preempted, settings.preemption_grace_ms))
     }
 
     fn revoke(

@@ -8,7 +8,7 @@
 //!   resource would starve a sibling that needs another.
 //! - A rank is computed only when siblings compete, and is kept until the subtree's use changes.
 
-use std::cmp::Ordering;
+use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::demand::{Arrival, Ticket};
@@ -318,6 +318,34 @@ impl Tree {
             return left.1.rank(state, queue) < right.1.rank(state, queue);
         }
         self.compare_leaves(state, left.0, right.0).then(left.1.arrival.cmp(&right.1.arrival)).is_lt()
+    }
+
+    /// The first `most` of these demands, in the order that they have as long as no use changes.
+    pub(super) fn in_order<'a>(
+        &mut self,
+        state: &State,
+        places: impl Iterator<Item = (usize, &'a JobKey)>,
+        most: usize,
+    ) -> Vec<Ticket> {
+        let mut leaves = BTreeMap::<usize, Vec<&JobKey>>::new();
+        for (leaf, place) in places {
+            leaves.entry(leaf).or_default().push(place);
+        }
+        for (leaf, places) in &mut leaves {
+            let Some(queue) = &self.nodes[*leaf].name else { continue };
+            places.sort_by_cached_key(|&place| Reverse(place.rank(state, queue)));
+        }
+
+        // The order across leaves need not be transitive, so they are merged and not sorted.
+        let mut order = Vec::new();
+        while order.len() < most {
+            let firsts = leaves.iter().filter_map(|(leaf, places)| Some((*leaf, *places.last()?)));
+            let first =
+                firsts.reduce(|best, other| if self.precedes(state, other, best) { other } else { best });
+            let Some((leaf, _)) = first else { break };
+            order.extend(leaves.get_mut(&leaf).and_then(Vec::pop).map(JobKey::ticket));
+        }
+        order
     }
 
     /// The order of two different leaves. If they are equal, the earlier demand goes first.

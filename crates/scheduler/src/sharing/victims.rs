@@ -56,6 +56,7 @@ pub(super) fn is_promising(state: &State, tree: &Tree, holders: &Holders, job: &
 }
 
 /// New victims, and the slots that the asker gets then.
+#[derive(Debug, Clone)]
 pub(super) struct Found {
     pub(super) victims: Vec<AllocationId>,
     pub(super) slots: u32,

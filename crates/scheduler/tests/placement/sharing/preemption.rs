@@ -52,6 +52,41 @@ fn a_queue_takes_back_its_guarantee_and_no_more_when_the_grace_period_ends() {
 }
 
 #[test]
+fn grants_go_on_during_a_search_and_only_the_victims_that_are_still_needed_get_notice() {
+    let mut cluster = Cluster::new(&[5, 5], &["a guaranteed=3", "b guaranteed=4"]);
+    cluster.scheduler = cluster.scheduler.clone().with_victim_questions();
+    cluster.preempt(Preemption::On, 15);
+    cluster.start("borrower", "a", 0, &[up_to(10)]);
+    cluster.add("owner", "b", 0, &[up_to(6)]);
+    cluster.wait(1);
+    let question = cluster.scheduler.take_victim_question().unwrap();
+
+    let allocations = cluster.state.allocations().keys().copied().take(3).collect();
+    cluster.apply(Command::Release { job: job("borrower"), allocations }).unwrap();
+    cluster.wait(5);
+    assert_eq!((cluster.held(["borrower", "owner"]), cluster.victims.len()), ([7, 3], 0));
+    assert!(cluster.scheduler.take_victim_question().is_none(), "two searches run at a time");
+
+    cluster.scheduler.note_victim_answer(question.answer());
+    cluster.settle();
+    assert_eq!(cluster.victims.len(), 1);
+}
+
+#[test]
+fn an_asker_behind_many_that_find_nothing_gets_its_victims_in_the_same_second() {
+    let mut cluster = Cluster::new(&[4, 4], &["a"]);
+    cluster.start("high", "a", 9, &[gang(7)]);
+    cluster.start("low", "a", 0, &[gang(1)]);
+    for number in 0..300 {
+        cluster.add(&format!("large-{number}"), "a", 5, &[gang(2)]);
+    }
+    cluster.add("small", "a", 1, &[gang(1)]);
+    cluster.preempt(Preemption::On, 15);
+    cluster.wait(1);
+    assert_eq!(cluster.noticed(["low"]), [1]);
+}
+
+#[test]
 fn a_second_asker_does_not_count_on_free_room_that_the_first_has_claimed() {
     let mut cluster = Cluster::new(&[10], &["a", "b guaranteed=3", "c guaranteed=3"]);
     cluster.preempt(Preemption::On, 15);

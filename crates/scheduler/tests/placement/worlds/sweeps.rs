@@ -64,8 +64,13 @@ fn a_request_without_rivals_is_granted_before_the_search_and_the_victims_stay_th
 }
 
 #[test]
-fn a_request_waits_for_the_search_of_a_gang_that_needs_its_task_manager() {
+fn a_request_is_refused_before_the_search_of_a_gang_that_needs_its_task_manager() {
     let mut world = before_sweep(requirement("w", 4, 4));
     request_free_slot(&mut world);
+    let decision = next_decision(&mut world);
+    let Decision::Answer(ticket, answer) = decision else { panic!("{decision:?}") };
+    world.scheduler.withdraw(&world.state, ticket);
+
+    assert_eq!(answer.placements, []);
     assert_eq!(next_victims(&mut world).len(), 2);
 }
