@@ -181,7 +181,9 @@ fn items_max(owner: &str, member: &str) -> Option<usize> {
     Some(match member {
         "labels" => limits::LABELS_MAX,
         "extended_resources" if matches!(owner, "Profile" | "Ceiling") => limits::EXTENDED_RESOURCES_MAX,
-        "job_ids" if owner.contains("/v1/batches") => listings::JOB_IDS_MAX,
+        "job_ids" if owner.contains("/v1/batches") || owner.contains("/v1/expected-starts") => {
+            listings::JOB_IDS_MAX
+        }
         "task_status" | "fields" if owner.contains("/v1/batches") => SELECTED_VALUES_MAX,
         "keys" if owner == "ForgetLost" => slotkeeper_api::cluster::store::LOST_FILES_MAX,
         "constraints" => limits::CONSTRAINTS_MAX,
