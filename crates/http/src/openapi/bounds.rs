@@ -107,9 +107,7 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         "job" if in_path("/v1/events") => Rule::Pattern(patterns::list(&patterns::name(""))),
         "kind" if in_path("/v1/events") => Rule::Pattern(patterns::list(&KINDS.join("|"))),
         "job_ids" => Rule::Name(""),
-        "path" if owner.contains("/processes/") || owner == "ProcessRead" => {
-            Rule::Text(output::PATH_BYTES_MAX)
-        }
+        "path" if owner.contains("/processes/") => Rule::Text(output::PATH_BYTES_MAX),
         "Last-Event-ID" => Rule::Pattern(r"^([0-9]+(\.[0-9]+)?)?$".to_owned()),
         "strategy" => Rule::Name(""),
         "consistency" => Rule::OneOf(&["linearizable", "stale"]),
@@ -136,6 +134,7 @@ fn rule_of_work(owner: &str, member: &str) -> Option<Rule> {
         "results" | "required_results" | "chdir" | "stdout" | "stderr" if owner.ends_with("Request") => {
             Rule::Bounded(r"^[^\x00-\x1f\x7f-\x9f]+$".to_owned(), output::PATH_BYTES_MAX)
         }
+        "path" | "cursor" if owner == "ProcessRead" => Rule::Text(output::PATH_BYTES_MAX),
         "image" | "digest" => Rule::Text(images::IMAGE_BYTES_MAX),
         "detail" if owner == "PullReport" => Rule::Text(images::PULL_DETAIL_BYTES_MAX),
         "command" if owner == "ExecRequest" => {
