@@ -237,7 +237,7 @@ const INVARIANTS: &[Invariant] = &[
     Invariant {
         number: 29,
         name: "tasks finish once",
-        description: "A task of a batch has at most one allocation, and none once it has succeeded. Only a retry opens a task again, and a succeeded one only if its results were lost. The members of a gang are of one attempt.",
+        description: "A task of a batch has at most one allocation, and none once it has succeeded. Only a retry opens a task again, and a succeeded one only if its results were lost or an earlier stage runs again. The members of a gang are of one attempt.",
         check: Check::Step(batches::tasks_finish_once),
     },
     Invariant {
@@ -261,7 +261,7 @@ const INVARIANTS: &[Invariant] = &[
     Invariant {
         number: 33,
         name: "batches wait for their conditions",
-        description: "A batch starts only after its dependencies hold, and asks for no slot before that or while it is on hold.",
+        description: "A batch starts only after its dependencies hold, and asks for no slot before that or while it is on hold. No stage waits for a stage that has ended.",
         check: Check::State(batches::batches_wait_for_their_conditions),
     },
     Invariant {
