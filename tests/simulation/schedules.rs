@@ -128,16 +128,13 @@ fn expect_recovery(domain: &mut Domain) {
     let oracle = &domain.world.oracle;
     for (id, job) in oracle.state().jobs() {
         let has_ended = job.batch.as_ref().is_some_and(|batch| batch.ended_at.is_some());
-        // A stage reports its end only after the stages before it.
-        let may_wait = has_ended
-            && oracle
-                .state()
-                .run_of_job(id)
-                .is_some_and(|run| !run.stages.is_empty() && oracle.state().is_run_active(&run));
-        assert!(
-            may_wait || oracle.schedules.notified.contains_key(id) == has_ended,
-            "the notification of {id}"
-        );
+        let run = oracle.state().run_of_job(id).filter(|run| !run.stages.is_empty());
+
+        // A stage reports its end only after the stages before it, and the alert not if it was skipped.
+        let may_be_silent =
+            run.is_some_and(|run| oracle.state().is_run_active(&run) || id.as_str().ends_with("-alert"));
+        let is_reported = oracle.schedules.notified.contains_key(id);
+        assert!(is_reported == has_ended || (has_ended && may_be_silent), "the notification of {id}");
     }
 }
 
