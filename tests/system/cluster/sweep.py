@@ -29,8 +29,8 @@ WRITING_POSTS = re.compile(
 # These options only wait, or shorten an answer.
 NARROWING_OPTIONS = {"after", "after_key", "before", "cursor", "generation", "kind", "label", "limit", "min_revision", "offset"}
 NARROWING_OPTIONS |= {"prefix", "skip_lost", "state", "status", "tail", "term", "version", "wait"}
-# The application has no JobManager, and a follower has no view of the store.
-LASTING_OUTAGES = re.compile(r"/flink/|/v1/store\?consistency=stale")
+# The application has no JobManager, and a follower has no view of the store or of the scheduler.
+LASTING_OUTAGES = re.compile(r"/flink/|/v1/(store|expected-starts)\?consistency=stale")
 STREAM = {"Connection": "upgrade", "Upgrade": "slotkeeper-stream"}
 
 
