@@ -52,7 +52,12 @@ def dev_cluster(heartbeat_timeout="1h", options=()):
     with Sandbox() as sandbox:
         # pytest shows the inherited standard error after a failure.
         dev = start_dev(sandbox, "--task-managers", 0, "--log", "error", *options, stderr=None)
-        yield DevCluster(dev.servers, heartbeat_timeout)
+        cluster = DevCluster(dev.servers, heartbeat_timeout)
+
+        # Until a new cluster has opened its store, a listing of processes warns.
+        if "off" not in options:
+            wait_for("the store", lambda: cluster.request("GET", "/v1/store")["available"])
+        yield cluster
         sandbox.terminate("dev", PATIENCE_SECONDS)
 
 
@@ -130,8 +135,6 @@ def invited_cluster(folder: Path) -> Iterator[InvitedCluster]:
 def shell_cluster(folder: Path, options: str = "") -> Iterator[DevCluster]:
     """A development cluster with the agent of `shell_agent`."""
     with dev_cluster() as cluster, shell_agent(cluster, folder, options):
-        # Until the new cluster has opened its store, a listing of processes warns.
-        wait_for("the store", lambda: cluster.request("GET", "/v1/store")["available"])
         yield cluster
 
 
