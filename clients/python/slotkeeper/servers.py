@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -11,6 +10,7 @@ from http.client import HTTPConnection, HTTPException, HTTPMessage
 from itertools import cycle
 
 from .connections import IdleConnections
+from .watchdog import PROBE_INTERVAL, watchdog
 
 # The scheme, the host and the port.
 Server = tuple[str, str, int]
@@ -19,8 +19,6 @@ NODE, LEADER, FORWARDED_BY = "slotkeeper-node", "slotkeeper-leader", "slotkeeper
 CONNECT_TIMEOUT_MIN, CONNECT_TIMEOUT_MAX = 1.0, 5.0
 # Seconds between two searches for the same leader.
 SEARCH_PAUSE = 10.0
-# A try is late this many seconds after its wait. Probes then follow at the interval, which is also their timeout.
-LATE_AFTER, PROBE_INTERVAL = 0.5, 0.25
 
 
 class Servers:
@@ -96,7 +94,7 @@ class Servers:
             if connection.sock is None:
                 self._open(connection)
             connection.sock.settimeout(timeout)
-            watching = watchdog(connection.sock, wait + LATE_AFTER, lambda: self._is_replaced(server, next(witnesses)))
+            watching = watchdog(connection.sock, wait, lambda: self._is_replaced(server, next(witnesses)))
             with watching if others else nullcontext():
                 yield connection
         except BaseException:
@@ -120,34 +118,3 @@ class Servers:
     def _is_replaced(self, server: Server, witness: Server) -> bool:
         leader = self._probe(witness, PROBE_INTERVAL)[LEADER]
         return leader not in (None, self._node_ids.get(server)) and not self._probe(server, PROBE_INTERVAL)
-
-
-@contextmanager
-def watchdog(watched: socket.socket, delay: float, should_abort: Callable[[], bool]) -> Iterator[None]:
-    """After the delay, polls `should_abort`. Once that is true, the block's reads and writes end, and it fails."""
-    done, aborted = threading.Event(), threading.Event()
-    # The original's descriptor may be closed and reused during a poll.
-    duplicate = socket.fromfd(watched.fileno(), watched.family, watched.type)
-
-    def watch() -> None:
-        with duplicate, suppress(OSError):
-            pause = delay
-            while not done.wait(pause):
-                if should_abort() and not done.is_set():
-                    aborted.set()
-                    duplicate.shutdown(socket.SHUT_RDWR)
-                    return
-                pause = PROBE_INTERVAL
-
-    try:
-        try:
-            threading.Thread(target=watch, daemon=True).start()
-        except RuntimeError:
-            # Without a thread, the socket's timeout still applies.
-            duplicate.close()
-        yield
-    finally:
-        done.set()
-    # An answer that was cut off can look complete.
-    if aborted.is_set():
-        raise TimeoutError("the server is silent, and another one leads")

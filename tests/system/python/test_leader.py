@@ -1,6 +1,7 @@
 """The client goes to the leader, and leaves one that is silent."""
 
 import http.client
+import os
 import pickle
 import socket
 import threading
@@ -9,7 +10,7 @@ from collections.abc import Callable
 import pytest
 from harness import Slotkeeper, wait_for
 from harness.leaders import MOCK_CHECKS, Connect, addresses, mock_servers, real_followers_stop_forwarding
-from slotkeeper import Client, transport
+from slotkeeper import Client, transport, watchdog
 
 from .dev_cluster import PATIENCE_SECONDS, dev_cluster
 
@@ -41,6 +42,30 @@ def test_a_slow_leader_keeps_its_call() -> None:
         wait_for("the leader", lambda: call() == 1)
         leader.on_call = lambda: wait_for("several probes", lambda: follower.probes > 2) and 200
         assert call() == 1
+
+
+def test_calls_that_are_not_late_share_a_thread(monkeypatch: pytest.MonkeyPatch) -> None:
+    started: list[watchdog.Action] = []
+    monkeypatch.setattr(watchdog, "_timers", watchdog.Timers())
+    monkeypatch.setattr(watchdog, "start_thread", lambda action: started.append(action) is None)
+    with mock_servers(leader=1) as servers:
+        call = connect(addresses(servers))
+        assert [call() for _ in range(20)] == [1] * 20
+    assert len(started) == 1
+
+
+@pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning")
+def test_a_child_process_leaves_a_silent_leader() -> None:
+    with mock_servers(leader=1) as (old, new, _):
+        call = connect(addresses([old, new]))
+        assert call() == 1
+        old.is_silent, new.leader = True, 2
+        if not (child := os.fork()):
+            try:
+                os._exit(call() != 2)
+            finally:
+                os._exit(2)
+        assert os.waitpid(child, 0)[1] == 0
 
 
 def test_a_server_that_never_shakes_hands_is_left() -> None:
