@@ -10,7 +10,7 @@ from typing import cast
 
 from .batches import Batch, Signalled, fit_warnings, is_final
 from .bulk import ANSWER_TIMEOUT
-from .jobs import job_path, pause
+from .jobs import POLL_PAUSE_MAX, job_path, pause
 from .output import Output
 from .results import gaps, is_unsettled
 from .transport import SlotkeeperError, Unavailable
@@ -25,6 +25,8 @@ from .values import (
 # Seconds for which `wait` lets the results of an ended batch reach the store.
 UPLOAD_WAIT = 10.0
 PROCESSES_PER_PAGE = 1000
+# Seconds for which a server may hold a reading. It is short, because a silent server is noticed only afterwards.
+BATCH_WAIT = 5.0
 
 
 class Control(Output):
@@ -57,9 +59,21 @@ class Control(Output):
             if timeout is not None and waited >= timeout:
                 raise TimeoutError(f"job `{job_id}` was still {batch['status']} at the last answer within {waited:.1f} s")
 
-            pause(waited)
             with suppress(Unavailable):
-                batch = self.batch(job_id)
+                batch = self._next_reading(job_id, waited, timeout)
+
+    def _next_reading(self, job_id: str, waited: float, timeout: float | None) -> Batch:
+        """The server answers when the batch ends or changes."""
+        wait = BATCH_WAIT if timeout is None else min(BATCH_WAIT, timeout - waited)
+        asked_at, has_ended = time.monotonic(), False
+        try:
+            batch: Batch = self.request("GET", f"{job_path(job_id)}/batch?wait={wait * 1000:.0f}ms", wait=wait)
+            has_ended = is_final(batch)
+            return batch
+        finally:
+            # A server that has too many waiting requests answers at once.
+            if not has_ended and time.monotonic() < asked_at + min(wait, POLL_PAUSE_MAX):
+                pause(waited)
 
     def _warn_of_missing_results(self, batch: Batch, time_left: float | None) -> None:
         patience = UPLOAD_WAIT if time_left is None else min(UPLOAD_WAIT, time_left)

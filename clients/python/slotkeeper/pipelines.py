@@ -89,7 +89,7 @@ class Pipelines(Submission, Control):
                 late = f"pipeline `{run['pipeline_id']}` was still {run['status']} at the last answer within {waited:.1f} s"
                 raise TimeoutError(f"{late}; unfinished jobs: {jobs}" if jobs else late)
 
-            pause(waited)
+            self._await_stage(run, waited, timeout)
             with suppress(Unavailable):
                 run = self.pipeline(run)
 
@@ -97,6 +97,15 @@ class Pipelines(Submission, Control):
         if run["status"] != "succeeded":
             raise PipelineFailed(run)
         return run
+
+    def _await_stage(self, run: Pipeline, waited: float, timeout: float | None) -> None:
+        """The pipeline cannot end before its first unfinished stage."""
+        if stage := next(filter(is_unfinished, visible_stages(run)), None):
+            # The next reading of the pipeline shows a deleted job or an outage.
+            with suppress(SlotkeeperError):
+                self._next_reading(stage["job_id"], waited, timeout)
+        else:
+            pause(waited)
 
     def _check_progress(self, run: Pipeline, told: set[str]) -> None:
         """Warns if the next stage fits no machine, and raises `Blocked` if no unfinished stage can start."""

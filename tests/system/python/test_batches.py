@@ -2,6 +2,7 @@
 
 import os
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from harness import wait_for
@@ -69,7 +70,7 @@ def test_a_wait_outlasts_an_outage_only_after_its_first_answer(monkeypatch):
     outage = Unavailable("no leader", None)
     answers = [outage, {"status": "running"}, outage, {"status": "succeeded"}]
 
-    def request(*_):
+    def request(*_, **__):
         if (answer := answers.pop(0)) is outage:
             raise answer
         return answer
@@ -79,6 +80,30 @@ def test_a_wait_outlasts_an_outage_only_after_its_first_answer(monkeypatch):
     with pytest.raises(Unavailable):
         client.wait("job")
     assert client.wait("job", on_progress=seen.append) == seen[-1] == {"status": "succeeded"}
+
+
+@pytest.mark.parametrize("method", ["wait", "wait_pipeline"])
+def test_a_wait_lets_the_server_hold_its_reading_and_pauses_only_after_an_early_answer(monkeypatch, method):
+    statuses, steps, now = ["running", "running", "running", "succeeded"], [], [0.0]
+    held_seconds = [5, 0, 0]
+
+    def request(_method, path, *_, wait=0):
+        if wait:
+            steps.append(path)
+            statuses.pop(0)
+            now[0] += held_seconds.pop(0)
+        job = {"job_id": "job", "status": statuses[0]}
+        return {"pipeline_id": "job", "status": statuses[0], "stages": [job]} if "pipelines" in path else job
+
+    client = Client("127.0.0.1:1")
+    monkeypatch.setattr(client, "request", request)
+    monkeypatch.setattr("slotkeeper.control.pause", lambda _: steps.append("pause"))
+    for module in ("control", "pipelines"):
+        monkeypatch.setattr(f"slotkeeper.{module}.time", SimpleNamespace(monotonic=lambda: now[0]))
+
+    assert getattr(client, method)("job", timeout=7)["status"] == "succeeded"
+    whole, rest = (f"/v1/jobs/job/batch?wait={wait}ms" for wait in (5000, 2000))
+    assert steps == [whole, rest, "pause", rest]
 
 
 @pytest.mark.filterwarnings("ignore:.*cannot start on the present machines")

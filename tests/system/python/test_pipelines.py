@@ -10,7 +10,6 @@ from functools import partial
 import pytest
 from harness import wait_for
 from slotkeeper import AwaitedStage, Blocked, Client, Pipeline, PipelineFailed, Refused, RunOfBatch, Stage
-from slotkeeper.jobs import pause
 
 from .dev_cluster import PATIENCE_SECONDS, invited_cluster, outputs, shell_cluster
 from .interfaces import Differs, Refusal, both_interfaces, check, connect, examples, refused
@@ -170,8 +169,8 @@ def test_a_wait_and_a_retry_with_a_new_secret_outlast_the_leader(tmp_path, proje
     with shell_cluster(tmp_path / "agent", "launchers.sh.env_allowed = ['DB']") as cluster, ThreadPoolExecutor() as pool:
         pipeline = cluster.submit_pipeline("moved", stages, launcher="sh", args=["true"])
         wait_for("the first stage", lambda: cluster.batch("moved-load")["running"], PATIENCE_SECONDS)
-        is_waiting = threading.Event()
-        monkeypatch.setattr("slotkeeper.pipelines.pause", lambda waited: (is_waiting.set(), pause(waited)))
+        is_waiting, read = threading.Event(), cluster._next_reading
+        monkeypatch.setattr(cluster, "_next_reading", lambda *arguments: is_waiting.set() or read(*arguments))
         waiting = pool.submit(failed, cluster, pipeline, "stage `load` has failed$")
 
         assert is_waiting.wait(PATIENCE_SECONDS)
