@@ -52,12 +52,7 @@ def dev_cluster(heartbeat_timeout="1h", options=()):
     with Sandbox() as sandbox:
         # pytest shows the inherited standard error after a failure.
         dev = start_dev(sandbox, "--task-managers", 0, "--log", "error", *options, stderr=None)
-        cluster = DevCluster(dev.servers, heartbeat_timeout)
-
-        # Until a new cluster has opened its store, a listing of processes warns.
-        if "off" not in options:
-            wait_for("the store", lambda: cluster.request("GET", "/v1/store")["available"])
-        yield cluster
+        yield DevCluster(dev.servers, heartbeat_timeout)
         sandbox.terminate("dev", PATIENCE_SECONDS)
 
 

@@ -12,7 +12,7 @@ use slotkeeper_api::cluster::store::{
 };
 use slotkeeper_api::workload::output::{PROCESSES_PER_PAGE, Process};
 use slotkeeper_base::sync::locked;
-use slotkeeper_state::{AllocationId, FencingToken, Job, JobId, LogicalTime, TaskManagerId};
+use slotkeeper_state::{AllocationId, ClusterStore, FencingToken, Job, JobId, LogicalTime, TaskManagerId};
 use tokio::sync::OnceCell;
 
 use super::accounts::Payer;
@@ -285,7 +285,8 @@ impl OpenStore {
                 !is_counted || self.accounts().jobs.contains_key(&prefix)
             }
         };
-        if !may_exist {
+        // A new cluster has stored nothing before its leader has recorded the store.
+        if !may_exist || self.service.stores.known() == ClusterStore::Undecided {
             return Ok(None);
         }
 
