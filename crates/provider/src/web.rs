@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use reqwest::redirect::Policy;
 use reqwest::{Client, RequestBuilder, Response, StatusCode, Url};
+use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use slotkeeper_base::tls::http_client_config;
@@ -45,7 +46,12 @@ pub(crate) fn client(
             read.map_err(|_| ProviderError("`ca_file`: invalid certificate encoding".to_owned()))?
         }
         None if urls.iter().all(|url| url.scheme() == "http") => Vec::new(),
-        None => rustls_native_certs::load_native_certs().certs,
+        None => {
+            // One certificate that rustls cannot parse must not make the system's others unusable.
+            let mut found = rustls_native_certs::load_native_certs().certs;
+            found.retain(|certificate| RootCertStore::empty().add(certificate.clone()).is_ok());
+            found
+        }
     };
     if tls && roots.is_empty() {
         let place = if ca_file.is_some() { "`ca_file` has" } else { "`ca_file` is needed: the system has" };
@@ -63,6 +69,8 @@ pub(crate) fn client_trusting(
         .no_proxy()
         .https_only(https_only)
         .redirect(redirects)
+        // Some firewalls refuse a request without one.
+        .user_agent(concat!("slotkeeper/", env!("CARGO_PKG_VERSION")))
         .connect_timeout(CONNECT_TIMEOUT);
     builder.tls_backend_preconfigured(http_client_config(roots).context("TLS")?).build().context("TLS")
 }

@@ -8,7 +8,7 @@ use std::process::Stdio;
 use serde_json::Value;
 use slotkeeper_testkit::counts::by_tier;
 use slotkeeper_testkit::dev::{ask, end, servers, start};
-use slotkeeper_testkit::process::{apart, run};
+use slotkeeper_testkit::process::{apart, run, slotkeeper};
 use slotkeeper_testkit::wait::until;
 
 use super::dev_failover::{expect, status_of};
@@ -119,4 +119,21 @@ fn the_example_client_goes_on_through_a_leader_kill() {
     assert_eq!(tokens, Vec::from_iter(1..=rounds));
     assert_eq!(ask(&servers, &["jobs", "get", "example"])["slots_allocated"], 0);
     end(dev);
+}
+
+#[test]
+fn a_damaged_certificate_of_the_system_does_not_stop_an_https_webhook() {
+    let folder = tempfile::tempdir().unwrap();
+    let [bundle, secret, file] = ["bundle.pem", "secret", "server.toml"].map(|name| folder.path().join(name));
+    let good = slotkeeper_base::tls::issue::authority("site", 1).unwrap().certificate;
+    std::fs::write(&bundle, good + "-----BEGIN CERTIFICATE-----\nMAMCAQE=\n-----END CERTIFICATE-----\n")
+        .unwrap();
+    std::fs::write(&secret, "s".repeat(32)).unwrap();
+    let keys =
+        format!("data_dir = '/data'\nnotify_url = 'https://localhost:1/'\nnotify_secret_file = {secret:?}");
+    std::fs::write(&file, keys).unwrap();
+
+    let mut check = slotkeeper(&["config", "check", "--config", file.to_str().unwrap()]);
+    let done = check.env("SSL_CERT_FILE", bundle).env("SSL_CERT_DIR", "").output().unwrap();
+    assert!(done.status.success(), "{done:?}");
 }

@@ -61,3 +61,13 @@ async fn a_throttled_start_is_repeated_unless_the_pause_is_too_long() {
     bench.provider().start(&bench.cluster, &bench.worker(1)).await.unwrap();
     assert_mentions(bench.provider().start(&bench.cluster, &bench.worker(2)).await.unwrap_err(), &["429"]);
 }
+
+#[tokio::test]
+async fn a_firewall_that_wants_a_user_agent_lets_the_requests_pass() {
+    let answer = async |headers: axum::http::HeaderMap| {
+        if headers.contains_key("user-agent") { StatusCode::OK } else { StatusCode::FORBIDDEN }
+    };
+    let url = serve(axum::Router::new().fallback(answer)).await;
+    let bench = Bench::new("webhook", |_, script| json!({"url": url, "secret_file": script}));
+    bench.provider().start(&bench.cluster, &bench.worker(1)).await.unwrap();
+}
