@@ -41,7 +41,7 @@ async fn an_unusable_flink_or_java_is_refused_with_the_cause() {
         ("flink-dist-2.30.1.jar", None, "holds Flink 2.30.1, but Slotkeeper supports Flink 1.20, 2.0, 2.1"),
         ("flink-dist-2.1.3.jar", None, "bin/java` does not run"),
         ("flink-dist_2.12-1.14.6.jar", None, "holds Flink 1.14.6"),
-        ("flink-dist-2.3.0.jar", None, "bin/java` does not run"),
+        ("flink-dist-2.4.0.jar", None, "bin/java` does not run"),
         ("flink-dist-1.20.5.jar", Some("1.8.0_402"), "needs Java 11 or later"),
         ("flink-dist-2.3.0.jar", Some("17.0.1"), "bin/javac` does not run; install a JDK"),
     ] {

@@ -27,7 +27,7 @@ pub const AGENT_LABEL: &str = "flink.agent";
 pub(crate) const PLUGIN_VARIABLE: &str = "SLOTKEEPER_FLINK_PLUGIN";
 
 /// The Flink releases that `flink/build` has sources for.
-const SUPPORTED: [&str; 5] = ["1.20", "2.0", "2.1", "2.2", "2.3"];
+const SUPPORTED: [&str; 6] = ["1.20", "2.0", "2.1", "2.2", "2.3", "2.4"];
 const JAVA_MIN: u32 = 11;
 /// The agent's variables that Flink's processes inherit. Every tenant can read them, so none may be a secret.
 const INHERITED: &[&str] = &[
