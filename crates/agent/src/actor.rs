@@ -445,13 +445,14 @@ impl Actor {
         self.position.send_if_modified(|current| {
             let held = slots.accounted_for();
             let report = slots.report();
+            let ends = slots.ends_beside(&report);
             let has_become_idle = held.is_empty() && !current.held.is_empty();
             let needs_heartbeat = has_become_idle || current.awaited_stops != slots.awaited_stops();
             let position = Position {
                 registration: slots.registration(),
-                ends: slots.ends_beside(&report),
+                report_delay: slots.report_delay(&report, &ends),
+                ends,
                 report,
-                is_starting: slots.is_starting(),
                 heartbeat_requests: current.heartbeat_requests + u64::from(needs_heartbeat),
                 awaited_stops: slots.awaited_stops(),
                 held,

@@ -13,6 +13,7 @@ use slotkeeper_api::ids::{Epoch, TaskManagerId};
 use slotkeeper_base::logging::{debug, info, warn};
 use slotkeeper_client::ClientError;
 use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, timeout_at};
 
 use crate::beat::Beat;
 use crate::config::Surroundings;
@@ -27,8 +28,6 @@ const DISPLACED_PAUSE: Duration = Duration::from_secs(10);
 /// and a slow one must get its time.
 const REGISTRATION_TRY_MIN: Duration = Duration::from_secs(1);
 const REGISTRATION_TRY_MAX: Duration = Duration::from_secs(16);
-/// How long the agent batches changes into one report. Each report costs a synced write on every server.
-const REPORT_DELAY_MAX: Duration = Duration::from_millis(10);
 
 /// The context that the network tasks share.
 #[derive(Clone)]
@@ -166,10 +165,7 @@ impl Contact {
                 return;
             }
 
-            // Wait briefly for more news, so that one report carries all of it.
-            let gathered =
-                self.position.wait_for(|position| !position.expects_more() || stuck.is_due(position));
-            let _ = tokio::time::timeout(REPORT_DELAY_MAX, gathered).await;
+            self.gather_news(&stuck).await;
 
             let position = self.position.borrow().clone();
             let Some(registration) = position.registration else { continue };
@@ -194,6 +190,29 @@ impl Contact {
                 now.report != *report || now.ends != position.ends || now.registration != Some(registration)
             });
             let _ = tokio::time::timeout(RETRY_PAUSE, applied).await;
+        }
+    }
+
+    /// Waits briefly for more news, so that one report carries all of it.
+    async fn gather_news(&mut self, stuck: &StuckReport) {
+        let began = Instant::now();
+        let mut first_end_at = None;
+        loop {
+            let deadline = {
+                let position = self.position.borrow_and_update();
+                if stuck.is_due(&position) {
+                    return;
+                }
+                let has_ends = !position.report.exited.is_empty();
+                let since = if has_ends { *first_end_at.get_or_insert_with(Instant::now) } else { began };
+                since + position.report_delay
+            };
+
+            if deadline <= Instant::now()
+                || !matches!(timeout_at(deadline, self.position.changed()).await, Ok(Ok(())))
+            {
+                return;
+            }
         }
     }
 

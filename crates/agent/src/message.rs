@@ -1,6 +1,6 @@
 //! Messages between the agent's event loop and its tasks.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use slotkeeper_api::Problem;
 use slotkeeper_api::capacity::task_managers::{HeartbeatAnswer, StuckSlot, TaskManagerRegistered};
@@ -57,8 +57,8 @@ pub(crate) struct Position {
     pub(crate) report: Report,
     /// The ends of tasks that go with `report`.
     pub(crate) ends: Vec<ProcessEnd>,
-    /// Whether some work is still starting.
-    pub(crate) is_starting: bool,
+    /// How long `report` may wait for more news.
+    pub(crate) report_delay: Duration,
     /// What heartbeats name as held.
     pub(crate) held: Vec<Uuid>,
     /// Grows whenever the cluster may be waiting for a shorter `held`.
@@ -78,12 +78,5 @@ impl Position {
 
     pub(crate) fn has_news(&self) -> bool {
         !self.report.is_empty() || !self.ends.is_empty()
-    }
-
-    /// Whether more news is likely at once: work is about to start, or has just started and may be short.
-    pub(crate) fn expects_more(&self) -> bool {
-        let Report { failed, exited, .. } = &self.report;
-        let has_only_starts = failed.is_empty() && exited.is_empty() && self.ends.is_empty();
-        self.is_starting || has_only_starts
     }
 }

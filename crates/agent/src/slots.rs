@@ -24,6 +24,7 @@ use crate::launch::Adopted;
 use crate::report::{EXITS_MAX, GivenUp, Report};
 use crate::work::{StopReason, StopTerms, Work};
 
+mod delay;
 mod ends;
 mod reconcile;
 #[cfg(test)]
@@ -329,10 +330,6 @@ impl Slots {
             || !self.ends.is_empty()
             || in_slots.chain(self.desired.values()).any(|work| work.is_launched());
         self.is_detaching
-    }
-
-    pub(crate) fn is_starting(&self) -> bool {
-        self.slots.values().any(|slot| matches!(slot.phase, Phase::Starting(_)))
     }
 
     /// The slots whose work must stop before the agent ends.

@@ -70,6 +70,12 @@ impl Work {
         serde::Deserialize::deserialize(self.document.get("task")?).ok()
     }
 
+    /// Whether it is a task of a batch, and not of a gang, whose ranks have a port in common.
+    pub(crate) fn is_independent_task(&self) -> bool {
+        let task = &self.document["task"];
+        task["batch"] == true && task["master_port"].is_null()
+    }
+
     /// `None` for most work, which has no notice and no time limit.
     pub(crate) fn stop_terms(&self) -> Option<StopTerms> {
         let task = self.document.get("task")?;

@@ -1,10 +1,11 @@
 import pytest
 from counterparts import downloads
-from harness import add_hub, tools
+from harness import add_hub, sandbox_of, tools
 from harness.releases import released_program
 from harness.suites import tool
 
 from .secured import SecuredCluster
+from .team import Team
 
 
 @tool
@@ -55,3 +56,13 @@ def hub():
 @pytest.fixture
 def lab(sandbox):
     return SecuredCluster(sandbox)
+
+
+@pytest.fixture(scope="module")
+def team(request):
+    with sandbox_of(request) as sandbox:
+        yield Team(sandbox)
+        sandbox.stop("worker")
+        # The last server would wait in vain for another one to take over.
+        for name in [name for name in sandbox.processes if name.startswith("server-")]:
+            sandbox.kill(name)

@@ -1,5 +1,6 @@
 """The guide's cluster, on which Alice has planted a marker in each private place."""
 
+import contextlib
 import json
 import sys
 import tempfile
@@ -245,3 +246,13 @@ class Scene:
         add("user's invitation", fleet.invite("user", "erin", "--queue", QUEUE).read_text().split("/")[-2])
         work_token = self.alice.output("exec", RUNNING, "--", "sh", "-c", 'cat "$SLOTKEEPER_TOKEN_FILE"')
         add("work's token", work_token, Circle.OWNER)
+
+
+def exits(work_dir):
+    """The number of exits that the journals in a work directory record."""
+    count = 0
+    # In this order, so that no journal counts under both of its names.
+    for journal in [*work_dir.glob("*/ended"), *work_dir.glob("*/open")]:
+        with contextlib.suppress(FileNotFoundError):
+            count += '{"exited":{"end"' in journal.read_text()
+    return count

@@ -175,6 +175,7 @@ class Routes:
             "job": [RUNNING, "borrower"],
             "job_ids": [RUNNING, ENDED, "borrower"],
             "job_name": [marker("label")],
+            "id_prefix": [RUNNING[:4], "borrower"],
             "since": [] if route.endswith("/assignments") else ["1h"],
             "by": ["queue", "owner", "day"],
             "object_key": [f"queues/{QUEUE}/chunks/{chunk}" for chunk in scene.chunk_ids],

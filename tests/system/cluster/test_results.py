@@ -7,6 +7,8 @@ import shutil
 
 from harness import wait_for
 
+from .scene import exits
+
 
 def submit(lab, job, script, *options):
     lab.user.cli("submit", job, *options, "--", "sh", "-ec", script)
@@ -36,7 +38,7 @@ def store_away(lab):
 
 
 def wait_for_exits(lab, count):
-    wait_for("the exits", lambda: len(list(lab.folder.glob("agent/*/exit"))) >= count)
+    wait_for("the exits", lambda: exits(lab.folder / "agent") >= count)
     wait_for("a failed upload", lambda: "results wait on this machine" in (lab.folder / "agent.log").read_text())
 
 
@@ -114,7 +116,7 @@ def test_a_gang_is_judged_only_when_its_silent_machine_is_lost(lab):
         lab.agent(name, slots=1)
     script = f"[ $SLOTKEEPER_ATTEMPT = 1 ] || exit 0; until [ -e {lab.folder}/off ]; do sleep 0.1; done; exit 1"
     submit(lab, "gang", script, "--gang", "--tasks", 2, "--keep-for", "10m", "--replace")
-    wait_for("both ranks", lambda: len(list(lab.folder.glob("?/*/running"))) == 2)
+    wait_for("both ranks", lambda: len(list(lab.folder.glob("?/*/open"))) == 2)
     lab.sandbox.kill("a")
     (lab.folder / "off").touch()
 

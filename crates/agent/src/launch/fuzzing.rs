@@ -4,9 +4,10 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use super::journal::Processes;
 use super::process::log_files;
 use super::process::protocol::{Hello, Notice, Open, Request};
-use super::work_dir::{AllocationDir, Processes, WorkDir};
+use super::work_dir::{AllocationDir, WorkDir};
 use slotkeeper_base::fuzzing::is_json;
 
 pub fn is_supervisor_message(line: &[u8]) -> bool {
@@ -21,7 +22,7 @@ pub fn is_work_record(dir: &Path, bytes: &[u8]) -> bool {
     let allocation = AllocationDir(dir.to_owned());
     WorkDir(dir.to_owned()).sessions().is_ok_and(|sessions| !sessions.session_ids.is_empty())
         | allocation.allocation().is_some()
-        | allocation.end().is_ok_and(|end| end.is_some())
+        | allocation.has_exited()
         | serde_json::from_slice::<Processes>(bytes).is_ok_and(|record| record.leader.is_some())
 }
 

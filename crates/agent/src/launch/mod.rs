@@ -1,8 +1,10 @@
 //! Launchers: the agent has a supervisor run the process that an allocation names.
 //!
 //! `config` says what may run, and `plan` how. `inputs` fetches the files of the work, and `process` has a
-//! `supervisor` run it. `work_dir` has its files, which `results` serves and removes. `user` switches the
-//! Unix user, and `gpus` restricts work to its own cards. `images` pulls what a `container` runs. `streams`
+//! `supervisor` run it. `work_dir` has its files and its `journal`, which `results` serves and removes. The
+//! tasks of a batch can have one `shared_folder`.
+//!
+//! `user` switches the Unix user, and `gpus` restricts work to its own cards. `images` pulls what a `container` runs. `streams`
 //! serves `exec` and `port-forward`, and `metrics` reports the sizes of what the agent keeps.
 
 mod config;
@@ -12,6 +14,7 @@ pub mod fuzzing;
 mod gpus;
 mod images;
 mod inputs;
+mod journal;
 #[cfg_attr(not(target_os = "linux"), path = "kernel/unsupported.rs")]
 mod kernel;
 mod metrics;
@@ -19,6 +22,7 @@ mod plan;
 pub(crate) mod process;
 mod results;
 mod root_dir;
+mod shared_folder;
 mod streams;
 mod supervisor;
 mod user;
@@ -152,7 +156,7 @@ impl Launches {
             session_id: registration.session_id.clone(),
             client,
             hooks,
-            results: Results::open(&config, &work_dir, messages).map_err(unusable)?,
+            results: Results::open(&config, &work_dir, table.clone(), messages).map_err(unusable)?,
             dir_cache: dir_cache::DirCache::open(work_dir.cache()),
             images: images::Images::open(work_dir.images(), config.image_cache_bytes),
             runtime: Err("the first launcher with `images` needs a restart of the agent".to_owned()),
@@ -449,9 +453,9 @@ impl Hooks for Launches {
         let last = self.table.wait_for_stop(id, grace, progress).await;
         match last.ok_or_else(|| HookFailure(AGENT_ENDED.to_owned()))? {
             Progress::Stuck(problem) => Err(HookFailure(problem)),
-            _ => {
+            last => {
                 self.table.remove(id);
-                self.results.exited(id);
+                self.results.exited(id, matches!(last, Progress::Ended { is_empty: true }));
                 locked(&self.ended_locally).insert(id);
                 Ok(())
             }

@@ -104,13 +104,8 @@ pub(crate) async fn pass(dir: &AllocationDir, piece: &StdinPiece) -> io::Result<
     let deadline = Instant::now() + PIECE_WAIT;
     let mut pauses = Pauses::default();
     loop {
-        // In this order, because the supervisor creates the socket before the log.
-        let has_started = dir.log(true).exists();
         match exchange(dir, piece).await {
             Ok(progress) => return Ok(progress),
-            Err(error) if error.kind() == io::ErrorKind::NotFound && has_started => {
-                return Err(io::Error::other("the supervisor is too old to take standard input"));
-            }
             Err(_) if dir.has_exited() => return Ok(StdinProgress::closed_at(piece.offset)),
             Err(_) if Instant::now() >= deadline => return Ok(unchanged),
             Err(_) => tokio::time::sleep(pauses.advance()).await,

@@ -1,8 +1,9 @@
-//! The system calls for containers and terminals that only Linux has.
+//! The system calls for containers, overlays and terminals that only Linux has.
 
+use std::ffi::CString;
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::path::Path;
 use std::time::Duration;
 
@@ -96,4 +97,38 @@ pub(super) fn enter_namespaces(namespaces: &[File], with_cgroup: bool) -> io::Re
     }
     drop_capabilities()?;
     Ok(rustix::thread::set_no_new_privs(true)?)
+}
+
+pub(super) fn may_mount() -> bool {
+    let needed = rustix::thread::CapabilitySet::SYS_ADMIN;
+    rustix::thread::capabilities(None).is_ok_and(|sets| sets.effective.contains(needed))
+}
+
+/// Shows the files of `lower` in the directory `upper`, which takes all changes. `state` is an empty
+/// directory beside `upper`.
+pub(super) fn mount_overlay(lower: &Path, upper: &Path, state: &Path) -> io::Result<()> {
+    // The options would need escapes for some characters of a path.
+    let opened = [File::open(lower)?, File::open(upper)?, File::open(state)?];
+    let [lower, upper, state] = opened.each_ref().map(|dir| format!("/proc/self/fd/{}", dir.as_raw_fd()));
+    // Without `redirect_dir`, no uploaded directory could be renamed. Without `volatile`, the end of each
+    // task would wait for a sync of the whole file system.
+    let features = "redirect_dir=on,metacopy=off,index=off,volatile";
+    let options = CString::new(format!("lowerdir={lower},upperdir={upper},workdir={state},{features}"))?;
+    let (kind, target) = (c"overlay".as_ptr(), CString::new(upper)?);
+
+    let flags = libc::MS_NOSUID | libc::MS_NODEV;
+    // SAFETY: the strings live during the call.
+    let status = unsafe { libc::mount(kind, target.as_ptr(), kind, flags, options.as_ptr().cast()) };
+    if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// A directory without a mount is no error.
+pub(super) fn unmount(path: &Path) -> io::Result<()> {
+    let path = CString::new(path.as_os_str().as_encoded_bytes())?;
+    // SAFETY: the string lives during the call.
+    if unsafe { libc::umount2(path.as_ptr(), libc::MNT_DETACH | libc::UMOUNT_NOFOLLOW) } == 0 {
+        return Ok(());
+    }
+    let error = io::Error::last_os_error();
+    if error.kind() == io::ErrorKind::InvalidInput { Ok(()) } else { Err(error) }
 }

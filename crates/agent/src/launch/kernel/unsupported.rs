@@ -56,3 +56,15 @@ impl ProcessHandle {
 pub(super) fn enter_namespaces(_: &[File], _: bool) -> io::Result<()> {
     unsupported()
 }
+
+pub(super) fn may_mount() -> bool {
+    false
+}
+
+pub(super) fn mount_overlay(_: &Path, _: &Path, _: &Path) -> io::Result<()> {
+    unsupported()
+}
+
+pub(super) fn unmount(_: &Path) -> io::Result<()> {
+    unsupported()
+}

@@ -3,7 +3,7 @@
 //! It is not in the work directory, because programs create Unix sockets in it, and the path of a socket has
 //! only about 100 bytes.
 
-use std::fs::{self, DirBuilder};
+use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
@@ -33,12 +33,18 @@ impl TempDir {
         Self { path: parent.join(format!("task-{random:016x}")), user }
     }
 
-    pub(crate) fn create(&self) -> io::Result<&Path> {
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Also opens it, which may be impossible once it belongs to the work's user.
+    pub(crate) fn create(&self) -> io::Result<File> {
         DirBuilder::new().mode(0o700).create(&self.path)?;
+        let opened = File::open(&self.path)?;
         if let Some(user) = &self.user {
-            std::os::unix::fs::lchown(&self.path, Some(user.uid), Some(user.gid))?;
+            std::os::unix::fs::fchown(&opened, Some(user.uid), Some(user.gid))?;
         }
-        Ok(&self.path)
+        Ok(opened)
     }
 
     /// Blocks.

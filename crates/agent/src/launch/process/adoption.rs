@@ -81,11 +81,12 @@ impl Adopted {
             if processes > 0 {
                 warn!(processes, dir = %dir.0.display(), "killed processes that an earlier agent left running");
             }
-            let allocation = dir.allocation().unwrap_or_default();
+            let record = dir.record()?;
+            let allocation = record.allocation.unwrap_or_default();
             let task = Task::deserialize(&allocation["task"]).ok();
             let requires_results = requires_results(&allocation);
             let is_of_batch = task.as_ref().is_some_and(|task| task.batch);
-            match dir.end()? {
+            match record.end {
                 Some((End::Exited(exit), details)) => {
                     adopted.exited.push(Exited { id, task, requires_results, exit, details })
                 }

@@ -4,18 +4,20 @@
 //! A limit that the operator has put on the agent, such as a CPU affinity or a lower priority, also holds for
 //! its work.
 
+use std::fs::File;
 use std::io;
+use std::os::unix::fs::FileExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{LazyLock, OnceLock};
 
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use slotkeeper_base::logging::warn;
 
-/// The pipes, logs, pidfd and memory peak of a running process, and one more file while its log rotates.
-const FILES_OF_A_SLOT: u64 = 8;
+/// The pipes, logs, pidfd, folders and cgroup files of a running process, and one more while its log rotates.
+const FILES_OF_A_SLOT: u64 = 16;
 const FILES_BESIDE_SLOTS: u64 = 64;
 
 /// The limit of open files with which this process started, once it has raised that limit.
@@ -71,7 +73,7 @@ pub fn restore_defaults(command: &mut Command) {
     let restore = || {
         restore_huge_pages();
         reset_open_files();
-        reset_signal_actions();
+        reset_signal_actions(u64::MAX);
         unblock_signals();
         Ok(())
     };
@@ -94,10 +96,24 @@ pub(crate) fn reset_open_files() {
     }
 }
 
-/// `nohup` and a script's `&` ignore signals, and a shell cannot trap a signal that it finds ignored. Only
-/// makes system calls.
-pub(crate) fn reset_signal_actions() {
-    for signal in 1..=64 {
+/// The signals that this process ignored or handled at the first call, as bits. Resetting the others too
+/// would be a tenth of a short task's start.
+#[cfg(target_os = "linux")]
+pub(crate) fn changed_signals() -> u64 {
+    static CHANGED: LazyLock<Option<u64>> = LazyLock::new(|| {
+        let status = std::fs::read_to_string("/proc/self/status").ok()?;
+        let bits = |key| {
+            u64::from_str_radix(status.lines().find_map(|line| line.strip_prefix(key))?.trim(), 16).ok()
+        };
+        Some(bits("SigIgn:")? | bits("SigCgt:")?)
+    });
+    CHANGED.unwrap_or(u64::MAX)
+}
+
+/// `nohup` and a script's `&` ignore signals, and a shell cannot trap a signal that it finds ignored.
+/// `signals` has a bit for each. Only makes system calls.
+pub(crate) fn reset_signal_actions(signals: u64) {
+    for signal in (1..=64).filter(|signal| signals >> (signal - 1) & 1 == 1) {
         // The C library refuses to reset two signals of its own, which `posix_spawn` leaves ignored.
         // SAFETY: all zeros are the default action, and the array is as large as the kernel's structure.
         #[cfg(target_os = "linux")]
@@ -157,7 +173,10 @@ fn leave_real_time() {
 }
 
 pub(crate) fn has_oom_protection() -> bool {
-    std::fs::read("/proc/self/oom_score_adj").is_ok_and(|score| score.starts_with(b"-"))
+    static SCORE: LazyLock<Option<File>> = LazyLock::new(|| File::open("/proc/self/oom_score_adj").ok());
+
+    let mut first = [0];
+    SCORE.as_ref().is_some_and(|score| score.read_at(&mut first, 0).is_ok()) && first == *b"-"
 }
 
 fn reset_oom_score() -> io::Result<()> {

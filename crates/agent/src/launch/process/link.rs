@@ -82,7 +82,14 @@ impl Link {
         };
 
         let work_dir = work_dir.0.clone();
-        let open = Open { version: VERSION, work_dir, isolate, runtimes, stops_with_agent: is_pool_worker };
+        let open = Open {
+            version: VERSION,
+            work_dir,
+            isolate,
+            runtimes,
+            stops_with_agent: is_pool_worker,
+            reads_journals: true,
+        };
         protocol::write(&stream, &open)?;
         let connected = Self::greeted(stream, *supervision != Supervision::Embedded)?;
         connected.ok_or_else(|| io::Error::other("it has ended without an answer"))

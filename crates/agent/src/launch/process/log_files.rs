@@ -39,7 +39,7 @@ fn place(path: &Path, number: usize) -> PathBuf {
     }
 }
 
-fn create(path: &Path) -> io::Result<File> {
+pub(crate) fn create(path: &Path) -> io::Result<File> {
     File::options().create(true).append(true).mode(0o640).open(path)
 }
 
@@ -110,6 +110,10 @@ impl LogWriter {
             self.is_loss_recorded = record_loss(&self.path, lost).is_ok();
         }
         written
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.end() == 0 && self.lost.is_none()
     }
 
     pub(crate) fn has_lost_output(&self) -> bool {

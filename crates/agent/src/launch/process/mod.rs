@@ -4,6 +4,7 @@
 //! descendants, `cgroup` limits them, and `meter` reads what they use. `adoption` takes over from an earlier
 //! agent, and `inherited` keeps the agent's own settings from the work.
 
+mod abandoned;
 pub(super) mod adoption;
 pub(super) mod cgroup;
 pub(crate) mod inherited;

@@ -40,6 +40,9 @@ pub(crate) struct Open {
     /// Whether to kill all processes when the agent has gone, because no other agent will adopt them.
     #[serde(default)]
     pub(crate) stops_with_agent: bool,
+    /// False in release 0.7, whose agent would not find the results of this supervisor's work.
+    #[serde(default)]
+    pub(crate) reads_journals: bool,
 }
 
 /// The first message of a supervisor on each connection.
@@ -58,9 +61,6 @@ pub(crate) struct Hello {
     /// The first of `Open::runtimes` that works, or why none does. `None` if it has tried none.
     #[serde(default)]
     pub(crate) runtime: Option<Result<PathBuf, String>>,
-    /// Always true. An agent of release 0.7 needs it.
-    #[serde(default)]
-    pub(crate) takes_job_files: bool,
     /// A supervisor without it would ignore parts of a plan, so the agent refuses it.
     #[serde(default)]
     pub(crate) takes_inputs: bool,
@@ -99,6 +99,8 @@ pub(crate) enum Request {
     /// SIGTERM, and SIGKILL after the grace.
     Terminate(Uuid),
     Kill(Uuid),
+    /// The agent no longer needs the directory of this empty task. The supervisor reuses or removes it.
+    Release(Uuid),
     /// The process is going to be stopped, or no longer is.
     Notice {
         id: Uuid,
@@ -196,10 +198,18 @@ impl Plan {
         self.has_upload() && !self.results.is_empty()
     }
 
-    /// Equal for the tasks that can use one cgroup in turn.
-    pub(crate) fn cgroup_key(&self) -> Option<String> {
-        let is_of_batch = self.allocation["task"]["batch"] == true;
-        if !is_of_batch || self.container.is_some() || !self.denied_devices.is_empty() {
+    /// Whether its directory is empty at the start, and nothing has to appear in it.
+    pub(crate) fn may_stay_empty(&self) -> bool {
+        !self.has_upload() && self.results.is_empty()
+    }
+
+    pub(crate) fn is_of_batch(&self) -> bool {
+        self.allocation["task"]["batch"] == true
+    }
+
+    /// Equal for the tasks that can use one cgroup, and the same empty folders, in turn.
+    pub(crate) fn reuse_key(&self) -> Option<String> {
+        if !self.is_of_batch() || self.container.is_some() || !self.denied_devices.is_empty() {
             return None;
         }
         serde_json::to_string(&(&self.allocation["job_id"], &self.user, &self.profile, self.pids_max)).ok()
@@ -277,6 +287,8 @@ pub(crate) struct EndDetails {
     pub(crate) cpu_ms: Option<u64>,
     pub(crate) left_processes: bool,
     pub(crate) termination_message: Option<String>,
+    /// Whether the task has succeeded, and has left neither output nor a file.
+    pub(crate) is_empty: bool,
 }
 
 impl EndDetails {
@@ -308,7 +320,13 @@ pub(crate) fn write(mut stream: &UnixStream, message: &impl Serialize) -> io::Re
 /// Writes from a thread of its own, so that a paused reader blocks no sender.
 pub(crate) fn writer<T: Serialize + Send + 'static>(stream: UnixStream) -> io::Result<mpsc::Sender<T>> {
     let (sender, messages) = mpsc::channel();
-    let send_all = move || messages.iter().try_for_each(|message| write(&stream, &message));
+    let send_all = move || {
+        messages.iter().try_for_each(|first| {
+            let waiting = std::iter::once(first).chain(messages.try_iter());
+            let lines = waiting.map(|message| line(&message)).collect::<io::Result<Vec<_>>>()?;
+            (&stream).write_all(&lines.concat())
+        })
+    };
     std::thread::Builder::new().name("launch-write".to_owned()).spawn(send_all)?;
     Ok(sender)
 }

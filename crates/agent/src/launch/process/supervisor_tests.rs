@@ -37,6 +37,7 @@ fn an_unpacking_that_hangs_delays_no_start_signal_or_deadline() {
         isolate: false,
         runtimes: Vec::new(),
         stops_with_agent: false,
+        reads_journals: true,
     };
     protocol::write(&agent, &open).unwrap();
     let mut notices = Reader::new(&agent).unwrap();

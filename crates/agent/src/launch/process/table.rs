@@ -31,7 +31,9 @@ pub(crate) enum Progress {
     Running,
     /// Processes have survived SIGKILL so far.
     Stuck(String),
-    Ended,
+    Ended {
+        is_empty: bool,
+    },
 }
 
 /// Clones share the table.
@@ -184,10 +186,21 @@ impl Table {
     pub(crate) fn send(&self, id: Uuid, request: Request) -> Option<watch::Receiver<Progress>> {
         let state = self.state();
         let process = state.processes.get(&id)?;
-        if let Some(link) = state.links.get(&process.link) {
+        let has_ended = matches!(*process.progress.borrow(), Progress::Ended { .. });
+        if !has_ended && let Some(link) = state.links.get(&process.link) {
             link.send(request);
         }
         Some(process.progress.subscribe())
+    }
+
+    /// Gives the directory of an empty task to the own supervisor. False if there is none.
+    pub(crate) fn release(&self, id: Uuid) -> bool {
+        let state = self.state();
+        state
+            .own
+            .and_then(|own| state.links.get(&own))
+            .inspect(|link| link.send(Request::Release(id)))
+            .is_some()
     }
 
     /// The launcher and the progress of a running process, or why a stream cannot enter its slot.
@@ -301,6 +314,7 @@ impl Table {
     fn ended(&self, id: Uuid, end: End, details: EndDetails) {
         let has_expired =
             self.state().processes.get(&id).is_some_and(|process| process.hold == Hold::Expired);
+        let is_empty = details.is_empty;
         let message = match end {
             End::NotStarted(problem) => return self.set_progress(id, Progress::NotStarted(problem)),
             _ if has_expired => Message::Expired { id },
@@ -320,7 +334,7 @@ impl Table {
         // First, so that the agent never reports a process as started that did not start.
         // A closed channel means that the agent has ended.
         let _ = self.messages.blocking_send(message);
-        self.set_progress(id, Progress::Ended);
+        self.set_progress(id, Progress::Ended { is_empty });
     }
 
     /// A supervisor has died, or was released. The kernel has killed its children, but not their descendants.
@@ -331,7 +345,7 @@ impl Table {
             state.own.take_if(|own| *own == link);
             let is_open = |process: &Process| {
                 process.link == link
-                    && !matches!(*process.progress.borrow(), Progress::Ended | Progress::NotStarted(_))
+                    && !matches!(*process.progress.borrow(), Progress::Ended { .. } | Progress::NotStarted(_))
             };
             state.processes.iter().filter(|(_, process)| is_open(process)).map(|(id, _)| *id).collect()
         };
@@ -352,7 +366,7 @@ impl Table {
             let exit = Exit { signal: Some(Signal::KILL.as_raw()), stderr_tail, ..Exit::default() };
             (End::Stopped(exit), EndDetails { stopped_by: Some(cause), ..EndDetails::default() })
         };
-        let (end, details) = dir.end().ok().flatten().unwrap_or_else(killed);
+        let (end, details) = dir.record().ok().and_then(|record| record.end).unwrap_or_else(killed);
         self.ended(id, end, details);
     }
 }

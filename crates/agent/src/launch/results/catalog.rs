@@ -13,6 +13,9 @@ use uuid::Uuid;
 pub(super) struct Entry {
     pub(super) job_id: JobId,
     pub(super) process: Process,
+    /// Whether the task has left neither output nor a file. Another task may have its directory.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_empty: bool,
 }
 
 impl Entry {
@@ -21,7 +24,7 @@ impl Entry {
         let job_id = allocation.get("job_id")?.as_str()?.parse().ok()?;
         let mut process = Process::deserialize(allocation).ok()?;
         process.running = running;
-        Some(Self { job_id, process })
+        Some(Self { job_id, process, is_empty: false })
     }
 
     pub(super) fn id(&self) -> Uuid {
@@ -30,6 +33,11 @@ impl Entry {
 
     pub(super) fn is_of_batch(&self) -> bool {
         self.process.task.is_some_and(|task| task.batch)
+    }
+
+    /// Whether only the agent's journal has it.
+    pub(super) fn has_no_directory(&self) -> bool {
+        self.process.removed || (self.is_empty && !self.process.running)
     }
 
     fn passes(&self, filter: ProcessFilter) -> bool {
@@ -86,6 +94,14 @@ impl Catalog {
         self.entries.get(&id).cloned()
     }
 
+    pub(super) fn is_empty(&self, id: Uuid) -> bool {
+        self.entries.get(&id).is_some_and(|entry| entry.is_empty)
+    }
+
+    pub(super) fn mark_empty(&mut self, id: Uuid) {
+        self.entries.entry(id).and_modify(|entry| entry.is_empty = true);
+    }
+
     /// Returns the changed entry.
     pub(super) fn change(&mut self, id: Uuid, change: impl FnOnce(&mut Process)) -> Option<Entry> {
         let entry = self.entries.get_mut(&id)?;
@@ -134,7 +150,7 @@ impl Catalog {
         self.entries.values().filter(|entry| entry.process.task.is_some() && entry.process.running)
     }
 
-    pub(super) fn removed(&self) -> Vec<Entry> {
-        self.entries.values().filter(|entry| entry.process.removed).cloned().collect()
+    pub(super) fn without_directory(&self) -> Vec<Entry> {
+        self.entries.values().filter(|entry| entry.has_no_directory()).cloned().collect()
     }
 }

@@ -55,7 +55,7 @@ pub(super) fn open(top: &Path, path: &Path) -> io::Result<File> {
     Ok(below.pop().unwrap_or(root).into())
 }
 
-fn at(path: &str, error: impl std::fmt::Display) -> io::Error {
+pub(super) fn at(path: &str, error: impl std::fmt::Display) -> io::Error {
     io::Error::other(format!("`{}`: {error}", path.escape_debug()))
 }
 

@@ -26,7 +26,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use slotkeeper_api::ids::JobId;
-use slotkeeper_api::workload::output::{FileKind, Process};
+use slotkeeper_api::workload::output::{FileEntry, FileKind, FileListing, LogPiece, Process};
 use slotkeeper_api::workload::relay::{DeletedWork, Finding, Question, Topic};
 use slotkeeper_api::workload::work_files::normalized;
 use slotkeeper_base::logging::warn;
@@ -44,6 +44,7 @@ use self::upload::Uploads;
 use super::config::LaunchConfig;
 use super::inputs::stdin;
 use super::process::log_files;
+use super::process::table::Table;
 use super::user::as_owner;
 use super::work_dir::WorkDir;
 use crate::message::Message;
@@ -78,6 +79,7 @@ impl Results {
     pub(super) fn open(
         config: &LaunchConfig,
         work_dir: &WorkDir,
+        table: Table,
         messages: tokio::sync::mpsc::Sender<Message>,
     ) -> io::Result<Self> {
         let ((chores, inbox), (loaded, is_loaded)) = (mpsc::channel(), watch::channel(false));
@@ -90,6 +92,7 @@ impl Results {
             Arc::clone(&catalog),
             Arc::clone(&disk),
             Arc::clone(&uploads),
+            table,
         );
         let (syncer, sync_requests) = Syncer::new();
         let synced_dir = work_dir.clone();
@@ -149,7 +152,10 @@ impl Results {
     }
 
     /// Wakes the readers of its logs.
-    pub(super) fn exited(&self, id: Uuid) {
+    pub(super) fn exited(&self, id: Uuid, is_empty: bool) {
+        if is_empty {
+            locked(&self.catalog).mark_empty(id);
+        }
         let _no_reader = self.exits.send(id);
         self.syncer.note_end();
     }
@@ -210,7 +216,12 @@ impl Results {
 
     fn mark_gaps(&self, process: &mut Process) {
         let dir = self.work_dir.allocation_dir(process.allocation_id.0);
-        process.work_removed = !process.running && (dir.too_large().exists() || !dir.work().exists());
+        let is_work_gone = !process.running && (dir.too_large().exists() || !dir.work().exists());
+        if locked(&self.catalog).is_empty(process.allocation_id.0) {
+            return;
+        }
+
+        process.work_removed = is_work_gone;
         process.output_lost = [false, true].iter().any(|stderr| log_files::lost(&dir.log(*stderr)).is_some());
         if process.running && process.task.is_some_and(|task| !task.batch) {
             undeclared::describe(&undeclared::survey(&dir), process);
@@ -244,7 +255,14 @@ impl Results {
         let is_meant = |entry: &Entry| entry.job_id == *job_id && entry.process.fencing_token > *after;
         let entry = locked(&self.catalog).get(id).filter(is_meant);
         let Some(Entry { process, .. }) = entry else { return Ok(Finding::Missing) };
-        let dir = self.work_dir.allocation_dir(id);
+
+        // In this order, because the directory of an empty task may pass to another one during the look.
+        let found = self.look_in_directory(&process, topic, only_results);
+        if locked(&self.catalog).is_empty(id) { look_at_empty(topic, only_results) } else { found }
+    }
+
+    fn look_in_directory(&self, process: &Process, topic: &Topic, only_results: bool) -> io::Result<Finding> {
+        let dir = self.work_dir.allocation_dir(process.allocation_id.0);
         let work = dir.work();
         match topic {
             _ if process.removed => Ok(Finding::OverBudget),
@@ -264,7 +282,7 @@ impl Results {
                 if results.as_ref().is_some_and(BTreeSet::is_empty) {
                     return Ok(Finding::NoResult);
                 }
-                self.look_at_files(&process, topic, results.as_ref())
+                self.look_at_files(process, topic, results.as_ref())
             }
             _ => Ok(Finding::Missing),
         }
@@ -312,5 +330,26 @@ impl Results {
             }
             _ => Ok(Finding::Missing),
         }
+    }
+}
+
+/// Answers for a task that has left neither output nor a file.
+fn look_at_empty(topic: &Topic, only_results: bool) -> io::Result<Finding> {
+    match topic {
+        Topic::Log { offset, .. } => {
+            let mut piece = LogPiece::default();
+            (piece.offset, piece.next_offset, piece.ended) = (*offset, *offset, true);
+            Ok(Finding::Log(piece))
+        }
+        _ if only_results => Ok(Finding::NoResult),
+        Topic::Files { path, .. } if normalized(path).is_empty() => {
+            let mut listing = FileListing::default();
+            listing.file = FileEntry::new(String::new(), FileKind::Directory);
+            Ok(Finding::Files(listing))
+        }
+        Topic::Files { path, .. } | Topic::Content { path, .. } => {
+            Err(files::at(path, rustix::io::Errno::NOENT))
+        }
+        _ => Ok(Finding::Missing),
     }
 }

@@ -27,23 +27,16 @@ pub(super) struct Packed {
     pub(super) failure: Option<String>,
 }
 
-/// What a pack has of each process.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Content {
-    LogsAndResults,
-    UndeclaredFiles,
-}
-
 /// Blocks. Only a failure of the stream is an error.
 pub(super) fn write(
     stream: &mut ChunkWriter,
-    content: Content,
+    has_logs: bool,
     mut process: Process,
     dir: &AllocationDir,
     mut survey: Survey,
 ) -> io::Result<Packed> {
     let mut record = ProcessRecord::default();
-    if content == Content::LogsAndResults {
+    if has_logs {
         record.stdout = write_log(stream, &dir.log(false))?;
         record.stderr = write_log(stream, &dir.log(true))?;
     }

@@ -5,6 +5,7 @@
 //! - They also go, oldest first, while the disk has less free space than `min_free_disk`.
 //! - Those of a batch go when their job is deleted. The others stay within a number.
 //! - A task that was removed for the size stays in the catalog and in a journal, so that readers learn why.
+//! - So does an empty task, whose directory goes back to the supervisor at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -25,6 +26,7 @@ use super::disk::Disk;
 use super::upload::{StorePresence, Uploads};
 use super::{syncing, undeclared};
 use crate::launch::config::LaunchConfig;
+use crate::launch::process::table::Table;
 use crate::launch::user::{owned_bytes, remove_owned};
 use crate::launch::work_dir::{AllocationDir, WorkDir};
 
@@ -34,6 +36,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(60);
 const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 const JOURNAL_TASKS_MAX: usize = 100_000;
+/// The chores that share one write to the journal.
+const CHORES_MAX: usize = 1_000;
 
 pub(super) enum Chore {
     /// The cluster has ended this allocation.
@@ -52,6 +56,7 @@ pub(super) struct Retention {
     catalog: Arc<Mutex<Catalog>>,
     disk: Arc<Disk>,
     uploads: Arc<Uploads>,
+    table: Table,
     count_max: usize,
     bytes_max: u64,
     /// Allocations with their sizes, by the order of their ends.
@@ -60,7 +65,11 @@ pub(super) struct Retention {
     counted: BTreeSet<u64>,
     bytes: u64,
     not_removed: Vec<PathBuf>,
-    /// The removals since the journal was last written whole.
+    /// The tasks that the journal lacks, or that have changed since.
+    unjournaled: Vec<Entry>,
+    /// The empty tasks among them that still have their directories.
+    unreleased: Vec<Uuid>,
+    /// The lines since the journal was last written whole.
     journaled: usize,
 }
 
@@ -71,6 +80,7 @@ impl Retention {
         catalog: Arc<Mutex<Catalog>>,
         disk: Arc<Disk>,
         uploads: Arc<Uploads>,
+        table: Table,
     ) -> Self {
         let (count_max, bytes_max) = (config.ended_kept, config.ended_kept_bytes);
         let (kept, counted, not_removed) = Default::default();
@@ -79,12 +89,15 @@ impl Retention {
             catalog,
             disk,
             uploads,
+            table,
             count_max,
             bytes_max,
             kept,
             counted,
             bytes: 0,
             not_removed,
+            unjournaled: Vec::new(),
+            unreleased: Vec::new(),
             journaled: 0,
         }
     }
@@ -94,16 +107,23 @@ impl Retention {
         let last_sync = syncing::last_sync(&self.work_dir);
         let present = self.work_dir.allocations().filter_map(|id| {
             let dir = self.work_dir.allocation_dir(id);
-            let mut entry =
-                Entry::of(&dir.allocation()?, dir.ended_at().is_none()).filter(|entry| entry.id() == id)?;
-            entry.process.unsynced = syncing::mark_if_unsynced(&dir, last_sync);
+            let record = dir.record().ok()?;
+            let entry = Entry::of(record.allocation.as_ref()?, dir.ended_at().is_none());
+            let mut entry = entry.filter(|entry| entry.id() == id)?;
+            entry.process.unsynced = syncing::mark_if_unsynced(&dir, &record, last_sync);
             entry.process.work_removed = !entry.process.running && !dir.work().exists();
             Some(entry)
         });
         let journal = File::open(self.work_dir.journal()).into_iter();
         let lines = journal.flat_map(|file| BufReader::new(file).lines().map_while(Result::ok));
-        for entry in present.chain(lines.filter_map(|line| serde_json::from_str(&line).ok())) {
+        for mut entry in present.chain(lines.filter_map(|line| serde_json::from_str(&line).ok())) {
+            entry.process.store_pending = false;
             locked(&self.catalog).insert(entry);
+        }
+
+        let journaled = locked(&self.catalog).without_directory();
+        for task in journaled.iter().filter(|task| task.is_empty && !task.process.stored) {
+            self.list_in_store(task.id());
         }
     }
 
@@ -111,25 +131,76 @@ impl Retention {
         let mut retried_at = Instant::now();
         loop {
             match chores.recv_timeout(DISK_CHECK_INTERVAL) {
-                Ok(Chore::Keep(id)) => self.keep(id),
-                Ok(Chore::Pending(id)) => self.mark_pending(id),
-                Ok(Chore::Stored(id, problem)) => {
-                    // Without the file, the next agent uploads the task again.
-                    let _ =
-                        self.work_dir.allocation_dir(id).mark_stored(problem.as_deref().unwrap_or_default());
-                    self.mark_stored(id, problem);
+                Ok(first) => {
+                    let waiting = std::iter::once(first).chain(chores.try_iter());
+                    waiting.take(CHORES_MAX).for_each(|chore| self.perform(chore));
+                    self.write_journal();
                 }
-                Ok(Chore::Retain(id)) if locked(&self.catalog).get(id).is_some() => self.retain(id),
-                // Its job was deleted meanwhile.
-                Ok(Chore::Retain(id)) => self.remove(&self.work_dir.allocation_dir(id).0),
-                Ok(Chore::Remove(deleted)) => self.remove_deleted(&deleted),
-                Err(RecvTimeoutError::Timeout) => self.free_disk(),
+                Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
             }
+            self.free_disk();
+
             if retried_at.elapsed() >= RETRY_PAUSE {
                 self.not_removed.retain(|path| remove(&self.work_dir, path).is_err());
                 retried_at = Instant::now();
             }
+        }
+    }
+
+    fn perform(&mut self, chore: Chore) {
+        match chore {
+            Chore::Keep(id) if locked(&self.catalog).is_empty(id) => self.keep_empty(id),
+            Chore::Keep(id) => self.keep(id),
+            Chore::Pending(id) => self.mark_pending(id),
+            Chore::Stored(id, problem) => {
+                // Without the record, the next agent uploads the task again.
+                match self.mark_stored(id, problem.clone()) {
+                    Some(task) if task.has_no_directory() => self.unjournaled.push(task),
+                    _ => drop(self.work_dir.allocation_dir(id).mark_stored(problem)),
+                }
+            }
+            Chore::Retain(id) if locked(&self.catalog).is_empty(id) => self.mark_settled(id),
+            Chore::Retain(id) if locked(&self.catalog).get(id).is_some() => self.retain(id),
+            // Its job was deleted meanwhile.
+            Chore::Retain(id) => self.remove(&self.work_dir.allocation_dir(id).0),
+            Chore::Remove(deleted) => self.remove_deleted(&deleted),
+        }
+    }
+
+    fn keep_empty(&mut self, id: Uuid) {
+        // In this order, so that the task always counts as running or as waiting for the store.
+        self.list_in_store(id);
+        self.unjournaled.extend(locked(&self.catalog).change(id, |process| process.running = false));
+        self.unreleased.push(id);
+    }
+
+    /// The store gets only the fact that the task was empty, which tells that from a lost one.
+    fn list_in_store(&self, id: Uuid) {
+        if !matches!(self.uploads.add(id), StorePresence::Absent) {
+            self.mark_pending(id);
+        }
+    }
+
+    /// Records the tasks that have changed. Only then may an empty task lose its directory.
+    fn write_journal(&mut self) {
+        let tasks = std::mem::take(&mut self.unjournaled);
+        if tasks.is_empty() {
+            return;
+        }
+        if let Err(error) = append(&self.work_dir.journal(), &tasks) {
+            warn!(%error, "the removal of a task's directory cannot be recorded");
+        }
+
+        for id in std::mem::take(&mut self.unreleased) {
+            if !self.table.release(id) {
+                self.remove(&self.work_dir.allocation_dir(id).0);
+            }
+        }
+
+        self.journaled += tasks.len();
+        if self.journaled >= JOURNAL_TASKS_MAX / 2 {
+            self.rewrite_journal();
         }
     }
 
@@ -149,8 +220,8 @@ impl Retention {
         // Of a `run`, the store takes only the new files.
         let task = task.filter(|task| task.is_of_batch() || task.process.has_new_files);
         if task.is_some_and(|task| !task.process.removed) {
-            if let Ok(problem) = fs::read_to_string(dir.stored()) {
-                self.mark_stored(id, Some(problem).filter(|problem| !problem.is_empty()));
+            if let Some(record) = dir.record().ok().filter(|record| record.is_stored) {
+                self.mark_stored(id, record.result_problem);
             } else {
                 match self.uploads.add(id) {
                     StorePresence::Present => return self.mark_pending(id),
@@ -169,10 +240,17 @@ impl Retention {
         });
     }
 
-    fn mark_stored(&self, id: Uuid, problem: Option<String>) {
+    fn mark_stored(&self, id: Uuid, problem: Option<String>) -> Option<Entry> {
         locked(&self.catalog).change(id, |process| {
             process.stored = true;
             process.result_problem = problem;
+        })
+    }
+
+    fn mark_settled(&self, id: Uuid) {
+        locked(&self.catalog).change(id, |process| {
+            process.running = false;
+            process.store_pending = false;
         });
     }
 
@@ -202,10 +280,7 @@ impl Retention {
         }
         self.free_disk();
         // Last, so that a reader who sees the end also sees what it has displaced.
-        locked(&self.catalog).change(id, |process| {
-            process.running = false;
-            process.store_pending = false;
-        });
+        self.mark_settled(id);
     }
 
     /// Leaves the logs, and returns their size.
@@ -246,20 +321,16 @@ impl Retention {
         let task = locked(&self.catalog).change(id, |process| process.removed = true);
         self.bytes -= bytes;
         self.remove(&self.work_dir.allocation_dir(id).0);
-        if let Some(Err(error)) = task.map(|task| append(&self.work_dir.journal(), &[task])) {
-            warn!(%error, "the removal of a task's results cannot be recorded");
-        }
-        self.journaled += 1;
-        if self.journaled >= JOURNAL_TASKS_MAX / 10 {
-            self.rewrite_journal();
-        }
+        self.unjournaled.extend(task);
+        self.write_journal();
     }
 
     fn remove_deleted(&mut self, deleted: &DeletedWork) {
+        self.write_journal();
         let tasks =
             deleted.up_to.iter().flat_map(|(job, up_to)| locked(&self.catalog).ended_tasks(job, *up_to));
         let tasks = tasks.filter(|task| deleted.applies_to(&task.process));
-        let tasks: BTreeMap<Uuid, bool> = tasks.map(|task| (task.id(), task.process.removed)).collect();
+        let tasks: BTreeMap<Uuid, bool> = tasks.map(|task| (task.id(), task.has_no_directory())).collect();
         if tasks.is_empty() {
             return;
         }
@@ -273,9 +344,9 @@ impl Retention {
         }
     }
 
-    /// Keeps the newest of the removed tasks.
+    /// Keeps the newest of the tasks without a directory.
     fn rewrite_journal(&mut self) {
-        let mut left = locked(&self.catalog).removed();
+        let mut left = locked(&self.catalog).without_directory();
         left.sort_by_key(|task| task.process.fencing_token);
         for old in left.drain(..left.len().saturating_sub(JOURNAL_TASKS_MAX)) {
             locked(&self.catalog).remove(old.id());

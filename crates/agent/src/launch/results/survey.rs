@@ -11,6 +11,7 @@ use slotkeeper_api::workload::launch_terms::{LaunchTerms, submitted_files};
 use slotkeeper_api::workload::output::FileListing;
 use slotkeeper_api::workload::work_files::{WorkFiles, in_work_dir, normalized};
 
+use super::super::process::protocol::Plan;
 use super::super::user::as_owner;
 use super::super::work_dir::AllocationDir;
 use super::search::{FILES_MAX, Open, search, search_among};
@@ -51,8 +52,7 @@ pub(in crate::launch) fn list_uploaded(dir: &AllocationDir, patterns: &[String])
         // Files that a search passes over do not count towards its limit.
         let uploaded = RefCell::new(BTreeSet::new());
         let note = |path: &str, found: &Metadata| {
-            let stamp = (found.ino(), files::version_of(found), found.ctime(), found.ctime_nsec());
-            uploaded.borrow_mut().insert((path.to_owned(), stamp));
+            uploaded.borrow_mut().insert((path.to_owned(), stamp_of(found)));
             false
         };
         for text in patterns {
@@ -62,6 +62,47 @@ pub(in crate::launch) fn list_uploaded(dir: &AllocationDir, patterns: &[String])
     })?;
 
     dir.write_note(UPLOADED, &uploaded)
+}
+
+/// Makes the overlay on a shared folder copy the results that the task has only moved or linked. Returns the
+/// uploaded files that still would pass for results. Blocks.
+pub(in crate::launch) fn copy_up_results(dir: &AllocationDir) -> io::Result<BTreeSet<String>> {
+    let work = dir.work();
+    let results = Survey::of(dir).files;
+    let uploaded = uploaded(dir)?;
+
+    as_owner(&work, || {
+        for file in results.keys().flat_map(|path| files::open(&work, Path::new(path))) {
+            file.set_permissions(file.metadata()?.permissions())?;
+        }
+        let is_unchanged = |(path, version): &(String, Version)| {
+            metadata_at(&work, path).is_some_and(|found| files::version_of(&found) == *version)
+        };
+        Ok(uploaded.into_iter().filter(is_unchanged).map(|(path, _)| path).collect())
+    })
+}
+
+/// Without the overlay, an uploaded file that it had copied has another inode, but still is no result. Blocks.
+pub(in crate::launch) fn list_uploaded_again(
+    dir: &AllocationDir,
+    paths: &BTreeSet<String>,
+) -> io::Result<()> {
+    if paths.is_empty() {
+        return Ok(());
+    }
+
+    let work = dir.work();
+    let listed = |path: &String| Some((path.clone(), stamp_of(&metadata_at(&work, path)?)));
+    let uploaded: Vec<(String, Stamp)> = as_owner(&work, || Ok(paths.iter().filter_map(listed).collect()))?;
+    dir.write_note(UPLOADED, &uploaded)
+}
+
+fn metadata_at(work: &Path, path: &str) -> Option<Metadata> {
+    files::open(work, Path::new(path)).ok()?.metadata().ok()
+}
+
+fn stamp_of(found: &Metadata) -> Stamp {
+    (found.ino(), files::version_of(found), found.ctime(), found.ctime_nsec())
 }
 
 /// Marks the entries of `listing`, which is that of `path`, that only look like results. Blocks.
@@ -78,14 +119,14 @@ pub(super) fn mark_unchanged_inputs(dir: &AllocationDir, path: &str, listing: &m
 /// task for that. Blocks.
 pub(in crate::launch) fn cut_results(
     dir: &AllocationDir,
-    patterns: &[String],
+    plan: &Plan,
     killed: Option<&Writers>,
 ) -> Option<String> {
     let work = dir.work();
     let open = |path: &Path| files::open(&work, path);
     if let Some(killed) = killed {
         let find = || {
-            let mut files = patterns.iter().flat_map(|text| search(&open, &in_work_dir(text)).files);
+            let mut files = plan.results.iter().flat_map(|text| search(&open, &in_work_dir(text)).files);
             Ok(files.find(|(_, found)| killed.were_writing(found)))
         };
         if let Ok(Some((path, _))) = as_owner(&work, find) {
@@ -95,7 +136,7 @@ pub(in crate::launch) fn cut_results(
         }
     }
 
-    let files = submitted_files(&dir.allocation()?).ok()?;
+    let files = submitted_files(&plan.allocation).ok()?;
     let has_optional = files.results.iter().any(|pattern| !files.required.contains(pattern));
     (has_optional && Survey::of(dir).cuts_optional_result).then(|| TOO_MANY.to_owned())
 }

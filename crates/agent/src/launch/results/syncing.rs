@@ -6,11 +6,14 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant, SystemTime};
 
 use slotkeeper_base::logging::warn;
 
+use crate::launch::journal::Record;
 use crate::launch::work_dir::{AllocationDir, WorkDir, boot_id};
 
 const SYNCED: &str = "synced";
@@ -23,7 +26,7 @@ const EXIT_WAIT: Duration = Duration::from_secs(2);
 pub(super) const UNSYNCED_PROBLEM: &str =
     "the machine restarted before the files were synced, so they may be cut short";
 
-pub(super) enum Request {
+enum Request {
     Soon,
     /// The sender is dropped afterwards.
     Now(Sender<()>),
@@ -31,28 +34,38 @@ pub(super) enum Request {
 
 /// Clones share the thread, which ends with the last one.
 #[derive(Clone)]
-pub(super) struct Syncer(Sender<Request>);
+pub(super) struct Syncer {
+    requests: Sender<Request>,
+    /// Whether a sync has been asked for and has not begun, so that further ends need not wake the thread.
+    is_due: Arc<AtomicBool>,
+}
+
+/// The thread's end of a [`Syncer`].
+pub(super) struct Requests(Receiver<Request>, Arc<AtomicBool>);
 
 impl Syncer {
-    pub(super) fn new() -> (Self, Receiver<Request>) {
+    pub(super) fn new() -> (Self, Requests) {
         let (requests, inbox) = mpsc::channel();
-        (Self(requests), inbox)
+        let is_due = Arc::default();
+        (Self { requests, is_due: Arc::clone(&is_due) }, Requests(inbox, is_due))
     }
 
     pub(super) fn note_end(&self) {
-        let _ = self.0.send(Request::Soon);
+        if !self.is_due.swap(true, Ordering::SeqCst) {
+            let _ = self.requests.send(Request::Soon);
+        }
     }
 
     /// Blocks for a moment. Without it, the last tasks before an orderly shutdown would be in doubt.
     pub(super) fn sync_before_exit(&self) {
         let (done, is_done) = mpsc::channel();
-        let _ = self.0.send(Request::Now(done));
+        let _ = self.requests.send(Request::Now(done));
         let _ = is_done.recv_timeout(EXIT_WAIT);
     }
 }
 
 /// Must start after [`mark_if_unsynced`] has seen every allocation.
-pub(super) fn run(work_dir: &WorkDir, requests: &Receiver<Request>) {
+pub(super) fn run(work_dir: &WorkDir, Requests(requests, is_due): &Requests) {
     // An earlier release has kept no such time, so its tasks count as synced.
     if last_sync(work_dir).is_none() {
         let _ = File::create(work_dir.0.join(SYNCED)).and_then(|file| file.sync_all());
@@ -74,7 +87,8 @@ pub(super) fn run(work_dir: &WorkDir, requests: &Receiver<Request>) {
             Err(RecvTimeoutError::Disconnected) => return,
         };
 
-        if due_at.take().is_some()
+        due_at = None;
+        if is_due.swap(false, Ordering::SeqCst)
             && let Err(error) = sync(&work_dir.0)
         {
             warn!(%error, "the work directory cannot be synced");
@@ -96,9 +110,9 @@ pub(super) fn last_sync(work_dir: &WorkDir) -> Option<SystemTime> {
 }
 
 /// Returns whether the allocation is in doubt. The mark outlasts later syncs.
-pub(super) fn mark_if_unsynced(dir: &AllocationDir, last_sync: Option<SystemTime>) -> bool {
-    let is_after_sync = last_sync.is_some_and(|synced_at| dir.exited_at().is_none_or(|at| at > synced_at));
-    if is_after_sync && dir.boot_id().is_some_and(|own| Some(own) != boot_id()) {
+pub(super) fn mark_if_unsynced(dir: &AllocationDir, record: &Record, last_sync: Option<SystemTime>) -> bool {
+    let is_after_sync = last_sync.is_some_and(|synced_at| record.exited_at.is_none_or(|at| at > synced_at));
+    if is_after_sync && record.processes.boot_id.is_some() && record.processes.boot_id != boot_id() {
         let _ = fs::write(dir.0.join(UNSYNCED), "");
         return true;
     }

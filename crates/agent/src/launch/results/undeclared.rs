@@ -10,6 +10,7 @@ use slotkeeper_api::workload::output::Process;
 
 use super::search::{DEPTH_MAX, FILES_MAX};
 use super::survey::Survey;
+use crate::launch::journal::Record;
 use crate::launch::process::protocol::End;
 use crate::launch::user::as_owner;
 use crate::launch::work_dir::AllocationDir;
@@ -77,13 +78,12 @@ fn new_files(dir: &AllocationDir) -> Vec<(u64, PathBuf)> {
         Ok(found)
     };
 
-    let may_have_any = || {
-        let files = dir.allocation().and_then(|allocation| submitted_files(&allocation).ok());
-        files.is_some_and(|files| files.results.is_empty())
-    };
-    let mut found = if may_have_any() { as_owner(&work, search).unwrap_or_default() } else { Vec::new() };
+    let Record { allocation, end, .. } = dir.record().unwrap_or_default();
+    let files = allocation.and_then(|allocation| submitted_files(&allocation).ok());
+    let may_have_any = files.is_some_and(|files| files.results.is_empty());
+    let mut found = if may_have_any { as_owner(&work, search).unwrap_or_default() } else { Vec::new() };
     // The unpacking may have failed before the mark was made.
-    if !found.is_empty() && matches!(dir.end(), Ok(Some((End::NotStarted(_), _)))) {
+    if !found.is_empty() && matches!(end, Some((End::NotStarted(_), _))) {
         found.clear();
     }
     found

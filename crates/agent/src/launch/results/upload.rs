@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::catalog::Entry;
-use super::pack::{Content, Packed};
+use super::pack::Packed;
 use super::retention::Chore;
 use super::survey::Survey;
 use super::{Results, pack, undeclared};
@@ -86,6 +86,13 @@ impl Surveyed {
     fn size_class(&self) -> Size {
         if self.bytes() > PACK_BYTES { Size::Large } else { Size::Small }
     }
+}
+
+/// What a pack has of each process.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Content {
+    LogsAndResults,
+    UndeclaredFiles,
 }
 
 /// What the agent knows of the cluster's store.
@@ -290,9 +297,11 @@ impl Uploader {
                 };
                 let dir = results.work_dir.allocation_dir(id);
                 // The retention has looked already, unless the allocation still lives.
-                let may_have_new_files = entry.process.has_new_files || entry.process.running;
+                let may_have_new_files =
+                    entry.process.has_new_files || (entry.process.running && !entry.is_empty);
+                let declared = || if entry.is_empty { Survey::default() } else { Survey::of(&dir) };
                 let survey = Some(Surveyed {
-                    results: entry.is_of_batch().then(|| Survey::of(&dir)),
+                    results: entry.is_of_batch().then(declared),
                     undeclared: if may_have_new_files { undeclared::survey(&dir) } else { Survey::default() },
                     job: entry.job_id,
                 });
@@ -423,11 +432,12 @@ impl Uploader {
             if content == Content::UndeclaredFiles { format!("{job}{UNDECLARED}") } else { job.to_string() };
         let source = (self.agent.as_str(), folder.as_str());
 
-        let work_dir = self.results.work_dir.clone();
+        let Results { work_dir, catalog, .. } = self.results.clone();
         let write = move |stream: &mut ChunkWriter| {
             let write_one = |(process, survey): (Process, Survey)| {
-                let dir = work_dir.allocation_dir(process.allocation_id.0);
-                pack::write(stream, content, process, &dir, survey)
+                let id = process.allocation_id.0;
+                let has_logs = content == Content::LogsAndResults && !locked(&catalog).is_empty(id);
+                pack::write(stream, has_logs, process, &work_dir.allocation_dir(id), survey)
             };
             tasks.into_iter().map(write_one).collect()
         };

@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use uuid::Uuid;
 
+use super::turns::Turns;
 use crate::launch::process::protocol::{self, Open, Request, VERSION};
 use crate::launch::process::socket_path::with_socket;
 use crate::launch::user::peer_may_switch;
@@ -21,6 +22,7 @@ use crate::launch::work_dir::WorkDir;
 
 /// The interval of the check for the socket, and the longest wait for an agent to take the last notices.
 const PAUSE: Duration = Duration::from_millis(100);
+const GATHER_PAUSE: Duration = Duration::from_millis(2);
 
 pub(super) struct Agent {
     pub(super) may_switch_user: bool,
@@ -31,18 +33,22 @@ pub(super) struct Agent {
 }
 
 impl Agent {
-    pub(super) fn new(stream: UnixStream) -> io::Result<Self> {
+    pub(super) fn new(stream: UnixStream, turns: Turns) -> io::Result<Self> {
         let may_switch_user = peer_may_switch(&stream);
         stream.set_nonblocking(true)?;
         let (reader, mut writer) = tokio::net::UnixStream::from_std(stream)?.into_split();
 
         let (lines, mut queued) = mpsc::unbounded_channel::<Vec<u8>>();
         let writing = tokio::spawn(async move {
-            let mut batch = Vec::new();
-            while queued.recv_many(&mut batch, 64).await > 0
-                && writer.write_all(&batch.concat()).await.is_ok()
-            {
-                batch.clear();
+            while let Some(mut batch) = queued.recv().await {
+                // More notices are about to follow, and the agent then wakes once for all of them.
+                if turns.has_waiting_steps() {
+                    tokio::time::sleep(GATHER_PAUSE).await;
+                }
+                batch.extend(std::iter::from_fn(|| queued.try_recv().ok()).flatten());
+                if writer.write_all(&batch).await.is_err() {
+                    return;
+                }
             }
         });
         Ok(Self { may_switch_user, requests: BufReader::new(reader).split(b'\n'), lines, writing })
@@ -80,6 +86,9 @@ impl Socket {
         if open.version != VERSION {
             let version = open.version;
             return Err(io::Error::other(format!("it has version {VERSION}, and the agent {version}")));
+        }
+        if !open.reads_journals {
+            return Err(io::Error::other("its program has been upgraded; restart the agent"));
         }
 
         let lock = File::open(&open.work_dir)?;

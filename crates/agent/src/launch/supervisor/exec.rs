@@ -135,7 +135,7 @@ impl Session {
             self.slot.cgroup.as_ref().map(|cgroup| cgroup.create_inner(&format!("exec-{id}"))).transpose();
         let end = cgroup.and_then(|created| {
             let (cgroup, entries) = created.unzip();
-            let end = self.supervise(&id, cgroup.as_ref(), &entries.unwrap_or_default());
+            let end = self.supervise(&id, cgroup.as_ref(), &entries.unwrap_or_default().into());
             let _it_goes_with_the_slots = cgroup.iter().try_for_each(Cgroup::remove);
             end
         });
@@ -145,7 +145,7 @@ impl Session {
         let _ends_the_reader = self.agent.shutdown(std::net::Shutdown::Both);
     }
 
-    fn supervise(&self, id: &str, cgroup: Option<&Cgroup>, entries: &[File]) -> io::Result<StreamEnd> {
+    fn supervise(&self, id: &str, cgroup: Option<&Cgroup>, entries: &Arc<[File]>) -> io::Result<StreamEnd> {
         let Self { slot, request, .. } = self;
         // As the user, who can then open them again as `/dev/stdout`.
         let open =

@@ -7,18 +7,23 @@
 //! - It kills all processes when its socket is removed, because no agent could adopt them. It also
 //!   does so when the agent of a pool's worker has gone.
 //!
-//! One event loop waits for requests, exits, output and deadlines. Threads do all that touches the disk.
+//! One event loop waits for requests, exits, output and deadlines. Another thread starts and reaps the
+//! processes, and does all that touches the disk (`turns`).
+//!
 //! Each agent gets a new supervisor for new work, so an upgrade replaces supervisors as their work ends.
 
 mod child;
 mod connection;
 pub(super) mod deadlines;
 pub(super) mod exec;
+mod files;
 mod job_paths;
 mod memory;
 mod output;
 mod process;
+mod reuse;
 mod slot;
+mod turns;
 pub(super) mod unpack;
 #[cfg(target_os = "linux")]
 mod vfork;
@@ -46,19 +51,24 @@ use self::connection::{Agent, Socket};
 use self::deadlines::{Deadlines, Lease};
 use self::exec::Commands;
 use self::process::SupervisedProcess;
+use self::reuse::{IdleParts, Parts};
+use self::turns::Turns;
 use self::watch::Event;
 use super::container::runtime;
-use super::process::cgroup::reuse::IdleCgroups;
-use super::process::cgroup::{self, Cgroup};
+use super::plan::temp_dir::TempDir;
+use super::process::cgroup;
 use super::process::protocol::{
     self, End, EndDetails, Hello, Notice, Open, Plan, Reader, Request, Running, VERSION, boot_clock,
 };
 use super::process::socket_path::with_socket;
+use super::shared_folder::SharedFolders;
 use super::work_dir::WorkDir;
 
 /// The longest time between two checks of the deadlines. Timers do not count a suspension of the machine.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-const CGROUP_IDLE_MAX: Duration = Duration::from_secs(1);
+/// How long the parts of a short task, and a shared folder, wait for another task.
+const PARTS_IDLE_MAX: Duration = Duration::from_secs(1);
+const FOLDER_IDLE_MAX: Duration = Duration::from_secs(10);
 /// Far more than all slots can block at once, so that no step waits for another one's thread.
 const THREADS_MAX: usize = 1 << 16;
 
@@ -112,7 +122,9 @@ impl Supervisor {
 struct EventLoop {
     work_dir: WorkDir,
     cgroups: Option<&'static cgroup::Parent>,
-    idle_cgroups: IdleCgroups,
+    idle_parts: Arc<IdleParts>,
+    shared_folders: Arc<SharedFolders>,
+    turns: Turns,
     /// Without the processes.
     hello: Hello,
     processes: BTreeMap<Uuid, Process>,
@@ -155,7 +167,6 @@ impl EventLoop {
             no_limits: no_limits.map(str::to_owned),
             denies_devices: cgroups.map(cgroup::Parent::denies_devices),
             runtime: (!open.runtimes.is_empty()).then(|| runtime::find(&open.runtimes, &probe)),
-            takes_job_files: true,
             takes_inputs: true,
             answers_pings: true,
             running: Vec::new(),
@@ -163,9 +174,11 @@ impl EventLoop {
 
         let (notices, queued_notices) = mpsc::unbounded_channel();
         Self {
+            shared_folders: Arc::new(SharedFolders::open(work_dir.unpacked())),
             work_dir,
             cgroups,
-            idle_cgroups: IdleCgroups::default(),
+            idle_parts: Arc::default(),
+            turns: Turns::default(),
             hello,
             processes: BTreeMap::new(),
             agent: None,
@@ -188,10 +201,7 @@ impl EventLoop {
                 biased;
                 () = &mut check => {
                     check.as_mut().reset(Instant::now() + self.enforce_deadlines());
-                    let unused = self.idle_cgroups.take_older_than(CGROUP_IDLE_MAX);
-                    if !unused.is_empty() {
-                        tokio::task::spawn_blocking(|| remove_all(unused));
-                    }
+                    self.remove_unused();
                 }
                 () = &mut shutdown => self.end_all(Event::Terminate(StoppedBy::Supervisor)),
                 // Without the socket, no agent can adopt the processes.
@@ -211,9 +221,21 @@ impl EventLoop {
             }
         }
 
-        remove_all(self.idle_cgroups.take_older_than(Duration::ZERO));
+        self.idle_parts.take_older_than(Duration::ZERO).into_iter().for_each(Parts::remove);
+        drop(self.shared_folders.take_unused(Duration::ZERO));
         if let Some(agent) = self.agent {
             agent.flush().await;
+        }
+    }
+
+    fn remove_unused(&self) {
+        let parts = self.idle_parts.take_older_than(PARTS_IDLE_MAX);
+        let folders = self.shared_folders.take_unused(FOLDER_IDLE_MAX);
+        if !parts.is_empty() || !folders.is_empty() {
+            tokio::task::spawn_blocking(move || {
+                parts.into_iter().for_each(Parts::remove);
+                drop(folders);
+            });
         }
     }
 
@@ -225,7 +247,7 @@ impl EventLoop {
             started_at: *started_at,
         });
         self.agent
-            .insert(Agent::new(stream)?)
+            .insert(Agent::new(stream, self.turns.clone())?)
             .send(&Hello { running: running.collect(), ..self.hello.clone() });
         Ok(())
     }
@@ -264,6 +286,7 @@ impl EventLoop {
                 self.send_to(id, Event::Terminate(StoppedBy::Cluster));
             }
             Request::Kill(id) => self.send_to(id, Event::Kill(StoppedBy::Cluster)),
+            Request::Release(id) => self.release(id),
             Request::Notice { id, notice } => self.send_to(id, Event::Notice(notice)),
             Request::TimeLimit { id, limit } => self.send_to(id, Event::TimeLimit(limit)),
             Request::Signal { id, name } => {
@@ -289,6 +312,13 @@ impl EventLoop {
         process.send((is_frozen || is_overdue).then_some(Event::Kill(StoppedBy::Cluster)));
     }
 
+    fn release(&self, id: Uuid) {
+        if !self.idle_parts.release(id) && !self.processes.contains_key(&id) {
+            let dir = self.work_dir.allocation_dir(id);
+            tokio::task::spawn_blocking(move || dir.remove());
+        }
+    }
+
     fn may_run(&self, plan: &Plan) -> bool {
         let may_switch_user = self.agent.as_ref().is_some_and(|agent| agent.may_switch_user);
         plan.user.as_ref().is_none_or(|user| may_switch_user && user.is_ordinary())
@@ -305,19 +335,29 @@ impl EventLoop {
             return Err(End::Expired);
         }
 
-        let (reused, reused_peak) = plan.cgroup_key().and_then(|key| self.idle_cgroups.take(&key)).unzip();
+        let dir = self.work_dir.allocation_dir(plan.id);
+        self.idle_parts.forget(&dir);
+        let reuse_key = self.cgroups.and_then(|_| plan.reuse_key());
+        let take = |key| self.idle_parts.take(key, plan.wants_temp_dir, plan.may_stay_empty());
+        let reused = reuse_key.as_deref().map(take).unwrap_or_default();
+        let cgroup = reused.cgroup.as_ref().map(|(cgroup, _)| cgroup.clone());
+        let temp_dir = reused.temp_dir.as_ref().map(|(temp_dir, _)| temp_dir.clone());
+
         let job = Arc::new(SupervisedProcess {
-            dir: self.work_dir.allocation_dir(plan.id),
-            temp_dir: plan.wants_temp_dir.then(|| super::plan::temp_dir::TempDir::new(plan.user.clone())),
+            dir,
+            cgroup: cgroup.or_else(|| self.cgroups.map(cgroup::Parent::child)),
+            temp_dir: temp_dir.or_else(|| plan.wants_temp_dir.then(|| TempDir::new(plan.user.clone()))),
             plan,
             commands: Commands::default(),
-            cgroup: reused.or_else(|| self.cgroups.map(cgroup::Parent::child)),
-            reused_peak,
-            idle_cgroups: self.idle_cgroups.clone(),
+            reuse_key,
+            idle_parts: Arc::clone(&self.idle_parts),
+            shared_folders: Arc::clone(&self.shared_folders),
+            turns: self.turns.clone(),
             notices: self.notices.clone(),
         });
         let (events, inbox) = mpsc::unbounded_channel();
-        tokio::spawn(Arc::clone(&job).run(inbox));
+        tokio::spawn(Arc::clone(&job).run(inbox, reused));
+
         let mut deadlines = Deadlines::new(&job.plan);
         let due = deadlines.take_due(self.lease, boot_clock());
         let process = Process { job, events, started_at: boot_clock(), deadlines };
@@ -372,11 +412,5 @@ impl EventLoop {
             }
         }
         pause
-    }
-}
-
-fn remove_all(cgroups: Vec<Cgroup>) {
-    for cgroup in cgroups {
-        let _an_empty_one_does_no_harm = cgroup.remove();
     }
 }

@@ -13,7 +13,7 @@ use tokio::net::unix::pipe;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::child::blocking;
+use super::turns::Turns;
 use crate::launch::process::log_files::LogWriter;
 use crate::launch::process::protocol::Plan;
 use crate::launch::work_dir::AllocationDir;
@@ -49,6 +49,8 @@ pub(super) struct Output {
 pub(super) struct Closed {
     pub(super) stderr_tail: String,
     pub(super) has_lost_output: bool,
+    /// Whether both logs are as they were at the start.
+    pub(super) is_empty: bool,
 }
 
 struct Stream {
@@ -109,8 +111,10 @@ impl Output {
         Ok(writer.into())
     }
 
-    pub(super) fn copy(&mut self, warn: impl Fn(String) + Clone + Send + 'static) {
-        let copy = |stream: Stream| tokio::spawn(stream.copy(self.tree_is_gone.clone(), warn.clone()));
+    pub(super) fn copy(&mut self, turns: &Turns, warn: impl Fn(String) + Clone + Send + 'static) {
+        let copy = |stream: Stream| {
+            tokio::spawn(stream.copy(turns.clone(), self.tree_is_gone.clone(), warn.clone()))
+        };
         self.copying = self.streams.drain(..).map(copy).collect();
     }
 
@@ -137,12 +141,13 @@ impl Output {
             let _ = stream.log.append(&[], Duration::ZERO);
         }
         let has_lost_output = self.streams.iter().any(|stream| stream.log.has_lost_output());
-        Closed { stderr_tail: self.stderr.text(), has_lost_output }
+        let is_empty = self.streams.iter().filter(|stream| stream.log.is_empty()).count() == 2;
+        Closed { stderr_tail: self.stderr.text(), has_lost_output, is_empty }
     }
 }
 
 impl Stream {
-    async fn copy(mut self, tree_is_gone: CancellationToken, warn: impl Fn(String)) -> Self {
+    async fn copy(mut self, turns: Turns, tree_is_gone: CancellationToken, warn: impl Fn(String)) -> Self {
         let mut has_warned = false;
         let mut deadline =
             std::pin::pin!(tree_is_gone.cancelled().then(|()| tokio::time::sleep(DRAIN_TIMEOUT)));
@@ -159,11 +164,12 @@ impl Stream {
             }
 
             let written;
-            (written, self) = blocking(move || {
-                self.tail.iter().for_each(|tail| tail.push(&chunk));
-                (self.log.append(&chunk, self.patience), self)
-            })
-            .await;
+            (written, self) = turns
+                .run(move || {
+                    self.tail.iter().for_each(|tail| tail.push(&chunk));
+                    (self.log.append(&chunk, self.patience), self)
+                })
+                .await;
             // A full disk loses output, but must not close the pipe: the process may still save its work.
             if let Err(error) = written
                 && !std::mem::replace(&mut has_warned, true)

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal};
 use slotkeeper_api::workload::attempts::{LEFT_PROCESSES, TERMINATION_MESSAGE_BYTES_MAX};
@@ -14,22 +15,24 @@ use slotkeeper_api::workload::launch_terms::LaunchTerms;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 
 use super::super::results::export::export;
+use super::super::results::survey;
 use super::super::results::writers::Writers;
-use super::super::results::{survey, undeclared};
 use super::child::{Reaped, blocking, reap};
 use super::exec::Commands;
 use super::memory::MemoryPeak;
 use super::output::{Closed, Output};
+use super::reuse::{CgroupFiles, IdleParts, Parts};
 use super::slot::Slot;
+use super::turns::Turns;
 use super::watch::{Event, Outcome, Watch};
 use crate::launch::inputs::stdin::Feeder;
 use crate::launch::plan::temp_dir::TempDir;
-use crate::launch::process::cgroup::reuse::{IdleCgroups, Peak};
 use crate::launch::process::cgroup::{self, Cgroup};
 use crate::launch::process::protocol::{End, EndDetails, Notice, Plan};
 use crate::launch::process::tree::{KILL_TIMEOUT, Tree};
+use crate::launch::shared_folder::{self, SharedFolders};
 use crate::launch::user::remove_owned;
-use crate::launch::work_dir::{AllocationDir, Processes, TERMINATION_MESSAGE_FILE, boot_id};
+use crate::launch::work_dir::{AllocationDir, TERMINATION_MESSAGE_FILE};
 
 const STDERR_WITHHELD: &str = "slotkeeper: this work has secrets; see `slotkeeper logs --stderr`\n";
 
@@ -39,6 +42,7 @@ const OUTPUT_LOST: &str = "some of its output could not be written, as on a full
 
 struct Started {
     slot: Arc<Slot>,
+    parts: Parts,
     pid: Pid,
     tree: Tree,
     output: Output,
@@ -88,35 +92,37 @@ pub(super) struct SupervisedProcess {
     pub(super) commands: Commands,
     pub(super) dir: AllocationDir,
     pub(super) cgroup: Option<Cgroup>,
-    /// Set if an earlier task had the cgroup. Otherwise the start creates it.
-    pub(super) reused_peak: Option<Peak>,
     pub(super) temp_dir: Option<TempDir>,
-    pub(super) idle_cgroups: IdleCgroups,
+    /// `None` if it passes nothing on to later tasks.
+    pub(super) reuse_key: Option<String>,
+    pub(super) idle_parts: Arc<IdleParts>,
+    pub(super) shared_folders: Arc<SharedFolders>,
+    pub(super) turns: Turns,
     pub(super) notices: UnboundedSender<Notice>,
 }
 
 impl SupervisedProcess {
-    /// Runs on the event loop. Each step that touches the disk runs on a thread.
-    pub(super) async fn run(self: Arc<Self>, mut inbox: UnboundedReceiver<Event>) {
-        let (started, inbox) = self.on_thread(|process| (process.spawn(&mut inbox), inbox)).await;
-        let Started { slot, pid, tree, mut output, stdin, early } = match started {
+    /// Runs on the event loop. `reused` has what earlier tasks have passed on.
+    pub(super) async fn run(self: Arc<Self>, mut inbox: UnboundedReceiver<Event>, reused: Parts) {
+        let (started, inbox) = self.in_turn(|process| (process.spawn(&mut inbox, reused), inbox)).await;
+        let Started { slot, parts, pid, tree, mut output, stdin, early } = match started {
             Ok(started) => started,
             Err(Unstarted(end, details)) => {
-                return self.on_thread(|process| process.finish(end, details)).await;
+                let finish = |process: &Self| {
+                    let _it_has_no_results = shared_folder::unmount(&process.dir);
+                    process.finish(end, details, Parts::default());
+                };
+                return self.in_turn(finish).await;
             }
         };
 
         let process = Arc::clone(&self);
-        output.copy(move |text| process.warn(text));
+        output.copy(&self.turns, move |text| process.warn(text));
         self.commands.open(Arc::clone(&slot));
         self.notify(Notice::Started { id: self.plan.id, cgroup: self.cgroup.clone() });
 
         // Watch the process until it has exited or was stopped.
-        let new_peak = match &self.cgroup {
-            Some(cgroup) if self.reused_peak.is_none() => cgroup.open_peak(),
-            _ => None,
-        };
-        let peak = self.reused_peak.as_ref().or(new_peak.as_ref());
+        let peak = parts.peak();
         let tell = |text: String| {
             output.add_note(&text);
             self.warn(text);
@@ -130,20 +136,21 @@ impl SupervisedProcess {
         // A process that keeps forking can escape a search, but not a signal to its group.
         let _ = rustix::process::kill_process_group(pid, Signal::KILL);
         if let Some(tree) = remaining_tree {
-            self.on_thread(|process| process.kill(tree)).await;
+            let process = Arc::clone(&self);
+            blocking(move || process.kill(tree)).await;
         }
 
         drop(stdin);
         output.drain().await;
-        self.on_thread(move |process| process.collect(slot, pid, outcome, output.close())).await;
+        self.in_turn(move |process| process.collect(slot, parts, pid, outcome, output.close())).await;
     }
 
-    async fn on_thread<T: Send + 'static>(
+    async fn in_turn<T: Send + 'static>(
         self: &Arc<Self>,
         step: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> T {
         let process = Arc::clone(self);
-        blocking(move || step(&process)).await
+        self.turns.run(move || step(&process)).await
     }
 
     fn notify(&self, notice: Notice) {
@@ -155,19 +162,8 @@ impl SupervisedProcess {
     }
 
     /// Prepares the slot and starts its first process. Blocks.
-    fn spawn(&self, inbox: &mut UnboundedReceiver<Event>) -> Result<Started, Unstarted> {
-        let mut record = Processes {
-            cgroup: self.cgroup.clone(),
-            leader: None,
-            boot_id: boot_id(),
-            temp_dir: self.temp_dir.clone(),
-        };
-        let (slot, cgroup_files) =
-            Slot::prepare(Arc::clone(&self.plan), self.dir.clone(), &record, self.reused_peak.is_some())?;
-        if self.plan.is_task && self.plan.has_upload() && self.plan.results.is_empty() {
-            undeclared::note_unpacked(&self.dir)
-                .map_err(|error| format!("its start cannot be recorded: {error}"))?;
-        }
+    fn spawn(&self, inbox: &mut UnboundedReceiver<Event>, mut parts: Parts) -> Result<Started, Unstarted> {
+        let slot = Slot::prepare(self, &mut parts)?;
 
         let no_pipe = |error| format!("no pipe or log for the process: {error}");
         let (stdin, reader) = Feeder::open(&self.dir, &self.plan).map_err(no_pipe)?;
@@ -176,19 +172,21 @@ impl SupervisedProcess {
 
         // The preparation can take long, and the work may have been cancelled meanwhile.
         let early = await_clearance(inbox)?;
-        let pid = slot.spawn_first([reader, stdout, stderr], &cgroup_files)?;
+        let pid = slot.spawn_first([reader, stdout, stderr], &parts.cgroup_entries())?;
+        if self.reuse_key.is_none() {
+            parts.close_unshared();
+        }
 
         let tree = Tree::of_child(pid, &self.dir.0, self.cgroup.clone());
-        record.leader = tree.leader();
-        // A cgroup lists the processes without the first one's id, and replacing a file makes ext4 write it.
+        // A cgroup lists the processes without the first one's id.
         if self.cgroup.is_none()
-            && let Err(error) = self.dir.mark_running(&record)
+            && let Err(error) = self.dir.mark_started(tree.leader())
         {
             self.kill(tree);
             reap(pid);
             return Err(format!("the process cannot be supervised: {error}").into());
         }
-        Ok(Started { slot: Arc::new(slot), pid, tree, output, stdin, early })
+        Ok(Started { slot: Arc::new(slot), parts, pid, tree, output, stdin, early })
     }
 
     /// Blocks until the whole tree is gone, and reports the slot as stuck while it is not.
@@ -200,27 +198,28 @@ impl SupervisedProcess {
     }
 
     /// Collects the status, the use of resources and the results of a tree that has ended.
-    fn collect(&self, slot: Arc<Slot>, pid: Pid, outcome: Outcome, output: Closed) {
+    fn collect(&self, slot: Arc<Slot>, parts: Parts, pid: Pid, outcome: Outcome, output: Closed) {
         let Outcome { mut details, memory, has_expired, ending_signal, killed } = outcome;
         let reaped = reap(pid);
         // A cgroup also counts the processes that no parent has waited for.
-        let cpu_time = self.cgroup.as_ref().and_then(Cgroup::cpu_time);
-        let cpu_time = cpu_time.max(reaped.map(|reaped| reaped.cpu_time));
+        let cgroup_time = self.cgroup.as_ref().and_then(Cgroup::cpu_time);
+        let cpu_time = cgroup_time.max(reaped.map(|reaped| reaped.cpu_time));
         details.cpu_ms = cpu_time.and_then(|time| u64::try_from(time.as_millis()).ok());
 
         details.termination_message = self.termination_message();
         self.export_results(&slot);
-        // The container must be gone before the agent removes its files.
-        drop(slot);
 
-        let mut exit = self.exit(reaped.map(|reaped| reaped.status), ending_signal, output.stderr_tail);
+        let mut exit =
+            self.exit(reaped.map(|reaped| reaped.status), ending_signal, output.stderr_tail.clone());
         details.memory_peak_bytes = self.peak_bytes(&memory, reaped, exit.out_of_memory);
 
         // A success counts only if its output and results are complete.
-        if exit.code == Some(0)
-            && details.stopped_by.is_none()
-            && let Some(problem) = self.what_is_not_whole(output.has_lost_output, killed.as_ref())
-        {
+        let is_success = exit.code == Some(0) && details.stopped_by.is_none();
+        let problem = is_success.then(|| self.what_is_not_whole(output.has_lost_output, killed.as_ref()));
+        let problem = problem.flatten().or(self.unmount(&slot));
+        // The container must be gone before the agent removes its files.
+        drop(slot);
+        if is_success && let Some(problem) = problem {
             exit.code = Some(NOT_WHOLE);
             exit.stderr_tail += &format!("\nslotkeeper: the task exited with 0, but {problem}\n");
         }
@@ -233,7 +232,17 @@ impl SupervisedProcess {
             Some(_) => End::Stopped(exit),
             None => End::Exited(exit),
         };
-        self.finish(end, details);
+        let may_pass_on = self.reuse_key.is_some() && matches!(end, End::Exited(Exit { code: Some(0), .. }));
+        let reusable =
+            if may_pass_on { Self::reusable(parts, cgroup_time, &output) } else { Parts::default() };
+        self.finish(end, details, reusable);
+    }
+
+    /// Ends the overlay on a shared folder. Returns why results may be missing afterwards.
+    fn unmount(&self, slot: &Slot) -> Option<String> {
+        slot.shared_folder.as_ref()?;
+        let error = shared_folder::unmount(&self.dir).err()?;
+        Some(format!("its files cannot be copied out of the job's shared folder: {error}"))
     }
 
     fn what_is_not_whole(&self, has_lost_output: bool, killed: Option<&Writers>) -> Option<String> {
@@ -243,30 +252,48 @@ impl SupervisedProcess {
         if self.plan.results.is_empty() {
             return None;
         }
-        survey::cut_results(&self.dir, &self.plan.results, killed)
+        survey::cut_results(&self.dir, &self.plan, killed)
     }
 
-    /// Records the end, frees what the slot still has, and tells the agent.
-    fn finish(&self, end: End, details: EndDetails) {
-        if let Some(Err(error)) = self.temp_dir.as_ref().map(TempDir::remove) {
+    /// Those of `parts` that the next task can have, after a success that has used `cpu_time`.
+    fn reusable(mut parts: Parts, cpu_time: Option<Duration>, output: &Closed) -> Parts {
+        let reset = |(cgroup, files): (Cgroup, CgroupFiles)| {
+            Some((cgroup.reset(cpu_time?, files.peak.as_ref()?)?, files))
+        };
+        Parts {
+            cgroup: parts.cgroup.and_then(reset),
+            temp_dir: parts.temp_dir.take_if(|(temp_dir, folder)| folder.is_as_new(temp_dir.path())),
+            directory: parts.directory.take_if(|directory| output.is_empty && directory.is_as_new()),
+        }
+    }
+
+    /// Records the end, keeps `reusable` for later tasks, frees all else, and tells the agent.
+    fn finish(&self, end: End, mut details: EndDetails, mut reusable: Parts) {
+        if reusable.temp_dir.is_none()
+            && let Some(Err(error)) = self.temp_dir.as_ref().map(TempDir::remove)
+        {
             self.warn(format!("its `TMPDIR` cannot be removed: {error}"));
         }
 
         // On a full disk the scratch files may be what stands in the way. The agent removes them too.
         let record = || self.dir.mark_exited(end.clone(), details.clone());
-        let recorded = record().or_else(|_| remove_owned(&self.dir.scratch()).and_then(|()| record()));
-        if let Err(error) = &recorded {
-            self.warn(format!("its end cannot be recorded: {error}"));
+        if record().is_err() {
+            // Without the record, the next agent would kill whatever runs in this cgroup.
+            (reusable.cgroup, reusable.directory) = (None, None);
+            if let Err(error) = remove_owned(&self.dir.scratch()).and_then(|()| record()) {
+                self.warn(format!("its end cannot be recorded: {error}"));
+            }
         }
 
-        // Without the record, the next agent would kill whatever runs in this cgroup.
-        let is_reusable = recorded.is_ok() && matches!(end, End::Exited(Exit { code: Some(0), .. }));
-        let keep = |cgroup| self.plan.cgroup_key().is_some_and(|key| self.idle_cgroups.keep(&key, cgroup));
-        if let Some(cgroup) = &self.cgroup
-            && !(is_reusable && keep(cgroup))
-            && let Err(error) = cgroup.remove()
+        if reusable.cgroup.is_none()
+            && let Some(Err(error)) = self.cgroup.as_ref().map(Cgroup::remove)
         {
             self.warn(format!("its cgroup cannot be removed: {error}"));
+        }
+
+        details.is_empty = reusable.directory.is_some();
+        if let Some(key) = &self.reuse_key {
+            self.idle_parts.keep(key.clone(), self.plan.id, reusable);
         }
         self.notify(Notice::Ended { id: self.plan.id, end, details });
     }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::{CString, OsStr};
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt as _;
@@ -16,8 +16,9 @@ use rustix::process::Pid;
 
 #[cfg(target_os = "linux")]
 use super::super::process::namespace_filter;
-use super::super::results::survey;
-use super::unpack;
+use super::files;
+use super::process::SupervisedProcess;
+use super::reuse::{CgroupFiles, Parts};
 use crate::launch::container::runtime::Setup;
 use crate::launch::container::{Container, ContainerPlan};
 use crate::launch::kernel;
@@ -26,8 +27,9 @@ use crate::launch::process::cgroup::{self, Cgroup};
 use crate::launch::process::inherited;
 use crate::launch::process::protocol::Plan;
 use crate::launch::process::tree::Tree;
+use crate::launch::shared_folder::SharedFolder;
 use crate::launch::user::{self, User};
-use crate::launch::work_dir::{AllocationDir, Processes};
+use crate::launch::work_dir::AllocationDir;
 
 /// Below this limit, the arguments and the first pages of a program may not fit.
 #[cfg(target_os = "linux")]
@@ -58,95 +60,59 @@ pub(super) struct Slot {
     pub(super) cgroup: Option<Cgroup>,
     pub(super) container: Option<Container>,
     temp_dir: Option<PathBuf>,
+    pub(super) shared_folder: Option<Arc<SharedFolder>>,
 }
 
 impl Slot {
-    /// Creates the files, the cgroup and the container. Also returns the files for entering the cgroup.
-    pub(super) fn prepare(
-        plan: Arc<Plan>,
-        dir: AllocationDir,
-        record: &Processes,
-        reuses_cgroup: bool,
-    ) -> Result<(Self, Vec<File>), String> {
-        let mut slot = Self { plan, dir, cgroup: record.cgroup.clone(), container: None, temp_dir: None };
-        slot.create_files(record)?;
-        if let Some(wanted) = &record.temp_dir {
-            // A worker in a container may have no `/tmp` that it can write.
-            slot.temp_dir = Some(wanted.create().map_or_else(|_| slot.dir.scratch(), Path::to_owned));
-        }
-
-        let plan = &slot.plan;
-        if plan.has_upload_and_results() {
-            survey::list_uploaded(&slot.dir, &plan.results)
-                .map_err(|error| format!("the uploaded files cannot be listed: {error}"))?;
-        }
-
-        let cgroup_files = match &slot.cgroup {
-            Some(cgroup) if reuses_cgroup => cgroup.reopen(),
-            Some(cgroup) => cgroup.create(&plan.profile, &plan.denied_devices),
-            None => Ok(Vec::new()),
+    /// Creates the files, the cgroup and the container, as far as `parts` lacks them. Adds what it has created
+    /// to `parts`.
+    pub(super) fn prepare(process: &SupervisedProcess, parts: &mut Parts) -> Result<Self, String> {
+        let SupervisedProcess { plan, dir, cgroup, .. } = process;
+        let mut slot = Self {
+            plan: Arc::clone(plan),
+            dir: dir.clone(),
+            cgroup: cgroup.clone(),
+            container: None,
+            temp_dir: None,
+            shared_folder: files::create(process, parts)?,
         };
-        let cgroup_files = cgroup_files.map_err(|error| format!("the cgroup cannot be created: {error}"))?;
 
-        let has_pids_limit =
-            reuses_cgroup || slot.cgroup.as_ref().is_some_and(|cgroup| cgroup.limit_pids(plan.pids_max));
-        if plan.pids_max.is_some() && !has_pids_limit {
+        if let Some(wanted) = &process.temp_dir {
+            parts.temp_dir = parts.temp_dir.take().or_else(|| files::create_temp_dir(wanted));
+            // A worker in a container may have no `/tmp` that it can write.
+            slot.temp_dir =
+                Some(if parts.temp_dir.is_some() { wanted.path().to_owned() } else { dir.scratch() });
+        }
+        if parts.cgroup.is_none() {
+            parts.cgroup = slot.create_cgroup()?;
+        }
+        if let Some(wanted) = &plan.container {
+            slot.container = Some(slot.create_container(wanted, &parts.cgroup_entries())?);
+        }
+        Ok(slot)
+    }
+
+    fn create_cgroup(&self) -> Result<Option<(Cgroup, CgroupFiles)>, String> {
+        let Plan { profile, denied_devices, pids_max, .. } = &*self.plan;
+        let create = |cgroup: &Cgroup| {
+            let entries = cgroup.create(profile, denied_devices)?.into();
+            Ok((cgroup.clone(), CgroupFiles { entries, peak: cgroup.open_peak() }))
+        };
+        let created = self.cgroup.as_ref().map(create).transpose();
+        let created = created.map_err(|error: io::Error| format!("the cgroup cannot be created: {error}"))?;
+
+        let has_pids_limit = self.cgroup.as_ref().is_some_and(|cgroup| cgroup.limit_pids(*pids_max));
+        if pids_max.is_some() && !has_pids_limit {
             return Err("`pids_max` needs cgroups with the pids controller".to_owned());
         }
-
-        if let Some(wanted) = &plan.container {
-            let container = slot.create_container(wanted, &cgroup_files)?;
-            slot.container = Some(container);
-        }
-        Ok((slot, cgroup_files))
+        Ok(created)
     }
 
-    /// Creates the slot's directory, fills it with the files of the work, and gives it to the work's user.
-    fn create_files(&self, record: &Processes) -> Result<(), String> {
-        let Self { plan, dir, .. } = self;
-        let mut created = dir.create(&plan.allocation, record, plan.user.as_ref());
-        if created.is_ok() && plan.has_upload_and_results() {
-            created = survey::note_unpacking(dir);
-        }
-        let container_dir = if plan.container.is_some() { Some(dir.container()) } else { None };
-        if created.is_ok()
-            && let Some(path) = &container_dir
-        {
-            created = fs::create_dir(path);
-        }
-        created.map_err(|error| format!("`{}` cannot be created: {error}", dir.0.display()))?;
-
-        let mut time = unpack::just_now();
-        for file in &plan.files {
-            let name = file.path.display();
-            // Clients send the oldest file first, and `make` compares the times.
-            time.tv_nsec += 100_000;
-            let created = file.create(&dir.0).and_then(|()| unpack::set_time(&dir.0.join(&file.path), time));
-            created.map_err(|error| format!("the file `{name}` cannot be created: {error}"))?;
-        }
-
-        let mut unpacked = Vec::new();
-        for input in &plan.inputs {
-            let paths = unpack::unpack(&input.chunks, &dir.0, &unpack::Rules::OF_INPUTS);
-            unpacked.extend(paths.map_err(|error| format!("its input cannot be unpacked: {error}"))?);
-        }
-
-        let rules = unpack::Rules {
-            skipped: &plan.inputs,
-            replaces_files: plan.dir_replaces_files,
-            ..unpack::Rules::OF_FOLDER
-        };
-        let paths = unpack::unpack(&plan.dir_chunks, &dir.0, &rules);
-        unpacked.extend(paths.map_err(|error| format!("the job's folder cannot be unpacked: {error}"))?);
-
-        let Some(user) = &plan.user else { return Ok(()) };
-        let files = plan.files.iter().map(|file| &file.path).chain(&unpacked).map(PathBuf::as_path);
-        let container_dir = container_dir.as_deref().and_then(Path::file_name).map(Path::new);
-        let handed = dir.hand_to(user, files.chain(container_dir));
-        handed.map_err(|error| format!("the files cannot be given to user {}: {error}", user.uid))
-    }
-
-    fn create_container(&self, wanted: &ContainerPlan, cgroup_files: &[File]) -> Result<Container, String> {
+    fn create_container(
+        &self,
+        wanted: &ContainerPlan,
+        cgroup_files: &Arc<[File]>,
+    ) -> Result<Container, String> {
         let Self { plan, dir, .. } = self;
         let variable = |name: &str| plan.env.get(name).map_or("", String::as_str);
         let setup = Setup {
@@ -205,7 +171,7 @@ impl Slot {
     }
 
     /// Starts the plan's process, with `stdio` as its standard input, output and error.
-    pub(super) fn spawn_first(&self, stdio: [OwnedFd; 3], cgroup_files: &[File]) -> Result<Pid, String> {
+    pub(super) fn spawn_first(&self, stdio: [OwnedFd; 3], cgroup_files: &Arc<[File]>) -> Result<Pid, String> {
         let Plan { program, args, .. } = &*self.plan;
         #[cfg(target_os = "linux")]
         if self.may_share_memory() {
@@ -245,7 +211,7 @@ impl Slot {
     pub(super) fn spawn(
         &self,
         mut command: Command,
-        cgroup_files: &[File],
+        cgroup_files: &Arc<[File]>,
         input: StandardInput,
     ) -> Result<Pid, String> {
         let confined = self.confine(&mut command, cgroup_files, &self.start_dir());
@@ -276,7 +242,7 @@ impl Slot {
     }
 
     /// Makes `command` enter the slot before exec.
-    fn confine(&self, command: &mut Command, cgroup_files: &[File], start_dir: &Path) -> io::Result<()> {
+    fn confine(&self, command: &mut Command, cgroup_files: &Arc<[File]>, start_dir: &Path) -> io::Result<()> {
         let enter = self.pre_exec_hook(cgroup_files, start_dir, ForkKind::Fork)?;
         // SAFETY: the step only makes system calls.
         unsafe { command.pre_exec(enter) };
@@ -288,13 +254,13 @@ impl Slot {
     /// access to it.
     fn pre_exec_hook(
         &self,
-        cgroup_files: &[File],
+        cgroup_files: &Arc<[File]>,
         start_dir: &Path,
         fork_kind: ForkKind,
     ) -> io::Result<PreExecHook> {
         // The hook must not allocate, so all that it needs is prepared here.
         let clone_files = |files: &[File]| files.iter().map(File::try_clone).collect::<io::Result<Vec<_>>>();
-        let cgroup_files = clone_files(cgroup_files)?;
+        let cgroup_files = Arc::clone(cgroup_files);
         let namespaces =
             self.container.as_ref().map(|container| clone_files(&container.namespaces)).transpose()?;
         let start_dir = CString::new(start_dir.as_os_str().as_encoded_bytes())?;
@@ -313,7 +279,7 @@ impl Slot {
             inherited::reset_protection(has_oom_protection)?;
 
             rustix::process::setsid()?;
-            for entry in &cgroup_files {
+            for entry in cgroup_files.iter() {
                 rustix::io::write(entry, b"0")?;
             }
 

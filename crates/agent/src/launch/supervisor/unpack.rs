@@ -14,7 +14,8 @@ use slotkeeper_api::cluster::store::{DIR_ENTRIES_MAX, EntryAttributes, PRIVATE_P
 use tar::EntryType;
 
 use crate::launch::inputs::start_file::close_written;
-use crate::launch::process::protocol::InputArchive;
+use crate::launch::process::protocol::{InputArchive, Plan};
+use crate::launch::work_dir::AllocationDir;
 
 const ATTRIBUTES_BYTES_MAX: u64 = 64 * DIR_ENTRIES_MAX as u64;
 const BUFFER_BYTES: usize = 256 << 10;
@@ -55,22 +56,35 @@ impl<R: Read> Read for Bounded<'_, R> {
     }
 }
 
-pub(super) struct Rules<'a> {
-    pub(super) entries_max: usize,
+struct Rules<'a> {
+    entries_max: usize,
     /// Entries in the folders of these archives are left out.
-    pub(super) skipped: &'a [InputArchive],
+    skipped: &'a [InputArchive],
     /// Otherwise the files that are there take precedence.
-    pub(super) replaces_files: bool,
+    replaces_files: bool,
 }
 
 impl Rules<'_> {
-    pub(super) const OF_FOLDER: Self =
-        Self { entries_max: DIR_ENTRIES_MAX, skipped: &[], replaces_files: false };
-    pub(super) const OF_INPUTS: Self = Self { entries_max: 2_000_000, ..Self::OF_FOLDER };
+    const OF_FOLDER: Self = Self { entries_max: DIR_ENTRIES_MAX, skipped: &[], replaces_files: false };
+    const OF_INPUTS: Self = Self { entries_max: 2_000_000, ..Self::OF_FOLDER };
+}
+
+/// Unpacks the inputs and the folder of `plan`, and returns the paths of their entries in `dir`.
+pub(in crate::launch) fn unpack_upload(plan: &Plan, dir: &AllocationDir) -> Result<Vec<PathBuf>, String> {
+    let mut unpacked = Vec::new();
+    for input in &plan.inputs {
+        let paths = unpack(&input.chunks, &dir.0, &Rules::OF_INPUTS);
+        unpacked.extend(paths.map_err(|error| format!("its input cannot be unpacked: {error}"))?);
+    }
+
+    let rules = Rules { skipped: &plan.inputs, replaces_files: plan.dir_replaces_files, ..Rules::OF_FOLDER };
+    let paths = unpack(&plan.dir_chunks, &dir.0, &rules);
+    unpacked.extend(paths.map_err(|error| format!("the job's folder cannot be unpacked: {error}"))?);
+    Ok(unpacked)
 }
 
 /// Returns the paths of its entries in the allocation's directory.
-pub(super) fn unpack(chunks: &[PathBuf], allocation: &Path, rules: &Rules<'_>) -> io::Result<Vec<PathBuf>> {
+fn unpack(chunks: &[PathBuf], allocation: &Path, rules: &Rules<'_>) -> io::Result<Vec<PathBuf>> {
     if chunks.is_empty() {
         return Ok(Vec::new());
     }

@@ -41,6 +41,7 @@ struct Child<'a> {
     env: &'a [*const c_char],
     stdio: &'a [OwnedFd; 3],
     prepare: &'a dyn Fn() -> io::Result<()>,
+    changed_signals: u64,
     error: AtomicI32,
 }
 
@@ -69,6 +70,7 @@ pub(super) unsafe fn spawn(
         env: &pointers(&env),
         stdio,
         prepare,
+        changed_signals: inherited::changed_signals(),
         error: AtomicI32::new(0),
     };
     let flags = libc::CLONE_VM | libc::CLONE_VFORK | libc::SIGCHLD;
@@ -135,7 +137,7 @@ impl Child<'_> {
         }
         (self.prepare)()?;
 
-        inherited::reset_signal_actions();
+        inherited::reset_signal_actions(self.changed_signals);
         for signal in DUMPING {
             // SAFETY: the child has its own table of handlers.
             unsafe { libc::signal(signal, exit_without_dump as *const () as libc::sighandler_t) };

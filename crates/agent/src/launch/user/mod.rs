@@ -25,11 +25,9 @@ pub(super) use self::rights::{becoming, peer_may_switch};
 #[cfg(target_os = "linux")]
 pub(super) use self::rights::{drop_capabilities, restore_dumpable, was_dumpable};
 use super::plan::account::Account;
+use super::work_dir::AllocationDir;
 
-/// The file in an allocation's directory that holds the work's user. Its files can need the groups.
-pub(super) const RECORD: &str = "user";
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct User {
     pub(super) uid: u32,
     pub(super) gid: u32,
@@ -129,8 +127,8 @@ fn other_owner(dir: &Path) -> Option<User> {
     if parent.metadata().is_ok_and(|parent| parent.mode() & 0o001 == 0) {
         return None;
     }
-    let record = fs::read(parent.join(RECORD)).unwrap_or_default();
-    let recorded = serde_json::from_slice::<User>(&record).ok();
+    // The work's files can need its user's groups.
+    let recorded = AllocationDir(parent.to_owned()).record().ok().and_then(|record| record.user);
     let recorded = recorded.filter(|user| user.uid == found.uid() && user.is_ordinary());
     // The work directories of release 0.3 have no record.
     recorded.or(Some(User::new(found.uid(), found.gid(), Vec::new())))

@@ -88,20 +88,46 @@ pub(in crate::launch) fn restore_dumpable(was_dumpable: bool) -> io::Result<()> 
     Ok(())
 }
 
-/// Runs `act` on a thread with the effective ids and the groups of `user`. The real ids stay, so that
-/// user cannot signal the thread.
+/// Runs `act` with the effective ids and the groups of `user`, and without effective capabilities. The real
+/// ids stay, so that user cannot signal this thread. `act` must start no thread and no program.
 pub(super) fn acting_as<T: Send>(user: &User, act: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     let was_dumpable = was_dumpable();
-    let switched = move || {
-        thread::set_thread_groups(&user.groups.iter().copied().map(Gid::from_raw).collect::<Vec<_>>())?;
-        thread::set_thread_res_gid(None::<Gid>, Gid::from_raw(user.gid), None::<Gid>)?;
-        thread::set_thread_res_uid(None::<Uid>, Uid::from_raw(user.uid), None::<Uid>)?;
-        drop_capabilities()?;
-        restore_dumpable(was_dumpable)?;
-        act()
-    };
-    std::thread::scope(|scope| {
-        let acting = std::thread::Builder::new().name("as-owner".to_owned()).spawn_scoped(scope, switched)?;
-        acting.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-    })
+    let groups = process::getgroups()?;
+    let capabilities = thread::capabilities(None)?;
+
+    thread::set_thread_groups(&user.groups.iter().copied().map(Gid::from_raw).collect::<Vec<_>>())?;
+    let _own = OwnRights { uid: process::geteuid(), gid: process::getegid(), groups, capabilities };
+    thread::set_thread_res_gid(None::<Gid>, Gid::from_raw(user.gid), None::<Gid>)?;
+    thread::set_thread_res_uid(None::<Uid>, Uid::from_raw(user.uid), None::<Uid>)?;
+    thread::set_capabilities(None, CapabilitySets { effective: CapabilitySet::empty(), ..capabilities })?;
+    restore_dumpable(was_dumpable)?;
+    act()
+}
+
+/// Dropping it gives this thread its own rights back.
+struct OwnRights {
+    uid: Uid,
+    gid: Gid,
+    groups: Vec<Gid>,
+    capabilities: CapabilitySets,
+}
+
+impl OwnRights {
+    fn restore(&self) -> io::Result<()> {
+        thread::set_capabilities(None, self.capabilities)?;
+        thread::set_thread_res_uid(None::<Uid>, self.uid, None::<Uid>)?;
+        thread::set_thread_res_gid(None::<Gid>, self.gid, None::<Gid>)?;
+        // In a user namespace, a process can have groups that it cannot name.
+        thread::set_thread_groups(&self.groups).or_else(|_| thread::set_thread_groups(&[]))?;
+        restore_dumpable(was_dumpable())
+    }
+}
+
+impl Drop for OwnRights {
+    fn drop(&mut self) {
+        // The thread would otherwise serve other work as this user.
+        if self.restore().is_err() {
+            std::process::abort();
+        }
+    }
 }

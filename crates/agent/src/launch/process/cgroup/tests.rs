@@ -93,11 +93,12 @@ fn v2_is_changed_only_if_the_agent_is_alone_in_its_cgroup() {
 #[test]
 fn a_reused_cgroup_counts_only_later_processor_time_and_needs_a_peak_that_resets() {
     let dir = hierarchy(&[("cpu.stat", "usage_usec 3000\n")]);
-    let idle = reuse::IdleCgroups::default();
-    assert!(!idle.keep("job", &v2(dir.path())));
+    let cgroup = v2(dir.path());
+    let reset = |peak: File| cgroup.reset(Duration::from_millis(3), &reuse::Peak(peak));
+    fs::write(cgroup.peak_file(), "").unwrap();
+    assert!(reset(File::open(cgroup.peak_file()).unwrap()).is_none());
 
-    fs::write(dir.path().join("memory.peak"), "").unwrap();
-    assert!(idle.keep("job", &v2(dir.path())) && idle.take("other").is_none());
+    let reused = reset(cgroup.open_peak().unwrap().0).unwrap();
     fs::write(dir.path().join("cpu.stat"), "usage_usec 5000\n").unwrap();
-    assert_eq!(idle.take("job").unwrap().0.cpu_time(), Some(Duration::from_millis(2)));
+    assert_eq!(reused.cpu_time(), Some(Duration::from_millis(2)));
 }
