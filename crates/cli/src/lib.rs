@@ -78,6 +78,16 @@ pub fn main_with(extensions: impl Into<Extensions>) -> ExitCode {
     exit
 }
 
+/// Runs the command of Slurm by whose name this process was started. It reaches no code of a server, so a
+/// program with only this function is small.
+pub fn slurm_main() -> ExitCode {
+    slurm::run_if_named().unwrap_or_else(|| {
+        let problem = "this program runs only through the links that `slotkeeper slurm install DIR` creates";
+        Printer::new(Output::Table).failure(&Failure::usage(problem));
+        Exit::Usage.into()
+    })
+}
+
 fn parse_with_whole_grammar() -> Result<Line, clap::Error> {
     let mut grammar = Line::command();
     let parsed = grammar
@@ -92,7 +102,7 @@ fn parse_with_whole_grammar() -> Result<Line, clap::Error> {
 fn runtime_for(verb: &Verb) -> tokio::runtime::Builder {
     match verb {
         // These commands mostly wait, and a thread for each core would only slow their start.
-        Verb::Run(_) | Verb::Submit(_) | Verb::Wait { .. } | Verb::Logs(_) => {
+        Verb::Run(_) | Verb::Submit(_) | Verb::Wait { .. } | Verb::Logs(_) | Verb::Events(_) => {
             tokio::runtime::Builder::new_current_thread()
         }
         _ => tokio::runtime::Builder::new_multi_thread(),

@@ -77,7 +77,7 @@ pub struct Warning {
 impl Description {
     /// The command of the batch. The script's own arguments follow.
     pub fn command(&self) -> io::Result<Vec<String>> {
-        let program = std::env::current_exe()?.to_string_lossy().into_owned();
+        let program = crate::whole_program()?.to_string_lossy().into_owned();
         let json = serde_json::to_string(self)?;
         Ok(["/bin/sh", "-c", START, &program, "slurm", "node", &json].map(str::to_owned).to_vec())
     }

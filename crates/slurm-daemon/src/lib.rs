@@ -51,12 +51,25 @@ fn refused(message: impl Into<String>) -> SlurmError {
     SlurmError::Refused(message.into())
 }
 
+/// The program that has only Slurm's commands, and so starts sooner. It is optional, and is installed beside
+/// `slotkeeper`.
+const SMALL_PROGRAM: &str = "slotkeeper-slurm";
+
+/// The path of `slotkeeper`, which the workers have too.
+fn whole_program() -> io::Result<PathBuf> {
+    let own = std::env::current_exe()?;
+    Ok(if own.ends_with(SMALL_PROGRAM) { own.with_file_name("slotkeeper") } else { own })
+}
+
 /// Replaces only links to a `slotkeeper`, so that it never removes a real Slurm.
 pub fn link_commands(folder: &Path) -> io::Result<()> {
-    let program = std::env::current_exe()?;
+    let whole = whole_program()?;
+    let small = whole.with_file_name(SMALL_PROGRAM);
+    let program = if whole.ends_with("slotkeeper") && small.is_file() { &small } else { &whole };
+
     std::fs::create_dir_all(folder)?;
-    let is_ours =
-        |link: &Path| link.read_link().is_ok_and(|target| target.file_name() == program.file_name());
+    let names = [whole.file_name(), small.file_name()];
+    let is_ours = |link: &Path| link.read_link().is_ok_and(|target| names.contains(&target.file_name()));
     let links = COMMANDS.map(|name| folder.join(name));
     if let Some(other) = links.iter().find(|link| link.symlink_metadata().is_ok() && !is_ours(link)) {
         return Err(io::Error::other(format!("`{}` is another program", other.display())));
@@ -65,7 +78,7 @@ pub fn link_commands(folder: &Path) -> io::Result<()> {
         if is_ours(&link) {
             std::fs::remove_file(&link)?;
         }
-        std::os::unix::fs::symlink(&program, link)?;
+        std::os::unix::fs::symlink(program, link)?;
     }
     Ok(())
 }

@@ -111,6 +111,8 @@ class Slotkeeper(Cluster):
         super().__init__(lab)
         # The users may be unable to read the folder of the build.
         program = str(shutil.copy(PROGRAM, lab.folder / "slotkeeper"))
+        if os.path.exists(f"{PROGRAM}-slurm"):
+            shutil.copy(f"{PROGRAM}-slurm", f"{program}-slurm")
         options = ["--profile", profile]
         self.fleet = Fleet(lab, server_options=options, host=LOGIN, machines=lab.machines, program=program)
         self.path = f"{lab.folder}/bin:{lab.folder}:/usr/bin"
