@@ -178,11 +178,13 @@ mod tests {
         assert!(uses_p384(&new).await, "the clients of a site's CA still offer it");
     }
 
-    /// Whether a client's key exchange with this server is on P-384. It must take one round trip.
+    /// Whether the key exchange of a client that offers all curves, as curl does, is on P-384. It must take
+    /// one round trip.
     async fn uses_p384(server: &ServerTls) -> bool {
         let (near, far) = tokio::io::duplex(1 << 16);
-        let client =
-            tokio_rustls::TlsConnector::from(std::sync::Arc::new(server.authorities().client_config()));
+        let config =
+            super::super::client_builder().with_root_certificates(server.authorities().roots.clone());
+        let client = tokio_rustls::TlsConnector::from(std::sync::Arc::new(config.with_no_client_auth()));
         let connect = client.connect(server_name("host:1").unwrap(), near);
         let (stream, _) = tokio::try_join!(connect, server.accept_client(far)).unwrap();
 

@@ -142,6 +142,9 @@ impl Loaded {
         verifier
             .verify_client_cert(&chain[0], &chain[1..], time.now())
             .map_err(|error| unusable(&format!("{error}; {CERTIFICATE_RULES}")))?;
+        // The clients of a site's own certificate may accept only P-384.
+        let needs_p384 = files.public.is_some() || !authorities.are_own_p256();
+        let server_builder = || server_builder(if needs_p384 { provider() } else { provider_without_p384() });
         let api = server_builder().with_no_client_auth().with_single_cert(chain.clone(), key.clone_key());
         let mut api = api
             .map_err(|error| unusable(&format!("{error}; keys are RSA, ECDSA P-256 or P-384, or Ed25519")))?;
@@ -294,8 +297,16 @@ pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-fn server_builder() -> ConfigBuilder<ServerConfig, WantsVerifier> {
-    ServerConfig::builder_with_provider(provider())
+/// A rustls server chooses P-384 for the key exchange whenever both sides have it, which costs each
+/// connection 4 ms.
+fn provider_without_p384() -> Arc<CryptoProvider> {
+    let mut provider = Arc::unwrap_or_clone(provider());
+    provider.kx_groups.retain(|group| group.name() != rustls::NamedGroup::secp384r1);
+    Arc::new(provider)
+}
+
+fn server_builder(provider: Arc<CryptoProvider>) -> ConfigBuilder<ServerConfig, WantsVerifier> {
+    ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("ring has TLS 1.2 and 1.3")
 }
@@ -319,11 +330,8 @@ fn client_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
         .expect("ring has TLS 1.2 and 1.3")
 }
 
-/// A rustls server chooses P-384 for the key exchange whenever it is offered, which costs each command 4 ms.
 fn client_builder_without_p384() -> ConfigBuilder<ClientConfig, WantsVerifier> {
-    let mut provider = Arc::unwrap_or_clone(provider());
-    provider.kx_groups.retain(|group| group.name() != rustls::NamedGroup::secp384r1);
-    ClientConfig::builder_with_provider(Arc::new(provider))
+    ClientConfig::builder_with_provider(provider_without_p384())
         .with_safe_default_protocol_versions()
         .expect("ring has TLS 1.2 and 1.3")
 }
