@@ -211,3 +211,12 @@ async fn a_job_whose_launched_work_has_ended_is_active_only_with_a_master_or_a_n
     api.delete("/v1/jobs/kept").await.expect(200);
     assert_eq!(figures(&api, "/v1/overview", ["jobs_active", "jobs_ended"]).await, [2, 1]);
 }
+
+#[tokio::test]
+async fn jobs_are_listed_by_the_start_of_their_ids() {
+    let (_cluster, api) = started(1).await;
+    for job in ["flink", "flink.a.controller", "my-flink.b"] {
+        api.job(job).await;
+    }
+    assert_eq!(listed_jobs(&api, "id_prefix=flink.").await, ["flink.a.controller"]);
+}

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use slotkeeper_api::workload::jobs::JobState;
-use slotkeeper_client::JobFilter;
+use slotkeeper_api::workload::jobs::Job;
+use slotkeeper_client::{Client, ClientError};
 
 use super::cluster::{Cluster, ClusterName};
 use crate::context::Context;
@@ -23,8 +23,7 @@ pub(crate) struct List {
 pub(super) async fn run(list: &List, context: &Context) -> Result<(), Failure> {
     watch::show(context, list.watch, |context| async move {
         let client = &context.client;
-        let jobs =
-            client.all_jobs(JobFilter { state: Some(JobState::Running), ..JobFilter::default() }).await?;
+        let jobs = running_jobs(client).await?;
         let elections = client.all_elections().await?;
         let declared = jobs.iter().filter_map(|job| ClusterName::of_job(job.job_id.as_str()));
         let elected = elections.iter().filter_map(|election| ClusterName::of_election(&election.name));
@@ -36,6 +35,17 @@ pub(super) async fn run(list: &List, context: &Context) -> Result<(), Failure> {
         Ok(())
     })
     .await
+}
+
+/// At least those of Flink. A server of 0.7.0 refuses the prefix.
+async fn running_jobs(client: &Client) -> Result<Vec<Job>, ClientError> {
+    let parameters = [("state", Some("running".to_owned())), ("id_prefix", Some("flink.".to_owned()))];
+    match client.jobs_matching(&parameters).await {
+        Err(ClientError::Refused(problem)) if problem.field.as_deref() == Some("id_prefix") => {
+            client.jobs_matching(&parameters[..1]).await
+        }
+        answer => answer,
+    }
 }
 
 fn errors(clusters: &[Cluster]) -> String {

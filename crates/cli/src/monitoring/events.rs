@@ -1,5 +1,8 @@
 //! `slotkeeper events`: prints recent events, and follows new ones.
 
+use std::pin::pin;
+use std::task::Poll;
+
 use serde_json::Value;
 use slotkeeper_api::ProblemCode;
 use slotkeeper_api::monitoring::events::{Event, EventStart};
@@ -7,7 +10,10 @@ use slotkeeper_client::{ClientError, EventFilter};
 
 use crate::context::Context;
 use crate::failure::Failure;
+use crate::output::printer::Printer;
 use crate::workload::runs;
+
+const WRITE_BYTES: usize = 64 << 10;
 
 /// Print recent changes of the cluster, one a line
 #[derive(Debug, clap::Args)]
@@ -45,10 +51,19 @@ async fn print(events: &Events, context: &Context) -> Result<(), Failure> {
     filter.kinds.clone_from(&events.kind);
     context.printer.begin_stream();
     let mut stream = context.client.events(filter);
+    let mut lines = String::new();
     loop {
-        match stream.next().await {
-            Ok(Some(event)) if context.printer.line(&event, line) => {}
-            Ok(_) => return Ok(()),
+        // The events that have arrived together share one write.
+        let mut next = pin!(stream.next());
+        let ready = futures::poll!(&mut next);
+        let is_last_ready = !matches!(ready, Poll::Ready(Ok(Some(_))));
+        if (is_last_ready || lines.len() >= WRITE_BYTES) && !Printer::flush_lines(&mut lines) {
+            return Ok(());
+        }
+
+        match if let Poll::Ready(event) = ready { event } else { next.await } {
+            Ok(Some(event)) => lines += &context.printer.line_text(&event, line),
+            Ok(None) => return Ok(()),
             Err(error @ ClientError::Unavailable { .. }) if events.follow => {
                 context.printer.talk(&format!("{error}: {}; trying again", error.cause()));
             }

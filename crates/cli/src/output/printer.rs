@@ -101,12 +101,21 @@ impl Printer {
 
     /// Prints one item of a stream. Returns false once the reader has closed standard output.
     pub(crate) fn line<T: Serialize>(&self, value: &T, line: impl FnOnce(&T) -> String) -> bool {
-        write_out(&match self.output {
+        write_out(&self.line_text(value, line))
+    }
+
+    /// Prints and empties `lines`, which are from [`Self::line_text`]. Returns what [`Self::line`] does.
+    pub(crate) fn flush_lines(lines: &mut String) -> bool {
+        write_out(&std::mem::take(lines))
+    }
+
+    pub(crate) fn line_text<T: Serialize>(&self, value: &T, line: impl FnOnce(&T) -> String) -> String {
+        match self.output {
             Output::Table | Output::Wide => format!("{}\n", line(value)),
             Output::Csv => Columns::of_event(value).csv(!HAS_HEADER.swap(true, Ordering::Relaxed)),
             Output::Json => as_json(serde_json::to_string(value)),
             Output::Yaml => format!("---\n{}", as_yaml(value)),
-        })
+        }
     }
 
     /// The text of one item of a stream for programs. All items have the same members.

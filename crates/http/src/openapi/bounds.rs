@@ -106,7 +106,7 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         "scripts" => Rule::Text(sweeps::SCRIPT_BYTES_MAX),
         "job" if in_path("/v1/events") => Rule::Pattern(patterns::list(&patterns::name(""))),
         "kind" if in_path("/v1/events") => Rule::Pattern(patterns::list(&KINDS.join("|"))),
-        "job_ids" => Rule::Name(""),
+        "job_ids" | "id_prefix" => Rule::Name(""),
         "path" if owner.contains("/processes/") => Rule::Text(output::PATH_BYTES_MAX),
         "Last-Event-ID" => Rule::Pattern(r"^([0-9]+(\.[0-9]+)?)?$".to_owned()),
         "strategy" => Rule::Name(""),

@@ -204,6 +204,7 @@ async fn write(
         ("ended" = Option<bool>, Query, description = "Only those that have finished or whose batch or `run` has ended, or only the others"),
         ("status" = Option<BatchStatus>, Query, description = "Only with this status"),
         ("job_name" = Option<String>, Query, description = "Only with this name"),
+        ("id_prefix" = Option<String>, Query, description = "Only with an id that begins with this text"),
         ("since" = Option<String>, Query, description = "Without those that ended before this date, or longer ago than this duration"),
         ("before" = Option<String>, Query, description = "Only those that ended before this date, or longer ago than this duration"),
         ("skip_lost" = Option<bool>, Query, description = "Leave out the jobs of lost history files, instead of failing"),
@@ -222,6 +223,7 @@ pub(crate) async fn list_jobs(
         "finished" => Ok(JobState::Finished),
         _ => Err("it is running or finished".to_owned()),
     })?;
+    let id_prefix = query.take::<JobId>("id_prefix")?;
     let ended = query.take::<bool>("ended")?;
     let status = query.take_with("status", BatchStatus::parse)?;
     // A job without a batch can wait too, which the filter of batches would miss.
@@ -243,7 +245,9 @@ pub(crate) async fn list_jobs(
 
     let requests = app.waiting_requests(&app.state());
     listing::list(&app, &actor, &page, &filter, |_, id, record| {
-        if wanted.is_some_and(|wanted| render::job_state(record.phase) != wanted) {
+        if wanted.is_some_and(|wanted| render::job_state(record.phase) != wanted)
+            || id_prefix.as_ref().is_some_and(|prefix| !id.as_str().starts_with(prefix.as_str()))
+        {
             return None;
         }
 
