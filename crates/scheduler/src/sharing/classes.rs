@@ -113,6 +113,8 @@ pub(super) struct Group {
     limited: BTreeSet<u64>,
     /// It fits within each slot of each class.
     lower_bound: ResourceProfile,
+    /// Whether a class has gone since `lower_bound` was computed.
+    has_lost_class: bool,
 }
 
 impl Group {
@@ -123,6 +125,10 @@ impl Group {
 
     /// The bound is too low once the smallest classes have gone.
     pub(super) fn renew_lower_bound(&mut self) {
+        if !std::mem::take(&mut self.has_lost_class) {
+            return;
+        }
+
         let bounds = self.classes.values().map(|class| class.key.lower_bound());
         self.lower_bound = bounds.reduce(|bound, other| bound.minimum(&other)).unwrap_or_default();
     }
@@ -181,6 +187,7 @@ impl Classes {
                 firsts: JobOrder::default(),
                 limited: BTreeSet::new(),
                 lower_bound: key.lower_bound(),
+                has_lost_class: false,
             });
         let number = *group.numbers.entry(key.clone()).or_insert_with(|| {
             self.last_number += 1;
@@ -238,6 +245,7 @@ impl Classes {
                 group.firsts.remove(&place);
                 group.classes.remove(&number);
                 group.numbers.remove(&key);
+                group.has_lost_class = true;
                 group.limited.remove(&number);
             }
         }

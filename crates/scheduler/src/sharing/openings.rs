@@ -181,8 +181,8 @@ impl<'a> Openings<'a> {
     /// Whether a demand of the class, whose first has this rank, may get a grant.
     pub(super) fn admit(&self, rank: Rank<'_>, class: &Class) -> bool {
         let is_usable = |opening: &Opening<'_>| self.has_slot(opening, rank, class);
-        class.has_up_to(self.gain.room_for(class))
-            && (self.gain.0.is_none() || self.openings.iter().any(is_usable))
+        (self.gain.0.is_none() || self.openings.iter().any(is_usable))
+            && class.has_up_to(self.gain.room_for(class))
     }
 
     fn has_slot(&self, opening: &Opening<'_>, rank: Rank<'_>, class: &Class) -> bool {
