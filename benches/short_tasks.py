@@ -9,7 +9,7 @@ import time
 from pathlib import Path
 
 from common import BARE_PROGRAM, cluster, run
-from harness import PROGRAM, Fleet, Sandbox, tools
+from harness import PROGRAM, WORK_USER, Fleet, Sandbox, tools, wait_for
 
 TRUE = "/bin/true"
 # The package has the server, the worker and the client in one process, and no journal.
@@ -100,11 +100,35 @@ def secured(tasks: int, slots: int) -> float:
         return batch_seconds(alice, "job", tasks, ("--", TRUE))
 
 
+def with_results(tasks: int, slots: int, program: str) -> float:
+    """Each task prints one line and writes one result. The time ends when the store has all of them."""
+    with Sandbox() as sandbox:
+        # Release 0.7.0 has no user for each owner.
+        fleet = Fleet(sandbox, program=program, work_user=WORK_USER)
+        alice = add_worker_and_tenant(fleet, slots)
+        batch_seconds(alice, "warm", slots, ("--", TRUE))
+
+        def is_stored() -> bool:
+            last = fleet.api(f"/v1/jobs/job/processes?task={tasks - 1}")["items"]
+            return all(process.get("stored") for process in last)
+
+        began = time.monotonic()
+        batch_seconds(alice, "job", tasks, ("--result", "out", "--", "sh", "-c", "echo line; echo result >out"))
+        wait_for("the last upload", is_stored, interval=0.02)
+        return time.monotonic() - began
+
+
+def add_worker_and_tenant(fleet: Fleet, slots: int) -> list[str]:
+    """Returns the tenant's command."""
+    options = ["--allow-commands", "--isolation", "required", *agent_size(slots)]
+    fleet.start_agent("worker", options, ["env", "-i", fleet.program])
+    return [*fleet.add_person("alice", "research").env, fleet.program]
+
+
 def guide_cluster(sandbox: Sandbox, slots: int) -> tuple[Fleet, list[str]]:
     """As in docs/first-cluster.md: TLS, a tenant's token, and a user for each owner. Also returns the tenant's command."""
     fleet = Fleet(sandbox)
-    fleet.start_agent("worker", ["--allow-commands", "--isolation", "required", *agent_size(slots)], ["env", "-i", PROGRAM])
-    alice = [*fleet.add_person("alice", "research").env, PROGRAM]
+    alice = add_worker_and_tenant(fleet, slots)
 
     batch_seconds(alice, "warm", slots, ("--", "sh", "-c", '[ "$USER" = "slotkeeper-work-$(id -u)" ]'))
     return fleet, alice

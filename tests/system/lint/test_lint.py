@@ -14,6 +14,7 @@ ESLINT = ["eslint@10.17.0", "typescript-eslint@8.80.0", "typescript@6.0"]
 
 PYTHON_FOLDERS = ["tests", "benches", "chaos", "clients/python", "examples"]
 TYPED_BENCHMARKS = [
+    "commands",
     "ageing",
     "backup",
     "batch",
