@@ -219,7 +219,7 @@ step_privacy() {
     not_done PRIVACY "the test of privacy needs root and network namespaces"
     return
   fi
-  tests/run system/cluster 'privacy or whole_results'
+  tests/run system/cluster 'privacy or whole_results or (short_tasks and not release_0_7)'
 }
 
 # One fault on real processes in network namespaces.

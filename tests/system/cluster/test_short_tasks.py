@@ -13,7 +13,6 @@ from .team import AGENT
 from .test_history import replace_leader
 
 IN_TURN = ["--parallel", 1]
-FOLDERS = '"$PWD" "$SLOTKEEPER_SCRATCH_DIR" "$TMPDIR"'
 # Large enough to be shared.
 UPLOAD = {f"data/{number}": f"{number}\n" for number in range(400)} | {"out/old": "private\n", "run.sh": "true\n"}
 
@@ -45,13 +44,41 @@ def test_empty_tasks_use_few_directories_and_keep_none(team, notes):
     wait_for("the removal", lambda: not directories(team, "empty") and not any(map(Path.exists, map(Path, temp_dirs))))
 
 
-@pytest.mark.parametrize("trace", ["touch $folder/left", "mkdir $folder/.left", "chmod 750 $folder"])
-@pytest.mark.parametrize("folder", FOLDERS.split())
-def test_a_task_never_sees_what_an_earlier_one_has_left(team, folder, trace):
-    is_new = f'for folder in {FOLDERS}; do [ "$(stat -c %a "$folder")$(ls -A "$folder")" = 700 ] || exit 1; done'
-    script = f"{is_new}; folder={folder}; [ $((SLOTKEEPER_TASK_INDEX % 3)) != 1 ] || {trace}"
-    status, _, messages = team.finish("submit", "--wait", "--tasks", 9, *IN_TURN, "--", "sh", "-c", script)
+TRACES = [
+    "open(f'{folder}/left', 'w')",
+    "os.chmod(folder, 0o750)",
+    "os.utime(folder, (5, 5))",
+    "os.setxattr(folder, 'user.x', b'1')",
+]
+
+
+@pytest.mark.parametrize("trace", TRACES)
+def test_a_task_never_sees_what_an_earlier_one_has_left(team, trace):
+    script = f"""if True:
+        import os
+        folders = ['.', os.environ['SLOTKEEPER_SCRATCH_DIR'], os.environ['TMPDIR']]
+        for folder in folders:
+            found = os.stat(folder)
+            assert not os.listdir(folder) and not os.listxattr(folder) and found.st_mode == 0o40700 and found.st_mtime > 5
+        turn, step = divmod(int(os.environ['SLOTKEEPER_TASK_INDEX']), 4)
+        if step == 0:
+            folder = folders[turn]
+            {trace}"""
+    status, _, messages = team.finish("submit", "--wait", "--tasks", 12, *IN_TURN, "--", "/usr/bin/python3", "-c", script)
     assert status == 0, messages
+
+
+def test_the_next_supervisor_removes_what_a_killed_one_had_kept(team, notes):
+    script = f"echo $TMPDIR $(grep -m 1 -o 'slotkeeper-[0-9a-f]*$' /proc/self/cgroup) $PPID >>{notes}"
+    assert team.submit("kept", script, "--tasks", 3)[0] == 0
+    os.kill(int(notes.read_text().split()[-1]), signal.SIGKILL)
+    assert team.submit("next", "true")[0] == 0
+
+    def left():
+        temp_dirs, cgroups, _ = zip(*map(str.split, notes.read_text().splitlines()), strict=True)
+        return [*filter(os.path.exists, temp_dirs), *(path for name in cgroups for path in Path("/sys/fs/cgroup").rglob(name))]
+
+    wait_for("the removal", lambda: not left())
 
 
 def test_empty_tasks_are_not_lost_with_their_agent_their_leader_or_their_machine(team):
@@ -103,6 +130,19 @@ def test_moved_and_linked_uploads_are_results_and_unchanged_ones_are_not(team, t
     team.bob.output("cp", f"{job}:out", copy, "--task", 0)
     found = {str(path.relative_to(copy)): path.read_text() for path in copy.rglob("*") if path.is_file()}
     assert found == {"moved/a": "a\n", "link": "7\n", "latest": "model\n"}
+
+
+def test_cp_finds_what_a_task_has_moved_or_linked_in_a_shared_folder(team):
+    project = write_files(team.folder / "undeclared", UPLOAD | {"sub/deep/file": ""})
+    (project / "untouched").symlink_to("run.sh")
+    script = "mv sub moved; ln -s data/7 near; ln -s $PWD/data/8 far"
+    assert team.submit("undeclared", script, "--tasks", 2, "--dir", project)[0] == 0
+
+    expected = ["data/7", "data/8", "far", "moved/deep/file", "near"]
+    assert team.fetched("undeclared:") == [f"{task}/{path}" for task in range(2) for path in expected]
+
+    status, _, messages = team.submit("unwritten", "true", "--tasks", 2, "--dir", project, "--require-result", "out/old")
+    assert status == 1 and "came with the upload" in messages
 
 
 def test_a_killed_supervisor_leaves_no_mount(team, notes):

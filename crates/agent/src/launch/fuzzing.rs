@@ -21,7 +21,7 @@ pub fn is_work_record(dir: &Path, bytes: &[u8]) -> bool {
     }
     let allocation = AllocationDir(dir.to_owned());
     WorkDir(dir.to_owned()).sessions().is_ok_and(|sessions| !sessions.session_ids.is_empty())
-        | allocation.allocation().is_some()
+        | allocation.record().is_ok_and(|record| record.allocation.is_some())
         | allocation.has_exited()
         | serde_json::from_slice::<Processes>(bytes).is_ok_and(|record| record.leader.is_some())
 }

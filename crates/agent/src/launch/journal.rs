@@ -151,11 +151,6 @@ impl AllocationDir {
         Ok(record)
     }
 
-    /// The allocation as the API showed it at the start.
-    pub(super) fn allocation(&self) -> Option<serde_json::Value> {
-        self.record().ok()?.allocation
-    }
-
     /// Whether the processes have ended and all their output is written.
     pub(super) fn has_exited(&self) -> bool {
         self.record().is_ok_and(|record| record.end.is_some())
@@ -234,7 +229,7 @@ mod tests {
 
         let second = AllocationDir(parent.path().join("second"));
         fs::rename(&first.0, &second.0).unwrap();
-        assert!(second.allocation().is_none() && !second.has_exited());
+        assert!(second.record().unwrap().allocation.is_none() && !second.has_exited());
 
         let mut journal = File::options().append(true).open(second.0.join(OPEN)).unwrap();
         journal.write_all(b"\nsecond {\"prepared\":{\"alloc").unwrap();

@@ -12,6 +12,7 @@
 //! users/NAME.user         the owner of each id of `work_users`
 //! streams/NAME            the socket for each command of `exec`, until its supervisor has connected
 //! supervisors/NAME        the socket of each supervisor
+//! locks/ID                each living supervisor locks one
 //! unpacked/NAME/          a job's folder that several tasks share
 //! ALLOCATION/open         the journal; renamed to `ended` once the cluster has ended the allocation
 //! ALLOCATION/stdout.log   and stderr.log, rotated to .1, .2, ...
@@ -137,6 +138,8 @@ impl WorkDir {
         let work_dir = Self(path.canonicalize()?);
         DirBuilder::new().recursive(true).mode(0o700).create(work_dir.sockets())?;
         DirBuilder::new().recursive(true).mode(0o700).create(work_dir.streams())?;
+        // The agent must start on a full disk, because only it frees the space.
+        let _ = DirBuilder::new().mode(0o700).create(work_dir.locks());
         Ok(work_dir)
     }
 
@@ -187,6 +190,10 @@ impl WorkDir {
 
     pub(super) fn cache(&self) -> PathBuf {
         self.0.join("cache")
+    }
+
+    pub(super) fn locks(&self) -> PathBuf {
+        self.0.join("locks")
     }
 
     pub(super) fn unpacked(&self) -> PathBuf {

@@ -21,16 +21,32 @@ pub(crate) struct TempDir {
     user: Option<User>,
 }
 
+fn name_prefix(supervisor: u32) -> String {
+    format!("task-{supervisor:08x}")
+}
+
 impl TempDir {
     /// Chooses a name that no other user can guess. The directory does not exist yet.
-    pub(crate) fn new(user: Option<User>) -> Self {
+    pub(crate) fn new(user: Option<User>, supervisor: u32) -> Self {
         // Another user may be unable to enter this process's own `TMPDIR`.
         let own = std::env::temp_dir();
         let is_usable = user.is_none() && own.is_absolute() && own.as_os_str().len() <= PARENT_BYTES_MAX;
         let parent = if is_usable { own } else { "/tmp".into() };
 
-        let (_, random) = uuid::Uuid::new_v4().as_u64_pair();
-        Self { path: parent.join(format!("task-{random:016x}")), user }
+        let (random, ..) = uuid::Uuid::new_v4().as_fields();
+        Self { path: parent.join(format!("{}{random:08x}", name_prefix(supervisor))), user }
+    }
+
+    /// Removes the empty directories of a dead supervisor. Blocks.
+    pub(crate) fn remove_empty(supervisor: u32) {
+        let parents = [std::env::temp_dir(), "/tmp".into()];
+        let entries = parents.iter().flat_map(fs::read_dir).flatten().flatten();
+        let prefix = name_prefix(supervisor);
+        for entry in entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix)) {
+            let remove = || fs::remove_dir(entry.path());
+            let _it_is_not_empty =
+                remove().or_else(|_| as_user(Some(&User::owner_of(&entry.metadata()?)), remove));
+        }
     }
 
     pub(crate) fn path(&self) -> &Path {

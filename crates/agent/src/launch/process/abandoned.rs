@@ -6,7 +6,7 @@ use super::cgroup::Cgroup;
 use super::tree::Tree;
 use crate::launch::journal::Processes;
 use crate::launch::plan::temp_dir::TempDir;
-use crate::launch::shared_folder;
+use crate::launch::shared_folder::unmount::unmount;
 use crate::launch::work_dir::{AllocationDir, boot_id};
 
 impl AllocationDir {
@@ -32,7 +32,7 @@ impl AllocationDir {
         })?;
 
         // None of these keeps other work from starting if it fails.
-        let _ = shared_folder::unmount(self);
+        let _ = unmount(self, &[]);
         let _ = temp_dir.iter().try_for_each(TempDir::remove);
         let _ = cgroup.iter().try_for_each(Cgroup::remove);
         let _ = self.mark_killed();

@@ -81,7 +81,7 @@ impl Parent {
     }
 
     fn try_child(&self, denied: &[DeviceNode]) -> io::Result<()> {
-        let probe = self.child();
+        let probe = self.child(0);
         let created = probe.create(&Profile::default(), denied).map(drop);
         let _never_used = probe.remove();
         created
@@ -102,9 +102,22 @@ impl Parent {
         tried.map_err(|error| format!("devices cannot be denied: {error}; {rights}"))
     }
 
-    /// A cgroup with a new name. It does not exist yet.
-    pub(crate) fn child(&self) -> Cgroup {
-        let name = format!("slotkeeper-{}", Uuid::new_v4().simple());
+    /// A cgroup with a new name, for the supervisor with this id. It does not exist yet.
+    pub(crate) fn child(&self, supervisor: u32) -> Cgroup {
+        let random = Uuid::new_v4().as_u128() >> 32;
+        self.child_named(format!("{}{random:024x}", name_prefix(supervisor)))
+    }
+
+    /// Removes the cgroups of a dead supervisor that have no process.
+    pub(crate) fn remove_empty_children(&self, supervisor: u32) {
+        let entries = fs::read_dir(&self.0.memory).into_iter().flatten().flatten();
+        let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+        for name in names.filter(|name| name.starts_with(&name_prefix(supervisor))) {
+            let _it_has_processes = self.child_named(name).remove();
+        }
+    }
+
+    fn child_named(&self, name: String) -> Cgroup {
         Cgroup {
             cpu: self.0.cpu.join(&name),
             memory: self.0.memory.join(&name),
@@ -116,6 +129,10 @@ impl Parent {
             earlier_cpu_time: Duration::ZERO,
         }
     }
+}
+
+fn name_prefix(supervisor: u32) -> String {
+    format!("slotkeeper-{supervisor:08x}")
 }
 
 /// The memory limit of a slot; 0 is none.

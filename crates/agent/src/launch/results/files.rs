@@ -23,7 +23,7 @@ const LINKS_MAX: usize = 40;
 /// Each level takes a descriptor.
 const DEPTH_MAX: usize = 64;
 
-pub(super) fn open(top: &Path, path: &Path) -> io::Result<File> {
+pub(in crate::launch) fn open(top: &Path, path: &Path) -> io::Result<File> {
     // Without `NONBLOCK`, opening a named pipe waits for a writer.
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
     let outside = || io::Error::other("it leads out of the working directory");

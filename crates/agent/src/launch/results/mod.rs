@@ -9,7 +9,7 @@
 mod catalog;
 mod disk;
 pub(super) mod export;
-mod files;
+pub(super) mod files;
 mod pack;
 mod retention;
 mod search;

@@ -211,16 +211,17 @@ impl Retention {
         }
         self.remove(&dir.scratch());
         self.remove(&dir.container());
+        let record = dir.record().unwrap_or_default();
         let mut task = locked(&self.catalog).get(id).filter(|entry| entry.process.task.is_some());
         if task.is_some() {
-            let found = undeclared::survey(&dir);
+            let found = undeclared::survey_with(&dir, &record);
             task = locked(&self.catalog).change(id, |process| undeclared::describe(&found, process));
         }
 
         // Of a `run`, the store takes only the new files.
         let task = task.filter(|task| task.is_of_batch() || task.process.has_new_files);
         if task.is_some_and(|task| !task.process.removed) {
-            if let Some(record) = dir.record().ok().filter(|record| record.is_stored) {
+            if record.is_stored {
                 self.mark_stored(id, record.result_problem);
             } else {
                 match self.uploads.add(id) {

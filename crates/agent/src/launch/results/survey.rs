@@ -11,8 +11,9 @@ use slotkeeper_api::workload::launch_terms::{LaunchTerms, submitted_files};
 use slotkeeper_api::workload::output::FileListing;
 use slotkeeper_api::workload::work_files::{WorkFiles, in_work_dir, normalized};
 
+use super::super::journal::Record;
 use super::super::process::protocol::Plan;
-use super::super::user::as_owner;
+use super::super::user::{User, as_known_owner, as_owner};
 use super::super::work_dir::AllocationDir;
 use super::search::{FILES_MAX, Open, search, search_among};
 use super::writers::Writers;
@@ -92,8 +93,9 @@ pub(in crate::launch) fn list_uploaded_again(
     }
 
     let work = dir.work();
-    let listed = |path: &String| Some((path.clone(), stamp_of(&metadata_at(&work, path)?)));
-    let uploaded: Vec<(String, Stamp)> = as_owner(&work, || Ok(paths.iter().filter_map(listed).collect()))?;
+    let listed =
+        |path: &String| (path.clone(), metadata_at(&work, path).as_ref().map(stamp_of).unwrap_or_default());
+    let uploaded: Vec<(String, Stamp)> = as_owner(&work, || Ok(paths.iter().map(listed).collect()))?;
     dir.write_note(UPLOADED, &uploaded)
 }
 
@@ -138,7 +140,11 @@ pub(in crate::launch) fn cut_results(
 
     let files = submitted_files(&plan.allocation).ok()?;
     let has_optional = files.results.iter().any(|pattern| !files.required.contains(pattern));
-    (has_optional && Survey::of(dir).cuts_optional_result).then(|| TOO_MANY.to_owned())
+    let mut survey = Survey::default();
+    if has_optional {
+        survey.add_results_of(&plan.allocation, plan.user.as_ref(), dir, Path::new("")).ok()?;
+    }
+    survey.cuts_optional_result.then(|| TOO_MANY.to_owned())
 }
 
 #[derive(Clone, Default)]
@@ -177,7 +183,18 @@ impl Survey {
     }
 
     fn add_results(&mut self, dir: &AllocationDir, top: &Path) -> io::Result<()> {
-        let allocation = dir.allocation().ok_or_else(|| io::Error::other("the task's directory is gone"))?;
+        let Record { allocation, user, .. } = dir.record()?;
+        let allocation = allocation.ok_or_else(|| io::Error::other("the task's directory is gone"))?;
+        self.add_results_of(&allocation, user.as_ref(), dir, top)
+    }
+
+    fn add_results_of(
+        &mut self,
+        allocation: &serde_json::Value,
+        user: Option<&User>,
+        dir: &AllocationDir,
+        top: &Path,
+    ) -> io::Result<()> {
         let env = serde_json::from_value(allocation["launch"]["env"].clone()).unwrap_or_default();
         let files = LaunchTerms(&env).files().map_err(io::Error::other)?;
         let task = serde_json::from_value(allocation["task"]["index"].clone()).unwrap_or(0);
@@ -202,7 +219,7 @@ impl Survey {
         };
         // The limits must not go to optional results first.
         results.sort_by_key(|pattern| !required.contains(pattern));
-        as_owner(&work, || {
+        as_known_owner(&work, user, || {
             for pattern in &results {
                 self.add_matches(&open, pattern, required.contains(pattern), &uploaded);
             }
@@ -229,7 +246,11 @@ impl Survey {
         }
 
         if found.files.is_empty() {
-            let problem = if found.has_passed_over {
+            // The upload is gone if the task has shared it with others.
+            let top = normalized(&in_work_dir(pattern));
+            let problem = if found.has_passed_over
+                || uploaded.iter().any(|(path, _)| Path::new(path).starts_with(&top))
+            {
                 format!("`{pattern}` came with the upload, and the task has not written it")
             } else {
                 format!("no file matches `{pattern}`")

@@ -12,7 +12,7 @@ use super::search::{DEPTH_MAX, FILES_MAX};
 use super::survey::Survey;
 use crate::launch::journal::Record;
 use crate::launch::process::protocol::End;
-use crate::launch::user::as_owner;
+use crate::launch::user::as_known_owner;
 use crate::launch::work_dir::AllocationDir;
 
 const BYTES_MAX: u64 = 64 << 20;
@@ -36,7 +36,12 @@ pub(super) fn describe(found: &Survey, process: &mut Process) {
 
 /// The smallest new files that fit the limits. Blocks.
 pub(super) fn survey(dir: &AllocationDir) -> Survey {
-    let mut found = new_files(dir);
+    survey_with(dir, &dir.record().unwrap_or_default())
+}
+
+/// The same, for a caller that has read the journal.
+pub(super) fn survey_with(dir: &AllocationDir, record: &Record) -> Survey {
+    let mut found = new_files(dir, record);
     found.sort_unstable();
 
     let mut survey = Survey::default();
@@ -54,7 +59,7 @@ pub(super) fn survey(dir: &AllocationDir) -> Survey {
 }
 
 /// Each with its size. The search stops after one more than the limit.
-fn new_files(dir: &AllocationDir) -> Vec<(u64, PathBuf)> {
+fn new_files(dir: &AllocationDir, Record { allocation, user, end, .. }: &Record) -> Vec<(u64, PathBuf)> {
     let work = dir.work();
     let unpacked = dir.0.join(UNPACKED).metadata().ok();
     let search = || {
@@ -78,10 +83,13 @@ fn new_files(dir: &AllocationDir) -> Vec<(u64, PathBuf)> {
         Ok(found)
     };
 
-    let Record { allocation, end, .. } = dir.record().unwrap_or_default();
-    let files = allocation.and_then(|allocation| submitted_files(&allocation).ok());
+    let files = allocation.as_ref().and_then(|allocation| submitted_files(allocation).ok());
     let may_have_any = files.is_some_and(|files| files.results.is_empty());
-    let mut found = if may_have_any { as_owner(&work, search).unwrap_or_default() } else { Vec::new() };
+    let mut found = if may_have_any {
+        as_known_owner(&work, user.as_ref(), search).unwrap_or_default()
+    } else {
+        Vec::new()
+    };
     // The unpacking may have failed before the mark was made.
     if !found.is_empty() && matches!(end, Some((End::NotStarted(_), _))) {
         found.clear();

@@ -18,6 +18,7 @@ pub(super) mod deadlines;
 pub(super) mod exec;
 mod files;
 mod job_paths;
+mod leftovers;
 mod memory;
 mod output;
 mod process;
@@ -50,6 +51,7 @@ use uuid::Uuid;
 use self::connection::{Agent, Socket};
 use self::deadlines::{Deadlines, Lease};
 use self::exec::Commands;
+use self::leftovers::SupervisorLock;
 use self::process::SupervisedProcess;
 use self::reuse::{IdleParts, Parts};
 use self::turns::Turns;
@@ -125,6 +127,7 @@ struct EventLoop {
     idle_parts: Arc<IdleParts>,
     shared_folders: Arc<SharedFolders>,
     turns: Turns,
+    lock: SupervisorLock,
     /// Without the processes.
     hello: Hello,
     processes: BTreeMap<Uuid, Process>,
@@ -174,6 +177,7 @@ impl EventLoop {
 
         let (notices, queued_notices) = mpsc::unbounded_channel();
         Self {
+            lock: SupervisorLock::take(&work_dir.locks(), cgroups),
             shared_folders: Arc::new(SharedFolders::open(work_dir.unpacked())),
             work_dir,
             cgroups,
@@ -345,8 +349,9 @@ impl EventLoop {
 
         let job = Arc::new(SupervisedProcess {
             dir,
-            cgroup: cgroup.or_else(|| self.cgroups.map(cgroup::Parent::child)),
-            temp_dir: temp_dir.or_else(|| plan.wants_temp_dir.then(|| TempDir::new(plan.user.clone()))),
+            cgroup: cgroup.or_else(|| self.cgroups.map(|parent| parent.child(self.lock.id))),
+            temp_dir: temp_dir
+                .or_else(|| plan.wants_temp_dir.then(|| TempDir::new(plan.user.clone(), self.lock.id))),
             plan,
             commands: Commands::default(),
             reuse_key,

@@ -30,7 +30,8 @@ use crate::launch::plan::temp_dir::TempDir;
 use crate::launch::process::cgroup::{self, Cgroup};
 use crate::launch::process::protocol::{End, EndDetails, Notice, Plan};
 use crate::launch::process::tree::{KILL_TIMEOUT, Tree};
-use crate::launch::shared_folder::{self, SharedFolders};
+use crate::launch::shared_folder::SharedFolders;
+use crate::launch::shared_folder::unmount::unmount;
 use crate::launch::user::remove_owned;
 use crate::launch::work_dir::{AllocationDir, TERMINATION_MESSAGE_FILE};
 
@@ -109,7 +110,7 @@ impl SupervisedProcess {
             Ok(started) => started,
             Err(Unstarted(end, details)) => {
                 let finish = |process: &Self| {
-                    let _it_has_no_results = shared_folder::unmount(&process.dir);
+                    let _it_has_no_results = unmount(&process.dir, &[]);
                     process.finish(end, details, Parts::default());
                 };
                 return self.in_turn(finish).await;
@@ -240,8 +241,7 @@ impl SupervisedProcess {
 
     /// Ends the overlay on a shared folder. Returns why results may be missing afterwards.
     fn unmount(&self, slot: &Slot) -> Option<String> {
-        slot.shared_folder.as_ref()?;
-        let error = shared_folder::unmount(&self.dir).err()?;
+        let error = unmount(&self.dir, slot.shared_folder.as_ref()?.links()).err()?;
         Some(format!("its files cannot be copied out of the job's shared folder: {error}"))
     }
 

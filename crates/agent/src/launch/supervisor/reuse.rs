@@ -24,6 +24,7 @@ use crate::launch::work_dir::AllocationDir;
 const DIRECTORY_USES_MAX: u32 = 64;
 /// More than a new folder has.
 const ENTRIES_MAX: usize = 16;
+const ATTRIBUTE_NAMES_BYTES_MAX: usize = 256;
 
 /// An open folder, with the state that it had when it was new.
 pub(super) struct Folder {
@@ -37,8 +38,9 @@ struct FolderState {
     mode: u32,
     owner: (u32, u32),
     entry_count: usize,
-    /// Of the names of its extended attributes, such as an access control list.
-    attribute_bytes: Option<usize>,
+    modified: (i64, i64),
+    /// The names of its extended attributes, such as an access control list.
+    attributes: Option<Vec<u8>>,
 }
 
 impl Folder {
@@ -48,13 +50,20 @@ impl Folder {
 
     fn state(&mut self, path: &Path) -> Option<FolderState> {
         let found = path.symlink_metadata().ok()?;
+        let mut names = [0; ATTRIBUTE_NAMES_BYTES_MAX];
+        let attributes = match rustix::fs::flistxattr(self.entries.fd().ok()?, &mut names) {
+            Err(rustix::io::Errno::NOTSUP) => None,
+            length => Some(names[..length.ok()?].to_vec()),
+        };
+
         self.entries.rewind();
         Some(FolderState {
             inode: found.ino(),
             mode: found.mode(),
             owner: (found.uid(), found.gid()),
             entry_count: self.entries.by_ref().take(ENTRIES_MAX).flatten().count(),
-            attribute_bytes: rustix::fs::flistxattr(self.entries.fd().ok()?, &mut [0; 0]).ok(),
+            modified: (found.mtime(), found.mtime_nsec()),
+            attributes,
         })
     }
 

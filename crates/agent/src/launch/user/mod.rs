@@ -59,6 +59,11 @@ impl User {
         Self { uid, gid, groups, has_private_umask: false }
     }
 
+    /// Without its further groups.
+    pub(super) fn owner_of(file: &fs::Metadata) -> Self {
+        Self::new(file.uid(), file.gid(), Vec::new())
+    }
+
     /// Finds a name, or `UID:GID` with any more groups after commas. `None` is the agent's own user.
     /// Blocks.
     pub(super) fn find(text: &str) -> Result<Option<Self>, String> {
@@ -121,22 +126,34 @@ fn ids(option: &str, name: &str) -> Result<Vec<u32>, String> {
 
 /// The other user to whom `dir` was handed, if this process can act as that user.
 fn other_owner(dir: &Path) -> Option<User> {
+    other_owner_by(dir, |parent| AllocationDir(parent.to_owned()).record().ok()?.user)
+}
+
+/// `recorded` finds the work's user for the allocation's directory. The work's files can need its groups.
+fn other_owner_by(dir: &Path, recorded: impl FnOnce(&Path) -> Option<User>) -> Option<User> {
     let found = dir.symlink_metadata().ok().filter(|found| !is_own(found.uid()) && rights::may_switch())?;
     let parent = dir.parent()?;
     // Work of a root agent can also change the owner, as `tar` does, but that owner cannot reach the files.
     if parent.metadata().is_ok_and(|parent| parent.mode() & 0o001 == 0) {
         return None;
     }
-    // The work's files can need its user's groups.
-    let recorded = AllocationDir(parent.to_owned()).record().ok().and_then(|record| record.user);
-    let recorded = recorded.filter(|user| user.uid == found.uid() && user.is_ordinary());
+    let recorded = recorded(parent).filter(|user| user.uid == found.uid() && user.is_ordinary());
     // The work directories of release 0.3 have no record.
-    recorded.or(Some(User::new(found.uid(), found.gid(), Vec::new())))
+    recorded.or(Some(User::owner_of(&found)))
 }
 
 /// Runs `act` with the file permissions of the owner of `dir`.
 pub(super) fn as_owner<T: Send>(dir: &Path, act: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     as_user(other_owner(dir).as_ref(), act)
+}
+
+/// As [`as_owner`], for a caller that knows the work's user, and so spares a read of the journal.
+pub(super) fn as_known_owner<T: Send>(
+    dir: &Path,
+    user: Option<&User>,
+    act: impl FnOnce() -> io::Result<T> + Send,
+) -> io::Result<T> {
+    as_user(other_owner_by(dir, |_| user.cloned()).as_ref(), act)
 }
 
 /// Runs `act` with the file permissions of `user`. `None` is this process's own.

@@ -30,7 +30,7 @@ fn v2_without_the_cpu_controller_limits_memory_and_says_so() {
     let parent = Parent(v2(&enable_controllers(dir.path()).unwrap()));
     assert_eq!(fs::read_to_string(dir.path().join("cgroup.subtree_control")).unwrap(), "+memory +pids");
     assert_eq!(parent.missing_limit(), Some(NO_CPU));
-    let child = parent.child();
+    let child = parent.child(7);
     child.create(&serde_json::from_str(r#"{"cpu_cores":1,"task_heap_memory":4096}"#).unwrap(), &[]).unwrap();
     assert_eq!(counter(&child.memory.join("memory.max"), ""), Some(4096));
     assert!(!child.cpu.join("cpu.weight").exists());

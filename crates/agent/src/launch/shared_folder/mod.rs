@@ -1,11 +1,13 @@
 //! Unpacks a large folder once for all tasks of a batch, where the supervisor may mount.
 //!
 //! A task's working directory is then an overlay on that copy, so the task changes only its own view. When
-//! the task has ended, the overlay goes, and an ordinary directory with what it has written stays.
+//! the task has ended, `unmount` leaves an ordinary directory with what it has written.
+
+pub(super) mod unmount;
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, FileTypeExt as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -17,9 +19,8 @@ use uuid::Uuid;
 
 use super::kernel;
 use super::process::protocol::Plan;
-use super::results::survey;
 use super::supervisor::unpack::unpack_upload;
-use super::user::{User, as_owner};
+use super::user::User;
 use super::work_dir::AllocationDir;
 
 /// A smaller archive, of about 250 small files, is unpacked about as quickly as an overlay is mounted.
@@ -43,7 +44,7 @@ pub(super) struct SharedFolder {
 }
 
 struct Unpacked {
-    /// The symbolic links, by their paths in an allocation's directory.
+    /// The symbolic links, by their paths in the working directory.
     links: Vec<PathBuf>,
     /// Keeps later supervisors from removing the folder.
     _lock: File,
@@ -60,11 +61,11 @@ impl SharedFolders {
         Self { parent, folders: Mutex::default(), may_mount: kernel::may_mount().into() }
     }
 
-    /// Shows the upload of `plan` in the working directory of `dir`. The folder must live until [`unmount`].
+    /// Shows the upload of `plan` in the working directory of `dir`. The folder must live until `unmount`.
     /// `None` if the caller has to unpack a copy, which then reports any fault of the archive. Blocks.
     pub(super) fn mount(&self, plan: &Plan, dir: &AllocationDir) -> Option<Arc<SharedFolder>> {
         let folder = self.folder_for(plan)?;
-        let Unpacked { links, .. } = folder.unpacked.get_or_init(|| folder.unpack(plan).ok()?).as_ref()?;
+        folder.unpacked.get_or_init(|| folder.unpack(plan).ok()?).as_ref()?;
 
         // The overlay shows the owner and the mode that the working directory has now.
         plan.user.iter().try_for_each(|user| dir.give_to(user, std::iter::empty())).ok()?;
@@ -73,11 +74,6 @@ impl SharedFolders {
             self.may_mount.store(false, Ordering::Relaxed);
             let _it_goes_with_the_directory = remove_tree(&dir.overlay());
             return None;
-        }
-
-        // A result may be reached through a link, so each must outlast the overlay.
-        for link in links {
-            let _the_disk_is_full = std::os::unix::fs::lchown(dir.0.join(link), None, None);
         }
         Some(folder)
     }
@@ -135,7 +131,7 @@ impl SharedFolder {
         };
         let lock = create().map_err(|error: io::Error| error.to_string())?;
 
-        let mut paths = unpack_upload(plan, &self.dir)?;
+        let paths = unpack_upload(plan, &self.dir)?;
         if paths.iter().any(|path| !path.starts_with("work")) {
             return Ok(None);
         }
@@ -143,8 +139,13 @@ impl SharedFolder {
             self.dir.give_to(user, paths.iter().map(PathBuf::as_path)).map_err(|error| error.to_string())?;
         }
 
-        paths.retain(|path| self.dir.0.join(path).is_symlink());
-        Ok(Some(Unpacked { links: paths, _lock: lock }))
+        let links = paths.iter().filter(|path| self.dir.0.join(path).is_symlink());
+        let links = links.flat_map(|path| path.strip_prefix("work")).map(Path::to_owned).collect();
+        Ok(Some(Unpacked { links, _lock: lock }))
+    }
+
+    pub(super) fn links(&self) -> &[PathBuf] {
+        self.unpacked.get().and_then(Option::as_ref).map_or(&[], |unpacked| &unpacked.links)
     }
 }
 
@@ -152,35 +153,4 @@ impl Drop for SharedFolder {
     fn drop(&mut self) {
         let _the_next_supervisor_tries_again = remove_tree(&self.dir.0);
     }
-}
-
-/// Ends the overlay of a task whose processes are gone, if it has one. All its results stay. Blocks.
-pub(super) fn unmount(dir: &AllocationDir) -> io::Result<()> {
-    if !dir.overlay().exists() {
-        return Ok(());
-    }
-
-    let work = dir.work();
-    let unchanged = survey::copy_up_results(dir);
-    kernel::unmount(&work)?;
-    remove_tree(&dir.overlay())?;
-
-    as_owner(&work, || remove_whiteouts(&work))?;
-    survey::list_uploaded_again(dir, &unchanged?)
-}
-
-/// An overlay puts a device in the place of each deleted file.
-fn remove_whiteouts(top: &Path) -> io::Result<()> {
-    let mut folders = vec![top.to_owned()];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
-            let kind = entry.file_type()?;
-            if kind.is_dir() {
-                folders.push(entry.path());
-            } else if kind.is_char_device() {
-                let _its_folder_is_read_only = fs::remove_file(entry.path());
-            }
-        }
-    }
-    Ok(())
 }
