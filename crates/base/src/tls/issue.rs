@@ -178,19 +178,25 @@ mod tests {
         assert!(uses_p384(&new).await, "the clients of a site's CA still offer it");
     }
 
-    /// Whether the key exchange of a client that offers all curves, as curl does, is on P-384. It must take
-    /// one round trip.
+    /// Whether a client's key exchange with this server is on P-384. It must take one round trip.
     async fn uses_p384(server: &ServerTls) -> bool {
+        let (kind, is_p384) = shake_hands(server.authorities().client_config(), server).await;
+        assert_eq!(kind, Some(rustls::HandshakeKind::Full));
+        is_p384
+    }
+
+    async fn shake_hands(
+        client: rustls::ClientConfig,
+        server: &ServerTls,
+    ) -> (Option<rustls::HandshakeKind>, bool) {
         let (near, far) = tokio::io::duplex(1 << 16);
-        let config =
-            super::super::client_builder().with_root_certificates(server.authorities().roots.clone());
-        let client = tokio_rustls::TlsConnector::from(std::sync::Arc::new(config.with_no_client_auth()));
+        let client = tokio_rustls::TlsConnector::from(std::sync::Arc::new(client));
         let connect = client.connect(server_name("host:1").unwrap(), near);
         let (stream, _) = tokio::try_join!(connect, server.accept_client(far)).unwrap();
 
         let connection = stream.get_ref().1;
-        assert_eq!(connection.handshake_kind(), Some(rustls::HandshakeKind::Full));
-        connection.negotiated_key_exchange_group().unwrap().name() == rustls::NamedGroup::secp384r1
+        let group = connection.negotiated_key_exchange_group().unwrap().name();
+        (connection.handshake_kind(), group == rustls::NamedGroup::secp384r1)
     }
 
     #[tokio::test]
@@ -203,6 +209,11 @@ mod tests {
 
         let issued = server("one", &["host".to_owned()], 1, (&ca, &ca_key)).unwrap();
         assert_eq!(KeyPair::from_pem(&issued.key).unwrap().algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
-        assert!(!uses_p384(&load(folder.path(), &issued)).await);
+        let server = load(folder.path(), &issued);
+        assert!(!uses_p384(&server).await);
+
+        // Python and curl offer all curves.
+        let other = super::super::client_builder().with_root_certificates(server.authorities().roots.clone());
+        assert!(!shake_hands(other.with_no_client_auth(), &server).await.1);
     }
 }

@@ -172,7 +172,10 @@ impl Loaded {
             api.cert_resolver = Arc::new(by_name);
         }
 
-        let mut client = client_builder()
+        // A peer that offered P-384 would need a second round trip.
+        let builder =
+            if authorities.are_own_p256() { client_builder_without_p384() } else { client_builder() };
+        let mut client = builder
             .with_root_certificates(authorities.roots.clone())
             .with_client_auth_cert(chain.clone(), key)
             .map_err(|error| unusable(&error))?;
