@@ -59,7 +59,7 @@ fn tasks_commands_and_hooks_inherit_nothing_from_an_agent_in_the_background() {
 fn a_hard_limit_of_open_files_below_the_need_of_the_slots_gets_a_warning() {
     let site = Site::new("slots = 100\nisolation = 'off'");
     let _agent = agent_after(&site, "ulimit -n 384");
-    assert!(site.read("agent.log").contains("open files is enough for about 40 busy slots"));
+    assert!(site.read("agent.log").contains("open files is enough for about 20 busy slots"));
 }
 
 #[test]

@@ -4,8 +4,9 @@
 //! `supervisor` run it. `work_dir` has its files and its `journal`, which `results` serves and removes. The
 //! tasks of a batch can have one `shared_folder`.
 //!
-//! `user` switches the Unix user, and `gpus` restricts work to its own cards. `images` pulls what a `container` runs. `streams`
-//! serves `exec` and `port-forward`, and `metrics` reports the sizes of what the agent keeps.
+//! `user` switches the Unix user, and `gpus` restricts work to its own cards. `images` pulls what a
+//! `container` runs. `streams` serves `exec` and `port-forward`, and `metrics` reports the sizes of what the
+//! agent keeps.
 
 mod config;
 mod container;

@@ -83,7 +83,8 @@ pub(in crate::launch) fn copy_up_results(dir: &AllocationDir) -> io::Result<BTre
     })
 }
 
-/// Without the overlay, an uploaded file that it had copied has another inode, but still is no result. Blocks.
+/// Without the overlay, an uploaded file that it had copied has another inode, but still is no result.
+/// Blocks.
 pub(in crate::launch) fn list_uploaded_again(
     dir: &AllocationDir,
     paths: &BTreeSet<String>,

@@ -64,8 +64,8 @@ pub(super) struct Slot {
 }
 
 impl Slot {
-    /// Creates the files, the cgroup and the container, as far as `parts` lacks them. Adds what it has created
-    /// to `parts`.
+    /// Creates the files, the cgroup and the container, as far as `parts` lacks them. Adds what it has
+    /// created to `parts`.
     pub(super) fn prepare(process: &SupervisedProcess, parts: &mut Parts) -> Result<Self, String> {
         let SupervisedProcess { plan, dir, cgroup, .. } = process;
         let mut slot = Self {
