@@ -92,6 +92,7 @@ def batch_with_gaps(cluster: Client, folder: Path) -> Iterator[None]:
     script = """case $SLOTKEEPER_TASK_INDEX in
         0) for line in $(seq 100); do printf '%099d\\n' $line; done;;
         1) echo one; ln -s 10@4 ../stdout.log.lost;;
+        2) echo two;;
     esac"""
     with shell_agent(cluster, folder, "output_file_size = '1KiB'\noutput_files_kept = 1"):
         cluster.submit("job", "sh", [script], tasks=3)

@@ -131,10 +131,10 @@ def test_a_submission_with_a_key_gets_its_number_in_its_write_and_runs_once(clus
 def test_a_job_that_appears_during_a_submission_keeps_its_options(cluster, monkeypatch):
     request = cluster.request
 
-    def racing(method, path, *more):
+    def racing(method, path, *more, **options):
         if path == "/v1/jobs":
             cluster.put_job("raced", priority=7)
-        return request(method, path, *more)
+        return request(method, path, *more, **options)
 
     monkeypatch.setattr(cluster, "request", racing)
     job = shell(cluster, "true", job_id="raced")
