@@ -1,6 +1,5 @@
 //! Slurm's commands alone. Scripts call them in loops, and the loader starts a small program sooner.
 
-#[path = "../allocator.rs"]
 mod allocator;
 
 fn main() -> std::process::ExitCode {
