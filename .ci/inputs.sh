@@ -27,18 +27,18 @@ inputs_of() {
     partition | unfit | storms) echo "$PROGRAMS chaos" ;;
     build-upgrade | upgrade | flink-upgrade | compatibility) echo "$RELEASE_SUITES tests/release/upgrade" ;;
     containers | compose-* | providers | kubernetes | helm*) echo "$RELEASE_SUITES chaos deploy docker Dockerfile .dockerignore docker-compose.yml tests/release/deploy" ;;
-    clients | schemathesis) echo "$SUITES tests/system/clients docs/api.md" ;;
+    clients | schemathesis) echo "$SUITES tests/system/clients docs/reference/http.md" ;;
     dashboard) echo "$SUITES tests/system/lint tests/system/ui docs/openapi.json" ;;
-    flink) echo "$SUITES docs/first-flink-application.md" ;;
+    flink) echo "$SUITES docs/start/first-flink-application.md" ;;
     survival | training) echo "$SUITES chaos" ;;
-    streaming | everything) echo "$SUITES chaos/everything tests/system/streaming docs/flink-production.md" ;;
-    yarn) echo "$SUITES tests/system/yarn docs/yarn.md" ;;
-    slurm) echo "$SUITES tests/system/slurm docs/slurm.md" ;;
-    sso) echo "$SUITES tests/system/sso docs/sso.md" ;;
-    teams) echo "$SUITES tests/system/teams docs/notifications.md docs/recipes.md" ;;
+    streaming | everything) echo "$SUITES chaos/everything tests/system/streaming docs/flink/production.md" ;;
+    yarn) echo "$SUITES tests/system/yarn docs/operating/yarn.md" ;;
+    slurm) echo "$SUITES tests/system/slurm docs/guides/slurm.md" ;;
+    sso) echo "$SUITES tests/system/sso docs/operating/sso.md" ;;
+    teams) echo "$SUITES tests/system/teams docs/guides/notifications.md docs/guides/training.md" ;;
     privacy | images) echo "$SUITES tests docs" ;;
     shares | ageing | instructions | overload) echo "$SUITES benches deploy/release" ;;
-    host) echo "$RELEASE_SUITES deploy tests/release/host CHANGELOG.md LICENSE docs/deploying.md docs/first-cluster.md docs/first-job.md" ;;
+    host) echo "$RELEASE_SUITES deploy tests/release/host CHANGELOG.md LICENSE docs/operating/deploying.md docs/start/first-cluster.md docs/start/first-job.md" ;;
     *) echo . ;;
   esac
 }

@@ -126,7 +126,7 @@ def add_worker_and_tenant(fleet: Fleet, slots: int) -> list[str]:
 
 
 def guide_cluster(sandbox: Sandbox, slots: int) -> tuple[Fleet, list[str]]:
-    """As in docs/first-cluster.md: TLS, a tenant's token, and a user for each owner. Also returns the tenant's command."""
+    """As in docs/start/first-cluster.md: TLS, a tenant's token, and a user for each owner. Also returns the tenant's command."""
     fleet = Fleet(sandbox)
     alice = add_worker_and_tenant(fleet, slots)
 

@@ -120,5 +120,5 @@ jobs:
           DOCUMENTS: ${{ github.server_url }}/${{ github.repository }}/blob/${{ github.ref_name }}
         run: |
           gh release create "$GITHUB_REF_NAME" --verify-tag --prerelease="$IS_PRERELEASE" --title "Slotkeeper ${GITHUB_REF_NAME#v}" \
-            --notes "See the [changelog]($DOCUMENTS/CHANGELOG.md) and [how to install these files]($DOCUMENTS/docs/installing.md)." \
+            --notes "See the [changelog]($DOCUMENTS/CHANGELOG.md) and [how to install these files]($DOCUMENTS/docs/start/installing.md)." \
             slotkeeper-*-linux.tar.gz slotkeeper-*-source.tar.gz slotkeeper_*.deb slotkeeper-*.whl SHA256SUMS

@@ -19,7 +19,7 @@ use crate::{faketime, strace};
 /// The system calls that a broken disk fails, with their error.
 const REFUSALS: [(&str, &str); 3] =
     [(SYNCS, "EIO"), ("pwrite64,pwritev", "EIO"), ("pwrite64,pwritev", "ENOSPC")];
-/// The exit status after a storage error (`docs/operations.md`).
+/// The exit status after a storage error (`docs/operating/troubleshooting.md`).
 const STORAGE: i32 = 74;
 /// The time limit for that exit, with room for a busy machine.
 const ENDS_WITHIN: Duration = Duration::from_secs(20);

@@ -1,4 +1,4 @@
-# Each runbook_url is relative to the repository; docs/monitoring.md shows how to make it absolute.
+# Each runbook_url is relative to the repository; docs/operating/monitoring.md shows how to make it absolute.
 # The tests are in tests/release/deploy/alerts.yml.
 groups:
   - name: slotkeeper-availability
@@ -9,7 +9,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Prometheus can scrape no server of a cluster."
-          runbook_url: docs/monitoring.md#slotkeeperdown
+          runbook_url: docs/operating/monitoring.md#slotkeeperdown
 
       - alert: SlotkeeperNoLeader
         expr: max by (job) (slotkeeper_raft_has_leader) == 0
@@ -17,7 +17,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} has no leader and takes no writes."
-          runbook_url: docs/monitoring.md#slotkeepernoleader
+          runbook_url: docs/operating/monitoring.md#slotkeepernoleader
 
       - alert: SlotkeeperServerDown
         expr: up{job=~"slotkeeper.*"} == 0 and on (job) max by (job) (up{job=~"slotkeeper.*"}) == 1
@@ -25,7 +25,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Prometheus cannot scrape {{ $labels.instance }}."
-          runbook_url: docs/monitoring.md#slotkeeperserverdown
+          runbook_url: docs/operating/monitoring.md#slotkeeperserverdown
 
       - alert: SlotkeeperServerCutOff
         expr: slotkeeper_raft_has_leader == 0 and on (job) max by (job) (slotkeeper_raft_has_leader) == 1
@@ -33,7 +33,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} runs but does not hear the leader."
-          runbook_url: docs/monitoring.md#slotkeeperservercutoff
+          runbook_url: docs/operating/monitoring.md#slotkeeperservercutoff
 
       - alert: SlotkeeperMemberUnreachable
         expr: max by (job, node_id) (slotkeeper_member_up) == 0
@@ -41,7 +41,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Member {{ $labels.node_id }} of {{ $labels.job }} does not answer the leader."
-          runbook_url: docs/monitoring.md#slotkeepermemberunreachable
+          runbook_url: docs/operating/monitoring.md#slotkeepermemberunreachable
 
       - alert: SlotkeeperReplicaLagging
         expr: |
@@ -51,14 +51,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is more than a minute behind."
-          runbook_url: docs/monitoring.md#slotkeeperreplicalagging
+          runbook_url: docs/operating/monitoring.md#slotkeeperreplicalagging
 
       - alert: SlotkeeperFrequentElections
         expr: sum by (job) (increase(slotkeeper_leadership_sessions_total[15m])) > 5
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} changed its leader more than five times in 15 minutes."
-          runbook_url: docs/monitoring.md#slotkeeperfrequentelections
+          runbook_url: docs/operating/monitoring.md#slotkeeperfrequentelections
 
   - name: slotkeeper-servers
     rules:
@@ -68,7 +68,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} is below its free-space floor."
-          runbook_url: docs/monitoring.md#slotkeeperdiskfull
+          runbook_url: docs/operating/monitoring.md#slotkeeperdiskfull
 
       - alert: SlotkeeperDiskSlow
         expr: rate(slotkeeper_log_sync_seconds_total[5m]) / rate(slotkeeper_log_syncs_total[5m]) > 0.1
@@ -76,7 +76,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A write of the log on {{ $labels.instance }} takes {{ $value | humanizeDuration }} on average."
-          runbook_url: docs/monitoring.md#slotkeeperdiskslow
+          runbook_url: docs/operating/monitoring.md#slotkeeperdiskslow
 
       - alert: SlotkeeperOverloaded
         expr: |
@@ -86,7 +86,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} answers {{ $value | humanizePercentage }} of its requests with 429."
-          runbook_url: docs/monitoring.md#slotkeeperoverloaded
+          runbook_url: docs/operating/monitoring.md#slotkeeperoverloaded
 
       - alert: SlotkeeperServerErrors
         expr: |
@@ -96,14 +96,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} answers {{ $value | humanizePercentage }} of its requests with a server error."
-          runbook_url: docs/monitoring.md#slotkeeperservererrors
+          runbook_url: docs/operating/monitoring.md#slotkeeperservererrors
 
       - alert: SlotkeeperPanics
         expr: increase(slotkeeper_http_panics_total[15m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "A request handler on {{ $labels.instance }} panicked."
-          runbook_url: docs/monitoring.md#slotkeeperpanics
+          runbook_url: docs/operating/monitoring.md#slotkeeperpanics
 
       - alert: SlotkeeperConnectionsRefused
         expr: rate(slotkeeper_http_connections_refused_total[5m]) > 0
@@ -111,14 +111,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} refuses connections at its limit."
-          runbook_url: docs/monitoring.md#slotkeeperconnectionsrefused
+          runbook_url: docs/operating/monitoring.md#slotkeeperconnectionsrefused
 
       - alert: SlotkeeperUpgradeNeeded
         expr: slotkeeper_upgrade_needed == 1
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} runs a release that cannot read the log."
-          runbook_url: docs/monitoring.md#slotkeeperupgradeneeded
+          runbook_url: docs/operating/monitoring.md#slotkeeperupgradeneeded
 
       - alert: SlotkeeperMixedVersions
         expr: count by (job) (count by (job, version) (slotkeeper_build_info)) > 1
@@ -126,7 +126,7 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "The servers of {{ $labels.job }} run different releases."
-          runbook_url: docs/monitoring.md#slotkeepermixedversions
+          runbook_url: docs/operating/monitoring.md#slotkeepermixedversions
 
       - alert: SlotkeeperClockOffset
         expr: >-
@@ -136,7 +136,7 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "A clock of {{ $labels.job }} is off by {{ $value | humanizeDuration }}."
-          runbook_url: docs/monitoring.md#slotkeeperclockoffset
+          runbook_url: docs/operating/monitoring.md#slotkeeperclockoffset
 
       - alert: SlotkeeperBackupOld
         expr: min by (job) (slotkeeper_backup_age_seconds) > 26 * 3600
@@ -144,7 +144,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The last backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old."
-          runbook_url: docs/monitoring.md#slotkeeperbackupold
+          runbook_url: docs/operating/monitoring.md#slotkeeperbackupold
 
       - alert: SlotkeeperNoBackup
         expr: max by (job) (slotkeeper_backup_timestamp_seconds) == 0
@@ -152,7 +152,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} has no backup."
-          runbook_url: docs/monitoring.md#slotkeepernobackup
+          runbook_url: docs/operating/monitoring.md#slotkeepernobackup
 
   - name: slotkeeper-fleet
     rules:
@@ -162,14 +162,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Many TaskManagers of {{ $labels.job }} are silent, and their work is not placed again."
-          runbook_url: docs/monitoring.md#slotkeepermassloss
+          runbook_url: docs/operating/monitoring.md#slotkeepermassloss
 
       - alert: SlotkeeperKeyTableFilling
         expr: max by (job) (slotkeeper_alarm{code="idempotency_table_filling"}) == 1
         labels: {severity: warning}
         annotations:
           summary: "The table of idempotency keys of {{ $labels.job }} is at least 80 % full."
-          runbook_url: docs/monitoring.md#slotkeeperkeytablefilling
+          runbook_url: docs/operating/monitoring.md#slotkeeperkeytablefilling
 
       - alert: SlotkeeperAlarm
         expr: max by (job, code) (slotkeeper_alarm{code!~"certificate_expires|disk_full|idempotency_table_filling|mass_loss|member_unreachable"}) == 1
@@ -177,7 +177,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} raises the alarm {{ $labels.code }}."
-          runbook_url: docs/monitoring.md#slotkeeperalarm
+          runbook_url: docs/operating/monitoring.md#slotkeeperalarm
 
       - alert: SlotkeeperSlotsPending
         expr: max by (job, queue) (slotkeeper_queue_slots_pending) > 0
@@ -185,7 +185,7 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "Jobs in the queue {{ $labels.queue }} of {{ $labels.job }} wait for {{ $value }} slots."
-          runbook_url: docs/monitoring.md#slotkeeperslotspending
+          runbook_url: docs/operating/monitoring.md#slotkeeperslotspending
 
       - alert: SlotkeeperPoolFailing
         expr: max by (job, pool) (slotkeeper_pool_start_failures) > 0
@@ -193,7 +193,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The pool {{ $labels.pool }} of {{ $labels.job }} cannot start workers."
-          runbook_url: docs/monitoring.md#slotkeeperpoolfailing
+          runbook_url: docs/operating/monitoring.md#slotkeeperpoolfailing
 
   - name: slotkeeper-security
     rules:
@@ -202,14 +202,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in less than 14 days."
-          runbook_url: docs/monitoring.md#slotkeepercertificateexpiring
+          runbook_url: docs/operating/monitoring.md#slotkeepercertificateexpiring
 
       - alert: SlotkeeperAuditLinesLost
         expr: increase(slotkeeper_audit_lines_lost_total[15m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} lost lines of its audit log."
-          runbook_url: docs/monitoring.md#slotkeeperauditlineslost
+          runbook_url: docs/operating/monitoring.md#slotkeeperauditlineslost
 
       - alert: SlotkeeperRequestsDenied
         expr: sum by (job) (rate(slotkeeper_http_requests_total{status=~"401|403"}[5m])) > 1
@@ -217,7 +217,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} denies {{ $value | humanize }} requests a second."
-          runbook_url: docs/monitoring.md#slotkeeperrequestsdenied
+          runbook_url: docs/operating/monitoring.md#slotkeeperrequestsdenied
 
   - name: slotkeeper-flink
     rules:
@@ -227,7 +227,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "A job of the Flink cluster {{ $labels.flink_cluster }} of {{ $labels.job }} has failed."
-          runbook_url: docs/monitoring.md#slotkeeperflinkfailed
+          runbook_url: docs/operating/monitoring.md#slotkeeperflinkfailed
 
       - alert: SlotkeeperFlinkDown
         expr: max by (job, flink_cluster) (slotkeeper_flink_down) == 1
@@ -235,7 +235,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The Flink cluster {{ $labels.flink_cluster }} of {{ $labels.job }} should run and does not."
-          runbook_url: docs/monitoring.md#slotkeeperflinkdown
+          runbook_url: docs/operating/monitoring.md#slotkeeperflinkdown
 
       - alert: SlotkeeperFlinkRestarting
         expr: |
@@ -245,7 +245,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A job of the Flink cluster {{ $labels.flink_cluster }} of {{ $labels.job }} keeps restarting."
-          runbook_url: docs/monitoring.md#slotkeeperflinkrestarting
+          runbook_url: docs/operating/monitoring.md#slotkeeperflinkrestarting
 
       - alert: SlotkeeperFlinkCheckpointsStalled
         expr: max by (job, flink_cluster) (slotkeeper_flink_checkpoint_overdue_seconds) > 300
@@ -253,7 +253,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "A job of the Flink cluster {{ $labels.flink_cluster }} of {{ $labels.job }} no longer completes checkpoints."
-          runbook_url: docs/monitoring.md#slotkeeperflinkcheckpointsstalled
+          runbook_url: docs/operating/monitoring.md#slotkeeperflinkcheckpointsstalled
 
       - alert: SlotkeeperFlinkSavepointFailing
         expr: max by (job, flink_cluster) (slotkeeper_flink_savepoint_failing) == 1
@@ -261,7 +261,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The last periodic savepoint of the Flink cluster {{ $labels.flink_cluster }} of {{ $labels.job }} has failed."
-          runbook_url: docs/monitoring.md#slotkeeperflinksavepointfailing
+          runbook_url: docs/operating/monitoring.md#slotkeeperflinksavepointfailing
 
       - alert: SlotkeeperFlinkCommitLost
         expr: max by (job, flink_cluster) (slotkeeper_flink_commit_lost) == 1
@@ -269,7 +269,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "A sink of the Flink application {{ $labels.flink_cluster }} of {{ $labels.job }} has lost output."
-          runbook_url: docs/monitoring.md#slotkeeperflinkcommitlost
+          runbook_url: docs/operating/monitoring.md#slotkeeperflinkcommitlost
 
       - alert: SlotkeeperFlinkCommitUnconfirmed
         expr: max by (job, flink_cluster) (slotkeeper_flink_commit_unconfirmed) == 1
@@ -277,7 +277,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A restored sink of the Flink application {{ $labels.flink_cluster }} of {{ $labels.job }} may have lost output."
-          runbook_url: docs/monitoring.md#slotkeeperflinkcommitunconfirmed
+          runbook_url: docs/operating/monitoring.md#slotkeeperflinkcommitunconfirmed
 
       - alert: SlotkeeperFlinkControllerFailing
         expr: max by (job, flink_cluster) (slotkeeper_flink_controller_failing) == 1
@@ -285,4 +285,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The controller of the Flink application {{ $labels.flink_cluster }} of {{ $labels.job }} keeps failing."
-          runbook_url: docs/monitoring.md#slotkeeperflinkcontrollerfailing
+          runbook_url: docs/operating/monitoring.md#slotkeeperflinkcontrollerfailing

@@ -1,4 +1,4 @@
-//! Drills: the procedures of `docs/operations.md`, run against real servers.
+//! Drills: the procedures of `docs/operating/troubleshooting.md`, run against real servers.
 //!
 //! The commands are read from the document, so a broken step fails here. For drills under load, the checker
 //! of `chaos/` verifies the whole history. They take minutes, so only `cargo test --test drills` and CI run

@@ -10,8 +10,8 @@ use super::secured::{ADMIN, Secured};
 
 /// Each route with the letters of its callers.
 fn matrix() -> Vec<(&'static str, &'static str)> {
-    let table = include_str!("../../docs/permissions.md").split("```").nth(1).unwrap();
-    let rows = table.lines().filter_map(|row| row.trim().split_once(' '));
+    let table = include_str!("roles.txt");
+    let rows = table.lines().filter(|row| !row.starts_with('#')).filter_map(|row| row.trim().split_once(' '));
     rows.flat_map(|(roles, routes)| routes.split(';').map(move |route| (route.trim(), roles))).collect()
 }
 

@@ -144,7 +144,7 @@ async fn a_tenant_in_a_nested_queue_follows_the_tutorial() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tenant_in_a_nested_queue_follows_the_batch_chapter() {
-    const CHAPTER: &str = include_str!("../../docs/batch.md");
+    const CHAPTER: &str = include_str!("../../docs/guides/batch.md");
     let store = tempfile::tempdir().unwrap();
     let mut secured = Secured::start_with(&["--store", store.path().to_str().unwrap()]).await;
     let ([red, blue], home) = (teams(&secured), tempfile::tempdir().unwrap());

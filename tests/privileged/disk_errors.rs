@@ -9,7 +9,7 @@ use super::drill::Drill;
 use super::strace::{self, Strace};
 use super::trace;
 
-/// Status of a server whose disk refused something; `docs/operations.md`.
+/// Status of a server whose disk refused something; `docs/operating/troubleshooting.md`.
 const STORAGE: i32 = 74;
 /// The time limit from the first fault to the exit. The target is 2 s after an error. Load and tracing add to
 /// it, so the test prints the time and asserts only this bound.

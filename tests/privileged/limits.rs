@@ -88,7 +88,7 @@ async fn a_leader_with_a_tenth_of_a_processor_loses_nothing() {
 /// Kills leaders, so that each election needs the vote of the throttled server.
 #[tokio::test(flavor = "multi_thread")]
 async fn leaders_are_elected_by_a_server_that_has_a_tenth_of_a_processor() {
-    // As `docs/operations.md` advises for such machines.
+    // As `docs/operating/troubleshooting.md` advises for such machines.
     let mut drill = Drill::begin(&["--profile", "slow"]).await;
     let slow = (drill.cluster.leader().await + 1) % 3;
     let tenth = tenth_of(drill.cluster.pid(slow));

@@ -1,7 +1,7 @@
 //! Test oracle: applies every committed record to a reference state and checks the responses against it.
 //!
-//! Every invariant is checked after every record. Numbers in its messages refer to `docs/invariants.md`;
-//! checks that need a global view are described in words.
+//! Every invariant is checked after every record. Numbers in its messages refer to
+//! `docs/design/invariants.md`; checks that need a global view are described in words.
 
 use std::collections::{BTreeMap, BTreeSet};
 

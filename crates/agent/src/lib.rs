@@ -7,7 +7,7 @@
 //!
 //! `handle` starts the event loop in `actor`, which drives the state machine in `slots`. `contact`,
 //! `heartbeats`, `beat` and `lease` deal with the cluster. `runner` calls the `hooks` or `launch`, and
-//! `socket` serves the status in `view`. See `docs/agent.md` and `docs/fencing.md`.
+//! `socket` serves the status in `view`. See `docs/operating/workers.md` and `docs/guides/frameworks.md`.
 //!
 //! This crate may use `api`, `base` and `client`. It is internal, so any release may change it.
 

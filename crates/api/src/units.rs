@@ -1,7 +1,7 @@
 //! Amounts, durations and timestamps: the one grammar of the API, flags, the environment and files.
 //!
 //! Values are whole millicores, bytes and milliseconds. Every amount stays below 2^53, so no JSON reader
-//! rounds it. `docs/input.md` describes the grammar, and `patterns.rs` states it for OpenAPI.
+//! rounds it. `docs/reference/cli.md` describes the grammar, and `patterns.rs` states it for OpenAPI.
 
 mod clock_time;
 pub mod patterns;

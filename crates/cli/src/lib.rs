@@ -5,7 +5,7 @@
 //! - Destructive commands ask for confirmation.
 //!
 //! `line` defines the grammar, `context` what each subcommand receives, and `failure` its errors.
-//! `docs/cli.md` is the reference.
+//! `docs/reference/cli.md` is the reference.
 //!
 //! This crate may use `agent`, `api`, `base`, `client`, `leader`, `provider`, `raft-log`, `scheduler`,
 //! `server`, `simulator`, `slurm-daemon`, `state` and `telemetry`. It is internal, so any release may change

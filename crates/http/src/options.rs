@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Bounds of one HTTP server. The defaults are those of `docs/operations.md`.
+/// Bounds of one HTTP server. The defaults are those of `docs/operating/troubleshooting.md`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpOptions {
     /// Connections at once. Beyond it idle ones make room, or the new one is closed without an answer.

@@ -86,7 +86,7 @@ const role = () => (session.token ? session.identity?.role ?? "" : "admin");
 export const mayOperate = () => ["admin", "operator"].includes(role());
 
 /**
- * Whether the token may read a section's list, by the table in `docs/permissions.md`.
+ * Whether the token may read a section's list, by the table in `tests/drills/roles.txt`.
  * @param {string} section
  */
 export function mayOpen(section) {

@@ -1,4 +1,5 @@
-//! The provider `webhook`: each call is a signed POST to a receiver. `docs/providers.md` has the protocol.
+//! The provider `webhook`: each call is a signed POST to a receiver. `docs/operating/pools.md` has the
+//! protocol.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -59,7 +59,7 @@ pub(crate) fn check(
     };
 
     let problem = format!(
-        "anyone who reaches {address} would control the cluster; {problem} (docs/security.md), listen on \
+        "anyone who reaches {address} would control the cluster; {problem} (docs/operating/security.md), listen on \
          127.0.0.1, or pass `--auth off` if you trust the whole network"
     );
     Err(ConfigError::Option { option: "--auth", problem })

@@ -201,7 +201,7 @@ impl InvitationOptions {
         if !ca.exists() {
             let problem = format!(
                 "this cluster is secured; copy its ca.pem and ca-key.pem into {}, or make a new CA with --init \
-                 (docs/security.md, \"Restoring the CA\")",
+                 (docs/operating/security.md, \"Restoring the CA\")",
                 ca.folder().display()
             );
             return if ca.is_needed() && !is_new {

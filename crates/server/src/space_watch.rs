@@ -58,7 +58,7 @@ fn warn_of_copy_on_write(data_dir: &DataDir) {
             file_system,
             data_dir = %data_dir.path().display(),
             "on a copy-on-write file system, writes are slower, and a nearly full disk can stop this server \
-             without warning; use ext4 or XFS, or see \"Disks\" in docs/operations.md"
+             without warning; use ext4 or XFS, or see \"Disks\" in docs/operating/troubleshooting.md"
         );
     }
 }

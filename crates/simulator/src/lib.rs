@@ -3,7 +3,8 @@
 //! It does no I/O and reads no clock, so the same input gives the same result. `formats` reads a [`Trace`]
 //! and `generate` makes one. `replay` runs it on a `cluster` under one [`Configuration`], `measures` and
 //! `summary` compute the figures, and `report` shows them. `pools` adds the autoscaler, and `scaling`
-//! proposes its thresholds. `packing` fills a fleet without time. `docs/simulator.md` is the reference.
+//! proposes its thresholds. `packing` fills a fleet without time. `docs/operating/simulator.md` is the
+//! reference.
 //!
 //! This crate may use `api`, `scheduler` and `state`. It is internal, so any release may change it.
 

@@ -1,8 +1,8 @@
 //! The numbered invariants of the state.
 //!
 //! Each has a permanent number, a name, a description and one function in `invariants/`. A check is read-only
-//! and linear in the size of the state. A violation stops the node. A test keeps `docs/invariants.md` in
-//! step.
+//! and linear in the size of the state. A violation stops the node. A test keeps `docs/design/invariants.md`
+//! in step.
 
 use std::fmt;
 use std::ops::Deref;

@@ -1,4 +1,4 @@
-# docs/deploying.md explains the procedures. values.schema.json refuses unknown keys and wrong values.
+# docs/operating/deploying.md explains the procedures. values.schema.json refuses unknown keys and wrong values.
 
 image:
   # Required: the image that you built from the Dockerfile.
@@ -42,7 +42,7 @@ replace: {}
 #  ordinal: 1
 #  nodeId: "2"
 
-# The folders, logs and results of jobs (docs/store.md). A change restarts the servers one at a time.
+# The folders, logs and results of jobs (docs/operating/store.md). A change restarts the servers one at a time.
 store:
   # "replicated", s3://BUCKET/PREFIX, a shared folder from extraVolumeMounts, or "off".
   # By default the cluster keeps its store, and a new one replicates it on the servers' volumes.

@@ -1,7 +1,7 @@
 //! Checks on every server process of a run, including those that have exited.
 //!
-//! Under any fault, a server must exit as `docs/operations.md` says, must not panic, and must keep its
-//! resource use bounded. The checks are read-only and never wait.
+//! Under any fault, a server must exit as `docs/operating/troubleshooting.md` says, must not panic, and must
+//! keep its resource use bounded. The checks are read-only and never wait.
 
 use std::path::{Path, PathBuf};
 
@@ -67,9 +67,9 @@ pub fn data_max_bytes(directory: &Path) -> u64 {
     DATA_BESIDE_MAX_BYTES + 10 * sizes.max().unwrap_or_default().max(LIVE_MIN_BYTES)
 }
 
-/// The statuses of the table of `docs/operations.md` with which a sound program ends.
+/// The statuses of the table of `docs/operating/troubleshooting.md` with which a sound program ends.
 pub fn documented_statuses() -> Vec<i32> {
-    let page = crate::tutorial::page("docs/operations.md");
+    let page = crate::tutorial::page("docs/operating/troubleshooting.md");
     let rows = page.lines().skip_while(|line| !line.starts_with("| Exit status |")).skip(2);
     let rows = rows.take_while(|line| line.starts_with('|'));
     let statuses = rows.map(|row| row.split('|').nth(1).unwrap_or_default().trim().parse());

@@ -13,7 +13,9 @@ const TOOLS: [&str; 3] = ["df", "du", "rm"];
 
 /// The part of the operator's pages below a heading.
 fn part(heading: &str) -> String {
-    let text = page("docs/operations.md") + &page("docs/backups.md") + &page("docs/security.md");
+    let text = page("docs/operating/troubleshooting.md")
+        + &page("docs/operating/backups.md")
+        + &page("docs/operating/security.md");
     let part = text.split("\n## ").find(|part| part.lines().next() == Some(heading));
     part.unwrap_or_else(|| panic!("the runbook has no part `{heading}`")).to_owned()
 }

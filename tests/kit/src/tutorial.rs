@@ -8,8 +8,8 @@ use crate::process::apart;
 use crate::wait::Polling;
 use crate::{dev, program};
 
-pub const TUTORIAL: &str = "docs/tutorial.md";
-pub const FIRST_JOB: &str = "docs/first-job.md";
+pub const TUTORIAL: &str = "docs/guides/slots.md";
+pub const FIRST_JOB: &str = "docs/start/first-job.md";
 /// Within a line it matches any text. As a whole line it allows further lines.
 const WILDCARD: &str = "...";
 /// Read-only commands that the test retries, because it can run them before a replica has caught up.

@@ -1,4 +1,4 @@
-//! `docs/configuration.md` lists every option of the server. `tests/regenerate` rewrites it.
+//! `docs/reference/configuration.md` lists every option of the server. `tests/regenerate` rewrites it.
 
 use clap::{Arg, Args as _, Command};
 use slotkeeper_server::{SecurityOptions, ServerOptions, text_file};
@@ -9,12 +9,12 @@ const INTRODUCTION: &str = "# Server configuration
 
 Each option is a flag, an environment variable and a key of the TOML file that `--config` or `SLOTKEEPER_CONFIG` names.
 A flag overrides the variable, which overrides the file. An empty variable counts as unset, and an unknown key is an error.
-[input.md](input.md) has the syntax of sizes, durations, paths and log filters. `slotkeeper config check` takes the same options, checks them and prints the result. Settings that change while the cluster runs are
+[cli.md](cli.md#input) has the syntax of sizes, durations, paths and log filters. `slotkeeper config check` takes the same options, checks them and prints the result. Settings that change while the cluster runs are
 in [settings.md](settings.md).
 
 The file can also have a table `[providers.NAME]` for each provider of pools. These tables have no flags or variables, and
-[providers.md](providers.md#providers) lists their keys. [store.md](store.md#set-up) has the options `store`, `store_size` and `store_retention`.
-The keys `notify_url`, `notify_secret_file` and `notify_command` name the [receiver of notifications](notifications.md#setting-up-a-receiver). They have no flags or variables either.
+[pools.md](../operating/pools.md#providers) lists their keys. [store.md](../operating/store.md#set-up) has the options `store`, `store_size` and `store_retention`.
+The keys `notify_url`, `notify_secret_file` and `notify_command` name the [receiver of notifications](../guides/notifications.md#setting-up-a-receiver). They have no flags or variables either.
 
 ```toml
 data_dir = \"/var/lib/slotkeeper\"
@@ -60,10 +60,10 @@ fn the_configuration_reference_lists_every_option() {
         command.get_arguments().filter(|option| option.get_id() != "config").map(row).collect();
     let reference = format!("{INTRODUCTION}{rows}");
 
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/configuration.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/configuration.md");
     if std::env::var("SLOTKEEPER_REGENERATE").is_ok_and(|value| value == "1") {
         std::fs::write(path, &reference).unwrap();
     }
     let stored = std::fs::read_to_string(path).unwrap_or_default();
-    assert!(stored == reference, "docs/configuration.md is old; run tests/regenerate");
+    assert!(stored == reference, "docs/reference/configuration.md is old; run tests/regenerate");
 }

@@ -6,10 +6,20 @@ use std::path::{Path, PathBuf};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
+fn entries(folder: &Path) -> Vec<PathBuf> {
+    fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect()
+}
+
 /// The Markdown files directly in `folder`.
-fn pages(folder: &str) -> Vec<PathBuf> {
-    let files = fs::read_dir(Path::new(ROOT).join(folder)).unwrap().map(|entry| entry.unwrap().path());
-    files.filter(|file| file.extension().is_some_and(|extension| extension == "md")).collect()
+fn pages(folder: &Path) -> Vec<PathBuf> {
+    let is_page = |file: &PathBuf| file.extension().is_some_and(|extension| extension == "md");
+    entries(folder).into_iter().filter(is_page).collect()
+}
+
+/// The Markdown files in `folder` and in all folders below it.
+fn pages_below(folder: &Path) -> Vec<PathBuf> {
+    let folders = entries(folder).into_iter().filter(|entry| entry.is_dir());
+    folders.flat_map(|inner| pages_below(&inner)).chain(pages(folder)).collect()
 }
 
 /// The text of `page` outside code blocks.
@@ -35,8 +45,10 @@ fn anchors(page: &Path) -> BTreeSet<String> {
 
 #[test]
 fn every_link_leads_to_a_file_and_a_heading() {
+    let root = Path::new(ROOT);
+    let others = [".", "benches", "chaos", "tests"].into_iter().flat_map(|folder| pages(&root.join(folder)));
     let mut dead = Vec::new();
-    for page in [".", "docs", "docs/design", "docs/errors", "chaos"].into_iter().flat_map(pages) {
+    for page in others.chain(pages_below(&root.join("docs"))) {
         for link in links(&page) {
             let (file, anchor) = link.split_once('#').unwrap_or((&link, ""));
             let target = if file.is_empty() { page.clone() } else { page.with_file_name(file) };
@@ -55,8 +67,8 @@ fn the_readme_leads_to_every_page() {
 
     let summary = root.join("docs/SUMMARY.md");
     let linked: Vec<PathBuf> = links(&summary).iter().map(|link| summary.with_file_name(link)).collect();
-    let is_missing = |page: &PathBuf| *page != summary && !linked.contains(page);
-    let all = ["docs", "docs/design"].into_iter().flat_map(pages);
-    let missing: Vec<PathBuf> = all.filter(is_missing).collect();
+    // A link to a folder stands for all its pages.
+    let is_missing = |page: &PathBuf| *page != summary && !linked.iter().any(|link| page.starts_with(link));
+    let missing: Vec<PathBuf> = pages_below(&root.join("docs")).into_iter().filter(is_missing).collect();
     assert!(missing.is_empty(), "add these to docs/SUMMARY.md: {missing:#?}");
 }

@@ -1,4 +1,4 @@
-//! `docs/cli-reference.md` is the help of every verb. `tests/regenerate` rewrites it.
+//! `docs/reference/commands.md` is the help of every verb. `tests/regenerate` rewrites it.
 
 use super::run::{program, run_command};
 
@@ -47,10 +47,10 @@ async fn the_reference_is_the_help_of_every_verb() {
     }
     assert!(reference.contains("## slotkeeper jobs put\n"), "the verbs were not found");
 
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/cli-reference.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/commands.md");
     if std::env::var("SLOTKEEPER_REGENERATE").is_ok_and(|value| value == "1") {
         std::fs::write(path, &reference).unwrap();
     }
     let stored = std::fs::read_to_string(path).unwrap_or_default();
-    assert!(stored == reference, "docs/cli-reference.md is old; run tests/regenerate");
+    assert!(stored == reference, "docs/reference/commands.md is old; run tests/regenerate");
 }

@@ -12,7 +12,7 @@ use crate::cluster::{Cluster, SETTLE, free_host};
 use crate::drill::{Drill, must};
 use crate::http::Caller;
 
-/// The exit status when an external cause prevents the start (`docs/operations.md`).
+/// The exit status when an external cause prevents the start (`docs/operating/troubleshooting.md`).
 const UNAVAILABLE: i32 = 3;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,4 @@
-//! An agent inside a program, as in `docs/agent.md`.
+//! An agent inside a program, as in `docs/operating/workers.md`.
 
 use std::sync::{Arc, Mutex};
 

@@ -1,4 +1,4 @@
-//! The client, as in `docs/library.md`, `docs/events.md` and `examples/client.rs`.
+//! The client, as in `docs/guides/frameworks.md`, `docs/reference/events.md` and `examples/client.rs`.
 
 use slotkeeper::api::ProblemCode;
 use slotkeeper::api::allocations::Release;

@@ -1,4 +1,4 @@
-//! A program's own provider and strategy, as in `docs/providers.md` and `examples/keep_together.rs`.
+//! A program's own provider and strategy, as in `docs/operating/pools.md` and `examples/keep_together.rs`.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;

@@ -128,7 +128,7 @@ fn a_hook_gets_the_gpus_of_its_slot_without_the_lists_of_the_agent() {
 #[test]
 fn the_file_for_two_teams_has_all_options_of_the_shipped_one() {
     let read = |path: &str| fs::read_to_string(format!("{}/{path}", env!("CARGO_MANIFEST_DIR"))).unwrap();
-    let manual = read("docs/security.md");
+    let manual = read("docs/operating/security.md");
     let recipe = manual.split_once("\n## Two teams on one fleet").unwrap().1;
     let shown: toml::Table =
         recipe.split("```").nth(3).unwrap().strip_prefix("toml").unwrap().parse().unwrap();

@@ -15,7 +15,7 @@ fn the_first_job_prints_what_it_shows() {
 
 #[test]
 fn the_sweep_prints_what_it_shows() {
-    follow(&page("docs/sweep.md"), &["--allow-commands"]);
+    follow(&page("docs/start/sweep.md"), &["--allow-commands"]);
 }
 
 #[test]

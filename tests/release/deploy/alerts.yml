@@ -151,7 +151,7 @@ tests:
           - exp_labels: {job: slotkeeper, severity: warning}
             exp_annotations:
               summary: slotkeeper answers 10% of its requests with 429.
-              runbook_url: docs/monitoring.md#slotkeeperoverloaded
+              runbook_url: docs/operating/monitoring.md#slotkeeperoverloaded
 
   - name: server errors count, and failed probes do not
     interval: 1m

@@ -1,4 +1,4 @@
-"""The cluster of docker-compose.yml, as docs/deploying.md starts it."""
+"""The cluster of docker-compose.yml, as docs/operating/deploying.md starts it."""
 
 import os
 import re

@@ -25,8 +25,8 @@ def test_the_alert_rules_pass_their_tests(prometheus_programs):
 def test_each_alert_has_a_runbook_entry_and_a_test():
     alerts = find_all("^ *- alert: (.*)", RULES)
 
-    assert find_all("^### (.*)", "docs/monitoring.md") == alerts
-    assert find_all("^ *runbook_url: docs/monitoring.md#(.*)", RULES) == [alert.lower() for alert in alerts]
+    assert find_all("^### (.*)", "docs/operating/monitoring.md") == alerts
+    assert find_all("^ *runbook_url: docs/operating/monitoring.md#(.*)", RULES) == [alert.lower() for alert in alerts]
     assert set(alerts) <= set(find_all('alertname="(.*?)"', RULE_TESTS))
 
 

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 #
-# Sourced on the test host: the steps of docs/deploying.md with your own certificates, for one server on loopback.
+# Sourced on the test host: the steps of docs/operating/deploying.md with your own certificates, for one server on loopback.
 
 # shellcheck source=tests/release/host/lib.sh
 . ./lib.sh

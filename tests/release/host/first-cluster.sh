@@ -2,7 +2,7 @@
 # The scripts in single quotes run in slots, and `check` calls the functions.
 # shellcheck disable=SC2016,SC2317
 #
-# Runs on the test host: the commands of docs/first-cluster.md on five machines, and then those of docs/first-job.md.
+# Runs on the test host: the commands of docs/start/first-cluster.md on five machines, and then those of docs/start/first-job.md.
 # The people are on the host itself, and the servers share no folder. The exit status is the number of wrong results.
 
 # shellcheck source=tests/release/host/lib.sh

@@ -1,4 +1,4 @@
-"""Upgrades a cluster from the last release to this tree, by the steps of docs/upgrading.md.
+"""Upgrades a cluster from the last release to this tree, by the steps of docs/operating/upgrading.md.
 
 An unfinalized cluster starts below the feature level of the last release, and its first new leader must raise it to that level.
 

@@ -1,6 +1,6 @@
 """An upgrade of servers, agents and the plug-in under a running Flink application and a running batch.
 
-The cluster is set up as in docs/first-cluster.md, with a store. No step may restart a process, and after each step every login
+The cluster is that of docs/start/first-cluster.md, with a store. No step may restart a process, and after each step every login
 must have its rights, and the history must be unchanged. Then new Flink processes must resume from the checkpoints of old ones.
 Each task must run once, and all output must be exact.
 """

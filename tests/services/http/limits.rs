@@ -250,7 +250,7 @@ async fn until_it_says(cluster: &Cluster, line: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_with_more_to_do_than_it_can_turns_wishes_for_slots_away_and_nothing_else() {
-    /// As `docs/operations.md` says.
+    /// As `docs/operating/troubleshooting.md` says.
     const IN_PROGRESS_MAX: usize = 1_024;
     const MORE: usize = 20;
     let options = HttpOptions { streams_max: 4_096, ..HttpOptions::default() };

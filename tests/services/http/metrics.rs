@@ -1,4 +1,5 @@
-//! Tests of `/metrics`, and the generator of `docs/metrics.md`. `tests/regenerate` rewrites that file.
+//! Tests of `/metrics`, and the generator of `docs/reference/metrics.md`. `tests/regenerate` rewrites that
+//! file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +17,7 @@ const INTRODUCTION: &str = "\
 Each server serves its own metrics at `GET /metrics`, in the Prometheus text format. Scrape all servers. Counters start at 0 when
 the server starts. Metrics of the state describe the replica's own copy, so aggregate them with `max`, not `sum`.
 
-[monitoring.md](monitoring.md) has the alerts. A family by peer, pool, limit or Flink cluster has series only while one exists, and
+[monitoring.md](../operating/monitoring.md) has the alerts. A family by peer, pool, limit or Flink cluster has series only while one exists, and
 `slotkeeper_tls_certificate_expiry_timestamp_seconds` exists only with TLS. The `flink_jobmanager_` metrics have Flink's names, but count Slotkeeper's workers, slots and jobs.
 
 ## All metrics
@@ -76,13 +77,13 @@ async fn the_reference_lists_what_a_server_exposes() {
         let labels: Vec<String> = labels.iter().map(|label| format!("`{label}`")).collect();
         reference.push_str(&format!("| `{name}` | {kind} | {} | {help} |\n", labels.join(", ")));
     }
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/metrics.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/metrics.md");
     if std::env::var("SLOTKEEPER_REGENERATE").is_ok_and(|value| value == "1") {
         std::fs::write(path, &reference).unwrap();
     }
     assert!(
         std::fs::read_to_string(path).unwrap() == reference,
-        "docs/metrics.md is old; run tests/regenerate"
+        "docs/reference/metrics.md is old; run tests/regenerate"
     );
 }
 

@@ -1,4 +1,4 @@
-//! `docs/settings.md` lists every replicated setting. `tests/regenerate` rewrites it.
+//! `docs/reference/settings.md` lists every replicated setting. `tests/regenerate` rewrites it.
 
 use serde_json::Value;
 use slotkeeper::api::settings::Settings;
@@ -19,7 +19,7 @@ slotkeeper settings set heartbeat_timeout=10s preemption=on
 ```
 
 The API is `GET` and `PATCH /v1/settings`. Its `null` is `none` on the command line. For advice, see
-[failure detection](operations.md#tuning-failure-detection) and [scheduling](scheduling.md#settings).
+[failure detection](../operating/troubleshooting.md#tuning-failure-detection) and [scheduling](../operating/queues.md#settings).
 
 | Setting | Default | Range | Meaning |
 |---|---|---|---|
@@ -40,10 +40,10 @@ async fn the_reference_lists_every_setting() {
         let meaning = schemas[name]["description"].as_str().unwrap().replace('\n', " ");
         reference.push_str(&format!("| `{name}` | `{default}` | {range} | {meaning} |\n"));
     }
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/settings.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/settings.md");
     if std::env::var("SLOTKEEPER_REGENERATE").is_ok_and(|value| value == "1") {
         std::fs::write(path, &reference).unwrap();
     }
     let stored = std::fs::read_to_string(path).unwrap();
-    assert!(stored == reference, "docs/settings.md is old; run tests/regenerate");
+    assert!(stored == reference, "docs/reference/settings.md is old; run tests/regenerate");
 }

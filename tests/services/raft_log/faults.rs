@@ -2,7 +2,8 @@
 //!
 //! A fault is a flipped bit, zeroed pages, a truncation, a misplaced page or a stale page, in sled's files,
 //! the checkpoint, a snapshot or the identity. A child process then opens the directory. It must find
-//! everything or report the loss, never panic, and map the error to the exit status in `docs/operations.md`.
+//! everything or report the loss, never panic, and map the error to the exit status in
+//! `docs/operating/troubleshooting.md`.
 //!
 //! `SLOTKEEPER_STORAGE_FAULTS` sets the number of faults. The test prints a table of outcomes.
 

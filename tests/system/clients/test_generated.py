@@ -1,4 +1,4 @@
-"""Generates four clients with the commands of docs/api.md, and calls a cluster through each of them."""
+"""Generates four clients with the commands of docs/reference/http.md, and calls a cluster through each of them."""
 
 import functools
 import hashlib
@@ -47,7 +47,7 @@ DECODING_LANGUAGES = ["Go", "Java", "Python"]
 
 
 def commands_of_the_manual(introduction):
-    section = (TOP / "docs/api.md").read_text().split("\n## Generating a client\n")[1].split("\n## ")[0]
+    section = (TOP / "docs/reference/http.md").read_text().split("\n## Generating a client\n")[1].split("\n## ")[0]
     return re.search(f"{introduction}.*?```sh\n(.*?)```", section, re.S)[1]
 
 

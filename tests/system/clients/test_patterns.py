@@ -13,7 +13,7 @@ const pairs = JSON.parse(require("node:fs").readFileSync(0, "utf8"));
 console.log(JSON.stringify(pairs.map(([pattern, text]) => new RegExp(pattern, process.argv[1]).test(text))));
 """
 
-# Every form of a duration, which docs/input.md describes.
+# Every form of a duration, which docs/reference/cli.md describes.
 DURATIONS = ["0", "30s", "1h 30MIN", "PT30S", "pt1.5h", "P1W2D", "P1DT2H", "01:30:00", "2-12"]
 NO_DURATIONS = ["", "30", "PT", "PT30S]", "P1X", "soon"]
 

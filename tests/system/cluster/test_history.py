@@ -79,7 +79,7 @@ def test_history_gives_the_same_answers_from_memory_and_from_the_store(lab, duck
     for words in (["jobs", "delete", "1"], ["jobs", "retry", "2"], ["submit", "1", "--", "true"]):
         assert stranger.run(*words).returncode != 0 and colleague.run(*words).returncode != 0, words
 
-    query = re.search(r"```sql\n(.*?)```", (TOP / "docs/store.md").read_text(), re.S)[1]
+    query = re.search(r"```sql\n(.*?)```", (TOP / "docs/operating/store.md").read_text(), re.S)[1]
     folder = next(lab.folder.glob("store/**/history")).parent
     rows = json.loads(subprocess.check_output(["duckdb", "-json", "-c", query], cwd=folder))
     assert {tuple(row.values()) for row in rows} == {("team", state, 1) for state in ("succeeded", "failed", "cancelled")}, rows

@@ -122,7 +122,7 @@ def test_people_who_are_disabled_lose_all_that_acts_for_them(sandbox):
 
 def start_haproxy(fleet, address):
     """With the manual's configuration. Returns its idle timeout in seconds."""
-    text = re.search("```haproxy\n(.*?)```", (TOP / "docs/security.md").read_text(), re.S)[1]
+    text = re.search("```haproxy\n(.*?)```", (TOP / "docs/operating/security.md").read_text(), re.S)[1]
     text = text.replace("bind :7400", f"bind {address}").replace("/etc/haproxy/slotkeeper-ca.pem", str(fleet.ca))
     for number, server in enumerate(fleet.servers, 1):
         text = text.replace(f"10.0.0.{number}:7400", server)

@@ -1,4 +1,4 @@
-"""The tests of people, and of docs/permissions.md."""
+"""The tests of users, and of the roles of each route in tests/drills/roles.txt."""
 
 import base64
 import contextlib
@@ -97,7 +97,8 @@ def publish_state(client):
 
 def permissions():
     """The letters of each route."""
-    rows = [row.split(maxsplit=1) for row in (TOP / "docs/permissions.md").read_text().split("```")[1].splitlines() if " " in row]
+    lines = (TOP / "tests/drills/roles.txt").read_text().splitlines()
+    rows = [line.split(maxsplit=1) for line in lines if " " in line and not line.startswith("#")]
     pairs = [(route.strip(), letters) for letters, routes in rows for route in routes.split(";")]
     assert len(dict(pairs)) == len(pairs), "a route is listed twice"
     return dict(pairs)

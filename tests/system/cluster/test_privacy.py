@@ -1,4 +1,4 @@
-"""With default settings, nobody finds a marker that docs/permissions.md hides from them."""
+"""With default settings, nobody finds a marker that docs/operating/security.md hides from them."""
 
 import itertools
 import json

@@ -1,4 +1,4 @@
-"""Runs the same work directly or under Podman, and as a job. docs/batch.md and containers.md list what may differ."""
+"""Runs the same work directly or under Podman, and as a job. docs/guides/batch.md and containers.md list what may differ."""
 
 import os
 import subprocess

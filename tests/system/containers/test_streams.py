@@ -114,7 +114,7 @@ def pytorch_image(lab):
 def test_the_notebook_of_the_manual_runs_pytorch_with_loader_workers_on_a_share_of_a_gpu(lab, notebook):
     lab.agent(**gpus(lab))
     image = pytorch_image(lab)
-    page = (TOP / "docs/containers.md").read_text().split("## A notebook")[1].split("```")[1]
+    page = (TOP / "docs/guides/containers.md").read_text().split("## A notebook")[1].split("```")[1]
     page = re.sub(r"--image \S+", f"--image {image}", page.replace("\\\n", "")).replace("$HOME", str(lab.folder))
     subprocess.run(["sh", "-ec", page.split("slotkeeper submit")[0].removeprefix("sh")], check=True)
     token = (lab.folder / "jupyter.token").read_text().strip()

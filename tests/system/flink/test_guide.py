@@ -1,4 +1,4 @@
-"""Runs the `console` blocks of docs/first-flink-application.md against `slotkeeper dev`, and checks their output."""
+"""Runs the `console` blocks of docs/start/first-flink-application.md against `slotkeeper dev`, and checks their output."""
 
 import os
 import re
@@ -39,7 +39,7 @@ def test_the_guide_prints_what_it_shows(sandbox, flink):
         "FLINK_HOME": flink.download,
         "SLOTKEEPER_SERVERS": ",".join(dev.servers),
     }
-    follow("first-flink-application.md", top, variables)
+    follow("start/first-flink-application.md", top, variables)
 
 
 def follow(page, top, variables):

@@ -59,7 +59,7 @@ def check_ports_need_the_key(fleet: FlinkFleet, cluster: Launched, other_key: st
 
 
 def guide_fleet(sandbox: Sandbox, flink: Flink) -> FlinkFleet:
-    """The cluster of docs/first-cluster.md. Each owner's work has a Unix user of its own."""
+    """The cluster of docs/start/first-cluster.md. Each owner's work has a Unix user of its own."""
     # The download may be in a home directory that these users cannot enter.
     home = shutil.copytree(flink.home, sandbox.folder / "flink", ignore=shutil.ignore_patterns("opt"))
     fleet = FlinkFleet(sandbox, home)

@@ -1,4 +1,4 @@
-"""Runs "Two teams on one fleet" of docs/security.md, and then the Flink chapter's steps as a tenant. Needs root."""
+"""Runs "Two teams on one fleet" of docs/operating/security.md, and then the Flink chapter's steps as a tenant. Needs root."""
 
 import os
 import pwd
@@ -26,7 +26,7 @@ def type_in(caller, block, folder):
 
 def follow_the_recipe(sandbox, flink):
     """Returns the fleet, and a client for each team."""
-    recipe = (TOP / "docs/security.md").read_text().split("\n## Two teams on one fleet")[1].split("\n## ")[0]
+    recipe = (TOP / "docs/operating/security.md").read_text().split("\n## Two teams on one fleet")[1].split("\n## ")[0]
     for team, user in USERS.items():
         recipe = recipe.replace(f"team-{team}", user)
     of_admin, config, of_red = (block.partition("\n")[2] for block in recipe.split("```")[1::2])

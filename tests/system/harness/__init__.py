@@ -1,6 +1,6 @@
 """Starts real servers, agents and `dev` for all Python tests, scenarios and benchmarks. Put tests/system on Python's path.
 
-A `Fleet` is set up as in docs/first-cluster.md, unless its caller asks for less:
+A `Fleet` is set up as in docs/start/first-cluster.md, unless its caller asks for less:
 
     with Sandbox() as sandbox:
         fleet = Fleet(sandbox)

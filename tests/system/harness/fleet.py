@@ -28,7 +28,7 @@ class WorkUsers(enum.Enum):
 
 
 class Security(enum.Enum):
-    INVITATIONS = "TLS and tokens from `server --init`, invitations and logins, as in docs/first-cluster.md"
+    INVITATIONS = "TLS and tokens from `server --init`, invitations and logins, as in docs/start/first-cluster.md"
     FILES = "TLS and tokens from the operator's own files"
     TOKENS_ONLY = "tokens without TLS"
     NONE = "neither TLS nor tokens"

@@ -1,4 +1,4 @@
-"""A cluster and a realm that are set up with the settings of docs/sso.md."""
+"""A cluster and a realm that are set up with the settings of docs/operating/sso.md."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from urllib.error import HTTPError
 from counterparts.keycloak import Keycloak, Realm
 from harness import PATIENCE_SECONDS, TOP, Fleet, Person, Slotkeeper, http, wait_for
 
-MANUAL = (TOP / "docs/sso.md").read_text()
+MANUAL = (TOP / "docs/operating/sso.md").read_text()
 CLIENT = json.loads(re.search(r"```json\n(.*?)```", MANUAL, re.DOTALL)[1])
 SET_COMMAND = shlex.split(re.search(r"^slotkeeper (sso set .*?[^\\])$", MANUAL, re.DOTALL | re.MULTILINE)[1].replace("\\\n", ""))
 

@@ -1,4 +1,4 @@
-"""Stand-ins for Okta, GitLab, Google and Entra ID, with the options of the table in docs/sso.md."""
+"""Stand-ins for Okta, GitLab, Google and Entra ID, with the options of the table in docs/operating/sso.md."""
 
 import re
 import shlex

@@ -113,7 +113,7 @@ def test_the_guide_to_fraud_detection_prints_what_it_shows(sandbox: Sandbox) -> 
     sandbox.start("example", ["examples/fraud/run"], cwd=top, env=variables)
     for text in ("accepted", "ALERT"):
         sandbox.wait_until_ready("example", lambda text=text: text in (sandbox.folder / "example.log").read_text())
-    follow("flink-production.md", top, variables)
+    follow("flink/production.md", top, variables)
 
     # Every hundredth payment is a fraud.
     payments = [int(number) for number in re.findall(r"payment (\d+)", (top / "target/fraud/alerts.log").read_text())]

@@ -77,8 +77,8 @@ class Team:
 
 
 def from_manual(heading, language, replacements):
-    """The block of a recipe in docs/notifications.md, with the test's own paths and addresses."""
-    section = (TOP / "docs/notifications.md").read_text().split(f"\n## {heading}\n")[1]
+    """The block of a recipe in docs/guides/notifications.md, with the test's own paths and addresses."""
+    section = (TOP / "docs/guides/notifications.md").read_text().split(f"\n## {heading}\n")[1]
     block = re.search(f"```{language}\n(.*?)```", section, re.DOTALL)[1]
     for old, new in replacements.items():
         assert old in block, f"the recipe lacks {old}"

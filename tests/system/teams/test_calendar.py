@@ -1,6 +1,6 @@
 """The dates of schedules beside those of `systemd-analyze calendar`, over both changes of summer time.
 
-docs/schedules.md names two cases in which they differ on purpose. `documented_additions` has the dates of exactly those cases.
+docs/guides/schedules.md names two cases in which they differ on purpose. `documented_additions` has the dates of those cases.
 All dates are seconds since the Unix epoch.
 """
 

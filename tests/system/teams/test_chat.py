@@ -1,4 +1,4 @@
-"""The chat recipe of docs/notifications.md, with a mock of the chat's webhook."""
+"""The chat recipe of docs/guides/notifications.md, with a mock of the chat's webhook."""
 
 import hmac
 import json

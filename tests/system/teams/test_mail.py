@@ -1,4 +1,4 @@
-"""The mail recipe of docs/notifications.md, with a real SMTP server, and `sbatch --mail-type`."""
+"""The mail recipe of docs/guides/notifications.md, with a real SMTP server, and `sbatch --mail-type`."""
 
 import contextlib
 import email

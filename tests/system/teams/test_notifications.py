@@ -37,7 +37,7 @@ def test_a_batch_sends_one_message_with_the_members_of_the_manual(team, receiver
     team.wait_until_delivered()
 
     (message,) = receiver.messages_of("sweep")
-    section = (TOP / "docs/notifications.md").read_text().split("## The message")[1].split("\n## ")[0]
+    section = (TOP / "docs/guides/notifications.md").read_text().split("## The message")[1].split("\n## ")[0]
     example = json.loads(section.split("```")[1].removeprefix("json"))
     assert set(message) == set(re.findall(r"^\| `(\w+)` \|", section, re.MULTILINE))
     own = {"job_id": "sweep", "tasks": 20, "succeeded": 18, "text": "Job sweep has failed: 18 of 20 tasks succeeded"}

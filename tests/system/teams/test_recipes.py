@@ -1,4 +1,4 @@
-"""Runs the recipes of docs/recipes.md with the real packages, on the guide's cluster with workers on two machines."""
+"""Runs the recipes of docs/guides/training.md with the real packages, on the guide's cluster with workers on two machines."""
 
 import contextlib
 import re
@@ -11,11 +11,11 @@ from harness.suites import tool
 
 from .team import SERVER_KEYS, SETTINGS
 
-PAGE = (TOP / "docs/recipes.md").read_text()
+PAGE = (TOP / "docs/guides/training.md").read_text()
 VERSIONS = {"distributed": "2027.1.0", "cryptography": "51.0.1", "ray": "2.61.0", "pyspark": "4.3.0"}
 VERSIONS |= {"optuna": "5.1.0", "apache-airflow": "3.4.1"}
 MACHINES = {"east": "10.78.0.1", "west": "10.78.0.2"}
-# Spark needs a name for its user. This is the step of docs/agent.md, in a /run of the machine's own.
+# Spark needs a name for its user. This is the step of docs/operating/workers.md, in a /run of the machine's own.
 NAME_USERS = 'mount -t tmpfs none /run; ln -s "$0/users" /run/userdb; exec "$@"'
 
 # A computation calls `hold()` to say that it has begun, and to wait until the test lets it go on.

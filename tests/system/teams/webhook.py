@@ -12,7 +12,7 @@ from harness import PATIENCE_SECONDS, free_ports, wait_for
 
 
 class Webhook:
-    """With a `secret`, it refuses a request whose signature is not as docs/notifications.md describes it."""
+    """With a `secret`, it refuses a request whose signature is not as docs/guides/notifications.md describes it."""
 
     def __init__(self, secret=None):
         self.secret = secret

@@ -1,4 +1,4 @@
-"""No test: opens a user's shell beside a running cluster, for the commands of docs/yarn.md.
+"""No test: opens a user's shell beside a running cluster, for the commands of docs/operating/yarn.md.
 
 tests/run system/yarn/shell.py --capture=no
 """

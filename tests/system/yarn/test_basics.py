@@ -16,7 +16,7 @@ from harness import PATIENCE_SECONDS, TOP, make_opener, wait_for
 
 from .deployment import CONTAINER_USER, MEMORY_CHECKS, USER, Deployment, assert_refused, unix_time
 
-GUIDE = (TOP / "docs/yarn.md").read_text()
+GUIDE = (TOP / "docs/operating/yarn.md").read_text()
 
 
 def start_cluster(sandbox) -> Deployment:

@@ -1,6 +1,7 @@
 //! The `flink` launcher: runs JobManagers and TaskManagers from a Flink installation on this machine.
 //!
-//! `plugin` builds the Java plug-in, whose sources are part of this program. `docs/flink.md` is the manual.
+//! `plugin` builds the Java plug-in, whose sources are part of this program. `docs/flink/applications.md` is
+//! the manual.
 
 pub(crate) mod plugin;
 

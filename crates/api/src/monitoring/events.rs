@@ -1,4 +1,4 @@
-//! JSON types of the event stream. `docs/events.md` lists the kinds and their members.
+//! JSON types of the event stream. `docs/reference/events.md` lists the kinds and their members.
 
 use std::collections::BTreeMap;
 use std::fmt;

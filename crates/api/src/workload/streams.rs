@@ -1,7 +1,7 @@
 //! The streams of `exec` and `port-forward`: their requests and their frames.
 //!
 //! After the HTTP upgrade, each frame is a length of four bytes, big-endian, a byte for its kind, and its
-//! content. Servers pass frames on unread. `docs/stream-protocol.md` is the reference.
+//! content. Servers pass frames on unread. `docs/reference/http.md` is the reference.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};

@@ -7,7 +7,7 @@
 //! - A measured request does only what a real client would do.
 //!
 //! `setup` and `fleet` prepare the cluster, `load` runs each `caller` through a `workload`, and `tally` and
-//! `report` produce the results. `docs/performance.md` explains the output.
+//! `report` produce the results. `docs/reference/performance.md` explains the output.
 
 mod caller;
 mod fleet;

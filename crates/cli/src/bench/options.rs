@@ -11,7 +11,7 @@ use crate::failure::Failure;
 #[command(
     name = "bench",
     after_help = "Creates TaskManagers and jobs named `bench-*`, and removes them at the end. \
-                  They share slots with real ones, so it asks before it measures a cluster that is in use. See docs/performance.md."
+                  They share slots with real ones, so it asks before it measures a cluster that is in use. See docs/reference/performance.md."
 )]
 pub(crate) struct BenchOptions {
     /// Workload to run

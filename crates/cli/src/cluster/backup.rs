@@ -190,7 +190,7 @@ pub(crate) fn restore(options: &RestoreOptions, printer: Printer) -> Result<(), 
     printer
         .talk(&format!("next: run `slotkeeper server --data-dir {directory} --api-addr {api} --peer-addr {peer}` with your TLS and token options"));
     printer.talk(
-        "a cluster from `--init` first needs its CA instead: see \"Restoring the CA\" in docs/security.md",
+        "a cluster from `--init` first needs its CA instead: see \"Restoring the CA\" in docs/operating/security.md",
     );
     Ok(())
 }

@@ -316,7 +316,7 @@ pub(super) fn invalid(name: &str, value: &str) -> Failure {
 
 pub(super) fn unsupported(what: &str) -> Failure {
     let refusal = super::refused(format!("Slotkeeper does not support {}", printable(what)));
-    Failure { kind: FailureKind::Unsupported, ..refusal }.with_hint("docs/slurm.md lists what works")
+    Failure { kind: FailureKind::Unsupported, ..refusal }.with_hint("docs/guides/slurm.md lists what works")
 }
 
 #[cfg(test)]

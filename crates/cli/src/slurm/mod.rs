@@ -158,7 +158,7 @@ fn grammar_of(name: &str) -> &'static getopt::Grammar {
 
 fn help(name: &str) -> String {
     let listed = grammar_of(name).describe();
-    format!("{name}: Slurm's command, on Slotkeeper. docs/slurm.md has the differences.\n\n{listed}")
+    format!("{name}: Slurm's command, on Slotkeeper. docs/guides/slurm.md has the differences.\n\n{listed}")
 }
 
 /// The connection, made at its first use. Most steps need none.
@@ -234,7 +234,7 @@ mod tests {
 
     #[test]
     fn the_manual_names_every_option() {
-        let manual = include_str!("../../../../docs/slurm.md");
+        let manual = include_str!("../../../../docs/guides/slurm.md");
         let words: Vec<_> =
             manual.split(|letter: char| !(letter.is_alphanumeric() || letter == '-')).collect();
         let options = COMMANDS.iter().flat_map(|name| grammar_of(name).names());

@@ -146,11 +146,11 @@ impl Security {
         let mut alarms = Vec::new();
 
         if self.is_open_to_network() {
-            let detail = "any client that reaches this server can delete jobs and start work; set `--auth required` (docs/security.md)";
+            let detail = "any client that reaches this server can delete jobs and start work; set `--auth required` (docs/operating/security.md)";
             alarms.push(("no_authentication", detail.to_owned()));
         }
         if self.is_exposed && !self.tls.as_ref().is_some_and(|tls| tls.is_required()) {
-            let detail = "this server accepts plain text, so any host can read its traffic and act as a member; require TLS (docs/security.md)";
+            let detail = "this server accepts plain text, so any host can read its traffic and act as a member; require TLS (docs/operating/security.md)";
             alarms.push(("no_tls", detail.to_owned()));
         }
 

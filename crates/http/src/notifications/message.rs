@@ -1,4 +1,4 @@
-//! The JSON of a notification. `docs/notifications.md` lists its members.
+//! The JSON of a notification. `docs/guides/notifications.md` lists its members.
 
 use serde_json::{Value, json};
 use slotkeeper_api::access::hidden;

@@ -1,6 +1,6 @@
 //! The public form of each domain event: its kind, its job and its other members.
 //!
-//! Kinds and members are only added. `docs/events.md` lists them, and a test compares the kinds.
+//! Kinds and members are only added. `docs/reference/events.md` lists them, and a test compares the kinds.
 
 use serde_json::{Value, json};
 use slotkeeper_api::render;
@@ -148,9 +148,12 @@ mod tests {
 
     #[test]
     fn the_manual_lists_every_kind() {
-        let manual = include_str!("../../../../docs/events.md");
+        let manual = include_str!("../../../../docs/reference/events.md");
         for kind in KINDS {
-            assert!(manual.contains(&format!("| `{kind}` |")), "docs/events.md has no row for `{kind}`");
+            assert!(
+                manual.contains(&format!("| `{kind}` |")),
+                "docs/reference/events.md has no row for `{kind}`"
+            );
         }
     }
 }

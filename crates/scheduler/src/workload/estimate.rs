@@ -2,7 +2,7 @@
 //!
 //! The idea is fragmentation gradient descent (Weng et al., USENIX ATC 2023). The sum over all shapes is
 //! replaced by tables, so that the cost of a score does not depend on the number of shapes.
-//! `docs/scheduling.md` describes the terms.
+//! `docs/operating/queues.md` describes the terms.
 
 #![allow(clippy::cast_precision_loss, reason = "estimates only rank")]
 

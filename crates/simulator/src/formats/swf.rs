@@ -23,7 +23,7 @@ pub(super) fn check_format(text: &str) -> Result<(), ReadError> {
     }
     Err(at(number)(format!(
         "{} is in no known format; a trace is Standard Workload Format, openb CSV with a column `cpu_milli`, or \
-         JSON Lines (docs/simulator.md)",
+         JSON Lines (docs/operating/simulator.md)",
         quoted(line)
     )))
 }

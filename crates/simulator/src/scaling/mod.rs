@@ -1,6 +1,6 @@
 //! Thresholds for a pool: planned from a `model` of its `demand`, or learned by the `advisor` in replays.
 //!
-//! Both only return a [`Proposal`]. `docs/simulator.md` is the reference.
+//! Both only return a [`Proposal`]. `docs/operating/simulator.md` is the reference.
 
 mod advisor;
 mod demand;

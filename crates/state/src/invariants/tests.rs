@@ -165,10 +165,10 @@ fn the_numbers_are_in_order_and_the_names_differ() {
 
 #[test]
 fn the_page_of_the_invariants_names_all_of_them() {
-    let page = include_str!("../../../../docs/invariants.md");
+    let page = include_str!("../../../../docs/design/invariants.md");
     for Invariant { number, name, description, .. } in super::INVARIANTS.iter() {
         let row = format!("| I{number} | {name} | {description} |");
-        assert!(page.contains(&row), "docs/invariants.md lacks the line\n{row}");
+        assert!(page.contains(&row), "docs/design/invariants.md lacks the line\n{row}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! The files of the history: gzipped JSON Lines, with one job a line (`docs/store.md`).
+//! The files of the history: gzipped JSON Lines, with one job a line (`docs/operating/store.md`).
 //!
 //! People and their tools read the named members. The servers read `record` alone.
 

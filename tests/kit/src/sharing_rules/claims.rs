@@ -1,7 +1,7 @@
 //! Which jobs may have a claim, a restart delay or a waiting request, as far as the log tells.
 //!
-//! The scheduler keeps these in memory (`docs/scheduling.md`, "Claims"). Each entry here lasts until its
-//! counterpart must have ended, and no longer, because the rules skip what an entry could explain.
+//! The scheduler keeps these in memory (`docs/operating/queues.md`, "Claims"). Each entry here lasts until
+//! its counterpart must have ended, and no longer, because the rules skip what an entry could explain.
 
 use std::collections::BTreeMap;
 

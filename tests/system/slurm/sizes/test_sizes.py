@@ -26,7 +26,7 @@ VALUES = {
     "cores-per-socket": [8],
     "exclusive": [""],
 }
-# A job's nodes have one size (docs/slurm.md), and no equal shares of these nodes have 40 CPUs.
+# A job's nodes have one size (docs/guides/slurm.md), and no equal shares of these nodes have 40 CPUs.
 NEEDS_UNEQUAL_NODES = "--ntasks=20 --cpus-per-task=2"
 TASK = "echo task $SLURMD_NODENAME $SLURM_CPUS_ON_NODE ${OMP_NUM_THREADS:-0} $CUDA_VISIBLE_DEVICES"
 SCRIPT = f"#!/bin/sh\necho script $SLURM_CPUS_ON_NODE ${{OMP_NUM_THREADS:-0}}; squeue -h -O tres-alloc:; srun sh -c '{TASK}'\n"

@@ -234,7 +234,7 @@ fn with_remedy(cause: String, apparmor_setting: Option<&str>) -> String {
     format!(
         "`kernel.apparmor_restrict_unprivileged_userns` is 1, so load the AppArmor profile `slotkeeper` and \
          install the current drop-in containers.conf, or start the agent with `aa-exec -p slotkeeper --` \
-         (docs/containers.md#ubuntu-and-apparmor): {cause}"
+         (docs/guides/containers.md#ubuntu-and-apparmor): {cause}"
     )
 }
 

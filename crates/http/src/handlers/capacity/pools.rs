@@ -119,7 +119,7 @@ fn missing_work_user(app: &App, provider: &Name) -> Option<String> {
         format!(
             "the workers of provider `{provider}` cannot switch users, so each job could read the secrets of all \
              other jobs there; to accept that, name the agents' own user in `SLOTKEEPER_WORK_USER` of the \
-             provider's `env`, which sets their `work_user`; or else run the agents as root (docs/providers.md)"
+             provider's `env`, which sets their `work_user`; or else run the agents as root (docs/operating/pools.md)"
         )
     })
 }

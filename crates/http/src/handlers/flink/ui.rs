@@ -34,7 +34,7 @@ struct JobManager {
 
 /// Opens one connection to the web UI and REST API of the leading JobManager, for its owner and operators.
 ///
-/// The request needs HTTP/1.1 and `Upgrade: slotkeeper-stream`. `docs/stream-protocol.md` has the frames,
+/// The request needs HTTP/1.1 and `Upgrade: slotkeeper-stream`. `docs/reference/http.md` has the frames,
 /// whose data is plain HTTP. The stream closes when that JobManager no longer leads.
 #[utoipa::path(post, path = "/v1/flink/{name}/ui", tag = "Flink",
     responses((status = 101, description = "The stream")))]

@@ -197,7 +197,7 @@ pub(crate) fn of_open_commands(app: &App) -> Option<Alarm> {
     let detail = format!(
         "any client that reaches this server can run any command on `{id}`, and read and change what its work can, \
          because this server needs no token and that agent has a launcher with `any_command`; secure the cluster \
-         (docs/first-cluster.md), or listen on loopback only"
+         (docs/start/first-cluster.md), or listen on loopback only"
     );
     Some(Alarm { code: "any_command_without_authentication".to_owned(), detail })
 }

@@ -34,7 +34,7 @@ const CHECKS_WITHOUT_LEADER_MAX: u32 = 120;
 
 /// Runs a command in a slot of the job, as its user and within its limits.
 ///
-/// The request needs HTTP/1.1 and `Upgrade: slotkeeper-stream`. `docs/stream-protocol.md` has the frames.
+/// The request needs HTTP/1.1 and `Upgrade: slotkeeper-stream`. `docs/reference/http.md` has the frames.
 #[utoipa::path(post, path = "/v1/jobs/{job_id}/exec", tag = "Jobs", request_body = ExecRequest,
     responses((status = 101, description = "The stream")))]
 pub(crate) async fn exec(
@@ -64,7 +64,7 @@ pub(crate) async fn exec(
 
 /// Opens one TCP connection to a port on the loopback address of the job's machine.
 ///
-/// The request needs HTTP/1.1 and `Upgrade: slotkeeper-stream`. `docs/stream-protocol.md` has the frames.
+/// The request needs HTTP/1.1 and `Upgrade: slotkeeper-stream`. `docs/reference/http.md` has the frames.
 #[utoipa::path(post, path = "/v1/jobs/{job_id}/port-forward", tag = "Jobs", request_body = ForwardRequest,
     responses((status = 101, description = "The stream")))]
 pub(crate) async fn port_forward(

@@ -28,7 +28,7 @@ import javax.net.ssl.KeyManagerFactory;
 import javax.net.ssl.SSLContext;
 import org.apache.commons.io.FileUtils;
 
-/** Serves the three calls of the provider {@code webhook} over TLS. {@code docs/providers.md} has the protocol. */
+/** Serves the three calls of the provider {@code webhook} over TLS. {@code docs/operating/pools.md} has the protocol. */
 final class Receiver {
     private static final int BODY_BYTES_MAX = 256 << 10;
     private static final long CLOCK_SKEW_SECONDS = 300;

@@ -10,7 +10,7 @@ import org.apache.flink.configuration.HighAvailabilityOptions;
 import org.apache.flink.configuration.IllegalConfigurationException;
 import org.apache.flink.configuration.JobManagerOptions;
 
-/** The plug-in's keys in Flink's configuration. {@code docs/flink-clusters.md} describes them. */
+/** The plug-in's keys in Flink's configuration. {@code docs/flink/clusters.md} describes them. */
 public final class Options {
     public static final ConfigOption<String> SERVERS =
             ConfigOptions.key("slotkeeper.servers").stringType().noDefaultValue();
