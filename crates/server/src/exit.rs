@@ -10,7 +10,7 @@
 //! | 3 | a port or the data directory is in use | yes, later |
 //! | 70 | a broken invariant: a panic or a dead task | yes; report it |
 //! | 74 | a disk operation failed or lost data | after checking the disk |
-//! | 75 | the data directory is untrustworthy or belongs to another server | no: see the troubleshooting page |
+//! | 75 | the data directory is untrustworthy or belongs to another server | no: see "Troubleshooting" |
 //! | 76 | this replica's state diverged from the cluster's | no: replace the member |
 //! | 77 | the data was written by a release that this one cannot read | no: use that release |
 
