@@ -55,8 +55,9 @@ pub use registry::Registry;
 pub use request::{Plan, SlotRequest};
 pub(crate) use sharing::Provision;
 pub use sharing::{
-    Advice, Cause, Certainty, Decision, ExpectedStart, Explanation, MissingSlots, Outlook, Question,
-    Scheduler, StartQuestion, Ticket, UnmetDemand, UnmetPart, VictimAnswer, VictimQuestion,
+    Advice, Cause, Certainty, Decision, ExpectedStart, Explanation, MissingSlots, Outlook, PlanAnswer,
+    PlanQuestion, Question, Scheduler, StartQuestion, Ticket, UnmetDemand, UnmetPart, VictimAnswer,
+    VictimQuestion,
 };
 pub use strategies::{
     AnyFit, BestFit, DotProduct, LeastFragmentation, LeastUtilization, MostUtilization, Optimal,

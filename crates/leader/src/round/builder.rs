@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use slotkeeper_scheduler::{Advice, Scheduler, Ticket, VictimAnswer};
+use slotkeeper_scheduler::{Advice, PlanAnswer, Scheduler, Ticket, VictimAnswer};
 use slotkeeper_state::figures::WaitingRequests;
 use slotkeeper_state::{
     Command, CowMap, JobId, LogicalTime, Outcome, Rejection, Reply, RequestKey, Step, TaskManager,
@@ -29,6 +29,8 @@ use slotkeeper_base::background;
 
 /// The number of decisions after which the loop yields to other tasks.
 const YIELD_AFTER: usize = 32;
+/// With fewer slots in the cluster, planning a reservation takes less time than making a copy for it.
+const PLANS_BESIDE_FROM_SLOTS: usize = 256;
 
 /// Decides the rounds of one session.
 pub(crate) struct BatchBuilder {
@@ -46,6 +48,8 @@ pub(crate) struct BatchBuilder {
     pub(crate) solving: Option<background::Working<Advice>>,
     /// The search for the victims of the last sweep.
     pub(crate) searching: Option<background::Working<VictimAnswer>>,
+    /// The planning of the reservations that are provisional.
+    pub(crate) planning: Option<background::Working<PlanAnswer>>,
     steps: usize,
 }
 
@@ -53,7 +57,7 @@ impl BatchBuilder {
     pub(crate) fn new(shared: Arc<Shared>, session: Arc<Session>, speculation: Speculation) -> Self {
         let scheduler = Scheduler::new(shared.deps.strategies.clone(), speculation.state())
             .with_solver()
-            .with_victim_questions();
+            .with_searches_beside(PLANS_BESIDE_FROM_SLOTS);
         let prune_at = shared.deps.clock.now();
         Self {
             shared,
@@ -66,6 +70,7 @@ impl BatchBuilder {
             prune_at,
             solving: None,
             searching: None,
+            planning: None,
             steps: 0,
         }
     }
@@ -127,7 +132,7 @@ impl BatchBuilder {
         self.note_start_failures(&draft);
         self.place(&mut draft, inbox, is_busy, watchdog).await?;
         self.ask_solver(&draft);
-        self.search_victims();
+        self.start_searches(&draft);
         self.publish_waiting_requests(self.scheduler.requested_slots_by_job().clone());
 
         self.shared.lacks_room_for_keys.store(!self.speculation.may_take_a_key(&draft), Ordering::Relaxed);

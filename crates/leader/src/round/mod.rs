@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, FutureExt};
-use slotkeeper_scheduler::{Advice, VictimAnswer};
+use slotkeeper_scheduler::{Advice, PlanAnswer, VictimAnswer};
 use tokio_util::sync::CancellationToken;
 
 use self::builder::BatchBuilder;
@@ -62,6 +62,8 @@ enum Wake {
     SolverDone(Option<Advice>),
     /// The same for the search for victims.
     SearchDone(Option<VictimAnswer>),
+    /// The same for the planning of reservations.
+    PlansDone(Option<PlanAnswer>),
     BarrierDone(Result<(), SubmitError>),
     SessionEnded(SessionEnd),
 }
@@ -134,6 +136,7 @@ impl SessionLoop {
                 result = wait_for_barrier(&mut barrier) => Wake::BarrierDone(result),
                 advice = wait_for_work(&mut self.builder.solving) => Wake::SolverDone(advice),
                 answer = wait_for_work(&mut self.builder.searching) => Wake::SearchDone(answer),
+                answer = wait_for_work(&mut self.builder.planning) => Wake::PlansDone(answer),
                 _ = ticks.tick() => Wake::Tick,
                 // A timer that is due during a pause would wake the loop again and again.
                 () = sleep(until_timer), if can_propose && pause.is_none() => Wake::Arrival,
@@ -178,6 +181,11 @@ impl SessionLoop {
             }
             Wake::SearchDone(answer) => {
                 self.builder.scheduler.note_victim_answer(answer.unwrap_or_default());
+                Ok(())
+            }
+            Wake::PlansDone(answer) => {
+                let state = self.builder.speculation.state();
+                self.builder.scheduler.note_plan_answer(state, answer.unwrap_or_default());
                 Ok(())
             }
             Wake::Tick | Wake::Arrival => Ok(()),

@@ -1,4 +1,4 @@
-//! The round loop's part in `optimal`, preemption and `defrag`. The searches run on other threads.
+//! The round loop's part in `optimal`, reservations, preemption and `defrag`. Other threads do the searches.
 
 use slotkeeper_base::logging;
 use slotkeeper_scheduler::solver::{QUESTION_TIME, TimedSolver};
@@ -22,10 +22,17 @@ impl BatchBuilder {
             .map(|question| background::run(move || question.answer(&TimedSolver::new(QUESTION_TIME))));
     }
 
-    /// Starts the search for victims, if a sweep has asked for one.
-    pub(crate) fn search_victims(&mut self) {
+    /// Starts the search for victims and the planning of reservations, if the pass has asked for them.
+    pub(crate) fn start_searches(&mut self, draft: &Draft) {
         if let Some(question) = self.scheduler.take_victim_question() {
             self.searching = Some(background::run(move || question.answer()));
+        }
+
+        let (failures, state) = (self.session.start_failures(), self.speculation.state());
+        if let Some(question) =
+            self.scheduler.take_plan_question(state, failures.avoidance(), draft.time(state))
+        {
+            self.planning = Some(background::run(move || question.answer()));
         }
     }
 

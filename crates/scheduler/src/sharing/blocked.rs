@@ -10,7 +10,7 @@ use super::claims::Basis;
 use super::demand::{Demand, Status, Ticket};
 use super::estimates::{Certainty, ESTIMATE_MIN_MS};
 use super::preemption::victims_for;
-use super::reservation::{Quota, Reservation, Scope, Start};
+use super::reservation::{Plan, Quota, Reservation, Scope, Start};
 use super::retry::Blocking;
 use super::{Decision, Inputs, Scheduler};
 use crate::blocklist::Reserved;
@@ -146,6 +146,7 @@ impl Scheduler {
         inputs: Inputs<'_>,
         ticket: Ticket,
         binding: &Binding,
+        answered: Option<(Scope, Plan)>,
         looks: &mut u32,
     ) -> Option<Decision> {
         let Inputs { state, now, .. } = inputs;
@@ -202,7 +203,7 @@ impl Scheduler {
             && !yields
             && binding.quota.is_none()
             && held.map_or_else(
-                || self.reserve_for(inputs, &demand, job, binding, is_new),
+                || self.reserve_for(inputs, (&demand, job), binding, answered, is_new),
                 |scope| matches!(scope, Scope::Fleet(_)),
             );
         self.block(inputs, ticket, Blocking { may_reserve, is_special: has_slots || delay.is_some() });
@@ -218,9 +219,9 @@ impl Scheduler {
     fn reserve_for(
         &mut self,
         inputs: Inputs<'_>,
-        demand: &Demand,
-        job: &Job,
+        (demand, job): (&Demand, &Job),
         binding: &Binding,
+        answered: Option<(Scope, Plan)>,
         is_new: bool,
     ) -> bool {
         let state = inputs.state;
@@ -237,22 +238,31 @@ impl Scheduler {
             return is_fleet;
         }
 
-        let parts = demand.parts(state, job, 1);
-        let no_quota = Queue::default();
-        let earlier = self.reserved(binding);
-        let placer = Placer { search_steps: 0, ..self.placer(inputs, &no_quota, &earlier) };
-        let mut plan = match &scope {
-            Scope::Quota(quota) => self.plan_quota(inputs, &placer, (demand, &parts), quota),
-            // Default slots can exceed a quota that `tightest_limit` takes to hold.
-            _ if placer.fits(&parts) => return false,
-            _ => self.plan_fleet(inputs, &placer, (demand, &parts)),
+        // Default slots can exceed a quota that `tightest_limit` takes to hold.
+        let fits_without_quota = || {
+            let (no_quota, earlier) = (Queue::default(), self.reserved(binding));
+            let placer = Placer { search_steps: 0, ..self.placer(inputs, &no_quota, &earlier) };
+            placer.fits(&demand.parts(state, job, 1))
         };
-        if !self.schedule_review(inputs, demand, plan.start) {
-            self.retries.without_start.insert(demand.ticket());
+        if is_fleet && fits_without_quota() {
             return false;
         }
-        // An owner who is at the limit has nothing left to withhold.
-        if is_of_owner(&scope) && plan.start.is_none() {
+
+        let mut plan = match answered {
+            Some((planned, plan)) if planned == scope => plan,
+            // The end of its provisional plan has woken it again, and nothing else has changed.
+            _ if self.planning.is_beside(state) && self.retries.without_start.contains(&demand.ticket()) => {
+                return false;
+            }
+            _ => self.plan_reservation(inputs, (demand, job), binding, &scope),
+        };
+        if plan.is_provisional {
+            self.planning.ask_for(demand.ticket());
+        } else if !self.schedule_review(inputs, demand, plan.start) {
+            self.retries.without_start.insert(demand.ticket());
+            return false;
+        } else if is_of_owner(&scope) && plan.start.is_none() {
+            // An owner who is at the limit has nothing left to withhold.
             return false;
         }
 

@@ -103,7 +103,7 @@ impl Class {
 /// The classes of one affinity in one leaf.
 #[derive(Debug, Clone)]
 pub(super) struct Group {
-    queue: QueueName,
+    pub(super) queue: QueueName,
     /// A search looks up many classes, and numbers are quicker to compare than keys.
     numbers: BTreeMap<Arc<ClassKey>, u64>,
     pub(super) classes: BTreeMap<u64, Class>,

@@ -80,6 +80,11 @@ pub(super) struct Progress {
 }
 
 impl Demand {
+    /// A demand that changes gets new needs, so they tell whether a result from a copy is still about it.
+    pub(super) fn has_needs(&self, needs: &Option<Arc<Needs>>) -> bool {
+        self.needs.as_ref().map(Arc::as_ptr) == needs.as_ref().map(Arc::as_ptr)
+    }
+
     pub(super) fn of_request(request: SlotRequest, revision: Revision, now: LogicalTime) -> Self {
         Self {
             job: request.job.clone(),

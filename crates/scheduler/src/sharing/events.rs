@@ -324,7 +324,10 @@ impl Scheduler {
             self.backlog.follow_owners(state, None);
 
             // Its time limit may have changed, and with it the start of a reservation.
-            let planned = self.reservations.iter().filter(|known| known.plan.start.is_some());
+            let planned = self
+                .reservations
+                .iter()
+                .filter(|known| known.plan.start.is_some() || known.plan.is_provisional);
             for holder in planned.map(|known| known.holder).collect::<Vec<_>>() {
                 self.reconsider(state, holder);
             }

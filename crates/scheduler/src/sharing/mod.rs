@@ -12,7 +12,7 @@
 //! 2. `pass` takes the first ready demand of the `tree`. `binding` says which room is kept from it.
 //! 3. If it does not fit, `blocked` sets it aside. It may get a `reservation`, or `preemption` may revoke
 //!    `victims` for it, whose room its entry in `claims` keeps. A reservation follows a `timeline` of the
-//!    ends that `estimates` expects.
+//!    ends that `estimates` expects. `victim_question` and `plan_question` search beside the pass.
 //! 4. It waits in one of the `classes`. After a change that can help it, `retry` makes it ready again. Freed
 //!    room does not wake all demand that fits: `pull` wakes the first for which there are `openings`.
 //!
@@ -40,6 +40,7 @@ mod optimal;
 mod outlook;
 mod pass;
 mod past_use;
+mod plan_question;
 mod preemption;
 mod provision;
 mod pull;
@@ -69,6 +70,7 @@ use self::optimal::Advising;
 pub use self::optimal::{Advice, Question};
 pub use self::outlook::{Outlook, UnmetDemand, UnmetPart};
 use self::past_use::PastUse;
+pub use self::plan_question::{PlanAnswer, PlanQuestion};
 use self::preemption::Preemptions;
 pub(crate) use self::provision::Provision;
 use self::requests::Requests;
@@ -114,6 +116,7 @@ pub struct Scheduler {
 
     // The room that is kept for waiting demand, and how more room is made.
     reservations: Vec<Reservation>,
+    planning: plan_question::Planning,
     /// Oldest first.
     claims: Vec<claims::Claim>,
     preemptions: Preemptions,
@@ -143,6 +146,7 @@ impl Scheduler {
             requests: Requests { first_revision: state.revision(), ..Requests::default() },
             past_use: PastUse::of(state),
             reservations: Vec::new(),
+            planning: Default::default(),
             claims: Vec::new(),
             preemptions: Preemptions::default(),
             searching: Default::default(),
@@ -158,6 +162,16 @@ impl Scheduler {
         };
         scheduler.restore(state);
         scheduler
+    }
+
+    /// Promises to answer each [`Scheduler::take_victim_question`] and [`Scheduler::take_plan_question`].
+    /// Otherwise the scheduler searches within [`Scheduler::next`]. It still plans reservations there while
+    /// the cluster holds fewer than `plans_from_slots` slots.
+    #[must_use]
+    pub fn with_searches_beside(mut self, plans_from_slots: usize) -> Self {
+        self.searching.is_beside = true;
+        self.planning.beside_from_slots = Some(plans_from_slots);
+        self
     }
 
     /// A copy that plans on another thread, and decides nothing. See [`Backlog::copy_for_forecast`].

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::claims::{Basis, Claim};
 use super::demand::{Ticket, gang_slots};
 use super::preemption::victims_for;
+use super::victims::Found;
 use super::{ABSENCE_MAX_MS, Decision, Inputs, Scheduler};
 use crate::blocklist::Reserved;
 use crate::forecast::{Unit, assume_ended, assume_granted};
@@ -110,6 +111,22 @@ impl Scheduler {
             &mut serving.future,
             serving.askers.into_iter().flat_map(|job| victims_for(inputs.state, job)),
         );
+        serving.future
+    }
+
+    /// `future` after the victims that were found for a demand have ended, and it has got its slots.
+    pub(super) fn after_found(
+        &self,
+        inputs: Inputs<'_>,
+        mut future: Forecast,
+        ticket: Ticket,
+        found: &Found,
+    ) -> Forecast {
+        assume_ended(&mut future, found.victims.iter().copied());
+        let claim =
+            Claim::new(ticket, Basis::Victims { is_restored: false }, found.slots, found.near.clone());
+        let mut serving = Serving { future, askers: BTreeSet::new() };
+        self.assume_served(inputs, &mut serving, &claim, &mut Vec::new());
         serving.future
     }
 

@@ -36,7 +36,7 @@ impl Offer {
     }
 
     /// Whether so much was freed that any class may fit.
-    fn is_large(&self) -> bool {
+    pub(super) fn is_large(&self) -> bool {
         self.freed.len() > COMPARED_MAX
     }
 

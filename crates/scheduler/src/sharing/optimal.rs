@@ -142,7 +142,7 @@ impl Scheduler {
         let Phase::Paused { is_asked: is_asked @ false, .. } = &mut self.advising.phase else { return None };
         *is_asked = true;
         self.advising.questions += 1;
-        let scheduler = Self { advising: Advising::default(), ..self.clone() };
+        let scheduler = Self { advising: Advising::default(), planning: Default::default(), ..self.clone() };
         Some(Question {
             number: self.advising.questions,
             scheduler,

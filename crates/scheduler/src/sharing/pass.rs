@@ -76,13 +76,21 @@ impl Scheduler {
                 return Some(answer);
             }
 
+            if self.pull_next(inputs) {
+                *looks -= u32::from(self.pulls.has_due());
+                continue;
+            }
+
             let Some(ticket) = self.next_to_try(inputs) else {
-                self.end_pulls(state);
+                if !self.end_pulls(state, looks) {
+                    continue;
+                }
                 self.retries.unfinished = None;
                 if self.ask_for_victims(inputs) || !self.retries.changes.is_empty() {
                     continue;
                 }
                 self.preemptions.end_pass();
+                self.planning.end_pass();
                 self.advising.end_pass(now);
                 self.is_idle = true;
                 break;
@@ -129,9 +137,7 @@ impl Scheduler {
             return Some(claim);
         }
 
-        // Demand without room must still be tried if it can revoke slots, or claim a starting worker.
-        let needs_free_room = !self.preemptions.is_sweeping() && self.starting.last_order.is_none();
-        while needs_free_room && !self.backlog.profiles.may_fit(inputs.state.indexes().capacity()) {
+        while !self.may_try_ready(inputs.state) {
             if !self.pull_past_ready(inputs) {
                 return self.requests.finals.first().copied();
             }
@@ -143,6 +149,14 @@ impl Scheduler {
             }
             (first, _) => Some(first),
         }
+    }
+
+    /// Demand without room must still be tried if it can revoke slots, claim a starting worker, or adopt a plan.
+    pub(super) fn may_try_ready(&mut self, state: &State) -> bool {
+        self.preemptions.is_sweeping()
+            || self.starting.last_order.is_some()
+            || self.planning.has_answers()
+            || self.backlog.profiles.may_fit(state.indexes().capacity())
     }
 
     /// Whether the first demand in the order is behind a reservation, so that the shortest may go before it.
@@ -184,6 +198,7 @@ impl Scheduler {
     /// Grants or answers one demand. Otherwise sets it aside, which may revoke slots for it.
     fn try_demand(&mut self, inputs: Inputs<'_>, ticket: Ticket, looks: &mut u32) -> Option<Decision> {
         let Inputs { state, now, .. } = inputs;
+        let answered = self.take_answered_plan(state, ticket);
         let demand = self.backlog.get(ticket).expect("a listed demand waits");
         let job = state.jobs().get(&demand.job).expect("a listed job runs");
 
@@ -236,7 +251,7 @@ impl Scheduler {
                 self.note_decision(inputs, ticket, &decision);
                 Some(decision)
             }
-            None => self.set_aside(inputs, ticket, &binding, looks),
+            None => self.set_aside(inputs, ticket, &binding, answered, looks),
         }
     }
 
@@ -253,10 +268,11 @@ impl Scheduler {
         let mut reservations = self.reservations.iter().enumerate();
         let passes_reservation = reservations
             .any(|(index, known)| known.holder != demand.ticket() && !binding.fleet.contains(&index));
+        let is_contested = tree.is_contested(leaf) || self.pulls.has_due();
         let batch = match claim {
             _ if binding.uses_kept || !demand.is_elastic() => 1,
             Some(claim) => claim.slots,
-            None if has_equals || passes_reservation || tree.is_contested(leaf) => 1,
+            None if has_equals || passes_reservation || is_contested => 1,
             None => GROWTH_BATCH_MAX,
         };
 

@@ -7,6 +7,7 @@
 //! - Two gangs that each hold a part of their minimum can block each other for ever. The later one then gives
 //!   up its slots, also with preemption off.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use super::claims::{Basis, Claim};
@@ -14,8 +15,8 @@ use super::demand::{Demand, Status, Ticket, gang_slots};
 use super::victims::{self, Found, Holders, Search};
 use super::{Decision, Inputs, Scheduler};
 use slotkeeper_state::{
-    AllocationId, Command, Job, JobId, LogicalTime, Preemption, Queue, Reclaim, RevocationCause, State,
-    limits,
+    AllocationId, Command, Forecast, Job, JobId, LogicalTime, Preemption, Queue, Reclaim, RevocationCause,
+    State, limits,
 };
 
 const SWEEP_SPACING_MS: u64 = 250;
@@ -46,6 +47,14 @@ pub(super) struct Preemptions {
     window: (LogicalTime, usize),
     /// In the mode `observe`: what was last reported for each job.
     reported: BTreeMap<JobId, Vec<AllocationId>>,
+}
+
+/// The allocations at which a search for victims begins.
+pub(super) enum Among<'a> {
+    /// All but these, which are the victims of earlier askers.
+    AllBut(&'a [AllocationId]),
+    /// Those that a search on a copy has found.
+    Proposed(&'a [AllocationId]),
 }
 
 /// The allocations that have notice in favour of `job`.
@@ -239,11 +248,15 @@ impl Scheduler {
             return is_new.then(|| Decision::WouldPreempt(demand.job.clone(), victims));
         }
 
-        // Slots may have ended or got notice since the copy was taken.
+        // Slots may have ended or got notice since the copy was taken. Only if the proposed victims do not
+        // suffice any more are others searched.
         *looks = looks.saturating_sub(SEARCH_LOOKS);
         let allowed = self.preemptions.allowed(state, now);
-        self.preemptions.holders.get_or_insert_with(|| victims::holders(state));
-        let found = self.search_victims(inputs, demand, job, allowed, settings.reclaim)?;
+        let future = self.after_claims(inputs, ticket);
+        let among = Among::Proposed(&proposed.victims);
+        let found = self
+            .search_among(inputs, (demand, job), (future, among), allowed, settings.reclaim)
+            .or_else(|| self.search_victims(inputs, demand, job, allowed, settings.reclaim))?;
         if allowed.is_some_and(|allowed| found.victims.len() > allowed) {
             self.pause_searches(ticket, now, Some(&found));
             return None;
@@ -285,17 +298,37 @@ impl Scheduler {
         allowed: Option<usize>,
         reclaim: Reclaim,
     ) -> Option<Found> {
+        let future = self.after_claims(inputs, demand.ticket());
+        self.search_among(inputs, (demand, job), (future, Among::AllBut(&[])), allowed, reclaim)
+    }
+
+    /// In `future`, the claims of other demand are served.
+    pub(super) fn search_among(
+        &self,
+        inputs: Inputs<'_>,
+        (demand, job): (&Demand, &Job),
+        (future, among): (Forecast, Among<'_>),
+        allowed: Option<usize>,
+        reclaim: Reclaim,
+    ) -> Option<Found> {
         let state = inputs.state;
-        let holders = self
-            .preemptions
-            .holders
-            .as_ref()
-            .map_or_else(|| std::borrow::Cow::Owned(victims::holders(state)), std::borrow::Cow::Borrowed);
         let no_quota = Queue::default();
         let workers = self.claimed_workers(demand.ticket());
-        let future = self.after_claims(inputs, demand.ticket());
-        let search =
+        let mut search =
             Search::new(self.placer(inputs, &no_quota, &workers), &self.backlog.tree, job, future, reclaim);
+
+        let holders = match among {
+            Among::AllBut(taken) => {
+                search.taken.extend(taken);
+                let known = self.preemptions.holders.as_ref();
+                known.map_or_else(|| Cow::Owned(victims::holders(state)), Cow::Borrowed)
+            }
+            Among::Proposed(slots) => {
+                search.proposed = Some(slots.iter().copied().collect());
+                Cow::Owned(victims::holders_of(state, slots))
+            }
+        };
+
         let parts = demand.parts(state, job, limits::SLOTS_PER_TASK_MANAGER_MAX);
         let victims_max = allowed.unwrap_or(state.settings().scheduling.preemption_slots_max as usize);
         search.preempt(&holders, &parts, demand.is_elastic().then_some(victims_max))

@@ -3,6 +3,9 @@
 //! A group with an offer wakes the first class that can use it, and the shortest, which may backfill. These
 //! compete with all other ready demand. After each result the group pulls again, until the room is taken or
 //! no class is left. A pull lasts until the end of the pass.
+//!
+//! The groups search one at a time, in the order of their queues. So those behind the queue that takes the
+//! room never search, and the caller can interrupt the pass between two searches.
 
 use std::collections::BTreeMap;
 
@@ -67,6 +70,15 @@ impl Pulls {
         }
     }
 
+    pub(super) fn has_due(&self) -> bool {
+        !self.due.is_empty()
+    }
+
+    /// The groups that have yet to search.
+    pub(super) fn due(&self) -> &[GroupId] {
+        &self.due
+    }
+
     /// A demand was granted or set aside, or has changed.
     pub(super) fn note_result(&mut self, ticket: Ticket) {
         if let Some(id) = self.woken.remove(&ticket)
@@ -102,28 +114,50 @@ impl Scheduler {
         }
     }
 
-    /// Lets the groups search that are due. Returns whether any has woken demand.
-    pub(super) fn pull(&mut self, inputs: Inputs<'_>) -> bool {
+    /// Lets the next group search, unless ready demand goes before it. Returns whether a group has searched.
+    pub(super) fn pull_next(&mut self, inputs: Inputs<'_>) -> bool {
+        let state = inputs.state;
+        while self.pulls.has_due() {
+            // `None` is the lowest.
+            let ranks = self.backlog.tree.top_ranks(state, self.pulls.due.iter().map(|id| id.1));
+            let first = ranks.enumerate().reduce(|best, other| if other.1 < best.1 { other } else { best });
+            let Some((position, rank)) = first else { break };
+
+            // A large offer is granted in large steps, but only to demand that knows its rivals.
+            let is_large =
+                self.pulls.open.get(&self.pulls.due[position]).is_some_and(|pull| pull.offer.is_large());
+            let is_behind = rank.is_some_and(|rank| self.backlog.tree.has_ready_before(state, rank));
+            if is_behind && !is_large && self.may_try_ready(state) {
+                break;
+            }
+
+            let id = self.pulls.due.swap_remove(position);
+            if self.pull(inputs, id).is_some() {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Lets a group search. Returns whether it has woken demand, or `None` if the room is taken.
+    fn pull(&mut self, inputs: Inputs<'_>, id: GroupId) -> Option<bool> {
         let Inputs { state, now, .. } = inputs;
         // A search goes by the estimates of blocked demand, which each end of a task can change.
-        if !self.pulls.due.is_empty() && now >= self.pulls.estimates_kept_until {
+        if now >= self.pulls.estimates_kept_until {
             let classes = self.backlog.renew_estimates(state);
             self.pulls.estimates_kept_until = now.after(classes * ESTIMATE_PAUSE_PER_CLASS_MS);
         }
 
-        let mut has_woken = false;
-        while let Some(id) = self.pulls.due.pop() {
-            let found = self.search(inputs, &id).unwrap_or_default();
-            if let Some(pull) = self.pulls.open.get_mut(&id) {
-                pull.phase = if found.is_empty() { Phase::Exhausted } else { Phase::Waiting };
-            }
-            for ticket in found {
-                self.wake_for_class(state, ticket);
-                self.pulls.woken.insert(ticket, id.clone());
-                has_woken = true;
-            }
+        let found = self.search(inputs, &id);
+        let has_found = found.as_ref().is_some_and(|found| !found.is_empty());
+        if let Some(pull) = self.pulls.open.get_mut(&id) {
+            pull.phase = if has_found { Phase::Waiting } else { Phase::Exhausted };
         }
-        has_woken
+        for ticket in found? {
+            self.wake_for_class(state, ticket);
+            self.pulls.woken.insert(ticket, id.clone());
+        }
+        Some(has_found)
     }
 
     /// No ready demand has room any more, but smaller demand behind it may. Returns whether some was woken.
@@ -131,10 +165,15 @@ impl Scheduler {
         for (id, pull) in self.pulls.open.iter_mut().filter(|(_, pull)| pull.phase == Phase::Waiting) {
             pull.make_due(id, &mut self.pulls.due);
         }
-        self.pull(inputs)
+
+        let mut has_woken = false;
+        while let Some(id) = self.pulls.due.pop() {
+            has_woken |= self.pull(inputs, id) == Some(true);
+        }
+        has_woken
     }
 
-    /// The demand that a group wakes next.
+    /// The demand that a group wakes next. `None` if the room is taken.
     fn search(&mut self, inputs: Inputs<'_>, id: &GroupId) -> Option<Vec<Ticket>> {
         let pull = self.pulls.open.get_mut(id)?;
         pull.offer.drop_full(inputs.state, self.backlog.blocked.group(id)?);
@@ -156,15 +195,18 @@ impl Scheduler {
             let left = firsts.filter(|(place, number)| accepts(group.firsts.rank(place), *number));
             return Some(left.map(|(place, _)| place.ticket()).collect());
         }
-        let first = group.firsts.first_where(accepts)?;
+        let Some(first) = group.firsts.first_where(accepts) else { return Some(Vec::new()) };
         let shortest = group.firsts.shortest_where(accepts).filter(|shortest| *shortest != first);
         Some([first].into_iter().chain(shortest).map(JobKey::ticket).collect())
     }
 
-    /// The pass has ended. The room that is left counts for the gangs that still lack more.
-    pub(super) fn end_pulls(&mut self, state: &State) {
+    /// The pass has ended. The room that is left counts for the gangs that still lack more. Returns false if
+    /// the looks have run out first.
+    pub(super) fn end_pulls(&mut self, state: &State, looks: &mut u32) -> bool {
         self.pulls.woken.clear();
-        while let Some((id, mut pull)) = self.pulls.open.pop_first() {
+        while *looks > 0
+            && let Some((id, mut pull)) = self.pulls.open.pop_first()
+        {
             let Some(group) = self.backlog.blocked.group_mut(&id) else { continue };
             pull.offer.drop_full(state, group);
             if pull.offer.is_empty() {
@@ -176,6 +218,8 @@ impl Scheduler {
                 class.obstacle.room = gain.room_for(class);
             }
             group.renew_lower_bound();
+            *looks -= u32::from(!self.pulls.open.is_empty());
         }
+        self.pulls.open.is_empty()
     }
 }

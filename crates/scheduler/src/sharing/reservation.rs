@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::affinity::Affinity;
+use super::binding::Binding;
 use super::demand::{Demand, Ticket};
 use super::estimates::{Certainty, Lifetime};
 use super::timeline::{End, Timeline, slots_in_the_way};
@@ -24,14 +25,14 @@ use crate::shortfall::least_cost;
 use crate::supply::Supply;
 use slotkeeper_state::quota::{Headroom, LimitKind};
 use slotkeeper_state::{
-    AllocationId, Job, JobId, LogicalTime, Name, QueueName, Resource, State, TaskManagerId, Usage,
+    AllocationId, Job, JobId, LogicalTime, Name, Queue, QueueName, Resource, State, TaskManagerId, Usage,
 };
 
 /// How long a plan may outlast the ends of slots, for so many slots in its timeline. That bounds the share of
 /// time that planning takes, and a small timeline is always computed again at once.
 const KEPT_MS: u64 = 32;
 const KEPT_PER_SLOTS: usize = 256;
-const KEPT_MAX_MS: u64 = 1_000;
+pub(super) const KEPT_MAX_MS: u64 = 1_000;
 
 #[derive(Debug, Clone)]
 pub(super) struct Reservation {
@@ -58,6 +59,8 @@ pub(super) struct Plan {
     pub(super) late_jobs: BTreeSet<JobId>,
     /// Until this time, an end that gives the holder no new room leaves the plan as it is.
     pub(super) kept_until: LogicalTime,
+    /// Whether it stands in for a plan that is being computed on a copy.
+    pub(super) is_provisional: bool,
 }
 
 /// When the holder of a reservation is expected to start.
@@ -202,17 +205,37 @@ impl Scheduler {
         Timeline::new((inputs.state, inputs.now), &self.backlog.estimates, &demand.job, slots, waited_ms)
     }
 
-    pub(super) fn plan_quota(
+    /// What a demand that does not fit withholds in `scope`.
+    pub(super) fn plan_reservation(
+        &self,
+        inputs: Inputs<'_>,
+        (demand, job): (&Demand, &Job),
+        binding: &Binding,
+        scope: &Scope,
+    ) -> Plan {
+        let parts = demand.parts(inputs.state, job, 1);
+        let no_quota = Queue::default();
+        let earlier = self.reserved(binding);
+        let placer = Placer { search_steps: 0, ..self.placer(inputs, &no_quota, &earlier) };
+
+        match scope {
+            Scope::Quota(quota) if quota.left(inputs.state, &demand.job) == 0 => Plan::default(),
+            Scope::Fleet(_) if placer.capacity.open().is_empty() => Plan::default(),
+            _ if self.planning.is_beside(inputs.state) => {
+                self.provisional_plan(inputs.now, &placer, (demand, &parts), scope)
+            }
+            Scope::Quota(quota) => self.plan_quota(inputs, &placer, (demand, &parts), quota),
+            Scope::Fleet(_) | Scope::Slots(_) => self.plan_fleet(inputs, &placer, (demand, &parts)),
+        }
+    }
+
+    fn plan_quota(
         &self,
         inputs: Inputs<'_>,
         placer: &Placer<'_>,
         (demand, parts): (&Demand, &[Part<'_>]),
         quota: &Quota,
     ) -> Plan {
-        if quota.left(inputs.state, &demand.job) == 0 {
-            return Plan::default();
-        }
-
         let cost = least_cost(parts, &quota.resource);
         let mut timeline = self.timeline(inputs, demand, quota.slots(inputs.state));
         if !timeline.advance_until(placer, &[], |future| quota.left(future, &demand.job) >= cost) {
@@ -223,17 +246,13 @@ impl Scheduler {
     }
 
     /// `placer` has no quota.
-    pub(super) fn plan_fleet(
+    fn plan_fleet(
         &self,
         inputs: Inputs<'_>,
         placer: &Placer<'_>,
         (demand, parts): (&Demand, &[Part<'_>]),
     ) -> Plan {
         let Inputs { state, now, .. } = inputs;
-        if placer.capacity.open().is_empty() {
-            return Plan::default();
-        }
-
         let slots = slots_in_the_way(placer, parts);
         let kept_until = now.after(((slots.len() / KEPT_PER_SLOTS) as u64 * KEPT_MS).min(KEPT_MAX_MS));
         let plan = plan_on(self.timeline(inputs, demand, slots.clone()), inputs, placer, parts);

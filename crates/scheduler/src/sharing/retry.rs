@@ -38,6 +38,8 @@ pub(super) struct Changes {
     unreserved: BTreeSet<TaskManagerId>,
     /// The top queues under which quota was freed.
     queues: BTreeSet<usize>,
+    /// The top queues in which a provisional reservation of quota has ended.
+    unreserved_queues: BTreeSet<usize>,
     /// Whether TaskManagers or workers have come, gone or changed.
     pub(super) is_fleet: bool,
     /// Whether any demand may fare otherwise now.
@@ -49,6 +51,7 @@ impl Changes {
         self.freed.is_empty()
             && self.unreserved.is_empty()
             && self.queues.is_empty()
+            && self.unreserved_queues.is_empty()
             && !self.is_fleet
             && !self.is_all
     }
@@ -131,15 +134,32 @@ impl Scheduler {
     /// Makes a demand ready, without its reservation.
     pub(super) fn reconsider(&mut self, state: &State, ticket: Ticket) {
         self.wake(state, ticket);
-        if let Some(index) = self.reservations.iter().position(|known| known.holder == ticket) {
-            let Reservation { scope, queue, plan, .. } = self.reservations.remove(index);
-            self.retries.replans.cancel(&ticket);
-            self.note(|changes| changes.unreserved.extend(plan.reserved.into_keys()));
-            match scope {
-                Scope::Fleet(affinity) => drop(self.retries.heads.insert(ticket, affinity)),
-                Scope::Quota(..) | Scope::Slots(_) => self.note_freed_quota(&queue),
-            }
+        if let Some(queue) = self.end_reservation(ticket) {
+            self.note_freed_quota(&queue);
         }
+    }
+
+    /// Ends a reservation that its holder is about to replace. That outdates no other reservation.
+    pub(super) fn end_provisional_reservation(&mut self, ticket: Ticket) {
+        let leaf = self.end_reservation(ticket).and_then(|queue| self.backlog.tree.find(&queue));
+        if let Some(top) = leaf.map(|leaf| self.backlog.tree.top(leaf)) {
+            self.note(|changes| changes.unreserved_queues.extend([top]));
+        }
+    }
+
+    /// Returns the queue whose quota the reservation has withheld.
+    fn end_reservation(&mut self, ticket: Ticket) -> Option<QueueName> {
+        let index = self.reservations.iter().position(|known| known.holder == ticket)?;
+        let Reservation { scope, queue, plan, .. } = self.reservations.remove(index);
+        self.retries.replans.cancel(&ticket);
+        self.note(|changes| changes.unreserved.extend(plan.reserved.keys().cloned()));
+        if !matches!(scope, Scope::Slots(_)) {
+            self.planning.note_ended(ticket, plan);
+        }
+
+        let Scope::Fleet(affinity) = scope else { return Some(queue) };
+        self.retries.heads.insert(ticket, affinity);
+        None
     }
 
     /// A demand has changed or gone, so the demand that waited for its result is woken.
@@ -148,6 +168,7 @@ impl Scheduler {
         let freed: Vec<_> = held.flat_map(|known| known.plan.reserved.keys().cloned()).collect();
         freed.iter().for_each(|id| self.note_task_manager(state, id));
         self.reconsider(state, ticket);
+        self.planning.forget(ticket);
         self.timers.cancel(&ticket);
         self.retries.without_start.remove(&ticket);
         self.pass_on(state, ticket);
@@ -303,13 +324,14 @@ impl Scheduler {
             self.retries.unfinished = Some((since, 0));
             self.backlog.blocked.changes += 1;
             self.end_outdated_reservations(state, now);
-            let changes = std::mem::take(&mut self.retries.changes);
+            let mut changes = std::mem::take(&mut self.retries.changes);
+            self.planning.note_freed(changes.freed.union(&changes.unreserved));
+            changes.queues.append(&mut changes.unreserved_queues);
             if changes.is_all || changes.is_fleet {
                 self.follow_fleet(state, &changes);
             }
             self.offer_changes(state, &changes);
         }
-        self.pull(inputs);
         while let Some(affinity) = self.retries.headless.pop_first() {
             self.wake_head(state, affinity);
         }

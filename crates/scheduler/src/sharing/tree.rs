@@ -22,7 +22,7 @@ const ROOT: usize = 0;
 
 /// A queue's place among its siblings; the lowest goes first.
 #[derive(Debug, Clone, Copy, Default, PartialEq, PartialOrd)]
-struct Rank {
+pub(super) struct Rank {
     has_guarantee_met: bool,
     ratio: f64,
 }
@@ -346,6 +346,31 @@ impl Tree {
             order.extend(leaves.get_mut(&leaf).and_then(Vec::pop).map(JobKey::ticket));
         }
         order
+    }
+
+    /// The rank of each of these leaves, if it is directly below the root. The rank of an inner queue depends
+    /// on which of its leaves have ready demand, so the others have none.
+    pub(super) fn top_ranks(
+        &mut self,
+        state: &State,
+        leaves: impl Iterator<Item = usize>,
+    ) -> impl Iterator<Item = Option<Rank>> {
+        self.follow_fleet(state);
+        leaves.map(|leaf| {
+            (self.nodes[leaf].parent == ROOT).then(|| {
+                self.refresh(state, leaf);
+                self.nodes[leaf].rank
+            })
+        })
+    }
+
+    /// Whether ready demand is ahead of every queue with this rank below the root.
+    pub(super) fn has_ready_before(&mut self, state: &State, rank: Rank) -> bool {
+        let active = self.nodes[ROOT].active.clone();
+        active.into_iter().any(|top| {
+            self.refresh(state, top);
+            self.nodes[top].rank < rank
+        })
     }
 
     /// The order of two different leaves. If they are equal, the earlier demand goes first.

@@ -55,17 +55,19 @@ impl Scheduler {
         Some(decision)
     }
 
+    /// Demand that a pull may still wake counts as ready.
     fn shares_quota_with_ready(&self, state: &State, job: &Job) -> bool {
         state.headrooms(job).iter().any(|limit| {
-            limit.kind == LimitKind::Lending
-                || self.backlog.ready_queues.keys().any(|queue| state.is_within_queue(queue, limit.queue))
+            let pulling = self.pulls.due().iter().filter_map(|id| self.backlog.blocked.group(id));
+            let mut queues = self.backlog.ready_queues.keys().chain(pulling.map(|group| &group.queue));
+            limit.kind == LimitKind::Lending || queues.any(|queue| state.is_within_queue(queue, limit.queue))
         })
     }
 
     /// The answer to a request without a wait, if no ready demand could use its TaskManagers or its quota.
     pub(super) fn answer_at_once(&mut self, inputs: Inputs<'_>) -> Option<Decision> {
         let state = inputs.state;
-        while self.backlog.ready_count > READY_EXAMINED_MAX {
+        while self.backlog.ready_count > READY_EXAMINED_MAX || self.pulls.has_due() {
             let ticket = self.requests.new_finals.pop_first()?;
             let demand = self.backlog.get(ticket)?.clone();
             let (Kind::Request(request), Some(job)) = (&demand.kind, state.jobs().get(&demand.job)) else {
@@ -78,7 +80,8 @@ impl Scheduler {
             let answer = self.answer(inputs, request, job, &binding);
 
             let is_contested = |Placement { task_manager: id, .. }: &Placement| {
-                let mut rivals = self.backlog.ready_affinities.keys();
+                let pulling = self.pulls.due().iter().map(|(affinity, _)| affinity);
+                let mut rivals = self.backlog.ready_affinities.keys().chain(pulling);
                 shares_quota
                     || Host::find(state, id).is_some_and(|host| rivals.any(|rival| rival.admits(&host)))
             };

@@ -1,14 +1,14 @@
 //! The searches of a sweep run on a copy, so that the pass does not wait for them.
 //!
 //! In a large backlog most searches find nothing, or more than the throttle allows. Only a demand that has
-//! victims on the copy is tried again. Before any slot gets notice, its search is repeated on the present
-//! state, because an end in between may have taken a queue down to its guarantee. The throttle bounds these
-//! repetitions, whatever the size of the backlog.
+//! victims on the copy is tried again. Before any slot gets notice, the rules are applied again to the
+//! TaskManagers of those victims, because an end in between may have taken a queue down to its guarantee.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::demand::{Needs, Ticket};
+use super::preemption::Among;
 use super::victims::Found;
 use super::{Inputs, Scheduler};
 use crate::blocklist::Blocklist;
@@ -42,7 +42,6 @@ pub struct VictimAnswer {
 #[derive(Debug, Clone)]
 struct Searched {
     ticket: Ticket,
-    /// A demand that changes gets new needs, so they tell whether the result is still about it.
     needs: Option<Arc<Needs>>,
     found: Option<Found>,
     is_throttled: bool,
@@ -52,7 +51,7 @@ struct Searched {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Searching {
     /// Whether the caller answers the questions.
-    is_beside: bool,
+    pub(super) is_beside: bool,
     phase: Phase,
 }
 
@@ -82,6 +81,9 @@ impl VictimQuestion {
         let places = places.iter().map(|(leaf, place)| (*leaf, place));
         order.extend(backlog.tree.in_order(&state, places, ASKERS_MAX));
 
+        // The state after all claims are served, and the askers so far with these victims. No demand has the
+        // default ticket.
+        let (mut future, mut taken) = (scheduler.after_claims(inputs, Ticket::default()), Vec::new());
         for ticket in order {
             let Some(demand) = scheduler.backlog.get(ticket) else { continue };
             let Some(job) = state.jobs().get(&demand.job) else { continue };
@@ -90,10 +92,21 @@ impl VictimQuestion {
                 continue;
             }
 
-            let found = scheduler.search_victims(inputs, demand, job, allowed, settings.reclaim);
+            let has_claim = scheduler.claim_of(ticket).is_some();
+            let before = if has_claim { scheduler.after_claims(inputs, ticket) } else { future.clone() };
+            let among = Among::AllBut(&taken);
+            let found =
+                scheduler.search_among(inputs, (demand, job), (before, among), allowed, settings.reclaim);
+
             let needed = found.as_ref().map_or(0, |found| found.victims.len());
             let is_throttled = allowed.is_some_and(|allowed| needed > allowed);
-            if needed > 0 && !is_throttled && settings.preemption == Preemption::On {
+            if let Some(found) =
+                found.as_ref().filter(|_| !is_throttled && settings.preemption == Preemption::On)
+            {
+                taken.extend(&found.victims);
+                if !has_claim {
+                    future = scheduler.after_found(inputs, future, ticket, found);
+                }
                 allowed =
                     Some(allowed.unwrap_or(settings.preemption_slots_max as usize).saturating_sub(needed));
             }
@@ -104,14 +117,6 @@ impl VictimQuestion {
 }
 
 impl Scheduler {
-    /// Promises to answer each [`Scheduler::take_victim_question`]. Otherwise the scheduler answers them
-    /// itself, within [`Scheduler::next`].
-    #[must_use]
-    pub fn with_victim_questions(mut self) -> Self {
-        self.searching.is_beside = true;
-        self
-    }
-
     /// The question that a sweep has posed, once. The pass goes on meanwhile.
     pub fn take_victim_question(&mut self) -> Option<Box<VictimQuestion>> {
         match std::mem::replace(&mut self.searching.phase, Phase::Taken) {
@@ -181,7 +186,7 @@ impl Scheduler {
         }
         for Searched { ticket, needs, found, is_throttled } in answer.searches {
             let Some(demand) = self.backlog.get(ticket) else { continue };
-            if demand.needs.as_ref().map(Arc::as_ptr) == needs.as_ref().map(Arc::as_ptr) {
+            if demand.has_needs(&needs) {
                 self.pause_searches(ticket, now, found.as_ref().filter(|_| is_throttled));
             }
             if let Some(found) = found.filter(|_| !is_throttled) {

@@ -34,7 +34,18 @@ const RESTARTS_MAX: usize = 3;
 pub(super) type Holders = BTreeMap<QueueName, Vec<(i32, JobId)>>;
 
 pub(super) fn holders(state: &State) -> Holders {
-    let mut jobs: Vec<_> = state.jobs().iter().filter(|(_, job)| job.usage.slots > 0).collect();
+    by_leaf(
+        state.jobs().iter().filter(|(_, job)| job.usage.slots > 0).map(|(id, job)| (id, &**job)).collect(),
+    )
+}
+
+/// The holders of these allocations.
+pub(super) fn holders_of(state: &State, slots: &[AllocationId]) -> Holders {
+    let ids: BTreeSet<_> = slots.iter().filter_map(|id| Some(&state.allocations().get(id)?.job)).collect();
+    by_leaf(ids.into_iter().filter_map(|id| Some((id, &**state.jobs().get(id)?))).collect())
+}
+
+fn by_leaf(mut jobs: Vec<(&JobId, &Job)>) -> Holders {
     jobs.sort_by_key(|(_, job)| (job.priority, Reverse(job.epoch)));
     let mut holders = Holders::new();
     for (id, job) in jobs {
@@ -94,6 +105,8 @@ pub(super) struct Search<'a> {
     /// The job of the first victim that was only partly borrowed.
     partly_borrowed_by: Option<Epoch>,
     spared_jobs: Vec<Epoch>,
+    /// If it is set, the search looks only at the TaskManagers of these allocations.
+    pub(super) proposed: Option<BTreeSet<AllocationId>>,
 }
 
 impl<'a> Search<'a> {
@@ -116,6 +129,7 @@ impl<'a> Search<'a> {
             taken,
             partly_borrowed_by: None,
             spared_jobs: Vec::new(),
+            proposed: None,
         }
     }
 
@@ -294,7 +308,11 @@ impl<'a> Search<'a> {
         let jobs =
             holders.get(leaf).into_iter().flatten().filter_map(|(_, id)| self.placer.state.jobs().get(id));
         let jobs = jobs.filter(move |job| job.queue == *leaf && self.may_take_from(job));
-        jobs.flat_map(|job| job.allocations.iter().rev().copied()).filter(|id| !self.taken.contains(id))
+        let slots = jobs.flat_map(|job| {
+            let all = job.allocations.iter().rev().take_while(|_| self.proposed.is_none());
+            all.chain(self.proposed.iter().flatten().rev().filter(|id| job.allocations.contains(*id)))
+        });
+        slots.copied().filter(|id| !self.taken.contains(id))
     }
 
     fn may_take_from(&self, job: &Job) -> bool {

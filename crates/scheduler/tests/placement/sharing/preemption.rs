@@ -54,7 +54,7 @@ fn a_queue_takes_back_its_guarantee_and_no_more_when_the_grace_period_ends() {
 #[test]
 fn grants_go_on_during_a_search_and_only_the_victims_that_are_still_needed_get_notice() {
     let mut cluster = Cluster::new(&[5, 5], &["a guaranteed=3", "b guaranteed=4"]);
-    cluster.scheduler = cluster.scheduler.clone().with_victim_questions();
+    cluster.scheduler = cluster.scheduler.clone().with_searches_beside(usize::MAX);
     cluster.preempt(Preemption::On, 15);
     cluster.start("borrower", "a", 0, &[up_to(10)]);
     cluster.add("owner", "b", 0, &[up_to(6)]);

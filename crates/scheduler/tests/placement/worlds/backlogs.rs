@@ -153,3 +153,74 @@ fn freed_room_goes_to_the_first_job_in_the_fair_order_that_fits() {
         }
     }
 }
+
+#[test]
+fn reservations_that_are_planned_on_copies_do_not_change_the_order() {
+    let mut beside = fleet(&[16]);
+    beside.search_beside();
+    let (expected, _) = drain(fleet(&[16]), 2, true, |number| 1 + number);
+    assert_eq!(drain(beside, 2, true, |number| 1 + number).0, expected);
+}
+
+#[test]
+fn a_gang_keeps_freed_room_and_other_teams_get_slots_while_its_plan_is_computed() {
+    let mut world = fleet(&[1, 1, 1]);
+    world.search_beside();
+    world.queue("team", |_| ());
+    let own =
+        pool::Template { queues: [queue("team")].into(), ..(*crate::pools::config(1, 0).template).clone() };
+    world.join(&task_manager("own"), &own);
+    for name in ["first", "second", "third"] {
+        world.start(name, "default", 0, requirement("w", 1, 1));
+    }
+
+    // The question stays open, so the gang has only provisional plans.
+    world.declare("gang", "default", 1, vec![requirement("w", 3, 3)]);
+    world.follow_decisions(&mut 1_000);
+    let question = world.scheduler.take_plan_question(&world.state, &world.blocklist, world.state.now());
+    world.start("small", "default", 0, requirement("w", 1, 1));
+    for name in ["first", "second"] {
+        world.run(Command::DeleteJob { id: job(name) });
+        world.schedule();
+    }
+    let mut on_own = requirement("w", 1, 1);
+    on_own.rules.constraints.push(Constraint::TaskManager(task_manager("own")));
+    world.start("other", "team", 0, on_own);
+    assert_eq!(world.held(["gang", "small", "other"]), [0, 0, 1]);
+
+    world.scheduler.note_plan_answer(&world.state, question.unwrap().answer());
+    world.schedule();
+    assert_eq!(world.held(["gang", "small"]), [0, 0]);
+
+    world.run(Command::DeleteJob { id: job("third") });
+    world.schedule();
+    assert_eq!(world.held(["gang", "small"]), [3, 0]);
+}
+
+#[test]
+fn the_tries_for_an_end_do_not_grow_with_the_queues() {
+    let mut world = fleet(&[64]);
+    // A worker that is always free, and that none of the jobs can use.
+    world.run(crate::pools::registration(&task_manager("idle"), &crate::pools::config(8, 0).template));
+    world.start("low-0", "default", 0, line(1, 1, launching("sh", "")));
+    for number in 0..30 {
+        let name = format!("queue-{number}");
+        world.queue(&name, |_| ());
+        world.start(&format!("running-{number}"), &name, 0, line(2, 2, launching("sh", "")));
+    }
+    world.start("rest", "queue-0", 0, line(3, 3, launching("sh", "")));
+    world.start("low-1", "default", 0, line(1, 1, launching("sh", "")));
+    for number in 0..30 {
+        world.start(
+            &format!("waiting-{number}"),
+            &format!("queue-{number}"),
+            0,
+            line(1, 1, launching("sh", "")),
+        );
+    }
+
+    world.run(Command::DeleteJob { id: job("low-0") });
+    let tries = world.schedule();
+    assert_eq!(world.held(["low-1"]), [1]);
+    assert!(tries < 10, "{tries} tries");
+}

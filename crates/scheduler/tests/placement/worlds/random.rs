@@ -217,6 +217,9 @@ fn check_victims(world: &World, disturbances: &[LogicalTime]) -> usize {
 fn play(seed: u64) -> Vec<&'static str> {
     let random = &mut StdRng::seed_from_u64(seed);
     let (mut world, mut disturbances, mut crashed) = (build(random), Vec::new(), BTreeSet::new());
+    if seed % 2 == 1 {
+        world.search_beside();
+    }
     for step in 0..random.random_range(2..=12) {
         let now = world.state.now();
         disturbances.extend(disturb(&mut world, random, step, &mut crashed).then_some(now));

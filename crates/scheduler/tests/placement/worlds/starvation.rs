@@ -77,9 +77,12 @@ fn mislead(world: &mut World, owner: &str) {
     world.finish(&id);
 }
 
-fn play(seed: u64) {
+fn play(seed: u64, searches_beside: bool) {
     let mut random = StdRng::seed_from_u64(seed);
     let mut world = World::new();
+    if searches_beside {
+        world.search_beside();
+    }
     let (machines, size) = (random.random_range(2..=3), *[6, 8].choose(&mut random).unwrap());
     (0..machines).for_each(|_| world.add(size));
     let side =
@@ -125,5 +128,10 @@ fn play(seed: u64) {
 
 #[test]
 fn no_job_starves_however_wrong_the_estimates_are() {
-    (0..count_from("SLOTKEEPER_WORLDS", 4, 40)).for_each(play);
+    (0..count_from("SLOTKEEPER_WORLDS", 4, 40)).for_each(|seed| play(seed, false));
+}
+
+#[test]
+fn no_job_starves_if_reservations_are_planned_on_copies() {
+    (0..count_from("SLOTKEEPER_WORLDS", 4, 40)).for_each(|seed| play(seed, true));
 }

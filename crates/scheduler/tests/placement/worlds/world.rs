@@ -31,6 +31,7 @@ pub struct World {
     pub starts: StartRules,
     boots_at: BTreeMap<TaskManagerId, LogicalTime>,
     is_traced: bool,
+    searches_beside: bool,
 }
 
 impl World {
@@ -55,8 +56,15 @@ impl World {
             follows_avoided: false,
             starts: StartRules::default(),
             boots_at: BTreeMap::new(),
+            searches_beside: false,
             is_traced: std::env::var_os("SLOTKEEPER_SEED").is_some(),
         }
+    }
+
+    /// From now on, victims and reservations are searched on copies, as by the leader of a large fleet.
+    pub fn search_beside(&mut self) {
+        self.searches_beside = true;
+        self.scheduler = self.scheduler.clone().with_searches_beside(0);
     }
 
     fn apply(&mut self, at: LogicalTime, operation: Command) -> Result<Reply, Rejection> {
@@ -158,6 +166,9 @@ impl World {
             println!("{} new leader", self.state.now().0);
         }
         (self.scheduler, self.scaler) = (Scheduler::new(Registry::default(), &self.state), Scaler::default());
+        if self.searches_beside {
+            self.search_beside();
+        }
     }
 
     fn follow_avoided(&mut self) {
@@ -176,15 +187,35 @@ impl World {
             self.follow_avoided();
         }
         let mut looks = 100_000;
-        while let Some(decision) =
-            self.scheduler.next(&self.state, &self.blocklist, self.state.now(), &mut looks)
-        {
-            let Decision::Commands(_, commands) = decision else { panic!("{decision:?}") };
-            commands.into_iter().for_each(|command| self.run(command));
-            looks = looks.saturating_sub(1);
+        self.follow_decisions(&mut looks);
+        while looks > 0 {
+            let victims = self.scheduler.take_victim_question();
+            let plans = self.scheduler.take_plan_question(&self.state, &self.blocklist, self.state.now());
+            if victims.is_none() && plans.is_none() {
+                break;
+            }
+
+            // The plans come last, so that the state may change between their question and their answer.
+            if let Some(question) = victims {
+                self.scheduler.note_victim_answer(question.answer());
+                self.follow_decisions(&mut looks);
+            }
+            if let Some(question) = plans {
+                self.scheduler.note_plan_answer(&self.state, question.answer());
+                self.follow_decisions(&mut looks);
+            }
         }
         assert!(!self.scheduler.has_work(), "the pass does not end");
         100_000 - looks
+    }
+
+    pub fn follow_decisions(&mut self, looks: &mut u32) {
+        while let Some(decision) = self.scheduler.next(&self.state, &self.blocklist, self.state.now(), looks)
+        {
+            let Decision::Commands(_, commands) = decision else { panic!("{decision:?}") };
+            commands.into_iter().for_each(|command| self.run(command));
+            *looks = looks.saturating_sub(1);
+        }
     }
 
     /// Workers come one after the other.
