@@ -22,6 +22,7 @@ fn a_development_cluster_serves_and_leaves_nothing_behind() {
     assert_eq!(granted["allocations"].as_array().unwrap().len(), 3);
     let ended = ask(&servers, &["run", "demo", "--launcher", "sleep", "--", "0"]);
     assert_eq!(ended[0]["exit"]["code"], 0);
+    assert!(!dev.said().contains("store_unavailable"), "{}", dev.said());
     end(dev);
     assert!(!data_dir.exists());
 }

@@ -11,6 +11,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::time::SystemTime;
 
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
 use super::plan::temp_dir::TempDir;
@@ -61,9 +62,9 @@ enum Event<Allocation> {
 
 /// The sum of an allocation's events.
 #[derive(Default)]
-pub(super) struct Record {
+pub(super) struct Record<Allocation = serde_json::Value> {
     /// As the API showed it at the start.
-    pub(super) allocation: Option<serde_json::Value>,
+    pub(super) allocation: Option<Allocation>,
     pub(super) user: Option<User>,
     pub(super) processes: Processes,
     pub(super) may_have_processes: bool,
@@ -75,8 +76,8 @@ pub(super) struct Record {
     pub(super) result_problem: Option<String>,
 }
 
-impl Record {
-    fn add(&mut self, event: Event<serde_json::Value>) {
+impl<Allocation: DeserializeOwned + Default> Record<Allocation> {
+    fn add(&mut self, event: Event<Allocation>) {
         match event {
             Event::Prepared { allocation, processes, user } => {
                 let allocation = Some(allocation);
@@ -111,7 +112,7 @@ impl Record {
             details: EndDetails,
         }
 
-        let mut start: serde_json::Value = serde_json::from_slice(start).unwrap_or_default();
+        let start: serde_json::Value = serde_json::from_slice(start).unwrap_or_default();
         let running = read::<Processes>(&dir.0.join("running"))?;
         let stored = fs::read_to_string(dir.0.join("stored")).ok();
         Ok(Self {
@@ -122,7 +123,7 @@ impl Record {
             exited_at: dir.0.join("exit").metadata().and_then(|found| found.modified()).ok(),
             is_stored: stored.is_some(),
             result_problem: stored.filter(|problem| !problem.is_empty()),
-            allocation: start.get_mut("allocation").map(serde_json::Value::take),
+            allocation: start.get("allocation").and_then(|value| Allocation::deserialize(value).ok()),
         })
     }
 }
@@ -137,6 +138,15 @@ impl AllocationDir {
     /// # Errors
     /// A later release has written the directory.
     pub(super) fn record(&self) -> io::Result<Record> {
+        self.read_record()
+    }
+
+    /// As [`Self::record`], without the allocation, which takes most of the time.
+    pub(super) fn events(&self) -> io::Result<Record<IgnoredAny>> {
+        self.read_record()
+    }
+
+    fn read_record<Allocation: DeserializeOwned + Default>(&self) -> io::Result<Record<Allocation>> {
         // In this order, because the journal may be renamed between the two reads.
         let bytes = fs::read(self.0.join(OPEN)).or_else(|_| fs::read(self.0.join(ENDED))).unwrap_or_default();
         let mut lines = bytes.split(|byte| *byte == b'\n');
@@ -153,7 +163,7 @@ impl AllocationDir {
 
     /// Whether the processes have ended and all their output is written.
     pub(super) fn has_exited(&self) -> bool {
-        self.record().is_ok_and(|record| record.end.is_some())
+        self.events().is_ok_and(|record| record.end.is_some())
     }
 
     /// Each event starts a line, so that a write which was cut short spoils no later one.

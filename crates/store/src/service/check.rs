@@ -68,7 +68,9 @@ async fn check_once(host: &dyn Host, service: &StoreService) -> Result<bool, Ser
     if updated.is_err() {
         return service.note_read(updated);
     }
-    if !service.is_used_by(host) || service.stores.known() == ClusterStore::Undecided {
+    // Before its first log entry, a server would take itself for a lone one, and miss its own folder.
+    let has_joined = host.replica().read().cluster().is_some();
+    if !has_joined || !service.is_used_by(host) || service.stores.known() == ClusterStore::Undecided {
         return Ok(true);
     }
 

@@ -6,8 +6,10 @@ use std::fs::{File, Metadata};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
+use std::sync::{Arc, Mutex};
 
 use slotkeeper_api::workload::work_files::ResultPattern;
+use slotkeeper_base::sync::locked;
 
 use super::files::is_no_file;
 
@@ -37,7 +39,7 @@ pub(super) fn search(open: Open<'_>, pattern: &str) -> Matches {
 }
 
 pub(super) fn search_among(open: Open<'_>, pattern: &str, is_wanted: IsWanted<'_>) -> Matches {
-    let pattern = match ResultPattern::parse(pattern) {
+    let pattern = match compiled(pattern) {
         Ok(pattern) => pattern,
         Err(problem) => return Matches { errors: vec![problem], ..Matches::default() },
     };
@@ -47,10 +49,28 @@ pub(super) fn search_among(open: Open<'_>, pattern: &str, is_wanted: IsWanted<'_
     search.found
 }
 
+/// The tasks of a batch share their patterns, and compiling one costs as much as searching a small folder.
+fn compiled(text: &str) -> Result<Arc<ResultPattern>, String> {
+    const KEPT_MAX: usize = 64;
+    static KEPT: Mutex<BTreeMap<String, Arc<ResultPattern>>> = Mutex::new(BTreeMap::new());
+
+    let mut kept = locked(&KEPT);
+    if let Some(pattern) = kept.get(text) {
+        return Ok(Arc::clone(pattern));
+    }
+
+    let pattern = Arc::new(ResultPattern::parse(text)?);
+    if kept.len() == KEPT_MAX {
+        kept.clear();
+    }
+    kept.insert(text.to_owned(), Arc::clone(&pattern));
+    Ok(pattern)
+}
+
 struct Search<'a> {
     open: Open<'a>,
     is_wanted: IsWanted<'a>,
-    pattern: ResultPattern,
+    pattern: Arc<ResultPattern>,
     found: Matches,
 }
 

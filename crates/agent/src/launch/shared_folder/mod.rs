@@ -6,7 +6,6 @@
 pub(super) mod unmount;
 
 use std::fs::{self, DirBuilder, File};
-use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,6 +18,7 @@ use uuid::Uuid;
 
 use super::kernel;
 use super::process::protocol::Plan;
+use super::supervisor::failure::SpawnError;
 use super::supervisor::unpack::unpack_upload;
 use super::user::User;
 use super::work_dir::AllocationDir;
@@ -122,21 +122,23 @@ impl SharedFolders {
 
 impl SharedFolder {
     /// `None` if the upload has private files, which belong outside the working directory.
-    fn unpack(&self, plan: &Plan) -> Result<Option<Unpacked>, String> {
+    fn unpack(&self, plan: &Plan) -> Result<Option<Unpacked>, SpawnError> {
         let create = || {
             DirBuilder::new().recursive(true).mode(0o700).create(self.dir.work())?;
             fs::create_dir(self.dir.scratch())?;
             let lock = File::open(&self.dir.0)?;
             lock.lock().map(|()| lock)
         };
-        let lock = create().map_err(|error: io::Error| error.to_string())?;
+        let lock = create().map_err(|error| SpawnError::Directory(self.dir.0.clone(), error))?;
 
         let paths = unpack_upload(plan, &self.dir)?;
         if paths.iter().any(|path| !path.starts_with("work")) {
             return Ok(None);
         }
         if let Some(user) = &self.user {
-            self.dir.give_to(user, paths.iter().map(PathBuf::as_path)).map_err(|error| error.to_string())?;
+            self.dir
+                .give_to(user, paths.iter().map(PathBuf::as_path))
+                .map_err(|error| SpawnError::Owner(user.uid, error))?;
         }
 
         let links = paths.iter().filter(|path| self.dir.0.join(path).is_symlink());

@@ -161,7 +161,9 @@ impl Session {
         let pid = match slot.spawn(command, entries, input_kind) {
             Ok(pid) => pid,
             // A shell's status for a command that it cannot run.
-            Err(problem) => return Ok(StreamEnd { code: Some(127), ..StreamEnd::failed(problem) }),
+            Err(problem) => {
+                return Ok(StreamEnd { code: Some(127), ..StreamEnd::failed(problem.to_string()) });
+            }
         };
         let mut tree = Tree::of_child(pid, &slot.dir.0, cgroup.cloned()).marked_by(MARKER, id);
         let events = self.events.clone();

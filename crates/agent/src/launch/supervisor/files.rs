@@ -1,10 +1,10 @@
 //! Creates the directory of an allocation, and fills it before the work starts.
 
 use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::failure::SpawnError;
 use super::process::SupervisedProcess;
 use super::reuse::{Directory, Folder, Parts};
 use super::unpack;
@@ -19,9 +19,9 @@ use crate::launch::work_dir::boot_id;
 pub(super) fn create(
     process: &SupervisedProcess,
     parts: &mut Parts,
-) -> Result<Option<Arc<SharedFolder>>, String> {
+) -> Result<Option<Arc<SharedFolder>>, SpawnError> {
     let SupervisedProcess { plan, dir, .. } = process;
-    let not_created = |error: io::Error| format!("`{}` cannot be created: {error}", dir.0.display());
+    let not_created = |error| SpawnError::Directory(dir.0.clone(), error);
     let processes = Processes {
         cgroup: process.cgroup.clone(),
         leader: None,
@@ -58,15 +58,14 @@ pub(super) fn create(
 }
 
 /// Puts the files of the work into its directory, and gives them to the work's user.
-fn fill(process: &SupervisedProcess) -> Result<Option<Arc<SharedFolder>>, String> {
+fn fill(process: &SupervisedProcess) -> Result<Option<Arc<SharedFolder>>, SpawnError> {
     let SupervisedProcess { plan, dir, .. } = process;
     let mut time = unpack::just_now();
     for file in &plan.files {
-        let name = file.path.display();
         // Clients send the oldest file first, and `make` compares the times.
         time.tv_nsec += 100_000;
         let created = file.create(&dir.0).and_then(|()| unpack::set_time(&dir.0.join(&file.path), time));
-        created.map_err(|error| format!("the file `{name}` cannot be created: {error}"))?;
+        created.map_err(|error| SpawnError::File(file.path.clone(), error))?;
     }
 
     let shared_folder = process.shared_folders.mount(plan, dir);
@@ -77,18 +76,17 @@ fn fill(process: &SupervisedProcess) -> Result<Option<Arc<SharedFolder>>, String
         let container_dir = plan.container.as_ref().map(|_| dir.container());
         let container_dir = container_dir.as_deref().and_then(Path::file_name).map(Path::new);
         let given = dir.give_to(user, files.chain(container_dir)).and_then(|()| dir.admit_users());
-        given.map_err(|error| format!("the files cannot be given to user {}: {error}", user.uid))?;
+        given.map_err(|error| SpawnError::Owner(user.uid, error))?;
     }
     Ok(shared_folder)
 }
 
 /// Records what tells the files of the upload from those that the task is going to write.
-fn note_upload(SupervisedProcess { plan, dir, .. }: &SupervisedProcess) -> Result<(), String> {
+fn note_upload(SupervisedProcess { plan, dir, .. }: &SupervisedProcess) -> Result<(), SpawnError> {
     if plan.has_upload_and_results() {
-        survey::list_uploaded(dir, &plan.results)
-            .map_err(|error| format!("the uploaded files cannot be listed: {error}"))
+        survey::list_uploaded(dir, &plan.results).map_err(SpawnError::UploadList)
     } else if plan.is_task && plan.has_upload() {
-        undeclared::note_unpacked(dir).map_err(|error| format!("its start cannot be recorded: {error}"))
+        undeclared::note_unpacked(dir).map_err(SpawnError::Record)
     } else {
         Ok(())
     }

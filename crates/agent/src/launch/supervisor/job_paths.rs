@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{OFlags, fgetxattr, getxattr};
 
+use super::failure::SpawnError;
 use super::output::Destination;
 use super::slot::Slot;
 use crate::launch::root_dir::RootDir;
@@ -19,11 +20,13 @@ const DEFAULT_ACL: &str = "system.posix_acl_default";
 
 /// Checks where the process starts, and returns the files that the job names for its standard output and
 /// standard error.
-pub(super) fn open(slot: &Slot) -> Result<[Destination; 2], String> {
+pub(super) fn open(slot: &Slot) -> Result<[Destination; 2], SpawnError> {
     let root = slot.container.as_ref().map(|container| &container.root);
-    let failed = |option: &str, path: &Path, error: io::Error| {
-        let place = if root.is_some() { " in the container" } else { "" };
-        format!("`{option}`: `{}`{place}: {error}", path.display())
+    let failed = |option, path: &Path, error| SpawnError::JobPath {
+        option,
+        path: path.to_owned(),
+        is_in_container: root.is_some(),
+        error,
     };
     let start = slot.start_dir();
     let paths = &slot.plan.paths;
@@ -55,8 +58,8 @@ pub(super) fn open(slot: &Slot) -> Result<[Destination; 2], String> {
         let log =
             File::options().write(true).create(true).truncate(true).mode(0o640).open(slot.dir.log(stderr));
         log.and_then(|mut log| io::Write::write_all(&mut log, note.as_bytes()))
-            .map_err(|error| error.to_string())?;
-        Ok::<_, String>(destination)
+            .map_err(SpawnError::Streams)?;
+        Ok::<_, SpawnError>(destination)
     };
     Ok([stream(false, &paths.stdout)?, stream(true, &paths.stderr)?])
 }

@@ -16,6 +16,7 @@ mod child;
 mod connection;
 pub(super) mod deadlines;
 pub(super) mod exec;
+pub(super) mod failure;
 mod files;
 mod job_paths;
 mod leftovers;

@@ -19,6 +19,7 @@ use super::super::results::survey;
 use super::super::results::writers::Writers;
 use super::child::{Reaped, blocking, reap};
 use super::exec::Commands;
+use super::failure::SpawnError;
 use super::memory::MemoryPeak;
 use super::output::{Closed, Output};
 use super::reuse::{CgroupFiles, IdleParts, Parts};
@@ -55,9 +56,9 @@ struct Started {
 /// How work has ended without a process.
 struct Unstarted(End, EndDetails);
 
-impl From<String> for Unstarted {
-    fn from(problem: String) -> Self {
-        Self(End::NotStarted(problem), EndDetails::default())
+impl From<SpawnError> for Unstarted {
+    fn from(error: SpawnError) -> Self {
+        Self(End::NotStarted(error.to_string()), EndDetails::default())
     }
 }
 
@@ -166,10 +167,9 @@ impl SupervisedProcess {
     fn spawn(&self, inbox: &mut UnboundedReceiver<Event>, mut parts: Parts) -> Result<Started, Unstarted> {
         let slot = Slot::prepare(self, &mut parts)?;
 
-        let no_pipe = |error| format!("no pipe or log for the process: {error}");
-        let (stdin, reader) = Feeder::open(&self.dir, &self.plan).map_err(no_pipe)?;
-        let (output, [stdout, stderr]) =
-            Output::open(super::job_paths::open(&slot)?, &self.dir, &self.plan).map_err(no_pipe)?;
+        let (stdin, reader) = Feeder::open(&self.dir, &self.plan).map_err(SpawnError::Streams)?;
+        let (output, [stdout, stderr]) = Output::open(super::job_paths::open(&slot)?, &self.dir, &self.plan)
+            .map_err(SpawnError::Streams)?;
 
         // The preparation can take long, and the work may have been cancelled meanwhile.
         let early = await_clearance(inbox)?;
@@ -185,7 +185,7 @@ impl SupervisedProcess {
         {
             self.kill(tree);
             reap(pid);
-            return Err(format!("the process cannot be supervised: {error}").into());
+            return Err(SpawnError::Supervision(error).into());
         }
         Ok(Started { slot: Arc::new(slot), parts, pid, tree, output, stdin, early })
     }

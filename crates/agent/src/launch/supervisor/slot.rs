@@ -16,6 +16,7 @@ use rustix::process::Pid;
 
 #[cfg(target_os = "linux")]
 use super::super::process::namespace_filter;
+use super::failure::SpawnError;
 use super::files;
 use super::process::SupervisedProcess;
 use super::reuse::{CgroupFiles, Parts};
@@ -66,7 +67,7 @@ pub(super) struct Slot {
 impl Slot {
     /// Creates the files, the cgroup and the container, as far as `parts` lacks them. Adds what it has
     /// created to `parts`.
-    pub(super) fn prepare(process: &SupervisedProcess, parts: &mut Parts) -> Result<Self, String> {
+    pub(super) fn prepare(process: &SupervisedProcess, parts: &mut Parts) -> Result<Self, SpawnError> {
         let SupervisedProcess { plan, dir, cgroup, .. } = process;
         let mut slot = Self {
             plan: Arc::clone(plan),
@@ -92,18 +93,18 @@ impl Slot {
         Ok(slot)
     }
 
-    fn create_cgroup(&self) -> Result<Option<(Cgroup, CgroupFiles)>, String> {
+    fn create_cgroup(&self) -> Result<Option<(Cgroup, CgroupFiles)>, SpawnError> {
         let Plan { profile, denied_devices, pids_max, .. } = &*self.plan;
         let create = |cgroup: &Cgroup| {
             let entries = cgroup.create(profile, denied_devices)?.into();
             Ok((cgroup.clone(), CgroupFiles { entries, peak: cgroup.open_peak() }))
         };
         let created = self.cgroup.as_ref().map(create).transpose();
-        let created = created.map_err(|error: io::Error| format!("the cgroup cannot be created: {error}"))?;
+        let created = created.map_err(SpawnError::Cgroup)?;
 
         let has_pids_limit = self.cgroup.as_ref().is_some_and(|cgroup| cgroup.limit_pids(*pids_max));
         if pids_max.is_some() && !has_pids_limit {
-            return Err("`pids_max` needs cgroups with the pids controller".to_owned());
+            return Err(SpawnError::NoPidsController);
         }
         Ok(created)
     }
@@ -112,7 +113,7 @@ impl Slot {
         &self,
         wanted: &ContainerPlan,
         cgroup_files: &Arc<[File]>,
-    ) -> Result<Container, String> {
+    ) -> Result<Container, SpawnError> {
         let Self { plan, dir, .. } = self;
         let variable = |name: &str| plan.env.get(name).map_or("", String::as_str);
         let setup = Setup {
@@ -129,12 +130,7 @@ impl Slot {
         setup.create().map_err(|error| {
             let _nothing_more_can_be_done = Tree::left_behind(None, &dir.0, self.cgroup.clone()).kill();
             let is_out_of_memory = self.cgroup.as_ref().is_some_and(Cgroup::was_out_of_memory);
-            let cause = if is_out_of_memory {
-                "the slot has too little memory".to_owned()
-            } else {
-                error.to_string()
-            };
-            format!("the container cannot be set up: {cause}")
+            if is_out_of_memory { SpawnError::ContainerMemory } else { SpawnError::Container(error) }
         })
     }
 
@@ -171,7 +167,11 @@ impl Slot {
     }
 
     /// Starts the plan's process, with `stdio` as its standard input, output and error.
-    pub(super) fn spawn_first(&self, stdio: [OwnedFd; 3], cgroup_files: &Arc<[File]>) -> Result<Pid, String> {
+    pub(super) fn spawn_first(
+        &self,
+        stdio: [OwnedFd; 3],
+        cgroup_files: &Arc<[File]>,
+    ) -> Result<Pid, SpawnError> {
         let Plan { program, args, .. } = &*self.plan;
         #[cfg(target_os = "linux")]
         if self.may_share_memory() {
@@ -185,7 +185,7 @@ impl Slot {
             if self.user().is_some() {
                 let _the_next_child_does_it = user::restore_dumpable(user::was_dumpable());
             }
-            return spawned.map_err(|error| self.start_failure(program, &error));
+            return spawned.map_err(|error| self.start_failure(program, error));
         }
 
         let [stdin, stdout, stderr] = stdio;
@@ -213,7 +213,7 @@ impl Slot {
         mut command: Command,
         cgroup_files: &Arc<[File]>,
         input: StandardInput,
-    ) -> Result<Pid, String> {
+    ) -> Result<Pid, SpawnError> {
         let confined = self.confine(&mut command, cgroup_files, &self.start_dir());
         if input == StandardInput::Terminal {
             // SAFETY: between fork and exec the closure only makes one system call, on an open file.
@@ -225,11 +225,11 @@ impl Slot {
 
         inherited::restore_defaults(&mut command);
         let child = confined.and_then(|()| command.spawn());
-        let child = child.map_err(|error| self.start_failure(Path::new(command.get_program()), &error))?;
+        let child = child.map_err(|error| self.start_failure(Path::new(command.get_program()), error))?;
         Ok(Pid::from_child(&child))
     }
 
-    fn start_failure(&self, program: &Path, error: &io::Error) -> String {
+    fn start_failure(&self, program: &Path, error: io::Error) -> SpawnError {
         let hint = match error.kind() {
             io::ErrorKind::NotFound if self.container.is_some() => "; the image lacks it, or its interpreter",
             io::ErrorKind::PermissionDenied if self.user().is_some() => {
@@ -238,7 +238,7 @@ impl Slot {
             _ => "",
         };
         let warning = self.plan.warning.as_ref().map(|warning| format!("; {warning}")).unwrap_or_default();
-        format!("`{}` did not start: {error}{hint}{warning}", program.display())
+        SpawnError::Program { program: program.to_owned(), error, hints: format!("{hint}{warning}") }
     }
 
     /// Makes `command` enter the slot before exec.

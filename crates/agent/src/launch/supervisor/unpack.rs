@@ -13,6 +13,7 @@ use rustix::fs::{AtFlags, CWD, Timespec, Timestamps};
 use slotkeeper_api::cluster::store::{DIR_ENTRIES_MAX, EntryAttributes, PRIVATE_PART};
 use tar::EntryType;
 
+use super::failure::SpawnError;
 use crate::launch::inputs::start_file::close_written;
 use crate::launch::process::protocol::{InputArchive, Plan};
 use crate::launch::work_dir::AllocationDir;
@@ -70,16 +71,16 @@ impl Rules<'_> {
 }
 
 /// Unpacks the inputs and the folder of `plan`, and returns the paths of their entries in `dir`.
-pub(in crate::launch) fn unpack_upload(plan: &Plan, dir: &AllocationDir) -> Result<Vec<PathBuf>, String> {
+pub(in crate::launch) fn unpack_upload(plan: &Plan, dir: &AllocationDir) -> Result<Vec<PathBuf>, SpawnError> {
     let mut unpacked = Vec::new();
     for input in &plan.inputs {
         let paths = unpack(&input.chunks, &dir.0, &Rules::OF_INPUTS);
-        unpacked.extend(paths.map_err(|error| format!("its input cannot be unpacked: {error}"))?);
+        unpacked.extend(paths.map_err(SpawnError::Input)?);
     }
 
     let rules = Rules { skipped: &plan.inputs, replaces_files: plan.dir_replaces_files, ..Rules::OF_FOLDER };
     let paths = unpack(&plan.dir_chunks, &dir.0, &rules);
-    unpacked.extend(paths.map_err(|error| format!("the job's folder cannot be unpacked: {error}"))?);
+    unpacked.extend(paths.map_err(SpawnError::Folder)?);
     Ok(unpacked)
 }
 

@@ -126,7 +126,7 @@ fn ids(option: &str, name: &str) -> Result<Vec<u32>, String> {
 
 /// The other user to whom `dir` was handed, if this process can act as that user.
 fn other_owner(dir: &Path) -> Option<User> {
-    other_owner_by(dir, |parent| AllocationDir(parent.to_owned()).record().ok()?.user)
+    other_owner_by(dir, |parent| AllocationDir(parent.to_owned()).events().ok()?.user)
 }
 
 /// `recorded` finds the work's user for the allocation's directory. The work's files can need its groups.
