@@ -9,6 +9,7 @@ from .jobs import Job
 from .master import Deposed, JobMaster
 from .runs import AwaitedStage, Pipeline, PipelineFailed, Stage
 from .schedules import Schedule, ScheduledRun, SkippedRun
+from .services import Endpoint, HealthCheck, Migrate, Replica, Replicas, ServiceFailed
 from .transport import Refused, SlotkeeperError, Unavailable
 from .usage import BatchUsage, Spread, Usage, UsageRow
 from .worker import Worker
@@ -23,23 +24,29 @@ __all__ = [
     "Client",
     "Dependency",
     "Deposed",
+    "Endpoint",
     "EventStream",
     "Executor",
+    "HealthCheck",
     "Incomplete",
     "Job",
     "JobAttempt",
     "JobMaster",
+    "Migrate",
     "MissedEvents",
     "NeverFits",
     "OnDisconnect",
     "Pipeline",
     "PipelineFailed",
     "Refused",
+    "Replica",
+    "Replicas",
     "Requirement",
     "Row",
     "RunOfBatch",
     "Schedule",
     "ScheduledRun",
+    "ServiceFailed",
     "Signalled",
     "Size",
     "SkippedRun",

@@ -11,6 +11,7 @@ from .download import Download
 from .events import Events
 from .jobs import job_path
 from .schedules import Schedules
+from .services import Migrate
 from .usage import BatchUsage, Usage
 from .values import (
     JobRef,
@@ -46,13 +47,6 @@ class Allocation(OptionalAllocationMembers):
     slot_index: int
     fencing_token: int
     state: str
-
-
-class Migrate(TypedDict, total=False):
-    """How many slots move at a time, and how long a replacement runs before the old slot ends, such as "10s"."""
-
-    max_parallel: int
-    ready_after: str
 
 
 class RequiredMembers(TypedDict):

@@ -6,14 +6,15 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import timedelta
-from typing import cast
+from typing import Any, cast
 
 from .batches import Batch, Signalled, fit_warnings, is_final
 from .bulk import ANSWER_TIMEOUT
 from .jobs import POLL_PAUSE_MAX, job_path, pause
 from .output import Output
 from .results import gaps, is_unsettled
-from .transport import SlotkeeperError, Unavailable
+from .services import Services
+from .transport import Refused, SlotkeeperError, Unavailable
 from .values import (
     JobRef,
     given,
@@ -29,10 +30,10 @@ PROCESSES_PER_PAGE = 1000
 BATCH_WAIT = 5.0
 
 
-class Control(Output):
+class Control(Output, Services):
     def wait(
         self, job_id: JobRef, *, timeout: float | timedelta | None = None, on_progress: Callable[[Batch], object] | None = None
-    ) -> Batch:
+    ) -> Batch | Any:
         """Returns the batch once it has succeeded, failed or been cancelled. `on_progress` gets each reading.
 
         Raises `Blocked` if the batch waits for a job that has failed, or is a stage that was skipped for that reason.
@@ -40,11 +41,20 @@ class Control(Output):
         Warns once if the batch cannot start on the present machines, and waits on, because a machine may come.
         Raises `TimeoutError` at the first reading that ends after `timeout` seconds.
         After its first answer, the wait outlasts an outage of the servers.
+        For a service, it is `wait_service`.
         """
         job_id, timeout = id_of(job_id), None if timeout is None else seconds(timeout)
-        began, batch = time.monotonic(), self.batch(job_id)
-        told: set[str] = set()
+        began = time.monotonic()
+        try:
+            batch = self.batch(job_id)
+        except Refused:
+            if not ((job := self._running_job(job_id)) and job.get("is_service")):
+                raise
+            batch = None
+        if batch is None:
+            return self.wait_service(job_id, timeout=timeout, on_progress=cast(Any, on_progress))
 
+        told: set[str] = set()
         while True:
             if on_progress:
                 on_progress(batch)

@@ -36,6 +36,7 @@ class JobDetails(TypedDict, total=False):
     owner: str
     name: str
     status: str
+    is_service: bool
     job_master_id: str | None
     lease_ms: int | None
 

@@ -1,4 +1,4 @@
-"""Submits a batch, and runs its failed tasks again."""
+"""Submits a batch or a service, and runs the failed tasks of a batch again."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from datetime import date, timedelta
 from itertools import islice
 from pathlib import Path, PurePath
-from typing import Any, cast
+from typing import Any, Literal, cast
 from urllib.parse import urlencode
 
 from .batches import INPUT_FILES_MAX, Batch, add_inputs, fit_warnings, is_final, named_inputs
@@ -18,6 +18,7 @@ from .folder import Folder
 from .jobs import Job, Jobs, job_path
 from .runs import visible_stages
 from .scripts import excerpts
+from .services import HealthCheck, Migrate, Replicas
 from .store import Store
 from .tables import Lines, Rows, Table, read_table
 from .transport import Refused, SlotkeeperError, Unavailable
@@ -42,7 +43,7 @@ from .values import (
 CONVERSIONS: dict[str, Callable[[Any], object]] = {
     "array": lambda indexes: indexes_text(indexes, "array"),
     "begin": date_text,
-    "notify": event_names,
+    **dict.fromkeys(["notify", "visible_to"], event_names),
     **dict.fromkeys(["input_from", "after", "after_any", "after_failure", "after_any_failure"], ids_of),
     **dict.fromkeys(["results", "required_results"], path_texts),
 }
@@ -97,7 +98,10 @@ def draft_of(
 
     options = given(**{name: members.pop(name, None) for name in ("queue", "priority", "name")})
     converted = given(**{name: convert(members.pop(name, None)) for name, convert in CONVERSIONS.items()})
-    body = {"on_disconnect": {"keep_for": "10m"}, **converted, **members}
+    body = {**converted, **members}
+    # The server gives a service a longer default.
+    if body.get("replicas") is None:
+        body.setdefault("on_disconnect", {"keep_for": "10m"})
 
     job_id = None if job is None else id_of(job)
     # One more than the limit, so that `add_inputs` refuses a huge directory early.
@@ -203,10 +207,15 @@ class Submission(Jobs, Store):
         stderr: str | Path | None = None,
         stop_grace: str | timedelta | None = None,
         signal: str | None = None,
+        replicas: int | None = None,
+        port: int | Literal["auto"] | None = None,
+        health: HealthCheck | None = None,
+        visible_to: str | Iterable[str] | None = None,
+        migrate: Migrate | None = None,
         confirmed: bool = False,
         idempotency_key: str | None = None,
         **members: object,
-    ) -> Batch:
+    ) -> Batch | Any:
         """Stores a batch, and returns at once. Creates the job unless it is running; without `job_id` it gets a number.
 
         The work is either a `command`, whose words run without a shell, or a `launcher` with `args`.
@@ -230,7 +239,13 @@ class Submission(Jobs, Store):
         An equal batch changes nothing, and warns if it has ended. After `Unavailable`, repeat the call with the error's `job_id`.
         With an `idempotency_key` in place of `job_id`, the job gets its number in the same write. Repeat that call unchanged.
         Warns if the batch cannot start on the present machines.
+
+        With `replicas`, the call creates or updates the service `job_id`, and returns its `Replicas`.
+        Each replica finds its `port` in PORT, and gets requests only while its `health` check passes.
+        `visible_to` names further queues that may read the endpoints. `migrate` sets the pace of an update.
         """
+        if replicas is not None and job_id is None:
+            raise TypeError("a service needs a `job_id`, so that the next submission updates it")
         if idempotency_key is not None and (job_id is not None or not idempotency_key):
             raise TypeError("`idempotency_key` must not be empty, and is for a job without `job_id`")
 
@@ -242,6 +257,7 @@ class Submission(Jobs, Store):
             **given(chdir=chdir, stdout=stdout, stderr=stderr, results=results, required_results=required_results),
             **given(stop_grace=stop_grace, signal=signal, image=image, use_entrypoint=use_entrypoint or None),
             **given(dir=dir, each_line=each_line, each_row=each_row, env_files=env_files),
+            **given(replicas=replicas, port=port, health=health, visible_to=visible_to, migrate=migrate),
             **members,
         }
         options.update(command=command, env=env, private_env=private_env, files=files, confirmed=confirmed)
@@ -249,6 +265,8 @@ class Submission(Jobs, Store):
         keep_secrets_out([draft])
 
         try:
+            if replicas is not None:
+                return self._submit_service(draft)
             running = self._matching_job(draft)
             self._check_limits([draft])
             self._complete(draft, running["queue"] if running else queue)
@@ -261,6 +279,16 @@ class Submission(Jobs, Store):
         for doubt in fit_warnings(batch):
             warn(doubt)
         return batch
+
+    def _submit_service(self, draft: Draft) -> Replicas:
+        # An update that names no queue stays in its own, so its uploads belong there.
+        running = self._running_job(id_of(draft.job_id))
+        self._check_limits([draft])
+        self._complete(draft, draft.options.get("queue", running["queue"] if running else None))
+        answer = self.request("POST", "/v1/jobs", {"job_id": draft.job_id, **draft.submission()})
+
+        self._warn_if_not_notified([draft])
+        return cast(Replicas, answer["service"])
 
     def retry(
         self,
