@@ -7,6 +7,7 @@ import { href } from "./route.js";
 import { sentence } from "./widgets.js";
 
 const TOAST_MS = 5000;
+const REPLICAS_MAX = 10000;
 const AFTER_ANY = "Any job that waits only for this job's end (`after_any`) then starts.";
 const LATER_STAGES = "The later stages then start anew, even those that are running or have succeeded.";
 
@@ -104,6 +105,25 @@ export function batchActions({ job_id: id, state }, batch) {
         batch.run?.stage && `The run \`${batch.run.id}\` can then no longer be retried as a whole.`,
       ],
       run: () => write(job, {}, "DELETE").then(() => location.assign(href("jobs"))),
+    }),
+  ];
+}
+
+/** @param {Api.Replicas} replicas */
+export function serviceActions({ job_id: id, status, desired }) {
+  const [target, subject] = [path`/v1/jobs/${id}`, `service ${id}`];
+  const input = h("input", { name: "replicas", type: "number", min: 0, max: REPLICAS_MAX, required: true, value: String(desired) });
+  return [
+    button({
+      verb: "Scale", subject, fields: h("label", {}, "Replicas", input),
+      effect: "With a lower number, the replicas that take no requests end first. With 0, the service takes no requests.",
+      run: (form) => write(`${target}/replicas`, { replicas: Number(form.get("replicas")) }, "PATCH"),
+    }),
+    button({ verb: "Restart", subject, effect: "This replaces all its replicas in turn.", run: () => write(`${target}/restart`) }),
+    button({
+      verb: "Roll back", subject, run: () => write(`${target}/rollback`),
+      effect: status === "rolled_back" ? "The failed update is already rolled back, so this only ends its alarm."
+        : "This abandons an update that is under way. Otherwise the service returns to the version before its last update.",
     }),
   ];
 }

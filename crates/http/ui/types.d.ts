@@ -166,6 +166,27 @@ declare namespace Api {
     used: Amounts;
     created_at: string;
     batch?: Progress;
+    is_service?: boolean;
+  }
+  interface Replicas extends Record<"desired" | "serving" | "outdated", number> {
+    job_id: string;
+    status: string;
+    failure?: string;
+    stderr_tail?: string;
+    version?: number;
+    items: Replica[];
+  }
+  interface Replica {
+    requirement: string;
+    allocation_id: string | null;
+    task_manager_id: string | null;
+    endpoint: string | null;
+    version: number | null;
+    health: string;
+    problem: string | null;
+    restarts: number;
+    last_end: string | null;
+    restarts_at: string | null;
   }
   interface Progress extends Record<"tasks" | "waiting" | "running" | "succeeded" | "failed" | "cancelled", number> {
     status: string;

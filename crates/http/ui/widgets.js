@@ -11,11 +11,12 @@ const ROWS_MAX = 5000;
 
 /** @type {[string, string[]][]} */
 const TONES = [
-  ["good", ["active", "running", "leader", "healthy", "succeeded", "live", "stable"]],
+  ["good", ["active", "running", "leader", "healthy", "succeeded", "live", "stable", "serving"]],
   ["warn", ["cordoned", "draining", "pending", "suspect", "flapping", "candidate", "stopped", "requested", "starting", "stopping", "waiting", "retrying",
-    "preparing", "saving", "switching", "deploying", "interrupted", "quarantined", "held", "waits_for_job", "waits_for_begin_date", "pulling", "paused"]],
+    "preparing", "saving", "switching", "deploying", "interrupted", "quarantined", "held", "waits_for_job", "waits_for_begin_date", "pulling", "paused",
+    "incomplete", "updating", "outdated"]],
   ["bad", ["lost", "unreachable", "start_failed", "task_manager_lost", "slot_stuck", "failed", "unavailable", "restarting", "rolled_back", "unhealthy",
-    "never_fits"]],
+    "never_fits", "never_ready", "crash_loop", "halted"]],
 ];
 
 /**
@@ -36,7 +37,7 @@ export const sentence = (text) => plain(text).split("`").map((part, index) => (i
 /**
  * Why a process ended, and the end of its stderr.
  * @param {string | null | undefined} detail
- * @param {Api.Exit | null | undefined} exit
+ * @param {Pick<Api.Exit, "stderr_tail"> | null | undefined} exit
  */
 export function endDetail(detail, exit) {
   return [detail && plain(detail), exit?.stderr_tail && h("div.stderr", {}, h("pre", {}, spans(new Painter().paint(exit.stderr_tail))))];

@@ -1,12 +1,12 @@
-// One job: its batch, what it holds and uses, why the rest is missing, and what ended.
+// One job: its batch or its replicas, what it holds and uses, why the rest is missing, and what ended.
 
-import { batchActions } from "../actions.js";
+import { batchActions, serviceActions } from "../actions.js";
 import { list, mayChange, path, read, readFromLeader } from "../api.js";
 import { h } from "../dom.js";
 import { flinkCluster, webUiButton } from "../flink.js";
-import { bytes, compareNames, count, date, duration, number, profileText, words } from "../format.js";
+import { bytes, clock, compareNames, count, date, duration, number, plain, profileText, words } from "../format.js";
 import { href, matcher } from "../route.js";
-import { badge, card, empty, endDetail, filter, heading, link, logLink, meter, rowLimit, sentence, slotSize, table, tile } from "../widgets.js";
+import { badge, card, empty, endDetail, filter, fittedTable, heading, link, logLink, meter, rowLimit, sentence, slotSize, table, tile } from "../widgets.js";
 import { attemptsCard, gapsCard, loadBatch, progressCard, tasksCard } from "./batch.js";
 import { failuresCard } from "./failures.js";
 import { jobBadge, jobDetails, neverFits } from "./jobs.js";
@@ -17,6 +17,8 @@ import { timelineCard } from "./timeline.js";
 
 const ENDED_MAX = 20;
 const HELD_MAX = 5000;
+/** The server lists at most so many replicas. */
+const REPLICAS_LISTED_MAX = 1000;
 
 /**
  * @typedef {object} JobData
@@ -28,6 +30,7 @@ const HELD_MAX = 5000;
  * @property {Api.ExpectedStart | null} expected null unless slots are missing
  * @property {Api.FlinkStatus | null} cluster
  * @property {import("./batch.js").BatchData | null} batch
+ * @property {Api.Replicas | null} replicas null for a batch and for a finished job
  * @property {Api.UsageGroup[]} usage empty without a leader
  */
 
@@ -52,25 +55,26 @@ async function loadJob(found, query) {
   const target = path`/v1/jobs/${found.job_id}`;
   const flink = flinkCluster(found.job_id);
   const isRunning = found.state === "running";
-  const [held, ended, declared, explanation, cluster, batch, usage] = await Promise.all([
+  const [held, ended, declared, explanation, cluster, batch, replicas, usage] = await Promise.all([
     isRunning ? list(`${target}/allocations`, {}, (items) => items.length < HELD_MAX) : [],
     read(`${target}/allocations`, { state: "ended", limit: String(ENDED_MAX) }),
     isRunning ? read(`${target}/requirements`) : { requirements: [] },
     isRunning ? readFromLeader(`${target}/explain`).catch(() => null) : null,
     flink ? read(path`/v1/flink/${flink}`).catch(() => null) : null,
     found.batch ? loadBatch(target, query) : null,
+    isRunning && !found.batch ? read(`${target}/replicas`) : null,
     found.slots_allocated > 0 ? readFromLeader(`${target}/usage`).then(({ groups }) => groups, () => []) : [],
   ]);
   const expected = explanation?.missing > 0 ? await readFromLeader(`${target}/expected-start`).catch(() => null) : null;
   held.sort((a, b) => compareNames(a.task_manager_id, b.task_manager_id) || a.slot_index - b.slot_index);
-  return { job: found, held, ended: ended.items, requirements: declared.requirements, explanation, expected, cluster, batch, usage };
+  return { job: found, held, ended: ended.items, requirements: declared.requirements, explanation, expected, cluster, batch, replicas, usage };
 }
 
 /**
  * @param {JobData} data
  * @param {Route} route
  */
-function renderJob({ job: shown, held, ended, requirements, explanation, expected, cluster, batch, usage }, route) {
+function renderJob({ job: shown, held, ended, requirements, explanation, expected, cluster, batch, replicas, usage }, route) {
   const matches = matcher(route);
   /** @param {Api.Allocation | Api.EndedAllocation} allocation */
   const isFound = (allocation) => matches(`${allocation.allocation_id} ${allocation.task_manager_id}`);
@@ -86,9 +90,11 @@ function renderJob({ job: shown, held, ended, requirements, explanation, expecte
       h("a.button", { href: href("logs", shown.job_id, { task: String(firstFailed?.index ?? "") }) }, "Logs"),
       h("a.button", { href: href("files", shown.job_id) }, "Files"),
       batch && mayChange(shown) && batchActions(shown, batch.batch),
+      replicas && shown.is_service && mayChange(shown) && serviceActions(replicas),
       cluster && [h("a.button", { href: href("flink", cluster.name) }, "Flink cluster"), webUiButton(cluster)]),
     tiles(shown, explanation?.missing ?? shown.slots_pending),
     batch && [progressCard(batch, shown), failuresCard(batch, shown, route), gapsCard(batch.batch, shown)],
+    replicas && replicasCard(replicas, shown, route),
     explanation !== null && explanation.causes.length > 0 &&
       card("Why slots are missing", [expected?.basis && expectedStart(expected), explanation.causes.map(cause)]),
     batch && [
@@ -118,6 +124,48 @@ function tiles({ slots_allocated: held, queue, priority, used, job_master_id: ma
     tile("Queue", queue, `priority ${priority}`, href("queues", "", { q: queue })),
     master && tile("Job master", h("code", {}, master), lease ? `lease of ${duration(lease)}` : "no lease"));
 }
+
+/**
+ * @param {Api.Replicas} replicas
+ * @param {Api.Job} job
+ * @param {Route} route
+ */
+function replicasCard(replicas, { job_id: id, is_service: isService }, route) {
+  const { status, failure, version, desired, serving, outdated, items } = replicas;
+  // A job that starts its work itself has slots, but no replicas.
+  if (!isService && !failure && items.length === 0) return null;
+
+  const matches = matcher(route);
+  const found = items.filter((replica) => matches(`${replica.allocation_id ?? ""} ${replica.task_manager_id ?? ""}`));
+  const columns = replicaColumns(id).filter(([title]) => title !== (isService ? "Requirement" : "Endpoint"));
+  return card(["Replicas", badge(status)],
+    h("p", {}, `${number(serving)} of ${count(desired, "replica")} serving`, version !== undefined && ` version ${version}`,
+      outdated > 0 && ` · ${number(outdated)} more serving until replaced`,
+      items.length >= REPLICAS_LISTED_MAX && ` · only the first ${number(items.length)} are loaded`),
+    meter(serving, desired, Math.max(0, desired - serving)),
+    failure && h("div.failure.bad", {}, endDetail(failure, replicas)),
+    found.length > 0 && fittedTable(columns, found, rowLimit(route, 20)));
+}
+
+/** @param {Api.Replica} replica */
+function replicaHealth({ health, problem, restarts_at: at }) {
+  // After its backoff, a replica waits only for a slot.
+  const backoff = at && Date.parse(at) > Date.now() && `until ${clock(at)}`;
+  const note = problem ? plain(problem) : backoff;
+  return [badge(health), note && h("div", {}, h("small", {}, note))];
+}
+
+/** @type {(job: string) => Column<Api.Replica>[]} */
+const replicaColumns = (job) => [
+  ["TaskManager", ({ task_manager_id: id }) => (id ? link("fleet", id) : "–")],
+  ["Requirement", (replica) => replica.requirement, "name"],
+  ["Endpoint", ({ endpoint }) => (endpoint ? h("code", {}, endpoint) : "–"), "name"],
+  ["Version", (replica) => replica.version ?? "–", "number"],
+  ["Health", replicaHealth, "untitled"],
+  ["Restarts", (replica) => number(replica.restarts), "number"],
+  ["Last exit", ({ last_end: end }) => (end ? plain(end) : "–"), "wrap"],
+  ["Output", ({ allocation_id, task_manager_id }) => allocation_id && task_manager_id && logLink(job, { allocation_id, task_manager_id }), "action untitled"],
+];
 
 const START_BASES = new Map([
   ["limits", "by time limits"], ["estimates", "by estimates from earlier tasks"], ["begin", "as submitted"],
@@ -183,5 +231,5 @@ const endedColumns = [
   ["TaskManager", (allocation) => link("fleet", allocation.task_manager_id)],
   ["Reason", (allocation) => badge(allocation.cause ?? allocation.reason)],
   ["Detail", ({ reason_detail: detail, exit }) => endDetail(detail, exit)],
-  ["Output", (allocation) => allocation.exit && logLink(allocation.job_id, allocation), "action"],
+  ["Output", (allocation) => (allocation.exit || allocation.reason === "unhealthy") && logLink(allocation.job_id, allocation), "action"],
 ];

@@ -106,7 +106,7 @@ export function jobBadge(job, isUnfit) {
 
 /** @type {(unfit?: Set<string>) => Column<Api.Job>[]} */
 export const jobColumns = (unfit) => [
-  ["Job", (job) => [link("jobs", job.job_id), flinkCluster(job.job_id) && h("span.chip", {}, "Flink"),
+  ["Job", (job) => [link("jobs", job.job_id), flinkCluster(job.job_id) && h("span.chip", {}, "Flink"), job.is_service && h("span.chip", {}, "Service"),
     jobDetails(job) && h("div", {}, h("small", {}, jobDetails(job)))]],
   ["State", (job) => jobBadge(job, unfit?.has(job.job_id)), "untitled"],
   ["Tasks", ({ batch }) => batch && [h("small", {}, `${number(batch.succeeded)} of ${number(batch.tasks)} succeeded`,
