@@ -213,13 +213,14 @@ step_clients() { tests/run system/clients 'not schemathesis'; }
 
 step_schemathesis() { seeded tests/run system/clients schemathesis; }
 
-# Every reading route and a task, as people who must not find what an owner has planted.
+# Every reading route and a task, as people who must not find what an owner has planted. Then the quick tests
+# of results, short tasks and the guide to services.
 step_privacy() {
   if [ "$(id -u)" != 0 ] || ! chaos/doctor --need netns; then
     not_done PRIVACY "the test of privacy needs root and network namespaces"
     return
   fi
-  tests/run system/cluster 'privacy or whole_results or (short_tasks and not release_0_7)'
+  tests/run system/cluster 'privacy or whole_results or (short_tasks and not release_0_7) or (service_guide and not default_pace)'
 }
 
 # One fault on real processes in network namespaces.
