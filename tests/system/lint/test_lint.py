@@ -23,6 +23,7 @@ TYPED_BENCHMARKS = [
     "real_agents.py",
     "replication",
     "schedules",
+    "services",
     "tenants",
 ]
 
@@ -67,7 +68,7 @@ def test_python_types():
     client = TOP / "clients/python"
     mypy("slotkeeper", *client.glob("example*.py"), folder=client)
 
-    scripts = [*(f"benches/{name}" for name in TYPED_BENCHMARKS), *files("examples/notify_*.py")]
+    scripts = [*(f"benches/{name}" for name in TYPED_BENCHMARKS), *files("examples/notify_*.py"), "examples/scoring/score.py"]
     mypy("--scripts-are-modules", "tests/system/harness", *scripts, MYPYPATH="benches:clients/python")
 
 
