@@ -1,7 +1,11 @@
 //! The round loop's part in `optimal`, reservations, preemption and `defrag`. Other threads do the searches.
 
+use std::time::Duration;
+
+use slotkeeper_base::clock::thread_time;
 use slotkeeper_base::logging;
 use slotkeeper_scheduler::solver::{QUESTION_TIME, TimedSolver};
+use slotkeeper_scheduler::{PlanAnswer, PlanQuestion};
 use slotkeeper_state::Step;
 
 use crate::intent::SubmitError;
@@ -9,6 +13,18 @@ use crate::round::builder::BatchBuilder;
 use crate::round::speculation::{Draft, Measured};
 use crate::round::submission::{Moving, RETRY_AFTER_MS};
 use slotkeeper_base::background;
+
+/// In a busy fleet, each answer is followed by the next question. With this rest, planning takes a fifth of a
+/// core, and the provisional plans protect their holders meanwhile.
+fn answer_and_rest(question: PlanQuestion) -> PlanAnswer {
+    const REST_PER_WORK: u32 = 4;
+    const REST_MAX: Duration = Duration::from_millis(250);
+
+    let before = thread_time();
+    let answer = question.answer();
+    std::thread::sleep((thread_time().saturating_sub(before) * REST_PER_WORK).min(REST_MAX));
+    answer
+}
 
 impl BatchBuilder {
     /// Starts the solver if the pass has paused for it, and it is not busy.
@@ -32,7 +48,7 @@ impl BatchBuilder {
         if let Some(question) =
             self.scheduler.take_plan_question(state, failures.avoidance(), draft.time(state))
         {
-            self.planning = Some(background::run(move || question.answer()));
+            self.planning = Some(background::run(move || answer_and_rest(*question)));
         }
     }
 
