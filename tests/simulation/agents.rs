@@ -279,6 +279,19 @@ impl Agent {
         }
         let given = self.held.values().map(|grant| grant.id);
         let (failed, held): (BTreeSet<_>, BTreeSet<_>) = given.partition(|id| self.failed.contains(id));
+        // Every fourth replica never becomes ready, and another fourth hangs after its first check.
+        for grant in self.held.values().filter(|grant| held.contains(&grant.id)) {
+            let is_new = !self.reported.contains(&grant.id);
+            let problem = match grant.fencing_token.0 % 4 {
+                0 => Some("status 500"),
+                1 if !is_new => Some("no answer"),
+                _ => None,
+            };
+            if let Some(check) = slotkeeper_testkit::services::check(state, grant.id, problem, is_new) {
+                calls.send(now_ms, self.place, Request::submit(None, check));
+            }
+        }
+
         let started: Vec<AllocationId> = held.difference(&self.reported).copied().collect();
         // A task runs for one heartbeat, and every third one fails.
         let ended =

@@ -1,15 +1,20 @@
-//! Simulated administration during a run: changes to settings, the queue's maximum and TaskManager
-//! availability.
+//! Simulated administration during a run: changes to settings, the queue's maximum, a service, and
+//! TaskManager availability.
 //!
 //! `amends` undoes every restriction. `clients.rs` sends the requests.
 
 use slotkeeper_state::{
-    Command, FeatureLevel, QueueName, QueuePhase, ResourceLimit, SettingsPatch, State, TaskManager,
+    Command, FeatureLevel, QueueName, QueuePhase, ResourceLimit, ServiceCommand, SettingsPatch, State,
+    TaskManager,
 };
+use slotkeeper_testkit::services::{replicas, submit_service};
+use slotkeeper_testkit::support::job;
 
 use crate::agents::{GRACE_MS, INTERVAL_MS, TIMEOUT_MS};
 use crate::draw::Draw;
 use crate::market::{TASK_MANAGERS_MAX, task_manager};
+
+const SERVICE: &str = "service";
 
 /// The first clients set the cluster up.
 pub fn first_command(number: usize, draw: &mut Draw) -> Option<Command> {
@@ -35,6 +40,9 @@ pub fn change(draw: &mut Draw, state: &State) -> Command {
         0 if state.feature_level() < FeatureLevel::NEWEST => {
             Command::RaiseFeatureLevel { level: FeatureLevel::NEWEST, confirmed_in: state.session() }
         }
+        2 | 3 if state.feature_level() >= FeatureLevel::EIGHT && has_launcher(state) => {
+            change_service(draw, state)
+        }
         0..=3 => change_settings(draw),
         4 | 5 => put_queue(Some(draw.within(4..=16))),
         6 => Command::Uncordon { id },
@@ -43,6 +51,24 @@ pub fn change(draw: &mut Draw, state: &State) -> Command {
             1 => Command::Drain { id, deadline_ms: None },
             _ => Command::Drain { id, deadline_ms: Some(draw.within(0..=3_000)) },
         },
+    }
+}
+
+fn has_launcher(state: &State) -> bool {
+    state.task_managers().values().any(|known| known.status.devices.is_some())
+}
+
+fn has_service(state: &State) -> bool {
+    state.jobs().get(&job(SERVICE)).is_some_and(|job| job.service_line().is_some())
+}
+
+fn change_service(draw: &mut Draw, state: &State) -> Command {
+    let desired = u32::from(draw.byte() % 2) + 1;
+    match draw.index(6) {
+        0 if has_service(state) => Command::Service(ServiceCommand::Scale(job(SERVICE), desired)),
+        1 if has_service(state) => Command::Service(ServiceCommand::Restart(job(SERVICE))),
+        2 if has_service(state) => Command::Service(ServiceCommand::RollBack(job(SERVICE))),
+        version => submit_service(SERVICE, replicas("gpu", &version.to_string(), desired)),
     }
 }
 
@@ -64,8 +90,11 @@ fn put_queue(slots: Option<u64>) -> Command {
     Command::PutQueue { name: queue(), maximum, phase: QueuePhase::Running }
 }
 
-/// The next command that uncordons a TaskManager or lifts the queue's maximum, if one is needed.
+/// The next command that deletes the service, uncordons a TaskManager or lifts the queue's maximum, if one is needed.
 pub fn amends(state: &State) -> Option<Command> {
+    if has_service(state) {
+        return Some(Command::DeleteJob { id: job(SERVICE) });
+    }
     let is_closed = |one: &TaskManager| one.returns_as.is_some() || !(one.is_accepting() || one.is_lost());
     if let Some((id, _)) = state.task_managers().iter().find(|(_, one)| is_closed(one)) {
         return Some(Command::Uncordon { id: id.clone() });

@@ -193,6 +193,7 @@ impl AgentBuilder {
 /// Starts the tasks that report the use of launched work, and that upload and remove its results.
 fn spawn_launch_duties(tasks: &mut JoinSet<()>, contact: &Contact, launches: &Arc<Launches>) {
     tasks.spawn(contact.clone().send_usage(launches.meters()).boxed());
+    tasks.spawn(contact.clone().send_checks(launches.replicas.verdicts.subscribe()).boxed());
     tasks.spawn(Launches::keep_writing_metrics(Arc::downgrade(launches)).boxed());
 
     let client = contact.surroundings.client.clone();

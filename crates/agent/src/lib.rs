@@ -15,6 +15,7 @@ mod actor;
 mod assignments;
 mod beat;
 mod capacity;
+mod checks;
 mod command_hooks;
 mod config;
 mod contact;

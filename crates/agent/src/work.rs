@@ -11,6 +11,7 @@ use slotkeeper_api::framework::allocations::{Allocation, AllocationState};
 use slotkeeper_api::units::{DurationText, Timestamp};
 use slotkeeper_api::workload::batches::Task;
 use slotkeeper_api::workload::launch::Launch;
+use slotkeeper_api::workload::services::{Endpoint, HealthCheck};
 use slotkeeper_api::workload::stop::StopNotice;
 use uuid::Uuid;
 
@@ -68,6 +69,27 @@ impl Work {
 
     pub(crate) fn task(&self) -> Option<Task> {
         serde::Deserialize::deserialize(self.document.get("task")?).ok()
+    }
+
+    /// The input files of a task or of a replica.
+    pub(crate) fn files_id(&self) -> Option<String> {
+        let holder = self.document.get("task").unwrap_or(&self.document);
+        holder.get("files_id")?.as_str().map(str::to_owned)
+    }
+
+    /// The address of a service's replica.
+    pub(crate) fn endpoint(&self) -> Option<Endpoint> {
+        Endpoint::deserialize(self.document.get("endpoint")?).ok()
+    }
+
+    pub(crate) fn health_check(&self) -> Option<HealthCheck> {
+        // A task has none, and many tasks start in a second.
+        if self.document.get("task").is_some() { None } else { self.launch()?.terms().health_check() }
+    }
+
+    /// Whether the cluster may start its replacement while it still runs.
+    pub(crate) fn may_run_twice(&self) -> bool {
+        self.document["on_disconnect"]["replace"] == true
     }
 
     /// Whether it is a task of a batch, and not of a gang, whose ranks have a port in common.
@@ -201,6 +223,7 @@ impl Work {
             variables.extend(task.variables());
             variables.extend(task.run_at.map(|date| ("SLOTKEEPER_RUN_AT", date)));
         }
+        variables.extend(self.endpoint().map(|endpoint| ("PORT", endpoint.port.to_string())));
         let gpus = self.gpus();
         if !gpus.is_empty() || self.document.get(HIDES_GPUS).is_some() {
             variables.push(("CUDA_VISIBLE_DEVICES", gpus.join(",")));

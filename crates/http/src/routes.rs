@@ -139,10 +139,16 @@ pub(crate) fn is_ordered_by_caller(route: &str) -> bool {
     route == "/v1/task-managers/{id}/assignments"
 }
 
+/// Whether a server without a leader answers from its own state, because a service outlives the servers.
+pub(crate) fn outlives_leader(route: &str) -> bool {
+    route == "/v1/jobs/{job_id}/endpoints"
+}
+
 /// The longest time that a request may ask to wait; none if it names no wait.
 pub(crate) fn longest_wait(method: &Method, uri: &Uri, body: &[u8]) -> Duration {
-    let may_wait = ["/allocations", "/assignments", "/batch"].iter().any(|end| uri.path().ends_with(end))
-        || ["/v1/elections/", "/v1/allocations/"].iter().any(|start| uri.path().starts_with(start));
+    let may_wait =
+        ["/allocations", "/assignments", "/batch", "/endpoints"].iter().any(|end| uri.path().ends_with(end))
+            || ["/v1/elections/", "/v1/allocations/"].iter().any(|start| uri.path().starts_with(start));
     let waits_ms = match *method {
         // First, because other bodies can be large.
         _ if !may_wait => 0,

@@ -52,6 +52,7 @@ impl Intent {
                     | Command::PutRequirements(_)
                     | Command::SubmitJob(_)
                     | Command::SubmitPipeline(..)
+                    | Command::Service(slotkeeper_state::ServiceCommand::Submit(_))
             ),
         }
     }

@@ -79,7 +79,7 @@ impl<'a> Part<'a> {
         line: &'a RequirementState,
         slots: u32,
     ) -> Self {
-        let (wanted, job) = (&line.requirement, state.jobs().get(id).expect("a requirement's job is known"));
+        let (wanted, job) = (line.next_terms(), state.jobs().get(id).expect("a requirement's job is known"));
         let part = Self::new(
             state,
             (id, job),

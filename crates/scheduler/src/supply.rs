@@ -87,10 +87,9 @@ impl<'a> Supply<'a> {
     /// The slots of `part` that one worker takes.
     pub(crate) fn fits(&self, part: &Part<'_>) -> u32 {
         let by_rule = |rule: &Constraint| match rule {
-            Constraint::TaskManager(_) => 0,
-            _ if !rule.admits_labels(&self.template.labels) => 0,
+            _ if !self.template.admits(rule) => 0,
             Constraint::SpreadBy { per_value_max, .. } => *per_value_max,
-            Constraint::Label { .. } => u32::MAX,
+            Constraint::Label { .. } | Constraint::TaskManager(_) => u32::MAX,
         };
         part.rules.constraints.iter().map(by_rule).fold(part.fits(&self.shape), u32::min)
     }

@@ -91,7 +91,7 @@ pub struct Indexes {
     pub(crate) ended_runs_by_queue: crate::Holdings,
     /// The stuck slots of the TaskManagers that are not lost.
     pub(crate) stuck_slots: u64,
-    /// The master addresses in use.
+    /// The addresses of masters and replicas that are in use.
     pub(crate) masters: CowSet<(crate::Endpoint, AllocationId)>,
     /// The queues with a lending limit.
     pub(crate) lenders: Vec<QueueName>,
@@ -101,6 +101,8 @@ pub struct Indexes {
     pub(crate) begins: CowSet<(u64, JobId)>,
     /// The batches without a running task whose owners want to hear of a failure.
     pub(crate) watched_batches: CowSet<JobId>,
+    /// The jobs for which [`Job::has_had_crash`] holds.
+    pub(crate) crashed_jobs: CowSet<JobId>,
     pub(crate) held_by_restore: CowSet<JobId>,
     pub(crate) schedules: crate::schedules::ScheduleIndex,
 }
@@ -145,7 +147,7 @@ impl Indexes {
     }
 
     pub(crate) fn add_allocation(&mut self, id: AllocationId, allocation: &Allocation) {
-        if let Some(master) = allocation.task.as_ref().and_then(|task| task.master.clone()) {
+        if let Some(master) = allocation.endpoint().cloned() {
             self.masters.insert((master, id));
         }
         if let Some(deadline) = allocation.due_at() {
@@ -157,7 +159,7 @@ impl Indexes {
     }
 
     pub(crate) fn remove_allocation(&mut self, id: AllocationId, allocation: &Allocation) {
-        if let Some(master) = allocation.task.as_ref().and_then(|task| task.master.clone()) {
+        if let Some(master) = allocation.endpoint().cloned() {
             self.masters.remove(&(master, id));
         }
         if let Some(deadline) = allocation.due_at() {
@@ -388,8 +390,17 @@ impl Indexes {
         users
     }
 
+    pub(crate) fn note_crashes(&mut self, id: &JobId, has_had_crash: bool) {
+        if has_had_crash {
+            self.crashed_jobs.insert(id.clone());
+        } else {
+            self.crashed_jobs.remove(id);
+        }
+    }
+
     /// Lists a job as it is.
     pub(crate) fn add_job(&mut self, id: &JobId, job: &Job) {
+        self.note_crashes(id, job.has_had_crash());
         self.add_work_of(id, job);
         self.change_load(&job.queue, |load| {
             load.running_jobs += u64::from(job.usage.slots > 0);
@@ -407,6 +418,7 @@ impl Indexes {
 
     /// Undoes [`Self::add_job`] for a job that has not changed since.
     pub(crate) fn remove_job(&mut self, id: &JobId, job: &Job) {
+        self.note_crashes(id, false);
         self.remove_work_of(id, job);
         self.change_load(&job.queue, |load| {
             load.running_jobs -= u64::from(job.usage.slots > 0);

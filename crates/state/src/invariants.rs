@@ -18,6 +18,7 @@ mod history;
 mod membership;
 mod pools;
 mod references;
+mod replicas;
 mod sharing;
 mod teams;
 mod tokens;
@@ -305,6 +306,12 @@ const INVARIANTS: &[Invariant] = &[
         name: "identities name one person each",
         description: "An identity of single sign-on names a known person, and no person has two.",
         check: Check::State(teams::identities_name_one_person_each),
+    },
+    Invariant {
+        number: 41,
+        name: "replicas have known versions",
+        description: "Each replica has a version that its requirement has declared, only missing replicas are in a backoff, and a service is the only work of its job.",
+        check: Check::State(replicas::replicas_have_known_versions),
     },
 ];
 

@@ -63,6 +63,7 @@ pub use crate::collections::lookup_cache::LookupCache;
 pub use allocation::{Allocation, AllocationPhase, EndReason, EndedAllocation, FailedWork, FailureCause};
 pub use allocation::{Revocation, RevocationCause};
 pub use apply::RoundInProgress;
+pub use apply::workload::CRASH_LOOP_EXITS;
 pub use charge::Charging;
 pub use command::{Allocate, AllocationMode, Command, Fulfil, JobWrite, Placement, PutRequirements};
 pub use constraint::{Constraint, LabelOperator, Labels, PlacementRules, Preference};
@@ -103,6 +104,10 @@ pub use entities::workload::batch::{
 pub use entities::workload::disconnect::{Lingering, OnDisconnect, Resumption, Stopping};
 pub use entities::workload::history;
 pub use entities::workload::launchers::{ImageRule, LauncherRule, LauncherRules, is_variable_name};
+pub use entities::workload::service::{
+    CheckResult, Replica, ReplicaHealth, ReplicaHistory, Rollout, Service,
+};
+pub use entities::workload::service::{ServiceCommand, Standing, Trouble, Vacancy, Version};
 pub use entities::workload::task::{Endpoint, FilesId, InputFile, Task, Upload};
 pub use entities::workload::work::InputSource;
 pub use entities::workload::work::{Exit, Launch, WorkSpec};

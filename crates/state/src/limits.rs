@@ -97,6 +97,10 @@ pub const KEEP_FOR_MAX_MS: u64 = 30 * 86_400_000;
 pub const RESUMED_SESSIONS_MAX: usize = 16;
 /// Slots of one requirement that move at a time. Beyond it: `invalid_request`.
 pub const MOVES_PARALLEL_MAX: u32 = 1_000;
+/// Replicas of one service.
+pub const REPLICAS_MAX: u32 = 10_000;
+/// Further queues that may read the endpoints of one service.
+pub const VISIBLE_TO_MAX: usize = 256;
 
 /// Tasks of one batch. Beyond it: `invalid_request`.
 pub const TASKS_MAX: u32 = 100_000;

@@ -50,6 +50,7 @@ pub mod level_2;
 pub mod level_3;
 pub mod pools;
 pub mod schedules;
+pub mod services;
 pub mod sharing_rules;
 pub mod start_rules;
 pub mod support;

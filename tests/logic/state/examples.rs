@@ -108,7 +108,12 @@ pub fn wrapped_commands() -> Vec<Command> {
 /// Every example, each type with every variant.
 pub fn all() -> Vec<Example> {
     let mut examples = Vec::new();
-    add(&mut examples, "Command", [commands_up_to_level_7(), super::rules_stages::examples()].concat());
+    add(
+        &mut examples,
+        "Command",
+        [commands_up_to_level_7(), super::rules_stages::examples(), slotkeeper_testkit::services::examples()]
+            .concat(),
+    );
     add(&mut examples, "Record", records());
     add(&mut examples, "Reply", [replies(), examples_work::replies()].concat());
     add(
@@ -116,7 +121,12 @@ pub fn all() -> Vec<Example> {
         "Rejection",
         [rejections(), examples_work::rejections(), examples_operations::rejections()].concat(),
     );
-    add(&mut examples, "Event", [events(), examples_work::events(), examples_operations::events()].concat());
+    let of_level_8 = vec![Event::ReplicasChanged { job: job("web") }];
+    add(
+        &mut examples,
+        "Event",
+        [events(), examples_work::events(), examples_operations::events(), of_level_8].concat(),
+    );
     add(&mut examples, "StaleDecision", stale_decisions());
     add(
         &mut examples,
@@ -127,7 +137,12 @@ pub fn all() -> Vec<Example> {
     add(
         &mut examples,
         "EndReason",
-        [end_reasons(), examples_work::end_reasons(), vec![EndReason::GangStopped(2)]].concat(),
+        [
+            end_reasons(),
+            examples_work::end_reasons(),
+            vec![EndReason::GangStopped(2), EndReason::Unhealthy("status 500".into())],
+        ]
+        .concat(),
     );
     let causes = [FailureCause::StartFailed, FailureCause::LeaseExpired, FailureCause::Leaving];
     add(&mut examples, "FailureCause", causes.to_vec());

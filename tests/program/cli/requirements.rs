@@ -15,6 +15,7 @@ async fn server() -> ScriptedServer {
     several(vec![
         ("GET /v1/jobs/wordcount/requirements", Reply::ok(requirements())),
         ("PUT /v1/jobs/wordcount/requirements", Reply::ok(requirements())),
+        ("POST /v1/jobs/wordcount/requirement-checks", Reply::ok(json!({"ends": {}}))),
     ])
     .await
 }
@@ -50,7 +51,7 @@ async fn flags_declare_one_line_under_the_next_version() {
         "zone=a",
     ];
     run(&server, &args).await.assert_status(0).assert_out(&TABLE);
-    let body = server.asked()[1].body.clone();
+    let body = server.asked()[2].body.clone();
     assert_eq!(body["version"], 3);
     let line = &body["requirements"][0];
     assert_eq!((&line["name"], &line["min"], &line["desired"]), (&json!("workers"), &json!(2), &json!(4)));
@@ -79,12 +80,12 @@ async fn json_declares_any_number_of_lines_from_a_file_or_standard_input() {
     let put = |file: &str| ["requirements", "put", "wordcount", "--file", file].map(str::to_owned);
     let args = put(file.to_str().unwrap());
     run(&server, &args.each_ref().map(String::as_str)).await.assert_status(0);
-    assert_eq!(server.asked()[1].body["requirements"][1]["name"], "masters");
+    assert_eq!(server.asked()[2].body["requirements"][1]["name"], "masters");
 
     let declaration = json!({"version": 9, "requirements": lines, "job_master_id": "jm-1"}).to_string();
     let args = put("-");
     run_with_input(&server, &args.each_ref().map(String::as_str), &declaration).await.assert_status(0);
-    let body = &server.asked()[3].body;
+    let body = &server.asked()[4].body;
     assert_eq!((&body["version"], &body["job_master_id"]), (&json!(9), &json!("jm-1")));
 
     let broken =

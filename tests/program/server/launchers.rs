@@ -39,10 +39,57 @@ fn run_exits_with_the_status_of_the_process_and_the_cluster_keeps_it() {
         site.ask(&["requirements", "get", "job"])["requirements"][0]["granted"] == 1
     });
     let (status, said) = outcome(site.cli(&declare));
-    assert!(status == Some(2) && said.contains("End its 1 slots?"), "{said}");
+    assert!(status == Some(2) && said.contains("End its 1 slots at once?"), "{said}");
     site.ask(&["requirements", "clear", "job", "--yes"]);
     let (status, said) = outcome(site.run(&["--env", "LANG=C"], "true"));
     assert!(status == Some(1) && said.contains("`LANG` is not in `env_allowed`"), "{said}");
+}
+
+#[test]
+fn a_rolling_edit_asks_nothing_and_wait_follows_it_to_its_end_or_its_halt() {
+    let site = Site::new(KEYS);
+    let _agent = site.agent(&[]);
+    let declare = |ready_after: &str, script: &str| {
+        let line = ["requirements", "put", "web", "--name", "w", "--desired", "1", "--launcher", "sh"];
+        site.ask(&[&line[..], &["--ready-after", ready_after, "--", script]].concat());
+        outcome(site.cli(&["wait", "job", "web"]))
+    };
+    let scripts = || {
+        let held = site.ask(&["allocations", "list", "--job", "web"]);
+        held.as_array().unwrap().iter().map(|slot| slot["launch"]["args"][0].clone()).collect::<Vec<_>>()
+    };
+
+    site.ask(&["jobs", "put", "web"]);
+    for script in ["exec sleep 300", "exec sleep 301"] {
+        assert_eq!((declare("500ms", script).0, scripts()), (Some(0), vec![json!(script)]));
+    }
+
+    let (status, said) = declare("1m", "echo no model >&2; exit 3");
+    assert!(status == Some(1) && said.contains("status 3") && said.contains("no model"), "{said}");
+    assert_eq!(scripts()[0], "exec sleep 301");
+    assert!(printed(&site, &["status"]).contains("update_failed: job `web`"));
+}
+
+#[test]
+fn a_service_gets_its_input_files_and_without_a_port_must_outlive_its_start() {
+    let site = Site::new(KEYS);
+    let _agent = site.agent(&[]);
+    let file = site.path("greeting");
+    let submit = |script: &str| {
+        let service =
+            ["submit", "web", "--replicas", "1", "--ready-after", "0s", "--launcher", "sh", "--wait"];
+        outcome(site.cli(&[&service[..], &["--file", file.to_str().unwrap(), "--", script]].concat()))
+    };
+
+    std::fs::write(&file, "hello").unwrap();
+    let (status, said) = submit("exit 3");
+    assert!(status == Some(1) && said.contains("status 3"), "{said}");
+
+    for text in ["first", "second"] {
+        std::fs::write(&file, text).unwrap();
+        assert_eq!(submit("cat greeting; exec sleep 300").0, Some(0));
+        assert_eq!(printed(&site, &["logs", "web", "--task", "0"]).trim(), text);
+    }
 }
 
 #[test]

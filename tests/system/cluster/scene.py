@@ -15,6 +15,7 @@ QUEUE, OTHER_QUEUE = marker("queue"), "other"
 RUNNING, ENDED, RETRIED, ASKER = (f"{marker('job')}-{name}" for name in ("running", "ended", "retried", "asker"))
 # Sources for `--input-from`, with their results. The executor's own job is deleted when it ends, so the second stands for it.
 SOURCES = {f"{marker('job')}-source": "out/result", f"{marker('job')}-calls": ".slotkeeper-outcomes"}
+SERVICE = f"{marker('job')}-service"
 SECRET_NAME = marker("variable-name").upper().replace("-", "_")
 WORKER, OTHER_WORKER = "worker", "idle"
 
@@ -127,6 +128,8 @@ class Scene:
             alice.output("submit", job, "--dir", home, *private, "--require-result", result, "--", "sh", "run.sh", "ended")
         alice.output("submit", "reused", "--dir", home, "--", "sh", "run.sh", "deleted")
         alice.output("submit", RETRIED, "--dir", desk / "broken", "--time", "1h", "--", "sh", "run.sh")
+        variables = ["--private-env", "--env", f"KEY={marker('private-variable')}"]
+        alice.output("submit", SERVICE, "--dir", home, *variables, "--replicas", "0", "--port", "auto", "--", *running)
         self.sandbox.start("executor", [*alice.env, SYSTEM_PYTHON, "-c", EXECUTOR], cwd=desk)
 
         assert alice.run("wait", "job", RETRIED).returncode == 1
@@ -212,7 +215,7 @@ class Scene:
             job["job_id"] for job in self.fleet.api("/v1/jobs")["items"] if job["job_id"].startswith("python-")
         ]
         stages = [f"{self.pipelines[0]}-{marker('stage')}", *(f"{pipeline}-last" for pipeline in self.pipelines)]
-        self.jobs = [RUNNING, ENDED, RETRIED, self.executor_job, "borrower", "reused", *stages]
+        self.jobs = [RUNNING, ENDED, RETRIED, SERVICE, self.executor_job, "borrower", "reused", *stages]
         self.login_path = str(self.alice.token_file.relative_to(self.alice.home.parent))
         self.active = [self.wait_until_running(job) for job in (RUNNING, RETRIED, stages[0])]
 

@@ -21,10 +21,10 @@ WRITING_POSTS = re.compile(
     r"/v1/(jobs|job-numbers|pipelines|invitations|tokens|task-managers|tokens/bootstrap|sso/login|backup/confirm|defrag/moves)"
     r"|/v1/cluster/(finalize-upgrade|members|members/{id}/promote|resume-pools|transfer-leadership)"
     r"|/v1/store/(dirs|forget-lost|secrets)|/v1/invitations/{invitation_id}/accept|/v1/elections/{name}/(campaign|resign)"
-    r"|/v1/jobs/{job_id}/(allocations|batch/retry|heartbeat|inputs|release|signal)"
+    r"|/v1/jobs/{job_id}/(allocations|batch/retry|heartbeat|inputs|release|restart|rollback|signal)"
     r"|/v1/pipelines/{pipeline_id}/(cancel|retry)|/v1/schedules/{name}/(pause|resume|run)"
     r"|/v1/task-managers/{id}/(allocation-tokens|answers/{number}|confirm|cordon|drain|heartbeat|notice|token|uncordon|usage)"
-    r"|/v1/task-managers/{id}/(pulls/{allocation_id}|results/{job_id})"
+    r"|/v1/task-managers/{id}/(checks|pulls/{allocation_id}|results/{job_id})"
 )
 # These options only wait, or shorten an answer.
 NARROWING_OPTIONS = {"after", "after_key", "before", "cursor", "generation", "kind", "label", "limit", "min_revision", "offset"}
@@ -101,6 +101,7 @@ class Routes:
         bodies: dict[str, list[object]] = {
             "/v1/plan": [{"job_id": job, "slots": 1, "profile": {"cpu_cores": 8.5}} for job in jobs],
             "/v1/job-checks": [{"job_id": job} for job in jobs],
+            "/v1/jobs/{job_id}/requirement-checks": [{"version": 1, "requirements": []}],
             "/v1/defrag/plan": [{}, *({"job_id": job} for job in jobs)],
             "/v1/jobs/{job_id}/exec": [{"command": ["true"]}],
             "/v1/jobs/{job_id}/port-forward": [{"port": int(self.scene.fleet.servers[0].split(":")[1])}],

@@ -141,6 +141,7 @@ class Walk:
         self.start_work()
         self.create_schedule()
         self.create_pipeline()
+        self.create_service()
         self.callers = self.create_callers()
         self.secrets = SECRETS | {client.token: "" for _, client in self.callers.values()}
 
@@ -198,6 +199,11 @@ class Walk:
         self.pipeline = self.alice.api("/v1/schedules/staged/run", "POST")["job_id"]
         self.alice.output("wait", "job", self.pipeline)
 
+    def create_service(self):
+        launch = {"launcher": "box", "args": ["true"], "env": {"KEY": "planted-variable"}}
+        service = {"job_id": "served", "private_env": True, "batch": {"launch": launch, "replicas": 0}}
+        self.alice.api("/v1/jobs", "POST", service)
+
     def create_callers(self):
         fleet = self.fleet
         fleet.api("/v1/queues/other", "PUT", {})
@@ -227,6 +233,8 @@ class Walk:
         values |= {"task-managers": "agent", "taskmanagers": "agent", "users": "alice", "errors": "forbidden", "tasks": "0"}
         values |= {"dirs": self.dir_id, "dir": self.chunk_id, "chunks": self.chunk_id, "schedules": "yearly", "inputs": "earlier"}
         values |= dict.fromkeys(["allocations", "processes", "pulls"], self.allocation) | {"pipelines": self.pipeline}
+        if route.endswith(("/replicas", "/endpoints", "/restart", "/rollback")):
+            values["jobs"] = "served"
         line = re.sub(r"{\w+}", lambda found: values.get(route[: found.start()].split("/")[-2], "99"), route)
 
         queries = {
@@ -263,7 +271,9 @@ class Walk:
             "{job_id}/heartbeat": {"job_master_id": "a"},
             "/allocations": {"slots": 1},
             "/release": {"allocation_ids": [self.allocation]},
-            "/requirements": {"version": 9, "requirements": []},
+            **dict.fromkeys(["/requirements", "/requirement-checks"], {"version": 9, "requirements": []}),
+            "/replicas": {"replicas": 0},
+            **dict.fromkeys(["/restart", "/rollback"]),
             "/retry": {},
             "/inputs": {"files": self.files},
             "/signal": {"signal": "CONT"},

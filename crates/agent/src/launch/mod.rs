@@ -5,8 +5,8 @@
 //! tasks of a batch can have one `shared_folder`.
 //!
 //! `user` switches the Unix user, and `gpus` restricts work to its own cards. `images` pulls what a
-//! `container` runs. `streams` serves `exec` and `port-forward`, and `metrics` reports the sizes of what the
-//! agent keeps.
+//! `container` runs. `replicas` checks services. `streams` serves `exec` and `port-forward`, and `metrics`
+//! reports the sizes of what the agent keeps.
 
 mod config;
 mod container;
@@ -21,6 +21,7 @@ mod kernel;
 mod metrics;
 mod plan;
 pub(crate) mod process;
+mod replicas;
 mod results;
 mod root_dir;
 mod shared_folder;
@@ -68,6 +69,7 @@ pub(crate) use self::process::protocol::EndDetails;
 use self::process::protocol::{Request, boot_clock};
 pub use self::process::socket_path::with_socket;
 use self::process::table::{Progress, Table};
+pub(crate) use self::replicas::Verdict;
 pub(crate) use self::results::Results;
 pub use self::supervisor::Supervisor;
 pub use self::supervisor::warnings::signal_named;
@@ -128,6 +130,7 @@ pub(crate) struct Launches {
     /// Work that has ended here, and whose files stay until the cluster has ended it too.
     ended_locally: Mutex<BTreeSet<Uuid>>,
     pub(crate) results: Results,
+    pub(crate) replicas: replicas::Replicas,
     pub(crate) enforces_limits: bool,
     /// Notified when work has failed, which may be the fault of this machine.
     pub(crate) failures: Arc<Notify>,
@@ -168,6 +171,7 @@ impl Launches {
             inputs: inputs::Inputs::default(),
             starting_supervisor: tokio::sync::Mutex::default(),
             ended_locally: Mutex::default(),
+            replicas: replicas::Replicas::default(),
             enforces_limits: false,
             gpus: GpuAccess::default(),
             _lock: lock,
@@ -194,6 +198,7 @@ impl Launches {
         let gpus = GpuAccess::find(&config, &locked(&launches.launchers), &supervisor.hello);
         launches.gpus = gpus;
         launches.table.use_own(supervisor).map_err(LaunchSetupError::Supervisor)?;
+        adopted.running.iter().for_each(|work| launches.begin_checks(work));
         Ok((launches, adopted))
     }
 
@@ -359,6 +364,7 @@ impl Launches {
             .await
             .map_err(|error| HookFailure(error.to_string()))?;
         work.check_master_port().map_err(HookFailure)?;
+        self.replicas.claim_port(work).await.map_err(HookFailure)?;
 
         let mut plan =
             self.plan(work, &launch, &identity, image.as_ref(), &inputs.secrets).map_err(HookFailure)?;
@@ -433,7 +439,9 @@ const AGENT_ENDED: &str = "the agent has ended";
 impl Hooks for Launches {
     async fn start(&self, work: &Work) -> Result<(), HookFailure> {
         let Some(launch) = work.launch() else { return self.hooks.start(work).await };
-        self.launch(work, launch).await.inspect_err(|_| self.failures.notify_one())
+        self.launch(work, launch).await.inspect_err(|_| self.failures.notify_one())?;
+        self.begin_checks(work);
+        Ok(())
     }
 
     async fn stop(&self, work: &Work, reason: StopReason) -> Result<(), HookFailure> {
@@ -441,6 +449,16 @@ impl Hooks for Launches {
             return self.hooks.stop(work, reason).await;
         }
 
+        self.replicas.note_stopping(work.allocation_id);
+        self.await_withdrawal(work, reason).await;
+        self.stop_process(work, reason).await?;
+        self.replicas.forget(work.allocation_id);
+        Ok(())
+    }
+}
+
+impl Launches {
+    async fn stop_process(&self, work: &Work, reason: StopReason) -> Result<(), HookFailure> {
         let id = work.allocation_id;
 
         // Once the lease has expired, the cluster may start the same work elsewhere, so skip the grace

@@ -18,7 +18,8 @@ use slotkeeper_api::workload::streams::{
 use slotkeeper_base::sync::locked;
 use slotkeeper_client::workload::stream::{Receiver, Sender, Stream};
 use tokio::io::unix::AsyncFd;
-use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Interest};
+use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWriteExt as _, BufReader, Interest};
+use tokio::net::unix::pipe;
 use tokio::net::{TcpStream, UnixListener, UnixStream};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -52,7 +53,9 @@ impl Launches {
         let launchers = locked(&self.launchers);
         let (launcher, _) = launchers.get(&name)?;
         if !launcher.exec && !launcher.any_command {
-            return Err(format!("launcher `{name}` needs `exec = true` for `exec` and `port-forward`"));
+            return Err(format!(
+                "launcher `{name}` needs `exec = true` for `exec`, `port-forward` and the command of a check"
+            ));
         }
         Ok(Entrance { id, table: self.table.clone(), work_dir: self.work_dir.clone(), progress })
     }
@@ -121,9 +124,7 @@ impl Entrance {
         let has_ended = CancellationToken::new();
         let end = async {
             let _ends_the_output = has_ended.drop_guard_ref();
-            let line = BufReader::new(from_supervisor).lines().next_line().await.ok().flatten();
-            line.and_then(|line| serde_json::from_str(&line).ok())
-                .unwrap_or_else(|| StreamEnd::failed(SLOT_ENDED))
+            read_end(from_supervisor).await
         };
         let kinds: [fn(Bytes) -> Frame; 2] = [Frame::Data, Frame::Stderr];
         let copies =
@@ -157,6 +158,21 @@ impl Entrance {
         }
     }
 
+    /// Runs a command without input, and discards its output. Dropping the future ends the command.
+    pub(super) async fn run_silently(&self, command: Vec<String>) -> io::Result<StreamEnd> {
+        let request = ExecRequest { task: None, command, terminal: None, outlasts_stop: false };
+        let supervisor = self.ask_supervisor(request).await?;
+        let outputs = receive_files(&supervisor).await?.into_iter().skip(1);
+        let outputs = outputs.map(pipe::Receiver::from_owned_fd).collect::<io::Result<Vec<_>>>()?;
+
+        let discard = |mut output| async move { tokio::io::copy(&mut output, &mut tokio::io::sink()).await };
+        let discarded = futures::future::join_all(outputs.into_iter().map(discard));
+        tokio::select! {
+            end = read_end(supervisor) => Ok(end),
+            never = discarded.then(|_| std::future::pending()) => never,
+        }
+    }
+
     async fn ask_supervisor(&self, request: ExecRequest) -> io::Result<UnixStream> {
         let socket = PathBuf::from(format!("{:016x}", rand::random::<u64>()));
         let listener = with_socket(&self.work_dir.streams(), &socket, UnixListener::bind)?;
@@ -167,6 +183,11 @@ impl Entrance {
         let accepted = timeout(SUPERVISOR_TIMEOUT, listener.accept()).await;
         Ok(accepted.map_err(|_| io::Error::other("the supervisor does not answer"))??.0)
     }
+}
+
+async fn read_end(supervisor: impl AsyncRead + Unpin) -> StreamEnd {
+    let line = BufReader::new(supervisor).lines().next_line().await.ok().flatten();
+    line.and_then(|line| serde_json::from_str(&line).ok()).unwrap_or_else(|| StreamEnd::failed(SLOT_ENDED))
 }
 
 struct SocketFile(PathBuf);

@@ -6,7 +6,7 @@ use slotkeeper_state::{
 };
 
 use super::terms::Terms;
-use super::{InvalidField, rules, wanted};
+use super::{InvalidField, rules, service, wanted};
 use crate::workload::batch_controls::Retry;
 use crate::workload::batches::{BatchRequest, InputFile};
 use crate::workload::job_options::{SlotOptions, SlotTerms};
@@ -26,12 +26,13 @@ pub struct StoredInputs {
     pub secrets: StoredSecrets,
 }
 
-/// `counts_gpus` is as in `GET /v1/launchers`.
+/// `counts_gpus` is as in `GET /v1/launchers`. Of a service, only the requirement counts.
 pub fn convert(
     mut request: BatchRequest,
     StoredInputs { dir, table, sources, secrets }: StoredInputs,
     counts_gpus: bool,
 ) -> Result<(BatchSpec, BatchOptions), InvalidField> {
+    service::complete(&mut request)?;
     if let Some((_, rows)) = table {
         set_tasks_to_rows(&mut request, rows)?;
     }
@@ -62,6 +63,9 @@ pub fn convert(
         input_sources: sources,
         has_partial_inputs,
         secrets,
+        migrate: request.migrate,
+        port: request.port,
+        health: request.health,
         ..Terms::default()
     };
     let work = terms.checked("")?;
@@ -69,7 +73,7 @@ pub fn convert(
         work.iter().flat_map(|work| &work.launch).map(slotkeeper_state::Launch::bytes).sum::<usize>();
     let fitting = u32::try_from(limits::LAUNCH_BYTES_TOTAL_MAX / launch_bytes.max(1)).unwrap_or(u32::MAX);
     let parallel = if request.gang { tasks } else { fitting.min(limits::SLOTS_PER_REQUEST_MAX) };
-    let requirement = slotkeeper_state::Requirement {
+    let mut requirement = slotkeeper_state::Requirement {
         name: slotkeeper_state::RequirementName::new("tasks").expect("the name is valid"),
         profile: wanted("profile", profile.as_ref())?,
         min: if request.gang { tasks } else { 0 },
@@ -77,6 +81,9 @@ pub fn convert(
         rules: rules("", request.constraints, request.prefer, request.strategy)?,
         work,
     };
+    if let Some(replicas) = request.replicas {
+        requirement = service::requirement(requirement, replicas, request.port);
+    }
     Ok((BatchSpec { requirement, tasks, retries: request.retries }, options))
 }
 
@@ -87,9 +94,11 @@ pub fn check_limits(request: &BatchRequest, files: &[InputFile]) -> Result<(), I
 
     let files: Vec<_> = files.iter().cloned().map(super::input_file).collect();
     let of_files = if files.is_empty() { Ok(()) } else { slotkeeper_state::apply::check_files(&files) };
-    let checked = of_files
-        .and(slotkeeper_state::apply::check_spec(&spec))
-        .and(slotkeeper_state::apply::check_options(&spec, &options));
+    let of_batch = || {
+        slotkeeper_state::apply::check_spec(&spec)
+            .and(slotkeeper_state::apply::check_options(&spec, &options))
+    };
+    let checked = if request.replicas.is_some() { of_files } else { of_files.and(of_batch()) };
     checked.map_err(|rejection| match rejection {
         slotkeeper_state::Rejection::InvalidCommand { field, problem } => InvalidField::new(field, problem),
         other => InvalidField::new("batch", other.to_string()),

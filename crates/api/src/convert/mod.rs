@@ -7,7 +7,8 @@ pub mod batch;
 pub mod devices;
 pub mod pools;
 pub mod queues;
-pub mod terms;
+pub mod service;
+mod terms;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -247,6 +248,8 @@ pub fn allocation(
         wait_ms: request.wait.ms,
         work: Terms {
             table: None,
+            port: None,
+            health: None,
             input_sources: Vec::new(),
             has_partial_inputs: false,
             secrets,

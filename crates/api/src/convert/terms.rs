@@ -12,6 +12,7 @@ use crate::workload::images::ImageName;
 use crate::workload::launch::{Launch, OnDisconnect};
 use crate::workload::launch_terms::RESERVED_PREFIX;
 use crate::workload::secrets::StoredSecrets;
+use crate::workload::services::{HealthCheck, Port};
 use crate::workload::stop::StopSignal;
 use crate::workload::tables::StoredTable;
 use crate::workload::work_files::WorkFiles;
@@ -38,6 +39,8 @@ pub(super) struct Terms {
     pub(super) input_sources: Vec<InputSource>,
     pub(super) has_partial_inputs: bool,
     pub(super) secrets: StoredSecrets,
+    pub(super) port: Option<Port>,
+    pub(super) health: Option<HealthCheck>,
 }
 
 impl Terms {
@@ -104,6 +107,7 @@ impl Terms {
             return if self.secrets.is_empty() { Ok(()) } else { Err(no_process) };
         };
         launch.terms_mut().set_task_inputs(self.table.as_ref(), &self.input_sources);
+        launch.terms_mut().set_port_and_check(self.port, self.health.as_ref());
         if self.has_partial_inputs {
             launch.terms_mut().allow_partial_inputs();
         }

@@ -211,6 +211,12 @@ pub struct Allocation {
     /// Equal for the launched work that may share a Unix user. Only its TaskManager gets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner_key: Option<String>,
+    /// The input files of a service's replica. Only its TaskManager gets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files_id: Option<String>,
+    /// The address of a service's replica. Only its TaskManager gets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub endpoint: Option<Box<crate::workload::services::Endpoint>>,
 }
 
 /// An allocation that ended, as long as it is remembered.
@@ -246,7 +252,7 @@ pub struct EndedAllocation {
     #[schema(value_type = u64)]
     pub ended_in_revision: Revision,
     /// `exited` after the exit of a launched process. It repeats the reasons `preempted`, `gang_incomplete`,
-    /// `moved`, `max_duration`, `slot_stuck` and `gang_stopped`.
+    /// `moved`, `max_duration`, `slot_stuck`, `gang_stopped` and `unhealthy`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
     /// How its process ended.
@@ -257,7 +263,7 @@ pub struct EndedAllocation {
 impl EndedAllocation {
     /// Whether its work did not start, or its process exited with an error.
     pub fn has_failed(&self) -> bool {
-        matches!(self.reason.as_str(), "start_failed" | "slot_stuck")
+        matches!(self.reason.as_str(), "start_failed" | "slot_stuck" | "unhealthy")
     }
 }
 

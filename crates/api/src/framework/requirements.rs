@@ -13,6 +13,7 @@ use crate::tolerant;
 use crate::units::DurationText;
 use crate::workload::launch::{Launch, OnDisconnect};
 use crate::workload::launch_options::with_launch_options;
+use crate::workload::work_files::WorkFiles;
 
 with_launch_options! {
 /// One requirement of a job.
@@ -88,6 +89,17 @@ impl RequirementSpec {
             on_disconnect: None,
         }
     }
+
+    /// An answer shows the folder as a variable of the launch. This makes it the `dir_id` again.
+    pub fn restore_dir_id(&mut self) {
+        let Some(launch) = &mut self.launch else { return };
+        let Ok(files) = launch.terms().files() else { return };
+        let Some(dir) = files.dir.clone() else { return };
+        if files == (WorkFiles { dir: Some(dir.clone()), ..WorkFiles::default() }) {
+            launch.env.remove(slotkeeper_state::Launch::FILES);
+            self.dir_id.get_or_insert_with(|| dir.id.to_string());
+        }
+    }
 }
 
 object_only! { RequirementSpec }
@@ -118,6 +130,14 @@ impl Declaration {
     pub fn new(version: RequirementVersion, requirements: Vec<RequirementSpec>) -> Self {
         Self { version, requirements, job_master_id: None, release: Vec::new() }
     }
+}
+
+/// What a declaration would do to the slots that a job holds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DeclarationEffect {
+    /// For each requirement that would lose slots at once, their number. Slots that move do not count.
+    #[schema(value_type = std::collections::BTreeMap<String, u32>)]
+    pub ends: std::collections::BTreeMap<RequirementName, u32>,
 }
 
 /// A requirement with its granted and pending slots.

@@ -6,6 +6,7 @@ use slotkeeper_state::{Grant, Name, Owner, QueueName, State};
 
 use crate::framework::allocations::Allocation;
 use crate::units::Timestamp;
+use crate::workload::services::Endpoint;
 use crate::workload::stop::StopNotice;
 
 /// What a TaskManager should hold, with the notices of its tasks.
@@ -21,6 +22,7 @@ pub(crate) struct AssignmentDetails {
     user: Option<Name>,
     notice: Option<StopNotice>,
     run_at: Option<Arc<str>>,
+    endpoint: Option<Endpoint>,
 }
 
 impl AssignmentDetails {
@@ -33,11 +35,15 @@ impl AssignmentDetails {
             user: unix_user(state, grant),
             notice: notice(state, grant),
             run_at: run_at(state, grant),
+            endpoint: endpoint(state, grant),
         }
     }
 
     pub(crate) fn render(&self, grant: &Grant) -> Allocation {
         let mut allocation = Allocation { revoke_at: self.revoke_at, ..super::allocation(grant) };
+        let files = grant.work.as_ref().and_then(|work| work.files).filter(|_| grant.task.is_none());
+        allocation.files_id = files.map(|id| hex::encode(id.0));
+        allocation.endpoint = self.endpoint.clone().map(Box::new);
         allocation.owner_key = self.owner.as_ref().map(|(queue, owner)| match owner {
             Some(Owner { name, is_user: true }) => format!("user {name}"),
             // Tokens of different queues can have the same name.
@@ -78,6 +84,11 @@ fn unix_user(state: &State, grant: &Grant) -> Option<Name> {
     let name = state.person_of(&grant.job)?;
     let account = state.people().get(&name).and_then(|person| person.unix_user.clone());
     Some(account.unwrap_or(name))
+}
+
+fn endpoint(state: &State, grant: &Grant) -> Option<Endpoint> {
+    grant.requirement.as_ref().filter(|_| grant.task.is_none())?;
+    super::replicas::endpoint(grant.id, state.allocations().get(&grant.id)?)
 }
 
 fn run_at(state: &State, grant: &Grant) -> Option<Arc<str>> {

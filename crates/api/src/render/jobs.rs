@@ -73,6 +73,7 @@ fn job_from_parts(
         used: Used::from(&job.usage),
         created_at: timestamp(job.created_at),
         batch,
+        is_service: record.is_some_and(|record| record.service_line().is_some()),
         status: status.map(str::to_owned),
         owner_only: owner.and(record).map(|record| record.is_owned_by_user || record.has_private_env),
         owner: owner.map(|owner| owner.to_string()),

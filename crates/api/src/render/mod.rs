@@ -5,6 +5,7 @@ pub mod attempts;
 pub mod batches;
 mod jobs;
 pub mod pools;
+pub mod replicas;
 pub mod requirements;
 pub mod tokens;
 
@@ -69,6 +70,8 @@ pub fn allocation(grant: &Grant) -> Allocation {
         draining: false,
         drain_deadline: None,
         owner_key: None,
+        files_id: None,
+        endpoint: None,
     }
 }
 
@@ -171,13 +174,9 @@ pub fn ended_allocation(ended: &slotkeeper_state::EndedAllocation) -> EndedAlloc
 /// An end reason in words, where its name does not say all.
 pub fn reason_detail(reason: &EndReason) -> Option<String> {
     Some(match reason {
-        EndReason::StartFailed(text) => text.to_string(),
-        EndReason::Exited { exit, .. } => match (exit.out_of_memory, exit.signal, exit.code) {
-            (true, _, _) => "the process ran out of memory".to_owned(),
-            (_, Some(signal), _) => format!("signal {signal} ended the process"),
-            (_, _, Some(code)) => format!("the process exited with status {code}"),
-            _ => "the process ended".to_owned(),
-        },
+        EndReason::StartFailed(_) | EndReason::Exited { .. } | EndReason::Unhealthy(_) => {
+            reason.failure_text()
+        }
         EndReason::Revoked(revocation) => match revocation.cause {
             RevocationCause::Preempted => format!("preempted for job `{}`", revocation.for_job),
             RevocationCause::Moved => "a planned move replaced the slot".to_owned(),

@@ -130,6 +130,9 @@ pub struct Job {
     /// The progress of its batch. The answer to a write leaves it out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub batch: Option<super::batches::BatchProgress>,
+    /// Whether it is a running service.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_service: bool,
     /// The user of the token that created it, or else that token's name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]

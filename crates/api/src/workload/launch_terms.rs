@@ -8,6 +8,7 @@ use slotkeeper_state::InputSource;
 
 use super::launch::Launch;
 use super::secrets::{StoredSecret, StoredSecrets};
+use super::services::{HealthCheck, Port};
 use super::stop::StopSignal;
 use super::tables::StoredTable;
 use super::work_files::WorkFiles;
@@ -27,13 +28,15 @@ const INPUT_FROM: &str = slotkeeper_state::Launch::INPUT_FROM;
 const INPUT_FOLDERS: &str = slotkeeper_state::Launch::INPUT_FOLDERS;
 const PARTIAL_INPUTS: &str = slotkeeper_state::Launch::PARTIAL_INPUTS;
 const SECRET_PREFIX: &str = slotkeeper_state::Launch::SECRET_PREFIX;
+const PORT: &str = slotkeeper_state::Launch::PORT;
+const HEALTH: &str = slotkeeper_state::Launch::HEALTH;
 pub const MISSING_INPUT: &str = slotkeeper_state::Launch::MISSING_INPUT;
 const STOP_GRACE: &str = slotkeeper_state::Launch::STOP_GRACE_MS;
 const STOP_SIGNAL: &str = "SLOTKEEPER_STOP_SIGNAL";
 const WANTS_TOKEN: &str = "SLOTKEEPER_WANTS_TOKEN";
 const ON_FIRST_USE: &str = "on-first-use";
 /// The terms that the launched process does not get.
-const RESERVED: [&str; 10] = [
+const RESERVED: [&str; 12] = [
     FILES,
     IMAGE,
     USER,
@@ -44,6 +47,8 @@ const RESERVED: [&str; 10] = [
     INPUT_FROM,
     INPUT_FOLDERS,
     PARTIAL_INPUTS,
+    PORT,
+    HEALTH,
 ];
 
 type Variables = BTreeMap<String, String>;
@@ -106,6 +111,10 @@ impl<'a> LaunchTerms<&'a Variables> {
             None => Some(""),
             Some(value) => value.strip_prefix(slotkeeper_state::Launch::INPUT_VERSION_PREFIX),
         }
+    }
+
+    pub fn health_check(&self) -> Option<HealthCheck> {
+        serde_json::from_str(self.0.get(HEALTH)?).ok()
     }
 
     pub fn has_secrets(&self) -> bool {
@@ -225,6 +234,15 @@ impl LaunchTerms<&mut Variables> {
                 );
             }
         }
+    }
+
+    pub(crate) fn set_port_and_check(self, port: Option<Port>, check: Option<&HealthCheck>) {
+        let number = port.map(|port| match port {
+            Port::Auto => slotkeeper_state::Launch::ANY_PORT,
+            Port::Fixed(number) => number,
+        });
+        self.0.extend(number.map(|number| (PORT.to_owned(), number.to_string())));
+        self.0.extend(check.map(|check| (HEALTH.to_owned(), serde_json::json!(check).to_string())));
     }
 
     pub(crate) fn allow_partial_inputs(self) {

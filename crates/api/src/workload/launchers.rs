@@ -15,11 +15,11 @@ pub const FLINK_VERSION_LABEL: &str = "flink.version";
 pub const GPUS_RESTRICTED_LABEL: &str = "gpu.restricted";
 
 /// The id of an agent with an `any_command` launcher. Jobs choose machines by it, and spread over them.
-pub const COMMAND_AGENT_LABEL: &str = "command.agent";
+pub const COMMAND_AGENT_LABEL: &str = slotkeeper_state::Launch::COMMAND_AGENT_LABEL;
 /// The cores and GPUs of such an agent, as in `64c4g`. A job that takes whole machines chooses them by it.
 pub const COMMAND_SIZE_LABEL: &str = "command.size";
 /// The launcher that `--allow-commands` adds.
-pub const COMMAND_LAUNCHER: &str = "command";
+pub const COMMAND_LAUNCHER: &str = slotkeeper_state::Launch::COMMAND_LAUNCHER;
 
 /// What every agent sets for a task.
 pub const AGENT_VARIABLES: [&str; 12] = [

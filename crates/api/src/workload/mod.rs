@@ -20,6 +20,7 @@ pub mod pipelines;
 pub mod relay;
 pub mod schedules;
 pub mod secrets;
+pub mod services;
 pub mod stop;
 pub mod streams;
 pub mod submission;

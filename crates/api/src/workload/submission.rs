@@ -63,6 +63,9 @@ pub struct Submitted {
     pub job_id: JobId,
     /// Its batch, if it has one.
     pub batch: Option<Batch>,
+    /// Its replicas, if it is a service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service: Option<super::services::Replicas>,
     /// Whether the batch would fit the empty fleet. If not, the job's explanation says why. Null if the
     /// leader has changed meanwhile.
     pub could_fit: Option<bool>,
@@ -85,6 +88,7 @@ impl Submitted {
         Self {
             job_id,
             batch,
+            service: None,
             could_fit,
             allocations: Vec::new(),
             launcher: None,

@@ -21,6 +21,10 @@ pub(crate) struct Source {
 }
 
 impl Source {
+    pub(crate) fn file(&self) -> &Path {
+        &self.file
+    }
+
     pub(super) fn new(file: &Path, text: String) -> Self {
         Self { file: file.to_owned(), text, lines_above: 0 }
     }

@@ -25,10 +25,10 @@ use crate::output::printer::{Printer, progress_bar};
 const NAMED_MAX: usize = 8;
 
 /// Returns the `dir_id`. Without a store it adds the folder to `files`. If `job` exists, its owner owns the
-/// folder.
+/// folder. It leaves out `secret_files` and the file `spec`.
 pub(crate) async fn send(
     folder: &Path,
-    secret_files: &[PathBuf],
+    (secret_files, spec): (&[PathBuf], Option<&Path>),
     (launch, files): (&Launch, &mut Vec<InputFile>),
     (queue, job): (Option<&QueueName>, Option<&JobId>),
     context: &Context,
@@ -37,6 +37,9 @@ pub(crate) async fn send(
     let own = OwnCredentials::of(context.client.credentials());
     let mut dir = list(folder, context)?;
     leave_out(secret_files, &mut dir, context.printer);
+    if let Some(spec) = spec.and_then(|path| path.canonicalize().ok()) {
+        dir.entries.retain(|entry| spec.strip_prefix(&dir.top) != Ok(&entry.path));
+    }
     let has_store = context.client.store().await?.configured;
     warn(&dir, (launch, files), has_store, context.printer);
     if !has_store {

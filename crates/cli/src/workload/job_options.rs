@@ -95,9 +95,14 @@ impl JobOptions {
         self.check(&launch, &files, context)?;
 
         if let Some(folder) = &self.dir {
-            request.dir_id =
-                super::input_dir::send(folder, &secret_files, (&launch, &mut files), (queue, None), context)
-                    .await?;
+            request.dir_id = super::input_dir::send(
+                folder,
+                (&secret_files, None),
+                (&launch, &mut files),
+                (queue, None),
+                context,
+            )
+            .await?;
         } else if self.chdir.is_none() {
             super::input_dir::hint_if_forgotten(&launch, &files, context.printer);
         }

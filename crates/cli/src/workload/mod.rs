@@ -16,6 +16,7 @@ pub(crate) mod run;
 pub(crate) mod runs;
 pub(crate) mod schedules;
 mod secrets;
+pub(crate) mod services;
 mod stdin;
 pub(crate) mod streams;
 pub(crate) mod wait;

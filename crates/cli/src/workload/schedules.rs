@@ -253,7 +253,7 @@ async fn send_dir(
 
     let sent = input_dir::send(
         folder,
-        secret_files,
+        (secret_files, None),
         (launch, &mut Vec::new()),
         (Some(&schedule.queue), None),
         context,

@@ -3,7 +3,7 @@
 //! It reads the object, and reads it again after each event about it. The events start before the first read,
 //! so no change is missed.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 use serde_json::json;
@@ -12,11 +12,14 @@ use slotkeeper_api::framework::allocations::{AllocationDetails, AllocationState}
 use slotkeeper_api::monitoring::events::Event;
 use slotkeeper_api::units::DurationText;
 use slotkeeper_api::workload::jobs::JobState;
+use slotkeeper_api::workload::services::ReplicasStatus;
+use slotkeeper_base::terminal::printable;
 use slotkeeper_client::{Client, ClientError, EventFilter};
 
 use super::batch::wait::Subjects;
 use super::jobs::selection::{self, Pace, Selection};
 use super::runs::{self, Named};
+use super::services;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -56,16 +59,30 @@ pub(crate) enum Wait {
 
 /// One object and its condition.
 enum Subject {
-    Job { id: String, condition: Option<JobCondition> },
-    Allocation { id: String, condition: AllocationCondition },
-    TaskManager { id: String, condition: TaskManagerCondition },
+    Job {
+        id: String,
+        condition: Option<JobCondition>,
+    },
+    /// It may take long to start, so its wait has no default limit, and reports its progress.
+    Service {
+        id: String,
+    },
+    Allocation {
+        id: String,
+        condition: AllocationCondition,
+    },
+    TaskManager {
+        id: String,
+        condition: TaskManagerCondition,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum JobCondition {
     /// The job exists and has not finished
     Running,
-    /// The job has declared requirements, and all their slots are granted
+    /// All slots of its requirements are granted and reachable, launched ones are ready, and no move is left;
+    /// fails when an update halts or is rolled back
     Satisfied,
     /// The job holds no slots
     Idle,
@@ -100,6 +117,8 @@ enum Check {
     Met,
     /// No condition was named, and the job has a batch or is a pipeline.
     HasBatch,
+    /// It is to become satisfied, and the job is a service.
+    IsService,
     /// With the current state, in words.
     NotYet(String),
     /// The condition can no longer be met; with the reason.
@@ -143,6 +162,12 @@ pub(crate) async fn run(wait: &Wait, context: &Context) -> Result<(), Failure> {
     Ok(())
 }
 
+pub(super) async fn for_service(id: &str, context: &Context) -> Result<(), Failure> {
+    until_met(&Subject::Service { id: id.to_owned() }, (Instant::now(), Subjects::One), context)
+        .await
+        .map(drop)
+}
+
 /// `start` is when the command began, and how many subjects it has.
 async fn until_met(
     wait: &Subject,
@@ -164,8 +189,11 @@ async fn until_met(
         return of_batch().await;
     }
     let mut state = None;
-    match tokio::time::timeout(context.deadline, follow(wait, context, &mut state)).await {
+    let is_unlimited = matches!(wait, Subject::Service { .. }) && context.timeout.is_none();
+    let limit = if is_unlimited { Duration::MAX } else { context.deadline };
+    match tokio::time::timeout(limit, follow(wait, context, &mut state)).await {
         Ok(Ok(Check::HasBatch)) => of_batch().await,
+        Ok(Ok(Check::IsService)) => Box::pin(until_met(&Subject::Service { id }, start, context)).await,
         Ok(Ok(Check::Met)) => {
             let met =
                 json!({"id": id, "condition": condition, "revision": context.client.observed_revision()});
@@ -197,7 +225,12 @@ async fn follow(wait: &Subject, context: &Context, state: &mut Option<String>) -
         let mut events = client.events(wait.filter(read_through));
         loop {
             match wait.check(context).await? {
-                Check::NotYet(current) => *state = Some(current),
+                Check::NotYet(current) => {
+                    if matches!(wait, Subject::Service { .. }) && state.as_ref() != Some(&current) {
+                        context.printer.talk(&current);
+                    }
+                    *state = Some(current);
+                }
                 decided => return Ok(decided),
             }
             loop {
@@ -227,6 +260,7 @@ impl Subject {
             Self::Job { id, condition } => {
                 ("job", id.clone(), name(&condition.unwrap_or(JobCondition::Satisfied)))
             }
+            Self::Service { id } => ("job", id.clone(), name(&JobCondition::Satisfied)),
             Self::Allocation { id, condition } => ("allocation", id.clone(), name(condition)),
             Self::TaskManager { id, condition } => ("TaskManager", id.clone(), name(condition)),
         }
@@ -235,7 +269,7 @@ impl Subject {
     fn filter(&self, revision: u64) -> EventFilter {
         let mut filter = EventFilter::after_revision(revision);
         let kinds: &[&str] = match self {
-            Self::Job { id, .. } => {
+            Self::Job { id, .. } | Self::Service { id } => {
                 filter.jobs.push(id.clone());
                 &[]
             }
@@ -250,7 +284,7 @@ impl Subject {
 
     fn concerns(&self, event: &Event) -> bool {
         match self {
-            Self::Job { .. } => true,
+            Self::Job { .. } | Self::Service { .. } => true,
             Self::Allocation { id, .. } => event.allocation_id.is_some_and(|named| named.to_string() == *id),
             Self::TaskManager { id, .. } => {
                 event.task_manager_id.as_ref().is_some_and(|named| named.as_str() == id)
@@ -263,7 +297,7 @@ impl Subject {
         match self {
             Self::Job { condition: Some(JobCondition::Running), .. } => event.kind == "job_put",
             Self::Job { condition: Some(JobCondition::Finished), .. } => event.kind == "job_finished",
-            Self::Job { .. } => false,
+            Self::Job { .. } | Self::Service { .. } => false,
             Self::Allocation { condition, .. } => event.kind == format!("allocation_{}", name(condition)),
             Self::TaskManager { condition: TaskManagerCondition::Removed, .. } => {
                 event.kind == "task_manager_removed"
@@ -278,6 +312,10 @@ impl Subject {
         let client = &context.client;
         match self {
             Self::Job { id, condition } => check_job(context, id, *condition).await,
+            Self::Service { id } if !client.job(id).await?.is_service => {
+                Ok(Check::Impossible("it has finished".to_owned()))
+            }
+            Self::Service { id } => check_replicas(context, id).await,
             Self::Allocation { id, condition } => Ok(check_allocation(client, id, *condition).await?),
             Self::TaskManager { id, condition } => Ok(check_task_manager(client, id, *condition).await?),
         }
@@ -319,10 +357,33 @@ async fn check_job(context: &Context, id: &str, named: Option<JobCondition>) -> 
         JobCondition::Satisfied if job.requirements_version.0 == 0 => {
             Check::NotYet("it has declared no requirements".to_owned())
         }
+        JobCondition::Satisfied if job.is_service => Check::IsService,
         JobCondition::Satisfied => {
-            Check::met_if(job.slots_pending == 0, format!("slots missing: {}", job.slots_pending))
+            let granted =
+                Check::met_if(job.slots_pending == 0, format!("slots missing: {}", job.slots_pending));
+            match if job.batch.is_none() { check_replicas(context, id).await? } else { Check::Met } {
+                Check::NotYet(_) if job.slots_pending > 0 => granted,
+                Check::Met => granted,
+                unmet => unmet,
+            }
         }
     })
+}
+
+async fn check_replicas(context: &Context, id: &str) -> Result<Check, Failure> {
+    let replicas = context.client.replicas(id).await?;
+    if let Some(failure) = services::failure(&replicas) {
+        return Ok(Check::Impossible(failure));
+    }
+
+    let mut state = services::progress(&replicas);
+    if let Some(problem) = replicas.items.iter().find_map(|replica| replica.problem.as_ref()) {
+        state += &format!("; a check fails: {}", printable(problem));
+    } else if replicas.version.is_some() && replicas.status != ReplicasStatus::Serving {
+        let lines = context.client.requirements(id).await?.requirements;
+        state.extend(lines.iter().find_map(|line| Some(format!("; {}", printable(line.detail.as_ref()?)))));
+    }
+    Ok(Check::met_if(replicas.status == ReplicasStatus::Serving, state))
 }
 
 async fn check_allocation(

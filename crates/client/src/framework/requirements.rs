@@ -1,6 +1,6 @@
 //! Client calls for a job's declared requirements.
 
-use slotkeeper_api::framework::requirements::{Declaration, Requirements};
+use slotkeeper_api::framework::requirements::{Declaration, DeclarationEffect, Requirements};
 
 use crate::error::ClientError;
 use crate::transport::call::Client;
@@ -18,6 +18,16 @@ impl Client {
     ) -> Result<Requirements, ClientError> {
         let target = Target::new(&["v1", "jobs", job_id, "requirements"])?;
         self.call(Request::new(Method::Put, target).with_body(requirements)?).await
+    }
+
+    /// The slots that a declaration would end at once. It changes nothing.
+    pub async fn check_declaration(
+        &self,
+        job_id: &str,
+        requirements: &Declaration,
+    ) -> Result<DeclarationEffect, ClientError> {
+        let target = Target::new(&["v1", "jobs", job_id, "requirement-checks"])?;
+        self.call(Request::new(Method::Post, target).with_body(requirements)?.unkeyed()).await
     }
 
     /// A job's requirements with their granted and pending slots.

@@ -122,8 +122,8 @@ fn is_used_by(state: &State, dir: &StoredDir, owner: Option<&Name>) -> bool {
         .iter()
         .filter(|(id, job)| job.queue == dir.queue && state.person_of(id).as_ref() == owner);
     own.any(|(_, job)| {
-        let declared =
-            job.requirements.values().filter_map(|line| line.requirement.work.as_ref()?.launch.as_ref());
+        let declared = job.requirements.values().flat_map(|line| line.kept_terms());
+        let declared = declared.filter_map(|terms| terms.work.as_ref()?.launch.as_ref());
         job.batch.iter().filter_map(|batch| batch.launch()).chain(declared).any(names_it)
     })
 }

@@ -31,6 +31,8 @@ pub(crate) enum Rule {
     Listing,
     /// As `Fleet`, and the tenant of the subject.
     Job,
+    /// Reads as `Job`, and also the tenants to whom the service is visible.
+    Endpoints,
     /// As `Job`, and the queue in the body must be the tenant's. The job need not exist.
     PutJob,
     /// Those who may create a job: operators and all tenants. The handler checks any queue or owner.
@@ -71,7 +73,7 @@ impl Rule {
             (Self::WorkerOnly, role) => role == Role::Worker,
             (_, Role::Viewer) => is_read || self == Self::Plan,
             (_, Role::Worker) => matches!(self, Self::Worker | Self::Register),
-            (Self::Listing | Self::Queue | Self::Allocation, Role::Tenant) => is_read,
+            (Self::Listing | Self::Queue | Self::Allocation | Self::Endpoints, Role::Tenant) => is_read,
             (_, Role::Tenant) => matches!(self, Self::Job | Self::PutJob | Self::Plan | Self::Election),
             // A new role has no rights until it is listed here.
             _ => false,
@@ -98,6 +100,14 @@ pub(super) fn check_subject(
             if !request.is_read() {
                 may_change(state, actor, &job)?;
             }
+        }
+        (Access::Tenant(own), Rule::Endpoints) => {
+            let job: JobId = parsed("job_id", subject)?;
+            let service = state.jobs().get(&job).and_then(|job| job.service_line()?.service());
+            let is_visible = service.iter().flat_map(|service| &service.visible_to).any(|named| {
+                actor.sees_queue(state, named) || own.iter().any(|queue| state.is_within_queue(queue, named))
+            });
+            require(is_visible || actor.sees_job(state, &job), Rejection::UnknownJob(job))?;
         }
         (Access::Tenant(_), Rule::Plan) => {
             sees_job(state, actor, parse_json::<DryRun>(request.body)?.into_request().0)?

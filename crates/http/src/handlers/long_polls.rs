@@ -184,12 +184,12 @@ fn touched(event: &Event) -> Option<Topic> {
     }
 }
 
-/// The batch or the allocation that an event may have ended.
+/// The batch or the allocation that an event may have ended, or the service that it has changed.
 fn touched_work(event: &Event) -> Option<Topic> {
     match event {
-        Event::BatchChanged { job, .. } | Event::JobFinished { id: job, .. } => {
-            Some(Topic::Batch(job.clone()))
-        }
+        Event::BatchChanged { job, .. }
+        | Event::ReplicasChanged { job }
+        | Event::JobFinished { id: job, .. } => Some(Topic::Batch(job.clone())),
         Event::AllocationEnded { id, .. } => Some(Topic::Allocation(*id)),
         _ => None,
     }

@@ -64,6 +64,7 @@ pub(crate) fn routes() -> impl Iterator<Item = Route> {
         workload::schedule_changes::routes(),
         workload::schedules::routes(),
         workload::secrets::routes(),
+        workload::services::routes(),
         workload::streams::routes(),
         workload::submission::routes(),
         workload::task_inputs::routes(),

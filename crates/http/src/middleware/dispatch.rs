@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 
 use axum::body::Body;
 use axum::extract::{FromRequestParts as _, MatchedPath, RawPathParams, Request, State};
-use axum::http::{HeaderValue, Method, StatusCode, Version, header, request};
+use axum::http::{HeaderValue, Method, StatusCode, header, request};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use slotkeeper_api::ProblemCode;
-use slotkeeper_api::headers::{FORWARD, FORWARD_NEVER, FORWARDED_BY, FORWARDED_IN};
+use slotkeeper_api::headers::{FORWARD, FORWARD_NEVER, FORWARDED_BY};
 use slotkeeper_base::logging;
 use slotkeeper_leader::{LeaderAddress, Leadership};
 use slotkeeper_raft::Fitness;
@@ -24,6 +24,7 @@ use tracing::Instrument as _;
 
 use super::consistency::{Freshness, freshness, wait_for_recovery, wait_for_revision};
 use super::forward::{Forwarded, Outgoing, TRANSFER_LEADERSHIP_PATH, UNDECIDED};
+use super::origin::{refuse_ambiguous_host, refuse_other_clusters, refuse_other_sites};
 use super::{head_limits, panics};
 use crate::App;
 use crate::access::rules::Rule;
@@ -139,6 +140,10 @@ impl PreparedRequest {
         self.place == Place::Leader
     }
 
+    fn route(&self) -> &str {
+        self.head.extensions.get::<MatchedPath>().map_or("", MatchedPath::as_str)
+    }
+
     /// Builds a copy of the request for this node's handlers.
     fn request(&self, actor: Actor) -> Request {
         let mut request = Request::from_parts(self.head.clone(), Body::from(self.body.clone()));
@@ -218,6 +223,9 @@ async fn serve(
 
     match prepare(app, Request::from_parts(head, body), place, target).await {
         Ok(prepared) if prepared.freshness.is_stale_enough => serve_here(app, &prepared, next).await,
+        Ok(prepared) if routes::outlives_leader(prepared.route()) => {
+            serve_last_known(app, prepared, next).await
+        }
         Ok(prepared) => serve_by_leader(app, &prepared, next).await,
         Err(refusal) => refusal.into_response(),
     }
@@ -258,38 +266,6 @@ async fn prepare(
     Ok(PreparedRequest { head, target, body, place, freshness, timeout, _transfer: transfer })
 }
 
-/// Refuses a request forwarded from another cluster. After a recovery, a server of the old cluster may still
-/// forward to an address that the new cluster now uses.
-fn refuse_other_clusters(app: &App, head: &request::Parts) -> Result<(), Refusal> {
-    let Some(sender_cluster) = head.headers.get(FORWARDED_IN) else { return Ok(()) };
-    if app.cluster_id().is_none_or(|own| *sender_cluster == *own.to_string()) {
-        return Ok(());
-    }
-    Err(Refusal::no_leader("a server of another cluster has sent this on").undecided())
-}
-
-/// Refuses a request whose host is ambiguous (RFC 9112, section 3.2).
-fn refuse_ambiguous_host(request: &Request) -> Result<(), Refusal> {
-    let hosts = request.headers().get_all(header::HOST).iter().count();
-    if request.version() != Version::HTTP_11 || hosts == 1 {
-        return Ok(());
-    }
-    Err(Refusal::invalid("host", format!("a request has one such header, not {hosts}")))
-}
-
-/// Refuses writes that a browser sends on behalf of another site.
-fn refuse_other_sites(head: &request::Parts) -> Result<(), Refusal> {
-    let text = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok());
-    let own_host = text("host").or_else(|| head.uri.authority().map(|authority| authority.as_str()));
-    let origin_host = text("origin").map(|origin| origin.split_once("://").map_or(origin, |(_, host)| host));
-    let is_other_origin = origin_host.is_some() && origin_host != own_host;
-
-    if text("sec-fetch-site") == Some("cross-site") || is_other_origin {
-        return Err(Refusal::new(ProblemCode::CrossSiteRequest, "a browser sent this for another web site"));
-    }
-    Ok(())
-}
-
 /// Runs access control and the handler on this node, under the request's timeout.
 async fn serve_here(app: &App, prepared: &PreparedRequest, next: Next) -> Response {
     let credentials = prepared.target.credentials(&prepared.head, &prepared.body);
@@ -308,14 +284,14 @@ async fn wait_until_fresh(app: &App, prepared: &PreparedRequest, actor: &Actor) 
         return Ok(());
     }
 
-    let route = prepared.head.extensions.get::<MatchedPath>().map_or("", MatchedPath::as_str);
+    let route = prepared.route();
     if !prepared.freshness.is_stale_enough && !routes::is_ordered_by_caller(route) {
         app.services.cluster.read_barrier().await?;
     } else if !routes::is_about_replicas(prepared.head.uri.path()) {
         wait_for_recovery(app).await?;
         let is_stored_token =
             actor.0.as_ref().is_some_and(|token| app.state().tokens().find(&token.hash).is_some());
-        if is_stored_token && !app.services.cluster.hears_leader() {
+        if is_stored_token && !routes::outlives_leader(route) && !app.services.cluster.hears_leader() {
             return Err(Refusal::no_leader(
                 "without a leader, this server cannot know whether the token was revoked",
             ));
@@ -329,6 +305,18 @@ async fn wait_until_fresh(app: &App, prepared: &PreparedRequest, actor: &Actor) 
 
 fn timed_out(is_write: bool) -> Refusal {
     if is_write { error::outcome_unknown() } else { Refusal::no_leader("the read took too long") }
+}
+
+/// Serves a read on the leader, or here if there is none.
+async fn serve_last_known(app: &App, mut prepared: PreparedRequest, next: Next) -> Response {
+    if app.services.cluster.hears_leader() {
+        let response = serve_by_leader(app, &prepared, next.clone()).await;
+        if response.status() != StatusCode::SERVICE_UNAVAILABLE || app.services.cluster.hears_leader() {
+            return response;
+        }
+    }
+    prepared.freshness.is_stale_enough = true;
+    serve_here(app, &prepared, next).await
 }
 
 /// Serves a request on the leader, locally or by forwarding. Waits briefly if there is no leader.

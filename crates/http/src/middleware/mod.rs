@@ -8,6 +8,7 @@ pub(crate) mod consistency;
 pub(crate) mod dispatch;
 pub(crate) mod forward;
 pub(crate) mod head_limits;
+mod origin;
 pub(crate) mod panics;
 pub(crate) mod refusal_throttle;
 pub(crate) mod turns;

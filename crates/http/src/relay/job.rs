@@ -60,6 +60,12 @@ impl<'a> JobWork<'a> {
                 (held.batch_task().map_or(place, |own| own.index), id, held)
             })
             .collect();
+
+        // Any replica of a service will do, but one that is ready is best.
+        let replica = self.job.service_line().and_then(|line| {
+            numbered.iter().min_by_key(|(_, id, held)| line.standing(*id, held)).map(|(place, ..)| *place)
+        });
+        let task = task.or(replica);
         let mut meant = numbered.iter().filter(|(number, ..)| task.is_none_or(|task| task == *number));
         let subject = task
             .map_or_else(|| format!("job `{}`", self.id), |task| format!("task {task} of job `{}`", self.id));

@@ -45,6 +45,7 @@ event_kinds! {
     "job_forgotten", Event::JobForgotten { id }, Some(id) => {};
     "requirements_put", Event::RequirementsPut { job, version }, Some(job) => {"version": version};
     "batch_changed", Event::BatchChanged { job, phase }, Some(job) => {"status": render::batches::status(*phase)};
+    "replicas_changed", Event::ReplicasChanged { job }, Some(job) => {};
     "allocation_granted", Event::AllocationGranted { id, job, task_manager, slot_index, fencing_token }, Some(job) =>
         {"allocation_id": id, "task_manager_id": task_manager, "slot_index": slot_index, "fencing_token": fencing_token};
     "allocation_active", Event::AllocationActive { id }, None => {"allocation_id": id};

@@ -138,6 +138,12 @@ impl StartFailures {
                     self.forget_task_manager(id);
                 }
                 Event::JobFinished { id, .. } => self.forget_job(id),
+                // The next version of a service may have corrected the command.
+                Event::RequirementsPut { job, .. }
+                    if state.jobs().get(job).is_some_and(|job| job.service_line().is_some()) =>
+                {
+                    self.forget_job(job);
+                }
                 Event::BatchChanged { job, .. } => {
                     self.follow_batch(job, state);
                     if !state.has_open_batch(job) {

@@ -332,7 +332,8 @@ impl Backlog {
             };
             declared.insert(name, ticket);
             let known = &self.demands[&ticket];
-            if is_edited || (known.slots, known.arrival.0) != (demand.slots, demand.arrival.0) {
+            let is_resized = known.slots != demand.slots || known.profile != demand.profile;
+            if is_edited || is_resized || known.arrival.0 != demand.arrival.0 {
                 demand.arrival.1 = ticket;
                 demand.estimate(state, &self.estimates);
                 self.index(ticket, false);

@@ -115,7 +115,7 @@ impl Demand {
                 arrival: (required.pending_in, Ticket::default()),
                 since: required.pending_since,
                 slots,
-                profile: required.requirement.profile.clone(),
+                profile: required.next_terms().profile.clone(),
                 lifetime: Lifetime::OF_SERVICE,
                 needs: None,
                 is_continued: false,
@@ -212,7 +212,9 @@ impl Demand {
                 let required = job.requirements.get(name);
                 required
                     .map(|required| {
-                        Part::of_requirement(state, &self.job, required, self.slots.min(growth_max))
+                        let of_one_version = required.restored().map_or(self.slots, |(_, slots)| slots);
+                        let slots = self.slots.min(of_one_version).min(growth_max);
+                        Part::of_requirement(state, &self.job, required, slots)
                     })
                     .into_iter()
                     .collect()

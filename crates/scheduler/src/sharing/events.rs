@@ -166,6 +166,10 @@ impl Scheduler {
                 self.follow_requirements(state, job, true);
                 self.review_moves(state, job);
             }
+            Event::ReplicasChanged { job } => {
+                self.follow_requirements(state, job, false);
+                self.review_moves(state, job);
+            }
             Event::BatchChanged { job, .. } => self.follow_batch(state, job),
             Event::JobPut { id } | Event::JobFinished { id, .. } => self.follow_job(state, id),
             Event::TaskManagerRegistered { id, .. }
@@ -262,7 +266,7 @@ impl Scheduler {
         let Some(batch) = job.batch.as_ref().filter(|batch| batch.is_restarting()) else { return };
         let Some(ticket) = self.backlog.of_requirement(id, &batch.spec.requirement.name) else { return };
         let has_failed = batch.open.get(&0).zip(batch.failed_attempts.back()).is_some_and(|(gang, last)| {
-            gang.failures < super::restarts::CRASH_LOOP_EXITS
+            gang.failures < slotkeeper_state::CRASH_LOOP_EXITS
                 && last.attempt == gang.attempts
                 && matches!(last.reason, EndReason::Exited { .. })
         });

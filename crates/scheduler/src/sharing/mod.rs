@@ -49,6 +49,7 @@ mod requests;
 mod reservation;
 mod restarts;
 mod retry;
+mod spread;
 mod timeline;
 mod timers;
 mod tree;

@@ -1,7 +1,7 @@
 //! Planned moves: one path for drains, notices, preemption, `defrag` and edits.
 //!
-//! A move asks for a replacement, waits until that has run for `ready_after`, and then evicts the old slot.
-//! The moves are in the state. A new leader only starts the waits for `ready_after` again.
+//! A move asks for a replacement, waits until that has been ready for `ready_after`, and then evicts the old
+//! slot. The moves are in the state. A new leader only starts the waits for `ready_after` again.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +10,8 @@ use super::{Decision, Inputs, Scheduler};
 use crate::filter::Part;
 use crate::forecast::assume_ended;
 use slotkeeper_state::{
-    AllocationId, AllocationPhase, Command, Condition, Forecast, JobId, LogicalTime, MoveCommand, MoveStep,
-    Queue, RequirementState, SlotMove, State, limits,
+    AllocationId, Command, Condition, Forecast, JobId, LogicalTime, MoveCommand, MoveStep, Queue,
+    RequirementState, SlotMove, State, limits,
 };
 
 /// How often a move without a replacement looks for room.
@@ -52,7 +52,10 @@ fn must_move(state: &State, required: &RequirementState, id: AllocationId) -> Op
         Condition::Draining { deadline } => Some(deadline.unwrap_or(never)),
         _ => None,
     };
-    let evicted = drain.into_iter().chain(slot.revocation.as_ref().map(|notice| notice.at)).min();
+    // A hung replica serves nothing, so it goes before those of an update.
+    let hung = slot.failing_check().map(|_| LogicalTime(never.0 - 1));
+    let notice = slot.revocation.as_ref().map(|notice| notice.at);
+    let evicted = [drain, notice, hung].into_iter().flatten().min();
     evicted
         .filter(|_| required.migrate().is_some())
         .or_else(|| required.moves.planned.get(&id).map(|_| never))
@@ -97,10 +100,10 @@ impl Scheduler {
             let mut steps = Vec::new();
             let moves = || requirements().flat_map(|required| &required.moves.under_way);
             let runs = |id: &AllocationId| {
-                state
-                    .allocations()
-                    .get(id)
-                    .is_some_and(|slot| slot.phase == AllocationPhase::Active && slot.lingering.is_none())
+                let Some(slot) = state.allocations().get(id).filter(|slot| slot.lingering.is_none()) else {
+                    return false;
+                };
+                requirements().any(|line| line.granted.contains(id) && line.standing(*id, slot).is_ready())
             };
             let running: Running = moves()
                 .filter_map(|moving| moving.replacement)

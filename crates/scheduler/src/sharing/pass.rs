@@ -6,6 +6,7 @@ use super::binding::Binding;
 use super::demand::{Demand, Kind, Ticket, is_gang_revoked};
 use super::reservation::{Reservation, Scope};
 use super::retry::Blocking;
+use super::spread::crowded_hosts;
 use super::{Decision, Inputs, Scheduler};
 use crate::blocklist::{Blocklist, Reserved};
 use crate::exact::{OUT_OF_BUDGET, STEPS_MAX};
@@ -151,7 +152,7 @@ impl Scheduler {
         }
     }
 
-    /// Demand without room must still be tried if it can revoke slots, claim a starting worker, or adopt a plan.
+    /// Demand without room is still tried if it can revoke slots, claim a starting worker, or adopt a plan.
     pub(super) fn may_try_ready(&mut self, state: &State) -> bool {
         self.preemptions.is_sweeping()
             || self.starting.last_order.is_some()
@@ -281,12 +282,21 @@ impl Scheduler {
             .flat_map(|required| required.unreplaced())
             .filter_map(|moving| moving.to.as_ref());
         let near: Vec<_> = targets.chain(claim.into_iter().flat_map(|claim| &claim.near)).cloned().collect();
-        let mut parts = demand.parts(state, job, batch.min(GROWTH_BATCH_MAX));
+        let line = demand.requirements(job).next().filter(|_| demand.is_elastic());
+        let service = line.filter(|line| line.service().is_some());
+        let startable = if service.is_some() { 1 } else { line.map_or(1, |line| line.startable(inputs.now)) };
+        let mut parts = demand.parts(state, job, batch.min(startable).min(GROWTH_BATCH_MAX));
         parts.iter_mut().for_each(|part| part.near = &near);
 
+        let grant = |parts: &[Part<'_>], avoided: Option<&Reserved>| {
+            self.grant_parts(inputs, (demand, job), parts, binding, avoided)
+        };
+        if let Some(line) = service.filter(|line| line.unreplaced().all(|moving| moving.to.is_none())) {
+            let spread = crowded_hosts(state, line).find_map(|crowded| grant(&parts, Some(&crowded)));
+            return spread.or_else(|| grant(&parts, None));
+        }
         let advised = self.advising.advised(demand, job, &parts);
-        let grant = |parts: &[Part<'_>]| self.grant_parts(inputs, (demand, job), parts, binding);
-        advised.and_then(|advised| grant(&advised)).or_else(|| grant(&parts))
+        advised.and_then(|advised| grant(&advised, None)).or_else(|| grant(&parts, None))
     }
 
     fn grant_parts(
@@ -295,9 +305,11 @@ impl Scheduler {
         (demand, job): (&Demand, &Job),
         parts: &[Part<'_>],
         binding: &Binding,
+        avoided: Option<&Reserved>,
     ) -> Option<Decision> {
         let quota = self.quota(inputs.state, job, binding);
-        let reserved = self.reserved(binding);
+        let mut reserved = self.reserved(binding);
+        reserved.extend(avoided);
         let placer = self.placer(inputs, &quota, &reserved);
         let mut placed =
             placer.cheapest(parts, demand.is_elastic(), placer.place(parts, demand.is_elastic())?);

@@ -3,14 +3,12 @@
 use std::collections::BTreeMap;
 
 use super::demand::{Demand, Kind};
-use slotkeeper_state::{Job, JobId, LogicalTime, RequirementName};
+use slotkeeper_state::{CRASH_LOOP_EXITS, Job, JobId, LogicalTime, RequirementName, RequirementState};
 
 /// How long a requirement waits after its process has exited. It doubles with each further exit, up to the
 /// maximum. A process that runs for the maximum resets it.
 const DELAY_MS: u64 = 1_000;
 const DELAY_MAX_MS: u64 = 60_000;
-/// With so many exits in a row, a requirement is in a crash loop.
-pub(super) const CRASH_LOOP_EXITS: u32 = 4;
 /// How long a job in a crash loop preempts nothing. It doubles with each further exit, up to 21 hours.
 const NO_PREEMPTION_MS: u64 = 300_000;
 const DOUBLINGS_MAX: u32 = 8;
@@ -77,7 +75,14 @@ impl Restarts {
             // The state ends this delay, with an event. The time is an estimate.
             return batch.retries_at().max(Some(now.after(DELAY_MS)));
         }
-        self.of(demand, job).map(|exits| exits.until).max().filter(|until| *until > now)
+
+        let delay_of = |line: &RequirementState| match line.rollout {
+            // The state has the backoff of each replica.
+            Some(_) if demand.kind == Kind::Gang => line.backoffs(now).next_back(),
+            Some(_) => line.backoffs(now).next().filter(|_| line.startable(now) == 0),
+            None => Some(self.0.get(&demand.job)?.get(&Some(line.requirement.name.clone()))?.until),
+        };
+        demand.requirements(job).filter_map(delay_of).max().filter(|until| *until > now)
     }
 
     /// When a demand may preempt again, if it may not now. A failed start keeps no claim, so each further try

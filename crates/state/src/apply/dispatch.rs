@@ -80,7 +80,8 @@ impl Transaction<'_> {
             // Slots
             Command::Allocate(allocate) => self.allocate(allocate),
             Command::Release { job, allocations } => self.release(job, allocations),
-            Command::PutRequirements(put) => self.declare_service(put),
+            Command::PutRequirements(put) => self.declare_for_client(put),
+            Command::Service(command) => self.service_command(command),
             Command::Fulfil(fulfil) => self.fulfil(fulfil),
             Command::Move(command) => self.move_slot(command),
             Command::Revoke { allocations, for_job, cause, grace_ms } => {

@@ -19,7 +19,7 @@ mod monitoring;
 mod placing;
 pub(crate) mod shape;
 mod slots;
-mod workload;
+pub(crate) mod workload;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -73,6 +73,8 @@ struct Transaction<'a> {
     changed_batches: BTreeSet<JobId>,
     /// The jobs whose allocations have got or lost a notice.
     changed_notices: BTreeSet<JobId>,
+    /// The requirements whose updates may have failed or ended.
+    changed_rollouts: BTreeSet<(JobId, crate::RequirementName)>,
 }
 
 impl State {
@@ -218,11 +220,13 @@ impl State {
             events,
             changed_batches: BTreeSet::new(),
             changed_notices: BTreeSet::new(),
+            changed_rollouts: BTreeSet::new(),
         };
 
         let result = transaction.unpack_named(command).and_then(|()| transaction.execute(command));
 
         transaction.settle_batches();
+        transaction.settle_rollouts();
         transaction.settle_notices();
         result
     }

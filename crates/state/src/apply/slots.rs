@@ -42,6 +42,7 @@ impl Transaction<'_> {
         let job = known.clone();
         planned.work = planned.work.take().map(|work| self.with_default_keep_for(work));
         let mut tasks = self.assign_tasks(&job, requirement.is_some(), &mut planned).into_iter();
+        self.avoid_vacated_slots(&mut planned);
         let PlannedSlots { slots, places, usage, cost, work } = planned;
         self.note_wait(
             &job,
@@ -53,12 +54,15 @@ impl Transaction<'_> {
         let mut begun = MostlyOne::with_capacity(slots.len());
         let mut answers = Vec::with_capacity(slots.len());
         self.events.reserve(slots.len());
-        for slot in slots {
+        for (position, slot) in slots.into_iter().enumerate() {
             let place = places.get(slot.place).expect("a planned slot has its place");
             let id = self.mint_allocation_id();
             taken.push((slot.place, slot.slot_index, id));
+            let replica = requirement
+                .and_then(|name| self.begin_replica((&job, name), work.as_deref(), &place.id, position));
             let allocation = Allocation {
                 work: work.clone(),
+                replica: replica.map(Arc::new),
                 task: tasks.next().map(Arc::new),
                 ..self.begin_allocation(id, (&job, requirement), place, slot)
             };
@@ -101,8 +105,13 @@ impl Transaction<'_> {
         self.charge_queues(id, queue, |used| used.checked_add(cost));
         if let Some(name) = requirement {
             self.change_requirement(id, name, |line| {
+                let is_of_good_version = line.restored().is_some();
                 line.granted.extend(ids());
-                line.note_replacements(ids());
+                if is_of_good_version {
+                    line.note_restored(ids());
+                } else {
+                    line.note_replacements(ids());
+                }
             });
         }
     }
@@ -140,6 +149,7 @@ impl Transaction<'_> {
             devices,
             lingering: None,
             task: None,
+            replica: None,
         }
     }
 
@@ -203,6 +213,7 @@ impl Transaction<'_> {
             let is_drained = self.vacate(allocation, is_last);
             self.tell_end(*id, allocation, reason);
             self.note_task_end(*id, allocation, reason, task_end);
+            self.note_replica_end(allocation, reason);
             self.end_bound_leases(*id, matches!(reason, EndReason::Exited { .. }));
             if is_drained && *reason != EndReason::TaskManagerLeft {
                 self.set_condition(&allocation.task_manager, Condition::Drained);
@@ -372,6 +383,9 @@ impl Transaction<'_> {
         let before = u64::from(line.pending());
         change(line);
         line.update_moves();
+        if line.rollout.is_some() {
+            self.changed_rollouts.insert((id.clone(), name.clone()));
+        }
         let after = u64::from(line.pending());
         self.state
             .indexes

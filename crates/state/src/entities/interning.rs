@@ -73,6 +73,7 @@ mod tests {
             work: None,
             lingering: None,
             task: None,
+            replica: None,
         };
         let mut state = State::new();
         let ids = (1..).map(|number| AllocationId(Uuid::from_u128(number)));

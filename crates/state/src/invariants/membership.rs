@@ -170,7 +170,11 @@ pub(super) fn moves_name_own_slots(state: &Checked<'_>) -> Finding {
             let holds = replacements()
                 .chain(line.moves.planned.keys().copied())
                 .all(|slot| line.granted.contains(&slot))
-                && moves.iter().all(|moving| moving.is_stopping || line.granted.contains(&moving.old))
+                && moves.iter().all(|moving| {
+                    moving.is_stopping
+                        || line.granted.contains(&moving.old)
+                        || line.awaits_good_version(moving)
+                })
                 && moves.iter().map(|moving| moving.old).chain(replacements()).all(|slot| named.insert(slot));
             require(holds, || format!("requirement {name} of {id} has the moves {:?}", line.moves))?;
         }

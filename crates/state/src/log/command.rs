@@ -400,6 +400,8 @@ pub enum Command {
     /// Creates the jobs of a pipeline: all of them, or none. The `id` of each is the name of its stage. With
     /// an id for the pipeline, the ids of the jobs begin with that.
     SubmitPipeline(Option<JobId>, Vec<JobSubmission>),
+    /// A command for a service.
+    Service(#[serde(with = "crate::codec::level_8::variant")] crate::ServiceCommand),
 }
 
 impl Command {

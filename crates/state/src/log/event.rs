@@ -165,4 +165,10 @@ pub enum Event {
         /// How far it has come.
         phase: crate::BatchPhase,
     },
+    /// The health of a replica has changed, a ready one has ended, or an update is complete.
+    ReplicasChanged {
+        /// Its job.
+        #[serde(with = "crate::codec::level_8::variant")]
+        job: JobId,
+    },
 }

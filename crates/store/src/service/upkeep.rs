@@ -175,7 +175,8 @@ fn dirs_in_use(state: &State, retention_ms: u64) -> BTreeSet<String> {
     let others =
         state.allocations().values().filter(|held| held.batch_task().is_none()).map(|held| &held.work);
     let services = state.jobs().values().filter(|job| job.is_registered() && job.batch.is_none());
-    let declared = services.flat_map(|job| job.requirements.values()).map(|line| &line.requirement.work);
+    let declared = services.flat_map(|job| job.requirements.values()).flat_map(|line| line.kept_terms());
+    let declared = declared.map(|terms| &terms.work);
     let of_work =
         others.chain(declared).filter_map(|work| work.as_ref()?.launch.as_ref()).flat_map(dirs_of_launch);
 

@@ -32,7 +32,7 @@ impl Inputs {
         client: &Client,
         task_manager_id: &str,
     ) -> Result<Vec<StartFile>, String> {
-        let Some(id) = work.task().and_then(|task| task.files_id) else { return Ok(Vec::new()) };
+        let Some(id) = work.files_id() else { return Ok(Vec::new()) };
         loop {
             let mut cached = self.0.lock().await;
             if let Some((_, files)) = cached.iter().find(|(known, _)| *known == id) {

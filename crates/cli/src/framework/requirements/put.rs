@@ -1,5 +1,6 @@
 //! `slotkeeper requirements put`: declares one requirement from flags, or any number from a file.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
@@ -10,7 +11,6 @@ use slotkeeper_api::capacity::resources::Profile;
 use slotkeeper_api::framework::requirements::{self, Migrate, RequirementSpec, Requirements};
 use slotkeeper_api::ids::{AllocationId, JobId, JobMasterId, RequirementName, RequirementVersion};
 use slotkeeper_api::units::DurationText;
-use slotkeeper_api::workload::images::ImageName;
 
 use super::show;
 use crate::context::Context;
@@ -145,14 +145,8 @@ pub(super) async fn run(put: &Put, context: &Context) -> Result<(), Failure> {
     let job_master_id = put.job_master_id.clone().or(declaration.job_master_id);
     let requirements: Vec<RequirementSpec> =
         declaration.requirements.into_iter().map(|line| line.0).collect();
-    let version = match version {
-        Some(version) => version,
-        None => {
-            let stands = context.client.requirements(&put.job).await?;
-            confirm_loss(context, &stands, &requirements)?;
-            stands.version.0 + 1
-        }
-    };
+    let stands = if version.is_none() { Some(context.client.requirements(&put.job).await?) } else { None };
+    let version = version.or(stands.as_ref().map(|stands| stands.version.0 + 1)).unwrap_or_default();
     let mut request = requirements::Declaration::new(RequirementVersion(version), requirements);
     request.job_master_id = job_master_id;
     request.release = declaration.release;
@@ -163,6 +157,15 @@ pub(super) async fn run(put: &Put, context: &Context) -> Result<(), Failure> {
     let is_given = put.version.is_some();
     let failed =
         |error| source.failure(error, if is_given { Failure::from } else { Failure::of_what_stands });
+    if let Some(stands) = &stands {
+        let mut ends = BTreeMap::new();
+        let is_kept = |name: &RequirementName| request.requirements.iter().any(|line| line.name == *name);
+        if stands.requirements.iter().any(|line| line.granted > 0 && is_kept(&line.name)) {
+            ends = context.client.check_declaration(&put.job, &request).await.map_err(failed)?.ends;
+        }
+        confirm_loss(context, stands, &request.requirements, &ends)?;
+    }
+
     let declared = context.client.declare(&put.job, &request).await.map_err(failed)?;
     // The response predates placement, so read the current counts. The declaration holds even if this fails.
     let stands = context.client.requirements(&put.job).await.unwrap_or(declared);
@@ -170,23 +173,22 @@ pub(super) async fn run(put: &Put, context: &Context) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Asks for confirmation, because requirements that the new declaration omits lose their slots.
-fn confirm_loss(context: &Context, stands: &Requirements, next: &[RequirementSpec]) -> Result<(), Failure> {
+/// Asks before an edit ends more slots than a lower `desired` explains, and before it drops a requirement.
+fn confirm_loss(
+    context: &Context,
+    stands: &Requirements,
+    next: &[RequirementSpec],
+    ends: &BTreeMap<RequirementName, u32>,
+) -> Result<(), Failure> {
     for held in stands.requirements.iter().filter(|line| line.granted > 0) {
         let Some(new) = next.iter().find(|new| new.name == held.name) else { continue };
-        let mut launch = new.launch.clone();
-        let image = new.image.as_deref().and_then(|image| ImageName::normalized(image).ok());
-        if let Some(launch) = &mut launch {
-            launch.terms_mut().add_image(image);
-        }
-        if launch != held.launch {
+        let ending = ends.get(&held.name).copied().unwrap_or(0);
+        if ending > held.granted.saturating_sub(new.desired) {
+            let slots = if ending == held.granted { "its".to_owned() } else { format!("{ending} of its") };
             context.confirm(&format!(
-                "`{}` gets another launcher, arguments or variables. End its {} slots?",
+                "`{}` changes, and `--max-parallel` would replace its slots in turn. End {slots} {} slots at once?",
                 held.name, held.granted
             ))?;
-        } else if new.devices != held.devices {
-            context
-                .confirm(&format!("`{}` gets other devices. End its {} slots?", held.name, held.granted))?;
         } else if new.max_duration != held.max_duration {
             context.printer.talk(&format!(
                 "note: the slots that `{}` holds keep the max_duration of their grant",

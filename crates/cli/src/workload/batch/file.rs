@@ -9,6 +9,7 @@ use slotkeeper_api::capacity::devices::{DeviceAmount, DeviceRequest};
 use slotkeeper_api::capacity::resources::Profile;
 use slotkeeper_api::framework::allocations::Preference;
 use slotkeeper_api::framework::constraints::Constraint;
+use slotkeeper_api::framework::requirements::Migrate;
 use slotkeeper_api::ids::{JobId, Name, QueueName, StrategyName};
 use slotkeeper_api::units::{CpuCores, DurationText};
 use slotkeeper_api::workload::images::ImageName;
@@ -16,6 +17,7 @@ use slotkeeper_api::workload::job_options::{Memory, TaskIndexes, TimeLimit};
 use slotkeeper_api::workload::launch::OnDisconnect;
 use slotkeeper_api::workload::launch_terms::LaunchTerms;
 use slotkeeper_api::workload::notifications::{NotifyEvent, UnknownEvent};
+use slotkeeper_api::workload::services::{HealthCheck, Port};
 use slotkeeper_server::values;
 
 use super::submission::Submission;
@@ -92,6 +94,11 @@ struct File {
     zone: Option<String>,
     begin: Option<String>,
     notify: Option<Events>,
+    replicas: Option<u32>,
+    port: Option<Port>,
+    health: Option<HealthCheck>,
+    visible_to: Option<Vec<QueueName>>,
+    migrate: Option<Migrate>,
 }
 
 #[derive(Deserialize)]
@@ -256,6 +263,11 @@ fn request_of(file: File) -> slotkeeper_api::workload::batches::BatchRequest {
     request.results = file.results.unwrap_or_default();
     request.notify = file.notify.unwrap_or_default().0;
     request.input_from = file.input_from.unwrap_or_default();
+    request.replicas = file.replicas;
+    request.port = file.port;
+    request.health = file.health;
+    request.visible_to = file.visible_to.unwrap_or_default();
+    request.migrate = file.migrate;
     request
 }
 

@@ -5,6 +5,7 @@ mod file;
 pub(crate) mod pipeline;
 pub(crate) mod retry;
 mod scheduling;
+mod service;
 pub(crate) mod sizes;
 mod submission;
 pub(crate) mod submit;

@@ -191,7 +191,7 @@ async fn upload(
         secret_files.extend(secrets::local_paths(secrets::by_name(&verb.env_files)?.values()));
         let sent = input_dir::send(
             folder,
-            &secret_files,
+            (&secret_files, None),
             (launch, &mut Vec::new()),
             (Some(&job.queue), Some(&job.job_id)),
             context,

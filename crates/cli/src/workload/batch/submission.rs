@@ -93,8 +93,11 @@ impl Submission {
         let (mut request, mut files) = work;
         if let Some(folder) = &self.dir {
             let work = (&request.launch, &mut files);
+            // Otherwise another number of replicas in the file would be a new version of the folder.
+            let spec = request.replicas.map(|_| self.source.file());
             request.dir_id =
-                input_dir::send(folder, secret_files, work, (queue.as_ref(), job_id), context).await?;
+                input_dir::send(folder, (secret_files, spec), work, (queue.as_ref(), job_id), context)
+                    .await?;
         } else if request.chdir.is_none() {
             input_dir::hint_if_forgotten(&request.launch, &files, context.printer);
         }

@@ -33,14 +33,15 @@ use crate::workload::job_options::{
 use crate::workload::launch_options::{LaunchOptions, StopOptions};
 use crate::workload::new_job::{NewJob, keyed_client, submit_directly};
 use crate::workload::secrets;
+use crate::workload::services::ServiceOptions;
 
 pub(crate) const NO_RECEIVER: &str =
     "no notification is sent until the cluster's operator has set up a receiver";
 pub(crate) const KEEP_FOR: DurationText = DurationText { ms: 600_000 };
 
-/// Submit a command, a batch of tasks, or a gang for distributed training, and return at once
+/// Submit a command, a batch of tasks, a gang for distributed training, or a service, and return at once
 #[derive(Debug, clap::Args)]
-#[command(mut_arg("keep_for", |keep_for| keep_for.help("Keep a task this long beyond the lease of an agent that cannot reach the servers [default: 10m]")))]
+#[command(mut_arg("keep_for", |keep_for| keep_for.help("Keep a task this long beyond the lease of an agent that cannot reach the servers [default: 10m, and 30 days for a service]")))]
 #[command(mut_arg("launcher", |launcher| launcher.help(LAUNCHER_HELP)))]
 pub(crate) struct Submit {
     /// Job id; the job is created unless it is running. For a pipeline, the start of its jobs' ids [default: `name`
@@ -114,6 +115,8 @@ pub(crate) struct Submit {
     /// The same for standard error
     #[arg(long, value_name = "PATTERN")]
     stderr: Option<String>,
+    #[command(flatten)]
+    service: ServiceOptions,
     #[command(flatten)]
     process: LaunchOptions,
     #[command(flatten)]
@@ -216,7 +219,11 @@ impl Submit {
         request.after_any.extend_from_slice(&self.after_any);
         request.after_failure.extend_from_slice(&self.after_failure);
         request.input_from.extend_from_slice(&self.input_from);
-        request.on_disconnect.get_or_insert(OnDisconnect::new(KEEP_FOR, false));
+
+        self.service.add_to(request);
+        if request.replicas.is_none() {
+            request.on_disconnect.get_or_insert(OnDisconnect::new(KEEP_FOR, false));
+        }
     }
 
     fn without_file(&self) -> Result<Submission, Failure> {
@@ -269,6 +276,9 @@ pub(crate) async fn run(submit: &Submit, context: &Context) -> Result<(), Failur
         Some(_) if submit.wait => Err(Failure::usage("`--wait` cannot wait for a schedule")),
         Some(every) => super::scheduling::put_schedule(name.as_ref(), &mut all, every, context).await,
         None if all.len() > 1 => super::pipeline::submit(name, &all, submit.wait, context).await,
+        None if all[0].request.replicas.is_some() => {
+            super::service::submit(all.remove(0), submit.wait, context).await
+        }
         None => submit_once(submit, all.remove(0), context).await,
     }
 }

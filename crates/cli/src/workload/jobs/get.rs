@@ -8,6 +8,7 @@ use slotkeeper_api::workload::batch_usage::BatchUsage;
 use slotkeeper_api::workload::batches::{Batch, BatchStatus};
 use slotkeeper_api::workload::images::JobImages;
 use slotkeeper_api::workload::jobs::Job;
+use slotkeeper_api::workload::services::Replicas;
 use slotkeeper_api::workload::usage::UsageGroup;
 use slotkeeper_base::terminal::printable;
 
@@ -15,8 +16,8 @@ use super::{details, usage};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::allocations::allocations_table;
-use crate::workload::pulls;
 use crate::workload::runs::{self, Named};
+use crate::workload::{pulls, services};
 
 /// Show a job, its allocations and their real use
 #[derive(Debug, clap::Args)]
@@ -37,6 +38,8 @@ struct Shown {
     of_batch: Option<OfBatch>,
     #[serde(skip_serializing_if = "Option::is_none")]
     images: Option<JobImages>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replicas: Option<Replicas>,
 }
 
 #[derive(Serialize)]
@@ -87,9 +90,17 @@ pub(super) async fn show(job: Job, context: &Context) -> Result<(), Failure> {
     let pinned = images.items.iter().map(|item| format!("image: {} is {}", item.image, item.digest));
     let of_images: String = pinned.chain(pulls::lines(&images)).map(|line| printable(&line) + "\n").collect();
     let images = (!of_images.is_empty()).then_some(images);
-    context.printer.data(&Shown { job, allocations, usage, of_batch, images }, |shown| {
+    let is_declared = job.batch.is_none() && job.requirements_version.0 > 0 && job.is_active();
+    let replicas = if is_declared { context.client.replicas(id).await.ok() } else { None };
+    let replicas = replicas.filter(|replicas| job.is_service || !replicas.items.is_empty());
+
+    context.printer.data(&Shown { job, allocations, usage, of_batch, images, replicas }, |shown| {
         let batch = shown.of_batch.as_ref().map_or("", |batch| &batch.text);
-        let details = details(&shown.job).render() + batch + &of_images;
+        let mut details = details(&shown.job).render() + batch + &of_images;
+        details.extend(shown.replicas.iter().map(|replicas| format!("\n{}", services::described(replicas))));
+        if shown.job.is_service {
+            return details + &usage::render(&shown.usage);
+        }
         if shown.allocations.is_empty() {
             return details;
         }

@@ -16,6 +16,7 @@ use slotkeeper_api::workload::jobs::{Job, JobEndReason, JobState};
 use slotkeeper_api::workload::pipelines::SKIPPED;
 
 use super::batch::controls;
+use super::services;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::amounts::held;
@@ -42,6 +43,11 @@ pub(crate) enum Jobs {
     /// Resume batches or pipelines that are on hold
     Resume(selection::Selection),
     Signal(controls::Signal),
+    Endpoints(services::ListEndpoints),
+    /// Replace the replicas of a service in turn
+    Restart(services::Change),
+    /// Abandon the update of a service, or return to the version before the last update
+    Rollback(services::Change),
     Put(put::Put),
     Set(set::Set),
     Delete(delete::Delete),
@@ -60,6 +66,9 @@ pub(crate) async fn run(verb: &Jobs, context: &Context) -> Result<(), Failure> {
         Jobs::Hold(jobs) => controls::hold(jobs, true, context).await,
         Jobs::Resume(jobs) => controls::hold(jobs, false, context).await,
         Jobs::Signal(signal) => controls::signal(signal, context).await,
+        Jobs::Endpoints(list) => services::list_endpoints(list, context).await,
+        Jobs::Restart(change) => services::restart(change, context).await,
+        Jobs::Rollback(change) => services::roll_back(change, context).await,
         Jobs::Put(put) => put::run(put, context).await,
         Jobs::Set(set) => set::run(set, context).await,
         Jobs::Delete(delete) => delete::run(delete, context).await,

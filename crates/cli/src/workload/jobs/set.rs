@@ -14,6 +14,7 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::workload::batch::pipeline;
 use crate::workload::runs::{self, Named, StageFailures};
+use crate::workload::services;
 
 /// Change the named fields of a running job
 #[derive(Debug, clap::Args)]
@@ -37,6 +38,9 @@ pub(crate) struct Set {
         conflicts_with = "if_job_master_id"
     )]
     parallel: Option<u32>,
+    /// The number of a service's replicas; it holds until the file has another number
+    #[arg(long, group = "fields", value_name = "COUNT", allow_negative_numbers = true)]
+    replicas: Option<u32>,
     /// The time limit of its running and later tasks, counted from each start, or `none`
     #[arg(long, group = "fields", value_name = "TIME", value_parser = time_limit, conflicts_with = "if_job_master_id")]
     time: Option<JobTimeLimit>,
@@ -130,6 +134,13 @@ pub(super) async fn run(set: &Set, context: &Context) -> Result<(), Failure> {
 
     let fence = set.if_job_master_id.as_ref().map(JobMasterId::as_str);
     let changes_job = patch != PatchJob::default();
+    if let Some(replicas) = set.replicas {
+        if changes_job || fence.is_some() || set.parallel.is_some() || set.time.is_some() {
+            return Err(Failure::usage("`--replicas` needs a command of its own"));
+        }
+        return services::finish(&context.client.scale_service(&set.id, replicas).await?, false, context)
+            .await;
+    }
     if let Some(limit) = &set.time {
         // A second write could be refused after the first has stopped tasks.
         if changes_job || set.parallel.is_some() {

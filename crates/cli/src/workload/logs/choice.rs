@@ -29,7 +29,15 @@ pub(crate) async fn find(given: &str, task: Option<u32>, context: &Context) -> R
     let no_job = match context.client.processes(given, task, 0).await {
         Err(error) if error.code() == Some(ProblemCode::UnknownJob) => Failure::from(error)
             .with_hint("a job that was deleted has no output; `slotkeeper jobs list` shows the jobs"),
-        listed => return Ok(Subject::Job(listed?)),
+        listed => {
+            let listed = listed?;
+            let is_of_no_batch = listed.items.iter().all(|process| process.task.is_none());
+            let replica = match task {
+                Some(place) if is_of_no_batch => replica(given, place, context).await,
+                _ => None,
+            };
+            return Ok(replica.map_or(Subject::Job(listed), Subject::Allocation));
+        }
     };
     let Some(text) = prefix::allocation_text(given).ok().filter(|_| task.is_none()) else {
         return Err(no_job);
@@ -44,6 +52,13 @@ pub(crate) async fn find(given: &str, task: Option<u32>, context: &Context) -> R
         AllocationDetails::Ended(ended) => (ended.job_id, ended.allocation_id, ended.task_manager_id),
     };
     Ok(Subject::Allocation(context.client.process(job.as_str(), id, &agent)))
+}
+
+/// The process of a withdrawn replica runs on for some seconds, so the cluster's list decides.
+async fn replica(job: &str, place: u32, context: &Context) -> Option<ProcessReader> {
+    let replicas = context.client.replicas(job).await.ok().filter(|replicas| replicas.version.is_some())?;
+    let replica = replicas.items.get(place as usize)?;
+    Some(context.client.process(job, replica.allocation_id?, replica.task_manager_id.as_ref()?))
 }
 
 /// The newest attempt of each task by index, and then the processes without a task, oldest first.

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 
 use axum::extract::State;
 use slotkeeper_api::convert;
-use slotkeeper_api::framework::requirements::{Declaration, RequirementStatus, Requirements};
+use slotkeeper_api::framework::requirements::{
+    Declaration, DeclarationEffect, RequirementStatus, Requirements,
+};
 use slotkeeper_api::render;
 use slotkeeper_leader::Intent;
-use slotkeeper_state::{Command, JobId, Rejection, Reply, Requirement, Revision};
+use slotkeeper_state::{Command, JobId, PutRequirements, Rejection, Reply, Requirement, Revision};
 
 use crate::App;
 use crate::access::names::UnknownJobs;
@@ -20,6 +22,7 @@ use crate::routes::routes;
 routes! {
     put_requirements: Leader, Job;
     get_requirements: Read, Job;
+    check_requirements: Leader, Job;
 }
 
 /// Replaces all requirements of a job, under an increasing version.
@@ -37,6 +40,48 @@ pub(crate) async fn put_requirements(
     JsonBody(request): JsonBody<Declaration>,
 ) -> Result<Answer<Requirements>, Refusal> {
     let job_id: JobId = path.get("job_id")?;
+    let declaration = validate(&app, &actor, &job_id, request).await?;
+    let lines = declaration.requirements.clone();
+
+    let written = app.submit(key, Intent::Command(Command::PutRequirements(declaration))).await?;
+    let Reply::RequirementsPut { version, requirements } = &written.reply else {
+        return Err(crate::app::unexpected(&written.reply));
+    };
+    let requirements = taken_lines(&lines, requirements);
+    let body = Requirements { job_id, version: *version, requirements };
+    Ok(Answer::written(written.revision, written.replayed, body))
+}
+
+/// Says which slots a declaration would end at once, and changes nothing.
+#[utoipa::path(post, path = "/v1/jobs/{job_id}/requirement-checks", tag = "Requirements", request_body = Declaration,
+    responses((status = 200, body = DeclarationEffect)))]
+pub(crate) async fn check_requirements(
+    State(app): State<App>,
+    path: PathParameters,
+    actor: Actor,
+    JsonBody(request): JsonBody<Declaration>,
+) -> Result<Answer<DeclarationEffect>, Refusal> {
+    let job_id: JobId = path.get("job_id")?;
+    let declaration = validate(&app, &actor, &job_id, request).await?;
+
+    let state = app.state();
+    let job =
+        state.jobs().get(&job_id).ok_or_else(|| Refusal::from(&Rejection::UnknownJob(job_id.clone())))?;
+    let mut ends = BTreeMap::new();
+    for id in state.ended_by(job, &declaration.requirements) {
+        if let Some(name) = state.allocations().get(&id).and_then(|slot| slot.requirement.clone()) {
+            *ends.entry(name).or_default() += 1;
+        }
+    }
+    Ok(Answer::read(state.revision(), DeclarationEffect { ends }))
+}
+
+async fn validate(
+    app: &App,
+    actor: &Actor,
+    job_id: &JobId,
+    mut request: Declaration,
+) -> Result<PutRequirements, Refusal> {
     convert::check_count(
         "requirements",
         request.requirements.len(),
@@ -48,23 +93,17 @@ pub(crate) async fn put_requirements(
         slotkeeper_state::limits::ALLOCATIONS_PER_REQUEST_MAX,
     )?;
     let mut dirs = Vec::new();
-    for (index, line) in request.requirements.iter().enumerate() {
+    for (index, line) in request.requirements.iter_mut().enumerate() {
+        line.restore_dir_id();
         app.check_strategy(&format!("requirements[{index}].strategy"), line.strategy.as_ref())?;
-        dirs.push(folders::named_by(&app, &actor, &job_id, line.dir_id.as_deref()).await?);
+        dirs.push(folders::named_by(app, actor, job_id, line.dir_id.as_deref()).await?);
     }
 
     let declaration = convert::declaration(job_id.clone(), request, dirs)?;
-    let lines = declaration.requirements.clone();
-    for line in lines.iter() {
-        crate::handlers::workload::launchers::check_launch(&app.state(), &job_id, line.work.as_deref())?;
+    for line in &declaration.requirements {
+        crate::handlers::workload::launchers::check_launch(&app.state(), job_id, line.work.as_deref())?;
     }
-    let written = app.submit(key, Intent::Command(Command::PutRequirements(declaration))).await?;
-    let Reply::RequirementsPut { version, requirements } = &written.reply else {
-        return Err(crate::app::unexpected(&written.reply));
-    };
-    let requirements = taken_lines(&lines, requirements);
-    let body = Requirements { job_id, version: *version, requirements };
-    Ok(Answer::written(written.revision, written.replayed, body))
+    Ok(declaration)
 }
 
 /// Shows a job's requirements with their granted and pending slots.

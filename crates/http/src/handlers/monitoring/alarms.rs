@@ -11,6 +11,7 @@ use slotkeeper_state::{QueueName, State};
 
 use crate::access::names::{UnknownJobs, quoted_after};
 use crate::access::{Actor, shares};
+use crate::handlers::workload::services;
 use crate::{App, AuthMode};
 
 const EXCHANGE_EVERY: Duration = Duration::from_secs(1);
@@ -63,11 +64,18 @@ const DETAILS_FOR_ALL: [&str; 21] = [
 ];
 
 /// The `alarms` as a tenant or a worker gets them.
-pub(crate) fn without_other_queues(state: &State, actor: &Actor, alarms: Vec<Alarm>) -> Vec<Alarm> {
+pub(crate) fn without_other_queues(
+    app: &App,
+    state: &State,
+    actor: &Actor,
+    alarms: Vec<Alarm>,
+) -> Vec<Alarm> {
     let mut shown = Vec::new();
     for mut alarm in alarms {
         match alarm.code.as_str() {
-            crate::handlers::workload::schedules::ALARM => continue,
+            crate::handlers::workload::schedules::ALARM
+            | services::CRASH_LOOP_ALARM
+            | services::UPDATE_ALARM => continue,
             shares::ALARM => {
                 let queues = quoted_after::<QueueName>(&alarm.detail, "queue `");
                 if !queues.iter().all(|queue| actor.knows_queue(state, queue)) {
@@ -85,6 +93,7 @@ pub(crate) fn without_other_queues(state: &State, actor: &Actor, alarms: Vec<Ala
     shown.dedup();
     if actor.is_tenant() {
         shown.extend(crate::handlers::workload::schedules::alarm(state, actor));
+        shown.extend(services::alarms(app, state, actor));
     }
     shown
 }
@@ -100,6 +109,7 @@ pub(crate) fn of_state(app: &App) -> Vec<Alarm> {
     };
     let are_paused = app.state().pools().are_paused();
     let of_schedules = crate::handlers::workload::schedules::alarm(&app.state(), &Actor::default());
+    let of_services = services::alarms(app, &app.state(), &Actor::default());
     are_paused
         .then(paused)
         .into_iter()
@@ -110,6 +120,7 @@ pub(crate) fn of_state(app: &App) -> Vec<Alarm> {
         .chain(super::limits::alarms(app))
         .chain(crate::notifications::alarms(app))
         .chain(of_schedules)
+        .chain(of_services)
         .collect()
 }
 

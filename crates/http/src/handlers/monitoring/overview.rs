@@ -30,7 +30,7 @@ pub(crate) async fn get_overview(
     alarms.extend(app.alarms_of_members.borrow().iter().cloned());
     let state = app.state();
     if matches!(actor.access(), Access::Tenant(_) | Access::Worker(_)) {
-        alarms = super::alarms::without_other_queues(&state, &actor, alarms);
+        alarms = super::alarms::without_other_queues(&app, &state, &actor, alarms);
     }
 
     Ok(Answer::read(state.revision(), Overview { alarms, ..overview(&state, &app.work_figures(&state)) }))

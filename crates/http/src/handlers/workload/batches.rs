@@ -51,6 +51,7 @@ pub(crate) async fn put_batch(
     JsonBody(mut request): JsonBody<BatchRequest>,
 ) -> Result<Answer<Batch>, Refusal> {
     let id: JobId = path.get("job_id")?;
+    super::services::refuse_replicas(&request)?;
     let (job, person) = job_with_person(&app, &id)?;
     let holder = (&job.queue, person.as_ref());
     super::pipelines::expand_awaited_runs(&app, &actor, &mut request, &[]);

@@ -1,4 +1,4 @@
-//! The parameter `wait` of a batch and of an allocation.
+//! The parameter `wait` of a batch, of an allocation, and of the endpoints of a service.
 //!
 //! The end of the work wakes the request at once. Other progress ends the wait only at the next look, so a
 //! batch of many short tasks costs each waiting client two answers a second.
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use slotkeeper_api::render::batches;
 use slotkeeper_api::units::DurationText;
-use slotkeeper_state::{AllocationId, JobId, State};
+use slotkeeper_state::{AllocationId, JobId, Revision, State};
 use tokio::time::Instant;
 
 use crate::App;
@@ -44,6 +44,23 @@ pub(crate) async fn for_allocation(app: &App, actor: &Actor, id: AllocationId, w
     let progress =
         |state: &State| Some(state.jobs().get(&state.allocations().get(&id)?.job)?.allocations.len());
     until(app, actor, Topic::Allocation(id), wait, is_over, progress).await;
+}
+
+pub(crate) fn endpoints_revision(state: &State, id: &JobId) -> Option<Revision> {
+    Some(state.jobs().get(id)?.service_line()?.rollout.as_ref()?.endpoints_changed_in)
+}
+
+/// Without `after`, it waits for the next change.
+pub(crate) async fn for_endpoints(
+    app: &App,
+    actor: &Actor,
+    id: &JobId,
+    after: Option<Revision>,
+    wait: Duration,
+) {
+    let known = after.or_else(|| endpoints_revision(&app.state(), id));
+    let is_over = |state: &State| endpoints_revision(state, id).is_none_or(|revision| Some(revision) > known);
+    until(app, actor, Topic::Batch(id.clone()), wait, is_over, is_over).await;
 }
 
 async fn until<Progress: PartialEq>(

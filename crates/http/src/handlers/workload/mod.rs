@@ -20,6 +20,7 @@ pub(super) mod schedule_changes;
 mod schedule_versions;
 pub(crate) mod schedules;
 pub(super) mod secrets;
+pub(crate) mod services;
 pub mod streams;
 pub(super) mod submission;
 pub(super) mod task_inputs;

@@ -1,6 +1,7 @@
 //! What a new version of a schedule keeps of the earlier one: the owner, the queues and equal uploads.
 //!
-//! So a definition that is submitted again, by anyone and from any checkout, changes nothing.
+//! So a definition that is submitted again, by anyone and from any checkout, changes nothing. A service keeps
+//! its uploads in the same way.
 
 use std::sync::Arc;
 
@@ -8,7 +9,7 @@ use slotkeeper_api::workload::launch_terms::LaunchTerms;
 use slotkeeper_api::workload::schedules::ScheduleRequest;
 use slotkeeper_api::workload::work_files::StoredDir;
 use slotkeeper_state::schedules::ScheduleSpec;
-use slotkeeper_state::{FilesId, JobSubmission, Launch};
+use slotkeeper_state::{FilesId, InputFile, JobSubmission, Launch};
 use slotkeeper_store::service::OpenStore;
 
 use crate::access::{Actor, folders};
@@ -38,7 +39,7 @@ pub(super) async fn keep_uploads(app: &App, actor: &Actor, spec: &mut ScheduleSp
         // An upload belongs to one queue.
         let before = earlier.jobs().find(|before| before.id == job.id && before.queue == job.queue);
         if let Some(before) = before {
-            keep_input_files(job, before);
+            keep_input_files(job, &before.files);
         }
 
         let (Some(store), Some(before), Some(launch)) =
@@ -52,21 +53,20 @@ pub(super) async fn keep_uploads(app: &App, actor: &Actor, spec: &mut ScheduleSp
 }
 
 /// Clients send the files in the order of their dates, which differs between two checkouts.
-fn keep_input_files(job: &mut JobSubmission, before: &JobSubmission) {
-    let are_same =
-        job.files.len() == before.files.len() && before.files.iter().all(|file| job.files.contains(file));
+pub(super) fn keep_input_files(job: &mut JobSubmission, before: &Arc<[InputFile]>) {
+    let are_same = job.files.len() == before.len() && before.iter().all(|file| job.files.contains(file));
     if are_same
         && !job.files.is_empty()
         && let Some((spec, _)) = &mut job.batch
         && let Some(work) = &mut Arc::make_mut(spec).requirement.work
     {
-        Arc::make_mut(work).files = Some(FilesId::from_files(&before.files));
-        job.files = Arc::clone(&before.files);
+        Arc::make_mut(work).files = Some(FilesId::from_files(before));
+        job.files = Arc::clone(before);
     }
 }
 
 /// An upload that the store cannot read counts as changed, so the new one replaces it.
-async fn keep_folders(store: &OpenStore, launch: &mut Launch, before: &Launch) {
+pub(super) async fn keep_folders(store: &OpenStore, launch: &mut Launch, before: &Launch) {
     let earlier = LaunchTerms(&before.env);
     let earlier_dir = earlier.files().ok().and_then(|files| files.dir);
     if let Ok(mut files) = LaunchTerms(&launch.env).files()
@@ -87,7 +87,12 @@ async fn keep_folders(store: &OpenStore, launch: &mut Launch, before: &Launch) {
     }
 }
 
-async fn keep_secrets(store: &OpenStore, launch: &mut Launch, before: &Launch, is_owner: bool) {
+pub(super) async fn keep_secrets(
+    store: &OpenStore,
+    launch: &mut Launch,
+    before: &Launch,
+    takes_new_paths: bool,
+) {
     let mut secrets = LaunchTerms(&launch.env).secrets();
     for (name, mut earlier) in LaunchTerms(&before.env).secrets() {
         let Some(new) = secrets.remove(&name) else { continue };
@@ -97,7 +102,7 @@ async fn keep_secrets(store: &OpenStore, launch: &mut Launch, before: &Launch, i
         }
 
         // The owner's later uploads leave out the file at this path.
-        if is_owner {
+        if takes_new_paths {
             earlier.path = new.path;
         }
         LaunchTerms(&mut launch.env).set_secret(&name, &earlier);

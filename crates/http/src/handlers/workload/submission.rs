@@ -10,10 +10,10 @@ use slotkeeper_api::{ProblemCode, convert, render};
 use slotkeeper_leader::Intent;
 use slotkeeper_state::{
     Command, FilesId, IdempotencyKey, JobDetailsPatch, JobId, JobPatch, JobSubmission, JobWrite, Name,
-    RequestKey, Revision, Upload,
+    QueueName, RequestKey, Revision, Upload,
 };
 
-use super::launchers;
+use super::{launchers, services};
 use crate::access::shares::Taken;
 use crate::access::{Actor, rules, shares};
 use crate::handlers::framework::job_allocations;
@@ -31,14 +31,21 @@ routes! {
 /// Creates a job with its input files and its batch: all of it, or nothing.
 ///
 /// The body may have 2 MiB. If a job that is not deleted has the id: 409 `batch_conflict`.
+///
+/// A batch with `replicas` is a service. If a service has the id, it is updated, and the status is 200.
 #[utoipa::path(post, path = "/v1/jobs", tag = "Batches", request_body = Submission,
-    responses((status = 201, body = Submitted)))]
+    responses((status = 201, body = Submitted), (status = 200, body = Submitted)))]
 pub(crate) async fn submit_job(
     State(app): State<App>,
     actor: Actor,
     Key(key): Key,
     JsonBody(mut request): JsonBody<Submission>,
 ) -> Result<Answer<Submitted>, Refusal> {
+    let service = request.batch.as_ref().filter(|batch| batch.replicas.is_some());
+    if let Some(visible_to) = service.map(|service| service.visible_to.clone()) {
+        return submit_service(&app, &actor, key, request, visible_to).await;
+    }
+
     let launcher = complete_launches(&app, &actor, &mut request)?;
     let slots = request.allocation.take();
     let master = master_and_lease(&request)?;
@@ -86,6 +93,32 @@ pub(crate) async fn submit_job(
     Ok(Answer::written(revision, written.replayed, body).created(true))
 }
 
+async fn submit_service(
+    app: &App,
+    actor: &Actor,
+    key: Option<RequestKey>,
+    mut request: Submission,
+    visible_to: Vec<QueueName>,
+) -> Result<Answer<Submitted>, Refusal> {
+    let (id, is_new) = services::prepare(app, actor, &mut request)?;
+    let launcher = complete_launches(app, actor, &mut request)?;
+    let submission = validate_any(app, actor, request, &[]).await?;
+
+    let _place =
+        if is_new && actor.is_tenant() { Some(shares::take_job(app, &submission.queue)?) } else { None };
+    let _upload = take_upload(app, actor, &submission)?;
+    let command = services::command(app, submission, visible_to).await?;
+    let written = app.submit(key, Intent::Command(command)).await;
+    let written = written.map_err(|refusal| refusal.for_actor(app, actor))?;
+
+    // After a replay, the id may be another tenant's.
+    rules::is_new_id(&app.state(), actor, &id)?;
+    let mut body = Submitted::new(id, None, None);
+    body.service = Some(services::shown(app, actor, &body.job_id)?.1);
+    body.launcher = launcher;
+    Ok(Answer::written(written.revision, written.replayed, body).created(is_new))
+}
+
 /// Checks the `batch` and the `files` of a job against the fixed limits, and creates nothing.
 ///
 /// A client calls it before it uploads the job's folder, table or secrets.
@@ -107,12 +140,16 @@ pub(crate) fn take_shares(
     actor: &Actor,
     job: &JobSubmission,
 ) -> Result<[Option<Taken>; 2], Refusal> {
+    let place = if actor.is_tenant() { Some(shares::take_job(app, &job.queue)?) } else { None };
+    Ok([place, take_upload(app, actor, job)?])
+}
+
+fn take_upload(app: &App, actor: &Actor, job: &JobSubmission) -> Result<Option<Taken>, Refusal> {
     let JobSubmission { queue, files, .. } = job;
-    let place = if actor.is_tenant() { Some(shares::take_job(app, queue)?) } else { None };
     if files.is_empty() {
-        return Ok([place, None]);
+        return Ok(None);
     }
-    Ok([place, shares::take_upload(app, actor, queue, FilesId::from_files(files), Upload::bytes_of(files))?])
+    shares::take_upload(app, actor, queue, FilesId::from_files(files), Upload::bytes_of(files))
 }
 
 /// The batch of a new job, and whether it would fit the empty fleet.
@@ -222,6 +259,17 @@ async fn allocate(
 /// Checks the request and the caller's rights, and converts the request to the command's type. `earlier` has
 /// the earlier stages of its pipeline.
 pub(crate) async fn validate(
+    app: &App,
+    actor: &Actor,
+    request: Submission,
+    earlier: &[JobSubmission],
+) -> Result<JobSubmission, Refusal> {
+    request.batch.iter().try_for_each(services::refuse_replicas)?;
+    validate_any(app, actor, request, earlier).await
+}
+
+/// As [`validate`], also for a service.
+async fn validate_any(
     app: &App,
     actor: &Actor,
     request: Submission,

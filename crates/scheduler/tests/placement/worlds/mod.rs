@@ -13,6 +13,7 @@ mod oracle;
 mod queue_limits;
 mod random;
 mod requests;
+mod services;
 mod shorthand;
 mod starvation;
 mod sweeps;

@@ -51,7 +51,8 @@ impl Transaction<'_> {
                 })
             };
             let revocation = self.allocation(*old).revocation.clone().unwrap_or_else(moved);
-            self.evict(*old, EndReason::Revoked(revocation));
+            let hung = self.allocation(*old).failing_check().cloned().map(EndReason::Unhealthy);
+            self.evict(*old, hung.unwrap_or(EndReason::Revoked(revocation)));
         }
         Ok(Reply::Done)
     }

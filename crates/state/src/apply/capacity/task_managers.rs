@@ -242,6 +242,9 @@ impl Transaction<'_> {
             allocation.phase = AllocationPhase::Active;
             self.state.indexes.unconfirmed.remove(&id);
             self.events.push(Event::AllocationActive { id });
+            if let Some(name) = allocation.requirement.clone().filter(|_| allocation.replica.is_some()) {
+                self.changed_rollouts.insert((allocation.job.clone(), name));
+            }
         }
         true
     }

@@ -17,6 +17,7 @@ impl State {
             events: &mut Vec::new(),
             changed_batches: BTreeSet::new(),
             changed_notices: BTreeSet::new(),
+            changed_rollouts: BTreeSet::new(),
         };
         transaction.hold_batches();
         transaction.pause_schedules();

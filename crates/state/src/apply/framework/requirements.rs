@@ -4,7 +4,8 @@
 //! - Slots that satisfy the new requirement of the same name are kept; at level 1 only those of an unchanged
 //!   one.
 //! - With `migrate`, the other slots stay until they are replaced.
-//! - Surplus slots are released at once, newest first, after those that the declaration names.
+//! - Surplus slots are released at once, newest first, after those that the declaration names and the
+//!   replicas that are not ready.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,16 +16,25 @@ use crate::apply::shape::{check_length, check_requirement, invalid};
 use crate::apply::slots::wait_from;
 use crate::collections::cow_set::CowSet;
 use crate::command::{Fulfil, PutRequirements};
+use crate::entities::workload::service::replica_launch;
 use crate::event::Event;
 use crate::ids::{AllocationId, LogicalTime, RequirementName, Revision};
 use crate::job::{Job, Requirement, RequirementState};
 use crate::limits;
 use crate::outcome::{Rejection, Reply, RequirementStatus, StaleDecision};
-use crate::{Condition, Constraint, FeatureLevel, Moves, State, WorkSpec};
+use crate::{Condition, Constraint, FeatureLevel, Moves, Standing, State, WorkSpec};
 
 impl Transaction<'_> {
+    pub(crate) fn declare_for_client(&mut self, put: &PutRequirements) -> Result<Reply, Rejection> {
+        if self.job_of(&put.job, None).is_ok_and(|job| job.service_line().is_some()) {
+            let problem = format!("job `{}` is a service; submit its file again to change it", put.job);
+            return Err(invalid("job_id", &problem));
+        }
+        self.declare_requirements(put)
+    }
+
     /// A service that was there before its queue got `tasks_only` can keep or lower its demand.
-    pub(crate) fn declare_service(&mut self, put: &PutRequirements) -> Result<Reply, Rejection> {
+    pub(crate) fn declare_requirements(&mut self, put: &PutRequirements) -> Result<Reply, Rejection> {
         if let Some(job) = self.state.jobs.get(&put.job) {
             let is_known = |line: &Requirement| {
                 job.requirements.get(&line.name).is_some_and(|known| {
@@ -35,7 +45,22 @@ impl Transaction<'_> {
                 self.state.check_services_allowed(&job.queue)?;
             }
         }
-        self.put_requirements(put)
+
+        // What is good depends on the slots before the edit.
+        let job = self.state.jobs.get(&put.job);
+        let is_repeated = job.is_some_and(|job| job.requirements_version == put.version);
+        let edit_of = |line: &Requirement| {
+            let edited =
+                job?.requirements.get(&line.name).filter(|known| !is_same_slot(&known.requirement, line))?;
+            Some(self.last_good_version(edited))
+        };
+        let edits: Vec<_> = put.requirements.iter().map(edit_of).collect();
+
+        let reply = self.put_requirements(put)?;
+        for (line, edit) in put.requirements.iter().zip(edits).filter(|_| !is_repeated) {
+            self.note_declaration((&put.job, &line.name), edit.is_some(), edit.flatten());
+        }
+        Ok(reply)
     }
 
     pub(crate) fn put_requirements(&mut self, put: &PutRequirements) -> Result<Reply, Rejection> {
@@ -59,18 +84,22 @@ impl Transaction<'_> {
             return Err(invalid("release", &format!("job `{}` never held allocation {id}", put.job)));
         }
 
-        let (mut unwanted, mut moves) = self.unwanted(job, &put.requirements);
         if !is_repeated {
-            self.check_backlog(job, &put.requirements, unwanted.len())?;
+            self.check_backlog(job, &put.requirements, || self.state.ended_by(job, &put.requirements).len())?;
         }
         if !released.is_empty() {
             self.release(&put.job, released)?;
-            (unwanted, moves) = self.unwanted(self.job_of(&put.job, None)?, &put.requirements);
         }
-        if is_repeated {
-            return Ok(status(self.job_of(&put.job, None)?));
+        if !is_repeated {
+            self.replace_requirements(put);
         }
+        Ok(status(self.job_of(&put.job, None)?))
+    }
 
+    /// The job must be running.
+    pub(crate) fn replace_requirements(&mut self, put: &PutRequirements) {
+        let job = self.state.jobs.get(&put.job).expect("the job is running");
+        let (unwanted, mut moves) = self.state.unwanted(job, &put.requirements);
         self.end_allocations(unwanted.into_iter().rev(), &EndReason::RequirementLowered);
         let keeps_edited = self.state.feature_level() >= FeatureLevel::TWO;
         let (now, revision) = (self.state.now, self.revision);
@@ -91,7 +120,13 @@ impl Transaction<'_> {
         job.requirements_version = put.version;
         self.state.indexes.add_job(&put.job, job);
         self.events.push(Event::RequirementsPut { job: put.job.clone(), version: put.version });
-        Ok(status(job))
+    }
+}
+
+impl State {
+    /// The slots of `job` that a declaration of `lines` would end at once, oldest first.
+    pub fn ended_by(&self, job: &Job, lines: &[Requirement]) -> Vec<AllocationId> {
+        self.unwanted(job, lines).0
     }
 
     /// The slots that the new requirements do not keep, oldest first, and the moves that each goes on with.
@@ -102,7 +137,7 @@ impl Transaction<'_> {
     ) -> (Vec<AllocationId>, BTreeMap<RequirementName, Moves>) {
         let wanted: BTreeMap<_, _> = lines.iter().map(|line| (&line.name, line)).collect();
         let (mut unwanted, mut moves) = (Vec::new(), BTreeMap::new());
-        let keeps_edited = self.state.feature_level() >= FeatureLevel::TWO;
+        let keeps_edited = self.feature_level() >= FeatureLevel::TWO;
         for (name, present) in &job.requirements {
             match wanted.get(name).filter(|line| keeps_edited || is_same_slot(&present.requirement, line)) {
                 Some(line) => {
@@ -128,16 +163,21 @@ impl Transaction<'_> {
         }
         let mut kept: Vec<_> = present.granted.iter().copied().collect();
         let migrates = line.work.as_ref().is_some_and(|work| work.migrate.is_some());
+        let slot_of =
+            |id: &AllocationId| self.allocations.get(id).expect("a requirement lists living allocations");
+        let standing = |id: &AllocationId| present.standing(*id, slot_of(id));
+        let ended_before = unwanted.len();
         if !is_same {
             let mut spread = BTreeMap::new();
             moves.under_way.iter_mut().for_each(|moving| moving.has_failed = false);
             moves.planned = Default::default();
             kept.retain(|id| {
-                if satisfies(self.state, *id, line, &mut spread) {
+                if satisfies(self, *id, line, &mut spread) {
                     return true;
                 }
                 // Work of which only one copy may run must stop before its replacement starts.
-                let stays = migrates || self.allocation(*id).sole_copy_kept_for_ms().is_some();
+                let is_of_no_use = present.service().is_some() && standing(id) == Standing::Starting;
+                let stays = (migrates && !is_of_no_use) || slot_of(id).sole_copy_kept_for_ms().is_some();
                 if stays {
                     moves.planned.insert(*id, None);
                 } else {
@@ -148,16 +188,18 @@ impl Transaction<'_> {
         }
         if migrates {
             if line.desired >= present.requirement.desired
+                && unwanted.len() == ended_before
                 && moves.planned.keys().eq(present.moves.planned.keys())
             {
                 return moves;
             }
             // Replacements that are not ready go first, and then the slots that would have to move.
             kept.sort_by_cached_key(|id| {
-                let slot = self.allocation(*id);
+                let slot = slot_of(id);
                 let is_drained = self
-                    .task_manager(&slot.task_manager)
-                    .is_ok_and(|host| matches!(host.condition, Condition::Draining { .. }));
+                    .task_managers
+                    .get(&slot.task_manager)
+                    .is_some_and(|host| matches!(host.condition, Condition::Draining { .. }));
                 (
                     moves.under_way.iter().any(|moving| moving.replacement == Some(*id)),
                     is_drained
@@ -166,6 +208,10 @@ impl Transaction<'_> {
                         || moves.planned.contains_key(id),
                 )
             });
+        }
+        if self.feature_level() >= FeatureLevel::EIGHT && replica_launch(line.work.as_deref()).is_some() {
+            // Replicas that take no requests go before all others.
+            kept.sort_by_cached_key(|id| standing(id).max(Standing::Outdated));
         }
         // A move whose old slot still serves starts again.
         moves.under_way.retain(|moving| moving.is_stopping);
@@ -176,20 +222,22 @@ impl Transaction<'_> {
         }
         moves
     }
+}
 
+impl Transaction<'_> {
     /// Checks the `pending_max` of the job's queues. If nothing waits in its leaf, what is free now does not
     /// count.
     pub(crate) fn check_backlog(
         &self,
         job: &Job,
         lines: &[Requirement],
-        ending: usize,
+        ending: impl FnOnce() -> usize,
     ) -> Result<(), Rejection> {
         if self.state.queue_path(&job.queue).all(|(_, queue)| queue.policy.pending_max.is_none()) {
             return Ok(());
         }
         let held: usize = job.requirements.values().map(|line| line.granted.len()).sum();
-        let kept = u64::try_from(held - ending).unwrap_or(u64::MAX);
+        let kept = u64::try_from(held - ending()).unwrap_or(u64::MAX);
         let desired: u64 = lines.iter().map(|line| u64::from(line.desired)).sum();
         let mut more = desired.saturating_sub(kept).saturating_sub(job.pending());
         if self.state.queue_load(&job.queue).pending_slots == 0 {
@@ -224,16 +272,17 @@ impl Transaction<'_> {
         let stale = Rejection::StaleDecision;
         let line = job.requirements.get(&fulfil.requirement).ok_or(stale(StaleDecision::TooMany))?;
         let placed = u32::try_from(fulfil.placements.len()).unwrap_or(u32::MAX);
-        if placed > line.pending() || job.batch.as_ref().is_some_and(|batch| batch.is_restarting()) {
+        let most = line.restored().map_or(line.pending(), |(_, slots)| slots);
+        if placed > most || job.batch.as_ref().is_some_and(|batch| batch.is_restarting()) {
             return Err(stale(StaleDecision::TooMany));
         }
         let granted = line.held() + placed;
         if granted < line.requirement.min {
             return Err(stale(StaleDecision::TooFew));
         }
-        let profile = line.requirement.profile.as_ref();
+        let terms = line.next_terms();
         let planned = self
-            .plan_slots((&fulfil.job, job), profile, line.requirement.work.as_ref(), &fulfil.placements)
+            .plan_slots((&fulfil.job, job), terms.profile.as_ref(), terms.work.as_ref(), &fulfil.placements)
             .map_err(stale)?;
         let allocations = self.take_slots(&fulfil.job, Some(&fulfil.requirement), planned, |id, _, _| id);
         Ok(Reply::Fulfilled { allocations })
@@ -318,8 +367,10 @@ fn declared(
         pending_since: now,
         pending_in: revision,
         moves,
+        rollout: None,
     };
     if let Some(present) = present {
+        state.rollout = present.rollout;
         state.granted = present.granted;
         state.pending_since = present.pending_since;
         state.pending_in = present.pending_in;

@@ -114,7 +114,7 @@ impl Transaction<'_> {
         let wanted = Requirement { desired, ..batch.spec.requirement.clone() };
         check_requirement(&wanted)?;
         if desired > batch.parallel() {
-            self.check_backlog(job, &[wanted], 0)?;
+            self.check_backlog(job, &[wanted], || 0)?;
         }
         self.change_batch(id, |batch| batch.controls.parallel = Some(desired));
         Ok(())

@@ -205,6 +205,12 @@ impl Transaction<'_> {
         change(&mut lingering);
         allocation.lingering = (lingering != Lingering::default()).then(|| Arc::new(lingering));
         self.state.indexes.add_allocation(id, allocation);
+
+        let has_endpoint = allocation.replica.as_ref().is_some_and(|replica| replica.endpoint.is_some());
+        if let Some(name) = allocation.requirement.clone().filter(|_| has_endpoint) {
+            let job = allocation.job.clone();
+            self.note_endpoints_change(&job, &name);
+        }
     }
 
     pub(crate) fn allocation(&self, id: AllocationId) -> &Allocation {

@@ -65,7 +65,8 @@ impl Transaction<'_> {
         }
     }
 
-    pub(crate) fn upload(&mut self, id: &JobId, files: &Arc<[InputFile]>) -> Result<(), Rejection> {
+    /// Returns the id and the size that the upload would have.
+    pub(crate) fn check_upload(&self, id: &JobId, files: &[InputFile]) -> Result<(FilesId, u64), Rejection> {
         check_files(files)?;
         let (job, files_id) = (self.job_of(id, None)?, FilesId::from_files(files));
         let bytes = u64::try_from(Upload::bytes_of(files)).expect("the files were checked");
@@ -77,6 +78,11 @@ impl Transaction<'_> {
                 return Err(Rejection::LimitReached { what: "bytes of input files".to_owned(), limit });
             }
         }
+        Ok((files_id, bytes))
+    }
+
+    pub(crate) fn upload(&mut self, id: &JobId, files: &Arc<[InputFile]>) -> Result<(), Rejection> {
+        let (files_id, bytes) = self.check_upload(id, files)?;
         let kept_until = self.state.now.after(limits::UPLOAD_RETENTION_MS);
         let mut upload = Upload { files: files.clone(), kept_until, bytes };
         if self.state.feature_level() >= FeatureLevel::FOUR {
@@ -117,7 +123,10 @@ impl Transaction<'_> {
             .iter()
             .filter(|batch| self.may_start_tasks(batch))
             .map(|batch| &batch.spec.requirement.work);
-        let needed: BTreeSet<_> = starting.chain(batch).flatten().filter_map(|work| work.files).collect();
+        let service =
+            job.service_line().into_iter().flat_map(|line| line.kept_terms()).map(|terms| &terms.work);
+        let needed: BTreeSet<_> =
+            starting.chain(batch).chain(service).flatten().filter_map(|work| work.files).collect();
         let uploads = job.uploads.keys().copied().collect();
         self.change_work_of(id, |job| {
             job.uploads.retain(|files_id, upload| {

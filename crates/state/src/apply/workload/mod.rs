@@ -12,9 +12,13 @@ pub(super) mod notices;
 pub(super) mod notifications;
 pub(super) mod pipelines;
 pub(super) mod ranks;
-pub(super) mod retries;
+pub(super) mod replicas;
+mod retries;
 pub(super) mod scheduled_runs;
 pub(super) mod schedules;
-pub(super) mod stages;
+pub(super) mod services;
+mod stages;
 pub(super) mod submission;
 pub(super) mod time_limits;
+
+pub use self::replicas::CRASH_LOOP_EXITS;

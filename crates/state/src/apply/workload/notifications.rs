@@ -87,6 +87,10 @@ impl Transaction<'_> {
         }
     }
 
+    pub(crate) fn notify_of_trouble(&mut self, id: &JobId, detail: &str) {
+        self.notify_of_job(id, NotificationEvent::Fail, Some(detail));
+    }
+
     fn notify_of_job(&mut self, id: &JobId, event: NotificationEvent, detail: Option<&str>) {
         if let Some(notification) = self.notification_for_job(id, event, detail) {
             self.state.outbox.push(notification);

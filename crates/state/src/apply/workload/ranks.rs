@@ -23,6 +23,13 @@ fn host_of(address: &str) -> &str {
     }
 }
 
+impl crate::TaskManager {
+    /// The host at which other machines reach its work.
+    pub(crate) fn host(&self) -> &str {
+        self.status.host.as_deref().unwrap_or_else(|| host_of(&self.address))
+    }
+}
+
 impl Transaction<'_> {
     /// The task of each slot; none for other work. `is_declared`: the slots serve a requirement.
     pub(crate) fn assign_tasks(
@@ -61,7 +68,7 @@ impl Transaction<'_> {
     fn ranks(&self, planned: &mut PlannedSlots, attempt: u32) -> Vec<Task> {
         let hosts: Vec<&str> = (planned.places.iter())
             .filter_map(|place| self.state.task_managers.get(&place.id))
-            .map(|known| known.status.host.as_deref().unwrap_or_else(|| host_of(&known.address)))
+            .map(|known| known.host())
             .collect();
         // The ranks of a TaskManager are consecutive, and rank 0 is on a host that the others can reach.
         let is_loopback = |host: &str| host.starts_with("127.") || matches!(host, "::1" | "localhost");
@@ -72,7 +79,7 @@ impl Transaction<'_> {
     }
 
     /// The ports are taken in turn, so that a port is not used again while its last process still stops.
-    fn free_endpoint(&self, host: Arc<str>) -> Endpoint {
+    pub(crate) fn free_endpoint(&self, host: Arc<str>) -> Endpoint {
         // Two clusters on one machine begin at different ports.
         let offset = self.state.cluster.map_or(0, |cluster| cluster.0.as_u64_pair().0);
         let turn = offset.wrapping_add(self.state.counters.allocation) % u64::from(PORTS);

@@ -114,7 +114,7 @@ impl Transaction<'_> {
         check_requirement(&wanted)?;
 
         wanted.desired = batch.parallel().min(batch.demand().1 + count(units.len()) * batch.unit_size());
-        self.check_backlog(self.job_of(id, None)?, &[wanted], 0)?;
+        self.check_backlog(self.job_of(id, None)?, &[wanted], || 0)?;
 
         let earlier = batch.controls.overrides.as_deref().cloned().unwrap_or_default();
         earlier.with(units, change).ok_or_else(|| Rejection::LimitReached {

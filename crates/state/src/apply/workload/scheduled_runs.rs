@@ -30,6 +30,7 @@ impl State {
             events: &mut Vec::new(),
             changed_batches: BTreeSet::new(),
             changed_notices: BTreeSet::new(),
+            changed_rollouts: BTreeSet::new(),
         };
 
         let id = transaction.next_manual_run(name).1;

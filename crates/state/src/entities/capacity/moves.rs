@@ -94,8 +94,33 @@ impl RequirementState {
 
     /// The slots that it may hold above `desired`.
     pub fn surge(&self) -> u32 {
-        let counts = |moving: &SlotMove| self.granted.contains(&moving.old) && !moving.stops_first();
+        let counts = |moving: &SlotMove| {
+            (self.granted.contains(&moving.old) && !moving.stops_first()) || self.awaits_good_version(moving)
+        };
         self.moves.under_way.iter().map(|moving| u32::from(counts(moving))).sum()
+    }
+
+    /// Whether a move in the update of a service has lost its old replica. The last good version takes that
+    /// place, because the replacement may never become ready.
+    pub(crate) fn awaits_good_version(&self, moving: &SlotMove) -> bool {
+        let is_in_update =
+            self.rollout.as_ref().is_some_and(|own| own.service.is_some() && own.good.is_some());
+        is_in_update
+            && moving.replacement.is_some()
+            && !moving.is_stopping
+            && !self.granted.contains(&moving.old)
+    }
+
+    /// Takes in new slots of the last good version.
+    pub(crate) fn note_restored(&mut self, granted: impl Iterator<Item = AllocationId>) {
+        for id in granted {
+            self.moves.planned.insert(id, None);
+            if let Some(index) =
+                self.moves.under_way.iter().position(|moving| self.awaits_good_version(moving))
+            {
+                self.moves.under_way[index].old = id;
+            }
+        }
     }
 
     /// Whether a slot is the old one or the replacement of a move.
@@ -117,12 +142,16 @@ impl RequirementState {
     /// Takes in the ends of slots and a lower `desired`.
     pub(crate) fn update_moves(&mut self) {
         let mut pending = self.pending();
-        self.moves.under_way.retain_mut(|moving| {
+        let mut under_way = std::mem::take(&mut self.moves.under_way);
+        under_way.retain_mut(|moving| {
             moving.has_failed |= moving.replacement.take_if(|id| !self.granted.contains(id)).is_some();
             let is_wanted = moving.replacement.is_some() || pending > 0;
-            let stays = self.granted.contains(&moving.old) || (moving.is_stopping && is_wanted);
+            let stays = self.granted.contains(&moving.old)
+                || (moving.is_stopping && is_wanted)
+                || self.awaits_good_version(moving);
             pending = pending.saturating_sub(u32::from(stays && moving.wants_replacement(&self.granted)));
             stays
         });
+        self.moves.under_way = under_way;
     }
 }

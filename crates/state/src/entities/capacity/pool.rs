@@ -59,6 +59,13 @@ impl Template {
             // Only the first worker shows which images they take.
             kept_for.images = launchers.iter().map(|name| (name.clone(), crate::ImageRule::any())).collect();
         }
+        let mut labels: Labels =
+            self.labels_of(id).map(|(key, value)| (key.clone(), value.to_owned())).collect();
+        if launchers.iter().any(|name| name.as_str() == crate::Launch::COMMAND_LAUNCHER) {
+            let label = Name::new(crate::Launch::COMMAND_AGENT_LABEL).expect("the name is valid");
+            labels.entry(label).or_insert_with(|| id.to_string());
+        }
+
         let capabilities =
             Capabilities { launchers, kept_for, default_slots: Some(self.slots), ..Capabilities::default() };
         TaskManager {
@@ -66,7 +73,7 @@ impl Template {
             epoch: Epoch(0),
             address: Arc::default(),
             offer: self.offer.clone(),
-            labels: self.labels_of(id).map(|(key, value)| (key.clone(), value.to_owned())).collect(),
+            labels,
             condition: Condition::Active,
             returns_as: None,
             generation: Generation(0),
@@ -81,6 +88,17 @@ impl Template {
             },
             launcher_rules: None,
             machine_health: None,
+        }
+    }
+
+    /// Whether its workers have the labels that `constraint` needs. An agent adds its own name as a label.
+    pub fn admits(&self, constraint: &Constraint) -> bool {
+        match constraint {
+            Constraint::TaskManager(_) => false,
+            Constraint::SpreadBy { label, .. } if label.as_str() == crate::Launch::COMMAND_AGENT_LABEL => {
+                true
+            }
+            _ => constraint.admits_labels(&self.labels),
         }
     }
 
@@ -190,11 +208,8 @@ impl Pool {
         constraints: &[Constraint],
         launcher: Option<&Name>,
     ) -> bool {
-        let admits = |constraint: &Constraint| {
-            !matches!(constraint, Constraint::TaskManager(_)) && constraint.admits_labels(&template.labels)
-        };
         effective_profile(&template.offer, profile).is_ok()
-            && constraints.iter().all(admits)
+            && constraints.iter().all(|constraint| template.admits(constraint))
             && launcher.zip(self.launchers.as_ref()).is_none_or(|(wanted, known)| known.contains(wanted))
     }
 }

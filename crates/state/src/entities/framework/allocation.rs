@@ -63,6 +63,9 @@ pub struct Allocation {
     /// Its part in a batch or a ranked request.
     #[serde(with = "level_3")]
     pub task: Option<Arc<Task>>,
+    /// Set if it is a launched slot of a requirement that is no batch.
+    #[serde(with = "crate::codec::level_8")]
+    pub replica: Option<Arc<crate::Replica>>,
 }
 
 /// `charged` without the amounts of the devices of `work`.
@@ -208,6 +211,8 @@ pub enum EndReason {
     SlotStuck,
     /// Another member of its gang has ended this attempt.
     GangStopped(#[serde(with = "level_3::variant")] u32),
+    /// It has failed the check of its service, with this problem.
+    Unhealthy(#[serde(with = "crate::codec::level_8::variant")] Arc<str>),
 }
 
 /// Why a TaskManager does not run, or no longer runs, what it should hold.
@@ -266,6 +271,21 @@ impl EndReason {
         matches!(self, Self::StartFailed(detail) if detail.starts_with(crate::entities::workload::work::Launch::UNUSABLE_IMAGE))
     }
 
+    /// A failure in words, without any output of the process.
+    pub fn failure_text(&self) -> String {
+        match self {
+            Self::StartFailed(text) => text.to_string(),
+            Self::Unhealthy(problem) => format!("its check has failed: {problem}"),
+            Self::Exited { exit, .. } => match (exit.out_of_memory, exit.signal, exit.code) {
+                (true, _, _) => "the process ran out of memory".to_owned(),
+                (_, Some(signal), _) => format!("signal {signal} ended the process"),
+                (_, _, Some(code)) => format!("the process exited with status {code}"),
+                _ => "the process ended".to_owned(),
+            },
+            other => other.code().replace('_', " "),
+        }
+    }
+
     /// The member `cause` in answers and events, which only some reasons have.
     pub fn cause(&self) -> Option<&'static str> {
         match self {
@@ -278,6 +298,7 @@ impl EndReason {
             Self::MaxDuration => Some("max_duration"),
             Self::SlotStuck => Some("slot_stuck"),
             Self::GangStopped(_) => Some("gang_stopped"),
+            Self::Unhealthy(_) => Some("unhealthy"),
             _ => None,
         }
     }
@@ -298,9 +319,11 @@ impl EndReason {
             Self::NotHeld => "not_held",
             Self::Exited { exit, .. } if exit.code == Some(0) => "released",
             Self::Exited { .. } => "start_failed",
-            Self::Revoked(_) | Self::MaxDuration | Self::SlotStuck | Self::GangStopped(_) => {
-                self.cause().expect("these reasons have a cause")
-            }
+            Self::Revoked(_)
+            | Self::MaxDuration
+            | Self::SlotStuck
+            | Self::GangStopped(_)
+            | Self::Unhealthy(_) => self.cause().expect("these reasons have a cause"),
         }
     }
 }

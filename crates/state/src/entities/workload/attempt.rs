@@ -52,7 +52,7 @@ pub enum AttemptCause {
 impl AttemptCause {
     pub(crate) fn from_reason(reason: &EndReason) -> Self {
         match reason {
-            EndReason::Exited { .. } => Self::Exited,
+            EndReason::Exited { .. } | EndReason::Unhealthy(_) => Self::Exited,
             EndReason::MaxDuration => Self::MaxDuration,
             EndReason::StartFailed(_) => Self::StartFailed,
             EndReason::GangStopped(_) => Self::GangStopped,

@@ -76,6 +76,9 @@ pub struct RequirementState {
     /// Its planned moves.
     #[serde(with = "crate::codec::level_3")]
     pub moves: crate::entities::capacity::moves::Moves,
+    /// Set if its slots are replicas.
+    #[serde(with = "crate::codec::level_8")]
+    pub rollout: Option<Arc<crate::Rollout>>,
 }
 
 impl RequirementState {

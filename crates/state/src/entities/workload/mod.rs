@@ -10,5 +10,6 @@ pub(crate) mod launchers;
 pub mod notifications;
 pub mod runs;
 pub mod schedules;
+pub(crate) mod service;
 pub(crate) mod task;
 pub mod work;

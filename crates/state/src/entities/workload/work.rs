@@ -92,6 +92,16 @@ impl Launch {
     /// Comes before the name of a secret variable. The value is the JSON of a folder in the store.
     pub const SECRET_PREFIX: &'static str = "slotkeeper:secret:";
 
+    /// The launcher of `--allow-commands`, and the label with the id of each agent that runs any command.
+    pub const COMMAND_LAUNCHER: &'static str = "command";
+    pub const COMMAND_AGENT_LABEL: &'static str = "command.agent";
+
+    /// The variable with the port of a service, or with [`Self::ANY_PORT`].
+    pub const PORT: &'static str = "slotkeeper:port";
+    pub const ANY_PORT: u16 = 0;
+    /// The variable with the check of a service, as JSON.
+    pub const HEALTH: &'static str = "slotkeeper:health";
+
     /// Begins the cause of a failed start whose table or earlier results the store has lost.
     pub const MISSING_INPUT: &'static str = "missing input: ";
     /// Begins the cause of a failed start whose image the registry does not have or give.
@@ -99,6 +109,14 @@ impl Launch {
 
     pub fn image(&self) -> Option<&str> {
         self.env.get(Self::IMAGE).map(String::as_str)
+    }
+
+    pub(crate) fn port(&self) -> Option<u16> {
+        self.env.get(Self::PORT)?.parse().ok()
+    }
+
+    pub(crate) fn has_check(&self) -> bool {
+        self.env.contains_key(Self::HEALTH)
     }
 
     pub(crate) fn table(&self) -> Option<&str> {
