@@ -108,12 +108,8 @@ pub fn wrapped_commands() -> Vec<Command> {
 /// Every example, each type with every variant.
 pub fn all() -> Vec<Example> {
     let mut examples = Vec::new();
-    add(
-        &mut examples,
-        "Command",
-        [commands_up_to_level_7(), super::rules_stages::examples(), slotkeeper_testkit::services::examples()]
-            .concat(),
-    );
+    let of_level_8 = [super::rules_stages::examples(), slotkeeper_testkit::services::examples()].concat();
+    add(&mut examples, "Command", [commands_up_to_level_7(), of_level_8].concat());
     add(&mut examples, "Record", records());
     add(&mut examples, "Reply", [replies(), examples_work::replies()].concat());
     add(
@@ -121,12 +117,7 @@ pub fn all() -> Vec<Example> {
         "Rejection",
         [rejections(), examples_work::rejections(), examples_operations::rejections()].concat(),
     );
-    let of_level_8 = vec![Event::ReplicasChanged { job: job("web") }];
-    add(
-        &mut examples,
-        "Event",
-        [events(), examples_work::events(), examples_operations::events(), of_level_8].concat(),
-    );
+    add(&mut examples, "Event", all_events());
     add(&mut examples, "StaleDecision", stale_decisions());
     add(
         &mut examples,
@@ -183,6 +174,11 @@ pub fn all() -> Vec<Example> {
     examples[older..].iter_mut().for_each(|example| example.level = example.level.max(FeatureLevel::TWO));
     examples.extend(of_level_4());
     examples
+}
+
+fn all_events() -> Vec<Event> {
+    let of_level_8 = vec![Event::ReplicasChanged { job: job("web") }];
+    [events(), examples_work::events(), examples_operations::events(), of_level_8].concat()
 }
 
 fn of_level_4() -> Vec<Example> {

@@ -137,7 +137,9 @@ fn rule_of_work(owner: &str, member: &str) -> Option<Rule> {
         "path" | "cursor" if owner == "ProcessRead" => Rule::Text(output::PATH_BYTES_MAX),
         "image" | "digest" => Rule::Text(images::IMAGE_BYTES_MAX),
         "detail" if owner == "PullReport" => Rule::Text(images::PULL_DETAIL_BYTES_MAX),
-        "command" if owner == "ExecRequest" => {
+        "start_within" | "timeout" if owner == "HealthCheck" => Rule::Duration,
+        "visible_to" => Rule::Name(""),
+        "command" if matches!(owner, "ExecRequest" | "HealthCheck") => {
             Rule::Bounded(r"^[^\x00]*$".to_owned(), limits::LAUNCH_BYTES_MAX)
         }
         "term" if owner == "Terminal" => Rule::Text(streams::TERM_BYTES_MAX),

@@ -53,7 +53,7 @@ impl Scheduler {
     fn end_restart_claims_after_delay(&mut self, state: &State, id: &JobId, at: LogicalTime) {
         let Some(job) = state.jobs().get(id).filter(|_| self.restarts.has(id)) else { return };
         for demand in self.backlog.of_job(id) {
-            if self.restarts.delayed_until(demand, job, at).is_none() {
+            if !self.restarts.was_delayed(demand, job, at) {
                 self.claims.retain(|claim| claim.ticket != demand.ticket() || claim.has_victims());
             }
         }

@@ -85,6 +85,14 @@ impl Restarts {
         demand.requirements(job).filter_map(delay_of).max().filter(|until| *until > now)
     }
 
+    /// As [`Self::delayed_until`], for a time in the past. The state has only the present backoffs.
+    pub(super) fn was_delayed(&self, demand: &Demand, job: &Job, at: LogicalTime) -> bool {
+        match job.batch {
+            Some(_) => self.delayed_until(demand, job, at).is_some(),
+            None => self.of(demand, job).any(|exits| exits.until > at),
+        }
+    }
+
     /// When a demand may preempt again, if it may not now. A failed start keeps no claim, so each further try
     /// would end other work: two in a row are enough.
     pub(super) fn preempts_again_at(

@@ -14,9 +14,11 @@ pub(super) fn replicas_have_known_versions(state: &Checked<'_>) -> Finding {
             })?;
 
             let is_in_order = rollout.vacancies.iter().is_sorted_by_key(|vacancy| vacancy.due_at);
-            require(is_in_order && rollout.vacancies.len() <= line.pending() as usize, || {
-                format!("requirement {name} of {id} has the wrong replicas in backoff")
-            })?;
+            require(
+                is_in_order
+                    && rollout.vacancies.len() <= usize::try_from(line.pending()).unwrap_or(usize::MAX),
+                || format!("requirement {name} of {id} has the wrong replicas in backoff"),
+            )?;
 
             let is_alone = job.requirements.len() == 1 && job.batch.is_none();
             require(rollout.service.is_none() || is_alone, || format!("service {id} has other work"))?;

@@ -221,6 +221,20 @@ fn a_restart_and_a_rollback_replace_the_replicas_in_turn() {
 }
 
 #[test]
+fn a_smaller_size_replaces_the_replicas() {
+    let mut world = fleet(&[8]);
+    let sizes = [1_000, 500].map(|millis| {
+        world.run(submit_service(
+            "web",
+            Requirement { profile: Some(profile(millis, 0)), ..replicas("sh", "v1", 1) },
+        ));
+        world.serve(8);
+        world.state.jobs().get(&job("web")).unwrap().usage.profile.clone()
+    });
+    assert_eq!(sizes, [profile(1_000, 0), profile(500, 0)]);
+}
+
+#[test]
 fn a_pool_starts_the_workers_of_a_service() {
     let mut world = World::new();
     world.run(put("pool", PoolConfig { idle_timeout_ms: 0, ..config(1, 0) }));

@@ -171,8 +171,19 @@ impl State {
             let mut spread = BTreeMap::new();
             moves.under_way.iter_mut().for_each(|moving| moving.has_failed = false);
             moves.planned = Default::default();
+
+            // A replica of a service must have its new size, also a smaller one.
+            let resized = present
+                .rollout
+                .as_ref()
+                .filter(|rollout| rollout.service.is_some() && present.requirement.profile != line.profile);
+            let has_old_size = |id: &AllocationId| {
+                resized
+                    .zip(slot_of(id).replica.as_ref())
+                    .is_some_and(|(rollout, own)| own.version == rollout.version)
+            };
             kept.retain(|id| {
-                if satisfies(self, *id, line, &mut spread) {
+                if !has_old_size(id) && satisfies(self, *id, line, &mut spread) {
                     return true;
                 }
                 // Work of which only one copy may run must stop before its replacement starts.
@@ -331,6 +342,7 @@ fn satisfies<'a>(
     let fits = line.profile.as_ref().is_none_or(|profile| profile.fits_within(&allocation.profile))
         && WorkSpec::devices_of(had) == WorkSpec::devices_of(wants)
         && had.and_then(|work| work.launch.as_ref()) == wants.and_then(|work| work.launch.as_ref())
+        && (allocation.replica.is_none() || had.map(|work| work.files) == wants.map(|work| work.files))
         && (!wants.is_some_and(|work| work.exclusive) || task_manager.status.owner.is_some())
         && line
             .rules

@@ -344,7 +344,7 @@ impl Transaction<'_> {
                 && line.moves == Default::default()
                 && line.held() > 0
                 && line.standings(self.state).all(|(.., standing)| standing == Standing::Serving);
-            let pending = line.pending() as usize;
+            let pending = usize::try_from(line.pending()).unwrap_or(usize::MAX);
             if is_complete || rollout.vacancies.len() > pending {
                 self.change_rollout(&id, &name, |rollout| {
                     rollout.vacancies.truncate(pending);

@@ -239,9 +239,8 @@ impl RequirementState {
         let Some(rollout) = self.rollout.as_ref().filter(|_| waiting > 0) else { return self.pending() };
 
         let replacements = self.unreplaced().filter(|moving| !moving.has_failed).count();
-        let due =
-            (rollout.vacancies.len() + replacements).min(self.pending() as usize).saturating_sub(waiting);
-        u32::try_from(due).unwrap_or(u32::MAX)
+        let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+        count(rollout.vacancies.len() + replacements).min(self.pending()).saturating_sub(count(waiting))
     }
 
     /// All terms that a later grant may have. Their files must stay.
