@@ -50,8 +50,10 @@ impl ScheduleRules {
 
     /// `after` is the state at the end of the step's round.
     pub fn check(&mut self, operation: &Command, outcome: &Outcome, after: &State) {
-        // Each outage is reported under the schedule's name.
-        let of_runs = after.outbox().pending.iter().filter(|(_, own)| !SCHEDULES.contains(&own.job.as_str()));
+        // Each outage is reported under the schedule's name, and each failed update under the service's.
+        let is_run =
+            |job: &JobId| !SCHEDULES.contains(&job.as_str()) && job.as_str() != crate::upkeep::SERVICE;
+        let of_runs = after.outbox().pending.iter().filter(|(_, own)| is_run(&own.job));
         for (number, notification) in of_runs {
             let first = self.notified.entry(notification.job.clone()).or_insert(*number);
             assert_eq!(first, number, "{} is reported twice", notification.job);

@@ -14,7 +14,7 @@ use crate::agents::{GRACE_MS, INTERVAL_MS, TIMEOUT_MS};
 use crate::draw::Draw;
 use crate::market::{TASK_MANAGERS_MAX, task_manager};
 
-const SERVICE: &str = "service";
+pub const SERVICE: &str = "service";
 
 /// The first clients set the cluster up.
 pub fn first_command(number: usize, draw: &mut Draw) -> Option<Command> {
