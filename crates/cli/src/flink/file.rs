@@ -267,7 +267,7 @@ impl Reader<'_> {
         up.queue.clone_from(&file.queue);
         up.launcher.clone_from(&file.launcher);
         if file.flink_version.as_ref().is_some_and(|version| version.split('.').count() < 3) {
-            return Err(invalid("flink_version", "give the full version, such as 2.3.0"));
+            return Err(invalid("flink_version", "give the full version, such as 2.4.0"));
         }
         up.flink_version.clone_from(&file.flink_version);
         if file.image.is_some() && file.flink_version.is_some() {

@@ -79,7 +79,7 @@ pub(crate) struct Up {
     /// Cores of each JobManager process
     #[arg(long, value_name = "CORES", value_parser = CpuCores::parse, default_value = "1")]
     pub(super) jobmanager_cpu: CpuCores,
-    /// Flink version, such as 2.3.0 [default: the only one that the agents offer]
+    /// Flink version, such as 2.4.0 [default: the only one that the agents offer]
     #[arg(long, value_name = "VERSION")]
     pub(super) flink_version: Option<String>,
     /// Flink option for all processes of the cluster; may be repeated

@@ -82,7 +82,7 @@ struct Fields {
     /// The ids of each worker's devices of one kind, for example `gpu=0,1`; may be repeated
     #[arg(long = "device", value_name = "KIND=ID,...", value_parser = devices::offered)]
     devices: Vec<devices::Offered>,
-    /// Add the labels of agents with this Flink, such as 2.3.0, so that Flink clusters start workers here
+    /// Add the labels of agents with this Flink, such as 2.4.0, so that Flink clusters start workers here
     #[arg(long, value_name = "VERSION")]
     flink_version: Option<String>,
     /// How long a worker is idle before it stops; a new pool has 1min

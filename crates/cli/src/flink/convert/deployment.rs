@@ -45,7 +45,7 @@ const ADVICE: [(&str, &str); 15] = [
     (".topologySpreadConstraints", "`placement.spread` takes one label, for both roles"),
     (".podTemplate", "the processes run on the agents' machines, not in pods"),
     ("spec.image", "the agents' Flink installation runs the job"),
-    ("spec.flinkVersion", "`flink_version` takes a full version, such as 2.3.0, if the agents offer several"),
+    ("spec.flinkVersion", "`flink_version` takes a full version, such as 2.4.0, if the agents offer several"),
     ("metadata.namespace", "`queue` separates teams"),
     ("spec.ingress", "`slotkeeper flink ui` opens the web UI"),
     ("spec.logConfiguration", "the agents' Flink installation configures the logs"),

@@ -12,7 +12,7 @@ import org.apache.flink.runtime.jobmanager.ApplicationStore;
 import org.apache.flink.runtime.jobmanager.ApplicationStoreUtil;
 import org.apache.flink.runtime.jobmanager.DefaultApplicationStore;
 
-/** The part of the HA services that is particular to Flink 2.3. */
+/** The part of the HA services that is particular to Flink 2.3 and later. */
 // The `try` warning is about `close`, which Flink's base class declares with `throws Exception`.
 @SuppressWarnings("try")
 abstract class HaServicesBase extends AbstractHaServices {

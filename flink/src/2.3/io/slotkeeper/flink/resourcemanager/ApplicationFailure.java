@@ -7,7 +7,7 @@ import org.apache.flink.runtime.dispatcher.DispatcherGateway;
 import org.apache.flink.runtime.executiongraph.ErrorInfo;
 import org.apache.flink.runtime.messages.webmonitor.ApplicationDetails;
 
-/** Flink 2.3 keeps an exception of {@code main()} in the history of the application. */
+/** Flink 2.3 and later keep an exception of {@code main()} in the history of the application. */
 final class ApplicationFailure {
     private ApplicationFailure() {}
 

@@ -34,7 +34,7 @@ public final class FlinkRest {
 
     public FlinkRest(Configuration configuration, String address) throws IOException {
         this.address = address;
-        // Only Flink 2.3 has the key for REST.
+        // Only Flink 2.3 and later have the key for REST.
         String general = configuration.getString("security.ssl.verify-hostname", "true");
         verifiesHostName = !configuration.getString("security.ssl.rest.verify-hostname", general).equalsIgnoreCase("false");
         try {

@@ -257,7 +257,7 @@ public final class SqlScript {
                     + "use one statement set, batch mode, or two applications.");
         } else if (flinkVersion.matches("(1|2\\.[012])\\..*")) {
             throw statement.refusal(start + "Flink " + flinkVersion + " allows only one; "
-                    + "use Flink 2.3, one statement set, or two applications.");
+                    + "use Flink 2.3 or later, one statement set, or two applications.");
         }
     }
 
