@@ -192,7 +192,8 @@ public final class StartGate implements Campaign.Gate {
     private Submission examine(Plan plan, Leadership leadership) throws IOException {
         // A failover must not fail a version that has become stable meanwhile.
         boolean isStrict = entered.isStrict && !entered.hasCheckpoint;
-        boolean followsEarlyOrder = leadership.isEarly() || plan.restore().equals(earlyOrder);
+        boolean followsEarlyOrder =
+                leadership.isEarly() || earlyOrder != null && Submission.areSame(plan.restore(), earlyOrder);
         Submission submission = Submission.of(plan, followsEarlyOrder ? earlyOrder : order, isStrict);
         submission.sizeProblem = resize(plan).orElse(null);
         if (Options.isAdaptive(configuration) || leadership.isEarly() || order.allowNonRestoredState()) {

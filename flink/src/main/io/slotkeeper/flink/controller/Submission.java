@@ -142,8 +142,14 @@ public final class Submission {
         return optionsOf(settings).getString(CLAIM_MODE, "").toUpperCase(Locale.ROOT);
     }
 
-    private static Configuration optionsOf(SavepointRestoreSettings settings) {
-        Configuration options = new Configuration();
+    /** In Flink 2.4, {@code equals} distinguishes a default from the same value that a program has set. */
+    static boolean areSame(SavepointRestoreSettings first, SavepointRestoreSettings second) {
+        return optionsOf(first).toMap().equals(optionsOf(second).toMap());
+    }
+
+    /** Includes the defaults, which Flink 2.4 leaves out. */
+    static Configuration optionsOf(SavepointRestoreSettings settings) {
+        Configuration options = Configuration.fromMap(Map.of(CLAIM_MODE, "NO_CLAIM", DROPS_STATE, "false"));
         SavepointRestoreSettings.toConfiguration(settings, options);
         return options;
     }

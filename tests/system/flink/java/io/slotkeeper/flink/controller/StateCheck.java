@@ -12,7 +12,9 @@ import java.util.Map;
 import java.util.Optional;
 import java.util.Properties;
 import java.util.Set;
+import org.apache.flink.configuration.Configuration;
 import org.apache.flink.connector.base.DeliveryGuarantee;
+import org.apache.flink.runtime.jobgraph.SavepointRestoreSettings;
 import org.apache.flink.util.InstantiationUtil;
 
 /** Checks the controller's rules on state without a cluster. The argument is a folder that it may write. */
@@ -34,6 +36,7 @@ public final class StateCheck {
         failedStartsDoNotDisplaceAFolderWithState();
         theShortestTransactionTimeoutIsFound();
         onlyAnotherValueCountsAsAnOverride();
+        aRestoreOptionThatIsNotSetHasItsDefault();
         expect(List.of(5_000L, 10_000L, 300_000L),
                 List.of(Healing.delayMs(0), Healing.delayMs(1), Healing.delayMs(5000)));
     }
@@ -149,6 +152,17 @@ public final class StateCheck {
         expect(Optional.of("the file has no effect where the program sets `count` to 4"),
                 submission.overridesOf(
                         Map.of("interval", "60s", "mode", "exactly_once", "timeout", "2000", "count", "2")));
+    }
+
+    private static void aRestoreOptionThatIsNotSetHasItsDefault() {
+        expect("NO_CLAIM", Submission.optionsOf(SavepointRestoreSettings.none()).getString(Submission.CLAIM_MODE, ""));
+
+        Configuration options = Configuration.fromMap(Map.of(Submission.PATH, "file:/savepoint"));
+        SavepointRestoreSettings implicit = SavepointRestoreSettings.fromConfiguration(options);
+        for (boolean dropsState : List.of(false, true)) {
+            options.setString(Submission.DROPS_STATE, String.valueOf(dropsState));
+            expect(!dropsState, Submission.areSame(implicit, SavepointRestoreSettings.fromConfiguration(options)));
+        }
     }
 
     private static void expect(Object expected, Object found) {
