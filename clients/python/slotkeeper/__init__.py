@@ -1,6 +1,6 @@
 """A client for Slotkeeper. It retries across servers, and each write takes effect once."""
 
-from .batches import Attempt, Batch, Blocked, Dependency, JobAttempt, NeverFits, Row, RunOfBatch, Signalled, Size, Task
+from .batches import Attempt, Batch, Blocked, Dependency, JobAttempt, NeverFits, Row, RunOfBatch, Setup, Signalled, Size, Task
 from .client import Allocation, Client, OnDisconnect, Requirement
 from .download import Incomplete
 from .events import EventStream, MissedEvents
@@ -47,6 +47,7 @@ __all__ = [
     "Schedule",
     "ScheduledRun",
     "ServiceFailed",
+    "Setup",
     "Signalled",
     "Size",
     "SkippedRun",

@@ -12,8 +12,11 @@ from typing import Any, TypedDict
 from .credentials import Credentials
 from .env_files import EnvFile
 from .transport import SlotkeeperError
+from .values import Paths
 
 INPUT_FILES_MAX, INPUT_BYTES_MAX = 1000, 1 << 20
+# Begins the text of a cause.
+SETUP_FAILED = "setup_failed: "
 
 
 class OptionalSizeMembers(TypedDict, total=False):
@@ -26,6 +29,17 @@ class Size(OptionalSizeMembers):
 
     cpu_millis: int
     memory_bytes: int
+
+
+class OptionalSetupMembers(TypedDict, total=False):
+    key: Paths
+    fresh: bool
+
+
+class Setup(OptionalSetupMembers):
+    """`run` is the shell command that fills SLOTKEEPER_SETUP_DIR. `key` and `fresh` are `setup_key` and `setup_fresh`."""
+
+    run: str
 
 
 class OptionalRowMembers(TypedDict, total=False):
@@ -63,6 +77,8 @@ class FailedAttempt(OptionalFailureMembers):
 class OptionalAttemptMembers(TypedDict, total=False):
     cpu_ms: int
     granted: Size
+    pulling: bool
+    setting_up: bool
 
 
 class Attempt(OptionalAttemptMembers):
@@ -180,6 +196,10 @@ class Blocked(SlotkeeperError):
 
 def is_final(batch: Batch) -> bool:
     return batch["status"] in ("succeeded", "failed", "cancelled")
+
+
+def setup_advice(job_id: str) -> str:
+    return f"`logs({job_id!r}, setup=True)` has the output of the set-up"
 
 
 def fit_warnings(batch: Batch, told: set[str] | None = None) -> Iterator[str]:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import time
 import warnings
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import PurePath
-from typing import Any
+from typing import Any, cast
 
 from .batches import fit_warnings
 from .bulk import LOG_PIECE_BYTES, LOG_WAIT, Read, Reads
@@ -20,6 +20,13 @@ from .values import JobRef, warn
 WINDOW_MAX = 16
 UNSYNCED = "may be cut short: the machine restarted before it was synced"
 PROCESS_OR_JOB = "give either a process, or a job with `task` and perhaps `attempt`"
+
+# The parameters that choose one log of a process.
+Stream = Mapping[str, bool]
+
+
+def is_process(subject: JobRef) -> bool:
+    return isinstance(subject, Mapping) and "allocation_id" in subject
 
 
 class Output(Reads):
@@ -57,6 +64,7 @@ class Output(Reads):
         task: int | None = None,
         attempt: int | None = None,
         stderr: bool = False,
+        setup: bool = False,
         tail: int | None = None,
         follow: bool = False,
     ) -> Iterator[bytes]:
@@ -68,8 +76,18 @@ class Output(Reads):
         It also takes a run, with a `stage` if it has several.
         With `follow`, the call waits for a task that is still to start, or raises `Blocked` as `wait` does.
         Raises `LookupError` if there is no such attempt.
+
+        With `setup`, it is both streams of the set-up, which only one process on each machine has.
+        A batch or a service then needs no `task`, and the call reads the newest process that has this output.
         """
-        return self._log(self._process(process, stage, task, attempt, waits=follow), stderr=stderr, tail=tail, follow=follow)
+        if setup and stderr:
+            raise TypeError("the output of a set-up has both streams, so `setup` takes no `stderr`")
+
+        if setup and task is None and attempt is None and not is_process(process):
+            chosen = self._in_job(process, stage, lambda job_id: self._setup_process(job_id, waits=follow))
+        else:
+            chosen = self._process(process, stage, task, attempt, waits=follow)
+        return self._log(chosen, {"setup": True} if setup else {"stderr": bool(stderr)}, tail=tail, follow=follow)
 
     def files(
         self,
@@ -104,15 +122,40 @@ class Output(Reads):
     def _process(
         self, process: JobRef, stage: str | None, task: int | None, attempt: int | None, *, waits: bool = False
     ) -> Mapping[str, Any]:
-        if isinstance(process, Mapping) and "allocation_id" in process:
+        if is_process(process):
             if stage is not None or task is not None or attempt is not None:
                 raise TypeError(PROCESS_OR_JOB)
-            return process
+            return cast("Mapping[str, Any]", process)
+        return self._in_job(process, stage, lambda job_id: self._task_process(job_id, task, attempt, waits=waits))
 
-        def of_job(job_id: str) -> Mapping[str, Any]:
-            return self._task_process(job_id, task, attempt, waits=waits)
+    def _in_job(self, subject: JobRef, stage: str | None, find: Callable[[str], Mapping[str, Any]]) -> Mapping[str, Any]:
+        return self._for_job_or_run(subject, stage, find, lambda run: find(chosen_stage(run, None)["job_id"]))
 
-        return self._for_job_or_run(process, stage, of_job, lambda run: of_job(chosen_stage(run, None)["job_id"]))
+    def _setup_process(self, job_id: str, *, waits: bool) -> Mapping[str, Any]:
+        """The newest process with output of the set-up, or else the newest."""
+        job, began = self.job(job_id), time.monotonic()
+        if waits and job.get("batch"):
+            self._await_start(job_id, next(self.tasks(job_id))["index"], None)
+
+        while True:
+            processes = self._listed_processes(job_id, None)[::-1]
+            pieces = self._read_all([Read(process, "logs", {"setup": True, "tail": 0}) for process in processes])
+            may_write = bool(waits and not processes and job.get("is_service") and self._running_job(job_id))
+            for process, piece in zip(processes, pieces):
+                if isinstance(piece, Refused):
+                    continue
+                if piece["size"]:
+                    return process
+                may_write = may_write or not piece["ended"]
+
+            # Until the set-up writes, the process that builds looks like those that wait for it.
+            if not (waits and may_write):
+                break
+            pause(time.monotonic() - began)
+
+        if not processes:
+            raise LookupError(f"no agent and no store has a process of job `{job_id}`")
+        return processes[0]
 
     def _task_process(self, job_id: str, task: int | None, attempt: int | None, *, waits: bool) -> Mapping[str, Any]:
         if task is None:
@@ -177,7 +220,7 @@ class Output(Reads):
             after = page.get("next_after")
         return found, list(dict.fromkeys(outages))
 
-    def _log(self, process: Mapping[str, Any], *, stderr: bool, tail: int | None, follow: bool) -> Iterator[bytes]:
+    def _log(self, process: Mapping[str, Any], stream: Stream, *, tail: int | None, follow: bool) -> Iterator[bytes]:
         gaps: list[str] = []
 
         def note(gap: str, *, is_before_tail: bool = False) -> None:
@@ -186,7 +229,7 @@ class Output(Reads):
             else:
                 gaps.append(gap)
 
-        for number, piece in enumerate(self._pieces(process, stderr=stderr, tail=tail, follow=follow)):
+        for number, piece in enumerate(self._pieces(process, stream, tail=tail, follow=follow)):
             if removed := piece.get("removed_bytes"):
                 note(f"{removed} bytes of output were removed", is_before_tail=number == 0 and tail is not None)
             if piece["data"]:
@@ -201,9 +244,9 @@ class Output(Reads):
         if gaps:
             raise Refused({"code": "output_removed", "detail": f"the output is not whole: {'; '.join(gaps)}"})
 
-    def _pieces(self, process: Mapping[str, Any], *, stderr: bool, tail: int | None, follow: bool) -> Iterator[dict[str, Any]]:
+    def _pieces(self, process: Mapping[str, Any], stream: Stream, *, tail: int | None, follow: bool) -> Iterator[dict[str, Any]]:
         wait = f"{LOG_WAIT if follow else 0}s"
-        pieces = [self._read(process, "logs", stderr=bool(stderr), tail=tail, wait=wait)]
+        pieces = [self._read(process, "logs", **stream, tail=tail, wait=wait)]
         first_size = pieces[0]["size"]
         while True:
             for piece in pieces:
@@ -216,13 +259,13 @@ class Output(Reads):
             window = min(2 * len(pieces), WINDOW_MAX)
             offset = piece["next_offset"]
             if offsets := range(offset, end, LOG_PIECE_BYTES)[:window]:
-                pieces = self._successive_pieces(process, offsets, stderr=stderr)
+                pieces = self._successive_pieces(process, stream, offsets)
             else:
-                pieces = [self._read(process, "logs", stderr=bool(stderr), offset=offset, wait=wait)]
+                pieces = [self._read(process, "logs", **stream, offset=offset, wait=wait)]
 
-    def _successive_pieces(self, process: Mapping[str, Any], offsets: range, *, stderr: bool) -> list[dict[str, Any]]:
+    def _successive_pieces(self, process: Mapping[str, Any], stream: Stream, offsets: range) -> list[dict[str, Any]]:
         """At least one. The offsets are a guess that each piece is full, so the pieces after a wrong guess are dropped."""
-        reads = [Read(process, "logs", {"stderr": bool(stderr), "offset": offset}) for offset in offsets]
+        reads = [Read(process, "logs", {**stream, "offset": offset}) for offset in offsets]
         pieces: list[dict[str, Any]] = []
         for offset, answer in zip(offsets, self._read_all(reads)):
             if pieces and (isinstance(answer, Refused) or pieces[-1]["next_offset"] != offset):

@@ -9,7 +9,7 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import Any, cast
 
-from .batches import Batch, fit_warnings, is_final
+from .batches import SETUP_FAILED, Batch, fit_warnings, is_final
 from .control import Control
 from .credentials import Credentials
 from .env_files import EnvFile, EnvFiles, Secret, read_secrets
@@ -95,8 +95,21 @@ class Pipelines(Submission, Control):
 
         self._check_results(run, None if timeout is None else began + timeout)
         if run["status"] != "succeeded":
-            raise PipelineFailed(run)
+            raise PipelineFailed(run, self._setup_failures(run))
         return run
+
+    def _setup_failures(self, run: Pipeline) -> dict[str, str]:
+        causes = {}
+        for stage in visible_stages(run):
+            # The job may be deleted.
+            with suppress(SlotkeeperError):
+                failures = self.batch(stage)["failures"] if stage["status"] == "failed" else []
+                if any(failure["cause"] == "setup_failed" for failure in failures):
+                    # A retry may have mended that failure, so the failed tasks decide.
+                    texts = (task["cause"] or "" for task in self.tasks(stage, "failed"))
+                    if cause := next((text for text in texts if text.startswith(SETUP_FAILED)), None):
+                        causes[stage["job_id"]] = cause
+        return causes
 
     def _await_stage(self, run: Pipeline, waited: float, timeout: float | None) -> None:
         """The pipeline cannot end before its first unfinished stage."""

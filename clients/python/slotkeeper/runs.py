@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import TypedDict
 from urllib.parse import quote
 
+from .batches import setup_advice
 from .transport import SlotkeeperError
 from .values import JobRef, id_of
 
@@ -49,15 +50,20 @@ class Pipeline(OptionalPipelineMembers):
 
 
 class PipelineFailed(SlotkeeperError):
-    """A pipeline has ended without success. `pipeline` has the status of each stage."""
+    """A pipeline has ended without success. `pipeline` has the status of each stage.
 
-    def __init__(self, pipeline: Pipeline) -> None:
+    `setup_failures` has the cause for each job whose set-up has failed.
+    """
+
+    def __init__(self, pipeline: Pipeline, setup_failures: Mapping[str, str] | None = None) -> None:
         super().__init__(pipeline)
         self.pipeline = pipeline
+        self.setup_failures = dict(setup_failures or {})
 
     def __str__(self) -> str:
         stages = self.pipeline["stages"]
         causes = [outcome_text(stage) for stage in stages if stage["status"] in ("failed", "cancelled", None)]
+        causes += [f"job `{job_id}`: {cause}; {setup_advice(job_id)}" for job_id, cause in self.setup_failures.items()]
         return f"pipeline `{self.pipeline['pipeline_id']}` has not succeeded: {'; '.join(causes) or 'no stage has run'}"
 
 

@@ -9,6 +9,7 @@ from datetime import timedelta
 from pathlib import PurePath
 from typing import Any, TypedDict, cast
 
+from .batches import SETUP_FAILED, setup_advice
 from .jobs import POLL_PAUSE_MAX, Jobs, job_path, pause
 from .transport import Refused, SlotkeeperError, Unavailable
 from .values import JobRef, seconds, warn
@@ -82,6 +83,9 @@ class ServiceFailed(SlotkeeperError):
 
     def __str__(self) -> str:
         text = f"service `{self.replicas['job_id']}`: {self.replicas['failure']}"
+        if SETUP_FAILED in self.replicas["failure"]:
+            return f"{text}; {setup_advice(self.replicas['job_id'])}"
+
         tail = self.replicas.get("stderr_tail")
         return f"{text}; its standard error ends with:\n{tail.rstrip()}" if tail else text
 

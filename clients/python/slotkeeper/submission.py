@@ -11,7 +11,7 @@ from pathlib import Path, PurePath
 from typing import Any, Literal, cast
 from urllib.parse import urlencode
 
-from .batches import INPUT_FILES_MAX, Batch, add_inputs, fit_warnings, is_final, named_inputs
+from .batches import INPUT_FILES_MAX, Batch, Setup, add_inputs, fit_warnings, is_final, named_inputs
 from .credentials import Credentials
 from .env_files import EnvFiles, Secret, read_secrets, recorded_paths
 from .folder import Folder
@@ -86,6 +86,9 @@ def draft_of(
     dir: str | Path | Folder | None = None,
     each_line: Lines | None = None,
     each_row: Rows | None = None,
+    setup: str | Setup | None = None,
+    setup_key: Paths | None = None,
+    setup_fresh: bool = False,
     confirmed: bool = False,
     **members: Any,
 ) -> Draft:
@@ -98,7 +101,7 @@ def draft_of(
 
     options = given(**{name: members.pop(name, None) for name in ("queue", "priority", "name")})
     converted = given(**{name: convert(members.pop(name, None)) for name, convert in CONVERSIONS.items()})
-    body = {**converted, **members}
+    body = {**converted, **given(setup=setup_member(setup, setup_key, setup_fresh)), **members}
     # The server gives a service a longer default.
     if body.get("replicas") is None:
         body.setdefault("on_disconnect", {"keep_for": "10m"})
@@ -142,6 +145,22 @@ def launch_of(
         "args": [word(value, "`command`" if command else "`args`") for value in command or args],
         "env": {name: word(value, f"the variable {name}") for name, value in dict(env or {}).items()},
     }
+
+
+def setup_member(setup: str | Setup | None, key: Paths | None, is_fresh: bool) -> dict[str, Any] | None:
+    """`key` and `is_fresh` add to what `setup` has."""
+    keys = path_texts(key) or []
+    if setup is None:
+        if keys or is_fresh:
+            raise TypeError("`setup_key` and `setup_fresh` need a `setup`")
+        return None
+    if not isinstance(setup, (str, Mapping)):
+        raise TypeError(f"`setup` is a shell command in one text, or a dict with `run`, not {setup!r:.80}")
+
+    member: dict[str, Any] = {"run": setup} if isinstance(setup, str) else dict(setup)
+    member["key"] = (path_texts(member.get("key")) or []) + keys
+    member["fresh"] = is_fresh or member.get("fresh", False)
+    return member
 
 
 def read_sources(
@@ -202,6 +221,9 @@ class Submission(Jobs, Store):
         required_results: Paths | None = None,
         image: str | None = None,
         use_entrypoint: bool = False,
+        setup: str | Setup | None = None,
+        setup_key: Paths | None = None,
+        setup_fresh: bool = False,
         chdir: str | Path | None = None,
         stdout: str | Path | None = None,
         stderr: str | Path | None = None,
@@ -220,6 +242,8 @@ class Submission(Jobs, Store):
 
         The work is either a `command`, whose words run without a shell, or a `launcher` with `args`.
         With an `image` it runs in a container, and without a command the image's own runs.
+        `setup` is a shell command that fills SLOTKEEPER_SETUP_DIR once on each machine; its `bin` is then first on PATH.
+        It runs again when one of the job's files or folders in `setup_key` changes, or with `setup_fresh`.
         The options are those of `slotkeeper submit`, such as `mem="8G"`, `time="1:30:00"` and `array="0-99%4"`.
         `each_line`, a file or a list of values, makes a task for each, with the value in SLOTKEEPER_TASK_INPUT.
         `each_row`, a CSV file or a list of dicts, does so with the column `rate` in SLOTKEEPER_ROW_RATE.
@@ -256,6 +280,7 @@ class Submission(Jobs, Store):
             **given(after_failure=after_failure, after_any_failure=after_any_failure),
             **given(chdir=chdir, stdout=stdout, stderr=stderr, results=results, required_results=required_results),
             **given(stop_grace=stop_grace, signal=signal, image=image, use_entrypoint=use_entrypoint or None),
+            **given(setup=setup, setup_key=setup_key, setup_fresh=setup_fresh),
             **given(dir=dir, each_line=each_line, each_row=each_row, env_files=env_files),
             **given(replicas=replicas, port=port, health=health, visible_to=visible_to, migrate=migrate),
             **members,
