@@ -158,6 +158,9 @@ export function processPath(job, { allocation_id: id, task_manager_id }, part, q
   return `${path`/v1/jobs/${job}/processes/${id}/${part}`}?${new URLSearchParams({ task_manager_id, ...query })}`;
 }
 
+/** @type {(stream: Api.LogStream) => Record<string, string>} */
+export const streamQuery = (stream) => (stream === "stdout" ? {} : { [stream]: "true" });
+
 /**
  * Sends one request. After a 401 the page sends no more until a sign-in.
  * @param {string} target

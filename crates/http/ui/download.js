@@ -1,6 +1,6 @@
 // Saves a file or a log of a process. A link could not carry the token, so the page collects the pieces itself.
 
-import { messageOf, processPath, sendPatiently } from "./api.js";
+import { messageOf, processPath, sendPatiently, streamQuery } from "./api.js";
 import { h } from "./dom.js";
 import { bytes, fromBase64 } from "./format.js";
 import { sentence } from "./widgets.js";
@@ -99,13 +99,13 @@ export async function* filePieces(job, process, path) {
  * The pieces of a log, up to where it ends when they are first asked for.
  * @param {string} job
  * @param {Api.Process} process
- * @param {boolean} isStderr
+ * @param {Api.LogStream} stream
  * @returns {AsyncGenerator<Piece>}
  */
-export async function* logPieces(job, process, isStderr) {
+export async function* logPieces(job, process, stream) {
   for (let offset = 0, end = Infinity; offset < end;) {
     /** @type {Api.LogPiece} */
-    const piece = await (await sendPatiently(processPath(job, process, "logs", { stderr: String(isStderr), offset: String(offset) }))).json();
+    const piece = await (await sendPatiently(processPath(job, process, "logs", { ...streamQuery(stream), offset: String(offset) }))).json();
     end = Math.min(end, piece.size);
     if (piece.next_offset <= offset && offset < end) throw new Error("A part of the log cannot be read.");
     yield { data: new Blob([fromBase64(piece.data)]), left: Math.max(0, end - piece.next_offset), gap: gapIn(piece) };

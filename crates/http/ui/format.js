@@ -59,6 +59,13 @@ export const quoted = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word
  */
 export const commandText = ({ launcher, args = [] }) => (launcher === "command" ? args : [launcher, ...args]).map(quoted).join(" ");
 
+/**
+ * The shell command of a launch's set-up. It is empty if the launch has none.
+ * @param {Api.Allocation["launch"] | null} launch
+ * @returns {string}
+ */
+export const setupCommand = (launch) => JSON.parse(launch?.env?.["slotkeeper:setup"] ?? "{}").run ?? "";
+
 /** @param {number} value */
 export function bytes(value) {
   const power = Math.min(5, Math.floor(Math.log2(Math.max(1, value)) / 10));

@@ -1,6 +1,6 @@
 // Follows one log of one process, and keeps its end.
 
-import { ApiError, TIMEOUT_MS, messageOf, processPath, send, sleep } from "./api.js";
+import { ApiError, TIMEOUT_MS, messageOf, processPath, send, sleep, streamQuery } from "./api.js";
 import { Painter } from "./colours.js";
 import { UNFINISHED_CODE, bytes, fromBase64 } from "./format.js";
 import { visible } from "./live.js";
@@ -16,12 +16,12 @@ export class Tail {
   /**
    * @param {string} job
    * @param {Api.Process} process
-   * @param {boolean} isStderr
+   * @param {Api.LogStream} stream
    */
-  constructor(job, process, isStderr) {
+  constructor(job, process, stream) {
     this.process = process;
-    this.isStderr = isStderr;
-    this.target = processPath(job, process, "logs", { stderr: String(isStderr) });
+    this.stream = stream;
+    this.target = processPath(job, process, "logs", streamQuery(stream));
     /** @type {import("./colours.js").Run[]} each becomes a node, so that new output does not clear a selection */
     this.runs = [];
     this.painter = new Painter();

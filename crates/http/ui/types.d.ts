@@ -248,6 +248,7 @@ declare namespace Api {
     memory_peak_bytes: number | null;
     left_processes: boolean;
     pulling?: boolean;
+    setting_up?: boolean;
     granted?: Size;
   }
   interface FailedAttempt {
@@ -278,6 +279,7 @@ declare namespace Api {
   interface Processes { items: Process[]; next_after?: number; unreachable: string[]; may_start: boolean; store_unreachable?: boolean }
   interface FileEntry { name: string; kind: string; size: number }
   interface FileListing { file: FileEntry; items: FileEntry[]; next_cursor?: string; only_results?: boolean }
+  type LogStream = "stdout" | "stderr" | "setup";
   interface LogPiece {
     data: string;
     offset: number;
@@ -303,6 +305,7 @@ declare namespace Api {
   interface Constraint { label?: string; op?: string; values?: string[]; spread_by?: string; max_per?: number; task_manager?: string }
   interface Requirement {
     name: string;
+    launch?: Allocation["launch"];
     profile: Amounts | null;
     devices?: Record<string, number>;
     constraints?: Constraint[];

@@ -3,7 +3,7 @@
 import { mayOpen } from "./api.js";
 import { Painter, spans } from "./colours.js";
 import { h } from "./dom.js";
-import { number, plain, profileSummary, profileText, words } from "./format.js";
+import { commandText, number, plain, profileSummary, profileText, setupCommand, words } from "./format.js";
 import { href, setQuery } from "./route.js";
 
 const ROWS = 100;
@@ -14,9 +14,9 @@ const TONES = [
   ["good", ["active", "running", "leader", "healthy", "succeeded", "live", "stable", "serving"]],
   ["warn", ["cordoned", "draining", "pending", "suspect", "flapping", "candidate", "stopped", "requested", "starting", "stopping", "waiting", "retrying",
     "preparing", "saving", "switching", "deploying", "interrupted", "quarantined", "held", "waits_for_job", "waits_for_begin_date", "pulling", "paused",
-    "incomplete", "updating", "outdated"]],
+    "setting_up", "incomplete", "updating", "outdated"]],
   ["bad", ["lost", "unreachable", "start_failed", "task_manager_lost", "slot_stuck", "failed", "unavailable", "restarting", "rolled_back", "unhealthy",
-    "never_fits", "never_ready", "crash_loop", "halted"]],
+    "setup_failed", "never_fits", "never_ready", "crash_loop", "halted"]],
 ];
 
 /**
@@ -41,6 +41,16 @@ export const sentence = (text) => plain(text).split("`").map((part, index) => (i
  */
 export function endDetail(detail, exit) {
   return [detail && plain(detail), exit?.stderr_tail && h("div.stderr", {}, h("pre", {}, spans(new Painter().paint(exit.stderr_tail))))];
+}
+
+/**
+ * The command of a launch in a table, and below it that of its set-up.
+ * @param {Api.Allocation["launch"] | null} launch
+ */
+export function commandCell(launch) {
+  if (!launch) return "–";
+  const setup = setupCommand(launch);
+  return [h("code.command", {}, commandText(launch)), setup && h("code.command", {}, h("small", {}, "Set-up: "), setup)];
 }
 
 /** @param {Api.Row} row */
@@ -84,11 +94,11 @@ export function taskLink(task, { id, query }) {
 /**
  * A link to the output of one process, or to its error if it has failed.
  * @param {string} job
- * @param {{allocation_id: string, task_manager_id: string, exit?: Api.Exit | null}} process
+ * @param {{allocation_id: string, task_manager_id: string, exit?: Api.Exit | null, cause?: string | null}} process
  * @param {number} [task]
  */
-export function logLink(job, { allocation_id: process, task_manager_id: on, exit }, task) {
-  const stream = exit?.stderr_tail && exit.code !== 0 ? "stderr" : "";
+export function logLink(job, { allocation_id: process, task_manager_id: on, exit, cause }, task) {
+  const stream = cause === "setup_failed" ? "setup" : exit?.stderr_tail && exit.code !== 0 ? "stderr" : "";
   return h("a", { href: href("logs", job, { task: String(task ?? ""), process, on, stream }) }, "Logs");
 }
 

@@ -212,6 +212,13 @@ function causeOf({ outcome, cause, out_of_memory: isOutOfMemory, left_processes:
   return [end, hasLeft && LEFT_BEHIND].filter(Boolean).join("; ");
 }
 
+/** @param {Api.Task} task */
+function taskStatus({ last_attempt: last, ended: hasEnded, status }) {
+  if (last?.setting_up) return "setting_up";
+  if (last?.pulling) return "pulling";
+  return hasEnded ? "ended" : status;
+}
+
 /**
  * The server gives a cause in words, or else the name of a cause.
  * @param {Api.Task} task
@@ -280,7 +287,7 @@ export function tasksCard({ batch, tasks, next }, job, route) {
     tasks.length === 0 ? empty(query.has("cursor") ? "No more tasks" : "No tasks", "None matches the filter.") : table([
       ["Task", (task) => taskLink(task.index, route)],
       ...(batch.table_format ? [rowColumn] : []),
-      ["Status", (task) => badge(task.last_attempt?.pulling ? "pulling" : task.ended ? "ended" : task.status)],
+      ["Status", (task) => badge(taskStatus(task))],
       ["Attempt", (task) => number(task.last_attempt?.attempt ?? task.attempt)],
       // With both the row and the start, the links would be out of view.
       ...newestAttemptColumns.filter(([title]) => !batch.table_format || title !== "Started"),

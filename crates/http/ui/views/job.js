@@ -231,5 +231,5 @@ const endedColumns = [
   ["TaskManager", (allocation) => link("fleet", allocation.task_manager_id)],
   ["Reason", (allocation) => badge(allocation.cause ?? allocation.reason)],
   ["Detail", ({ reason_detail: detail, exit }) => endDetail(detail, exit)],
-  ["Output", (allocation) => (allocation.exit || allocation.reason === "unhealthy") && logLink(allocation.job_id, allocation), "action"],
+  ["Output", (ended) => (ended.exit || ["unhealthy", "setup_failed"].includes(ended.reason)) && logLink(ended.job_id, ended), "action"],
 ];

@@ -10,6 +10,9 @@ import { badge, card, choice, heading, link, rowName, sentence, warning } from "
 import { limitText } from "./failures.js";
 import { chosen, failureOf, loadProcesses, noProcess, processControls, processWarnings } from "./processes.js";
 
+/** @type {Api.LogStream[]} */
+const STREAMS = ["stdout", "stderr", "setup"];
+
 /** @type {Tail | null} */
 let tail = null;
 
@@ -24,13 +27,14 @@ export const logs = {
     const { id, query } = route;
     const process = chosen(listing, query, tail?.process);
     const failure = failureOf(listing, process);
-    const isStderr = query.has("stream") ? query.get("stream") === "stderr" : prefersStderr(process, failure);
-    if (process?.allocation_id !== tail?.process.allocation_id || isStderr !== tail?.isStderr) open(process ? new Tail(id, process, isStderr) : null);
+    const stream = STREAMS.find((name) => name === query.get("stream")) ?? defaultStream(process, failure);
+    const offered = STREAMS.filter((name) => name !== "setup" || listing.hasSetup || stream === "setup");
+    if (process?.allocation_id !== tail?.process.allocation_id || stream !== tail?.stream) open(process ? new Tail(id, process, stream) : null);
     return [
       heading(["Logs", tail && badge(tail.state)], [h("a", { href: href("jobs") }, "Jobs"), " · ", link("jobs", id)],
         processControls(listing, process, route, "files"),
-        choice("stream", isStderr ? "stderr" : "stdout", [["stdout", "stdout"], ["stderr", "stderr"]]),
-        process && downloadButton(fileName(id, process, isStderr), () => logPieces(id, process, isStderr))),
+        choice("stream", stream, offered.map((name) => [name, name])),
+        process && downloadButton(fileName(id, process, stream), () => logPieces(id, process, stream))),
       card(null, failure && failureNotice(failure, listing.batch), processWarnings(listing), tail ? output(tail) : noProcess("No output", listing)),
     ];
   },
@@ -41,11 +45,13 @@ export const logs = {
  * A failed attempt opens on stderr, unless that is empty. A log that is open stays when its task fails.
  * @param {Api.Process | undefined} process
  * @param {Api.Attempt | undefined} failure
+ * @returns {Api.LogStream}
  */
-function prefersStderr(process, failure) {
-  if (failure?.outcome !== "failed") return false;
-  if (!tail || tail.process.allocation_id !== process?.allocation_id) return true;
-  return tail.isStderr && tail.last?.size !== 0;
+function defaultStream(process, failure) {
+  if (failure?.cause === "setup_failed") return "setup";
+  if (failure?.outcome !== "failed") return "stdout";
+  if (!tail || tail.process.allocation_id !== process?.allocation_id) return "stderr";
+  return tail.stream === "stderr" && tail.last?.size !== 0 ? "stderr" : "stdout";
 }
 
 /**
@@ -62,9 +68,8 @@ function failureNotice(attempt, batch) {
     ` ${outcome === "failed" ? "failed" : "was stopped"}: ${limit ? `it reached ${limit}` : end}.`);
 }
 
-/** @type {(job: string, process: Api.Process, isStderr: boolean) => string} */
-const fileName = (job, { task, allocation_id: id }, isStderr) =>
-  `${job}-${task ? `${task.index}-${task.attempt}` : id}.${isStderr ? "stderr" : "stdout"}.log`;
+/** @type {(job: string, process: Api.Process, stream: Api.LogStream) => string} */
+const fileName = (job, { task, allocation_id: id }, stream) => `${job}-${task ? `${task.index}-${task.attempt}` : id}.${stream}.log`;
 
 /** @param {Tail | null} next */
 function open(next) {
@@ -79,20 +84,22 @@ function open(next) {
 }
 
 /** @param {Tail} shown */
-function output({ error, isCut, runs, state, process, isStderr, removedBytes, last }) {
-  const [stream, other] = isStderr ? ["stderr", "stdout"] : ["stdout", "stderr"];
+function output({ error, isCut, runs, state, process, stream, removedBytes, last }) {
+  const isSetup = stream === "setup";
+  const name = isSetup ? "the set-up's output" : stream;
+  const emptyText = isSetup ? "This process has no output of the set-up. The first one on each machine has it." : `The process wrote nothing to ${stream}.`;
   const gaps = [
-    removedBytes > 0 && `Rotation has removed ${bytes(removedBytes)} of ${stream}, or a file of it was deleted.`,
-    last?.lost && `${bytes(last.lost.bytes)} of ${stream} could not be written, as on a full disk. The first gap is at byte ${last.lost.first_offset}.`,
-    last?.file_missing && `The file of ${stream} is missing: no process has started, or it was deleted.`,
+    removedBytes > 0 && `Rotation has removed ${bytes(removedBytes)} of ${name}, or a file of it was deleted.`,
+    last?.lost && `${bytes(last.lost.bytes)} of ${name} could not be written, as on a full disk. The first gap is at byte ${last.lost.first_offset}.`,
+    last?.file_missing && `The file of ${name} is missing: no process has started, or it was deleted.`,
   ].filter(Boolean);
-  const command = `slotkeeper logs ${process.allocation_id}${isStderr ? " --stderr" : ""}`;
+  const command = `slotkeeper logs ${process.allocation_id}${stream === "stdout" ? "" : ` --${stream}`}`;
   return [
     error !== "" && h("p.notice", { class: state === "retrying" ? "warn" : "bad", role: "alert" }, sentence(error)),
     gaps.map((gap) => warning(gap)),
     isCut && h("small", {}, "Earlier output is left out here. Download and ", h("code", {}, command), " have all that is kept."),
-    state === "ended" && last?.size === 0 && gaps.length === 0 && h("small", {}, `The process wrote nothing to ${stream}.`),
-    runs.length === 0 && last?.other_stream_has_output && h("small", {}, `There is output in ${other}.`),
+    state === "ended" && last?.size === 0 && gaps.length === 0 && h("small", {}, emptyText),
+    !isSetup && runs.length === 0 && last?.other_stream_has_output && h("small", {}, `There is output in ${stream === "stderr" ? "stdout" : "stderr"}.`),
     h("pre", { id: "log", role: "log", "aria-label": "Output", tabindex: 0 }, spans(runs)),
   ];
 }

@@ -1,12 +1,13 @@
 // Chooses one launched process of a job, for its logs or its files.
 
-import { list, path, readFromLeader, send } from "../api.js";
+import { list, path, read, readFromLeader, send } from "../api.js";
 import { h } from "../dom.js";
+import { setupCommand } from "../format.js";
 import { currentRoute, href, setQuery } from "../route.js";
 import { empty, warning } from "../widgets.js";
 import { findJobOrRun, mainStage } from "./run.js";
 
-/** @typedef {Api.Processes & {task: string, batch: Api.Batch | null, ended: Api.Attempt[]}} Listing */
+/** @typedef {Api.Processes & {task: string, batch: Api.Batch | null, ended: Api.Attempt[], hasSetup: boolean}} Listing */
 
 /**
  * @param {string} id
@@ -30,7 +31,10 @@ export async function loadProcesses(id, query) {
   const ended = batch && task ? await list(`${target}/batch/attempts`, { task }) : [];
   /** @type {Api.Processes} */
   const listing = await (await send(`${target}/processes${task && path`?task=${task}`}`)).json();
-  return { ...listing, items: withUnlisted(listing.items, ended), task, batch, ended };
+  /** @type {(Api.Batch | Api.Requirement)[]} */
+  const work = batch ? [batch] : found.state === "running" ? (await read(`${target}/requirements`)).requirements : [];
+  const hasSetup = work.some(({ launch }) => setupCommand(launch));
+  return { ...listing, items: withUnlisted(listing.items, ended), task, batch, ended, hasSetup };
 }
 
 /**

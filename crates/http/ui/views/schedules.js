@@ -3,9 +3,9 @@
 import { scheduleActions } from "../actions.js";
 import { mayChange, path, readFromLeader } from "../api.js";
 import { h } from "../dom.js";
-import { commandText, count, date, duration, number } from "../format.js";
+import { commandText, count, date, duration, number, setupCommand } from "../format.js";
 import { href, matcher } from "../route.js";
-import { badge, card, empty, facts, filter, fittedTable, heading, link, pageLinks, queueLink, sentence, warning } from "../widgets.js";
+import { badge, card, commandCell, empty, facts, filter, fittedTable, heading, link, pageLinks, queueLink, sentence, warning } from "../widgets.js";
 import { isHidden, stageConditions, stageLink, statusBadge } from "./run.js";
 import { secretNames, taskSize } from "./submission.js";
 
@@ -94,6 +94,7 @@ const recurrence = ({ every, zone }) => [h("code", {}, every), zone && h("small"
 const jobFacts = (shown) => [
   ["Queue", queueLink(shown.queue)],
   ["Command", shown.launch && h("pre", {}, commandText(shown.launch))],
+  ["Set-up", setupCommand(shown.launch) && h("pre", {}, setupCommand(shown.launch))],
   ["Tasks", number(shown.tasks)],
   ["Each task", shown.requested && taskSize(shown.requested)],
   ["Time limit", shown.requested?.max_duration ?? "none"],
@@ -143,7 +144,7 @@ const stageColumns = [
   ["Stage", (job) => h(isHidden(job) ? "i" : "b", {}, job.stage), "name"],
   ["Starts once", (job) => (job.waits_for?.length ? stageConditions(job) : "–"), "name"],
   ["Queue", (job) => (isHidden(job) ? "–" : queueLink(job.queue)), "narrow"],
-  ["Command", (job) => (job.launch ? h("code.command", {}, commandText(job.launch)) : "–")],
+  ["Command", (job) => commandCell(job.launch)],
   ["Tasks", (job) => number(job.tasks || null), "number"],
   ["Each task", ({ requested }) => (requested ? taskSize(requested) : "–")],
   ["Time limit", ({ requested }) => requested?.max_duration ?? "–"],

@@ -1,7 +1,7 @@
 // What a batch asked for, and what its tasks used.
 
 import { h } from "../dom.js";
-import { bytes, commandText, count, fineDuration, number, quoted } from "../format.js";
+import { bytes, commandText, count, fineDuration, number, quoted, setupCommand } from "../format.js";
 import { card, facts, link, table, warning } from "../widgets.js";
 
 /** @param {number} millis */
@@ -32,6 +32,7 @@ export function submissionCard(batch) {
   const literal = (tag, text) => text && h(tag, {}, text);
   return card("Submission", facts([
     ["Command", literal("pre", launch && commandText(launch))],
+    ["Set-up", literal("pre", setupCommand(launch))],
     ["Image", literal("code", launch?.env?.["slotkeeper:image"])],
     ["Variables", literal("pre", variables.map(([name, value]) => `${name}=${quoted(value)}`).join("\n"))],
     ["Secrets", secretNames(batch)],

@@ -3,10 +3,10 @@
 import { releaseAction, taskManagerActions } from "../actions.js";
 import { mayOperate, path, readFromLeader } from "../api.js";
 import { h } from "../dom.js";
-import { amount, amounts, commandText, count, date, duration, number, resourceName } from "../format.js";
+import { amount, amounts, count, date, duration, number, resourceName } from "../format.js";
 import { assignColours, colourOf, slotGrid } from "../grid.js";
 import { href } from "../route.js";
-import { badge, card, chips, empty, facts, heading, link, logLink, meter, rowLimit, sentence, slotSize, table } from "../widgets.js";
+import { badge, card, commandCell, chips, empty, facts, heading, link, logLink, meter, rowLimit, sentence, slotSize, table } from "../widgets.js";
 
 /** @type {View<Api.TaskManager>} */
 export const taskManager = {
@@ -56,7 +56,7 @@ const readOnlyColumns = [
   ["Requirement", (allocation) => allocation.requirement ?? "–"],
   ["Resources", ({ profile, devices = [] }) => [slotSize(profile),
     ...devices.map(({ kind, id, share }) => ` · ${share < 1 ? `${percent(share)} of ` : ""}${kind} ${id}`)]],
-  ["Process", ({ launch }) => (launch ? h("code.command", {}, commandText(launch)) : "–")],
+  ["Process", ({ launch }) => commandCell(launch)],
   ["Token", (allocation) => h("span", { title: `Allocation ${allocation.allocation_id}` }, allocation.fencing_token), "number"],
   ["Output", (allocation) => allocation.launch && logLink(allocation.job_id, allocation, allocation.task?.batch ? allocation.task.index : undefined)],
 ];
