@@ -15,34 +15,39 @@ env:
 
 jobs:
   test:
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 100
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           # Some checks compare with the last release.
           fetch-depth: 0
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
-      - uses: actions/setup-python@v6
+      - uses: mamba-org/setup-micromamba@v3
+      - uses: actions/setup-python@v7
         with:
           python-version: "3.15"
-      - uses: actions/setup-java@v5
+      - uses: actions/setup-java@v6
         with:
           distribution: temurin
           java-version: "25"
-      - uses: actions/setup-node@v6
+      - uses: actions/setup-node@v7
         with:
           node-version: "26"
+      - uses: actions/setup-go@v7
+        with:
+          go-version: "1.27"
+          cache: false
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      # Ubuntu's sudo-rs ignores `--preserve-env`.
       - name: Run the checks as root
-        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" bash .ci/run
+        run: sudo env "PATH=$PATH" "HOME=$HOME" "JAVA_HOME=$JAVA_HOME" "RUSTUP_TOOLCHAIN=$RUSTUP_TOOLCHAIN" bash .ci/run
 
   macos:
-    runs-on: macos-15
+    runs-on: macos-26
     timeout-minutes: 45
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
@@ -65,21 +70,21 @@ jobs:
   files:
     if: github.ref_type == 'tag'
     needs: test
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
-      - uses: actions/setup-python@v6
+      - uses: mamba-org/setup-micromamba@v3
+      - uses: actions/setup-python@v7
         with:
           python-version: "3.15"
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - run: deploy/release "$GITHUB_REF_NAME"
       - name: Install the files and run a batch with each
-        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" tests/run release/install 'not compiles'
-      - uses: actions/upload-artifact@v6
+        run: sudo env "PATH=$PATH" "HOME=$HOME" "JAVA_HOME=$JAVA_HOME" "RUSTUP_TOOLCHAIN=$RUSTUP_TOOLCHAIN" tests/run release/install 'not compiles'
+      - uses: actions/upload-artifact@v7
         with:
           name: slotkeeper-${{ github.ref_name }}
           path: target/dist
@@ -88,10 +93,10 @@ jobs:
   image:
     if: github.ref_type == 'tag'
     needs: test
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: docker build --tag slotkeeper:local .
@@ -102,12 +107,12 @@ jobs:
   publish:
     if: github.ref_type == 'tag'
     needs: [files, image]
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 15
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v7
+      - uses: actions/download-artifact@v8
         with:
           name: slotkeeper-${{ github.ref_name }}
       - run: sha256sum --check --strict SHA256SUMS
