@@ -13,8 +13,8 @@
 # The legacy builder runs every stage above the wanted one. Therefore `prebuilt` stands above `build`, where nothing asks for
 # the compiler's image, and its COPY is written so that a missing program fails nothing for those who want `runtime`.
 
-ARG BASE_IMAGE=debian:bookworm-slim
-ARG RUST_IMAGE=rust:1.100-slim-bookworm
+ARG BASE_IMAGE=debian:trixie-slim
+ARG RUST_IMAGE=rust:1.100-slim-trixie
 
 FROM ${BASE_IMAGE} AS base
 # Plain lines in place of useradd: a base image of libraries only has no such program. A named volume takes over owner and
@@ -42,11 +42,8 @@ COPY Cargo.toml LICENSE* ${BINARY_DIR}/slotkeepe[r] /opt/slotkeeper/
 FROM ${RUST_IMAGE} AS build
 WORKDIR /source
 COPY . .
-# Git for Windows checks these links out as text files. The program embeds files from behind them.
-RUN ln -sfn ../../flink crates/agent/flink \
- && ln -sfn ../../docs/errors crates/api/errors \
- && ln -sfn ../../yarn crates/cli/yarn \
- && ln -sfn ../../ui crates/http/ui
+# Git for Windows checks this link out as a text file. The program embeds files from behind it.
+RUN ln -sfn ../../flink crates/agent/flink
 RUN cargo build --release --locked --bin slotkeeper
 
 FROM base AS runtime

@@ -8,7 +8,7 @@
 # Settings, all optional:
 #   SLOTKEEPER_IMAGE          the image to run and to build; never pulled (slotkeeper:local)
 #   SLOTKEEPER_BUILD_TARGET   the target of the Dockerfile (runtime)
-#   SLOTKEEPER_BASE_IMAGE     the image below it (debian:bookworm-slim)
+#   SLOTKEEPER_BASE_IMAGE     the image below it (debian:trixie-slim)
 #   SLOTKEEPER_PORT_1 to _3   the published API ports (7411, 7412, 7413)
 #   SLOTKEEPER_AGENT_SLOTS    slots of each agent (8)
 #   SLOTKEEPER_ALLOW_COMMANDS whether jobs may run any command in the agents' containers (false)
@@ -72,7 +72,7 @@ services:
       context: .
       target: "${SLOTKEEPER_BUILD_TARGET:-runtime}"
       args:
-        BASE_IMAGE: "${SLOTKEEPER_BASE_IMAGE:-debian:bookworm-slim}"
+        BASE_IMAGE: "${SLOTKEEPER_BASE_IMAGE:-debian:trixie-slim}"
     hostname: server-1
     environment:
       <<: *server-environment
