@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 from pathlib import Path
 
 import pytest
@@ -84,3 +85,14 @@ def test_the_first_start_builds_one_image_and_pulls_none(program, root, compose_
     build_image("--tag", base, "-", dockerfile=f"FROM {base}\nENV CHANGED=yes\n")
     assert builds_during(f"{compose} up --detach --build") == 1
     assert output(f"docker ps --quiet --filter ancestor={old}") == ""
+
+
+@beside_engine("base image")
+def test_a_base_image_has_the_libraries_that_the_loader_finds_through_other_paths(program, root, tmp_path):
+    for library in re.findall(r"=> (/\S+)", output("ldd", PROGRAM)):
+        shutil.copy(library, tmp_path)
+    assert f"{tmp_path}/libgcc_s" in output(f"env LD_LIBRARY_PATH={tmp_path} ldd", PROGRAM)
+
+    base = output(f"env LD_LIBRARY_PATH={tmp_path} docker/make-base-image --kind host --binary", PROGRAM).strip()
+    in_container = output(f"docker run --rm --network none --volume {PROGRAM}:/slotkeeper:ro {base} /slotkeeper --version")
+    assert in_container == output("env", PROGRAM, "--version")
