@@ -21,7 +21,7 @@ from harness.suites import pytest_collection_modifyitems, pytest_runtestloop, to
 
 
 def pytest_addoption(parser):
-    parser.addoption("--flink", default="2.3", help="the version of Flink, as for flink/fetch")
+    parser.addoption("--flink", default="2.4", help="the version of Flink, as for flink/fetch")
 
 
 def pytest_configure():

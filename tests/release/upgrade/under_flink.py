@@ -14,7 +14,7 @@ import zipfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from flink.clusters import Flink, FlinkFleet, step
+from flink.clusters import Flink, FlinkFleet, step, version_for_earlier_releases
 from flink.test_applications import Sums
 from flink.test_recovery import INCREMENTAL
 from harness import PROGRAM, WORK_USER, Sandbox, wait_for
@@ -43,7 +43,7 @@ class UpgradeUnderFlink:
         self.sandbox, self.earlier = sandbox, earlier
         # Of the servers and agents that were restarted.
         self.programs: dict[str, str] = {}
-        flink = self.flink = Flink(version, sandbox.folder)
+        flink = self.flink = Flink(version_for_earlier_releases(version), sandbox.folder)
         self.plug_ins = {PROGRAM: classes_in(flink.plug_in)}
         # The tests' Java compiles only against this tree's plug-in, so the earlier one replaces it afterwards.
         flink.plug_in.unlink()

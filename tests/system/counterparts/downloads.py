@@ -7,30 +7,34 @@ from pathlib import Path
 from harness import tools
 
 KAFKA = "4.4.0"
-HADOOP = "3.4.2"
-KEYCLOAK = "26.5.6"
-KEYCLOAK_SHA256 = "fa3dd5df90b9ac006712c2f0991be4e8a6cb30ac538e0439ce2f45fc40f4c692"
+HADOOP = "3.5.0"
+# The last release that does not run on Java 23.
+EARLIER_HADOOP = "3.4.2"
+# The archives of later versions could not be resolved.
+KEYCLOAK = "26.7.3"
+KEYCLOAK_SHA256 = "77657f30b7e90d70f727712ce1c967f430fd6a5e9f458d32d8c6df0635345f47"
 
 
-def hadoop(*parts: str) -> list[str]:
-    return [f"org.apache.hadoop:hadoop-{part}:{HADOOP}" for part in parts]
+def hadoop(*parts: str, version: str = HADOOP) -> list[str]:
+    return [f"org.apache.hadoop:hadoop-{part}:{version}" for part in parts]
 
 
 YARN_SERVERS = [f"yarn-server-{name}" for name in ("resourcemanager", "nodemanager", "timelineservice")]
-HDFS_AND_YARN = hadoop("common", "hdfs", "hdfs-client", "yarn-client", *YARN_SERVERS)
+HDFS_AND_YARN = ["common", "hdfs", "hdfs-client", "yarn-client", *YARN_SERVERS]
 
 ARTIFACTS = {
     "kafka": [f"org.apache.kafka:kafka_2.13:{KAFKA}", "org.slf4j:slf4j-simple:1.7.36"],
-    "hadoop": HDFS_AND_YARN,
+    "hadoop": hadoop(*HDFS_AND_YARN),
+    "earlier-hadoop": hadoop(*HDFS_AND_YARN, version=EARLIER_HADOOP),
     "hadoop-client": hadoop("client-api", "client-runtime"),
-    "yarn-services": HDFS_AND_YARN + hadoop("yarn-services-api", "yarn-services-core"),
+    # These modules of 3.5 could not be resolved.
+    "yarn-services": hadoop(*HDFS_AND_YARN, "yarn-services-api", "yarn-services-core", version=EARLIER_HADOOP),
     "keycloak": [f"org.keycloak:keycloak-quarkus-dist:{KEYCLOAK}:tar.gz"],
     # Some modules of later versions could not be resolved.
     "nextflow": ["io.nextflow:nextflow:24.10.0"],
     "connector-1.20": ["org.apache.flink:flink-connector-kafka:3.4.0-1.20"],
-    "connector-2.2": ["org.apache.flink:flink-connector-kafka:5.0.0-2.2"],
-    # Flink 2.3 has no connector of its own yet.
-    "connector-2.3": ["org.apache.flink:flink-connector-kafka:5.0.0-2.2"],
+    # Flink 2.4 has no connector of its own yet.
+    "connector-2.4": ["org.apache.flink:flink-connector-kafka:5.1.0-2.3"],
 }
 
 
@@ -40,7 +44,9 @@ def fetch(name: str) -> Path:
     # These two fit every patch release of their minor version.
     match name.rpartition("-"):
         case "s3", _, release:
-            return tools.maven(name, *(f"org.apache.flink:flink-s3-fs-{kind}:{release}.0" for kind in ("presto", "hadoop")))
+            # The plug-ins of 2.4 could not be resolved.
+            version = min(release, "2.3") + ".0"
+            return tools.maven(name, *(f"org.apache.flink:flink-s3-fs-{kind}:{version}" for kind in ("presto", "hadoop")))
         case "sql-gateway", _, release:
             return tools.maven(name, f"org.apache.flink:flink-sql-gateway:{release}.0:jar")
         case _:
@@ -54,7 +60,7 @@ def debians_jdk() -> Path:
 
 
 def use_jdk_for_hadoop() -> None:
-    """Hadoop before 3.4.3, which Flink's S3 plug-ins include, does not run on Java 23 or later."""
+    """Hadoop 3.5 supports its servers only on Java 17. The Hadoop in Flink's S3 plug-ins does not run on Java 23."""
     os.environ["JAVA_HOME"] = str(debians_jdk())
     tools.put_on_path(debians_jdk() / "bin")
 

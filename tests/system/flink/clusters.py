@@ -111,6 +111,11 @@ def fetch(version):
     return subprocess.run([TOP / "flink/fetch", version], stdout=subprocess.PIPE, text=True, check=True).stdout.strip()
 
 
+def version_for_earlier_releases(version):
+    """Slotkeeper 0.7.0 accepts no Flink after 2.3."""
+    return min(version, "2.3.0")
+
+
 class Flink:
     """A Flink installation in `folder` that has the plug-in, made of links to the downloaded one, and the test job."""
 

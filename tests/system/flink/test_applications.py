@@ -14,7 +14,18 @@ import pytest
 from harness import TOP, Sandbox, Security, Slotkeeper, wait_for
 from harness.releases import LAST_RELEASE
 
-from .clusters import FLINK_OPTIONS, LEASE, NO_HANDOVER, Flink, FlinkFleet, Launched, RunningSums, patient_fleet, step
+from .clusters import (
+    FLINK_OPTIONS,
+    LEASE,
+    NO_HANDOVER,
+    Flink,
+    FlinkFleet,
+    Launched,
+    RunningSums,
+    patient_fleet,
+    step,
+    version_for_earlier_releases,
+)
 from .test_recovery import INCREMENTAL, exists
 
 
@@ -272,7 +283,7 @@ def test_a_given_path_outlives_a_failed_or_interrupted_start(sandbox: Sandbox, f
 
 def with_released_plug_in(commit: str, sandbox: Sandbox, flink: Flink) -> tuple[Flink, Path]:
     """An installation with the plug-in of a release, and the current one to put in its place. Needs the git history."""
-    own, sources = Flink(flink.version, sandbox.folder), sandbox.folder / "released"
+    own, sources = Flink(version_for_earlier_releases(flink.version), sandbox.folder), sandbox.folder / "released"
     current = own.plug_in.rename(sandbox.folder / "current.jar")
 
     sources.mkdir()

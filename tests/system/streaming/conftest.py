@@ -8,7 +8,7 @@ from .production import Systems
 
 @tool
 def streaming_tools():
-    install_systems(["1.20", "2.2", "2.3"])
+    install_systems(["1.20", "2.4"])
 
 
 @pytest.fixture(scope="session", autouse=True)

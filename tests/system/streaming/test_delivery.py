@@ -46,7 +46,7 @@ def check_privacy(site: Site, app: Counts, secrets: list[bytes]) -> None:
 
 
 def test_a_laptop_brings_its_jars_keytab_and_passwords_and_they_stay_private(sandbox: Sandbox, systems: Systems) -> None:
-    site, app = prepared(sandbox, systems, "2.2", "hdfs", servers=3)
+    site, app = prepared(sandbox, systems, "2.4", "hdfs", servers=3)
     use_tls_for_rest(app, systems.kafka.password)
 
     step("the first apply checks the access to the storage")
@@ -120,7 +120,7 @@ def test_two_teams_run_their_own_images_on_a_worker_without_flink(sandbox: Sandb
     defaults = {"Env": variables, "Entrypoint": ["/docker-entrypoint.sh"], "Cmd": ["help"], "WorkingDir": "/opt/flink"}
 
     apps = []
-    for team, release in [("red", "1.20"), ("blue", "2.2")]:
+    for team, release in [("red", "1.20"), ("blue", "2.4")]:
         step(f"{team} starts Flink {release}")
         flink = systems.flink(release)
         image = registry.push(f"{team}:1", [*base, flink_layer(sandbox.folder / f"{team}-root", flink)], **defaults)

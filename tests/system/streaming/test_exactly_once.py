@@ -107,11 +107,11 @@ class Walk:
 
 
 def test_exactly_once_on_2_with_s3(sandbox: Sandbox, systems: Systems) -> None:
-    Walk(sandbox, systems, "2.3", "s3a", "early").run()
+    Walk(sandbox, systems, "2.4", "s3a", "early").run()
 
 
 def test_exactly_once_on_2_with_hdfs(sandbox: Sandbox, systems: Systems) -> None:
-    Walk(sandbox, systems, "2.3", "hdfs", "when_safe").run()
+    Walk(sandbox, systems, "2.4", "hdfs", "when_safe").run()
 
 
 def test_exactly_once_on_1_with_s3(sandbox: Sandbox, systems: Systems) -> None:
@@ -130,7 +130,7 @@ def burst_while_suspended(app: Counts) -> None:
 
 
 def test_an_outage_of_the_servers_beyond_the_transaction_timeout_loses_nothing(sandbox: Sandbox, systems: Systems) -> None:
-    site, app = prepared(sandbox, systems, "2.3", "s3a", servers=3)
+    site, app = prepared(sandbox, systems, "2.4", "s3a", servers=3)
     app.apply(args=app.version("transaction.timeout.ms=20000"))
 
     def outage() -> None:
@@ -154,7 +154,7 @@ def test_an_outage_of_the_servers_beyond_the_transaction_timeout_loses_nothing(s
 
 
 def test_a_long_trial_loses_nothing_and_a_lost_commit_fails_its_version(sandbox: Sandbox, systems: Systems) -> None:
-    site, app = prepared(sandbox, systems, "2.2", "s3a")
+    site, app = prepared(sandbox, systems, "2.4", "s3a")
     app.apply()
     short = "transaction.timeout.ms=20000"
 

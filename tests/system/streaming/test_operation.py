@@ -43,7 +43,7 @@ def wait_until_scraped(prometheus: str, app: Counts) -> None:
 
 
 def test_prometheus_scrapes_every_process_across_an_upgrade(sandbox: Sandbox, systems: Systems) -> None:
-    site, app = prepared(sandbox, systems, "2.2", "s3a", config=REPORTER)
+    site, app = prepared(sandbox, systems, "2.4", "s3a", config=REPORTER)
     prometheus = start_prometheus(site)
     app.fail("takes a folder for a file", storage_dir="s3p://bucket/presto")
     for _ in range(2):
@@ -53,7 +53,7 @@ def test_prometheus_scrapes_every_process_across_an_upgrade(sandbox: Sandbox, sy
 
 def test_the_autoscaler_follows_the_lag_behind_a_transactional_producer(sandbox: Sandbox, systems: Systems) -> None:
     scaling = {"mode": "on", "window": "24s", "scale_down_after": "36s", "catch_up": "30s"}
-    _, app = prepared(sandbox, systems, "2.2", "s3a", slots=8, autoscale=scaling, config=QUICK)
+    _, app = prepared(sandbox, systems, "2.4", "s3a", slots=8, autoscale=scaling, config=QUICK)
     # A subtask reads 50 records a second. It fetches few, so that the rest is Kafka's lag.
     app.apply(args=app.version("delay=20", "max.poll.records=10"), config={"taskmanager.memory.managed.size": "128m"})
 
@@ -78,7 +78,7 @@ def memory_mib(pid: int) -> int:
 
 
 def test_many_upgrades_leave_the_controller_small_and_the_storage_clean(sandbox: Sandbox, systems: Systems) -> None:
-    site, app = prepared(sandbox, systems, "2.2", "s3a", stable_after="0s", savepoints={"keep": 1})
+    site, app = prepared(sandbox, systems, "2.4", "s3a", stable_after="0s", savepoints={"keep": 1})
     entropy = {"s3.entropy.key": "_entropy_", "execution.checkpointing.dir": f"{app.keys['storage_dir']}/_entropy_/checkpoints"}
     assert app.apply(config=entropy)["application"]["warning"] is None
     controller, sizes = site.pid_of(app.controller()), []

@@ -172,7 +172,7 @@ def test_other_pages_and_other_users_cannot_use_the_local_port(sandbox: Sandbox,
 def flink() -> Iterator[Flink]:
     with Sandbox() as shared:
         shared.folder.chmod(0o755)
-        yield Flink(os.environ.get("FLINK_VERSION", "2.3"), shared.folder)
+        yield Flink(os.environ.get("FLINK_VERSION", "2.4"), shared.folder)
 
 
 def start_flink(sandbox: Sandbox, flink: Flink, jobmanagers: int, options: dict) -> tuple[FlinkFleet, Launched]:

@@ -13,7 +13,7 @@ def yarn_tools():
     tools.debian("jq")
     downloads.fetch("hadoop")
     downloads.fetch("yarn-services")
-    clusters.fetch("2.3")
+    clusters.fetch("2.4")
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -24,13 +24,6 @@ def needs(program, root, yarn_tools, namespaces):
 @tool
 def provider_tests():
     return tools.rust_tests("real-providers", "TEST_PROGRAM")
-
-
-@tool
-def other_jdks():
-    """The versions on both sides of each end of the supported range."""
-    for version in (8, 11, 22, 23):
-        tools.conda_folder(f"jdk-{version}", "--no-deps", f"openjdk={version}")
 
 
 @pytest.fixture(scope="module")

@@ -24,7 +24,7 @@ def start_cluster(sandbox) -> Deployment:
 
 
 def prepare_guide(cluster) -> None:
-    flink = shutil.copytree(fetch("2.3"), cluster.home / "flink", dirs_exist_ok=True)
+    flink = shutil.copytree(fetch("2.4"), cluster.home / "flink", dirs_exist_ok=True)
     cluster.env |= {"FLINK_HOME": str(flink), "YARN_USER": CONTAINER_USER}
     subprocess.run([TOP / "flink/build", flink, cluster.home / "examples.jar", TOP / "examples/flink"], check=True)
     cluster.write("alerts.yaml", re.search(r"(?s)```yaml\n(.*?)```", GUIDE)[1])

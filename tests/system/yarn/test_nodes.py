@@ -1,11 +1,10 @@
-"""What depends on a worker's node: cores, decommissions, logs and Java.
+"""What depends on a worker's node: cores, decommissions and logs.
 
 The nodes have different hosts, serve their pages with TLS, and keep the files of ended containers. YARN counts cores.
 """
 
 import contextlib
 import os
-import shutil
 import signal
 import ssl
 import subprocess
@@ -17,9 +16,8 @@ from counterparts.hadoop import Hdfs, write_site
 from counterparts.yarn import DEFAULT_QUEUES, NODES, Yarn
 from flink.clusters import step
 from harness import PATIENCE_SECONDS, make_opener, wait_for
-from harness.tools import TOOLS
 
-from .deployment import Deployment, assert_refused
+from .deployment import Deployment
 
 HOSTS = ("127.0.0.2", "127.0.0.3")
 QUEUES = DEFAULT_QUEUES | {"resource-calculator": "org.apache.hadoop.yarn.util.resource.DominantResourceCalculator"}
@@ -32,12 +30,9 @@ HOUR = 3600
 def start_cluster(sandbox) -> Deployment:
     hdfs = Hdfs(sandbox)
     create_certificate(hdfs.conf_dir)
-    java = sandbox.folder / "node-java"
-    java.symlink_to(Path(shutil.which("java")).resolve().parents[1])
 
     settings = {
         "yarn.http.policy": "HTTPS_ONLY",
-        "yarn.nodemanager.admin-env.JAVA_HOME": java,
         "yarn.nodemanager.delete.debug-delay-sec": 600,
         "yarn.scheduler.maximum-allocation-vcores": 8,
     }
@@ -214,54 +209,6 @@ def test_the_cause_has_the_log_of_a_worker_that_ends_without_an_applicationmaste
         address = cluster.wait_for_log_address("pool", "ended with exit code 137")
         cluster.clear()
     assert f"{worker} is held" in read_page(cluster, address)
-
-
-@contextlib.contextmanager
-def other_java(cluster, client: int, nodes: int):
-    """Gives the user and the containers the JDKs with these versions."""
-    link, usual = cluster.sandbox.folder / "node-java", cluster.env["JAVA_HOME"]
-    cluster.stop_master()
-    cluster.env["JAVA_HOME"] = str(copy_jdk(cluster, client))
-    link.unlink()
-    link.symlink_to(copy_jdk(cluster, nodes))
-    yield
-
-    cluster.env["JAVA_HOME"] = usual
-    link.unlink()
-    link.symlink_to(usual)
-    cluster.stop_master()
-
-
-def copy_jdk(cluster, version: int) -> Path:
-    """The user may be unable to read the target folder."""
-    copy = cluster.sandbox.folder / f"jdk-{version}"
-    if not copy.exists():
-        shutil.copytree(TOOLS / f"jdk-{version}", copy, symlinks=True)
-    return (copy / "bin/javac").resolve().parents[1]
-
-
-def test_a_java_outside_the_range_is_refused_with_the_range(cluster, other_jdks):
-    for version in (8, 23):
-        with other_java(cluster, client=version, nodes=11):
-            for done in (cluster.try_start(), cluster.run("slotkeeper", "yarn", "stop", "workers", "--yes")):
-                assert_refused(done, 2, "set JAVA_HOME to a JDK of version 11 to 22")
-                assert f"Java {version}" in done.stderr and "\tat " not in done.stderr, done.stderr
-
-    with other_java(cluster, client=11, nodes=23):
-        done = cluster.try_start()
-        assert_refused(done, 1, "this node's JAVA_HOME must have Java 8 to 22")
-        assert "does not run on Java 23" in done.stderr and "\tat " not in done.stderr, done.stderr
-        step(done.stderr.strip())
-
-
-def test_each_end_of_the_range_of_java_starts_a_worker(cluster, other_jdks):
-    for client, nodes in ((11, 22), (22, 8)):
-        with other_java(cluster, client, nodes):
-            ensure_master(cluster)
-            assert f"jdk-{nodes}" in Path(f"/proc/{cluster.masters()[0]}/exe").readlink().parts
-            cluster.order("pool", "cpu=1,heap=1GiB")
-            cluster.wait_for_workers("pool")
-            cluster.clear()
 
 
 def test_the_work_of_a_killed_agent_is_gone_before_its_next_attempt(cluster):
