@@ -4,7 +4,7 @@
 # When a test begins to read another folder or a page of the manual, add it here.
 
 # All that the program is compiled from. The crates link to the last two.
-PRODUCT='Cargo.toml Cargo.lock .cargo src crates docs/errors flink'
+PRODUCT='Cargo.toml Cargo.lock .cargo src crates flink'
 # The sources of the two programs of `build-tests`. A step that runs a test program has Cargo bring that up to date.
 PROGRAMS="$PRODUCT tests/kit chaos/*.rs"
 # What the scripted suites share. They also import each other's modules.

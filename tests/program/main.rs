@@ -7,6 +7,7 @@ mod failover;
 mod linearizability;
 mod public_api;
 mod server;
+mod source_reference;
 
 #[path = "../../chaos/linear/mod.rs"]
 #[allow(dead_code)]

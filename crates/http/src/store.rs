@@ -30,6 +30,8 @@ pub(crate) fn open(app: &App) -> Result<OpenStore, Refusal> {
     Ok(service.open(Arc::new(app.clone()))?)
 }
 
+/// - Alarm `store_uploads_queued`: Uploads [wait for their
+///   turn](../operating/store.md#when-the-store-is-slow-full-or-unavailable).
 pub(crate) fn alarms(app: &App) -> Vec<Alarm> {
     let mut alarms =
         app.store.as_ref().map(|service| service.alarms(Arc::new(app.clone()))).unwrap_or_default();

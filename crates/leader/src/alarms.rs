@@ -27,6 +27,11 @@ pub enum Alarm {
 
 impl Alarm {
     /// The stable name in answers.
+    ///
+    /// - Alarm `mass_loss`: [Many workers are
+    ///   silent](../operating/troubleshooting.md#many-workers-are-silent), so the leader declares none of
+    ///   them lost.
+    /// - Alarm `disk_full`: A server's [disk is full](../operating/troubleshooting.md#the-disk-is-full).
     pub fn code(&self) -> &'static str {
         match self {
             Self::MassLoss { .. } => "mass_loss",

@@ -38,20 +38,31 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Docker {
+    /// The image, which is pulled if the engine does not have it. Required.
     image: String,
+    /// The engine's Unix socket, the same for all servers. The default is `DOCKER_HOST`, or else
+    /// `unix:///var/run/docker.sock`.
     #[serde(default = "default_host")]
     host: String,
+    /// Replaces the image's entry point and command. The default is `["slotkeeper", "agent"]`.
     #[serde(default = "default_command")]
     command: Vec<String>,
+    /// The container's network.
     network: Option<String>,
+    /// Further variables of each worker.
     #[serde(default)]
     env: BTreeMap<String, String>,
+    /// A list of `SOURCE:TARGET[:OPTIONS]`, as for `docker run --volume`.
     #[serde(default)]
     mounts: Vec<String>,
+    /// The size of `/dev/shm`. With GPUs, the default is half the worker's memory.
     shm_size_mib: Option<NonZeroU32>,
+    /// Sets `--ulimit memlock=-1`, as NCCL recommends. A rootless engine may refuse that.
     #[serde(default)]
     unlimited_memlock: bool,
+    /// The user who pulls the image.
     registry_user: Option<String>,
+    /// The file with that user's password.
     registry_password_file: Option<PathBuf>,
 }
 

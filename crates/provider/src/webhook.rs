@@ -21,8 +21,11 @@ const SECRET_BYTES_MIN: usize = 16;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Keys {
+    /// The address of the receiver. Required.
     url: String,
+    /// The file with the secret that signs each request, of at least 16 bytes. Required.
     secret_file: PathBuf,
+    /// CA certificates, which replace those of the system.
     ca_file: Option<PathBuf>,
 }
 

@@ -30,13 +30,21 @@ const DELETION_POLL: Duration = Duration::from_secs(5);
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Keys {
+    /// The addresses of all ResourceManagers. Required.
     urls: Vec<String>,
+    /// The YARN user of the workers. Required.
     user: String,
+    /// The YARN queue of the workers.
     queue: Option<String>,
+    /// The command that starts the agent. The default is `slotkeeper agent`.
     command: Option<String>,
+    /// The `id` and `type` of a YARN artifact. YARN unpacks a `TARBALL` into `lib/`, so set `command =
+    /// "lib/slotkeeper agent"` for one.
     artifact: Option<Artifact>,
+    /// Further variables of each worker.
     #[serde(default)]
     env: BTreeMap<String, String>,
+    /// CA certificates for `https`.
     ca_file: Option<PathBuf>,
 }
 

@@ -24,7 +24,9 @@ const SYSTEM: &str = "the ApplicationMaster";
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Keys {
+    /// The name that the ApplicationMaster was started with. Required.
     name: String,
+    /// The file with the secret that the ApplicationMaster also has. Required.
     secret_file: PathBuf,
 }
 

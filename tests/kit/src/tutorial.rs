@@ -1,6 +1,6 @@
 //! Reads the `console` blocks of a page of the manual, and compares a command's output with them.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::process::Signal;
 
@@ -15,9 +15,21 @@ const WILDCARD: &str = "...";
 /// Read-only commands that the test retries, because it can run them before a replica has caught up.
 pub const REPEATED: [&str; 2] = ["slotkeeper status", "slotkeeper members list"];
 
+fn in_repository(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path)
+}
+
 /// The text of a page, by its path in the repository.
 pub fn page(path: &str) -> String {
-    std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path)).unwrap()
+    std::fs::read_to_string(in_repository(path)).unwrap()
+}
+
+/// Checks that a generated file has this text. Under `tests/regenerate`, it first writes the file.
+pub fn assert_generated(path: &str, text: &str) {
+    if std::env::var("SLOTKEEPER_REGENERATE").is_ok_and(|value| value == "1") {
+        std::fs::write(in_repository(path), text).unwrap();
+    }
+    assert!(page(path) == text, "{path} is old; run tests/regenerate");
 }
 
 /// The commands, each with the output below it.

@@ -13,7 +13,7 @@ A flag overrides the variable, which overrides the file. An empty variable count
 in [settings.md](settings.md).
 
 The file can also have a table `[providers.NAME]` for each provider of pools. These tables have no flags or variables, and
-[pools.md](../operating/pools.md#providers) lists their keys. [store.md](../operating/store.md#set-up) has the options `store`, `store_size` and `store_retention`.
+[files.md](files.md#providers) lists their keys. [store.md](../operating/store.md#set-up) has the options `store`, `store_size` and `store_retention`.
 The keys `notify_url`, `notify_secret_file` and `notify_command` name the [receiver of notifications](../guides/notifications.md#setting-up-a-receiver). They have no flags or variables either.
 
 ```toml
@@ -60,10 +60,5 @@ fn the_configuration_reference_lists_every_option() {
         command.get_arguments().filter(|option| option.get_id() != "config").map(row).collect();
     let reference = format!("{INTRODUCTION}{rows}");
 
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/configuration.md");
-    if std::env::var("SLOTKEEPER_REGENERATE").is_ok_and(|value| value == "1") {
-        std::fs::write(path, &reference).unwrap();
-    }
-    let stored = std::fs::read_to_string(path).unwrap_or_default();
-    assert!(stored == reference, "docs/reference/configuration.md is old; run tests/regenerate");
+    slotkeeper_testkit::tutorial::assert_generated("docs/reference/configuration.md", &reference);
 }

@@ -47,10 +47,5 @@ async fn the_reference_is_the_help_of_every_verb() {
     }
     assert!(reference.contains("## slotkeeper jobs put\n"), "the verbs were not found");
 
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/commands.md");
-    if std::env::var("SLOTKEEPER_REGENERATE").is_ok_and(|value| value == "1") {
-        std::fs::write(path, &reference).unwrap();
-    }
-    let stored = std::fs::read_to_string(path).unwrap_or_default();
-    assert!(stored == reference, "docs/reference/commands.md is old; run tests/regenerate");
+    slotkeeper_testkit::tutorial::assert_generated("docs/reference/commands.md", &reference);
 }

@@ -77,14 +77,7 @@ async fn the_reference_lists_what_a_server_exposes() {
         let labels: Vec<String> = labels.iter().map(|label| format!("`{label}`")).collect();
         reference.push_str(&format!("| `{name}` | {kind} | {} | {help} |\n", labels.join(", ")));
     }
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/metrics.md");
-    if std::env::var("SLOTKEEPER_REGENERATE").is_ok_and(|value| value == "1") {
-        std::fs::write(path, &reference).unwrap();
-    }
-    assert!(
-        std::fs::read_to_string(path).unwrap() == reference,
-        "docs/reference/metrics.md is old; run tests/regenerate"
-    );
+    slotkeeper_testkit::tutorial::assert_generated("docs/reference/metrics.md", &reference);
 }
 
 #[test]

@@ -4,8 +4,6 @@
 //! `tests/regenerate` rewrites `docs/openapi.json`.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::path::{Path, PathBuf};
 
 use regex_automata::dfa::regex::Regex;
 use serde::de::DeserializeOwned;
@@ -15,10 +13,6 @@ use slotkeeper::api::ids::{JobId, Name, QueueName, StrategyName, TaskManagerId};
 use slotkeeper::api::units::{CpuCores, DurationText, MemorySize};
 use slotkeeper_scheduler::Registry;
 use slotkeeper_state::{Settings, SettingsPatch};
-
-fn root() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR"))
-}
 
 fn document() -> Value {
     serde_json::from_str(slotkeeper_http::openapi_json()).unwrap()
@@ -38,13 +32,7 @@ fn operations(document: &Value) -> Vec<(String, &Value)> {
 
 #[test]
 fn the_stored_document_is_the_one_that_is_served() {
-    let stored = root().join("docs/openapi.json");
-    let served = slotkeeper_http::openapi_json();
-    if std::env::var("SLOTKEEPER_REGENERATE").is_ok_and(|value| value == "1") {
-        fs::write(&stored, served).unwrap();
-    }
-    let text = fs::read_to_string(&stored).unwrap_or_default();
-    assert!(text == served, "docs/openapi.json is old; run tests/regenerate");
+    slotkeeper_testkit::tutorial::assert_generated("docs/openapi.json", slotkeeper_http::openapi_json());
 }
 
 #[test]
@@ -88,33 +76,9 @@ fn collect_references(value: &Value, into: &mut BTreeSet<String>) {
 }
 
 #[test]
-fn codes_pages_and_document_agree() {
-    let codes: BTreeSet<String> = ProblemCode::ALL.iter().map(|code| code.as_str().to_owned()).collect();
-    assert_eq!(pages(&root().join("docs/errors")), codes, "the pages in docs/errors");
-    let document = document();
-    let listed =
-        document["components"]["schemas"]["ProblemCode"]["x-extensible-enum"].as_array().unwrap().clone();
-    let listed: BTreeSet<String> = listed.iter().map(|code| code.as_str().unwrap().to_owned()).collect();
-    assert_eq!(listed, codes, "the schema of ProblemCode");
-}
-
-fn pages(folder: &Path) -> BTreeSet<String> {
-    let files = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    files.map(|file| file.file_stem().unwrap().to_str().unwrap().to_owned()).collect()
-}
-
-#[test]
-fn every_page_says_what_happened_why_and_what_to_do() {
-    for code in ProblemCode::ALL {
-        let page = fs::read_to_string(root().join(format!("docs/errors/{code}.md"))).unwrap();
-        let retryable = if code.retryable() { "retryable" } else { "not retryable" };
-        let head = format!("# {code}\n\n{}. Status {}, {retryable}.\n", code.title(), code.status());
-        assert!(page.starts_with(&head), "the page of {code} does not begin with {head:?}");
-        for section in ["## What happened", "## Why", "## What to do"] {
-            let text = page.split(&format!("{section}\n\n")).nth(1).unwrap_or_default();
-            assert!(text.len() > 10, "the page of {code} has no `{section}`");
-        }
-    }
+fn the_document_lists_every_problem_code() {
+    let codes: Vec<&str> = ProblemCode::ALL.iter().map(|code| code.as_str()).collect();
+    assert_eq!(document()["components"]["schemas"]["ProblemCode"]["x-extensible-enum"], json!(codes));
 }
 
 /// Checks that the pattern at `pointer` and the reader of `T` agree on every concatenation of one text of

@@ -40,10 +40,5 @@ async fn the_reference_lists_every_setting() {
         let meaning = schemas[name]["description"].as_str().unwrap().replace('\n', " ");
         reference.push_str(&format!("| `{name}` | `{default}` | {range} | {meaning} |\n"));
     }
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/settings.md");
-    if std::env::var("SLOTKEEPER_REGENERATE").is_ok_and(|value| value == "1") {
-        std::fs::write(path, &reference).unwrap();
-    }
-    let stored = std::fs::read_to_string(path).unwrap();
-    assert!(stored == reference, "docs/reference/settings.md is old; run tests/regenerate");
+    slotkeeper_testkit::tutorial::assert_generated("docs/reference/settings.md", &reference);
 }

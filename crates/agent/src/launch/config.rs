@@ -27,9 +27,10 @@ const PIDS_MAX: u32 = 1 << 22;
 pub struct Launcher {
     /// The program and its first arguments. A job's arguments are appended; no shell is involved.
     pub command: Vec<String>,
-    /// Whether a job's first argument is the program, in place of `command`. It also allows any variable.
+    /// Whether a job's first argument is the program, in place of `command`. It also allows any variable, and
+    /// `exec`.
     pub any_command: bool,
-    /// Only jobs of these queues and those below them may use it; empty is all.
+    /// The queues, with those below them, that it is dedicated to. The default is all queues.
     pub queues: Vec<QueueName>,
     /// Whether each process gets a tenant's token for its job's queue, in `SLOTKEEPER_TOKEN_FILE`.
     pub token: bool,
@@ -41,11 +42,12 @@ pub struct Launcher {
     pub(crate) machine_variables: Vec<String>,
     /// The variables that a job may set: names, or prefixes that end in `*`.
     pub env_allowed: Vec<String>,
-    /// Variables that every process gets. A job may replace those that `env_allowed` names.
+    /// Variables that every process gets, without expanding `$NAME`. A job may replace those that
+    /// `env_allowed` names.
     pub env: BTreeMap<String, String>,
-    /// The time between SIGTERM and SIGKILL.
+    /// The time between SIGTERM and SIGKILL. The default is 10 s.
     pub stop_grace: Duration,
-    /// The longest `stop_grace` that a job may ask for, unless `stop_grace` is longer.
+    /// The longest `stop_grace` that a job may ask for, unless `stop_grace` is longer. The default is 5 min.
     pub stop_grace_max: Duration,
     /// Whether SIGTERM goes to the first process alone, and to the others when that has ended.
     pub stop_first: bool,
@@ -57,21 +59,22 @@ pub struct Launcher {
     pub work_users: Option<UserRange>,
     /// Variables whose values the agent reads from these files at each start.
     pub env_files: BTreeMap<String, PathBuf>,
-    /// The most processes and threads in one slot. It needs cgroups. The default depends on the machine.
+    /// The most processes and threads in one slot. It needs cgroups. The default is a quarter of the
+    /// machine's limit, and at most 65,536.
     pub pids_max: Option<NonZeroU32>,
-    /// Whether `exec` and `port-forward` may enter its slots. `any_command` allows that too.
+    /// Whether `exec` and `port-forward` may enter its slots.
     pub exec: bool,
     /// The images that jobs may name: repositories, single images, or prefixes that end in `*`.
     pub images: Vec<String>,
-    /// Whether it refuses work without an image.
+    /// Whether the launcher refuses work without an image, which would run directly on the machine.
     pub images_only: bool,
     /// Whether commands go to the image's `ENTRYPOINT`, as in Docker.
     pub use_entrypoint: bool,
-    /// What its containers see of the machine, each as `SOURCE[:DESTINATION][:ro]`.
+    /// The paths of the machine that its containers see, each as `SOURCE[:DESTINATION][:ro]`.
     pub mounts: Vec<String>,
-    /// Its logins, as `docker login` stores them.
+    /// The credentials file of `docker login` or `podman login`.
     pub registry_auth_file: Option<PathBuf>,
-    /// Further CAs of its registries, as PEM.
+    /// CA certificates to trust in addition to the machine's, as PEM.
     pub registry_ca_file: Option<PathBuf>,
     /// Registries beyond loopback that may speak plain HTTP, as `HOST` or `HOST:PORT`.
     pub insecure_registries: Vec<String>,

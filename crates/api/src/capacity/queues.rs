@@ -35,10 +35,10 @@ impl Fallback for QueueState {
 #[schema(as = PutQueue)]
 #[non_exhaustive]
 pub struct QueueSpec {
-    /// The hard ceiling; missing is no ceiling.
+    /// A hard limit on the queue's usage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub maximum: Option<Ceiling>,
-    /// Whether it takes new grants.
+    /// `running`, or `stopped`: the subtree keeps its slots, but gets no new ones.
     pub state: QueueState,
     /// The parent queue; missing is the root.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -47,7 +47,7 @@ pub struct QueueSpec {
     /// Its share among its siblings, 1 to 1,000,000; missing is 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub weight: Option<u32>,
-    /// What it gets before any sibling that is at its own guarantee.
+    /// The queue gets this much before any sibling that has reached its own guarantee.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub guaranteed: Option<Ceiling>,
     /// How much it may use above its guarantee; missing is no limit.
@@ -56,13 +56,13 @@ pub struct QueueSpec {
     /// How much of its unused guarantee other queues may use; missing is no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lending_limit: Option<Ceiling>,
-    /// The order of its jobs within a priority; missing is `fifo`.
+    /// The order of a leaf queue's jobs of equal priority, `fifo` or `fair`; missing is `fifo`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ordering: Option<QueueOrdering>,
-    /// Jobs in its subtree that may hold slots at once.
+    /// How many jobs in the subtree may hold slots at once. Further jobs wait.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub running_jobs_max: Option<u64>,
-    /// Slots that the jobs in its subtree may wait for.
+    /// How many slots the subtree may wait for. Further demand is rejected.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pending_max: Option<u64>,
     /// The highest priority that a job in its subtree may be given.

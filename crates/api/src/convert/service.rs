@@ -10,8 +10,11 @@ use crate::workload::launchers::{COMMAND_AGENT_LABEL, COMMAND_LAUNCHER};
 use crate::workload::notifications::NotifyEvent;
 use crate::workload::services::{HealthCheck, Port};
 
+/// Path of a health check.
 const PATH_BYTES_MAX: usize = 2_048;
+/// `start_within` of a health check.
 const START_WITHIN_MAX_MS: u64 = 86_400_000;
+/// `timeout` of a health check.
 const TIMEOUT_MAX_MS: u64 = 600_000;
 
 fn refuse_any(members: &[(&'static str, bool)], problem: &str) -> Result<(), InvalidField> {

@@ -13,6 +13,7 @@ use crate::ids::Name;
 use crate::units::{CpuCores, DurationText, MemorySize};
 
 pub const GPU: &str = "gpu";
+/// Text of `--array`.
 pub const ARRAY_BYTES_MAX: usize = 100_000;
 
 /// A member of a request, and what is wrong with it.

@@ -16,6 +16,7 @@ pub const LISTED_CONTENT_BYTES: u64 = 64 << 10;
 pub const PROCESSES_PER_PAGE: usize = 1_000;
 /// So many of the longest names fit into the body of a request, also when JSON escapes each byte.
 pub const FILES_PER_PAGE: usize = 500;
+/// A result pattern, or the path of `--chdir`, `--stdout` or `--stderr`.
 pub const PATH_BYTES_MAX: usize = 1_024;
 pub const LOG_WAIT_MS_MAX: u64 = 5_000;
 

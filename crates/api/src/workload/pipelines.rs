@@ -12,7 +12,7 @@ use super::secrets::EnvFile;
 use super::submission::Submission;
 use crate::render;
 
-/// The JSON of all stages together, in which input files are a third longer.
+/// JSON of all stages of a pipeline, in which input files are a third longer.
 pub const PIPELINE_BYTES_MAX: usize = 2 << 20;
 
 /// The status of a stage whose conditions do not hold, after the stages that it names have ended.

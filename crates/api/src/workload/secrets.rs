@@ -8,8 +8,9 @@ use utoipa::ToSchema;
 use super::work_files::StoredDir;
 use crate::ids::JobId;
 
+/// Size of a secret.
 pub const SECRET_BYTES_MAX: usize = 64 << 10;
-/// Of one job.
+/// Secrets of a job.
 pub const SECRETS_MAX: usize = 64;
 
 /// By the names of their variables.

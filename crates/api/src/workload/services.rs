@@ -12,7 +12,7 @@ use crate::objects::object_only;
 use crate::tolerant::{self, Fallback};
 use crate::units::{DurationText, Timestamp};
 
-/// The most replicas that one answer lists.
+/// Replicas that one answer, or `jobs get`, lists.
 pub const REPLICAS_LISTED_MAX: usize = 1_000;
 
 /// The port of a service's replicas.

@@ -15,6 +15,7 @@ pub use self::parse::TableError;
 use crate::workload::sweeps::TableOutline;
 use crate::workload::work_files::StoredDir;
 
+/// Size of a table.
 pub const TABLE_BYTES_MAX: usize = 64 << 20;
 const LABEL_CHARS_MAX: usize = 200;
 

@@ -42,6 +42,7 @@ struct LauncherKeys {
     command: Vec<String>,
     #[serde(default)]
     any_command: bool,
+    /// Whether it runs [Flink](../flink/clusters.md), from `flink_home` or from `images`.
     #[serde(default)]
     flink: bool,
     queues: Option<Vec<slotkeeper_api::ids::QueueName>>,
@@ -55,6 +56,8 @@ struct LauncherKeys {
     stop_grace_max: Option<DurationText>,
     #[serde(default)]
     stop_first: bool,
+    /// The Unix user that all its processes share, as a name or `UID:GID`. By default, the agent's options
+    /// [choose the user](../operating/workers.md#users).
     user: Option<String>,
     #[serde(default)]
     as_owner: bool,

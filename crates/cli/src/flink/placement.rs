@@ -25,9 +25,12 @@ const LABELS_MAX: usize = 16;
 #[derive(Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Placement {
+    /// A label of the agents, or `machine`. JobManagers must differ in it, and TaskManagers prefer to.
     spread: Option<Name>,
+    /// The labels that the machines of JobManagers must have.
     #[serde(default, deserialize_with = "texts")]
     jobmanager_labels: BTreeMap<String, String>,
+    /// The labels that the machines of TaskManagers must have.
     #[serde(default, deserialize_with = "texts")]
     taskmanager_labels: BTreeMap<String, String>,
 }

@@ -141,6 +141,15 @@ impl Security {
     }
 
     /// The codes and texts of this server's alarms at `wall_ms`.
+    ///
+    /// - Alarm `no_authentication`: The server is open to the network, and [needs no
+    ///   token](../operating/security.md#securing-a-running-cluster).
+    /// - Alarm `no_tls`: The server is open to the network, and [accepts plain
+    ///   text](../operating/security.md#securing-a-running-cluster).
+    /// - Alarm `security_file_unusable`: The server cannot reload [a certificate, key or
+    ///   token](../operating/security.md#tls), and would not start again.
+    /// - Alarm `certificate_expires`: A certificate ends within seven days. [Renew
+    ///   it](../operating/deploying.md#renewing-certificates).
     pub fn alarms(&self, wall_ms: u64) -> Vec<(&'static str, String)> {
         const DAY_SECONDS: i64 = 86_400;
         let mut alarms = Vec::new();

@@ -19,6 +19,8 @@ use super::Actor;
 use crate::App;
 use crate::response::error::Refusal;
 
+/// - Alarm `tenant_share_reached`: A queue has reached [its share of a
+///   limit](../operating/security.md#shares-of-the-limits).
 pub(crate) const ALARM: &str = "tenant_share_reached";
 /// How long the alarm outlasts the last refusal.
 const ALARM_LASTS: Duration = Duration::from_secs(60);

@@ -14,6 +14,7 @@ use crate::App;
 
 const IN_FLIGHT_MAX: usize = 8;
 const POLL: Duration = Duration::from_millis(250);
+/// Time for one attempt to deliver a notification.
 const TIME_LIMIT: Duration = Duration::from_secs(30);
 /// Also the least time between two attempts at a receiver that fails.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);

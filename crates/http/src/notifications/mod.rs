@@ -79,6 +79,11 @@ async fn submit(app: &App, command: NotificationCommand) -> Result<(), Refusal> 
 }
 
 /// For the leader.
+///
+/// - Alarm `notifications_failing`: Notifications [wait for the
+///   receiver](../guides/notifications.md#delivery-and-retries).
+/// - Alarm `notifications_dropped`: Notifications [were
+///   dropped](../guides/notifications.md#delivery-and-retries), because they were too old or too many.
 pub(crate) fn alarms(app: &App) -> Vec<Alarm> {
     let outbox = app.state().outbox().clone();
     let now = app.state().time_at(app.services.clock.wall_ms());

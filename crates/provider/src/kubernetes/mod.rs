@@ -28,12 +28,20 @@ const CONTAINER: &str = "worker";
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Keys {
+    /// A kubeconfig file. The default is the service account of the server's pod.
     kubeconfig: Option<PathBuf>,
+    /// The context in that file. The default is its current context.
     context: Option<String>,
+    /// The namespace of the pods. The default is that of the context, or of the server's pod.
     namespace: Option<String>,
+    /// A YAML or JSON file with a Pod, which is read when the server starts.
     pod_template: Option<PathBuf>,
+    /// The image. Required if the pod template has none.
     image: Option<String>,
+    /// The command that starts the agent. The default is the pod template's `command` or `args`, or else
+    /// `["slotkeeper", "agent"]`.
     command: Option<Vec<String>>,
+    /// Further variables of each worker.
     #[serde(default)]
     env: BTreeMap<String, String>,
 }

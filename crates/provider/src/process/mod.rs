@@ -30,9 +30,12 @@ const SUPERVISORS_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Keys {
+    /// The command that starts the agent, as a list. The default is the server's own program.
     command: Option<Vec<String>>,
+    /// Further variables of each worker.
     #[serde(default)]
     env: BTreeMap<String, String>,
+    /// The folder that holds each worker's logs.
     work_dir: Option<PathBuf>,
 }
 

@@ -47,6 +47,7 @@ fn concern(copy: &CopyReport) -> Option<String> {
     }
 }
 
+/// - Alarm `store_degraded`: The replicated store [lacks copies](../operating/store.md#repairs).
 pub(super) fn alarms(report: &StoreReport) -> Vec<Alarm> {
     let degraded = report.copies.iter().filter_map(|copy| {
         let detail = format!("node {} has no complete copy of the store: {}", copy.node_id, concern(copy)?);

@@ -71,6 +71,8 @@ impl OpenStore {
     }
 
     /// Every role reads alarms, so this one has no key, which would name a job.
+    ///
+    /// - Alarm `store_damaged`: Objects of the store [have no intact copy](../operating/store.md#repairs).
     pub(super) fn damage_alarm(&self) -> Option<Alarm> {
         let count = self.damaged_keys().len();
         let detail = format!(

@@ -198,6 +198,10 @@ impl StoreService {
         Ok(OpenStore { host, service: Arc::clone(self), session })
     }
 
+    /// - Alarm `store_unavailable`: The store [cannot be
+    ///   used](../operating/store.md#when-the-store-is-slow-full-or-unavailable).
+    /// - Alarm `store_not_shared`: A server does not see what the leader stores. Give all servers the same
+    ///   `store`.
     pub fn alarms(self: &Arc<Self>, host: Arc<dyn Host>) -> Vec<Alarm> {
         if !self.is_used_by(host.as_ref()) {
             return Vec::new();
@@ -344,6 +348,11 @@ impl OpenStore {
         status
     }
 
+    /// - Alarm `store_full`: The store [is
+    ///   full](../operating/store.md#when-the-store-is-slow-full-or-unavailable).
+    /// - Alarm `history_lost`: A file of the history [is lost](../operating/store.md#when-a-file-is-lost).
+    /// - Alarm `store_cleanup_failed`: The leader [cannot clean
+    ///   up](../operating/store.md#when-the-store-is-slow-full-or-unavailable) the store.
     fn alarms(&self) -> Vec<Alarm> {
         let mut alarms = copies::alarms(&self.report());
         alarms.extend(self.damage_alarm());

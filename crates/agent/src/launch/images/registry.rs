@@ -22,8 +22,9 @@ use super::Access;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
+/// Configuration of an image.
 const CONFIG_BYTES_MAX: u64 = 4 << 20;
-/// An overlay has at most 500.
+/// Layers of an image. An overlay has at most 500.
 const LAYERS_MAX: usize = 256;
 
 #[derive(Debug, Clone, thiserror::Error)]

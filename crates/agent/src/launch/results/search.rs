@@ -13,7 +13,7 @@ use slotkeeper_base::sync::locked;
 
 use super::files::is_no_file;
 
-/// The most results of one attempt. A search stops after one more.
+/// Stored files of one attempt. A search stops after one more.
 pub(super) const FILES_MAX: usize = 10_000;
 /// The work chooses the depth, and each level takes a descriptor.
 pub(super) const DEPTH_MAX: usize = 64;

@@ -19,7 +19,7 @@ use super::search::{FILES_MAX, Open, search, search_among};
 use super::writers::Writers;
 use super::{export, files};
 
-/// The results of one attempt. Further files stay on the machine.
+/// Total size of the result files of one attempt. Further files stay on the machine.
 const BYTES_MAX: u64 = 32 << 30;
 const TOO_MANY: &str = "the store takes at most 10000 files of a task, with 32 GiB";
 const UPLOADED: &str = "uploaded";

@@ -15,6 +15,7 @@ use crate::launch::process::protocol::End;
 use crate::launch::user::as_known_owner;
 use crate::launch::work_dir::AllocationDir;
 
+/// Stored new files of a task that declares no result.
 const BYTES_MAX: u64 = 64 << 20;
 const TOO_MANY: &str = "its new files exceed 64 MiB or 10000 files, so the largest stay only on its machine, and are lost if a pool stops it; use `submit --result`";
 const UNPACKED: &str = "unpacked";

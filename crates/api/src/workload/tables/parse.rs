@@ -5,7 +5,9 @@ use slotkeeper_state::limits::TASKS_MAX;
 
 use super::{Column, Row, RowDoubt, TABLE_BYTES_MAX, Table, TableFormat, doubts};
 
+/// Size of one row of a table.
 const ROW_BYTES_MAX: usize = 64 << 10;
+/// Columns of a table.
 const COLUMNS_MAX: usize = 1_000;
 /// The first is the least likely inside a column's name.
 const DELIMITERS: [u8; 3] = *b"\t;,";

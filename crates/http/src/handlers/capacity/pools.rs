@@ -125,6 +125,9 @@ fn missing_work_user(app: &App, provider: &Name) -> Option<String> {
 }
 
 /// A pool can be older than the cluster's tokens, or than its provider's configuration.
+///
+/// - Alarm `pool_needs_work_user`: The agents of a pool need [a Unix user for
+///   work](../operating/pools.md#the-unix-user-of-work).
 pub(crate) fn alarms(app: &App) -> Vec<Alarm> {
     let state = app.state();
     let growing = state.pools().all().iter().filter(|(_, pool)| !pool.is_deleted && pool.config.max > 0);

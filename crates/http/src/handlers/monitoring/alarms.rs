@@ -99,6 +99,9 @@ pub(crate) fn without_other_queues(
 }
 
 /// The alarms that follow from the replicated state. Only the leader raises them.
+///
+/// - Alarm `pools_paused`: Pools start and stop no workers [after a
+///   restore](../operating/backups.md#after-a-restore).
 pub(crate) fn of_state(app: &App) -> Vec<Alarm> {
     if !app.leads() {
         return Vec::new();
@@ -124,6 +127,8 @@ pub(crate) fn of_state(app: &App) -> Vec<Alarm> {
         .collect()
 }
 
+/// - Alarm `work_on_hold`: Batches and schedules are on hold [after a
+///   restore](../operating/backups.md#after-a-restore).
 fn restore_alarm(app: &App) -> Option<Alarm> {
     let (batches, schedules) = app.state().waiting_since_restore();
     if batches + schedules == 0 {
@@ -138,6 +143,10 @@ fn restore_alarm(app: &App) -> Option<Alarm> {
 }
 
 /// The leader names each unfit server. A follower reports what keeps itself from serving.
+///
+/// - Alarm `server_unfit`: A server [is unhealthy](../operating/troubleshooting.md#a-server-is-unhealthy).
+/// - Alarm `leader_unreachable`: A follower [cannot forward
+///   requests](../operating/troubleshooting.md#a-server-is-unhealthy) to the leader.
 pub(crate) fn of_fitness(app: &App) -> Vec<Alarm> {
     let Some(fitness) = app.fitness() else { return Vec::new() };
     let alarm = |code: &str, detail: String| Alarm { code: code.to_owned(), detail };
@@ -164,6 +173,12 @@ pub(crate) fn of_fitness(app: &App) -> Vec<Alarm> {
 }
 
 /// Each server raises these for its own disk, processor and links.
+///
+/// - Alarm `slow_disk`: A server's disk [syncs slowly](../operating/troubleshooting.md#a-server-is-slow).
+/// - Alarm `slow_processor`: A server [waits for a
+///   processor](../operating/troubleshooting.md#a-server-is-slow).
+/// - Alarm `slow_link`: The link between two servers [is
+///   slow](../operating/troubleshooting.md#a-server-is-slow).
 pub(crate) fn of_slowness(app: &App) -> Vec<Alarm> {
     let Some(report) = app.fitness().map(Fitness::slowness_report) else { return Vec::new() };
     let node_id = app.node_id();
@@ -199,6 +214,9 @@ pub(crate) fn of_slowness(app: &App) -> Vec<Alarm> {
 }
 
 /// Each server raises it for itself, because each has its own ports and `--auth`.
+///
+/// - Alarm `any_command_without_authentication`: Any client can run commands on a worker. [Secure the
+///   cluster](../operating/security.md#securing-a-running-cluster).
 pub(crate) fn of_open_commands(app: &App) -> Option<Alarm> {
     let state = app.security.is_open_to_network().then(|| app.state())?;
     let (id, _) = state.task_managers().iter().find(|(_, known)| {
@@ -213,6 +231,8 @@ pub(crate) fn of_open_commands(app: &App) -> Option<Alarm> {
     Some(Alarm { code: "any_command_without_authentication".to_owned(), detail })
 }
 
+/// - Alarm `task_manager_unhealthy`: A worker is unhealthy, and [gets no
+///   slots](../operating/troubleshooting.md#a-worker-gets-no-slots).
 fn health_alarms(app: &App) -> Vec<Alarm> {
     const NAMED_MAX: usize = 20;
     let state = app.state();
@@ -228,6 +248,8 @@ fn health_alarms(app: &App) -> Vec<Alarm> {
 }
 
 /// Only admins may list tokens, so this alarm names none.
+///
+/// - Alarm `token_expires`: [Tokens](../operating/security.md#tokens) expire soon, and have no successor.
 fn token_alarm(app: &App) -> Option<Alarm> {
     let tokens = (app.security.auth != AuthMode::Off).then(|| app.state().tokens().all().clone())?;
     let now = app.services.clock.wall_ms();

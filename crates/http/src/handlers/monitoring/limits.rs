@@ -86,6 +86,9 @@ pub(crate) fn tables(app: &App) -> Vec<Table> {
 }
 
 /// For the leader.
+///
+/// - Alarm `limit_near`: [A table of the cluster](limits.md#tables-of-the-cluster) is more than 80 % full.
+/// - Alarm `history_dropped`: Ended batches left the [history](../operating/store.md#history) early.
 pub(crate) fn alarms(app: &App) -> Vec<Alarm> {
     let has_store = store::open(app).is_ok_and(|store| store.status().available);
     let history = app.state().history().clone();

@@ -37,6 +37,8 @@ pub(crate) async fn get_overview(
 }
 
 /// The alarms of this server.
+///
+/// - Alarm `duplicate_task_manager_id`: Two running agents [have one id](errors.md#task_manager_id_in_use).
 pub(crate) fn alarms(app: &App) -> Vec<Alarm> {
     let raised = app.services.leader.alarms();
     let alarms =
@@ -57,6 +59,8 @@ pub(crate) fn alarms(app: &App) -> Vec<Alarm> {
     alarms.chain(duplicates).chain(member_alarms(app)).chain(security).chain(key_alarm(app)).collect()
 }
 
+/// - Alarm `idempotency_table_filling`: The [table of idempotency keys](errors.md#idempotency_table_full) is
+///   80 % full.
 pub(crate) const KEY_ALARM: &str = "idempotency_table_filling";
 
 fn key_alarm(app: &App) -> Option<Alarm> {
@@ -73,6 +77,8 @@ fn key_alarm(app: &App) -> Option<Alarm> {
     })
 }
 
+/// - Alarm `member_unreachable`: The leader [cannot reach a
+///   server](../operating/troubleshooting.md#a-server-is-gone).
 fn member_alarms(app: &App) -> Vec<Alarm> {
     let unreachable = app.services.cluster.unreachable_members();
     if unreachable.is_empty() {

@@ -295,6 +295,7 @@ fn manual_run(
     Ok((ScheduleAction::RunAt { date_ms, date: run_date(&schedule.spec, date_ms)?, job }, dated_id))
 }
 
+/// - Alarm `schedule_runs_skipped`: A schedule has [skipped runs](../guides/schedules.md#skipped-runs).
 pub(crate) const ALARM: &str = "schedule_runs_skipped";
 
 /// Names only the schedules that `actor` may see.

@@ -31,7 +31,13 @@ routes! {
     report_checks: Leader, Worker;
 }
 
+/// - Alarm `crash_loop`: A replica has [failed](../guides/services.md#failures) four times in a row.
+///   `slotkeeper jobs get JOB` shows the cause. The alarm ends about a minute after the failures stop, or
+///   with a new version.
 pub(crate) const CRASH_LOOP_ALARM: &str = "crash_loop";
+/// - Alarm `update_failed`: A service's update was rolled back, or a requirement's
+///   [moves](../operating/queues.md#planned-moves) have halted. The alarm ends with the next `submit`, `jobs
+///   restart` or `jobs rollback`.
 pub(crate) const UPDATE_ALARM: &str = "update_failed";
 
 fn job_of<'a>(state: &'a slotkeeper_state::State, id: &JobId) -> Result<&'a Job, Refusal> {

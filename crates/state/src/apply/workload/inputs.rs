@@ -10,6 +10,7 @@ use crate::{
     WorkSpec, limits,
 };
 
+/// Path of an input file.
 const PATH_BYTES_MAX: usize = 255;
 
 pub(crate) fn check_uploaded(job: &Job, work: Option<&WorkSpec>) -> Result<(), Rejection> {

@@ -10,7 +10,8 @@ use crate::state::DEFAULT_QUEUE;
 use crate::token::{Access, Token, TokenId};
 use crate::{AllocationPhase, CowMap, Invitation, Invitee, JobId, Name, QueueName, State};
 
-/// Beyond it: `limit_reached`. No record is removed, so that no name passes to someone else unnoticed.
+/// Users, including disabled ones (`people`). Beyond it: `limit_reached`. No record is removed, so that no
+/// name passes to someone else unnoticed.
 pub const PEOPLE_MAX: usize = 1_000_000;
 /// The end of the refusal of a disabled person.
 pub(crate) const IS_DISABLED: &str = "is disabled; an admin ends that with `users enable`";

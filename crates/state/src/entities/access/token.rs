@@ -15,7 +15,7 @@ use crate::collections::cow_map::CowMap;
 use crate::entities::framework::election::ElectionName;
 use crate::entities::ids::{AllocationId, LogicalTime, Name, QueueName, TaskManagerId};
 
-/// Tokens, those of workers included. Beyond it: `limit_reached`.
+/// Tokens, including those of workers (`tokens`). Beyond it: `limit_reached`.
 pub const TOKENS_MAX: usize = 250_000;
 /// Queues of one token. Beyond it: `invalid_request`.
 pub const TOKEN_QUEUES_MAX: usize = 64;

@@ -19,7 +19,7 @@ use crate::{
     Capabilities, Epoch, Generation, KeptFor, QueueName, Revision, TaskManagerSession, WorkerStatus,
 };
 
-/// Pools of a cluster.
+/// Pools (`pools`).
 pub const POOLS_MAX: usize = 256;
 /// Workers of all pools together.
 pub const WORKERS_MAX: u32 = 20_000;

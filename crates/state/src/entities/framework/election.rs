@@ -16,23 +16,23 @@ use crate::collections::cow_map::CowMap;
 use crate::collections::cow_set::CowSet;
 use crate::entities::ids::{AllocationId, Revision};
 
-/// Characters of an election's name or a record's key. Beyond it: `invalid_request`.
+/// Name of an election, or key of a record. Beyond it: `invalid_request`.
 pub const NAME_BYTES_MAX: usize = 256;
-/// Bytes of a candidate. Beyond it: `invalid_request`.
+/// Name of a candidate. Beyond it: `invalid_request`.
 pub const CANDIDATE_BYTES_MAX: usize = 512;
-/// The shortest lease. Below it: `invalid_request`.
+/// Shortest lease of an election. Below it: `invalid_request`.
 pub const LEASE_MS_MIN: u64 = 100;
-/// The longest lease. Beyond it: `invalid_request`.
+/// Longest lease of an election. Beyond it: `invalid_request`.
 pub const LEASE_MS_MAX: u64 = 3_600_000;
-/// Bytes of a record's value. Beyond it: `invalid_request`.
+/// Value of a record. Beyond it: `invalid_request`.
 pub const VALUE_BYTES_MAX: usize = 64 << 10;
-/// Elections. Beyond it: `limit_reached`.
+/// Elections (`elections`). Beyond it: `limit_reached`.
 pub const ELECTIONS_MAX: usize = 10_000;
 /// Records of one election. Beyond it: `limit_reached`.
 pub const RECORDS_MAX: usize = 10_000;
-/// Bytes of the records of one election, see [`record_bytes`]. Beyond it: `limit_reached`.
+/// Size of the records of one election. See [`record_bytes`]. Beyond it: `limit_reached`.
 pub const ELECTION_BYTES_MAX: usize = 16 << 20;
-/// Bytes of the records of all elections. Beyond it: `limit_reached`.
+/// Size of the records of all elections (`bytes_of_records`). Beyond it: `limit_reached`.
 pub const TOTAL_BYTES_MAX: usize = 128 << 20;
 /// What a record counts beside its key and value, so that the byte limits also bound the number of records.
 const RECORD_OVERHEAD_BYTES: usize = 128;

@@ -12,12 +12,13 @@ use crate::collections::cow_map::CowMap;
 use crate::collections::cow_set::CowSet;
 use crate::{BatchPhase, JobId, LogicalTime, Name, QueueName, Rejection, State, limits};
 
-/// Beyond it, the oldest notification is dropped.
+/// Notifications that wait for the receiver (`notifications`). Beyond it, the oldest notification is dropped.
 pub const NOTIFICATIONS_MAX: usize = 50_000;
-/// The leader gives up a notification of this age. It outlasts a weekend.
+/// Age at which the leader gives up a notification. It outlasts a weekend.
 pub const NOTIFICATION_AGE_MAX_MS: u64 = 3 * 86_400_000;
-/// A longer detail is cut.
+/// `detail` of a notification. A longer detail is cut.
 pub(crate) const DETAIL_BYTES_MAX: usize = 1_000;
+/// `mail_user` of a notification.
 const MAIL_USER_BYTES_MAX: usize = 256;
 /// The record in which the controller of a Flink application names its latest failure.
 pub(crate) const FLINK_RECORD: &str = "notification";

@@ -11,6 +11,7 @@ use crate::codec::level_8;
 use crate::schedules::{Schedule, ScheduleName};
 use crate::{AwaitedEnd, BatchJob, BatchPhase, DependencyState, JobId, JobSubmission, StageStatus, State};
 
+/// Stages of a pipeline.
 pub const STAGES_MAX: usize = 100;
 /// The search for a run examines so many of the jobs whose ids begin with the run's id.
 const SEARCHED_JOBS_MAX: usize = 10 * STAGES_MAX;

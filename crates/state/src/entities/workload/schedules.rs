@@ -14,14 +14,14 @@ use crate::collections::cow_set::CowSet;
 use crate::runs::Run;
 use crate::{Holdings, JobId, JobSubmission, LogicalTime, Owner, QueueName, StageStatus, State, limits};
 
-/// Beyond it: `limit_reached`.
+/// Schedules (`schedules`). Beyond it: `limit_reached`.
 pub const SCHEDULES_MAX: usize = 20_000;
-/// The commands, variables and input files of all schedules. Beyond it: `limit_reached`.
+/// Commands, variables and input files of all schedules (`bytes_of_schedules`). Beyond it: `limit_reached`.
 pub const SCHEDULE_BYTES_MAX: usize = 256 << 20;
 pub const PERIOD_MIN_MS: u64 = 5_000;
-/// It leaves room for the date in the id of a run.
+/// Name of a schedule. It leaves room for the date in the id of a run.
 pub const SCHEDULE_NAME_BYTES_MAX: usize = limits::NAME_BYTES_MAX - 28;
-/// A schedule remembers so many runs, and as many skipped ones.
+/// Runs that a schedule lists, and skipped runs that it lists.
 pub const RUNS_KEPT: usize = 10;
 /// The cause of the pause that a restore begins.
 pub const RESTORE_PAUSE: &str = "because the cluster was restored from a backup";
