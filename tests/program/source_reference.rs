@@ -1,5 +1,5 @@
-//! The pages of `docs/reference/` that are made of doc comments: errors, alarms, limits and the keys of
-//! files. `tests/regenerate` rewrites them.
+//! The pages of the manual that are made of the source: errors, alarms, limits, the keys of files, and the
+//! invariants. `tests/regenerate` rewrites them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -144,6 +144,23 @@ const KEYS: &[Section] = &[
     ("### yarn", &["provider/src/yarn.rs Keys"]),
     ("### webhook", &["provider/src/webhook.rs Keys"]),
 ];
+
+const INVARIANTS: &str = "
+These conditions hold in every state of the replicated state machine. Each has a permanent number, a function in `crates/state/src/invariants/`, and a test that corrupts a valid state and checks that the violation is detected. Some, such as I3, compare a state with an earlier state of the same log.
+
+The tests check all invariants after every command. A server checks them every 30 s, or less often for a large state, and [exits with status 70](../operating/troubleshooting.md#exit-statuses-of-a-server) if one is violated.
+
+The descriptions use these terms:
+
+- An id or a token is *minted* when the cluster issues it from one of its counters.
+- A *line* is a requirement of a job.
+- A *ceiling* is a queue's maximum, or its guarantee plus its borrowing limit.
+- An allocation is *living* until it is released or revoked. It *lingers* while it is unreachable or stopping.
+- One object *ends with* another if it is removed or revoked when the other is.
+
+| Number | Name | What must hold |
+|---|---|---|
+";
 
 const SIZES: &[(u64, &str)] = &[(1 << 30, " GiB"), (1 << 20, " MiB"), (1 << 10, " KiB"), (1, " bytes")];
 const DURATIONS: &[(u64, &str)] = &[(3_600_000, " h"), (60_000, " min"), (1_000, " s"), (1, " ms")];
@@ -308,4 +325,17 @@ fn the_reference_lists_every_alarm() {
         reference += &format!("| `{name}` | {meaning} |\n");
     }
     assert_generated("docs/reference/alarms.md", &reference);
+}
+
+#[test]
+fn the_design_lists_every_invariant() {
+    let mut reference = head("Invariants") + INVARIANTS;
+    for entry in page("crates/state/src/invariants.rs").split("\n    Invariant {\n").skip(1) {
+        let [number, name, description] = ["number: ", "name: ", "description: "].map(|field| {
+            let (_, rest) = entry.split_once(field).unwrap();
+            rest.split_once(",\n").unwrap().0.trim_matches('"')
+        });
+        reference += &format!("| I{number} | {name} | {description} |\n");
+    }
+    assert_generated("docs/design/invariants.md", &reference);
 }
