@@ -1,6 +1,7 @@
 """The way from a failed task to its cause."""
 
 import re
+import shlex
 from pathlib import Path
 
 from harness import Slotkeeper, wait_for
@@ -126,3 +127,22 @@ def test_a_failed_task_comes_before_the_later_failures_that_were_mended(page: Pa
         groups = visit(page, cluster.servers[0], "jobs/job").locator(".failure")
         failed, mended = re.compile(r"^1 task.*status 3bad row\sTask 0 "), re.compile("^50 tasks.*not failed now")
         expect(groups).to_have_text([failed, mended])
+
+
+def test_a_setup_shows_its_command_its_status_and_the_output_of_its_failure(
+    page: Page, cluster: DevCluster, tmp_path: Path
+) -> None:
+    command = f"echo {shlex.quote(MARKUP)}; until [ -e {tmp_path}/go ]; do sleep 0.1; done; exit 3"
+    with shell_agent(cluster, tmp_path):
+        cluster.submit("job", "sh", ["true"], setup=command)
+        main = visit(page, cluster.servers[0], "jobs/job")
+        expect(card(page, "Submission")).to_contain_text(f"Set-up{command}")
+        expect(card(page, "Tasks").locator(".badge")).to_have_text("setting up")
+
+        (tmp_path / "go").touch()
+        expect(main.locator(".failure .badge")).to_have_text("setup failed")
+        expect(main.locator("img, script")).to_have_count(0)
+
+        main.locator(".heading").get_by_role("link", name="Logs").click()
+        expect(page.get_by_role("log")).to_have_text(MARKUP)
+        expect(page.get_by_role("button", name="setup")).to_have_attribute("aria-pressed", "true")
